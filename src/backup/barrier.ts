@@ -5,8 +5,10 @@
  * 2. A barrier entry is committed in each group's log. Everything before it belongs to the snapshot. From then on the
  *    group continues to write, but holds its responses (src/engine/machine/barriers.ts).
  * 3. When every group has its barrier, a second entry in each log releases the responses.
- * 4. A group's state at its barrier is its checkpoint plus the log up to the barrier. It is fetched while the cluster
- *    operates normally, and only after the leader has verified its state. If one is corrupt, the procedure starts over.
+ * 4. A group's state at its barrier is its checkpoint plus the log up to the barrier. The writes that a transaction has
+ *    prepared there are applied if any group has its commit record before its own barrier, and are dropped otherwise.
+ * 5. The state is fetched while the cluster operates normally, and only after the leader has verified it. If one is
+ *    corrupt, the procedure starts over.
  *
  * Why the snapshot is consistent: suppose that a read or write saw something after its group's barrier, and got its
  * response before another write began. That response was sent after step 2 had completed in every group, so the other
@@ -19,9 +21,11 @@
  *    the procedure then starts over.
  * 3. Callers wait for two commits, or at worst until a leader abandons the barrier (src/engine/service/expiry.ts).
  */
+
 import { UnavailableError } from '../base/errors.js'
 import type { NodeId } from '../base/node-id.js'
 import { pause } from '../base/pacer.js'
+import { transactionProtocolVersion } from '../base/protocol.js'
 import { isTransient } from '../base/retry.js'
 import { linkSignals } from '../base/signals.js'
 import { BarrierAction, barrierIdBytes, encodeBarrierEntry } from '../engine/kv/codec/barrier-entry.js'
@@ -59,11 +63,10 @@ export async function takeSnapshot(options: ClusterSnapshotOptions, signal: Abor
   for (let barrierTimeoutMs = firstBarrierTimeoutMs; ; barrierTimeoutMs = laterBarrierTimeoutMs) {
     const snapshots: RemoteSnapshot[] = []
     try {
-      for (const barrier of await placeBarriers(leaders, options, barrierTimeoutMs, signal)) {
-        const snapshot = new RemoteSnapshot({ ...options, ...barrier })
-        snapshots.push(snapshot)
-        await snapshot.open(signal)
-      }
+      for (const barrier of await placeBarriers(leaders, options, barrierTimeoutMs, signal))
+        snapshots.push(new RemoteSnapshot({ ...options, ...barrier }))
+      if (options.router.protocolVersion >= transactionProtocolVersion) await settleTransactions(snapshots, signal)
+      for (const snapshot of snapshots) await snapshot.open(signal)
       await Promise.all(snapshots.map((snapshot) => snapshot.verified(signal)))
       return snapshots
     } catch (error) {
@@ -75,6 +78,25 @@ export async function takeSnapshot(options: ClusterSnapshotOptions, signal: Abor
       await pause(runtime, runtime.random() * maxRetryDelayMs, signal)
     }
   }
+}
+
+/**
+ * A commit is sent only after the responses to all its prepares, and is forgotten only after the responses to all its
+ * resolves. The barriers hold those responses, so a transaction is in the snapshot completely or not at all.
+ */
+async function settleTransactions(snapshots: readonly RemoteSnapshot[], signal: AbortSignal): Promise<void> {
+  const unfinished = await Promise.all(snapshots.map((snapshot) => snapshot.settle(null, signal)))
+  const committed = new Set(unfinished.flatMap((each) => each.committed))
+  await Promise.all(
+    unfinished.map(
+      ({ prepared }, at) =>
+        prepared.length > 0 &&
+        snapshots[at]!.settle(
+          prepared.filter((id) => committed.has(id)),
+          signal,
+        ),
+    ),
+  )
 }
 
 async function placeBarriers(

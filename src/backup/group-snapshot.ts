@@ -24,6 +24,7 @@ import { isIndexKey, recordPrefixLength, shardOfRecord, valueKeyOf } from '../en
 import type { StateStore } from '../engine/storage/state/state-store.js'
 import type { Entry } from '../raft/types.js'
 import { SnapshotErrorCode } from '../snapshot/messages.js'
+import type { UnfinishedTransactions } from './messages.js'
 
 const maxSkippedRecords = 8
 /** The prefix of the store's internal keys, which sort after all shards of the key space. */
@@ -58,6 +59,26 @@ export class GroupSnapshot {
   /** Applies the next log entry. */
   apply(entry: Entry): void {
     this.#state.apply(entry)
+  }
+
+  /** Lists the unfinished transactions. `shards` is the store's number of shards. */
+  unfinished(shards: number): UnfinishedTransactions {
+    const records = this.#served(shards).flatMap((shard) => this.#machine.locks.recordOf(shard) ?? [])
+    const parts = records.flatMap(({ parts }) => [...parts.values()].filter(({ writes }) => writes.length > 0))
+    return { prepared: parts.map(({ id }) => id), committed: records.flatMap(({ commits }) => [...commits.keys()]) }
+  }
+
+  /** Applies the prepared writes of the transactions that have committed, and discards all others. */
+  settle(shards: number, committed: ReadonlySet<string>): void {
+    const { locks, transactions } = this.#machine
+    for (const shard of this.#served(shards))
+      for (const id of [...(locks.recordOf(shard)?.parts.keys() ?? [])])
+        transactions.resolve(shard, id, committed.has(id))
+  }
+
+  /** The result includes shards that the group never had, which have no records here. */
+  #served(shards: number): number[] {
+    return Array.from({ length: shards }, (_, shard) => shard).filter((shard) => this.#machine.serves(shard))
   }
 
   /**

@@ -21,7 +21,13 @@ import {
   type SnapshotRecord,
   type SnapshotTotals,
 } from '../snapshot/messages.js'
-import { BackupMethod } from './messages.js'
+import {
+  BackupMethod,
+  decodeUnfinished,
+  encodeSettleRequest,
+  settleMethod,
+  type UnfinishedTransactions,
+} from './messages.js'
 
 export interface RemoteSnapshotOptions extends LeadersOptions {
   readonly group: number
@@ -48,6 +54,12 @@ export class RemoteSnapshot {
     this.group = options.group
     this.index = options.index
     this.#options = options
+  }
+
+  /** Settles the prepared transactions before `open`. With null, it only asks which transactions are unfinished. */
+  settle(committed: readonly string[] | null, signal: AbortSignal): Promise<UnfinishedTransactions> {
+    const { group, index } = this
+    return this.#request(settleMethod, encodeSettleRequest({ group, index, committed }), signal, decodeUnfinished)
   }
 
   async open(signal: AbortSignal): Promise<void> {

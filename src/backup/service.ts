@@ -7,6 +7,7 @@
  * 2. A checkpoint is held for one backup of one peer. It is released when that backup finishes, fails or goes silent.
  * 3. A group snapshot is sent like a Raft snapshot (src/snapshot/sender.ts): in checksummed chunks, using at most half
  *    of the time.
+ * 4. A snapshot that has prepared writes is not sent until they are settled.
  */
 import { inBackground } from '../base/background.js'
 import { CorruptionError, messageOf, UnavailableError } from '../base/errors.js'
@@ -28,7 +29,7 @@ import { SnapshotErrorCode } from '../snapshot/messages.js'
 import { type SnapshotCapture, SnapshotSender } from '../snapshot/sender.js'
 import type { MessengerFace } from '../transport/rpc/messenger.js'
 import { GroupSnapshot } from './group-snapshot.js'
-import { BackupMethod } from './messages.js'
+import { BackupMethod, decodeSettleRequest, encodeUnfinished, settleMethod } from './messages.js'
 
 /** How long a checkpoint is held until the first request for its snapshot. Placing the barriers takes much less. */
 const holdMs = 30_000
@@ -59,6 +60,8 @@ interface VerifiedState extends HeldState {
   /** Settles when the state has been verified. The records of a backup cannot be taken back once they are written. */
   readonly verified: Promise<void>
   readonly heldAtMs: number
+  /** The state at the barrier, once it has been requested. */
+  snapshot?: Promise<GroupSnapshot>
 }
 
 interface Hold {
@@ -82,6 +85,7 @@ export class BackupService {
     })
     messenger.handle(LeaderMethod.hold, ({ nodeId }, request) => this.#hold(nodeId, decodeLeaderRequest(request).group))
     messenger.handle(LeaderMethod.propose, (_from, request) => this.#propose(request))
+    messenger.handle(settleMethod, ({ nodeId }, request) => this.#settle(nodeId, request))
   }
 
   async #hold(peer: string, group: number): Promise<Uint8Array> {
@@ -107,7 +111,17 @@ export class BackupService {
     const verified = replica.verify('records')
     // The backup may fail before it asks for the result.
     verified.catch(() => {})
-    this.#holds.set(name, { state: { ...state, verified, heldAtMs: runtime.nowMs() }, cancelTimer })
+    const close = () => {
+      state.close()
+      inBackground(
+        held.snapshot?.then(
+          (snapshot) => snapshot.close(),
+          () => {},
+        ),
+      )
+    }
+    const held: VerifiedState = { ...state, verified, heldAtMs: runtime.nowMs(), close }
+    this.#holds.set(name, { state: held, cancelTimer })
     return encodeLeaderResponse({ isLeader: true, isDone: true, version: 0, index: state.index })
   }
 
@@ -145,39 +159,68 @@ export class BackupService {
     )
   }
 
-  /** Builds the state at exactly `index`, the position of a barrier that was placed after the checkpoint was made. */
+  async #settle(peer: string, request: Uint8Array): Promise<Uint8Array> {
+    const { group, index, committed } = decodeSettleRequest(request)
+    const name = `${peer} ${group}`
+    const state = this.#holds.get(name)?.state
+    if (state === undefined) throw notHeld()
+    try {
+      const snapshot = await this.#snapshotAt(state, index)
+      if (this.#holds.get(name)?.state !== state) throw notHeld()
+      const { shards } = this.#options.ownership
+      if (committed !== null) snapshot.settle(shards, new Set(committed))
+      return encodeUnfinished(snapshot.unfinished(shards))
+    } catch (error) {
+      throw explain(error, state)
+    }
+  }
+
   async #capture(name: string, index: number): Promise<SnapshotCapture> {
     const state = this.#take(name)
-    if (state === undefined) throw snapshotUnavailable('The checkpoint for this backup is no longer held')
-    const { runtime } = this.#options
-    const { replica, checkpoint, verified, heldAtMs } = state
-    const { group, core } = replica
-    let snapshot: GroupSnapshot | null = null
+    if (state === undefined) throw notHeld()
+    const { runtime, ownership } = this.#options
+    const { replica, verified, heldAtMs, close } = state
     try {
-      snapshot = await GroupSnapshot.open({ checkpoint, group, runtime })
-      await this.#replay(state, snapshot, index)
-      state.releaseLog()
+      const snapshot = await this.#snapshotAt(state, index)
+      if (snapshot.unfinished(ownership.shards).prepared.length > 0)
+        throw snapshotUnavailable('Transactions are in progress, and only a release that has them can back them up')
       snapshot.finish()
-      const { configuration, term } = core
-      const opened = snapshot
-      const close = () => {
-        state.close()
-        inBackground(opened.close())
-      }
+      const { configuration, term } = replica.core
       const { read, ready } = verifiedReads({
         ...{ replica, runtime, verified },
         isAllowed: () => isFit(replica, false),
-        read: (after, maxBytes) => opened.read(after, maxBytes),
+        read: (after, maxBytes) => snapshot.read(after, maxBytes),
       })
       await ready(Math.max(heldAtMs + verificationWaitMs - runtime.nowMs(), 0))
       return { index, term, configuration, read, close }
     } catch (error) {
-      state.close()
-      await snapshot?.close()
-      if (!(error instanceof CorruptionError)) throw error
-      replica.reportCorruption(error)
-      throw replica.corruption?.isLastCopy ? error : snapshotUnavailable(error.message)
+      close()
+      throw explain(error, state)
     }
+  }
+
+  /** Returns the state at exactly `index`, the position of a barrier that was placed after the checkpoint was made. */
+  async #snapshotAt(state: VerifiedState, index: number): Promise<GroupSnapshot> {
+    state.snapshot ??= this.#build(state, index)
+    const snapshot = await state.snapshot
+    if (snapshot.index !== index)
+      throw snapshotUnavailable(
+        `The checkpoint of group ${state.replica.group} does not lead to the backup barrier at index ${index}`,
+      )
+    return snapshot
+  }
+
+  async #build(state: HeldState, index: number): Promise<GroupSnapshot> {
+    const { checkpoint, replica } = state
+    const snapshot = await GroupSnapshot.open({ checkpoint, group: replica.group, runtime: this.#options.runtime })
+    try {
+      await this.#replay(state, snapshot, index)
+    } catch (error) {
+      await snapshot.close()
+      throw error
+    }
+    state.releaseLog()
+    return snapshot
   }
 
   async #replay({ replica }: HeldState, snapshot: GroupSnapshot, index: number): Promise<void> {
@@ -197,10 +240,6 @@ export class BackupService {
       for (const entry of entries) snapshot.apply(entry)
       await pause(runtime, 0)
     }
-    if (snapshot.index !== index)
-      throw snapshotUnavailable(
-        `The checkpoint of group ${replica.group} is later than the backup barrier at index ${index}`,
-      )
   }
 
   /** Releases all checkpoints and stops reading from them. */
@@ -217,6 +256,17 @@ export class BackupService {
  */
 function snapshotUnavailable(message: string): UnavailableError {
   return new UnavailableError(message, SnapshotErrorCode.none)
+}
+
+function notHeld(): UnavailableError {
+  return snapshotUnavailable('The checkpoint for this backup is no longer held')
+}
+
+/** Reports corruption. Unless this is the last copy, the backup can then start again at another replica. */
+function explain(error: unknown, { replica }: HeldState): unknown {
+  if (!(error instanceof CorruptionError)) return error
+  replica.reportCorruption(error)
+  return replica.corruption?.isLastCopy ? error : snapshotUnavailable(error.message)
 }
 
 /** Returns the shards that a restore entry affects. A barrier entry affects none. */

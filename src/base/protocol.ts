@@ -5,7 +5,7 @@
  * | version | changes |
  * |---|---|
  * | 1 | the initial formats |
- * | 2 | the methods with which replicas are compared |
+ * | 2 | the methods with which replicas are compared; transactions over any keys |
  *
  * The cluster map records the latest version that each node supports, and the cluster's version, which is the highest
  * that all nodes support. The cluster's version never decreases.
@@ -31,6 +31,9 @@ export const protocol: { readonly oldest: number; readonly latest: number } = { 
 
 /** The version assumed for a node that does not state one. */
 export const firstProtocolVersion = 1
+
+/** The version that transactions over any keys need. */
+export const transactionProtocolVersion = 2
 
 /**
  * The request methods that every member serves once it has started. Do not add a method that an earlier release lacks:

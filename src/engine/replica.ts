@@ -375,6 +375,7 @@ export class Replica implements ServedReplica {
     const applied = this.appliedIndex
     this.machine.watches.wake()
     this.machine.moves.wake()
+    this.machine.locks.wake()
     this.#pending.resolveReads(applied)
     this.core.step({ type: 'applied', index: applied })
     if (this.core.dirty) this.#options.host.wake(this)

@@ -4,6 +4,7 @@
  */
 
 import { CorruptionError, UnavailableError } from '../base/errors.js'
+import { protocol } from '../base/protocol.js'
 import { type Runtime, systemRuntime } from '../base/runtime.js'
 import { limitsOf } from '../engine/kv/limits.js'
 import { createWarner } from '../engine/local/corruption.js'
@@ -64,13 +65,6 @@ export function assembleLocal(options: LocalOptions, engine: LocalEngine): Local
   const router = new Router(localMap(engine.identity))
   const limits = limitsOf(options.limits)
   const service = new KvService({ host: engine, messenger: noMessenger, ownership: router, limits, runtime })
-  const expiry = new ExpiryService({
-    runtime,
-    source: engine,
-    ownership: router,
-    sessionTtlMs: defaultTuning.sessionTtlMs,
-    onCorruption: createWarner(),
-  })
   const clients: KvClient[] = []
   const createClient = () => {
     const client = new KvClient({
@@ -83,6 +77,14 @@ export function assembleLocal(options: LocalOptions, engine: LocalEngine): Local
     return client
   }
   const kv = createClient()
+  const expiry = new ExpiryService({
+    runtime,
+    source: engine,
+    ownership: router,
+    sessionTtlMs: defaultTuning.sessionTtlMs,
+    transactions: { contention: service.contention, recovery: kv.recovery },
+    onCorruption: createWarner(),
+  })
   const locks = createSoleOwnerLocks(kv, { ...options.locks, runtime })
   const runner = new JobRunner({
     ...{ messenger: noMessenger, kv, nodeId, runtime, ...taskSettings(options, engine.location) },
@@ -110,7 +112,8 @@ export function assembleLocal(options: LocalOptions, engine: LocalEngine): Local
 
 /** The cluster map of a local store: one node, and one group that owns all shards. */
 function localMap({ id, shards }: LocalIdentity): ClusterMap {
-  return makeClusterMap({ nodes: [{ id: nodeId, address: nodeId }], groups: 1, shards, replicas: 1, name: id })
+  const map = makeClusterMap({ nodes: [{ id: nodeId, address: nodeId }], groups: 1, shards, replicas: 1, name: id })
+  return { ...map, protocolVersion: protocol.latest }
 }
 
 /** A local store has no peers, so this messenger sends nothing and rejects every request. */

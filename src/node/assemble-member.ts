@@ -258,7 +258,6 @@ function startMember(resources: Resources, options: MemberOptions, settings: Mem
     ...{ host, messenger, ownership, limits, runtime, historyKeepMs },
     isCorrupt: (group) => engine.isCorrupt(group),
   })
-  const expiry = new ExpiryService({ runtime, source: host, ownership, sessionTtlMs })
   const backups = new BackupService({ messenger, engine, ownership: router, runtime, chunkBytes })
   const digests = new DigestService({ ...settings, ...resources, nodeId, ownership })
   const client = new KvClient({
@@ -268,6 +267,8 @@ function startMember(resources: Resources, options: MemberOptions, settings: Mem
     isPaused: directory.pendingAdmission()?.kind === 'founding',
     whyWaiting: settings.whyWaiting,
   })
+  const transactions = { contention: service.contention, recovery: client.recovery }
+  const expiry = new ExpiryService({ runtime, source: host, ownership, sessionTtlMs, transactions })
   const keeper: MapKeeper = new MapKeeper({
     ...{ runtime, messenger, router, client, refreshIntervalMs, onFailure },
     hints: [...(bootstrap?.nodes ?? []).flatMap(({ id, address }) => (id === nodeId ? [] : [address])), ...seeds],

@@ -14,6 +14,7 @@
  * Time passes only through two Runtimes. The client's runs its timers, so a paused process receives no responses. The
  * network's delivers messages, which stay in flight during such a pause.
  */
+
 import { InvalidArgumentError, LeaseLostError, OutcomeUnknownError, UnavailableError } from '../base/errors.js'
 import { checkOptions, optionTable } from '../base/options/options.js'
 import type { Cancel, Runtime } from '../base/runtime.js'
@@ -38,6 +39,7 @@ import {
   valuesOf,
 } from '../engine/kv/calls/kv-conveniences.js'
 import { LeaseHandle, type LeaseHandleOptions } from '../engine/kv/calls/lease-handle.js'
+import { rangeOf } from '../engine/kv/calls/ranges.js'
 import { clear, touch, updateMany } from '../engine/kv/calls/store-calls.js'
 import { LeaseAction } from '../engine/kv/codec/command.js'
 import type { WantedLifetime } from '../engine/kv/codec/expiry.js'
@@ -76,9 +78,11 @@ import type {
 import { defaultLimits, type WriteLimits } from '../engine/kv/limits.js'
 import { shardOf } from '../engine/kv/sharding.js'
 import type { ClearOptions, ManyUpdater, Store } from '../engine/kv/store.js'
+import type { TransactionFunction, TransactionOptions } from '../engine/kv/transaction.js'
+import { runTransaction } from '../engine/kv/transactions/run-transaction.js'
 import { type ValueCodec, View } from '../engine/kv/view.js'
 import { checkSignal } from '../shard/client/operations.js'
-import { copyScanOptions, rangeOf } from '../shard/client/scan.js'
+import { copyScanOptions } from '../shard/client/scan.js'
 import { keyRange, WatchStream } from '../shard/client/watch.js'
 import { WatchHub } from '../shard/client/watch-hub.js'
 import {
@@ -89,6 +93,7 @@ import {
   ModelStore,
   modelKey,
 } from './model-store.js'
+import { type ModelTransactionOptions, modelCoordinator } from './model-transactions.js'
 
 /**
  * The faults of the network between one client and the store. Probabilities range from 0 to 1 and apply per attempt.
@@ -363,6 +368,17 @@ export class ModelKV implements Store {
     options: FenceOptions & LifetimeOptions = {},
   ): Promise<(KeyValue | undefined)[]> {
     return updateMany(this.#conveniences, keys, change, options)
+  }
+
+  transaction<Result>(run: TransactionFunction<Result>, options: TransactionOptions = {}): Promise<Result> {
+    const { runtime, requestTimeoutMs } = this.#options
+    const model: ModelTransactionOptions = {
+      ...{ kv: this, store: this.store, runtime },
+      call: (kind, wait, execute) => this.#call(kind, wait, execute),
+      resolveExpiry: (requested) => this.#resolveExpiry(requested),
+    }
+    const backend = { owner: this, runtime, requestTimeoutMs, limits: this.#limits }
+    return runTransaction({ ...backend, begin: (remaining) => modelCoordinator(model, remaining) }, run, options)
   }
 
   touch(key: KeyLike, options: FenceOptions & LifetimeOptions = {}): Promise<boolean> {

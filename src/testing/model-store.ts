@@ -153,6 +153,11 @@ export class ModelStore {
     return entry && (entry.lifetime?.endsMs ?? Number.POSITIVE_INFINITY)
   }
 
+  /** Returns the expiry of a key, or undefined if it has none or is absent. */
+  lifetimeOf(key: Uint8Array): ModelLifetime | undefined {
+    return this.#entries.get(modelKey(key))?.lifetime
+  }
+
   write(key: Uint8Array, value: Uint8Array, condition: ModelCondition = {}, lifetime?: ModelLifetime): WriteResult {
     const id = modelKey(key)
     const before = this.#entries.get(id)

@@ -640,6 +640,7 @@ export class ReferenceMachine {
           changes: new Map([[key, written]]),
         }
       }
+      case CommandType.step:
       case CommandType.lease:
         throw new Error('A lease command cannot be executed as a write')
       default:

@@ -158,6 +158,9 @@ export class RequestLedger {
       case 'watch':
         // Watches are checked in watchers.ts, because their guarantees span many responses.
         return operation
+      case 'validate':
+      case 'claim':
+        return operation
       case 'ttl':
         return this.#trackTtlRead(operation)
       default:

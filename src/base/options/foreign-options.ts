@@ -90,7 +90,11 @@ const noExistenceCheck = {
 const storeCall: Refusals = {
   ...noCondition,
   ...refuse(['sublevel'], 'call the method of the sublevel, or use `kv.view(prefix)`', is(null)),
-  ...refuse(['snapshot'], 'the store has no snapshots; `txn` reads several keys at one point in time', is(null)),
+  ...refuse(
+    ['snapshot'],
+    'the store has no snapshots; `transaction` reads several keys at one point in time',
+    is(null),
+  ),
   ...refuse(
     ['keyEncoding', 'valueEncoding', 'encoding', 'format'],
     'choose the encoding with `kv.view(prefix, codec)`',
@@ -248,6 +252,21 @@ const table: { readonly [Call in keyof typeof options]: CallRules } = {
     refuse([...bounds, 'limit'], 'to keep a counter within bounds, use `update`'),
   ),
   transaction: entry('txn(), batch()', transaction),
+  runTransaction: entry(
+    'transaction()',
+    keyWrite,
+    noExpiry,
+    refuse(['ifVersion', 'ifRevision'], 'test the entry in the function of the transaction'),
+    refuse(['key', 'prefix', 'limit'], 'the function of the transaction chooses the keys'),
+    refuse(['maxAttempts'], 'limit the attempts with `timeoutMs`'),
+  ),
+  transactionPut: entry(
+    'tx.put(), tx.increment()',
+    keyWrite,
+    refuse(['ifVersion', 'ifRevision'], 'test the entry that `tx.get` returns'),
+    refuse(['fence', 'guard', 'handle'], 'pass `fence` in the options of the transaction'),
+  ),
+  transactionScan: entry('tx.scan(), tx.keys(), tx.count()', rangeCall),
   getOrPut: entry('getOrPut()', keyWrite, refuse(['overwrite'], 'use `put`', is(false))),
   change: entry(
     'update(), updateMany(), touch()',

@@ -2,7 +2,9 @@
  * The calls that `Store` adds to `KV`, except for `view`. A `View` is built on this interface, and `Store` in turn
  * returns views.
  */
+
 import type { FenceOptions, KeyLike, KeyValue, KV, LifetimeOptions, ValueLike } from './kv.js'
+import type { TransactionFunction, TransactionOptions } from './transaction.js'
 
 /**
  * The range of keys that `clear` deletes. Set `prefix` or at least one bound. `timeoutMs` applies to each page of keys
@@ -72,4 +74,23 @@ export interface ExtendedKV extends KV {
     change: ManyUpdater,
     options?: FenceOptions & LifetimeOptions,
   ): Promise<(KeyValue | undefined)[]>
+  /**
+   * Runs a function as one transaction over any keys, in any shards, and resolves to its result. The transaction is
+   * strictly serializable: it takes effect atomically, at most once, at one point in time during the call.
+   *
+   * If another caller writes something that the function has read, the function runs again. If the function throws,
+   * nothing is written and the call rejects with that error, but only if the function's reads were consistent.
+   *
+   * Rejects with UnavailableError `CONFLICT` if conflicts last until the timeout, with OutcomeUnknownError if the call
+   * times out or is aborted after the commit was sent, with ConditionFailedError `FENCED` if the fence does not hold,
+   * and with RefusedError `WRONG_PROTOCOL` if some nodes run a release without transactions.
+   *
+   * @example
+   * await kv.transaction(async (tx) => {
+   *   const { value: left } = await tx.increment('accounts/ada', -10)
+   *   if (left < 0n) throw new Error('Insufficient funds')
+   *   await tx.increment('accounts/bob', 10)
+   * })
+   */
+  transaction<Result>(run: TransactionFunction<Result>, options?: TransactionOptions): Promise<Result>
 }

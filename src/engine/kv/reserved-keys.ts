@@ -1,4 +1,13 @@
-/** The keys of the store that nodes act on, and that a client with restricted permissions therefore cannot write. */
+/** The key prefixes that have a meaning for the store itself, and therefore special rules for restricted clients. */
 
-/** The prefix of the records of jobs. A node runs a job that it finds there, with access to the node's own files. */
+/**
+ * The prefix of the records of jobs. No restricted client writes there, because a node runs a job that it finds there,
+ * with access to the node's own files.
+ */
 export const jobRecordPrefix = 'quorate/job/'
+
+/**
+ * The indexes of a view are stored under this prefix, followed by the view's own. A client that may use the view's keys
+ * may therefore use its indexes too.
+ */
+export const indexPrefix = 'quorate/index/'

@@ -8,8 +8,8 @@ import type { ValueCodec, View } from './view.js'
 export type { ClearOptions, ManyUpdater } from './extended-kv.js'
 
 /**
- * The key-value store of a node, a client or a local store. It has every call of `KV`, and also `view`, `clear`,
- * `touch` and `updateMany`.
+ * The key-value store of a node, a client or a local store. It has every call of `KV`, and also `transaction`,
+ * `view`, `clear`, `touch` and `updateMany`.
  */
 export interface Store extends ExtendedKV {
   /**

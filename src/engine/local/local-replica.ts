@@ -148,6 +148,7 @@ export class LocalReplica implements ServedReplica {
     for (const { results, reply } of applied) reply(results, null)
     for (const reply of reads) reply(null)
     this.machine.watches.wake()
+    this.machine.locks.wake()
     if (this.#proposals.length > 0) this.#scheduleRound()
   }
 

@@ -53,6 +53,11 @@ export class ExpiryIndex {
     else this.#earliest.set(shard, Math.min(this.earliestMs(shard), earliestMs))
   }
 
+  /** Records that something in the shard is overdue but locked, so that the shard is scanned again. */
+  postpone(shard: number): void {
+    this.#earliest.set(shard, 0)
+  }
+
   /** Yields a shard's deadline index, earliest first, reading a page at a time. */
   deadlines(shard: number): AsyncGenerator<KeyedRecord, void> {
     return this.#store.records(shardPrefix(shard, RecordType.deadline), shardPrefix(shard, RecordType.deadline + 1))

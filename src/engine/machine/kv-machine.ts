@@ -13,6 +13,7 @@
  * 6. Log time is the highest timestamp of the applied entries, and never decreases. Each shard has its own time, which
  *    advances with log time (moves.ts).
  * 7. Expiry (expiry-index.ts) acts like a delete: of a single key, or of all of a lease's keys in one step.
+ * 8. Neither a command nor an expiry touches a key that a transaction has locked (transactions/key-locks.ts).
  */
 
 import { toLatin1 } from '../../base/bytes.js'
@@ -25,6 +26,7 @@ import {
   CommandStatus,
   CommandType,
   LeaseAction,
+  lockedVersion,
   readBatch,
   readLeaseAction,
 } from '../kv/codec/command.js'
@@ -36,6 +38,7 @@ import { isMoveEntry, type MovedRecord, type MovedShard, readMoveEntry } from '.
 import { isRestoreEntry, readRestoreEntry } from '../kv/codec/restore-entry.js'
 import { isRetentionEntry, readRetentionEntry } from '../kv/codec/retention-entry.js'
 import { maxResultBytes, readTransaction, runTransaction, type WrittenValue } from '../kv/codec/transaction.js'
+import { accessOf, type KeyWrite, keepExpiry } from '../kv/footprint.js'
 import type { ChangedKeys } from '../storage/state/changed-keys.js'
 import type { KeyedRecord, Slot, StateRecord } from '../storage/state/record-table.js'
 import { isIndexKey, recordPrefixLength, type ShardSize, valueKeyOf } from '../storage/state/state-layout.js'
@@ -54,6 +57,9 @@ import { Restoration } from './restoration.js'
 import { retryResult, Sessions } from './sessions.js'
 import { ShardCensus } from './shard-census.js'
 import { incrementRevision, offsetOf, type ShardState, ShardStates } from './shard-states.js'
+import { KeyLocks } from './transactions/key-locks.js'
+import { RecentWrites } from './transactions/recent-writes.js'
+import { Transactions } from './transactions/transactions.js'
 import { Values } from './values.js'
 import { History } from './watch/history.js'
 import { WatchPolls } from './watch/watch-polls.js'
@@ -75,6 +81,7 @@ export interface KvMachineOptions {
  * maximum size is always allowed.
  */
 const maxBodyBytes = 2 * maxResultBytes
+const lockedResult: CommandResult = { status: CommandStatus.again, version: lockedVersion, revision: 0 }
 const absentKey = { version: 0, revision: 0 }
 
 export class KvMachine {
@@ -103,6 +110,12 @@ export class KvMachine {
   readonly restoration: Restoration
   /** Moves shards into and out of the group. */
   readonly moves: Moves
+  /** The keys that prepared transactions have locked. */
+  readonly locks: KeyLocks
+  /** The writes that the validation of transactions must know of. */
+  readonly recentWrites = new RecentWrites()
+  /** The group's side of transactions over any keys. */
+  readonly transactions: Transactions
   /** The number of commands and reads, over all shards, since this replica started. */
   operations = 0
 
@@ -131,6 +144,14 @@ export class KvMachine {
     this.restoration = new Restoration({ store, values, shards: this.#shards, expiries, history })
     const isRestoring = () => this.restoration.isOpen
     this.moves = new Moves({ store, values, shards: this.#shards, expiries, history, isRestoring })
+    const serves = (shard: number) => this.serves(shard)
+    this.locks = new KeyLocks({ store, expiries, serves })
+    this.transactions = new Transactions({
+      ...{ store, values, serves, revisionOf, locks: this.locks, recentWrites: this.recentWrites },
+      timeIn: (shard) => this.#timeIn(this.#shards.get(shard)),
+      leaseRefusal: (shard, writes) => this.#writesLeaseRefusal(this.#shards.get(shard), writes),
+      write: (shard, writes) => this.#writeAll(this.#shards.get(shard), writes),
+    })
   }
 
   /** Log time: the highest timestamp of the applied entries. */
@@ -158,11 +179,17 @@ export class KvMachine {
     }
     if (isRestoreEntry(data)) {
       const entry = readRestoreEntry(data)
+      this.recentWrites.clear()
       return [this.restoration.apply(entry, this.#advance(entry.stampMs))]
     }
     if (isMoveEntry(data)) {
       const entry = readMoveEntry(data)
+      const wasServed = this.serves(entry.shard)
       const result = this.moves.apply(entry, this.#advance(entry.stampMs))
+      if (wasServed !== this.serves(entry.shard)) {
+        this.locks.invalidateShard(entry.shard)
+        this.recentWrites.clear()
+      }
       if (this.#shards.ownershipOf(entry.shard)?.phase === OwnershipPhase.leaving)
         this.watches.endShardPolls(entry.shard)
       return [result]
@@ -194,10 +221,14 @@ export class KvMachine {
       else if (!isExpired(sinceMs, ttlMs, timeMs)) continue
       else if (kind === ExpiryKind.lease) {
         const lease = this.expiries.lease(shard, name)
-        if (lease?.sinceMs === sinceMs && lease.ttlMs === ttlMs) this.#endLease(state, name, lease)
+        if (lease?.sinceMs !== sinceMs || lease.ttlMs !== ttlMs) continue
+        if (this.locks.findForLease(shard, name)) this.expiries.postpone(shard)
+        else this.#endLease(state, name, lease)
       } else {
         const slot = this.#values.slot(name)
-        if ((slot.record as ValueRecord | null)?.expiry === sinceMs) this.#delete(state, slot)
+        if ((slot.record as ValueRecord | null)?.expiry !== sinceMs) continue
+        if (this.locks.find([shard], accessOf([], [name]))) this.expiries.postpone(shard)
+        else this.#delete(state, slot)
       }
     }
     return []
@@ -321,6 +352,8 @@ export class KvMachine {
   #execute(command: CommandInBatch, shard: ShardState, session: SessionRecord): CommandResult {
     const { type, fence } = command
     if (this.restoration.isOpen) return retryResult
+    if (type === CommandType.step) return this.transactions.apply(shard.shard, command.value!)
+    if (this.locks.findForCommand(command) !== undefined) return lockedResult
     if (fence !== undefined) {
       const { version, revision } = this.read(fence.key) ?? absentKey
       if (revision !== fence.revision) return { status: CommandStatus.fenced, version, revision }
@@ -412,6 +445,27 @@ export class KvMachine {
     return { status: CommandStatus.ok, version: 0, revision, body }
   }
 
+  /** Applies the writes of a committed transaction under one revision. Deleting an absent key changes nothing. */
+  #writeAll(shard: ShardState, writes: readonly KeyWrite[]): void {
+    let revision = 0
+    for (const { name, value, expiry } of writes) {
+      const slot = this.#values.slot(name)
+      const before = slot.record as ValueRecord | null
+      if (value === null && before === null) continue
+      revision ||= incrementRevision(shard)
+      const stored = expiry === keepExpiry ? before?.expiry : this.#resolveExpiry(shard, expiry)
+      this.#write(shard, slot, value && new ValueRecord((before?.version ?? 0) + 1, revision, value, stored), revision)
+    }
+  }
+
+  #writesLeaseRefusal(shard: ShardState, writes: readonly KeyWrite[]): CommandResult | null {
+    if (!writes.some(({ expiry }) => typeof expiry === 'object')) return null
+    const changed = writes.flatMap(({ name, expiry }) =>
+      expiry === keepExpiry ? [] : [[name, { lifetime: expiry }] as const],
+    )
+    return this.#transactionLeaseRefusal(shard, new Map(changed))
+  }
+
   #delete(shard: ShardState, slot: Slot): CommandResult {
     const revision = incrementRevision(shard)
     this.#write(shard, slot, null, revision)
@@ -423,7 +477,10 @@ export class KvMachine {
   }
 
   /** Returns a failure if a transaction's keys cannot be attached to their leases, and otherwise null. */
-  #transactionLeaseRefusal(shard: ShardState, writes: ReadonlyMap<string, WrittenValue | null>): CommandResult | null {
+  #transactionLeaseRefusal(
+    shard: ShardState,
+    writes: ReadonlyMap<string, Pick<WrittenValue, 'lifetime'> | null>,
+  ): CommandResult | null {
     /** The net number of keys that each lease would gain. */
     const addedKeys = new Map<string, number>()
     for (const written of writes.values()) {
@@ -483,8 +540,10 @@ export class KvMachine {
     this.#record(shard, slot.key, record, revision)
   }
 
-  /** Adds a write of a user's key to the shard's history, if the shard retains one. */
+  /** Adds a write of a user's key to the recent writes and to the shard's history, if they are kept. */
   #record(shard: ShardState, key: string, record: ValueRecord | null, revision: number): void {
+    if (this.recentWrites.isTracking)
+      this.recentWrites.add(key.slice(recordPrefixLength), this.#store.appliedIndex + 1, this.#timeMs)
     if (shard.historyUntilMs === 0) return
     if (shard.historyUntilMs > this.#timeIn(shard)) return this.history.record(shard.shard, key, record, revision)
     // The retention period is over, because the shard has not been watched for a long time. The history would have a
@@ -504,6 +563,8 @@ export class KvMachine {
     this.#timeMs = this.#savedTimeMs = -1
     this.history.invalidate()
     this.expiries.invalidate()
+    this.locks.invalidate()
+    this.recentWrites.clear()
     this.watches.end('stopped')
     this.moves.end()
   }

@@ -7,27 +7,40 @@
  *    conditions and fences also reveal information about keys.
  * 2. No restricted client writes the record of a job, whatever its prefix.
  * 3. A transaction without a put or a delete in either branch is a read, although it goes through the log.
+ * 4. A read-only client delays no writer: it can neither lock nor claim.
+ * 5. A client's prefix also covers the indexes of the views under that prefix.
  */
 
 import { createHash } from 'node:crypto'
-import { asBuffer, prefixEnd } from '../../base/bytes.js'
+import { asBuffer, fromLatin1, prefixEnd } from '../../base/bytes.js'
 import { Reader, Writer } from '../../base/codec.js'
 import type { Rights } from '../../transport/transport.js'
 import { type Command, CommandType, metaShard, readBatch } from '../kv/codec/command.js'
+import { partsOf, readStep, StepAction } from '../kv/codec/commit-step.js'
 import { type ReadKey, RequestKind, readReadKeys, readScanRequest } from '../kv/codec/kv-protocol.js'
+import type { KeyRange } from '../kv/codec/range-index.js'
 import { readTransaction, StepKind } from '../kv/codec/transaction.js'
+import { readClaim, readValidation } from '../kv/codec/transaction-protocol.js'
 import { readWatchRequest } from '../kv/codec/watch-protocol.js'
-import { jobRecordPrefix } from '../kv/reserved-keys.js'
+import type { Access } from '../kv/footprint.js'
+import { indexPrefix, jobRecordPrefix } from '../kv/reserved-keys.js'
 
 const jobRecords = Buffer.from(jobRecordPrefix)
+const indexes = Buffer.from(indexPrefix)
 
 /**
  * Returns the indexes of the parts of a request that are not permitted. A request batches all operations of one client
  * tick, and the permitted ones must not fail with the others. Throws CorruptionError if the request is malformed.
  */
 export function refusedParts({ readOnly, prefix }: Rights, kind: RequestKind, payload: Uint8Array): number[] {
-  const allowedPrefix = asBuffer(prefix)
-  const isAllowed = ({ shard, key }: ReadKey): boolean => shard !== metaShard && startsWith(key, allowedPrefix)
+  const prefixes = [asBuffer(prefix), Buffer.concat([indexes, prefix])]
+  const isKeyAllowed = (key: Uint8Array) => prefixes.some((allowed) => startsWith(key, allowed))
+  const isRangeAllowed = (range: KeyRange) => prefixes.some((allowed) => isRangeWithin(allowed, range))
+  const isAllowed = ({ shard, key }: ReadKey): boolean => shard !== metaShard && isKeyAllowed(key)
+  const isAccessAllowed = ({ reads, writes, ranges }: Access): boolean =>
+    [...reads, ...writes].every(({ name }) => isKeyAllowed(fromLatin1(name))) &&
+    !writes.some(({ name }) => name.startsWith(jobRecordPrefix)) &&
+    ranges.every(({ gte, lt }) => isRangeAllowed({ gte: fromLatin1(gte), lt: lt === null ? null : fromLatin1(lt) }))
   switch (kind) {
     case RequestKind.time:
       return []
@@ -36,19 +49,27 @@ export function refusedParts({ readOnly, prefix }: Rights, kind: RequestKind, pa
       return indexesWhere(readReadKeys(new Reader(payload)), (key) => !isAllowed(key))
     case RequestKind.write:
       return indexesWhere(readBatch(payload).commands, (command) => {
+        if (command.type === CommandType.step) {
+          const step = readStep(command.value!)
+          // An inquiry aborts the transactions of other clients, so only nodes may send one.
+          if (readOnly || step.action === StepAction.inquire) return true
+          return !partsOf(step, command.shard).every(({ footprint }) => isAccessAllowed(footprint))
+        }
         const { read, written } = keysOf(command)
         if (readOnly && (written.length > 0 || command.type === CommandType.lease)) return true
         if (written.some((key) => startsWith(key, jobRecords))) return true
         return ![...read, ...written].every((key) => isAllowed({ shard: command.shard, key }))
       })
     case RequestKind.scan:
-      return isRangeWithin(allowedPrefix, readScanRequest(new Reader(payload))) ? [] : [0]
+      return isRangeAllowed(readScanRequest(new Reader(payload))) ? [] : [0]
+    case RequestKind.validate:
+      return isAccessAllowed({ ...readValidation(payload), writes: [] }) ? [] : [0]
+    case RequestKind.claim:
+      return !readOnly && isAccessAllowed(readClaim(payload)) ? [] : [0]
     case RequestKind.watch:
       // Ranges that are already in the list were checked against the same prefix when they were added
       // (`withScopedList`).
-      return readWatchRequest(new Reader(payload)).ranges.every((range) => isRangeWithin(allowedPrefix, range))
-        ? []
-        : [0]
+      return readWatchRequest(new Reader(payload)).ranges.every(isRangeAllowed) ? [] : [0]
     default:
       return kind satisfies never
   }
@@ -86,10 +107,7 @@ function startsWith(key: Uint8Array, prefix: Buffer): boolean {
 }
 
 /** Whether all keys in [gte, lt) start with the prefix. */
-function isRangeWithin(
-  prefix: Buffer,
-  { gte, lt }: { readonly gte: Uint8Array; readonly lt: Uint8Array | null },
-): boolean {
+function isRangeWithin(prefix: Buffer, { gte, lt }: KeyRange): boolean {
   if (prefix.length === 0) return true
   if (!startsWith(gte, prefix) || lt === null) return false
   // A scan of the whole prefix ends at `prefixEnd`, which does not itself start with the prefix.

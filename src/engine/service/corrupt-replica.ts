@@ -2,9 +2,11 @@
  * How the services treat a replica whose state is corrupt. Normally it serves nothing, and clients go to another
  * replica. The last copy serves what it can, and fails only the operations that need a corrupt record.
  */
+
 import { toLatin1 } from '../../base/bytes.js'
 import { CorruptionError } from '../../base/errors.js'
 import { type CommandInBatch, CommandType, LeaseAction, readLeaseAction } from '../kv/codec/command.js'
+import { partsOf, readStep } from '../kv/codec/commit-step.js'
 import { ReplyStatus } from '../kv/codec/kv-protocol.js'
 import { readTransaction } from '../kv/codec/transaction.js'
 import type { KvMachine } from '../machine/kv-machine.js'
@@ -61,6 +63,9 @@ function readValuesOf(machine: KvMachine, command: CommandInBatch): void {
   if (type === CommandType.transaction) {
     const { compares, branches } = readTransaction(command.value!)
     for (const parts of [compares, ...branches]) for (const { key } of parts) machine.read(key)
+  } else if (type === CommandType.step) {
+    for (const { footprint } of partsOf(readStep(command.value!), command.shard))
+      for (const { name } of [...footprint.reads, ...footprint.writes]) machine.prefetch(name)
   } else if (type !== CommandType.lease) machine.prefetch(command.keyText)
   else if (readLeaseAction(command.value!).action === LeaseAction.revoke)
     readLeaseValues(machine, command.shard, toLatin1(command.key))

@@ -13,16 +13,21 @@
  *    from the last time in the log, and any time that passed after it is lost.
  * 5. A backup barrier that is not ended in time is abandoned, because responses wait for it
  *    (engine/machine/barriers.ts).
+ * 6. A transaction that its client has not finished in time is handed to the recovery, because its keys are locked.
  */
-import { fromLatin1 } from '../../base/bytes.js'
+
+import { fromLatin1, toLatin1 } from '../../base/bytes.js'
 import { CorruptionError } from '../../base/errors.js'
 import type { Cancel, Runtime } from '../../base/runtime.js'
 import { BarrierAction, encodeBarrierEntry } from '../kv/codec/barrier-entry.js'
 import { metaGroup, metaShard, stampEntry } from '../kv/codec/command.js'
 import { type ExpiryItem, ExpiryKind, encodeExpiryEntry, isExpired } from '../kv/codec/expiry-entry.js'
+import { accessOf } from '../kv/footprint.js'
 import { readDeadline } from '../machine/expiry-index.js'
 import { servedShards } from '../machine/moves.js'
 import type { SessionRecord } from '../machine/records/session-record.js'
+import type { CommitRecord, PreparedPart } from '../machine/records/transactions-record.js'
+import type { Contention } from './contention.js'
 import { isServing, readLeaseValues, readOrReport } from './corrupt-replica.js'
 import type { ServedReplica } from './served-replica.js'
 
@@ -53,6 +58,14 @@ export interface ExpiryServiceOptions {
   readonly sessionTtlMs: number
   /** Called when a corrupt record keeps something from expiring. The replica has been told. */
   readonly onCorruption?: (error: CorruptionError) => void
+  /** Without them, the expiry of a locked key does not queue for it, and no transaction is recovered. */
+  readonly transactions?: { readonly contention: Contention; readonly recovery: TransactionRecovery }
+}
+
+/** Finishes transactions in the background. It is told of each one repeatedly, until that is gone. */
+export interface TransactionRecovery {
+  recoverPart(shard: number, part: PreparedPart): void
+  recoverCommit(home: number, commit: CommitRecord): void
 }
 
 /** The state of the searches for one replica during one term as leader. */
@@ -86,7 +99,10 @@ export class ExpiryService {
       let nextMs = checkIntervalMs
       for (const replica of this.#options.source.replicas) {
         if (replica.isLeader && isServing(replica))
-          nextMs = Math.min(nextMs, readOrReport(replica, () => this.#check(replica)) ?? checkIntervalMs)
+          nextMs = Math.min(
+            nextMs,
+            readOrReport(replica, () => Math.min(this.#check(replica), this.#recover(replica))) ?? checkIntervalMs,
+          )
       }
       this.#scheduleCheck(Math.max(nextMs, minCheckIntervalMs))
     })
@@ -135,6 +151,24 @@ export class ExpiryService {
         current.isExpiring = false
       })
     return checkIntervalMs
+  }
+
+  /** Starts the recovery of overdue transactions. Returns the milliseconds until the next one is due. */
+  #recover(replica: ServedReplica): number {
+    const { recovery } = this.#options.transactions ?? {}
+    let nextMs = checkIntervalMs
+    for (const shard of this.#shardsOf(replica)) {
+      const record = replica.machine.locks.recordOf(shard)
+      if (record === undefined) continue
+      const timeMs = shardTimeMs(replica, shard)
+      const isDue = ({ dueMs }: { readonly dueMs: number }) => {
+        if (dueMs > timeMs) nextMs = Math.min(nextMs, dueMs - timeMs)
+        return dueMs <= timeMs
+      }
+      for (const part of record.parts.values()) if (isDue(part)) recovery?.recoverPart(shard, part)
+      for (const commit of record.commits.values()) if (isDue(commit)) recovery?.recoverCommit(shard, commit)
+    }
+    return nextMs
   }
 
   /** Any other failure (the node is closing, or the disk is broken) does no harm, because the next search starts over. */
@@ -217,11 +251,33 @@ export class ExpiryService {
           items.push({ kind, shard, sinceMs: lease.sinceMs, ttlMs: lease.ttlMs, id: fromLatin1(id) })
       }
       if (items.length < maxItemsPerEntry) continue
-      if (!(await propose(replica, items))) return null
+      if (!(await this.#expire(replica, shard, items))) return null
       items = []
     }
     if (!this.#isStillLeader(replica, leadership)) return null
-    return items.length === 0 || (await propose(replica, items)) ? nextMs : null
+    return items.length === 0 || (await this.#expire(replica, shard, items)) ? nextMs : null
+  }
+
+  /**
+   * Proposes the expiry of keys and leases of a shard, after a short wait if some are locked. Those that are still
+   * locked are skipped by the state machine, and found again by the next check.
+   */
+  #expire(replica: ServedReplica, shard: number, items: readonly ExpiryItem[]): Promise<boolean> {
+    const { contention } = this.#options.transactions ?? {}
+    const { locks } = replica.machine
+    if (contention === undefined || !locks.hasAny(shard)) return propose(replica, items)
+    const accesses = items.map(({ kind, id }) =>
+      kind === ExpiryKind.lease ? locks.accessOfLease(shard, toLatin1(id)) : accessOf([], [toLatin1(id)]),
+    )
+    const all = { reads: [], writes: accesses.flatMap(({ writes }) => writes), ranges: [] }
+    return new Promise((resolve) =>
+      contention.awaitWritable(
+        replica,
+        [all],
+        () => locks.find([shard], all),
+        (endClaim) => resolve(propose(replica, items).finally(() => endClaim(true))),
+      ),
+    )
   }
 
   #isStillLeader(replica: ServedReplica, { term }: Leadership): boolean {

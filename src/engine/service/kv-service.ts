@@ -14,16 +14,28 @@
  * 6. Each request gets exactly one reply. The bytes of requests in flight are limited over all groups of the node,
  *    except that the meta group is always served. Each group also has its own limit.
  * 7. No result leaves a replica whose state is known to be corrupt, unless it is the last copy (corrupt-replica.ts).
+ * 8. Only a stale read returns a key that a prepared transaction will write, because it may have committed already.
+ *    Other reads wait for the lock (contention.ts).
  */
 
 import { inBackground } from '../../base/background.js'
+import { fromLatin1, toLatin1 } from '../../base/bytes.js'
 import { Reader, Writer } from '../../base/codec.js'
 import { CorruptionError } from '../../base/errors.js'
 import { RecentSleep } from '../../base/held-time.js'
+import { transactionProtocolVersion } from '../../base/protocol.js'
 import type { Runtime } from '../../base/runtime.js'
 import type { Assent } from '../../raft/types.js'
 import { Channel, type MessengerFace, type Sender } from '../../transport/rpc/messenger.js'
-import { checkBatch, metaGroup, metaShard, stampEntry } from '../kv/codec/command.js'
+import {
+  type CommandInBatch,
+  CommandStatus,
+  CommandType,
+  checkBatch,
+  metaGroup,
+  metaShard,
+  stampEntry,
+} from '../kv/codec/command.js'
 import type { Refusal } from '../kv/codec/kv-protocol.js'
 import {
   Consistency,
@@ -43,15 +55,18 @@ import {
   writeOwners,
   writeResults,
 } from '../kv/codec/kv-protocol.js'
+import { encodeClaimResponse, encodeVerdict, readClaim, readValidation } from '../kv/codec/transaction-protocol.js'
 import type { Limits } from '../kv/limits.js'
 import { servedShards } from '../machine/moves.js'
 import type { Page } from '../machine/page-content.js'
 import type { UnfinishedRead } from '../machine/page-reader.js'
 import { currentOwner, OwnershipPhase } from '../machine/records/shard-ownership.js'
 import type { ValueRecord } from '../machine/records/value-record.js'
+import type { Lock } from '../machine/transactions/key-locks.js'
 import { refusedParts, withScopedList } from './access.js'
+import { Contention, type EndClaim } from './contention.js'
 import { findUnreadable, isFit, readOrReport, replyCorrupt } from './corrupt-replica.js'
-import { ReplyCause } from './reply-cause.js'
+import { encodeLocked, ReplyCause } from './reply-cause.js'
 import type { ReadReply, ReplicaSource, ServedReplica } from './served-replica.js'
 import { WatchService } from './watch-service.js'
 
@@ -102,6 +117,8 @@ interface ReadResponse {
 interface PageRead {
   readonly appliedIndex: number
   readonly page: Promise<Page | UnfinishedRead | CorruptionError | null>
+  /** Whether the page ends before a key that is locked. */
+  readonly isTruncated: boolean
 }
 
 export interface KvServiceOptions {
@@ -126,6 +143,7 @@ export interface KvServiceOptions {
 }
 
 export class KvService {
+  readonly contention: Contention
   readonly #options: KvServiceOptions
   readonly #replyWriter = new Writer(4096)
   readonly #maxBytesInFlight: number
@@ -141,6 +159,7 @@ export class KvService {
     this.#options = options
     this.#maxBytesInFlight = options.maxBytesInFlight ?? defaultMaxBytesInFlight
     const { ownership, runtime, maxPolls = defaultMaxPolls, historyKeepMs = defaultHistoryKeepMs } = options
+    this.contention = new Contention(runtime)
     this.#sleep = new RecentSleep(runtime)
     this.#watches = new WatchService({
       runtime,
@@ -204,6 +223,8 @@ export class KvService {
       else if (kind === RequestKind.read) this.#read(replica, payload, head, finish)
       else if (kind === RequestKind.scan) this.#scan(replica, payload, head, finish)
       else if (kind === RequestKind.ttl) this.#readTtl(replica, payload, head, finish)
+      else if (kind === RequestKind.validate) this.#validate(replica, payload, head, finish)
+      else if (kind === RequestKind.claim) this.#claim(replica, payload, head, finish)
       else if (kind === RequestKind.watch)
         this.#watches.poll(replica, payload, finish, (positions, retry) =>
           this.#ownsAll(replica, positions, head, finish, retry),
@@ -316,6 +337,9 @@ export class KvService {
   #write(replica: ServedReplica, payload: Uint8Array, head: RequestHead, reply: ReplyTo): void {
     const { ownership, limits, runtime } = this.#options
     const { commands } = checkBatch(payload, ownership.shards, limits)
+    // The client may have learned of the cluster's new version before this node.
+    if (ownership.protocolVersion < transactionProtocolVersion && commands.some(isStep))
+      return reply(ReplyStatus.overloaded, emptyBody)
     if (this.#waitsForMove(replica, commands, head, () => this.#write(replica, payload, head, reply))) return
     const owners = this.#ownersOf(replica, commands)
     if (owners !== null) {
@@ -329,18 +353,85 @@ export class KvService {
     if (unreadable >= 0) return replyCorrupt(replica, reply, unreadable)
     const { delays } = replica.machine.moves
     const delayMs = delays.size === 0 ? 0 : Math.max(...commands.map(({ shard }) => delays.get(shard) ?? 0))
-    if (delayMs === 0) this.#propose(replica, payload, reply)
-    else runtime.schedule(delayMs, () => this.#propose(replica, payload, reply))
+    if (delayMs > 0) runtime.schedule(delayMs, () => this.#propose(replica, payload, commands, reply))
+    else if (!this.#waitsForLocks(replica, payload, commands, reply)) this.#propose(replica, payload, commands, reply)
   }
 
-  #propose(replica: ServedReplica, payload: Uint8Array, reply: ReplyTo): void {
+  /**
+   * Parks a batch until its keys are unlocked, and returns whether it did. A batch in which any command can proceed is
+   * not parked: the state machine refuses the others, and their client sends them again separately.
+   */
+  #waitsForLocks(
+    replica: ServedReplica,
+    payload: Uint8Array,
+    commands: readonly CommandInBatch[],
+    reply: ReplyTo,
+  ): boolean {
+    const { locks } = replica.machine
+    if (!readOrReport(replica, () => commands.every((command) => locks.findForCommand(command)))) return false
+    this.contention.awaitWritable(
+      replica,
+      commands.map((command) => locks.accessOf(command)),
+      () => firstLock(commands, (command) => locks.findForCommand(command)),
+      (endClaim) => this.#propose(replica, payload, commands, reply, endClaim),
+    )
+    return true
+  }
+
+  #propose(
+    replica: ServedReplica,
+    payload: Uint8Array,
+    commands: readonly CommandInBatch[],
+    reply: ReplyTo,
+    endClaim?: EndClaim,
+  ): void {
+    const { machine, group } = replica
+    // The state machine knows the owner of a shard only once the shard has moved.
+    const hasEverOwned = (shard: number) =>
+      machine.ownershipOf(shard) !== null || this.#options.ownership.groupOf(shard) === group
+    for (const command of commands) if (isStep(command)) this.contention.mark(replica, command, hasEverOwned)
     stampEntry(payload, replica.logTimeMs())
     replica.propose(payload, (results, refusal) => {
+      endClaim?.(!results?.some(({ status }) => status === CommandStatus.again))
       if (results === null) return refuse(replica, refusal!, reply)
       const writer = new Writer(results.length * 12 + 16)
-      writeResults(writer, { results, timeMs: replica.machine.timeMs }, maxReplyBytes)
+      writeResults(writer, { results, timeMs: machine.timeMs }, maxReplyBytes)
       reply(ReplyStatus.done, writer.view())
     })
+  }
+
+  #checkShards(shards: readonly number[]): { readonly shard: number }[] {
+    const count = this.#options.ownership.shards
+    if (shards.length > count || shards.some((shard) => shard >= count))
+      throw new CorruptionError(
+        `The request names a shard that does not exist; the store has ${count} shards`,
+        'MALFORMED',
+      )
+    return shards.map((shard) => ({ shard }))
+  }
+
+  #validate(replica: ServedReplica, payload: Uint8Array, head: RequestHead, reply: ReplyTo): void {
+    const validation = readValidation(payload)
+    const shards = this.#checkShards(validation.shards)
+    if (shards.length === 0) throw new CorruptionError('The validation names no shard', 'MALFORMED')
+    const retry = () => this.#validate(replica, payload, head, reply)
+    this.#whenReadable(replica, head, (refusal) => {
+      if (refusal !== null) return refuse(replica, refusal, reply)
+      if (!this.#ownsAll(replica, shards, head, reply, retry)) return
+      const verdict = readOrReport(replica, () => encodeVerdict(replica.machine.transactions.validate(validation)))
+      if (verdict === null) replyCorrupt(replica, reply)
+      else reply(ReplyStatus.done, verdict)
+    })
+  }
+
+  #claim(replica: ServedReplica, payload: Uint8Array, head: RequestHead, reply: ReplyTo): void {
+    if (replica.stopped) return refuse(replica, 'stopped', reply)
+    const request = readClaim(payload)
+    const retry = () => this.#claim(replica, payload, head, reply)
+    if (!this.#ownsAll(replica, this.#checkShards(request.shards), head, reply, retry)) return
+    this.contention.claim(replica, request, payload.length, (response) =>
+      reply(ReplyStatus.done, encodeClaimResponse(response)),
+    )
   }
 
   /** Calls `ready` when the replica's state is recent enough for the read's consistency level. */
@@ -369,26 +460,57 @@ export class KvService {
       hasReplied = true
       if (speculative !== null) this.#speculativeBytes -= speculative.body.length
       if (refusal !== null) return refuse(replica, refusal, reply)
-      const response =
-        speculative !== null && speculative.appliedIndex >= index ? speculative : this.#lookUpAll(replica, keys)
-      if (typeof response === 'number') replyCorrupt(replica, reply, response)
-      else if (response.owners === null) reply(ReplyStatus.done, response.body)
-      else this.#redirect(replica, response.owners, head, reply, response.body)
+      if (speculative !== null && speculative.appliedIndex >= index)
+        this.#replyToRead(replica, speculative, head, reply)
+      else
+        this.#whenUnlocked(replica, keys, head, reply, () =>
+          this.#replyToRead(replica, this.#lookUpAll(replica, keys, head), head, reply),
+        )
     })
     // Read speculatively while the followers confirm leadership. The state is read after the request arrived, so the
     // result is valid if its applied index turns out to reach the confirmed index.
     if (hasReplied || this.#speculativeBytes >= maxSpeculativeBytes) return
     this.#options.runtime.defer(() => {
-      if (hasReplied || replica.stopped) return
-      const response = this.#lookUpAll(replica, keys)
+      if (hasReplied || replica.stopped || lockedParts(replica, keys, head)?.length !== 0) return
+      const response = this.#lookUpAll(replica, keys, head)
       if (typeof response === 'number') return
       speculative = response
       this.#speculativeBytes += response.body.length
     })
   }
 
+  #replyToRead(replica: ServedReplica, response: ReadResponse | number, head: RequestHead, reply: ReplyTo): void {
+    if (typeof response === 'number') replyCorrupt(replica, reply, response)
+    else if (response.owners === null) reply(ReplyStatus.done, response.body)
+    else this.#redirect(replica, response.owners, head, reply, response.body)
+  }
+
+  /**
+   * Calls `read` when no key is locked, or else replies which keys are. It waits only if all are locked, so that no read
+   * is delayed by another one that happens to be in the same request.
+   */
+  #whenUnlocked(
+    replica: ServedReplica,
+    keys: readonly ReadKey[],
+    head: RequestHead,
+    reply: ReplyTo,
+    read: () => void,
+  ): void {
+    const locked = lockedParts(replica, keys, head)
+    if (locked === null) return replyCorrupt(replica, reply)
+    if (locked.length === 0) return read()
+    const done = (isUnlocked: boolean) => (isUnlocked ? read() : reply(ReplyStatus.overloaded, encodeLocked(locked)))
+    if (locked.length < keys.length) return done(false)
+    const { locks } = replica.machine
+    this.contention.awaitUnlocked(
+      replica,
+      () => firstLock(keys, ({ shard, key }) => locks.findForRead(shard, key)),
+      done,
+    )
+  }
+
   /** Reads keys from the current state. Returns the position of a key whose record is corrupt, if any. */
-  #lookUpAll(replica: ServedReplica, keys: readonly ReadKey[]): ReadResponse | number {
+  #lookUpAll(replica: ServedReplica, keys: readonly ReadKey[], head: RequestHead): ReadResponse | number {
     const owners = this.#ownersOf(replica, keys)
     const found: (ValueRecord | undefined)[] = []
     let bytes = 0
@@ -403,6 +525,7 @@ export class KvService {
       if (record !== undefined) bytes += record.valueBytes
       found.push(record)
     }
+    if (head.consistency === Consistency.tracked && found.includes(undefined)) trackWrites(replica)
     const { appliedIndex } = replica
     const writer = new Writer(bytes + found.length * 24 + 8).varint(found.length)
     for (const record of found) writeRecord(writer, record)
@@ -417,30 +540,35 @@ export class KvService {
     if (!this.#ownsAll(replica, [target], head, reply, retry)) return
     this.#whenReadable(replica, head, (refusal) => {
       if (refusal !== null) return refuse(replica, refusal, reply)
-      if (!this.#ownsAll(replica, [target], head, reply, retry)) return
-      const { machine, appliedIndex } = replica
-      const untilMs = readOrReport(replica, () => machine.expiresAtMs(target.shard, target.key))
-      if (untilMs === null) return replyCorrupt(replica, reply)
-      const nowMs = replica.isLeader ? replica.logTimeMs() : machine.timeMs
-      reply(ReplyStatus.done, encodeTimeLeft({ leftMs: untilMs && Math.max(untilMs - nowMs, 0), appliedIndex }))
+      this.#whenUnlocked(replica, [target], head, reply, () => {
+        if (!this.#ownsAll(replica, [target], head, reply, retry)) return
+        const { machine, appliedIndex } = replica
+        const untilMs = readOrReport(replica, () => machine.expiresAtMs(target.shard, target.key))
+        if (untilMs === null) return replyCorrupt(replica, reply)
+        const nowMs = replica.isLeader ? replica.logTimeMs() : machine.timeMs
+        reply(ReplyStatus.done, encodeTimeLeft({ leftMs: untilMs && Math.max(untilMs - nowMs, 0), appliedIndex }))
+      })
     })
   }
 
   #scan(replica: ServedReplica, payload: Uint8Array, head: RequestHead, reply: ReplyTo): void {
     const request = readScanRequest(new Reader(payload))
-    if (request.shards?.some((shard) => shard >= this.#options.ownership.shards))
-      throw new CorruptionError(
-        `The scan names a shard that does not exist; the store has ${this.#options.ownership.shards} shards`,
-        'MALFORMED',
-      )
+    this.#checkShards(request.shards ?? [])
     const { gte, lt, reverse, form, shards } = request
     const maxEntries = Math.min(request.maxEntries, this.#options.limits.maxPageEntries)
     const maxBytes = Math.min(request.maxBytes, maxReplyBytes)
     this.#readPage(replica, { gte, lt, reverse, form, maxEntries, maxBytes, shards }, head, reply)
   }
 
-  #readPage(replica: ServedReplica, request: ScanRequest, head: RequestHead, reply: ReplyTo): void {
-    const retry = () => this.#readPage(replica, request, head, reply)
+  /** `firstIndex` is the applied index at which an earlier part of the request's range was found empty. */
+  #readPage(
+    replica: ServedReplica,
+    request: ScanRequest,
+    head: RequestHead,
+    reply: ReplyTo,
+    firstIndex?: number,
+  ): void {
+    const retry = () => this.#readPage(replica, request, head, reply, firstIndex)
     if (this.#scans >= maxScans) {
       if (this.#waitingScans.length < maxWaitingScans) this.#waitingScans.push(retry)
       else reply(ReplyStatus.overloaded, emptyBody)
@@ -456,32 +584,67 @@ export class KvService {
       let read: PageRead | null = null
       if (refusal !== null) refuse(replica, refusal, reply)
       else if (speculative !== null && speculative.appliedIndex >= index) read = speculative
-      else if (this.#ownsAll(replica, requested, head, reply, retry)) read = this.#startPage(replica, request)
+      else if (this.#ownsAll(replica, requested, head, reply, retry)) read = this.#startPage(replica, request, head)
       if (read === null) return this.#endScan()
-      const { appliedIndex, page } = read
+      const { page, isTruncated } = read
+      // A transaction must validate its range from the earliest state that it has seen any of.
+      const appliedIndex =
+        head.consistency === Consistency.tracked ? (firstIndex ?? read.appliedIndex) : read.appliedIndex
       const replied = page.then((found) => {
         if (found === null) reply(ReplyStatus.stopped, emptyBody)
         else if (found instanceof CorruptionError) {
           replica.reportCorruption(found)
           replyCorrupt(replica, reply)
-        } else if ('rest' in found) this.#readPage(replica, found.rest, head, reply)
-        else reply(ReplyStatus.done, encodeScanPage(found, appliedIndex))
+        } else if ('rest' in found) {
+          const rest = request.reverse ? { ...request, lt: found.rest.lt } : { ...request, gte: found.rest.gte }
+          this.#readPage(replica, rest, head, reply, appliedIndex)
+        } else if (!isTruncated) reply(ReplyStatus.done, encodeScanPage(found, appliedIndex))
+        else if (found.count > 0) reply(ReplyStatus.done, encodeScanPage({ ...found, more: true }, appliedIndex))
+        else this.#awaitFirstKey(replica, request, reply, retry)
         this.#endScan()
       })
       inBackground(replied)
     })
     // As in `#read`, the page is read while the followers confirm leadership.
-    if (!isAnswered && replica.isCurrent) speculative = this.#startPage(replica, request)
+    if (!isAnswered && replica.isCurrent) speculative = this.#startPage(replica, request, head)
   }
 
-  #startPage(replica: ServedReplica, request: ScanRequest): PageRead {
-    const { ownership } = this.#options
-    const { appliedIndex, machine, group } = replica
-    const shards = request.shards ?? servedShards(machine, ownership.shardsOf(group))
-    const page = machine.pages
-      .read(shards, ownership.shards, request)
-      .catch((error: unknown) => (error instanceof CorruptionError ? error : null))
-    return { appliedIndex, page }
+  /** An empty page would end the scan, so a scan whose first key is locked waits for that lock. */
+  #awaitFirstKey(replica: ServedReplica, request: ScanRequest, reply: ReplyTo, retry: () => void): void {
+    let awaited: Lock | undefined
+    const find = () => {
+      const lock = this.#firstLockIn(replica, request)
+      awaited ??= lock
+      return lock?.holder === awaited?.holder ? lock : undefined
+    }
+    this.contention.awaitUnlocked(replica, find, (isUnlocked) =>
+      isUnlocked ? retry() : reply(ReplyStatus.overloaded, encodeLocked([0])),
+    )
+  }
+
+  #shardsOf({ machine, group }: ServedReplica, request: ScanRequest): readonly number[] {
+    return request.shards ?? servedShards(machine, this.#options.ownership.shardsOf(group))
+  }
+
+  #firstLockIn(replica: ServedReplica, request: ScanRequest): Lock | undefined {
+    const { locks } = replica.machine
+    const shards = this.#shardsOf(replica, request).filter((shard) => locks.hasAny(shard))
+    if (shards.length === 0) return undefined
+    const { gte, lt, reverse } = request
+    return locks.findForScan(shards, { gte: toLatin1(gte), lt: lt && toLatin1(lt) }, reverse)
+  }
+
+  #startPage(replica: ServedReplica, request: ScanRequest, { consistency }: RequestHead): PageRead {
+    const { appliedIndex, machine } = replica
+    if (consistency === Consistency.tracked) trackWrites(replica)
+    let lock: Lock | undefined
+    const read = async () => {
+      lock = consistency === Consistency.stale ? undefined : this.#firstLockIn(replica, request)
+      const unlocked = lock === undefined ? request : endingBefore(request, lock.name)
+      return machine.pages.read(this.#shardsOf(replica, request), this.#options.ownership.shards, unlocked)
+    }
+    const page = read().catch((error: unknown) => (error instanceof CorruptionError ? error : null))
+    return { appliedIndex, page, isTruncated: lock !== undefined }
   }
 
   /** Starts waiting scans. A scan that is refused ends during this call, which must not recurse. */
@@ -492,6 +655,36 @@ export class KvService {
     while (this.#scans < maxScans && this.#waitingScans.length > 0) this.#waitingScans.shift()!()
     this.#isStartingScans = false
   }
+}
+
+const isStep = ({ type }: CommandInBatch): boolean => type === CommandType.step
+
+function firstLock<Part>(parts: readonly Part[], find: (part: Part) => Lock | undefined): Lock | undefined {
+  for (const part of parts) {
+    const lock = find(part)
+    if (lock !== undefined) return lock
+  }
+  return undefined
+}
+
+/** Returns the positions of the keys that a read must wait for, or null if the state is corrupt. */
+function lockedParts(replica: ServedReplica, keys: readonly ReadKey[], { consistency }: RequestHead): number[] | null {
+  if (consistency === Consistency.stale) return []
+  return readOrReport(replica, () => {
+    const locked: number[] = []
+    for (let part = 0; part < keys.length; part++)
+      if (replica.machine.locks.findForRead(keys[part]!.shard, keys[part]!.key)) locked.push(part)
+    return locked
+  })
+}
+
+function endingBefore(request: ScanRequest, name: string): ScanRequest {
+  return request.reverse ? { ...request, gte: fromLatin1(`${name}\0`) } : { ...request, lt: fromLatin1(name) }
+}
+
+function trackWrites(replica: ServedReplica): void {
+  const { machine, appliedIndex } = replica
+  machine.recentWrites.track(appliedIndex, replica.isLeader ? replica.logTimeMs() : machine.timeMs)
 }
 
 /** Like `writeReadResult`, but without copying the value first. */

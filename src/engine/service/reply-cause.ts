@@ -2,14 +2,18 @@
  * The optional payload of the replies `overloaded`, `stopped` and `wrongGroup`: one byte that says why the node did not
  * serve the request. Clients that do not know it can ignore it, and retry the request.
  */
+
 import { type Reader, Writer } from '../../base/codec.js'
 import { CorruptionError } from '../../base/errors.js'
+import { encodePartIndexes } from '../kv/codec/kv-protocol.js'
 
 export const ReplyCause = {
   restoring: 1,
   corrupt: 2,
   /** The request needs a corrupt record, and no other replica has it. Details follow (`readUnreadable`). */
   unreadable: 3,
+  /** A transaction has locked keys of a read. Their positions in the request follow (`readPartIndexes`). */
+  locked: 4,
 } as const
 export type ReplyCause = (typeof ReplyCause)[keyof typeof ReplyCause]
 
@@ -28,6 +32,10 @@ export function encodeUnreadable({ message, key }: CorruptionError, part: number
   const writer = new Writer(256).u8(ReplyCause.unreadable).varint(part === undefined ? 0 : part + 1)
   writer.text(message)
   return (key === undefined ? writer : writer.bytes(key)).finish()
+}
+
+export function encodeLocked(parts: readonly number[]): Uint8Array {
+  return new Writer(64).u8(ReplyCause.locked).raw(encodePartIndexes(parts)).view()
 }
 
 /** Reads what follows the cause `unreadable`. */

@@ -99,7 +99,7 @@ export class Attempts {
       // Attempts that were sent before the last increase do not increase the multiplier again.
       if (timeoutMultiplier === route.timeoutMultiplier)
         route.timeoutMultiplier = Math.min(timeoutMultiplier * 2, maxTimeoutMultiplier)
-      if (isStale || kind === RequestKind.time || kind === RequestKind.watch) continue
+      if (isStale || kind === RequestKind.time || kind === RequestKind.watch || kind === RequestKind.claim) continue
       attempt.isLate = true
       attempt.expiresMs = nowMs + lateReplyWindowMs
       this.#attempts.set(attempt.requestId, attempt)

@@ -4,11 +4,14 @@
  * Invariants:
  * 1. A request is limited in operations and in bytes. A single larger operation is sent alone.
  * 2. All writes of a request have the same session start.
- * 3. Operations on the same shard keep their order.
+ * 3. Operations on the same shard keep their order, except that one that has met a lock may be overtaken.
  */
+import { toLatin1 } from '../../base/bytes.js'
 import { type Operation, shardOfOperation, sizeOf } from './operations.js'
 
 const sessionStartOf = (operation: Operation): number => (operation.kind === 'write' ? operation.sessionStart : 0)
+
+const isBlocked = (operation: Operation): boolean => operation.isBlocked
 
 const maxOperationsPerRequest = 4096
 const maxBytesPerRequest = 512 * 1024
@@ -36,16 +39,20 @@ export function splitIntoRequests(
   return result
 }
 
-/** Puts the operations of each moving shard into a list of their own, so that they delay no other operation. */
-export function separateMoving(
+/**
+ * Puts the operations of each moving shard, and those that wait for a lock on each key, into a list of their own, so
+ * that they delay no other operation.
+ */
+export function separateWaiting(
   operations: readonly Operation[],
   movingShards: ReadonlySet<number>,
 ): readonly (readonly Operation[])[] {
-  if (movingShards.size === 0) return [operations]
-  const lists = new Map<number | null, Operation[]>()
+  if (movingShards.size === 0 && !operations.some(isBlocked)) return [operations]
+  const lists = new Map<string | number | null, Operation[]>()
   for (const operation of operations) {
     const shard = shardOfOperation(operation)
-    const key = shard !== null && movingShards.has(shard) ? shard : null
+    let key: string | number | null = shard !== null && movingShards.has(shard) ? shard : null
+    if (operation.isBlocked && 'key' in operation) key = `${shard} ${toLatin1(operation.key)}`
     const list = lists.get(key)
     if (list === undefined) lists.set(key, [operation])
     else list.push(operation)

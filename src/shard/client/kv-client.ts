@@ -11,7 +11,7 @@ import { asBuffer } from '../../base/bytes.js'
 import { ClosedError, InvalidArgumentError, RefusedError, UnavailableError } from '../../base/errors.js'
 import type { NodeId } from '../../base/node-id.js'
 import { checkOptions, noOptions, optionTable } from '../../base/options/options.js'
-import { type LinkedSignal, linkSignals, whenAborted } from '../../base/signals.js'
+import { whenAborted } from '../../base/signals.js'
 import {
   batchOf,
   checkCount,
@@ -27,6 +27,7 @@ import {
   valueBytes,
 } from '../../engine/kv/calls/kv-arguments.js'
 import {
+  type AwaitWithin,
   type ConvenienceOptions,
   getOrPut,
   keysOf,
@@ -36,7 +37,9 @@ import {
   withCopiedFence,
 } from '../../engine/kv/calls/kv-conveniences.js'
 import { LeaseHandle, type LeaseHandleOptions } from '../../engine/kv/calls/lease-handle.js'
+import { rangeOf } from '../../engine/kv/calls/ranges.js'
 import { clear, touch, updateMany } from '../../engine/kv/calls/store-calls.js'
+import { Turns } from '../../engine/kv/calls/turns.js'
 import { CommandType, encodeLeaseAction, metaShard } from '../../engine/kv/codec/command.js'
 import type { WantedLifetime } from '../../engine/kv/codec/expiry.js'
 import { encodeInteger } from '../../engine/kv/codec/integer.js'
@@ -78,7 +81,10 @@ import type {
 import type { Limits } from '../../engine/kv/limits.js'
 import { shardOf, shardOfRange } from '../../engine/kv/sharding.js'
 import type { ClearOptions, ManyUpdater, Store } from '../../engine/kv/store.js'
+import type { TransactionFunction, TransactionOptions } from '../../engine/kv/transaction.js'
+import { runTransaction } from '../../engine/kv/transactions/run-transaction.js'
 import { type ValueCodec, View } from '../../engine/kv/view.js'
+import type { TransactionRecovery } from '../../engine/service/expiry.js'
 import { OperationSender, type SenderOptions } from './operation-sender.js'
 import {
   JoinedError,
@@ -92,7 +98,8 @@ import {
   type WriteSpec,
 } from './operations.js'
 import { commonShard, keysIn } from './reshard.js'
-import { copyScanOptions, countGroups, rangeOf, type ScanSource, scanGroups } from './scan.js'
+import { copyScanOptions, countGroups, type ScanSource, scanGroups } from './scan.js'
+import { ClusterTransactions } from './transactions/cluster-transactions.js'
 import { keyRange, WatchStream } from './watch.js'
 import { WatchHub } from './watch-hub.js'
 
@@ -107,6 +114,8 @@ export class KvClient implements Store {
   readonly #sender: OperationSender
   readonly #closing = new AbortController()
   readonly #watches: WatchHub
+  readonly #turns: Turns
+  readonly #transactions: ClusterTransactions
   /** Resolves when the node has joined its cluster, and rejects if it never will. */
   readonly #joined = createDeferred()
 
@@ -122,6 +131,16 @@ export class KvClient implements Store {
       checkPermission: (range) => this.#checkPermission(range),
     })
     router.onMove(() => this.#watches.reassign())
+    this.#turns = new Turns(runtime)
+    this.#transactions = new ClusterTransactions({
+      ...{ ...options, owner: this, sender: this.#sender, awaitWithin: this.#awaitWithin },
+      shardsByGroup: (range, shards) => this.#shardsByGroup(range, shards),
+    })
+  }
+
+  /** Finishes the transactions of other clients, on behalf of the groups that this node leads. */
+  get recovery(): TransactionRecovery {
+    return this.#transactions.resolver
   }
 
   async #checkPermission({ gte, lt }: KeyRange): Promise<RefusedError | null> {
@@ -279,6 +298,14 @@ export class KvClient implements Store {
     return updateMany(this.#conveniences, keys, change, options)
   }
 
+  async transaction<Result>(
+    run: TransactionFunction<Result>,
+    options: TransactionOptions = noOptions,
+  ): Promise<Result> {
+    this.#closing.signal.throwIfAborted()
+    return runTransaction(this.#transactions, run, options)
+  }
+
   touch(key: KeyLike, options: FenceOptions & LifetimeOptions = noOptions): Promise<boolean> {
     return touch(this.#conveniences, key, options)
   }
@@ -347,33 +374,29 @@ export class KvClient implements Store {
   get #conveniences(): ConvenienceOptions {
     const { runtime, requestTimeoutMs, router, limits } = this.#options
     const check: ConvenienceOptions['check'] = (request, spec) => checkTxn(request, spec, this, router.shards, limits)
-    return { kv: this, runtime, requestTimeoutMs, check, awaitCallback: this.#awaitCallback }
+    return { kv: this, runtime, requestTimeoutMs, check, awaitWithin: this.#awaitWithin, turns: this.#turns }
   }
 
-  /**
-   * Waits for the result of a caller's callback until the deadline passes, the signal aborts or the client closes. The
-   * promise always gets a rejection handler, because it may fail after the wait has ended.
-   */
-  readonly #awaitCallback: NonNullable<ConvenienceOptions['awaitCallback']> = (pending, next) =>
+  /** The promise always gets a rejection handler, because it may fail after the wait has ended. */
+  readonly #awaitWithin: AwaitWithin = (pending, next, what) =>
     new Promise((resolve, reject) => {
       const { runtime, requestTimeoutMs } = this.#options
-      let linked: LinkedSignal | undefined
-      pending.then(
-        (value) => {
-          linked?.release()
-          resolve(value)
-        },
-        (error: unknown) => {
-          linked?.release()
-          reject(error)
-        },
-      )
+      const cleanups: (() => void)[] = []
+      const ending =
+        <Value>(settle: (value: Value) => void) =>
+        (value: Value) => {
+          for (const cleanup of cleanups.splice(0)) cleanup()
+          settle(value)
+        }
+      const fail = ending(reject)
+      pending.then(ending(resolve), fail)
       const { timeoutMs = requestTimeoutMs, signal } = next()
-      const reason = () => new UnavailableError('The deadline passed before the callback returned a value', 'TIMEOUT')
-      linked = linkSignals([signal, this.#closing.signal], { runtime, timeoutMs, reason })
-      const { signal: stop } = linked
-      if (stop.aborted) reject(stop.reason)
-      else whenAborted(stop, () => reject(stop.reason))
+      for (const each of [signal, this.#closing.signal]) {
+        if (each?.aborted) return fail(each.reason)
+        if (each !== undefined) cleanups.push(whenAborted(each, () => fail(each.reason)))
+      }
+      const onTimeout = () => fail(new UnavailableError(`The deadline passed before ${what}`, 'TIMEOUT'))
+      if (Number.isFinite(timeoutMs)) cleanups.push(runtime.schedule(timeoutMs, onTimeout))
     })
 
   watch(rawOptions: WatchOptions = noOptions): Watch {
@@ -515,6 +538,7 @@ export class KvClient implements Store {
    */
   close(cause?: unknown): void {
     this.#sender.close(cause)
+    this.#transactions.resolver.close()
     const closed = new ClosedError('The node is closed', cause === undefined ? {} : { cause })
     this.#closing.abort(closed)
     this.#joined.reject(closed)
@@ -547,7 +571,7 @@ function queryOptionsOf(group: number, options: ReadOptions): QueryOptions {
 }
 
 function consistencyOf({ consistency = 'linearizable' }: ReadOptions): Consistency {
-  if (!Object.hasOwn(Consistency, consistency)) {
+  if (consistency !== 'linearizable' && consistency !== 'lease' && consistency !== 'stale') {
     throw new InvalidArgumentError(
       `Expected \`consistency\` to be linearizable, lease or stale, got ${JSON.stringify(consistency)}`,
     )

@@ -16,15 +16,22 @@ import type { NodeId } from '../../base/node-id.js'
 import type { Cancel, Runtime } from '../../base/runtime.js'
 import { CommandType } from '../../engine/kv/codec/command.js'
 import { Consistency, type ReplyStatus, RequestKind, writeRequestHead } from '../../engine/kv/codec/kv-protocol.js'
+import { claimPollMs } from '../../engine/kv/codec/transaction-protocol.js'
 import type { WaitOptions } from '../../engine/kv/kv.js'
 import type { KvService } from '../../engine/service/kv-service.js'
 import { Channel, type MessengerFace } from '../../transport/rpc/messenger.js'
 import type { Router } from '../router.js'
 import { type Attempt, Attempts } from './attempts.js'
-import { separateMoving, splitIntoRequests } from './batching.js'
+import { separateWaiting, splitIntoRequests } from './batching.js'
 import { ClientSession } from './client-session.js'
 import { GroupRoute } from './group-route.js'
-import { type BaseOperation, type Operation, ShardsMovedError, type WriteOperation } from './operations.js'
+import {
+  type BaseOperation,
+  type Operation,
+  ShardsMovedError,
+  type SingleOperation,
+  type WriteOperation,
+} from './operations.js'
 import { type PendingLimits, PendingOperations } from './pending-operations.js'
 import { type QueryKind, writeQuery } from './read-requests.js'
 import { ReplyHandler } from './reply-handler.js'
@@ -48,7 +55,13 @@ export interface SenderOptions extends PendingLimits {
 }
 
 const consistencies = Object.values(Consistency)
-const requestKinds = { scan: RequestKind.scan, watch: RequestKind.watch, ttl: RequestKind.ttl } as const
+const requestKinds = {
+  scan: RequestKind.scan,
+  watch: RequestKind.watch,
+  ttl: RequestKind.ttl,
+  validate: RequestKind.validate,
+  claim: RequestKind.claim,
+} as const
 /** The most bytes of writes in flight to one group. A larger request is still sent, but alone. */
 const maxBytesInFlight = 4 * 1024 * 1024
 /** The assumed minimum throughput. It extends the timeout of large writes, whose retries would slow everything down. */
@@ -97,7 +110,8 @@ export class OperationSender {
       requestTimeoutMs: options.requestTimeoutMs,
       maxWaitingOperations: options.maxWaitingOperations,
       maxWaitingBytes: options.maxWaitingBytes,
-      waitReason: ({ group }) => this.#waitReason(group),
+      waitReason: ({ group, isBlocked }) =>
+        isBlocked ? `a transaction has locked the key; ${this.#waitReason(group)}` : this.#waitReason(group),
     })
     this.#attempts = new Attempts(runtime)
     this.#replies = new ReplyHandler({
@@ -202,14 +216,14 @@ export class OperationSender {
       this.#sendRequest(route, RequestKind.write, operations, bytes)
     let full = false
     const others = leases.length === 0 ? writes : writes.filter((write) => !isLeaseWrite(write))
-    for (const { operations, bytes } of separateMoving(others, movingShards).flatMap(splitIntoRequests)) {
+    for (const { operations, bytes } of separateWaiting(others, movingShards).flatMap(splitIntoRequests)) {
       full ||= route.bytesInFlight > 0 && route.bytesInFlight + bytes > maxBytesInFlight
       if (full) for (const operation of operations) route.add(operation)
       else this.#sendRequest(route, RequestKind.write, operations, bytes)
     }
     for (const consistency of consistencies) {
       const matching = reads.filter((read) => read.consistency === consistency)
-      for (const { operations } of separateMoving(matching, movingShards).flatMap(splitIntoRequests))
+      for (const { operations } of separateWaiting(matching, movingShards).flatMap(splitIntoRequests))
         this.#sendRequest(route, RequestKind.read, operations, 0, consistency)
     }
     for (const single of singles) {
@@ -220,11 +234,11 @@ export class OperationSender {
   }
 
   /**
-   * Whether a scan names a shard that is known to have moved. The old group may be down or removed, and never say so.
+   * Whether a request names a shard that is known to have moved. The old group may be down or removed, and never say so.
    */
-  #hasMoved(operation: Operation): boolean {
+  #hasMoved(operation: SingleOperation): boolean {
     const hasMoved = (shard: number) => this.#options.router.groupOf(shard) !== operation.group
-    return operation.kind === 'scan' && operation.request.shards?.some(hasMoved) === true
+    return 'shards' in operation.request && operation.request.shards?.some(hasMoved) === true
   }
 
   /** Moves the operations whose shard now belongs to another group to that group's route. */
@@ -250,7 +264,7 @@ export class OperationSender {
     const isStale = consistency === Consistency.stale
     const target = isStale ? route.anyMember(local?.nodeId) : route.target()
     const [first] = operations
-    const waitMs = first?.kind === 'watch' ? first.request.waitMs : 0
+    const waitMs = first?.kind === 'watch' ? first.request.waitMs : kind === RequestKind.claim ? claimPollMs : 0
     const requestId = this.#attempts.begin(
       { route, kind, isStale, operations, target, bytes },
       Math.max(attemptTimeoutMs * route.timeoutMultiplier, 2 * route.latencyMs) + waitMs + bytes / minBytesPerMs,
@@ -266,7 +280,7 @@ export class OperationSender {
       local.service.handle(head, payload, (status, body) => this.#replies.receive(requestId, status, new Reader(body)))
       return
     }
-    const isRead = kind !== RequestKind.write && kind !== RequestKind.watch
+    const isRead = kind !== RequestKind.write && kind !== RequestKind.watch && kind !== RequestKind.claim
     const assent = isRead && !isStale ? local?.service.assent(route.group) : undefined
     writeRequestHead(writer, { requestId, kind, consistency, group: route.group, assent })
     this.#encode(kind, operations)

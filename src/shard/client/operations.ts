@@ -2,6 +2,7 @@
  * The operations of the KV client and their errors. An operation represents one pending call. It settles exactly once:
  * with its result, at its deadline, when its signal aborts, or when the client closes.
  */
+
 import {
   ConditionFailedError,
   InvalidArgumentError,
@@ -18,9 +19,11 @@ import {
   CommandStatus,
   CommandType,
 } from '../../engine/kv/codec/command.js'
+import { actionOf, StepAction } from '../../engine/kv/codec/commit-step.js'
 import { maxLeaseKeys, type WantedLifetime } from '../../engine/kv/codec/expiry.js'
 import type { Consistency, ReadKey, ReadResult, ScanPage, ScanRequest } from '../../engine/kv/codec/kv-protocol.js'
 import { maxResultBytes, readTransaction, StepKind } from '../../engine/kv/codec/transaction.js'
+import type { ClaimResponse } from '../../engine/kv/codec/transaction-protocol.js'
 import type { WatchPage, WatchRequest } from '../../engine/kv/codec/watch-protocol.js'
 import type { ReadOptions, WaitOptions } from '../../engine/kv/kv.js'
 
@@ -37,6 +40,8 @@ export abstract class BaseOperation<Result> {
   settled = false
   /** Whether the operation has been sent, and may therefore take effect without a reply. */
   uncertain = false
+  /** Whether it has met a lock. It is then sent apart from operations on other keys, and waits at the leader. */
+  isBlocked = false
   /** Stops listening to the caller's signal. */
   detach: (() => void) | null = null
   /** The operation that has replaced this one under a new sequence number. */
@@ -149,7 +154,23 @@ export class TtlOperation extends SingleQuery<ReadKey, number | undefined> {
   readonly kind = 'ttl'
 }
 
-export type SingleOperation = ScanOperation | WatchOperation | TtlOperation
+/** An encoded request of a transaction, and the shards that it concerns. */
+export interface TransactionRequest {
+  readonly shards: readonly number[]
+  readonly payload: Uint8Array
+}
+
+/** Validates a transaction's reads in one group. The result is null, or the key that has changed. */
+export class ValidateOperation extends SingleQuery<TransactionRequest, string | null> {
+  readonly kind = 'validate'
+}
+
+/** Claims a transaction's keys in one group. It is a long poll. */
+export class ClaimOperation extends SingleQuery<TransactionRequest, ClaimResponse> {
+  readonly kind = 'claim'
+}
+
+export type SingleOperation = ScanOperation | WatchOperation | TtlOperation | ValidateOperation | ClaimOperation
 export type Operation = WriteOperation | ReadOperation | SingleOperation
 
 /** Estimates the number of bytes that an operation adds to a request. */
@@ -161,6 +182,8 @@ export function sizeOf(operation: Operation): number {
 /** Whether an operation has been sent and may have modified data. */
 export function isUncertain(operation: Operation): boolean {
   if (operation.kind !== 'write' || !operation.uncertain) return false
+  // A transaction takes effect only through its commit.
+  if (operation.type === CommandType.step) return actionOf(operation.value!) === StepAction.commit
   if (operation.type !== CommandType.transaction) return true
   return readTransaction(operation.value!).branches.some((steps) => steps.some(({ kind }) => kind !== StepKind.get))
 }
@@ -253,11 +276,9 @@ export function finishWrite(operation: WriteOperation, { status, version, revisi
         ),
       )
     case CommandStatus.leaseLost:
-      return operation.reject(new LeaseLostError('The lease has ended: create a new one'))
+      return operation.reject(leaseLostError())
     case CommandStatus.leaseFull:
-      return operation.reject(
-        new InvalidArgumentError(`A lease can have at most ${maxLeaseKeys} keys in one shard`, 'LEASE_FULL'),
-      )
+      return operation.reject(leaseFullError())
     case CommandStatus.again:
     case CommandStatus.moved:
       throw new Error(`A write with status ${status} must be retried, and has no result`)
@@ -271,13 +292,21 @@ export function finishWrite(operation: WriteOperation, { status, version, revisi
   }
 }
 
+export function leaseLostError(): LeaseLostError {
+  return new LeaseLostError('The lease has ended: create a new one')
+}
+
+export function leaseFullError(): InvalidArgumentError {
+  return new InvalidArgumentError(`A lease can have at most ${maxLeaseKeys} keys in one shard`, 'LEASE_FULL')
+}
+
 /** Returns the shard of an operation, or null if it spans several shards. */
 export function shardOfOperation(operation: Operation): number | null {
   if (operation.kind === 'write' || operation.kind === 'read') return operation.shard
   return operation.kind === 'ttl' ? operation.request.shard : null
 }
 
-/** A shard of a scan or watch request has moved. The caller must split the request among the new owners. */
+/** A shard of a request that names several has moved. The caller must split the request among the new owners. */
 export class ShardsMovedError extends Error {}
 
 /**

@@ -1,4 +1,5 @@
-/** Encodes the requests and decodes the replies of queries: reads, scans, TTL reads and watch polls. */
+/** Encodes the requests and decodes the replies of queries: every request except writes. */
+
 import type { Reader, Writer } from '../../base/codec.js'
 import {
   RequestKind,
@@ -8,8 +9,16 @@ import {
   writeReadKeys,
   writeScanRequest,
 } from '../../engine/kv/codec/kv-protocol.js'
+import { readClaimResponse, readVerdict } from '../../engine/kv/codec/transaction-protocol.js'
 import { readWatchPage, writeWatchRequest } from '../../engine/kv/codec/watch-protocol.js'
-import type { Operation, ReadOperation, ScanOperation, TtlOperation, WatchOperation } from './operations.js'
+import type {
+  Operation,
+  ReadOperation,
+  ScanOperation,
+  TtlOperation,
+  ValidateOperation,
+  WatchOperation,
+} from './operations.js'
 
 /** Every kind of request except writes and the log time request, which has no body. */
 export type QueryKind = Exclude<RequestKind, typeof RequestKind.write | typeof RequestKind.time>
@@ -32,6 +41,9 @@ export function writeQuery(writer: Writer, kind: QueryKind, operations: readonly
       return writeReadKeys(writer, [(first as TtlOperation).request])
     case RequestKind.watch:
       return writeWatchRequest(writer, (first as WatchOperation).request)
+    case RequestKind.validate:
+    case RequestKind.claim:
+      return void writer.raw((first as ValidateOperation).request.payload)
     default:
       return kind satisfies never
   }
@@ -54,6 +66,10 @@ export function readQueryResults(reader: Reader, kind: QueryKind): QueryResults 
     }
     case RequestKind.watch:
       return { values: [readWatchPage(reader)], index: null }
+    case RequestKind.validate:
+      return { values: [readVerdict(reader)], index: null }
+    case RequestKind.claim:
+      return { values: [readClaimResponse(reader)], index: null }
     default:
       return kind satisfies never
   }

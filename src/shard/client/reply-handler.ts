@@ -11,7 +11,7 @@ import { asBuffer } from '../../base/bytes.js'
 import type { Reader } from '../../base/codec.js'
 import { CorruptionError, OverloadedError, QuorateError, RefusedError } from '../../base/errors.js'
 import { queueMicrotask, type Runtime } from '../../base/runtime.js'
-import { type CommandResult, CommandStatus } from '../../engine/kv/codec/command.js'
+import { type CommandResult, CommandStatus, lockedVersion } from '../../engine/kv/codec/command.js'
 import {
   ReplyStatus,
   RequestKind,
@@ -117,6 +117,11 @@ export class ReplyHandler {
     if (status === ReplyStatus.moved) return this.#onMoved(attempt, reader)
     const cause = statusesWithCause.has(status) && reader.remaining > 0 ? reader.u8() : undefined
     if (cause === ReplyCause.unreadable) return this.#onUnreadable(operations, reader)
+    if (cause === ReplyCause.locked) {
+      // Only these keys wait, so the route does not back off.
+      for (const part of readPartIndexes(reader)) if (part < operations.length) operations[part]!.isBlocked = true
+      return this.#options.retry(operations)
+    }
     const failure = describeCause(cause) ?? failureDescriptions[status]
     route.recordFailure(target, failure)
     if (attempt.isStale && status !== ReplyStatus.malformed && status !== ReplyStatus.notAllowed) {
@@ -262,6 +267,7 @@ export class ReplyHandler {
           (result.status === CommandStatus.expired && this.#session.handleExpired(operation, result))
         ) {
           if (operation.settled) continue
+          operation.isBlocked = result.status === CommandStatus.again && result.version === lockedVersion
           this.#options.retry([this.#pending.renew(operation)])
         } else if (this.#pending.settle(operation)) finishWrite(operation, result)
       }

@@ -3,7 +3,7 @@
  *
  * Invariant: the operation has never been sent, so no group has seen its old shard.
  */
-import { InvalidArgumentError } from '../../base/errors.js'
+import { crossShard } from '../../engine/kv/calls/kv-arguments.js'
 import { CommandType, metaShard } from '../../engine/kv/codec/command.js'
 import { readTransaction, type Transaction } from '../../engine/kv/codec/transaction.js'
 import { shardOf } from '../../engine/kv/sharding.js'
@@ -35,8 +35,5 @@ export function keysIn({ compares, branches }: Transaction): Uint8Array[] {
 export function commonShard(keys: readonly Uint8Array[], shards: number): number {
   const shard = shardOf(keys[0]!, shards)
   if (keys.every((key) => shardOf(key, shards) === shard)) return shard
-  throw new InvalidArgumentError(
-    `The keys of this write are in several of the cluster's ${shards} shards; give the keys a common tag in braces, like {order 7}/lines, to keep them in one shard`,
-    'CROSS_SHARD',
-  )
+  throw crossShard(`The keys of this write are in several of the cluster's ${shards} shards`)
 }

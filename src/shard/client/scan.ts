@@ -7,13 +7,13 @@
  * 2. A group's next page is requested only when its previous page is consumed, so memory holds one page per group.
  * 3. Each page is a consistent, linearizable view of its group. A scan as a whole is not a point-in-time snapshot.
  */
-import { commonLength, prefixEnd } from '../../base/bytes.js'
+import { commonLength } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
-import { copyBytes } from '../../engine/kv/calls/kv-arguments.js'
 import { copy } from '../../engine/kv/calls/kv-conveniences.js'
+import { keyAfter, limitOf, rangeOf } from '../../engine/kv/calls/ranges.js'
 import { type ScanEntry, ScanForm, type ScanPage, type ScanRequest } from '../../engine/kv/codec/kv-protocol.js'
 import type { KeyRange } from '../../engine/kv/codec/range-index.js'
-import type { KeyLike, KeyValue, ScanOptions } from '../../engine/kv/kv.js'
+import type { KeyValue, ScanOptions } from '../../engine/kv/kv.js'
 import type { Limits } from '../../engine/kv/limits.js'
 import { JoinedError, ShardsMovedError } from './operations.js'
 
@@ -24,23 +24,6 @@ const countEntries = 10_000
 type Page = Pick<ScanPage, 'entries' | 'count' | 'last' | 'more'>
 /** Shards, keyed by the group that owns them. */
 type ShardsByGroup = ReadonlyMap<number, readonly number[]>
-
-/** Combines the bounds of a scan into one half-open range. Throws InvalidArgumentError. */
-export function rangeOf(options: Pick<ScanOptions, 'prefix' | 'gt' | 'gte' | 'lt' | 'lte'>): KeyRange {
-  const { prefix, gt, gte, lt, lte } = options
-  let from = prefix === undefined ? noKey : bound(prefix)
-  let to = prefixEnd(from) ?? null
-  if (gte !== undefined) from = greater(from, bound(gte))
-  if (gt !== undefined) from = greater(from, keyAfter(bound(gt)))
-  if (lt !== undefined) to = smaller(to, bound(lt))
-  if (lte !== undefined) to = smaller(to, keyAfter(bound(lte)))
-  return { gte: from, lt: to }
-}
-
-const noKey: Buffer = Buffer.alloc(0)
-const greater = (one: Buffer, other: Buffer): Buffer => (one.compare(other) > 0 ? one : other)
-const smaller = (one: Buffer | null, other: Buffer): Buffer => (one !== null && one.compare(other) < 0 ? one : other)
-const bound = (key: KeyLike): Buffer => copyBytes(key, 'a bound')
 
 /**
  * Copies the options of a scan. Pages are requested after the call returns, when the caller may have changed the
@@ -65,11 +48,6 @@ export function copyScanOptions(options: ScanOptions, keysOnly = options.keysOnl
     signal,
     timeoutMs,
   } satisfies Record<keyof ScanOptions, unknown>
-}
-
-/** Returns the smallest key that is greater than this one. */
-export function keyAfter(key: Uint8Array): Buffer {
-  return Buffer.concat([key, Buffer.from([0])])
 }
 
 /** The settings that all pages of a scan share. */
@@ -187,10 +165,9 @@ function pagesOf(
   source: ScanSource,
   form: ScanForm,
 ): { pages: GroupPages[]; limit: number } | null {
-  const { limit = Number.POSITIVE_INFINITY, pageEntries, reverse = false } = options
+  const { pageEntries, reverse = false } = options
   const { maxPageEntries } = source.limits
-  if (!(typeof limit === 'number' && limit >= 0))
-    throw new InvalidArgumentError(`Expected \`limit\` to be a number of at least 0, got ${limit}`)
+  const limit = limitOf(options)
   if (pageEntries !== undefined && !(Number.isSafeInteger(pageEntries) && pageEntries >= 1))
     throw new InvalidArgumentError(`Expected \`pageEntries\` to be an integer of at least 1, got ${pageEntries}`)
   if (pageEntries !== undefined && pageEntries > maxPageEntries)
@@ -203,7 +180,7 @@ function pagesOf(
   const owners = [...source.shardsByGroup(range)]
   const plan = { source, reverse, form, pageEntries, shards: owners.reduce((sum, [, { length }]) => sum + length, 0) }
   const pages = owners.map(([group, shards]) => new GroupPages(plan, group, shards, range))
-  return { pages, limit: Math.floor(limit) }
+  return { pages, limit }
 }
 
 export async function* scanGroups(options: ScanOptions, source: ScanSource): AsyncGenerator<KeyValue, void, void> {

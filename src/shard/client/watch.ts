@@ -12,12 +12,12 @@
  */
 import { fromLatin1 } from '../../base/bytes.js'
 import { ClosedError, CompactedError, InvalidArgumentError, UnavailableError } from '../../base/errors.js'
+import { keyAfter } from '../../engine/kv/calls/ranges.js'
 import type { KeyRange } from '../../engine/kv/codec/range-index.js'
 import type { HistoryEvent, OldestPosition } from '../../engine/kv/codec/watch-protocol.js'
 import type { Watch, WatchEvent, WatchOptions } from '../../engine/kv/kv.js'
 import { shardOfRange } from '../../engine/kv/sharding.js'
 import { checkSignal, listenForAbort } from './operations.js'
-import { keyAfter } from './scan.js'
 import { badCursor, type Cursor, checkIssuer, decodeCursor, encodeCursor } from './watch-cursor.js'
 import type { WatchHub } from './watch-hub.js'
 import type { WatchSubscriber } from './watch-types.js'

@@ -146,9 +146,9 @@ export function fenceOf(
   return { key, revision: fence.revision }
 }
 
-function crossShard(what: string): InvalidArgumentError {
+export function crossShard(what: string): InvalidArgumentError {
   return new InvalidArgumentError(
-    `${what}; give the keys a common tag in braces, like {order 7}/lines, to keep them in one shard`,
+    `${what}; use \`kv.transaction()\`, which takes any keys, or give the keys a common tag in braces, like {order 7}/lines`,
     'CROSS_SHARD',
   )
 }
@@ -285,6 +285,6 @@ function shardOfTransaction(
     )
   const shard = shardOf(parts[0]!.key, shards)
   if (parts.some(({ key }) => shardOf(key, shards) !== shard))
-    throw crossShard('The keys are in several shards, but a transaction is atomic only within one shard')
+    throw crossShard('The keys are in several shards, but this call is atomic only within one shard')
   return shard
 }

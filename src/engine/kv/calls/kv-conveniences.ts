@@ -25,6 +25,7 @@ import type {
   WaitOptions,
   WriteResult,
 } from '../kv.js'
+import type { Turn, Turns } from './turns.js'
 
 /** What the composed calls need from a KV implementation. */
 export interface ConvenienceOptions {
@@ -37,12 +38,20 @@ export interface ConvenienceOptions {
    * of the key's current value.
    */
   readonly check?: (request: TxnRequest, options: FenceOptions) => void
-  /**
-   * Waits for the promise that a caller's function returned, until the call times out or is aborted, or the store
-   * closes.
-   */
-  readonly awaitCallback?: <Result>(promise: PromiseLike<Result>, next: () => WaitOptions) => Promise<Result>
+  readonly awaitWithin?: AwaitWithin
+  /** The queue of contending updates. Without it, they retry at once. */
+  readonly turns?: Turns | undefined
 }
+
+/**
+ * Waits for a promise until the call times out or is aborted, or the store closes. `what` completes the sentence "The
+ * deadline passed before".
+ */
+export type AwaitWithin = <Result>(
+  promise: PromiseLike<Result>,
+  next: () => WaitOptions,
+  what: string,
+) => Promise<Result>
 
 /** Returns a function that yields the options for each step of a call, so that all steps share one deadline. */
 export function stepOptions<Options extends WaitOptions>(
@@ -73,12 +82,38 @@ export function withCopiedFence<Options extends FenceOptions>(options: Options):
 
 /** Resolves to the result of a caller's function, waiting within the call's deadline if the result is a promise. */
 export async function resultOf<Result>(
-  { awaitCallback }: ConvenienceOptions,
+  { awaitWithin }: Pick<ConvenienceOptions, 'awaitWithin'>,
   result: Result | PromiseLike<Result>,
   next: () => WaitOptions,
 ): Promise<Result> {
   const isPending = typeof (result as PromiseLike<Result> | null | undefined)?.then === 'function'
-  return awaitCallback !== undefined && isPending ? awaitCallback(result as PromiseLike<Result>, next) : result
+  if (awaitWithin === undefined || !isPending) return result
+  return awaitWithin(result as PromiseLike<Result>, next, 'the callback returned a value')
+}
+
+/** The outcome of a compare-and-set: its result, or the current state if another caller wrote first. */
+export type Attempted<State, Result> = { readonly done: Result } | { readonly current: State }
+
+/** Repeats a compare-and-set of some keys until it succeeds. Calls that contend for a key take turns (turns.ts). */
+export async function repeatInTurns<State, Result>(
+  { turns, awaitWithin }: ConvenienceOptions,
+  keys: readonly KeyLike[],
+  next: () => WaitOptions,
+  read: () => Promise<State>,
+  attempt: (current: State) => Promise<Attempted<State, Result>>,
+): Promise<Result> {
+  let turn: Turn | undefined = turns?.isContended(keys) ? turns.join(keys) : undefined
+  try {
+    for (let lost: { readonly current: State } | undefined; ; turn ??= turns?.join(keys)) {
+      const waiting = turn?.wait()
+      if (waiting) await (awaitWithin?.(waiting, next, 'the earlier updates of the key had finished') ?? waiting)
+      const outcome = await attempt(waiting || lost === undefined ? await read() : lost.current)
+      if ('done' in outcome) return outcome.done
+      lost = outcome
+    }
+  } finally {
+    turn?.end()
+  }
 }
 
 /** Implements `KV.getOrPut`. */
@@ -127,17 +162,16 @@ export async function update(
   const next = stepOptions(context, withCopiedFence(options))
   const keyCopy = copy(key)
   context.check?.({ then: [{ put: keyCopy, value: '', ttlMs, lease }] }, options)
-  let current = await kv.get(keyCopy, next())
-  for (;;) {
+  const read = () => kv.get(keyCopy, next())
+  return repeatInTurns<KeyValue | undefined, KeyValue | undefined>(context, [keyCopy], next, read, async (current) => {
     const newValue = await resultOf(context, change(current), next)
-    if (newValue === undefined) return current
-    if (newValue === null && current === undefined) return undefined
+    if (newValue === undefined || (newValue === null && current === undefined)) return { done: current }
     const content = newValue === null ? null : toBytes(copy(newValue))
     const operation = content === null ? { delete: keyCopy } : { put: keyCopy, value: content, ttlMs, lease }
     const attempt = await tryWrite(kv, { key: keyCopy, revision: current?.revision ?? 0 }, operation, next)
-    if ('done' in attempt) return content === null ? undefined : entryOf(keyCopy, content, attempt.done as WriteResult)
-    current = attempt.current
-  }
+    if (!('done' in attempt)) return attempt
+    return { done: content === null ? undefined : entryOf(keyCopy, content, attempt.done as WriteResult) }
+  })
 }
 
 /** Writes a key if the condition holds. Otherwise it returns the key's current entry. */
@@ -146,7 +180,7 @@ async function tryWrite(
   condition: Compare,
   operation: BatchOperation,
   next: () => FenceOptions,
-): Promise<{ readonly done: TxnOperationResult } | { readonly current: KeyValue | undefined }> {
+): Promise<Attempted<KeyValue | undefined, TxnOperationResult>> {
   const { key } = condition
   try {
     const { succeeded, results } = await kv.txn({ if: [condition], then: [operation], else: [{ get: key }] }, next())

@@ -16,11 +16,14 @@ import {
   type ConvenienceOptions,
   copy,
   entryOf,
+  repeatInTurns,
   resultOf,
   stepOptions,
   update,
   withCopiedFence,
 } from './kv-conveniences.js'
+
+type Entries = (KeyValue | undefined)[]
 
 /** The maximum number of deletes that `clear` has in flight. */
 const clearConcurrency = 1000
@@ -55,7 +58,8 @@ export async function touch(
   key: KeyLike,
   options: FenceOptions & LifetimeOptions,
 ): Promise<boolean> {
-  return (await update(context, key, (current) => current?.value, options)) !== undefined
+  // It takes no turns, because it would then wait for the functions of other calls.
+  return (await update({ ...context, turns: undefined }, key, (current) => current?.value, options)) !== undefined
 }
 
 /** Implements `Store.updateMany`. */
@@ -85,30 +89,28 @@ export async function updateMany(
     options,
   )
   // Read in one transaction, so that `change` never sees a combination of values that did not exist.
-  let current = (await kv.txn({ then: gets }, next())).results as (KeyValue | undefined)[]
-  for (;;) {
+  const read = async () => (await kv.txn({ then: gets }, next())).results as Entries
+  return repeatInTurns<Entries, Entries>(context, keyCopies, next, read, async (current) => {
     const changes = await resultOf(context, change(current), next)
     checkArgument('the result of change', changes, list)
     if (changes.length !== keyCopies.length)
       throw new InvalidArgumentError(`Expected \`change\` to return ${keyCopies.length} values, got ${changes.length}`)
     const values = changes.map((value) => (value == null ? value : toBytes(copy(value))))
     const written = [...values.keys()].filter((at) => values[at] !== undefined)
-    if (written.length === 0) return current
+    if (written.length === 0) return { done: current }
     const operations = written.map((at): TxnOperation => {
       const value = values[at]
       return value == null ? { delete: keyCopies[at]! } : { put: keyCopies[at]!, value, ttlMs, lease }
     })
     const { succeeded, results } = await kv.txn(request(current, operations), next())
-    if (succeeded) {
-      const updated = [...current]
-      for (const [position, at] of written.entries()) {
-        const value = values[at]
-        updated[at] = value == null ? undefined : entryOf(keyCopies[at]!, value, results[position] as WriteResult)
-      }
-      return updated
+    if (!succeeded) return { current: results as Entries }
+    const updated = [...current]
+    for (const [position, at] of written.entries()) {
+      const value = values[at]
+      updated[at] = value == null ? undefined : entryOf(keyCopies[at]!, value, results[position] as WriteResult)
     }
-    current = results as (KeyValue | undefined)[]
-  }
+    return { done: updated }
+  })
 }
 
 /** Both mentions of a key would receive its old value, and the later write would undo the earlier one. */

@@ -11,11 +11,13 @@
  *    ever proposed.
  * 2. Every sequence is at least the batch's low-water mark.
  */
+
 import { asBuffer } from '../../../base/bytes.js'
 import { Reader, Writer } from '../../../base/codec.js'
 import { CorruptionError } from '../../../base/errors.js'
 import type { WriteLimits } from '../limits.js'
-import { shardOf } from '../sharding.js'
+import { shardOf, shardOfLatin1 } from '../sharding.js'
+import { partsOf, readStep, StepAction } from './commit-step.js'
 import { checkTtl, leaseIdBytes, readExpiry, type WantedLifetime, writeExpiry } from './expiry.js'
 import { integerBytes } from './integer.js'
 import { readTransaction } from './transaction.js'
@@ -39,8 +41,9 @@ const batchVersion = 2
 /** The offset of the leader's stamp, which occupies the six bytes after the first byte of every entry. */
 const stampAt = 1
 const stampBytes = 6
-export const CommandType = { put: 1, delete: 2, transaction: 3, increment: 4, lease: 5 } as const
+export const CommandType = { put: 1, delete: 2, transaction: 3, increment: 4, lease: 5, step: 6 } as const
 export type CommandType = (typeof CommandType)[keyof typeof CommandType]
+const hasKey = (type: number): boolean => type !== CommandType.transaction && type !== CommandType.step
 const typeMask = 0x0f
 const ifVersionFlag = 0x10
 const ifRevisionFlag = 0x20
@@ -60,10 +63,10 @@ export interface Command {
   readonly sequence: number
   /**
    * The payload: the value of a put, the amount of an increment (`encodeInteger`), an encoded transaction
-   * (transaction.ts), or a lease action (`encodeLeaseAction`). It is null for a delete.
+   * (transaction.ts), a lease action (`encodeLeaseAction`), or a commit step (commit-step.ts). It is null for a delete.
    */
   readonly value: Uint8Array | null
-  /** The key. It is the lease's id for a lease command, and empty for a transaction, which has several keys. */
+  /** The key. It is the lease's id for a lease command, and empty for a transaction or a commit step. */
   readonly key: Uint8Array
   readonly shard: number
   readonly ifVersion: number | undefined
@@ -96,15 +99,15 @@ export class CommandInBatch implements Command {
     const head = reader.u8()
     const type = head & typeMask
     const mayExpire = type === CommandType.put || type === CommandType.increment
-    if (type < CommandType.put || type > CommandType.lease || (head >= expiryFlag && !mayExpire)) {
+    if (type < CommandType.put || type > CommandType.step || (head >= expiryFlag && !mayExpire)) {
       throw new CorruptionError(`Unknown command ${head}`, 'MALFORMED')
     }
     this.type = type as CommandType
     this.sequence = lowWater + reader.varint()
     this.shard = reader.varint()
     this.#batch = batch
-    this.#keyAt = type === CommandType.transaction ? 0 : reader.skipBytes()
-    this.#keyEnd = type === CommandType.transaction ? 0 : reader.position
+    this.#keyAt = hasKey(type) ? reader.skipBytes() : 0
+    this.#keyEnd = hasKey(type) ? reader.position : 0
     this.#valueAt = type === CommandType.delete ? 0 : reader.skipBytes()
     this.#valueEnd = type === CommandType.delete ? -1 : reader.position
     this.ifVersion = head & ifVersionFlag ? reader.varint() : undefined
@@ -177,7 +180,7 @@ export function writeCommand(writer: Writer, command: Command, lowWater: number)
   const conditions = (ifVersion === undefined ? 0 : ifVersionFlag) | (ifRevision === undefined ? 0 : ifRevisionFlag)
   writer.u8(type | conditions | (fence === undefined ? 0 : fenceFlag) | (expiry === undefined ? 0 : expiryFlag))
   writer.varint(command.sequence - lowWater).varint(command.shard)
-  if (type !== CommandType.transaction) writer.bytes(command.key)
+  if (hasKey(type)) writer.bytes(command.key)
   if (value !== null) writer.bytes(value)
   if (ifVersion !== undefined) writer.varint(ifVersion)
   if (ifRevision !== undefined) writer.varint(ifRevision)
@@ -267,9 +270,47 @@ function checkCommand(command: Command, shards: number, limits: WriteLimits): vo
         throw new CorruptionError(`A lease id has ${key.length} bytes, expected ${leaseIdBytes}`, 'MALFORMED')
       readLeaseAction(value!)
       return
+    case CommandType.step:
+      if (ifVersion !== undefined || ifRevision !== undefined || fence !== undefined)
+        throw new CorruptionError('A commit step cannot have `ifVersion`, `ifRevision` or a fence', 'MALFORMED')
+      return checkStep(command, shards, limits)
     default:
       command.type satisfies never
   }
+}
+
+function checkStep({ shard, value }: Command, shards: number, limits: WriteLimits): void {
+  const step = readStep(value!)
+  const parts = partsOf(step, shard)
+  const named = [shard, ...parts.map((part) => part.shard)]
+  if (step.action === StepAction.prepare) named.push(step.home)
+  const prepared = (step.action === StepAction.commit && step.prepared?.shards) || []
+  if (named.some((each) => each >= shards) || prepared.length > shards || prepared.some((each) => each >= shards))
+    throw new CorruptionError(`A commit step names a shard that does not exist; the store has ${shards}`, 'MALFORMED')
+  let operations = 0
+  let bytes = 0
+  const checkName = (name: string, owner: number) => {
+    if (name.length === 0 || name.length > limits.maxKeyBytes || shardOfLatin1(name, 0, shards) !== owner)
+      throw new CorruptionError(`A key of ${name.length} bytes is not valid in shard ${owner}`, 'MALFORMED')
+    bytes += name.length
+  }
+  for (const { shard: owner, footprint } of parts) {
+    const { reads, writes, ranges } = footprint
+    operations += reads.length + writes.length + ranges.length
+    for (const { name } of reads) checkName(name, owner)
+    for (const write of writes) {
+      checkName(write.name, owner)
+      checkValue(write.value, limits)
+      bytes += write.value?.length ?? 0
+    }
+    if (ranges.some(({ gte, lt }) => Math.max(gte.length, lt?.length ?? 0) > limits.maxKeyBytes + 1))
+      throw new CorruptionError('A bound of a range is longer than a key', 'MALFORMED')
+  }
+  if (operations > limits.maxBatchOperations || bytes > limits.maxBatchBytes)
+    throw new CorruptionError(
+      `A commit step of ${operations} operations and ${bytes} bytes exceeds the limits of a batch`,
+      'MALFORMED',
+    )
 }
 
 function checkKey(key: Uint8Array, shard: number, shards: number, { maxKeyBytes }: WriteLimits): void {
@@ -324,7 +365,7 @@ export const CommandStatus = {
   tooLarge: 7,
   /**
    * The request had no effect, and its response was not stored or could not be returned. The client must send it again
-   * with a new sequence.
+   * with a new sequence. `version` is `lockedVersion` if a transaction has locked one of its keys.
    */
   again: 8,
   /**
@@ -343,6 +384,9 @@ export const CommandStatus = {
   moved: 12,
 } as const
 export type CommandStatus = (typeof CommandStatus)[keyof typeof CommandStatus]
+
+/** Refines the status `again`. A client of an earlier release ignores it, and retries all the same. */
+export const lockedVersion = 1
 
 export interface CommandResult {
   readonly status: CommandStatus

@@ -13,8 +13,11 @@ import type { Assent } from '../../../raft/types.js'
 import type { ReadConsistency } from '../kv.js'
 import { type CommandResult, readResult, writeResult } from './command.js'
 
-/** `time` requests the group's log time from its leader. `ttl` requests a key's remaining time to live. */
-export const RequestKind = { write: 1, read: 2, scan: 3, watch: 4, time: 5, ttl: 6 } as const
+/**
+ * `time` requests the group's log time from its leader. `ttl` requests a key's remaining time to live. `validate` and
+ * `claim` belong to transactions (transaction-protocol.ts).
+ */
+export const RequestKind = { write: 1, read: 2, scan: 3, watch: 4, time: 5, ttl: 6, validate: 7, claim: 8 } as const
 export type RequestKind = (typeof RequestKind)[keyof typeof RequestKind]
 
 export const ReplyStatus = {
@@ -52,7 +55,11 @@ export type ReplyStatus = (typeof ReplyStatus)[keyof typeof ReplyStatus]
  */
 export type Refusal = 'not-leader' | 'overloaded' | 'lost' | 'stopped'
 
-export const Consistency = { linearizable: 0, lease: 1, stale: 2 } as const satisfies Record<ReadConsistency, number>
+/** `tracked` is the linearizable read of a transaction, after which the leader notes writes for its validation. */
+export const Consistency = { linearizable: 0, lease: 1, stale: 2, tracked: 3 } as const satisfies Record<
+  ReadConsistency | 'tracked',
+  number
+>
 export type Consistency = (typeof Consistency)[keyof typeof Consistency]
 const withAssent = 64
 
@@ -82,10 +89,11 @@ export function readRequestHead(reader: Reader, from: NodeId): Required<RequestH
   const byte = reader.u8()
   const kind = byte & 15
   const consistency = (byte >> 4) & 3
-  const isKnown =
-    kind >= RequestKind.write && kind <= RequestKind.ttl && consistency <= Consistency.stale && byte < 2 * withAssent
+  const isKnown = kind >= RequestKind.write && kind <= RequestKind.claim && byte < 2 * withAssent
   const hasConsistency = kind === RequestKind.read || kind === RequestKind.scan || kind === RequestKind.ttl
-  if (!isKnown || (!hasConsistency && byte > 15)) throw new CorruptionError(`Unknown request kind ${byte}`, 'MALFORMED')
+  const flags = kind === RequestKind.validate ? byte & ~withAssent : byte
+  if (!isKnown || (!hasConsistency && flags > 15))
+    throw new CorruptionError(`Unknown request kind ${byte}`, 'MALFORMED')
   const group = reader.varint()
   const assent = byte < withAssent ? undefined : { from: memberId(from, reader.varint()), term: reader.varint() }
   return { requestId, kind: kind as RequestKind, consistency: consistency as Consistency, group, assent }

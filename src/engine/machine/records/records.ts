@@ -17,6 +17,7 @@ import { SessionRecord } from './session-record.js'
 import { OwnershipRecord } from './shard-ownership.js'
 import { ShardRecord } from './shard-record.js'
 import { TimeRecord } from './time-record.js'
+import { TransactionsRecord } from './transactions-record.js'
 import { ValueRecord } from './value-record.js'
 
 /**
@@ -24,7 +25,7 @@ import { ValueRecord } from './value-record.js'
  * `restore` and `time` are stored in shard ffff, next to the applied index.
  */
 export const RecordType = {
-  ...{ shard: 0, value: indexType, session: 2, history: 3, lease: 4, deadline: 5, size: sizeType },
+  ...{ shard: 0, value: indexType, session: 2, history: 3, lease: 4, deadline: 5, transactions: 6, size: sizeType },
   ...{ barrier: 0x63, ownership: 0x70, restore: 0x72, time: 0x74 },
 } as const
 
@@ -69,6 +70,8 @@ export function decodeRecord(key: string, bytes: Uint8Array): StateRecord {
       return LeaseRecord.decode(reader)
     case RecordType.deadline:
       return DeadlineRecord.decode(reader)
+    case RecordType.transactions:
+      return TransactionsRecord.decode(reader)
     case RecordType.barrier:
       return BarrierRecord.decode(reader)
     case RecordType.ownership:

@@ -18,6 +18,7 @@ const shardRecords: Readonly<Record<number, string>> = {
   3: 'A block of the watch history',
   4: 'A lease',
   5: 'An entry in the expiry index',
+  6: 'The record of unfinished transactions',
   [sizeType]: 'The size record',
 }
 /** The group's own records, by type. */

@@ -1,0 +1,330 @@
+/**
+ * Attempt is what one run of a transaction's function reads and writes through. It buffers the writes, overlays them on
+ * the reads, and records what was read so that it can be validated.
+ *
+ * Invariants:
+ * 1. Every stored key or range that influences a result is in the footprint before the function sees that result.
+ * 2. A key is fetched at most once, so repeated reads of it agree.
+ * 3. The footprint stays within the limits, so no node can refuse it as too large.
+ */
+import { fromLatin1, toLatin1 } from '../../../base/bytes.js'
+import { ClosedError, ConditionFailedError, InvalidArgumentError } from '../../../base/errors.js'
+import { describe } from '../../../base/options/messages.js'
+import { checkOptions, noOptions, optionTable } from '../../../base/options/options.js'
+import { expiryOf, incrementBy, keyBytes, leasesOf, listOf, valueBytes } from '../calls/kv-arguments.js'
+import { keysOf } from '../calls/kv-conveniences.js'
+import { limitOf, rangeOf } from '../calls/ranges.js'
+import { formatInteger, isInteger, parseInteger } from '../codec/integer.js'
+import { contains, keepExpiry, maxRanges, type TextRange } from '../footprint.js'
+import type { KeyLike, KeyValue, LifetimeOptions, ReadPosition, ScanOptions, ValueLike } from '../kv.js'
+import type { Transaction, Transactional, TransactionScanOptions } from '../transaction.js'
+import type {
+  AttemptFootprint,
+  BufferedWrite,
+  Coordinator,
+  ObservedKey,
+  PagePosition,
+  TransactionBackend,
+} from './backend.js'
+
+/** A range that grows as its scan proceeds. It is empty at first. */
+interface ScannedRange {
+  gte: string
+  lt: string | null
+  readonly pages: PagePosition[]
+}
+
+const noValue = Buffer.alloc(0)
+
+export class Attempt implements Transaction {
+  /** The revision of the first written key's shard, once the attempt has committed. */
+  revision = 0
+  readonly #backend: TransactionBackend
+  readonly #coordinator: Coordinator
+  readonly #isReadOnly: boolean
+  readonly #stored = new Map<string, Promise<KeyValue | undefined>>()
+  readonly #reads: ObservedKey[] = []
+  readonly #ranges: ScannedRange[] = []
+  readonly #writes = new Map<string, BufferedWrite>()
+  /** The work that must finish before the commit. */
+  readonly #included: Promise<unknown>[] = []
+  #bytes = 0
+  #hasEnded = false
+
+  constructor(backend: TransactionBackend, coordinator: Coordinator, isReadOnly: boolean) {
+    this.#backend = backend
+    this.#coordinator = coordinator
+    this.#isReadOnly = isReadOnly
+  }
+
+  /** Returns the attempt behind a transaction. Throws InvalidArgumentError unless it is a transaction of `store`. */
+  static of(transaction: Transaction, store: object): Attempt {
+    if (!(transaction instanceof Attempt))
+      throw new InvalidArgumentError(`Expected the \`tx\` of \`kv.transaction()\`, got ${describe(transaction)}`)
+    if (transaction.#backend.owner !== store)
+      throw new InvalidArgumentError('The transaction belongs to another store: use the same `kv` for both')
+    return transaction
+  }
+
+  async get(key: KeyLike): Promise<KeyValue | undefined> {
+    return this.#get(this.#nameOf(key))
+  }
+
+  async getMany(keys: readonly KeyLike[]): Promise<(KeyValue | undefined)[]> {
+    const names = listOf(keys, 'keys').map((key) => this.#nameOf(key))
+    return Promise.all(names.map((name) => this.#get(name)))
+  }
+
+  async #get(name: string): Promise<KeyValue | undefined> {
+    const write = this.#writes.get(name)
+    if (write !== undefined) return entryOf(write, false)
+    const entry = await this.stored(name)
+    // Copy the entry, because the function may modify it and read the key again.
+    return (
+      entry && {
+        key: fromLatin1(name),
+        value: Buffer.from(entry.value),
+        version: entry.version,
+        revision: entry.revision,
+      }
+    )
+  }
+
+  /** Reads a key as the store has it, ignoring the attempt's own writes. `name` is the key as a Latin-1 string. */
+  stored(name: string): Promise<KeyValue | undefined> {
+    let entry = this.#stored.get(name)
+    if (entry === undefined) {
+      this.#reserve(1, name.length)
+      entry = this.#fetch(name)
+      this.#stored.set(name, entry)
+    }
+    return entry
+  }
+
+  async #fetch(name: string): Promise<KeyValue | undefined> {
+    let position: ReadPosition | undefined
+    const entry = await this.#coordinator.read(fromLatin1(name), (reported) => {
+      position = reported
+    })
+    this.#reads.push({ name, revision: entry?.revision ?? 0, group: position!.group, index: position!.index })
+    return entry
+  }
+
+  scan(options: TransactionScanOptions = noOptions): AsyncIterable<KeyValue> {
+    return this.#scan(this.#plan(options))
+  }
+
+  keys(options: TransactionScanOptions = noOptions): AsyncIterable<Uint8Array> {
+    return keysOf(this.#scan({ ...this.#plan(options), keysOnly: true }))
+  }
+
+  async count(options: TransactionScanOptions = noOptions): Promise<number> {
+    const plan = this.#plan(options)
+    if (plan.limit === Number.POSITIVE_INFINITY && this.#writesIn(plan).length === 0) {
+      const scanned = this.#addRange(plan)
+      const count = await this.#coordinator.count(storeOptionsOf(plan, plan.limit), (page) => scanned.pages.push(page))
+      scanned.lt = plan.lt
+      return count
+    }
+    let count = 0
+    for await (const _ of this.#scan({ ...plan, keysOnly: true })) count++
+    return count
+  }
+
+  #plan(rawOptions: TransactionScanOptions): ScanPlan {
+    this.#checkOpen()
+    const options = checkOptions(optionTable.transactionScan, rawOptions)
+    const { reverse = false, keysOnly = false, pageEntries } = options
+    const { gte, lt } = rangeOf(options)
+    return { gte: toLatin1(gte), lt: lt && toLatin1(lt), reverse, keysOnly, pageEntries, limit: limitOf(options) }
+  }
+
+  async *#scan(plan: ScanPlan): AsyncGenerator<KeyValue, void, void> {
+    if (plan.limit === 0) return
+    const scanned = this.#addRange(plan)
+    let remaining = plan.limit
+    for await (const [name, entry] of this.#merged(plan, scanned)) {
+      this.#checkOpen()
+      scanned.gte = plan.reverse ? name : plan.gte
+      scanned.lt = plan.reverse ? plan.lt : `${name}\0`
+      yield entry
+      if (--remaining === 0) return
+    }
+    scanned.gte = plan.gte
+    scanned.lt = plan.lt
+  }
+
+  /** Yields the stored entries of a range merged with the attempt's writes, each with its key as a string. */
+  async *#merged(plan: ScanPlan, { pages }: ScannedRange): AsyncGenerator<[string, KeyValue], void, void> {
+    const isBefore = (one: string, other: string) => (plan.reverse ? one > other : one < other)
+    // The next write is at the end.
+    const writes = this.#writesIn(plan).sort((one, other) => (isBefore(one.name, other.name) ? 1 : -1))
+    const options = storeOptionsOf(plan, plan.limit + writes.length)
+    for await (const entry of this.#coordinator.scan(options, (page) => pages.push(page))) {
+      const name = toLatin1(entry.key)
+      let isOverwritten = false
+      while (writes.length > 0 && !isBefore(name, writes.at(-1)!.name)) {
+        const write = writes.pop()!
+        isOverwritten = write.name === name
+        if (write.value !== null) yield [write.name, entryOf(write, plan.keysOnly)!]
+      }
+      if (!isOverwritten) yield [name, entry]
+    }
+    for (const write of writes.reverse()) if (write.value !== null) yield [write.name, entryOf(write, plan.keysOnly)!]
+  }
+
+  #writesIn(range: TextRange): BufferedWrite[] {
+    return [...this.#writes.values()].filter(({ name }) => contains(range, name))
+  }
+
+  #addRange({ gte, lt }: TextRange): ScannedRange {
+    const { maxKeyBytes } = this.#backend.limits
+    if (this.#ranges.length === maxRanges)
+      throw new InvalidArgumentError(
+        `A transaction can scan or count at most ${maxRanges} ranges`,
+        'TOO_MANY_OPERATIONS',
+      )
+    if (Math.max(gte.length, lt?.length ?? 0) > maxKeyBytes + 1)
+      throw new InvalidArgumentError(`A bound of a range is longer than a key, ${maxKeyBytes} bytes`, 'KEY_TOO_LARGE')
+    this.#reserve(1, 0)
+    const scanned: ScannedRange = { gte, lt: gte, pages: [] }
+    this.#ranges.push(scanned)
+    return scanned
+  }
+
+  put(key: KeyLike, value: ValueLike, rawOptions: LifetimeOptions = noOptions): void {
+    const options = checkOptions(optionTable.transactionPut, rawOptions, key)
+    const name = this.#nameOf(key)
+    this.#write({ name, value: valueBytes(value, this.#backend.limits), ...this.#expiryOf(options) })
+  }
+
+  delete(key: KeyLike): void {
+    this.#write({ name: this.#nameOf(key), value: null, expiry: undefined, lease: undefined })
+  }
+
+  increment(
+    key: KeyLike,
+    by: number | bigint = 1,
+    options: LifetimeOptions = noOptions,
+  ): Promise<{ readonly value: bigint }> {
+    return this.include(this.#increment(key, by, options))
+  }
+
+  async #increment(key: KeyLike, by: number | bigint, rawOptions: LifetimeOptions): Promise<{ value: bigint }> {
+    const requested = this.#expiryOf(checkOptions(optionTable.transactionPut, rawOptions, key))
+    const name = this.#nameOf(key)
+    const amount = incrementBy(by)
+    const stored = this.#writes.has(name) ? undefined : await this.stored(name)
+    // Another increment may have written the key in the meantime.
+    const written = this.#writes.get(name)
+    const before = written === undefined ? stored : entryOf(written, false)
+    const { version = 0, revision = 0 } = before ?? {}
+    const current = before === undefined ? 0n : parseInteger(before.value)
+    if (current === null)
+      throw new ConditionFailedError('Cannot increment: the value is not a decimal integer', version, revision, {
+        code: 'NOT_A_NUMBER',
+      })
+    const value = current + amount
+    if (!isInteger(value))
+      throw new ConditionFailedError('Cannot increment: the sum does not fit in a 64-bit integer', version, revision, {
+        code: 'NUMBER_OUT_OF_RANGE',
+      })
+    const { expiry, lease } = before === undefined ? requested : (written ?? unchangedExpiry)
+    this.#write({ name, value: formatInteger(value), expiry, lease })
+    return { value }
+  }
+
+  view<Within>(view: Transactional<Within>): Within {
+    if (typeof view?.within !== 'function')
+      throw new InvalidArgumentError(`Expected a view created by \`kv.view()\`, got ${describe(view)}`)
+    return view.within(this)
+  }
+
+  #expiryOf(options: LifetimeOptions): Pick<BufferedWrite, 'expiry' | 'lease'> {
+    const expiry = expiryOf(options)
+    return { expiry, lease: options.lease && leasesOf([options], this.#backend.owner)[0] }
+  }
+
+  #write(write: BufferedWrite): void {
+    if (this.#isReadOnly)
+      throw new InvalidArgumentError('The transaction has `readOnly: true`, so it cannot write', 'READ_ONLY')
+    const before = this.#writes.get(write.name)
+    this.#reserve(before === undefined ? 1 : 0, bytesOf(write) - (before === undefined ? 0 : bytesOf(before)))
+    this.#writes.set(write.name, write)
+  }
+
+  #nameOf(key: KeyLike): string {
+    this.#checkOpen()
+    return toLatin1(keyBytes(key, this.#backend.limits))
+  }
+
+  /** Accounts for an addition to the footprint, or throws if it would exceed a limit. */
+  #reserve(operations: number, bytes: number): void {
+    this.#checkOpen()
+    const { maxBatchOperations, maxBatchBytes } = this.#backend.limits
+    if (this.#stored.size + this.#ranges.length + this.#writes.size + operations > maxBatchOperations)
+      throw new InvalidArgumentError(
+        `The transaction has more than ${maxBatchOperations} reads, scans and writes: split it, or raise \`maxBatchOperations\``,
+        'TOO_MANY_OPERATIONS',
+      )
+    if (this.#bytes + bytes > maxBatchBytes)
+      throw new InvalidArgumentError(
+        `The keys and written values of the transaction exceed ${maxBatchBytes} bytes: split it, or raise \`maxBatchBytes\``,
+        'BATCH_TOO_LARGE',
+      )
+    this.#bytes += bytes
+  }
+
+  #checkOpen(): void {
+    if (this.#hasEnded)
+      throw new ClosedError('The transaction has ended: await every call on `tx` before its function returns')
+  }
+
+  /**
+   * Makes the commit wait for work that will write. If the work fails, so does the transaction: the function may not
+   * have awaited it, and must not commit without its writes.
+   */
+  include<Result>(work: Promise<Result>): Promise<Result> {
+    work.catch(() => {})
+    this.#included.push(work)
+    return work
+  }
+
+  /** Resolves when the included work has finished. */
+  async finish(): Promise<void> {
+    while (this.#included.length > 0) await Promise.all(this.#included.splice(0))
+  }
+
+  /** Refuses further calls, and returns what was read and written so far. */
+  end(): AttemptFootprint {
+    this.#hasEnded = true
+    const ranges = this.#ranges.filter(({ gte, lt }) => lt === null || gte < lt)
+    return {
+      reads: [...this.#reads],
+      writes: [...this.#writes.values()],
+      ranges: ranges.map(({ gte, lt, pages }) => ({ gte, lt, pages: [...pages] })),
+    }
+  }
+}
+
+interface ScanPlan extends TextRange {
+  readonly reverse: boolean
+  readonly keysOnly: boolean
+  readonly limit: number
+  readonly pageEntries: number | undefined
+}
+
+const unchangedExpiry = { expiry: keepExpiry, lease: undefined } as const
+
+function storeOptionsOf({ gte, lt, reverse, keysOnly, pageEntries }: ScanPlan, limit: number): ScanOptions {
+  return { gte: fromLatin1(gte), lt: lt === null ? undefined : fromLatin1(lt), reverse, keysOnly, pageEntries, limit }
+}
+
+function entryOf({ name, value }: BufferedWrite, keysOnly: boolean): KeyValue | undefined {
+  if (value === null) return undefined
+  return { key: fromLatin1(name), value: keysOnly ? noValue : Buffer.from(value), version: 0, revision: 0 }
+}
+
+function bytesOf({ name, value }: BufferedWrite): number {
+  return name.length + (value?.length ?? 0)
+}

@@ -1,0 +1,186 @@
+/**
+ * Transactions applies the steps of two-phase commit in one group, and validates reads. The protocol is described in
+ * docs/internals/transactions.md.
+ *
+ * Invariants:
+ * 1. A step never waits. One that meets a lock or a changed key is refused, and has no effect.
+ * 2. From its prepare until its resolve, nothing else changes what a part has read or will write, so a resolve cannot
+ *    fail.
+ * 3. Once an inquiry has found no commit record, the transaction never commits: its generation is over.
+ * 4. A commit record is deleted only by a `forget`, which is sent when all parts have been resolved.
+ */
+import { fromLatin1 } from '../../../base/bytes.js'
+import { type CommandResult, CommandStatus } from '../../kv/codec/command.js'
+import {
+  type CommitStep,
+  type PrepareStep,
+  readStep,
+  recoveryDelayMs,
+  StepAction,
+  StepMark,
+  StepOutcome,
+} from '../../kv/codec/commit-step.js'
+import type { Validation } from '../../kv/codec/transaction-protocol.js'
+import { contains, type Footprint, type KeyRead, type KeyWrite } from '../../kv/footprint.js'
+import type { StateStore } from '../../storage/state/state-store.js'
+import { RecordType, shardPrefix } from '../records/records.js'
+import { bytesOf, TransactionsRecord } from '../records/transactions-record.js'
+import type { Values } from '../values.js'
+import type { KeyLocks } from './key-locks.js'
+import type { RecentWrites } from './recent-writes.js'
+
+/** The limits of one shard. A single part of any size is always allowed. */
+const maxParts = 1024
+const maxPartBytes = 4 * 1024 * 1024
+const maxCommitRecords = 4096
+
+export interface TransactionsOptions {
+  readonly store: StateStore
+  readonly values: Values
+  readonly locks: KeyLocks
+  readonly recentWrites: RecentWrites
+  readonly serves: (shard: number) => boolean
+  readonly timeIn: (shard: number) => number
+  readonly revisionOf: (shard: number) => number
+  /** Returns a failure if the writes cannot be attached to their leases, and otherwise null. */
+  readonly leaseRefusal: (shard: number, writes: readonly KeyWrite[]) => CommandResult | null
+  /** Applies writes under one new revision of the shard. */
+  readonly write: (shard: number, writes: readonly KeyWrite[]) => void
+}
+
+export class Transactions {
+  readonly #options: TransactionsOptions
+
+  constructor(options: TransactionsOptions) {
+    this.#options = options
+  }
+
+  /** Applies an encoded step to a shard that the group serves. */
+  apply(shard: number, encoded: Uint8Array): CommandResult {
+    const step = readStep(encoded)
+    if (encoded[0] === StepMark.foreign) return resultOf(StepOutcome.moved)
+    if (encoded[0] === StepMark.claimed) return resultOf(StepOutcome.conflict)
+    switch (step.action) {
+      case StepAction.prepare:
+        return this.prepare(shard, step)
+      case StepAction.commit:
+        return this.commit(shard, step)
+      case StepAction.inquire:
+        return this.inquire(shard, step.id, step.generation)
+      case StepAction.resolve:
+        this.resolve(shard, step.id, step.isCommitted)
+        return resultOf(StepOutcome.done)
+      default:
+        this.#modify(shard, ({ commits }) => {
+          for (const id of step.ids) commits.delete(id)
+        })
+        return resultOf(StepOutcome.done)
+    }
+  }
+
+  prepare(shard: number, { id, home, generation, recoveryDelayMs: delayMs, footprint }: PrepareStep): CommandResult {
+    const { locks, timeIn } = this.#options
+    const record = locks.recordOf(shard)
+    if (record?.parts.has(id)) return resultOf(StepOutcome.conflict)
+    const refusal = this.#refusal(shard, footprint, id)
+    if (refusal !== null) return refusal
+    const count = record?.parts.size ?? 0
+    if (count >= maxParts || (count > 0 && record!.partBytes + bytesOf(footprint) > maxPartBytes))
+      return resultOf(StepOutcome.full)
+    const { reads, writes, ranges } = footprint
+    const part = { id, dueMs: timeIn(shard) + delayMs, home, generation, reads, writes, ranges }
+    locks.lock(shard, part)
+    this.#modify(shard, (mutable) => mutable.addPart(part))
+    return resultOf(StepOutcome.done)
+  }
+
+  commit(home: number, { prepared, parts }: CommitStep): CommandResult {
+    const { locks, serves, write, timeIn, revisionOf } = this.#options
+    if (!parts.every(({ shard }) => serves(shard))) return resultOf(StepOutcome.moved)
+    if (prepared !== null) {
+      const { generation = 0, commits } = locks.recordOf(home) ?? {}
+      if (generation !== prepared.generation) return resultOf(StepOutcome.aborted, generation)
+      if (commits !== undefined && commits.size >= maxCommitRecords) return resultOf(StepOutcome.full)
+    }
+    for (const { shard, footprint } of parts) {
+      const refusal = this.#refusal(shard, footprint, prepared?.id ?? null)
+      if (refusal !== null) return refusal
+    }
+    for (const { shard, footprint } of parts) write(shard, footprint.writes)
+    // A part without writes needs no record: releasing its locks is the same for a commit and an abort.
+    if (prepared !== null && prepared.shards.length > 0) {
+      const { id, shards } = prepared
+      this.#modify(home, ({ commits }) => commits.set(id, { id, dueMs: timeIn(home) + recoveryDelayMs, shards }))
+    }
+    return resultOf(StepOutcome.done, revisionOf(home))
+  }
+
+  /** Applies or discards a prepared part. Does nothing if the part has been resolved already, or was never prepared. */
+  resolve(shard: number, id: string, isCommitted: boolean): void {
+    const { locks, write } = this.#options
+    const part = locks.recordOf(shard)?.parts.get(id)
+    if (part === undefined) return
+    locks.unlock(shard, id)
+    this.#modify(shard, (record) => record.removePart(part))
+    if (isCommitted) write(shard, part.writes)
+  }
+
+  inquire(home: number, id: string, generation: number): CommandResult {
+    const record = this.#options.locks.recordOf(home)
+    if (record?.commits.has(id)) return resultOf(StepOutcome.done)
+    if ((record?.generation ?? 0) === generation) this.#modify(home, (mutable) => mutable.generation++)
+    return resultOf(StepOutcome.aborted)
+  }
+
+  /**
+   * Checks that what a transaction has read is unchanged, and that no other is about to write it. Returns null if so,
+   * and otherwise the contended key, which is empty if it is unknown. It changes nothing.
+   */
+  validate({ shards, id, reads, ranges }: Validation): string | null {
+    const { locks, recentWrites } = this.#options
+    const name = this.#changedKey(reads) ?? locks.find(shards, { reads, writes: [], ranges }, id)?.name
+    if (name !== undefined) return name
+    // An absent key has no revision that would show that it was created and deleted in between.
+    const absent = new Map(reads.filter(({ revision }) => revision === 0).map((read) => [read.name, read.index]))
+    if (absent.size === 0 && ranges.length === 0) return null
+    let firstIndex = Math.min(...ranges.map(({ index }) => index))
+    for (const index of absent.values()) firstIndex = Math.min(firstIndex, index)
+    return recentWrites.find(
+      firstIndex,
+      (written, index) =>
+        index > (absent.get(written) ?? index) ||
+        ranges.some((range) => index > range.index && contains(range, written)),
+    )
+  }
+
+  #changedKey(reads: readonly KeyRead[]): string | undefined {
+    const { values } = this.#options
+    return reads.find(({ name, revision }) => (values.get(name)?.revision ?? 0) !== revision)?.name
+  }
+
+  /** Returns the result for a footprint that cannot be prepared or committed now, or null if it can. */
+  #refusal(shard: number, footprint: Footprint, ownId: string | null): CommandResult | null {
+    const { locks, leaseRefusal } = this.#options
+    const name = this.#changedKey(footprint.reads) ?? locks.find([shard], footprint, ownId)?.name
+    if (name !== undefined)
+      return { status: CommandStatus.ok, version: StepOutcome.conflict, revision: 0, body: fromLatin1(name) }
+    const refusal = leaseRefusal(shard, footprint.writes)
+    if (refusal === null) return null
+    return resultOf(refusal.status === CommandStatus.leaseLost ? StepOutcome.leaseLost : StepOutcome.leaseFull)
+  }
+
+  /** Modifies a shard's record, in place unless a flush shares it. */
+  #modify(shard: number, change: (record: TransactionsRecord) => void): void {
+    const { store } = this.#options
+    const slot = store.slot(shardPrefix(shard, RecordType.transactions))
+    const before = slot.record as TransactionsRecord | null
+    const record = before === null ? new TransactionsRecord() : store.isMutable(slot) ? before : before.copy()
+    change(record)
+    store.put(slot, record.isEmpty ? null : record)
+  }
+}
+
+/** The result has no body, so it is kept for duplicates even if the shard's revision has not changed (sessions.ts). */
+function resultOf(outcome: StepOutcome, revision = 0): CommandResult {
+  return { status: CommandStatus.ok, version: outcome, revision }
+}

@@ -1,0 +1,109 @@
+/**
+ * Claimant queues one transaction after a conflict: it claims the keys and ranges of the last attempt at their leaders,
+ * and waits until it is first in line at all of them (engine/service/contention.ts).
+ *
+ * Invariants:
+ * 1. A call keeps its ticket, so it moves up with every call that finishes, and cannot starve.
+ * 2. A call holds no lock while it waits.
+ */
+import { toLatin1 } from '../../../base/bytes.js'
+import { RefusedError } from '../../../base/errors.js'
+import { pause } from '../../../base/pacer.js'
+import type { Runtime } from '../../../base/runtime.js'
+import { transactionIdBytes } from '../../../engine/kv/codec/commit-step.js'
+import { ClaimStatus, maxClaimMs, minClaimMs } from '../../../engine/kv/codec/transaction-protocol.js'
+import type { Access, TextRange, Ticket } from '../../../engine/kv/footprint.js'
+import type { Remaining } from '../../../engine/kv/transactions/backend.js'
+import { ShardsMovedError } from '../operations.js'
+import { entryOf, type TransactionRequests } from './requests.js'
+
+/** The longest pause of a call that cannot claim. */
+const maxBackoffMs = 100
+
+export interface ClaimantOptions {
+  readonly runtime: Runtime
+  readonly requests: TransactionRequests
+  /** The highest ticket number that this client has used or heard of. All its calls share it. */
+  readonly tickets: { highest: number }
+}
+
+interface GroupAccess extends Access {
+  readonly shards: Set<number>
+  readonly reads: { readonly name: string }[]
+  readonly writes: { readonly name: string }[]
+  readonly ranges: TextRange[]
+}
+
+export class Claimant {
+  readonly ticket: Ticket
+  readonly #options: ClaimantOptions
+  /** The groups that may hold a claim of this call. */
+  readonly #groups = new Set<number>()
+  /** Increases whenever the claims may differ from the previous ones. */
+  #attempt = 0
+  #backoffMs = 1
+
+  constructor(options: ClaimantOptions) {
+    const { runtime, tickets } = options
+    this.#options = options
+    tickets.highest = Math.min(tickets.highest + 1, Number.MAX_SAFE_INTEGER)
+    this.ticket = { number: tickets.highest, owner: toLatin1(runtime.randomBytes(transactionIdBytes)) }
+  }
+
+  async awaitTurn(access: Access, attemptMs: number, remaining: Remaining): Promise<void> {
+    const { runtime } = this.#options
+    const holdMs = Math.min(Math.max(Math.ceil(2 * attemptMs), minClaimMs), maxClaimMs)
+    this.#attempt++
+    let status: number = ClaimStatus.waiting
+    // Every round asks all groups, so that the claims that are granted already do not expire.
+    while (status === ClaimStatus.waiting) status = await this.#claimAll(access, holdMs, remaining)
+    if (status === ClaimStatus.granted) return
+    this.#backoffMs = Math.min(2 * this.#backoffMs, maxBackoffMs)
+    await pause(runtime, runtime.random() * this.#backoffMs, remaining().signal)
+  }
+
+  /** Resolves to the worst status of all groups. */
+  async #claimAll(access: Access, holdMs: number, remaining: Remaining): Promise<number> {
+    const { requests, tickets } = this.#options
+    const options = remaining()
+    const head = { ticket: this.ticket, attempt: this.#attempt, holdMs }
+    try {
+      const responses = await Promise.all(
+        [...this.#byGroup(access)].map(([group, { shards, reads, writes, ranges }]) => {
+          this.#groups.add(group)
+          return requests.claim(group, { ...head, shards: [...shards], reads, writes, ranges }, options)
+        }),
+      )
+      tickets.highest = Math.max(tickets.highest, ...responses.map(({ highestTicket }) => highestTicket))
+      return Math.max(ClaimStatus.granted, ...responses.map(({ status }) => status))
+    } catch (error) {
+      if (error instanceof RefusedError && error.code === 'NOT_ALLOWED') return ClaimStatus.refused
+      if (!(error instanceof ShardsMovedError)) throw error
+      this.#attempt++
+      return ClaimStatus.waiting
+    }
+  }
+
+  #byGroup({ reads, writes, ranges }: Access): Map<number, GroupAccess> {
+    const { requests } = this.#options
+    const groups = new Map<number, GroupAccess>()
+    const accessTo = (shard: number) => {
+      const create = (): GroupAccess => ({ shards: new Set(), reads: [], writes: [], ranges: [] })
+      const access = entryOf(groups, requests.router.groupOf(shard), create)
+      access.shards.add(shard)
+      return access
+    }
+    for (const read of reads) accessTo(requests.shardOf(read.name)).reads.push(read)
+    for (const write of writes) accessTo(requests.shardOf(write.name)).writes.push(write)
+    for (const range of ranges)
+      for (const access of new Set(requests.shardsOf(range).map(accessTo))) access.ranges.push(range)
+    return groups
+  }
+
+  /** Releases the claims. One that this does not reach expires by itself. */
+  release(): void {
+    const request = { ticket: this.ticket, attempt: 0, holdMs: 0, shards: [], reads: [], writes: [], ranges: [] }
+    for (const group of this.#groups)
+      this.#options.requests.claim(group, request, { timeoutMs: minClaimMs }).catch(() => {})
+  }
+}

@@ -1,0 +1,81 @@
+/** TransactionRequests sends the single requests of transactions: commit steps, validations and claims. */
+import { toLatin1 } from '../../../base/bytes.js'
+import { CommandType } from '../../../engine/kv/codec/command.js'
+import { encodeStep, type Step, type StepOutcome } from '../../../engine/kv/codec/commit-step.js'
+import { Consistency } from '../../../engine/kv/codec/kv-protocol.js'
+import {
+  type ClaimRequest,
+  type ClaimResponse,
+  encodeClaim,
+  encodeValidation,
+  type Validation,
+} from '../../../engine/kv/codec/transaction-protocol.js'
+import type { TextRange } from '../../../engine/kv/footprint.js'
+import type { WaitOptions } from '../../../engine/kv/kv.js'
+import { shardOfLatin1, shardOfRange } from '../../../engine/kv/sharding.js'
+import type { Router } from '../../router.js'
+import type { OperationSender } from '../operation-sender.js'
+import { ClaimOperation, ValidateOperation, WriteOperation } from '../operations.js'
+
+export interface StepResult {
+  readonly outcome: StepOutcome
+  readonly revision: number
+  /** The contended key of a conflict, if it is known. */
+  readonly name: string | undefined
+}
+
+const noKey = new Uint8Array(0)
+
+export class TransactionRequests {
+  readonly router: Router
+  readonly #sender: OperationSender
+
+  constructor(sender: OperationSender, router: Router) {
+    this.#sender = sender
+    this.router = router
+  }
+
+  shardOf(name: string): number {
+    return shardOfLatin1(name, 0, this.router.shards)
+  }
+
+  /** Returns the shards that may hold keys of a range. */
+  shardsOf({ gte, lt }: TextRange): number[] {
+    const { shards } = this.router
+    const only = shardOfRange(Buffer.from(gte, 'latin1'), lt === null ? null : Buffer.from(lt, 'latin1'), shards)
+    return only === undefined ? Array.from({ length: shards }, (_, shard) => shard) : [only]
+  }
+
+  async step(shard: number, step: Step, options: WaitOptions): Promise<StepResult> {
+    const spec = { type: CommandType.step, shard, key: noKey, value: encodeStep(step) }
+    const operation = new WriteOperation(this.router.groupOf(shard), spec)
+    const { version, revision, body } = await this.#sender.send(operation, options)
+    return { outcome: version as StepOutcome, revision, name: body && toLatin1(body) }
+  }
+
+  /** Resolves to null if the reads are valid, and otherwise to the changed key. Rejects with ShardsMovedError. */
+  async validate(group: number, validation: Validation, options: WaitOptions): Promise<string | null> {
+    const request = { shards: validation.shards, payload: encodeValidation(validation) }
+    return this.#sender.send(new ValidateOperation(queryOf(group), request), options)
+  }
+
+  /** Rejects with ShardsMovedError if the group does not own all shards of the claim. */
+  async claim(group: number, claim: ClaimRequest, options: WaitOptions): Promise<ClaimResponse> {
+    const request = { shards: claim.shards, payload: encodeClaim(claim) }
+    return this.#sender.send(new ClaimOperation(queryOf(group), request), options)
+  }
+}
+
+function queryOf(group: number) {
+  return { group, consistency: Consistency.linearizable, onPosition: undefined }
+}
+
+/** Returns the entry of a map, and creates it first if it is absent. */
+export function entryOf<Key, Value>(map: Map<Key, Value>, key: Key, create: () => Value): Value {
+  let value = map.get(key)
+  if (value === undefined) {
+    value = create()
+    map.set(key, value)
+  }
+  return value
+}

@@ -1,0 +1,196 @@
+/**
+ * TwoPhaseCommit commits the footprint of an attempt, as described in docs/internals/transactions.md. The keys in the
+ * home's group are checked and written by the commit itself. All other keys, and all ranges, are prepared before it.
+ *
+ * Invariants:
+ * 1. The commit is sent only after every part is prepared, and the ranges are validated under their locks.
+ * 2. Parts are aborted only before the commit is sent, or after the home's log has refused it. If its outcome is
+ *    unknown, they are left to the recovery.
+ * 3. Each run of the protocol has a new id.
+ */
+
+import { toLatin1 } from '../../../base/bytes.js'
+import { OutcomeUnknownError, UnavailableError } from '../../../base/errors.js'
+import { pause } from '../../../base/pacer.js'
+import type { Runtime } from '../../../base/runtime.js'
+import type { AwaitWithin } from '../../../engine/kv/calls/kv-conveniences.js'
+import type { LeaseHandle } from '../../../engine/kv/calls/lease-handle.js'
+import {
+  maxRecoveryDelayMs,
+  recoveryDelayMs,
+  type ShardFootprint,
+  StepAction,
+  StepOutcome,
+  transactionIdBytes,
+} from '../../../engine/kv/codec/commit-step.js'
+import type { KeyRead, KeyWrite, TextRange, Ticket } from '../../../engine/kv/footprint.js'
+import type { AttemptFootprint, Committed, Conflict, Remaining } from '../../../engine/kv/transactions/backend.js'
+import { leaseFullError, leaseLostError } from '../operations.js'
+import { entryOf, type StepResult, type TransactionRequests } from './requests.js'
+import type { Resolver } from './resolver.js'
+import { validateReads } from './validation.js'
+
+/** The longest pause before the protocol is repeated because a shard has too many unfinished transactions. */
+const maxFullPauseMs = 50
+
+export interface TwoPhaseCommitOptions {
+  readonly runtime: Runtime
+  readonly requests: TransactionRequests
+  readonly resolver: Resolver
+  readonly awaitWithin: AwaitWithin
+}
+
+/** One run of the protocol. */
+interface Run {
+  readonly footprint: AttemptFootprint
+  readonly ticket: Ticket | null
+  readonly remaining: Remaining
+  readonly home: number
+  readonly recoveryDelayMs: number
+  /** Whether the commit may contain the keys of the home only, because the router was wrong about its group. */
+  readonly isHomeAlone: boolean
+}
+
+interface MutableFootprint {
+  readonly reads: KeyRead[]
+  readonly writes: KeyWrite[]
+  readonly ranges: TextRange[]
+}
+
+export class TwoPhaseCommit {
+  readonly #options: TwoPhaseCommitOptions
+  /** The generations of the shards that have refused a commit. All others are assumed to be 0. */
+  readonly #generations = new Map<number, number>()
+
+  constructor(options: TwoPhaseCommitOptions) {
+    this.#options = options
+  }
+
+  /**
+   * Commits an attempt that has writes. A refusal that says nothing about the attempt's reads repeats only the
+   * protocol, which checks the reads again.
+   */
+  async commit(
+    footprint: AttemptFootprint,
+    ticket: Ticket | null,
+    remaining: Remaining,
+  ): Promise<Conflict | Committed> {
+    const { runtime, requests } = this.#options
+    if (footprint.writes.some(({ lease }) => lease !== undefined)) await this.#registerLeases(footprint, remaining)
+    const home = requests.shardOf(footprint.writes[0]!.name)
+    for (let run: Run = { footprint, ticket, remaining, home, recoveryDelayMs, isHomeAlone: false }; ; ) {
+      const startMs = runtime.nowMs()
+      const { outcome, revision, name } = await this.#run(run)
+      switch (outcome) {
+        case StepOutcome.done:
+          return { revision }
+        case StepOutcome.conflict:
+          return { name }
+        case StepOutcome.aborted: {
+          this.#generations.set(home, revision)
+          const neededMs = Math.ceil(2 * (runtime.nowMs() - startMs))
+          run = { ...run, recoveryDelayMs: Math.min(Math.max(run.recoveryDelayMs, neededMs), maxRecoveryDelayMs) }
+          break
+        }
+        case StepOutcome.moved:
+          run = { ...run, isHomeAlone: true }
+          break
+        case StepOutcome.full:
+          await pause(runtime, runtime.random() * maxFullPauseMs, remaining().signal)
+          break
+        default:
+          throw outcome === StepOutcome.leaseLost ? leaseLostError() : leaseFullError()
+      }
+    }
+  }
+
+  /** Registers each lease with the shards of its keys, so that the keys can be attached. */
+  async #registerLeases({ writes }: AttemptFootprint, remaining: Remaining): Promise<void> {
+    const shards = new Map<LeaseHandle, Set<number>>()
+    for (const { name, lease } of writes)
+      if (lease !== undefined) entryOf(shards, lease, () => new Set()).add(this.#options.requests.shardOf(name))
+    const options = remaining()
+    await Promise.all([...shards].flatMap(([lease, own]) => [...own].map((shard) => lease.attach(shard, options))))
+  }
+
+  /** Resolves to the result of the commit, or to the refusal that prevented it. */
+  async #run(run: Run): Promise<StepResult> {
+    const { runtime, requests, resolver } = this.#options
+    const { ticket, remaining, home } = run
+    const { parts, toPrepare } = this.#plan(run)
+    if (toPrepare.length === 0)
+      return requests.step(home, { action: StepAction.commit, ticket, prepared: null, parts }, remaining())
+    const id = toLatin1(runtime.randomBytes(transactionIdBytes))
+    const generation = this.#generations.get(home) ?? 0
+    const shards = toPrepare.map(({ shard }) => shard)
+    let result: StepResult | null
+    let commitOptions: ReturnType<Remaining>
+    try {
+      result = await this.#prepare(run, id, generation, toPrepare)
+      commitOptions = remaining()
+    } catch (error) {
+      void resolver.resolve(id, shards, false)
+      if (!(error instanceof OutcomeUnknownError)) throw error
+      throw new UnavailableError('The transaction could not be prepared; nothing was written', 'UNAVAILABLE', {
+        cause: error,
+      })
+    }
+    const written = toPrepare.filter(({ footprint }) => footprint.writes.length > 0).map(({ shard }) => shard)
+    const prepared = { id, generation, shards: written }
+    result ??= await requests.step(home, { action: StepAction.commit, ticket, prepared, parts }, commitOptions)
+    const isCommitted = result.outcome === StepOutcome.done
+    const resolved = resolver.resolve(id, shards, isCommitted, isCommitted && written.length > 0 ? home : undefined)
+    // Waiting keeps the caller from meeting its own locks. The outcome is final, whether or not the wait ends early.
+    await this.#options.awaitWithin(resolved, remaining, 'the locks were released').catch(() => {})
+    return result
+  }
+
+  /** Divides the footprint by shard into the parts of the commit, and those to prepare. */
+  #plan({ footprint, home, isHomeAlone }: Run): { parts: ShardFootprint[]; toPrepare: ShardFootprint[] } {
+    const { requests } = this.#options
+    const { router } = requests
+    const committed = new Map<number, MutableFootprint>()
+    const prepared = new Map<number, MutableFootprint>()
+    const partOf = (name: string) => {
+      const shard = requests.shardOf(name)
+      const isWithHome = isHomeAlone ? shard === home : router.groupOf(shard) === router.groupOf(home)
+      return entryOf(isWithHome ? committed : prepared, shard, emptyFootprint)
+    }
+    for (const read of footprint.reads) partOf(read.name).reads.push(read)
+    for (const write of footprint.writes) partOf(write.name).writes.push(write)
+    for (const range of footprint.ranges)
+      for (const shard of requests.shardsOf(range)) entryOf(prepared, shard, emptyFootprint).ranges.push(range)
+    return { parts: listOf(committed), toPrepare: listOf(prepared) }
+  }
+
+  /** Locks the parts and validates the ranges. Resolves to null if the commit may be sent, and otherwise to a refusal. */
+  async #prepare(
+    run: Run,
+    id: string,
+    generation: number,
+    parts: readonly ShardFootprint[],
+  ): Promise<StepResult | null> {
+    const { requests } = this.#options
+    const { ticket, home, recoveryDelayMs, remaining } = run
+    const options = remaining()
+    const action = StepAction.prepare
+    const votes = await Promise.all(
+      parts.map(({ shard, footprint }) =>
+        requests.step(shard, { action, id, ticket, home, generation, recoveryDelayMs, footprint }, options),
+      ),
+    )
+    const refusals = votes.filter(({ outcome }) => outcome !== StepOutcome.done)
+    if (refusals.length > 0) return refusals.find(({ name }) => name !== undefined) ?? refusals[0]!
+    const { ranges } = run.footprint
+    const conflict = ranges.length === 0 ? null : await validateReads(requests, { reads: [], ranges }, id, remaining)
+    return conflict && { outcome: StepOutcome.conflict, revision: 0, name: conflict.name }
+  }
+}
+
+const emptyFootprint = (): MutableFootprint => ({ reads: [], writes: [], ranges: [] })
+
+function listOf(parts: ReadonlyMap<number, MutableFootprint>): ShardFootprint[] {
+  const list: ShardFootprint[] = []
+  for (const [shard, footprint] of parts) list.push({ shard, footprint })
+  return list
+}

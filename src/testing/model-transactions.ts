@@ -1,0 +1,88 @@
+/**
+ * The transactions of ModelKV. The model is one synchronous map, so a commit validates and writes in a single step, and
+ * needs no locks. A read's position is the store's revision.
+ *
+ * Invariant: an attempt is valid only if nothing that it read has been written since.
+ */
+import { fromLatin1 } from '../base/bytes.js'
+import { pause } from '../base/pacer.js'
+import type { Runtime } from '../base/runtime.js'
+import type { LeaseHandle } from '../engine/kv/calls/lease-handle.js'
+import type { WantedLifetime } from '../engine/kv/codec/expiry.js'
+import { StepKind } from '../engine/kv/codec/transaction.js'
+import { contains, keepExpiry, type TextRange } from '../engine/kv/footprint.js'
+import type { KV, WaitOptions } from '../engine/kv/kv.js'
+import type { AttemptFootprint, Conflict, Coordinator, Remaining } from '../engine/kv/transactions/backend.js'
+import { type ModelLifetime, type ModelStore, modelKey } from './model-store.js'
+
+const maxBackoffMs = 200
+
+export interface ModelTransactionOptions {
+  readonly kv: Pick<KV, 'scan' | 'count'>
+  readonly store: ModelStore
+  readonly runtime: Runtime
+  /** Runs `execute` at the store, through the simulated network. */
+  readonly call: <Result>(kind: 'read' | 'write', options: WaitOptions, execute: () => Result) => Promise<Result>
+  readonly resolveExpiry: (requested: WantedLifetime) => ModelLifetime | undefined
+}
+
+export function modelCoordinator(options: ModelTransactionOptions, remaining: Remaining): Coordinator {
+  const { kv, store, runtime, call } = options
+  /** A scan is taken to begin at the call, which can only cause more conflicts than its true position. */
+  const now = () => ({ group: 0, index: store.revision, shards: [0] })
+  let backoffMs = 1
+  return {
+    ready: null,
+    read: async (key, onPosition) => {
+      const [entry, position] = await call('read', remaining(), () => [store.read(key), now()] as const)
+      onPosition(position)
+      return entry
+    },
+    scan: (range, onPage) => {
+      onPage(now())
+      return kv.scan({ ...range, ...remaining() })
+    },
+    count: (range, onPage) => {
+      onPage(now())
+      return kv.count({ ...range, ...remaining() })
+    },
+    validate: (footprint) => call('read', remaining(), () => findConflict(store, footprint)),
+    commit: async (footprint) => {
+      for (const lease of new Set<LeaseHandle | undefined>(footprint.writes.map(({ lease }) => lease)))
+        await lease?.attach(0, remaining())
+      return call('write', remaining(), () => findConflict(store, footprint) ?? write(options, footprint))
+    },
+    awaitTurn: (_footprint, attemptMs) => {
+      backoffMs = Math.min(2 * Math.max(backoffMs, attemptMs), maxBackoffMs)
+      return pause(runtime, runtime.random() * backoffMs, remaining().signal)
+    },
+    end: () => {},
+  }
+}
+
+function findConflict(store: ModelStore, { reads, ranges }: AttemptFootprint): Conflict | null {
+  const observed: [TextRange, number][] = [
+    ...reads.map(({ name, index }): [TextRange, number] => [{ gte: name, lt: `${name}\0` }, index]),
+    ...ranges.map((range): [TextRange, number] => [range, range.pages[0]!.index]),
+  ]
+  for (const [range, revision] of observed) {
+    const names = store.writesAfter(revision)?.map(({ key }) => modelKey(key))
+    const name = names?.find((written) => contains(range, written))
+    if (names === undefined || name !== undefined) return { name }
+  }
+  return null
+}
+
+function write({ store, resolveExpiry }: ModelTransactionOptions, { writes }: AttemptFootprint): { revision: number } {
+  const expiries = writes
+    .filter(({ value }) => value !== null)
+    .map(({ name, expiry }) => (expiry === keepExpiry ? store.lifetimeOf(fromLatin1(name)) : resolveExpiry(expiry)))
+  const steps = writes.map(({ name, value }) => {
+    return { kind: value === null ? StepKind.delete : StepKind.put, key: fromLatin1(name), value, lifetime: undefined }
+  })
+  // The store asks for the expiry of each put in turn.
+  const { revision } = store.transact({ wantsResults: false, compares: [], branches: [steps, []] }, {}, () =>
+    expiries.shift(),
+  )
+  return { revision }
+}
