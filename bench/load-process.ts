@@ -1,7 +1,7 @@
 /**
  * A load generator process. It is either a client of one of the systems, or a quorate node that can also generate load
- * in-process. Its commands are `preload`, `fill` (a number of bytes), `measure` (one cell), `memory`, `ycsb-load` and
- * `ycsb-measure` and, for a quorate node, `status`.
+ * in-process. Its commands are `preload`, `fill` (a number of bytes), `measure` (one cell), `memory`, those of
+ * YCSB and the bank and, for a quorate node, `status`.
  */
 
 import { readFileSync } from 'node:fs'
@@ -10,6 +10,7 @@ import type { EngineTuning } from '../src/engine/tuning.js'
 import type { Node } from '../src/node/node.js'
 import { openNode } from '../src/node/open-node.js'
 import { tcp } from '../src/transport/tcp.js'
+import { BankClient, type BankStore } from './bank/client.js'
 import { type CellOptions, type CellTimes, fill, measure, type Operations, preload } from './load.js'
 import { EtcdConnection } from './peers/etcd-client.js'
 import { openEtcd3 } from './peers/etcd3-client.js'
@@ -107,9 +108,24 @@ function ycsbHandlers(store: YcsbStore): Handlers {
   }
 }
 
+function bankHandlers(store: BankStore): Handlers {
+  let client: BankClient
+  return {
+    'bank-open': (accounts: number) => {
+      client = new BankClient(store, accounts)
+      return client.open()
+    },
+    'bank-measure': (times: CellTimes) => client.measure(times),
+    'bank-verify': () => client.verify(),
+  }
+}
+
 if (argument.system === 'etcd') {
   const connection = await EtcdConnection.open(argument.address)
-  serveOperations(connection, async () => connection.close(), ycsbHandlers(connection))
+  serveOperations(connection, async () => connection.close(), {
+    ...ycsbHandlers(connection),
+    ...bankHandlers(connection),
+  })
 } else if (argument.system === 'etcd3') {
   const client = openEtcd3(argument.address)
   serveOperations(client, async () => client.close())
@@ -140,6 +156,18 @@ if (argument.system === 'etcd') {
         const entries: Entry[] = []
         for await (const entry of kv.scan({ gte, lt, limit })) entries.push(entry)
         return entries
+      },
+    }),
+    ...bankHandlers({
+      ...operations,
+      updateBoth: async (keys, change) => {
+        let attempts = 0
+        await kv.transaction(async (tx) => {
+          attempts++
+          const values = change((await tx.getMany(keys)).map((entry) => entry!.value))
+          for (const [at, key] of keys.entries()) tx.put(key, values[at]!)
+        })
+        return attempts
       },
     }),
     status: (): LoadProcessStatus => {

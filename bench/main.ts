@@ -6,10 +6,12 @@
  * 2. Progress goes to stderr. The table goes to stdout, followed with `--json` by one line of JSON.
  * 3. No process outlives the run.
  */
+
 import { randomBytes } from 'node:crypto'
 import { loadavg } from 'node:os'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { Workspace } from '../scripts/workspace.js'
+import { formatBank, measureBank } from './bank/run.js'
 import { measureCheckpoints } from './copies.js'
 import { formatGrowth, measureGrowth } from './growth.js'
 import { measureIdleGroups } from './idle.js'
@@ -140,6 +142,19 @@ async function runYcsb(options: BenchOptions): Promise<void> {
     const report = await measureYcsb(workspace, program, options, progress)
     console.log(formatYcsb(report))
     if (options.json) console.log(JSON.stringify(report))
+  } finally {
+    await workspace.close()
+  }
+}
+
+async function runBank(options: BenchOptions): Promise<void> {
+  const program = options.alone ? null : programOf('etcd')
+  const workspace = new Workspace('quorate-bench')
+  try {
+    progress(`load average before the start: ${loadavg()[0]!.toFixed(2)}`)
+    const rows = await measureBank(workspace, program, options, progress)
+    console.log(formatBank(rows))
+    if (options.json) console.log(JSON.stringify(rows))
   } finally {
     await workspace.close()
   }
@@ -296,6 +311,7 @@ try {
   const options = parseOptions(process.argv.slice(2).filter((argument) => argument !== '--help'))
   if (process.argv.includes('--help')) console.log(usage)
   else if (options.ycsb) await runYcsb(options)
+  else if (options.bank) await runBank(options)
   else if (options.soakMinutes !== undefined) await runSoak(options.soakMinutes, options)
   else if (options.checkpointGigabytes !== undefined) await runCheckpoints(options.checkpointGigabytes, options)
   else if (options.movesMegabytes !== undefined) await runMoves(options.movesMegabytes, options)

@@ -35,7 +35,9 @@ export interface BenchOptions {
   /** Selects YCSB's core workloads on `records` records, in turn with etcd. */
   readonly ycsb: boolean
   readonly records: number
-  /** Runs YCSB without etcd. */
+  /** Selects transfers between accounts, in turn with etcd. */
+  readonly bank: boolean
+  /** Runs YCSB or the bank without etcd. */
   readonly alone: boolean
   /** Selects the soak benchmark, which samples memory under sustained load on `keys` keys. */
   readonly soakMinutes: number | undefined
@@ -77,7 +79,8 @@ Each of these runs a different benchmark instead:
   --ycsb            YCSB's load phase and workloads A to F, in turn with etcd, which must be installed
                     (uses --groups, and by default --callers 64 --rounds 3 --seconds 2 --warm-up 0.5)
   --records N       records of 1,000 bytes for --ycsb (default 300,000)
-  --alone           --ycsb without etcd
+  --bank            transfers between two of 100,000 accounts, and of 10, in turn with etcd
+  --alone           --ycsb or --bank without etcd
   --idle-groups N   CPU use of three nodes with N idle groups
   --transfers N     write stalls during N leadership transfers
   --snapshot MB     put latency with and without a snapshot of MB MiB streaming to a follower
@@ -125,6 +128,7 @@ export function parseOptions(args: readonly string[]): BenchOptions {
       growth: text,
       records: text,
       ycsb: { type: 'boolean' },
+      bank: { type: 'boolean' },
       alone: { type: 'boolean' },
       scans: { type: 'boolean' },
       secured: { type: 'boolean' },
@@ -149,22 +153,24 @@ export function parseOptions(args: readonly string[]): BenchOptions {
     return known
   })
   const ycsb = values.ycsb ?? false
+  const bank = values.bank ?? false
   if (values.records !== undefined && !ycsb) throw new Error('--records applies only to --ycsb')
-  if (values.alone !== undefined && !ycsb) throw new Error('--alone applies only to --ycsb')
+  if (values.alone !== undefined && !ycsb && !bank) throw new Error('--alone applies only to --ycsb and --bank')
   return {
     ycsb,
+    bank,
     alone: values.alone ?? false,
     records: integerOption('records', values.records ?? '300000'),
     seconds: numberOption('seconds', values.seconds ?? (ycsb ? '2' : '5'), 0.1),
     warmUpSeconds: numberOption('warm-up', values['warm-up'] ?? (ycsb ? '0.5' : '1'), 0),
     settleSeconds: numberOption('settle', values.settle ?? '20', 0.1),
-    callers: (values.callers ?? (ycsb ? '64' : '1,16,64,256'))
+    callers: (values.callers ?? (ycsb || bank ? '64' : '1,16,64,256'))
       .split(',')
       .map((count) => integerOption('callers', count)),
     operations,
     rounds: integerOption(
       'rounds',
-      values.rounds ?? (peers.length === 0 && values.secured !== true && !ycsb ? '1' : '3'),
+      values.rounds ?? (peers.length === 0 && values.secured !== true && !ycsb && !bank ? '1' : '3'),
     ),
     groups: integerOption('groups', values.groups ?? '3'),
     peers,

@@ -1,6 +1,6 @@
 /**
  * A minimal client for one etcd member, with the version 3 calls that the benchmark needs: Put, Range (linearizable,
- * which is etcd's default), Lock and Unlock. It encodes the few protobuf fields by hand. It never retries, so that the
+ * which is etcd's default), Txn, Lock and Unlock. It encodes the few protobuf fields by hand. It never retries, so that the
  * benchmark sees every failure.
  */
 import { GrpcConnection } from '../grpc-connection.js'
@@ -9,8 +9,12 @@ import { GrpcConnection } from '../grpc-connection.js'
 const tag = {
   ...{ putKey: 0x0a, putValue: 0x12, rangeKey: 0x0a, rangeEnd: 0x12, rangeLimit: 0x18 },
   ...{ rangeResponseKeyValue: 0x12, keyValueKey: 0x0a, keyValueValue: 0x2a },
+  ...{ txnCompare: 0x0a, txnSuccess: 0x12, txnFailure: 0x1a, txnResponse: 0x1a, opRange: 0x0a, opPut: 0x12 },
+  ...{ compareTarget: 0x10, compareKey: 0x1a, compareModRevision: 0x30, keyValueModRevision: 0x18 },
   ...{ leaseTtl: 0x08, leaseId: 0x10, lockName: 0x0a, lockLease: 0x10, lockResponseKey: 0x12, unlockKey: 0x0a },
 } as const
+/** The target of a comparison that tests a key's last revision. */
+const modTarget = 2
 /** Longer than any benchmark, because the lease is never renewed. */
 const leaseSeconds = 86_400
 
@@ -50,20 +54,29 @@ function grpcMessage(...fields: readonly [number, Uint8Array | number][]): Buffe
   return frame
 }
 
+/** Encodes the fields of a message that is nested in another. */
+function nested(...fields: readonly [number, Uint8Array | number][]): Uint8Array {
+  return grpcMessage(...fields).subarray(5)
+}
+
 function bytesField(message: Uint8Array, wanted: number): Uint8Array | undefined {
   return bytesFields(message, wanted, 1)[0]
 }
 
-/** Returns the bytes of the first `limit` fields with this tag, skipping all other fields. */
 function bytesFields(message: Uint8Array, wanted: number, limit = Number.POSITIVE_INFINITY): Uint8Array[] {
-  const found: Uint8Array[] = []
+  return fields(message, wanted, limit) as Uint8Array[]
+}
+
+/** Returns the first `limit` fields with this tag, skipping all other fields. */
+function fields(message: Uint8Array, wanted: number, limit: number): (Uint8Array | number)[] {
+  const found: (Uint8Array | number)[] = []
   let position = 0
   const readVarint = () => {
     let value = 0
     for (let shift = 0; ; shift += 7) {
       const byte = message[position++]
       if (byte === undefined) throw new Error('A protobuf message is truncated in the middle of a field')
-      // etcd's 64-bit ids lose precision here, which is harmless because only tags and lengths are used.
+      // etcd's 64-bit ids lose precision here, which is harmless because they are not used.
       value += (byte & 0x7f) * 2 ** shift
       if (byte < 0x80) return value
     }
@@ -71,8 +84,10 @@ function bytesFields(message: Uint8Array, wanted: number, limit = Number.POSITIV
   while (position < message.length && found.length < limit) {
     const fieldTag = readVarint()
     const wireType = fieldTag & 7
-    if (wireType === 0) readVarint()
-    else if (wireType === 2) {
+    if (wireType === 0) {
+      const value = readVarint()
+      if (fieldTag === wanted) found.push(value)
+    } else if (wireType === 2) {
       const length = readVarint()
       if (fieldTag === wanted) found.push(message.subarray(position, position + length))
       position += length
@@ -85,6 +100,7 @@ function bytesFields(message: Uint8Array, wanted: number, limit = Number.POSITIV
 const path = {
   put: '/etcdserverpb.KV/Put',
   range: '/etcdserverpb.KV/Range',
+  txn: '/etcdserverpb.KV/Txn',
   grant: '/etcdserverpb.Lease/LeaseGrant',
   lock: '/v3lockpb.Lock/Lock',
   unlock: '/v3lockpb.Lock/Unlock',
@@ -129,6 +145,37 @@ export class EtcdConnection {
     const reply = await this.#connection.call('range', grpcMessage([tag.rangeKey, key]))
     const keyValue = bytesField(reply, tag.rangeResponseKeyValue)
     return keyValue === undefined ? undefined : bytesField(keyValue, tag.keyValueValue)
+  }
+
+  /**
+   * Reads the keys in one Txn, and writes them in another on condition that they are unchanged. If they have changed,
+   * that Txn returns their new values, as in the `STM` of etcd's own client.
+   */
+  async updateBoth(
+    keys: readonly Uint8Array[],
+    change: (values: readonly Uint8Array[]) => Uint8Array[],
+  ): Promise<number> {
+    const reads = (branch: number) =>
+      keys.map((key): [number, Uint8Array] => [branch, nested([tag.opRange, nested([tag.rangeKey, key])])])
+    let request = reads(tag.txnSuccess)
+    for (let attempts = 0; ; attempts++) {
+      const responses = bytesFields(await this.#connection.call('txn', grpcMessage(...request)), tag.txnResponse)
+      const ranges = responses.flatMap((response) => bytesField(response, tag.opRange) ?? [])
+      if (ranges.length === 0) return attempts
+      const entries = ranges.map((range) => bytesField(range, tag.rangeResponseKeyValue)!)
+      const values = change(entries.map((entry) => bytesField(entry, tag.keyValueValue)!))
+      request = reads(tag.txnFailure)
+      for (const [at, key] of keys.entries()) {
+        const [revision] = fields(entries[at]!, tag.keyValueModRevision, 1)
+        const compare = nested(
+          [tag.compareTarget, modTarget],
+          [tag.compareKey, key],
+          [tag.compareModRevision, revision!],
+        )
+        const put = nested([tag.opPut, nested([tag.putKey, key], [tag.putValue, values[at]!])])
+        request.push([tag.txnCompare, compare], [tag.txnSuccess, put])
+      }
+    }
   }
 
   async range(gte: Uint8Array, lt: Uint8Array, limit: number): Promise<{ key: Uint8Array; value: Uint8Array }[]> {
