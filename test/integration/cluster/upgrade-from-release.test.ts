@@ -206,6 +206,41 @@ class MixedCluster {
     }
   }
 
+  /** A transaction is refused, and the error names the nodes that are still to be upgraded. */
+  async checkTransactionRefused(outdated: string): Promise<void> {
+    const { kv } = this.clients.get(currentBuild)!
+    const refusal = () => failureOf(kv.transaction((tx) => tx.put('early', ''), { timeoutMs: 200 }))
+    await until(
+      async () => ((await refusal()) as Error).message.endsWith(`: ${outdated}`),
+      `a refusal that names ${outdated}`,
+    )
+    expect(await refusal()).to.have.property('code', 'WRONG_PROTOCOL')
+  }
+
+  /** A client of a44f664 reads and writes keys that transactions keep locking, and never sees half of one. */
+  async checkOldClientBesideTransactions(): Promise<void> {
+    const [old, kv] = [this.clients.get(this.#old)!.kv, this.clients.get(currentBuild)!.kv]
+    const keys = Array.from({ length: 6 }, (_, at) => `counter ${at}`)
+    const rounds = 20
+    const transact = async () => {
+      for (let round = 0; round < rounds; round++) await kv.transaction((tx) => keys.map((key) => tx.increment(key)))
+    }
+    const read = async () => {
+      for (let round = 0, seen = 0; round < rounds * keys.length; round++) {
+        const value = Number(String((await old.get(keys[round % keys.length]!))?.value ?? 0))
+        expect(value).to.be.at.least(seen)
+        seen = value
+      }
+    }
+    const write = async () => {
+      for (let round = 0; round < rounds; round++) await Promise.all(keys.map((key) => old.increment(key, 0)))
+    }
+    await Promise.all([transact(), read(), write()])
+    expect((await old.getMany(keys)).map((entry) => `${entry!.value} ${entry!.version}`)).to.deep.equal(
+      keys.map(() => `${rounds} ${2 * rounds}`),
+    )
+  }
+
   async close(): Promise<void> {
     await Promise.allSettled(this.workloads.map((workload) => workload.close()))
     await Promise.allSettled([...this.clients.values()].map((client) => client.close()))
@@ -261,6 +296,7 @@ describe('a cluster of a real build of a44f664', () => {
 
         for (const id of ['c', 'a']) {
           expect(cluster.protocolVersion, `before the upgrade of ${id}`).to.equal(1)
+          if (id === 'c') await cluster.checkTransactionRefused('a, c')
           await cluster.stop(id)
           await cluster.start(id, currentBuild)
           await cluster.nodes.get(id)!.ready(patient)
@@ -268,6 +304,7 @@ describe('a cluster of a real build of a44f664', () => {
         await until(() => cluster.protocolVersion === protocol.latest, 'the new protocol version')
         await cluster.checkDigests()
         await cluster.checkLateClient()
+        await cluster.checkOldClientBesideTransactions()
         await cluster.lead('a', 'c')
         await cluster.moveShards()
         await cluster.checkBackups()
