@@ -83,6 +83,7 @@ async function main(): Promise<number> {
     print(
       `${summary.operations} operations, ${summary.unknownOutcomes} of unknown outcome; every history linearizable: ${summary.violations.length === 0}`,
     )
+    print(`${summary.transactions} transactions committed`)
     print(`${summary.backups.taken} backups taken and restored, ${summary.backups.failed} aborted by faults`)
     print(`${summary.moves.done} shards moved, ${summary.moves.failed} moves timed out`)
     print(`checks of the replicas: ${JSON.stringify(summary.checks)}`)

@@ -18,6 +18,7 @@ async function torture(options: Omit<TortureOptions, 'seed'>): Promise<TortureSu
   const summary = await runTorture({ seed, pauseMs: sized(25, 5), ...options })
   expect(summary.violations, `seed ${seed}`).to.deep.equal([])
   expect(summary.operations).to.be.greaterThan(summary.rounds * 100)
+  expect(summary.transactions).to.be.greaterThan(summary.rounds)
   return summary
 }
 

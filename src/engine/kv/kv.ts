@@ -415,7 +415,7 @@ export interface KV {
   get(key: KeyLike, options?: ReadOptions): Promise<KeyValue | undefined>
   /**
    * Reads several keys, and resolves to their entries in the same order, with undefined for an absent key. Each key is
-   * read as by `get`, but not all at the same point in time. To read keys of one shard atomically, use `txn`.
+   * read as by `get`, but not all at the same point in time. To read keys atomically, use `Store.transaction`.
    *
    * @example
    * const [ada, bob] = await kv.getMany(['users/ada', 'users/bob'])

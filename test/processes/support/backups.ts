@@ -99,32 +99,32 @@ export class Backups {
       if (error !== null) return error
       const endMs = load.history.now()
       await verifyBackup(file)
-      const reads = random.chance(0.1) ? await this.#restoreCluster(file) : await this.#restoreLocal(file, directory)
-      this.contents.push({ reads, startMs, endMs })
+      const read = (kv: KV) => this.#read(kv, startMs, endMs)
+      await (random.chance(0.1) ? this.#restoreCluster(file, read) : this.#restoreLocal(file, directory, read))
       return null
     } finally {
       await rm(directory, { recursive: true, force: true, maxRetries: 3 })
     }
   }
 
-  async #restoreLocal(file: string, directory: string): Promise<BackupContent['reads']> {
+  async #restoreLocal(file: string, directory: string, read: (kv: KV) => Promise<void>): Promise<void> {
     const store = await openLocal({ location: join(directory, 'local'), shards: this.#options.random.integer(1, 16) })
     try {
       await store.restore(file)
-      return await this.#read(store.kv)
+      await read(store.kv)
     } finally {
       await store.close()
     }
   }
 
-  async #restoreCluster(file: string): Promise<BackupContent['reads']> {
+  async #restoreCluster(file: string, read: (kv: KV) => Promise<void>): Promise<void> {
     const { random } = this.#options
     const bootstrap = { groups: random.integer(1, 3), shards: 16 }
     const cluster = await TestCluster.open(random.integer(1, 3), { bootstrap, node: { tuning: quickTimers } })
     try {
       const node = cluster.nodes.get('n1')!
       await node.cluster.restore(file)
-      return await this.#read(node.kv)
+      await read(node.kv)
     } finally {
       await cluster.close()
     }
@@ -134,14 +134,15 @@ export class Backups {
    * Reads this round's keys, which are checked when the round ends. All keys of earlier rounds must be present, and no
    * others.
    */
-  async #read(kv: KV): Promise<BackupContent['reads']> {
+  async #read(kv: KV, startMs: number, endMs: number): Promise<void> {
     const { load, ledger } = this.#options
     await ledger.check(kv)
     const reads = await readRestored(kv, load.keys)
-    const count = ledger.size + reads.filter(({ version }) => version !== 0).length
+    const transactional = await load.transactions.readCopy(kv, startMs, endMs)
+    const count = ledger.size + transactional + reads.filter(({ version }) => version !== 0).length
     const found = await kv.count()
     if (found !== count) throw new Error(`A backup has ${found} keys, but clients wrote ${count}`)
-    return reads
+    this.contents.push({ reads, startMs, endMs })
   }
 }
 

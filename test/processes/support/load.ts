@@ -3,7 +3,8 @@
  *
  * Each owner is the only writer of its key, so the returned version must equal the number of its writes. Contenders
  * write, delete and read a few shared keys, and readers read all keys. The history of all operations must be
- * linearizable, and a key that is no longer written must keep its last value forever (`Ledger`).
+ * linearizable, and a key that is no longer written must keep its last value forever (`Ledger`). Further workers
+ * run transactions on keys of their own (transaction-load.ts).
  *
  * Invariants:
  * 1. Only the documented errors are tolerated (unavailable, overloaded, outcome unknown). Any other error stops the
@@ -14,15 +15,17 @@
 import { performance } from 'node:perf_hooks'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { isTransient } from '../../../src/base/retry.js'
-import { ConditionFailedError, type KV, OutcomeUnknownError } from '../../../src/index.js'
+import { ConditionFailedError, type KV, OutcomeUnknownError, type Store } from '../../../src/index.js'
 import { History, recordHistory } from '../../../src/testing/history.js'
 import { SeededRandom } from '../../../src/testing/seeded-random.js'
 import { assertPointInTime, type BackupContent } from './point-in-time.js'
+import { TransactionLoad } from './transaction-load.js'
 
 const owners = 8
 const contenders = 3
 const readers = 3
 const sharedKeys = 2
+const transactorsPerKind = 2
 /** A stall this long is a failure. */
 const stallTimeoutMs = 45_000
 
@@ -44,6 +47,8 @@ interface Wait {
 
 export class Load {
   readonly history = new History()
+  readonly transactions: TransactionLoad
+  readonly #stores: readonly Store[]
   readonly #clients: readonly KV[]
   readonly #prefix: string
   readonly #seed: number
@@ -64,13 +69,15 @@ export class Load {
    * the machine.
    */
   constructor(
-    clients: readonly KV[],
+    clients: readonly Store[],
     prefix: string,
     seed: number,
     describeCluster: () => Promise<string>,
     pauseMs = 5,
   ) {
     this.#pauseMs = pauseMs
+    this.#stores = clients
+    this.transactions = new TransactionLoad(prefix, () => this.history.now())
     this.#clients = clients.map((client, at) => recordHistory(client, this.history, `client-${at}`))
     this.#prefix = prefix
     this.#seed = seed
@@ -94,6 +101,11 @@ export class Load {
     for (let at = 0; at < contenders; at++)
       run(`contender ${at}`, (client, random) => this.#contender(client, random, `contender-${at}`))
     for (let at = 0; at < readers; at++) run(`reader ${at}`, (client, random) => this.#reader(client, random))
+    for (let at = 0; at < transactorsPerKind; at++) {
+      const store = this.#stores[at % this.#stores.length]!
+      run(`lists ${at}`, (_, random) => () => this.transactions.useLists(store, random))
+      run(`bank ${at}`, (_, random) => () => this.transactions.useBank(store, random))
+    }
   }
 
   async #loop(step: () => Promise<void>): Promise<void> {
@@ -250,10 +262,14 @@ export class Load {
    */
   async check(backups: readonly BackupContent[] = []): Promise<Map<string, string>> {
     const last = new Map<string, string>()
+    await this.transactions.check(this.#stores[0]!)
     // A write with an unknown outcome may still be in flight. Once a later write of the same client is acknowledged,
     // the group no longer accepts it.
     for (const client of this.#clients) await Promise.all(this.keys.map((key) => client.put(key, 'closing')))
     for (const key of this.keys) last.set(key, stateOf(await this.#clients[0]!.get(key)))
+    const { keys } = this.transactions
+    for (const store of this.#stores) await Promise.all(keys.map((key) => store.put(key, 'closing')))
+    for (const key of keys) last.set(key, stateOf(await this.#stores[0]!.get(key)))
     assertPointInTime(this.history.operations, backups)
     return last
   }

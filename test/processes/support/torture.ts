@@ -72,6 +72,8 @@ export interface TortureSummary {
   readonly leftOut: readonly string[]
   readonly operations: number
   readonly unknownOutcomes: number
+  /** The number of transactions that committed a write. */
+  readonly transactions: number
   /** The number of backups that succeeded and were verified as a point in time, and the number that faults aborted. */
   readonly backups: { readonly taken: number; readonly failed: number }
   /** The numbers of shard moves that completed and that timed out. */
@@ -103,6 +105,7 @@ export async function runTorture(options: TortureOptions): Promise<TortureSummar
   const violations: { round: number; fault: string; message: string }[] = []
   let operations = 0
   let unknownOutcomes = 0
+  let transactions = 0
   const backupCounts = { taken: 0, failed: 0 }
   const moveCounts = { done: 0, failed: 0 }
   const checkCounts: Record<string, number> = {}
@@ -135,6 +138,8 @@ export async function runTorture(options: TortureOptions): Promise<TortureSummar
       })
       const ledger = new Ledger()
       const clients = await Promise.all([cluster.client(), cluster.client()])
+      // A new cluster takes a moment to reach the protocol version that transactions need.
+      await Promise.all(clients.map(({ kv }) => kv.transaction(() => {})))
       const checks = new Checks(clients[1], checkCounts)
       const coldKeys = new ColdKeys(new SeededRandom(seed, `cold keys of cluster ${epoch}`))
       // Every fault runs once before any is repeated.
@@ -219,6 +224,7 @@ export async function runTorture(options: TortureOptions): Promise<TortureSummar
         }
         operations += load.history.operations.length
         unknownOutcomes += load.history.operations.filter(({ result }) => result === 'unknown').length
+        transactions += load.transactions.commits
         backupCounts.taken += backups?.contents.length ?? 0
         backupCounts.failed += backups?.failed ?? 0
         moveCounts.done += moves?.done ?? 0
@@ -244,6 +250,7 @@ export async function runTorture(options: TortureOptions): Promise<TortureSummar
     leftOut: [...leftOut],
     operations,
     unknownOutcomes,
+    transactions,
     backups: backupCounts,
     moves: moveCounts,
     checks: checkCounts,
