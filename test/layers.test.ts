@@ -140,10 +140,15 @@ describe('the checker of the shape bites', () => {
       'setTimeout(() => {}, 1)',
       'const now = Date.now()',
       'new Date()',
+      'new Date',
+      'new Date(...none)',
+      'Date(0)',
+      'new Date(Date.now())',
       'process.nextTick(end)',
       'queueMicrotask(end)',
     ])
       expect(violations(text), text).to.have.length(1)
+    expect(violations('new Date(timeMs)')).to.deep.equal([])
     expect(
       violations(`import { queueMicrotask } from '../base/runtime.js'\nqueueMicrotask(() => runtime.schedule(1, end))`),
     ).to.deep.equal([])

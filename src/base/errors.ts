@@ -6,6 +6,7 @@
  * |---|---|
  * | InvalidArgumentError | Fix the call. |
  * | ConditionFailedError | Read the key again, then decide. |
+ * | UniqueIndexError | Choose another value. Another key has this one in a unique index. |
  * | UnavailableError | Retry later. The call had no effect. |
  * | OverloadedError | Slow down, then retry. The call had no effect. |
  * | OutcomeUnknownError | Read the key to find out whether the write took effect. |
@@ -107,6 +108,23 @@ export class ConditionFailedError extends QuorateError {
     super(options?.code ?? 'CONDITION_FAILED', message, false, options)
     this.actualVersion = actualVersion
     this.actualRevision = actualRevision
+  }
+}
+
+/** Two keys of a view would have the same index key in a unique index. Nothing was written. Code: `NOT_UNIQUE`. */
+export class UniqueIndexError extends QuorateError {
+  /** The name of the index. */
+  readonly index: string
+  /** The index key, as the function of the index returned it. */
+  readonly value: unknown
+  /** The key of the view that already has this index key. */
+  readonly holder: unknown
+
+  constructor(message: string, options: QuorateErrorOptions & { index: string; value: unknown; holder: unknown }) {
+    super('NOT_UNIQUE', message, false, options)
+    this.index = options.index
+    this.value = options.value
+    this.holder = options.holder
   }
 }
 

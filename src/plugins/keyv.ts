@@ -15,6 +15,7 @@ import { KeyvNamespaces, prefixOf } from './keyv-namespaces.js'
 
 export type * from '../engine/kv/kv.js'
 export type * from '../engine/kv/store.js'
+export type * from '../engine/kv/transaction.js'
 export type * from '../engine/kv/view.js'
 
 /** How many keys of one call are in flight at once, so that a long list does not overload the store. */

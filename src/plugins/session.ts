@@ -10,6 +10,7 @@ import { type SessionRecord, SessionRecords } from './session-records.js'
 
 export type * from '../engine/kv/kv.js'
 export type * from '../engine/kv/store.js'
+export type * from '../engine/kv/transaction.js'
 export type * from '../engine/kv/view.js'
 export type { SessionRecord } from './session-records.js'
 

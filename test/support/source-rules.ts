@@ -52,7 +52,7 @@ const layerRules: Readonly<Record<string, LayerRule>> = {
     sources: ['base', 'transport', 'raft'],
     packages: ['node:', 'classic-level', '@msgpack/msgpack', 'p-queue'],
   },
-  'engine/kv': { sources: ['base', 'raft'], packages: ['node:'] },
+  'engine/kv': { sources: ['base', 'raft'], packages: ['node:', 'fdb-tuple'] },
   'engine/storage': {
     sources: ['base', 'raft', 'snapshot'],
     packages: ['node:', 'classic-level', 'abstract-level', 'fs-native-extensions'],
@@ -81,13 +81,30 @@ const layerRules: Readonly<Record<string, LayerRule>> = {
     sources: ['base', 'raft', 'snapshot', 'engine', 'shard', 'cluster', 'lock', 'mapreduce', 'transport'],
     packages: ['node:'],
   },
-  level: { sources: ['base', 'engine/kv/kv.ts', 'engine/kv/sharding.ts'], packages: ['abstract-level'] },
+  level: {
+    sources: ['base', 'engine/kv/kv.ts', 'engine/kv/extended-kv.ts', 'engine/kv/sharding.ts'],
+    packages: ['abstract-level'],
+  },
   queue: {
-    sources: ['base', 'engine/kv/kv.ts', 'engine/kv/sharding.ts', 'engine/kv/store.ts', 'engine/kv/view.ts'],
+    sources: [
+      'base',
+      'engine/kv/kv.ts',
+      'engine/kv/sharding.ts',
+      'engine/kv/store.ts',
+      'engine/kv/transaction.ts',
+      'engine/kv/view.ts',
+    ],
     packages: ['node:'],
   },
   plugins: {
-    sources: ['base', 'engine/kv/kv.ts', 'engine/kv/store.ts', 'engine/kv/view.ts', 'engine/kv/codec/expiry.ts'],
+    sources: [
+      'base',
+      'engine/kv/kv.ts',
+      'engine/kv/store.ts',
+      'engine/kv/transaction.ts',
+      'engine/kv/view.ts',
+      'engine/kv/codec/expiry.ts',
+    ],
     packages: ['node:'],
   },
   testing: { sources: belowNode, packages: ['node:', '@msgpack/msgpack'] },
@@ -250,11 +267,17 @@ export function clockViolations(file: SourceFile): string[] {
           ? [called.expression.getText(), called.name.text]
           : [called.getText()]
     const found = names.find((name) => timeNames.has(name) && !imported.has(name))
-    if (found !== undefined) violations.push(`${file.path} uses ${found}`)
+    if (found !== undefined && !isDateConversion(node)) violations.push(`${file.path} uses ${found}`)
     ts.forEachChild(node, visit)
   }
   visit(tree)
   return violations
+}
+
+/** `new Date(time)` reads no clock. A spread argument may be empty, so it does not count. */
+function isDateConversion(node: ts.Node): boolean {
+  if (!ts.isNewExpression(node) || node.expression.getText() !== 'Date') return false
+  return node.arguments?.some((argument) => !ts.isSpreadElement(argument)) === true
 }
 
 /** Reports a file that has no comment before its first line of code. */

@@ -146,7 +146,7 @@ const rangeCall: Refusals = {
   ...storeCall,
   ...noLimit,
   ...refuse(['key'], 'for one key, use `get` or `delete`'),
-  ...refuse(['cursor'], 'it belongs to `watch`; to continue after a key, pass that key as `gt`', is(null)),
+  ...refuse(['cursor'], 'it belongs to `watch` and `page`; to continue after a key, pass that key as `gt`', is(null)),
 }
 
 const rangeDelete: Refusals = {
@@ -155,6 +155,14 @@ const rangeDelete: Refusals = {
   ...refuse(['keys', 'values'], 'to delete particular keys, use `delete` or `batch`'),
   ...refuse(['lease'], 'to delete the keys of a lease, use `lease.revoke`'),
   ...refuse(['guard', 'handle'], 'pass the guard as `fence`', isPartOfScope),
+}
+
+const indexChange: Refusals = {
+  ...storeCall,
+  ...noFence,
+  ...noExpiry,
+  ...noDelay,
+  ...refuse(Object.keys(noSelection) as Name[], 'an index covers the whole view', is(Number.POSITIVE_INFINITY)),
 }
 
 /** abstract-level applies the encodings itself. */
@@ -277,6 +285,15 @@ const table: { readonly [Call in keyof typeof options]: CallRules } = {
   scan: entry('scan(), keys(), values(), count()', rangeCall),
   viewScan: entry('scan(), keys(), values(), count()', rangeCall),
   watch: entry('watch()', rangeCall),
+  partsScan: entry('scan(), keys(), values(), count()', rangeCall),
+  partsClear: entry('clear()', rangeDelete),
+  partsWatch: entry('watch()', rangeCall),
+  page: entry('page()', rangeCall),
+  transactionViewScan: entry('tx.scan(), tx.keys(), tx.count()', rangeCall),
+  transactionPage: entry('page()', rangeCall),
+  indexGet: entry('get() of an index', storeCall, refuse(['key', 'prefix'], 'for a range, use `scan` of the index')),
+  buildIndexes: entry('buildIndexes()', indexChange),
+  dropIndex: entry('dropIndex()', indexChange),
   lease: entry(
     'lease()',
     noFence,

@@ -4,6 +4,7 @@
  * Invariant: no kind depends on a value's class, so values from another realm (`node:vm`, Jest) are treated like local
  * ones.
  */
+import { types } from 'node:util'
 import { isBytes } from '../bytes.js'
 
 export interface Kind {
@@ -73,6 +74,20 @@ export const records: Kind = {
   accepts: (value) => Array.isArray(value) && [...value].every(isObject),
 }
 export const bytes: Kind = { expected: 'a string or Uint8Array', type: 'string', accepts: isBytes }
+export const keyBound: Kind = {
+  expected: 'a key, or its leading parts',
+  type: 'string',
+  accepts: (value) =>
+    ['number', 'bigint', 'boolean'].includes(typeof value) ||
+    Array.isArray(value) ||
+    isBytes(value) ||
+    types.isDate(value),
+}
+export const stringOrNull: Kind = { expected: 'a string or null', type: 'string', accepts: (value) => value === null }
+export const transaction: Kind = {
+  expected: 'the `tx` of `kv.transaction()`',
+  accepts: (value) => hasMethods(value, 'get', 'put', 'view') && !hasMethods(value, 'txn'),
+}
 export const signal: Kind = {
   expected: 'an AbortSignal (for an AbortController, pass its `signal`)',
   accepts: (value) =>

@@ -13,6 +13,7 @@ import {
   callback,
   deprecated,
   iterable,
+  keyBound,
   list,
   logger,
   messenger,
@@ -28,8 +29,10 @@ import {
   signal,
   store,
   string,
+  stringOrNull,
   stringOrStrings,
   strings,
+  transaction,
   transport,
 } from './option-kinds.js'
 
@@ -47,6 +50,8 @@ const write = shape({ ...fenced, ...conditions })
 const expiry = shape({ ttlMs: number, lease: record })
 const range = shape({ prefix: bytes, gt: bytes, gte: bytes, lt: bytes, lte: bytes })
 const viewScan = shape({ ...read, ...range, reverse: boolean, limit: number, pageEntries: number })
+const viewRange = shape({ prefix: keyBound, gt: keyBound, gte: keyBound, lt: keyBound, lte: keyBound })
+const viewSelection = shape({ ...viewRange, reverse: boolean, limit: number })
 
 const limits = shape({
   maxKeyBytes: number,
@@ -161,6 +166,15 @@ export const options = {
   scan: shape({ ...viewScan, keysOnly: boolean }),
   viewScan,
   watch: shape({ key: bytes, ...range, cursor: string, bookmarks: boolean, signal }),
+  partsScan: shape({ ...viewScan, ...viewRange }),
+  partsClear: shape({ ...fenced, ...viewSelection }),
+  partsWatch: shape({ key: list, ...viewRange, cursor: string, bookmarks: boolean, signal }),
+  page: shape({ ...read, ...viewSelection, cursor: stringOrNull }),
+  transactionViewScan: shape({ ...viewSelection, pageEntries: number }),
+  transactionPage: shape({ ...viewSelection, cursor: stringOrNull }),
+  indexGet: shape({ ...wait }),
+  buildIndexes: shape({ ...wait, repair: boolean }),
+  dropIndex: shape({ ...wait }),
 
   member: shape({
     ...common,
@@ -272,7 +286,7 @@ export const options = {
     ...{ maxAttempts: number, retryAfterMs: number, maxRetryAfterMs: number },
     ...{ maxJobs: number, keepFailedMs: number, leaseMs: number, runtime },
   }),
-  addJob: shape({ ...wait, delayMs: number, near: string }),
+  addJob: shape({ ...wait, delayMs: number, near: string, transaction }),
   jobOperations: shape({ ...wait, delayMs: number, near: string }),
   countJobs: shape({ ...read, limit: number }),
   retryJob: shape({ ...fenced, delayMs: number }),

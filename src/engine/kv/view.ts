@@ -1,15 +1,19 @@
 /**
- * View gives typed access to the keys with a prefix: keys are strings, and values pass through a codec.
+ * View gives typed access to the keys with a prefix: keys are strings or arrays of parts, and values pass through a
+ * codec. Its parts are in views/.
  *
- * Invariant: every call delegates to the store's call of the same name and has the same guarantees. A view only
- * translates keys and values.
+ * Invariants:
+ * 1. A view without indexes only translates keys and values. Every call that the store has too delegates to that call,
+ *    and has the same guarantees and cost.
+ * 2. A view with indexes sends every write through `IndexedWrites`.
+ * 3. A view is immutable. Declaring something returns a new view.
  */
-import { asBuffer, isBytes, toBytes } from '../../base/bytes.js'
-import { InvalidArgumentError, messageOf } from '../../base/errors.js'
+import { isBytes } from '../../base/bytes.js'
+import { InvalidArgumentError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
-import { bytes, callback, codec, list, record, string } from '../../base/options/option-kinds.js'
-import { checkArgument, checkOptions, optionTable } from '../../base/options/options.js'
-import type { ClearOptions, ExtendedKV } from './extended-kv.js'
+import { callback, list, record, string } from '../../base/options/option-kinds.js'
+import { checkArgument, checkOptions, noOptions, optionTable } from '../../base/options/options.js'
+import type { ExtendedKV } from './extended-kv.js'
 import type {
   BatchOperation,
   DeleteResult,
@@ -20,200 +24,265 @@ import type {
   PutOptions,
   ReadOptions,
   ScanOptions,
-  ValueLike,
+  WaitOptions,
   Watch,
-  WatchBookmark,
-  WatchDelete,
   WatchOptions,
   WriteOptions,
   WriteResult,
 } from './kv.js'
+import type { Transaction, TransactionOptions } from './transaction.js'
+import { Attempt } from './transactions/attempt.js'
+import { ViewFormat } from './views/format.js'
+import { buildIndexes, dropIndex } from './views/index-build.js'
+import { lookupsOf } from './views/index-lookup.js'
+import { type IndexDeclaration, IndexSet } from './views/index-set.js'
+import { IndexedWrites, type ViewWrites } from './views/indexed-writes.js'
+import { readViewPage } from './views/paging.js'
+import { AttemptView } from './views/transaction-view.js'
+import type {
+  BuildIndexesOptions,
+  KeyPart,
+  KeyParts,
+  Page,
+  PageOptions,
+  TransactionView,
+  ValueCodec,
+  ViewChanges,
+  ViewClearOptions,
+  ViewEntry,
+  ViewEvent,
+  ViewIndexes,
+  ViewOperation,
+  ViewScanOptions,
+  ViewWatch,
+  ViewWatchOptions,
+} from './views/types.js'
 
-/**
- * Converts the values of a view to and from bytes. An error thrown by `decode` becomes the `cause` of an
- * InvalidArgumentError `UNREADABLE_VALUE`.
- */
-export interface ValueCodec<Value> {
-  encode(value: Value): ValueLike
-  decode(bytes: Uint8Array): Value
-}
+export type * from './views/types.js'
 
-/** An entry of a view: the key without the view's prefix, and the decoded value. */
-export interface ViewEntry<Value> {
-  readonly key: string
-  readonly value: Value
-  readonly version: number
-  readonly revision: number
-}
-
-/** A range within a view. The prefix and the bounds are relative to the view's prefix. */
-export interface ViewRange {
-  readonly prefix?: string | undefined
-  readonly gt?: string | undefined
-  readonly gte?: string | undefined
-  readonly lt?: string | undefined
-  readonly lte?: string | undefined
-}
-
-/** `ScanOptions` with a range that is relative to the view's prefix. */
-export type ViewScanOptions = Omit<ScanOptions, keyof ViewRange | 'keysOnly'> & ViewRange
-/** `ClearOptions` with a range that is relative to the view's prefix. */
-export type ViewClearOptions = Omit<ClearOptions, keyof ViewRange> & ViewRange
-/** `WatchOptions` with a key or range that is relative to the view's prefix. */
-export type ViewWatchOptions = Omit<WatchOptions, keyof ViewRange | 'key'> & ViewRange & { readonly key?: string }
-
-/** A `WatchEvent` with the relative key and the decoded value. */
-export type ViewEvent<Value> =
-  | (ViewEntry<Value> & { readonly type: 'put'; readonly isLast: boolean })
-  | (Omit<WatchDelete, 'key'> & { readonly key: string })
-  | WatchBookmark
-
-/** An operation of a view's `batch`. */
-export type ViewOperation<Value> =
-  | ({ readonly put: string; readonly value: Value } & LifetimeOptions)
-  | { readonly delete: string }
-
-/** The new values for a view's `updateMany`, one per key. Null deletes the key, and undefined leaves it unchanged. */
-export type ViewChanges<Value> = readonly (Value | null | undefined)[]
-
-/** A `Watch` whose events carry the relative keys and decoded values of a view. */
-export type ViewWatch<Value> = Omit<Watch, typeof Symbol.asyncIterator> & AsyncIterable<ViewEvent<Value>>
-
-type ViewPut<Value> = Extract<ViewOperation<Value>, { readonly put: string }>
-
-const json: ValueCodec<unknown> = {
-  encode(value) {
-    const encoded = JSON.stringify(value) as string | undefined
-    if (encoded === undefined) throw new TypeError(`JSON cannot represent a value of type ${typeof value}`)
-    return encoded
-  },
-  decode: (bytes) => JSON.parse(asBuffer(bytes).toString()),
-}
-
-const plainText: ValueCodec<string> = {
-  encode(value) {
-    if (typeof value !== 'string') throw new TypeError(`expected a string, got a value of type ${typeof value}`)
-    return value
-  },
-  decode: (bytes) => asBuffer(bytes).toString(),
-}
+type ViewPut<Value, Key> = { readonly put: Key; readonly value: Value } & LifetimeOptions
 
 /**
  * A typed view of the keys with a prefix, created by `kv.view()`.
  *
- * Keys are arbitrary strings. For a composite key, write `${customer}/${order}`, and apply `encodeURIComponent` to any
- * part that may contain a slash. If the prefix contains a tag (`'{order 7}/'`), all keys of the view are in one shard.
+ * Keys are arbitrary strings, or arrays of parts after `withKeyParts`. If the prefix contains a tag (`'{order 7}/'`),
+ * all keys of the view are in one shard.
  *
  * A value that cannot be encoded is rejected with InvalidArgumentError `INVALID_ARGUMENT`. A stored value that cannot
  * be decoded is reported as InvalidArgumentError `UNREADABLE_VALUE`.
+ *
+ * If the view declares indexes, each write is a transaction that also updates them. It can then reject with
+ * UniqueIndexError, with RefusedError `INDEX_MISMATCH` if the store has an index that the view does not declare, and
+ * with the errors of `kv.transaction()`.
  */
-export class View<Value> {
+export class View<Value, Key = string, Indexes = unknown> {
   /** The prefix that all keys of the view have in the store. */
   readonly prefix: string
+  /**
+   * The declared indexes, by name.
+   *
+   * @example
+   * const user = await users.indexes.email.get('ada@example.org')
+   */
+  readonly indexes: ViewIndexes<ViewEntry<Value, Key>, Indexes>
   readonly #kv: ExtendedKV
-  readonly #values: ValueCodec<Value>
+  readonly #format: ViewFormat<Value, Key>
+  readonly #set: IndexSet | undefined
+  readonly #writes: ViewWrites
 
   /** @internal */
-  constructor(kv: ExtendedKV, prefix: string, values: 'json' | 'text' | ValueCodec<Value> = 'json') {
-    checkArgument('prefix', prefix, string)
-    checkArgument('values', values, codec)
+  constructor(
+    kv: ExtendedKV,
+    prefix: string,
+    values: 'json' | 'text' | ValueCodec<Value> = 'json',
+    hasParts = false,
+    declared: readonly IndexDeclaration[] = [],
+  ) {
     this.#kv = kv
+    this.#format = new ViewFormat(prefix, values, hasParts)
+    this.#set = declared.length === 0 ? undefined : new IndexSet(kv, this.#format, declared)
+    this.#writes = this.#set === undefined ? kv : new IndexedWrites(this.#set)
     this.prefix = prefix
-    this.#values = (values === 'json' ? json : values === 'text' ? plainText : values) as ValueCodec<Value>
-  }
-
-  /** Returns the full store key for a key of this view, for use in transactions, fences and leases. */
-  keyOf(key: string): string {
-    checkArgument('key', key, string)
-    return this.prefix + key
+    this.indexes = lookupsOf(this.#set) as typeof this.indexes
   }
 
   /**
-   * Encodes a value as the view would store it, for use in transactions.
+   * Returns a view of the same prefix whose keys are arrays of parts. They sort by the value of each part in turn.
+   * Parts never form a tag, even if they contain braces. Do not mix such keys with string keys under one prefix.
+   *
+   * @example
+   * const orders = kv.view<Order>('orders/').withKeyParts<[user: string, placed: Date, number: number]>()
+   * await orders.put(['ada', new Date(), 42], order)
+   */
+  withKeyParts<Parts extends KeyParts>(): View<Value, Readonly<Parts>, Indexes> {
+    return new View(this.#kv, this.prefix, this.#format.values, true, this.#set?.declared)
+  }
+
+  /**
+   * Returns a view that also maintains a secondary index. `indexKeyOf` receives a value as it would be read back, and
+   * returns its index key: one part, an array of parts, or undefined or null to leave the value out. It must depend
+   * only on the value. If you change what it returns, give the index a new name.
+   *
+   * If the view already has data, call `buildIndexes`. Throws InvalidArgumentError if the name is empty or taken, or if
+   * the view's prefix overlaps `quorate/index/`.
+   *
+   * @example
+   * const users = kv.view<User>('users/').withIndex('city', (user) => [user.city, user.age])
+   * const adults = await users.indexes.city.count({ prefix: ['London'], gte: ['London', 18] })
+   */
+  withIndex<Name extends string, IndexKey extends KeyPart | KeyParts>(
+    name: Name,
+    indexKeyOf: (value: Value) => IndexKey | null | undefined,
+  ): View<Value, Key, Indexes & Record<Name, { readonly secondary: IndexKey }>> {
+    return this.#withIndex({ name, isUnique: false, indexKeyOf })
+  }
+
+  /**
+   * Like `withIndex`, but a write that would give two keys the same index key rejects with UniqueIndexError. On a view
+   * that already has data, this holds once `buildIndexes` has resolved.
+   *
+   * @example
+   * const users = kv.view<User>('users/').withUniqueIndex('email', (user) => user.email.toLowerCase())
+   * const user = await users.indexes.email.get('ada@example.org')
+   */
+  withUniqueIndex<Name extends string, IndexKey extends KeyPart | KeyParts>(
+    name: Name,
+    indexKeyOf: (value: Value) => IndexKey | null | undefined,
+  ): View<Value, Key, Indexes & Record<Name, { readonly unique: IndexKey }>> {
+    return this.#withIndex({ name, isUnique: true, indexKeyOf })
+  }
+
+  #withIndex<Declared>(index: IndexDeclaration): View<Value, Key, Declared> {
+    const { values, hasParts } = this.#format
+    return new View(this.#kv, this.prefix, values, hasParts, [...(this.#set?.declared ?? []), index])
+  }
+
+  /**
+   * Builds the declared indexes that are not ready, while writes go on. If all are ready, it costs one read. It can be
+   * repeated after a failure, and several processes can call it at once. From its start, writes through views that
+   * declare other indexes but not the new ones are refused.
+   *
+   * Rejects with UniqueIndexError if the data violates a unique index, with InvalidArgumentError if a value cannot be
+   * indexed, with RefusedError `INDEX_MISMATCH` if the store has an index that the view does not declare, and with
+   * UnavailableError `INDEX_NOT_READY` if an index is dropped in the meantime.
+   *
+   * @example
+   * await users.buildIndexes()
+   */
+  async buildIndexes(rawOptions: BuildIndexesOptions = noOptions): Promise<void> {
+    const options = checkOptions(optionTable.buildIndexes, rawOptions)
+    if (this.#set === undefined)
+      throw new InvalidArgumentError(
+        'The view declares no index: call `buildIndexes` on the view that `withIndex` or `withUniqueIndex` returns',
+      )
+    return buildIndexes(this.#set, options)
+  }
+
+  /**
+   * Deletes an index from the store, and resolves to whether it existed. The view need not declare it. Writes go on,
+   * and lookups in it reject with UnavailableError `INDEX_NOT_READY`. After a failure, call it again. `timeoutMs`
+   * applies to each step separately.
+   *
+   * @example
+   * await users.dropIndex('city')
+   */
+  async dropIndex(name: string, options: WaitOptions = noOptions): Promise<boolean> {
+    checkArgument('name', name, string)
+    const set = this.#set ?? new IndexSet(this.#kv, this.#format, [])
+    return dropIndex(set, name, checkOptions(optionTable.dropIndex, options))
+  }
+
+  /**
+   * Like `kv.transaction`. `run` receives this view within the transaction, and the transaction itself for other keys.
+   *
+   * @example
+   * await balances.transaction(async (view) => {
+   *   if ((await view.increment('ada', -10)).value < 0n) throw new Error('Insufficient funds')
+   *   await view.increment('bob', 10)
+   * })
+   */
+  async transaction<Result>(
+    run: (view: TransactionView<Value, Key, Indexes>, tx: Transaction) => Result | PromiseLike<Result>,
+    options?: TransactionOptions,
+  ): Promise<Result> {
+    checkArgument('run', run, callback)
+    return this.#kv.transaction((tx) => run(this.within(tx), tx), options)
+  }
+
+  /**
+   * Returns this view within a transaction, as `tx.view(view)` does. Throws InvalidArgumentError if the transaction
+   * belongs to another store.
+   *
+   * @example
+   * await kv.transaction((tx) => users.within(tx).put('7', { name: 'Ada' }))
+   */
+  within(transaction: Transaction): TransactionView<Value, Key, Indexes> {
+    return new AttemptView(Attempt.of(transaction, this.#kv), this.#format, this.#set)
+  }
+
+  /**
+   * Returns the full store key for a key of this view, for use in `txn`, fences and leases. A write that names this key
+   * directly bypasses the view's indexes.
+   */
+  keyOf(key: Key): Key extends string ? string : Uint8Array {
+    return this.#format.keyOf(key) as Key extends string ? string : Uint8Array
+  }
+
+  /**
+   * Encodes a value as the view would store it, for use in `txn` and `batch` of the store.
    *
    * @example
    * await kv.batch([{ put: orders.keyOf('7'), value: orders.encode(order) }, { delete: drafts.keyOf('7') }])
    */
   encode(value: Value): Uint8Array {
-    try {
-      const encoded = this.#values.encode(value)
-      checkArgument('the result of encode', encoded, bytes)
-      return toBytes(encoded)
-    } catch (cause) {
-      throw new InvalidArgumentError(`The value cannot be encoded: ${messageOf(cause)}`, 'INVALID_ARGUMENT', { cause })
-    }
+    return this.#format.encode(value)
   }
 
-  /** Converts an entry of the store, such as the result of a transaction's get, to an entry of this view. */
-  decode(entry: KeyValue): ViewEntry<Value> {
+  /** Converts an entry of the store, such as the result of a get in `txn`, to an entry of this view. */
+  decode(entry: KeyValue): ViewEntry<Value, Key> {
     if (!isBytes(entry?.key) || !isBytes(entry.value))
       throw new InvalidArgumentError(`Expected an entry of the store, got ${describe(entry)}`)
-    return this.#decode(entry)
+    return this.#format.decode(entry)
   }
 
-  #decode({ key, value, version, revision }: KeyValue): ViewEntry<Value> {
-    const name = this.#relativeKey(key)
-    try {
-      return { key: name, value: this.#values.decode(value), version, revision }
-    } catch (cause) {
-      const message = `The value of ${JSON.stringify(this.prefix + name)} cannot be decoded by this view`
-      throw new InvalidArgumentError(`${message}: ${messageOf(cause)}`, 'UNREADABLE_VALUE', { cause })
-    }
-  }
-
-  #relativeKey(key: Uint8Array): string {
-    return asBuffer(key).toString().slice(this.prefix.length)
-  }
-
-  #decodeFound(entry: KeyValue | undefined): ViewEntry<Value> | undefined {
-    return entry && this.#decode(entry)
-  }
-
-  /** Adds the view's prefix to the range in `options`, which must have been checked. */
-  #withPrefix<Options extends ViewRange>(options: Options): Options {
-    const bounds: Record<string, string> = { prefix: this.keyOf(options.prefix ?? '') }
-    for (const name of ['gt', 'gte', 'lt', 'lte'] as const)
-      if (options[name] !== undefined) bounds[name] = this.keyOf(options[name])
-    return { ...options, ...bounds }
-  }
-
-  #scanOptions(options: ViewScanOptions): ViewScanOptions {
-    return this.#withPrefix(checkOptions(optionTable.viewScan, options))
+  #scanOptions(options: ViewScanOptions<Key>): ScanOptions {
+    const shape = this.#format.hasParts ? optionTable.partsScan : optionTable.viewScan
+    return this.#format.withPrefix(checkOptions(shape, options))
   }
 
   /** Like `kv.get`: resolves to the key's decoded entry, or to undefined if it is absent. */
-  async get(key: string, options?: ReadOptions): Promise<ViewEntry<Value> | undefined> {
-    return this.#decodeFound(await this.#kv.get(this.keyOf(key), options))
+  async get(key: Key, options?: ReadOptions): Promise<ViewEntry<Value, Key> | undefined> {
+    return this.#format.decodeFound(await this.#kv.get(this.#format.keyOf(key), options))
   }
 
   /** Like `kv.getMany`: reads several keys, and resolves to their entries in the same order. */
-  async getMany(keys: readonly string[], options?: ReadOptions): Promise<(ViewEntry<Value> | undefined)[]> {
-    const entries = await this.#kv.getMany(Array.isArray(keys) ? keys.map((key) => this.keyOf(key)) : keys, options)
-    return entries.map((entry) => this.#decodeFound(entry))
+  async getMany(keys: readonly Key[], options?: ReadOptions): Promise<(ViewEntry<Value, Key> | undefined)[]> {
+    const entries = await this.#kv.getMany(this.#format.keysOf(keys), options)
+    return entries.map((entry) => this.#format.decodeFound(entry))
   }
 
   /** Like `kv.put`: encodes the value and writes it. */
-  async put(key: string, value: Value, options?: PutOptions): Promise<WriteResult> {
-    return this.#kv.put(this.keyOf(key), this.encode(value), options)
+  async put(key: Key, value: Value, options?: PutOptions): Promise<WriteResult> {
+    return this.#writes.put(this.#format.keyOf(key), this.encode(value), options)
   }
 
   /** Like `kv.delete`: deletes a key of the view. */
-  async delete(key: string, options?: WriteOptions): Promise<DeleteResult> {
-    return this.#kv.delete(this.keyOf(key), options)
+  async delete(key: Key, options?: WriteOptions): Promise<DeleteResult> {
+    return this.#writes.delete(this.#format.keyOf(key), options)
   }
 
   /** Like `kv.getOrPut`. If `value` is a function, it is called to compute the value. */
   async getOrPut(
-    key: string,
+    key: Key,
     value: Value | (() => Value | Promise<Value>),
     options?: FenceOptions & LifetimeOptions,
-  ): Promise<ViewEntry<Value> & { readonly created: boolean }> {
+  ): Promise<ViewEntry<Value, Key> & { readonly created: boolean }> {
     const source =
       typeof value === 'function'
         ? async () => this.encode(await (value as () => Value | Promise<Value>)())
         : this.encode(value)
-    const entry = await this.#kv.getOrPut(this.keyOf(key), source, options)
-    return { ...this.#decode(entry), created: entry.created }
+    const entry = await this.#writes.getOrPut(this.#format.keyOf(key), source, options)
+    return { ...this.#format.decode(entry), created: entry.created }
   }
 
   /**
@@ -223,14 +292,16 @@ export class View<Value> {
    * await users.update('7', (user) => user && { ...user.value, visits: user.value.visits + 1 })
    */
   async update(
-    key: string,
-    change: (current: ViewEntry<Value> | undefined) => Value | null | undefined | Promise<Value | null | undefined>,
+    key: Key,
+    change: (
+      current: ViewEntry<Value, Key> | undefined,
+    ) => Value | null | undefined | Promise<Value | null | undefined>,
     options?: FenceOptions & LifetimeOptions,
-  ): Promise<ViewEntry<Value> | undefined> {
+  ): Promise<ViewEntry<Value, Key> | undefined> {
     checkArgument('change', change, callback)
     const changed = async (current: KeyValue | undefined) =>
-      this.#encodeChange(await change(this.#decodeFound(current)))
-    return this.#decodeFound(await this.#kv.update(this.keyOf(key), changed, options))
+      this.#encodeChange(await change(this.#format.decodeFound(current)))
+    return this.#format.decodeFound(await this.#writes.update(this.#format.keyOf(key), changed, options))
   }
 
   /**
@@ -240,19 +311,21 @@ export class View<Value> {
    * await kv.view<number>('{bank}/').updateMany(['ada', 'bob'], ([ada, bob]) => [ada.value - 10, bob.value + 10])
    */
   async updateMany(
-    keys: readonly string[],
-    change: (current: readonly (ViewEntry<Value> | undefined)[]) => ViewChanges<Value> | Promise<ViewChanges<Value>>,
+    keys: readonly Key[],
+    change: (
+      current: readonly (ViewEntry<Value, Key> | undefined)[],
+    ) => ViewChanges<Value> | Promise<ViewChanges<Value>>,
     options?: FenceOptions & LifetimeOptions,
-  ): Promise<(ViewEntry<Value> | undefined)[]> {
+  ): Promise<(ViewEntry<Value, Key> | undefined)[]> {
     checkArgument('keys', keys, list)
     checkArgument('change', change, callback)
     const changed = async (current: readonly (KeyValue | undefined)[]) => {
-      const values = await change(current.map((entry) => this.#decodeFound(entry)))
+      const values = await change(current.map((entry) => this.#format.decodeFound(entry)))
       checkArgument('the result of change', values, list)
       return values.map((value) => this.#encodeChange(value))
     }
-    const own = keys.map((key) => this.keyOf(key))
-    return (await this.#kv.updateMany(own, changed, options)).map((entry) => this.#decodeFound(entry))
+    const own = keys.map((key) => this.#format.keyOf(key))
+    return (await this.#writes.updateMany(own, changed, options)).map((entry) => this.#format.decodeFound(entry))
   }
 
   #encodeChange(value: Value | null | undefined): Uint8Array | null | undefined {
@@ -261,76 +334,96 @@ export class View<Value> {
 
   /** Like `kv.batch`: atomically writes several keys of one shard. */
   async batch(
-    operations: readonly ViewOperation<Value>[],
+    operations: readonly ViewOperation<Value, Key>[],
     options?: FenceOptions & LifetimeOptions,
   ): ReturnType<KV['batch']> {
     checkArgument('operations', operations, list)
     const own = operations.map((operation): BatchOperation => {
       checkArgument('operation', operation, record)
-      const { put, delete: deleted, value, ttlMs, lease } = operation as Partial<ViewPut<Value> & { delete: string }>
+      const { put, delete: deleted, value, ttlMs, lease } = operation as Partial<ViewPut<Value, Key> & { delete: Key }>
       if (put !== undefined)
-        return { ...operation, put: this.keyOf(put), value: this.encode(value as Value), ttlMs, lease }
+        return { ...operation, put: this.#format.keyOf(put), value: this.encode(value as Value), ttlMs, lease }
       // The store reports an operation that is neither a put nor a delete.
-      return deleted === undefined ? (operation as BatchOperation) : { ...operation, delete: this.keyOf(deleted) }
+      return deleted === undefined
+        ? (operation as BatchOperation)
+        : { ...operation, delete: this.#format.keyOf(deleted) }
     })
-    return this.#kv.batch(own, options)
+    return this.#writes.batch(own, options)
   }
 
   /**
    * Like `kv.increment`, for a view whose values are integers. JSON encodes an integer in the same way as the store.
    */
   async increment(
-    key: string,
+    key: Key,
     by?: number | bigint,
     options?: PutOptions,
   ): Promise<WriteResult & { readonly value: bigint }> {
-    return this.#kv.increment(this.keyOf(key), by, options)
+    return this.#writes.increment(this.#format.keyOf(key), by, options)
   }
 
   /** Like `kv.touch`: replaces a key's expiry, and resolves to whether the key existed. */
-  async touch(key: string, options?: FenceOptions & LifetimeOptions): Promise<boolean> {
-    return this.#kv.touch(this.keyOf(key), options)
+  async touch(key: Key, options?: FenceOptions & LifetimeOptions): Promise<boolean> {
+    return this.#writes.touch(this.#format.keyOf(key), options)
   }
 
   /** Like `kv.ttlMs`: resolves to a key's remaining time to live in milliseconds. */
-  async ttlMs(key: string, options?: ReadOptions): Promise<number | undefined> {
-    return this.#kv.ttlMs(this.keyOf(key), options)
+  async ttlMs(key: Key, options?: ReadOptions): Promise<number | undefined> {
+    return this.#kv.ttlMs(this.#format.keyOf(key), options)
   }
 
   /** Like `kv.scan`: iterates over the decoded entries of the view, or of a range within it. */
-  async *scan(options: ViewScanOptions = {}): AsyncGenerator<ViewEntry<Value>, void, void> {
-    for await (const entry of this.#kv.scan(this.#scanOptions(options))) yield this.#decode(entry)
+  async *scan(options: ViewScanOptions<Key> = {}): AsyncGenerator<ViewEntry<Value, Key>, void, void> {
+    for await (const entry of this.#kv.scan(this.#scanOptions(options))) yield this.#format.decode(entry)
   }
 
   /** Like `kv.keys`: iterates over the keys, without the view's prefix. */
-  async *keys(options: ViewScanOptions = {}): AsyncGenerator<string, void, void> {
-    for await (const key of this.#kv.keys(this.#scanOptions(options))) yield this.#relativeKey(key)
+  async *keys(options: ViewScanOptions<Key> = {}): AsyncGenerator<Key, void, void> {
+    for await (const key of this.#kv.keys(this.#scanOptions(options))) yield this.#format.relativeKey(key)
   }
 
   /** Like `kv.values`: iterates over the decoded values. */
-  async *values(options: ViewScanOptions = {}): AsyncGenerator<Value, void, void> {
+  async *values(options: ViewScanOptions<Key> = {}): AsyncGenerator<Value, void, void> {
     for await (const { value } of this.scan(options)) yield value
   }
 
   /** Like `kv.count`: counts the keys of the view, or of a range within it. */
-  async count(options: ViewScanOptions = {}): Promise<number> {
+  async count(options: ViewScanOptions<Key> = {}): Promise<number> {
     return this.#kv.count(this.#scanOptions(options))
   }
 
+  /**
+   * Reads one page of the view, or of a range within it. Rejects with InvalidArgumentError `BAD_CURSOR` if the cursor
+   * is corrupt, or belongs to another view or order. A cursor never leads outside the range of the call.
+   *
+   * @example
+   * const { entries, next, previous } = await orders.page({ prefix: ['ada'], limit: 20, cursor: query.get('cursor') })
+   */
+  async page(options: PageOptions<Key> & ReadOptions = noOptions): Promise<Page<ViewEntry<Value, Key>>> {
+    return readViewPage(this.#kv, this.#format, checkOptions(optionTable.page, options))
+  }
+
   /** Deletes all keys of the view, or of a range within it, and resolves to the number deleted. It is not atomic. */
-  async clear(options: ViewClearOptions = {}): Promise<number> {
-    const range = this.#withPrefix(checkOptions(optionTable.clear, options))
+  async clear(options: ViewClearOptions<Key> = {}): Promise<number> {
+    const range = this.#format.withPrefix(
+      checkOptions(this.#format.hasParts ? optionTable.partsClear : optionTable.clear, options),
+    )
     // Undefined counts as omitted elsewhere, but here it would turn a mistake into deleting the whole view.
     for (const name of ['key', 'keys'])
       if (name in options)
         throw new InvalidArgumentError(`\`${name}\` is not an option of clear(): use \`delete\` or \`batch\``)
-    return this.#kv.clear(range)
+    return this.#writes.clear(range)
   }
 
   /** Like `kv.watch`: watches the whole view, one key, or a range within the view. */
-  watch(watchOptions: ViewWatchOptions = {}): ViewWatch<Value> {
-    const { key, ...options } = checkOptions(optionTable.watch, watchOptions)
-    const watch = this.#kv.watch(key === undefined ? this.#withPrefix(options) : { ...options, key: this.keyOf(key) })
+  watch(watchOptions: ViewWatchOptions<Key> = {}): ViewWatch<Value, Key> {
+    const shape = this.#format.hasParts ? optionTable.partsWatch : optionTable.watch
+    const { key, ...options } = checkOptions(shape, watchOptions)
+    const watch = this.#kv.watch(
+      key === undefined
+        ? this.#format.withPrefix(options)
+        : { ...(options as WatchOptions), key: this.#format.keyOf(key) },
+    )
     const events = () => this.#eventsOf(watch)
     return {
       ready: watch.ready,
@@ -343,11 +436,11 @@ export class View<Value> {
     }
   }
 
-  async *#eventsOf(watch: Watch): AsyncGenerator<ViewEvent<Value>, void, void> {
+  async *#eventsOf(watch: Watch): AsyncGenerator<ViewEvent<Value, Key>, void, void> {
     for await (const event of watch) {
       if (event.type === 'bookmark') yield event
-      else if (event.type === 'delete') yield { ...event, key: this.#relativeKey(event.key) }
-      else yield { ...this.#decode(event), type: 'put', isLast: event.isLast }
+      else if (event.type === 'delete') yield { ...event, key: this.#format.relativeKey(event.key) }
+      else yield { ...this.#format.decode(event), type: 'put', isLast: event.isLast }
     }
   }
 }

@@ -75,13 +75,13 @@ const discard = () => new Writable({ write: (_chunk, _encoding, done) => done() 
 const secret = 'x'.repeat(32)
 
 /** The calls that the store and a view have in common. The keys `r1` to `r3` exist, and are only read. */
-function storeCalls(name: 'kv' | 'view', scan: Shape): Call[] {
+function storeCalls(name: 'kv' | 'view' | 'indexed', scan: Shape): Call[] {
   const call = (of: string, shape: Shape, values: Arguments) => method(`${name}.${of}`, (f) => f[name], shape, values)
   return [
     call('get', table.read, ['r1', {}]),
     call('getMany', table.read, [['r1', 'r2'], {}]),
     call('ttlMs', table.read, ['r1', {}]),
-    call('put', table.put, ['put', 'value', {}]),
+    call('put', table.put, ['put', 'put', {}]),
     call('delete', table.write, ['absent', {}]),
     call('increment', table.increment, ['counter', 0, {}]),
     call('batch', table.transaction, [[{ put: '{b}1', value: '1' }, { delete: '{b}2' }], {}]),
@@ -95,8 +95,23 @@ function storeCalls(name: 'kv' | 'view', scan: Shape): Call[] {
   ]
 }
 
+/** A call on the transaction, or on something within it. `name` ends with the method. */
+function inTransaction(
+  name: string,
+  ownerOf: (tx: quorate.Transaction, f: Fixture) => object,
+  shape: Shape,
+  values: unknown[],
+): Call {
+  const run: Call['run'] = (f, given) =>
+    f.kv.transaction((tx) => method(name, () => ownerOf(tx, f), shape, values).run(f, given))
+  return { name, shape, argumentsOf: () => [...values], run }
+}
+
 const kv = (f: Fixture) => f.kv
 const view = (f: Fixture) => f.view
+const parts = (f: Fixture) => f.parts
+const indexed = (f: Fixture) => f.indexed
+const index = (f: Fixture) => f.indexed.indexes.value
 const locks = (f: Fixture) => f.locks
 const cluster = (f: Fixture) => f.node.cluster
 const queue = (f: Fixture) => f.queue
@@ -123,6 +138,26 @@ export const calls: readonly Call[] = [
   method('kv.view', kv, undefined, ['prefix', 'json']),
   method('kv.lease', kv, table.lease, [{ ttlMs: 1000 }]),
   method('lease.revoke', (f) => f.kv.lease({ ttlMs: 1000 }), table.wait, [{}]),
+  ...storeCalls('indexed', table.viewScan).filter(({ shape }) => 'fence' in shape!),
+  method('view.page', view, table.page, [{ prefix: 'r' }]),
+  method('view.transaction', view, table.runTransaction, [() => 1, {}]),
+  method('view.withIndex', view, undefined, ['name', nothing]),
+  method('view.withUniqueIndex', view, undefined, ['name', nothing]),
+  method('view.buildIndexes', indexed, table.buildIndexes, [{}]),
+  method('view.dropIndex', indexed, table.dropIndex, ['absent', {}]),
+  method('view.parts.get', parts, table.read, [['r1'], {}]),
+  method('view.parts.scan', parts, table.partsScan, [{ prefix: ['r1'] }]),
+  method('view.parts.clear', parts, table.partsClear, [{ prefix: ['nothing'] }]),
+  method('parts.view.watch', parts, table.partsWatch, [{}]),
+  method('view.index.get', index, table.indexGet, ['"r1"', {}]),
+  ...['scan', 'count'].map((of) => method(`view.index.${of}`, index, table.partsScan, [{ prefix: '"r1"' }])),
+  method('view.index.page', index, table.page, [{ prefix: '"r1"' }]),
+  inTransaction('view.tx.put', (tx, f) => tx.view(f.view), table.transactionPut, ['put', 'value', {}]),
+  inTransaction('view.tx.scan', (tx, f) => tx.view(f.view), table.transactionViewScan, [{ prefix: 'r' }]),
+  inTransaction('view.tx.page', (tx, f) => tx.view(f.view), table.transactionPage, [{ prefix: 'r' }]),
+  inTransaction('view.tx.index.scan', (tx, f) => tx.view(f.indexed).indexes.value, table.transactionViewScan, [
+    { prefix: '"r1"' },
+  ]),
   method('view.keyOf', view, undefined, ['key']),
   method('view.encode', view, undefined, ['value']),
   method('view.decode', view, undefined, [{ key: Buffer.from('key'), value: Buffer.from('1') }]),

@@ -19,8 +19,11 @@ async function openFixture() {
   })
   const { kv } = store
   const view = kv.view<unknown>('{view}/')
+  const parts = kv.view<unknown>('{parts}/').withKeyParts<[string]>()
+  const indexed = kv.view<unknown>('{indexed}/').withUniqueIndex('value', (value) => JSON.stringify(value))
   const db = new QuorateLevel(kv)
   for (const key of ['r1', 'r2', 'r3']) await Promise.all([kv.put(key, key), view.put(key, key), db.put(key, key)])
+  for (const key of ['r1', 'r2', 'r3']) await Promise.all([parts.put([key], key), indexed.put(key, key)])
   const job = { job: 'word-count', engine: 'inline', input: fromItems(['a b b c c c']) } as const
   await store.mapReduce({ ...job, output: toKv({ prefix: 'counts/' }) }).result()
   const output = await openOutput<number>(kv, 'counts/')
@@ -39,7 +42,23 @@ async function openFixture() {
     await rm(root, { recursive: true, force: true })
   }
   const queue = new Queue(kv, 'queue')
-  return { root, scratch, store, kv, locks: store.locks, view, db, queue, output, handle, network, node, close }
+  return {
+    root,
+    scratch,
+    store,
+    kv,
+    locks: store.locks,
+    view,
+    parts,
+    indexed,
+    db,
+    queue,
+    output,
+    handle,
+    network,
+    node,
+    close,
+  }
 }
 
 /** Opens a fixture before the tests of the current suite, and closes it after them. */

@@ -97,7 +97,7 @@ export function expiryOf({ ttlMs, lease }: LifetimeOptions): WantedLifetime {
 }
 
 /** A put without `ttlMs` and `lease` takes those of its batch or transaction. */
-function expirySourceOf(operation: Partial<PutOperation>, defaults: LifetimeOptions): LifetimeOptions {
+export function expirySourceOf(operation: Partial<PutOperation>, defaults: LifetimeOptions): LifetimeOptions {
   const { put, ttlMs, lease } = operation
   return put !== undefined && ttlMs === undefined && lease === undefined ? defaults : operation
 }

@@ -114,7 +114,7 @@ export async function updateMany(
 }
 
 /** Both mentions of a key would receive its old value, and the later write would undo the earlier one. */
-function checkDistinct(keys: readonly KeyLike[]): void {
+export function checkDistinct(keys: readonly KeyLike[]): void {
   const seen = new Set<string>()
   for (const key of keys) {
     const bytes = copyBytes(key, 'a key')

@@ -14,9 +14,11 @@ import { checkOptions, noOptions, optionTable } from '../../../base/options/opti
 import { expiryOf, incrementBy, keyBytes, leasesOf, listOf, valueBytes } from '../calls/kv-arguments.js'
 import { keysOf } from '../calls/kv-conveniences.js'
 import { limitOf, rangeOf } from '../calls/ranges.js'
+import type { CommandFence } from '../codec/command.js'
 import { formatInteger, isInteger, parseInteger } from '../codec/integer.js'
 import { contains, keepExpiry, maxRanges, type TextRange } from '../footprint.js'
 import type { KeyLike, KeyValue, LifetimeOptions, ReadPosition, ScanOptions, ValueLike } from '../kv.js'
+import type { WriteLimits } from '../limits.js'
 import type { Transaction, Transactional, TransactionScanOptions } from '../transaction.js'
 import type {
   AttemptFootprint,
@@ -48,7 +50,10 @@ export class Attempt implements Transaction {
   readonly #writes = new Map<string, BufferedWrite>()
   /** The work that must finish before the commit. */
   readonly #included: Promise<unknown>[] = []
+  /** The work that starts when the function has returned and the included work has finished. */
+  readonly #deferred: (() => Promise<void>)[] = []
   #bytes = 0
+  #hasReturned = false
   #hasEnded = false
 
   constructor(backend: TransactionBackend, coordinator: Coordinator, isReadOnly: boolean) {
@@ -64,6 +69,10 @@ export class Attempt implements Transaction {
     if (transaction.#backend.owner !== store)
       throw new InvalidArgumentError('The transaction belongs to another store: use the same `kv` for both')
     return transaction
+  }
+
+  get limits(): WriteLimits {
+    return this.#backend.limits
   }
 
   async get(key: KeyLike): Promise<KeyValue | undefined> {
@@ -99,6 +108,25 @@ export class Attempt implements Transaction {
       this.#stored.set(name, entry)
     }
     return entry
+  }
+
+  /** Returns the attempt's last write of a key, if there is one. `name` is the key as a Latin-1 string. */
+  written(name: string): BufferedWrite | undefined {
+    return this.#writes.get(name)
+  }
+
+  /** Resolves to whether the store has a key with this prefix, ignoring the attempt's own writes. */
+  async hasStored(prefix: KeyLike): Promise<boolean> {
+    for await (const _ of this.#scan({ ...this.#plan({ prefix, limit: 1, keysOnly: true }), ignoresWrites: true }))
+      return true
+    return false
+  }
+
+  /** Throws ConditionFailedError `FENCED` unless the fence holds in the store, whatever the attempt has written. */
+  async checkFence(fence: CommandFence): Promise<void> {
+    const { version = 0, revision = 0 } = (await this.stored(this.#nameOf(fence.key))) ?? {}
+    const text = `Expected the fence to have revision ${fence.revision}, but it has revision ${revision}`
+    if (revision !== fence.revision) throw new ConditionFailedError(text, version, revision, { code: 'FENCED' })
   }
 
   async #fetch(name: string): Promise<KeyValue | undefined> {
@@ -158,7 +186,8 @@ export class Attempt implements Transaction {
   async *#merged(plan: ScanPlan, { pages }: ScannedRange): AsyncGenerator<[string, KeyValue], void, void> {
     const isBefore = (one: string, other: string) => (plan.reverse ? one > other : one < other)
     // The next write is at the end.
-    const writes = this.#writesIn(plan).sort((one, other) => (isBefore(one.name, other.name) ? 1 : -1))
+    const writes = plan.ignoresWrites ? [] : this.#writesIn(plan)
+    writes.sort((one, other) => (isBefore(one.name, other.name) ? 1 : -1))
     const options = storeOptionsOf(plan, plan.limit + writes.length)
     for await (const entry of this.#coordinator.scan(options, (page) => pages.push(page))) {
       const name = toLatin1(entry.key)
@@ -276,8 +305,18 @@ export class Attempt implements Transaction {
   }
 
   #checkOpen(): void {
-    if (this.#hasEnded)
-      throw new ClosedError('The transaction has ended: await every call on `tx` before its function returns')
+    if (this.#hasEnded) throw endedError()
+  }
+
+  /** Throws ClosedError once the deferred work has started, which would not see a later write. */
+  checkRunning(): void {
+    if (this.#hasReturned || this.#hasEnded) throw endedError()
+  }
+
+  /** Runs work after the function has returned, and before the commit. If the work fails, so does the transaction. */
+  defer(work: () => Promise<void>): void {
+    this.checkRunning()
+    this.#deferred.push(work)
   }
 
   /**
@@ -290,9 +329,11 @@ export class Attempt implements Transaction {
     return work
   }
 
-  /** Resolves when the included work has finished. */
+  /** Waits for the included work, and then runs the deferred work. */
   async finish(): Promise<void> {
     while (this.#included.length > 0) await Promise.all(this.#included.splice(0))
+    this.#hasReturned = true
+    for (const work of this.#deferred) await work()
   }
 
   /** Refuses further calls, and returns what was read and written so far. */
@@ -312,9 +353,14 @@ interface ScanPlan extends TextRange {
   readonly keysOnly: boolean
   readonly limit: number
   readonly pageEntries: number | undefined
+  readonly ignoresWrites?: true
 }
 
 const unchangedExpiry = { expiry: keepExpiry, lease: undefined } as const
+
+function endedError(): ClosedError {
+  return new ClosedError('The transaction has ended: await every call on `tx` before its function returns')
+}
 
 function storeOptionsOf({ gte, lt, reverse, keysOnly, pageEntries }: ScanPlan, limit: number): ScanOptions {
   return { gte: fromLatin1(gte), lt: lt === null ? undefined : fromLatin1(lt), reverse, keysOnly, pageEntries, limit }

@@ -7,7 +7,7 @@
  * 3. The function runs again only if the last attempt certainly had no effect.
  */
 import { fromLatin1 } from '../../../base/bytes.js'
-import { ConditionFailedError, InvalidArgumentError, UnavailableError } from '../../../base/errors.js'
+import { InvalidArgumentError, UnavailableError } from '../../../base/errors.js'
 import { describe } from '../../../base/options/messages.js'
 import { callback } from '../../../base/options/option-kinds.js'
 import { checkArgument, checkOptions, optionTable } from '../../../base/options/options.js'
@@ -87,11 +87,7 @@ async function runAttempt<Result>(
   run: TransactionFunction<Result>,
   fence: CommandFence | undefined,
 ): Promise<Result> {
-  if (fence !== undefined) {
-    const { version = 0, revision = 0 } = (await attempt.get(fence.key)) ?? {}
-    const text = `Expected the fence to have revision ${fence.revision}, but it has revision ${revision}`
-    if (revision !== fence.revision) throw new ConditionFailedError(text, version, revision, { code: 'FENCED' })
-  }
+  if (fence !== undefined) await attempt.checkFence(fence)
   const result = await run(attempt)
   await attempt.finish()
   return result

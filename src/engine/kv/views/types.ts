@@ -1,0 +1,202 @@
+/** The public types of views: entries, ranges, pages, indexes, and views within a transaction. It has only types. */
+import type { ClearOptions } from '../extended-kv.js'
+import type {
+  LifetimeOptions,
+  ReadOptions,
+  ScanOptions,
+  ValueLike,
+  WaitOptions,
+  Watch,
+  WatchBookmark,
+  WatchDelete,
+  WatchOptions,
+} from '../kv.js'
+
+/**
+ * Converts the values of a view to and from bytes. An error thrown by `decode` becomes the `cause` of an
+ * InvalidArgumentError `UNREADABLE_VALUE`.
+ */
+export interface ValueCodec<Value> {
+  encode(value: Value): ValueLike
+  decode(bytes: Uint8Array): Value
+}
+
+/**
+ * One part of a key. Parts of the same type sort by their value, and strings by their code points. NaN, an invalid
+ * date and a string with a lone surrogate are rejected with InvalidArgumentError.
+ */
+export type KeyPart = string | number | bigint | boolean | Date | Uint8Array
+/** A key of one or more parts. It sorts by its first part, then by its second part, and so on. */
+export type KeyParts = readonly [KeyPart, ...KeyPart[]]
+/** A prefix or bound of a range. For keys of several parts, it is any number of leading parts. */
+export type KeyBound<Key> = Key extends readonly unknown[] ? Readonly<Partial<Key>> : Key
+
+/** An entry of a view: the key without the view's prefix, and the decoded value. */
+export interface ViewEntry<Value, Key = string> {
+  readonly key: Key
+  readonly value: Value
+  readonly version: number
+  readonly revision: number
+}
+
+/**
+ * A range within a view or an index. The prefix and the bounds are relative to the view's prefix.
+ *
+ * Keys of several parts, and all keys of an index, are compared by whole parts, and only by as many parts as the bound
+ * has: `{ lte: ['ada'] }` includes `['ada', 7]`, and `{ prefix: ['ada'] }` does not include `['adam', 7]`.
+ */
+export interface ViewRange<Key = string> {
+  readonly prefix?: KeyBound<Key> | undefined
+  readonly gt?: KeyBound<Key> | undefined
+  readonly gte?: KeyBound<Key> | undefined
+  readonly lt?: KeyBound<Key> | undefined
+  readonly lte?: KeyBound<Key> | undefined
+}
+
+/** `ScanOptions` with a range that is relative to the view's prefix. */
+export type ViewScanOptions<Key = string> = Omit<ScanOptions, keyof ViewRange | 'keysOnly'> & ViewRange<Key>
+/** `ClearOptions` with a range that is relative to the view's prefix. */
+export type ViewClearOptions<Key = string> = Omit<ClearOptions, keyof ViewRange> & ViewRange<Key>
+/** `WatchOptions` with a key or range that is relative to the view's prefix. */
+export type ViewWatchOptions<Key = string> = Omit<WatchOptions, keyof ViewRange | 'key'> &
+  ViewRange<Key> & { readonly key?: Key }
+/** The options of a scan within a transaction. The transaction's own `signal` and `timeoutMs` apply to it. */
+export type TransactionViewScanOptions<Key = string> = Omit<ViewScanOptions<Key>, keyof ReadOptions>
+
+/** A `WatchEvent` with the relative key and the decoded value. */
+export type ViewEvent<Value, Key = string> =
+  | (ViewEntry<Value, Key> & { readonly type: 'put'; readonly isLast: boolean })
+  | (Omit<WatchDelete, 'key'> & { readonly key: Key })
+  | WatchBookmark
+
+/** An operation of a view's `batch`. */
+export type ViewOperation<Value, Key = string> =
+  | ({ readonly put: Key; readonly value: Value } & LifetimeOptions)
+  | { readonly delete: Key }
+
+/** The new values for a view's `updateMany`, one per key. Null deletes the key, and undefined leaves it unchanged. */
+export type ViewChanges<Value> = readonly (Value | null | undefined)[]
+
+/** A `Watch` whose events carry the relative keys and decoded values of a view. */
+export type ViewWatch<Value, Key = string> = Omit<Watch, typeof Symbol.asyncIterator> &
+  AsyncIterable<ViewEvent<Value, Key>>
+
+/** Selects one page of a range. Pass the same range and `reverse` for every page. */
+export interface PageOptions<Key = string> extends ViewRange<Key> {
+  /** The maximum number of entries of the page: an integer of at least 1. Default: 100. */
+  readonly limit?: number | undefined
+  /** The `next` or `previous` of another page. Undefined, null and the empty string select the first page. */
+  readonly cursor?: string | null | undefined
+  /** Lists the range in descending order. Default: false. */
+  readonly reverse?: boolean | undefined
+}
+
+/** One page of a range. Its cursors consist of characters that need no escaping in a URL, and do not expire. */
+export interface Page<Entry> {
+  readonly entries: Entry[]
+  /** The cursor of the following page, or undefined if this is the last page. */
+  readonly next: string | undefined
+  /** The cursor of the preceding page, or undefined if this is the first page. */
+  readonly previous: string | undefined
+}
+
+/** Options of `view.buildIndexes()`. `timeoutMs` applies to each step separately; `signal` limits the whole call. */
+export interface BuildIndexesOptions extends WaitOptions {
+  /**
+   * Also checks the indexes that are ready against the data: adds the entries that are missing after writes that
+   * bypassed the view, and deletes the entries of values that no longer exist. Default: false.
+   */
+  readonly repair?: boolean | undefined
+}
+
+/**
+ * An index of a view. It lists the view's entries by index key, and entries with equal index keys by their own keys.
+ * `Read` is the type of the options that control a read, which are absent within a transaction.
+ *
+ * Every call rejects with UnavailableError `INDEX_NOT_READY` if the index has not been built.
+ */
+export interface ViewIndex<Entry, IndexKey, Read = ReadOptions> {
+  /**
+   * Iterates over the entries whose index key is in a range. `prefix` selects one index key, or its leading parts.
+   * Outside a transaction, an entry whose index key changes during the scan may be missed or returned twice.
+   *
+   * @example
+   * for await (const { key, value } of users.indexes.city.scan({ prefix: 'London' })) console.log(key, value)
+   */
+  scan(options?: TransactionViewScanOptions<IndexKey> & Read): AsyncIterable<Entry>
+  /**
+   * Reads one page of the entries that `scan` would return. Rejects with InvalidArgumentError `BAD_CURSOR` if the
+   * cursor is corrupt, or belongs to another index or order.
+   *
+   * @example
+   * const { entries, next } = await users.indexes.city.page({ prefix: 'London', limit: 20, cursor })
+   */
+  page(options?: PageOptions<IndexKey> & Read): Promise<Page<Entry>>
+  /**
+   * Counts the entries that `scan` would return. It reads their values, so it costs as much as the scan.
+   *
+   * @example
+   * const londoners = await users.indexes.city.count({ prefix: 'London' })
+   */
+  count(options?: TransactionViewScanOptions<IndexKey> & Read): Promise<number>
+}
+
+/** An index in which each index key belongs to at most one entry. */
+export interface UniqueViewIndex<Entry, IndexKey, Read = ReadOptions> extends ViewIndex<Entry, IndexKey, Read> {
+  /**
+   * Resolves to the entry that has this index key, or to undefined if there is none. The read is linearizable.
+   *
+   * @example
+   * const user = await users.indexes.email.get('ada@example.org')
+   */
+  get(
+    indexKey: Readonly<IndexKey> | IndexKey,
+    options?: Read extends WaitOptions ? WaitOptions : never,
+  ): Promise<Entry | undefined>
+}
+
+/** The indexes of a view by name. `Indexes` records what `withIndex` and `withUniqueIndex` have declared. */
+export type ViewIndexes<Entry, Indexes, Read = ReadOptions> = {
+  readonly [Name in keyof Indexes]: Indexes[Name] extends { readonly unique: infer IndexKey }
+    ? UniqueViewIndex<Entry, IndexKey, Read>
+    : Indexes[Name] extends { readonly secondary: infer IndexKey }
+      ? ViewIndex<Entry, IndexKey, Read>
+      : never
+}
+
+/**
+ * A view within a transaction, created by `tx.view(view)`. Its calls behave like those of `tx`, with the keys and
+ * values of the view: reads and index lookups see the attempt's own writes, and writes are synchronous.
+ *
+ * Indexes are updated and checked after the function has returned. A violated unique index therefore rejects the
+ * transaction with UniqueIndexError, and not the `put`.
+ */
+export interface TransactionView<Value, Key = string, Indexes = unknown> {
+  /**
+   * The view's indexes, for lookups within the transaction.
+   *
+   * @example
+   * const user = await tx.view(users).indexes.email.get('ada@example.org')
+   */
+  readonly indexes: ViewIndexes<ViewEntry<Value, Key>, Indexes, unknown>
+  /** Like `tx.get`: resolves to the key's decoded entry, or to undefined if it is absent. */
+  get(key: Key): Promise<ViewEntry<Value, Key> | undefined>
+  /** Like `tx.getMany`: reads several keys, and resolves to their entries in the same order. */
+  getMany(keys: readonly Key[]): Promise<(ViewEntry<Value, Key> | undefined)[]>
+  /** Like `tx.scan`: iterates over the decoded entries of the view, or of a range within it. */
+  scan(options?: TransactionViewScanOptions<Key>): AsyncIterable<ViewEntry<Value, Key>>
+  /** Like `tx.keys`: iterates over the keys, without the view's prefix. */
+  keys(options?: TransactionViewScanOptions<Key>): AsyncIterable<Key>
+  /** Like `tx.count`: counts the keys of the view, or of a range within it. */
+  count(options?: TransactionViewScanOptions<Key>): Promise<number>
+  /** Like `view.page`: reads one page of the view, or of a range within it. */
+  page(options?: PageOptions<Key>): Promise<Page<ViewEntry<Value, Key>>>
+  /** Like `tx.put`: encodes the value now, and writes it when the transaction commits. */
+  put(key: Key, value: Value, options?: LifetimeOptions): void
+  /** Like `tx.delete`: deletes a key of the view when the transaction commits. */
+  delete(key: Key): void
+  /** Like `tx.increment`, for a view whose values are integers. */
+  increment(key: Key, by?: number | bigint, options?: LifetimeOptions): Promise<{ readonly value: bigint }>
+  /** @internal Makes the commit wait for `work`, and fail if it fails. */
+  include<Result>(work: Promise<Result>): Promise<Result>
+}
