@@ -17,9 +17,10 @@ import { checkArgument, checkOptions, noOptions, optionTable, takeOptions } from
 import { rememberOptions } from '../base/options/refusals.js'
 import { oneLine } from '../base/printable.js'
 import { type Runtime, systemRuntime } from '../base/runtime.js'
-import type { BatchOperation, WaitOptions } from '../engine/kv/kv.js'
+import type { BatchOperation, PutOperation, WaitOptions } from '../engine/kv/kv.js'
 import { formatTag, tagOfString } from '../engine/kv/sharding.js'
 import type { Store } from '../engine/kv/store.js'
+import type { Transaction } from '../engine/kv/transaction.js'
 import { type JobRecord, type QueueViews, queueViews, readyKey } from './records.js'
 import type { AddOptions, FailedJob, Job, JobScope, QueueOptions, RetryJobOptions, WorkOptions } from './types.js'
 import { QueueWorker, type WorkerContext } from './worker.js'
@@ -82,29 +83,51 @@ export class Queue<Data = unknown> {
    * Adds a job, and resolves to its id once the job is durable. Rejects with `OverloadedError` if the queue is full,
    * and with `InvalidArgumentError` if the job is larger than 1,000,000 bytes as JSON.
    *
+   * With `transaction`, it resolves once the job is among the transaction's writes, and the id is valid only if that
+   * run of the function commits. If the job is rejected, the transaction fails, even if the function catches the error.
+   *
    * @example
    * const id = await mails.add({ to: 'ada@example.org' })
+   * await kv.transaction(async (tx) => {
+   *   tx.put('orders/7', 'paid')
+   *   await mails.add({ to: 'ada@example.org' }, { transaction: tx })
+   * })
    */
   async add(data: Data, rawOptions: AddOptions = noOptions): Promise<string> {
     const options = checkOptions(optionTable.addJob, rawOptions, this)
-    const { id, operations } = await this.#prepareJob(data, options)
-    await this.#kv.batch(operations, { signal: options.signal, timeoutMs: options.timeoutMs })
+    if (options.transaction !== undefined) {
+      const ready = options.transaction.view(this.#views.ready)
+      return ready.include(this.#addWithin(options.transaction, data, options))
+    }
+    const { id, operation } = await this.#prepareJob(data, options)
+    await this.#kv.batch([operation], { signal: options.signal, timeoutMs: options.timeoutMs })
+    return id
+  }
+
+  /** The jobs are counted outside the transaction, which would otherwise conflict with every change of the queue. */
+  async #addWithin(transaction: Transaction, data: Data, options: AddOptions): Promise<string> {
+    if (options.signal !== undefined || options.timeoutMs !== undefined)
+      throw new InvalidArgumentError(
+        'With `transaction`, `signal` and `timeoutMs` cannot stop the commit: pass them to `kv.transaction()` instead',
+      )
+    const { id, operation } = await this.#prepareJob(data, options)
+    transaction.put(operation.put, operation.value)
     return id
   }
 
   /**
-   * Returns the operations that add a job, without running them. Include them in your own batch or transaction to write
+   * Returns the operations that add a job, without running them. Include them in your own `batch` or `txn` to write
    * the job and your data atomically. Rejects as `add` does.
    *
    * @example
    * const key = '{order 7}/state'
    * await kv.batch([{ put: key, value: 'paid' }, ...(await mails.operations(mail, { near: key }))])
    */
-  async operations(data: Data, options: AddOptions = noOptions): Promise<BatchOperation[]> {
-    return (await this.#prepareJob(data, checkOptions(optionTable.jobOperations, options, this))).operations
+  async operations(data: Data, options: Omit<AddOptions, 'transaction'> = noOptions): Promise<BatchOperation[]> {
+    return [(await this.#prepareJob(data, checkOptions(optionTable.jobOperations, options, this))).operation]
   }
 
-  async #prepareJob(data: Data, options: AddOptions): Promise<{ id: string; operations: BatchOperation[] }> {
+  async #prepareJob(data: Data, options: AddOptions): Promise<{ id: string; operation: PutOperation }> {
     const { delayMs = 0, near, signal, timeoutMs } = options
     checkRange('delayMs', delayMs, 0)
     // The store checks these two only if the jobs have to be counted.
@@ -120,7 +143,7 @@ export class Queue<Data = unknown> {
     await this.#reserveCapacity({ signal, timeoutMs })
     const key = ready.keyOf(readyKey(this.#runtime.wallClockMs() + delayMs, id))
     // The explicit TTL keeps the job from expiring with the other puts of the caller's batch.
-    return { id, operations: [{ put: key, value, ttlMs: Number.POSITIVE_INFINITY }] }
+    return { id, operation: { put: key, value, ttlMs: Number.POSITIVE_INFINITY } }
   }
 
   /** Counts one more job against `maxJobs`, or throws `OverloadedError`. */

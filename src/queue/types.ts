@@ -1,6 +1,7 @@
 /** The public types of `quorate/queue`: options, jobs, and what a job handler receives. */
 import type { Runtime } from '../base/runtime.js'
 import type { Fence, FenceOptions, WaitOptions } from '../engine/kv/kv.js'
+import type { Transaction } from '../engine/kv/transaction.js'
 
 export interface QueueOptions {
   /** How many times a job is attempted before it is dead-lettered (see `Queue.failed`). Default: 10. */
@@ -26,10 +27,15 @@ export interface AddOptions extends WaitOptions {
   /** The job becomes due after this many milliseconds. Default: 0. */
   readonly delayMs?: number
   /**
-   * A key with a `{tag}`. The job is stored in that key's shard, so that both can be written in one batch or
-   * transaction. Default: a random shard.
+   * A key with a `{tag}`. The job is stored in that key's shard, so that both can be written in one `batch` or
+   * `txn`. Default: a random shard.
    */
   readonly near?: string
+  /**
+   * Adds the job as part of this transaction: it exists exactly if the transaction commits. The transaction's `signal`
+   * and `timeoutMs` apply, so passing either here as well is rejected with InvalidArgumentError.
+   */
+  readonly transaction?: Transaction | undefined
 }
 
 /** The options of `Queue.retry`. A `fence` must be in the job's shard. */
@@ -50,7 +56,8 @@ export interface JobScope {
   /** Aborts when this worker has lost the job along with its lease. Another worker may already have started the job. */
   readonly signal: AbortSignal
   /**
-   * Pass this as the `fence` of writes in the job's shard. The store rejects them once this worker has lost the job.
+   * Pass this as the `fence` of a transaction, or of a write in the job's shard. The store rejects them once this
+   * worker has lost the job.
    */
   readonly guard: Fence
 }
