@@ -1,7 +1,8 @@
 /** Writes an abstract-level batch to the store: atomically, with its conditions, or split into one part per tag. */
 import { toLatin1 } from '../base/bytes.js'
-import { ConditionFailedError } from '../base/errors.js'
-import type { BatchOperation, Compare, FenceOptions, KV } from '../engine/kv/kv.js'
+import { ConditionFailedError, InvalidArgumentError } from '../base/errors.js'
+import type { ExtendedKV } from '../engine/kv/extended-kv.js'
+import type { BatchOperation, Compare, FenceOptions, KeyValue, KV } from '../engine/kv/kv.js'
 import { tagOf } from '../engine/kv/sharding.js'
 
 /** One operation of a batch, with a condition that must hold for the whole batch to be applied. */
@@ -22,13 +23,37 @@ export async function writeAtomically(kv: KV, writes: readonly Write[], options:
   const { succeeded } = await kv.txn({ if: conditions, then: operations }, options)
   if (succeeded) return
   // Find the failed condition with separate reads, because all of the values together may not fit in one response.
-  for (const { key, version, revision } of conditions) {
-    const entry = await kv.get(key, options)
-    const [actualVersion, actualRevision] = [entry?.version ?? 0, entry?.revision ?? 0]
-    const holds = (version ?? actualVersion) === actualVersion && (revision ?? actualRevision) === actualRevision
-    if (!holds) throw conditionFailed(`${key}`, actualVersion, actualRevision)
-  }
+  for (const condition of conditions) checkCondition(condition, await kv.get(condition.key, options))
   throw conditionFailed('one of the keys', 0, 0)
+}
+
+/** Like `writeAtomically`, but the keys and the fence may be in any shards. */
+export async function writeAcrossShards(kv: KV, writes: readonly Write[], options: FenceOptions): Promise<void> {
+  // Copy the values, because the caller may reuse its buffers while the transaction reads.
+  const operations = writes.map(({ operation }) =>
+    'put' in operation ? { ...operation, value: Buffer.from(operation.value) } : operation,
+  )
+  try {
+    // One shard is cheaper. The store validates the batch, and refuses several shards before it sends anything.
+    return await writeAtomically(kv, writes, options)
+  } catch (error) {
+    if (!(error instanceof InvalidArgumentError && error.code === 'CROSS_SHARD')) throw error
+  }
+  const conditions = writes.flatMap(({ condition }) => condition ?? [])
+  await (kv as ExtendedKV).transaction(async (tx) => {
+    const entries = await tx.getMany(conditions.map(({ key }) => key))
+    for (const [at, condition] of conditions.entries()) checkCondition(condition, entries[at])
+    for (const operation of operations) {
+      if ('put' in operation) tx.put(operation.put, operation.value, { ttlMs: operation.ttlMs, lease: operation.lease })
+      else tx.delete(operation.delete)
+    }
+  }, options)
+}
+
+function checkCondition({ key, version, revision }: Compare, entry: KeyValue | undefined): void {
+  const [actualVersion, actualRevision] = [entry?.version ?? 0, entry?.revision ?? 0]
+  const holds = (version ?? actualVersion) === actualVersion && (revision ?? actualRevision) === actualRevision
+  if (!holds) throw conditionFailed(`${key}`, actualVersion, actualRevision)
 }
 
 function conditionFailed(subject: string, version: number, revision: number): ConditionFailedError {

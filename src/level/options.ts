@@ -33,9 +33,10 @@ export interface QuorateLevelOptions<K, V> extends AbstractDatabaseOptions<K, V>
   /**
    * What happens to a batch that spans several shards. `refuse` (the default) rejects it with `LEVEL_NOT_SUPPORTED`.
    * `split` writes it in parts: one for each `{tag}`, and one for each key without a tag. Each part is atomic but the
-   * batch is not, so some parts may have been written when it rejects.
+   * batch is not, so some parts may have been written when it rejects. `atomic` writes it in one transaction, which
+   * takes more round trips and needs a store with `transaction`.
    */
-  readonly crossShardBatch?: 'refuse' | 'split'
+  readonly crossShardBatch?: 'refuse' | 'split' | 'atomic'
   /** The consistency of reads that do not specify their own. Default: `linearizable`. */
   readonly consistency?: ReadOptions['consistency']
   /**

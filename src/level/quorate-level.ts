@@ -33,7 +33,7 @@ import {
 import { rememberOptions } from '../base/options/refusals.js'
 import type { Fence, FenceOptions, KV, PutOptions, ReadOptions, WaitOptions, WriteOptions } from '../engine/kv/kv.js'
 import { opensTag, tagOf } from '../engine/kv/sharding.js'
-import { splitByTag, type Write, writeAtomically } from './batch.js'
+import { splitByTag, type Write, writeAcrossShards, writeAtomically } from './batch.js'
 import { toLevelError } from './errors.js'
 import { type EncodedRange, LevelIterator, rangeWithin } from './iterator.js'
 import type {
@@ -101,7 +101,7 @@ export class QuorateLevel<KDefault = string, VDefault = string> extends Abstract
 > {
   readonly #kv: KV
   readonly #prefix: Buffer
-  readonly #isSplit: boolean
+  readonly #crossShardBatch: 'refuse' | 'split' | 'atomic'
   readonly #defaults: Pick<ReadOptions, 'consistency' | 'timeoutMs'>
   readonly #fence: Fence | undefined
   readonly #waitFor: 'store' | 'nothing'
@@ -123,7 +123,11 @@ export class QuorateLevel<KDefault = string, VDefault = string> extends Abstract
       ...forward
     } = options
     // The constructor of AbstractLevel starts to open the database, so every check comes before it.
-    checkChoice('crossShardBatch', crossShardBatch, ['refuse', 'split'])
+    checkChoice('crossShardBatch', crossShardBatch, ['refuse', 'split', 'atomic'])
+    if (crossShardBatch === 'atomic' && !('transaction' in kv && typeof kv.transaction === 'function'))
+      throw new InvalidArgumentError(
+        "`crossShardBatch: 'atomic'` needs a store with a `transaction` method, such as `node.kv`",
+      )
     checkChoice('waitFor', waitFor, ['store', 'nothing'])
     checkChoice('consistency', consistency ?? 'linearizable', ['linearizable', 'lease', 'stale'])
     if (!((timeoutMs ?? 0) >= 0))
@@ -145,7 +149,7 @@ export class QuorateLevel<KDefault = string, VDefault = string> extends Abstract
     )
     this.#kv = kv
     this.#prefix = prefixBytes
-    this.#isSplit = crossShardBatch === 'split'
+    this.#crossShardBatch = crossShardBatch
     this.#defaults = { consistency, timeoutMs }
     this.#fence = fence
     this.#waitFor = waitFor
@@ -276,10 +280,11 @@ export class QuorateLevel<KDefault = string, VDefault = string> extends Abstract
   async _batch(operations: readonly EncodedOperation[], options: FenceOptions): Promise<void> {
     await this.#run(options, async () => {
       const writes = operations.map((operation) => this.#writeOf(operation, options.fence))
-      const parts = this.#isSplit ? splitByTag(writes) : [writes]
+      const parts = this.#crossShardBatch === 'split' ? splitByTag(writes) : [writes]
+      const write = this.#crossShardBatch === 'atomic' ? writeAcrossShards : writeAtomically
       const { signal, timeoutMs, fence } = this.#writeOptions(optionTable.levelBatch, options)
       const outcomes = await Promise.allSettled(
-        parts.map((part) => writeAtomically(this.#kv, part, { signal, timeoutMs, fence })),
+        parts.map((part) => write(this.#kv, part, { signal, timeoutMs, fence })),
       )
       for (const outcome of outcomes) if (outcome.status === 'rejected') throw outcome.reason
     })
