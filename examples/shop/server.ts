@@ -1,0 +1,71 @@
+/** One process of the shop: a quorate node, an HTTP server on loopback, and a shipping worker. See README.md. */
+import { createServer, type IncomingMessage } from 'node:http'
+import { json } from 'node:stream/consumers'
+import { InvalidArgumentError, openNode } from 'quorate'
+import { tcp } from 'quorate/transport/tcp'
+import { openShop, ShopError } from './shop.js'
+
+const {
+  NODES = 'a=127.0.0.1:7001,b=127.0.0.1:7002,c=127.0.0.1:7003',
+  NODE_ID = 'a',
+  DATA = `data/${NODE_ID}`,
+  PORT = '8001',
+  SHIPPERS = '4',
+} = process.env
+const nodes = NODES.split(',').map((entry) => {
+  const [id, address] = entry.split('=') as [string, string]
+  return { id, address }
+})
+const { address } = nodes.find(({ id }) => id === NODE_ID)!
+const node = await openNode({ id: NODE_ID, location: DATA, transport: tcp({ listen: address }), bootstrap: { nodes } })
+await node.ready({ timeoutMs: Number.POSITIVE_INFINITY })
+
+const shop = openShop(node.kv)
+// If a new release declares another index, this builds it. Otherwise each call costs one read.
+await Promise.all([shop.users.buildIndexes(), shop.orders.buildIndexes()])
+const worker = SHIPPERS === '0' ? undefined : shop.startShipping(Number(SHIPPERS))
+
+async function handle(request: IncomingMessage): Promise<unknown> {
+  const { pathname, searchParams: query } = new URL(request.url!, 'http://localhost')
+  // biome-ignore lint/suspicious/noExplicitAny: a real shop would validate the body against a schema
+  const body: any = request.method === 'POST' ? await json(request) : undefined
+  switch (`${request.method} ${pathname}`) {
+    case 'POST /users':
+      return shop.register(body.id, { name: body.name, email: body.email }, body.balance)
+    case 'GET /users':
+      return shop.users.indexes.email.get((query.get('email') ?? '').toLowerCase())
+    case 'POST /products':
+      return shop.restock(body.id, body.price, body.quantity)
+    case 'POST /transfers':
+      return shop.transfer(body.from, body.to, body.amount)
+    case 'POST /orders':
+      return shop.placeOrder(body)
+    case 'GET /orders':
+      return shop.ordersOf(query.get('user') ?? '', query.get('cursor'), Number(query.get('limit') ?? 20))
+    default:
+      throw new SyntaxError(`Unknown request: ${request.method} ${pathname}`)
+  }
+}
+
+function statusOf(error: unknown): number {
+  if (error instanceof ShopError) return 409
+  return error instanceof InvalidArgumentError || error instanceof SyntaxError ? 400 : 503
+}
+
+const server = createServer(async (request, response) => {
+  response.setHeader('content-type', 'application/json')
+  try {
+    response.end(JSON.stringify((await handle(request)) ?? null))
+  } catch (error) {
+    response.writeHead(statusOf(error)).end(JSON.stringify({ error: (error as Error).message }))
+  }
+})
+server.listen(Number(PORT), '127.0.0.1', () => console.log(`The shop on node ${NODE_ID} serves on port ${PORT}`))
+
+for (const signal of ['SIGTERM', 'SIGINT'])
+  process.once(signal, () =>
+    server.close(async () => {
+      await worker?.close()
+      await node.close()
+    }),
+  )

@@ -1,0 +1,123 @@
+/**
+ * The data and the operations of a small shop. No key has a `{tag}`: the keys are spread over all shards, and every
+ * operation that changes several of them is one transaction.
+ */
+import { type Store, UniqueIndexError } from 'quorate'
+import { Queue } from 'quorate/queue'
+
+export interface User {
+  readonly name: string
+  readonly email: string
+}
+
+export interface Product {
+  readonly price: number
+  readonly stock: number
+}
+
+export interface OrderRequest {
+  /** The customer's client chooses the id, so that it can repeat a request whose response was lost. */
+  readonly id: string
+  readonly user: string
+  readonly product: string
+  readonly quantity: number
+}
+
+export interface Order extends OrderRequest {
+  readonly total: number
+  readonly status: 'paid' | 'shipped'
+}
+
+/** The request breaks a rule of the shop, and nothing was changed. */
+export class ShopError extends Error {}
+
+/** The account that receives all payments. */
+export const revenue = 'shop'
+
+export function openShop(kv: Store) {
+  const users = kv.view<User>('shop/users/').withUniqueIndex('email', ({ email }) => email.toLowerCase())
+  const balances = kv.view<number>('shop/balances/')
+  const products = kv.view<Product>('shop/products/')
+  const orders = kv
+    .view<Order>('shop/orders/')
+    .withKeyParts<[user: string, placed: Date, id: string]>()
+    .withUniqueIndex('id', ({ id }) => id)
+    .withIndex('status', ({ status }) => status)
+  const shipments = new Queue<{ order: string }>(kv, 'shipments', { leaseMs: 3000 })
+
+  /** A new user gets a starting balance. */
+  async function register(id: string, user: User, balance: number): Promise<void> {
+    checkAmount(balance)
+    try {
+      await kv.transaction(async (tx) => {
+        if (id === revenue || (await tx.view(users).get(id))) throw new ShopError(`The id ${id} is taken`)
+        tx.view(users).put(id, user)
+        tx.view(balances).put(id, balance)
+      })
+    } catch (error) {
+      throw error instanceof UniqueIndexError ? new ShopError(`The address ${error.value} is taken`) : error
+    }
+  }
+
+  async function restock(id: string, price: number, quantity: number): Promise<void> {
+    checkAmount(price)
+    checkAmount(quantity)
+    await products.update(id, (product) => ({ price, stock: (product?.value.stock ?? 0) + quantity }))
+  }
+
+  async function transfer(from: string, to: string, amount: number): Promise<void> {
+    checkAmount(amount)
+    await balances.transaction(async (view) => {
+      if ((await view.getMany([from, to])).includes(undefined)) throw new ShopError('Unknown account')
+      if ((await view.increment(from, -amount)).value < 0n) throw new ShopError('Insufficient funds')
+      await view.increment(to, amount)
+    })
+  }
+
+  /** Takes the stock and the money, stores the order and adds its shipment: all of it, or nothing. */
+  async function placeOrder({ id, user, product, quantity }: OrderRequest): Promise<Order> {
+    checkAmount(quantity)
+    return kv.transaction(async (tx) => {
+      const [existing, offer] = await Promise.all([tx.view(orders).indexes.id.get(id), tx.view(products).get(product)])
+      if (existing !== undefined) return existing.value
+      if (offer === undefined || offer.value.stock < quantity) throw new ShopError('Out of stock')
+      const order: Order = { id, user, product, quantity, total: offer.value.price * quantity, status: 'paid' }
+      if ((await tx.view(balances).increment(user, -order.total)).value < 0n) throw new ShopError('Insufficient funds')
+      await tx.view(balances).increment(revenue, order.total)
+      tx.view(products).put(product, { ...offer.value, stock: offer.value.stock - quantity })
+      tx.view(orders).put([user, new Date(), id], order)
+      await shipments.add({ order: id }, { transaction: tx })
+      return order
+    })
+  }
+
+  /** Lists a user's orders, the newest first. */
+  function ordersOf(user: string, cursor: string | null, limit = 20) {
+    return orders.page({ prefix: [user], reverse: true, limit, cursor })
+  }
+
+  /** Starts a worker. A job may run twice, which is harmless here, because it only sets the status. */
+  function startShipping(concurrency: number) {
+    return shipments.work(
+      ({ data }, { guard }) =>
+        orders.transaction(
+          async (view) => {
+            const order = await view.indexes.id.get(data.order)
+            if (order === undefined) throw new Error(`The order ${data.order} does not exist`)
+            view.put(order.key, { ...order.value, status: 'shipped' })
+          },
+          { fence: guard },
+        ),
+      { concurrency },
+    )
+  }
+
+  return {
+    ...{ users, balances, products, orders, shipments },
+    ...{ register, restock, transfer, placeOrder, ordersOf, startShipping },
+  }
+}
+
+function checkAmount(amount: number): void {
+  if (!Number.isSafeInteger(amount) || amount < 1) throw new ShopError(`Expected a positive integer, got ${amount}`)
+}

@@ -1,0 +1,144 @@
+/** Tests that the data of examples/shop stays consistent when one of its three processes is killed under load. */
+import { type ChildProcess, spawn } from 'node:child_process'
+import { once } from 'node:events'
+import { join } from 'node:path'
+import { fileURLToPath } from 'node:url'
+import { expect } from 'chai'
+import { type Order, type OrderRequest, openShop, revenue } from '../../examples/shop/shop.js'
+import { freeAddresses } from '../../scripts/workspace.js'
+import { openNode, type Page, type Store } from '../../src/index.js'
+import { tcp } from '../../src/transport/tcp.js'
+import { collect } from '../integration/transactions/support.js'
+import { until } from '../support/conditions.js'
+import { withTempDirectory } from '../support/directories.js'
+import { Reaper } from '../support/reaper.js'
+
+const program = fileURLToPath(new URL('../../examples/shop/server.js', import.meta.url))
+const ids = ['a', 'b', 'c']
+const users = ['ada', 'bob', 'cy', 'dee']
+const prices = { tea: 3, jam: 5, figs: 7 }
+const [startingBalance, startingStock] = [100_000, 10_000]
+const sum = (numbers: number[]) => numbers.reduce((total, number) => total + number, 0)
+
+/** Checks money, stock and indexes against the orders, and returns the orders. Nothing may be in flight. */
+async function checkBooks(kv: Store): Promise<Order[]> {
+  const shop = openShop(kv)
+  const orders = await collect(shop.orders.values())
+  expect(sum(await collect(shop.balances.values()))).to.equal(users.length * startingBalance)
+  expect((await shop.balances.get(revenue))!.value).to.equal(sum(orders.map(({ total }) => total)))
+  for await (const { key, value } of shop.products.scan()) {
+    const sold = sum(orders.filter(({ product }) => product === key).map(({ quantity }) => quantity))
+    expect(value.stock, key).to.equal(startingStock - sold)
+  }
+  for (const index of [shop.orders.indexes.id, shop.orders.indexes.status])
+    expect((await collect(index.scan())).map(({ value }) => value)).to.have.deep.members(orders)
+  // Lookups hide leftover entries, so count the stored ones: two per order, and the catalog.
+  expect(await kv.count({ prefix: 'quorate/index/shop/orders/' })).to.equal(2 * orders.length + 1)
+  return orders
+}
+
+describe('the shop of the examples', function () {
+  this.timeout(180_000)
+
+  it('keeps money, stock, orders, jobs and indexes in agreement when a process is killed', () =>
+    withTempDirectory(async (directory) => {
+      const addresses = await freeAddresses(6)
+      const reaper = new Reaper()
+      const running = new Map<number, ChildProcess>()
+      const start = async (at: number, shippers: number) => {
+        const env = {
+          ...{ NODES: ids.map((id, each) => `${id}=${addresses[each]}`).join(), NODE_ID: ids[at] },
+          ...{ DATA: join(directory, ids[at]!), PORT: addresses[at + 3]!.split(':')[1], SHIPPERS: `${shippers}` },
+        }
+        const child = spawn(process.execPath, [program], { env, stdio: ['ignore', 'pipe', 'inherit'] })
+        running.set(at, child)
+        reaper.add('process', child.pid!)
+        child.once('exit', () => {
+          running.delete(at)
+          reaper.remove('process', child.pid!)
+        })
+        await Promise.race([once(child.stdout, 'data'), once(child, 'exit')])
+        expect(running.has(at), `process ${at} serves`).to.equal(true)
+      }
+      const kill = async (child: ChildProcess) => {
+        child.kill('SIGKILL')
+        await once(child, 'exit')
+      }
+      const send = async (at: number, path: string, body?: object) => {
+        const request = body && { method: 'POST', body: JSON.stringify(body) }
+        const response = await fetch(`http://${addresses[at + 3]}${path}`, request)
+        return { status: response.status, body: await response.json() }
+      }
+      let isDone = false
+      try {
+        // Nothing is shipped at first, so that the jobs can be compared with the orders.
+        await Promise.all(ids.map((_, at) => start(at, 0)))
+        for (const [id, price] of Object.entries(prices))
+          expect((await send(0, '/products', { id, price, quantity: startingStock })).status).to.equal(200)
+        const register = async (at: number, id: string, name: string) =>
+          (await send(at, '/users', { id, name, email: `${name}@example.org`, balance: startingBalance })).status
+        for (const id of users.slice(0, -1)) expect(await register(1, id, id)).to.equal(200)
+        // All processes register the same address at once.
+        expect(await Promise.all(ids.map((id, at) => register(at, id, 'dee')))).to.have.members([200, 409, 409])
+        const winner = (await send(2, '/users?email=Dee@example.org')).body as { key: string }
+        const customers = [...users.slice(0, -1), winner.key]
+
+        const confirmed: string[] = []
+        const unconfirmed: OrderRequest[] = []
+        let requests = 0
+        const shopAt = async (at: number) => {
+          while (!isDone && running.has(at)) {
+            const number = requests++
+            const [user, to] = [customers[number % 4]!, customers[(number + 1) % 4]!]
+            const order = {
+              id: `${number}`,
+              user,
+              product: Object.keys(prices)[number % 3]!,
+              quantity: 1 + (number % 5),
+            }
+            const [placed] = await Promise.allSettled([
+              send(at, '/orders', order),
+              send(at, '/transfers', { from: user, to, amount: 1 + number }),
+            ])
+            if (placed.status === 'fulfilled' && placed.value.status === 200) confirmed.push(order.id)
+            else unconfirmed.push(order)
+          }
+        }
+        const load = Promise.all([0, 0, 0, 1, 2].map(shopAt))
+        await until(() => confirmed.length >= 20, 'orders before the kill')
+        await kill(running.get(0)!)
+        const before = confirmed.length
+        await until(() => confirmed.length >= before + 20, 'orders after the kill')
+        isDone = true
+        await load
+        expect(unconfirmed, 'orders in flight at the kill').to.not.have.length(0)
+
+        // The customers repeat the orders that they know nothing about. Each must then exist exactly once.
+        for (const order of unconfirmed) expect((await send(1, '/orders', order)).status).to.equal(200)
+        await using client = await openNode({ role: 'client', seeds: addresses.slice(1, 3), transport: tcp() })
+        const orders = await checkBooks(client.kv)
+        const orderIds = [...confirmed, ...unconfirmed.map(({ id }) => id)]
+        expect(orders.map(({ id }) => id)).to.have.members(orderIds)
+        const jobs = await collect(client.kv.view<{ data: { order: string } }>('queues/shipments/ready/').values())
+        expect(jobs.map(({ data }) => data.order)).to.have.members(orderIds)
+
+        await start(0, 8)
+        const shop = openShop(client.kv)
+        await until(async () => (await shop.shipments.count()) === 0, 'all shipments', undefined, 50)
+        await checkBooks(client.kv)
+        expect(await shop.orders.indexes.status.count({ prefix: 'shipped' })).to.equal(orders.length)
+
+        const listed: string[] = []
+        for (let cursor: string | undefined = ''; cursor !== undefined; ) {
+          const page = (await send(0, `/orders?user=ada&limit=3&cursor=${cursor}`)).body as Page<{ value: Order }>
+          listed.push(...page.entries.map(({ value }) => value.id))
+          cursor = page.next
+        }
+        expect(listed.reverse()).to.deep.equal(orders.filter(({ user }) => user === 'ada').map(({ id }) => id))
+      } finally {
+        isDone = true
+        await Promise.all([...running.values()].map(kill))
+        await reaper.end()
+      }
+    }))
+})
