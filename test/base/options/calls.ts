@@ -152,6 +152,7 @@ export const calls: readonly Call[] = [
   method('view.index.get', index, table.indexGet, ['"r1"', {}]),
   ...['scan', 'count'].map((of) => method(`view.index.${of}`, index, table.partsScan, [{ prefix: '"r1"' }])),
   method('view.index.page', index, table.page, [{ prefix: '"r1"' }]),
+  inTransaction('kv.tx.scan', (tx) => tx, table.transactionScan, [{ prefix: 'r' }]),
   inTransaction('view.tx.put', (tx, f) => tx.view(f.view), table.transactionPut, ['put', 'value', {}]),
   inTransaction('view.tx.scan', (tx, f) => tx.view(f.view), table.transactionViewScan, [{ prefix: 'r' }]),
   inTransaction('view.tx.page', (tx, f) => tx.view(f.view), table.transactionPage, [{ prefix: 'r' }]),

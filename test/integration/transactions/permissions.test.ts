@@ -49,6 +49,16 @@ describe('the transactions of a restricted client', () => {
     expect((await kv.getMany(keys)).map((entry) => String(entry?.value))).to.deep.equal(keys.map(() => '3'))
   })
 
+  it('maintain, build, read and drop the indexes of its views', async () => {
+    const viewOf = (store: Store) => store.view<number>('tenant/view/').withUniqueIndex('value', (value) => value)
+    await viewOf(tenant).put('a', 1)
+    await viewOf(tenant).buildIndexes({ repair: true })
+    for (const { indexes } of [tenant, reader].map(viewOf))
+      expect([(await indexes.value.get(1))?.key, await indexes.value.count()]).to.deep.equal(['a', 1])
+    expect(await viewOf(tenant).dropIndex('value')).to.equal(true)
+    expect(await viewOf(tenant).clear()).to.equal(1)
+  })
+
   it('are refused as a whole if they touch any other key', async () => {
     const before = await kv.getMany(keys)
     const fence = { key: 'other', revision: 0 }

@@ -95,17 +95,18 @@ export class IndexedWrites implements ViewWrites {
   }
 
   async batch(operations: readonly BatchOperation[], rawOptions: ChangeOptions = noOptions): Promise<BatchResult> {
-    const options = { ...checkOptions(optionTable.transaction, rawOptions, operations) }
+    const { ttlMs, lease, ...options } = checkOptions(optionTable.transaction, rawOptions, operations)
     if (listOf(operations, 'operations').length === 0) return { revision: 0 }
     // With a single shard and no limits, this validates only the form of the operations.
-    const [steps] = batchOf(operations, 1, noLimits, options).transaction.branches
-    const expiries = operations.map((operation) => expirySourceOf(operation as Partial<PutOperation>, options))
+    const [steps] = batchOf(operations, 1, noLimits, { ttlMs, lease }).transaction.branches
+    const expiries = operations
+      .map((operation) => expirySourceOf(operation as PutOperation, { ttlMs, lease }))
+      .map((source) => ({ ttlMs: source.ttlMs, lease: source.lease }))
     const keys = steps.map(({ key }) => key)
     return this.#run(keys, options, async (attempt, _current, check) => {
       for (const [at, { key, value }] of steps.entries()) {
-        const { ttlMs, lease } = expiries[at]!
         if (value === null) attempt.delete(key)
-        else attempt.put(key, value, { ttlMs, lease })
+        else attempt.put(key, value, expiries[at])
       }
       await check()
       return {}
