@@ -228,6 +228,18 @@ describe('indexes', () => {
     await checkIndexes(stores.kv, stores.prefix)
   })
 
+  it('do not make concurrent first writes conflict', async () => {
+    let runs = 0
+    const users = usersOf(stores.kv, `${stores.prefix}1/`)
+    const others = usersOf(stores.kv, `${stores.prefix}2/`)
+    const writes = [...'abcdef'].flatMap((key) => [
+      users.update(key, () => ({ email: `${runs++}` })),
+      others.transaction((view) => view.put(key, { email: `${runs++}` })),
+    ])
+    await Promise.all(writes)
+    expect(runs).to.equal(12)
+  })
+
   it('receive the value as it is read back', async () => {
     const view = stores.local.view<{ at: unknown }>(stores.prefix).withIndex('type', ({ at }) => typeof at)
     await view.put('a', { at: new Date(0) })

@@ -110,6 +110,11 @@ export class Attempt implements Transaction {
     return entry
   }
 
+  /** Whether the attempt has fetched a key, or is fetching it. `name` is the key as a Latin-1 string. */
+  hasRead(name: string): boolean {
+    return this.#stored.has(name)
+  }
+
   /** Returns the attempt's last write of a key, if there is one. `name` is the key as a Latin-1 string. */
   written(name: string): BufferedWrite | undefined {
     return this.#writes.get(name)

@@ -13,7 +13,7 @@ import { copyBytes } from '../calls/kv-arguments.js'
 import { maxTtlMs } from '../codec/expiry.js'
 import { keepExpiry } from '../footprint.js'
 import type { KeyLike, LifetimeOptions } from '../kv.js'
-import type { Attempt } from '../transactions/attempt.js'
+import { Attempt } from '../transactions/attempt.js'
 import type { BufferedWrite } from '../transactions/backend.js'
 import { type Catalog, emptyCatalog, parseCatalog, withRecords } from './catalog.js'
 import { describeParts } from './format.js'
@@ -32,6 +32,9 @@ const ttlMarginMs = 60_000
 
 /** The names that each attempt writes through indexed views, with the indexes of the view that did so last. */
 const tracked = new WeakMap<Attempt, Map<string, IndexSet>>()
+
+/** The result of `prepareCatalog` for each view. */
+const prepared = new WeakMap<IndexSet, Promise<unknown>>()
 
 /** Announces a write through an indexed view. Throws ClosedError if the function of the transaction has returned. */
 export function track(attempt: Attempt, set: IndexSet, key: KeyLike): void {
@@ -59,6 +62,7 @@ export function trackedWrites(attempt: Attempt, { format }: IndexSet): BufferedW
 }
 
 async function maintain(attempt: Attempt, set: IndexSet, writes: readonly BufferedWrite[]): Promise<void> {
+  if (!attempt.hasRead(toLatin1(set.catalogKey))) await prepareCatalog(set)
   const [catalog, stored] = await Promise.all([
     openCatalog(attempt, set),
     Promise.all(writes.map(async ({ name }) => attempt.stored(name))),
@@ -83,6 +87,20 @@ async function maintain(attempt: Attempt, set: IndexSet, writes: readonly Buffer
     if (!entry.index.isUnique || (await readListedName(attempt, set, entry)) === entry.name)
       attempt.delete(keyOfEntry(entry))
   for (const entry of added) await addEntry(attempt, set, entry, entry.expiry)
+}
+
+/**
+ * Creates the catalog in a transaction of its own, once per view. Otherwise all concurrent first writes would scan the
+ * view and write the catalog, and would have to take turns. If it fails, they do so, and report their own errors.
+ */
+export function prepareCatalog(set: IndexSet): Promise<unknown> {
+  const { kv } = set
+  if (!prepared.has(set))
+    prepared.set(
+      set,
+      kv.transaction((tx) => openCatalog(Attempt.of(tx, kv), set)).catch(() => {}),
+    )
+  return prepared.get(set)!
 }
 
 /** Reads the catalog, or creates it. The indexes of an empty view are complete at once, and others need a build. */

@@ -41,7 +41,7 @@ import type {
 } from '../kv.js'
 import { tagOf } from '../sharding.js'
 import { Attempt } from '../transactions/attempt.js'
-import { track } from './index-maintenance.js'
+import { prepareCatalog, track } from './index-maintenance.js'
 import type { IndexSet } from './index-set.js'
 
 export type ViewWrites = Pick<
@@ -194,6 +194,7 @@ export class IndexedWrites implements ViewWrites {
     const [result, committed] = await this.#kv.transaction(
       async (tx) => {
         const attempt = Attempt.of(tx, this.#kv)
+        await prepareCatalog(this.#set)
         // The catalog is needed later, and fetching it now saves a round trip.
         const [, ...current] = await attempt.getMany([this.#set.catalogKey, ...keys])
         const { version = 0, revision = 0 } = current[0] ?? {}
