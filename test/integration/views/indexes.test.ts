@@ -391,6 +391,19 @@ describe('indexes', () => {
       expect(await codeOf(scan())).to.equal('INDEX_NOT_READY')
     })
 
+    it('end a build with an error, and keep no entry, if they are dropped during it', () =>
+      simulate(async ({ kv }) => {
+        await fill(kv.view('users/'), 300)
+        let dropped: Promise<boolean> | undefined
+        const users = kv.view<User>('users/').withIndex('city', ({ city }) => {
+          dropped ??= kv.view('users/').dropIndex('city')
+          return city
+        })
+        expect(await codeOf(users.buildIndexes())).to.equal('INDEX_NOT_READY')
+        expect(await dropped).to.equal(true)
+        expect(await storedEntries(kv, 'users/')).to.deep.equal([])
+      }))
+
     it('never return a wrong entry after writes that bypass them, and can be repaired', async () => {
       const { local, prefix } = stores
       const users = usersOf(local, prefix)
