@@ -133,6 +133,14 @@ describe('indexes', () => {
     }
   })
 
+  it('test the fence of a call that changes nothing as the store does', async () => {
+    for (const view of [stores.local.view<User>(stores.prefix), usersOf(stores.local, stores.prefix)]) {
+      const fence = { key: view.keyOf('a'), revision: 1 }
+      expect(await view.update('a', () => undefined, { fence })).to.equal(undefined)
+      expect(await codeOf(view.updateMany(['a'], () => [undefined], { fence }))).to.equal('FENCED')
+    }
+  })
+
   it('accept a batch whose keys share a shard without a tag, and compute the value of getOrPut once', async () => {
     const users = usersOf(new ModelKV({ runtime: systemRuntime, shards: 1 }), 'users/')
     await users.batch(['a', 'b'].map((key) => ({ put: key, value: { email: key } })))

@@ -146,7 +146,7 @@ export class IndexedWrites implements ViewWrites {
     // The store reports an empty list.
     if (listOf(keys, 'keys').length === 0) return this.#kv.updateMany(keys, change, options)
     checkDistinct(keys)
-    return this.#change(keys, checkOptions(optionTable.change, options, keys), change)
+    return this.#change(keys, checkOptions(optionTable.change, options, keys), change, true)
   }
 
   async touch(key: KeyLike, options: ChangeOptions = noOptions): Promise<boolean> {
@@ -157,9 +157,16 @@ export class IndexedWrites implements ViewWrites {
     return clear({ keys: (range) => this.#kv.keys(range), delete: (key, each) => this.delete(key, each) }, options)
   }
 
-  async #change(keys: readonly KeyLike[], options: ChangeOptions, change: ManyUpdater): Promise<Entries> {
+  /** The store's `updateMany` tests the fence already when it reads, and its other calls only if they write. */
+  async #change(
+    keys: readonly KeyLike[],
+    options: ChangeOptions,
+    change: ManyUpdater,
+    fencesReads = false,
+  ): Promise<Entries> {
     const { ttlMs, lease } = options
     const { current, values, revision } = await this.#run(keys, options, async (attempt, current, check) => {
+      if (fencesReads) await check()
       const changes = await change(current)
       if (changes.length !== keys.length)
         throw new InvalidArgumentError(`Expected \`change\` to return ${keys.length} values, got ${changes.length}`)
