@@ -40,11 +40,13 @@ const messageTypes: readonly Message['type'][] = [
 export class FaultInjector {
   readonly #environment: FaultEnvironment
   readonly #random: SeededRandom
+  readonly #hints: SeededRandom
   #stopped = false
 
   constructor(environment: FaultEnvironment) {
     this.#environment = environment
     this.#random = environment.stream('faults')
+    this.#hints = environment.stream('hints')
     for (const replica of environment.replicas) {
       replica.onCrashedItself = () => this.#restartLater(replica)
     }
@@ -93,6 +95,7 @@ export class FaultInjector {
   #crash(replica: SimulatedReplica, crashInRecovery: boolean): void {
     if (!replica.up) return
     replica.crash()
+    if (this.#hints.chance(0.5)) this.#reportDown(replica)
     this.#restartLater(replica, crashInRecovery)
   }
 
@@ -150,7 +153,19 @@ export class FaultInjector {
   #sendUnreachableHints(): void {
     const replica = this.#randomReplica()
     for (const peer of this.#environment.replicas) {
-      if (peer !== replica && !replica.paused && this.#random.chance(0.5)) replica.unreachable(peer.id)
+      if (peer !== replica && !replica.paused && this.#random.chance(0.5))
+        replica.unreachable(peer.id, this.#hints.chance(0.5))
+    }
+  }
+
+  /** Tells most other replicas, each at its own time, that this one's process is down. It need not be true. */
+  #reportDown(peer: SimulatedReplica): void {
+    const { replicas, plan } = this.#environment
+    for (const replica of replicas) {
+      if (replica === peer || this.#hints.chance(0.1)) continue
+      this.#after(1 + this.#hints.exponential(plan.network.delayMinUs + 2 * plan.network.delayMeanUs), () => {
+        if (!replica.paused) replica.unreachable(peer.id, true)
+      })
     }
   }
 
@@ -327,6 +342,14 @@ export class FaultInjector {
         // Models a requested snapshot that arrives late, when the log may already cover its index and more.
         this.#randomReplica().fetchSnapshotFrom(this.#randomReplica(), 0)
         return
+      case 'false-death': {
+        // The leader goes on serving reads under its lease, while the others are told that it has died.
+        const leader = this.#leader()
+        const position = replicas.indexOf(leader)
+        this.#disconnectWhere((from, to) => from === position || to === position)
+        this.#reportDown(leader)
+        return
+      }
       case 'hint':
         this.#sendUnreachableHints()
         return

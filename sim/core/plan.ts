@@ -44,7 +44,8 @@ export const faultKinds = [
   'unasked-snapshot',
   'hint',
 ] as const
-export type FaultKind = (typeof faultKinds)[number]
+/** `false-death` occurs only in the plans of `generateFailovers`. */
+export type FaultKind = (typeof faultKinds)[number] | 'false-death'
 
 export interface SimulationPlan {
   readonly seed: number
@@ -144,10 +145,42 @@ export function scriptedPlan(seed: number, replicas: number, spares: number): Si
 
 /** Generates the plan for a seed. */
 export function generatePlan(seed: number): SimulationPlan {
+  const draw = new SeededRandom(seed, 'waivers').next()
+  if (draw < 0.1) return generateFailovers(seed)
   const random = new SeededRandom(seed, 'plan')
   const steady = generateSteady(seed, random)
-  const plan = random.chance(0.4) ? generateStorm(steady, random) : steady
-  return withTrustedClocks(plan, random)
+  const plan = withTrustedClocks(random.chance(0.4) ? generateStorm(steady, random) : steady, random)
+  return draw < 0.6 ? withWaivers(plan) : plan
+}
+
+function withWaivers(plan: SimulationPlan): SimulationPlan {
+  return { ...plan, host: { ...plan.host, limits: { ...plan.host.limits, mayWaivePromise: () => true } } }
+}
+
+/**
+ * Generates a plan in which leaders die, or are falsely reported dead, while lease reads start and stop. Elections are
+ * much shorter than a lease, so a promise that is broken shows as a stale read.
+ */
+export function generateFailovers(seed: number): SimulationPlan {
+  const random = new SeededRandom(seed, 'failovers')
+  const plan = generateSteady(seed, random)
+  const electionTimeoutUs = plan.host.limits.electionTimeoutMs * 1000
+  return withWaivers({
+    ...plan,
+    ...{ replicas: random.pick([3, 3, 5]), spares: 0, membershipEveryUs: 0, clients: 2, burst: 1 },
+    host: { ...plan.host, cycleDelayUs: 0, applyDelayUs: 0, crashAtChange: 0 },
+    disk: { writeMeanUs: 50, readMeanUs: 50 },
+    network: { ...plan.network, delayMeanUs: electionTimeoutUs / 200, lossRate: random.pick([0, 0.05]) },
+    clockDrift: Math.min(plan.clockDrift, leaseDrift),
+    faultEveryUs: 2 * electionTimeoutUs,
+    faults: ['false-death', 'false-death', 'false-death', 'crash-leader', 'restart-voters', 'late-answers'],
+    faultLastsUs: electionTimeoutUs,
+    operationEveryUs: electionTimeoutUs / 8,
+    readShare: 0.7,
+    // With the lower shares, the pauses between lease reads are often long enough for a waiver.
+    leaseShare: random.pick([0.03, 0.06, 0.5]),
+    toClaimants: 0.9,
+  })
 }
 
 /**

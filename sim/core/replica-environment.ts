@@ -12,6 +12,7 @@ export type CoreLimits = Pick<
   | 'electionTimeoutMs'
   | 'heartbeatIntervalMs'
   | 'quiesceAfterHeartbeats'
+  | 'mayWaivePromise'
   | 'maxInflightBytes'
   | 'maxAppendBytes'
   | 'maxTailBytes'

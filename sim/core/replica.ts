@@ -288,10 +288,10 @@ export class SimulatedReplica {
     for (const input of forgotten) if (input.type === 'configure') this.#operations.forget(input.id)
   }
 
-  /** Delivers the transport's hint that a connection was lost. */
-  unreachable(peer: MemberId): void {
+  /** Delivers the transport's hint that a connection was lost, or that the peer's process is down. */
+  unreachable(peer: MemberId, isDown = false): void {
     if (this.core === null) return
-    this.#enqueue({ type: 'unreachable', peer })
+    this.#enqueue({ type: 'unreachable', peer, isDown })
   }
 
   #enqueue(input: Input): void {

@@ -37,6 +37,8 @@ interface Link {
   /** The number of active faults that disconnect this link. */
   disconnects: number
   /** Frames are held until this time, and then arrive all at once. */
+  /** While it is disconnected, the link refuses connections, so that its far end is falsely reported down. */
+  readonly rejects: boolean
   cloggedUntilUs: number
   lastArrivalUs: number
   queuedBytes: number
@@ -69,6 +71,7 @@ export class SimulatedNetwork {
       link = {
         random: this.world.stream(`link ${name}`),
         disconnects: 0,
+        rejects: this.world.stream(`firewall ${name}`).chance(0.3),
         cloggedUntilUs: 0,
         lastArrivalUs: 0,
         queuedBytes: 0,
@@ -126,14 +129,14 @@ export class SimulatedNetwork {
     this.detach(endpoint)
   }
 
-  #notifyLost(of: Address, to: Address): void {
+  #notifyLost(of: Address, to: Address, isDown = false): void {
     const link = this.link(of, to)
     if (link.disconnects > 0) return
     const endpoint = this.#endpoints.get(to)
     if (endpoint === undefined) return
     endpoint.peers.delete(of)
     endpoint.process.complete(this.model.delayMinUs + link.random.exponential(this.model.delayMeanUs), () =>
-      endpoint.lost(of),
+      endpoint.lost(of, isDown),
     )
   }
 
@@ -143,10 +146,14 @@ export class SimulatedNetwork {
     this.counters.bytes += frame.length
     world.mix(frame.length)
     const link = this.link(from.address, to)
-    if (link.disconnects > 0) return this.#count('frame-cut')
+    if (link.disconnects > 0) {
+      if (link.rejects && model.peerStates)
+        from.process.complete(model.delayMinUs + model.delayMeanUs, () => from.lost(to, true))
+      return this.#count(link.rejects ? 'frame-rejected' : 'frame-cut')
+    }
     const target = this.#endpoints.get(to)
     if (target === undefined) {
-      if (model.peerStates) this.#notifyLost(to, from.address)
+      if (model.peerStates) this.#notifyLost(to, from.address, true)
       return
     }
     if (link.queuedBytes + frame.length > model.maxLinkBytes) return this.#count('frame-over-limit')
@@ -254,8 +261,8 @@ class SimulatedEndpoint implements Transport {
     this.#onPeerState?.(peer, 'connected')
   }
 
-  lost(peer: Address): void {
-    if (this.#onFrame !== null) this.#onPeerState?.(peer, 'lost')
+  lost(peer: Address, isDown = false): void {
+    if (this.#onFrame !== null) this.#onPeerState?.(peer, 'lost', undefined, isDown)
   }
 
   async close(): Promise<void> {

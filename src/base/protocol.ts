@@ -5,7 +5,7 @@
  * | version | changes |
  * |---|---|
  * | 1 | the initial formats |
- * | 2 | the methods with which replicas are compared; transactions over any keys |
+ * | 2 | the methods with which replicas are compared; transactions over any keys; heartbeats that waive the promise |
  *
  * The cluster map records the latest version that each node supports, and the cluster's version, which is the highest
  * that all nodes support. The cluster's version never decreases.
@@ -34,6 +34,9 @@ export const firstProtocolVersion = 1
 
 /** The version that transactions over any keys need. */
 export const transactionProtocolVersion = 2
+
+/** The version from which a heartbeat may waive the followers' promise (raft/leader/lease.ts). */
+export const waiverProtocolVersion = 2
 
 /**
  * The request methods that every member serves once it has started. Do not add a method that an earlier release lacks:

@@ -9,7 +9,9 @@
  * 1. The timers do not change while the node has a replica.
  * 2. A node that the map does not list as `untimed` uses the map's timers, and has them in its data directory.
  */
+
 import { type MemberId, nodeOf } from '../base/node-id.js'
+import { waiverProtocolVersion } from '../base/protocol.js'
 import type { Timers } from '../base/timers.js'
 import type { ClusterMap } from '../shard/map/cluster-map.js'
 import type { Router } from '../shard/router.js'
@@ -30,6 +32,10 @@ export class ClusterTimers implements Timers {
 
   get heartbeatIntervalMs(): number {
     return this.#current.heartbeatIntervalMs
+  }
+
+  get mayWaivePromise(): boolean {
+    return this.#router.protocolVersion >= waiverProtocolVersion
   }
 
   /** Adopts the timers of a map that replaces the assumed one. Call it only while the node has no replica. */

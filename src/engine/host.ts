@@ -143,14 +143,18 @@ export class Host implements ReplicaHost {
 
   /**
    * Reports that a node is disconnected or silent. This is a hint to every group whose leader is that node or this one.
+   * `isDown` means that its process is not running.
    */
-  peerLost(node: NodeId): void {
+  peerLost(node: NodeId, isDown = false): void {
     if (this.#stopped) return
     const nowMs = this.#options.runtime.nowMs()
     let nextMs = Number.POSITIVE_INFINITY
+    /** Whether the node leads a group that has a replica here. */
+    let leadsHere = false
     for (const { replica } of this.#hosted.values()) {
       const { core } = replica
       if (replica.stopped || core.leader === null || (core.role !== 'leader' && nodeOf(core.leader) !== node)) continue
+      leadsHere ||= core.role !== 'leader'
       const { voters, learners, votersOutgoing } = core.configuration
       const peers =
         core.role === 'leader'
@@ -158,12 +162,13 @@ export class Host implements ReplicaHost {
           : [core.leader]
       this.#guard(replica, () => {
         core.step({ type: 'tick', nowMs })
-        for (const peer of peers) core.step({ type: 'unreachable', peer })
+        for (const peer of peers) core.step({ type: 'unreachable', peer, isDown })
       })
       if (core.dirty) this.wake(replica)
       nextMs = Math.min(nextMs, core.nextTickMs)
     }
     this.#alarm.set(nextMs)
+    if (leadsHere && !isDown) this.#raftMessenger.probe(node)
   }
 
   /**

@@ -8,6 +8,8 @@
  * 2. A silent node is reported once until it is heard from again. It is never reported because this node itself
  *    stalled, since messages that arrived during the stall are still unread (hazard p10).
  * 3. A report is only a hint: it makes followers request pre-votes, and cannot cause any loss.
+ * 4. A leader whose connection is lost is probed, at a limited rate. A follower sends only replies, so its transport
+ *    would otherwise never dial again, and never find out that the leader's process has died.
  */
 import type { NodeId } from '../base/node-id.js'
 import type { Cancel, Runtime } from '../base/runtime.js'
@@ -36,9 +38,13 @@ const intervalHeartbeats = 2
  */
 const monitorIntervals = 100
 
+/** The delay of a probe, in heartbeat intervals. */
+const probeDelayHeartbeats = 0.05
+
 export class Liveness {
   readonly #options: LivenessOptions
   readonly #peers = new Map<NodeId, Peer>()
+  readonly #probes = new Map<NodeId, Cancel>()
   #cancel: Cancel | null = null
   #dueMs = 0
   #stopped = false
@@ -67,6 +73,17 @@ export class Liveness {
     if (peer === undefined) this.#peers.set(node, { lastContactMs: nowMs, lastQuiescedMs: nowMs, isSilent: false })
     else peer.lastQuiescedMs = nowMs
     if (this.#cancel === null) this.#schedule()
+  }
+
+  /** Sends a node one keepalive soon. The delay lets a dying process close its listening socket too. */
+  probe(node: NodeId): void {
+    if (this.#stopped || this.#probes.has(node)) return
+    const { runtime, timers, sendKeepalive } = this.#options
+    const cancel = runtime.schedule(probeDelayHeartbeats * timers.heartbeatIntervalMs, () => {
+      this.#probes.delete(node)
+      sendKeepalive(node)
+    })
+    this.#probes.set(node, cancel)
   }
 
   /** Whether a monitored node was reported as silent, and has not been heard from since. */
@@ -108,5 +125,6 @@ export class Liveness {
   stop(): void {
     this.#stopped = true
     this.#cancel?.()
+    for (const cancel of this.#probes.values()) cancel()
   }
 }

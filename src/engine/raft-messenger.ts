@@ -169,6 +169,11 @@ export class RaftMessenger {
     messenger.flush()
   }
 
+  /** Makes the transport dial a node again, to learn whether its process is still running. */
+  probe(node: NodeId): void {
+    this.#liveness.probe(node)
+  }
+
   isSilent(node: NodeId): boolean {
     return this.#liveness.isSilent(node)
   }

@@ -94,6 +94,7 @@ export class ReplicaLoader {
       electionTimeoutMs: timers.electionTimeoutMs,
       heartbeatIntervalMs: timers.heartbeatIntervalMs,
       quiesceAfterHeartbeats: 20,
+      mayWaivePromise: () => timers.mayWaivePromise === true,
       maxInflightBytes: limits.maxInflightBytes,
       maxAppendBytes: limits.maxAppendBytes,
       maxTailBytes: limits.maxTailBytes,

@@ -141,9 +141,9 @@ export async function openMember(options: MemberOptions): Promise<Node> {
     })
     const { identity, router, messenger, client, keeper, engine, directory } = member
     watchPeers(messenger, router, client, notices)
-    messenger.onPeerState((address, state, nodeId) => {
+    messenger.onPeerState((address, state, nodeId, _reason, isDown) => {
       const peer = peerAt(router, address, nodeId)
-      if (state === 'lost' && peer !== undefined) engine.host.peerLost(peer)
+      if (state === 'lost' && peer !== undefined) engine.host.peerLost(peer, isDown === true)
     })
     const tasks = taskSettings(options, directory.location)
     const closers = [member.close, releaseProcess]

@@ -243,6 +243,7 @@ export class RaftCore implements Consensus {
       case 'unreachable':
         this.#replication.onUnreachable(input.peer)
         this.#election.onUnreachable(input.peer)
+        if (input.isDown) this.#election.onDown(input.peer)
         break
       default:
         unreachable(input)
@@ -293,6 +294,7 @@ export class RaftCore implements Consensus {
 
   #read({ id, lease = false, assent }: Extract<Input, { type: 'read' }>): void {
     const { role, outbox, commitIndex } = this.#state
+    if (lease) this.#replication.leaseRequested()
     const hasLease =
       lease &&
       role === 'leader' &&

@@ -31,6 +31,9 @@
  *    full timeout.
  * 9. A candidate waits longer after each failed campaign. Otherwise, hundreds of groups that hold elections at once on
  *    a busy machine would keep it so busy that no election finishes in time.
+ * 10. If the leader's process is reported down, the promise of invariant 3 shrinks to what a lease may depend on: T after
+ *    the last heartbeat that did not waive it, or after a restart. The followers then campaign half a heartbeat
+ *    interval apart. A false report deposes nobody, unless a quorum gets it: the others still refuse the pre-vote.
  */
 import type { MemberId } from '../base/node-id.js'
 import { quiescedPromiseMs, quiescedTimeoutFactor } from './leader/quiescence.js'
@@ -56,6 +59,12 @@ export class Election {
   #lastLeader: MemberId | null = null
   /** How long that promise lasts. */
   #promiseMs: number
+  /** Until then, a leader's lease may depend on the promise. */
+  #leaseUntilMs: number
+  /** When the leader was first reported down since it was last heard. */
+  #downSinceMs = Number.POSITIVE_INFINITY
+  /** Until then, such reports are ignored, because the leader has been heard long after one. */
+  #doubtUntilMs = Number.NEGATIVE_INFINITY
   /** Whether the leader requested this campaign. */
   #isForTransfer = false
   readonly #granted = new Set<MemberId>()
@@ -71,6 +80,7 @@ export class Election {
     this.#promiseMs = state.options.electionTimeoutMs
     // The replica may have heard a leader just before it restarted, unless it is in term 0 or is the only voter.
     this.#leaderHeardMs = state.term > 0 && !state.isAlone ? state.nowMs : Number.NEGATIVE_INFINITY
+    this.#leaseUntilMs = this.#leaderHeardMs + state.options.electionTimeoutMs
     this.#deadlineMs = this.#firstDeadline()
   }
 
@@ -95,7 +105,7 @@ export class Election {
   /** Handles a broken connection to a peer (invariant 8). */
   onUnreachable(peer: MemberId): void {
     const { role, leader, options } = this.#state
-    if (leader === peer) this.#promiseMs = options.electionTimeoutMs
+    if (leader === peer) this.#promiseMs = Math.min(this.#promiseMs, options.electionTimeoutMs)
     // Ignore repeated reports. Otherwise the delay would be randomized again and again until it came out short.
     if (role !== 'follower' || leader !== peer || this.#isExpedited || !this.#state.isVoter) return
     this.#isExpedited = true
@@ -103,6 +113,20 @@ export class Election {
     const waitMs = electionTimeoutMs + (this.#campaignRank(peer) + random() / 2) * heartbeatIntervalMs
     // This applies even if it is later than the previous deadline, because the campaign order must not be random.
     this.#deadlineMs = this.#leaderHeardMs + Math.min(waitMs, 2 * electionTimeoutMs)
+  }
+
+  /** Handles the report that a peer's process is not running (invariant 10). It follows `onUnreachable`. */
+  onDown(peer: MemberId): void {
+    const { role, leader, nowMs, isVoter, options } = this.#state
+    if (role !== 'follower' || leader !== peer || this.#downSinceMs <= nowMs) return
+    this.#downSinceMs = nowMs
+    if (nowMs < this.#doubtUntilMs) return
+    this.#promiseMs = Math.max(this.#leaseUntilMs - this.#leaderHeardMs, 0)
+    if (!isVoter) return
+    // Even the first candidate waits a moment, so that the others have got their reports when it asks them.
+    const intervals = this.#campaignRank(peer) / 2 + (1 + options.random()) / 20
+    const startMs = Math.max(nowMs, this.#leaseUntilMs)
+    this.#deadlineMs = Math.min(this.#deadlineMs, startMs + intervals * options.heartbeatIntervalMs)
   }
 
   /**
@@ -136,11 +160,23 @@ export class Election {
 
   /** Records a message from the leader of the current term. */
   leaderHeard(isQuiesced = false): void {
+    const { nowMs, leader, options } = this.#state
+    // A dead leader's last messages may arrive after the report, but not much later. Without this doubt, a link that
+    // refuses connections in one direction would start a pre-vote after every heartbeat.
+    if (leader !== this.#lastLeader) this.#doubtUntilMs = Number.NEGATIVE_INFINITY
+    else if (nowMs - this.#downSinceMs >= options.heartbeatIntervalMs / 4)
+      this.#doubtUntilMs = nowMs + options.electionTimeoutMs
+    this.#downSinceMs = Number.POSITIVE_INFINITY
     this.#leaderHeardMs = this.#state.nowMs
     this.#lastLeader = this.#state.leader
     this.#campaigns = 0
     this.#promiseMs = isQuiesced ? quiescedPromiseMs(this.#state.options) : this.#state.options.electionTimeoutMs
     this.restartTimer(isQuiesced ? quiescedTimeoutFactor : 1)
+  }
+
+  /** Records a heartbeat that may count towards its sender's lease. */
+  leasePromised(): void {
+    this.#leaseUntilMs = this.#state.nowMs + this.#state.options.electionTimeoutMs
   }
 
   /** Handles a tick on a non-leader. */

@@ -184,6 +184,7 @@ export class Following {
     // From a non-member, this proves only that this replica never acknowledged those entries to it (hazard E1.8).
     if (message.commitIndex > lastIndex && !isMember(configuration, message.from)) return true
     this.#followLeader(message.from, message.isQuiesced)
+    if (!message.isWaived) this.#election.leasePromised()
     // The current leader never sends a commit index beyond what this replica acknowledged to it. The disk has therefore
     // lost acknowledged entries, and no rejection would make the leader go back before its match index. This
     // incarnation of the replica cannot continue (hazard d20).

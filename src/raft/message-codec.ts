@@ -19,7 +19,7 @@
  * | pre-vote reply, vote reply | granted (u8), sequence |
  * | append request | previousIndex, previousTerm, commitIndex, session, sequence, entries |
  * | append reply | accepted (u8), session, sequence, then matchIndex if accepted, or conflictTerm, conflictIndex |
- * | heartbeat | commitIndex, round, quiesced (u8) |
+ * | heartbeat | commitIndex, round, flags (u8: 1 quiesced, 2 waived) |
  * | heartbeat reply | round |
  * | snapshot offer | snapshotIndex, snapshotTerm, session, sequence |
  * | timeout now | none |
@@ -36,7 +36,7 @@ import { Reader, Writer } from '../base/codec.js'
 import { CorruptionError } from '../base/errors.js'
 import type { MemberId } from '../base/node-id.js'
 import { unreachable } from './invariant.js'
-import { type Configuration, type Entry, EntryKind, type Message } from './types.js'
+import { type Configuration, type Entry, EntryKind, type Heartbeat, type Message, type Mutable } from './types.js'
 
 const MessageType = {
   'pre-vote-request': 1,
@@ -54,6 +54,8 @@ const MessageType = {
 const messageTypes = new Map<number, Message['type']>(
   Object.entries(MessageType).map(([type, value]) => [value, type as Message['type']]),
 )
+const quiescedFlag = 1
+const waivedFlag = 2
 const kinds = new Set<number>(Object.values(EntryKind))
 
 function malformed(detail: string): CorruptionError {
@@ -199,7 +201,7 @@ export function encodeMessage(writer: Writer, message: Message): void {
       writer
         .varint(message.commitIndex)
         .varint(message.round)
-        .u8(message.isQuiesced ? 1 : 0)
+        .u8((message.isQuiesced ? quiescedFlag : 0) | (message.isWaived ? waivedFlag : 0))
       break
     case 'heartbeat-reply':
       writer.varint(message.round)
@@ -291,8 +293,19 @@ export function decodeMessage(reader: Reader, from: MemberId, to: MemberId): Mes
       }
     }
     case 'heartbeat': {
-      const heartbeat = { type, from, to, term, commitIndex: reader.varint(), round: reader.varint() }
-      return decodeFlag(reader) ? { ...heartbeat, isQuiesced: true } : heartbeat
+      const heartbeat: Mutable<Heartbeat> = {
+        type,
+        from,
+        to,
+        term,
+        commitIndex: reader.varint(),
+        round: reader.varint(),
+      }
+      const flags = reader.u8()
+      if (flags > (quiescedFlag | waivedFlag)) throw malformed(`a heartbeat has the unknown flags ${flags}`)
+      if (flags & waivedFlag) heartbeat.isWaived = true
+      if (flags & quiescedFlag) heartbeat.isQuiesced = true
+      return heartbeat
     }
     case 'heartbeat-reply':
       return { type, from, to, term, round: reader.varint() }

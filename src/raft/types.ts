@@ -140,7 +140,12 @@ export interface Heartbeat extends Envelope {
   readonly round: number
   /** Present if the group is quiesced, so that the next heartbeat will come later than usual (`quiescence.ts`). */
   readonly isQuiesced?: true
+  /** Present if no lease depends on this round, so that the follower need not promise anything (`lease.ts`). */
+  readonly isWaived?: true
 }
+
+/** A message whose optional fields are still being added. */
+export type Mutable<Fields> = { -readonly [Name in keyof Fields]: Fields[Name] }
 
 export interface HeartbeatReply extends Envelope {
   readonly type: 'heartbeat-reply'
@@ -253,9 +258,10 @@ export type Input =
   | { readonly type: 'restored'; readonly index: number; readonly term: number; readonly configuration: Configuration }
   /**
    * A hint that the transport lost its connection to a peer. If that peer is the leader, a follower waits only until
-   * its promise not to vote has expired.
+   * its promise not to vote has expired. `isDown` means that the peer's process is not running, so that only a promise
+   * on which a lease may depend is worth waiting for.
    */
-  | { readonly type: 'unreachable'; readonly peer: MemberId }
+  | { readonly type: 'unreachable'; readonly peer: MemberId; readonly isDown?: boolean }
 
 /** Restarts the log immediately after an index. */
 export interface LogReset {
@@ -378,6 +384,8 @@ export interface RaftOptions {
    * failures itself. Default: never.
    */
   readonly quiesceAfterHeartbeats?: number
+  /** Whether all members understand a heartbeat that waives their promise (`lease.ts`). Default: never. */
+  readonly mayWaivePromise?: () => boolean
   /** The maximum bytes of entries in flight to one follower. */
   readonly maxInflightBytes: number
   /** The maximum bytes of entries in one append request. A single larger entry is still sent, on its own. */

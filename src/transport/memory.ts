@@ -434,11 +434,11 @@ class MemoryTransport implements Transport {
 
   unreachable(to: Address): void {
     if (this.#network.peerStates)
-      this.#network.notify(to, this.address, () => this.#reportLost(to, 'nothing is listening at that address'))
+      this.#network.notify(to, this.address, () => this.#reportLost(to, 'nothing is listening at that address', true))
   }
 
-  #reportLost(peer: Address, reason: string): void {
-    if (this.#state === 'open') this.#onPeerState?.(peer, 'lost', reason)
+  #reportLost(peer: Address, reason: string, isDown = false): void {
+    if (this.#state === 'open') this.#onPeerState?.(peer, 'lost', reason, isDown)
   }
 
   async close(): Promise<void> {

@@ -43,8 +43,14 @@ export type FrameHandler = (from: Address, frame: Uint8Array, identity?: Identit
  * - `refused`: like `lost`, but permanent until a secret or certificate is changed.
  */
 export type PeerState = 'connected' | 'lost' | 'refused'
-/** Called when a peer's state changes. `reason` is a short, human-readable cause, such as `ECONNREFUSED`. */
-export type PeerStateHandler = (peer: Address, state: PeerState, reason?: string) => void
+/**
+ * Called when a peer's state changes. `reason` is a short, human-readable cause, such as `ECONNREFUSED`.
+ *
+ * Pass `isDown` with `lost` if a dial found that nothing listens at the address. If that peer was a leader, its
+ * followers then elect another at once. Do not pass it for a closed connection or a timeout, after which the peer may
+ * well be running.
+ */
+export type PeerStateHandler = (peer: Address, state: PeerState, reason?: string, isDown?: boolean) => void
 
 /** Describes the node that opens a transport. */
 export interface TransportUse {

@@ -96,7 +96,12 @@ const message: fc.Arbitrary<Message> = fc.oneof(
       conflictTerm: reply.accepted ? 0 : reply.conflictTerm,
       conflictIndex: reply.accepted ? 0 : reply.conflictIndex,
     })),
-  fc.record({ type: fc.constant('heartbeat' as const), ...envelope, commitIndex: number, round: number }),
+  fc
+    .tuple(
+      fc.record({ type: fc.constant('heartbeat' as const), ...envelope, commitIndex: number, round: number }),
+      fc.record({ isQuiesced: fc.constant(true as const), isWaived: fc.constant(true as const) }, { requiredKeys: [] }),
+    )
+    .map(([heartbeat, flags]) => ({ ...heartbeat, ...flags })),
   fc.record({ type: fc.constant('heartbeat-reply' as const), ...envelope, round: number }),
 )
 

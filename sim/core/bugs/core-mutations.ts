@@ -5,7 +5,7 @@
  * The codes in the descriptions refer to rows of docs/internals/hazards.md.
  */
 import type { Consensus, RaftOptions } from '../../../src/raft/types.js'
-import { generateLateSnapshots } from '../plan.js'
+import { generateFailovers, generateLateSnapshots } from '../plan.js'
 import { defaultParts } from '../simulation.js'
 import type { Mutation } from './mutations.js'
 import { loadPatchedCore, type Patch } from './patched-core.js'
@@ -174,6 +174,23 @@ export const coreMutations: readonly Mutation[] = [
     find: 'const leaseFraction = 0.75;',
     replace: 'const leaseFraction = 2;',
   }),
+  ...[
+    patched('lease-from-waived-round', 'A round that waived the promise counts towards the lease', {
+      file: 'leader/lease',
+      find: 'this.#isWaived ? Number.NEGATIVE_INFINITY : nowMs',
+      replace: 'nowMs',
+    }),
+    patched('promise-waived-under-lease', 'Heartbeats waive the promise although the lease counts them', {
+      file: 'leader/replication',
+      find: 'if (this.#lease.isWaived)',
+      replace: 'if (true)',
+    }),
+    patched('promise-broken-for-dead-leader', 'A report that the leader is down ends a promise that was not waived', {
+      file: 'following',
+      find: 'if (!message.isWaived)',
+      replace: 'if (false)',
+    }),
+  ].map((mutation) => ({ ...mutation, plan: generateFailovers })),
   patched('lease-kept-in-transfer', 'The lease holds although another was told to campaign (D4.36)', {
     file: 'core',
     find: '!this.#transfer.isLeaseInvalid &&',

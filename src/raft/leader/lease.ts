@@ -12,18 +12,24 @@
  * 3. The lease requires a quorum of the current configuration, including both halves of a joint one, and counts only
  *    replies of the current term. A leader that is not a voter has no lease. The lease is invalid once another replica
  *    has been told to campaign (`transfer.ts`).
+ * 4. The followers' promise delays a failover, so the leader waives it while nobody asks for lease reads. A waived round
+ *    never counts towards the lease. The first lease read after a pause therefore needs a round of its own.
  */
 import type { MemberId } from '../../base/node-id.js'
 import { quorumValue } from '../quorum.js'
 import type { ReplicaState } from '../state.js'
 
 const leaseFraction = 0.75
+/** The promise is waived after this many election timeouts without a lease read. Rarer reads gain little from a lease. */
+const unusedTimeouts = 2
 
 export class Lease {
   readonly #state: ReplicaState
   /** The send time in milliseconds of each round from `#firstRound` on. */
   #sentMs: number[] = []
   #firstRound = 1
+  #lastUsedMs = Number.NEGATIVE_INFINITY
+  #isWaived = false
 
   constructor(state: ReplicaState) {
     this.#state = state
@@ -33,11 +39,23 @@ export class Lease {
     return this.#state.options.electionTimeoutMs * leaseFraction
   }
 
-  /** Records that a round was sent. Rounds are numbered consecutively. */
+  /** Whether the heartbeats of the latest round waive the followers' promise. It does not change within a round. */
+  get isWaived(): boolean {
+    return this.#isWaived
+  }
+
+  /** Records that a read has asked for the lease, so that the next rounds establish one. */
+  requested(): void {
+    this.#lastUsedMs = this.#state.nowMs
+  }
+
+  /** Records that a round is being sent. Rounds are numbered consecutively. */
   roundSent(round: number): void {
-    const { nowMs } = this.#state
+    const { nowMs, options } = this.#state
+    const isUnused = nowMs - this.#lastUsedMs >= unusedTimeouts * options.electionTimeoutMs
+    this.#isWaived = isUnused && options.mayWaivePromise?.() === true
     if (round !== this.#firstRound + this.#sentMs.length) this.start(round)
-    this.#sentMs.push(nowMs)
+    this.#sentMs.push(this.#isWaived ? Number.NEGATIVE_INFINITY : nowMs)
     // Rounds older than the lease duration no longer prove anything, and are dropped in bulk.
     if (this.#sentMs.length < 64 || this.#sentMs[this.#sentMs.length >> 1]! > nowMs - this.#durationMs) return
     const dropped = this.#sentMs.length >> 1

@@ -26,7 +26,7 @@ import { unreachable } from '../invariant.js'
 import { entryBytes } from '../log.js'
 import { hasQuorum, isVoter, membersOf, quorumValue } from '../quorum.js'
 import type { ReplicaState, Transitions } from '../state.js'
-import type { AppendReply, Entry, HeartbeatReply, PeerProgress } from '../types.js'
+import type { AppendReply, Entry, Heartbeat, HeartbeatReply, Mutable, PeerProgress } from '../types.js'
 import type { Commit } from './commit.js'
 import { Lease } from './lease.js'
 import { Progress } from './progress.js'
@@ -116,6 +116,11 @@ export class Replication {
     }
   }
 
+  /** Records that a read has asked for the lease, whether or not it holds. */
+  leaseRequested(): void {
+    this.#lease.requested()
+  }
+
   /** Whether a read may be served without contacting other members. */
   get holdsLease(): boolean {
     return this.#lease.holds(this.#roundOf)
@@ -198,15 +203,17 @@ export class Replication {
   #sendHeartbeat(progress: Progress): void {
     const { id, term, commitIndex, outbox } = this.#state
     const known = Math.min(progress.matchIndex, commitIndex)
-    const heartbeat = {
+    const heartbeat: Mutable<Heartbeat> = {
       type: 'heartbeat',
       from: id,
       to: progress.id,
       term,
       commitIndex: known,
       round: this.#reads.round,
-    } as const
-    outbox.now(this.#quiescence.isQuiesced ? { ...heartbeat, isQuiesced: true } : heartbeat)
+    }
+    if (this.#lease.isWaived) heartbeat.isWaived = true
+    if (this.#quiescence.isQuiesced) heartbeat.isQuiesced = true
+    outbox.now(heartbeat)
   }
 
   /**

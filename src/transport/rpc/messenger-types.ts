@@ -37,7 +37,7 @@ export type RequestHandler = (
  * Called when the transport reports a change in a peer's state. `nodeId` is the last node that was heard from at that
  * address, or empty if unknown. `reason` briefly says why the peer was lost.
  */
-export type PeerListener = (peer: Address, state: PeerState, nodeId: string, reason?: string) => void
+export type PeerListener = (peer: Address, state: PeerState, nodeId: string, reason?: string, isDown?: boolean) => void
 
 export interface RequestOptions {
   /**

@@ -228,7 +228,7 @@ export class Messenger implements MessengerFace {
       throw new InvalidArgumentError('The transport is already in use by another open node: create one for each node')
     transportsInUse.add(transport)
     this.#ownsTransport = true
-    transport.onPeerState?.((peer, state, reason) => this.#peerStateChanged(peer, state, reason))
+    transport.onPeerState?.((peer, state, reason, isDown) => this.#peerStateChanged(peer, state, reason, isDown))
     try {
       await transport.open((from, frame, identity) => this.#receive(from, frame, false, identity), { role: this.#role })
     } catch (error) {
@@ -264,7 +264,7 @@ export class Messenger implements MessengerFace {
     return this.close()
   }
 
-  #peerStateChanged(address: Address, state: PeerState, reason?: string): void {
+  #peerStateChanged(address: Address, state: PeerState, reason?: string, isDown?: boolean): void {
     if (this.#state === 'closed') return
     const nodeId = this.#traffic.findPeer(address)?.sender.nodeId ?? ''
     if (state === 'refused') {
@@ -281,12 +281,12 @@ export class Messenger implements MessengerFace {
       this.#requests.peerLost(address, reason)
       this.#traffic.peerLost(address)
     }
-    this.#emitPeerState(address, state, nodeId, reason)
+    this.#emitPeerState(address, state, nodeId, reason, isDown)
   }
 
-  #emitPeerState(address: Address, state: PeerState, nodeId: string, reason?: string): void {
+  #emitPeerState(address: Address, state: PeerState, nodeId: string, reason?: string, isDown?: boolean): void {
     for (const listener of this.#peerListeners)
-      this.#guard(() => listener(address, state, nodeId, reason), 'onPeerState')
+      this.#guard(() => listener(address, state, nodeId, reason, isDown), 'onPeerState')
   }
 
   #guard(task: () => void, context: string): void {

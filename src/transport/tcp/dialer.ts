@@ -197,10 +197,11 @@ export class Dialer {
     counters.framesDropped += route.queue.length
     route.queue = []
     route.queuedBytes = 0
-    const ceilingMs = reason === 'ECONNREFUSED' ? maxRefusedBackoffMs : maxBackoffMs
+    const isDown = reason === 'ECONNREFUSED'
+    const ceilingMs = isDown ? maxRefusedBackoffMs : maxBackoffMs
     const backoffMs = Math.min(ceilingMs, firstBackoffMs * 2 ** Math.min(route.failures++, 10))
     route.nextDialMs = runtime.nowMs() + backoffMs * (0.5 + runtime.random() / 2)
-    this.#endpoint.emitPeerState(route.address, isRefused ? 'refused' : 'lost', reason)
+    this.#endpoint.emitPeerState(route.address, isRefused ? 'refused' : 'lost', reason, isDown)
   }
 
   /**

@@ -67,8 +67,8 @@ export class Endpoint {
     }
   }
 
-  emitPeerState(peer: Address, state: PeerState, reason?: string): void {
-    this.onPeerState?.(peer, state, reason)
+  emitPeerState(peer: Address, state: PeerState, reason?: string, isDown = false): void {
+    this.onPeerState?.(peer, state, reason, isDown)
   }
 
   /** Returns the identity that a proof stands for, or undefined if the current credentials do not accept it. */
