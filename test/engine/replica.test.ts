@@ -21,7 +21,7 @@ describe('Replica', () => {
         store.appliedIndex = index
       },
     }
-    const machine = { watches: { size: 0, wake() {} }, moves: { wake() {}, end() {} } }
+    const machine = { watches: { size: 0, wake() {} }, moves: { wake() {}, end() {} }, locks: { wake() {} } }
     const rest = {
       group: 1,
       member: 'a',
