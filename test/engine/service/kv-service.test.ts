@@ -51,6 +51,7 @@ const ownership: Ownership = {
 const idle = {
   barriers: { isOpen: false },
   restoration: { isOpen: false },
+  locks: { hasAny: () => false, findForRead: () => undefined },
   ownerships: new Map(),
   ownershipOf: () => null,
 }

@@ -1,10 +1,12 @@
 /** A replica's state in a memory database, and a random log with every kind of entry, for the tests of digests. */
+
 import { fromLatin1, toLatin1 } from '../../../src/base/bytes.js'
 import { systemRuntime } from '../../../src/base/runtime.js'
 import type { StateDigest } from '../../../src/engine/digest/messages.js'
 import { digestState, type StateDigestOptions } from '../../../src/engine/digest/state-digest.js'
 import { BarrierAction, encodeBarrierEntry } from '../../../src/engine/kv/codec/barrier-entry.js'
 import { CommandType, encodeLeaseAction, LeaseAction, stampEntry } from '../../../src/engine/kv/codec/command.js'
+import { encodeStep, type PrepareStep, type Step, StepAction } from '../../../src/engine/kv/codec/commit-step.js'
 import { type ExpiryItem, ExpiryKind, encodeExpiryEntry } from '../../../src/engine/kv/codec/expiry-entry.js'
 import { encodeInteger } from '../../../src/engine/kv/codec/integer.js'
 import { encodeMoveEntry, MoveAction, type MovedRecord } from '../../../src/engine/kv/codec/move-entry.js'
@@ -184,6 +186,7 @@ export class RandomLog {
       offer(),
       retention,
       this.put(`${tags[0]}last`, 1),
+      ...['a', 'b'].map((name) => this.#step(0, this.#prepare(name, `${tags[0]}prepared ${name}`))),
       ...barrier,
     ]
     return entries.map((data) => this.#stamped(data))
@@ -194,6 +197,32 @@ export class RandomLog {
     return encodeCommands(this.#random.integer(1, 4), Math.max(sequence - 20, 0), [{ ...command, sequence }])
   }
 
+  #step(shard: number, step: Step): Uint8Array {
+    return this.#batch({ type: CommandType.step, shard, value: encodeStep(step) })
+  }
+
+  #prepare(id: string, name: string): PrepareStep {
+    const footprint = { reads: [], writes: [{ name, value: this.#random.bytes(5), expiry: undefined }], ranges: [] }
+    const action = StepAction.prepare
+    return { action, id: id.repeat(16), ticket: null, home: 0, generation: 0, recoveryDelayMs: 1000, footprint }
+  }
+
+  #commitStep(shard: number): Uint8Array {
+    const random = this.#random
+    const prepare = this.#prepare(random.pick(['1', '2']), `${tags[shard]}${random.integer(0, 12)}`)
+    const { id, footprint } = prepare
+    const generation = this.#leader.machine.locks.recordOf(shard)?.generation ?? 0
+    const prepared = { id, generation, shards: [0] }
+    const step = random.pick<Step>([
+      prepare,
+      { action: StepAction.commit, ticket: null, prepared, parts: [{ shard, footprint }] },
+      { action: StepAction.resolve, id, isCommitted: random.chance(0.5) },
+      { action: StepAction.inquire, id, generation },
+      { action: StepAction.forget, ids: [id] },
+    ])
+    return this.#step(shard, step)
+  }
+
   async #entry(): Promise<Uint8Array> {
     const random = this.#random
     const shard = random.integer(0, digestShards - 1)
@@ -202,6 +231,7 @@ export class RandomLog {
     if (random.chance(0.05)) return encodeRetentionEntry({ stampMs: 0, untilMs: this.#timeMs + 500, shards: [shard] })
     if (random.chance(0.03))
       return encodeBarrierEntry(random.pick(Object.values(BarrierAction)), Buffer.alloc(8, random.integer(0, 1)))
+    if (random.chance(0.15)) return this.#commitStep(shard)
     const newKey = () => Buffer.from(`${tags[shard]}${random.integer(0, 12)}`)
     const lease = Buffer.alloc(16, random.integer(0, 2))
     const [key, value] = [newKey(), random.bytes(random.pick([1, 10, 3000]))]
