@@ -276,6 +276,9 @@ describe('an interrupted transaction', () => {
     isRecoveryHeld = false
     expect([await read.result, text((await later.result)!.value)]).to.deep.equal([['new', 'new'], 'new'])
     await stalled.finish()
+    // The first group must not remember the lock, which was released in the other.
+    for (const { shard, group } of places) await client.cluster.moveShard(shard, group)
+    expect(await valuesIn(kv)).to.deep.equal(['new', 'new'])
   })
 
   it('commits although a shard of its commit has moved to another group', async () => {
