@@ -53,7 +53,7 @@ export class NodeFaults {
   constructor(targets: FaultTargets, faults: readonly PlannedFault[]) {
     this.#targets = targets
     const { world } = targets
-    for (const fault of faults) world.schedule(fault.atUs, () => this.#begin(fault))
+    for (const fault of faults) world.schedule(fault.atUs, () => this.inflict(fault))
   }
 
   stop(): void {
@@ -98,11 +98,12 @@ export class NodeFaults {
     })
   }
 
-  #begin(fault: PlannedFault): void {
+  /** Starts a fault now. `victim` overrides the node that the fault names. */
+  inflict(fault: PlannedFault, victim?: SimulatedNode): void {
     if (this.#stopped) return
     const { kind, durationUs, amount } = fault
     const { members, network, nodes, count, trace } = this.#targets
-    const target = this.#target(fault)
+    const target = victim ?? this.#target(fault)
     const sideOf = (node: SimulatedNode): boolean => ((amount >>> (node.number % 31)) & 1) === 1
     count(kind)
     trace('-', 'fault', `${kind} ${target.name} for ${(durationUs / 1e6).toFixed(3)} s`)

@@ -7,6 +7,7 @@
  * - C4: A replica check repairs all damage, and the last one finds equal digests.
  * - K1: The history is linearizable.
  * - K3, K4: The outcomes that clients received agree with the applied log (`requests.ts`).
+ * - X6: Every transaction call ends, a new one commits, and no prepared part or commit record remains.
  *
  * Finally all nodes lose power at once, and all committed data must survive.
  */
@@ -26,16 +27,19 @@ import type { History, Operation } from '../../src/testing/history.js'
 import { checkHistory } from '../../src/testing/history-checker.js'
 import type { NodeInvariants } from './checks/checker.js'
 import { checkKeyHistory } from './checks/known-order.js'
+import type { UnfinishedState } from './checks/reference-steps.js'
 import type { RequestLedger } from './checks/requests.js'
 import type { StateDamage } from './checks/state-damage.js'
 import type { NodeBackups } from './clients/backups.js'
 import type { NodeLockers } from './clients/lockers.js'
+import type { NodeTransactions } from './clients/transactions.js'
 import { type NodeWatchers, unboundedHistoryBytes } from './clients/watchers.js'
 import type { NodeWorkload } from './clients/workload.js'
-import { keyName } from './clients/workload.js'
+import { keyName, keyNumbers } from './keys.js'
 import type { SimulatedNetwork } from './network.js'
-import { healthyNetwork, keyNumbers, type NodePlan } from './plan.js'
+import { healthyNetwork, type NodePlan } from './plan.js'
 import { describeError, type SimulatedNode } from './simulated-node.js'
+import { listPrefix } from './transaction-plan.js'
 import type { World } from './world.js'
 
 export interface HealingEnvironment {
@@ -47,6 +51,7 @@ export interface HealingEnvironment {
   readonly checker: NodeInvariants
   readonly damage: StateDamage
   readonly workload: NodeWorkload
+  readonly transactions: NodeTransactions
   readonly requests: RequestLedger
   readonly watchers: NodeWatchers
   readonly backups: NodeBackups
@@ -98,6 +103,7 @@ export class NodeHealing {
         'R18',
         `${workload.pending} operations and ${backups.pending} backups are still pending long after their deadlines`,
       )
+    if ((this.#environment.plan.transactions?.length ?? 0) > 0) await this.#finishTransactions()
     if ((this.#environment.plan.backups?.length ?? 0) > 0) await this.#backUp()
     await this.#settleMoves()
     await this.#awaitExpiry()
@@ -230,6 +236,26 @@ export class NodeHealing {
       (target) => lockers.acquireEach(target, timeoutMs),
       'L5',
     )
+  }
+
+  async #finishTransactions(): Promise<void> {
+    const { transactions, checker, plan } = this.#environment
+    if (!(await this.#eventually(() => transactions.pending === 0)))
+      this.#fail('X6', `${transactions.pending} transactions are still pending long after their deadlines`)
+    const nodes = this.#servingNodes()
+    const node = nodes[plan.seed % nodes.length]!
+    await this.#runOnNode(node, 'a transaction', ({ kv }) => transactions.runLast(kv, this.#timeLimitUs / 1000), 'X6')
+    // A shard that is between two groups shows its records only once it has arrived.
+    await this.#settleMoves()
+    const isUnfinished = ({ parts, commits }: UnfinishedState) => parts.length + commits.length > 0
+    const unfinished = () =>
+      Array.from({ length: plan.shards }, (_, shard) => shard).filter((shard) =>
+        [...checker.groups].some(
+          ([, { reference }]) => reference.serves(shard) && isUnfinished(reference.steps.at(shard)),
+        ),
+      )
+    if (!(await this.#eventually(() => unfinished().length === 0)))
+      this.#fail('X6', `Shards ${unfinished()} still have prepared parts or commit records long after the last fault`)
   }
 
   async #backUp(): Promise<void> {
@@ -455,6 +481,14 @@ export class NodeHealing {
               'R14',
               `${member.name} counts ${size.keys} keys of ${size.bytes} bytes in shard ${shard} ${when}, but the log has ${entries.length} of ${bytes}`,
             )
+          if (!reference.serves(shard)) continue
+          const { generation = 0, parts, commits } = replica.machine.locks.recordOf(shard) ?? {}
+          const unfinished = (parts?.size ?? 0) + (commits?.size ?? 0)
+          if (unfinished > 0 || generation !== reference.steps.at(shard).generation)
+            this.#fail(
+              'X6',
+              `${member.name} has ${unfinished} unfinished transactions and generation ${generation} in shard ${shard} ${when}, but the log has generation ${reference.steps.at(shard).generation}`,
+            )
         }
         for (const [key, { version, revision, value }] of reference.values) {
           const record = replica.machine.read(Buffer.from(key))
@@ -470,8 +504,9 @@ export class NodeHealing {
   }
 
   #checkHistory(): void {
-    const { checker, requests, history, backups, lockers } = this.#environment
+    const { checker, requests, history, backups, lockers, transactions } = this.#environment
     requests.check()
+    transactions.ledger.checkLists()
     lockers.check()
     backups.check(requests.requested, requests.observed)
     const { writes } = checker
@@ -479,13 +514,14 @@ export class NodeHealing {
     for (const [, { reference }] of checker.groups) {
       for (const key of reference.expiredKeys) expiredKeys.add(key)
     }
-    for (const [key, operations] of byKey(history.operations)) {
+    const records = [...history.operations, ...checker.commitOrder.historyRecords()]
+    for (const [key, operations] of byKey(records)) {
       const problem = checkKeyHistory(operations, writes.get(key) ?? [])
       if (problem !== null) this.#fail('K1', `Key "${key}": ${problem}`)
     }
     // Cross-check with the search-based checker. It does not see the log, so keys that expired are excluded. If the
-    // search finishes within its budget, both checkers must agree.
-    const searched = history.operations.filter(({ key }) => !expiredKeys.has(key))
+    // search finishes within its budget, both checkers must agree. The history lacks the plain calls on lists.
+    const searched = records.filter(({ key }) => !expiredKeys.has(key) && !key.startsWith(listPrefix))
     const result = checkHistory(searched, { maxConfigurations: 3000 })
     if (result.ok) checker.reach('history-searched')
     else if (result.reason !== 'out-of-budget') this.#fail('K1', `Key "${result.key}": ${result.message}`)

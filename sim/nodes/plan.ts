@@ -10,7 +10,9 @@
 import type { ReadConsistency } from '../../src/engine/kv/kv.js'
 import { SeededRandom } from '../../src/testing/seeded-random.js'
 import type { DiskModel } from './disk/disk.js'
+import { counters, countersFrom, keysOfTag, keysPerTag, tags } from './keys.js'
 import type { NetworkModel } from './network.js'
+import { type PlannedTransaction, randomTransactions } from './transaction-plan.js'
 
 export const nodeFaultKinds = [
   'kill',
@@ -63,23 +65,6 @@ export interface PlannedFault {
 export interface PlannedStep {
   readonly kind: 'put' | 'delete' | 'get'
   readonly key: number
-}
-
-/** Each multiple of `keysPerTag` starts a range of key numbers that share a tag, and therefore a shard. */
-export const keysPerTag = 1000
-/** The first number of the keys that are mostly used as counters. */
-export const countersFrom = 1_000_000
-const tags = 3
-const keysOfTag = 4
-const counters = 2
-
-/** Returns the numbers of all keys in a plan that has `plain` untagged keys. */
-export function keyNumbers(plain: number): number[] {
-  const numbers = Array.from({ length: plain }, (_, number) => number)
-  for (let tag = 1; tag <= tags; tag++)
-    for (let member = 0; member < keysOfTag; member++) numbers.push(tag * keysPerTag + member)
-  for (let counter = 0; counter < counters; counter++) numbers.push(countersFrom + counter)
-  return numbers
 }
 
 export type PlannedCondition = 'none' | 'last-seen' | 'absent'
@@ -226,6 +211,7 @@ export interface NodePlan {
   readonly clockDrift: number
   readonly faults: readonly PlannedFault[]
   readonly operations: readonly PlannedOperation[]
+  readonly transactions?: readonly PlannedTransaction[]
   readonly watches: readonly PlannedWatch[]
   readonly backups?: readonly PlannedBackup[]
   readonly comparisons?: readonly PlannedComparison[]
@@ -347,6 +333,7 @@ export function generateNodePlan(seed: number): NodePlan {
     clockDrift,
     faults: generateFaults(shape),
     operations: generateOperations(shape),
+    transactions: randomTransactions(shape),
     watches: generateWatches(shape),
     backups: generateBackups(shape),
     locks: generateLocks(shape),

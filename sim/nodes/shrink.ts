@@ -52,6 +52,7 @@ export async function shrinkPlan({ plan, invariant, inject, maxRuns = 300 }: Shr
   for (const kind of new Set(best.faults.map((fault) => fault.kind)))
     await attempt({ ...best, faults: best.faults.filter((fault) => fault.kind !== kind) })
   await minimise('operations')
+  await minimise('transactions')
   await minimise('faults')
   await minimise('locks')
   await minimise('moves')
@@ -77,7 +78,7 @@ export async function shrinkPlan({ plan, invariant, inject, maxRuns = 300 }: Shr
 
   /** Removes progressively smaller parts of a list (ddmin). */
   async function minimise(
-    list: 'faults' | 'operations' | 'locks' | 'moves' | 'groupChanges' | 'comparisons',
+    list: 'faults' | 'operations' | 'transactions' | 'locks' | 'moves' | 'groupChanges' | 'comparisons',
   ): Promise<void> {
     let parts = 2
     while (runs < maxRuns) {

@@ -23,8 +23,10 @@ import { RequestLedger } from './checks/requests.js'
 import { StateDamage } from './checks/state-damage.js'
 import { NodeBackups } from './clients/backups.js'
 import { NodeComparisons } from './clients/comparisons.js'
+import { ProcessLeases } from './clients/leases.js'
 import { lockPrefix, NodeLockers } from './clients/lockers.js'
 import { NodeMoves } from './clients/moves.js'
+import { NodeTransactions } from './clients/transactions.js'
 import { NodeWatchers } from './clients/watchers.js'
 import { NodeWorkload } from './clients/workload.js'
 import { NodeFaults } from './faults.js'
@@ -223,6 +225,7 @@ class NodeSimulation {
       world,
       plan,
       checker: this.checker,
+      leases: new ProcessLeases((state) => this.checker.reach(state)),
       home: (client: number) => this.nodes[plan.clients[client]! % this.nodes.length]!,
       violation: (invariant: string, message: string) => this.#violation(invariant, message),
     }
@@ -232,7 +235,11 @@ class NodeSimulation {
     )
     this.workload = workload
     const watchers = new NodeWatchers(clients)
-    const backups = new NodeBackups(clients, this.seams)
+    const transactions = new NodeTransactions(
+      { ...clients, inflict: faults.inflict.bind(faults), trace: this.trace },
+      this.seams,
+    )
+    const backups = new NodeBackups({ ...clients, onBackup: transactions.onBackup.bind(transactions) }, this.seams)
     const lockers = new NodeLockers(clients, this.seams)
     const moves = new NodeMoves(clients)
     const comparisons = new NodeComparisons(clients)
@@ -244,6 +251,8 @@ class NodeSimulation {
       restartEnded()
     }
     workload.stop()
+    transactions.stop()
+    clients.leases.stop()
     backups.stop()
     lockers.stop()
     moves.stop()
@@ -258,6 +267,7 @@ class NodeSimulation {
       checker: this.checker,
       damage: this.damage,
       workload,
+      transactions,
       requests: this.requests,
       watchers,
       backups,

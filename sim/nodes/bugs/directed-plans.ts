@@ -6,11 +6,11 @@
  */
 import { SeededRandom } from '../../../src/testing/seeded-random.js'
 import type { DiskModel } from '../disk/disk.js'
+import { keysPerTag } from '../keys.js'
 import type { NetworkModel } from '../network.js'
 import {
   generateAmount,
   generateSteps,
-  keysPerTag,
   type NodeFaultKind,
   type NodePlan,
   type PlannedOperation,

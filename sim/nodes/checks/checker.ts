@@ -32,6 +32,7 @@ import type { ClusterMap } from '../../../src/shard/map/cluster-map.js'
 import { InvariantViolation } from '../../core/checks/invariants.js'
 import { extendHash, LogShape } from '../../core/checks/log-shape.js'
 import type { World } from '../world.js'
+import { CommitOrder } from './commit-order.js'
 import { type Effect, type Proposed, ReferenceMachine } from './reference.js'
 
 /** The log of one group on one disk, according to the writes that are known to be durable. */
@@ -88,6 +89,7 @@ export class NodeInvariants {
   readonly #world: World
   /** The times at which entries were proposed, by group and content. */
   readonly #proposed = new Map<string, Proposed>()
+  readonly commitOrder: CommitOrder
   elections = 0
   /** The number of outgoing messages that were checked. */
   sendsChecked = 0
@@ -96,6 +98,7 @@ export class NodeInvariants {
   /** `clockRate` is the rate of the fastest possible clock. */
   constructor({ groups, shards }: ClusterMap, world: World, clockRate: number) {
     this.#world = world
+    this.commitOrder = new CommitOrder({ world, violation: this.violation.bind(this), reach: this.reach.bind(this) })
     const onExpired = (description: string, elapsedUs: number, ttlMs: number) => {
       this.reach('expired')
       if (elapsedUs * clockRate < ttlMs * 1000)
@@ -119,6 +122,8 @@ export class NodeInvariants {
         shards,
         isInitial: (shard) => (shard === metaShard ? metaGroup : 1 + (shard % firstGroups)) === id,
         onExpired,
+        commitOrder: this.commitOrder,
+        reach: (state) => this.reach(state),
         sourceOf: (shard, epoch, group) => this.#sourceOf(shard, epoch, group),
         onKept: (shard, group) => {
           this.reach('shard-kept')

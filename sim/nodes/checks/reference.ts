@@ -16,6 +16,7 @@
  * 4. All writes of one command share a revision, and become visible together or not at all (K6).
  * 5. When a group installs a shard, it atomically receives the state that the shard had in the group that froze it. The
  *    transfer itself is not modelled.
+ * 6. No command and no expiry changes a key that a prepared part has locked (reference-steps.ts).
  */
 
 import { toLatin1 } from '../../../src/base/bytes.js'
@@ -26,6 +27,8 @@ import {
   CommandStatus,
   CommandType,
   LeaseAction,
+  lockedVersion,
+  metaGroup,
   readBatch,
   readLeaseAction,
 } from '../../../src/engine/kv/codec/command.js'
@@ -42,9 +45,12 @@ import {
   StepKind,
   type Transaction,
 } from '../../../src/engine/kv/codec/transaction.js'
+import { accessOf, type KeyWrite, keepExpiry } from '../../../src/engine/kv/footprint.js'
 import { shardOf } from '../../../src/engine/kv/sharding.js'
 import { MoveRefusal } from '../../../src/engine/machine/moves.js'
+import type { CommitOrder } from './commit-order.js'
 import { type KnownWrite, stateAt } from './known-order.js'
+import { contendedKey, ReferenceSteps } from './reference-steps.js'
 
 export interface ReferenceValue {
   readonly version: number
@@ -107,6 +113,7 @@ export function describeBody(
   body: Uint8Array | undefined,
 ): string | undefined {
   if (body === undefined) return undefined
+  if (type === CommandType.step) return contendedKey
   if (type !== CommandType.transaction) return toLatin1(body)
   const { succeeded, results } = readStepResults(body, readTransaction(value!))
   const steps = results.map((result) => {
@@ -170,6 +177,8 @@ export interface ReferenceOptions {
   readonly sourceOf: (shard: number, epoch: number, group: number) => ReferenceMachine
   /** Called before the group resumes serving a shard whose move was cancelled. */
   readonly onKept: (shard: number, group: number) => void
+  readonly commitOrder: CommitOrder
+  readonly reach: (state: string) => void
 }
 
 interface StoredValue {
@@ -198,6 +207,8 @@ export class ReferenceMachine {
   readonly writes = new Map<string, Effect[]>()
   /** Every request that was ever applied, by request name. */
   readonly requests = new Map<string, KnownRequest>()
+  /** The prepared parts, commit records and generations. */
+  readonly steps: ReferenceSteps
   readonly #shards = new Map<number, ReferenceShard>()
   /** The sessions, by session id and shard. */
   readonly #sessions = new Map<string, ReferenceSession>()
@@ -226,6 +237,15 @@ export class ReferenceMachine {
 
   constructor(options: ReferenceOptions) {
     this.#options = options
+    this.steps = new ReferenceSteps({
+      group: options.group,
+      commitOrder: options.commitOrder,
+      serves: (shard) => this.serves(shard),
+      revisionOfShard: (shard) => this.#shard(shard).revision,
+      revisionOfKey: (key) => this.values.get(key)?.revision ?? 0,
+      hasLease: (shard, id) => this.#leases.has(`${shard}/${id}`),
+      write: (index, shard, writes) => this.#writeCommitted(index, shard, writes),
+    })
   }
 
   /** Returns whether the group serves a shard at a log index, by default the latest. */
@@ -302,6 +322,8 @@ export class ReferenceMachine {
     const shard = this.#shard(number)
     const offsets = [...shard.offsets, { index, offsetMs: timeMs - this.#timeMs }]
     Object.assign(shard, { revision, expiryWatermark, forgottenMs, offsets, owner: null, arriving: 0 })
+    this.steps.set(index, number, source.steps.at(number))
+    if (this.steps.at(number).parts.length > 0) this.#options.reach('prepared-part-moved')
     for (const [key, value] of source.values) {
       if (value.shard !== number) continue
       this.values.set(key, value)
@@ -454,15 +476,64 @@ export class ReferenceMachine {
       record.touchedMs = this.#timeIn(command.shard)
       record.touchedUs = proposed.firstUs
       this.#sessions.set(sessionKey, record)
-      const done = command.type === CommandType.lease ? this.#doLease(index, command) : this.#write(index, command)
+      const done = this.#run(index, command)
       this.requests.set(name, { doneAt: { group: this.#options.group, index }, ...done })
       return { response: done.response, isRepeat }
     })
   }
 
-  #write(index: number, command: Command): { response: KnownResponse; effects: readonly Effect[] } {
+  #run(index: number, command: Command): { response: KnownResponse; effects: readonly Effect[] } {
+    const { type, shard } = command
+    if (type === CommandType.step) return this.steps.apply(index, shard, command.value!)
+    if (this.#isLocked(command)) {
+      this.#options.reach('write-met-lock')
+      const response = { status: CommandStatus.again, version: lockedVersion, revision: 0, bodyText: undefined }
+      return { response, effects: [] }
+    }
+    if (type === CommandType.lease) return this.#doLease(index, command)
     const { response, changes } = this.#execute(command)
-    return { response, effects: this.#change(index, command.shard, changes) }
+    return { response, effects: this.#changePlain(index, shard, changes) }
+  }
+
+  /** Whether a command must wait. Both branches of a `txn` count, whichever of them would run. */
+  #isLocked({ type, shard, key, value, fence }: Command): boolean {
+    if (type === CommandType.lease)
+      return readLeaseAction(value!).action === LeaseAction.revoke && this.#isLeaseLocked(shard, toLatin1(key))
+    const { compares = [], branches = [] } = type === CommandType.transaction ? readTransaction(value!) : {}
+    const steps = type === CommandType.transaction ? branches.flat() : [{ kind: StepKind.put, key }]
+    const reads = [...(fence === undefined ? [] : [fence]), ...compares, ...steps]
+    const writes = steps.filter(({ kind }) => kind !== StepKind.get)
+    const nameOf = (each: { readonly key: Uint8Array }) => keyText(each.key)
+    return this.steps.isLocked(shard, accessOf(reads.map(nameOf), writes.map(nameOf)))
+  }
+
+  #isLeaseLocked(shard: number, id: string): boolean {
+    return this.steps.needsLease(shard, id) || this.steps.isLocked(shard, accessOf([], this.#keysOf(`${shard}/${id}`)))
+  }
+
+  #keysOf(lease: string): string[] {
+    return [...this.values]
+      .filter(([, { expiry }]) => expiry !== undefined && 'lease' in expiry && expiry.lease === lease)
+      .map(([key]) => key)
+  }
+
+  /** Applies the writes that a committed transaction has in one shard. */
+  #writeCommitted(index: number, shard: number, writes: readonly KeyWrite[]): Effect[] {
+    const changes = new Map<string, StoredValue | null>()
+    for (const { name, value, expiry: requested } of writes) {
+      const before = this.values.get(name)
+      if (value === null && before === undefined) continue
+      const expiry = requested === keepExpiry ? before?.expiry : this.#resolveExpiry(shard, requested)!
+      changes.set(name, value && { version: (before?.version ?? 0) + 1, value: toLatin1(value), expiry })
+    }
+    return this.#change(index, shard, changes)
+  }
+
+  /** Applies changes that belong to no transaction, and so take their place in the commit order now. */
+  #changePlain(index: number, shard: number, changes: ReadonlyMap<string, StoredValue | null>): Effect[] {
+    const effects = this.#change(index, shard, changes)
+    if (this.#options.group !== metaGroup) this.#options.commitOrder.onWritten(effects)
+    return effects
   }
 
   /** Applies the changes under one revision. A null value deletes the key. */
@@ -515,7 +586,8 @@ export class ReferenceMachine {
         const expiry = this.values.get(key)?.expiry
         if (expiry === undefined || !('expiresAtMs' in expiry) || expiry.expiresAtMs !== sinceMs) continue
         this.#options.onExpired(`key ${key}`, lastUs - expiry.sinceUs, expiry.ttlMs)
-        this.#expireKeys(index, shard, [key])
+        if (this.steps.isLocked(shard, accessOf([], [key]))) this.#options.reach('key-expiry-postponed')
+        else this.#expireKeys(index, shard, [key])
         continue
       }
       if (kind === ExpiryKind.lease) {
@@ -523,7 +595,8 @@ export class ReferenceMachine {
         const lease = this.#leases.get(name)
         if (lease?.sinceMs !== sinceMs || lease.ttlMs !== ttlMs) continue
         this.#options.onExpired(`a lease of shard ${shard}`, lastUs - lease.sinceUs, ttlMs)
-        this.#endLease(index, name)
+        if (this.#isLeaseLocked(shard, toLatin1(id))) this.#options.reach('lease-expiry-postponed')
+        else this.#endLease(index, name)
         continue
       }
       const sessionKey = `${toLatin1(id)}/${shard}`
@@ -540,20 +613,13 @@ export class ReferenceMachine {
 
   #expireKeys(index: number, shard: number, keys: readonly string[]): Effect[] {
     for (const key of keys) this.expiredKeys.add(key)
-    return this.#change(index, shard, new Map(keys.map((key) => [key, null])))
+    return this.#changePlain(index, shard, new Map(keys.map((key) => [key, null])))
   }
 
   #endLease(index: number, name: string): Effect[] {
     const { shard } = this.#leases.get(name)!
     this.#leases.delete(name)
-    const keys = [...this.values].filter(
-      ([, { expiry }]) => expiry !== undefined && 'lease' in expiry && expiry.lease === name,
-    )
-    return this.#expireKeys(
-      index,
-      shard,
-      keys.map(([key]) => key),
-    )
+    return this.#expireKeys(index, shard, this.#keysOf(name))
   }
 
   /** Resolves the expiry that a write requests. Returns null if its lease no longer exists. */
@@ -642,7 +708,7 @@ export class ReferenceMachine {
       }
       case CommandType.step:
       case CommandType.lease:
-        throw new Error('A lease command cannot be executed as a write')
+        throw new Error('A step or a lease command cannot be executed as a write')
       default:
         return type satisfies never
     }

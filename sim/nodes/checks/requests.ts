@@ -11,7 +11,8 @@
  */
 import { toLatin1 } from '../../../src/base/bytes.js'
 import { ConditionFailedError, InvalidArgumentError, OutcomeUnknownError } from '../../../src/base/errors.js'
-import { CommandStatus } from '../../../src/engine/kv/codec/command.js'
+import { CommandStatus, CommandType } from '../../../src/engine/kv/codec/command.js'
+import { actionOf, StepAction } from '../../../src/engine/kv/codec/commit-step.js'
 import { Consistency, type ReadResult, ScanForm, type ScanPage } from '../../../src/engine/kv/codec/kv-protocol.js'
 import type { ReadPosition } from '../../../src/engine/kv/kv.js'
 import { shardOf } from '../../../src/engine/kv/sharding.js'
@@ -52,10 +53,12 @@ interface TrackedWrite {
 }
 
 const describe = ({ operation: { group, shard, key, type }, process, sequences, outcome }: TrackedWrite): string =>
-  `The ${['', 'put', 'delete', 'transaction', 'increment', 'lease'][type]} of ${Buffer.from(key)} by ${process.name} (group ${group}, shard ${shard}, sequence ${[...sequences]}, ${outcome})`
+  `The ${['', 'put', 'delete', 'transaction', 'increment', 'lease', 'step'][type]} of ${Buffer.from(key)} by ${process.name} (group ${group}, shard ${shard}, sequence ${[...sequences]}, ${outcome})`
 
 /** Returns the outcome that an error implies for the caller. */
-function outcomeOf(error: unknown): Outcome {
+function outcomeOf({ type, value }: WriteOperation, error: unknown): Outcome {
+  // Of a transaction's steps, only the commit has an outcome that reaches a caller.
+  if (type === CommandType.step && actionOf(value!) !== StepAction.commit) return 'unknown'
   if (error instanceof OutcomeUnknownError) return 'unknown'
   // A lost lease is not counted as a refusal: it can also make the caller stop waiting, as locks do, with no entry in
   // any log.
@@ -191,7 +194,7 @@ export class RequestLedger {
       operation.resolve(response)
     }
     const reject = (error: unknown) => {
-      tracked.outcome = outcomeOf(error)
+      tracked.outcome = outcomeOf(operation, error)
       operation.reject(error)
     }
     this.#byResolve.set(resolve, tracked)

@@ -1,7 +1,8 @@
 /**
  * Takes the backups of a plan while faults are active, and checks each of them.
  *
- * - B1: For each group, the backup holds exactly the state at the index of that group's barrier.
+ * - B1: For each group, the backup holds exactly the state at the index of that group's barrier, with the prepared
+ *   writes of the transactions that have committed by then.
  * - B2: The backup represents one point in time. No write that it lacks was observed by a client before a write that it
  *   contains was requested.
  *
@@ -10,19 +11,19 @@
  * different groups.
  */
 import { Writable } from 'node:stream'
+import { isDeepStrictEqual } from 'node:util'
 import { readBackup } from '../../../src/backup/format.js'
 import { RemoteSnapshot } from '../../../src/backup/remote-snapshot.js'
 import { toLatin1 } from '../../../src/base/bytes.js'
 import { ClosedError, OverloadedError, UnavailableError } from '../../../src/base/errors.js'
 import { pause } from '../../../src/base/pacer.js'
 import { BarrierAction, isBarrierEntry, readBarrierEntry } from '../../../src/engine/kv/codec/barrier-entry.js'
-import type { SavedEntry } from '../../../src/engine/kv/codec/saved-entry.js'
-import { shardOf } from '../../../src/engine/kv/sharding.js'
 import type { Node } from '../../../src/node/node.js'
 import { LeaderMethod } from '../../../src/shard/leader-messages.js'
 import { Leaders } from '../../../src/shard/leaders.js'
+import { type BackedUpValue, expectedBackup } from '../checks/backup-contents.js'
 import type { NodeInvariants } from '../checks/checker.js'
-import { stateAt } from '../checks/known-order.js'
+import type { StoreState } from '../checks/commit-order.js'
 import type { NodePlan } from '../plan.js'
 import type { Seams } from '../seams.js'
 import { describeError, type SimulatedNode } from '../simulated-node.js'
@@ -55,6 +56,8 @@ export interface BackupsEnvironment {
   readonly checker: NodeInvariants
   readonly home: (client: number) => SimulatedNode
   readonly violation: (invariant: string, message: string) => void
+  /** Receives the contents of each completed backup. */
+  readonly onBackup: (node: string, startUs: number, values: StoreState) => void
 }
 
 export class NodeBackups {
@@ -191,34 +194,22 @@ export class NodeBackups {
   }
 
   async #check(taken: CompletedBackup, chunks: readonly Uint8Array[]): Promise<void> {
-    const { checker, violation, plan } = this.#environment
-    const found = new Map<string, SavedEntry>()
+    const { checker, violation, plan, onBackup } = this.#environment
+    const found = new Map<string, BackedUpValue>()
     for await (const block of readBackup(piecesOf(chunks)))
-      if (block.kind === 'entries') for (const entry of block.entries) found.set(toLatin1(entry.key), entry)
-    for (const [group, index] of taken.barriers) {
-      const { reference } = checker.group(group)
-      for (const [key, writes] of reference.writes) {
-        if (!reference.serves(shardOf(Buffer.from(key), plan.shards), index)) continue
-        const expected = stateAt(writes, index)
-        const entry = found.get(key)
-        found.delete(key)
-        const leftMs = reference.timeLeftMs(key, index)
-        const expiry =
-          expected?.expiry === undefined ? undefined : 'lease' in expected.expiry ? 'lease' : Math.max(leftMs!, 0)
-        const isSame =
-          entry?.version === expected?.version &&
-          entry?.revision === expected?.revision &&
-          entry?.expiry === expiry &&
-          (entry === undefined || toLatin1(entry.value) === expected?.value)
-        if (!isSame)
-          violation(
-            'B1',
-            `The backup by ${taken.node} has version ${entry?.version} of ${key} with expiry ${entry?.expiry}, but the log of group ${group} has version ${expected?.version} with expiry ${expiry} at index ${index}`,
-          )
-      }
+      for (const { key, version, revision, expiry, value } of block.kind === 'entries' ? block.entries : [])
+        found.set(toLatin1(key), { version, revision, expiry, value: toLatin1(value) })
+    const expected = expectedBackup(checker, taken.barriers, plan.shards)
+    for (const key of new Set([...found.keys(), ...expected.keys()])) {
+      const [actual, correct] = [found.get(key), expected.get(key)]
+      if (isDeepStrictEqual(actual, correct)) continue
+      const describe = (entry: BackedUpValue | undefined) => JSON.stringify(entry ?? null).slice(0, 100)
+      violation(
+        'B1',
+        `The backup by ${taken.node} has ${key} as ${describe(actual)}, but the logs have ${describe(correct)} at the barriers ${JSON.stringify([...taken.barriers])}`,
+      )
     }
-    if (found.size > 0)
-      violation('B1', `The backup by ${taken.node} has ${[...found.keys()]}, which were never written`)
+    onBackup(taken.node, taken.startUs, new Map([...found].map(([key, { value }]) => [key, value])))
     this.#taken.push(taken)
     checker.reach(taken.barriers.size > 1 ? 'backup-of-groups' : 'backup-of-group')
   }

@@ -17,10 +17,10 @@ import { shardOf } from '../../../src/engine/kv/sharding.js'
 import { checkIssuer, decodeCursor } from '../../../src/shard/client/watch-cursor.js'
 import type { NodeInvariants } from '../checks/checker.js'
 import type { KnownWrite } from '../checks/known-order.js'
+import { keyName, keyPrefix } from '../keys.js'
 import type { NodePlan, PlannedWatch } from '../plan.js'
 import { describeError, type SimulatedNode } from '../simulated-node.js'
 import type { SimulatedProcess, World } from '../world.js'
-import { keyName, keyPrefix } from './workload.js'
 
 export interface WatchersEnvironment {
   readonly world: World

@@ -15,34 +15,26 @@ import {
   UnavailableError,
 } from '../../../src/base/errors.js'
 import type { LeaseHandle } from '../../../src/engine/kv/calls/lease-handle.js'
-import type { BatchOperation, KV, Lease, LifetimeOptions, TxnOperation } from '../../../src/engine/kv/kv.js'
+import type { BatchOperation, KV, LifetimeOptions, TxnOperation } from '../../../src/engine/kv/kv.js'
 import { shardOf } from '../../../src/engine/kv/sharding.js'
 import { JoinedError } from '../../../src/shard/client/operations.js'
 import { type History, recordHistory } from '../../../src/testing/history.js'
-import { countersFrom, keysPerTag, type PlannedOperation, type PlannedStep } from '../plan.js'
+import { keyName } from '../keys.js'
+import type { PlannedOperation, PlannedStep } from '../plan.js'
 import { describeError, type SimulatedNode } from '../simulated-node.js'
 import type { SimulatedProcess, World } from '../world.js'
+import type { ProcessLeases } from './leases.js'
 
 export interface WorkloadEnvironment {
   readonly world: World
   readonly history: History
+  readonly leases: ProcessLeases
   /** The number of shards. */
   readonly shards: number
   /** Returns the node on which a client runs. */
   home(client: number): SimulatedNode
   violation(invariant: string, message: string): void
   trace(node: string, event: string, detail?: string): void
-}
-
-/** Returns the name of a plain key, a tagged key or a counter, depending on its number. */
-export function keyName(number: number): string {
-  if (number >= countersFrom) return `counter-${number - countersFrom}`
-  return number < keysPerTag ? `key-${number}` : `{tag-${Math.floor(number / keysPerTag)}}-${number % keysPerTag}`
-}
-
-/** Returns the common prefix of the keys that share this key's tag. */
-export function keyPrefix(number: number): string {
-  return `{tag-${Math.floor(number / keysPerTag)}}`
 }
 
 export class NodeWorkload {
@@ -52,8 +44,6 @@ export class NodeWorkload {
   readonly #seen = new Map<number, Map<number, number>>()
   /** The number of pending operations in each process. */
   readonly #pending = new Map<SimulatedProcess, number>()
-  /** The lease to which each live process attaches its keys. */
-  readonly #leases = new Map<SimulatedProcess, Lease>()
   #stopped = false
 
   constructor(environment: WorkloadEnvironment, operations: readonly PlannedOperation[]) {
@@ -65,39 +55,24 @@ export class NodeWorkload {
     })
   }
 
-  /** Stops starting operations, and revokes the leases of live processes. The other leases expire. */
+  /** Stops starting operations. */
   stop(): void {
     this.#stopped = true
-    for (const [process, lease] of this.#leases)
-      if (process.alive) process.complete(0, () => void lease.revoke().catch(() => {}))
   }
 
   async #expiryOptions(
-    { lifetime: { kind, ttlMs }, keys, timeoutMs }: PlannedOperation,
+    { lifetime, keys, timeoutMs }: PlannedOperation,
     kv: KV,
     process: SimulatedProcess,
   ): Promise<LifetimeOptions> {
-    // A paused process can get here after `stop`, when a new lease would never be revoked.
-    if (kind === 'limited' || this.#stopped) return { ttlMs }
-    let lease = this.#leases.get(process)
-    if (lease === undefined || lease.signal.aborted) {
-      if (lease !== undefined) this.#count('lease-lost')
-      lease = kv.lease({ ttlMs })
-      this.#leases.set(process, lease)
-    }
+    const options = this.#environment.leases.optionsFor(lifetime, kv, process)
+    const { lease } = options
+    if (lease === undefined) return options
     // Attach before the operation is recorded, so that all requests of one operation are sent in the same tick.
     const shard = shardOf(Buffer.from(keyName(keys[0]!)), this.#environment.shards)
     const attach = () => (lease as LeaseHandle).attach(shard, { timeoutMs })
     await attach().catch((error: unknown) => (error instanceof JoinedError ? attach() : Promise.reject(error)))
     return { lease }
-  }
-
-  /** Revokes the process's lease, which deletes the keys attached to it. */
-  async #revoke(process: SimulatedProcess, timeoutMs: number): Promise<void> {
-    const lease = this.#leases.get(process)
-    this.#leases.delete(process)
-    await lease?.revoke({ timeoutMs })
-    this.#count('lease-revoked')
   }
 
   /** The number of operations in live processes that are still waiting for a response. */
@@ -199,7 +174,7 @@ export class NodeWorkload {
             ...expiry,
           })
           versions.set(key, version)
-          if (operation.lifetime.kind === 'revoked') await this.#revoke(process, timeoutMs)
+          if (operation.lifetime.kind === 'revoked') await this.#environment.leases.revoke(process, timeoutMs)
           return
         }
         case 'txn': {

@@ -1,0 +1,128 @@
+/**
+ * CommitOrder merges the logs of all groups into one serial history of the store. A write takes its place when the
+ * first replica applies it, and all writes of a transaction, prepared ones included, take the place of its commit.
+ *
+ * - X1: A transaction commits only while all its prepared parts hold their locks, and a part's writes are applied if
+ *   and only if the transaction has committed.
+ *
+ * Invariant: an entry is first applied after it was requested and before anyone is told of it, so this order respects
+ * real time.
+ */
+import { toLatin1 } from '../../../src/base/bytes.js'
+import type { KeyWrite } from '../../../src/engine/kv/footprint.js'
+import type { Operation } from '../../../src/testing/history.js'
+import type { World } from '../world.js'
+import type { Effect, LogPosition } from './reference.js'
+
+/** The values of all keys that exist. */
+export type StoreState = ReadonlyMap<string, string>
+/** The final writes of a transaction. Null deletes the key. */
+export type Writes = ReadonlyMap<string, string | null>
+
+export interface CommitOrderEnvironment {
+  readonly world: World
+  violation(invariant: string, message: string): void
+  reach(state: string): void
+}
+
+interface Decision extends LogPosition {
+  readonly atUs: number
+  /** The effects of the commit, and of the resolves so far. */
+  readonly effects: Effect[]
+}
+
+interface PreparedAttempt {
+  readonly writes: KeyWrite[]
+  hasReleasedLocks: boolean
+  decision?: Decision
+}
+
+export class CommitOrder {
+  /** Called for each commit, while `now` is still the position before it. */
+  beforeCommit: (writes: Writes) => void = () => {}
+  readonly #environment: CommitOrderEnvironment
+  readonly #values = new Map<string, { readonly position: number; readonly value: string | null }[]>()
+  readonly #attempts = new Map<string, PreparedAttempt>()
+  readonly #decisions: Decision[] = []
+  #now = 0
+
+  constructor(environment: CommitOrderEnvironment) {
+    this.#environment = environment
+  }
+
+  /** The current position, which is the number of changes so far. */
+  get now(): number {
+    return this.#now
+  }
+
+  stateAt(position: number): StoreState {
+    const state = new Map<string, string>()
+    for (const [key, values] of this.#values) {
+      const value = values.findLast((each) => each.position <= position)?.value ?? null
+      if (value !== null) state.set(key, value)
+    }
+    return state
+  }
+
+  /** Returns the position of the commit of the attempt with this id, if it has committed. */
+  commitOf(id: string): LogPosition | undefined {
+    return this.#attempts.get(id)?.decision
+  }
+
+  /** Called for a plain write or an expiry. */
+  onWritten(effects: readonly Effect[]): void {
+    if (effects.length > 0) this.#append(new Map(effects.map(({ key, value }) => [key, value])))
+  }
+
+  onPrepared(id: string, writes: readonly KeyWrite[]): void {
+    const attempt = this.#attempts.get(id) ?? { writes: [], hasReleasedLocks: false }
+    this.#attempts.set(id, attempt)
+    attempt.writes.push(...writes)
+  }
+
+  /** `id` is undefined if nothing was prepared. `own` are the writes that the commit itself contains. */
+  onCommitted(at: LogPosition, id: string | undefined, own: readonly KeyWrite[], effects: readonly Effect[]): void {
+    const { world, violation, reach } = this.#environment
+    const attempt = id === undefined ? undefined : this.#attempts.get(id)
+    const decision = { ...at, atUs: world.nowUs, effects: [...effects] }
+    const all = [...own, ...(attempt?.writes ?? [])]
+    if (attempt?.hasReleasedLocks)
+      violation('X1', `The transaction that writes ${namesOf(all)} commits after one of its parts was released`)
+    if (attempt !== undefined) attempt.decision = decision
+    this.#decisions.push(decision)
+    reach(attempt === undefined ? 'commit-in-one-step' : 'commit-in-two-phases')
+    const writes = new Map(all.map(({ name, value }) => [name, value && toLatin1(value)]))
+    this.beforeCommit(writes)
+    this.#append(writes)
+  }
+
+  onResolved(id: string, writes: readonly KeyWrite[], isCommitted: boolean, effects: readonly Effect[]): void {
+    const attempt = this.#attempts.get(id)!
+    attempt.hasReleasedLocks = true
+    attempt.decision?.effects.push(...effects)
+    if (writes.length === 0 || isCommitted === (attempt.decision !== undefined)) return
+    const problem = isCommitted ? 'applied, but their transaction has not' : 'discarded, but their transaction has'
+    this.#environment.violation('X1', `The prepared writes of ${namesOf(writes)} are ${problem} committed`)
+  }
+
+  #append(writes: Writes): void {
+    const position = ++this.#now
+    for (const [key, value] of writes) {
+      if (!this.#values.has(key)) this.#values.set(key, [])
+      this.#values.get(key)!.push({ position, value })
+    }
+  }
+
+  /** Returns the writes of all transactions as history records. Each takes effect at the very time of its commit. */
+  historyRecords(): Operation[] {
+    return this.#decisions.flatMap(({ atUs, effects }) =>
+      effects.map(({ key, value, version, revision }) => ({
+        ...{ client: 'transactions', call: atUs / 1000, ret: atUs / 1000, result: 'ok' as const },
+        ...{ key, value, version, revision },
+        ...(value === null ? { op: 'delete' as const, deleted: true } : { op: 'put' as const }),
+      })),
+    )
+  }
+}
+
+const namesOf = (writes: readonly KeyWrite[]): string => writes.map(({ name }) => name).join(', ')

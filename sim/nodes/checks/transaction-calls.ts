@@ -1,0 +1,120 @@
+/**
+ * TransactionLedger records every call of `kv.transaction()`, and judges what its function saw and what its caller was
+ * told. X2 and X3 compare with the logs. X4 and X5 use only what callers saw.
+ *
+ * - X2: All reads of a transaction match the state right before its commit. Without writes, they match one state
+ *   between its call and its return. The same holds for a function whose exception reaches the caller.
+ * - X3: A commit holds exactly the writes of a call's last run. A call commits at most once: always if it succeeds, and
+ *   never if it fails with a definite error.
+ * - X4: The history of the lists, with plain calls and backups, is strictly serializable.
+ * - X5: The balances sum to 0 in every audit and every backup.
+ */
+import { checkSerializability, describeAnomaly } from '../../serializability/check.js'
+import type { TransactionRecord } from '../../serializability/history.js'
+import { type ProgramRun, parseBalance } from '../clients/program-run.js'
+import { accountPrefix } from '../transaction-plan.js'
+import type { World } from '../world.js'
+import type { CommitOrder, StoreState, Writes } from './commit-order.js'
+
+export interface Call {
+  readonly name: string
+  readonly startUs: number
+  /** The position in the commit order at the start. */
+  readonly startPosition: number
+  /** The latest run of the function. */
+  run: ProgramRun | null
+  hasCommitted: boolean
+  endUs: number
+  /** It stays `unknown` if the process dies. */
+  outcome: TransactionRecord['outcome']
+}
+
+export interface TransactionLedgerEnvironment {
+  readonly world: World
+  readonly commitOrder: CommitOrder
+  violation(invariant: string, message: string): void
+}
+
+const describeWrites = (writes: Writes): string =>
+  JSON.stringify([...writes].sort(([one], [other]) => (one < other ? -1 : 1)))
+
+export class TransactionLedger {
+  readonly #environment: TransactionLedgerEnvironment
+  readonly #calls: Call[] = []
+  /** The runs that may commit, by their writes. */
+  readonly #returned = new Map<string, { readonly call: Call; readonly run: ProgramRun }>()
+
+  constructor(environment: TransactionLedgerEnvironment) {
+    this.#environment = environment
+    environment.commitOrder.beforeCommit = (writes) => this.#onCommit(writes)
+  }
+
+  begin(caller: string, startUs = this.#environment.world.nowUs): Call {
+    const call: Call = {
+      ...{ name: `${caller} at ${startUs} µs`, startUs, startPosition: this.#environment.commitOrder.now },
+      ...{ run: null, hasCommitted: false, endUs: startUs, outcome: 'unknown' },
+    }
+    this.#calls.push(call)
+    return call
+  }
+
+  onRun(call: Call, run: ProgramRun): void {
+    if (call.hasCommitted) this.#environment.violation('X3', `The function of ${call.name} runs again after its commit`)
+    call.run = run
+  }
+
+  onReturned(call: Call, run: ProgramRun): void {
+    this.#returned.set(describeWrites(run.writes), { call, run })
+  }
+
+  #onCommit(writes: Writes): void {
+    const { commitOrder, violation } = this.#environment
+    const description = describeWrites(writes)
+    const found = this.#returned.get(description)
+    if (found === undefined) return violation('X3', `A commit writes ${description}, which no function has written`)
+    const { call, run } = found
+    if (call.hasCommitted || call.run !== run || call.outcome !== 'unknown')
+      return violation('X3', `${call.name} commits ${description} twice, from an earlier run, or after its end`)
+    call.hasCommitted = true
+    const difference = run.differenceFrom(commitOrder.stateAt(commitOrder.now))
+    if (difference !== null) violation('X2', `${call.name} commits ${description}, but its ${difference}`)
+  }
+
+  end(call: Call, outcome: Call['outcome']): void {
+    const { world, violation } = this.#environment
+    call.outcome = outcome
+    call.endUs = world.nowUs
+    const mustCommit = outcome === 'ok' && (call.run?.writes.size ?? 0) > 0
+    if (outcome !== 'unknown' && call.hasCommitted !== mustCommit)
+      violation('X3', `${call.name} ends as ${outcome}, but has ${call.hasCommitted ? '' : 'not '}committed`)
+  }
+
+  /** Checks the reads of a run that has not committed, but whose result or exception has reached the caller. */
+  checkReads({ name, startPosition }: Call, run: ProgramRun): void {
+    const { commitOrder, violation } = this.#environment
+    const differences = new Set<string>()
+    for (let position = commitOrder.now; position >= startPosition; position--) {
+      const difference = run.differenceFrom(commitOrder.stateAt(position))
+      if (difference === null) return
+      differences.add(difference)
+    }
+    violation('X2', `The reads of ${name} match no state during the call: ${[...differences].join('; or ')}`)
+  }
+
+  /** `values` must include all accounts that exist. */
+  checkTotal({ name }: Call, values: StoreState): void {
+    const accounts = [...values].filter(([key]) => key.startsWith(accountPrefix))
+    const total = accounts.reduce((sum, [, value]) => sum + parseBalance(value), 0)
+    if (total !== 0) this.#environment.violation('X5', `${name} sees a total of ${total}: ${JSON.stringify(accounts)}`)
+  }
+
+  /** Checks X4 at the end of a run. */
+  checkLists(): void {
+    const history = this.#calls.map(({ name, startUs, endUs, outcome, run }) => ({
+      ...{ process: name, start: startUs, end: endUs, outcome },
+      operations: run?.listOperations ?? [],
+    }))
+    const [anomaly] = checkSerializability(history)
+    if (anomaly !== undefined) this.#environment.violation('X4', describeAnomaly(history, anomaly))
+  }
+}

@@ -1,0 +1,211 @@
+/**
+ * Runs the transactions of a plan through real clients, and reports each call to the ledger that judges it
+ * (checks/transaction-calls.ts).
+ *
+ * - X7: A call keeps its ticket for all its claims, which is what keeps it from starving.
+ *
+ * Invariant: if a call's process dies, its outcome remains unknown.
+ */
+import {
+  ClosedError,
+  ConditionFailedError,
+  LeaseLostError,
+  OutcomeUnknownError,
+  OverloadedError,
+  RefusedError,
+  UnavailableError,
+} from '../../../src/base/errors.js'
+import { pause } from '../../../src/base/pacer.js'
+import type { WaitOptions } from '../../../src/engine/kv/kv.js'
+import type { Store } from '../../../src/engine/kv/store.js'
+import type { Transaction } from '../../../src/engine/kv/transaction.js'
+import { Claimant } from '../../../src/shard/client/transactions/claimant.js'
+import type { NodeInvariants } from '../checks/checker.js'
+import type { StoreState } from '../checks/commit-order.js'
+import { type Call, TransactionLedger } from '../checks/transaction-calls.js'
+import type { NodePlan, PlannedFault } from '../plan.js'
+import type { Seams } from '../seams.js'
+import { describeError, type SimulatedNode } from '../simulated-node.js'
+import { accountPrefix, listPrefix, type PlannedTransaction, type ProgramStep } from '../transaction-plan.js'
+import type { SimulatedProcess, World } from '../world.js'
+import type { ProcessLeases } from './leases.js'
+import { type ProgramContext, ProgramRun, textOf } from './program-run.js'
+
+export interface TransactionsEnvironment {
+  readonly world: World
+  readonly plan: NodePlan
+  readonly checker: NodeInvariants
+  readonly leases: ProcessLeases
+  home(client: number): SimulatedNode
+  violation(invariant: string, message: string): void
+  inflict(fault: PlannedFault, target: SimulatedNode): void
+  trace(node: string, event: string, detail?: string): void
+}
+
+/** One planned call in progress. */
+interface Caller {
+  readonly planned: PlannedTransaction
+  readonly call: Call
+  readonly kv: Store
+  readonly process: SimulatedProcess
+  readonly wait: WaitOptions
+}
+
+/** The exception with which a planned function ends. */
+class PlannedError extends Error {}
+
+const definiteErrors = [ConditionFailedError, LeaseLostError, UnavailableError, OverloadedError, ClosedError]
+
+export class NodeTransactions {
+  readonly ledger: TransactionLedger
+  readonly #environment: TransactionsEnvironment
+  readonly #context: ProgramContext
+  readonly #pending = new Set<Caller>()
+  #isStopped = false
+
+  constructor(environment: TransactionsEnvironment, seams: Seams) {
+    const { world, plan, checker, violation } = environment
+    this.#environment = environment
+    this.ledger = new TransactionLedger({ world, commitOrder: checker.commitOrder, violation })
+    const { transactions = [] } = plan
+    const lists = transactions.flatMap(({ steps }) => steps.flatMap((step) => (step.kind === 'append' ? step.key : [])))
+    let lastNumber = 0
+    this.#context = { lists: [...new Set(lists)], uniqueNumber: () => ++lastNumber }
+    // Each call has its own `remaining` function.
+    const tickets = new WeakMap<object, number>()
+    seams.replace(Claimant, 'awaitTurn', (awaitTurn) => {
+      return function (access, attemptMs, remaining) {
+        const turn = awaitTurn.call(this, access, attemptMs, remaining)
+        const first = tickets.get(remaining) ?? this.ticket.number
+        if (first !== this.ticket.number)
+          violation('X7', `A call with ticket ${first} claims with ${this.ticket.number}`)
+        tickets.set(remaining, first)
+        return turn
+      }
+    })
+    for (const planned of transactions) world.schedule(planned.atUs, () => this.#begin(planned))
+  }
+
+  stop(): void {
+    this.#isStopped = true
+  }
+
+  /** The number of calls in live processes that have not ended. */
+  get pending(): number {
+    return [...this.#pending].filter(({ process }) => process.alive).length
+  }
+
+  /** Records a backup as a read-only transaction. */
+  onBackup(node: string, startUs: number, values: StoreState): void {
+    const call = this.ledger.begin(`the backup by ${node}`, startUs)
+    const run = new ProgramRun(this.#context)
+    run.onScanned('', values)
+    this.ledger.onRun(call, run)
+    this.ledger.checkTotal(call, values)
+    this.ledger.end(call, 'ok')
+  }
+
+  /** Commits a transaction that reads all lists and accounts, and so needs every lock that an earlier one took. */
+  async runLast(kv: Store, timeoutMs: number): Promise<void> {
+    const call = this.ledger.begin('the last transaction')
+    const scan = (prefix: string) => ({ kind: 'scan', prefix, limit: null, reverse: false, pageEntries: 100 }) as const
+    const steps: ProgramStep[] = [scan(listPrefix), scan(accountPrefix), { kind: 'put', key: 'a-last-transaction' }]
+    const program = async (tx: Transaction) => {
+      const run = this.#newRun(call)
+      for (const step of steps) await run.execute(tx, step, {})
+      this.ledger.onReturned(call, run)
+    }
+    await kv.transaction(program, { timeoutMs })
+    this.ledger.checkTotal(call, call.run!.found)
+    this.ledger.end(call, 'ok')
+  }
+
+  #newRun(call: Call): ProgramRun {
+    const run = new ProgramRun(this.#context)
+    this.ledger.onRun(call, run)
+    return run
+  }
+
+  #begin(planned: PlannedTransaction): void {
+    const { home, checker, trace } = this.#environment
+    const { process, node, name } = home(planned.client)
+    if (process === null || node === null || this.#isStopped) return
+    process.complete(0, async () => {
+      const controller = new AbortController()
+      if (planned.abortAfterMs !== null) process.schedule(planned.abortAfterMs, () => controller.abort())
+      const wait = { timeoutMs: planned.timeoutMs, signal: controller.signal }
+      const call = this.ledger.begin(`the ${planned.kind} call of ${name}`)
+      const caller = { planned, call, kv: node.kv, process, wait }
+      this.#pending.add(caller)
+      const outcome = await (planned.kind === 'plain-list' ? this.#callPlain(caller) : this.#transact(caller)).then(
+        () => 'ok' as const,
+        (error: unknown) => (process.alive ? this.#outcomeOf(error, caller) : 'unknown'),
+      )
+      if (!process.alive) return
+      trace(name, 'transaction', `${call.name}: ${outcome} ${JSON.stringify(planned.steps)}`)
+      checker.reach(`${planned.kind}-${outcome}`)
+      this.ledger.end(call, outcome)
+      if (planned.kind === 'mixed' && planned.lifetime.kind === 'revoked')
+        await this.#environment.leases.revoke(process, planned.timeoutMs).catch(() => {})
+      this.#pending.delete(caller)
+    })
+  }
+
+  #outcomeOf(error: unknown, { call, wait }: Caller): Call['outcome'] {
+    const { checker, violation } = this.#environment
+    if (error instanceof OutcomeUnknownError) return 'unknown'
+    if (error instanceof PlannedError) this.ledger.checkReads(call, call.run!)
+    else if (definiteErrors.some((type) => error instanceof type) || isBeforeUpgrade(error))
+      checker.reach(`transaction-error-${(error as UnavailableError).code}`)
+    else if (error === undefined || error !== wait.signal!.reason)
+      violation('X3', `${call.name} failed with an unexpected error: ${describeError(error)}`)
+    return 'failed'
+  }
+
+  async #callPlain({ planned, call, kv, wait }: Caller): Promise<void> {
+    const [step] = planned.steps
+    if (step?.kind === 'get') {
+      const key = step.keys[0]!
+      this.#newRun(call).onRead(key, textOf(await kv.get(key, wait)))
+    } else if (step?.kind === 'append') {
+      const append = (value: string | undefined) => {
+        const run = this.#newRun(call)
+        run.onRead(step.key, value)
+        return run.appended(step.key, value)
+      }
+      await kv.update(step.key, (entry) => append(textOf(entry)), wait)
+    }
+  }
+
+  async #transact({ planned, call, kv, process, wait }: Caller): Promise<void> {
+    const { world, checker, leases, home, inflict } = this.#environment
+    const { kind, steps, pauseMs, fence: key } = planned
+    let { fault } = planned
+    const guard = key === null ? undefined : await kv.get(key, wait)
+    const fence = key === null ? undefined : { key, revision: guard?.revision ?? 0 }
+    const lifetime = kind === 'mixed' ? leases.optionsFor(planned.lifetime, kv, process) : {}
+    const program = async (tx: Transaction) => {
+      if (call.run !== null) checker.reach('transaction-repeated')
+      const run = this.#newRun(call)
+      if (key !== null) run.observe(`fence ${key}`, textOf(guard), (state) => state.get(key))
+      for (const step of steps) {
+        await run.execute(tx, step, lifetime)
+        if (pauseMs > 0) await pause(process, pauseMs)
+      }
+      if (planned.throws) throw new PlannedError()
+      this.ledger.onReturned(call, run)
+      if (fault !== null) world.schedule(fault.atUs, () => inflict(planned.fault!, home(planned.client)))
+      fault = null
+      return run
+    }
+    const run = await kv.transaction(program, { ...wait, fence, readOnly: kind === 'audit' })
+    if (!process.alive) return
+    if (kind === 'audit') this.ledger.checkTotal(call, run.found)
+    if (run.writes.size === 0) this.ledger.checkReads(call, run)
+  }
+}
+
+/** The cluster's protocol version rises only when all its initial members have started. */
+function isBeforeUpgrade(error: unknown): boolean {
+  return error instanceof RefusedError && error.code === 'WRONG_PROTOCOL'
+}
