@@ -113,6 +113,7 @@ export class LogScan {
     if (newest === null && this.#anchor.segment > 0)
       this.lose(this.#replicas, 'the newest segment file is empty, corrupt or an old copy')
     const end = newest && this.#replay(newest)
+    if (end !== null) this.#dropTornRecords(end)
     const logs = new Map<number, GroupLog>()
     const marks = new Map<number, string>()
     for (const [group, state] of this.#states) {
@@ -154,6 +155,12 @@ export class LogScan {
     if (bytes.length < anchor.fileBytes && last.end + blockBytes > bytes.length)
       this.lose(this.#replicas, `${name} was truncated`)
     return { segment, number, frames: count, position: isTorn ? last.offset : last.end, lastGroups }
+  }
+
+  /** The next write replaces a torn frame, so an intact copy of a record in it must not stand in for its original. */
+  #dropTornRecords(end: LogEnd): void {
+    const isKept = ({ segment, record }: FoundEntries) => segment !== end.segment || record.offset < end.position
+    for (const [group, found] of this.#found) this.#found.set(group, found.filter(isKept))
   }
 
   #apply({ group, kind }: FrameRecord, bytes: Uint8Array): void {

@@ -227,6 +227,37 @@ describe('a damaged Raft log', () => {
     return withLog(groups, run, oneFile)
   })
 
+  it('keeps the original of a record whose intact copy is in a torn write', () => {
+    let writes = 0
+    // The second write of the marker is its copy. It reaches the disk damaged, and nothing is written after it.
+    const tearCopy = (log: LogFixture) => {
+      const { files } = log
+      const open = async (id: number): Promise<LogFile> => {
+        const file = await files.open(id)
+        const write: LogFile['write'] = async (bytes, position) => {
+          const at = Buffer.from(bytes).indexOf('marker')
+          if (at < 0 || ++writes !== 2) return file.write(bytes, position)
+          await file.write(Buffer.from(bytes).fill(0, at, at + 1), position)
+          throw new Error('The power has failed')
+        }
+        return { ...file, write }
+      }
+      log.files = { ...files, open }
+    }
+    const run = async (log: LogFixture) => {
+      await log.store.write([
+        { group: 1, work: work([entry(1, 1)]) },
+        { group: 2, work: work([entry(1, 1, 'marker')]) },
+      ])
+      expect(await failureOf(append(log, 3, 500))).to.have.property('message', 'The power has failed')
+      await log.crash()
+      await log.open()
+      await append(log, 3, 1, 'x'.repeat(1000))
+      expect(describeEntries(await log.store.read(1, 1, 1, 1000))).to.deep.equal(['1:1:1.1'])
+    }
+    return withLog(groups, run, tearCopy)
+  })
+
   it('hazard d7: takes neither a frame inside a value nor a misdirected frame for the end of the log', () => {
     const run = async (log: LogFixture) => {
       await append(log, 1, 2)
