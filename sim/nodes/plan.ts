@@ -279,6 +279,7 @@ export function generateNodePlan(seed: number): NodePlan {
   const attemptTimeoutMs = electionTimeoutMs * random.pick([1, 2, 4])
   const shards = random.pick([4, 8, 16, 64])
   const ttlRandom = new SeededRandom(seed, 'node times to live')
+  const transactions = randomTransactions(shape)
   const plan: NodePlan = {
     seed,
     nodes,
@@ -333,7 +334,9 @@ export function generateNodePlan(seed: number): NodePlan {
     clockDrift,
     faults: generateFaults(shape),
     operations: generateOperations(shape),
-    transactions: randomTransactions(shape),
+    transactions,
+    // Transactions are refused until all initial members have started, which early faults can delay for the whole run.
+    startsCalm: transactions.length > 0 && new SeededRandom(seed, 'node calm').chance(0.75),
     watches: generateWatches(shape),
     backups: generateBackups(shape),
     locks: generateLocks(shape),

@@ -21,6 +21,7 @@ import { NodeInvariants } from './checks/checker.js'
 import { observe } from './checks/observers.js'
 import { RequestLedger } from './checks/requests.js'
 import { StateDamage } from './checks/state-damage.js'
+import { observeTransactionRequests } from './checks/transaction-requests.js'
 import { NodeBackups } from './clients/backups.js'
 import { NodeComparisons } from './clients/comparisons.js'
 import { ProcessLeases } from './clients/leases.js'
@@ -157,6 +158,7 @@ class NodeSimulation {
       onReplica: (name, replica) => this.#onReplica(byName.get(name)!, replica),
     })
     this.requests.observe(this.seams)
+    observeTransactionRequests(this.seams, this.checker, environment.violation)
     this.damage = new StateDamage(
       { world: this.world, checker: this.checker, members: this.members, violation: environment.violation },
       this.seams,

@@ -28,9 +28,9 @@ export type ProgramStep =
 
 /**
  * `plain-list` reads or appends to one list with `get` or `update`, outside any transaction. `audit` reads all
- * accounts. `mixed` uses the keys of the plain workload.
+ * accounts, and `balance` reads one. `mixed` uses the keys of the plain workload.
  */
-export type ProgramKind = 'lists' | 'plain-list' | 'transfer' | 'audit' | 'mixed'
+export type ProgramKind = 'lists' | 'plain-list' | 'transfer' | 'audit' | 'balance' | 'mixed'
 
 export interface PlannedTransaction {
   readonly atUs: number
@@ -47,8 +47,8 @@ export interface PlannedTransaction {
   readonly pauseMs: number
   readonly timeoutMs: number
   readonly abortAfterMs: number | null
-  /** A fault that strikes the caller's node, `atUs` after its function has first returned. */
-  readonly fault: PlannedFault | null
+  /** A fault that strikes the caller's node, `atUs` after it sends the named step of a commit in two phases. */
+  readonly fault: (PlannedFault & { readonly step: 'prepare' | 'commit' | 'resolve' }) | null
 }
 
 /** The composition of a plan's transactions. */
@@ -58,6 +58,8 @@ export interface TransactionMix {
   /** The number of accounts, and of the lists that are in use at one time. */
   readonly keys: number
   readonly lifetimes: readonly PlannedOperation['lifetime']['kind'][]
+  /** Each call picks its pause from these, in election timeouts. */
+  readonly pauses: readonly number[]
   /** The share of calls that scan or count. */
   readonly scanShare: number
   /** The share of calls whose node is killed, paused or isolated while they commit. */
@@ -85,16 +87,17 @@ export function randomTransactions(shape: TransactionShape): PlannedTransaction[
   const random = new SeededRandom(shape.seed, 'node transaction mix')
   const families = [
     ['lists', 'lists', 'plain-list'],
-    ['transfer', 'audit'],
-    ['mixed', 'mixed'],
+    ['transfer', 'transfer', 'audit', 'balance'],
+    ['mixed', 'mixed', 'mixed'],
   ] as const
   return generateTransactions(shape, {
     count: random.pick([0, 0, 30, 80, 150]),
     kinds: random.shuffle(families).slice(random.integer(0, 2)).flat(),
     keys: random.pick([2, 4, 8]),
     lifetimes: random.chance(0.5) ? ['for-ever'] : ['for-ever', 'limited', 'held', 'revoked'],
+    pauses: [0, 0, 0, 0.05, 0.3],
     scanShare: random.pick([0, 0.1, 0.4]),
-    faultShare: random.pick([0, 0.02, 0.08]),
+    faultShare: random.pick([0, 0.05, 0.15]),
     impatientShare: random.pick([0, 0.1, 0.3]),
   })
 }
@@ -103,11 +106,12 @@ export function generateTransactions(shape: TransactionShape, mix: TransactionMi
   const { seed, clients, faultyUs, electionTimeoutUs } = shape
   const random = new SeededRandom(seed, 'node transactions')
   const electionTimeoutMs = electionTimeoutUs / 1000
-  const generateFault = (): PlannedFault => {
-    const kind = random.pick(['crash-at-operation', 'kill', 'pause', 'isolate'] as const)
+  const generateFault = (): PlannedTransaction['fault'] => {
+    const kind = random.pick(['crash-at-operation', 'kill', 'kill', 'pause', 'isolate'] as const)
     return {
-      ...{ kind, node: 0, group: 0, amount: random.integer(1, 12) },
-      atUs: kind === 'crash-at-operation' ? 0 : random.exponential(random.pick([500, 5000, electionTimeoutUs / 4])),
+      ...{ kind, node: 0, group: 0, amount: random.integer(1, 4) },
+      step: random.pick(['prepare', 'commit', 'resolve'] as const),
+      atUs: kind === 'crash-at-operation' ? 0 : random.exponential(random.pick([0, 100, 2000])),
       durationUs: 1 + random.exponential(kind === 'pause' || kind === 'isolate' ? longStallUs : electionTimeoutUs),
     }
   }
@@ -126,7 +130,7 @@ export function generateTransactions(shape: TransactionShape, mix: TransactionMi
       },
       fence: kind === 'mixed' && random.chance(0.15) ? keyName(random.integer(0, shape.keys - 1)) : null,
       throws: random.chance(0.05),
-      pauseMs: random.pick([0, 0, 0, 0.05, 0.3]) * electionTimeoutMs,
+      pauseMs: random.pick(mix.pauses) * electionTimeoutMs,
       timeoutMs: impatience === 'deadline' ? patienceMs : electionTimeoutMs * random.pick([20, 60]),
       abortAfterMs: impatience === 'abort' ? patienceMs : null,
       fault: random.chance(mix.faultShare) ? generateFault() : null,
@@ -162,6 +166,8 @@ function generateProgram(
       return withScan(some(listStep), range(`${listPrefix}${generation}/`))
     case 'transfer':
       return [{ kind, from: accounts[0]!, to: accounts[1]!, amount: random.pick([null, null, random.integer(1, 9)]) }]
+    case 'balance':
+      return [get(accounts[0]!)]
     case 'audit':
       if (random.chance(mix.scanShare)) return [range(accountPrefix)]
       return random.chance(0.5) ? [get(...accounts)] : accounts.map((key) => get(key))

@@ -110,7 +110,7 @@ export const clientMutations: readonly NodeMutation[] = [
   },
   {
     name: 'unchanged-transaction-forgotten',
-    plan: 'transactions',
+    plan: 'repeatedTxns',
     description:
       'That a transaction which changed nothing is over is not written down: a late copy of it is done after all (K3)',
     inject: (seams) => {

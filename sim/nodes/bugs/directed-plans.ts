@@ -16,6 +16,7 @@ import {
   type PlannedOperation,
   type PlannedTuning,
 } from '../plan.js'
+import { generateTransactions, type TransactionMix } from '../transaction-plan.js'
 
 /** How a plan differs from three quiet nodes with one group. Times are in election timeouts. */
 interface Direction {
@@ -35,6 +36,7 @@ interface Direction {
   readonly kinds?: readonly PlannedOperation['op'][]
   readonly lifetimes?: readonly PlannedOperation['lifetime']['kind'][]
   readonly valueBytes?: number
+  readonly transactions?: Partial<TransactionMix>
   readonly watches?: number
   readonly backups?: number
   readonly comparisons?: number
@@ -54,6 +56,12 @@ const everyLifetime = ['for-ever', 'for-ever', 'limited', 'held'] as const
 const shortLogs = { flushBytes: 1, compactLogEntries: 2, snapshotChunkBytes: 100, recordCacheBytes: 0 }
 const slowDisk = { syncMeanUs: 10_000 }
 const unreliable = { lossRate: 0.1, repeatRate: 0.2, heldRate: 0.1 }
+/** Each of the few keys of the transactions is likely to have a shard of its own. */
+const acrossGroups = { groups: 2, shards: 8, operations: 0, duration: 10 }
+const noTransactions: TransactionMix = {
+  ...{ count: 0, kinds: ['transfer'], keys: 4, lifetimes: ['for-ever'] },
+  ...{ pauses: [0, 0, 0.05], scanShare: 0, faultShare: 0, impatientShare: 0 },
+}
 
 const directions = {
   /** Every kind of operation, with retries. */
@@ -214,8 +222,8 @@ const directions = {
     operations: 200,
     tuning: { ...shortLogs, snapshotBytesPerSecond: 5000 },
   },
-  /** Duplicates of transactions arrive long after the original. */
-  transactions: { kinds: ['txn'], operations: 200, duration: 10, network: { repeatRate: 0.5, heldRate: 0.3 } },
+  /** Duplicates of `txn` calls arrive long after the original. */
+  repeatedTxns: { kinds: ['txn'], operations: 200, duration: 10, network: { repeatRate: 0.5, heldRate: 0.3 } },
   /** Watchers are cut off while their shards are written and moved. */
   watchedMoves: {
     groups: 2,
@@ -258,6 +266,57 @@ const directions = {
     faultInterval: 0.4,
     network: { heldRate: 0.1 },
     disk: slowDisk,
+  },
+  /** Appends, reads and scans contend for a few lists. */
+  lists: { ...acrossGroups, transactions: { count: 80, kinds: ['lists', 'lists', 'plain-list'], scanShare: 0.3 } },
+  /** Two accounts are locked, created and deleted in turn, while they are audited. */
+  audits: { ...acrossGroups, transactions: { count: 80, kinds: ['transfer', 'audit'], keys: 2, pauses: [0, 0.3] } },
+  scannedTransfers: { ...acrossGroups, transactions: { count: 80, kinds: ['transfer', 'audit'], scanShare: 1 } },
+  /** Clients die, stall or give up while they commit. */
+  abandonedCommits: {
+    ...acrossGroups,
+    duration: 30,
+    transactions: { count: 100, kinds: ['transfer', 'balance'], keys: 12, faultShare: 0.4, impatientShare: 0.3 },
+    disk: { syncMeanUs: 3000 },
+  },
+  /** Duplicates of commit steps arrive long after the original. */
+  repeatedSteps: {
+    ...acrossGroups,
+    keys: 20,
+    transactions: { count: 60, kinds: ['mixed'] },
+    network: { repeatRate: 0.5, heldRate: 0.1 },
+  },
+  backedUpTransfers: { ...acrossGroups, backups: 4, transactions: { count: 100, keys: 16 }, disk: slowDisk },
+  /** Shards move while their transactions are unfinished, or are being repeated. */
+  movedTransactions: {
+    ...acrossGroups,
+    shards: 4,
+    duration: 30,
+    moves: 40,
+    transactions: { count: 100, keys: 16, faultShare: 0.1 },
+    network: { lossRate: 0.05, repeatRate: 0.3, heldRate: 0.1 },
+  },
+  snapshotsOfTransactions: {
+    ...acrossGroups,
+    duration: 50,
+    faults: ['isolate'],
+    transactions: { count: 80, keys: 16, faultShare: 0.3 },
+    tuning: shortLogs,
+  },
+  /** Leases are revoked while transactions scan and lock their keys. */
+  scannedLeases: {
+    ...acrossGroups,
+    shards: 2,
+    transactions: { count: 60, kinds: ['mixed'], lifetimes: ['held', 'revoked'], scanShare: 0.7 },
+  },
+  /** Keys reach the end of their TTL under the locks of clients that have died or stalled. */
+  lockedExpiry: {
+    ...acrossGroups,
+    shards: 16,
+    keys: 20,
+    duration: 8,
+    transactions: { count: 40, kinds: ['mixed'], lifetimes: ['limited'], scanShare: 0.3, faultShare: 0.2 },
+    disk: { syncMeanUs: 3000 },
   },
 } as const satisfies Record<string, Direction>
 
@@ -303,10 +362,12 @@ export function directedPlan(name: DirectedPlanName, seed: number): NodePlan {
       abortAfterMs: null,
     }
   })
+  const clients = [0, 1, 2, 3]
+  const mix = { ...noTransactions, ...direction.transactions }
   const faultCount = faults.length === 0 ? 0 : Math.floor((duration - 1) / faultInterval)
   return {
     ...{ seed, nodes, groups, replicas: nodes, shards, keys, faultyUs, clockDrift: 0, startsCalm: true },
-    ...{ spareNodes: 0, clientNodes: 1, clients: [0, 1, 2, 3], attemptTimeoutMs: electionTimeoutMs },
+    ...{ spareNodes: 0, clientNodes: 1, clients, attemptTimeoutMs: electionTimeoutMs },
     tuning: {
       ...{ electionTimeoutMs, heartbeatIntervalMs: 33, sessionTtlMs: 100_000, historyBytes: 1 << 26 },
       ...{ maxAppendBytes: 4096, maxInflightBytes: 65536, maxTailBytes: 65536, maxUncommittedBytes: 1 << 26 },
@@ -337,6 +398,7 @@ export function directedPlan(name: DirectedPlanName, seed: number): NodePlan {
       }
     }),
     operations: operations.sort((one, other) => one.atUs - other.atUs),
+    transactions: generateTransactions({ seed, clients, keys, faultyUs, electionTimeoutUs }, mix),
     watches: requests(direction.watches, () => ({
       atUs: 0,
       of: 'all' as const,

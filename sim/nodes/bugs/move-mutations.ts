@@ -19,7 +19,10 @@ import type { Seams } from '../seams.js'
 import type { NodeMutation } from './mutations.js'
 
 /** Modifies the records of a moving shard as they arrive at the target group. */
-function changedRecords(seams: Seams, change: (records: readonly MovedRecord[]) => readonly MovedRecord[]): void {
+export function changedRecords(
+  seams: Seams,
+  change: (records: readonly MovedRecord[]) => readonly MovedRecord[],
+): void {
   seams.replace(Moves, 'apply', (apply) => {
     return function (entry, timeMs) {
       const isPart = entry.action === MoveAction.fill || entry.action === MoveAction.install

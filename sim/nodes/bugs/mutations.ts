@@ -38,6 +38,7 @@ import { lockMutations } from './lock-mutations.js'
 import { logMutations } from './log-mutations.js'
 import { migrationMutations } from './migration-mutations.js'
 import { moveMutations } from './move-mutations.js'
+import { transactionMutations } from './transaction-mutations.js'
 
 export interface NodeMutation {
   readonly name: string
@@ -499,4 +500,5 @@ export const nodeMutations: readonly NodeMutation[] = [
   ...indexMutations,
   ...migrationMutations,
   ...damageMutations,
+  ...transactionMutations,
 ]

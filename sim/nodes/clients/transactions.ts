@@ -2,8 +2,6 @@
  * Runs the transactions of a plan through real clients, and reports each call to the ledger that judges it
  * (checks/transaction-calls.ts).
  *
- * - X7: A call keeps its ticket for all its claims, which is what keeps it from starving.
- *
  * Invariant: if a call's process dies, its outcome remains unknown.
  */
 import {
@@ -16,10 +14,11 @@ import {
   UnavailableError,
 } from '../../../src/base/errors.js'
 import { pause } from '../../../src/base/pacer.js'
+import { type Step, StepAction } from '../../../src/engine/kv/codec/commit-step.js'
 import type { WaitOptions } from '../../../src/engine/kv/kv.js'
 import type { Store } from '../../../src/engine/kv/store.js'
 import type { Transaction } from '../../../src/engine/kv/transaction.js'
-import { Claimant } from '../../../src/shard/client/transactions/claimant.js'
+import { TransactionRequests } from '../../../src/shard/client/transactions/requests.js'
 import type { NodeInvariants } from '../checks/checker.js'
 import type { StoreState } from '../checks/commit-order.js'
 import { type Call, TransactionLedger } from '../checks/transaction-calls.js'
@@ -61,6 +60,8 @@ export class NodeTransactions {
   readonly #environment: TransactionsEnvironment
   readonly #context: ProgramContext
   readonly #pending = new Set<Caller>()
+  /** The calls that are committing, and whose planned fault has not struck yet. */
+  readonly #doomed = new Set<Caller>()
   #isStopped = false
 
   constructor(environment: TransactionsEnvironment, seams: Seams) {
@@ -71,16 +72,11 @@ export class NodeTransactions {
     const lists = transactions.flatMap(({ steps }) => steps.flatMap((step) => (step.kind === 'append' ? step.key : [])))
     let lastNumber = 0
     this.#context = { lists: [...new Set(lists)], uniqueNumber: () => ++lastNumber }
-    // Each call has its own `remaining` function.
-    const tickets = new WeakMap<object, number>()
-    seams.replace(Claimant, 'awaitTurn', (awaitTurn) => {
-      return function (access, attemptMs, remaining) {
-        const turn = awaitTurn.call(this, access, attemptMs, remaining)
-        const first = tickets.get(remaining) ?? this.ticket.number
-        if (first !== this.ticket.number)
-          violation('X7', `A call with ticket ${first} claims with ${this.ticket.number}`)
-        tickets.set(remaining, first)
-        return turn
+    const onStep = this.#onStep.bind(this)
+    seams.replace(TransactionRequests, 'step', (send) => {
+      return function (shard, step, options) {
+        onStep(step)
+        return send.call(this, shard, step, options)
       }
     })
     for (const planned of transactions) world.schedule(planned.atUs, () => this.#begin(planned))
@@ -120,6 +116,18 @@ export class NodeTransactions {
     this.ledger.end(call, 'ok')
   }
 
+  /** Starts the faults that wait for this step. The step may belong to another call of the same process. */
+  #onStep(step: Step): void {
+    const { world, home, inflict } = this.#environment
+    if (step.action === StepAction.commit && step.prepared === null) return
+    for (const caller of this.#doomed) {
+      const { fault, client } = caller.planned
+      if (caller.process !== world.current || StepAction[fault!.step] !== step.action) continue
+      this.#doomed.delete(caller)
+      world.schedule(fault!.atUs, () => inflict(fault!, home(client)))
+    }
+  }
+
   #newRun(call: Call): ProgramRun {
     const run = new ProgramRun(this.#context)
     this.ledger.onRun(call, run)
@@ -141,6 +149,7 @@ export class NodeTransactions {
         () => 'ok' as const,
         (error: unknown) => (process.alive ? this.#outcomeOf(error, caller) : 'unknown'),
       )
+      this.#doomed.delete(caller)
       if (!process.alive) return
       trace(name, 'transaction', `${call.name}: ${outcome} ${JSON.stringify(planned.steps)}`)
       checker.reach(`${planned.kind}-${outcome}`)
@@ -162,11 +171,15 @@ export class NodeTransactions {
     return 'failed'
   }
 
-  async #callPlain({ planned, call, kv, wait }: Caller): Promise<void> {
+  async #callPlain({ planned, call, kv, process, wait }: Caller): Promise<void> {
     const [step] = planned.steps
     if (step?.kind === 'get') {
       const key = step.keys[0]!
-      this.#newRun(call).onRead(key, textOf(await kv.get(key, wait)))
+      const run = this.#newRun(call)
+      const value = textOf(await kv.get(key, wait))
+      run.onRead(key, value)
+      run.observe(`get ${key}`, value, (state) => state.get(key))
+      if (process.alive) this.ledger.checkReads(call, run)
     } else if (step?.kind === 'append') {
       const append = (value: string | undefined) => {
         const run = this.#newRun(call)
@@ -177,10 +190,11 @@ export class NodeTransactions {
     }
   }
 
-  async #transact({ planned, call, kv, process, wait }: Caller): Promise<void> {
-    const { world, checker, leases, home, inflict } = this.#environment
+  async #transact(caller: Caller): Promise<void> {
+    const { checker, leases } = this.#environment
+    const { planned, call, kv, process, wait } = caller
     const { kind, steps, pauseMs, fence: key } = planned
-    let { fault } = planned
+    let hasReturned = false
     const guard = key === null ? undefined : await kv.get(key, wait)
     const fence = key === null ? undefined : { key, revision: guard?.revision ?? 0 }
     const lifetime = kind === 'mixed' ? leases.optionsFor(planned.lifetime, kv, process) : {}
@@ -194,8 +208,8 @@ export class NodeTransactions {
       }
       if (planned.throws) throw new PlannedError()
       this.ledger.onReturned(call, run)
-      if (fault !== null) world.schedule(fault.atUs, () => inflict(planned.fault!, home(planned.client)))
-      fault = null
+      if (planned.fault !== null && !hasReturned) this.#doomed.add(caller)
+      hasReturned = true
       return run
     }
     const run = await kv.transaction(program, { ...wait, fence, readOnly: kind === 'audit' })

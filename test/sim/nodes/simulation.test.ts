@@ -9,6 +9,12 @@ import { generateNodePlan } from '../../../sim/nodes/plan.js'
 import { runNodeSimulation } from '../../../sim/nodes/simulation.js'
 import { sized } from '../../support/thorough.js'
 
+/** Runs a seed that once exposed a bug, with the plan that it had before plans had transactions. */
+async function violationOfOldSeed(seed: number) {
+  const plan = { ...generateNodePlan(seed), transactions: [], startsCalm: false }
+  return (await runNodeSimulation({ seed, plan })).violation
+}
+
 describe('the simulator of whole nodes', function () {
   // Runs must not overlap. A run that continued after its test timed out would interfere with the next one, because
   // both patch the same classes.
@@ -48,20 +54,27 @@ describe('the simulator of whole nodes', function () {
       'lock-taken',
       'check-equal',
       'state-declared-corrupt',
+      'commit-in-one-step',
+      'commit-in-two-phases',
+      'transaction-repeated',
+      'write-met-lock',
+      'prepared-part-moved',
+      'audit-ok',
+      'lists-ok',
     ])
       expect(reached[state] ?? 0, state).to.be.greaterThan(0)
   })
 
   it('does not attribute the effect of a write to an earlier one whose lease had been revoked', async () => {
-    expect((await runNodeSimulation({ seed: 93001708 })).violation).to.equal(null)
+    expect(await violationOfOldSeed(93001708)).to.equal(null)
   })
 
   it('takes the last backup on a node that is restarting after an earlier disk fault', async () => {
-    expect((await runNodeSimulation({ seed: 93002044 })).violation).to.equal(null)
+    expect(await violationOfOldSeed(93002044)).to.equal(null)
   })
 
   it('finds an initial member that is not at its listed address and finishes the bootstrap after others', async () => {
-    expect((await runNodeSimulation({ seed: 93002994 })).violation).to.equal(null)
+    expect(await violationOfOldSeed(93002994)).to.equal(null)
   })
 
   it('does the same twice with one seed, and something else with another', async () => {

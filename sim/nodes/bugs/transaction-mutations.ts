@@ -1,0 +1,377 @@
+/**
+ * Injected bugs in transactions over any keys: in two-phase commit and its recovery, in locks and validation, and where
+ * transactions meet expiry, moves, snapshots and backups.
+ */
+import { GroupSnapshot } from '../../../src/backup/group-snapshot.js'
+import { Reader, Writer } from '../../../src/base/codec.js'
+import { type CommandInBatch, CommandStatus, CommandType } from '../../../src/engine/kv/codec/command.js'
+import { readStep, type Step, StepAction, StepOutcome } from '../../../src/engine/kv/codec/commit-step.js'
+import { isExpiryEntry } from '../../../src/engine/kv/codec/expiry-entry.js'
+import { Attempt } from '../../../src/engine/kv/transactions/attempt.js'
+import { ExpiryIndex } from '../../../src/engine/machine/expiry-index.js'
+import { KvMachine } from '../../../src/engine/machine/kv-machine.js'
+import { RecordType } from '../../../src/engine/machine/records/records.js'
+import { SessionRecord } from '../../../src/engine/machine/records/session-record.js'
+import { TransactionsRecord } from '../../../src/engine/machine/records/transactions-record.js'
+import { retryResult, Sessions } from '../../../src/engine/machine/sessions.js'
+import { KeyLocks } from '../../../src/engine/machine/transactions/key-locks.js'
+import { RecentWrites } from '../../../src/engine/machine/transactions/recent-writes.js'
+import { Transactions } from '../../../src/engine/machine/transactions/transactions.js'
+import { Replica } from '../../../src/engine/replica.js'
+import { Contention } from '../../../src/engine/service/contention.js'
+import { Claimant } from '../../../src/shard/client/transactions/claimant.js'
+import { TransactionRequests } from '../../../src/shard/client/transactions/requests.js'
+import { TwoPhaseCommit } from '../../../src/shard/client/transactions/two-phase-commit.js'
+import type { Seams } from '../seams.js'
+import { changedRecords } from './move-mutations.js'
+import type { NodeMutation } from './mutations.js'
+
+/** What a state machine is applying at this moment. */
+interface Applying {
+  machine?: KvMachine | undefined
+  isExpiry?: boolean
+  command?: CommandInBatch | undefined
+  step?: Step | undefined
+}
+
+/** Returns an object that always describes the entry and the command that are being applied. */
+function watchApplying(seams: Seams): Applying {
+  const applying: Applying = {}
+  seams.replace(KvMachine, 'apply', (apply) => {
+    return function (data) {
+      Object.assign(applying, { machine: this, isExpiry: isExpiryEntry(data) })
+      const results = apply.call(this, data)
+      Object.assign(applying, { machine: undefined, isExpiry: false, command: undefined, step: undefined })
+      return results
+    }
+  })
+  seams.replace(Sessions, 'applyCommand', (applyCommand) => {
+    return function (shard, head, session, command, timeMs) {
+      applying.command = command
+      applying.step = command.type === CommandType.step ? readStep(command.value!) : undefined
+      return applyCommand.call(this, shard, head, session, command, timeMs)
+    }
+  })
+  return applying
+}
+
+type Loss = (record: TransactionsRecord) => void
+
+const loseLocks: Loss = (record) => {
+  for (const part of [...record.parts.values()]) record.removePart(part)
+}
+const loseGeneration: Loss = (record) => {
+  record.generation = 0
+}
+
+function reencoded(bytes: Uint8Array, lose: Loss): Uint8Array {
+  const record = TransactionsRecord.decode(new Reader(bytes))
+  lose(record)
+  const writer = new Writer(bytes.length)
+  record.encode(writer)
+  return writer.finish()
+}
+
+const inMoves = (lose: Loss) => (seams: Seams) =>
+  changedRecords(seams, (records) =>
+    records.map(([key, bytes]) => [
+      key,
+      bytes !== null && key.charCodeAt(0) === RecordType.transactions ? reencoded(bytes, lose) : bytes,
+    ]),
+  )
+
+const inSnapshots = (lose: Loss) => (seams: Seams) =>
+  seams.replace(Replica, 'stage', (stage) => {
+    return function (records) {
+      const isAffected = (key: Uint8Array) => key[0] !== 0xff && key[2] === RecordType.transactions
+      return stage.call(
+        this,
+        records.map(([key, bytes]) => [key, isAffected(key) ? reencoded(bytes, lose) : bytes]),
+      )
+    }
+  })
+
+export const transactionMutations: readonly NodeMutation[] = [
+  {
+    name: 'inquiry-keeps-generation',
+    plan: 'abandonedCommits',
+    description: 'An inquiry aborts a transaction without raising the generation, so it can still commit (K2, X1)',
+    inject: (seams) => {
+      seams.replace(Transactions, 'inquire', (inquire) => {
+        return function (home, id) {
+          return inquire.call(this, home, id, -1)
+        }
+      })
+    },
+  },
+  {
+    name: 'get-ignores-lock',
+    plan: 'abandonedCommits',
+    description: 'A get returns a key whose prepared write may have committed (X2)',
+    inject: (seams) => seams.replace(KeyLocks, 'findForRead', () => () => undefined),
+  },
+  {
+    name: 'commit-record-forgotten-early',
+    plan: 'abandonedCommits',
+    description: 'A commit record is forgotten before all parts are resolved (X1)',
+    inject: (seams) => {
+      seams.replace(TransactionRequests, 'step', (send) => {
+        return async function (shard, step, options) {
+          const result = await send.call(this, shard, step, options)
+          if (step.action === StepAction.commit && step.prepared !== null)
+            await send.call(this, shard, { action: StepAction.forget, ids: [step.prepared.id] }, {}).catch(() => {})
+          return result
+        }
+      })
+    },
+  },
+  {
+    name: 'abort-after-commit-sent',
+    plan: 'abandonedCommits',
+    description: 'A client aborts the prepared parts when the outcome of its commit is unknown (X1)',
+    inject: (seams) => {
+      seams.replace(TransactionRequests, 'step', (send) => {
+        return function (shard, step, options) {
+          return send.call(this, shard, step, options).catch((error: unknown) => {
+            if (step.action !== StepAction.commit || step.prepared === null) throw error
+            const abort = { action: StepAction.resolve, id: step.prepared.id, isCommitted: false }
+            for (const each of step.prepared.shards) send.call(this, each, abort, {}).catch(() => {})
+            throw error
+          })
+        }
+      })
+    },
+  },
+  {
+    name: 'no-shared-locks',
+    plan: 'lists',
+    description: 'A prepared part does not lock what it has read, which allows write skew (K2, X2)',
+    inject: (seams) => {
+      seams.replace(KeyLocks, 'lock', (lock) => {
+        return function (shard, part) {
+          lock.call(this, shard, { ...part, reads: [] })
+        }
+      })
+    },
+  },
+  {
+    name: 'validation-ignores-locks',
+    plan: 'audits',
+    description: 'Validation accepts a key whose prepared write may have committed (X8)',
+    inject: (seams) => {
+      const applying = watchApplying(seams)
+      seams.replace(KeyLocks, 'find', (find) => {
+        return function (shards, access, ownId) {
+          const isValidation = applying.machine === undefined && ownId !== undefined
+          return isValidation ? undefined : find.call(this, shards, access, ownId)
+        }
+      })
+    },
+  },
+  {
+    name: 'duplicate-prepare-executed',
+    plan: 'repeatedSteps',
+    description: 'A duplicate of a prepare is executed again (K3)',
+    inject: (seams) => {
+      const applying = watchApplying(seams)
+      seams.replace(SessionRecord, 'find', (find) => {
+        return function (sequence) {
+          return applying.step?.action === StepAction.prepare ? undefined : find.call(this, sequence)
+        }
+      })
+    },
+  },
+  {
+    name: 'backup-drops-prepared-writes',
+    plan: 'backedUpTransfers',
+    description: 'A backup lacks the prepared writes of a transaction that has committed (B1, X5)',
+    inject: (seams) => {
+      seams.replace(GroupSnapshot, 'settle', (settle) => {
+        return function (shards) {
+          settle.call(this, shards, new Set())
+        }
+      })
+    },
+  },
+  {
+    name: 'scan-not-validated-under-locks',
+    plan: 'lists',
+    description: 'A transaction that scans and writes misses a write between its scan and its prepare (X2)',
+    inject: (seams) => {
+      seams.replace(TransactionRequests, 'validate', (validate) => {
+        return async function (group, validation, options) {
+          return validation.id === null ? validate.call(this, group, validation, options) : null
+        }
+      })
+    },
+  },
+  {
+    name: 'ownership-before-deduplication',
+    plan: 'movedTransactions',
+    description: 'The duplicate of a successful commit is refused, because one of its shards has moved since (K3)',
+    inject: (seams) => {
+      const applying = watchApplying(seams)
+      seams.replace(SessionRecord, 'find', (find) => {
+        return function (sequence) {
+          const { machine, step } = applying
+          const stored = find.call(this, sequence)
+          const hasMoved = step?.action === StepAction.commit && step.parts.some(({ shard }) => !machine!.serves(shard))
+          const isSuccess = stored?.status === CommandStatus.ok && stored.version === StepOutcome.done
+          return hasMoved && isSuccess ? { ...stored, version: StepOutcome.moved, revision: 0 } : stored
+        }
+      })
+    },
+  },
+  {
+    name: 'validation-misses-transient-key',
+    plan: 'audits',
+    description: 'Validation accepts an absent key that was created and deleted since it was read (X8)',
+    inject: (seams) => {
+      seams.replace(Transactions, 'validate', (validate) => {
+        return function (validation) {
+          const reads = validation.reads.map((read) => ({ ...read, index: Number.MAX_SAFE_INTEGER }))
+          return validate.call(this, { ...validation, reads })
+        }
+      })
+    },
+  },
+  {
+    name: 'retry-without-function',
+    plan: 'lists',
+    description: 'After a conflict, the same writes are committed without running the function again (X2)',
+    inject: (seams) => {
+      seams.replace(TwoPhaseCommit, 'commit', (commit) => {
+        return async function (footprint, ...rest) {
+          const verdict = await commit.call(this, footprint, ...rest)
+          return 'revision' in verdict ? verdict : commit.call(this, { ...footprint, reads: [] }, ...rest)
+        }
+      })
+    },
+  },
+  {
+    name: 'lock-timeout-is-success',
+    plan: 'abandonedCommits',
+    description: 'A read that has waited too long for a lock proceeds as if the lock were gone (X2, X4)',
+    inject: (seams) => {
+      seams.replace(Contention, 'awaitUnlocked', (awaitUnlocked) => {
+        return function (replica, find, done) {
+          awaitUnlocked.call(this, replica, find, () => done(!replica.stopped))
+        }
+      })
+    },
+  },
+  {
+    name: 'validation-misses-earlier-page',
+    plan: 'scannedTransfers',
+    description: 'A range is validated only from its last page on, which misses a write between two pages (X2, X5)',
+    inject: (seams) => {
+      seams.replace(Attempt, 'end', (end) => {
+        return function () {
+          const footprint = end.call(this)
+          const ranges = footprint.ranges.map((range) => ({
+            ...range,
+            pages: [...new Map(range.pages.map((page) => [page.group, page])).values()],
+          }))
+          return { ...footprint, ranges }
+        }
+      })
+    },
+  },
+  {
+    name: 'validation-misses-lease-end',
+    plan: 'scannedLeases',
+    description: 'The deletes at the end of a lease are not among the recent writes (X2)',
+    inject: (seams) => {
+      const applying = watchApplying(seams)
+      seams.replace(RecentWrites, 'add', (add) => {
+        return function (...parameters) {
+          if (applying.command?.type !== CommandType.lease) add.apply(this, parameters)
+        }
+      })
+    },
+  },
+  {
+    name: 'move-loses-locks',
+    plan: 'movedTransactions',
+    description: 'The prepared parts of a shard stay behind when it moves (K2, K5)',
+    inject: inMoves(loseLocks),
+  },
+  {
+    name: 'move-loses-generation',
+    plan: 'movedTransactions',
+    description: 'The generation of a shard stays behind when it moves (K2, X6)',
+    inject: inMoves(loseGeneration),
+  },
+  {
+    name: 'snapshot-loses-locks',
+    plan: 'snapshotsOfTransactions',
+    description: 'A snapshot lacks the prepared parts (K2, R14)',
+    inject: inSnapshots(loseLocks),
+  },
+  {
+    name: 'snapshot-loses-generation',
+    plan: 'snapshotsOfTransactions',
+    description: 'A snapshot lacks the generations (K2, X6)',
+    inject: inSnapshots(loseGeneration),
+  },
+  {
+    name: 'locked-key-expires',
+    plan: 'lockedExpiry',
+    description: 'A key expires while a transaction has locked it (K5, R14)',
+    inject: (seams) => {
+      const applying = watchApplying(seams)
+      seams.replace(KeyLocks, 'find', (find) => {
+        return function (...parameters) {
+          return applying.isExpiry ? undefined : find.apply(this, parameters)
+        }
+      })
+    },
+  },
+  {
+    name: 'locked-lease-ends',
+    plan: 'scannedLeases',
+    description: 'A lease ends while a transaction has locked one of its keys, or will attach one (K4, R14)',
+    inject: (seams) => seams.replace(KeyLocks, 'findForLease', () => () => undefined),
+  },
+  {
+    name: 'postponed-expiry-forgotten',
+    plan: 'lockedExpiry',
+    description: 'A key that was locked at the end of its TTL never expires (L4)',
+    inject: (seams) => seams.replace(ExpiryIndex, 'postpone', () => () => {}),
+  },
+  {
+    name: 'commit-result-dropped',
+    plan: 'repeatedSteps',
+    description: 'The result of a commit that has not changed its home is not kept, so a retry commits again (K3)',
+    inject: (seams) => {
+      const unchanged = new WeakSet<object>()
+      const applying = watchApplying(seams)
+      seams.replace(Transactions, 'commit', (commit) => {
+        return function (home, step) {
+          const before = applying.machine!.revisionOf(home)
+          const result = commit.call(this, home, step)
+          if (result.version === StepOutcome.done && result.revision === before) unchanged.add(result)
+          return result
+        }
+      })
+      seams.replace(SessionRecord, 'complete', (complete) => {
+        return function (sequence, result, ...rest) {
+          complete.call(this, sequence, unchanged.has(result) ? retryResult : result, ...rest)
+        }
+      })
+    },
+  },
+  {
+    name: 'retry-takes-new-ticket',
+    plan: 'lists',
+    description: 'A call goes to the end of the queue after each conflict, so it can starve (X7)',
+    inject: (seams) => {
+      seams.replace(Claimant, 'awaitTurn', (awaitTurn) => {
+        return function (...parameters) {
+          Object.assign(this, { ticket: { ...this.ticket, number: this.ticket.number + 1 } })
+          return awaitTurn.apply(this, parameters)
+        }
+      })
+    },
+  },
+]
