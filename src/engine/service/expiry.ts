@@ -166,6 +166,8 @@ export class ExpiryService {
         return dueMs <= timeMs
       }
       for (const part of record.parts.values()) if (isDue(part)) recovery?.recoverPart(shard, part)
+      // A resolve reveals the commit, which may come after the barrier, to a group that may not have its barrier yet.
+      if (replica.machine.barriers.isOpen) continue
       for (const commit of record.commits.values()) if (isDue(commit)) recovery?.recoverCommit(shard, commit)
     }
     return nextMs
