@@ -32,6 +32,12 @@ describe('the node simulator with a known bug', function () {
       expect((await runNodeSimulation({ seed: 1, plan: directedPlan(name, 1) })).violation, name).to.equal(null)
   })
 
+  it('finishes every contending transaction in time when there are no faults', async () => {
+    const { reached } = await runNodeSimulation({ seed: 2, plan: directedPlan('lists', 2) })
+    expect(reached['transaction-repeated']).to.be.greaterThan(10)
+    expect(Object.keys(reached).filter((state) => /^transaction-error|-unknown$/.test(state))).to.deep.equal([])
+  })
+
   it('has names that differ, also from those of the core', () => {
     const names = [...nodeMutations, ...mutations].map(({ name }) => name)
     expect(new Set(names).size).to.equal(names.length)
