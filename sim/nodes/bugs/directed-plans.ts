@@ -272,13 +272,15 @@ const directions = {
   /** Two accounts are locked, created and deleted in turn, while they are audited. */
   audits: { ...acrossGroups, transactions: { count: 80, kinds: ['transfer', 'audit'], keys: 2, pauses: [0, 0.3] } },
   scannedTransfers: { ...acrossGroups, transactions: { count: 80, kinds: ['transfer', 'audit'], scanShare: 1 } },
-  /** Clients die, stall or give up while they commit. */
+  /** Clients die or stall while they commit. */
   abandonedCommits: {
     ...acrossGroups,
     duration: 30,
-    transactions: { count: 100, kinds: ['transfer', 'balance'], keys: 12, faultShare: 0.4, impatientShare: 0.3 },
+    transactions: { count: 100, kinds: ['transfer', 'balance'], keys: 12, faultShare: 0.4 },
     disk: { syncMeanUs: 3000 },
   },
+  /** Deadlines and aborts fall while the steps of a commit wait for a slow disk. */
+  impatientCommits: { ...acrossGroups, transactions: { count: 100, keys: 40, impatientShare: 1 }, disk: slowDisk },
   /** Duplicates of commit steps arrive long after the original. */
   repeatedSteps: {
     ...acrossGroups,

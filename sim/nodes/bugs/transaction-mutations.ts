@@ -127,7 +127,7 @@ export const transactionMutations: readonly NodeMutation[] = [
   },
   {
     name: 'abort-after-commit-sent',
-    plan: 'abandonedCommits',
+    plan: 'impatientCommits',
     description: 'A client aborts the prepared parts when the outcome of its commit is unknown (X1)',
     inject: (seams) => {
       seams.replace(TransactionRequests, 'step', (send) => {
