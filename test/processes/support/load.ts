@@ -48,6 +48,8 @@ interface Wait {
 export class Load {
   readonly history = new History()
   readonly transactions: TransactionLoad
+  /** Whether half of the reads use the leader's lease. Such reads turn fast failover off. */
+  usesLeaseReads = true
   readonly #stores: readonly Store[]
   readonly #clients: readonly KV[]
   readonly #prefix: string
@@ -184,7 +186,7 @@ export class Load {
     return async () => {
       // A lease read is linearizable too, as long as clocks run at the same rate. In particular, a leader that was
       // paused must not return stale data.
-      const consistency = random.chance(0.5) ? 'lease' : 'linearizable'
+      const consistency = random.chance(0.5) && this.usesLeaseReads ? 'lease' : 'linearizable'
       if (random.chance(0.1)) await client.getMany(random.shuffle(keys).slice(0, 3), { consistency })
       else await client.get(random.pick(keys), { consistency })
     }

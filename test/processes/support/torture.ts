@@ -173,6 +173,7 @@ export async function runTorture(options: TortureOptions): Promise<TortureSummar
             : null
         const isDamage = fault.needs === 'cold-keys'
         const isChecked = checkEvery !== undefined && (done - 1) % checkEvery === 0 && !isDamage
+        load.usesLeaseReads = !name.startsWith('kill')
         load.start()
         try {
           await load.progress(1)
