@@ -149,12 +149,11 @@ export class Host implements ReplicaHost {
     if (this.#stopped) return
     const nowMs = this.#options.runtime.nowMs()
     let nextMs = Number.POSITIVE_INFINITY
-    /** Whether the node leads a group that has a replica here. */
-    let leadsHere = false
+    let isFollowingNode = false
     for (const { replica } of this.#hosted.values()) {
       const { core } = replica
       if (replica.stopped || core.leader === null || (core.role !== 'leader' && nodeOf(core.leader) !== node)) continue
-      leadsHere ||= core.role !== 'leader'
+      isFollowingNode ||= core.role !== 'leader'
       const { voters, learners, votersOutgoing } = core.configuration
       const peers =
         core.role === 'leader'
@@ -168,7 +167,7 @@ export class Host implements ReplicaHost {
       nextMs = Math.min(nextMs, core.nextTickMs)
     }
     this.#alarm.set(nextMs)
-    if (leadsHere && !isDown) this.#raftMessenger.probe(node)
+    if (isFollowingNode && !isDown) this.#raftMessenger.probe(node)
   }
 
   /**

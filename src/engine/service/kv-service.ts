@@ -638,6 +638,7 @@ export class KvService {
     const { appliedIndex, machine } = replica
     if (consistency === Consistency.tracked) trackWrites(replica)
     let lock: Lock | undefined
+    // This runs synchronously up to the read. It is async so that a corrupt lock record rejects the page too.
     const read = async () => {
       lock = consistency === Consistency.stale ? undefined : this.#firstLockIn(replica, request)
       const unlocked = lock === undefined ? request : endingBefore(request, lock.name)

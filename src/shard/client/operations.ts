@@ -3,15 +3,10 @@
  * with its result, at its deadline, when its signal aborts, or when the client closes.
  */
 
-import {
-  ConditionFailedError,
-  InvalidArgumentError,
-  LeaseLostError,
-  OutcomeUnknownError,
-  UnavailableError,
-} from '../../base/errors.js'
+import { InvalidArgumentError, LeaseLostError, OutcomeUnknownError, UnavailableError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
 import { whenAborted } from '../../base/signals.js'
+import { conditionError, fenceError, notANumberError, outOfRangeError } from '../../engine/kv/calls/write-errors.js'
 import {
   type Command,
   type CommandFence,
@@ -241,33 +236,14 @@ export function finishWrite(operation: WriteOperation, { status, version, revisi
     case CommandStatus.ok:
     case CommandStatus.absent:
       return operation.resolve({ version, revision, absent: status === CommandStatus.absent, body })
-    case CommandStatus.conditionFailed: {
-      const isVersion = operation.ifVersion !== undefined && operation.ifVersion !== version
-      const expected = isVersion ? `version ${operation.ifVersion}` : `revision ${operation.ifRevision}`
-      return operation.reject(
-        new ConditionFailedError(
-          `Expected ${expected}, but the key has version ${version} and revision ${revision}`,
-          version,
-          revision,
-        ),
-      )
-    }
-    case CommandStatus.fenced: {
-      const text = `Expected the fence to have revision ${operation.fence?.revision}, but it has revision ${revision}`
-      return operation.reject(new ConditionFailedError(text, version, revision, { code: 'FENCED' }))
-    }
+    case CommandStatus.conditionFailed:
+      return operation.reject(conditionError(operation, { version, revision }))
+    case CommandStatus.fenced:
+      return operation.reject(fenceError(operation.fence?.revision, { version, revision }))
     case CommandStatus.notANumber:
-      return operation.reject(
-        new ConditionFailedError('Cannot increment: the value is not a decimal integer', version, revision, {
-          code: 'NOT_A_NUMBER',
-        }),
-      )
+      return operation.reject(notANumberError({ version, revision }))
     case CommandStatus.outOfRange:
-      return operation.reject(
-        new ConditionFailedError('Cannot increment: the sum does not fit in a 64-bit integer', version, revision, {
-          code: 'NUMBER_OUT_OF_RANGE',
-        }),
-      )
+      return operation.reject(outOfRangeError({ version, revision }))
     case CommandStatus.tooLarge:
       return operation.reject(
         new InvalidArgumentError(

@@ -7,13 +7,15 @@
  * 2. A key is fetched at most once, so repeated reads of it agree.
  * 3. The footprint stays within the limits, so no node can refuse it as too large.
  */
+
 import { fromLatin1, toLatin1 } from '../../../base/bytes.js'
-import { ClosedError, ConditionFailedError, InvalidArgumentError } from '../../../base/errors.js'
+import { ClosedError, InvalidArgumentError } from '../../../base/errors.js'
 import { describe } from '../../../base/options/messages.js'
 import { checkOptions, noOptions, optionTable } from '../../../base/options/options.js'
 import { expiryOf, incrementBy, keyBytes, leasesOf, listOf, valueBytes } from '../calls/kv-arguments.js'
 import { keysOf } from '../calls/kv-conveniences.js'
 import { limitOf, rangeOf } from '../calls/ranges.js'
+import { fenceError, notANumberError, outOfRangeError } from '../calls/write-errors.js'
 import type { CommandFence } from '../codec/command.js'
 import { formatInteger, isInteger, parseInteger } from '../codec/integer.js'
 import { contains, keepExpiry, maxRanges, type TextRange } from '../footprint.js'
@@ -86,7 +88,7 @@ export class Attempt implements Transaction {
 
   async #get(name: string): Promise<KeyValue | undefined> {
     const write = this.#writes.get(name)
-    if (write !== undefined) return entryOf(write, false)
+    if (write !== undefined) return bufferedEntry(write)
     const entry = await this.stored(name)
     // Copy the entry, because the function may modify it and read the key again.
     return (
@@ -130,8 +132,7 @@ export class Attempt implements Transaction {
   /** Throws ConditionFailedError `FENCED` unless the fence holds in the store, whatever the attempt has written. */
   async checkFence(fence: CommandFence): Promise<void> {
     const { version = 0, revision = 0 } = (await this.stored(this.#nameOf(fence.key))) ?? {}
-    const text = `Expected the fence to have revision ${fence.revision}, but it has revision ${revision}`
-    if (revision !== fence.revision) throw new ConditionFailedError(text, version, revision, { code: 'FENCED' })
+    if (revision !== fence.revision) throw fenceError(fence.revision, { version, revision })
   }
 
   async #fetch(name: string): Promise<KeyValue | undefined> {
@@ -200,11 +201,12 @@ export class Attempt implements Transaction {
       while (writes.length > 0 && !isBefore(name, writes.at(-1)!.name)) {
         const write = writes.pop()!
         isOverwritten = write.name === name
-        if (write.value !== null) yield [write.name, entryOf(write, plan.keysOnly)!]
+        if (write.value !== null) yield [write.name, bufferedEntry(write, plan.keysOnly)!]
       }
       if (!isOverwritten) yield [name, entry]
     }
-    for (const write of writes.reverse()) if (write.value !== null) yield [write.name, entryOf(write, plan.keysOnly)!]
+    for (const write of writes.reverse())
+      if (write.value !== null) yield [write.name, bufferedEntry(write, plan.keysOnly)!]
   }
 
   #writesIn(range: TextRange): BufferedWrite[] {
@@ -251,18 +253,12 @@ export class Attempt implements Transaction {
     const stored = this.#writes.has(name) ? undefined : await this.stored(name)
     // Another increment may have written the key in the meantime.
     const written = this.#writes.get(name)
-    const before = written === undefined ? stored : entryOf(written, false)
+    const before = written === undefined ? stored : bufferedEntry(written)
     const { version = 0, revision = 0 } = before ?? {}
     const current = before === undefined ? 0n : parseInteger(before.value)
-    if (current === null)
-      throw new ConditionFailedError('Cannot increment: the value is not a decimal integer', version, revision, {
-        code: 'NOT_A_NUMBER',
-      })
+    if (current === null) throw notANumberError({ version, revision })
     const value = current + amount
-    if (!isInteger(value))
-      throw new ConditionFailedError('Cannot increment: the sum does not fit in a 64-bit integer', version, revision, {
-        code: 'NUMBER_OUT_OF_RANGE',
-      })
+    if (!isInteger(value)) throw outOfRangeError({ version, revision })
     const { expiry, lease } = before === undefined ? requested : (written ?? unchangedExpiry)
     this.#write({ name, value: formatInteger(value), expiry, lease })
     return { value }
@@ -371,7 +367,8 @@ function storeOptionsOf({ gte, lt, reverse, keysOnly, pageEntries }: ScanPlan, l
   return { gte: fromLatin1(gte), lt: lt === null ? undefined : fromLatin1(lt), reverse, keysOnly, pageEntries, limit }
 }
 
-function entryOf({ name, value }: BufferedWrite, keysOnly: boolean): KeyValue | undefined {
+/** Returns a buffered write as the attempt's own reads see it, or undefined for a delete. */
+export function bufferedEntry({ name, value }: BufferedWrite, keysOnly = false): KeyValue | undefined {
   if (value === null) return undefined
   return { key: fromLatin1(name), value: keysOnly ? noValue : Buffer.from(value), version: 0, revision: 0 }
 }

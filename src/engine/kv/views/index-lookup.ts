@@ -12,7 +12,7 @@ import { checkOptions, noOptions, optionTable } from '../../../base/options/opti
 import { limitOf } from '../calls/ranges.js'
 import { contains } from '../footprint.js'
 import type { KeyValue, ReadOptions, ScanOptions, WaitOptions } from '../kv.js'
-import { Attempt } from '../transactions/attempt.js'
+import { Attempt, bufferedEntry } from '../transactions/attempt.js'
 import type { BufferedWrite } from '../transactions/backend.js'
 import { emptyCatalog, liveRecords, parseCatalog } from './catalog.js'
 import { chunksOf } from './chunks.js'
@@ -66,7 +66,7 @@ class IndexLookup implements UniqueViewIndex<Entry, unknown> {
   async #get(attempt: Attempt, position: string): Promise<KeyValue | undefined> {
     const own = trackedWrites(attempt, this.#set).find((write) => this.#positionOf(write) === position)
     const live = await this.#readyIndex(attempt)
-    if (own !== undefined) return entryOf(own)
+    if (own !== undefined) return bufferedEntry(own)
     const listed = live && (await attempt.get(fromLatin1(live.base + position)))
     return listed && (await this.#verify(attempt, live!, listed))?.[1]
   }
@@ -131,7 +131,7 @@ class IndexLookup implements UniqueViewIndex<Entry, unknown> {
     const own = writes
       .flatMap((write): Positioned[] => {
         const position = this.#positionOf(write)
-        return position !== undefined && contains(range, position) ? [[position, entryOf(write)]] : []
+        return position !== undefined && contains(range, position) ? [[position, bufferedEntry(write)!]] : []
       })
       .sort((one, other) => (isBefore(one, other) ? 1 : -1))
     for await (const hit of this.#stored(source, range, pageEntries)) {
@@ -190,7 +190,3 @@ class IndexLookup implements UniqueViewIndex<Entry, unknown> {
 }
 
 const positions = new WeakMap<BufferedWrite, Map<IndexDeclaration, string | undefined>>()
-
-function entryOf({ name, value }: BufferedWrite): KeyValue {
-  return { key: fromLatin1(name), value: Buffer.from(value!), version: 0, revision: 0 }
-}

@@ -6,8 +6,9 @@
  * 1. Each call has the options, conditions, results and errors of the store's call of the same name.
  * 2. The view's keys share a shard and are written before any entry, so the transaction's revision is theirs.
  */
+
 import { toLatin1 } from '../../../base/bytes.js'
-import { ConditionFailedError, InvalidArgumentError } from '../../../base/errors.js'
+import { InvalidArgumentError } from '../../../base/errors.js'
 import { checkOptions, noOptions, optionTable } from '../../../base/options/options.js'
 import {
   batchOf,
@@ -22,6 +23,7 @@ import {
 } from '../calls/kv-arguments.js'
 import { copy, entryOf } from '../calls/kv-conveniences.js'
 import { checkDistinct, clear } from '../calls/store-calls.js'
+import { conditionError } from '../calls/write-errors.js'
 import type { ClearOptions, ExtendedKV, ManyUpdater } from '../extended-kv.js'
 import type {
   BatchOperation,
@@ -207,11 +209,8 @@ export class IndexedWrites implements ViewWrites {
         const { version = 0, revision = 0 } = current[0] ?? {}
         const check = async () => {
           if (fence !== undefined) await attempt.checkFence(fence)
-          const isVersionWrong = (ifVersion ?? version) !== version
-          if (!isVersionWrong && (ifRevision ?? revision) === revision) return
-          const expected = isVersionWrong ? `version ${ifVersion}` : `revision ${ifRevision}`
-          const message = `Expected ${expected}, but the key has version ${version} and revision ${revision}`
-          throw new ConditionFailedError(message, version, revision)
+          if ((ifVersion ?? version) !== version || (ifRevision ?? revision) !== revision)
+            throw conditionError(options, { version, revision })
         }
         for (const key of keys) track(attempt, this.#set, key)
         return [await body(attempt, current, check), attempt] as const

@@ -15,7 +15,7 @@ import { ClaimStatus, maxClaimMs, minClaimMs } from '../../../engine/kv/codec/tr
 import type { Access, TextRange, Ticket } from '../../../engine/kv/footprint.js'
 import type { Remaining } from '../../../engine/kv/transactions/backend.js'
 import { ShardsMovedError } from '../operations.js'
-import { entryOf, type TransactionRequests } from './requests.js'
+import { getOrCreate, type TransactionRequests } from './requests.js'
 
 /** The longest pause of a call that cannot claim. */
 const maxBackoffMs = 100
@@ -89,7 +89,7 @@ export class Claimant {
     const groups = new Map<number, GroupAccess>()
     const accessTo = (shard: number) => {
       const create = (): GroupAccess => ({ shards: new Set(), reads: [], writes: [], ranges: [] })
-      const access = entryOf(groups, requests.router.groupOf(shard), create)
+      const access = getOrCreate(groups, requests.router.groupOf(shard), create)
       access.shards.add(shard)
       return access
     }

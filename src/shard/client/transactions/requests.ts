@@ -1,5 +1,5 @@
 /** TransactionRequests sends the single requests of transactions: commit steps, validations and claims. */
-import { toLatin1 } from '../../../base/bytes.js'
+import { fromLatin1, toLatin1 } from '../../../base/bytes.js'
 import { CommandType } from '../../../engine/kv/codec/command.js'
 import { encodeStep, type Step, type StepOutcome } from '../../../engine/kv/codec/commit-step.js'
 import { Consistency } from '../../../engine/kv/codec/kv-protocol.js'
@@ -42,7 +42,7 @@ export class TransactionRequests {
   /** Returns the shards that may hold keys of a range. */
   shardsOf({ gte, lt }: TextRange): number[] {
     const { shards } = this.router
-    const only = shardOfRange(Buffer.from(gte, 'latin1'), lt === null ? null : Buffer.from(lt, 'latin1'), shards)
+    const only = shardOfRange(fromLatin1(gte), lt === null ? null : fromLatin1(lt), shards)
     return only === undefined ? Array.from({ length: shards }, (_, shard) => shard) : [only]
   }
 
@@ -71,7 +71,7 @@ function queryOf(group: number) {
 }
 
 /** Returns the entry of a map, and creates it first if it is absent. */
-export function entryOf<Key, Value>(map: Map<Key, Value>, key: Key, create: () => Value): Value {
+export function getOrCreate<Key, Value>(map: Map<Key, Value>, key: Key, create: () => Value): Value {
   let value = map.get(key)
   if (value === undefined) {
     value = create()

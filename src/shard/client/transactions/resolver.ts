@@ -12,7 +12,7 @@ import type { Cancel, Runtime } from '../../../base/runtime.js'
 import { StepAction, StepOutcome } from '../../../engine/kv/codec/commit-step.js'
 import type { CommitRecord, PreparedPart } from '../../../engine/machine/records/transactions-record.js'
 import type { TransactionRecovery } from '../../../engine/service/expiry.js'
-import { entryOf, type TransactionRequests } from './requests.js'
+import { getOrCreate, type TransactionRequests } from './requests.js'
 
 /** Commit records are forgotten together after this time, so that a transaction costs one command less. */
 const forgetDelayMs = 50
@@ -41,7 +41,7 @@ export class Resolver implements TransactionRecovery {
       return
     }
     if (home === undefined) return
-    entryOf(this.#finished, home, () => []).push(id)
+    getOrCreate(this.#finished, home, () => []).push(id)
     this.#cancelForget ??= this.#runtime.schedule(forgetDelayMs, () => this.#forget())
   }
 

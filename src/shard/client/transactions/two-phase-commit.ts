@@ -26,7 +26,7 @@ import {
 import type { KeyRead, KeyWrite, TextRange, Ticket } from '../../../engine/kv/footprint.js'
 import type { AttemptFootprint, Committed, Conflict, Remaining } from '../../../engine/kv/transactions/backend.js'
 import { leaseFullError, leaseLostError } from '../operations.js'
-import { entryOf, type StepResult, type TransactionRequests } from './requests.js'
+import { getOrCreate, type StepResult, type TransactionRequests } from './requests.js'
 import type { Resolver } from './resolver.js'
 import { validateReads } from './validation.js'
 
@@ -108,7 +108,7 @@ export class TwoPhaseCommit {
   async #registerLeases({ writes }: AttemptFootprint, remaining: Remaining): Promise<void> {
     const shards = new Map<LeaseHandle, Set<number>>()
     for (const { name, lease } of writes)
-      if (lease !== undefined) entryOf(shards, lease, () => new Set()).add(this.#options.requests.shardOf(name))
+      if (lease !== undefined) getOrCreate(shards, lease, () => new Set()).add(this.#options.requests.shardOf(name))
     const options = remaining()
     await Promise.all([...shards].flatMap(([lease, own]) => [...own].map((shard) => lease.attach(shard, options))))
   }
@@ -154,12 +154,12 @@ export class TwoPhaseCommit {
     const partOf = (name: string) => {
       const shard = requests.shardOf(name)
       const isWithHome = isHomeAlone ? shard === home : router.groupOf(shard) === router.groupOf(home)
-      return entryOf(isWithHome ? committed : prepared, shard, emptyFootprint)
+      return getOrCreate(isWithHome ? committed : prepared, shard, emptyFootprint)
     }
     for (const read of footprint.reads) partOf(read.name).reads.push(read)
     for (const write of footprint.writes) partOf(write.name).writes.push(write)
     for (const range of footprint.ranges)
-      for (const shard of requests.shardsOf(range)) entryOf(prepared, shard, emptyFootprint).ranges.push(range)
+      for (const shard of requests.shardsOf(range)) getOrCreate(prepared, shard, emptyFootprint).ranges.push(range)
     return { parts: listOf(committed), toPrepare: listOf(prepared) }
   }
 

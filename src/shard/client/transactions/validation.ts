@@ -7,7 +7,7 @@
 import type { Validation } from '../../../engine/kv/codec/transaction-protocol.js'
 import type { AttemptFootprint, Conflict, Remaining } from '../../../engine/kv/transactions/backend.js'
 import { ShardsMovedError } from '../operations.js'
-import { entryOf, type TransactionRequests } from './requests.js'
+import { getOrCreate, type TransactionRequests } from './requests.js'
 
 interface GroupReads {
   readonly shards: Set<number>
@@ -24,7 +24,7 @@ export async function validateReads(
 ): Promise<Conflict | null> {
   const groups = new Map<number, GroupReads>()
   const readsIn = (group: number) =>
-    entryOf(groups, group, () => ({ shards: new Set<number>(), reads: [], ranges: [] }))
+    getOrCreate(groups, group, () => ({ shards: new Set<number>(), reads: [], ranges: [] }))
   for (const read of reads) {
     readsIn(read.group).reads.push(read)
     readsIn(read.group).shards.add(requests.shardOf(read.name))
