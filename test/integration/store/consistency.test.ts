@@ -2,6 +2,7 @@
 import { join } from 'node:path'
 import { expect } from 'chai'
 import { Seams } from '../../../sim/nodes/seams.js'
+import { Replica } from '../../../src/engine/replica.js'
 import {
   InvalidArgumentError,
   type Node,
@@ -114,10 +115,18 @@ describe('consistency of reads', () => {
       for (const node of followers) while ((await read(node, 'k', { consistency: 'stale' })).value === undefined);
       const seams = new Seams()
       const confirmed: string[] = []
+      // Nodes read the cluster map from the meta group in the background. Only reads of the data group count.
+      let readingGroup = -1
+      seams.replace(Replica, 'awaitReadable', (awaitReadable) => {
+        return function (reply, evidence) {
+          readingGroup = this.group
+          awaitReadable.call(this, reply, evidence)
+        }
+      })
       seams.replace(Reads, 'isConfirmedBy', (isConfirmedBy) => {
         return function (acknowledgement) {
           const isConfirmed = isConfirmedBy.call(this, acknowledgement)
-          confirmed.push(`${acknowledgement.from} ${isConfirmed}`)
+          if (readingGroup === 1) confirmed.push(`${acknowledgement.from} ${isConfirmed}`)
           return isConfirmed
         }
       })
