@@ -84,6 +84,7 @@ export type { CertificateStatus } from './status/certificates.js'
 export type { ClusterStatus, GroupEntry, MoveEntry, NodeEntry, NodeReport } from './status/cluster-status.js'
 export type { CorruptionCounts, DrainState, FailedReplica, NodeStatus, Replication } from './status/node-status.js'
 export type { DiagnosticsMessage, Logger, Notice } from './status/notices.js'
+export { type TransportFactory, transportFromModule } from './transport/module.js'
 export type { Refusal } from './transport/rpc/messenger.js'
 export type {
   Address,

@@ -38,7 +38,7 @@ import { assignmentOf, assignmentsOf, type ClusterMap, type ClusterNode } from '
 import { withDrained, withoutNode, withUndrained } from '../shard/map/node-changes.js'
 import { withTargets } from '../shard/map/shard-changes.js'
 import type { Router } from '../shard/router.js'
-import type { MessengerFace } from '../transport/rpc/messenger.js'
+import type { RequestMessenger } from '../transport/rpc/messenger.js'
 import type { Address } from '../transport/transport.js'
 import { requestLoadReports } from './balance/load-report.js'
 import { type MoveReport, mergeReports, reportsMethod } from './balance/move-report.js'
@@ -48,13 +48,13 @@ import type { CheckOptions, CheckReport } from './check/report.js'
 import type { RequestedChecks } from './check/requested-checks.js'
 import { requestTransfer } from './leadership-transfer.js'
 import { checkMajorities, type Departure } from './majority-check.js'
-import type { MapKeeper } from './map-keeper.js'
+import type { MapEditor } from './map-keeper.js'
 
 export interface AdministrationOptions {
   readonly runtime: Runtime
-  readonly messenger: MessengerFace
+  readonly messenger: RequestMessenger
   readonly router: Router
-  readonly keeper: MapKeeper
+  readonly keeper: MapEditor
   readonly checks: Pick<RequestedChecks, 'check'>
   readonly requestTimeoutMs: number
   /** Explains what the node itself is waiting for; undefined once it is in its cluster. */

@@ -13,7 +13,7 @@ import type { Host } from '../engine/host.js'
 import type { Replica } from '../engine/replica.js'
 import { withReason } from '../shard/client/operations.js'
 import type { Router } from '../shard/router.js'
-import type { MessengerFace } from '../transport/rpc/messenger.js'
+import type { RequestMessenger } from '../transport/rpc/messenger.js'
 
 const transferMethod = 'transfer-leadership'
 const TransferResponse = { done: 0, notLeader: 1, failed: 2, noVoter: 3 } as const
@@ -23,7 +23,7 @@ const busyPauseMs = 5
 
 export interface TransferOptions {
   readonly runtime: Runtime
-  readonly messenger: MessengerFace
+  readonly messenger: RequestMessenger
   readonly router: Router
   /** Explains what the node itself is waiting for; the text is added to a timeout error. */
   readonly whyWaiting: () => string | undefined
@@ -71,7 +71,7 @@ export async function requestTransfer(
 }
 
 /** Registers the handler through which other nodes ask this node to transfer the leadership of a group. */
-export function serveTransfers(messenger: MessengerFace, host: Host): void {
+export function serveTransfers(messenger: RequestMessenger, host: Host): void {
   messenger.handle(transferMethod, async (_from, request) => {
     const reader = new Reader(request)
     const group = reader.varint()

@@ -55,6 +55,9 @@ export interface MapKeeperOptions {
   readonly onFailure?: (error: unknown) => void
 }
 
+/** Reads and changes the cluster map. */
+export type MapEditor = Pick<MapKeeper, 'latest' | 'change' | 'changeAndAnnounce'>
+
 const pollTimeoutMs = 500
 /** The average delay before a failed change is retried. */
 const changePauseMs = 100

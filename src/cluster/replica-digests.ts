@@ -23,7 +23,7 @@ import {
   type ReplicaDigest,
 } from '../engine/digest/messages.js'
 import type { Router } from '../shard/router.js'
-import type { MessengerFace } from '../transport/rpc/messenger.js'
+import type { RequestMessenger } from '../transport/rpc/messenger.js'
 
 /** A round of requests takes about the sum of these two at most, which must be well below `jobIdleMs`. */
 const requestTimeoutMs = 3000
@@ -31,7 +31,7 @@ const retryTimeoutMs = 4000
 const retryDelayMs = 200
 
 export interface DigestCollectorOptions {
-  readonly messenger: MessengerFace
+  readonly messenger: RequestMessenger
   readonly runtime: Runtime
   readonly router: Pick<Router, 'addressOf' | 'protocolVersion'>
 }

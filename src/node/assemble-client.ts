@@ -10,22 +10,26 @@ import { CheckState } from '../cluster/check/check-state.js'
 import { MapKeeper } from '../cluster/map-keeper.js'
 import { limitsOf } from '../engine/kv/limits.js'
 import { KvClient } from '../shard/client/kv-client.js'
+import { DirectChannel } from '../shard/client/request-channel.js'
 import { protocolVersionOf } from '../shard/map/cluster-map.js'
 import { Router } from '../shard/router.js'
-import { Notices } from '../status/notices.js'
+import { serveStatus } from '../status/cluster-status.js'
+import { Notices, publishTo } from '../status/notices.js'
 import { Messenger } from '../transport/rpc/messenger.js'
-import {
-  assembleNode,
-  clientSettings,
-  defaultRequestTimeoutMs,
-  refreshIntervalMs,
-  reportRefusal,
-  watchPeers,
-} from './assemble.js'
-import { type Closer, closeInOrder, keepAlive } from './lifecycle.js'
+import { assembleNode } from './assemble.js'
+import { NodeHealth } from './health.js'
+import { type Closer, closeInOrder, emitSafely, keepAlive } from './lifecycle.js'
 import type { Node } from './node.js'
 import type { ClientOptions } from './options.js'
 import { RunDirectory } from './run-directory.js'
+import {
+  clientSettings,
+  defaultRequestTimeoutMs,
+  describeRefusal,
+  recordPeerStates,
+  refreshIntervalMs,
+  watchPeers,
+} from './wiring.js'
 
 /** Opens a client. If it rejects, nothing stays open. */
 export async function openClient(options: ClientOptions): Promise<Node> {
@@ -39,14 +43,16 @@ export async function openClient(options: ClientOptions): Promise<Node> {
   if (seeds.length === 0) throw new InvalidArgumentError('Expected `seeds` to contain the address of at least one node')
   const nodeId = clientId(runtime.randomBytes(8))
   let node: Node | null = null
-  const notices = new Notices(runtime, options.logger)
+  const notices = new Notices(runtime, publishTo(options.logger))
   notices.nodeId = nodeId
   const messenger = new Messenger({
     ...{ transport, runtime, clusterId: new Uint8Array(8), nodeId },
     role: 'client',
     onRefused: (refusal) => {
       // A `not-open` refusal is transient: one of the two nodes does not know its cluster id yet.
-      if (refusal.kind !== 'not-open') reportRefusal(refusal, notices, node)
+      if (refusal.kind === 'not-open') return
+      notices.report('warn', describeRefusal(refusal))
+      emitSafely(() => node?.emit('refused', refusal))
     },
   })
   const closers: Closer[] = [keepAlive(runtime), () => messenger.close()]
@@ -61,14 +67,14 @@ export async function openClient(options: ClientOptions): Promise<Node> {
     const client = new KvClient({
       ...clientSettings(options),
       runtime,
-      messenger,
+      channel: new DirectChannel({ messenger, router, local: null }),
       router,
       limits,
-      local: null,
       onMapStale,
       whyWaiting: () => node?.whyWaiting(),
     })
-    watchPeers(messenger, router, client, notices)
+    recordPeerStates(messenger, router, notices)
+    watchPeers(messenger, router, client)
     closers.unshift(() => client.close())
     const noLocalState = { self: null, local: () => undefined, store: async () => {} }
     const keeper = new MapKeeper({
@@ -92,10 +98,17 @@ export async function openClient(options: ClientOptions): Promise<Node> {
       readLocal: () => undefined,
       onNotice: (level, text) => notices.report(level, text),
     })
-    node = assembleNode(
-      { id: nodeId, runtime, router, messenger, client, keeper, checkState, member: null, closers, tasks, notices },
+    const shared = { id: nodeId, runtime, router, messenger }
+    const opened = assembleNode(
+      {
+        ...{ ...shared, client, keeper, checkState, closers, tasks },
+        createHealth: (runningJobs) =>
+          new NodeHealth({ ...shared, transport, notices, member: null, runningJobs, thread: false }),
+      },
       options,
     )
+    serveStatus(messenger, () => opened.status())
+    node = opened
     return node
   } catch (error) {
     // The reason why opening failed matters more than any failure during cleanup.

@@ -17,13 +17,15 @@ import type { Locks } from '../lock/index.js'
 import { createSoleOwnerLocks } from '../lock/locks.js'
 import { JobRunner } from '../mapreduce/index.js'
 import { KvClient } from '../shard/client/kv-client.js'
+import { DirectChannel } from '../shard/client/request-channel.js'
 import type { ClusterMap } from '../shard/map/cluster-map.js'
 import { makeClusterMap } from '../shard/map/initial-map.js'
 import { Router } from '../shard/router.js'
 import type { MessengerFace } from '../transport/rpc/messenger.js'
-import { clientSettings, taskSettings } from './assemble.js'
+import { taskSettings } from './assemble.js'
 import { keepAlive } from './lifecycle.js'
 import type { LocalOptions } from './options.js'
+import { clientSettings } from './wiring.js'
 
 /** The assembled components that a `LocalStore` delegates to. */
 export interface LocalParts {
@@ -71,7 +73,8 @@ export function assembleLocal(options: LocalOptions, engine: LocalEngine): Local
       ...clientSettings(options),
       // No request can be lost, so no attempt is ever repeated.
       attemptTimeoutMs: Number.POSITIVE_INFINITY,
-      ...{ runtime, messenger: noMessenger, router, limits, local: { nodeId, service } },
+      ...{ runtime, router, limits },
+      channel: new DirectChannel({ messenger: noMessenger, router, local: { nodeId, service } }),
     })
     clients.push(client)
     return client

@@ -1,169 +1,50 @@
-/**
- * Assembles a member: opens its data directory, its messenger and its engine, and builds the services, the client and
- * the control loops on them.
- *
- * Invariants:
- * 1. A node takes part in nothing before its identity is durable in its data directory.
- * 2. The messenger serves requests only between the registration of all handlers and the closing of their components.
- */
+/** Assembles a member that runs entirely in the calling thread. */
 
-import { BackupService } from '../backup/service.js'
-import { UnavailableError } from '../base/errors.js'
-import { checkMemberVersion } from '../base/protocol.js'
 import { systemRuntime } from '../base/runtime.js'
-import { type Timers, timersOf } from '../base/timers.js'
-import { Rebalancer } from '../cluster/balance/rebalancer.js'
-import { Reconciler } from '../cluster/balance/reconciler.js'
-import { ShardMover } from '../cluster/balance/shard-mover.js'
-import { chooseAddress } from '../cluster/bootstrap/advertised-address.js'
-import { Bootstrapper } from '../cluster/bootstrap/bootstrapper.js'
-import { OwnAddress } from '../cluster/bootstrap/own-address.js'
-import { applyStartupPlan, planStartup, type StartupSettings } from '../cluster/bootstrap/startup.js'
-import { BackgroundChecks } from '../cluster/check/background-checks.js'
-import { CheckState } from '../cluster/check/check-state.js'
-import { RepairService } from '../cluster/check/repair-service.js'
-import { ClusterTimers } from '../cluster/cluster-timers.js'
-import { serveTransfers, transferAllLeadership } from '../cluster/leadership-transfer.js'
-import { MapKeeper, mapKey } from '../cluster/map-keeper.js'
-import { type Controller, Membership } from '../cluster/membership.js'
-import { DigestService } from '../engine/digest/digest-service.js'
-import { Engine } from '../engine/engine.js'
-import type { GroupStatus } from '../engine/group-status.js'
-import { metaGroup } from '../engine/kv/codec/command.js'
-import { type Limits, limitsOf } from '../engine/kv/limits.js'
-import { ExpiryService } from '../engine/service/expiry.js'
-import { KvService } from '../engine/service/kv-service.js'
-import type { DataDirectory } from '../engine/storage/directory/data-directory.js'
-import type { Identity } from '../engine/storage/directory/identity.js'
-import { defaultTuning, type EngineTuning } from '../engine/tuning.js'
-import { KvClient } from '../shard/client/kv-client.js'
-import { type ClusterMap, protocolVersionOf } from '../shard/map/cluster-map.js'
-import { checkInitialMembers, checkNodeId } from '../shard/map/map-checks.js'
-import { Router } from '../shard/router.js'
-import { statusMethod } from '../status/cluster-status.js'
-import { type Notice, Notices } from '../status/notices.js'
-import { groupHealthMethod } from '../status/remote-groups.js'
-import { Messenger, type Refusal } from '../transport/rpc/messenger.js'
-import type { Transport } from '../transport/transport.js'
-import {
-  assembleNode,
-  clientSettings,
-  defaultRequestTimeoutMs,
-  peerAt,
-  refreshIntervalMs,
-  reportRefusal,
-  taskSettings,
-  watchPeers,
-} from './assemble.js'
-import type { MemberParts } from './health.js'
-import { type Closer, closeInOrder, emitSafely, keepAlive } from './lifecycle.js'
+import { serveStatus } from '../status/cluster-status.js'
+import { Notices, publishTo } from '../status/notices.js'
+import { assembleNode, taskSettings } from './assemble.js'
+import { NodeHealth } from './health.js'
+import { emitSafely, keepAlive } from './lifecycle.js'
+import { type Member, openMember } from './member.js'
 import type { Node } from './node.js'
-import { openDataDirectory } from './open-directory.js'
 import type { MemberOptions } from './options.js'
 
-/** How long a control loop waits for the latest map. */
-const mapTimeoutMs = 2000
-/** A century counts as forever, and is still a time that a log entry can hold. */
-const maxHistoryKeepMs = 100 * 365 * 24 * 3600_000
-const unknownCluster = new Uint8Array(8)
-
-/** The options of a member with their defaults applied, and the callbacks through which its components report. */
-interface MemberSettings extends StartupSettings {
-  readonly tuning: EngineTuning
-  /** The timers that the options specify. They apply only when a cluster is bootstrapped. */
-  readonly configuredTimers: Partial<Timers>
-  readonly limits: Limits
-  /** `corruptGroup` is set if only that group's replica has failed. */
-  readonly onFailure: (error: unknown, corruptGroup?: number) => void
-  readonly onWarning: (text: string) => void
-  /** Tells the logger the node's id, which the options may lack. */
-  readonly onNodeId: (nodeId: string) => void
-  readonly onNotice: (level: Notice['level'], text: string) => void
-  readonly whyWaiting: () => string | undefined
-  readonly onStatus: (status: GroupStatus) => void
-  readonly onRefused: (refusal: Refusal) => void
-}
-
-/** The components that have to be opened asynchronously, and what was read from the data directory. */
-interface Resources {
-  readonly directory: DataDirectory
-  readonly messenger: Messenger
-  readonly engine: Engine
-  readonly router: Router
-  readonly timers: ClusterTimers
-  readonly identity: Identity
-  /** Whether the data directory was empty. */
-  readonly isNew: boolean
-}
-
-interface Member extends Resources, MemberParts {
-  readonly client: KvClient
-  readonly keeper: MapKeeper
-  readonly controllers: readonly Controller[]
-  /** Leaves the cluster and closes every component. Runs all steps, and then rejects with the first failure. */
-  close(): Promise<void>
-}
-
-/** Opens a member. If it rejects, nothing stays open. */
-export async function openMember(options: MemberOptions): Promise<Node> {
-  const { location, id, runtime = systemRuntime, bootstrap, requestTimeoutMs = defaultRequestTimeoutMs } = options
+/** Opens a member, and logs `warning` if there is one. If it rejects, nothing stays open. */
+export async function openInCallingThread(options: MemberOptions, warning?: string): Promise<Node> {
+  const { runtime = systemRuntime, transport } = options
   let node: Node | null = null
   let member: Member | null = null
   let earlyFailure: unknown = null
-  const notices = new Notices(runtime, options.logger)
-  notices.nodeId = id ?? ''
+  const notices = new Notices(runtime, publishTo(options.logger))
   const releaseProcess = keepAlive(runtime)
   try {
-    member = await openComponents(options, {
-      ...{ location, runtime, id, seeds: options.seeds ?? [] },
-      bootstrap: bootstrap === true ? {} : bootstrap || undefined,
-      tuning: tuningOf(options.tuning),
-      configuredTimers: options.tuning ?? {},
-      limits: limitsOf(options.limits),
-      openTimeoutMs: options.openTimeoutMs ?? requestTimeoutMs,
+    member = await openMember(options, {
+      notices,
       onFailure: (error, corruptGroup) => {
-        notices.reportFailure(error, corruptGroup)
         if (node !== null) node.fail(error, corruptGroup)
         else if (corruptGroup === undefined) earlyFailure ??= error
       },
+      onStatus: (status) => emitSafely(() => node?.emit('status', status)),
+      onRefused: (refusal) => emitSafely(() => node?.emit('refused', refusal)),
       whyWaiting: () => node?.whyWaiting(),
-      onStatus: (status) => {
-        for (const controller of member?.controllers ?? []) controller.wake()
-        notices.reportLeader(status.group, status.leader)
-        emitSafely(() => node?.emit('status', status))
-      },
-      onWarning: (text) => notices.report('warn', text),
-      onNodeId: (nodeId) => {
-        notices.nodeId = nodeId
-      },
-      onNotice: (level, text) => notices.report(level, text),
-      onRefused: (refusal) => reportRefusal(refusal, notices, node),
     })
-    const { identity, router, messenger, client, keeper, engine, directory } = member
-    watchPeers(messenger, router, client, notices)
-    messenger.onPeerState((address, state, nodeId, _reason, isDown) => {
-      const peer = peerAt(router, address, nodeId)
-      if (state === 'lost' && peer !== undefined) engine.host.peerLost(peer, isDown === true)
-    })
-    const tasks = taskSettings(options, directory.location)
-    const closers = [member.close, releaseProcess]
-    node = assembleNode(
+    const { identity, router, messenger, client, keeper, checkState, directory } = member
+    const shared = { id: identity.nodeId, runtime, router, messenger }
+    const opened = assembleNode(
       {
-        id: identity.nodeId,
-        runtime,
-        router,
-        messenger,
-        client,
-        keeper,
-        checkState: member.checkState,
-        member,
-        closers,
-        tasks,
-        notices,
+        ...{ ...shared, client, keeper, checkState },
+        closers: [member.close, releaseProcess],
+        tasks: taskSettings(options, directory.location),
+        createHealth: (runningJobs) =>
+          new NodeHealth({ ...shared, transport, notices, member, runningJobs, thread: false }),
       },
       options,
     )
+    node = opened
+    serveStatus(messenger, () => opened.status())
     messenger.startServing()
+    if (warning !== undefined) notices.report('warn', warning)
     if (earlyFailure !== null) node.fail(earlyFailure)
     return node
   } catch (error) {
@@ -171,187 +52,4 @@ export async function openMember(options: MemberOptions): Promise<Node> {
     releaseProcess()
     throw error
   }
-}
-
-function tuningOf(overrides: Partial<EngineTuning> | undefined): EngineTuning {
-  const tuning = { ...defaultTuning, ...overrides }
-  return { ...tuning, historyKeepMs: Math.min(tuning.historyKeepMs, maxHistoryKeepMs) }
-}
-
-/** Opens the resources in order and starts the member on them. If a step fails, it closes what it has opened. */
-async function openComponents(options: MemberOptions, settings: MemberSettings): Promise<Member> {
-  const { id, bootstrap, runtime, tuning, onFailure, onStatus } = settings
-  if (id !== undefined) checkNodeId(id)
-  if (bootstrap?.nodes !== undefined) checkInitialMembers(bootstrap.nodes)
-  const ownTimers = timersOf(settings.configuredTimers)
-  const directory = await openDataDirectory(options, {
-    ...settings,
-    cacheBytes: tuning.cacheBytes,
-    createMessenger: (nodeId) => createMessenger(options.transport, nodeId, settings),
-  })
-  directory.onFailure = onFailure
-  const closers: Closer[] = [() => directory.close()]
-  try {
-    const plan = await planStartup(directory, settings, ownTimers)
-    const { nodeId } = plan
-    const messenger = createMessenger(options.transport, nodeId, settings)
-    closers.unshift(() => messenger.close())
-    if (plan.needsNetwork) await messenger.open()
-    const { identity, map } = await applyStartupPlan(plan, directory, messenger, settings, ownTimers)
-    checkMemberVersion(`cluster ${map.clusterId}`, protocolVersionOf(map))
-    messenger.setProtocolVersion(protocolVersionOf(map))
-    if (directory.pendingAdmission()?.kind !== 'founding')
-      messenger.setClusterId(Buffer.from(identity.clusterId, 'hex'))
-    const router = new Router(map)
-    const timers = new ClusterTimers(router, ownTimers)
-    const engine = await Engine.open({
-      ...{ nodeId, runtime, messenger, tuning, timers, onFailure, onStatus },
-      directory,
-      addressOf: (node) => router.addressOf(node),
-      onRepair: (text) => settings.onNotice('info', text),
-    })
-    closers.unshift(() => engine.close())
-    if (!plan.needsNetwork) await messenger.open()
-    const isNew = plan.stored === undefined
-    return startMember({ directory, messenger, engine, router, timers, identity, isNew }, options, settings)
-  } catch (error) {
-    // The reason why opening failed matters more than any failure during cleanup.
-    await closeInOrder(closers).catch(() => {})
-    throw error
-  }
-}
-
-/** Creates the messenger of a member that does not know its cluster id yet. */
-function createMessenger(
-  transport: Transport,
-  nodeId: string,
-  { runtime, onRefused, onNodeId }: MemberSettings,
-): Messenger {
-  onNodeId(nodeId)
-  const messenger: Messenger = new Messenger({
-    ...{ transport, runtime, clusterId: unknownCluster, nodeId, openMethods: ['describe', 'found', 'agree'] },
-    isStarting: true,
-    clientMethods: ['describe', 'introduce', statusMethod, groupHealthMethod],
-    onRefused: (refusal) => {
-      // This is expected: other nodes are in the cluster already, and send to this one before it knows the cluster id.
-      if (refusal.kind === 'not-open' && messenger.clusterId.every((byte) => byte === 0)) return
-      onRefused(refusal)
-    },
-  })
-  messenger.handle('describe', () => {
-    throw new UnavailableError(`Node ${nodeId} is not in a cluster yet`)
-  })
-  return messenger
-}
-
-/** Synchronously builds the remaining components, registers their request handlers, and starts the membership. */
-function startMember(resources: Resources, options: MemberOptions, settings: MemberSettings): Member {
-  const { directory, messenger, engine, router, timers, identity } = resources
-  const { runtime, bootstrap, seeds, limits, tuning, onFailure } = settings
-  const { historyKeepMs, sessionTtlMs, snapshotChunkBytes: chunkBytes } = tuning
-  const { nodeId } = identity
-  const { host } = engine
-  const { ownership } = router
-  const ownAddress = createOwnAddress(resources, settings)
-  const bootstrapper = new Bootstrapper({ ...settings, ...resources, ownAddress })
-  const service = new KvService({
-    ...{ host, messenger, ownership, limits, runtime, historyKeepMs },
-    isCorrupt: (group) => engine.isCorrupt(group),
-  })
-  const backups = new BackupService({ messenger, engine, ownership: router, runtime, chunkBytes })
-  const digests = new DigestService({ ...settings, ...resources, nodeId, ownership })
-  const client = new KvClient({
-    ...clientSettings(options),
-    ...{ runtime, messenger, router, limits, local: { nodeId, service } },
-    onMapStale: () => keeper.refreshSoon(),
-    isPaused: directory.pendingAdmission()?.kind === 'founding',
-    whyWaiting: settings.whyWaiting,
-  })
-  const transactions = { contention: service.contention, recovery: client.recovery }
-  const expiry = new ExpiryService({ runtime, source: host, ownership, sessionTtlMs, transactions })
-  const keeper: MapKeeper = new MapKeeper({
-    ...{ runtime, messenger, router, client, refreshIntervalMs, onFailure },
-    hints: [...(bootstrap?.nodes ?? []).flatMap(({ id, address }) => (id === nodeId ? [] : [address])), ...seeds],
-    self: () => ({ nodeId, directoryId: bootstrapper.identity.directoryId, address: ownAddress.address }),
-    local: () => host.replica(metaGroup)?.readLocal(mapKey),
-    store: (encoded) => directory.storeMap(encoded),
-  })
-  const checkState = new CheckState({
-    ...settings,
-    router,
-    client,
-    readLocal: (key) => host.replica(metaGroup)?.readLocal(key),
-  })
-  const checks = { ...settings, messenger, router, nodeId, state: checkState }
-  new RepairService({ ...checks, engine })
-  const controllers = [
-    ...createControllers(resources, settings, keeper, bootstrapper),
-    new BackgroundChecks({ ...checks, host, intervalMs: options.checkIntervalMs }),
-  ]
-  serveTransfers(messenger, host)
-  const membership = new Membership({
-    ...settings,
-    ...resources,
-    client,
-    keeper,
-    ownAddress,
-    bootstrapper,
-    controllers,
-  })
-  membership.start()
-  const close = async () => {
-    await membership.leave()
-    for (const controller of controllers) controller.close()
-    expiry.close()
-    await closeInOrder([
-      () => transferAllLeadership(host, runtime, 2 * timers.electionTimeoutMs),
-      () => messenger.stopServing(),
-      () => client.close(),
-      () => keeper.close(),
-      () => membership.settled(),
-      () => backups.close(),
-      () => digests.close(),
-      () => engine.close(),
-      () => messenger.close(),
-      () => directory.close(),
-    ])
-  }
-  return { ...resources, client, keeper, checkState, bootstrapper, membership, controllers, close }
-}
-
-function createOwnAddress(resources: Resources, { bootstrap }: MemberSettings): OwnAddress {
-  const { directory, messenger, router, identity, isNew } = resources
-  const listed = bootstrap?.nodes?.find(({ id }) => id === identity.nodeId)?.address
-  const mapped =
-    isNew || directory.pendingAdmission()?.kind === 'founding' ? undefined : router.node(identity.nodeId)?.address
-  const advertised = chooseAddress({ listed, transport: messenger.address }, directory.advertisedAddress(), mapped)
-  return new OwnAddress({ choice: advertised, directory, messenger, map: () => router.map })
-}
-
-/** Creates the control loops that bring replicas, shards and groups into line with the cluster map. */
-function createControllers(
-  { messenger, engine, router, timers, identity }: Resources,
-  { runtime, onWarning }: MemberSettings,
-  keeper: MapKeeper,
-  bootstrapper: Bootstrapper,
-): Controller[] {
-  const { nodeId } = identity
-  const shared = {
-    ...{ runtime, messenger, router, ownership: router.ownership, host: engine.host, intervalMs: refreshIntervalMs },
-    onWarning,
-    refreshMap: () => keeper.latest({ timeoutMs: mapTimeoutMs }),
-    changeMap: (change: (map: ClusterMap) => ClusterMap | null, signal: AbortSignal) =>
-      keeper.change(change, { signal }),
-  }
-  return [
-    new Reconciler({ ...shared, incarnations: engine.incarnations, nodeId, timers }),
-    new ShardMover({ ...shared, load: engine.load }),
-    new Rebalancer({
-      ...shared,
-      // The next step is usually another node's, which would otherwise learn of it only from its next poll.
-      changeMap: (change, signal) => keeper.changeAndAnnounce(change, { signal }),
-      incarnations: engine.incarnations,
-      self: () => ({ nodeId, directoryId: bootstrapper.identity.directoryId }),
-    }),
-  ]
 }

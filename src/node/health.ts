@@ -44,11 +44,27 @@ export interface NodeHealthOptions {
   /** Null for a client. */
   readonly member: MemberParts | null
   readonly runningJobs: () => readonly JobStatus[]
+  /** Whether this is the engine's own thread. */
+  readonly thread: boolean
 }
 
-export class NodeHealth {
-  readonly remoteGroups: RemoteGroups
+/** What a `Node` knows about its own health. */
+export interface Health {
   /** The error that stopped the whole node, or null. */
+  readonly failure: unknown
+  /** Records that the node has failed, or only its replica of `corruptGroup`. */
+  fail(error: unknown, corruptGroup?: number): void
+  status(): NodeStatus
+  /** Describes what this node knows to be in the way of its calls, for error messages. Undefined if nothing is. */
+  whyWaiting(): string | undefined
+  /** Whether the groups without a replica on this node have been polled. If not, it starts a poll. */
+  hasPolledGroups(): boolean
+  /** Stops the background work. From now on the status says that the node is closed. */
+  close(): void
+}
+
+export class NodeHealth implements Health {
+  readonly #remoteGroups: RemoteGroups
   failure: unknown = null
   readonly #options: NodeHealthOptions
   readonly #stopLogging: Cancel
@@ -57,7 +73,7 @@ export class NodeHealth {
   constructor(options: NodeHealthOptions) {
     this.#options = options
     const { id, runtime, router, messenger, transport, notices, member } = options
-    this.remoteGroups = new RemoteGroups({
+    this.#remoteGroups = new RemoteGroups({
       ...{ nodeId: id, runtime, messenger, router },
       isLocal: (group) => member?.engine.host.replica(group)?.stopped === false,
       hasJoined: () => member === null || member.membership.state === 'member',
@@ -66,12 +82,27 @@ export class NodeHealth {
     this.#stopLogging = logCertificates(transport, runtime, notices)
   }
 
+  fail(error: unknown, corruptGroup?: number): void {
+    if (corruptGroup === undefined) this.failure ??= error
+  }
+
+  hasPolledGroups(): boolean {
+    if (this.#remoteGroups.isKnown) return true
+    this.#remoteGroups.pollNow()
+    return false
+  }
+
   status(): NodeStatus {
-    const { id, runtime, router, transport, notices, member, runningJobs } = this.#options
+    const facts = this.facts()
+    return { ...facts, ...findingsOf(facts, this.#options.router.map) }
+  }
+
+  facts(): NodeFacts {
+    const { id, runtime, router, transport, notices, member, runningJobs, thread } = this.#options
     const { map } = router
     const groups = (member?.engine.status() ?? []).map((status) => ({ ...status, wanted: map.replicas }))
     const waitingFor = member?.bootstrapper.waitingFor ?? []
-    const facts: NodeFacts = {
+    return {
       id,
       role: member === null ? 'client' : 'member',
       state: member?.membership.state ?? 'client',
@@ -94,14 +125,11 @@ export class NodeHealth {
       certificates: certificatesOf(transport, runtime),
       jobs: runningJobs(),
       troubles: notices.warningsAndErrors,
+      thread,
       logWrites: member?.engine.host.logWrites ?? 0,
     }
-    return { ...facts, ...findingsOf(facts, map) }
   }
 
-  /**
-   * Describes what this node knows to be in the way of its calls, for error messages. Undefined if it knows nothing.
-   */
   whyWaiting(): string | undefined {
     const { runtime, transport, member } = this.#options
     const restoring = this.#restoring()
@@ -115,11 +143,11 @@ export class NodeHealth {
 
   #restoring(): number[] {
     const local = this.#options.member?.engine.restoringGroups() ?? []
-    return [...local, ...this.remoteGroups.restoring].sort((left, right) => left - right)
+    return [...local, ...this.#remoteGroups.restoring].sort((left, right) => left - right)
   }
 
   #leaderless(): Pick<NodeFacts, 'leaderless' | 'isLeaderless'> {
-    const { leaderless } = this.remoteGroups
+    const { leaderless } = this.#remoteGroups
     const isLeaderless = leaderless.length === this.#options.router.dataGroups.length
     return { leaderless, ...(isLeaderless && { isLeaderless }) }
   }
@@ -146,10 +174,9 @@ export class NodeHealth {
     return { failure: corrupt?.error ?? null, ...(corrupt && { failureScope: 'replica' }), failedReplicas }
   }
 
-  /** Stops the background work. From now on the status says that the node is closed. */
   close(): void {
     this.#isClosed = true
-    this.remoteGroups.close()
+    this.#remoteGroups.close()
     this.#stopLogging()
   }
 }

@@ -22,8 +22,8 @@ import type { Router } from '../shard/router.js'
 import { type ClusterStatus, statusOfCluster } from '../status/cluster-status.js'
 import { notReadyReasons } from '../status/findings.js'
 import type { NodeStatus } from '../status/node-status.js'
-import type { Messenger, Refusal } from '../transport/rpc/messenger.js'
-import type { NodeHealth } from './health.js'
+import type { Refusal, RequestMessenger } from '../transport/rpc/messenger.js'
+import type { Health } from './health.js'
 import { type Closer, closeInOrder, emitSafely, keepAlive } from './lifecycle.js'
 
 const readyPollMs = 20
@@ -50,12 +50,12 @@ export interface NodeParts {
   readonly id: string
   readonly runtime: Runtime
   readonly router: Router
-  readonly messenger: Messenger
+  readonly messenger: RequestMessenger
   readonly client: KvClient
   readonly locks: Locks
   readonly runner: JobRunner
   readonly cluster: Administration
-  readonly health: NodeHealth
+  readonly health: Health
   /** What `close` runs, in this order. */
   readonly closers: readonly Closer[]
 }
@@ -174,8 +174,7 @@ export class Node extends EventEmitter<NodeEvents> {
       const status = health.status()
       const isLate = runtime.nowMs() >= deadlineMs
       if (notReadyReasons(status).length === 0) {
-        if (health.remoteGroups.isKnown || isLate) return
-        health.remoteGroups.pollNow()
+        if (isLate || health.hasPolledGroups()) return
       } else if (isLate) {
         const problems = status.problems.slice(0, maxNamedProblems).join('; ')
         throw new UnavailableError(`Node ${this.id} is not ready after ${timeoutMs} ms: ${problems}`, 'TIMEOUT')
@@ -191,7 +190,7 @@ export class Node extends EventEmitter<NodeEvents> {
 
   /** @internal */
   fail(error: unknown, corruptGroup?: number): void {
-    if (corruptGroup === undefined) this.#parts.health.failure ??= error
+    this.#parts.health.fail(error, corruptGroup)
     emitSafely(() => this.emit('failure', error))
   }
 

@@ -4,6 +4,7 @@
  *
  * Invariant: data is set aside only for corruption, only with the consent of `planRejoin`, and is never deleted.
  */
+
 import { CorruptionError, QuorateError } from '../base/errors.js'
 import { planRejoin } from '../cluster/bootstrap/rejoin.js'
 import type { StartupSettings } from '../cluster/bootstrap/startup.js'
@@ -16,6 +17,7 @@ import { isDamage } from '../engine/storage/directory/format-version.js'
 import { checkIdentity } from '../engine/storage/directory/identity.js'
 import { type Remains, readRemains } from '../engine/storage/directory/remains.js'
 import { listSetAside, setAllAside } from '../engine/storage/directory/set-aside.js'
+import type { FileCalls } from '../engine/storage/log/file-calls.js'
 import { decodeClusterMap } from '../shard/map/map-codec.js'
 import type { Messenger } from '../transport/rpc/messenger.js'
 import type { Address } from '../transport/transport.js'
@@ -26,6 +28,7 @@ const maxSetAside = 2
 
 export interface OpenDirectorySettings extends StartupSettings {
   readonly cacheBytes: number
+  readonly logCalls?: FileCalls
   /** Creates a messenger that does not know its cluster id yet. */
   readonly createMessenger: (nodeId: string) => Messenger
   readonly onWarning: (text: string) => void
@@ -38,7 +41,7 @@ export async function openDataDirectory(
 ): Promise<DataDirectory> {
   const { openDatabase, onUpgrade, rejoinIfCorrupt } = options
   const open = (location: string) =>
-    DataDirectory.open(location, openDatabase, settings.cacheBytes, onUpgrade, settings.id)
+    DataDirectory.open(location, openDatabase, settings.cacheBytes, onUpgrade, settings.id, settings.logCalls)
   const requested = settings.location
   try {
     return await open(requested)

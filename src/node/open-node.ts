@@ -1,15 +1,22 @@
 /**
- * `openNode` validates the options, and assembles a member (assemble-member.ts) or a client (assemble-client.ts).
+ * `openNode` validates the options, and assembles a client (assemble-client.ts) or a member. It chooses whether the
+ * engine of a member gets a thread of its own (thread/assemble-threaded.ts) or not (assemble-member.ts).
  *
  * Invariant: a node with data rejoins the cluster that its data directory names. Only `bootstrap` creates a cluster.
  */
 
+import { InvalidArgumentError } from '../base/errors.js'
 import { optionTable, takeOptions } from '../base/options/options.js'
+import { systemRuntime } from '../base/runtime.js'
+import { ModuleTransport } from '../transport/module.js'
+import { isPortable } from '../transport/portable.js'
+import { transportsInUse } from '../transport/rpc/messenger.js'
 import { openClient } from './assemble-client.js'
-import { openMember } from './assemble-member.js'
+import { openInCallingThread } from './assemble-member.js'
 import { checkNodeValues } from './check-values.js'
 import type { Node } from './node.js'
-import type { NodeOptions } from './options.js'
+import type { MemberOptions, NodeOptions } from './options.js'
+import { openOnThread } from './thread/assemble-threaded.js'
 
 /**
  * Opens an embedded node. What it does depends on the data directory and the options:
@@ -40,5 +47,28 @@ export async function openNode(rawOptions: NodeOptions): Promise<Node> {
       ? takeOptions(optionTable.client, rawOptions)
       : takeOptions(optionTable.member, rawOptions)
   checkNodeValues(options)
-  return options.role === 'client' ? openClient(options) : openMember(options)
+  let warning: string | undefined
+  if (options.role !== 'client' && usesThread(options)) {
+    const opened = await openOnThread(options)
+    if (typeof opened !== 'string') return opened
+    warning = `the engine runs in the application's thread, because its own thread could not be started: ${opened}. Keep quorate out of the bundle, if there is one, or pass \`thread: false\``
+  }
+  if (options.transport instanceof ModuleTransport) await options.transport.load()
+  return options.role === 'client' ? openClient(options) : openInCallingThread(options, warning)
+}
+
+/** Throws InvalidArgumentError if `thread` is true although an option cannot cross threads. */
+function usesThread({ thread, transport, runtime = systemRuntime, openDatabase }: MemberOptions): boolean {
+  // The messenger of the calling thread refuses a transport that is in use.
+  if (thread === false || transportsInUse.has(transport)) return false
+  const obstacles = [
+    ...(isPortable(transport) ? [] : ['a transport other than an unmodified `tcp()` or `transportFromModule()`']),
+    ...(runtime === systemRuntime ? [] : ['`runtime`']),
+    ...(openDatabase === undefined ? [] : ['`openDatabase`']),
+  ]
+  if (thread && obstacles.length > 0)
+    throw new InvalidArgumentError(
+      `\`thread: true\` cannot be combined with ${obstacles.join(' or ')}, which only the calling thread can use`,
+    )
+  return obstacles.length === 0
 }

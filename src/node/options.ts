@@ -13,8 +13,8 @@ import type { Address, Transport } from '../transport/transport.js'
 /** Options that both members and clients accept. */
 export interface CommonOptions {
   /**
-   * How this node communicates with the others: `tcp({ listen: '127.0.0.1:7001' })`, or your own adapter. The node
-   * takes ownership of the transport and closes it.
+   * How this node communicates with the others: `tcp({ listen: '127.0.0.1:7001' })`, or your own adapter, as an
+   * object or through `transportFromModule`. The node takes ownership of the transport and closes it.
    */
   readonly transport: Transport
   /** The timeout of key-value operations that do not set their own `timeoutMs`, in milliseconds. Default: 10,000. */
@@ -118,6 +118,16 @@ export interface MemberOptions extends CommonOptions, DataOptions {
    * 24 hours.
    */
   readonly checkIntervalMs?: number
+  /**
+   * Whether Raft, storage and the network run on a thread of their own, so that a busy application does not slow down
+   * the cluster. That requires an unmodified `tcp()` or `transportFromModule()`, and neither `runtime` nor
+   * `openDatabase`. If the thread cannot be started, as in a bundle, the node runs in the calling thread and logs a
+   * warning. `status().thread` shows the result. Default: true if the other options allow it.
+   *
+   * @example
+   * const node = await openNode({ location: './data', transport: tcp({ listen }), seeds, thread: false })
+   */
+  readonly thread?: boolean
 }
 
 /** Options of `openNode` for a client: a node with the same API that stores no data and sends requests to members. */

@@ -13,13 +13,13 @@ import { pause } from '../base/pacer.js'
 import { isTransient } from '../base/retry.js'
 import type { Runtime } from '../base/runtime.js'
 import { linkSignals } from '../base/signals.js'
-import type { MessengerFace } from '../transport/rpc/messenger.js'
+import type { RequestMessenger } from '../transport/rpc/messenger.js'
 import type { Address } from '../transport/transport.js'
 import { decodeLeaderResponse, encodeLeaderRequest, type LeaderMethod, type LeaderResponse } from './leader-messages.js'
 import type { Router } from './router.js'
 
 export interface LeadersOptions {
-  readonly messenger: MessengerFace
+  readonly messenger: RequestMessenger
   readonly runtime: Runtime
   readonly router: Router
 }

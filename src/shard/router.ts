@@ -21,6 +21,15 @@ import {
   protocolVersionOf,
 } from './map/cluster-map.js'
 
+/** What a router has learned about addresses beyond its map, as plain data. The fields of `Router` explain each part. */
+export interface AddressBook {
+  readonly advertisedAt: readonly [NodeId, Address][]
+  readonly occupants: readonly [Address, NodeId][]
+  readonly respondedAt: readonly [NodeId, Address][]
+  readonly detours: readonly NodeId[]
+  readonly formerAddresses: readonly [NodeId, Address][]
+}
+
 export class Router implements Ownership {
   #map!: ClusterMap
   #dataGroups: number[] = []
@@ -37,20 +46,21 @@ export class Router implements Ownership {
    * The addresses that nodes have advertised, where they differ from the map: the nodes have moved, and the map is
    * behind.
    */
-  readonly #advertisedAt = new Map<NodeId, Address>()
+  #advertisedAt = new Map<NodeId, Address>()
   /**
    * The node that last advertised each address. The map may list another node there, one that has moved or is down.
    */
-  readonly #occupants = new Map<Address, NodeId>()
+  #occupants = new Map<Address, NodeId>()
   /** The addresses at which nodes have responded, where they differ from their own: a mapped port, or a host name. */
-  readonly #respondedAt = new Map<NodeId, Address>()
+  #respondedAt = new Map<NodeId, Address>()
   /** The nodes that are unreachable at their own address, and are tried at the address at which they responded. */
-  readonly #detours = new Set<NodeId>()
+  #detours = new Set<NodeId>()
   /**
    * The last addresses of nodes that have left the map. A group must still reach such a node to complete its removal.
    */
-  readonly #formerAddresses = new Map<NodeId, Address>()
+  #formerAddresses = new Map<NodeId, Address>()
   readonly #listeners: (() => void)[] = []
+  #onAddresses: (() => void) | undefined
 
   constructor(map: ClusterMap) {
     this.#adopt(map)
@@ -162,6 +172,31 @@ export class Router implements Ownership {
     this.#occupants.set(address, id)
     if (node.address === address) this.#advertisedAt.delete(id)
     else this.#advertisedAt.set(id, address)
+    this.#onAddresses?.()
+  }
+
+  /** Sets the listener that is called when `addressBook` may have changed without a new map. */
+  onAddresses(listener: () => void): void {
+    this.#onAddresses = listener
+  }
+
+  get addressBook(): AddressBook {
+    return {
+      advertisedAt: [...this.#advertisedAt],
+      occupants: [...this.#occupants],
+      respondedAt: [...this.#respondedAt],
+      detours: [...this.#detours],
+      formerAddresses: [...this.#formerAddresses],
+    }
+  }
+
+  /** Makes this router reach the nodes where another router does. */
+  set addressBook(book: AddressBook) {
+    this.#advertisedAt = new Map(book.advertisedAt)
+    this.#occupants = new Map(book.occupants)
+    this.#respondedAt = new Map(book.respondedAt)
+    this.#detours = new Set(book.detours)
+    this.#formerAddresses = new Map(book.formerAddresses)
   }
 
   get shards(): number {
@@ -226,6 +261,7 @@ export class Router implements Ownership {
   recordResponse(id: NodeId, address: Address): void {
     for (const [other, at] of this.#respondedAt) if (at === address) this.#respondedAt.delete(other)
     if (this.#nodes.has(id) && this.#ownAddressOf(id) !== address) this.#respondedAt.set(id, address)
+    this.#onAddresses?.()
   }
 
   /**
@@ -234,6 +270,7 @@ export class Router implements Ownership {
   recordLoss(id: NodeId, address: Address): void {
     if (address === this.#respondedAt.get(id)) this.#detours.delete(id)
     else if (this.#respondedAt.has(id)) this.#detours.add(id)
+    this.#onAddresses?.()
   }
 
   /** Returns the address at which a node is reached. It is undefined if none is known, or another node has taken it. */

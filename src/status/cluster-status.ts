@@ -13,7 +13,7 @@ import type { WaitOptions } from '../engine/kv/kv.js'
 import { checkTimeout } from '../shard/client/operations.js'
 import type { ClusterMap } from '../shard/map/cluster-map.js'
 import type { Router } from '../shard/router.js'
-import type { MessengerFace } from '../transport/rpc/messenger.js'
+import type { RequestMessenger } from '../transport/rpc/messenger.js'
 import { certificateProblems, certificateWarnings } from './certificates.js'
 import { checkProblems, mergeChecks, setAsideWarnings } from './corruption.js'
 import {
@@ -87,7 +87,7 @@ export interface ClusterStatus {
 }
 
 export interface ClusterStatusSource {
-  readonly messenger: MessengerFace
+  readonly messenger: RequestMessenger
   readonly router: Router
   readonly nodeId: NodeId
   /** Returns the status of this node. */
@@ -102,11 +102,13 @@ export function toReport({ failure, ...status }: NodeStatus): NodeReport {
  * Serves this node's status to other nodes and to clients. A client that is restricted to a key prefix is refused,
  * because job names and error messages reveal data outside its prefix.
  */
-export function serveStatus({ messenger, own }: Pick<ClusterStatusSource, 'messenger' | 'own'>): void {
+export function serveStatus(messenger: RequestMessenger, own: () => NodeStatus | Promise<NodeStatus>): void {
+  const encode = (status: NodeStatus) => Buffer.from(JSON.stringify(toReport(status)))
   messenger.handle(statusMethod, ({ identity }) => {
     if (identity?.rights?.prefix.length)
       throw new RefusedError('NOT_ALLOWED', 'A client with a key prefix is not allowed to read the status')
-    return Buffer.from(JSON.stringify(toReport(own())))
+    const status = own()
+    return status instanceof Promise ? status.then(encode) : encode(status)
   })
 }
 

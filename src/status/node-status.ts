@@ -101,6 +101,11 @@ export interface NodeStatus {
   readonly isLeaderless?: true
   /** The timers in effect. They are the cluster's, whatever this node's options say. Absent for a client. */
   readonly timers?: Timers
+  /**
+   * Whether Raft, storage and the network run on a thread of their own. If false, they share the event loop of the
+   * application. See the option `thread`.
+   */
+  readonly thread?: boolean
   /** The number of log writes (fsyncs) since the node was opened. */
   readonly logWrites: number
 }

@@ -33,19 +33,37 @@ export interface DiagnosticsMessage extends Notice {
 const maxKeptNotices = 20
 const diagnostics = channel('quorate')
 
+/** Receives each notice of a node. */
+export type NoticeSink = (message: DiagnosticsMessage) => void
+
+/** Returns the sink that publishes notices on the diagnostics channel, and passes them to the logger. */
+export function publishTo(logger: Logger | undefined): NoticeSink {
+  return (message) => {
+    const { level, nodeId, text } = message
+    // The channel itself reports exceptions from its subscribers.
+    if (diagnostics.hasSubscribers) diagnostics.publish(message)
+    try {
+      Promise.resolve(logger?.[level](`quorate node ${oneLine(nodeId)}: ${text}`)).catch(() => {})
+    } catch {
+      // A logger that throws or rejects loses this line, and nothing else is affected.
+    }
+  }
+}
+
 export class Notices {
   /** The owner sets this as soon as the id is known. */
   nodeId = ''
-  readonly #logger: Logger | undefined
+  readonly #sink: NoticeSink
   readonly #runtime: Runtime
-  #warningsAndErrors: Notice[] = []
+  #warningsAndErrors: readonly Notice[]
   readonly #leaders = new Map<number, string>()
   /** The last reported reason for each peer that is disconnected. */
   readonly #disconnectReasons = new Map<string, string>()
 
-  constructor(runtime: Runtime, logger?: Logger) {
+  constructor(runtime: Runtime, sink: NoticeSink, earlier: readonly Notice[] = []) {
     this.#runtime = runtime
-    this.#logger = logger
+    this.#sink = sink
+    this.#warningsAndErrors = earlier
   }
 
   /** The latest warnings and errors, oldest first. */
@@ -56,13 +74,7 @@ export class Notices {
   report(level: Notice['level'], text: string): void {
     const notice: Notice = { level, text: oneLine(text), atMs: this.#runtime.wallClockMs() }
     if (level !== 'info') this.#warningsAndErrors = [...this.#warningsAndErrors.slice(1 - maxKeptNotices), notice]
-    // The channel itself reports exceptions from its subscribers.
-    if (diagnostics.hasSubscribers) diagnostics.publish({ ...notice, nodeId: this.nodeId } satisfies DiagnosticsMessage)
-    try {
-      Promise.resolve(this.#logger?.[level](`quorate node ${oneLine(this.nodeId)}: ${notice.text}`)).catch(() => {})
-    } catch {
-      // A logger that throws or rejects loses this line, and nothing else is affected.
-    }
+    this.#sink({ ...notice, nodeId: this.nodeId })
   }
 
   /** Reports the leader of a group, if it has changed. */

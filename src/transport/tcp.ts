@@ -14,18 +14,22 @@
  * 4. Without TLS the transport listens only on loopback, unless an `insecure…` option allows more. With TLS it accepts
  *    no frame before the peer is authenticated (tcp/credentials.ts, tcp/handshakes.ts).
  * 5. A closed transport can be opened again as a new incarnation. No frame of an earlier one is sent or delivered.
+ * 6. While a copy of the transport runs in another thread (portable.ts), this object has no sockets, and delegates.
  */
+
 import type { Socket } from 'node:net'
 import { InvalidArgumentError } from '../base/errors.js'
 import { noOptions, optionTable, takeOptions } from '../base/options/options.js'
 import { rememberOptions } from '../base/options/refusals.js'
 import { type Cancel, systemRuntime } from '../base/runtime.js'
+import { markPortable, type TransportCopy, type TransportHandle } from './portable.js'
 import { Acceptor } from './tcp/acceptor.js'
 import { TcpCounters } from './tcp/connection.js'
 import { credentialsOf, rejectUndefinedCredentials, type TcpSecurity } from './tcp/credentials.js'
 import { Dialer } from './tcp/dialer.js'
 import { Endpoint, revokedCredentials } from './tcp/endpoint.js'
 import { listenTarget, type TcpOptions } from './tcp/options.js'
+import { counterMemory, plainOptions, plainSecurity, shareCounters } from './tcp/shared-state.js'
 import type {
   Address,
   FrameHandler,
@@ -61,6 +65,8 @@ export class TcpTransport implements Transport {
   #closing: Promise<void> = Promise.resolve()
   #cancelSweep: Cancel | null = null
   #sweepScheduledAtMs = 0
+  #plainOptions: TcpOptions
+  #copy: TransportCopy | null = null
 
   constructor(options: TcpOptions = noOptions) {
     const checked = takeOptions(optionTable.tcp, options)
@@ -76,6 +82,34 @@ export class TcpTransport implements Transport {
       Math.min(maxSweepIntervalMs, Math.min(handshakeTimeoutMs, frameTimeoutMs, silenceTimeoutMs, pingIntervalMs) / 4),
     )
     rememberOptions(this, checked)
+    this.#plainOptions = plainOptions(checked)
+    const { counters } = this
+    markPortable(this, {
+      ...{ prototype: TcpTransport.prototype, members },
+      canCopy: () =>
+        checked.runtime === undefined &&
+        this.#endpoint.state === 'closed' &&
+        this.maxFrameBytes === maxFrameBytes &&
+        this.counters === counters,
+      attach: (copy) => this.#attach(copy),
+    })
+  }
+
+  #attach(copy: TransportCopy): TransportHandle {
+    const counters = counterMemory(this.counters)
+    const unshare = shareCounters(this.counters, counters)
+    this.#copy = copy
+    return {
+      recipe: { kind: 'tcp', options: this.#plainOptions, counters },
+      onRefused: (...args) => this.#endpoint.options.onRefused?.(...args),
+      setAddress: (address) => {
+        this.#endpoint.address = address
+      },
+      detach: () => {
+        this.#copy = null
+        unshare()
+      },
+    }
   }
 
   /** The address at which peers reach this transport. With port 0, the actual port is known once `open` resolves. */
@@ -102,6 +136,8 @@ export class TcpTransport implements Transport {
     endpoint.credentials = credentialsOf(options, endpoint.credentials)
     endpoint.options = options
     rememberOptions(this, options)
+    this.#plainOptions = plainOptions(options)
+    this.#copy?.secure(plainSecurity(checked))
     this.#acceptor.reloadCredentials()
     for (const connection of [...endpoint.connections]) {
       const identity = endpoint.identify(connection.proof)
@@ -120,7 +156,7 @@ export class TcpTransport implements Transport {
   }
 
   open(onFrame: FrameHandler, use?: TransportUse): Promise<void> {
-    if (this.#endpoint.state !== 'closed')
+    if (this.#endpoint.state !== 'closed' || this.#copy !== null)
       return Promise.reject(new InvalidArgumentError('The transport is already open: create one for each node'))
     this.#endpoint.state = 'opening'
     this.#opening = this.#open(++this.#generation, onFrame, use, this.#closing)
@@ -149,7 +185,8 @@ export class TcpTransport implements Transport {
   }
 
   send(to: Address, frame: Uint8Array): void {
-    if (this.#endpoint.state !== 'open' || frame.length > this.maxFrameBytes || frame.length === 0)
+    if (this.#copy !== null) this.#copy.send(to, frame)
+    else if (this.#endpoint.state !== 'open' || frame.length > this.maxFrameBytes || frame.length === 0)
       this.counters.framesDropped++
     else if (to.startsWith('anonymous-')) this.#acceptor.send(to, frame)
     else this.#dialer.send(to, frame)
@@ -175,7 +212,7 @@ export class TcpTransport implements Transport {
 
   close(): Promise<void> {
     const endpoint = this.#endpoint
-    if (endpoint.state === 'closed') return this.#closing
+    if (endpoint.state === 'closed') return this.#copy?.close() ?? this.#closing
     const opening = endpoint.state === 'opening' ? this.#opening : null
     endpoint.state = 'closed'
     this.#generation++
@@ -216,6 +253,8 @@ export class TcpTransport implements Transport {
     return this.close()
   }
 }
+
+const members = Object.getOwnPropertyDescriptors(TcpTransport.prototype)
 
 /**
  * Creates a TCP transport. Each node needs its own. Without `listen` the transport only dials, which suits a client.

@@ -5,11 +5,13 @@
  *
  * Each test has enough clients that the code which V8 compiles meanwhile, about 300 KB, is well below its limit.
  */
+
 import { systemRuntime as runtime } from '../../src/base/runtime.js'
 import { limitsOf } from '../../src/engine/kv/limits.js'
 import { LocalEngine } from '../../src/engine/local/local-engine.js'
 import { KvService } from '../../src/engine/service/kv-service.js'
 import { KvClient } from '../../src/shard/client/kv-client.js'
+import { DirectChannel } from '../../src/shard/client/request-channel.js'
 import { makeClusterMap } from '../../src/shard/map/initial-map.js'
 import { Router } from '../../src/shard/router.js'
 import { ManualMessenger } from '../engine/support/engine-fixture.js'
@@ -44,12 +46,15 @@ function onRealStore(clients: number, scenario: (lab: MemoryLab) => Promise<unkn
       runtime,
     })
     // A client shares nothing with the others, so that it is garbage after its last call, as if its process had ended.
-    const createClient = async () =>
-      new KvClient({
-        ...{ runtime, limits, messenger: new ManualMessenger(), router: new Router(map), local: { nodeId, service } },
+    const createClient = async () => {
+      const router = new Router(map)
+      const channel = new DirectChannel({ messenger: new ManualMessenger(), router, local: { nodeId, service } })
+      return new KvClient({
+        ...{ runtime, limits, channel, router },
         ...{ requestTimeoutMs: 60_000, attemptTimeoutMs: Number.POSITIVE_INFINITY },
         ...{ maxWaitingOperations: 10, maxWaitingBytes: 64 * 1024 * 1024 },
       })
+    }
     try {
       await scenario({ runtime, network: 'reliable', createClient, usedBytes, clients, concurrency: 500 })
     } finally {

@@ -11,7 +11,7 @@ import { makeClusterMap } from '../../src/shard/map/initial-map.js'
 import { withTargets } from '../../src/shard/map/shard-changes.js'
 import { movesOf } from '../../src/status/cluster-status.js'
 import { statusHandler } from '../../src/status/index.js'
-import { Notices } from '../../src/status/notices.js'
+import { Notices, publishTo } from '../../src/status/notices.js'
 import { toPage } from '../../src/status/page.js'
 import { MemoryNetwork } from '../../src/transport/memory.js'
 import { TestCluster } from '../support/cluster.js'
@@ -120,7 +120,10 @@ describe('a log line', () => {
   it('has no raw control characters', () => {
     const lines: string[] = []
     const log = (line: string) => lines.push(line)
-    new Notices(systemRuntime, { info: log, warn: log, error: log }).report('warn', 'a\u001b[2J\u009b\u202e\nb')
+    new Notices(systemRuntime, publishTo({ info: log, warn: log, error: log })).report(
+      'warn',
+      'a\u001b[2J\u009b\u202e\nb',
+    )
     expect(lines[0]).to.match(/^[ -~]+b$/)
   })
 })

@@ -186,6 +186,7 @@ export const options = {
     openTimeoutMs: number,
     rejoinIfCorrupt: boolean,
     checkIntervalMs: number,
+    thread: boolean,
     jobs: record,
     workers: number,
     temporaryFolder: string,

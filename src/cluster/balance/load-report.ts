@@ -9,7 +9,7 @@ import type { Host } from '../../engine/host.js'
 import { servedShards } from '../../engine/machine/moves.js'
 import type { Ownership } from '../../engine/service/kv-service.js'
 import type { Router } from '../../shard/router.js'
-import type { MessengerFace } from '../../transport/rpc/messenger.js'
+import type { RequestMessenger } from '../../transport/rpc/messenger.js'
 import type { Address } from '../../transport/transport.js'
 import { hasDesiredMembers } from './placement.js'
 import type { ShardLoad } from './rebalance-plan.js'
@@ -25,7 +25,7 @@ type GroupReport = readonly [group: number, isSettled: boolean, shards: readonly
 
 /** Asks a node for the reports of the groups that it leads. */
 export async function requestLoadReports(
-  messenger: MessengerFace,
+  messenger: RequestMessenger,
   address: Address,
   options: { readonly timeoutMs: number; readonly signal?: AbortSignal },
 ): Promise<readonly GroupReport[]> {
@@ -34,7 +34,7 @@ export async function requestLoadReports(
 
 export interface LoadReporterOptions {
   readonly runtime: Runtime
-  readonly messenger: MessengerFace
+  readonly messenger: RequestMessenger
   readonly router: Router
   readonly ownership: Ownership
   readonly host: Pick<Host, 'replicas'>

@@ -7,6 +7,7 @@
  *    continues with the group that was interrupted, and repeats no other.
  * 2. Between checks, the loop reads only from memory or with stale reads, so it wakes no idle group.
  */
+
 import { inBackground } from '../../base/background.js'
 import { ClosedError } from '../../base/errors.js'
 import { type LinkedSignal, linkSignals } from '../../base/signals.js'
@@ -25,10 +26,12 @@ import {
   withGroupDone,
 } from './check-record.js'
 import { announceTimeoutMs, CheckRun, type CoordinatorOptions, checkableGroups } from './check-run.js'
+import type { CheckState } from './check-state.js'
 import type { GroupResult } from './group-check.js'
 import { CheckMethod, decodeAnnouncement } from './messages.js'
 
 export interface BackgroundChecksOptions extends CoordinatorOptions, TaskFailuresOptions {
+  readonly state: CheckState
   readonly host: Host
   /** The option `checkIntervalMs`. */
   readonly intervalMs: number | undefined

@@ -18,7 +18,7 @@ import { describeFindings, describeSummary } from './verdict.js'
 
 export interface CoordinatorOptions extends LeadersOptions {
   readonly nodeId: NodeId
-  readonly state: CheckState
+  readonly state: Pick<CheckState, 'hear' | 'change'>
 }
 
 export interface CheckRunSettings {

@@ -521,6 +521,11 @@ export class KvClient implements Store {
     return this.#options.whyWaiting?.()
   }
 
+  /** Resolves at `release`, and rejects if the client is closed before that. */
+  get released(): Promise<void> {
+    return this.#joined.promise
+  }
+
   /** Starts sending the queued operations, once the node has joined its cluster. */
   release(): void {
     this.#sender.release()

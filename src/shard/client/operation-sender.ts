@@ -15,11 +15,9 @@ import { Reader, Writer } from '../../base/codec.js'
 import type { NodeId } from '../../base/node-id.js'
 import type { Cancel, Runtime } from '../../base/runtime.js'
 import { CommandType } from '../../engine/kv/codec/command.js'
-import { Consistency, type ReplyStatus, RequestKind, writeRequestHead } from '../../engine/kv/codec/kv-protocol.js'
+import { Consistency, RequestKind } from '../../engine/kv/codec/kv-protocol.js'
 import { claimPollMs } from '../../engine/kv/codec/transaction-protocol.js'
 import type { WaitOptions } from '../../engine/kv/kv.js'
-import type { KvService } from '../../engine/service/kv-service.js'
-import { Channel, type MessengerFace } from '../../transport/rpc/messenger.js'
 import type { Router } from '../router.js'
 import { type Attempt, Attempts } from './attempts.js'
 import { separateWaiting, splitIntoRequests } from './batching.js'
@@ -35,13 +33,12 @@ import {
 import { type PendingLimits, PendingOperations } from './pending-operations.js'
 import { type QueryKind, writeQuery } from './read-requests.js'
 import { ReplyHandler } from './reply-handler.js'
+import type { RequestChannel } from './request-channel.js'
 
 export interface SenderOptions extends PendingLimits {
   readonly runtime: Runtime
-  readonly messenger: MessengerFace
+  readonly channel: RequestChannel
   readonly router: Router
-  /** This node's own KV service, which is called directly. Null for a client without data. */
-  readonly local: { readonly nodeId: NodeId; readonly service: KvService } | null
   /** A request that has no reply after this time is retried on another node. */
   readonly attemptTimeoutMs: number
   /** The idle time after which groups discard a session. It should match the groups' setting. Default: 10 minutes. */
@@ -68,6 +65,7 @@ const maxBytesInFlight = 4 * 1024 * 1024
 const minBytesPerMs = 1024
 const initialWriterBytes = 64 * 1024
 const maxRetainedWriterBytes = 4 * 1024 * 1024
+const noPayload = new Uint8Array(0)
 const defaultSessionTtlMs = 600_000
 /**
  * Reads are flushed before the end of the tick once they make up half of the pending reads, and number at least this
@@ -99,7 +97,7 @@ export class OperationSender {
   #isPaused: boolean
 
   constructor(options: SenderOptions) {
-    const { runtime, messenger, sessionTtlMs = defaultSessionTtlMs, isPaused = false } = options
+    const { runtime, channel, sessionTtlMs = defaultSessionTtlMs, isPaused = false } = options
     this.#options = options
     this.#isPaused = isPaused
     this.#logTimeMaxAgeMs = sessionTtlMs / 4
@@ -128,9 +126,10 @@ export class OperationSender {
       this.#pending.reassign((shard) => options.router.groupOf(shard))
       this.#scheduleFlush()
     })
-    messenger.onMessage(Channel.kvReply, (_from, body) => {
-      const reader = new Reader(body)
-      this.#replies.receive(reader.varint(), reader.u8() as ReplyStatus, reader)
+    channel.onReply((requestId, status, body) => {
+      if (this.#attempts.get(requestId) === undefined) return false
+      this.#replies.receive(requestId, status, new Reader(body))
+      return true
     })
   }
 
@@ -178,7 +177,7 @@ export class OperationSender {
     this.#unflushedReads = 0
     if (this.#closed) return
     if (!this.#isPaused) for (const route of this.#routes.values()) if (route.ready) this.#flushRoute(route)
-    this.#options.messenger.flush()
+    this.#options.channel.flush()
     this.#scheduleSweep()
   }
 
@@ -260,9 +259,9 @@ export class OperationSender {
     bytes: number,
     consistency: Consistency = Consistency.linearizable,
   ): void {
-    const { local, attemptTimeoutMs } = this.#options
+    const { channel, attemptTimeoutMs } = this.#options
     const isStale = consistency === Consistency.stale
-    const target = isStale ? route.anyMember(local?.nodeId) : route.target()
+    const target = isStale ? route.anyMember(channel.localNode) : route.target()
     const [first] = operations
     const waitMs = first?.kind === 'watch' ? first.request.waitMs : kind === RequestKind.claim ? claimPollMs : 0
     const requestId = this.#attempts.begin(
@@ -271,41 +270,20 @@ export class OperationSender {
     )
     const writer = this.#writer
     writer.reset()
-    if (target === local?.nodeId) {
-      this.#encode(kind, operations)
-      // The service retains the bytes after this call, so it needs a copy.
-      const payload = Buffer.from(writer.view())
-      this.#shrinkWriter()
-      const head = { requestId, kind, consistency, group: route.group }
-      local.service.handle(head, payload, (status, body) => this.#replies.receive(requestId, status, new Reader(body)))
-      return
-    }
-    const isRead = kind !== RequestKind.write && kind !== RequestKind.watch && kind !== RequestKind.claim
-    const assent = isRead && !isStale ? local?.service.assent(route.group) : undefined
-    writeRequestHead(writer, { requestId, kind, consistency, group: route.group, assent })
-    this.#encode(kind, operations)
-    this.#sendTo(target)
-  }
-
-  /** Sends the contents of the writer to a node. */
-  #sendTo(target: NodeId): void {
-    const address = this.#options.router.addressOf(target)
-    if (address !== undefined) this.#options.messenger.send(address, Channel.kvRequest, this.#writer.view())
-    this.#shrinkWriter()
-  }
-
-  /** The writer is reused, so one very large request would otherwise occupy memory until the client closes. */
-  #shrinkWriter(): void {
-    if (this.#writer.length > maxRetainedWriterBytes) this.#writer = new Writer(initialWriterBytes)
+    if (kind === RequestKind.write) this.#session.encode(writer, operations as readonly WriteOperation[])
+    else writeQuery(writer, kind as QueryKind, operations)
+    channel.send(target, { requestId, kind, consistency, group: route.group }, writer.view())
+    // The writer is reused, so one very large request would otherwise occupy memory until the client closes.
+    if (writer.length > maxRetainedWriterBytes) this.#writer = new Writer(initialWriterBytes)
   }
 
   /**
-   * Refreshes the group's log time. Returns true if this node leads the group, so that the time is known immediately.
-   * Otherwise it sends a request to the leader and returns false.
+   * Refreshes the group's log time. Returns true if the channel knows it immediately, because this node leads the
+   * group. Otherwise it sends a request to the leader and returns false.
    */
   #refreshLogTime(route: GroupRoute): boolean {
-    const { runtime, local, attemptTimeoutMs } = this.#options
-    const timeMs = local?.service.timeMs(route.group)
+    const { runtime, channel, attemptTimeoutMs } = this.#options
+    const timeMs = channel.logTimeMs(route.group)
     if (timeMs !== undefined) {
       route.recordLogTime(timeMs, runtime.nowMs())
       return true
@@ -317,15 +295,8 @@ export class OperationSender {
       { route, kind, isStale: false, operations: [], target, bytes: 0 },
       attemptTimeoutMs * route.timeoutMultiplier,
     )
-    this.#writer.reset()
-    writeRequestHead(this.#writer, { requestId, kind, group: route.group })
-    this.#sendTo(target)
+    channel.send(target, { requestId, kind, group: route.group }, noPayload)
     return false
-  }
-
-  #encode(kind: RequestKind, operations: readonly Operation[]): void {
-    if (kind === RequestKind.write) this.#session.encode(this.#writer, operations as readonly WriteOperation[])
-    else writeQuery(this.#writer, kind as QueryKind, operations)
   }
 
   /** Queues operations to be sent again, each to the group that now owns its shard. */
@@ -340,7 +311,7 @@ export class OperationSender {
    */
   onPeerLost(node: NodeId, reason: string): void {
     // The map may list this node at an address that it has left. Its own service is called directly, and is never lost.
-    if (node === this.#options.local?.nodeId) return
+    if (node === this.#options.channel.localNode) return
     for (const route of this.#routes.values()) {
       route.markLost(node)
       route.recordFailure(node, `could not be reached at ${reason}`)

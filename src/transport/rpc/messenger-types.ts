@@ -136,6 +136,9 @@ export interface MessengerFace {
   onPeerState?(listener: PeerListener): void
 }
 
+/** The part of the Messenger that also works from the application's thread, when the engine has a thread of its own. */
+export type RequestMessenger = Pick<MessengerFace, 'address' | 'request' | 'handle' | 'onPeerState'>
+
 /** A Messenger's current resource usage. When nothing is in flight, every field except `peers` is 0. */
 export interface MessengerStatus {
   readonly peers: number

@@ -49,12 +49,13 @@ export {
   type PeerListener,
   type Refusal,
   type RequestHandler,
+  type RequestMessenger,
   type RequestOptions,
   type Sender,
 } from './messenger-types.js'
 
-/** The transports that a Messenger currently has open. */
-const transportsInUse = new WeakSet<Transport>()
+/** The transports that a Messenger currently has open, in this thread or in an engine's thread. */
+export const transportsInUse = new WeakSet<Transport>()
 
 /**
  * Exchanges messages and requests with other nodes over any Transport.

@@ -1,4 +1,5 @@
 /** A KvClient in simulated time. The test plays the cluster: it inspects each request and scripts the reply. */
+
 import { Reader, Writer } from '../../../src/base/codec.js'
 import {
   type CommandBatch,
@@ -23,6 +24,7 @@ import { defaultLimits } from '../../../src/engine/kv/limits.js'
 import { shardOf } from '../../../src/engine/kv/sharding.js'
 import type { Assent } from '../../../src/raft/types.js'
 import { KvClient, type KvClientOptions } from '../../../src/shard/client/kv-client.js'
+import { DirectChannel, type DirectChannelOptions } from '../../../src/shard/client/request-channel.js'
 import { makeClusterMap } from '../../../src/shard/map/initial-map.js'
 import { Router } from '../../../src/shard/router.js'
 import { SimulatedRuntime } from '../../../src/testing/simulated-runtime.js'
@@ -57,14 +59,17 @@ export class ClientFixture {
   timeMs = 0
   timeRequests = 0
 
-  constructor(options: Partial<KvClientOptions> & { seed?: number } = {}) {
+  constructor(options: Partial<KvClientOptions> & { seed?: number; local?: DirectChannelOptions['local'] } = {}) {
     this.runtime = new SimulatedRuntime({ seed: options.seed ?? 1 })
     this.client = new KvClient({
       runtime: this.runtime,
-      messenger: this.messenger,
+      channel: new DirectChannel({
+        messenger: this.messenger,
+        router: options.router ?? router,
+        local: options.local ?? null,
+      }),
       router,
       limits: defaultLimits,
-      local: null,
       requestTimeoutMs: 10_000,
       attemptTimeoutMs: 1000,
       maxWaitingOperations: 1000,

@@ -14,6 +14,7 @@ import { ClosedError, CorruptionError, RefusedError, storageFailure } from '../.
 import type { NodeId } from '../../../base/node-id.js'
 import { type Database, type DatabaseBatch, keyAfter, type OpenDatabase } from '../leveldb/database.js'
 import { diskFiles } from '../log/disk-files.js'
+import type { FileCalls } from '../log/file-calls.js'
 import type { LogStore } from '../log/log-store.js'
 import {
   type AdvertisedAddressRecord,
@@ -104,6 +105,7 @@ export class DataDirectory {
     cacheBytes: number,
     onUpgrade?: OnUpgrade,
     nodeId?: string,
+    logCalls?: FileCalls,
   ): Promise<DataDirectory> {
     const directory = await openDirectory({
       location: requestedLocation,
@@ -145,7 +147,13 @@ export class DataDirectory {
         state = await openState()
       }
       const setAside = isOnDisk ? await listSetAside(location) : []
-      const raftLog = await openRaftLog({ database: log, location: join(location, 'log'), isOnDisk, onUpgrade })
+      const raftLog = await openRaftLog({
+        database: log,
+        location: join(location, 'log'),
+        isOnDisk,
+        onUpgrade,
+        calls: logCalls,
+      })
       const reopenState = isOnDisk ? openState : undefined
       return new DataDirectory({ directory, log, raftLog, state, setAside, reopenState })
     } catch (error) {

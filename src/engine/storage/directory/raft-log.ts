@@ -7,6 +7,7 @@
  * 2. One batch commits the migration, after all segments are durable. It raises the version, stores the anchor, and
  *    notes that the legacy records have yet to be deleted. The note is deleted last.
  */
+
 import { CorruptionError, messageOf, QuorateError } from '../../../base/errors.js'
 import { systemRuntime } from '../../../base/runtime.js'
 import { entryBytes } from '../../../raft/log.js'
@@ -15,6 +16,7 @@ import { type Database, keyAfter, readPage } from '../leveldb/database.js'
 import { type Anchor, putAnchor, readAnchor, writeAnchor } from '../log/anchor.js'
 import { databaseFiles } from '../log/database-files.js'
 import { diskFiles } from '../log/disk-files.js'
+import type { FileCalls } from '../log/file-calls.js'
 import { legacyRange, readLegacyLog } from '../log/legacy-log.js'
 import type { LogEnvironment, LogFiles } from '../log/log-files.js'
 import { LogStore } from '../log/log-store.js'
@@ -40,6 +42,8 @@ export interface RaftLogOptions {
   /** False if the database comes from a custom `openDatabase`, so that the directory need not exist. */
   readonly isOnDisk: boolean
   readonly onUpgrade?: OnUpgrade | undefined
+  /** How files on disk are written. Default: through the thread pool of Node.js. */
+  readonly calls?: FileCalls | undefined
 }
 
 /** Rejects with QuorateError `OPEN_FAILED` if the files cannot be read or written. Opening can then be repeated. */
@@ -74,10 +78,10 @@ export async function openRaftLog(options: RaftLogOptions): Promise<LogStore> {
 }
 
 /** An existing log stays where it is, even if the directory is opened with and without `openDatabase` in turn. */
-async function chooseFiles({ database, location, isOnDisk }: RaftLogOptions): Promise<LogFiles> {
+async function chooseFiles({ database, location, isOnDisk, calls }: RaftLogOptions): Promise<LogFiles> {
   const inDatabase = databaseFiles(database)
   if ((await inDatabase.list()).length > 0) return inDatabase
-  const onDisk = diskFiles(location)
+  const onDisk = diskFiles(location, calls)
   if (isOnDisk) return onDisk
   const hasSegments = (readAnchor(database)?.segment ?? 0) > 0
   return hasSegments && (await onDisk.list().catch(() => [])).length > 0 ? onDisk : inDatabase

@@ -1,0 +1,344 @@
+/**
+ * Opens the components of a member: its data directory, its messenger and its engine, and the services, the client and
+ * the control loops on them. They all run in one thread, which is the application's (assemble-member.ts) or their own
+ * (thread/engine-thread.ts).
+ *
+ * Invariants:
+ * 1. A node takes part in nothing before its identity is durable in its data directory.
+ * 2. The messenger serves requests only between the registration of all handlers and the closing of their components.
+ */
+
+import { BackupService } from '../backup/service.js'
+import { UnavailableError } from '../base/errors.js'
+import { checkMemberVersion } from '../base/protocol.js'
+import { systemRuntime } from '../base/runtime.js'
+import { type Timers, timersOf } from '../base/timers.js'
+import { Rebalancer } from '../cluster/balance/rebalancer.js'
+import { Reconciler } from '../cluster/balance/reconciler.js'
+import { ShardMover } from '../cluster/balance/shard-mover.js'
+import { chooseAddress } from '../cluster/bootstrap/advertised-address.js'
+import { Bootstrapper } from '../cluster/bootstrap/bootstrapper.js'
+import { OwnAddress } from '../cluster/bootstrap/own-address.js'
+import { applyStartupPlan, planStartup, type StartupSettings } from '../cluster/bootstrap/startup.js'
+import { BackgroundChecks } from '../cluster/check/background-checks.js'
+import { CheckState } from '../cluster/check/check-state.js'
+import { RepairService } from '../cluster/check/repair-service.js'
+import { ClusterTimers } from '../cluster/cluster-timers.js'
+import { serveTransfers, transferAllLeadership } from '../cluster/leadership-transfer.js'
+import { MapKeeper, mapKey } from '../cluster/map-keeper.js'
+import { type Controller, Membership } from '../cluster/membership.js'
+import { DigestService } from '../engine/digest/digest-service.js'
+import { Engine } from '../engine/engine.js'
+import type { GroupStatus } from '../engine/group-status.js'
+import { metaGroup } from '../engine/kv/codec/command.js'
+import { type Limits, limitsOf } from '../engine/kv/limits.js'
+import { ExpiryService } from '../engine/service/expiry.js'
+import { KvService } from '../engine/service/kv-service.js'
+import type { DataDirectory } from '../engine/storage/directory/data-directory.js'
+import type { Identity } from '../engine/storage/directory/identity.js'
+import type { FileCalls } from '../engine/storage/log/file-calls.js'
+import { defaultTuning, type EngineTuning } from '../engine/tuning.js'
+import { KvClient } from '../shard/client/kv-client.js'
+import { DirectChannel } from '../shard/client/request-channel.js'
+import { type ClusterMap, protocolVersionOf } from '../shard/map/cluster-map.js'
+import { checkInitialMembers, checkNodeId } from '../shard/map/map-checks.js'
+import { Router } from '../shard/router.js'
+import { statusMethod } from '../status/cluster-status.js'
+import type { Notice, Notices } from '../status/notices.js'
+import { groupHealthMethod } from '../status/remote-groups.js'
+import { Messenger, type Refusal } from '../transport/rpc/messenger.js'
+import type { Transport } from '../transport/transport.js'
+import type { MemberParts } from './health.js'
+import { type Closer, closeInOrder } from './lifecycle.js'
+import { openDataDirectory } from './open-directory.js'
+import type { MemberOptions } from './options.js'
+import {
+  clientSettings,
+  defaultRequestTimeoutMs,
+  describeRefusal,
+  peerAt,
+  recordPeerStates,
+  refreshIntervalMs,
+  watchPeers,
+} from './wiring.js'
+
+/** How long a control loop waits for the latest map. */
+const mapTimeoutMs = 2000
+/** A century counts as forever, and is still a time that a log entry can hold. */
+const maxHistoryKeepMs = 100 * 365 * 24 * 3600_000
+const unknownCluster = new Uint8Array(8)
+
+/** The thread in which a member runs, as the member sees it. */
+export interface MemberEnvironment {
+  readonly notices: Notices
+  /** How the Raft log is written. Default: through the thread pool of Node.js. */
+  readonly logCalls?: FileCalls
+  /** `corruptGroup` is set if only that group's replica has failed. */
+  readonly onFailure: (error: unknown, corruptGroup?: number) => void
+  readonly onStatus: (status: GroupStatus) => void
+  readonly onRefused: (refusal: Refusal) => void
+  readonly whyWaiting: () => string | undefined
+}
+
+/** The options of a member with their defaults applied, and the callbacks through which its components report. */
+interface MemberSettings extends StartupSettings, MemberEnvironment {
+  readonly tuning: EngineTuning
+  /** The timers that the options specify. They apply only when a cluster is bootstrapped. */
+  readonly configuredTimers: Partial<Timers>
+  readonly limits: Limits
+  readonly onWarning: (text: string) => void
+  /** Tells the logger the node's id, which the options may lack. */
+  readonly onNodeId: (nodeId: string) => void
+  readonly onNotice: (level: Notice['level'], text: string) => void
+}
+
+/** The components that have to be opened asynchronously, and what was read from the data directory. */
+interface Resources {
+  readonly directory: DataDirectory
+  readonly messenger: Messenger
+  readonly engine: Engine
+  readonly router: Router
+  readonly timers: ClusterTimers
+  readonly identity: Identity
+  /** Whether the data directory was empty. */
+  readonly isNew: boolean
+}
+
+export interface Member extends Resources, MemberParts {
+  readonly channel: DirectChannel
+  readonly client: KvClient
+  readonly keeper: MapKeeper
+  readonly controllers: readonly Controller[]
+  /** Leaves the cluster and closes every component. Runs all steps, and then rejects with the first failure. */
+  close(): Promise<void>
+}
+
+/**
+ * Opens a member. If it rejects, nothing stays open. The caller registers its own request handlers, and then calls
+ * `messenger.startServing`.
+ */
+export async function openMember(options: MemberOptions, environment: MemberEnvironment): Promise<Member> {
+  const { location, id, runtime = systemRuntime, bootstrap, requestTimeoutMs = defaultRequestTimeoutMs } = options
+  const { notices } = environment
+  let controllers: readonly Controller[] = []
+  notices.nodeId = id ?? ''
+  const member = await openComponents(options, {
+    ...{ ...environment, location, runtime, id, seeds: options.seeds ?? [] },
+    bootstrap: bootstrap === true ? {} : bootstrap || undefined,
+    tuning: tuningOf(options.tuning),
+    configuredTimers: options.tuning ?? {},
+    limits: limitsOf(options.limits),
+    openTimeoutMs: options.openTimeoutMs ?? requestTimeoutMs,
+    onFailure: (error, corruptGroup) => {
+      notices.reportFailure(error, corruptGroup)
+      environment.onFailure(error, corruptGroup)
+    },
+    onStatus: (status) => {
+      for (const controller of controllers) controller.wake()
+      notices.reportLeader(status.group, status.leader)
+      environment.onStatus(status)
+    },
+    onWarning: (text) => notices.report('warn', text),
+    onNodeId: (nodeId) => {
+      notices.nodeId = nodeId
+    },
+    onNotice: (level, text) => notices.report(level, text),
+    onRefused: (refusal) => {
+      notices.report('warn', describeRefusal(refusal))
+      environment.onRefused(refusal)
+    },
+  })
+  controllers = member.controllers
+  const { router, messenger, client, engine } = member
+  recordPeerStates(messenger, router, notices)
+  watchPeers(messenger, router, client)
+  messenger.onPeerState((address, state, nodeId, _reason, isDown) => {
+    const peer = peerAt(router, address, nodeId)
+    if (state === 'lost' && peer !== undefined) engine.host.peerLost(peer, isDown === true)
+  })
+  return member
+}
+
+function tuningOf(overrides: Partial<EngineTuning> | undefined): EngineTuning {
+  const tuning = { ...defaultTuning, ...overrides }
+  return { ...tuning, historyKeepMs: Math.min(tuning.historyKeepMs, maxHistoryKeepMs) }
+}
+
+/** Opens the resources in order and starts the member on them. If a step fails, it closes what it has opened. */
+async function openComponents(options: MemberOptions, settings: MemberSettings): Promise<Member> {
+  const { id, bootstrap, runtime, tuning, onFailure, onStatus } = settings
+  if (id !== undefined) checkNodeId(id)
+  if (bootstrap?.nodes !== undefined) checkInitialMembers(bootstrap.nodes)
+  const ownTimers = timersOf(settings.configuredTimers)
+  const directory = await openDataDirectory(options, {
+    ...settings,
+    cacheBytes: tuning.cacheBytes,
+    createMessenger: (nodeId) => createMessenger(options.transport, nodeId, settings),
+  })
+  directory.onFailure = onFailure
+  const closers: Closer[] = [() => directory.close()]
+  try {
+    const plan = await planStartup(directory, settings, ownTimers)
+    const { nodeId } = plan
+    const messenger = createMessenger(options.transport, nodeId, settings)
+    closers.unshift(() => messenger.close())
+    if (plan.needsNetwork) await messenger.open()
+    const { identity, map } = await applyStartupPlan(plan, directory, messenger, settings, ownTimers)
+    checkMemberVersion(`cluster ${map.clusterId}`, protocolVersionOf(map))
+    messenger.setProtocolVersion(protocolVersionOf(map))
+    if (directory.pendingAdmission()?.kind !== 'founding')
+      messenger.setClusterId(Buffer.from(identity.clusterId, 'hex'))
+    const router = new Router(map)
+    const timers = new ClusterTimers(router, ownTimers)
+    const engine = await Engine.open({
+      ...{ nodeId, runtime, messenger, tuning, timers, onFailure, onStatus },
+      directory,
+      addressOf: (node) => router.addressOf(node),
+      onRepair: (text) => settings.onNotice('info', text),
+    })
+    closers.unshift(() => engine.close())
+    if (!plan.needsNetwork) await messenger.open()
+    const isNew = plan.stored === undefined
+    return startMember({ directory, messenger, engine, router, timers, identity, isNew }, options, settings)
+  } catch (error) {
+    // The reason why opening failed matters more than any failure during cleanup.
+    await closeInOrder(closers).catch(() => {})
+    throw error
+  }
+}
+
+/** Creates the messenger of a member that does not know its cluster id yet. */
+function createMessenger(
+  transport: Transport,
+  nodeId: string,
+  { runtime, onRefused, onNodeId }: MemberSettings,
+): Messenger {
+  onNodeId(nodeId)
+  const messenger: Messenger = new Messenger({
+    ...{ transport, runtime, clusterId: unknownCluster, nodeId, openMethods: ['describe', 'found', 'agree'] },
+    isStarting: true,
+    clientMethods: ['describe', 'introduce', statusMethod, groupHealthMethod],
+    onRefused: (refusal) => {
+      // This is expected: other nodes are in the cluster already, and send to this one before it knows the cluster id.
+      if (refusal.kind === 'not-open' && messenger.clusterId.every((byte) => byte === 0)) return
+      onRefused(refusal)
+    },
+  })
+  messenger.handle('describe', () => {
+    throw new UnavailableError(`Node ${nodeId} is not in a cluster yet`)
+  })
+  return messenger
+}
+
+/** Synchronously builds the remaining components, registers their request handlers, and starts the membership. */
+function startMember(resources: Resources, options: MemberOptions, settings: MemberSettings): Member {
+  const { directory, messenger, engine, router, timers, identity } = resources
+  const { runtime, bootstrap, seeds, limits, tuning, onFailure } = settings
+  const { historyKeepMs, sessionTtlMs, snapshotChunkBytes: chunkBytes } = tuning
+  const { nodeId } = identity
+  const { host } = engine
+  const { ownership } = router
+  const ownAddress = createOwnAddress(resources, settings)
+  const bootstrapper = new Bootstrapper({ ...settings, ...resources, ownAddress })
+  const service = new KvService({
+    ...{ host, messenger, ownership, limits, runtime, historyKeepMs },
+    isCorrupt: (group) => engine.isCorrupt(group),
+  })
+  const backups = new BackupService({ messenger, engine, ownership: router, runtime, chunkBytes })
+  const digests = new DigestService({ ...settings, ...resources, nodeId, ownership })
+  const channel = new DirectChannel({ messenger, router, local: { nodeId, service } })
+  const client = new KvClient({
+    ...clientSettings(options),
+    ...{ runtime, channel, router, limits },
+    onMapStale: () => keeper.refreshSoon(),
+    isPaused: directory.pendingAdmission()?.kind === 'founding',
+    whyWaiting: settings.whyWaiting,
+  })
+  const transactions = { contention: service.contention, recovery: client.recovery }
+  const expiry = new ExpiryService({ runtime, source: host, ownership, sessionTtlMs, transactions })
+  const keeper: MapKeeper = new MapKeeper({
+    ...{ runtime, messenger, router, client, refreshIntervalMs, onFailure },
+    hints: [...(bootstrap?.nodes ?? []).flatMap(({ id, address }) => (id === nodeId ? [] : [address])), ...seeds],
+    self: () => ({ nodeId, directoryId: bootstrapper.identity.directoryId, address: ownAddress.address }),
+    local: () => host.replica(metaGroup)?.readLocal(mapKey),
+    store: (encoded) => directory.storeMap(encoded),
+  })
+  const checkState = new CheckState({
+    ...settings,
+    router,
+    client,
+    readLocal: (key) => host.replica(metaGroup)?.readLocal(key),
+  })
+  const checks = { ...settings, messenger, router, nodeId, state: checkState }
+  new RepairService({ ...checks, engine })
+  const controllers = [
+    ...createControllers(resources, settings, keeper, bootstrapper),
+    new BackgroundChecks({ ...checks, host, intervalMs: options.checkIntervalMs }),
+  ]
+  serveTransfers(messenger, host)
+  const membership = new Membership({
+    ...settings,
+    ...resources,
+    client,
+    keeper,
+    ownAddress,
+    bootstrapper,
+    controllers,
+  })
+  membership.start()
+  const close = async () => {
+    await membership.leave()
+    for (const controller of controllers) controller.close()
+    expiry.close()
+    await closeInOrder([
+      () => transferAllLeadership(host, runtime, 2 * timers.electionTimeoutMs),
+      () => messenger.stopServing(),
+      () => client.close(),
+      () => keeper.close(),
+      () => membership.settled(),
+      () => backups.close(),
+      () => digests.close(),
+      () => engine.close(),
+      () => messenger.close(),
+      () => directory.close(),
+    ])
+  }
+  return { ...resources, channel, client, keeper, checkState, bootstrapper, membership, controllers, close }
+}
+
+function createOwnAddress(resources: Resources, { bootstrap }: MemberSettings): OwnAddress {
+  const { directory, messenger, router, identity, isNew } = resources
+  const listed = bootstrap?.nodes?.find(({ id }) => id === identity.nodeId)?.address
+  const mapped =
+    isNew || directory.pendingAdmission()?.kind === 'founding' ? undefined : router.node(identity.nodeId)?.address
+  const advertised = chooseAddress({ listed, transport: messenger.address }, directory.advertisedAddress(), mapped)
+  return new OwnAddress({ choice: advertised, directory, messenger, map: () => router.map })
+}
+
+/** Creates the control loops that bring replicas, shards and groups into line with the cluster map. */
+function createControllers(
+  { messenger, engine, router, timers, identity }: Resources,
+  { runtime, onWarning }: MemberSettings,
+  keeper: MapKeeper,
+  bootstrapper: Bootstrapper,
+): Controller[] {
+  const { nodeId } = identity
+  const shared = {
+    ...{ runtime, messenger, router, ownership: router.ownership, host: engine.host, intervalMs: refreshIntervalMs },
+    onWarning,
+    refreshMap: () => keeper.latest({ timeoutMs: mapTimeoutMs }),
+    changeMap: (change: (map: ClusterMap) => ClusterMap | null, signal: AbortSignal) =>
+      keeper.change(change, { signal }),
+  }
+  return [
+    new Reconciler({ ...shared, incarnations: engine.incarnations, nodeId, timers }),
+    new ShardMover({ ...shared, load: engine.load }),
+    new Rebalancer({
+      ...shared,
+      // The next step is usually another node's, which would otherwise learn of it only from its next poll.
+      changeMap: (change, signal) => keeper.changeAndAnnounce(change, { signal }),
+      incarnations: engine.incarnations,
+      self: () => ({ nodeId, directoryId: bootstrapper.identity.directoryId }),
+    }),
+  ]
+}

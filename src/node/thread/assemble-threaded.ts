@@ -1,0 +1,162 @@
+/**
+ * Assembles a member whose engine has a thread of its own. The application's thread keeps the KV client, locks, jobs
+ * and administration. Leases and locks are therefore renewed from here, and an application that hangs loses them.
+ *
+ * Invariants:
+ * 1. The node is assembled within the message that says that the member is open, so it misses no later event.
+ * 2. The death of the thread is a failure of the node, and closes the client, so every waiting call settles.
+ */
+import { messageOf } from '../../base/errors.js'
+import { systemRuntime as runtime } from '../../base/runtime.js'
+import { CheckState } from '../../cluster/check/check-state.js'
+import { limitsOf } from '../../engine/kv/limits.js'
+import { reportProgress } from '../../engine/storage/directory/upgrade.js'
+import { KvClient } from '../../shard/client/kv-client.js'
+import { Router } from '../../shard/router.js'
+import { publishTo } from '../../status/notices.js'
+import type { Refusal } from '../../transport/rpc/messenger.js'
+import { assembleNode, taskSettings } from '../assemble.js'
+import { emitSafely, keepAlive } from '../lifecycle.js'
+import type { Node } from '../node.js'
+import type { MemberOptions } from '../options.js'
+import { clientSettings, watchPeers } from '../wiring.js'
+import { restoreError } from './cloned-errors.js'
+import { EngineThread, queryTimeoutMs } from './engine-thread.js'
+import type { Opened, Routes } from './messages.js'
+import { channelProxy, checkStateProxy, mapEditorProxy, messengerProxy } from './proxies.js'
+import { ThreadedHealth } from './threaded-health.js'
+
+/**
+ * Opens a member with a portable transport. If the thread cannot be started or cannot load its modules, it resolves to
+ * the reason, and nothing has been touched. If it rejects, nothing stays open.
+ */
+export async function openOnThread(options: MemberOptions): Promise<Node | string> {
+  let thread: EngineThread
+  try {
+    thread = new EngineThread(options)
+  } catch (error) {
+    return messageOf(error)
+  }
+  let isLoaded = false
+  try {
+    return await new Promise<Node>((resolve, reject) => {
+      thread.onDeath = reject
+      thread.link.serve({
+        loaded: () => {
+          isLoaded = true
+        },
+        notice: publishTo(options.logger),
+        upgradeProgress: (progress) => reportProgress(options.onUpgrade, progress),
+        failedToOpen: (error) => reject(restoreError(error)),
+        opened: (opened) => {
+          try {
+            resolve(assemble(thread, opened, options))
+          } catch (error) {
+            closeEngine(thread).then(
+              () => reject(error),
+              () => reject(error),
+            )
+          }
+        },
+      })
+    })
+  } catch (error) {
+    await thread.stop()
+    if (isLoaded) throw error
+    return messageOf((error as Error).cause ?? error)
+  }
+}
+
+function assemble(thread: EngineThread, { address, location, map, snapshot }: Opened, options: MemberOptions): Node {
+  const { link } = thread
+  const { id, state } = snapshot.facts
+  const router = new Router(map)
+  let isBootstrapping = state === 'founding'
+  let routesSequence = 0
+  const onRoutes = ({ map, addresses, sequence }: Routes) => {
+    if (sequence <= routesSequence) return
+    routesSequence = sequence
+    // A node that is bootstrapping may find that it belongs to another cluster than it had assumed.
+    if (map !== undefined && isBootstrapping) router.replace(map)
+    else if (map !== undefined) router.update(map)
+    router.addressBook = addresses
+  }
+  onRoutes(snapshot.routes)
+  const onRefused = (refusal: Refusal) => emitSafely(() => node.emit('refused', refusal))
+  const client: KvClient = new KvClient({
+    ...{ ...clientSettings(options), runtime, router, limits: limitsOf(options.limits), isPaused: isBootstrapping },
+    channel: channelProxy(thread, id, (refusal) => {
+      link.offer('reportRefusal', refusal)
+      onRefused(refusal)
+    }),
+    onMapStale: () => link.offer('refreshMap'),
+    whyWaiting: () => health.whyWaiting(),
+  })
+  const messenger = messengerProxy(link, address)
+  watchPeers(messenger, router, client)
+  let health!: ThreadedHealth
+  let releaseProcess = () => {}
+  const ownChecks = new CheckState({ runtime, router, client, readLocal: () => undefined, onNotice: () => {} })
+  const node: Node = assembleNode(
+    {
+      ...{ id, runtime, router, messenger, client, tasks: taskSettings(options, location) },
+      keeper: mapEditorProxy(link),
+      checkState: checkStateProxy(link, ownChecks),
+      createHealth: (runningJobs) => {
+        link.serve({ runningJobs })
+        health = new ThreadedHealth({ link, router, snapshot, runningJobs, onRoutes })
+        return health
+      },
+      closers: [
+        () => closeEngine(thread, health),
+        () => client.close(),
+        () => thread.stop(),
+        // The copy is closed already. An application that wraps `close` still expects the call.
+        () => options.transport.close(),
+        () => releaseProcess(),
+      ],
+    },
+    options,
+  )
+  link.serve({
+    routes: onRoutes,
+    released: () => {
+      isBootstrapping = false
+      client.release()
+    },
+    failure: (error, corruptGroup) => node.fail(restoreError(error), corruptGroup),
+    status: (status) => emitSafely(() => node.emit('status', status)),
+    refused: onRefused,
+  })
+  thread.onDeath = (error) => {
+    health.recordDeath(error, publishTo(options.logger))
+    client.close(error)
+    node.fail(error)
+  }
+  thread.setOpen(address)
+  // A peer may send a request as soon as `openNode` has resolved.
+  link.notify('startServing')
+  link.query('settle', queryTimeoutMs)
+  releaseProcess = keepAlive(runtime)
+  return node
+}
+
+/** Resolves when the engine has closed its member, or at once if its thread is dead. Rejects if closing fails. */
+function closeEngine(thread: EngineThread, health?: ThreadedHealth): Promise<void> {
+  return new Promise((resolve, reject) => {
+    if (thread.isDead) return resolve()
+    const { onDeath, link } = thread
+    thread.onDeath = (error) => {
+      onDeath(error)
+      reject(error)
+    }
+    link.serve({
+      closed: (snapshot, error) => {
+        health?.adopt(snapshot)
+        if (error === null) resolve()
+        else reject(restoreError(error))
+      },
+    })
+    link.notify('close')
+  })
+}

@@ -1,0 +1,68 @@
+/**
+ * The entry point of the engine's thread. It builds the transport and opens the member (../member.ts), which
+ * engine-service.ts then serves to the application's thread.
+ *
+ * Invariant: the data directory is not touched before `loaded` is sent. Until then the application's thread may give up
+ * on this thread, and open the member itself.
+ */
+import { setDefaultResultOrder } from 'node:dns'
+import { setDefaultAutoSelectFamily } from 'node:net'
+import { parentPort, workerData } from 'node:worker_threads'
+import { LogThread } from '../../engine/storage/log/log-thread.js'
+import { loadAdapter } from '../../transport/module.js'
+import { shareCounters } from '../../transport/tcp/shared-state.js'
+import { type TcpTransport, tcp } from '../../transport/tcp.js'
+import type { Transport } from '../../transport/transport.js'
+import { cloneError } from './cloned-errors.js'
+import { EngineService } from './engine-service.js'
+import { Link } from './link.js'
+import type { ApplicationLink, ThreadData } from './messages.js'
+
+const { options, transport: recipe, answers, memory, network } = workerData as ThreadData
+const link: ApplicationLink = new Link({ side: 'engine', port: parentPort!, answers, memory })
+
+setDefaultResultOrder(network.resultOrder)
+setDefaultAutoSelectFamily(network.autoSelectFamily)
+// The application listens for warnings in its own thread, which also prints them.
+process.removeAllListeners('warning').on('warning', (warning) => link.offer('warning', cloneError(warning)))
+
+async function buildTransport(): Promise<Transport> {
+  if (recipe.kind === 'module') return loadAdapter(recipe.url, recipe.options)
+  const transport = tcp({ ...recipe.options, onRefused: (...args) => link.offer('connectionRefused', ...args) })
+  shareCounters(transport.counters, recipe.counters)
+  return transport
+}
+
+const logThread = new LogThread()
+const transport = await buildTransport()
+let isRelaying = false
+/** An application that replaces `send` of its handle, to inject faults for example, must see the node's frames. */
+const relayingTransport: Transport = {
+  get address() {
+    return transport.address
+  },
+  maxFrameBytes: transport.maxFrameBytes,
+  open: (onFrame, use) => transport.open(onFrame, use),
+  send: (to, frame) => (isRelaying ? link.offer('relayFrame', to, frame) : transport.send(to, frame)),
+  close: () => transport.close(),
+  onPeerState: (handler) => transport.onPeerState?.(handler),
+  certificates: () => transport.certificates?.() ?? [],
+}
+await logThread.started()
+
+link.serve({
+  settle: () => {},
+  secure: (security) => (transport as TcpTransport).secure(security),
+  sendFrame: (to, frame) => transport.send(to, frame),
+  relayFrames: (isOn) => {
+    isRelaying = isOn
+  },
+  closeTransport: () => transport.close(),
+})
+parentPort!.on('message', (batch) => link.receive(batch))
+link.notify('loaded')
+link.flush()
+
+await new EngineService(link)
+  .open({ ...options, transport: relayingTransport }, logThread)
+  .catch((error: unknown) => link.notify('failedToOpen', cloneError(error)))

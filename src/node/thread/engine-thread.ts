@@ -1,0 +1,161 @@
+/**
+ * EngineThread starts and ends the engine's thread of one member, from the application's thread. While the thread runs,
+ * the application's transport object is the handle on the transport inside it.
+ *
+ * Invariant: however the thread ends, the link is closed, so every call that waits for the thread settles.
+ */
+import { getDefaultResultOrder } from 'node:dns'
+import { getDefaultAutoSelectFamily } from 'node:net'
+import { resolve } from 'node:path'
+import { MessageChannel, Worker, type WorkerOptions } from 'node:worker_threads'
+import { notify } from '../../base/background.js'
+import { ClosedError, messageOf, QuorateError } from '../../base/errors.js'
+import { type Cancel, systemRuntime } from '../../base/runtime.js'
+import { attachCopy, type TransportHandle } from '../../transport/portable.js'
+import { transportsInUse } from '../../transport/rpc/messenger.js'
+import type { Address, Transport } from '../../transport/transport.js'
+import type { MemberOptions } from '../options.js'
+import { restoreError } from './cloned-errors.js'
+import { Link, linkMemoryBytes } from './link.js'
+import type { EngineLink, EngineOptions, ThreadData } from './messages.js'
+
+/** The longest time for which a synchronous call, such as `status`, blocks the application while the engine is busy. */
+export const queryTimeoutMs = 1000
+/** The interval at which the application's transport object is checked for a replaced `send`. */
+const patchPollMs = 250
+/** Matches the options of Node.js that run a module before the program, with their value. */
+const preloads = /(?:^|\s)(?:-r|--require|--import|--loader|--experimental-loader)(?:=|\s+)(?:"(?:\\.|[^"])*"|\S+)/g
+
+export class EngineThread {
+  readonly link: EngineLink
+  /** Called if the thread ends without `stop`. The link is closed by then. */
+  onDeath: (error: QuorateError) => void = () => {}
+  /** Whether the thread has ended without `stop`. */
+  isDead = false
+  readonly #worker: Worker
+  readonly #transport: Transport
+  readonly #originalSend: Transport['send']
+  readonly #handle: TransportHandle
+  #isOpen = false
+  #isRelaying = false
+  #cancelPoll: Cancel | undefined
+  #stopping: Promise<void> | undefined
+
+  /** Throws if no thread can be started. The transport must be portable. */
+  constructor(options: MemberOptions) {
+    const { port1: answers, port2: threadAnswers } = new MessageChannel()
+    const memory = new SharedArrayBuffer(linkMemoryBytes)
+    const port = { postMessage: (batch: unknown, transfer: ArrayBuffer[]) => this.#worker.postMessage(batch, transfer) }
+    const link: EngineLink = new Link({ side: 'application', port, answers, memory })
+    this.link = link
+    this.#transport = options.transport
+    this.#originalSend = options.transport.send
+    this.#handle = attachCopy(options.transport, {
+      send: (to, frame) => link.offer('sendFrame', to, frame),
+      secure: (security) => {
+        link.notify('secure', security)
+        if (this.#isOpen) link.query('settle', queryTimeoutMs)
+      },
+      // A thread that has ended has no sockets left.
+      close: () =>
+        link
+          .call('closeTransport', [])
+          .catch((error) => (error instanceof ClosedError ? undefined : Promise.reject(error))),
+    })
+    try {
+      const network = { resultOrder: getDefaultResultOrder(), autoSelectFamily: getDefaultAutoSelectFamily() }
+      const { recipe } = this.#handle
+      const data = { options: engineOptionsOf(options), transport: recipe, answers: threadAnswers, memory, network }
+      this.#worker = startWorker(data as ThreadData)
+    } catch (error) {
+      this.#handle.detach()
+      answers.close()
+      throw error
+    }
+    transportsInUse.add(this.#transport)
+    link.serve({
+      warning: (warning) => process.emitWarning(restoreError(warning) as Error),
+      connectionRefused: (...args) => notify(() => this.#handle.onRefused?.(...args)),
+      relayFrame: (to, frame) => this.#transport.send(to, frame),
+    })
+    this.#worker.on('message', (batch) => link.receive(batch))
+    let cause: unknown
+    this.#worker.on('error', (error) => (cause ??= error))
+    this.#worker.on('exit', (code) => {
+      if (this.#stopping !== undefined) return
+      this.isDead = true
+      const reason = cause === undefined ? `it exited with code ${code}` : messageOf(cause)
+      const error = new QuorateError('THREAD_FAILED', `The engine's thread has ended: ${reason}`, false, { cause })
+      link.close(new ClosedError('The node has stopped serving after a failure', { cause: error }))
+      this.onDeath(error)
+    })
+  }
+
+  /** Called when the member is open, with the address of its transport. */
+  setOpen(address: Address): void {
+    this.#isOpen = true
+    this.#handle.setAddress(address)
+    const poll = () => {
+      this.followPatches()
+      this.#cancelPoll = systemRuntime.schedule(patchPollMs, poll)
+    }
+    poll()
+  }
+
+  /** Sends the node's frames through the application's transport object for as long as its `send` is replaced. */
+  followPatches(): void {
+    if ((this.#transport.send !== this.#originalSend) === this.#isRelaying) return
+    this.#isRelaying = !this.#isRelaying
+    this.link.notify('relayFrames', this.#isRelaying)
+  }
+
+  /** Ends the thread, and gives the transport back to the application. Idempotent. */
+  stop(): Promise<void> {
+    this.#stopping ??= this.#stop()
+    return this.#stopping
+  }
+
+  async #stop(): Promise<void> {
+    this.#cancelPoll?.()
+    this.link.close(new ClosedError('The node is closed'))
+    await this.#worker.terminate()
+    this.#handle.detach()
+    transportsInUse.delete(this.#transport)
+  }
+}
+
+function engineOptionsOf(options: MemberOptions): EngineOptions {
+  const { transport: _, logger, runtime, openDatabase, onUpgrade, jobs, locks, ...plain } = options
+  const { location, bootstrap } = plain
+  // Structured cloning would drop the inherited fields of a node, and fail on its methods.
+  const nodes =
+    typeof bootstrap === 'object' && bootstrap.nodes?.map((node) => ({ id: node?.id, address: node?.address }))
+  return {
+    ...plain,
+    // The application may change its working directory before the thread has started.
+    location: location && resolve(location),
+    ...(nodes && { bootstrap: { ...(bootstrap as object), nodes } }),
+  }
+}
+
+function startWorker(data: ThreadData): Worker {
+  const entry = new URL('./engine-main.js', import.meta.url)
+  // A file as the entry point would conflict with an inherited `--input-type`. The rejection must end the thread even
+  // under `--unhandled-rejections=warn`.
+  const program = `import(${JSON.stringify(entry)}).catch((error) => setImmediate(() => { throw error }))`
+  return new Worker(program, {
+    ...{ eval: true, name: 'quorate engine', workerData: data, transferList: [data.answers] },
+    ...(data.transport.kind === 'tcp' && withoutPreloads()),
+  })
+}
+
+/**
+ * Keeps the application's preloaded modules, such as a tracer that opens a port, from running a second time. An
+ * application's own adapter may need them as its loader, and so does every import under Yarn's Plug'n'Play.
+ */
+function withoutPreloads(): WorkerOptions {
+  const { NODE_OPTIONS = '' } = process.env
+  const hasPreloads = [NODE_OPTIONS, process.execArgv.join(' ')].some((text) => text.search(preloads) >= 0)
+  if (!hasPreloads || process.versions.pnp !== undefined) return {}
+  return { execArgv: [], env: { ...process.env, NODE_OPTIONS: NODE_OPTIONS.replace(preloads, '') } }
+}

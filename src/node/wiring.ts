@@ -1,0 +1,58 @@
+/**
+ * The settings and listeners that the key-value layers of members, clients and local stores share. It imports neither
+ * locks nor jobs, so that an engine's thread does not load them.
+ */
+
+import type { KvClient } from '../shard/client/kv-client.js'
+import type { Router } from '../shard/router.js'
+import type { Notices } from '../status/notices.js'
+import type { Refusal, RequestMessenger } from '../transport/rpc/messenger.js'
+import type { Address } from '../transport/transport.js'
+import type { CommonOptions } from './options.js'
+
+/** The default of the option `requestTimeoutMs`. */
+export const defaultRequestTimeoutMs = 10_000
+/** How often a node checks for a newer cluster map, and reconciles its groups. */
+export const refreshIntervalMs = 1000
+
+/** The timeouts and queue limits of a `KvClient`. */
+export function clientSettings(options: Pick<CommonOptions, 'requestTimeoutMs' | 'attemptTimeoutMs' | 'tuning'>) {
+  const { requestTimeoutMs = defaultRequestTimeoutMs, attemptTimeoutMs = 1000, tuning } = options
+  return {
+    requestTimeoutMs,
+    attemptTimeoutMs,
+    sessionTtlMs: tuning?.sessionTtlMs,
+    maxWaitingOperations: 100_000,
+    maxWaitingBytes: 64 * 1024 * 1024,
+  }
+}
+
+export function describeRefusal({ kind, from, detail }: Refusal): string {
+  return `${kind}, ${from}: ${detail}`
+}
+
+/** Passes lost and restored connections on to the log and the router. */
+export function recordPeerStates(messenger: RequestMessenger, router: Router, notices: Notices): void {
+  messenger.onPeerState?.((address, state, nodeId, reason) => {
+    const peer = peerAt(router, address, nodeId)
+    if (peer === undefined) return
+    if (state !== 'lost') return notices.reportConnected(peer, address)
+    notices.reportDisconnected(peer, address, reason)
+    router.recordLoss(peer, address)
+  })
+}
+
+/** Passes lost and restored connections on to a client, which then retries elsewhere without waiting for a timeout. */
+export function watchPeers(messenger: RequestMessenger, router: Router, client: KvClient): void {
+  messenger.onPeerState?.((address, state, nodeId, reason) => {
+    const peer = peerAt(router, address, nodeId)
+    if (peer === undefined) return
+    if (state === 'lost') client.onPeerLost(peer, `${address}: ${reason ?? 'the connection was lost'}`)
+    else client.onPeerConnected(peer)
+  })
+}
+
+/** Identifies the node at an address: by the router's addresses, or else by the id that the peer sent. */
+export function peerAt(router: Router, address: Address, nodeId: string): string | undefined {
+  return router.nodeAt(address) ?? router.node(nodeId)?.id
+}

@@ -1,0 +1,62 @@
+/**
+ * A portable transport can be rebuilt in another thread. The object that the application holds then becomes a handle
+ * on that copy. `tcp()` and `transportFromModule()` are portable; an adapter object is not, because its code and state
+ * cannot cross threads.
+ *
+ * Invariant: a transport is portable only while its methods are the package's own. A copy would lack any other.
+ */
+import type { TcpSecurity } from './tcp/credentials.js'
+import type { TcpOptions } from './tcp/options.js'
+import type { Address, Transport } from './transport.js'
+
+/** Plain data from which another thread builds the transport. */
+export type TransportRecipe =
+  | { readonly kind: 'tcp'; readonly options: TcpOptions; readonly counters: SharedArrayBuffer }
+  | { readonly kind: 'module'; readonly url: string; readonly options: unknown }
+
+/** The copy of a transport, as its handle reaches it. */
+export interface TransportCopy {
+  send(to: Address, frame: Uint8Array): void
+  secure(security: TcpSecurity): void
+  close(): Promise<void>
+}
+
+/** A transport while it is the handle on a copy. */
+export interface TransportHandle {
+  readonly recipe: TransportRecipe
+  setAddress(address: Address): void
+  /** Calls the application's `onRefused`. */
+  readonly onRefused?: TcpOptions['onRefused']
+  /** Makes the transport work by itself again. */
+  detach(): void
+}
+
+interface Portable {
+  readonly prototype: object
+  /** The members of the class, as they were before any application could replace one. */
+  readonly members: PropertyDescriptorMap
+  /** Whether the transport's options and state allow a copy. */
+  canCopy(): boolean
+  attach(copy: TransportCopy): TransportHandle
+}
+
+const portables = new WeakMap<Transport, Portable>()
+
+export function markPortable(transport: Transport, portable: Portable): void {
+  portables.set(transport, portable)
+}
+
+export function isPortable(transport: Transport): boolean {
+  const portable = portables.get(transport)
+  if (portable === undefined || Object.getPrototypeOf(transport) !== portable.prototype) return false
+  const isOriginal = ([name, { value, get }]: [string, PropertyDescriptor]) => {
+    const current = Object.getOwnPropertyDescriptor(portable.prototype, name)
+    return !Object.hasOwn(transport, name) && current?.value === value && current?.get === get
+  }
+  return Object.entries(portable.members).every(isOriginal) && portable.canCopy()
+}
+
+/** Turns a portable transport into the handle on a copy. */
+export function attachCopy(transport: Transport, copy: TransportCopy): TransportHandle {
+  return portables.get(transport)!.attach(copy)
+}
