@@ -1,4 +1,5 @@
 /** TestCluster runs several nodes in this process, with real LevelDB directories and real sockets on loopback. */
+
 import { mkdtemp, rm } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -10,6 +11,7 @@ import { tcp } from '../../src/transport/tcp.js'
 import { until } from './conditions.js'
 import { freePorts } from './directories.js'
 import { checkRecorded, recordNode } from './recorded.js'
+import { usualThreadMode } from './thread-mode.js'
 
 /** Generous, so that requests that must succeed do not time out on a slow machine. */
 const requestTimeoutMs = 40_000
@@ -73,6 +75,7 @@ export class TestCluster {
     const transport = this.network?.transport(address) ?? tcp({ listen: address })
     const node = await openNode({
       ...{ id, location, bootstrap: this.bootstrap, transport, requestTimeoutMs },
+      ...usualThreadMode,
       ...options,
     })
     this.nodes.set(id, node)

@@ -2,12 +2,14 @@
  * Site starts nodes the way deployment scripts do, each with a data directory, an id and an address that the test can
  * change freely. It uses real LevelDB directories and real sockets.
  */
+
 import { rm } from 'node:fs/promises'
 import { join } from 'node:path'
 import { type ClusterNode, type MemberOptions, type Node, openNode } from '../../src/index.js'
 import type { Refusal } from '../../src/transport/rpc/messenger.js'
 import { tcp } from '../../src/transport/tcp.js'
 import { freePorts, withTempDirectory } from './directories.js'
+import { usualThreadMode } from './thread-mode.js'
 
 export class Site {
   readonly directory: string
@@ -41,7 +43,14 @@ export class Site {
 
   async open(id: string, options: Partial<MemberOptions> = {}): Promise<Node> {
     const transport = tcp({ listen: this.address(id) })
-    const node = await openNode({ id, location: this.location(id), transport, requestTimeoutMs: 20_000, ...options })
+    const node = await openNode({
+      id,
+      location: this.location(id),
+      transport,
+      requestTimeoutMs: 20_000,
+      ...usualThreadMode,
+      ...options,
+    })
     this.nodes.set(id, node)
     node.on('refused', (refusal) => this.refusals.push(refusal))
     // A failure during opening was emitted before a listener could be attached.

@@ -1,7 +1,9 @@
 /** Runs the conformance suite for third-party transports against this package's own transports. */
+import { transportFromModule } from '../../src/index.js'
 import { transportSuite } from '../../src/testing/transport-suite.js'
 import { MemoryNetwork } from '../../src/transport/memory.js'
-import { tcp } from '../../src/transport/tcp.js'
+import { type TcpOptions, tcp } from '../../src/transport/tcp.js'
+import { controlledModule } from '../node/thread/controlled-transport.js'
 
 const maxQueueBytes = 8 * 1024 * 1024
 
@@ -19,9 +21,10 @@ transportSuite({
 
 const secured = { secret: 'a secret of at least 32 characters' }
 
-for (const [name, security] of [
-  ['tcp', {}],
-  ['tcp with a secret', secured],
+for (const [name, create] of [
+  ['tcp', tcp],
+  ['tcp with a secret', (options: TcpOptions) => tcp({ ...options, ...secured })],
+  ['tcp from a module', (options: TcpOptions) => transportFromModule(controlledModule, options)],
 ] as const)
   transportSuite({
     describe,
@@ -29,8 +32,8 @@ for (const [name, security] of [
     name,
     manifest: { dialOnly: true, peerStates: true, lossless: true },
     create: () => ({
-      listener: (address) => tcp({ listen: address ?? '127.0.0.1:0', maxQueueBytes, ...security }),
-      dialOnly: () => tcp({ maxQueueBytes, ...security }),
+      listener: (address) => create({ listen: address ?? '127.0.0.1:0', maxQueueBytes }),
+      dialOnly: () => create({ maxQueueBytes }),
       maxQueueBytes,
       nowhere: '127.0.0.1:1',
     }),

@@ -4,13 +4,15 @@
  *
  * Invariant: however the thread ends, the link is closed, so every call that waits for the thread settles.
  */
+
 import { getDefaultResultOrder } from 'node:dns'
 import { getDefaultAutoSelectFamily } from 'node:net'
 import { resolve } from 'node:path'
-import { MessageChannel, Worker, type WorkerOptions } from 'node:worker_threads'
+import { MessageChannel, type Worker } from 'node:worker_threads'
 import { notify } from '../../base/background.js'
 import { ClosedError, messageOf, QuorateError } from '../../base/errors.js'
 import { type Cancel, systemRuntime } from '../../base/runtime.js'
+import { startThread } from '../../base/threads.js'
 import { attachCopy, type TransportHandle } from '../../transport/portable.js'
 import { transportsInUse } from '../../transport/rpc/messenger.js'
 import type { Address, Transport } from '../../transport/transport.js'
@@ -23,8 +25,6 @@ import type { EngineLink, EngineOptions, ThreadData } from './messages.js'
 export const queryTimeoutMs = 1000
 /** The interval at which the application's transport object is checked for a replaced `send`. */
 const patchPollMs = 250
-/** Matches the options of Node.js that run a module before the program, with their value. */
-const preloads = /(?:^|\s)(?:-r|--require|--import|--loader|--experimental-loader)(?:=|\s+)(?:"(?:\\.|[^"])*"|\S+)/g
 
 export class EngineThread {
   readonly link: EngineLink
@@ -66,7 +66,11 @@ export class EngineThread {
       const network = { resultOrder: getDefaultResultOrder(), autoSelectFamily: getDefaultAutoSelectFamily() }
       const { recipe } = this.#handle
       const data = { options: engineOptionsOf(options), transport: recipe, answers: threadAnswers, memory, network }
-      this.#worker = startWorker(data as ThreadData)
+      this.#worker = startThread(
+        new URL('./engine-main.js', import.meta.url),
+        { name: 'quorate engine', workerData: data as ThreadData, transferList: [threadAnswers] },
+        recipe.kind === 'module',
+      )
     } catch (error) {
       this.#handle.detach()
       answers.close()
@@ -136,26 +140,4 @@ function engineOptionsOf(options: MemberOptions): EngineOptions {
     location: location && resolve(location),
     ...(nodes && { bootstrap: { ...(bootstrap as object), nodes } }),
   }
-}
-
-function startWorker(data: ThreadData): Worker {
-  const entry = new URL('./engine-main.js', import.meta.url)
-  // A file as the entry point would conflict with an inherited `--input-type`. The rejection must end the thread even
-  // under `--unhandled-rejections=warn`.
-  const program = `import(${JSON.stringify(entry)}).catch((error) => setImmediate(() => { throw error }))`
-  return new Worker(program, {
-    ...{ eval: true, name: 'quorate engine', workerData: data, transferList: [data.answers] },
-    ...(data.transport.kind === 'tcp' && withoutPreloads()),
-  })
-}
-
-/**
- * Keeps the application's preloaded modules, such as a tracer that opens a port, from running a second time. An
- * application's own adapter may need them as its loader, and so does every import under Yarn's Plug'n'Play.
- */
-function withoutPreloads(): WorkerOptions {
-  const { NODE_OPTIONS = '' } = process.env
-  const hasPreloads = [NODE_OPTIONS, process.execArgv.join(' ')].some((text) => text.search(preloads) >= 0)
-  if (!hasPreloads || process.versions.pnp !== undefined) return {}
-  return { execArgv: [], env: { ...process.env, NODE_OPTIONS: NODE_OPTIONS.replace(preloads, '') } }
 }

@@ -57,7 +57,7 @@ describe('a node that is starting or closing', () => {
           return close.call(this).then(() => closing.pass())
         }
       })
-      const opening = site.open('b', { seeds: [site.address('a')] })
+      const opening = site.open('b', { seeds: [site.address('a')], thread: false })
       try {
         await caller.open()
         await until(() => starting.isReached)

@@ -1,4 +1,7 @@
-/** Runs the shared key-value test suite against a real cluster of three nodes over TCP. */
+/**
+ * Runs the shared key-value test suite against a real cluster of three nodes over TCP, whose engines have threads of
+ * their own, and against one over a network in memory, whose engines run in the calling thread.
+ */
 import { maxResultBytes } from '../../../src/engine/kv/codec/transaction.js'
 import { defaultLimits } from '../../../src/engine/kv/limits.js'
 import type { Node } from '../../../src/index.js'
@@ -10,7 +13,9 @@ describe('three nodes over TCP', () => {
   let cluster: TestCluster
   let client: Node
   before(async () => {
-    cluster = await TestCluster.open(3, { node: { tuning: { historyBytes: 400_000, flushAfterMs: 100 } } })
+    cluster = await TestCluster.open(3, {
+      node: { thread: true, tuning: { historyBytes: 400_000, flushAfterMs: 100 } },
+    })
     client = await cluster.openClient()
   })
   after(async () => {
@@ -21,11 +26,11 @@ describe('three nodes over TCP', () => {
   kvSuite({
     describe,
     it,
-    name: 'a client of a cluster over TCP',
+    name: 'a member on a thread of its own, and a client, over TCP',
     manifest: { manyClients: true, cut: false, boundedHistory: true, store: true },
     create: () => ({
-      kv: client.kv,
-      another: async () => cluster.nodes.get('n1')!.kv,
+      kv: cluster.nodes.get('n1')!.kv,
+      another: async () => client.kv,
       ...defaultLimits,
       maxResultBytes,
     }),

@@ -19,7 +19,8 @@ import { quickTimers } from '../../support/timers.js'
 import { collect, failureOf, gate, text } from './support.js'
 
 const shards = 6
-const tuning = { ...quickTimers, compactLogEntries: 20, flushAfterMs: 20 }
+/** The replaced methods exist only in this thread. */
+const node = { tuning: { ...quickTimers, compactLogEntries: 20, flushAfterMs: 20 }, thread: false }
 
 describe('an interrupted transaction', () => {
   const seams = new Seams()
@@ -77,7 +78,7 @@ describe('an interrupted transaction', () => {
           return send.call(this, shard, step, options)
         },
     )
-    cluster = await TestCluster.open(3, { bootstrap: { groups: 2, shards }, node: { tuning } })
+    cluster = await TestCluster.open(3, { bootstrap: { groups: 2, shards }, node })
     client = await cluster.openClient()
     kv = client.kv
   })
@@ -310,13 +311,13 @@ describe('an interrupted transaction', () => {
       )
     for (let round = 0; round < 100; round++) await Promise.all([kv.put(`${home} filler`, ''), kv.put(neighbor, '')])
     const target = indexOn('n1')
-    await cluster.start('n3', { tuning })
+    await cluster.start('n3', node)
     await until(() => indexOn('n3') >= target)
     for (const group of [1, 2]) await client.cluster.transfer(group, 'n3')
     const afterSnapshot = await blocked(() => valuesIn(kv))
     const ids = [...cluster.nodes.keys()]
     await Promise.all(ids.map((id) => cluster.stop(id)))
-    await Promise.all(ids.map((id) => cluster.start(id, { tuning })))
+    await Promise.all(ids.map((id) => cluster.start(id, node)))
     const afterRestart = await blocked(() => valuesIn(kv))
     isRecoveryHeld = false
     expect([await afterSnapshot.result, await afterRestart.result].flat()).to.deep.equal(['new', 'new', 'new', 'new'])

@@ -1,4 +1,5 @@
 /** Tests the permissions of restricted clients in a cluster, and the rotation of a running cluster's secret. */
+
 import { PassThrough, Readable } from 'node:stream'
 import { buffer } from 'node:stream/consumers'
 import { expect } from 'chai'
@@ -15,6 +16,7 @@ import { type TcpSecurity, type TcpTransport, tcp } from '../../../src/transport
 import { TestCluster } from '../../support/cluster.js'
 import { withTempDirectory } from '../../support/directories.js'
 import { withSite } from '../../support/site.js'
+import { threadModes } from '../../support/thread-mode.js'
 
 const secret = 'the secret of all nodes, of 32 characters'
 const readerSecret = 'the secret of who only reads, 32 characters'
@@ -231,68 +233,70 @@ describe('clients with rights of their own', () => {
   })
 })
 
-describe('a cluster at work', () => {
-  it('gets a secret, and another one, without a write that fails', async () => {
-    const transports = new Map<string, TcpTransport>()
-    const cluster = await TestCluster.open(3, {
-      transport: (listen) => {
-        const transport = tcp({ listen })
-        transports.set(listen, transport)
-        return transport
-      },
-    })
-    const clientTransport = tcp()
-    let client: Node | undefined
-    try {
-      client = await cluster.openClient({ transport: clientTransport })
-      const writers = [client, ...cluster.nodes.values()]
-      let isFinished = false
-      let writes = 0
-      const writing = Promise.all(
-        writers.map(async ({ kv }, writer) => {
-          while (!isFinished) {
-            await kv.put(`key ${writer}`, 'value')
-            writes++
+for (const thread of threadModes)
+  describe(`a cluster at work with thread: ${thread}`, () => {
+    it('gets a secret, and another one, without a write that fails', async () => {
+      const transports = new Map<string, TcpTransport>()
+      const cluster = await TestCluster.open(3, {
+        node: { thread },
+        transport: (listen) => {
+          const transport = tcp({ listen })
+          transports.set(listen, transport)
+          return transport
+        },
+      })
+      const clientTransport = tcp()
+      let client: Node | undefined
+      try {
+        client = await cluster.openClient({ transport: clientTransport })
+        const writers = [client, ...cluster.nodes.values()]
+        let isFinished = false
+        let writes = 0
+        const writing = Promise.all(
+          writers.map(async ({ kv }, writer) => {
+            while (!isFinished) {
+              await kv.put(`key ${writer}`, 'value')
+              writes++
+            }
+          }),
+        )
+        const next = 'the next secret of all nodes, 32 characters'
+        const steps: TcpSecurity[] = [
+          { secret, insecureAllowPlain: true },
+          { secret },
+          { secret: [next, secret] },
+          { secret: next },
+        ]
+        for (const step of steps)
+          for (const transport of [...transports.values(), clientTransport]) {
+            transport.secure(step)
+            const before = writes
+            while (writes < before + 20) await Promise.race([writing, new Promise((resolve) => setImmediate(resolve))])
           }
-        }),
-      )
-      const next = 'the next secret of all nodes, 32 characters'
-      const steps: TcpSecurity[] = [
-        { secret, insecureAllowPlain: true },
-        { secret },
-        { secret: [next, secret] },
-        { secret: next },
-      ]
-      for (const step of steps)
-        for (const transport of [...transports.values(), clientTransport]) {
-          transport.secure(step)
-          const before = writes
-          while (writes < before + 20) await Promise.race([writing, new Promise((resolve) => setImmediate(resolve))])
-        }
-      isFinished = true
-      await writing
-      const late = cluster.openClient({ transport: tcp({ secret }), openTimeoutMs: 5000 })
-      expect(await codeOf(() => late)).to.equal('UNAUTHENTICATED')
-    } finally {
-      await client?.close()
-      await cluster.close()
-    }
-  })
+        isFinished = true
+        await writing
+        const late = cluster.openClient({ transport: tcp({ secret }), openTimeoutMs: 5000 })
+        expect(await codeOf(() => late)).to.equal('UNAUTHENTICATED')
+      } finally {
+        await client?.close()
+        await cluster.close()
+      }
+    })
 
-  it('ends the watch of a client that has lost its right to those keys, and no other', () =>
-    withSite(async (site) => {
-      const transport = tcp({ listen: '127.0.0.1:0', secret, clients: [{ secret: tenantSecret }] })
-      const { kv } = await site.open('a', { transport, bootstrap: { groups: 1 } })
-      const seeds = [transport.address]
-      const client = await openNode({ role: 'client', transport: tcp({ secret: tenantSecret }), seeds })
-      site.nodes.set('client', client)
-      const [lost, kept] = [client.kv.watch({ prefix: 'other/' }), client.kv.watch({ prefix: 'own/' })]
-      await Promise.all([lost.ready, kept.ready])
-      transport.secure({ secret, clients: [{ secret: tenantSecret, prefix: 'own/' }] })
-      // The poll that is already waiting is served under the earlier permissions.
-      const events = kept[Symbol.asyncIterator]()
-      for (const key of ['own/1', 'own/2']) await Promise.all([kv.put(key, 'value'), events.next()])
-      await kv.put('other/1', 'value')
-      expect(await codeOf(() => lost[Symbol.asyncIterator]().next())).to.equal('NOT_ALLOWED')
-    }))
-})
+    it('ends the watch of a client that has lost its right to those keys, and no other', () =>
+      withSite(async (site) => {
+        const transport = tcp({ listen: '127.0.0.1:0', secret, clients: [{ secret: tenantSecret }] })
+        const { kv } = await site.open('a', { transport, thread, bootstrap: { groups: 1 } })
+        const seeds = [transport.address]
+        const client = await openNode({ role: 'client', transport: tcp({ secret: tenantSecret }), seeds })
+        site.nodes.set('client', client)
+        const [lost, kept] = [client.kv.watch({ prefix: 'other/' }), client.kv.watch({ prefix: 'own/' })]
+        await Promise.all([lost.ready, kept.ready])
+        transport.secure({ secret, clients: [{ secret: tenantSecret, prefix: 'own/' }] })
+        // The poll that is already waiting is served under the earlier permissions.
+        const events = kept[Symbol.asyncIterator]()
+        for (const key of ['own/1', 'own/2']) await Promise.all([kv.put(key, 'value'), events.next()])
+        await kv.put('other/1', 'value')
+        expect(await codeOf(() => lost[Symbol.asyncIterator]().next())).to.equal('NOT_ALLOWED')
+      }))
+  })

@@ -7,8 +7,10 @@
  * 1. Calls run one at a time, in the order in which they were made. Their callers limit how many wait.
  * 2. If the thread ends, every waiting and later call rejects.
  */
-import { Worker } from 'node:worker_threads'
+
+import type { Worker } from 'node:worker_threads'
 import { ClosedError } from '../../../base/errors.js'
+import { startThread } from '../../../base/threads.js'
 import type { FileCalls } from './file-calls.js'
 import { Call, dataBytes, Field, memoryBytes, State, viewsOf } from './log-thread-memory.js'
 
@@ -31,7 +33,7 @@ export class LogThread implements FileCalls {
   constructor() {
     const memory = new SharedArrayBuffer(memoryBytes)
     this.#views = viewsOf(memory)
-    this.#worker = new Worker(new URL('./log-thread-main.js', import.meta.url), {
+    this.#worker = startThread(new URL('./log-thread-main.js', import.meta.url), {
       name: 'quorate log',
       workerData: memory,
       resourceLimits: { maxYoungGenerationSizeMb: 1 },
