@@ -16,6 +16,7 @@ const usage = `npm run torture -- [options]
   --seed S          seed that selects the faults (default: random, and printed)
   --only A,B        inject only these faults; nodes also join and leave if the list has any of ${Object.keys(churnFaults).join(', ')}
   --nodes N         initial members of each cluster (default 3, and 5 in every third cluster)
+  --thread BOOLEAN  true runs every node on a worker thread, false none (default: the seed decides for each start)
   --default-timers  use an election timeout of 1000 ms instead of 250 ms, to measure write stalls
   --jobs N          instead of the rounds, kill nodes N times while they run jobs
   --json            print the summary as JSON
@@ -41,6 +42,7 @@ async function main(): Promise<number> {
       seed: { type: 'string' },
       only: { type: 'string' },
       nodes: { type: 'string' },
+      thread: { type: 'string' },
       'default-timers': { type: 'boolean', default: false },
       jobs: { type: 'string' },
       json: { type: 'boolean', default: false },
@@ -56,6 +58,10 @@ async function main(): Promise<number> {
   const rounds = parseCount(values.rounds, 'rounds', 200)
   const only = values.only?.split(',') ?? faultNames
   for (const name of only) if (!(name in faults)) throw new RangeError(`Unknown fault "${name}" in --only`)
+  const { thread } = values
+  if (thread !== undefined && thread !== 'true' && thread !== 'false')
+    throw new RangeError(`Expected --thread to be true or false, got "${thread}"`)
+  if (thread !== undefined && values.jobs !== undefined) throw new RangeError('--thread does not apply to --jobs')
   if (!values.json) print(`seed ${seed}`)
   if (values.jobs !== undefined) {
     const kills = parseCount(values.jobs, 'jobs', 0)
@@ -72,6 +78,7 @@ async function main(): Promise<number> {
     moveEvery: 4,
     checkEvery: 3,
     ...(values.nodes === undefined ? {} : { size: parseCount(values.nodes, 'nodes', 3) }),
+    ...(thread === undefined ? {} : { thread: thread === 'true' }),
     onRound: (round, fault, seconds) => {
       if (!values.json) print(`${String(round + 1).padStart(4)}/${rounds} ${fault.padEnd(30)} ${seconds.toFixed(1)} s`)
     },
@@ -83,6 +90,8 @@ async function main(): Promise<number> {
     print(
       `${summary.operations} operations, ${summary.unknownOutcomes} of unknown outcome; every history linearizable: ${summary.violations.length === 0}`,
     )
+    const { workerThread, callingThread } = summary.starts
+    print(`${workerThread} nodes started on a worker thread, ${callingThread} in the calling thread`)
     print(`${summary.transactions} transactions committed`)
     print(`${summary.backups.taken} backups taken and restored, ${summary.backups.failed} aborted by faults`)
     print(`${summary.moves.done} shards moved, ${summary.moves.failed} moves timed out`)

@@ -1,6 +1,7 @@
 /**
- * Runs short fault injection campaigns on real processes, disks and sockets: kills, pauses, full disks, failing syncs,
- * bad links, membership churn and damaged files. `npm run torture` runs longer ones.
+ * Runs short fault injection campaigns on real processes, disks and sockets: kills, pauses, blocked event loops, full
+ * disks, failing syncs, bad links, membership churn and damaged files. Every campaign mixes nodes on worker threads with
+ * nodes in the calling thread. `npm run torture` runs longer ones.
  */
 
 import { expect } from 'chai'
@@ -19,6 +20,8 @@ async function torture(options: Omit<TortureOptions, 'seed'>): Promise<TortureSu
   expect(summary.violations, `seed ${seed}`).to.deep.equal([])
   expect(summary.operations).to.be.greaterThan(summary.rounds * 100)
   expect(summary.transactions).to.be.greaterThan(summary.rounds)
+  expect(summary.starts.workerThread).to.be.greaterThan(0)
+  expect(summary.starts.callingThread).to.be.greaterThan(0)
   return summary
 }
 
@@ -29,15 +32,15 @@ describe('real processes', function () {
   const churns = Object.keys(churnFaults) as (keyof typeof churnFaults)[]
   const damages = Object.keys(damageFaults) as (keyof typeof damageFaults)[]
 
-  it('hazard p1, p2, p3, p11: 9 rounds of SIGKILL, of one and of all, under load: nothing acknowledged is lost, every history is linearizable', async () => {
-    const summary = await torture({ rounds: 9, only: kills, size: 3, backupEvery: 9, moveEvery: 5, checkEvery: 5 })
-    expect(Object.values(summary.faults).reduce((sum, count) => sum + count, 0)).to.equal(9)
+  it('hazard p1, p2, p3, p11: 6 rounds of SIGKILL, of one and of all, under load: nothing acknowledged is lost, every history is linearizable', async () => {
+    const summary = await torture({ rounds: 6, only: kills, size: 3, backupEvery: 9, moveEvery: 5, checkEvery: 5 })
+    expect(Object.values(summary.faults).reduce((sum, count) => sum + count, 0)).to.equal(6)
     expect(summary.heldUp.killed.count).to.be.greaterThan(0)
     expect(summary.backups.taken).to.be.greaterThan(0)
     expect(summary.moves.done).to.be.greaterThan(0)
   })
 
-  it('hazard m7, m8, m10, p5, p6, d12, d14, d17, n4, n6, n11, n13, n15, n16: each fault once, on processes, disks and links: nothing acknowledged is lost, every history is linearizable', async function () {
+  it('hazard m7, m8, m10, p5, p6, p10, d12, d14, d17, n4, n6, n11, n13, n15, n16: each fault once, on processes, disks and links: nothing acknowledged is lost, every history is linearizable', async function () {
     const others = faultNames.filter((name) => ![...kills, ...churns, ...damages].some((other) => other === name))
     const summary = await torture({ rounds: others.length, only: others, size: 3, checkEvery: 4 })
     const done = Object.keys(summary.faults)

@@ -2,11 +2,15 @@
  * Runs a quorate node in a child process, for tests that kill, pause or starve it. NodeProcess starts this file with
  * the options as JSON in the first argument. Over IPC, the child reports `ready` or the reason why it could not open,
  * handles commands, and forwards its `failure` and `refused` events.
+ *
+ * Invariant: a start fails if the node does not run in the thread that was chosen for it.
  */
 
 import { type ChildProcess, fork } from 'node:child_process'
 import { subscribe } from 'node:diagnostics_channel'
 import { once } from 'node:events'
+import { readSync } from 'node:fs'
+import { setTimeout as sleep } from 'node:timers/promises'
 import { fileURLToPath } from 'node:url'
 import { isTransient } from '../../src/base/retry.js'
 import {
@@ -37,6 +41,21 @@ export interface NodeProcessOptions {
   readonly tuning?: Partial<EngineTuning>
 }
 
+export interface NodeProcessContext {
+  readonly environment?: Readonly<Record<string, string>>
+  readonly reaper?: Reaper
+  /** Called for each start. Returns whether the node runs on a worker thread. Default: always, as in an application. */
+  readonly chooseThread?: () => boolean
+}
+
+/** One period in which the application blocks its event loop, and the pause that follows it. */
+export interface Block {
+  readonly blockMs: number
+  readonly pauseMs: number
+}
+
+type ToChild = 'status' | 'leave' | { readonly blocks: readonly Block[] } | 'hold'
+
 /** An error in a form that can be sent over IPC. */
 export interface SerializedError {
   readonly name: string
@@ -63,6 +82,7 @@ export class StartFailedError extends Error {
 
 type FromChild =
   | { readonly type: 'ready' }
+  | { readonly type: 'blocking' | 'unblocked' }
   | { readonly type: 'broken'; readonly error: SerializedError }
   | { readonly type: 'failure'; readonly error: SerializedError }
   | { readonly type: 'corrupt-file'; readonly text: string }
@@ -83,17 +103,19 @@ export class NodeProcess {
   readonly refusals: { readonly kind: Refusal['kind'] | TcpRefusal; readonly detail: string }[] = []
   /** The signal that ended the last process. Null if it exited by itself. */
   exitSignal: NodeJS.Signals | null = null
+  /** Whether the node of the last start runs on a worker thread. */
+  thread = true
+  readonly #chooseThread: () => boolean
   readonly #environment: Readonly<Record<string, string>>
   readonly #reaper: Reaper | null
   #options: NodeProcessOptions
   #child: ChildProcess | null = null
   #isPaused = false
+  #isBlocked = false
   #waitingForStatus: ((status: ProcessStatus) => void)[] = []
 
-  constructor(
-    options: NodeProcessOptions,
-    context: { environment?: Readonly<Record<string, string>>; reaper?: Reaper } = {},
-  ) {
+  constructor(options: NodeProcessOptions, context: NodeProcessContext = {}) {
+    this.#chooseThread = context.chooseThread ?? (() => true)
     this.#options = options
     this.#environment = context.environment ?? {}
     this.#reaper = context.reaper ?? null
@@ -118,8 +140,9 @@ export class NodeProcess {
     return this.#child !== null
   }
 
+  /** Whether the process cannot respond, because it is suspended or `whileBlocked` holds its event loop. */
   get paused(): boolean {
-    return this.#isPaused
+    return this.#isPaused || this.#isBlocked
   }
 
   get pid(): number | undefined {
@@ -131,13 +154,16 @@ export class NodeProcess {
     if (this.#child !== null) throw new Error(`Node process ${this.id} is already running`)
     this.failures.length = 0
     this.refusals.length = 0
-    const child = fork(file, [JSON.stringify(this.options)], {
-      stdio: ['ignore', 'inherit', 'inherit', 'ipc'],
+    this.thread = this.#chooseThread()
+    const child = fork(file, [JSON.stringify({ ...this.options, thread: this.thread })], {
+      stdio: ['pipe', 'inherit', 'inherit', 'ipc'],
       env: { ...process.env, ...this.#environment },
       // Ctrl-C reaches only the harness, which then stops its nodes cleanly.
       detached: true,
     })
     this.#child = child
+    // A write fails if the process has died, which its exit reports.
+    child.stdin?.on('error', () => {})
     const { pid } = child
     if (pid !== undefined) this.#reaper?.add('process', pid)
     child.once('exit', (_code, signal) => {
@@ -168,7 +194,8 @@ export class NodeProcess {
     if (message.type === 'failure') this.failures.push(message.error)
     else if (message.type === 'corrupt-file') this.corruptions.push(message.text)
     else if (message.type === 'refused') this.refusals.push({ kind: message.kind, detail: message.detail })
-    else for (const resolveStatus of this.#waitingForStatus.splice(0)) resolveStatus(message.status)
+    else if (message.type === 'status')
+      for (const resolveStatus of this.#waitingForStatus.splice(0)) resolveStatus(message.status)
   }
 
   /**
@@ -220,6 +247,40 @@ export class NodeProcess {
     return code as number | null
   }
 
+  /** Makes the application block its event loop for each of the periods. Resolves after the last one. */
+  async block(blocks: readonly Block[]): Promise<void> {
+    await this.#request({ blocks }, 'unblocked')
+  }
+
+  /** Runs `work` while the application's event loop is blocked from before its start until after its end. */
+  async whileBlocked(work: () => Promise<void>): Promise<void> {
+    const child = this.#child
+    await this.#request('hold', 'blocking')
+    this.#isBlocked = true
+    try {
+      await work()
+    } finally {
+      this.#isBlocked = false
+      child?.stdin?.write('x')
+    }
+  }
+
+  /** Sends a command and waits for a message. Rejects if the process exits first. */
+  #request(command: ToChild, response: FromChild['type']): Promise<void> {
+    const child = this.#child
+    if (child === null) return Promise.reject(new Error(`Node process ${this.id} is not running`))
+    return new Promise((resolve, reject) => {
+      const onExit = () => reject(new Error(`Node process ${this.id} exited before it reported "${response}"`))
+      const onMessage = (message: FromChild) => {
+        if (message.type !== response) return
+        child.off('message', onMessage).off('exit', onExit)
+        resolve()
+      }
+      child.on('message', onMessage).once('exit', onExit)
+      child.send(command, () => {})
+    })
+  }
+
   /** Suspends the process with SIGSTOP. Its connections stay open. */
   pause(): void {
     this.#isPaused = true
@@ -246,6 +307,7 @@ function stoppedStatus(id: string): ProcessStatus {
     nodes: [],
     failure: { name: 'Gone', code: 'GONE', message: 'The process is not running' },
     logWrites: 0,
+    thread: false,
   }
 }
 
@@ -269,8 +331,16 @@ async function removeItself(node: Node): Promise<void> {
   }
 }
 
-async function main(options: NodeProcessOptions): Promise<void> {
-  const { id, location, listen, advertise, secret, bootstrap, seeds, rejoinIfCorrupt, tuning } = options
+/** Blocks the event loop without using the processor. */
+async function blockEventLoop(blocks: readonly Block[]): Promise<void> {
+  for (const { blockMs, pauseMs } of blocks) {
+    Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, blockMs)
+    await sleep(pauseMs)
+  }
+}
+
+async function main(options: NodeProcessOptions & { readonly thread: boolean }): Promise<void> {
+  const { id, location, listen, advertise, secret, bootstrap, seeds, rejoinIfCorrupt, tuning, thread } = options
   const send = (message: FromChild) => {
     if (process.connected) process.send!(message)
   }
@@ -285,6 +355,7 @@ async function main(options: NodeProcessOptions): Promise<void> {
     const node = await openNode({
       id,
       location,
+      thread,
       transport: tcp({
         listen,
         advertise,
@@ -296,7 +367,8 @@ async function main(options: NodeProcessOptions): Promise<void> {
       ...(rejoinIfCorrupt === undefined ? {} : { rejoinIfCorrupt }),
       ...(tuning === undefined ? {} : { tuning }),
     })
-    const { failure } = node.status()
+    const { failure, thread: actual } = node.status()
+    if (actual !== thread) throw new Error(`${id} was opened with thread: ${thread}, but reports ${actual}`)
     if (failure !== null) send({ type: 'failure', error: describe(failure) })
     node.on('failure', (error) => send({ type: 'failure', error: describe(error) }))
     node.on('refused', ({ kind, detail }) => send({ type: 'refused', kind, detail }))
@@ -309,7 +381,12 @@ async function main(options: NodeProcessOptions): Promise<void> {
         },
       )
     }
-    process.on('message', (command) => {
+    process.on('message', (command: ToChild) => {
+      if (typeof command === 'object')
+        return void blockEventLoop(command.blocks).then(() => send({ type: 'unblocked' }))
+      // The read blocks until the parent writes a byte or dies.
+      if (command === 'hold')
+        return void process.send!({ type: 'blocking' } satisfies FromChild, () => readSync(0, Buffer.alloc(1)))
       if (command === 'leave') return end(removeItself(node).then(() => node.close()))
       const status = node.status()
       const failure = status.failure === null ? null : describe(status.failure)

@@ -11,7 +11,7 @@ import { performance } from 'node:perf_hooks'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { metaGroup } from '../../../src/engine/kv/codec/command.js'
 import { until } from '../../support/conditions.js'
-import { type NodeProcess, StartFailedError } from '../../support/node-process.js'
+import { type Block, type NodeProcess, StartFailedError } from '../../support/node-process.js'
 import { bootstrapOptionsOf, churnFaults } from './churn-faults.js'
 import { damageFaults } from './damage-faults.js'
 import type { Fault, FaultContext } from './fault.js'
@@ -20,6 +20,7 @@ import { clientEnd, type LinkProxy } from './link-proxy.js'
 /** Longer than the maximum randomized election timeout (twice the configured one), and than any leader lease. */
 const minPauseMs = 550
 const maxPauseMs = 1500
+const maxBlockMs = 900
 const refillMs = 500
 
 const anyNode = ({ cluster, random }: FaultContext): NodeProcess => random.pick(cluster.nodes)
@@ -66,6 +67,19 @@ async function pauseWhile(
   } finally {
     for (const node of nodes) node.resume()
   }
+}
+
+/** Returns a few short blocks of an event loop, and one that outlasts an election timeout, in random order. */
+function randomBlocks({ random }: FaultContext): Block[] {
+  const short = Array.from({ length: random.integer(2, 5) }, () => random.integer(20, 150))
+  return random
+    .shuffle([...short, random.integer(minPauseMs, maxBlockMs)])
+    .map((blockMs) => ({ blockMs, pauseMs: random.integer(1, 20) }))
+}
+
+/** Runs `work` while the event loops of all these processes are blocked. */
+function whileBlocked([first, ...others]: readonly NodeProcess[], work: () => Promise<void>): Promise<void> {
+  return first === undefined ? work() : first.whileBlocked(() => whileBlocked(others, work))
 }
 
 /** Applies a change to the links, waits for writes to make progress, and heals the links. */
@@ -167,6 +181,19 @@ export const faults = {
       await context.load.progress()
       await victim.kill()
       await victim.start()
+    },
+  },
+  'block-event-loop': {
+    hazards: 'p10 t5',
+    async run(context) {
+      const { cluster, load, random } = context
+      const { nodes } = cluster
+      const victims = random.chance(0.5) ? nodes : [await anyLeader(context)]
+      await Promise.all(victims.map((node) => node.block(randomBlocks(context))))
+      // Nodes on worker threads must serve without any help from their applications. A node in the calling thread stops
+      // with its application, so at most one of those is blocked.
+      const stopped = nodes.filter(({ thread }) => !thread).slice(0, 1)
+      await whileBlocked([...nodes.filter(({ thread }) => thread), ...stopped], () => load.progress())
     },
   },
   'close-leader': { hazards: 'm12', run: (context) => stopLeader(context, 'closed') },

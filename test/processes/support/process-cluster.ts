@@ -58,6 +58,11 @@ export interface ProcessClusterOptions {
    * Default false.
    */
   readonly stableTimers?: boolean
+  /**
+   * Called for each start of a process, with the number of its machine. Returns whether the node runs on a worker
+   * thread. Default: always.
+   */
+  readonly chooseThread?: (machine: number) => boolean
 }
 
 export class ProcessCluster {
@@ -100,7 +105,7 @@ export class ProcessCluster {
 
   /** Creates the directories, proxies and machines, and starts the initial members. */
   static async open(options: ProcessClusterOptions): Promise<ProcessCluster> {
-    const { size, groups, seed, proxied = true, replicas = size } = options
+    const { size, groups, seed, proxied = true, replicas = size, chooseThread = () => true } = options
     const machineCount = Math.max(size, options.machines ?? size)
     const reaper = new Reaper()
     const directory = await mkdtemp(join(tmpdir(), 'quorate-processes-'))
@@ -134,7 +139,11 @@ export class ProcessCluster {
               ...(options.shortLogs === true ? shortLogs : {}),
             },
           },
-          { reaper, ...(at === 0 && syncFaults !== null ? { environment: syncFaults.environment } : {}) },
+          {
+            reaper,
+            chooseThread: () => chooseThread(at),
+            ...(at === 0 && syncFaults !== null ? { environment: syncFaults.environment } : {}),
+          },
         ),
     )
     const cluster = new ProcessCluster(

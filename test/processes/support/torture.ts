@@ -3,8 +3,8 @@
  * leave. Every history is checked, no acknowledged write may ever be lost, and each cluster ends with equal replicas.
  *
  * Invariants:
- * 1. The same seed selects the same faults with the same parameters, although their effect on real processes varies
- *    from run to run.
+ * 1. The same seed selects the same faults with the same parameters, and the same sequence of thread modes for each
+ *    machine, although their effect on real processes varies from run to run.
  * 2. Only a node whose files were damaged in the same round may report corruption or be blamed by a check.
  * 3. A violation ends the campaign, and nothing is left behind.
  */
@@ -36,6 +36,8 @@ export interface TortureOptions {
    * those.
    */
   readonly defaultTimers?: boolean
+  /** Whether every node runs on a worker thread, or none. Default: the seed decides for each start of a process. */
+  readonly thread?: boolean
   /** The number of rounds after which the cluster is replaced by a new one. Default 40. */
   readonly roundsPerCluster?: number
   /**
@@ -70,6 +72,8 @@ export interface TortureSummary {
   readonly faults: Readonly<Record<string, number>>
   /** The faults that this machine does not support, each with the reason. */
   readonly leftOut: readonly string[]
+  /** The number of process starts with the node on a worker thread, and with the node in the calling thread. */
+  readonly starts: { readonly workerThread: number; readonly callingThread: number }
   readonly operations: number
   readonly unknownOutcomes: number
   /** The number of transactions that committed a write. */
@@ -110,13 +114,20 @@ export async function runTorture(options: TortureOptions): Promise<TortureSummar
   const moveCounts = { done: 0, failed: 0 }
   const checkCounts: Record<string, number> = {}
   const damages = { foundByRead: 0, foundByCheck: 0, discarded: 0, outdatedResponses: 0, aborts: 0 }
+  const starts = { workerThread: 0, callingThread: 0 }
   let done = 0
   const hasChurn = only.some((name) => name in churnFaults)
   for (let epoch = 0; done < rounds && violations.length === 0; epoch++) {
     const size = options.size ?? (epoch % 3 === 2 ? 5 : 3)
     const needs = (what: Fault['needs']) => only.some((name) => (faults[name] as Fault).needs === what)
+    const nextMode = threadModes(seed, epoch)
     const cluster = await ProcessCluster.open({
       size,
+      chooseThread: (machine) => {
+        const thread = options.thread ?? nextMode(machine)
+        starts[thread ? 'workerThread' : 'callingThread']++
+        return thread
+      },
       // With fewer replicas than nodes, some nodes hold nothing until others leave.
       ...(hasChurn ? { machines: maxNodes, replicas: random.pick([minNodes, maxNodes]) } : {}),
       groups: random.integer(2, 4),
@@ -249,6 +260,7 @@ export async function runTorture(options: TortureOptions): Promise<TortureSummar
     seconds: (performance.now() - startMs) / 1000,
     faults: counts,
     leftOut: [...leftOut],
+    starts,
     operations,
     unknownOutcomes,
     transactions,
@@ -258,6 +270,21 @@ export async function runTorture(options: TortureOptions): Promise<TortureSummar
     damages,
     heldUp: { killed: summarize(heldUp.killed), closed: summarize(heldUp.closed) },
     violations,
+  }
+}
+
+/**
+ * Returns a function that chooses whether a machine's next process uses a worker thread. Each machine has its own random
+ * sequence, because the order of starts varies. The first starts alternate, so every cluster begins with both modes.
+ */
+function threadModes(seed: number, epoch: number): (machine: number) => boolean {
+  const parity = new SeededRandom(seed, `threads of cluster ${epoch}`).integer(0, 1)
+  const sequences = new Map<number, SeededRandom>()
+  return (machine) => {
+    const sequence = sequences.get(machine)
+    if (sequence !== undefined) return sequence.chance(0.5)
+    sequences.set(machine, new SeededRandom(seed, `threads of machine ${machine} of cluster ${epoch}`))
+    return machine % 2 === parity
   }
 }
 
