@@ -1,17 +1,18 @@
 /**
  * A load generator process. It is either a client of one of the systems, or a quorate node that can also generate load
  * in-process. Its commands are `preload`, `fill` (a number of bytes), `measure` (one cell), `memory`, those of
- * YCSB and the bank and, for a quorate node, `status`.
+ * YCSB and the bank and, for a quorate node, `status` and those of its application (busy/application.ts).
  */
 
-import { readFileSync } from 'node:fs'
 import { childArgument, type Handlers, serve } from '../scripts/child.js'
 import type { EngineTuning } from '../src/engine/tuning.js'
 import type { Node } from '../src/node/node.js'
 import { openNode } from '../src/node/open-node.js'
 import { tcp } from '../src/transport/tcp.js'
 import { BankClient, type BankStore } from './bank/client.js'
+import { applicationHandlers } from './busy/application.js'
 import { type CellOptions, type CellTimes, fill, measure, type Operations, preload } from './load.js'
+import { memoryStatus } from './memory.js'
 import { EtcdConnection } from './peers/etcd-client.js'
 import { openEtcd3 } from './peers/etcd3-client.js'
 import { RedisConnection } from './peers/redis-client.js'
@@ -21,7 +22,12 @@ export type LoadProcessArgument =
   | { readonly system: 'etcd'; readonly address: string }
   | { readonly system: 'etcd3'; readonly address: string }
   | { readonly system: 'redis'; readonly address: string }
-  | { readonly system: 'quorate-client'; readonly seeds: readonly string[]; readonly secret?: string }
+  | {
+      readonly system: 'quorate-client'
+      readonly seeds: readonly string[]
+      readonly secret?: string
+      readonly requestTimeoutMs?: number
+    }
   | {
       readonly system: 'quorate-node'
       readonly id: string
@@ -30,26 +36,16 @@ export type LoadProcessArgument =
       readonly groups: number
       readonly secret?: string
       readonly tuning?: Partial<EngineTuning>
+      /** Whether the node runs on a worker thread. Default true. */
+      readonly thread?: boolean
     }
-
-export interface MemoryStatus extends NodeJS.MemoryUsage {
-  /**
-   * Resident bytes of the files that LevelDB has mapped, which the kernel reclaims under memory pressure. 0 on
-   * platforms that do not report it.
-   */
-  readonly mappedFiles: number
-}
-
-function mappedFileBytes(): number {
-  if (process.platform !== 'linux') return 0
-  const kilobytes = /^RssFile:\s+(\d+) kB$/m.exec(readFileSync('/proc/self/status', 'latin1'))?.[1]
-  return Number(kilobytes ?? 0) * 1024
-}
 
 /** The result of the `status` command of a quorate node. */
 export interface LoadProcessStatus {
   readonly groups: number
   readonly groupsLed: number
+  /** Whether the node runs on a worker thread. */
+  readonly thread: boolean
   /** The sum of the terms of all groups. Every election increases it. */
   readonly terms: number
   readonly logWrites: number
@@ -68,14 +64,18 @@ const argument = childArgument<LoadProcessArgument>()
 
 function openQuorate(options: Exclude<LoadProcessArgument, { address: string }>): Promise<Node> {
   const security = options.secret === undefined ? {} : { secret: options.secret }
-  if (options.system === 'quorate-client')
-    return openNode({ role: 'client', transport: tcp(security), seeds: options.seeds })
-  const { id, location, nodes, groups, tuning = {} } = options
+  if (options.system === 'quorate-client') {
+    const { seeds, requestTimeoutMs } = options
+    const timeout = requestTimeoutMs === undefined ? {} : { requestTimeoutMs }
+    return openNode({ role: 'client', transport: tcp(security), seeds, ...timeout })
+  }
+  const { id, location, nodes, groups, tuning = {}, thread = true } = options
   const listen = nodes.find((node) => node.id === id)!.address
   return openNode({
     id,
     location,
     tuning,
+    thread,
     // The daily check would otherwise start ten minutes into a long run.
     checkIntervalMs: Number.POSITIVE_INFINITY,
     transport: tcp({ listen, ...security }),
@@ -89,7 +89,7 @@ function serveOperations(operations: Operations, close: () => Promise<void>, mor
       preload: (keys?: number) => preload(operations, keys),
       fill: (bytes: number) => fill(operations, bytes),
       measure: (cell: CellOptions) => measure(operations, cell),
-      memory: (): MemoryStatus => ({ ...process.memoryUsage(), mappedFiles: mappedFileBytes() }),
+      memory: memoryStatus,
       ...more,
     },
     close,
@@ -170,9 +170,10 @@ if (argument.system === 'etcd') {
         return attempts
       },
     }),
+    ...(argument.system === 'quorate-node' ? applicationHandlers(argument.location) : {}),
     status: (): LoadProcessStatus => {
       const { user, system } = process.cpuUsage()
-      const { groups: all, logWrites } = node.status()
+      const { groups: all, logWrites, thread = false } = node.status()
       // The meta group carries no load.
       const groups = all.filter(({ group }) => group > 0)
       const { appliedIndex, receiving } = groups[0] ?? { appliedIndex: 0, receiving: null }
@@ -180,6 +181,7 @@ if (argument.system === 'etcd') {
       return {
         groups: groups.length,
         groupsLed,
+        thread,
         terms: all.reduce((sum, { term }) => sum + term, 0),
         logWrites,
         appliedIndex,

@@ -12,13 +12,15 @@ import { loadavg } from 'node:os'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { Workspace } from '../scripts/workspace.js'
 import { formatBank, measureBank } from './bank/run.js'
+import { formatBusy } from './busy/report.js'
+import { measureBusy } from './busy/run.js'
 import { measureCheckpoints } from './copies.js'
 import { formatGrowth, measureGrowth } from './growth.js'
 import { measureIdleGroups } from './idle.js'
 import type { CellOptions, CellResult, OperationName } from './load.js'
 import { describeMove, measureMoves } from './moves.js'
 import { describeNodes, measureNodes } from './nodes.js'
-import { type BenchOptions, type GrowthName, type Peer, parseOptions, usage } from './options.js'
+import { type BenchOptions, type BusyPart, type GrowthName, type Peer, parseOptions, usage } from './options.js'
 import { formatTable, type Measurement, makeReport } from './report.js'
 import { measureScans } from './scans.js'
 import { measureSnapshots } from './snapshot.js'
@@ -103,7 +105,10 @@ async function run(options: BenchOptions): Promise<void> {
   const workspace = new Workspace('quorate-bench')
   try {
     const systems: System[] = [await quorateSystem(workspace, options.groups)]
-    if (options.secured) systems.push(await quorateSystem(workspace, options.groups, randomBytes(32).toString('hex')))
+    if (options.secured)
+      systems.push(
+        await quorateSystem(workspace, options.groups, { name: 'secured', secret: randomBytes(32).toString('hex') }),
+      )
     for (const { peer, path } of programs) systems.push(await peerPrograms[peer].system(workspace, path))
     const cells =
       (systems.length + 1 + (options.secured ? 1 : 0)) *
@@ -155,6 +160,18 @@ async function runBank(options: BenchOptions): Promise<void> {
     const rows = await measureBank(workspace, program, options, progress)
     console.log(formatBank(rows))
     if (options.json) console.log(JSON.stringify(rows))
+  } finally {
+    await workspace.close()
+  }
+}
+
+async function runBusy(parts: readonly BusyPart[], options: BenchOptions): Promise<void> {
+  const workspace = new Workspace('quorate-bench')
+  try {
+    progress(`load average before the start: ${loadavg()[0]!.toFixed(2)}`)
+    const report = await measureBusy(workspace, parts, options, progress)
+    console.log(formatBusy(report))
+    if (options.json) console.log(JSON.stringify(report))
   } finally {
     await workspace.close()
   }
@@ -312,6 +329,7 @@ try {
   if (process.argv.includes('--help')) console.log(usage)
   else if (options.ycsb) await runYcsb(options)
   else if (options.bank) await runBank(options)
+  else if (options.busy !== undefined) await runBusy(options.busy, options)
   else if (options.soakMinutes !== undefined) await runSoak(options.soakMinutes, options)
   else if (options.checkpointGigabytes !== undefined) await runCheckpoints(options.checkpointGigabytes, options)
   else if (options.movesMegabytes !== undefined) await runMoves(options.movesMegabytes, options)

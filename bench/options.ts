@@ -18,6 +18,9 @@ export const growthNames = [
 ] as const
 export type GrowthName = (typeof growthNames)[number]
 
+export const busyParts = ['work', 'delay', 'embedded', 'memory'] as const
+export type BusyPart = (typeof busyParts)[number]
+
 export interface BenchOptions {
   readonly seconds: number
   readonly warmUpSeconds: number
@@ -39,6 +42,8 @@ export interface BenchOptions {
   readonly bank: boolean
   /** Runs YCSB or the bank without etcd. */
   readonly alone: boolean
+  /** Selects these parts of the comparison of nodes on worker threads with nodes in the calling thread. */
+  readonly busy: readonly BusyPart[] | undefined
   /** Selects the soak benchmark, which samples memory under sustained load on `keys` keys. */
   readonly soakMinutes: number | undefined
   readonly keys: number
@@ -78,9 +83,13 @@ Measures throughput and latency. A cell is one system, one operation and one num
 Each of these runs a different benchmark instead:
   --ycsb            YCSB's load phase and workloads A to F, in turn with etcd, which must be installed
                     (uses --groups, and by default --callers 64 --rounds 3 --seconds 2 --warm-up 0.5)
-  --records N       records of 1,000 bytes for --ycsb (default 300,000)
+  --records N       records of 1,000 bytes for --ycsb and --busy (default 300,000)
   --bank            transfers between two of 100,000 accounts, and of 10, in turn with etcd
   --alone           --ycsb or --bank without etcd
+  --busy            nodes on worker threads, in turn with nodes in the calling thread (uses --seconds, --warm-up,
+                    --settle, --rounds, --groups, and --records, which also limits the keys and accounts)
+  --parts LIST      parts of --busy (default all): work (puts while the applications are busy), delay (the applications'
+                    event loop delay under each workload), embedded (callers inside a node), memory (of an idle node)
   --idle-groups N   CPU use of three nodes with N idle groups
   --transfers N     write stalls during N leadership transfers
   --snapshot MB     put latency with and without a snapshot of MB MiB streaming to a follower
@@ -127,6 +136,8 @@ export function parseOptions(args: readonly string[]): BenchOptions {
       ...{ copies: text, moves: text, nodes: text },
       growth: text,
       records: text,
+      parts: text,
+      busy: { type: 'boolean' },
       ycsb: { type: 'boolean' },
       bank: { type: 'boolean' },
       alone: { type: 'boolean' },
@@ -154,11 +165,22 @@ export function parseOptions(args: readonly string[]): BenchOptions {
   })
   const ycsb = values.ycsb ?? false
   const bank = values.bank ?? false
-  if (values.records !== undefined && !ycsb) throw new Error('--records applies only to --ycsb')
+  const busy = values.busy ?? false
+  const parts = (values.parts?.split(',') ?? busyParts).map((name) => {
+    const known = busyParts.find((one) => one === name)
+    if (known === undefined)
+      throw new Error(`Expected --parts to list some of ${busyParts.join()}, got ${JSON.stringify(name)}`)
+    return known
+  })
+  if (values.parts !== undefined && !busy) throw new Error('--parts applies only to --busy')
+  if (values.records !== undefined && !ycsb && !busy) throw new Error('--records applies only to --ycsb and --busy')
+  // A scan of 100 entries needs more keys than that.
+  if (values.records !== undefined && busy) numberOption('records', values.records, 1000)
   if (values.alone !== undefined && !ycsb && !bank) throw new Error('--alone applies only to --ycsb and --bank')
   return {
     ycsb,
     bank,
+    busy: busy ? parts : undefined,
     alone: values.alone ?? false,
     records: integerOption('records', values.records ?? '300000'),
     seconds: numberOption('seconds', values.seconds ?? (ycsb ? '2' : '5'), 0.1),

@@ -122,6 +122,12 @@ export function formatTable(measurements: readonly Measurement[], report: Report
   return lines.join('\n')
 }
 
+/** Formats a Markdown table, whose first row is the header. */
+export function markdownTable([header, ...rows]: readonly (readonly string[])[]): string[] {
+  const line = (cells: readonly string[]) => `| ${cells.join(' | ')} |`
+  return [line(header!), `|${'---|'.repeat(header!.length)}`, ...rows.map(line)]
+}
+
 export function alignColumns(table: readonly (readonly string[])[]): string[] {
   const widths = table[0]!.map((_, column) => Math.max(...table.map((row) => row[column]!.length)))
   return table.map((row) =>

@@ -5,7 +5,8 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import { type ChildHandle, freeAddresses, type Workspace } from '../scripts/workspace.js'
 import type { CellOptions, CellResult } from './load.js'
-import type { LoadProcessStatus, MemoryStatus } from './load-process.js'
+import type { LoadProcessStatus } from './load-process.js'
+import type { MemoryStatus } from './memory.js'
 import { forkLoad, memberNames, until } from './systems.js'
 
 export interface SoakSample {
@@ -14,7 +15,7 @@ export interface SoakSample {
   readonly getsPerSecond: number
   /**
    * Resident memory without mapped files, in MiB, for each node. The following fields have the mapped files, the
-   * JavaScript heap in use, and external memory.
+   * JavaScript heap in use, and external memory. The last two are sums over all threads.
    */
   readonly ownMegabytes: readonly number[]
   readonly mappedMegabytes: readonly number[]

@@ -37,6 +37,23 @@ export interface ReplicatedSystem extends System {
   reopen(): Promise<number>
 }
 
+export interface QuorateSystem extends ReplicatedSystem {
+  /** The processes of the nodes, in the same order as their statuses. */
+  members(): readonly ChildHandle[]
+  statuses(): Promise<LoadProcessStatus[]>
+}
+
+export interface QuorateOptions {
+  /** It must be unique in the workspace. Default: `quorate`. */
+  readonly name?: string
+  /** Encrypts all traffic. */
+  readonly secret?: string
+  /** Whether the nodes run on worker threads. Default true. */
+  readonly thread?: boolean
+  /** The timeout of the client process. */
+  readonly requestTimeoutMs?: number
+}
+
 const loadProcess = new URL('./load-process.js', import.meta.url)
 const reopenDeadlineMs = 600_000
 export const memberNames = ['a', 'b', 'c'] as const
@@ -67,10 +84,15 @@ export async function until<Result>(
 
 /**
  * Three quorate nodes with two load sources: a separate client process, and callers inside the node that leads the
- * fewest groups. With a secret, all traffic is encrypted and the system is named `secured`.
+ * fewest groups.
  */
-export async function quorateSystem(workspace: Workspace, groups: number, secret?: string): Promise<ReplicatedSystem> {
-  const name = secret === undefined ? 'quorate' : 'secured'
+export async function quorateSystem(
+  workspace: Workspace,
+  groups: number,
+  options: QuorateOptions = {},
+): Promise<QuorateSystem> {
+  const { name = 'quorate', secret, thread = true, requestTimeoutMs } = options
+  const timeout = requestTimeoutMs === undefined ? {} : { requestTimeoutMs }
   const security = secret === undefined ? {} : { secret }
   const addresses = await freeAddresses(memberNames.length)
   const nodes = memberNames.map((id, position) => ({ id, address: addresses[position]! }))
@@ -79,13 +101,28 @@ export async function quorateSystem(workspace: Workspace, groups: number, secret
   const statuses = () => Promise.all(members.map((member) => member.call<LoadProcessStatus>('status')))
   const startMember = (id: string) => {
     const location = join(workspace.directory, `${name}-${id}`)
-    return forkLoad(workspace, `${name}-${id}`, { system: 'quorate-node', id, location, nodes, groups, ...security })
+    return forkLoad(workspace, `${name}-${id}`, {
+      system: 'quorate-node',
+      id,
+      location,
+      nodes,
+      groups,
+      thread,
+      ...security,
+    })
   }
   return {
     name,
+    members: () => members,
+    statuses,
     async start() {
       members = await Promise.all(memberNames.map(startMember))
-      client = await forkLoad(workspace, `${name}-client`, { system: 'quorate-client', seeds: addresses, ...security })
+      client = await forkLoad(workspace, `${name}-client`, {
+        system: 'quorate-client',
+        seeds: addresses,
+        ...security,
+        ...timeout,
+      })
       const led = await until('an election in every group', async () => {
         const counts = (await statuses()).map(({ groupsLed }) => groupsLed)
         return counts.reduce((sum, count) => sum + count) === groups ? counts : undefined

@@ -3,7 +3,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import type { Workspace } from '../../scripts/workspace.js'
 import type { BenchOptions } from '../options.js'
 import { alignColumns, median } from '../report.js'
-import { etcdSystem, quorateSystem } from '../systems.js'
+import { etcdSystem, quorateSystem, type ReplicatedSystem } from '../systems.js'
 import type { BankCell } from './client.js'
 
 /** Conflicts are rare among the many accounts, and constant among the few. */
@@ -23,7 +23,7 @@ export async function measureBank(
   options: BenchOptions,
   progress: (line: string) => void,
 ): Promise<BankRow[]> {
-  const systems = [await quorateSystem(workspace, options.groups)]
+  const systems: ReplicatedSystem[] = [await quorateSystem(workspace, options.groups)]
   if (etcdProgram !== null) systems.push(await etcdSystem(workspace, etcdProgram))
   const sources = await Promise.all(systems.map(async (system) => (await system.start())[0]!))
   const times = { warmUpMs: options.warmUpSeconds * 1000, durationMs: options.seconds * 1000 }

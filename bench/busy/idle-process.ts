@@ -1,0 +1,17 @@
+/** A process that only hosts a node. It loads none of the load generators, whose keys would count as its memory. */
+import { childArgument, serve } from '../../scripts/child.js'
+import { type BootstrapOptions, openNode } from '../../src/index.js'
+import { tcp } from '../../src/transport/tcp.js'
+import { memoryStatus } from '../memory.js'
+
+export interface IdleProcessArgument {
+  readonly id: string
+  readonly location: string
+  readonly listen: string
+  readonly bootstrap: BootstrapOptions
+  readonly thread: boolean
+}
+
+const { listen, ...options } = childArgument<IdleProcessArgument>()
+const node = await openNode({ ...options, transport: tcp({ listen }) })
+serve({ put: () => node.kv.put(options.id, 'value', { timeoutMs: 60_000 }), memory: memoryStatus }, () => node.close())
