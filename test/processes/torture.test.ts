@@ -32,9 +32,10 @@ describe('real processes', function () {
   const churns = Object.keys(churnFaults) as (keyof typeof churnFaults)[]
   const damages = Object.keys(damageFaults) as (keyof typeof damageFaults)[]
 
-  it('hazard p1, p2, p3, p11: 6 rounds of SIGKILL, of one and of all, under load: nothing acknowledged is lost, every history is linearizable', async () => {
-    const summary = await torture({ rounds: 6, only: kills, size: 3, backupEvery: 9, moveEvery: 5, checkEvery: 5 })
-    expect(Object.values(summary.faults).reduce((sum, count) => sum + count, 0)).to.equal(6)
+  it('hazard p1, p2, p3, p11: rounds of SIGKILL, of one and of all, under load: nothing acknowledged is lost, every history is linearizable', async () => {
+    const rounds = sized(6, 9)
+    const summary = await torture({ rounds, only: kills, size: 3, backupEvery: 9, moveEvery: 5, checkEvery: 5 })
+    expect(Object.values(summary.faults).reduce((sum, count) => sum + count, 0)).to.equal(rounds)
     expect(summary.heldUp.killed.count).to.be.greaterThan(0)
     expect(summary.backups.taken).to.be.greaterThan(0)
     expect(summary.moves.done).to.be.greaterThan(0)
