@@ -255,6 +255,8 @@ export class Load {
   async stop(): Promise<void> {
     this.#stopping = true
     await Promise.all(this.#loops)
+    // A wait that its caller has abandoned would keep the process alive until it times out.
+    for (const { reject } of this.#waits.splice(0)) reject(new Error('The load has stopped'))
     if (this.#failure !== undefined) throw this.#failure
   }
 
