@@ -120,7 +120,9 @@ export class EngineService {
       callPeer: (to, method, payload, options, signal) =>
         messenger.request(to, method, payload, { ...options, signal }),
       forwardMethod: (method) =>
-        messenger.handle(method, (from, payload, signal) => link.call('handlePeer', [method, from, payload], signal)),
+        messenger.handle(method, ({ nodeId, address }, payload, signal) =>
+          link.call('handlePeer', [method, { nodeId, address }, payload], signal),
+        ),
       startServing: () => messenger.startServing(),
       refreshMap: () => keeper.refreshSoon(),
       latestMap: (timeoutMs, signal) => keeper.latest({ signal, ...(timeoutMs !== undefined && { timeoutMs }) }),

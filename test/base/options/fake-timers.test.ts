@@ -32,7 +32,9 @@ describe('fake timers', () => {
     withTempDirectory(async (location) => {
       const jobs = { 'word-count': new URL('../../../examples/jobs/word-count.js', import.meta.url) }
       const transport = tcp({ listen: '127.0.0.1:0' })
-      const node = await openNode({ location, transport, bootstrap: true, jobs, workers: 1 })
+      const open = () => openNode({ location, transport, bootstrap: true, jobs, workers: 1 })
+      const node = await withFakes([...timers, 'queueMicrotask'], open)
+      expect(node.status().thread).to.equal(true)
       const client = await openNode({ role: 'client', seeds: [transport.address], transport: tcp() })
       await withFakes([...timers, 'queueMicrotask'], async () => {
         await client.kv.put('key', 'value', { ttlMs: 60_000 })

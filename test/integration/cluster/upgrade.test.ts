@@ -34,6 +34,8 @@ class MixedCluster {
       id,
       location,
       tuning,
+      // The next release counts its entries in a global variable of this thread.
+      thread: false,
       transport: release.tcp({ listen: address }),
       bootstrap: { nodes, groups: 1 },
     })
