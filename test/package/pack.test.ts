@@ -150,7 +150,9 @@ describe('the packed package', () => {
           (code, port, position) => code.replaceAll(port, addresses[position]!.split(':')[1]!),
           code!,
         )
-        expect(await runFile('readme.mjs', text)).to.equal(/```text\n([\s\S]*?)```/.exec(readme)?.[1])
+        // A node that falls back to the calling thread would print the same, except for its warning.
+        const warn = `(await import('node:diagnostics_channel')).subscribe('quorate', ({ text }) => /thread/.test(text) && console.log(text));`
+        expect(await runFile('readme.mjs', `${warn}\n${text}`)).to.equal(/```text\n([\s\S]*?)```/.exec(readme)?.[1])
       })
 
       it('runs the job of the README', async () => {

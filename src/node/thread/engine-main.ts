@@ -52,6 +52,7 @@ await logThread.started()
 
 link.serve({
   settle: () => {},
+  halt: () => process.nextTick(() => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0)),
   secure: (security) => (transport as TcpTransport).secure(security),
   sendFrame: (to, frame) => transport.send(to, frame),
   relayFrames: (isOn) => {

@@ -26,6 +26,22 @@ export const queryTimeoutMs = 1000
 /** The interval at which the application's transport object is checked for a replaced `send`. */
 const patchPollMs = 250
 
+/** The links of the threads that are running. They share one listener, however many nodes a process has. */
+const runningLinks = new Set<EngineLink>()
+
+/**
+ * When the process exits, Node.js interrupts each thread wherever it is. If that is inside the creation of an iterator,
+ * classic-level loses track of it, and LevelDB aborts the process. The engines are therefore halted between two tasks.
+ */
+function haltEngines(): void {
+  for (const link of runningLinks) {
+    // The query must come in a message of its own, so that no other work follows its answer.
+    link.flush()
+    link.query('halt', queryTimeoutMs)
+    link.close(new ClosedError('The process is exiting'))
+  }
+}
+
 export class EngineThread {
   readonly link: EngineLink
   /** Called if the thread ends without `stop`. The link is closed by then. */
@@ -39,7 +55,7 @@ export class EngineThread {
   #isOpen = false
   #isRelaying = false
   #cancelPoll: Cancel | undefined
-  #stopping: Promise<void> | undefined
+  #isStopping = false
 
   /** Throws if no thread can be started. The transport must be portable. */
   constructor(options: MemberOptions) {
@@ -77,6 +93,7 @@ export class EngineThread {
       throw error
     }
     transportsInUse.add(this.#transport)
+    if (runningLinks.add(link).size === 1) process.on('exit', haltEngines)
     link.serve({
       warning: (warning) => process.emitWarning(restoreError(warning) as Error),
       connectionRefused: (...args) => notify(() => this.#handle.onRefused?.(...args)),
@@ -86,7 +103,9 @@ export class EngineThread {
     let cause: unknown
     this.#worker.on('error', (error) => (cause ??= error))
     this.#worker.on('exit', (code) => {
-      if (this.#stopping !== undefined) return
+      runningLinks.delete(link)
+      if (runningLinks.size === 0) process.off('exit', haltEngines)
+      if (this.#isStopping) return
       this.isDead = true
       const reason = cause === undefined ? `it exited with code ${code}` : messageOf(cause)
       const error = new QuorateError('THREAD_FAILED', `The engine's thread has ended: ${reason}`, false, { cause })
@@ -113,13 +132,9 @@ export class EngineThread {
     this.link.notify('relayFrames', this.#isRelaying)
   }
 
-  /** Ends the thread, and gives the transport back to the application. Idempotent. */
-  stop(): Promise<void> {
-    this.#stopping ??= this.#stop()
-    return this.#stopping
-  }
-
-  async #stop(): Promise<void> {
+  /** Ends the thread, and gives the transport back to the application. */
+  async stop(): Promise<void> {
+    this.#isStopping = true
     this.#cancelPoll?.()
     this.link.close(new ClosedError('The node is closed'))
     await this.#worker.terminate()

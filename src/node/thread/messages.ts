@@ -91,6 +91,8 @@ export interface EngineFunctions {
   hasPolledGroups(): boolean
   /** Does nothing. As a query, it waits for everything that was requested before. */
   settle(): void
+  /** Stops the thread for good, without closing anything, because the process is exiting. */
+  halt(): void
   secure(security: TcpSecurity): void
   sendFrame(to: Address, frame: Uint8Array): void
   /** Sets whether outgoing frames take the way through `relayFrame`. */

@@ -79,6 +79,25 @@ describe('a program with a member on its own thread', () => {
       expect(String((await node.kv.get('counter').finally(() => node.close()))?.value)).to.equal('30')
     }))
 
+  it('halts the engine before the process exits, so that no native call is interrupted', () =>
+    withTempDirectory(async (directory) => {
+      const module = `
+        import { tcp } from '${source}transport/tcp.js'
+        export default ({ ticks }) => {
+          const tick = () => setImmediate(tick, Atomics.add(ticks, 0, 1), Atomics.notify(ticks, 0))
+          tick()
+          return tcp({ listen: '127.0.0.1:0' })
+        }`
+      writeFileSync(join(directory, 'ticking.mjs'), module)
+      const program = `${imports()}
+        import { transportFromModule } from '${source}index.js'
+        const ticks = new Int32Array(new SharedArrayBuffer(4))
+        await open({ transport: transportFromModule('${pathToFileURL(join(directory, 'ticking.mjs'))}', { ticks }) })
+        process.on('exit', () => console.log(Atomics.wait(ticks, 0, ticks[0], 100)))
+        process.exit(0)`
+      expect(await runText(directory, program)).to.equal('timed-out')
+    }))
+
   it('runs in the calling thread, and logs why, if the file of a thread is missing as in a bundle', () =>
     withTempDirectory(async (directory) => {
       cpSync(source, join(directory, 'src'), { recursive: true, filter: (path) => !/\.(?:map|ts)$/.test(path) })
