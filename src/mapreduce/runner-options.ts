@@ -5,7 +5,7 @@ import { describe } from '../base/options/messages.js'
 import { optionTable, takeOptions } from '../base/options/options.js'
 import { type Runtime, systemRuntime } from '../base/runtime.js'
 import type { KV } from '../engine/kv/kv.js'
-import type { MessengerFace, RequestMessenger } from '../transport/rpc/messenger.js'
+import type { MessengerFace } from '../transport/rpc/messenger.js'
 import { builtInJobs } from './api/built-in-jobs.js'
 import { isJobName } from './api/job.js'
 import type { CoordinatorTiming } from './coordinator/coordinator-options.js'
@@ -19,7 +19,7 @@ import { nodeDirectoryOf } from './worker/job-directories.js'
 /** The options of `new JobRunner()`. */
 export interface JobRunnerOptions {
   /** Carries requests between the nodes. The runner registers its request handlers on it. */
-  readonly messenger: RequestMessenger & Partial<MessengerFace>
+  readonly messenger: Pick<MessengerFace, 'address' | 'request' | 'handle'> & Partial<MessengerFace>
   /** The store that holds the records of jobs, and that `fromKv` reads and `toKv` writes. */
   readonly kv: KV
   /** Which nodes hold which keys of `kv`, so that maps run near their input. Default: any node maps any key. */

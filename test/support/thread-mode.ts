@@ -1,5 +1,5 @@
 /**
- * Chooses where the members of `TestCluster` and `Site` run, unless a test says so itself. Starting a thread costs
+ * Chooses where the members of a test's cluster run, unless a test says so itself. Starting a thread costs
  * several times as much as opening a node, so they usually stay in the calling thread. `THREAD=1` and the thorough run
  * give each one its own.
  */

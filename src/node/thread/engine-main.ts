@@ -8,6 +8,7 @@
 import { setDefaultResultOrder } from 'node:dns'
 import { setDefaultAutoSelectFamily } from 'node:net'
 import { parentPort, workerData } from 'node:worker_threads'
+import { nextTick } from '../../base/runtime.js'
 import { LogThread } from '../../engine/storage/log/log-thread.js'
 import { loadAdapter } from '../../transport/module.js'
 import { shareCounters } from '../../transport/tcp/shared-state.js'
@@ -52,7 +53,7 @@ await logThread.started()
 
 link.serve({
   settle: () => {},
-  halt: () => process.nextTick(() => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0)),
+  halt: () => nextTick(() => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0)),
   secure: (security) => (transport as TcpTransport).secure(security),
   sendFrame: (to, frame) => transport.send(to, frame),
   relayFrames: (isOn) => {

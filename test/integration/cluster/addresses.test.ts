@@ -2,6 +2,7 @@
  * Tests that an address locates a node but does not identify it: host names, mapped ports, dead addresses, and the
  * errors that mention them.
  */
+
 import { expect } from 'chai'
 import { type Node, openNode, UnavailableError } from '../../../src/index.js'
 import { makeClusterMap } from '../../../src/shard/map/initial-map.js'
@@ -10,12 +11,13 @@ import { tcp } from '../../../src/transport/tcp.js'
 import { TestCluster } from '../../support/cluster.js'
 import { until } from '../../support/conditions.js'
 import { freePorts, withTempDirectory } from '../../support/directories.js'
+import { usualThreadMode } from '../../support/thread-mode.js'
 import { quickTimers } from '../../support/timers.js'
 
 describe('addresses', () => {
   const nodes: Node[] = []
   const open = async (...[options]: Parameters<typeof openNode>): Promise<Node> => {
-    const node = await openNode(options)
+    const node = await openNode({ ...usualThreadMode, ...options })
     nodes.push(node)
     return node
   }

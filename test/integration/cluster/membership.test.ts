@@ -1,6 +1,7 @@
 /**
  * Tests nodes that join, leave, change address and lose their disks, with real LevelDB directories and real sockets.
  */
+
 import { rm } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect } from 'chai'
@@ -18,6 +19,7 @@ import { flipBitOfEntry } from '../../engine/support/log-fixture.js'
 import { until } from '../../support/conditions.js'
 import { freePorts, withTempDirectory } from '../../support/directories.js'
 import { checkRecorded, recordNode } from '../../support/recorded.js'
+import { usualThreadMode } from '../../support/thread-mode.js'
 
 /** Nodes by id, each with a folder and an address of its own, opened with options that the test gives. */
 class Site {
@@ -37,7 +39,14 @@ class Site {
   async open(id: string, options: Partial<MemberOptions> = {}): Promise<Node> {
     if (!this.addresses.has(id)) this.addresses.set(id, `127.0.0.1:${(await freePorts(1))[0]}`)
     const transport = tcp({ listen: this.addresses.get(id)! })
-    const node = await openNode({ id, location: this.location(id), transport, requestTimeoutMs: 30_000, ...options })
+    const node = await openNode({
+      id,
+      location: this.location(id),
+      transport,
+      requestTimeoutMs: 30_000,
+      ...usualThreadMode,
+      ...options,
+    })
     this.nodes.set(id, node)
     return recordNode(node, this.history)
   }

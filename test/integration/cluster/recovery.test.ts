@@ -1,4 +1,5 @@
 /** Tests recovery from one survivor after a majority is permanently lost, with real directories and sockets. */
+
 import { readdir, rm } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect } from 'chai'
@@ -17,6 +18,7 @@ import { tcp } from '../../../src/transport/tcp.js'
 import { failureOf, until } from '../../support/conditions.js'
 import { freePorts, withTempDirectory } from '../../support/directories.js'
 import { withSite } from '../../support/site.js'
+import { usualThreadMode } from '../../support/thread-mode.js'
 
 describe('recovery from a lost quorum', () => {
   it('one survivor of three becomes a cluster with all it had, refuses those of the old one, and grows again', () =>
@@ -31,6 +33,7 @@ describe('recovery from a lost quorum', () => {
           id,
           location: join(directory, id),
           transport: tcp({ listen: address(id) }),
+          ...usualThreadMode,
           ...options,
         })
         nodes.set(id, node)
