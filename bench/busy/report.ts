@@ -41,6 +41,7 @@ export function formatBusy({ work, delay, embedded, memory }: BusyReport): strin
   return [
     ...section(`Puts by ${workCallers} callers in an idle client process:`, 'the applications', work, {
       'puts/s': rate,
+      '% of idle': (cells) => format(100 * median(cells.map(({ shareOfIdle }) => shareOfIdle)), 0),
       'p99 ms': p99,
       'longest stall ms': (cells) => format(Math.max(...cells.map(({ longestStallMs }) => longestStallMs)), 0),
       'new terms': (cells) => `${cells.reduce((sum, { newTerms }) => sum + newTerms, 0)}`,

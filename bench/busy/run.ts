@@ -24,7 +24,8 @@ export interface BusyRow<Cell> {
   readonly cells: Cell[]
 }
 
-export type WorkCell = CellResult & { readonly newTerms: number }
+/** `shareOfIdle` compares the rate with that of idle applications just before and after, because the machine drifts. */
+export type WorkCell = CellResult & { readonly newTerms: number; readonly shareOfIdle: number }
 /** The delays are those of the worst of the three applications. */
 export type DelayCell = LoopDelay & { readonly opsPerSecond: number }
 
@@ -66,6 +67,7 @@ export const workCallers = 4
 export const callers = 64
 /** A put through a busy node can take most of a second, and a cell in which none completes is an error. */
 const minWorkCellMs = 2000
+const idleCellMs = 750
 /** A stall should show in the latencies, and not abort the run. */
 const requestTimeoutMs = 120_000
 /** The pause after each cell, in which pending writes reach the disk. */
@@ -164,11 +166,15 @@ class Comparison {
         const terms = async () => Math.max(...(await system.statuses()).map((status) => status.terms))
         const { leader } = await this.#colocateLeaders(cluster)
         const busy = work === undefined ? [] : isLeaderOnly ? [leader] : system.members()
+        const idle = () => this.#cell(client, 'put', { callers: workCallers, warmUpMs: 0, durationMs: idleCellMs })
+        const before = await idle()
         const termsBefore = await terms()
         await callAll(busy, 'work-start', work)
         const cell = await this.#cell(client, 'put', { callers: workCallers, warmUpMs: 0, durationMs })
         await callAll(busy, 'work-stop')
-        return { ...cell, newTerms: (await terms()) - termsBefore }
+        const newTerms = (await terms()) - termsBefore
+        const idleRate = (before.opsPerSecond + (await idle()).opsPerSecond) / 2
+        return { ...cell, newTerms, shareOfIdle: cell.opsPerSecond / idleRate }
       }
       rows.push(...(await this.#alternate(name, measure)))
     }
