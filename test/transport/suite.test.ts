@@ -19,6 +19,8 @@ transportSuite({
   },
 })
 
+/** The suite listens again on ports that it has just closed. On 127.0.0.1, a test in another process may take them. */
+const host = process.platform === 'linux' ? '127.0.0.77' : '127.0.0.1'
 const secured = { secret: 'a secret of at least 32 characters' }
 
 for (const [name, create] of [
@@ -32,7 +34,7 @@ for (const [name, create] of [
     name,
     manifest: { dialOnly: true, peerStates: true, lossless: true },
     create: () => ({
-      listener: (address) => create({ listen: address ?? '127.0.0.1:0', maxQueueBytes }),
+      listener: (address) => create({ listen: address ?? `${host}:0`, maxQueueBytes }),
       dialOnly: () => create({ maxQueueBytes }),
       maxQueueBytes,
       nowhere: '127.0.0.1:1',
