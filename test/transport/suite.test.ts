@@ -1,4 +1,7 @@
 /** Runs the conformance suite for third-party transports against this package's own transports. */
+import { once } from 'node:events'
+import { expect } from 'chai'
+import { startThread } from '../../src/base/threads.js'
 import { transportFromModule } from '../../src/index.js'
 import { transportSuite } from '../../src/testing/transport-suite.js'
 import { MemoryNetwork } from '../../src/transport/memory.js'
@@ -40,3 +43,11 @@ for (const [name, create] of [
       nowhere: '127.0.0.1:1',
     }),
   })
+
+it('tcp passes the transport suite in a thread like that of an engine', async () => {
+  const workerData = { url: controlledModule.href, listen: `${host}:0`, maxQueueBytes }
+  const thread = startThread(new URL('./support/suite-thread.js', import.meta.url), { workerData })
+  const [results] = await once(thread, 'message').finally(() => thread.terminate())
+  expect(results).to.have.length.above(15)
+  expect(results.filter(({ failure }: { failure: unknown }) => failure !== null)).to.deep.equal([])
+})

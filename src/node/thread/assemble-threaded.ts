@@ -67,10 +67,10 @@ export async function openOnThread(options: MemberOptions): Promise<Node | strin
   }
 }
 
-function assemble(thread: EngineThread, { address, location, map, snapshot }: Opened, options: MemberOptions): Node {
+function assemble(thread: EngineThread, { address, location, snapshot }: Opened, options: MemberOptions): Node {
   const { link } = thread
   const { id, state } = snapshot.facts
-  const router = new Router(map)
+  const router = new Router(snapshot.routes.map)
   let isBootstrapping = state === 'founding'
   let routesSequence = 0
   const onRoutes = ({ map, addresses, sequence }: Routes) => {

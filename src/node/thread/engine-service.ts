@@ -3,8 +3,8 @@
  * the member's events there.
  *
  * Invariants:
- * 1. Nothing that keeps the cluster running waits for the application's thread, and neither does a peer's request for
- *    the status.
+ * 1. Nothing that keeps the cluster running waits for the application's thread. A peer's request for the status waits
+ *    for at most `jobsTimeoutMs`.
  * 2. A new cluster map is sent before any response that depends on it.
  * 3. If the application hangs until the queue is full, it loses events and log lines, and is told how many. It never
  *    loses a failure.
@@ -35,8 +35,8 @@ export class EngineService {
   readonly #link: ApplicationLink
   readonly #notices: Notices
   #health: NodeHealth | undefined
-  /** Failures from before the member was open. */
-  readonly #earlyFailures: unknown[] = []
+  /** The first failure of the node from before the member was open, or null. */
+  #earlyFailure: unknown = null
   #jobs: readonly JobStatus[] = []
   #droppedEvents = 0
   /** The routes that were last sent as a message. */
@@ -46,7 +46,7 @@ export class EngineService {
 
   constructor(link: ApplicationLink) {
     this.#link = link
-    this.#notices = new Notices(systemRuntime, (message) => this.#count(link.offer('notice', message)))
+    this.#notices = new Notices(systemRuntime, (message) => this.#trackDrops(link.offer('notice', message)))
   }
 
   /** Rejects as documented for `openNode`. */
@@ -58,8 +58,8 @@ export class EngineService {
       {
         ...{ notices, logCalls },
         onFailure: (error, corruptGroup) => this.#fail(error, corruptGroup),
-        onStatus: (status) => this.#count(link.offer('status', status)),
-        onRefused: (refusal) => this.#count(link.offer('refused', refusal)),
+        onStatus: (status) => this.#trackDrops(link.offer('status', status)),
+        onRefused: (refusal) => this.#trackDrops(link.offer('refused', refusal)),
         whyWaiting: () => this.#health?.whyWaiting(),
       },
     )
@@ -73,8 +73,8 @@ export class EngineService {
     this.#serveCluster(member)
     this.#serveHealth(member, health)
     const snapshot = this.#snapshot(router, health)
-    link.notify('opened', { address: messenger.address, location: directory.location, map: router.map, snapshot })
-    for (const error of this.#earlyFailures.slice(0, 1)) this.#fail(error, undefined)
+    link.notify('opened', { address: messenger.address, location: directory.location, snapshot })
+    if (this.#earlyFailure !== null) this.#fail(this.#earlyFailure, undefined)
     // Later events go in a later message, so that the application can add its listeners first.
     link.flush()
     this.#sent = { map: router.map }
@@ -88,14 +88,15 @@ export class EngineService {
 
   #fail(error: unknown, corruptGroup: number | undefined): void {
     if (this.#health === undefined) {
-      if (corruptGroup === undefined) this.#earlyFailures.push(error)
+      if (corruptGroup === undefined) this.#earlyFailure ??= error
       return
     }
     this.#health.fail(error, corruptGroup)
     this.#link.notify('failure', cloneError(error), corruptGroup)
   }
 
-  #count(isSent: boolean): void {
+  /** Counts an event that the full queue has refused, and reports the total once the queue accepts one again. */
+  #trackDrops(isSent: boolean): void {
     if (!isSent) this.#droppedEvents++
     else if (this.#droppedEvents > 0) {
       const count = this.#droppedEvents

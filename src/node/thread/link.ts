@@ -23,7 +23,7 @@ import { type ClonedError, cloneError, restoreError } from './cloned-errors.js'
 type Functions<Api> = { readonly [Name in keyof Api]: (...args: never[]) => unknown }
 type CallArguments<Args> = Args extends [...infer Own, AbortSignal] ? Own : never
 
-const Kind = { notice: 0, call: 1, query: 2, result: 3, error: 4, cancel: 5 } as const
+const Kind = { notification: 0, call: 1, query: 2, result: 3, error: 4, cancel: 5 } as const
 type Kind = (typeof Kind)[keyof typeof Kind]
 
 /**
@@ -94,13 +94,13 @@ export class Link<Local extends Functions<Local>, Remote extends Functions<Remot
 
   /** Runs a function without awaiting it, even if the queue is full. Use it only for what happens a few times. */
   notify<Name extends keyof Remote>(name: Name, ...args: Parameters<Remote[Name]>): void {
-    this.#add(Kind.notice, 0, name, args)
+    this.#add(Kind.notification, 0, name, args)
   }
 
   /** Like `notify`, but returns false and does nothing if the queue is full. */
   offer<Name extends keyof Remote>(name: Name, ...args: Parameters<Remote[Name]>): boolean {
     if (this.#isFull) return false
-    this.#add(Kind.notice, 0, name, args)
+    this.#add(Kind.notification, 0, name, args)
     return true
   }
 
@@ -213,7 +213,7 @@ export class Link<Local extends Functions<Local>, Remote extends Functions<Remot
   #handle(kind: Kind, id: number, name: keyof Local, values: unknown[]): void {
     const run = this.#functions[name] as ((...args: unknown[]) => unknown) | undefined
     switch (kind) {
-      case Kind.notice:
+      case Kind.notification:
         return void run?.(...values)
       case Kind.call:
         return this.#runCall(id, (signal) => run?.(...values, signal))
@@ -249,7 +249,7 @@ export class Link<Local extends Functions<Local>, Remote extends Functions<Remot
     }
   }
 
-  /** Rejects all pending and later calls with `reason`, and aborts those of the other side. Idempotent. */
+  /** Rejects all pending and later calls with `reason`, and aborts the functions that run here. Idempotent. */
   close(reason: unknown): void {
     if (this.#closed !== null) return
     this.#closed = { reason }

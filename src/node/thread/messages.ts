@@ -42,7 +42,7 @@ export interface Snapshot {
   readonly facts: Omit<NodeFacts, 'failure'>
   readonly failure: ClonedError
   readonly whyWaiting: string | undefined
-  readonly routes: Routes
+  readonly routes: Required<Routes>
 }
 
 export interface Routes {
@@ -56,7 +56,6 @@ export interface Routes {
 export interface Opened {
   readonly address: Address
   readonly location: string
-  readonly map: ClusterMap
   readonly snapshot: Snapshot
 }
 

@@ -114,7 +114,7 @@ export class LogThread implements FileCalls {
     for (const { reject } of this.#queue.splice(0)) reject(this.#failure)
   }
 
-  /** Ends the thread, which closes the files that are still open. */
+  /** Ends the thread, which closes the files that are still open. It also ends with the thread that has started it. */
   async stop(): Promise<void> {
     await this.#worker.terminate()
   }
