@@ -21,9 +21,9 @@ export function notify(callback: () => unknown): void {
 
 /** Reports a failure of background work as a process warning. */
 export function warnOfFailure(error: unknown): void {
-  let [message, detail] = ['an unprintable value was thrown', '']
+  const message = oneLine(messageOf(error))
+  let detail = ''
   try {
-    message = oneLine(messageOf(error))
     detail = printableLines(String((error as Error | null)?.stack ?? ''))
   } catch {
     // An application's callback can throw anything, including an object that has no string form.

@@ -202,14 +202,21 @@ export class CorruptionError extends QuorateError {
   }
 }
 
-/** Returns the message of an error from any realm. Any other thrown value is converted to a string. */
+/** Returns the message of an error from any realm. Any other thrown value is converted to a string. It never throws. */
 export function messageOf(error: unknown): string {
-  if (isError(error)) return error.message
+  let subject = error
   try {
-    return String(error)
+    // Code that copies a response onto an error can replace its message with any value.
+    if (isError(error)) subject = error.message ?? `${error.name} without a message`
+    const text = String(subject)
+    if (!text.includes('[object Object]') || typeof subject === 'string') return text
   } catch {
-    // An object without a prototype has no string form.
-    return inspect(error)
+    // An object without a prototype has no string form, and getters and proxies may throw.
+  }
+  try {
+    return inspect(subject, { breakLength: Number.POSITIVE_INFINITY })
+  } catch {
+    return 'An unprintable value was thrown'
   }
 }
 

@@ -1,65 +1,92 @@
 /**
- * Queue adds jobs to the store, starts workers, and decides what happens to a job after a failed attempt. The key
- * layout is in `records.ts`.
+ * Queue is the public interface of a queue: it validates the calls, adds, cancels and retries jobs, and starts workers.
+ * The key layout is in `records.ts`.
  *
  * Invariants:
- * 1. A job stays in the queue until a worker completes it or it is dead-lettered. A worker that dies loses its lease,
- *    and the job becomes available again.
- * 2. The outcome of an attempt (completed, rescheduled or dead-lettered) is written in one batch that is fenced by the
- *    worker's claim. A worker that has lost its claim can no longer change the job.
- * 3. An attempt is counted before the handler starts, so a job that kills its workers is dead-lettered too.
- * 4. The queue and its workers take all time and randomness from the queue's `Runtime`.
+ * 1. A job stays in the queue until it is completed, dead-lettered or cancelled. Each of these is one atomic write.
+ * 2. A call for one job needs only the group of that job.
+ * 3. The queue and its workers take all time and randomness from the queue's `Runtime`.
  */
-import { InvalidArgumentError, messageOf, OverloadedError } from '../base/errors.js'
+import { InvalidArgumentError, LeaseLostError, messageOf, UnavailableError } from '../base/errors.js'
 import { describe } from '../base/options/messages.js'
 import { callback, fullStore, string } from '../base/options/option-kinds.js'
 import { checkArgument, checkOptions, noOptions, optionTable, takeOptions } from '../base/options/options.js'
 import { rememberOptions } from '../base/options/refusals.js'
 import { oneLine } from '../base/printable.js'
 import { type Runtime, systemRuntime } from '../base/runtime.js'
+import { linkSignals } from '../base/signals.js'
 import type { BatchOperation, PutOperation, WaitOptions } from '../engine/kv/kv.js'
-import { formatTag, tagOfString } from '../engine/kv/sharding.js'
 import type { Store } from '../engine/kv/store.js'
 import type { Transaction } from '../engine/kv/transaction.js'
-import { type JobRecord, type QueueViews, queueViews, readyKey } from './records.js'
-import type { AddOptions, FailedJob, Job, JobScope, QueueOptions, RetryJobOptions, WorkOptions } from './types.js'
+import { Capacity } from './capacity.js'
+import { describeJob } from './errors.js'
+import { awaitResult, countJobs, getJob, listJobs, locate } from './inspection.js'
+import { Outcomes, type Settings } from './outcomes.js'
+import {
+  checkJobId,
+  type JobRecord,
+  maxJobBytes,
+  maxPriority,
+  newJobId,
+  publicIdOf,
+  QueueRecords,
+  storedIdOf,
+  type Tracking,
+} from './records.js'
+import type {
+  AddOptions,
+  FailedJob,
+  Job,
+  JobCounts,
+  JobInfo,
+  JobScope,
+  ListJobsOptions,
+  QueueOptions,
+  RetryJobOptions,
+  WorkOptions,
+} from './types.js'
 import { QueueWorker, type WorkerContext } from './worker.js'
 
-type Settings = Required<Omit<QueueOptions, 'runtime'>>
-
+const dayMs = 86_400_000
 const defaults: Settings = {
   maxAttempts: 10,
   retryAfterMs: 1000,
   maxRetryAfterMs: 3_600_000,
   maxJobs: 100_000,
-  keepFailedMs: 30 * 86_400_000,
+  keepFailedMs: 30 * dayMs,
   leaseMs: 10_000,
+  jobTimeoutMs: Number.POSITIVE_INFINITY,
 }
-/** The jobs are counted again after this time (sooner if the queue is full), or after this many were added here. */
-const countEveryMs = 10_000
-const countFullEveryMs = 1000
-const countEveryJobs = 1000
-/** This is below the store's limit for a value, which leaves space for the error message of an attempt. */
-const maxJobBytes = 1_000_000
+/** The longest TTL that the store accepts. */
+const maxKeepResultMs = 3650 * dayMs
+/** The worker learns of a cancellation through a watch, so the key need not last. */
+const cancelledTtlMs = 1000
+const states: readonly string[] = ['waiting', 'delayed', 'running', 'failed', 'completed']
+
+interface NewJob {
+  readonly id: string
+  readonly operations: readonly PutOperation[]
+  /** If one of these keys exists, the job is a duplicate. */
+  readonly duplicateKeys: readonly string[]
+}
 
 /**
- * A durable work queue. All processes that open a queue with the same name on the same store share its jobs. `Data`
- * must be serializable as JSON.
+ * A durable work queue. All processes that open a queue with the same name on the same store share its jobs. `Data` and
+ * `Result` must be serializable as JSON.
  *
  * @example
  * const mails = new Queue<{ to: string }>(node.kv, 'mails')
  * await mails.add({ to: 'ada@example.org' }, { delayMs: 60_000 })
  * const worker = mails.work(async ({ data }, { signal }) => send(data.to, { signal }))
  */
-export class Queue<Data = unknown> {
+export class Queue<Data = unknown, Result = unknown> {
   readonly name: string
   readonly #kv: Store
   readonly #runtime: Runtime
   readonly #settings: Settings
-  readonly #views: QueueViews<Data>
-  #lastCount = 0
-  #countedAtMs = Number.NEGATIVE_INFINITY
-  #addedSinceCount = 0
+  readonly #keepResultMs: number | undefined
+  readonly #records: QueueRecords
+  readonly #capacity: Capacity
 
   /** Throws `InvalidArgumentError` if `name` is empty or contains a slash or a brace, or if an option is invalid. */
   constructor(kv: Store, name: string, options: QueueOptions = {}) {
@@ -69,25 +96,30 @@ export class Queue<Data = unknown> {
       throw new InvalidArgumentError(
         `Expected the queue name to be a non-empty string without slashes or braces, got ${describe(name)}`,
       )
-    const { runtime = systemRuntime, ...settings } = takeOptions(optionTable.queue, options)
+    const { runtime = systemRuntime, keepResultMs, ...settings } = takeOptions(optionTable.queue, options)
     for (const [option, value] of Object.entries(settings)) checkRange(option, value, 1)
+    checkRange('keepResultMs', keepResultMs ?? 0, 0, maxKeepResultMs)
     this.name = name
     this.#kv = kv
     this.#runtime = runtime
     this.#settings = { ...defaults, ...settings }
-    this.#views = queueViews(kv, name)
-    rememberOptions(this, this.#settings)
+    this.#keepResultMs = keepResultMs
+    this.#records = new QueueRecords(kv, name)
+    this.#capacity = new Capacity(this.#records, runtime, Math.ceil(this.#settings.maxJobs))
+    rememberOptions(this, { ...this.#settings, keepResultMs })
   }
 
   /**
    * Adds a job, and resolves to its id once the job is durable. Rejects with `OverloadedError` if the queue is full,
-   * and with `InvalidArgumentError` if the job is larger than 1,000,000 bytes as JSON.
+   * and with `InvalidArgumentError` if the job is larger than 1,000,000 bytes as JSON. If a job with the same
+   * `id` exists, the call changes nothing and resolves to that id.
    *
    * With `transaction`, it resolves once the job is among the transaction's writes, and the id is valid only if that
    * run of the function commits. If the job is rejected, the transaction fails, even if the function catches the error.
    *
    * @example
    * const id = await mails.add({ to: 'ada@example.org' })
+   * await mails.add({ to: 'bob@example.org' }, { id: 'welcome-bob', priority: -1, jobTimeoutMs: 30_000 })
    * await kv.transaction(async (tx) => {
    *   tx.put('orders/7', 'paid')
    *   await mails.add({ to: 'ada@example.org' }, { transaction: tx })
@@ -95,12 +127,12 @@ export class Queue<Data = unknown> {
    */
   async add(data: Data, rawOptions: AddOptions = noOptions): Promise<string> {
     const options = checkOptions(optionTable.addJob, rawOptions, this)
-    if (options.transaction !== undefined) {
-      const ready = options.transaction.view(this.#views.ready)
-      return ready.include(this.#addWithin(options.transaction, data, options))
-    }
-    const { id, operation } = await this.#prepareJob(data, options)
-    await this.#kv.batch([operation], { signal: options.signal, timeoutMs: options.timeoutMs })
+    const { transaction, signal, timeoutMs } = options
+    if (transaction !== undefined)
+      return transaction.view(this.#records.json).include(this.#addWithin(transaction, data, options))
+    const { id, operations, duplicateKeys } = await this.#prepareJob(data, options)
+    const isNew = duplicateKeys.map((key) => ({ key, absent: true }))
+    await this.#kv.txn({ if: isNew, then: operations }, { signal, timeoutMs })
     return id
   }
 
@@ -110,80 +142,194 @@ export class Queue<Data = unknown> {
       throw new InvalidArgumentError(
         'With `transaction`, `signal` and `timeoutMs` cannot stop the commit: pass them to `kv.transaction()` instead',
       )
-    const { id, operation } = await this.#prepareJob(data, options)
-    transaction.put(operation.put, operation.value)
+    const { id, operations, duplicateKeys } = await this.#prepareJob(data, options)
+    if (duplicateKeys.length > 0) {
+      // Two concurrent calls in one transaction would both find the id free.
+      const added = addedIds.get(transaction) ?? new Set()
+      if (added.has(duplicateKeys[0]!)) return id
+      addedIds.set(transaction, added.add(duplicateKeys[0]!))
+      if ((await transaction.getMany(duplicateKeys)).some((entry) => entry !== undefined)) return id
+    }
+    for (const { put, value } of operations) transaction.put(put, value)
     return id
   }
 
   /**
    * Returns the operations that add a job, without running them. Include them in your own `batch` or `txn` to write
-   * the job and your data atomically. Rejects as `add` does.
+   * the job and your data atomically. Rejects as `add` does. A job with an `id` needs a condition, so use `add` with
+   * a `transaction` for it.
    *
    * @example
    * const key = '{order 7}/state'
    * await kv.batch([{ put: key, value: 'paid' }, ...(await mails.operations(mail, { near: key }))])
    */
-  async operations(data: Data, options: Omit<AddOptions, 'transaction'> = noOptions): Promise<BatchOperation[]> {
-    return [(await this.#prepareJob(data, checkOptions(optionTable.jobOperations, options, this))).operation]
+  async operations(data: Data, options: Omit<AddOptions, 'transaction' | 'id'> = noOptions): Promise<BatchOperation[]> {
+    return [...(await this.#prepareJob(data, checkOptions(optionTable.jobOperations, options, this))).operations]
   }
 
-  async #prepareJob(data: Data, options: AddOptions): Promise<{ id: string; operation: PutOperation }> {
+  async #prepareJob(data: Data, options: AddOptions): Promise<NewJob> {
     const { delayMs = 0, near, signal, timeoutMs } = options
     checkRange('delayMs', delayMs, 0)
-    // The store checks these two only if the jobs have to be counted.
+    // `operations` does not pass these two to the store, which would check them.
     checkRange('timeoutMs', Math.min(timeoutMs ?? 0, 1e14), 0)
     if (signal?.aborted) throw signal.reason
-    const { ready } = this.#views
-    const id = newJobId(this.#runtime, near)
-    const value = ready.encode({ data, attempts: 0 })
-    if (value.length > maxJobBytes)
+    if (options.id !== undefined) checkJobId(options.id, near)
+    const records = this.#records
+    const tracking = this.#trackingOf(options)
+    const dueMs = this.#runtime.wallClockMs() + delayMs
+    const id = options.id ?? newJobId(this.#runtime, near, tracking === undefined ? dueMs : undefined)
+    const storedId = storedIdOf(id)
+    const operations = records.enqueue(storedId, dueMs, { data, attempts: 0, tracking })
+    const bytes = operations[0]!.value.length
+    if (bytes > maxJobBytes)
       throw new InvalidArgumentError(
-        `The job is ${value.length} bytes as JSON, but the limit is ${maxJobBytes}: store large data elsewhere and put a reference in the job`,
+        `The job is ${bytes} bytes as JSON, but the limit is ${maxJobBytes}: store large data elsewhere and put a reference in the job`,
       )
-    await this.#reserveCapacity({ signal, timeoutMs })
-    const key = ready.keyOf(readyKey(this.#runtime.wallClockMs() + delayMs, id))
-    // The explicit TTL keeps the job from expiring with the other puts of the caller's batch.
-    return { id, operation: { put: key, value, ttlMs: Number.POSITIVE_INFINITY } }
+    await this.#capacity.reserve()
+    const duplicateKeys =
+      options.id === undefined ? [] : [records.statusPrefix + storedId, records.failedPrefix + storedId]
+    return { id, operations, duplicateKeys }
   }
 
-  /** Counts one more job against `maxJobs`, or throws `OverloadedError`. */
-  async #reserveCapacity(options: WaitOptions): Promise<void> {
-    const { maxJobs } = this.#settings
-    const nowMs = this.#runtime.nowMs()
-    const isFull = () => this.#lastCount + this.#addedSinceCount >= maxJobs
-    // Workers may have completed jobs meanwhile, so a job is never rejected because of an estimate or an old count.
-    const maxAgeMs = !isFull() ? countEveryMs : this.#addedSinceCount > 0 ? 0 : countFullEveryMs
-    if (nowMs - this.#countedAtMs >= maxAgeMs || this.#addedSinceCount >= countEveryJobs) {
-      this.#countedAtMs = nowMs
-      this.#lastCount += this.#addedSinceCount
-      this.#addedSinceCount = 0
-      this.#lastCount = await this.#views.ready.count({ ...options, limit: maxJobs })
-    }
-    if (isFull())
-      throw new OverloadedError(
-        `Queue "${this.name}" has reached its limit of ${maxJobs} jobs: try again later, add workers, or raise \`maxJobs\``,
+  /** Returns undefined for a plain job. */
+  #trackingOf(options: AddOptions): Tracking | undefined {
+    const {
+      id,
+      priority = 0,
+      jobTimeoutMs,
+      keepResultMs = this.#keepResultMs ?? (id === undefined ? 0 : dayMs),
+    } = options
+    if (!Number.isInteger(priority) || Math.abs(priority) > maxPriority)
+      throw new InvalidArgumentError(
+        `Expected \`priority\` to be an integer from -${maxPriority} to ${maxPriority}, got ${priority}`,
       )
-    this.#addedSinceCount++
-  }
-
-  /** Resolves to the number of jobs that are waiting, delayed or running. Dead-lettered jobs are not counted. */
-  async count(options: WaitOptions = noOptions): Promise<number> {
-    return this.#views.ready.count(checkOptions(optionTable.countJobs, options))
+    checkRange('jobTimeoutMs', jobTimeoutMs ?? 1, 1)
+    checkRange('keepResultMs', keepResultMs, 0, maxKeepResultMs)
+    const isPlain = id === undefined && priority === 0 && jobTimeoutMs === undefined && keepResultMs === 0
+    return isPlain ? undefined : { priority, jobTimeoutMs, keepResultMs }
   }
 
   /**
-   * Starts a worker that calls `run` for each job until the worker is closed. Jobs start roughly first in, first out,
-   * by the time at which they became due.
+   * Removes a job that is waiting, delayed or running, and resolves to whether there was one. The job does not start
+   * again. If it is running, its signal aborts and its `guard` no longer holds. `timeoutMs` applies to each request.
+   *
+   * @example
+   * const id = await mails.add({ to: 'ada@example.org' }, { delayMs: 86_400_000 })
+   * await mails.cancel(id)
+   */
+  async cancel(id: string, rawOptions: WaitOptions = noOptions): Promise<boolean> {
+    const options = this.#checkCall(id, rawOptions)
+    const records = this.#records
+    for (;;) {
+      const location = await locate(records, storedIdOf(id), options)
+      if (location === undefined || !('job' in location)) return false
+      const { job, version, revision } = location
+      const then = records.dequeue(job)
+      // A worker of the earlier release is fenced by its claim, so that it cannot put the job back.
+      if (version > 1)
+        then.push(
+          { delete: records.claimPrefix + job.id },
+          { delete: records.alonePrefix + job.id },
+          records.put(records.cancelledPrefix + job.id, revision, cancelledTtlMs),
+        )
+      if ((await this.#kv.txn({ if: [{ key: job.key, revision }], then }, options)).succeeded) return true
+    }
+  }
+
+  /**
+   * Waits until a job has completed, and resolves to what its handler returned, after a round trip through JSON. The job
+   * must have an `id` or `keepResultMs`. `timeoutMs` has no default.
+   *
+   * Rejects with the code `QUEUE_JOB_FAILED` if the job is dead-lettered, `QUEUE_JOB_CANCELLED` if it is cancelled during
+   * the wait, `QUEUE_JOB_NOT_FOUND` if there is no such job, and `BAD_RESULT` if the result could not be stored.
+   *
+   * @example
+   * const id = await thumbnails.add({ path }, { keepResultMs: 60_000 })
+   * const { url } = await thumbnails.result(id, { timeoutMs: 30_000 })
+   */
+  async result(id: string, rawOptions: WaitOptions = noOptions): Promise<Result> {
+    const { signal, timeoutMs } = this.#checkCall(id, rawOptions)
+    checkRange('timeoutMs', Math.min(timeoutMs ?? 0, 1e14), 0)
+    const reason = () =>
+      new UnavailableError(`${describeJob(this.name, id)} did not end within ${timeoutMs} ms`, 'TIMEOUT')
+    const waiting = linkSignals([signal], { runtime: this.#runtime, timeoutMs, reason })
+    try {
+      return (await awaitResult(this.#records, this.#runtime, storedIdOf(id), waiting.signal)) as Result
+    } finally {
+      waiting.release()
+    }
+  }
+
+  /**
+   * Resolves to the state of a job, or to undefined if it does not exist. A completed job exists only while its result
+   * is kept.
+   *
+   * @example
+   * const job = await mails.get('welcome-bob')
+   * if (job?.state === 'failed') console.log(job.error)
+   */
+  async get(id: string, rawOptions: WaitOptions = noOptions): Promise<JobInfo<Data, Result> | undefined> {
+    const options = this.#checkCall(id, rawOptions)
+    return (await getJob(this.#records, this.#runtime, storedIdOf(id), options)) as JobInfo<Data, Result> | undefined
+  }
+
+  #checkCall(id: string, options: WaitOptions): WaitOptions {
+    checkArgument('id', id, string)
+    const { signal, timeoutMs } = checkOptions(optionTable.inspectQueue, options)
+    return { signal, timeoutMs }
+  }
+
+  /**
+   * Lists jobs. The list is not a point-in-time snapshot, and `timeoutMs` applies to each page.
+   *
+   * @example
+   * for await (const { id, dueMs } of mails.list({ state: 'delayed', limit: 100 })) console.log(id, dueMs)
+   */
+  async *list(options: ListJobsOptions = noOptions): AsyncGenerator<JobInfo<Data, Result>, void, void> {
+    const { state, limit = Number.POSITIVE_INFINITY, signal, timeoutMs } = checkOptions(optionTable.listJobs, options)
+    if (state !== undefined && !states.includes(state))
+      throw new InvalidArgumentError(`Expected \`state\` to be one of ${states.join(', ')}, got ${describe(state)}`)
+    if (!(limit >= 0 && Math.floor(limit) === limit))
+      throw new InvalidArgumentError(`Expected \`limit\` to be an integer of at least 0, got ${limit}`)
+    let remaining = limit
+    if (remaining === 0) return
+    for await (const job of listJobs(this.#records, this.#runtime, state, { signal, timeoutMs })) {
+      yield job as JobInfo<Data, Result>
+      if (--remaining === 0) return
+    }
+  }
+
+  /** Resolves to the number of jobs that are waiting, delayed or running. Dead-lettered jobs are not counted. */
+  async count(rawOptions: WaitOptions = noOptions): Promise<number> {
+    const options = checkOptions(optionTable.countJobs, rawOptions)
+    const counts = await Promise.all(this.#records.jobPrefixes.map((prefix) => this.#kv.count({ ...options, prefix })))
+    return Math.min(counts[0]! + counts[1]!, (options as { limit?: number }).limit ?? Number.POSITIVE_INFINITY)
+  }
+
+  /**
+   * Resolves to the number of jobs in each state, and the age of the oldest waiting job. It reads the keys of all jobs.
+   *
+   * @example
+   * const { waiting, failed } = await mails.counts()
+   */
+  async counts(options: WaitOptions = noOptions): Promise<JobCounts> {
+    const { signal, timeoutMs } = checkOptions(optionTable.inspectQueue, options)
+    return countJobs(this.#records, this.#runtime, { signal, timeoutMs })
+  }
+
+  /**
+   * Starts a worker that calls `run` for each job until the worker is closed. Jobs start by priority, and then roughly
+   * first in, first out, by the time at which they became due.
    *
    * A job is complete when `run` resolves. When `run` rejects, the job is retried with exponential backoff, and it is
-   * dead-lettered after `maxAttempts` attempts. Delivery is at least once: a job runs again if its worker died after
-   * finishing the work but before recording that.
+   * dead-lettered after `maxAttempts` failures or an UnrecoverableError. Delivery is at least once: a job runs again if
+   * its worker died after finishing the work but before recording that.
    *
    * @example
    * const worker = mails.work(({ data }, { signal }) => send(data.to, { signal }), { concurrency: 5 })
    * process.once('SIGTERM', () => worker.close({ timeoutMs: 20_000 }))
    */
-  work(run: (job: Job<Data>, scope: JobScope) => Promise<unknown> | unknown, options: WorkOptions = {}): QueueWorker {
+  work(run: (job: Job<Data>, scope: JobScope) => Promise<Result> | Result, options: WorkOptions = {}): QueueWorker {
     checkArgument('run', run, callback)
     const {
       concurrency = 1,
@@ -192,29 +338,10 @@ export class Queue<Data = unknown> {
     } = takeOptions(optionTable.work, options, this)
     if (!(Number.isSafeInteger(concurrency) && concurrency >= 1 && concurrency <= 1000))
       throw new InvalidArgumentError(`Expected \`concurrency\` to be an integer from 1 to 1000, got ${concurrency}`)
-    const context: WorkerContext<Data> = {
-      kv: this.#kv,
-      runtime: this.#runtime,
-      views: this.#views,
-      leaseMs: this.#settings.leaseMs,
-      maxAttempts: this.#settings.maxAttempts,
-      run,
-      afterFailure: (id, record, error) => this.#afterFailure(id, record, error),
-      onError,
-    }
-    return new QueueWorker(context as WorkerContext<unknown>, concurrency, signal)
-  }
-
-  /** Returns the write that follows a failed attempt: it either reschedules the job or dead-letters it. */
-  #afterFailure(id: string, { data, attempts }: JobRecord<Data>, error: unknown): BatchOperation {
-    const { maxAttempts, retryAfterMs, maxRetryAfterMs, keepFailedMs } = this.#settings
-    const { ready, failed } = this.#views
-    const nowMs = this.#runtime.wallClockMs()
-    const record = { data, attempts, error: messageOf(error).slice(0, 1000) }
-    if (attempts >= maxAttempts)
-      return { put: failed.keyOf(id), value: failed.encode({ ...record, failedMs: nowMs }), ttlMs: keepFailedMs }
-    const backoffMs = Math.min(retryAfterMs * 2 ** (attempts - 1), maxRetryAfterMs)
-    return { put: ready.keyOf(readyKey(nowMs + backoffMs, id)), value: ready.encode(record) }
+    const [records, runtime, settings] = [this.#records, this.#runtime, this.#settings]
+    const outcomes = new Outcomes(records, runtime, settings)
+    const context = { records, runtime, settings, outcomes, run: run as WorkerContext['run'], onError }
+    return new QueueWorker(context, concurrency, signal)
   }
 
   /**
@@ -224,9 +351,9 @@ export class Queue<Data = unknown> {
    * for await (const { id, error } of mails.failed()) console.log(id, error)
    */
   async *failed(options: WaitOptions = noOptions): AsyncGenerator<FailedJob<Data>, void, void> {
-    for await (const { key: id, value } of this.#views.failed.scan(options)) {
+    for await (const { key, value } of this.#kv.view<JobRecord<Data>>(this.#records.failedPrefix).scan(options)) {
       const { data, attempts: attempt, error = '', failedMs = 0 } = value
-      yield { id, data, attempt, error, failedMs }
+      yield { id: publicIdOf(key), data, attempt, error, failedMs }
     }
   }
 
@@ -237,56 +364,43 @@ export class Queue<Data = unknown> {
    * for await (const { id } of mails.failed()) await mails.retry(id)
    */
   async retry(id: string, rawOptions: RetryJobOptions = noOptions): Promise<boolean> {
+    checkArgument('id', id, string)
     const { delayMs = 0, ...options } = checkOptions(optionTable.retryJob, rawOptions, this)
     checkRange('delayMs', delayMs, 0)
-    const { ready, failed } = this.#views
-    const entry = await failed.get(id, options)
+    const records = this.#records
+    const key = records.failedPrefix + storedIdOf(id)
+    const entry = await records.read<JobRecord>(key, options)
     if (entry === undefined) return false
-    const { succeeded } = await this.#kv.txn(
-      {
-        if: [{ key: failed.keyOf(id), revision: entry.revision }],
-        then: [
-          { delete: failed.keyOf(id) },
-          {
-            put: ready.keyOf(readyKey(this.#runtime.wallClockMs() + delayMs, id)),
-            value: ready.encode({ data: entry.value.data, attempts: 0 }),
-          },
-        ],
-      },
-      options,
-    )
-    return succeeded
+    const { data, tracking } = entry.value
+    const puts = records.enqueue(storedIdOf(id), this.#runtime.wallClockMs() + delayMs, { data, attempts: 0, tracking })
+    const request = { if: [{ key, revision: entry.revision }], then: [{ delete: key }, ...puts] }
+    return (await this.#kv.txn(request, options)).succeeded
   }
 
   /** Deletes a dead-lettered job. Resolves to false if there is no such job. */
   async forget(id: string, options: WaitOptions = noOptions): Promise<boolean> {
-    return (await this.#views.failed.delete(id, options)).deleted
+    checkArgument('id', id, string)
+    return (await this.#kv.delete(this.#records.failedPrefix + storedIdOf(id), options)).deleted
   }
 }
+
+/** The status keys of the jobs that each transaction has added with an id. */
+const addedIds = new WeakMap<Transaction, Set<string>>()
 
 /** Returns the default `onError`, which emits a process warning unless the message repeats the previous one. */
 function warningEmitter(queue: string): (error: unknown) => void {
   let previous = ''
   return (error) => {
-    const message = `A worker of queue "${queue}" cannot process a job: ${messageOf(error)}`
+    const message =
+      error instanceof LeaseLostError
+        ? error.message
+        : `A worker of queue "${queue}" cannot process a job: ${messageOf(error)}`
     if (message !== previous) process.emitWarning(oneLine(message), { code: 'QUORATE_QUEUE' })
     previous = message
   }
 }
 
-function checkRange(name: string, value: number, min: number): void {
-  if (!(value >= min && value <= 1e14))
-    throw new InvalidArgumentError(`Expected \`${name}\` to be a number from ${min} to 1e14, got ${value}`)
-}
-
-/** Generates a job id that has the tag of `near`. Without `near`, the random part of the id is its tag. */
-function newJobId(runtime: Runtime, near: string | undefined): string {
-  const random = Buffer.from(runtime.randomBytes(12)).toString('hex')
-  if (near === undefined) return formatTag(random)
-  const tag = tagOfString(near)
-  if (tag === undefined)
-    throw new InvalidArgumentError(
-      `Expected \`near\` to be a key with a {tag}, such as "{order 7}/state", got ${describe(near)}`,
-    )
-  return formatTag(tag) + random
+function checkRange(name: string, value: number, min: number, max = 1e14): void {
+  if (!(value >= min && value <= max))
+    throw new InvalidArgumentError(`Expected \`${name}\` to be a number from ${min} to ${max}, got ${value}`)
 }

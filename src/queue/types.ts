@@ -4,7 +4,10 @@ import type { Fence, FenceOptions, WaitOptions } from '../engine/kv/kv.js'
 import type { Transaction } from '../engine/kv/transaction.js'
 
 export interface QueueOptions {
-  /** How many times a job is attempted before it is dead-lettered (see `Queue.failed`). Default: 10. */
+  /**
+   * How many times a job may fail before it is dead-lettered (see `Queue.failed`). The death of a worker counts only if
+   * the job was running alone. Default: 10.
+   */
   readonly maxAttempts?: number
   /** The delay before the first retry, in milliseconds. It doubles with each further failure. Default: 1000. */
   readonly retryAfterMs?: number
@@ -17,6 +20,10 @@ export interface QueueOptions {
   readonly maxJobs?: number
   /** How long dead-lettered jobs are kept, in milliseconds. Default: 30 days. */
   readonly keepFailedMs?: number
+  /** The default of `keepResultMs` for the jobs that this object adds. */
+  readonly keepResultMs?: number
+  /** The time limit that this object's workers apply to a job without its own `jobTimeoutMs`. Default: no limit. */
+  readonly jobTimeoutMs?: number
   /** How long after a worker's death its jobs become available again, in milliseconds. Default: 10,000. */
   readonly leaseMs?: number
   /** The source of time, timers and randomness, for simulations. Default: the system's. */
@@ -24,6 +31,23 @@ export interface QueueOptions {
 }
 
 export interface AddOptions extends WaitOptions {
+  /**
+   * The id of the job, of 1 to 500 characters. Nothing is added while a job with this id is in the queue, is
+   * dead-lettered, or has its result kept. A `{tag}` in the id chooses the shard. Default: a generated id.
+   */
+  readonly id?: string | undefined
+  /** Jobs with a lower number start first: an integer from -2,097,152 to 2,097,152. Default: 0. */
+  readonly priority?: number | undefined
+  /**
+   * The time limit of each attempt in milliseconds. When it expires, the job's signal aborts and the attempt has
+   * failed. Default: the `jobTimeoutMs` of the worker's queue.
+   */
+  readonly jobTimeoutMs?: number | undefined
+  /**
+   * How long the result is kept for `Queue.result` after the job has completed, in milliseconds. Default: the queue's
+   * `keepResultMs`, or else one day for a job with an `id` and 0 for others.
+   */
+  readonly keepResultMs?: number | undefined
   /** The job becomes due after this many milliseconds. Default: 0. */
   readonly delayMs?: number
   /**
@@ -47,27 +71,75 @@ export interface RetryJobOptions extends FenceOptions {
 export interface Job<Data> {
   readonly id: string
   readonly data: Data
-  /** The number of this attempt, starting at 1. */
+  /** The number of this attempt, starting at 1. It includes attempts that did not count against `maxAttempts`. */
   readonly attempt: number
 }
 
 /** The second argument of a job handler. */
 export interface JobScope {
-  /** Aborts when this worker has lost the job along with its lease. Another worker may already have started the job. */
+  /**
+   * Aborts when the handler should stop. The code of the reason is `LEASE_LOST` if the worker could not renew its claim,
+   * `QUEUE_JOB_CANCELLED`, `QUEUE_JOB_TIMEOUT`, or `CLOSED` if the worker was closed without waiting for the job.
+   */
   readonly signal: AbortSignal
   /**
    * Pass this as the `fence` of a transaction, or of a write in the job's shard. The store rejects them once this
-   * worker has lost the job.
+   * attempt has ended, or the job was cancelled or claimed by another worker.
    */
   readonly guard: Fence
 }
 
 /** A dead-lettered job: one that has used up its attempts. */
 export interface FailedJob<Data> extends Job<Data> {
-  /** The error message of the last attempt. */
+  /** The error message of the last attempt. `Queue.get` also has its stack and cause. */
   readonly error: string
   /** When the job was dead-lettered, in milliseconds since the Unix epoch. */
   readonly failedMs: number
+}
+
+/** `waiting` is due and unclaimed, `failed` is dead-lettered, and `completed` lasts as long as the result is kept. */
+export type JobState = 'waiting' | 'delayed' | 'running' | 'failed' | 'completed'
+
+/** A job as `Queue.get` and `Queue.list` describe it. Times are in milliseconds since the Unix epoch. */
+export interface JobInfo<Data = unknown, Result = unknown> {
+  readonly id: string
+  readonly state: JobState
+  /** How many attempts have been started. */
+  readonly attempts: number
+  /** The data and the priority are absent once the job has completed. */
+  readonly data?: Data
+  readonly priority?: number
+  /** When a job that is in the queue became or becomes due. */
+  readonly dueMs?: number
+  /** The error message of the last failed attempt. */
+  readonly error?: string
+  /** The stack, cause and properties of the value that the last failed attempt threw. */
+  readonly errorDetails?: string
+  /** When the job was dead-lettered. */
+  readonly failedMs?: number
+  /** What the handler of a completed job returned. */
+  readonly result?: Result
+}
+
+export interface ListJobsOptions extends WaitOptions {
+  /** Lists only the jobs in this state. Default: all. */
+  readonly state?: JobState | undefined
+  /** The maximum number of jobs. Default: no limit. */
+  readonly limit?: number | undefined
+}
+
+/** The number of jobs in each state. */
+export interface JobCounts {
+  readonly waiting: number
+  readonly delayed: number
+  readonly running: number
+  readonly failed: number
+  /** How long the oldest waiting job has been due, in milliseconds; 0 if none is waiting. */
+  readonly oldestWaitingMs: number
+}
+
+export interface QueueSummary extends JobCounts {
+  readonly name: string
 }
 
 export interface WorkOptions {
@@ -75,7 +147,8 @@ export interface WorkOptions {
   readonly concurrency?: number
   /**
    * Called with errors that keep the worker from processing a job and are not transient, such as missing permissions
-   * or an unreadable job record. It is not called with errors that the job handler throws. The worker keeps running.
+   * or an unreadable job record, and with a LeaseLostError when the worker has lost a job. It is not called with errors
+   * that the job handler throws. The worker keeps running.
    * Default: emit a process warning, unless the message is the same as the previous one.
    */
   readonly onError?: (error: unknown) => void

@@ -1,96 +1,92 @@
 /**
- * QueueWorker claims the jobs of a queue, runs them up to its concurrency, and records the outcome of each.
+ * QueueWorker claims the jobs that its finder suggests, and runs them up to its concurrency.
  *
  * Invariants:
- * 1. The worker holds a job only while its lease is valid. When the lease is lost, the job's signal aborts and the
- *    store rejects the job's fenced writes.
- * 2. The worker polls for jobs when the queue changes, when the next delayed job becomes due, and periodically.
- * 3. Every claim that the worker has written is either processed or deleted with the lease. Otherwise no worker would
- *    ever run that job.
+ * 1. A handler runs only in a slot. Waiting for the store holds a slot for at most `maxStallMs`, so a group that is
+ *    unavailable cannot use up the slots.
+ * 2. An attempt counts against the job if its handler fails or times out, or if it is interrupted while it runs alone.
+ *    Any other interruption only makes the job a suspect (isolation.ts).
+ * 3. A worker without jobs writes nothing.
  */
 import { inBackground, notify, warnOfFailure } from '../base/background.js'
-import { ClosedError, ConditionFailedError, InvalidArgumentError, LeaseLostError } from '../base/errors.js'
-import { selfCheckingSignal } from '../base/held-time.js'
+import { ClosedError, InvalidArgumentError } from '../base/errors.js'
 import { checkOptions, noOptions, optionTable } from '../base/options/options.js'
 import { scopeMark } from '../base/options/refusals.js'
 import { pause } from '../base/pacer.js'
-import { isTransient, type RetryOptions, retry } from '../base/retry.js'
-import { keepProcessAlive, type Runtime } from '../base/runtime.js'
-import { type LinkedSignal, linkSignals, sharedController, whenAborted } from '../base/signals.js'
-import type { BatchOperation, KeyValue, Lease, TxnRequest, WaitOptions } from '../engine/kv/kv.js'
-import type { Store } from '../engine/kv/store.js'
-import { type JobRecord, parseReadyKey, type QueueViews } from './records.js'
+import { isTransient } from '../base/retry.js'
+import { keepProcessAlive } from '../base/runtime.js'
+import { linkSignals, sharedController, whenAborted } from '../base/signals.js'
+import type { WaitOptions } from '../engine/kv/kv.js'
+import { type Claim, type ClaimContext, claimJob, retryDelayMs } from './claim.js'
+import { failureOf, jobError } from './errors.js'
+import { JobFinder, pollIntervalMs } from './finder.js'
+import { type Isolation, isolationOf, type Occupant } from './isolation.js'
+import type { Outcome } from './outcomes.js'
+import { publicIdOf } from './records.js'
+import type { Candidate } from './search.js'
 import type { Job, JobScope } from './types.js'
+import { overdue, waitAtMost } from './waiting.js'
 
-export interface WorkerContext<Data> {
-  readonly kv: Store
-  readonly runtime: Runtime
-  readonly views: QueueViews<Data>
-  readonly leaseMs: number
-  readonly maxAttempts: number
-  readonly run: (job: Job<Data>, scope: JobScope) => Promise<unknown> | unknown
-  /** Returns the write that replaces a job after a failed attempt. */
-  readonly afterFailure: (id: string, record: JobRecord<Data>, error: unknown) => BatchOperation
+export interface WorkerContext extends Omit<ClaimContext, 'closing' | 'report'> {
+  readonly run: (job: Job<unknown>, scope: JobScope) => unknown
   readonly onError: (error: unknown) => void
 }
 
-/** Periodic polls catch changes that no event reports: a clock was adjusted, or the watch started too late. */
-const pollIntervalMs = 5000
-const retryDelayMs = 200
-const revokeTimeoutMs = 2000
-/** The maximum number of jobs that one search collects. */
-const maxCandidates = 200
+const maxStallMs = 1000
+const releaseTimeoutMs = 2000
+/** How long a suspect may keep its process to itself. The time doubles with each attempt that was not counted. */
+const firstIsolationMs = 30_000
+const maxIsolationMs = 3_600_000
 
-/** A job that was due and unclaimed when the worker searched. */
-interface Candidate {
-  readonly id: string
-  readonly key: string
-  readonly revision: number
-}
-
-/** The lease to which the worker's claims are attached. */
-interface WorkerLease {
-  readonly lease: Lease
-  /** Aborts when the lease is lost or revoked, or when the worker abandons its jobs. Aborting releases the link. */
-  readonly lost: LinkedSignal
-}
-
-function trackLease(lease: Lease): WorkerLease {
-  const lost = linkSignals([lease.signal])
-  selfCheckingSignal(lost, () => lease.signal.aborted)
-  return { lease, lost }
+/** A job that the worker is claiming, running or finishing. */
+interface Task {
+  done?: Promise<void>
+  claim?: Claim
+  /** Set while the task holds a slot. */
+  slot?: Occupant | undefined
+  /** Ends the wait for a slot or for the handler. */
+  abandon?: () => void
 }
 
 /** A worker, as returned by `queue.work()`. It runs until it is closed or its store is closed. */
 export class QueueWorker implements AsyncDisposable {
-  readonly #context: WorkerContext<unknown>
+  readonly #context: WorkerContext & ClaimContext
   readonly #concurrency: number
   readonly #closing = sharedController()
-  readonly #running = new Map<string, Promise<void>>()
-  readonly #loops: Promise<unknown>
-  #lease: WorkerLease | null = null
-  #candidates: Candidate[] = []
-  /** Whether something has happened since the last sleep that may have made a job available. */
-  #isWakePending = false
-  #interruptSleep = () => {}
+  readonly #finder: JobFinder
+  readonly #isolation: Isolation
+  /** By the key of the job. */
+  readonly #tasks = new Map<string, Task>()
+  /** The tasks whose claim succeeded after they had given up their slot. Each function takes a new one. */
+  readonly #resumable = new Set<() => void>()
+  #usedSlots = 0
 
   /** @internal */
-  constructor(context: WorkerContext<unknown>, concurrency: number, signal?: AbortSignal) {
-    this.#context = context
+  constructor(context: WorkerContext, concurrency: number, signal?: AbortSignal) {
+    const { records, runtime, onError } = context
+    const closing = this.#closing.signal
+    this.#context = { ...context, closing, report: (error) => notify(() => onError(error)) }
     this.#concurrency = concurrency
+    this.#isolation = isolationOf(runtime)
+    this.#finder = new JobFinder({
+      ...{ records, runtime, concurrency, signal: closing, onChange: this.#dispatch },
+      isHeld: (key) => this.#tasks.has(key),
+      onError: (error) => this.#handleError(error),
+    })
     if (signal?.aborted) this.#stop()
-    this.#loops = Promise.all([this.#pollLoop(), this.#watchLoop()])
+    inBackground(this.#watchCancellations())
+    this.#dispatch()
     if (signal === undefined || signal.aborted) return
-    const stop = linkSignals([signal, this.#closing.signal])
+    const stop = linkSignals([signal, closing])
     whenAborted(stop.signal, () => {
-      if (!this.#closing.signal.aborted) inBackground(this.close())
+      if (!closing.aborted) inBackground(this.close())
     })
   }
 
   /**
    * Stops taking jobs, and resolves when the running jobs have finished. If `timeoutMs` (default: no limit) expires or
-   * `signal` aborts first, the signals of those jobs abort, other workers may take them, and the call resolves without
-   * waiting for them. Closing is idempotent.
+   * `signal` aborts first, the signals of those jobs abort, they return to the queue without using up an attempt, and
+   * the call resolves without waiting for them. Closing is idempotent.
    *
    * @example
    * await worker.close({ timeoutMs: 20_000 })
@@ -99,17 +95,24 @@ export class QueueWorker implements AsyncDisposable {
     const { timeoutMs = Number.POSITIVE_INFINITY, signal } = checkOptions(optionTable.wait, options)
     if (!(timeoutMs >= 0))
       throw new InvalidArgumentError(`Expected \`timeoutMs\` to be a number of at least 0, got ${timeoutMs}`)
+    const { runtime, closing } = this.#context
     const cancelKeepAlive = keepProcessAlive()
     this.#stop()
-    const finished = this.#loops.then(() => Promise.all(this.#running.values()))
+    const finished = Promise.all([...this.#tasks.values()].map(({ done }) => done))
     const waiting = linkSignals([signal])
-    const deadline = pause(this.#context.runtime, timeoutMs, waiting.signal).catch(() => {})
+    const deadline = pause(runtime, timeoutMs, waiting.signal).catch(() => {})
     const isInterrupted = (await Promise.race([finished, deadline])) === undefined
     // This cancels the timer and releases the link.
     waiting.abort()
-    if (isInterrupted) this.#lease?.lost.abort(this.#closing.signal.reason)
-    // If the store is unreachable, the lease expires on its own.
-    await this.#lease?.lease.revoke({ timeoutMs: revokeTimeoutMs }).catch(() => {})
+    if (isInterrupted) {
+      for (const task of this.#tasks.values()) {
+        task.claim?.abort(closing.reason)
+        task.abandon?.()
+        this.#freeSlot(task)
+      }
+      // If the store is unreachable, the claims expire on their own.
+      await waitAtMost(runtime, releaseTimeoutMs, finished)
+    }
     cancelKeepAlive()
   }
 
@@ -119,196 +122,160 @@ export class QueueWorker implements AsyncDisposable {
 
   #stop(): void {
     this.#closing.abort(new ClosedError('The queue worker is closed'))
-    this.#wake()
   }
 
   /** Passes an error to `onError`, unless it is expected or transient. Returns how long to wait before trying again. */
   #handleError(error: unknown): number {
     if (error instanceof ClosedError) this.#stop()
-    if (error instanceof ClosedError || error instanceof LeaseLostError || isTransient(error, { idempotent: true }))
-      return retryDelayMs
-    notify(() => this.#context.onError(error))
+    if (error instanceof ClosedError || isTransient(error, { idempotent: true })) return retryDelayMs
+    this.#context.report(error)
     return pollIntervalMs
   }
 
-  /** Every write of a worker is conditional or fenced, so it is safe to repeat when its outcome is unknown. */
-  #retryUntil(signal: AbortSignal): RetryOptions {
-    return { runtime: this.#context.runtime, idempotent: true, delayMs: retryDelayMs, signal }
-  }
-
-  #wake(): void {
-    this.#isWakePending = true
-    this.#interruptSleep()
-  }
-
-  async #sleep(delayMs: number): Promise<void> {
-    if (!this.#isWakePending)
-      await new Promise<void>((resolve) => {
-        const cancel = this.#context.runtime.schedule(delayMs, resolve)
-        this.#interruptSleep = () => {
-          cancel()
-          resolve()
-        }
-      })
-    this.#isWakePending = false
-  }
-
-  /** Wakes the worker whenever the queue changes: a job was added, or another worker released one. */
-  async #watchLoop(): Promise<void> {
-    const { kv, runtime, views } = this.#context
-    const { signal } = this.#closing
+  /** Aborts the jobs that are cancelled while they run. The watch also keeps the process alive. */
+  async #watchCancellations(): Promise<void> {
+    const { records, runtime, closing: signal } = this.#context
     while (!signal.aborted) {
       try {
-        const watch = kv.watch({ prefix: views.prefix, signal })
-        await watch.ready
-        this.#wake()
-        for await (const _ of watch) if (this.#running.size < this.#concurrency) this.#wake()
-        // A watch ends when its store closes. The next poll notices that and stops the worker.
-        this.#wake()
+        for await (const event of records.kv.watch({ prefix: records.cancelledPrefix, signal })) {
+          if (event.type !== 'put') continue
+          const { key, value: revision } = records.json.decode(event)
+          for (const { claim } of this.#tasks.values())
+            if (claim && claim.guard.revision === revision && key === records.cancelledPrefix + claim.job.id)
+              claim.cancel()
+        }
       } catch (error) {
-        // The next poll runs into any other error too, and reports it.
+        // A search reports any other error, and the next renewal of a claim notices a missed cancellation.
         if (error instanceof ClosedError) this.#stop()
       }
-      await pause(runtime, retryDelayMs, signal).catch(() => {})
+      // A watch may end because its store has closed. The search notices that and stops the worker.
+      this.#finder.sweep()
+      await pause(runtime, pollIntervalMs, signal).catch(() => {})
     }
   }
 
-  async #pollLoop(): Promise<void> {
-    const { signal } = this.#closing
-    while (!signal.aborted) {
-      let waitMs = pollIntervalMs
-      if (this.#running.size < this.#concurrency)
-        try {
-          waitMs = Math.min(waitMs, await this.#poll())
-        } catch (error) {
-          waitMs = this.#handleError(error)
-        }
-      if (!signal.aborted) await this.#sleep(waitMs)
-    }
-  }
-
-  /** Starts as many jobs as possible. Resolves to how long the worker may sleep unless the queue changes. */
-  async #poll(): Promise<number> {
-    let errorDelayMs: number | undefined
-    for (;;) {
-      const freeSlots = this.#concurrency - this.#running.size
-      if (freeSlots <= 0 || this.#closing.signal.aborted) return pollIntervalMs
-      if (this.#candidates.length === 0) {
-        // A job that cannot be claimed does not block the other candidates, and is not tried again immediately.
-        if (errorDelayMs !== undefined) return errorDelayMs
-        const waitMs = await this.#findCandidates()
-        if (this.#candidates.length === 0) return waitMs
+  /** Starts as many jobs as possible. */
+  readonly #dispatch = (): void => {
+    while (this.#usedSlots < this.#concurrency && this.#isolation.admits(this.#dispatch)) {
+      const [resume] = this.#resumable
+      if (resume !== undefined) {
+        this.#resumable.delete(resume)
+        resume()
+        continue
       }
-      const starts = this.#candidates.splice(0, freeSlots).map((candidate) => this.#tryStart(candidate))
-      for (const outcome of await Promise.allSettled(starts))
-        if (outcome.status === 'rejected') errorDelayMs = this.#handleError(outcome.reason)
+      const candidate = this.#closing.signal.aborted ? undefined : this.#finder.next()
+      if (candidate === undefined) return
+      const task: Task = {}
+      this.#tasks.set(candidate.key, task)
+      this.#takeSlot(task, candidate)
+      task.done = this.#process(task, candidate).catch(warnOfFailure)
     }
   }
 
-  /** Collects jobs that are due and unclaimed. Resolves to the time until the next job is due, or the next poll. */
-  async #findCandidates(): Promise<number> {
-    const { kv, runtime, views } = this.#context
-    const { ready, claims } = views
-    const { signal } = this.#closing
-    const claimed = new Set<string>()
-    for await (const id of claims.keys({ signal })) claimed.add(id)
-    const found: Candidate[] = []
-    let waitMs = pollIntervalMs
-    for await (const { key: bytes, revision } of kv.scan({ prefix: ready.prefix, keysOnly: true, signal })) {
-      const key = Buffer.from(bytes).toString().slice(ready.prefix.length)
-      const { dueMs, id } = parseReadyKey(key)
-      const remainingMs = dueMs - runtime.wallClockMs()
-      if (remainingMs > 0) {
-        waitMs = Math.min(remainingMs, pollIntervalMs)
-        break
-      }
-      if (!claimed.has(id) && !this.#running.has(id) && found.push({ id, key, revision }) === maxCandidates) break
-    }
-    // When other workers are active, start at a random candidate so that they do not all compete for the same job.
-    const first = claimed.size > this.#running.size ? runtime.randomBytes(1)[0]! % (found.length + 1) : 0
-    this.#candidates = [...found.slice(first), ...found.slice(0, first)]
-    return waitMs
+  #takeSlot(task: Task, { isInterrupted }: Candidate): void {
+    this.#usedSlots++
+    task.slot = this.#isolation.enter(isInterrupted)
   }
 
-  /** Claims a job and starts it, if the job still exists and is unclaimed. */
-  async #tryStart({ id, key, revision }: Candidate): Promise<void> {
-    const { kv, runtime, views, leaseMs, maxAttempts, afterFailure } = this.#context
-    const { ready, claims } = views
-    const entry = await ready.get(key, { signal: this.#closing.signal })
-    // Claiming a job rewrites its record, so a different revision means that another worker was faster.
-    if (entry?.revision !== revision) return
-    const { value } = entry
-    if (this.#lease === null || this.#lease.lost.signal.aborted) this.#lease = trackLease(kv.lease({ ttlMs: leaseMs }))
-    const { lease, lost } = this.#lease
-    const record = { ...value, attempts: value.attempts + 1 }
-    const [jobKey, claimKey] = [ready.keyOf(key), claims.keyOf(id)]
-    const isUnclaimed = [
-      { key: jobKey, revision },
-      { key: claimKey, absent: true },
-    ]
-    if (value.attempts >= maxAttempts) {
-      const deadLetter = afterFailure(id, value, new Error(value.error ?? 'The workers that ran this job died'))
-      await kv.txn({ if: isUnclaimed, then: [{ delete: jobKey }, deadLetter] }, { signal: this.#closing.signal })
-      return
+  #freeSlot(task: Task): void {
+    const { slot } = task
+    if (slot === undefined) return
+    task.slot = undefined
+    this.#usedSlots--
+    this.#isolation.leave(slot)
+    this.#dispatch()
+  }
+
+  async #process(task: Task, candidate: Candidate): Promise<void> {
+    let isAvailableAgain = false
+    try {
+      const claim = await this.#claim(task, candidate)
+      this.#finder.onClaim(claim !== null)
+      if (claim === null) return
+      const outcome = await (candidate.isInterrupted ? this.#runSuspect(task, claim) : this.#run(task, claim, false))
+      const finished = claim.finish(outcome)
+      // A suspect keeps the process until its outcome is durable, or the next job's crash would count against it.
+      if (candidate.isInterrupted) await waitAtMost(this.#context.runtime, maxStallMs, finished)
+      this.#freeSlot(task)
+      await finished
+      isAvailableAgain = claim.isAborted
+    } catch (error) {
+      this.#finder.postpone(candidate.key, this.#handleError(error))
+    } finally {
+      this.#tasks.delete(candidate.key)
+      this.#freeSlot(task)
+      if (isAvailableAgain) this.#finder.sweep()
     }
-    const nonce = runtime.randomBytes(12)
-    const then = [
-      { put: jobKey, value: ready.encode(record) },
-      { put: claimKey, value: nonce, lease },
-    ]
-    const claimRevision = await this.#claim({ if: isUnclaimed, then, else: [{ get: claimKey }] }, nonce)
-    if (claimRevision === undefined || lost.signal.aborted) return
-    const scope = { guard: { key: claimKey, revision: claimRevision }, signal: lost.signal, [scopeMark]: true }
-    const done = this.#run({ id, data: value.data, attempt: record.attempts }, scope)
-      .then(
-        () => this.#recordOutcome([{ delete: jobKey }], scope),
-        (error: unknown) => this.#recordOutcome([{ delete: jobKey }, afterFailure(id, record, error)], scope),
-      )
-      .catch(warnOfFailure)
-      .finally(() => {
-        this.#running.delete(id)
-        this.#wake()
+  }
+
+  /** If the result is a claim, the task holds a slot, unless it was abandoned. */
+  async #claim(task: Task, candidate: Candidate): Promise<Claim | null> {
+    const claiming = claimJob(this.#context, candidate)
+    let claim = await waitAtMost(this.#context.runtime, maxStallMs, claiming)
+    if (claim === overdue) {
+      const unblock = this.#finder.block(candidate.partition)
+      this.#freeSlot(task)
+      claim = await claiming.finally(unblock)
+    }
+    if (claim === null) return null
+    task.claim = claim
+    if (task.slot === undefined && !this.#closing.signal.aborted)
+      await new Promise<void>((resolve) => {
+        const resume = () => resolve(this.#takeSlot(task, candidate))
+        this.#resumable.add(resume)
+        task.abandon = () => resolve(void this.#resumable.delete(resume))
+        this.#dispatch()
       })
-    this.#running.set(id, done)
+    return claim
   }
 
-  /**
-   * Repeats the transaction until it is known whether the claim with this nonce was written (invariant 3). Resolves to
-   * the claim's revision if it was.
-   */
-  async #claim(request: TxnRequest, nonce: Uint8Array): Promise<number | undefined> {
-    // Closing stops the retries but not a request in flight: a claim counts as an attempt, so its job must still run.
-    const send = () => this.#context.kv.txn(request)
-    const { succeeded, revision, results } = await retry(this.#retryUntil(this.#closing.signal), send)
-    if (succeeded) return revision
-    const claim = results[0] as KeyValue | undefined
-    return claim !== undefined && Buffer.compare(claim.value, nonce) === 0 ? claim.revision : undefined
-  }
-
-  /** Calls the handler, and turns a synchronous exception into a rejection. */
-  async #run(job: Job<unknown>, scope: JobScope): Promise<void> {
-    await this.#context.run(job, scope)
-  }
-
-  /**
-   * Writes the outcome of an attempt and deletes the claim. It keeps trying for as long as this worker holds the job.
-   */
-  async #recordOutcome(outcome: readonly BatchOperation[], { guard, signal }: JobScope): Promise<void> {
-    const { kv, runtime } = this.#context
-    let operations = outcome
-    while (!signal.aborted) {
-      try {
-        await retry(this.#retryUntil(signal), () => kv.batch([...operations, { delete: guard.key }], { fence: guard }))
-        return
-      } catch (error) {
-        // The fence fails if an earlier try succeeded but its response was lost, or if another worker has the job.
-        if (error instanceof ConditionFailedError || error instanceof ClosedError || error === signal.reason) return
-        // The store will never accept this outcome. Delete only the claim, which frees the job as if its worker had
-        // died.
-        operations = []
-        this.#handleError(error)
-        await pause(runtime, retryDelayMs)
-      }
+  /** Runs a job whose last attempt was interrupted, alone in the process if possible. */
+  async #runSuspect(task: Task, claim: Claim): Promise<Outcome> {
+    const { runtime } = this.#context
+    const { slot } = task
+    const limitMs = Math.min(firstIsolationMs * 2 ** ((claim.record.excused ?? 1) - 1), maxIsolationMs)
+    if (slot === undefined || !(await this.#isolation.drain(slot, limitMs))) {
+      if (slot !== undefined) this.#isolation.share(slot)
+      return this.#run(task, claim, false)
     }
+    await claim.markAlone(true, maxStallMs)
+    const cancel = runtime.schedule(limitMs, () =>
+      inBackground(claim.markAlone(false, maxStallMs).then(() => this.#isolation.share(slot))),
+    )
+    return this.#run(task, claim, true).finally(cancel)
+  }
+
+  /** Calls the handler, and resolves to the outcome when it settles, times out or is abandoned. */
+  async #run(task: Task, claim: Claim, isAlone: boolean): Promise<Outcome> {
+    const { runtime, settings, outcomes, run } = this.#context
+    const { job, record, guard } = claim
+    if (task.slot === undefined || claim.isAborted) return outcomes.released(job, record)
+    const scope = {
+      guard,
+      get signal() {
+        return claim.signal
+      },
+      [scopeMark]: true,
+    }
+    const timeoutMs = record.tracking?.jobTimeoutMs ?? settings.jobTimeoutMs
+    let cancelTimeout = () => {}
+    const outcome = await new Promise<Outcome>((resolve) => {
+      const fail = (error: unknown) => resolve(outcomes.failed(job, record, failureOf(error)))
+      task.abandon = () => resolve(outcomes.released(job, record))
+      if (Number.isFinite(timeoutMs))
+        cancelTimeout = runtime.schedule(timeoutMs, () => {
+          const error = jobError('QUEUE_JOB_TIMEOUT', `${claim.description} took longer than ${timeoutMs} ms`)
+          claim.abort(error)
+          fail(error.message)
+        })
+      const handler = async () => run({ id: publicIdOf(job.id), data: record.data, attempt: record.attempts }, scope)
+      handler().then(
+        (result) => resolve(outcomes.completed(job, record, result)),
+        // After the loss of the claim, the rejection is probably the response to the signal.
+        (error: unknown) => (claim.isLost && !isAlone ? resolve([]) : fail(error)),
+      )
+    })
+    cancelTimeout()
+    return outcome
   }
 }

@@ -89,6 +89,7 @@ const layerRules: Readonly<Record<string, LayerRule>> = {
     sources: [
       'base',
       'engine/kv/kv.ts',
+      'engine/kv/partitions.ts',
       'engine/kv/sharding.ts',
       'engine/kv/store.ts',
       'engine/kv/transaction.ts',

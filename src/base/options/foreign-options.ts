@@ -235,7 +235,7 @@ const newJob: Refusals = {
   ...noCondition,
   ...refuse(
     ['id', 'key', 'requestId', 'overwrite', 'errorIfExists'],
-    'the queue generates the id; to add a job only once, put its `operations` in a `txn` with a condition',
+    'to add a job only once, pass an `id` to `add()`',
   ),
 }
 
@@ -421,6 +421,13 @@ const table: { readonly [Call in keyof typeof options]: CallRules } = {
   ),
   jobOperations: entry('operations()', newJob),
   countJobs: entry('queue.count()', rangeCall, refuse(['prefix', ...bounds], 'it counts all jobs')),
+  inspectQueue: entry('queue.get(), queue.result(), queue.cancel(), queue.counts(), listQueues()', {
+    ...noSelection,
+    ...noFence,
+    ...noCondition,
+    ...noDelay,
+  }),
+  listJobs: entry('queue.list()', noSelection, noOrder, refuse(['id'], 'use `queue.get()`')),
   retryJob: entry('retry()', newJob, refuse(['guard', 'handle'], 'pass the guard as `fence`', isPartOfScope)),
   work: entry('work()', queueCall, noFence, noLimit),
 

@@ -142,6 +142,8 @@ const tcpSecurity = shape({
   insecureAllowPlain: boolean,
 })
 
+const newJob = { ...wait, delayMs: number, near: string, priority: number, jobTimeoutMs: number, keepResultMs: number }
+
 /** The options of each call or family of calls. Each entry is its own object, because it identifies the call. */
 export const options = {
   wait,
@@ -286,9 +288,12 @@ export const options = {
   queue: shape({
     ...{ maxAttempts: number, retryAfterMs: number, maxRetryAfterMs: number },
     ...{ maxJobs: number, keepFailedMs: number, leaseMs: number, runtime },
+    ...{ keepResultMs: number, jobTimeoutMs: number },
   }),
-  addJob: shape({ ...wait, delayMs: number, near: string, transaction }),
-  jobOperations: shape({ ...wait, delayMs: number, near: string }),
+  addJob: shape({ ...newJob, id: string, transaction }),
+  jobOperations: shape({ ...newJob }),
+  inspectQueue: shape({ ...wait }),
+  listJobs: shape({ ...wait, state: string, limit: number }),
   countJobs: shape({ ...read, limit: number }),
   retryJob: shape({ ...fenced, delayMs: number }),
   work: shape({ concurrency: number, onError: callback, signal }),

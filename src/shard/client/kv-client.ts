@@ -79,6 +79,7 @@ import type {
   WriteResult,
 } from '../../engine/kv/kv.js'
 import type { Limits } from '../../engine/kv/limits.js'
+import { listPartitions, type Partition, type Partitioned } from '../../engine/kv/partitions.js'
 import { shardOf, shardOfRange } from '../../engine/kv/sharding.js'
 import type { ClearOptions, ManyUpdater, Store } from '../../engine/kv/store.js'
 import type { TransactionFunction, TransactionOptions } from '../../engine/kv/transaction.js'
@@ -109,7 +110,7 @@ export interface KvClientOptions extends SenderOptions {
 
 const noKey = new Uint8Array(0)
 
-export class KvClient implements Store {
+export class KvClient implements Store, Partitioned {
   readonly #options: KvClientOptions
   readonly #sender: OperationSender
   readonly #closing = new AbortController()
@@ -324,8 +325,23 @@ export class KvClient implements Store {
 
   /** Like `scan`, but only over the keys of one shard. It follows the shard if it moves during the scan. */
   scanShard(shard: number, options: ScanOptions = noOptions): AsyncIterable<KeyValue> {
-    const shardsByGroup = () => this.#options.router.groupShards([shard])
-    return scanGroups(copyScanOptions(options), { ...this.#scanSource(options), shardsByGroup })
+    return scanGroups(copyScanOptions(options), this.#sourceOfShards([shard], options))
+  }
+
+  #sourceOfShards(all: readonly number[], options: ScanOptions): ScanSource {
+    const { router } = this.#options
+    return { ...this.#scanSource(options), shardsByGroup: (_range, shards = all) => router.groupShards(shards) }
+  }
+
+  [listPartitions](key?: string): Partition[] | undefined {
+    const { router } = this.#options
+    if (this.#sender.isPaused) return undefined
+    const groups = router.groupShards(key === undefined ? undefined : [shardOf(Buffer.from(key), router.shards)])
+    return [...groups].map(([id, shards]) => ({
+      id,
+      scan: (options) => scanGroups(copyScanOptions(options), this.#sourceOfShards(shards, options)),
+      count: (options) => countGroups(options, this.#sourceOfShards(shards, options)),
+    }))
   }
 
   keys(options?: ScanOptions): AsyncIterable<Uint8Array> {

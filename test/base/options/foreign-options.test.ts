@@ -138,7 +138,7 @@ describe('the options of other calls', () => {
       ['toKv', { ttlMs: 1000 }, 'put()'],
       ['toFolder', { compress: true }, 'yourself'],
       ['toFolder', { force: true }, '`overwrite`'],
-      ['queue.add', { id: 'order-7' }, '`txn`'],
+      ['queue.operations', { id: 'order-7' }, '`add()`'],
       ['queue.add', { maxAttempts: 1 }, 'new Queue'],
       ['queue.add', { fence: guard }, '`batch`'],
     ]

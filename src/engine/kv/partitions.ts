@@ -1,0 +1,31 @@
+/**
+ * Divides a store into partitions: the parts that become unavailable independently of each other. A scan of the whole
+ * store waits for every group, so a layer that must keep working while one group is down reads each partition by itself.
+ *
+ * Invariant: the partitions of one call cover every key exactly once, even if shards move while they are read.
+ */
+import type { KeyValue, KV, ScanOptions } from './kv.js'
+
+export interface Partition {
+  /** Identifies the partition across calls. In a cluster, it is the id of a group. */
+  readonly id: number
+  scan(options: ScanOptions): AsyncIterable<KeyValue>
+  count(options: ScanOptions): Promise<number>
+}
+
+/** The name of the method of `Partitioned`. It is registered, because the store may come from another package copy. */
+export const listPartitions = Symbol.for('quorate.partitions')
+
+export interface Partitioned {
+  /** Returns all partitions, or the one that holds `key`. Returns undefined while they are unknown. */
+  [listPartitions](key?: string): Partition[] | undefined
+}
+
+/** Returns the partitions of a store, or only the one that holds `key`. A store without groups is one partition. */
+export function partitionsOf(kv: KV & Partial<Partitioned>, key?: string): Partition[] {
+  return (
+    kv[listPartitions]?.(key) ?? [
+      { id: -1, scan: (options) => kv.scan(options), count: (options) => kv.count(options) },
+    ]
+  )
+}
