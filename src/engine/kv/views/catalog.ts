@@ -17,6 +17,8 @@ export interface IndexRecord {
   readonly id: number
   /** Writes maintain an index that is `building` or `ready`. Lookups need it to be `ready`. */
   readonly state: 'building' | 'ready' | 'dropping'
+  /** Changes whenever `quorate import` writes values without their entries, which invalidates a running build. */
+  readonly resetId?: string
 }
 
 export interface Catalog {

@@ -36,7 +36,7 @@ export async function buildIndexes(set: IndexSet, { repair = false, ...wait }: B
   for (const index of repair ? indexes : [])
     await inSteps(set, fromLatin1(index.base), wait, (attempt, keys) => deleteLeftovers(attempt, set, index, keys))
   await changeCatalog(set, wait, (catalog) => {
-    checkNotDropped(set, indexes, catalog)
+    checkStillValid(set, indexes, catalog)
     return withState(catalog, ({ id }) => indexes.some((index) => index.id === id), 'ready')
   })
 }
@@ -87,7 +87,7 @@ async function addMissing(
   keys: readonly Uint8Array[],
 ): Promise<void> {
   const [catalog, ...values] = await attempt.getMany([set.catalogKey, ...keys])
-  checkNotDropped(set, indexes, parseCatalog(catalog) ?? emptyCatalog)
+  checkStillValid(set, indexes, parseCatalog(catalog) ?? emptyCatalog)
   const entries = indexes.flatMap((index) =>
     keys.flatMap((key, at): IndexEntry[] => {
       const name = toLatin1(key)
@@ -115,7 +115,12 @@ async function deleteLeftovers(
       attempt.delete(key)
 }
 
-function checkNotDropped(set: IndexSet, indexes: readonly LiveIndex[], catalog: Catalog): void {
+function checkStillValid(set: IndexSet, indexes: readonly LiveIndex[], catalog: Catalog): void {
   const dropped = indexes.find((index) => !liveRecords(catalog).some(({ id }) => id === index.id))
   if (dropped !== undefined) throw set.notReadyError(dropped, 'was dropped while it was being built')
+  const reset = indexes.find((index) =>
+    catalog.indexes.some(({ id, resetId }) => id === index.id && resetId !== index.resetId),
+  )
+  if (reset !== undefined)
+    throw set.notReadyError(reset, 'was reset by an import while it was being built: call `buildIndexes()` again')
 }
