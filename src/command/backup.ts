@@ -10,7 +10,7 @@ import { mkdir, readdir, realpath, rename, rm, rmdir, stat } from 'node:fs/promi
 import { Socket } from 'node:net'
 import { dirname, join, resolve } from 'node:path'
 import type { Writable } from 'node:stream'
-import { isatty } from 'node:tty'
+import { isatty, WriteStream } from 'node:tty'
 import { promisify } from 'node:util'
 import type { BackupOptions, BackupProgress } from '../backup/backup.js'
 import type { BackupSummary, RestoreInput } from '../backup/restore.js'
@@ -36,28 +36,38 @@ export const backup: Command = {
   run: async ([file], cliOptions) => {
     checkStoreOptions(cliOptions)
     const timeout = timeoutOf(cliOptions)
-    const write = (writable: Writable, signal: AbortSignal) => backUp(cliOptions, writable, { ...timeout, signal })
-    const found = file === '-' ? undefined : await stat(file!).catch(() => undefined)
-    if (file === '-' || file === '/dev/stdout' || isStandardOutput(found)) {
-      refuseTerminal(1)
-      await interruptible('signal', (signal) => write(process.stdout, signal)).catch((error) => {
-        throw error instanceof OutputClosed
-          ? new Error('The reader closed the pipe before the backup was complete')
-          : error
-      })
-      return 0
-    }
-    if (found?.isDirectory()) throw new InvalidArgumentError(`${file} is a directory: name a file for the backup`)
-    // A pipe or a device is written directly, and never replaced.
-    const direct = found?.isFile() === false ? await openDirect(file!, found) : undefined
-    const done = await interruptible('signal', (signal) =>
-      direct ? write(direct, signal) : replaceFile(file!, found, (writable) => write(writable, signal)),
-    ).finally(() => direct?.destroy())
-    return `${file}: ${describeBackup(done)}`
+    const { result, isStandard } = await writeOutput(file!, 'backup', (writable, signal) =>
+      backUp(cliOptions, writable, { ...timeout, signal }),
+    ).catch((error) => {
+      throw error instanceof OutputClosed
+        ? new Error('The reader closed the pipe before the backup was complete')
+        : error
+    })
+    return isStandard ? 0 : `${file}: ${describeBackup(result)}`
   },
 }
 
-async function backUp(
+/** Runs an interruptible `write` to a file, a pipe, a device or, for `-`, standard output. */
+export async function writeOutput<Result>(
+  file: string,
+  content: 'backup' | 'export',
+  write: (writable: Writable, signal: AbortSignal) => Promise<Result>,
+): Promise<{ readonly result: Result; readonly isStandard: boolean }> {
+  const found = file === '-' ? undefined : await stat(file).catch(() => undefined)
+  if (file === '-' || file === '/dev/stdout' || isStandardOutput(found)) {
+    if (content === 'backup') refuseTerminal(1)
+    return { result: await interruptible('signal', (signal) => write(process.stdout, signal)), isStandard: true }
+  }
+  if (found?.isDirectory()) throw new InvalidArgumentError(`${file} is a directory: name a file for the ${content}`)
+  // A pipe or a device is written directly, and never replaced.
+  const direct = found?.isFile() === false ? await openDirect(file, found, content === 'backup') : undefined
+  const result = await interruptible('signal', (signal) =>
+    direct ? write(direct, signal) : replaceFile(file, found, (writable) => write(writable, signal)),
+  ).finally(() => direct?.destroy())
+  return { result, isStandard: false }
+}
+
+export async function backUp(
   { seeds, local }: CliOptions,
   writable: Writable,
   options: BackupOptions & { readonly signal: AbortSignal },
@@ -66,7 +76,7 @@ async function backUp(
     const store = await openExistingLocal(local)
     return store.backup(writable, options).finally(() => store.close())
   }
-  const node = await unlessAborted(openClient(seeds!, options), options.signal)
+  const node = await unlessAborted(openClient(seeds, options), options.signal)
   return node.cluster.backup(writable, options).finally(() => node.close())
 }
 
@@ -81,9 +91,10 @@ function refuseTerminal(descriptor: number): void {
     throw new InvalidArgumentError('A backup is binary data, and this is a terminal: name a file, or use a pipe')
 }
 
-async function openDirect(path: string, found: Stats): Promise<Writable> {
+async function openDirect(path: string, found: Stats, isBinary: boolean): Promise<Writable> {
   const fd = await promisify(open)(path, 'w')
-  refuseTerminal(fd)
+  if (isBinary) refuseTerminal(fd)
+  if (isatty(fd)) return new WriteStream(fd)
   // A file stream cannot be destroyed while its write waits for a stalled reader.
   return found.isFIFO() ? new Socket({ fd, readable: false }) : createWriteStream(path, { fd })
 }
@@ -125,7 +136,7 @@ export const restore: Command = {
     const done = await interruptible('signal', async (signal) => {
       const options = { ...timeout, signal }
       if (local !== undefined) return restoreLocal(resolve(local), input, options)
-      const node = await unlessAborted(openClient(seeds!, timeout), signal)
+      const node = await unlessAborted(openClient(seeds, timeout), signal)
       return node.cluster.restore(input, options).finally(() => node.close())
     })
     return `${name}: ${describeBackup(done)} restored`

@@ -8,6 +8,7 @@ import type { Command, Output } from './command.js'
 import { interruptible } from './interruption.js'
 import { type CliOptions, timeoutOf } from './options.js'
 import { findingAsJson } from './salvage.js'
+import { countOf, showProgress } from './terminal.js'
 
 /** An incomplete check shares its code with a failed one, because both only need to be run again. */
 const exitCodes: Readonly<Record<CheckOutcome, number>> = { equal: 0, repaired: 0, incomplete: 1, inconsistent: 3 }
@@ -17,7 +18,6 @@ const conclusions: Readonly<Record<CheckOutcome, string>> = {
   incomplete: 'the check is incomplete; run it again when all replicas are available',
   inconsistent: 'corruption was found and has not been repaired',
 }
-const eraseLine = '\r\u001b[K'
 const maxListedShards = 10
 
 export const check: Command = {
@@ -39,7 +39,7 @@ export const check: Command = {
   run: async (_, cliOptions, print) => {
     checkStoreOptions(cliOptions)
     if (cliOptions['local'] !== undefined) return checkLocalStore(cliOptions['local'], cliOptions, print)
-    const report = await checkCluster(cliOptions['seeds']!, cliOptions)
+    const report = await checkCluster(cliOptions)
     // The exit code must hold even if the reader closes the pipe now.
     process.exitCode = exitCodes[report.outcome]
     await print(cliOptions['json'] ? JSON.stringify(report) : describeReport(report))
@@ -47,12 +47,12 @@ export const check: Command = {
   },
 }
 
-function checkCluster(seeds: string, cliOptions: CliOptions): Promise<CheckReport> {
+function checkCluster(cliOptions: CliOptions): Promise<CheckReport> {
   const options = { ...timeoutOf(cliOptions), groups: groupsOf(cliOptions), repair: !cliOptions['report-only'] }
   const onProgress = ({ phase, group, fraction }: CheckProgress) =>
     showProgress(`${Math.floor(fraction * 100)}%: ${phase} group ${group}`)
   return interruptible('signal', async (signal) => {
-    const node = await unlessAborted(openClient(seeds, options), signal)
+    const node = await unlessAborted(openClient(cliOptions['seeds'], options), signal)
     try {
       return await node.cluster.check({ ...options, signal, onProgress })
     } finally {
@@ -71,7 +71,7 @@ async function checkLocalStore(location: string, cliOptions: CliOptions, print: 
   const summary = await interruptible('signal', (signal) =>
     checkLocal(location, {
       ...{ ...timeout, signal },
-      onProgress: ({ entries }) => showProgress(countKeys(entries)),
+      onProgress: ({ entries }) => showProgress(countOf(entries, 'key')),
       onFinding: (finding) => {
         showProgress('')
         process.exitCode = exitCodes.inconsistent
@@ -81,7 +81,7 @@ async function checkLocalStore(location: string, cliOptions: CliOptions, print: 
   ).finally(() => showProgress(''))
   const isHealthy = Object.values(summary.findings).every((count) => count === 0)
   const text = isHealthy
-    ? `the store is healthy (${countKeys(summary.entries)})`
+    ? `the store is healthy (${countOf(summary.entries, 'key')})`
     : 'the store is corrupt: restore a backup, or save what is readable with quorate salvage'
   await print(json ? JSON.stringify({ kind: 'summary', ...summary }) : text)
   return isHealthy ? 0 : exitCodes.inconsistent
@@ -94,11 +94,6 @@ function groupsOf({ groups }: CliOptions): number[] | undefined {
   return groups.split(',').map(Number)
 }
 
-/** Replaces the line of progress. It writes nothing if there is no terminal. */
-function showProgress(text: string): void {
-  if (process.stderr.isTTY) process.stderr.write(eraseLine + text)
-}
-
 function describeReport({ outcome, groups }: CheckReport): string {
   const warnings = groups.flatMap((group) => group.warnings ?? []).map((warning) => `warning: ${warning}`)
   return [...groups.flatMap(describeGroup), ...warnings, conclusions[outcome]].map(printable).join('\n')
@@ -107,13 +102,9 @@ function describeReport({ outcome, groups }: CheckReport): string {
 function describeGroup({ group, outcome, reason, replicas }: GroupCheck): string[] {
   if (outcome === 'equal')
     return [
-      `group ${group}: equal on ${replicas.map(({ node }) => node).join(', ')} (${countKeys(replicas[0]!.keys!)})`,
+      `group ${group}: equal on ${replicas.map(({ node }) => node).join(', ')} (${countOf(replicas[0]!.keys!, 'key')})`,
     ]
   return [`group ${group}: ${outcome}${reason === undefined ? '' : `: ${reason}`}`, ...replicas.map(describeReplica)]
-}
-
-function countKeys(keys: number): string {
-  return keys === 1 ? '1 key' : `${keys} keys`
 }
 
 function describeReplica({ node, state, keys, differingShards: shards = [], reason, isRebuilt }: ReplicaCheck): string {
@@ -121,7 +112,7 @@ function describeReplica({ node, state, keys, differingShards: shards = [], reas
   const listed = `${shards.length === 1 ? 'shard' : 'shards'} ${shards.slice(0, maxListedShards).join(' ')}${more}`
   return [
     `  ${node}: ${state}`,
-    ...(keys === undefined ? [] : [countKeys(keys)]),
+    ...(keys === undefined ? [] : [countOf(keys, 'key')]),
     ...(shards.length === 0 ? [] : [`differs in ${listed}`]),
     // The group's line has the reasons of the other replicas.
     ...(isRebuilt ? [reason === undefined ? 'rebuilt' : `rebuilt (${reason})`] : []),

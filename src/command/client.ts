@@ -9,14 +9,17 @@ import { readFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { InvalidArgumentError, messageOf, QuorateError } from '../base/errors.js'
 import type { WaitOptions } from '../engine/kv/kv.js'
+import type { Limits } from '../engine/kv/limits.js'
 import type { Store } from '../engine/kv/store.js'
 import type { LocksOptions } from '../lock/index.js'
 import type { LocalStore } from '../node/local.js'
 import type { Node } from '../node/node.js'
+import type { LocalOptions } from '../node/options.js'
 import type { TcpCertificates } from '../transport/tcp.js'
 import { type CliOptions, timeoutOf } from './options.js'
 
-export const seedsOption = 'comma-separated addresses of cluster nodes; the cluster secret is read from QUORATE_SECRET'
+export const seedsOption =
+  'comma-separated addresses of nodes (default: QUORATE_SEEDS); the secret is read from QUORATE_SECRET'
 export const storeOptions = {
   seeds: seedsOption,
   local: 'instead of --seeds: the directory of a local (unreplicated) store that no other process has open',
@@ -25,15 +28,26 @@ export const storeOptions = {
 
 const certificateVariables = ['QUORATE_TLS_KEY', 'QUORATE_TLS_CERT', 'QUORATE_TLS_CA']
 
-/** Connects to a cluster as a client. `list` has the comma-separated addresses of seed nodes. */
+/** An empty variable counts as unset. */
+const defaultSeeds = () => process.env['QUORATE_SEEDS']?.trim() || undefined
+
+/** Connects to a cluster as a client. `option` is the value of `--seeds`, which defaults to `QUORATE_SEEDS`. */
 export async function openClient(
-  list: string,
-  { timeoutMs, locks = {} }: WaitOptions & { readonly locks?: LocksOptions } = {},
+  option: string | undefined,
+  {
+    timeoutMs,
+    locks = {},
+    limits = {},
+  }: WaitOptions & { readonly locks?: LocksOptions; readonly limits?: Partial<Limits> } = {},
 ): Promise<Node> {
+  const list = option ?? defaultSeeds()
+  if (list === undefined)
+    throw new InvalidArgumentError('Expected --seeds with the address of at least one node, or QUORATE_SEEDS')
+  const source = option === undefined ? 'QUORATE_SEEDS' : '--seeds'
   const seeds = list.trim().split(/[\s,]+/)
   const invalid = seeds.find((seed) => !/^.+:[0-9]+$/.test(seed))
   if (invalid !== undefined)
-    throw new InvalidArgumentError(`Expected --seeds to be addresses such as 127.0.0.1:7001, got "${invalid}"`)
+    throw new InvalidArgumentError(`Expected ${source} to be addresses such as 127.0.0.1:7001, got "${invalid}"`)
   const [{ openNode }, { tcp }] = await Promise.all([import('../node/open-node.js'), import('../transport/tcp.js')])
   // The secret is not an option, because other users of the machine can see command lines.
   const { QUORATE_SECRET: secret } = process.env
@@ -41,7 +55,7 @@ export async function openClient(
   const transport = tcp({ ...(secret !== undefined && { secret }), ...(tls && { tls }) })
   const timeout = timeoutMs === undefined ? {} : { openTimeoutMs: timeoutMs }
   try {
-    return await openNode({ role: 'client', seeds, transport, locks, ...timeout })
+    return await openNode({ role: 'client', seeds, transport, locks, limits, ...timeout })
   } catch (error) {
     const isUnauthenticated = error instanceof QuorateError && error.code === 'UNAUTHENTICATED'
     if (!isUnauthenticated || secret !== undefined || tls !== undefined) throw error
@@ -73,25 +87,28 @@ export async function withClient<Result>(
   cliOptions: CliOptions,
   run: (node: Node) => Promise<Result>,
 ): Promise<Result> {
-  if (cliOptions['seeds'] === undefined)
-    throw new InvalidArgumentError('Expected --seeds with the address of at least one node')
   const node = await openClient(cliOptions['seeds'], timeoutOf(cliOptions))
   return run(node).finally(() => node.close())
 }
 
 /** Opens a local store that must already exist, so that a misspelled path does not create a new one. */
-export async function openExistingLocal(location: string): Promise<LocalStore> {
+export async function openExistingLocal(
+  location: string,
+  options: Omit<LocalOptions, 'location'> = {},
+): Promise<LocalStore> {
   const { localDatabaseName } = await import('../engine/storage/directory/data-directory.js')
   if (!existsSync(join(location, localDatabaseName)))
     throw new InvalidArgumentError(`There is no local store in ${location}`)
   const { openLocal } = await import('../node/local.js')
-  return openLocal({ location })
+  return openLocal({ ...options, location })
 }
 
-/** Checks that exactly one of `--seeds` and `--local` was given. */
+/** Checks that exactly one of `--seeds` and `--local` was given. `QUORATE_SEEDS` counts only if neither was. */
 export function checkStoreOptions({ seeds, local }: CliOptions): void {
-  if ((seeds === undefined) === (local === undefined))
-    throw new InvalidArgumentError('Expected either --seeds or --local')
+  if (seeds !== undefined && local !== undefined)
+    throw new InvalidArgumentError('Expected either --seeds or --local, but not both')
+  if ((seeds ?? local ?? defaultSeeds()) === undefined)
+    throw new InvalidArgumentError('Expected either --seeds or --local, or QUORATE_SEEDS in the environment')
 }
 
 /** Runs a function with the `kv` of the cluster or local store that the options name, and then closes it. */

@@ -7,12 +7,16 @@ import { map } from './jobs/map-filter.js'
 import { reduce } from './jobs/reduce-filter.js'
 import { run } from './jobs/run.js'
 import { lock } from './lock.js'
-import { inspect, recover, removeNode } from './operator.js'
+import { locks } from './locks.js'
+import { drain, inspect, recover, removeNode, undrain } from './operator.js'
 import { salvage } from './salvage.js'
 import { status } from './status.js'
+import { exportKeys } from './transfer/export.js'
+import { importKeys } from './transfer/import.js'
 
 export const commands: Commands = {
   ...{ status, get, put, delete: remove, scan, watch },
-  ...{ lock, run, map, reduce },
-  ...{ backup, restore, verify, check, salvage, 'remove-node': removeNode, inspect, recover },
+  ...{ export: exportKeys, import: importKeys },
+  ...{ lock, locks, run, map, reduce },
+  ...{ backup, restore, verify, check, salvage, drain, undrain, 'remove-node': removeNode, inspect, recover },
 }

@@ -9,7 +9,8 @@ import { asBuffer } from '../base/bytes.js'
 import { InvalidArgumentError } from '../base/errors.js'
 import { printable } from '../base/printable.js'
 import type { KeyValue } from '../engine/kv/kv.js'
-import { storeOptions, withClient, withKv } from './client.js'
+import { defaultLimits } from '../engine/kv/limits.js'
+import { checkStoreOptions, storeOptions, withClient, withKv } from './client.js'
 import type { Command } from './command.js'
 import { integerOption, timeoutOf } from './options.js'
 
@@ -46,8 +47,8 @@ export const get: Command = {
 }
 
 export const put: Command = {
-  usage: '<key> <value> --seeds <address>,…',
-  summary: 'Writes a key and prints its new version.',
+  usage: '<key> <value or -> --seeds <address>,…',
+  summary: 'Writes a key and prints its new version. The value - stands for the bytes of standard input.',
   options: {
     ...storeOptions,
     'ttl-ms': 'expire the key after this many milliseconds',
@@ -56,16 +57,38 @@ export const put: Command = {
   },
   flags: ['json'],
   arguments: 2,
-  examples: ['quorate put config \'{"debug":true}\' --seeds 127.0.0.1:7001 --if-version 0'],
+  examples: [
+    'quorate put config \'{"debug":true}\' --seeds 127.0.0.1:7001 --if-version 0',
+    'quorate put logo - --local ./data <logo.png',
+  ],
   async run([key, value], cliOptions) {
     const options = {
       ttlMs: integerOption(cliOptions, 'ttl-ms'),
       ifVersion: integerOption(cliOptions, 'if-version'),
       ...timeoutOf(cliOptions),
     }
-    const { version, revision } = await withKv(cliOptions, (kv) => kv.put(key!, value!, options))
+    checkStoreOptions(cliOptions)
+    // The input is read first, because the command that writes it may have the same local store open.
+    const content = value === '-' ? await readValue() : value!
+    const { version, revision } = await withKv(cliOptions, (kv) => kv.put(key!, content, options))
     return cliOptions['json'] ? JSON.stringify({ version, revision }) : `version ${version}`
   },
+}
+
+async function readValue(): Promise<Buffer> {
+  const { maxValueBytes } = defaultLimits
+  const chunks: Buffer[] = []
+  let bytes = 0
+  for await (const chunk of process.stdin as AsyncIterable<Buffer>) {
+    bytes += chunk.length
+    if (bytes > maxValueBytes)
+      throw new InvalidArgumentError(
+        `Standard input has more than ${maxValueBytes} bytes, which is the limit for a value`,
+        'VALUE_TOO_LARGE',
+      )
+    chunks.push(chunk)
+  }
+  return Buffer.concat(chunks)
 }
 
 export const remove: Command = {
@@ -81,14 +104,21 @@ export const remove: Command = {
 export const scan: Command = {
   usage: '[<prefix>] --seeds <address>,…',
   summary: 'Prints the keys with a prefix and their values, separated by a tab, in key order.',
-  options: { ...storeOptions, limit: 'print at most this many entries', keys: 'print only the keys', ...json },
-  flags: ['keys', 'json'],
+  options: {
+    ...storeOptions,
+    limit: 'print at most this many entries',
+    reverse: 'start with the last key',
+    keys: 'print only the keys',
+    ...json,
+  },
+  flags: ['reverse', 'keys', 'json'],
   arguments: 0,
   more: 1,
   examples: ['quorate scan users/ --seeds 127.0.0.1:7001 --limit 10', 'quorate scan --local ./data --keys'],
   async run([prefix = ''], cliOptions, print) {
     const keysOnly = cliOptions['keys'] !== undefined
-    const options = { prefix, limit: integerOption(cliOptions, 'limit'), keysOnly, ...timeoutOf(cliOptions) }
+    const reverse = cliOptions['reverse'] !== undefined
+    const options = { prefix, limit: integerOption(cliOptions, 'limit'), reverse, keysOnly, ...timeoutOf(cliOptions) }
     await withKv(cliOptions, async (kv) => {
       for await (const entry of kv.scan(options)) {
         const { key, value } = entry

@@ -63,7 +63,7 @@ export const lock: Command = {
       const locks = { session: { lockDelayMs: graceMs } }
       store =
         local === undefined
-          ? await unlessAborted(openClient(seeds!, { locks }), stop.signal)
+          ? await unlessAborted(openClient(seeds, { locks }), stop.signal)
           : await openWhenFree(local, deadlineMs, stop.signal)
       const options = { ttlMs, signal: stop.signal, label: label(program!) }
       // Try first, so that a free lock is acquired even if connecting used up the waiting time.

@@ -1,16 +1,54 @@
-/** The commands for operators: `remove-node` on a running cluster, `inspect` and `recover` on a data directory. */
+/**
+ * The commands for operators: `drain`, `undrain` and `remove-node` on a running cluster, and `inspect` and `recover` on
+ * a data directory.
+ */
 import { existsSync } from 'node:fs'
 import { join } from 'node:path'
 import { InvalidArgumentError, RefusedError } from '../base/errors.js'
 import type { FolderInspection } from '../cluster/recovery.js'
 import { seedsOption, withClient } from './client.js'
 import type { Command } from './command.js'
-import { timeoutOf } from './options.js'
+import { type CliOptions, timeoutOf } from './options.js'
+
+function departureOf(cliOptions: CliOptions) {
+  return { ...timeoutOf(cliOptions), force: cliOptions['force'] !== undefined }
+}
 
 /** Rethrows an error. A refusal then names the flag in place of the option. */
 function nameForceFlag(error: unknown): never {
   if (!(error instanceof RefusedError) || error.code !== 'QUORUM_AT_RISK') throw error
   throw new RefusedError(error.code, error.message.replace('`force: true`', '--force'))
+}
+
+export const drain: Command = {
+  usage: '<id> --seeds <address>,…',
+  summary: "Starts to move a node's replicas to other nodes. The node stays in the cluster, and serves as a client.",
+  options: {
+    seeds: seedsOption,
+    'timeout-ms': 'give up after this many milliseconds',
+    force: 'drain the node even if unreachable nodes would leave a group without a majority',
+  },
+  flags: ['force'],
+  arguments: 1,
+  examples: ['quorate drain c --seeds 127.0.0.1:7001'],
+  run: ([id], cliOptions) =>
+    withClient(cliOptions, async ({ cluster }) => {
+      await cluster.drain(id!, departureOf(cliOptions)).catch(nameForceFlag)
+      return `node ${id} is draining; it holds no data once quorate status shows it as drained`
+    }),
+}
+
+export const undrain: Command = {
+  usage: '<id> --seeds <address>,…',
+  summary: 'Lets a drained node hold replicas again.',
+  options: { seeds: seedsOption, 'timeout-ms': 'give up after this many milliseconds' },
+  arguments: 1,
+  examples: ['quorate undrain c --seeds 127.0.0.1:7001'],
+  run: ([id], cliOptions) =>
+    withClient(cliOptions, async ({ cluster }) => {
+      await cluster.undrain(id!, timeoutOf(cliOptions))
+      return `node ${id} can hold replicas again`
+    }),
 }
 
 export const removeNode: Command = {
@@ -28,9 +66,7 @@ export const removeNode: Command = {
     withClient(cliOptions, async ({ cluster }) => {
       const ids = cluster.nodes().map((node) => node.id)
       // The call is made in any case, because the seed's list of nodes may be stale.
-      await cluster
-        .remove(id!, { ...timeoutOf(cliOptions), force: cliOptions['force'] !== undefined })
-        .catch(nameForceFlag)
+      await cluster.remove(id!, departureOf(cliOptions)).catch(nameForceFlag)
       if (ids.includes(id!)) return `node ${id} was removed`
       return `node ${id} is not in the cluster, whose nodes are ${ids.join(', ')}`
     }),

@@ -13,9 +13,9 @@ import type { Command } from './command.js'
 import { toJson } from './data.js'
 import { interruptible, OutputClosed } from './interruption.js'
 import { timeoutOf } from './options.js'
+import { showProgress } from './terminal.js'
 
 const exitCodeWithLosses = 3
-const eraseLine = '\r\u001b[K'
 
 export const salvage: Command = {
   usage: '<directory> <file>',
@@ -31,10 +31,9 @@ export const salvage: Command = {
     const timeout = timeoutOf(cliOptions)
     const found = await checkTarget(directory!, file!)
     const { salvageLocal } = await import('../backup/salvage/salvage.js')
-    const showStatus = (text: string) => process.stderr.isTTY && process.stderr.write(eraseLine + text)
-    const onProgress = (progress: BackupProgress) => void showStatus(describeBackup(progress))
+    const onProgress = (progress: BackupProgress) => showProgress(describeBackup(progress))
     const onFinding = (finding: SalvageFinding) => {
-      showStatus('')
+      showProgress('')
       return print(cliOptions['json'] ? findingAsJson(finding) : `${finding.kind}: ${finding.message}`)
     }
     const summary = await interruptible('signal', (signal) =>
@@ -45,7 +44,7 @@ export const salvage: Command = {
       .catch((error: unknown) => {
         throw error instanceof OutputClosed ? new Error('The reader closed the pipe, so no backup was written') : error
       })
-      .finally(() => showStatus(''))
+      .finally(() => showProgress(''))
     const exitCode = summary.isComplete ? 0 : exitCodeWithLosses
     // The exit code must hold even if the reader closes the pipe now.
     process.exitCode = exitCode

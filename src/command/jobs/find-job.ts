@@ -10,7 +10,7 @@ import { loadDefault } from '../../mapreduce/task/load-module.js'
 interface BuiltInJobUsage {
   /** The name of a parameter that the job takes as an argument before the files. */
   readonly parameter?: string
-  /** The job to run instead when the first input file has a JSON extension. */
+  /** The job to run instead when the input is the store, or its first file has a JSON extension. */
   readonly jsonVariant?: string
 }
 
@@ -33,7 +33,12 @@ export interface FoundJob {
 /**
  * `name` is the name of a built-in job or the path of a module, and `params` is JSON. Throws `InvalidArgumentError`.
  */
-export async function findJob(name: string, rest: readonly string[], params: string | undefined): Promise<FoundJob> {
+export async function findJob(
+  name: string,
+  rest: readonly string[],
+  params: string | undefined,
+  readsStore = false,
+): Promise<FoundJob> {
   const usage = Object.hasOwn(usages, name) ? usages[name] : undefined
   if (usage === undefined) {
     const url = pathToFileURL(resolve(name))
@@ -47,7 +52,7 @@ export async function findJob(name: string, rest: readonly string[], params: str
     throw new InvalidArgumentError(`The job ${name} needs a ${parameter} as its first argument`)
   if (name === 'grep') checkPattern(first!)
   const inputs = parameter === undefined ? rest : others
-  const isJson = /\.(?:json|jsonl|ndjson)(?:\.gz|\.zst)?$/i.test(inputs[0] ?? '')
+  const isJson = readsStore || /\.(?:json|jsonl|ndjson)(?:\.gz|\.zst)?$/i.test(inputs[0] ?? '')
   const url = builtInJobs[isJson && jsonVariant !== undefined ? jsonVariant : name]!
   return { job: await loadJob(name, url), url, params: parameter && { [parameter]: first }, inputs }
 }
@@ -63,8 +68,10 @@ export async function findClusterJob(
   name: string,
   rest: readonly string[],
   params: string | undefined,
+  readsStore: boolean,
 ): Promise<ClusterJob> {
-  if (Object.hasOwn(usages, name) || !isJobName(name) || (await isFile(name))) return findJob(name, rest, params)
+  if (Object.hasOwn(usages, name) || !isJobName(name) || (await isFile(name)))
+    return findJob(name, rest, params, readsStore)
   return { job: { name }, params: parseParams(params), inputs: rest }
 }
 

@@ -10,6 +10,22 @@ export const inputOptions = {
   columns: 'comma-separated column names, for CSV without a header',
 }
 
+/** The input of `run --prefix`: the keys of the store with that prefix. */
+export async function storeInputOf(
+  prefix: string,
+  paths: readonly string[],
+  cliOptions: CliOptions,
+): Promise<JobInput> {
+  if (paths.length > 0)
+    throw new InvalidArgumentError(
+      `--prefix reads keys of the store, and cannot be combined with the input ${paths[0]}`,
+    )
+  const misplaced = Object.keys(inputOptions).find((name) => cliOptions[name] !== undefined)
+  if (misplaced !== undefined) throw new InvalidArgumentError(`--${misplaced} applies to files, and not to --prefix`)
+  const { fromKv } = await import('../../mapreduce/api/input.js')
+  return fromKv({ prefix })
+}
+
 export async function inputOf(paths: readonly string[], cliOptions: CliOptions): Promise<JobInput> {
   const options = {
     encoding: cliOptions['encoding'],

@@ -1,9 +1,10 @@
 /**
- * `quorate run` runs a MapReduce job over files, on all processors of this machine or on a cluster.
+ * `quorate run` runs a MapReduce job over files or keys, on all processors of this machine or on a cluster.
  *
  * Invariants:
  * 1. Without `--out`, the result is written to standard output in key order, and nothing else is written there.
  * 2. Temporary files are removed when the command ends, even after a signal, unless the run is to be resumed.
+ * 3. `QUORATE_SEEDS` applies only to a job over keys, so that it never sends a job over files to a cluster.
  */
 import { createReadStream } from 'node:fs'
 import { readdir } from 'node:fs/promises'
@@ -14,16 +15,16 @@ import { InvalidArgumentError, QuorateError } from '../../base/errors.js'
 import { oneLine, printableLines } from '../../base/printable.js'
 import { unlessAborted } from '../../base/signals.js'
 import type { FolderFormat, FolderOutput, JobHandle, JobOptions, JobResult } from '../../mapreduce/index.js'
-import { openClient } from '../client.js'
+import { checkStoreOptions, openClient, openExistingLocal } from '../client.js'
 import type { Command } from '../command.js'
 import { interruptible } from '../interruption.js'
 import { type CliOptions, integerOption } from '../options.js'
 import { type ClusterJob, findClusterJob, findJob } from './find-job.js'
-import { inputOf, inputOptions } from './job-input.js'
+import { inputOf, inputOptions, storeInputOf } from './job-input.js'
 import { Progress } from './progress.js'
 import { ResumedRun } from './resumed-run.js'
 
-/** Runs jobs: either a local store in its own directory, or a client of a cluster. */
+/** Runs jobs: either a local store, or a client of a cluster. */
 interface Engine {
   mapReduce(options: JobOptions<FolderOutput>): JobHandle<FolderOutput>
   job(jobId: string): JobHandle
@@ -32,7 +33,7 @@ interface Engine {
 
 export const run: Command = {
   usage: '<job> <file, directory, pattern or ->… [--out <directory>]',
-  summary: 'Runs a job over files: a module, or word-count, grep <pattern>, sort, count-by <column>, index.',
+  summary: 'Runs a job over files or keys: a module, or word-count, grep <pattern>, sort, count-by <column>, index.',
   options: {
     out: 'a new directory for the result (default: print the result)',
     format: 'the format of the result: tsv (default), json or text',
@@ -45,6 +46,8 @@ export const run: Command = {
     resume: 'a directory that keeps the progress, so that the same command continues after Ctrl-C or a crash',
     seeds:
       'run on the cluster with these nodes, which must have the job registered; the secret is read from QUORATE_SECRET',
+    prefix: 'instead of files, read the keys with this prefix from --seeds (default: QUORATE_SEEDS) or --local',
+    local: 'with --prefix: the directory of a local store that no other process has open',
     json: 'print the summary of the job as JSON',
   },
   flags: ['json'],
@@ -54,10 +57,14 @@ export const run: Command = {
     'quorate run word-count ./logs --out ./counts',
     "quorate run count-by city 'sales/*.csv.gz'",
     'quorate run ./my-job.mjs ./logs --params \'{"since":2024}\'',
+    'quorate run count-by city --prefix customers/ --seeds 127.0.0.1:7001',
   ],
   async run([name, ...rest], cliOptions) {
-    const { out, seeds } = cliOptions
-    const found = await (seeds === undefined ? findJob : findClusterJob)(name!, rest, cliOptions['params'])
+    const { out, prefix, local, params } = cliOptions
+    if (prefix !== undefined) checkStoreOptions(cliOptions)
+    else if (local !== undefined)
+      throw new InvalidArgumentError('--local needs --prefix, which selects the keys that the job reads')
+    const found = await (isOnCluster(cliOptions) ? findClusterJob : findJob)(name!, rest, params, prefix !== undefined)
     if (cliOptions['json'] !== undefined && out === undefined)
       throw new InvalidArgumentError(
         '--json summarizes a result in a directory: name one with --out, or use --format json',
@@ -67,7 +74,9 @@ export const run: Command = {
     const job = {
       job: found.job.name,
       params: found.params,
-      input: await inputOf(found.inputs, cliOptions),
+      input: await (prefix === undefined
+        ? inputOf(found.inputs, cliOptions)
+        : storeInputOf(prefix, found.inputs, cliOptions)),
       reducers: integerOption(cliOptions, 'reducers', 1) ?? (isOnePart ? 1 : undefined),
       skipBadRecords: integerOption(cliOptions, 'skip-bad-records'),
     }
@@ -78,6 +87,10 @@ export const run: Command = {
       return resumed ? runIn(resumed.directory) : new RunDirectory(cliOptions['temporary'] ?? tmpdir()).use(runIn)
     })
   },
+}
+
+function isOnCluster({ seeds, prefix, local }: CliOptions): boolean {
+  return seeds !== undefined || (prefix !== undefined && local === undefined)
 }
 
 interface Run {
@@ -94,12 +107,13 @@ async function findResumed(
   job: Run['job'],
   cliOptions: CliOptions,
 ): Promise<ResumedRun | undefined> {
-  const { resume, out, format, seeds, temporary } = cliOptions
+  const { resume, out, format, seeds, temporary, prefix } = cliOptions
   if (resume === undefined) return undefined
   if (out === undefined)
     throw new InvalidArgumentError('--resume needs a directory for the result: name one with --out')
   if (found.inputs.includes('-'))
     throw new InvalidArgumentError('--resume needs files as its input, because standard input cannot be read again')
+  if (prefix !== undefined) throw new InvalidArgumentError('--resume needs files as its input, and not --prefix')
   if ((seeds ?? temporary) !== undefined)
     throw new InvalidArgumentError(
       '--resume keeps all state in its own directory, and cannot be combined with --seeds or --temporary',
@@ -111,10 +125,9 @@ async function runJob({ directory, found, job, cliOptions, resumed, signal }: Ru
   const { out, seeds, format = 'tsv' } = cliOptions
   const { toFolder } = await import('../../mapreduce/index.js')
   const options = { ...job, output: toFolder(out ?? join(directory, 'result'), { format: format as FolderFormat }) }
-  const engine =
-    seeds === undefined
-      ? await openLocalEngine(directory, { [job.job]: found.url! }, integerOption(cliOptions, 'workers', 1))
-      : ((await unlessAborted(openClient(seeds), signal)) as Engine)
+  const engine = isOnCluster(cliOptions)
+    ? ((await unlessAborted(openClient(seeds), signal)) as Engine)
+    : await openLocalEngine(directory, { [job.job]: found.url! }, cliOptions)
   try {
     signal.throwIfAborted()
     const result = await (resumed
@@ -153,14 +166,12 @@ async function resume(
   return follow(job)
 }
 
-async function openLocalEngine(
-  directory: string,
-  jobs: Record<string, URL>,
-  workers: number | undefined,
-): Promise<Engine> {
+async function openLocalEngine(directory: string, jobs: Record<string, URL>, cliOptions: CliOptions): Promise<Engine> {
+  const workers = integerOption(cliOptions, 'workers', 1)
+  const options = { temporaryFolder: directory, jobs, ...(workers !== undefined && { workers }) }
+  if (cliOptions['local'] !== undefined) return openExistingLocal(cliOptions['local'], options)
   const { openLocal } = await import('../../node/local.js')
-  const threads = workers === undefined ? {} : { workers }
-  return openLocal({ location: join(directory, 'store'), shards: 1, temporaryFolder: directory, jobs, ...threads })
+  return openLocal({ ...options, location: join(directory, 'store'), shards: 1 })
 }
 
 async function print(directory: string, signal: AbortSignal): Promise<void> {

@@ -1,0 +1,112 @@
+/**
+ * `quorate export` writes the application's keys as JSON Lines. It takes a backup, which is one point in time across
+ * all groups, and converts it as it arrives.
+ *
+ * Invariants:
+ * 1. A file is complete or absent (backup.ts). A stream that was cut short ends inside a line, so no reader accepts it.
+ * 2. Memory use is bounded by a few blocks of the backup.
+ */
+import { PassThrough, type Writable } from 'node:stream'
+import { pipeline } from 'node:stream/promises'
+import type { WriteStream } from 'node:tty'
+import { readBackup } from '../../backup/format.js'
+import { commonLength } from '../../base/bytes.js'
+import { InvalidArgumentError } from '../../base/errors.js'
+import { printableLines } from '../../base/printable.js'
+import type { SavedEntry } from '../../engine/kv/codec/saved-entry.js'
+import { backUp, writeOutput } from '../backup.js'
+import { checkStoreOptions, storeOptions } from '../client.js'
+import type { Command } from '../command.js'
+import { timeoutOf } from '../options.js'
+import { countOf, showProgress, warn } from '../terminal.js'
+import { formatEntry, isOwnKey, ownPrefix } from './entry-lines.js'
+import { describeView, viewOfCatalog } from './indexes.js'
+
+export const exportKeys: Command = {
+  usage: '<file or -> --seeds <address>,…',
+  summary: 'Writes the keys and values at one point in time as JSON Lines.',
+  options: { ...storeOptions, prefix: 'export only the keys with this prefix' },
+  arguments: 1,
+  examples: [
+    'quorate export users.jsonl --prefix users/ --seeds 127.0.0.1:7001',
+    'quorate export - --local ./data | jq -r .key',
+  ],
+  async run([file], cliOptions) {
+    checkStoreOptions(cliOptions)
+    const timeout = timeoutOf(cliOptions)
+    const prefix = Buffer.from(cliOptions['prefix'] ?? '')
+    if (isOwnKey(prefix))
+      throw new InvalidArgumentError(`The keys under ${ownPrefix} are never exported: use quorate scan to see them`)
+    const selection = new Selection(prefix)
+    const { isStandard } = await writeOutput(file!, 'export', async (writable, signal) => {
+      const backup = new PassThrough()
+      const reading = backUp(cliOptions, backup, { ...timeout, signal }).catch((error) => void backup.destroy(error))
+      try {
+        await pipeline(textOf(backup, selection, writable), writable, { signal })
+      } finally {
+        backup.destroy()
+        await reading
+      }
+    }).finally(() => showProgress(''))
+    for (const warning of selection.warnings()) warn('export', warning)
+    return isStandard ? 0 : `${file}: ${countOf(selection.keys, 'key')} exported`
+  },
+}
+
+async function* textOf(backup: AsyncIterable<Uint8Array>, selection: Selection, writable: Writable) {
+  const isTerminal = (writable as WriteStream).isTTY
+  // The end of the latest line is held back until more follows, or the backup has proved to be complete.
+  let held = ''
+  for await (const block of readBackup(backup)) {
+    if (block.kind !== 'entries') continue
+    const text = block.entries.map((entry) => selection.lineOf(entry)).join('')
+    if (isTerminal) yield printableLines(text)
+    else {
+      showProgress(`${countOf(selection.keys, 'key')} exported`)
+      if (text === '') continue
+      yield held + text.slice(0, -2)
+      held = text.slice(-2)
+    }
+  }
+  yield held
+}
+
+/** Decides which entries of a backup are exported, and remembers what the user should know about the others. */
+class Selection {
+  readonly #prefix: Buffer
+  readonly #indexedViews: Uint8Array[] = []
+  #leasedKeys = 0
+  keys = 0
+
+  constructor(prefix: Buffer) {
+    this.#prefix = prefix
+  }
+
+  /** Returns an empty string for an entry that is not exported. */
+  lineOf({ key, value, expiry }: SavedEntry): string {
+    const prefix = this.#prefix
+    if (isOwnKey(key)) {
+      const view = viewOfCatalog(key)
+      if (view !== undefined && commonLength(view, prefix) === Math.min(view.length, prefix.length))
+        this.#indexedViews.push(Buffer.from(view))
+      return ''
+    }
+    // A TTL of 0 has run out, although the key has not been deleted yet.
+    if (commonLength(key, prefix) < prefix.length || expiry === 0) return ''
+    if (expiry === 'lease') {
+      this.#leasedKeys++
+      return ''
+    }
+    this.keys++
+    return `${formatEntry({ key, value, ttlMs: expiry })}\n`
+  }
+
+  warnings(): string[] {
+    return [
+      ...(this.#leasedKeys === 0 ? [] : [`omitted ${countOf(this.#leasedKeys, 'key')} attached to a lease`]),
+      ...this.#indexedViews.map(
+        (view) => `omitted the indexes of ${describeView(view)}: call buildIndexes() on it after an import`,
+      ),
+    ]
+  }
+}

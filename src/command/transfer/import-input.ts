@@ -1,0 +1,215 @@
+/**
+ * ImportInput reads and checks the whole input of an import, and keeps its entries sorted by key in a temporary file.
+ * It reads files as a job does, so it accepts the same encodings, compression and CSV layouts.
+ *
+ * Invariants:
+ * 1. Every entry can be written, and no key occurs twice, so the result does not depend on the order of the writes.
+ * 2. An invalid record is an InvalidArgumentError `INVALID_RECORD` that names its file and line.
+ * 3. Memory use is bounded by one split of the input and the buffer of the sort.
+ */
+import { isUtf8 } from 'node:buffer'
+import { toLatin1 } from '../../base/bytes.js'
+import { InvalidArgumentError, messageOf } from '../../base/errors.js'
+import { printableKey } from '../../base/printable.js'
+import { unlessAborted } from '../../base/signals.js'
+import { defaultLimits } from '../../engine/kv/limits.js'
+import type { JobInput } from '../../mapreduce/api/input.js'
+import { defineJob, type InputRecord } from '../../mapreduce/api/job.js'
+import { RecordReader } from '../../mapreduce/formats/entries.js'
+import { resolvePosition } from '../../mapreduce/plan/input-position.js'
+import { planFiles } from '../../mapreduce/plan/plan-files.js'
+import type { HeldSplit } from '../../mapreduce/plan/splits.js'
+import { TimeSlice } from '../../mapreduce/util/time-slice.js'
+import { ExternalSort } from '../jobs/external-sort.js'
+import { countOf, showProgress, warn } from '../terminal.js'
+import { type Entry, isOwnKey, ownPrefix, parseEntry } from './entry-lines.js'
+
+export interface ImportInputOptions {
+  readonly files: Extract<JobInput, { readonly kind: 'files' }>
+  /** How the rows of CSV become entries. Without it, the input is JSON Lines. */
+  readonly csv: { readonly column: string; readonly prefix: string } | undefined
+  readonly keepLast: boolean
+  readonly maxValueBytes: number
+  readonly directory: string
+  readonly signal: AbortSignal
+}
+
+/** What is sorted with a key. `record` is the number of the record in the input, and a `ttlMs` of 0 means none. */
+type Sorted = readonly [record: number, value: Uint8Array, ttlMs: number]
+
+const splitBytes = 1024 * 1024
+const maxListedColumns = 50
+const byteKeys = defineJob<Uint8Array, unknown>({ name: 'import', keys: 'bytes', map() {}, reduce() {} })
+
+export class ImportInput {
+  readonly #options: ImportInputOptions
+  readonly #kind: 'csv' | 'lines'
+  readonly #sort: ExternalSort
+  readonly #warned = new Set<string>()
+  #splits: readonly HeldSplit[] = []
+  /** The number of distinct keys. */
+  keys = 0
+
+  constructor(options: ImportInputOptions) {
+    this.#options = options
+    this.#kind = options.csv === undefined ? 'lines' : 'csv'
+    this.#sort = new ExternalSort(byteKeys, options.directory)
+  }
+
+  /** Reads and checks the input. Call it once, before the other methods. */
+  async read(): Promise<void> {
+    const { files, directory, signal, keepLast } = this.#options
+    const plan = { splitBytes, records: this.#kind, maxTasks: Number.POSITIVE_INFINITY, signal }
+    showProgress('reading the input')
+    const planning = planFiles(files.paths, undefined, plan, { ...files, directory })
+    // Standard input may stall, and a read of it cannot be aborted.
+    const { splits } = await unlessAborted(planning, signal).catch((error) => {
+      throw error instanceof InvalidArgumentError
+        ? new InvalidArgumentError(withFlags(error.message), error.code)
+        : error
+    })
+    this.#splits = splits as HeldSplit[]
+    let entries = 0
+    await this.#eachRecord((record, number) => {
+      const entry = this.#entryOf(record)
+      if (entry === undefined) return
+      this.#check(entry)
+      this.#sort.add(entry.key, [number, entry.value, entry.ttlMs ?? 0] satisfies Sorted)
+      entries++
+    })
+    await this.#eachGroup((key, values) => {
+      this.keys++
+      const [first, second] = values
+      return second === undefined || keepLast ? undefined : this.#rejectDuplicate(key, first![0], second[0])
+    })
+    if (entries > this.keys)
+      warn('import', `skipped ${countOf(entries - this.keys, 'record')} whose key occurs again later`)
+  }
+
+  /** Calls `visit` for each entry in key order, and waits for it if it returns a promise. */
+  each(visit: (entry: Entry) => unknown): Promise<void> {
+    return this.#eachGroup((key, values) => {
+      let last: Sorted | undefined
+      for (const each of values) last = each
+      return visit({ key, value: last![1], ttlMs: last![2] || undefined })
+    })
+  }
+
+  /** Returns those of the prefixes that a key of the input starts with. */
+  async usedPrefixes(prefixes: readonly Uint8Array[]): Promise<Uint8Array[]> {
+    const unused = new Set(prefixes.map(toLatin1))
+    const lengths = new Set(prefixes.map(({ length }) => length))
+    if (unused.size > 0)
+      await this.#eachGroup((key) => {
+        const name = toLatin1(key)
+        for (const length of lengths) unused.delete(name.slice(0, length))
+      })
+    return prefixes.filter((prefix) => !unused.has(toLatin1(prefix)))
+  }
+
+  close(): void {
+    this.#sort.close()
+  }
+
+  /** Returns undefined for a blank line. */
+  #entryOf(record: InputRecord): Entry | undefined {
+    const { csv } = this.#options
+    if (csv === undefined) {
+      if (!isUtf8(record.bytes)) throw new InvalidArgumentError(`the text is not UTF-8: ${encodingAdvice}`)
+      const line = record.text.trim()
+      return line === '' ? undefined : parseEntry(line)
+    }
+    const row = record.value as Readonly<Record<string, string>>
+    const column = JSON.stringify(csv.column)
+    if (!Object.hasOwn(row, csv.column)) {
+      const names = Object.keys(row).slice(0, maxListedColumns).join(', ')
+      throw new InvalidArgumentError(`there is no column ${column} for --key; the columns are: ${names}`)
+    }
+    const cell = row[csv.column]!
+    if (cell.trim() === '') throw new InvalidArgumentError(`the key column ${column} is empty`)
+    return { key: Buffer.from(csv.prefix + cell), value: Buffer.from(JSON.stringify(row)) }
+  }
+
+  #check({ key, value }: Entry): void {
+    const { maxValueBytes } = this.#options
+    const { maxKeyBytes } = defaultLimits
+    if (key.length === 0 || key.length > maxKeyBytes)
+      throw new InvalidArgumentError(`the key has ${key.length} bytes, but must have 1 to ${maxKeyBytes}`)
+    if (isOwnKey(key))
+      throw new InvalidArgumentError(`the keys under ${ownPrefix} are reserved, and cannot be imported`)
+    if (value.length > maxValueBytes)
+      throw new InvalidArgumentError(
+        `the value has ${value.length} bytes, but the limit is ${maxValueBytes}: if the store has a higher one, pass it in --max-value-bytes`,
+      )
+  }
+
+  /** Reads the input again to find the two records, because computing the line of every record would be slow. */
+  async #rejectDuplicate(key: Uint8Array, first: number, second: number): Promise<void> {
+    let earlier = ''
+    const remember = (position: string) => {
+      earlier = position
+    }
+    await this.#eachRecord((_record, number, locate) => {
+      if (number === second)
+        throw new InvalidArgumentError(
+          `the key ${printableKey(key)} is already in ${earlier}; make the keys unique, or pass --keep-last`,
+        )
+      return number === first ? locate().then(remember) : undefined
+    })
+  }
+
+  async #eachRecord(
+    visit: (record: InputRecord, number: number, locate: () => Promise<string>) => unknown,
+  ): Promise<void> {
+    let records = 0
+    for (const split of this.#splits) {
+      this.#options.signal.throwIfAborted()
+      const warnings: [position: string, text: string][] = []
+      const onWarning = (text: string) => void warnings.push([reader.positionOf(undefined)!, text])
+      const bytes = await split.read(0, split.length)
+      // The only warning about lines concerns their encoding, which is an error here.
+      const reader: RecordReader = new RecordReader(bytes, this.#kind, this.#kind === 'csv' ? onWarning : undefined)
+      /** The record that is being visited. Without one, an error comes from the reader. */
+      let current: InputRecord | undefined
+      const locate = () => resolvePosition(reader.positionOf(current)!, split)
+      try {
+        await reader.each((record) => {
+          current = record
+          const pending = visit(record, records++, locate)
+          current = undefined
+          return pending
+        })
+      } catch (cause) {
+        if (!(cause instanceof InvalidArgumentError)) throw cause
+        throw new InvalidArgumentError(`${await locate()}: ${withFlags(messageOf(cause))}`, 'INVALID_RECORD', { cause })
+      } finally {
+        for (const [position, text] of warnings) {
+          if (!this.#warned.has(text)) warn('import', `${await resolvePosition(position, split)}: ${withFlags(text)}`)
+          this.#warned.add(text)
+        }
+      }
+      showProgress(`${countOf(records, 'record')} checked`)
+    }
+  }
+
+  async #eachGroup(visit: (key: Uint8Array, values: Iterable<Sorted>) => unknown): Promise<void> {
+    const slice = new TimeSlice()
+    for (const groups = this.#sort.groups(); groups.next(); ) {
+      const pending = visit(groups.keyAsBytes(), groups.values() as Iterable<Sorted>)
+      if (pending !== undefined) await pending
+      if (slice.isExpired) await slice.next()
+      this.#options.signal.throwIfAborted()
+    }
+  }
+}
+
+const encodingAdvice = 'specify its encoding, as in --encoding windows-1252'
+
+/** The readers name the options of `fromFiles` in their messages. This names the flags instead. */
+function withFlags(message: string): string {
+  return message
+    .replace(/specify its encoding, as in fromFiles.*/, encodingAdvice)
+    .replace(/`headerLine`(?: in fromFiles)?/, '--header-line')
+    .replace('`columns` in fromFiles', '--columns')
+    .replace(/(pass the output of `\w+`) to the job/, '$1 to standard input')
+}

@@ -1,0 +1,153 @@
+/**
+ * `quorate import` writes the entries of JSON Lines, or the rows of CSV, to a store.
+ *
+ * Invariants:
+ * 1. The store is opened only after the whole input has been checked.
+ * 2. Each key is written once and unconditionally, so an import can be repeated, for example after an interruption.
+ * 3. The indexes of a view are reset before the first write and after the last, so that a build which the application
+ *    runs in between does not count.
+ * 4. The writes in flight are limited in number and in bytes.
+ */
+import { tmpdir } from 'node:os'
+import { InvalidArgumentError, UnavailableError } from '../../base/errors.js'
+import { systemRuntime } from '../../base/runtime.js'
+import { linkSignals, unlessAborted } from '../../base/signals.js'
+import type { KV } from '../../engine/kv/kv.js'
+import { defaultLimits, type Limits, limitsOf } from '../../engine/kv/limits.js'
+import { checkStoreOptions, openClient, storeOptions } from '../client.js'
+import type { Command } from '../command.js'
+import { interruptible } from '../interruption.js'
+import { inputOf, inputOptions } from '../jobs/job-input.js'
+import { type CliOptions, integerOption, timeoutOf } from '../options.js'
+import { countOf, showProgress, warn } from '../terminal.js'
+import type { ImportInput, ImportInputOptions } from './import-input.js'
+import { describeView, listIndexedViews, resetIndexes } from './indexes.js'
+
+/** The client sends the writes of one tick as one request for each group. */
+const batchKeys = 2000
+const batchBytes = 1024 * 1024
+const maxBatchesInFlight = 4
+const csvOptions = ['prefix', 'separator', 'header-line', 'columns']
+
+export const importKeys: Command = {
+  usage: '<file or -> --seeds <address>,…',
+  summary: 'Writes the keys of an export, or the rows of a CSV file, and overwrites existing keys.',
+  options: {
+    ...storeOptions,
+    local: `${storeOptions.local}; it is created if necessary`,
+    key: 'read CSV or TSV: this column has the key, and the value is the row as a JSON object',
+    prefix: 'with --key: put this before each key',
+    ...inputOptions,
+    'keep-last': 'if a key occurs several times, import its last record (default: refuse the input)',
+    'reset-indexes': 'import into views that have indexes; their lookups fail until buildIndexes() is called',
+    'max-value-bytes': "the store's `limits.maxValueBytes`, if it is not the default of 1 MiB",
+  },
+  flags: ['keep-last', 'reset-indexes'],
+  arguments: 1,
+  examples: [
+    'quorate import users.jsonl --seeds 127.0.0.1:7001',
+    'quorate import customers.csv --key id --prefix customers/ --local ./data',
+  ],
+  async run([file], cliOptions) {
+    checkStoreOptions(cliOptions)
+    const { timeoutMs } = timeoutOf(cliOptions)
+    const maxValueBytes = integerOption(cliOptions, 'max-value-bytes', 1) ?? defaultLimits.maxValueBytes
+    const limits = limitsOf({ maxValueBytes })
+    const options = {
+      csv: csvOf(file!, cliOptions),
+      files: (await inputOf([file!], cliOptions)) as ImportInputOptions['files'],
+      keepLast: cliOptions['keep-last'] !== undefined,
+      maxValueBytes,
+    }
+    const { ImportInput } = await import('./import-input.js')
+    const { RunDirectory } = await import('../../node/run-directory.js')
+    const reason = () => new UnavailableError(`The import did not finish within ${timeoutMs} ms`, 'TIMEOUT')
+    const keys = await interruptible('signal', (interrupted) =>
+      new RunDirectory(tmpdir()).use(async (directory) => {
+        const { signal, release } = linkSignals([interrupted], { runtime: systemRuntime, timeoutMs, reason })
+        const input = new ImportInput({ ...options, directory, signal })
+        try {
+          await input.read()
+          const store = await openStore(cliOptions, limits, signal)
+          await load(store.kv, input, cliOptions['reset-indexes'] !== undefined, signal).finally(() => store.close())
+          return input.keys
+        } catch (error) {
+          signal.throwIfAborted()
+          throw error
+        } finally {
+          showProgress('')
+          release()
+          input.close()
+          if (file === '-') process.stdin.destroy()
+        }
+      }),
+    )
+    return `${file === '-' ? 'standard input' : file}: ${countOf(keys, 'key')} imported`
+  },
+}
+
+function csvOf(file: string, cliOptions: CliOptions): ImportInputOptions['csv'] {
+  const { key: column, prefix = '' } = cliOptions
+  if (column !== undefined) {
+    if (!/\.(?:json|jsonl|ndjson)(?:\.gz|\.zst)?$/i.test(file)) return { column, prefix }
+    throw new InvalidArgumentError('--key applies only to CSV: each line of JSON Lines has its own "key" and "value"')
+  }
+  const misplaced = csvOptions.find((name) => cliOptions[name] !== undefined)
+  if (misplaced === undefined) return undefined
+  throw new InvalidArgumentError(`--${misplaced} applies only to CSV, which needs --key with the column of the keys`)
+}
+
+async function openStore(
+  { seeds, local }: CliOptions,
+  limits: Limits,
+  signal: AbortSignal,
+): Promise<{ readonly kv: KV; close(): Promise<unknown> }> {
+  if (local === undefined) return unlessAborted(openClient(seeds, { limits }), signal)
+  const { openLocal } = await import('../../node/local.js')
+  return openLocal({ location: local, limits })
+}
+
+async function load(kv: KV, input: ImportInput, mayReset: boolean, signal: AbortSignal): Promise<void> {
+  const affectedViews = async () => input.usedPrefixes(await listIndexedViews(kv, { signal }))
+  const views = await affectedViews()
+  if (views.length > 0 && !mayReset)
+    throw new InvalidArgumentError(
+      `The input has keys of ${views.map(describeView).join(' and ')}, whose indexes an import cannot update: pass --reset-indexes, and call buildIndexes() afterwards`,
+    )
+  try {
+    for (const view of views) await resetIndexes(kv, view, { signal })
+    await writeAll(kv, input, signal)
+    // The views are listed again, because the application may have created indexes in the meantime.
+    for (const view of await affectedViews()) {
+      await resetIndexes(kv, view, { signal })
+      warn('import', `the indexes of ${describeView(view)} are unavailable until buildIndexes() is called on it`)
+    }
+  } catch (error) {
+    warn('import', 'the import is incomplete, and some keys may have been written: run it again')
+    throw error
+  }
+}
+
+async function writeAll(kv: KV, input: ImportInput, signal: AbortSignal): Promise<void> {
+  const inFlight: Promise<unknown>[] = []
+  const failures: unknown[] = []
+  const onFailure = (error: unknown) => void failures.push(error)
+  let batch: Promise<unknown>[] = []
+  let bytes = 0
+  let written = 0
+  /** Ends the batch, and waits until at most `maxBatches` are in flight. */
+  const flush = async (maxBatches: number): Promise<void> => {
+    inFlight.push(Promise.all(batch).then(({ length }) => (written += length)))
+    batch = []
+    bytes = 0
+    while (inFlight.length > maxBatches) await inFlight.shift()
+    if (failures.length > 0) throw failures[0]
+    showProgress(`${written} of ${countOf(input.keys, 'key')} imported`)
+  }
+  await input.each(({ key, value, ttlMs }) => {
+    batch.push(kv.put(key, value, { ttlMs, signal }).catch(onFailure))
+    bytes += key.length + value.length
+    return batch.length < batchKeys && bytes < batchBytes ? undefined : flush(maxBatchesInFlight - 1)
+  })
+  await flush(0)
+}

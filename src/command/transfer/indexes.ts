@@ -1,0 +1,54 @@
+/**
+ * Keeps the indexes of views from being silently wrong after an import, which writes values without their index
+ * entries. Only the application has the functions that compute those entries (docs/internals/indexes.md).
+ *
+ * Invariant: a reset index is `building`, so lookups reject until `buildIndexes()` has visited every key. Its entries
+ * stay and writers maintain them, so a unique index still protects the values that it lists.
+ */
+import { randomUUID } from 'node:crypto'
+import { asBuffer, prefixEnd, toLatin1 } from '../../base/bytes.js'
+import { printableKey } from '../../base/printable.js'
+import type { KeyValue, KV, WaitOptions } from '../../engine/kv/kv.js'
+import { indexPrefix } from '../../engine/kv/reserved-keys.js'
+import { emptyCatalog, liveRecords, parseCatalog } from '../../engine/kv/views/catalog.js'
+
+const root = Buffer.from(indexPrefix)
+const catalogKeyOf = (view: Uint8Array) => Buffer.concat([root, view, Buffer.of(0)])
+
+export const describeView = (view: Uint8Array) => `the view ${printableKey(view)}`
+
+/** Returns the prefix of the view whose catalog has this key, or undefined for any other key. */
+export function viewOfCatalog(key: Uint8Array): Uint8Array | undefined {
+  const isCatalog = key.indexOf(0) === key.length - 1 && toLatin1(key).startsWith(indexPrefix)
+  return isCatalog ? key.subarray(root.length, -1) : undefined
+}
+
+/** Lists the prefixes of the views that have indexes. It reads one key for each view, and skips their entries. */
+export async function listIndexedViews(kv: KV, wait: WaitOptions): Promise<Uint8Array[]> {
+  const views: Uint8Array[] = []
+  for (let gte: Uint8Array | undefined = root; gte !== undefined; ) {
+    const first: AsyncIterable<KeyValue> = kv.scan({ ...wait, prefix: root, gte, limit: 1 })
+    gte = undefined
+    for await (const entry of first) {
+      const view = viewOfCatalog(entry.key)
+      if (view !== undefined && liveRecords(parseCatalog(entry)!).length > 0) views.push(view)
+      const end = asBuffer(entry.key).indexOf(0)
+      gte = end < 0 ? Buffer.concat([entry.key, Buffer.of(0)]) : prefixEnd(entry.key.subarray(0, end + 1))
+    }
+  }
+  return views
+}
+
+/** Marks the indexes of a view as unbuilt. A new `resetId` also fails a build that has already passed some keys. */
+export async function resetIndexes(kv: KV, view: Uint8Array, wait: WaitOptions): Promise<void> {
+  const reset = { state: 'building', resetId: randomUUID() }
+  await kv.update(
+    catalogKeyOf(view),
+    (entry) => {
+      const catalog = parseCatalog(entry) ?? emptyCatalog
+      const indexes = catalog.indexes.map((index) => (index.state === 'dropping' ? index : { ...index, ...reset }))
+      return JSON.stringify({ ...catalog, indexes })
+    },
+    wait,
+  )
+}
