@@ -9,7 +9,7 @@
  * 4. The writes in flight are limited in number and in bytes.
  */
 import { tmpdir } from 'node:os'
-import { InvalidArgumentError, UnavailableError } from '../../base/errors.js'
+import { InvalidArgumentError, messageOf, UnavailableError } from '../../base/errors.js'
 import { systemRuntime } from '../../base/runtime.js'
 import { linkSignals, unlessAborted } from '../../base/signals.js'
 import type { KV } from '../../engine/kv/kv.js'
@@ -51,13 +51,12 @@ export const importKeys: Command = {
   async run([file], cliOptions) {
     checkStoreOptions(cliOptions)
     const { timeoutMs } = timeoutOf(cliOptions)
-    const maxValueBytes = integerOption(cliOptions, 'max-value-bytes', 1) ?? defaultLimits.maxValueBytes
-    const limits = limitsOf({ maxValueBytes })
+    const limits = limitsFor(cliOptions)
     const options = {
       csv: csvOf(file!, cliOptions),
       files: (await inputOf([file!], cliOptions)) as ImportInputOptions['files'],
       keepLast: cliOptions['keep-last'] !== undefined,
-      maxValueBytes,
+      maxValueBytes: limits.maxValueBytes,
     }
     const { ImportInput } = await import('./import-input.js')
     const { RunDirectory } = await import('../../node/run-directory.js')
@@ -84,6 +83,15 @@ export const importKeys: Command = {
     )
     return `${file === '-' ? 'standard input' : file}: ${countOf(keys, 'key')} imported`
   },
+}
+
+function limitsFor(cliOptions: CliOptions): Limits {
+  const maxValueBytes = integerOption(cliOptions, 'max-value-bytes', 1) ?? defaultLimits.maxValueBytes
+  try {
+    return limitsOf({ maxValueBytes })
+  } catch (error) {
+    throw new InvalidArgumentError(messageOf(error).replace('the limit `maxValueBytes`', '--max-value-bytes'))
+  }
 }
 
 function csvOf(file: string, cliOptions: CliOptions): ImportInputOptions['csv'] {
