@@ -146,6 +146,13 @@ describe('the commands for a cluster', () => {
     expect(await contentsOf(node.kv, 'rows/more/')).to.deep.equal(expected)
   })
 
+  test('an import fails if the cluster refuses its last write', async (directory) => {
+    await writeFile(join(directory, 'large'), toLines([{ key: 'large', value: 'v'.repeat(1_500_000) }]))
+    const { code, out, error } = await withSeeds(directory, 'quorate import large --max-value-bytes 2000000')
+    expect({ code, out }, error).to.deep.equal({ code: 1, out: '' })
+    expect(error).to.include('the import is incomplete').and.include('exceeds the limit')
+  })
+
   test('put reads standard input, scan goes backwards, and run reads keys', async (directory) => {
     const bytes = Buffer.from([0xff, 0, 13, 10])
     await writeFile(join(directory, 'bytes'), bytes)

@@ -82,6 +82,7 @@ export class ImportInput {
       const [first, second] = values
       return second === undefined || keepLast ? undefined : this.#rejectDuplicate(key, first![0], second[0])
     })
+    if (entries === 0) warn('import', 'the input has no records')
     if (entries > this.keys)
       warn('import', `skipped ${countOf(entries - this.keys, 'record')} whose key occurs again later`)
   }
