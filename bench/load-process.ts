@@ -16,6 +16,7 @@ import { memoryStatus } from './memory.js'
 import { EtcdConnection } from './peers/etcd-client.js'
 import { openEtcd3 } from './peers/etcd3-client.js'
 import { RedisConnection } from './peers/redis-client.js'
+import { bullQueues, queueHandlers, quorateQueues } from './queue/client.js'
 import { type Entry, type WorkloadName, YcsbClient, type YcsbStore } from './ycsb/client.js'
 
 export type LoadProcessArgument =
@@ -133,7 +134,7 @@ if (argument.system === 'etcd') {
   const connection = await RedisConnection.open(argument.address)
   // After a restart, Redis rejects all commands while it replays its log.
   await connection.get(Buffer.from('ready'))
-  serveOperations(connection, async () => connection.close())
+  serveOperations(connection, async () => connection.close(), queueHandlers(bullQueues(argument.address)))
 } else {
   const node = await openQuorate(argument)
   const { kv } = node
@@ -170,6 +171,7 @@ if (argument.system === 'etcd') {
         return attempts
       },
     }),
+    ...queueHandlers(quorateQueues(kv)),
     ...(argument.system === 'quorate-node' ? applicationHandlers(argument.location) : {}),
     status: (): LoadProcessStatus => {
       const { user, system } = process.cpuUsage()

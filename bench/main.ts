@@ -21,6 +21,7 @@ import type { CellOptions, CellResult, OperationName } from './load.js'
 import { describeMove, measureMoves } from './moves.js'
 import { describeNodes, measureNodes } from './nodes.js'
 import { type BenchOptions, type BusyPart, type GrowthName, type Peer, parseOptions, usage } from './options.js'
+import { formatQueue, measureQueue } from './queue/run.js'
 import { formatTable, type Measurement, makeReport } from './report.js'
 import { measureScans } from './scans.js'
 import { measureSnapshots } from './snapshot.js'
@@ -159,6 +160,19 @@ async function runBank(options: BenchOptions): Promise<void> {
     progress(`load average before the start: ${loadavg()[0]!.toFixed(2)}`)
     const rows = await measureBank(workspace, program, options, progress)
     console.log(formatBank(rows))
+    if (options.json) console.log(JSON.stringify(rows))
+  } finally {
+    await workspace.close()
+  }
+}
+
+async function runQueue(options: BenchOptions): Promise<void> {
+  const program = options.alone ? null : programOf('redis')
+  const workspace = new Workspace('quorate-bench')
+  try {
+    progress(`load average before the start: ${loadavg()[0]!.toFixed(2)}`)
+    const rows = await measureQueue(workspace, program, options, progress)
+    console.log(formatQueue(rows))
     if (options.json) console.log(JSON.stringify(rows))
   } finally {
     await workspace.close()
@@ -329,6 +343,7 @@ try {
   if (process.argv.includes('--help')) console.log(usage)
   else if (options.ycsb) await runYcsb(options)
   else if (options.bank) await runBank(options)
+  else if (options.queue) await runQueue(options)
   else if (options.busy !== undefined) await runBusy(options.busy, options)
   else if (options.soakMinutes !== undefined) await runSoak(options.soakMinutes, options)
   else if (options.checkpointGigabytes !== undefined) await runCheckpoints(options.checkpointGigabytes, options)

@@ -40,7 +40,9 @@ export interface BenchOptions {
   readonly records: number
   /** Selects transfers between accounts, in turn with etcd. */
   readonly bank: boolean
-  /** Runs YCSB or the bank without etcd. */
+  /** Selects empty jobs of a queue, in turn with BullMQ. */
+  readonly queue: boolean
+  /** Runs YCSB, the bank or the queue without the peer. */
   readonly alone: boolean
   /** Selects these parts of the comparison of nodes on worker threads with nodes in the calling thread. */
   readonly busy: readonly BusyPart[] | undefined
@@ -85,7 +87,8 @@ Each of these runs a different benchmark instead:
                     (uses --groups, and by default --callers 64 --rounds 3 --seconds 2 --warm-up 0.5)
   --records N       records of 1,000 bytes for --ycsb and --busy (default 300,000)
   --bank            transfers between two of 100,000 accounts, and of 10, in turn with etcd
-  --alone           --ycsb or --bank without etcd
+  --queue           empty jobs, in turn with BullMQ, which needs redis-server, and bullmq and ioredis in NODE_PATH
+  --alone           --ycsb, --bank or --queue without the peer
   --busy            nodes on worker threads, in turn with nodes in the calling thread (uses --seconds, --warm-up,
                     --settle, --rounds, --groups, and --records, which also limits the keys and accounts)
   --parts LIST      parts of --busy (default all): work (puts while the applications are busy), delay (the applications'
@@ -140,6 +143,7 @@ export function parseOptions(args: readonly string[]): BenchOptions {
       busy: { type: 'boolean' },
       ycsb: { type: 'boolean' },
       bank: { type: 'boolean' },
+      queue: { type: 'boolean' },
       alone: { type: 'boolean' },
       scans: { type: 'boolean' },
       secured: { type: 'boolean' },
@@ -165,6 +169,7 @@ export function parseOptions(args: readonly string[]): BenchOptions {
   })
   const ycsb = values.ycsb ?? false
   const bank = values.bank ?? false
+  const queue = values.queue ?? false
   const busy = values.busy ?? false
   const parts = (values.parts?.split(',') ?? busyParts).map((name) => {
     const known = busyParts.find((one) => one === name)
@@ -176,23 +181,25 @@ export function parseOptions(args: readonly string[]): BenchOptions {
   if (values.records !== undefined && !ycsb && !busy) throw new Error('--records applies only to --ycsb and --busy')
   // A scan of 100 entries needs more keys than that.
   if (values.records !== undefined && busy) numberOption('records', values.records, 1000)
-  if (values.alone !== undefined && !ycsb && !bank) throw new Error('--alone applies only to --ycsb and --bank')
+  if (values.alone !== undefined && !ycsb && !bank && !queue)
+    throw new Error('--alone applies only to --ycsb, --bank and --queue')
   return {
     ycsb,
     bank,
+    queue,
     busy: busy ? parts : undefined,
     alone: values.alone ?? false,
     records: integerOption('records', values.records ?? '300000'),
     seconds: numberOption('seconds', values.seconds ?? (ycsb ? '2' : '5'), 0.1),
     warmUpSeconds: numberOption('warm-up', values['warm-up'] ?? (ycsb ? '0.5' : '1'), 0),
     settleSeconds: numberOption('settle', values.settle ?? '20', 0.1),
-    callers: (values.callers ?? (ycsb || bank ? '64' : '1,16,64,256'))
+    callers: (values.callers ?? (ycsb || bank || queue ? '64' : '1,16,64,256'))
       .split(',')
       .map((count) => integerOption('callers', count)),
     operations,
     rounds: integerOption(
       'rounds',
-      values.rounds ?? (peers.length === 0 && values.secured !== true && !ycsb && !bank ? '1' : '3'),
+      values.rounds ?? (peers.length === 0 && values.secured !== true && !ycsb && !bank && !queue ? '1' : '3'),
     ),
     groups: integerOption('groups', values.groups ?? '3'),
     peers,

@@ -9,6 +9,7 @@ import { run } from './jobs/run.js'
 import { lock } from './lock.js'
 import { locks } from './locks.js'
 import { drain, inspect, recover, removeNode, undrain } from './operator.js'
+import { failed, queues } from './queues.js'
 import { salvage } from './salvage.js'
 import { status } from './status.js'
 import { exportKeys } from './transfer/export.js'
@@ -17,6 +18,6 @@ import { importKeys } from './transfer/import.js'
 export const commands: Commands = {
   ...{ status, get, put, delete: remove, scan, watch },
   ...{ export: exportKeys, import: importKeys },
-  ...{ lock, locks, run, map, reduce },
+  ...{ lock, locks, queues, failed, run, map, reduce },
   ...{ backup, restore, verify, check, salvage, drain, undrain, 'remove-node': removeNode, inspect, recover },
 }

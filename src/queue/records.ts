@@ -156,6 +156,11 @@ export class QueueRecords {
   }
 }
 
+/** Whether a key describes a running attempt, and therefore has no meaning in another store. */
+export function isAttemptKey(key: string): boolean {
+  return /^queues\/[^/{}]+\/(?:taken|alone|cancelled)\/[^{]*\{/.test(key)
+}
+
 export function formatDue(dueMs: number): string {
   return String(Math.ceil(dueMs)).padStart(dueDigits, '0')
 }

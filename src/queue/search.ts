@@ -1,6 +1,8 @@
 /** Reads the jobs of one partition that a worker may start: those that are due and unclaimed, most urgent first. */
+
+import type { KeyValue } from '../engine/kv/kv.js'
 import type { Partition } from '../engine/kv/partitions.js'
-import type { JobKey, QueueRecords } from './records.js'
+import type { JobKey, JobRecord, QueueRecords } from './records.js'
 
 /** A job that was due and unclaimed when the worker saw it. */
 export interface Candidate extends JobKey {
@@ -32,6 +34,8 @@ export interface SearchResult {
 
 /** After this many delayed jobs in a row, a new request for the next priority is cheaper than reading on. */
 const maxDelayedInRow = 50
+/** The maximum number of running or interrupted jobs that a search passes. */
+const maxStarted = 30_000
 
 export async function searchPartition(request: SearchRequest): Promise<SearchResult> {
   const result: SearchResult = { candidates: [], cutoffs: [], nextDueMs: Number.POSITIVE_INFINITY }
@@ -60,8 +64,9 @@ async function searchRange(request: SearchRequest, prefix: string, result: Searc
       delayedInRow = 0
       if (isExcluded(job.key)) continue
       const candidate = candidateOf(job, partition.id, revision, version > 1)
-      if (version > 1) started.push(candidate)
-      else if (result.candidates.push(candidate) && ++collected === limit) return void result.cutoffs.push(job)
+      if (version > 1) {
+        if (started.push(candidate) >= maxStarted) return
+      } else if (result.candidates.push(candidate) && ++collected === limit) return void result.cutoffs.push(job)
     }
   }
 }
@@ -76,5 +81,18 @@ async function interruptedOf({ records, signal }: SearchRequest, started: readon
   const claims = await read(started.map(({ id }) => records.claimPrefix + id))
   const unclaimed = started.filter((_, index) => claims[index] === undefined)
   const jobs = await read(unclaimed.map(({ key }) => key))
-  return unclaimed.filter(({ revision }, index) => jobs[index]?.revision === revision)
+  return unclaimed.flatMap((candidate, index) => {
+    const job = jobs[index]
+    // A repeated import rewrites jobs too.
+    return job?.revision === candidate.revision ? [{ ...candidate, isInterrupted: hasStarted(records, job) }] : []
+  })
+}
+
+function hasStarted(records: QueueRecords, job: KeyValue): boolean {
+  try {
+    return (records.json.decode(job).value as JobRecord).attempts > 0
+  } catch {
+    // The claim reports an unreadable job.
+    return false
+  }
 }

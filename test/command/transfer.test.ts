@@ -7,6 +7,7 @@ import { gzipSync } from 'node:zlib'
 import { expect } from 'chai'
 import { parseEntry } from '../../src/command/transfer/entry-lines.js'
 import { type KV, type Node, openLocal } from '../../src/index.js'
+import { Queue } from '../../src/queue/index.js'
 import { TestCluster } from '../support/cluster.js'
 import { until } from '../support/conditions.js'
 import { withTempDirectory } from '../support/directories.js'
@@ -38,6 +39,36 @@ describe('the commands for a cluster', () => {
     await node.ready()
   })
   after(() => cluster.close())
+
+  test('queues and failed list jobs, and an export has them without their claims', async (directory) => {
+    const queue = new Queue<string>(node.kv, 'mails\u001b[2J', { maxAttempts: 1 })
+    await queue.add('fails', { id: 'first', priority: -2 })
+    await queue.add('hangs', { priority: -1 })
+    await Promise.all([queue.add('waits'), queue.add('later', { delayMs: 600_000 })])
+    const worker = queue.work(({ data }) =>
+      data === 'fails' ? Promise.reject(new Error('a\tb')) : new Promise(() => {}),
+    )
+    await until(async () => (await queue.counts()).failed === 1)
+    await until(async () => (await queue.counts()).running === 1)
+    const name = `"$(printf 'mails\\033[2J')"`
+    const [listed, failed, json, exported] = await Promise.all(
+      ['queues', `failed ${name}`, `failed ${name} --json`, 'export - --prefix queues/'].map(
+        async (command) => (await withSeeds(directory, `quorate ${command}`)).out,
+      ),
+    )
+    expect(listed).to.match(/^mails\\u001b\[2J: 1 waiting \(the oldest for \d+ s\), 1 delayed, 1 running, 1 failed\n$/)
+    expect(failed).to.match(/^first\t20\S+Z\t1\ta\\u0009b\n$/)
+    expect(JSON.parse(json!)).to.include({ id: 'first', data: 'fails', error: 'a\tb' })
+    expect(linesOf(exported!).map(({ key }) => key.split('/')[2])).to.have.members([
+      'failed',
+      'jobs',
+      'status',
+      'ready',
+      'ready',
+    ])
+    await worker.close({ timeoutMs: 0 })
+    await node.kv.clear({ prefix: 'queues/' })
+  })
 
   test('export and import keep every byte and TTL, and leave out what belongs to one store', async (directory) => {
     const { kv } = node

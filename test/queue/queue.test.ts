@@ -9,13 +9,7 @@ import { type FailedJob, type Job, Queue } from '../../src/queue/index.js'
 import { tcp } from '../../src/transport/tcp.js'
 import { failureOf, until } from '../support/conditions.js'
 import { withTempDirectory } from '../support/directories.js'
-import { simulate } from './support/simulation.js'
-
-async function all<Item>(items: AsyncIterable<Item>): Promise<Item[]> {
-  const found: Item[] = []
-  for await (const item of items) found.push(item)
-  return found
-}
+import { all, simulate } from './support/simulation.js'
 
 /** Long enough for a slow machine to renew the lease, and short enough to wait for it to expire. */
 const leaseMs = 3000

@@ -26,14 +26,17 @@ async function runScenario({ runtime, kv, connect, until }: Simulation) {
   const id = await first.queue.add('job', { delayMs, near: '{x}' })
 
   let lateWrite: { isAborted: boolean; error: unknown } | undefined
-  await using _firstWorker = first.queue.work(async ({ attempt }, { signal, guard }) => {
-    starts.push({ worker: 'first', attempt, atMs: runtime.nowMs() })
-    if (attempt < 3) throw new Error(`attempt ${attempt}`)
-    first.process.pause()
-    await new Promise<void>((resolve) => first.process.defer(resolve))
-    const isAborted = signal.aborted
-    lateWrite = { isAborted, error: await failureOf(first.client.put('{x}/result', 'first', { fence: guard })) }
-  })
+  await using _firstWorker = first.queue.work(
+    async ({ attempt }, { signal, guard }) => {
+      starts.push({ worker: 'first', attempt, atMs: runtime.nowMs() })
+      if (attempt < 3) throw new Error(`attempt ${attempt}`)
+      first.process.pause()
+      await new Promise<void>((resolve) => first.process.defer(resolve))
+      const isAborted = signal.aborted
+      lateWrite = { isAborted, error: await failureOf(first.client.put('{x}/result', 'first', { fence: guard })) }
+    },
+    { onError() {} },
+  )
   await until(() => first.process.paused)
 
   await using _secondWorker = second.queue.work(async ({ attempt }, { guard }) => {

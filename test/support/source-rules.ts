@@ -110,7 +110,7 @@ const layerRules: Readonly<Record<string, LayerRule>> = {
   },
   testing: { sources: belowNode, packages: ['node:', '@msgpack/msgpack'] },
   node: { sources: belowNode, packages: ['node:', 'classic-level', '@msgpack/msgpack', 'p-queue'] },
-  command: { sources: [...belowNode, 'node'], packages: ['node:'] },
+  command: { sources: [...belowNode, 'node', 'queue'], packages: ['node:'] },
   'index.ts': { sources: [...belowNode, 'node'], packages: [] },
 }
 

@@ -10,10 +10,11 @@ import { PassThrough, type Writable } from 'node:stream'
 import { pipeline } from 'node:stream/promises'
 import type { WriteStream } from 'node:tty'
 import { readBackup } from '../../backup/format.js'
-import { commonLength } from '../../base/bytes.js'
+import { commonLength, toLatin1 } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
 import { printableLines } from '../../base/printable.js'
 import type { SavedEntry } from '../../engine/kv/codec/saved-entry.js'
+import { isAttemptKey } from '../../queue/records.js'
 import { backUp, writeOutput } from '../backup.js'
 import { checkStoreOptions, storeOptions } from '../client.js'
 import type { Command } from '../command.js'
@@ -93,6 +94,7 @@ class Selection {
     }
     // A TTL of 0 has run out, although the key has not been deleted yet.
     if (commonLength(key, prefix) < prefix.length || expiry === 0) return ''
+    if (typeof expiry === 'number' && isAttemptKey(toLatin1(key))) return ''
     if (expiry === 'lease') {
       this.#leasedKeys++
       return ''

@@ -1,0 +1,91 @@
+/** Measures empty jobs on three quorate nodes, and on BullMQ with one Redis that syncs each write, in turn. */
+import { setTimeout as sleep } from 'node:timers/promises'
+import type { ChildHandle, Workspace } from '../../scripts/workspace.js'
+import type { BenchOptions } from '../options.js'
+import { alignColumns, median } from '../report.js'
+import { quorateSystem, redisSystem, type System, until } from '../systems.js'
+
+/** Jobs a second: added without a worker, completed from that backlog, and added and completed at the same time. */
+export type QueueCell = Record<'add' | 'work' | 'both', number>
+
+export interface QueueRow {
+  readonly system: string
+  readonly callers: number
+  readonly cells: QueueCell[]
+}
+
+const jobsPerCaller = 600
+const maxJobs = 30_000
+const cooldownMs = 500
+let lastQueue = 0
+
+/** Each process has `callers` producers and one worker with that concurrency. */
+async function measureCell(processes: readonly ChildHandle[], callers: number): Promise<QueueCell> {
+  const share = Math.ceil(Math.min(jobsPerCaller * callers, maxJobs) / processes.length)
+  const jobs = share * processes.length
+  const callAll = (command: string, argument?: unknown) =>
+    Promise.all(processes.map((each) => each.call<number>(command, argument)))
+  const sumOf = async (command: string) => (await callAll(command)).reduce((sum, count) => sum + count)
+  const add = () => callAll('queue-add', { jobs: share, callers })
+  const work = async () => {
+    await callAll('queue-work', callers)
+    await until('all jobs', async () => (await sumOf('queue-started')) >= jobs || undefined, 300_000)
+    const started = await sumOf('queue-close')
+    if (started !== jobs) throw new Error(`${jobs} jobs were added, but ${started} were started`)
+  }
+  const rateOf = async (run: () => Promise<unknown>) => {
+    await sleep(cooldownMs)
+    const startMs = performance.now()
+    await run()
+    return Math.round((jobs * 1000) / (performance.now() - startMs))
+  }
+  await callAll('queue-open', `bench-${++lastQueue}`)
+  const separately = { add: await rateOf(add), work: await rateOf(work) }
+  await callAll('queue-open', `bench-${++lastQueue}`)
+  return { ...separately, both: await rateOf(() => Promise.all([add(), work()])) }
+}
+
+export async function measureQueue(
+  workspace: Workspace,
+  redisProgram: string | null,
+  options: BenchOptions,
+  progress: (line: string) => void,
+): Promise<QueueRow[]> {
+  const quorate = await quorateSystem(workspace, options.groups)
+  const systems: System[] = [quorate]
+  const setups = [
+    { system: 'quorate, client process', processes: [(await quorate.start())[0]!.process] },
+    { system: 'quorate, in all three nodes', processes: quorate.members() },
+  ]
+  if (redisProgram !== null) {
+    systems.push(await redisSystem(workspace, redisProgram))
+    setups.push({ system: 'BullMQ', processes: [(await systems[1]!.start())[0]!.process] })
+  }
+  progress('warming up')
+  for (const { processes } of setups) await measureCell(processes, 16)
+  const rows: QueueRow[] = []
+  for (const callers of options.callers) {
+    const own = setups.map(({ system }): QueueRow => ({ system, callers, cells: [] }))
+    for (let round = 0; round < options.rounds; round++)
+      for (const [at, { system, processes }] of setups.entries()) {
+        const cell = await measureCell(processes, callers)
+        progress(`${system}, ${callers} callers: ${JSON.stringify(cell)}`)
+        own[at]!.cells.push(cell)
+      }
+    rows.push(...own)
+  }
+  for (const system of systems) await system.stop()
+  return rows
+}
+
+export function formatQueue(rows: readonly QueueRow[]): string {
+  const lines = rows.map(({ system, callers, cells }) => [
+    system,
+    `${callers}`,
+    ...(['add', 'work', 'both'] as const).map((phase) => {
+      const rates = cells.map((cell) => cell[phase])
+      return `${median(rates)} (${Math.min(...rates)} … ${Math.max(...rates)})`
+    }),
+  ])
+  return alignColumns([['system', 'callers', 'added/s', 'completed/s', 'both at once'], ...lines]).join('\n')
+}

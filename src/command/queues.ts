@@ -1,0 +1,49 @@
+/** The commands `queues` and `failed`, which list a store's queues and the dead-lettered jobs of one queue. */
+import { printable } from '../base/printable.js'
+import { storeOptions, withKv } from './client.js'
+import type { Command } from './command.js'
+import { integerOption, timeoutOf } from './options.js'
+
+export const queues: Command = {
+  usage: '--seeds <address>,…',
+  summary: 'Lists the queues that have jobs, with the number of jobs in each state.',
+  options: { ...storeOptions, json: 'print one line of JSON for each queue' },
+  flags: ['json'],
+  arguments: 0,
+  examples: ['quorate queues --seeds 127.0.0.1:7001'],
+  async run(_args, cliOptions, print) {
+    const { listQueues } = await import('../queue/index.js')
+    for (const queue of await withKv(cliOptions, (kv) => listQueues(kv, timeoutOf(cliOptions)))) {
+      const { name, waiting, delayed, running, failed, oldestWaitingMs } = queue
+      const age = waiting === 0 ? '' : ` (the oldest for ${Math.round(oldestWaitingMs / 1000)} s)`
+      const line = `${name}: ${waiting} waiting${age}, ${delayed} delayed, ${running} running, ${failed} failed`
+      await print(cliOptions['json'] ? JSON.stringify(queue) : printable(line))
+    }
+    return 0
+  },
+}
+
+export const failed: Command = {
+  usage: '<queue> --seeds <address>,…',
+  summary: 'Lists the dead-lettered jobs of a queue: id, time, attempts and error, separated by tabs.',
+  options: {
+    ...storeOptions,
+    limit: 'print at most this many jobs',
+    json: 'print one line of JSON for each job, with its data and the stack of its error',
+  },
+  flags: ['json'],
+  arguments: 1,
+  examples: ['quorate failed mails --seeds 127.0.0.1:7001', 'quorate failed mails --local ./data --json --limit 10'],
+  async run([name], cliOptions, print) {
+    const { Queue } = await import('../queue/index.js')
+    const options = { state: 'failed', limit: integerOption(cliOptions, 'limit'), ...timeoutOf(cliOptions) } as const
+    await withKv(cliOptions, async (kv) => {
+      for await (const job of new Queue(kv, name!).list(options)) {
+        const { id, failedMs = 0, attempts, error = '' } = job
+        const cells = [id, new Date(failedMs).toJSON(), `${attempts}`, error]
+        await print(cliOptions['json'] ? JSON.stringify(job) : cells.map(printable).join('\t'))
+      }
+    })
+    return 0
+  },
+}

@@ -1,0 +1,140 @@
+/** Tests queues on real stores: with a group that has no majority, beside the released code, and with node-cron. */
+import { join } from 'node:path'
+import { expect } from 'chai'
+import { createTask, type TaskContext } from 'node-cron'
+import { openLocal, openNode } from '../../src/index.js'
+import { cronCoordinator } from '../../src/plugins/cron.js'
+import { Queue } from '../../src/queue/index.js'
+import { MemoryNetwork } from '../../src/transport/memory.js'
+import { until } from '../support/conditions.js'
+import { withTempDirectory } from '../support/directories.js'
+import { releasedBuild } from '../support/released-build.js'
+import { all } from './support/simulation.js'
+
+describe('a queue in a cluster', () => {
+  it('adds, runs and cancels the jobs of one group while another has no majority', () =>
+    withTempDirectory(async (directory) => {
+      const network = new MemoryNetwork()
+      const list = [...'abcdef'].map((id) => ({ id, address: id }))
+      const bootstrap = { nodes: list, groups: 4 }
+      const nodes = await Promise.all(
+        list.map(({ id }) =>
+          openNode({ id, location: join(directory, id), transport: network.transport(id), bootstrap }),
+        ),
+      )
+      try {
+        await Promise.all(nodes.map((node) => node.ready()))
+        const { cluster } = nodes[0]!
+        const groupOf = async (tag: string) => (await cluster.explain(tag)).group
+        const membersOf = (id: number) => cluster.groups().find(({ group }) => group === id)!.members
+        const kept = membersOf(await groupOf('{up}'))
+        let [down, victims] = ['', [] as string[]]
+        for (let at = 0; victims.length < 2; at++) {
+          down = `{down ${at}}`
+          victims = membersOf(await groupOf(down)).filter((id) => !kept.includes(id))
+        }
+        const queue = new Queue<string>(nodes.find(({ id }) => id === kept[0])!.kv, 'work', { leaseMs: 60_000 })
+        for (const data of ['first', 'stuck'])
+          await queue.add(data, { near: down, priority: data === 'first' ? -2 : -1 })
+        await queue.add('before', { near: '{up}' })
+        const done: string[] = []
+        // The only slot goes to the outcome of `first` and to the claim of `stuck`, neither of which gets a response.
+        const worker = queue.work(({ data }) => {
+          if (data === 'first') for (const id of victims.slice(0, 2)) network.crash(id)
+          done.push(data)
+        })
+        await until(() => done.includes('before'))
+        const fresh = new Queue<string>(nodes.find(({ id }) => id === kept[1])!.kv, 'work')
+        await fresh.add('after', { near: '{up}', timeoutMs: 5000 })
+        expect(await fresh.cancel(await fresh.add('never', { near: '{up}', delayMs: 60_000 }))).to.equal(true)
+        await until(() => done.includes('after'))
+        const closed = worker.close({ timeoutMs: 0 })
+        await using _second = fresh.work(({ data }) => `${data} done`)
+        expect(await fresh.result(await fresh.add('new', { id: '{up} new' }))).to.equal('new done')
+        expect(done).to.deep.equal(['first', 'before', 'after'])
+        await closed
+      } finally {
+        await Promise.all(nodes.map((node) => node.close()))
+      }
+    }))
+
+  it('completes each job of a backlog once, with competing workers', () =>
+    withTempDirectory(async (location) => {
+      const transport = new MemoryNetwork().transport('a')
+      await using node = await openNode({
+        id: 'a',
+        location,
+        transport,
+        bootstrap: { nodes: [{ id: 'a', address: 'a' }], groups: 3 },
+      })
+      const queue = new Queue<number>(node.kv, 'work', { leaseMs: 3000 })
+      const add = (from: number) =>
+        Promise.all(Array.from({ length: 700 }, (_, at) => queue.add(from + at, { priority: at % 3 })))
+      await add(0)
+      const done: number[] = []
+      const workers = [1, 8, 32].map((concurrency) => queue.work(({ data }) => done.push(data), { concurrency }))
+      await add(700)
+      await until(async () => (await queue.count()) === 0)
+      expect(done.sort((one, other) => one - other)).to.deep.equal(Array.from({ length: 1400 }, (_, at) => at))
+      expect(await node.kv.count({ prefix: 'queues/' })).to.equal(0)
+      await Promise.all(workers.map((worker) => worker.close()))
+    }))
+})
+
+describe('a queue that the released code shares', () => {
+  it('has its jobs done by either, and the released workers run no cancelled or tracked job', async function () {
+    const released = await releasedBuild(this, 'a44f664')
+    await withTempDirectory(async (location) => {
+      await using store = await openLocal({ location })
+      const options = { retryAfterMs: 3_000_000 }
+      const old = new released.Queue<string>(store.kv, 'work', options)
+      const queue = new Queue<string>(store.kv, 'work', options)
+      const cancelled = [await old.add('cancelled'), await queue.add('cancelled')]
+      for (const id of cancelled) expect(await queue.cancel(id)).to.equal(true)
+      await queue.add('tracked', { id: 'tracked' })
+      await queue.add('plain')
+      const [rescheduled, running] = [await queue.add('rescheduled'), await old.add('running')]
+      const runs: string[] = []
+      let fail = () => {}
+      const oldWorker = old.work(
+        async ({ data }) => {
+          runs.push(data)
+          if (data === 'running') await new Promise<void>((resolve) => (fail = resolve))
+          if (data !== 'plain') throw new Error('no')
+        },
+        { concurrency: 4 },
+      )
+      await until(async () => runs.length === 3 && (await queue.get(rescheduled))?.state === 'delayed')
+      expect([await queue.cancel(rescheduled), await queue.cancel(running)]).to.deep.equal([true, true])
+      fail()
+      await oldWorker.close()
+      expect(runs.splice(0)).to.have.members(['plain', 'rescheduled', 'running'])
+      expect(await old.count()).to.equal(0)
+
+      await old.add('old', { near: '{x}' })
+      await using _worker = queue.work(({ data }) => runs.push(data))
+      await until(async () => (await queue.count()) === 0)
+      expect(runs).to.have.members(['tracked', 'old'])
+    })
+  })
+})
+
+describe('repeating jobs', () => {
+  it('are added once per occurrence by schedules in several processes, with or without the coordinator', () =>
+    withTempDirectory(async (location) => {
+      await using store = await openLocal({ location })
+      const queue = new Queue<string>(store.kv, 'reports')
+      const added: string[] = []
+      const add = async ({ date }: TaskContext) =>
+        added.push(await queue.add('', { id: `report ${date.toISOString()}` }))
+      const coordinated = { name: 'report', distributed: true, runCoordinator: cronCoordinator(store.kv) }
+      const tasks = [{}, {}, coordinated, coordinated].map((options) => createTask('* * * * * *', add, options))
+      for (const task of tasks) await task.start()
+      await until(() => added.some((id) => added.filter((other) => other === id).length === 3))
+      for (const task of tasks) await task.destroy()
+      const ids = (await all(queue.list())).map(({ id }) => id)
+      expect(ids)
+        .to.include.members([...added])
+        .and.to.have.length(new Set(ids).size)
+    }))
+})

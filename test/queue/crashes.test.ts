@@ -1,0 +1,208 @@
+/** Tests which attempts count against a job when workers die, stall or close, and what an idle queue costs. */
+import { expect } from 'chai'
+import { type Job, type JobScope, Queue, type QueueOptions } from '../../src/queue/index.js'
+import { failureOf } from '../support/conditions.js'
+import { all, type Simulation, simulate } from './support/simulation.js'
+
+type Handler = (job: Job<string>, scope: JobScope, process: Process) => unknown
+
+interface Process {
+  /** Freezes the process. It never resumes, unless the test calls `resume`. */
+  freeze(): Promise<void>
+  resume(): void
+  sleep(delayMs: number): Promise<void>
+  readonly isFrozen: () => boolean
+  readonly errors: unknown[]
+}
+
+/** Starts a simulated process with one worker for each queue. */
+function startProcess(simulation: Simulation, names: string[], options: QueueOptions, run: Handler): Process {
+  const runtime = simulation.runtime.process(`worker at ${simulation.runtime.nowMs()}`)
+  const kv = simulation.connect(runtime)
+  const process: Process = {
+    freeze: () => {
+      runtime.pause()
+      return new Promise((resolve) => runtime.defer(resolve))
+    },
+    resume: () => runtime.resume(),
+    sleep: (delayMs) => new Promise((resolve) => runtime.schedule(delayMs, resolve)),
+    isFrozen: () => runtime.paused,
+    errors: [],
+  }
+  const onError = (error: unknown) => process.errors.push(error)
+  for (const name of names)
+    new Queue<string>(kv, name, { ...options, runtime }).work((job, scope) => run(job, scope, process), {
+      concurrency: 5,
+      onError,
+    })
+  return process
+}
+
+describe('a job that crashes its process', () => {
+  it('is the only one that is dead-lettered, in its own queue and in others', () =>
+    simulate(async (simulation) => {
+      const { runtime, kv, until } = simulation
+      const options = { maxAttempts: 2 }
+      const queues = ['images', 'mails'].map((name) => new Queue<string>(kv, name, { runtime }))
+      await queues[0]!.add('poison')
+      for (const queue of queues) for (const name of 'abc') await queue.add(`${queue.name} ${name}`)
+      const done: string[] = []
+      const companions: string[][] = []
+      const start = () => {
+        const running = new Set<string>()
+        return startProcess(simulation, ['images', 'mails'], options, async ({ data }, _scope, process) => {
+          running.add(data)
+          await process.sleep(data === 'poison' ? 300 : 2000)
+          running.delete(data)
+          if (data !== 'poison') return void done.push(data)
+          companions.push([...running])
+          await process.freeze()
+        })
+      }
+      const isEmpty = async () => (await queues[0]!.count()) + (await queues[1]!.count()) === 0
+      while (!(await isEmpty())) {
+        const process = start()
+        await until(async () => process.isFrozen() || (await isEmpty()))
+        await runtime.sleep(11_000)
+      }
+      expect(companions.map(({ length }) => length)).to.deep.equal([6, 0, 0])
+      expect(done).to.have.length(6)
+      const failed = (await Promise.all(queues.map((queue) => all(queue.failed())))).flat()
+      expect(failed.map(({ data, attempt }) => [data, attempt])).to.deep.equal([['poison', 3]])
+      expect(failed[0]!.error).to.include('worker died')
+      expect(await kv.count({ prefix: 'queues/' })).to.equal(1)
+    }))
+
+  it('is not blamed on a suspect that ran for so long that other jobs started beside it', () =>
+    simulate(async (simulation) => {
+      const { runtime, kv, until } = simulation
+      const queue = new Queue<string>(kv, 'work', { runtime })
+      const options = { maxAttempts: 1 }
+      const id = await queue.add('long', { id: 'long' })
+      const first = startProcess(simulation, ['work'], options, (_job, _scope, { freeze }) => freeze())
+      await until(first.isFrozen)
+      const startsMs: number[] = []
+      const second = startProcess(simulation, ['work'], options, async ({ data }, _scope, { freeze, sleep }) => {
+        startsMs.push(runtime.nowMs())
+        await (data === 'poison' ? freeze() : queue.add('poison').then(() => sleep(100_000)))
+      })
+      await until(second.isFrozen)
+      expect(startsMs[1]! - startsMs[0]!).to.be.within(30_000, 30_200)
+      startProcess(simulation, ['work'], options, () => 'done')
+      expect(await queue.result(id)).to.equal('done')
+    }))
+
+  it('waits for the running jobs of the next process, but not for one that never ends', () =>
+    simulate(async (simulation) => {
+      const { runtime, kv, until } = simulation
+      const queue = new Queue<string>(kv, 'work', { runtime })
+      await queue.add('suspect')
+      await until(startProcess(simulation, ['work'], {}, (_job, _scope, { freeze }) => freeze()).isFrozen)
+      await queue.add('endless')
+      const startsMs = new Map<string, number>()
+      startProcess(simulation, ['work'], {}, ({ data }) => new Promise(() => startsMs.set(data, runtime.nowMs())))
+      await until(() => startsMs.size === 2)
+      expect(startsMs.get('suspect')! - startsMs.get('endless')!).to.be.closeTo(30_000, 200)
+    }))
+})
+
+describe('a worker that stalls for longer than its lease', () => {
+  const stall = (run: Handler, isTakenOver: boolean) =>
+    simulate(async (simulation) => {
+      const { runtime, kv, until } = simulation
+      const queue = new Queue<string>(kv, 'work', { runtime })
+      const id = await queue.add('job', { id: 'job' })
+      const stalled = startProcess(simulation, ['work'], { maxAttempts: 1 }, run)
+      await until(stalled.isFrozen)
+      if (isTakenOver) startProcess(simulation, ['work'], { maxAttempts: 1 }, () => 'second')
+      await runtime.sleep(20_000)
+      stalled.resume()
+      await queue.result(id)
+      await runtime.sleep(1000)
+      const { result, attempts } = (await queue.get(id))!
+      return { result, attempts, errors: stalled.errors.map((error) => (error as { code: string }).code) }
+    })
+  const finishLate: Handler = (_job, _scope, { freeze }) => freeze().then(() => 'first')
+
+  it('completes the job if nobody has claimed it meanwhile', async () => {
+    expect(await stall(finishLate, false)).to.include({ result: 'first', attempts: 1 })
+  })
+
+  it('reports the loss once, and changes nothing, if another worker has claimed it', async () => {
+    expect(await stall(finishLate, true)).to.deep.equal({ result: 'second', attempts: 2, errors: ['LEASE_LOST'] })
+  })
+
+  it('does not count the attempt that it aborted', async () => {
+    const obey: Handler = async ({ attempt }, { signal }, { freeze }) => {
+      if (attempt === 1) await freeze()
+      signal.throwIfAborted()
+      return 'again'
+    }
+    expect(await stall(obey, false)).to.deep.equal({ result: 'again', attempts: 2, errors: ['LEASE_LOST'] })
+  })
+})
+
+describe('a worker', () => {
+  it('returns its jobs uncounted and unsuspected when it is closed with a timeout', () =>
+    simulate(async ({ runtime, kv, until }) => {
+      const queue = new Queue(kv, 'work', { runtime, maxAttempts: 1 })
+      await Promise.all([queue.add(1), queue.add(2)])
+      for (let round = 0; round < 3; round++) {
+        const startMs = runtime.nowMs()
+        let started = 0
+        const worker = queue.work(() => new Promise(() => started++), { concurrency: 2 })
+        await until(() => started === 2)
+        expect(runtime.nowMs() - startMs).to.be.below(1000)
+        await worker.close({ timeoutMs: 0 })
+      }
+      expect(await queue.counts()).to.include({ waiting: 2, running: 0, failed: 0 })
+    }))
+
+  it('writes nothing while it has no job', () =>
+    simulate(async ({ runtime, kv, until }) => {
+      const queue = new Queue(kv, 'work', { runtime })
+      await using _worker = queue.work(() => runtime.sleep(5000))
+      await queue.add(1)
+      await until(async () => (await queue.count()) === 0)
+      const calls: string[] = []
+      for (const name of ['put', 'delete', 'txn', 'batch', 'lease'] as const)
+        kv[name] = (() => calls.push(name)) as never
+      await runtime.sleep(60_000)
+      expect(calls).to.deep.equal([])
+    }))
+
+  it('does not suspect jobs that an import has written twice', () =>
+    simulate(async ({ runtime, kv, until }) => {
+      const queue = new Queue(kv, 'work', { runtime })
+      await Promise.all([queue.add(1), queue.add(2)])
+      for (const { key, value } of await all(kv.scan({ prefix: 'queues/' }))) await kv.put(key, value)
+      let started = 0
+      const worker = queue.work(() => new Promise(() => started++), { concurrency: 2 })
+      await until(() => started === 2)
+      expect(runtime.nowMs()).to.be.below(1000)
+      await worker.close({ timeoutMs: 0 })
+    }))
+})
+
+describe('`add`', () => {
+  it('does not wait for a count, and still enforces the limit if counting hangs', () =>
+    simulate(async ({ runtime, kv }) => {
+      kv.count = () => new Promise(() => {})
+      const queue = new Queue(kv, 'work', { runtime, maxJobs: 1100 })
+      await Promise.all(Array.from({ length: 1100 }, (_, at) => queue.add(at)))
+      expect(runtime.nowMs()).to.be.below(100)
+      expect(await failureOf(queue.add(0))).to.include({ code: 'OVERLOADED' })
+    }))
+
+  it('counts the jobs of other processes against the limit', () =>
+    simulate(async ({ runtime, kv }) => {
+      const open = (maxJobs: number) => new Queue(kv, 'work', { runtime, maxJobs })
+      const producer = open(5000)
+      await Promise.all(Array.from({ length: 1100 }, (_, at) => producer.add(at, { priority: at % 2 })))
+      expect(await failureOf(open(1000).add(0))).to.include({ code: 'OVERLOADED' })
+      const large = open(1100)
+      await large.add(0)
+      await runtime.sleep(100)
+      expect(await failureOf(large.add(0))).to.include({ code: 'OVERLOADED' })
+    }))
+})
