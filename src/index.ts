@@ -9,6 +9,7 @@ export {
   salvageLocal,
 } from './backup/salvage/salvage.js'
 export * from './base/errors.js'
+export type { Durations } from './base/histogram.js'
 export type { MemberId, NodeId } from './base/node-id.js'
 export type { Cancel, Runtime } from './base/runtime.js'
 export type { Timers } from './base/timers.js'
@@ -82,7 +83,15 @@ export type { BootstrapOptions, ClusterNode } from './shard/map/cluster-map.js'
 export type { TransferStatus } from './snapshot/receiver.js'
 export type { CertificateStatus } from './status/certificates.js'
 export type { ClusterStatus, GroupEntry, MoveEntry, NodeEntry, NodeReport } from './status/cluster-status.js'
-export type { CorruptionCounts, DrainState, FailedReplica, NodeStatus, Replication } from './status/node-status.js'
+export type { GroupMetrics, MemberMetrics, ShardRate } from './status/member-metrics.js'
+export type {
+  CorruptionCounts,
+  DrainState,
+  FailedReplica,
+  MeasuredStatus,
+  NodeStatus,
+  Replication,
+} from './status/node-status.js'
 export type { DiagnosticsMessage, Logger, Notice } from './status/notices.js'
 export { type TransportFactory, transportFromModule } from './transport/module.js'
 export type { Refusal } from './transport/rpc/messenger.js'

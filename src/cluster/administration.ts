@@ -46,6 +46,7 @@ import { copyingStage } from './balance/move-service.js'
 import { afterNodeLeft, groupOfRequest, withClosing, withExtraGroup } from './balance/rebalance-plan.js'
 import type { CheckOptions, CheckReport } from './check/report.js'
 import type { RequestedChecks } from './check/requested-checks.js'
+import type { LastBackup } from './last-backup.js'
 import { requestTransfer } from './leadership-transfer.js'
 import { checkMajorities, type Departure } from './majority-check.js'
 import type { MapEditor } from './map-keeper.js'
@@ -56,6 +57,7 @@ export interface AdministrationOptions {
   readonly router: Router
   readonly keeper: MapEditor
   readonly checks: Pick<RequestedChecks, 'check'>
+  readonly lastBackup: Pick<LastBackup, 'record'>
   readonly requestTimeoutMs: number
   /** Explains what the node itself is waiting for; undefined once it is in its cluster. */
   readonly whyWaiting: () => string | undefined
@@ -477,7 +479,7 @@ export class Administration {
   /**
    * Writes a point-in-time backup of all keys to a stream, and ends the stream. The cluster keeps serving; callers
    * pause once for a few milliseconds. If the backup contains a write, it also contains every write that was
-   * acknowledged before that write started.
+   * acknowledged before that write started. The cluster records the time of a complete backup for its metrics.
    *
    * After a failure or an abort, the stream holds an incomplete backup, which `restore` rejects. The call then rejects
    * with the stream's error, the signal's reason, or one of these errors:
@@ -488,7 +490,10 @@ export class Administration {
    * await node.cluster.backup(createWriteStream('./backup'))
    */
   async backup(writable: Writable, options: BackupOptions = noOptions): Promise<BackupProgress> {
-    return this.#backups.backup(writable, checkOptions(optionTable.backup, options))
+    const checked = checkOptions(optionTable.backup, options)
+    const totals = await this.#backups.backup(writable, checked)
+    await this.#options.lastBackup.record(checked.signal)
+    return totals
   }
 
   /**

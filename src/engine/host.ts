@@ -12,6 +12,7 @@
  */
 
 import { storageFailure } from '../base/errors.js'
+import { Histogram } from '../base/histogram.js'
 import { type MemberId, type NodeId, nodeOf } from '../base/node-id.js'
 import type { Runtime } from '../base/runtime.js'
 import type { Timers } from '../base/timers.js'
@@ -55,6 +56,9 @@ interface HostedReplica {
   lastRole: Role
   lastTerm: number
   lastLeader: MemberId | null
+  /** The last term in which the replica knew a leader, and the number of such terms. */
+  electedTerm: number
+  elections: number
 }
 
 export class Host implements ReplicaHost {
@@ -71,6 +75,8 @@ export class Host implements ReplicaHost {
   #failed = false
   /** The number of log writes started, for counting fsyncs. */
   logWrites = 0
+  /** How long the log writes took to become durable. */
+  readonly logWriteDurations = new Histogram()
 
   constructor(options: HostOptions) {
     this.#options = options
@@ -87,7 +93,7 @@ export class Host implements ReplicaHost {
   add(replica: Replica): void {
     this.#hosted.set(replica.group, {
       ...{ replica, waiting: [], releasedByWrite: [], waitingSequence: 0, writingSequence: 0, dirty: false },
-      ...{ lastRole: 'follower', lastTerm: -1, lastLeader: null },
+      ...{ lastRole: 'follower', lastTerm: -1, lastLeader: null, electedTerm: -1, elections: 0 },
     })
     this.wake(replica)
   }
@@ -110,6 +116,11 @@ export class Host implements ReplicaHost {
 
   get replicas(): Replica[] {
     return Array.from(this.#hosted.values(), ({ replica }) => replica)
+  }
+
+  /** The number of terms in which the group's replica has known a leader. */
+  electionsOf(group: number): number {
+    return this.#hosted.get(group)?.elections ?? 0
   }
 
   /** Whether a node has stopped sending keepalives. The leader of a quiesced group notices that only much later. */
@@ -228,6 +239,10 @@ export class Host implements ReplicaHost {
     hosted.lastRole = role
     hosted.lastTerm = term
     hosted.lastLeader = leader
+    if (leader !== null && term !== hosted.electedTerm) {
+      hosted.electedTerm = term
+      hosted.elections++
+    }
     this.#options.onStatus(replica)
   }
 
@@ -252,12 +267,15 @@ export class Host implements ReplicaHost {
       hosted.releasedByWrite.push(...hosted.waiting)
       hosted.waiting = []
     }
+    const { runtime } = this.#options
+    const startedMs = runtime.nowMs()
     this.logWrites++
     this.#writing = this.#options.log
       .write(works, () => this.#reportWriteProgress(written))
       .then(
         () => {
           this.#writing = null
+          this.logWriteDurations.record(runtime.nowMs() - startedMs)
           // Replicas that are woken here are handled by the cycle below, so no further cycle is scheduled.
           const isScheduled = this.#cycleScheduled
           this.#cycleScheduled = true

@@ -21,6 +21,7 @@ import { HeldGroup } from './group.js'
 import type { HeldLock } from './handle.js'
 import { inspectLock, inspectSemaphore, listLocks, releaseByToken, watchLock } from './inspection.js'
 import { LegacyRecords } from './legacy-records.js'
+import { LockMetrics } from './lock-metrics.js'
 import { checkLabel, checkName, checkTtl, type LocksOptions, resolveOptions } from './options.js'
 import { Session } from './session.js'
 import { SharedReads } from './shared-reads.js'
@@ -69,6 +70,11 @@ export function createSoleOwnerLocks(kv: KV, options: LocksOptions): Locks {
   return new KVLocks(kv, takeOptions(optionTable.locks, options), true)
 }
 
+/** Creates the locks of a node, which exports their waits as metrics. */
+export function createNodeLocks(kv: KV, options: LocksOptions): Locks & { readonly metrics: LockMetrics } {
+  return new KVLocks(kv, takeOptions(optionTable.locks, options))
+}
+
 /** What is being acquired: a lock, or one permit of a semaphore. */
 interface Target {
   readonly name: string
@@ -76,6 +82,7 @@ interface Target {
 }
 
 class KVLocks extends EventEmitter<LocksEvents> implements Locks {
+  readonly metrics = new LockMetrics()
   readonly #context: LockContext
   readonly #ttlMs: number
   readonly #lockDelayMs: number
@@ -198,9 +205,17 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
       { ...request, ttlMs: Math.floor(ttlMs) },
       stop.signal,
     )
+    const { metrics } = this
+    const startedMs = runtime.nowMs()
+    let waits = metrics.waits.failed
+    metrics.waiting++
     try {
-      return await acquisition.run()
+      const held = await acquisition.run()
+      waits = held === null ? metrics.waits.busy : metrics.waits.acquired
+      return held
     } finally {
+      metrics.waiting--
+      waits.record(runtime.nowMs() - startedMs)
       stop.release()
     }
   }

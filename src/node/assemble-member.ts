@@ -42,7 +42,7 @@ export async function openInCallingThread(options: MemberOptions, warning?: stri
       options,
     )
     node = opened
-    serveStatus(messenger, () => opened.status())
+    serveStatus(messenger, () => opened.monitor.status())
     messenger.startServing()
     if (warning !== undefined) notices.report('warn', warning)
     if (earlyFailure !== null) node.fail(earlyFailure)

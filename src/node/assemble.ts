@@ -9,12 +9,15 @@ import { join, resolve } from 'node:path'
 import { Administration } from '../cluster/administration.js'
 import type { CoordinatorOptions } from '../cluster/check/check-run.js'
 import { RequestedChecks } from '../cluster/check/requested-checks.js'
+import { LastBackup } from '../cluster/last-backup.js'
 import type { MapEditor } from '../cluster/map-keeper.js'
-import { createLocks } from '../lock/index.js'
+import { createNodeLocks } from '../lock/locks.js'
 import { JobRunner, type JobStatus } from '../mapreduce/index.js'
 import type { Placement } from '../mapreduce/plan/placement.js'
 import type { KvClient } from '../shard/client/kv-client.js'
 import type { Router } from '../shard/router.js'
+import type { Monitor } from '../status/monitor.js'
+import { publishTo } from '../status/notices.js'
 import type { Health } from './health.js'
 import type { Closer } from './lifecycle.js'
 import { Node, type NodeParts } from './node.js'
@@ -42,7 +45,7 @@ export function taskSettings(options: DataOptions, location: string): TaskSettin
 }
 
 /** The key-value layer of a member or client, on which `assembleNode` builds. */
-export interface NodeBase extends Omit<NodeParts, 'locks' | 'runner' | 'cluster' | 'health'> {
+export interface NodeBase extends Omit<NodeParts, 'locks' | 'runner' | 'cluster' | 'health' | 'monitor'> {
   readonly keeper: MapEditor
   readonly checkState: CoordinatorOptions['state']
   readonly createHealth: (runningJobs: () => readonly JobStatus[]) => Health
@@ -54,7 +57,7 @@ export interface NodeBase extends Omit<NodeParts, 'locks' | 'runner' | 'cluster'
 /** Adds locks, jobs and administration to the key-value layer. */
 export function assembleNode(base: NodeBase, options: CommonOptions): Node {
   const { id: nodeId, runtime, router, messenger, client, keeper, closers, tasks } = base
-  const locks = createLocks(client, { ...options.locks, runtime })
+  const locks = createNodeLocks(client, { ...options.locks, runtime })
   closers.unshift(() => locks.close())
   const runner = new JobRunner({
     ...{ messenger, kv: client, nodeId, runtime, ...tasks },
@@ -68,8 +71,16 @@ export function assembleNode(base: NodeBase, options: CommonOptions): Node {
   const administration = { runtime, messenger, router, keeper, requestTimeoutMs, whyWaiting }
   const checks = new RequestedChecks({ ...administration, nodeId, state: base.checkState })
   closers.unshift(() => checks.close())
-  const cluster = new Administration({ ...administration, checks })
-  return new Node({ ...base, locks, runner, cluster, health })
+  const onWarning = (text: string) =>
+    publishTo(options.logger)({ nodeId, level: 'warn', text, atMs: runtime.wallClockMs() })
+  const lastBackup = new LastBackup({ runtime, client, onWarning })
+  const cluster = new Administration({ ...administration, checks, lastBackup })
+  const monitor: Monitor = {
+    ...{ kv: client, operations: client.metrics, locks: locks.metrics },
+    status: async () => health.measuredStatus(),
+    lastBackupAtMs: () => lastBackup.read(),
+  }
+  return new Node({ ...base, locks, runner, cluster, health, monitor })
 }
 
 /** Describes to the job planner which nodes hold each shard, so that map tasks can run next to their input. */

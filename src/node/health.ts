@@ -18,7 +18,8 @@ import type { JobStatus } from '../mapreduce/index.js'
 import type { Router } from '../shard/router.js'
 import { certificateProblems, certificatesOf, logCertificates } from '../status/certificates.js'
 import { describeRestore, findingsOf, type NodeFacts, replicationOf } from '../status/findings.js'
-import type { NodeStatus } from '../status/node-status.js'
+import { MemberMeter } from '../status/member-metrics.js'
+import type { MeasuredStatus, NodeStatus } from '../status/node-status.js'
 import type { Notices } from '../status/notices.js'
 import { RemoteGroups, serveGroupHealth } from '../status/remote-groups.js'
 import type { MessengerFace } from '../transport/rpc/messenger.js'
@@ -55,6 +56,8 @@ export interface Health {
   /** Records that the node has failed, or only its replica of `corruptGroup`. */
   fail(error: unknown, corruptGroup?: number): void
   status(): NodeStatus
+  /** Returns the status with a member's measurements. It does not block the calling thread. */
+  measuredStatus(): MeasuredStatus | Promise<MeasuredStatus>
   /** Describes what this node knows to be in the way of its calls, for error messages. Undefined if nothing is. */
   whyWaiting(): string | undefined
   /** Whether the groups without a replica on this node have been polled. If not, it starts a poll. */
@@ -65,6 +68,7 @@ export interface Health {
 
 export class NodeHealth implements Health {
   readonly #remoteGroups: RemoteGroups
+  readonly #meter: MemberMeter | null
   failure: unknown = null
   readonly #options: NodeHealthOptions
   readonly #stopLogging: Cancel
@@ -78,6 +82,8 @@ export class NodeHealth implements Health {
       isLocal: (group) => member?.engine.host.replica(group)?.stopped === false,
       hasJoined: () => member === null || member.membership.state === 'member',
     })
+    this.#meter =
+      member && new MemberMeter({ runtime, router, host: member.engine.host, location: member.directory.location })
     if (member !== null) serveGroupHealth(messenger, member.engine)
     this.#stopLogging = logCertificates(transport, runtime, notices)
   }
@@ -95,6 +101,14 @@ export class NodeHealth implements Health {
   status(): NodeStatus {
     const facts = this.facts()
     return { ...facts, ...findingsOf(facts, this.#options.router.map) }
+  }
+
+  measuredStatus(): MeasuredStatus {
+    return { ...this.status(), ...this.measurements() }
+  }
+
+  measurements(): Pick<MeasuredStatus, 'metrics'> {
+    return this.#meter === null || this.#isClosed ? {} : { metrics: this.#meter.read() }
   }
 
   facts(): NodeFacts {

@@ -24,14 +24,14 @@ import {
   replicationOf,
   shortageOf,
 } from './findings.js'
-import type { DrainState, NodeStatus, Replication } from './node-status.js'
+import type { DrainState, MeasuredStatus, NodeStatus, Replication } from './node-status.js'
 
 export const statusMethod = 'status'
 const defaultTimeoutMs = 2000
 const earlierRelease = 'it runs an earlier release'
 
 /** A node's status as it is sent over the network, with `failure` as a message instead of an error. */
-export type NodeReport = Omit<NodeStatus, 'failure'> & { readonly failure: string | null }
+export type NodeReport = Omit<MeasuredStatus, 'failure'> & { readonly failure: string | null }
 
 export interface NodeEntry {
   readonly id: NodeId
@@ -91,10 +91,10 @@ export interface ClusterStatusSource {
   readonly router: Router
   readonly nodeId: NodeId
   /** Returns the status of this node. */
-  readonly own: () => NodeStatus
+  readonly own: () => MeasuredStatus | Promise<MeasuredStatus>
 }
 
-export function toReport({ failure, ...status }: NodeStatus): NodeReport {
+export function toReport({ failure, ...status }: MeasuredStatus): NodeReport {
   return { ...status, failure: failure === null ? null : messageOf(failure) }
 }
 
@@ -102,8 +102,8 @@ export function toReport({ failure, ...status }: NodeStatus): NodeReport {
  * Serves this node's status to other nodes and to clients. A client that is restricted to a key prefix is refused,
  * because job names and error messages reveal data outside its prefix.
  */
-export function serveStatus(messenger: RequestMessenger, own: () => NodeStatus | Promise<NodeStatus>): void {
-  const encode = (status: NodeStatus) => Buffer.from(JSON.stringify(toReport(status)))
+export function serveStatus(messenger: RequestMessenger, own: () => MeasuredStatus | Promise<MeasuredStatus>): void {
+  const encode = (status: MeasuredStatus) => Buffer.from(JSON.stringify(toReport(status)))
   messenger.handle(statusMethod, ({ identity }) => {
     if (identity?.rights?.prefix.length)
       throw new RefusedError('NOT_ALLOWED', 'A client with a key prefix is not allowed to read the status')
@@ -114,11 +114,14 @@ export function serveStatus(messenger: RequestMessenger, own: () => NodeStatus |
 
 /** Rejects with RefusedError `NOT_ALLOWED` if every node that responds refuses this client. */
 export async function statusOfCluster(source: ClusterStatusSource, options: WaitOptions): Promise<ClusterStatus> {
-  const { router, own } = source
+  const { router, nodeId } = source
   checkTimeout('timeoutMs', options.timeoutMs ?? defaultTimeoutMs)
   options.signal?.throwIfAborted()
   const { map } = router
-  const entries = await Promise.all(router.currentNodes().map((node) => queryNode(source, node, options)))
+  const own = source.own()
+  const entryOf = async ({ id, address }: Pick<NodeEntry, 'id' | 'address'>): Promise<NodeEntry> =>
+    id === nodeId ? { id, address, status: toReport(await own) } : queryNode(source, { id, address }, options)
+  const [ownStatus, entries] = await Promise.all([own, Promise.all(router.currentNodes().map(entryOf))])
   options.signal?.throwIfAborted()
   const forbidden = entries.find(({ isForbidden }) => isForbidden)
   if (forbidden !== undefined && entries.every(({ status }) => status === null))
@@ -139,16 +142,15 @@ export async function statusOfCluster(source: ClusterStatusSource, options: Wait
   return {
     ...{ clusterId: map.clusterId, nodes, groups, moves: movesOf(map), replication: replicationOf(map) },
     ...(checks && { checks }),
-    ...findingsOfCluster(map, nodes, groups, checks, own()),
+    ...findingsOfCluster(map, nodes, groups, checks, ownStatus),
   }
 }
 
 async function queryNode(
-  { messenger, nodeId, own }: ClusterStatusSource,
+  { messenger }: ClusterStatusSource,
   { id, address }: Pick<NodeEntry, 'id' | 'address'>,
   { timeoutMs = defaultTimeoutMs, signal }: WaitOptions,
 ): Promise<NodeEntry> {
-  if (id === nodeId) return { id, address, status: toReport(own()) }
   try {
     const response = await messenger.request(address, statusMethod, new Uint8Array(0), { timeoutMs, signal })
     const status = JSON.parse(Buffer.from(response).toString()) as NodeReport

@@ -4,6 +4,7 @@
  * Invariants:
  * 1. The handler is read-only, and accepts only GET and HEAD.
  * 2. Concurrent HTTP requests share one query of the cluster.
+ * 3. The metrics and the probes respond even if no group has a majority.
  */
 import type { IncomingMessage, ServerResponse } from 'node:http'
 import { InvalidArgumentError, messageOf, RefusedError } from '../base/errors.js'
@@ -15,9 +16,12 @@ import type { WaitOptions } from '../engine/kv/kv.js'
 import type { LockInspection, Locks } from '../lock/index.js'
 import type { ClusterStatus } from './cluster-status.js'
 import { notLiveReasons, notReadyReasons, ownWarnings } from './findings.js'
-import { metricsType, toMetrics } from './metrics.js'
+import { toMetrics } from './metrics.js'
+import type { Monitor } from './monitor.js'
 import type { NodeStatus } from './node-status.js'
 import { type PageContent, toPage } from './page.js'
+import { metricsType } from './prometheus.js'
+import { backupMetrics, callerMetrics, memberMetrics } from './usage-metrics.js'
 
 /** The part of a node that the handler needs. */
 export interface StatusSource {
@@ -25,6 +29,8 @@ export interface StatusSource {
   readonly locks: Pick<Locks, 'list'>
   status(): NodeStatus
   clusterStatus(options?: WaitOptions): Promise<ClusterStatus>
+  /** @internal An application's own source has none, and gets only the metrics that follow from `status`. */
+  readonly monitor?: Monitor
 }
 
 export interface StatusHandlerOptions {
@@ -86,6 +92,7 @@ export function statusHandler(node: StatusSource, options: StatusHandlerOptions 
     })
     return pending
   }
+  const ownStatus = async () => node.monitor?.status() ?? node.status()
   const routes: Readonly<Record<string, (base: string) => Promise<Reply>>> = {
     '': async (base) => ({
       ...{ code: 200, type: 'text/html; charset=utf-8' },
@@ -95,10 +102,10 @@ export function statusHandler(node: StatusSource, options: StatusHandlerOptions 
       ...{ code: 200, type: 'application/json' },
       body: JSON.stringify(await content(), (_name, value) => (typeof value === 'bigint' ? `${value}` : value), 2),
     }),
-    '/metrics': async () => ({ code: 200, type: metricsType, body: toMetrics(node.status()) }),
-    '/live': async () => probe(notLiveReasons(node.status())),
+    '/metrics': async () => ({ code: 200, type: metricsType, body: await metricsOf(node) }),
+    '/live': async () => probe(notLiveReasons(await ownStatus())),
     '/ready': async () => {
-      const status = node.status()
+      const status = await ownStatus()
       return probe(notReadyReasons(status), [...status.problems, ...ownWarnings(status)])
     },
   }
@@ -144,15 +151,23 @@ function probe(reasons: readonly string[], notes: readonly string[] = []): Reply
   }
 }
 
+async function metricsOf(node: StatusSource): Promise<string> {
+  const { monitor } = node
+  if (monitor === undefined) return toMetrics(node.status())
+  const [status, lastBackupAtMs] = await Promise.all([monitor.status(), monitor.lastBackupAtMs()])
+  return toMetrics(status) + memberMetrics(status.metrics) + callerMetrics(monitor) + backupMetrics(lastBackupAtMs)
+}
+
 async function contentOf(node: StatusSource): Promise<PageContent> {
   let locksFailure: string | null = null
-  const [status, locks] = await Promise.all([
+  const [status, locks, lastBackupAtMs = null] = await Promise.all([
     node.clusterStatus({ timeoutMs }),
     node.locks.list({ timeoutMs }).catch((error: unknown): LockInspection[] => {
       locksFailure = messageOf(error)
       return []
     }),
+    node.monitor?.lastBackupAtMs(),
   ])
   const moreLocks = Math.max(locks.length - maxShownLocks, 0)
-  return { nodeId: node.id, ...status, locks: locks.slice(0, maxShownLocks), moreLocks, locksFailure }
+  return { nodeId: node.id, ...status, locks: locks.slice(0, maxShownLocks), moreLocks, locksFailure, lastBackupAtMs }
 }

@@ -1,4 +1,5 @@
 /** The entry point `quorate/status`: a cluster's status over HTTP. This file only re-exports. */
+export type { Durations } from '../base/histogram.js'
 export type { MemberId, NodeId } from '../base/node-id.js'
 export type { Timers } from '../base/timers.js'
 export type { AwaitedFounder } from '../cluster/bootstrap/bootstrap.js'
@@ -21,5 +22,13 @@ export type { Address, TransportCertificate } from '../transport/transport.js'
 export type { CertificateStatus } from './certificates.js'
 export type { ClusterStatus, GroupEntry, MoveEntry, NodeEntry, NodeReport } from './cluster-status.js'
 export { type StatusHandler, type StatusHandlerOptions, type StatusSource, statusHandler } from './handler.js'
-export type { CorruptionCounts, DrainState, FailedReplica, NodeStatus, Replication } from './node-status.js'
+export type { GroupMetrics, MemberMetrics, ShardRate } from './member-metrics.js'
+export type {
+  CorruptionCounts,
+  DrainState,
+  FailedReplica,
+  MeasuredStatus,
+  NodeStatus,
+  Replication,
+} from './node-status.js'
 export type { Notice } from './notices.js'

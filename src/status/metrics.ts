@@ -1,15 +1,8 @@
-/**
- * Formats a node's status in the Prometheus text format. Metric names follow the Prometheus conventions: the prefix
- * `quorate_`, base units, and the suffix `_total` for counters.
- */
+/** Formats the metrics that follow from a node's status. usage-metrics.ts has those that need measurements. */
 import { checkOutcomes } from '../cluster/check/verdict.js'
 import { notLiveReasons, notReadyReasons } from './findings.js'
 import type { NodeStatus } from './node-status.js'
-
-type Labels = Readonly<Record<string, string | number>>
-type Sample = readonly [labels: Labels, value: number]
-
-export const metricsType = 'text/plain; version=0.0.4; charset=utf-8'
+import { family, type Sample, single } from './prometheus.js'
 
 export function toMetrics(status: NodeStatus): string {
   const { id, state, groups, jobs, logWrites, problems, failure, drain, replication } = status
@@ -203,23 +196,4 @@ function corruptionFamilies({ corruption, setAside, checks }: NodeStatus): strin
       checks?.running.length ? single(Math.min(...checks.running.map(({ fraction }) => fraction))) : [],
     ),
   ]
-}
-
-function single(value: number | undefined): Sample[] {
-  return value === undefined ? [] : [[{}, value]]
-}
-
-function family(name: string, type: 'gauge' | 'counter', help: string, samples: readonly Sample[]): string {
-  const fullName = `quorate_${name}`
-  const lines = samples.map(([labels, value]) => `${fullName}${toLabels(labels)} ${value}\n`)
-  return `# HELP ${fullName} ${help}\n# TYPE ${fullName} ${type}\n${lines.join('')}`
-}
-
-function toLabels(labels: Labels): string {
-  const pairs = Object.entries(labels).map(([name, value]) => `${name}="${escapeLabel(`${value}`)}"`)
-  return pairs.length === 0 ? '' : `{${pairs.join(',')}}`
-}
-
-function escapeLabel(text: string): string {
-  return text.replaceAll('\\', '\\\\').replaceAll('"', '\\"').replaceAll('\n', '\\n')
 }

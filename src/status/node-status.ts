@@ -7,6 +7,7 @@ import type { GroupStatus } from '../engine/group-status.js'
 import type { SetAsideData } from '../engine/storage/directory/set-aside.js'
 import type { JobStatus } from '../mapreduce/index.js'
 import type { CertificateStatus } from './certificates.js'
+import type { MemberMetrics } from './member-metrics.js'
 import type { Notice } from './notices.js'
 
 /** After `cluster.drain`, a node is `draining` while it still holds replicas, and `drained` once it holds none. */
@@ -108,4 +109,10 @@ export interface NodeStatus {
   readonly thread?: boolean
   /** The number of log writes (fsyncs) since the node was opened. */
   readonly logWrites: number
+}
+
+/** A node's status with its measurements, which take more work than `status()` should do. */
+export interface MeasuredStatus extends NodeStatus {
+  /** Absent for a client, and for a node of an earlier release. */
+  readonly metrics?: MemberMetrics
 }

@@ -4,10 +4,13 @@
  * Invariant: all data from the cluster (ids, addresses, names, labels, errors) appears as text. It always passes
  * through the `html` template tag, which escapes interpolated values.
  */
+import { metaGroup } from '../engine/kv/codec/command.js'
 import type { LockInspection } from '../lock/index.js'
 import { formatTime } from './certificates.js'
 import { type ClusterStatus, describeNode } from './cluster-status.js'
 import { describeChecks } from './corruption.js'
+import { formatBytes, formatDuration, formatNumber, html, Markup, section } from './html.js'
+import { busiestShards, metricsOf, placement, totals } from './page-usage.js'
 
 export interface PageContent extends ClusterStatus {
   /** The node that served the request. */
@@ -17,25 +20,8 @@ export interface PageContent extends ClusterStatus {
   readonly moreLocks: number
   /** The error that kept the locks from being read, or null. */
   readonly locksFailure: string | null
-}
-
-/** A fragment of HTML that is safe to insert without escaping. */
-class Markup {
-  readonly text: string
-  constructor(text: string) {
-    this.text = text
-  }
-}
-
-type Part = string | number | Markup | readonly Markup[]
-
-function html(strings: TemplateStringsArray, ...parts: readonly Part[]): Markup {
-  const toText = (part: Part): string => {
-    if (part instanceof Markup) return part.text
-    if (Array.isArray(part)) return part.map(toText).join('')
-    return `${part}`.replace(/[&<>"']/g, (character) => `&#${character.charCodeAt(0)};`)
-  }
-  return new Markup(strings.reduce((text, string, index) => text + toText(parts[index - 1]!) + string))
+  /** When the last backup ended, in milliseconds since the Unix epoch. Null if none is known. */
+  readonly lastBackupAtMs?: number | null
 }
 
 const style = new Markup(`
@@ -46,33 +32,27 @@ body { font: 15px/1.45 system-ui, sans-serif; margin: 0 auto; max-width: 62rem; 
 h1 { font-size: 1.3rem; margin: 0 } h2 { font-size: 1.05rem; margin: 1.6rem 0 .4rem }
 table { border-collapse: collapse; width: 100% }
 th, td { border-top: 1px solid var(--line); padding: .35rem .6rem .35rem 0; text-align: left; vertical-align: top }
-th { border: 0; color: var(--soft); font-size: .8rem; font-weight: 500 }
+th { border: 0; color: var(--soft); font-size: .8rem; font-weight: 500; overflow-wrap: anywhere }
 td { overflow-wrap: anywhere; unicode-bidi: isolate; white-space: pre-wrap }
 ul { list-style: none; margin: .8rem 0 0; padding: 0 }
 li { border-left: 3px solid var(--bad); margin: .3rem 0; overflow-wrap: anywhere; padding-left: .6rem }
 li.warning { border-color: var(--warn) }
 .good { color: var(--good) } .bad { color: var(--bad) } .soft { color: var(--soft) }
+dl { display: flex; flex-wrap: wrap; gap: .6rem 2.4rem; margin: 1.4rem 0 0 }
+dt, .legend { color: var(--soft); font-size: .8rem } dd { font-size: 1.3rem; margin: 0 }
+.legend { margin: .3rem 0 0 } .legend > span { margin-right: .8rem; white-space: nowrap }
+.replica { border: 2px solid transparent; border-radius: 5px; display: inline-block; font-size: .8rem; height: 1.6rem;
+  line-height: 1.35rem; margin: 0 .25rem .15rem 0; text-align: center; vertical-align: top; white-space: nowrap; width: 2.2rem }
+.legend .replica { height: 1rem; width: 1.3rem }
+.leader { background: var(--good); color: Canvas; font-weight: 600 } .follower { border-color: var(--good) }
+.behind { border: 2px dotted var(--warn) } .missing { border: 2px dashed var(--bad); color: var(--bad) }
 progress { accent-color: var(--good); width: 5rem }
 `)
-
-function table(headings: readonly string[], rows: readonly Markup[]): Markup {
-  return html`<table><thead><tr>${headings.map((heading) => html`<th>${heading}</th>`)}</tr></thead><tbody>${rows}</tbody></table>`
-}
-
-function section(title: string, content: readonly Markup[], headings: readonly string[]): Markup {
-  return content.length === 0 ? html`` : html`<section><h2>${title}</h2>${table(headings, content)}</section>`
-}
-
-function secondsSince(ms: number, nowMs: number): string {
-  const seconds = Math.max(Math.round((nowMs - ms) / 1000), 0)
-  if (seconds < 120) return `${seconds} s`
-  return seconds < 7200 ? `${Math.round(seconds / 60)} min` : `${Math.round(seconds / 3600)} h`
-}
 
 /** `base` is the path of the page, without a trailing slash. */
 export function toPage(content: PageContent, base: string, nowMs: number): string {
   const { clusterId, nodeId, nodes, groups, moves, problems, locks, moreLocks, locksFailure } = content
-  const { warnings = [], checks } = content
+  const { warnings = [], checks, lastBackupAtMs = null } = content
   const nodeRows = nodes.map((node) => {
     const { id, address, status, isForbidden } = node
     const ledCount = groups.filter(({ leader }) => leader === id).length
@@ -80,12 +60,16 @@ export function toPage(content: PageContent, base: string, nowMs: number): strin
     const state = isBad ? html`<span class="bad">${describeNode(node)}</span>` : describeNode(node)
     return html`<tr><td>${id}</td><td>${address}</td><td>${state}</td><td>${ledCount}</td></tr>`
   })
-  const groupRows = groups.map(({ group, leader, members, live, shards, responding = members, isRestoring }) => {
+  const groupRows = groups.map((entry) => {
+    const { group, leader, members, live, shards, responding = members, isRestoring } = entry
+    const { keys, bytes, operationsPerSecond } = metricsOf(entry, nodes) ?? {}
+    const figures =
+      group === metaGroup ? ['', '', ''] : [formatNumber(keys), formatBytes(bytes), formatNumber(operationsPerSecond)]
     const leaderCell = leader === null ? html`<span class="bad">none</span>` : html`${leader}`
     const missing = members.filter((member) => !responding.includes(member))
     const missingNote = missing.length === 0 ? '' : html` <span class="bad">(missing: ${missing.join(', ')})</span>`
     const restoreNote = isRestoring ? html` <span class="bad">(restoring)</span>` : ''
-    return html`<tr><td>${group}</td><td>${leaderCell}</td><td>${live ?? '?'} of ${members.length}: ${responding.join(', ')}${missingNote}</td><td>${shards}${restoreNote}</td></tr>`
+    return html`<tr><td>${group}</td><td>${leaderCell}</td><td>${live ?? '?'} of ${members.length}: ${responding.join(', ')}${missingNote}</td><td>${shards}${restoreNote}</td>${figures.map((figure) => html`<td>${figure}</td>`)}</tr>`
   })
   const certificateRows = nodes.flatMap(({ id, status }) =>
     (status?.certificates ?? []).map(
@@ -105,7 +89,7 @@ export function toPage(content: PageContent, base: string, nowMs: number): strin
   )
   const lockRows = locks.map(({ name, holder, holders = [], waiters }) => {
     const names = holders.map(({ label, host, process }) => label || `${host}, process ${process}`)
-    const since = holder === null ? '' : secondsSince(holder.sinceMs, nowMs)
+    const since = holder === null ? '' : formatDuration(nowMs - holder.sinceMs)
     const waiting = waiters.map(({ label, host, process }) => label || `${host}, process ${process}`)
     const shownWaiters = waiting.length > 5 ? [...waiting.slice(0, 5), `and ${waiting.length - 5} more`] : waiting
     return html`<tr><td>${name}</td><td>${names.join(', ')}</td><td>${since}</td><td>${shownWaiters.join(', ')}</td></tr>`
@@ -122,7 +106,7 @@ export function toPage(content: PageContent, base: string, nowMs: number): strin
     .slice(0, 20)
   const noticeRows = notices.map(
     ({ id, text, atMs, level }) =>
-      html`<tr><td>${secondsSince(atMs, nowMs)} ago</td><td>${id}</td><td${level === 'error' ? html` class="bad"` : html``}>${text}</td></tr>`,
+      html`<tr><td>${formatDuration(nowMs - atMs)} ago</td><td>${id}</td><td${level === 'error' ? html` class="bad"` : html``}>${text}</td></tr>`,
   )
   const findings = [
     ...problems.map((problem) => html`<li>${problem}</li>`),
@@ -143,8 +127,11 @@ export function toPage(content: PageContent, base: string, nowMs: number): strin
 <link rel="icon" href="data:,"><style>${style}</style></head><body>
 <h1>Cluster <span class="soft">${clusterId}</span></h1>
 ${health}
+${totals(content, lastBackupAtMs, nowMs)}
 ${section('Nodes', nodeRows, ['node', 'address', 'state', 'groups led'])}
-${section('Groups', groupRows, ['group', 'leader', 'responding replicas', 'shards'])}
+${placement(content)}
+${section('Groups', groupRows, ['group', 'leader', 'responding replicas', 'shards', 'keys', 'size', 'operations/s'])}
+${busiestShards(content)}
 ${checkSection}
 ${section('Corruption since the node started', corruptionRows, ['node', 'found', 'replicas rebuilt', 'databases replaced'])}
 ${section('Certificates', certificateRows, ['node', 'subject', 'expires', 'state'])}

@@ -106,6 +106,7 @@ describe('changes of a cluster whose answers are lost', () => {
     return new Administration({
       ...{ runtime, messenger, router, keeper, requestTimeoutMs },
       checks: { check: () => Promise.reject(new Error('These tests check no replicas')) },
+      lastBackup: { record: () => Promise.reject(new Error('These tests take no backups')) },
       whyWaiting: () => undefined,
     })
   }

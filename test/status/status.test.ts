@@ -57,13 +57,15 @@ describe('the status of a cluster', () => {
       })
       const families = new Set<string>()
       for (const line of text.trimEnd().split('\n')) {
-        const type = /^# TYPE (quorate_[a-z_]+) (gauge|counter)$/.exec(line)
+        const type = /^# TYPE (quorate_[a-z_]+) (gauge|counter|histogram)$/.exec(line)
         if (type !== null) {
           expect(families.has(type[1]!), line).to.equal(false)
           expect(type[1]!.endsWith('_total')).to.equal(type[2] === 'counter')
           families.add(type[1]!)
         } else if (!line.startsWith('# HELP ')) {
-          const sample = /^(quorate_[a-z_]+)(?:\{(?:[a-z]+="[^"]*",?)+\})? [0-9]+$/.exec(line)
+          const sample = /^(quorate_[a-z_]+?)(?:_bucket|_sum|_count)?(?:\{(?:[a-z]+="[^"]*",?)+\})? [0-9.e-]+$/.exec(
+            line,
+          )
           expect(sample, line).not.to.equal(null)
           expect(families.has(sample![1]!), line).to.equal(true)
         }

@@ -464,7 +464,7 @@ export class KvService {
         this.#replyToRead(replica, speculative, head, reply)
       else
         this.#whenUnlocked(replica, keys, head, reply, () =>
-          this.#replyToRead(replica, this.#lookUpAll(replica, keys, head), head, reply),
+          this.#replyToRead(replica, this.#lookUpAll(replica, keys, head, speculative !== null), head, reply),
         )
     })
     // Read speculatively while the followers confirm leadership. The state is read after the request arrived, so the
@@ -509,8 +509,16 @@ export class KvService {
     )
   }
 
-  /** Reads keys from the current state. Returns the position of a key whose record is corrupt, if any. */
-  #lookUpAll(replica: ServedReplica, keys: readonly ReadKey[], head: RequestHead): ReadResponse | number {
+  /**
+   * Reads keys from the current state. Returns the position of a key whose record is corrupt, if any. `isRepeated`
+   * means that a speculative read has counted the keys already.
+   */
+  #lookUpAll(
+    replica: ServedReplica,
+    keys: readonly ReadKey[],
+    head: RequestHead,
+    isRepeated = false,
+  ): ReadResponse | number {
     const owners = this.#ownersOf(replica, keys)
     const found: (ValueRecord | undefined)[] = []
     let bytes = 0
@@ -518,7 +526,7 @@ export class KvService {
       const { shard, key } = keys[part]!
       if (owners?.has(shard)) continue
       const record = readOrReport(replica, () => {
-        replica.machine.countRead(shard)
+        if (!isRepeated) replica.machine.countRead(shard)
         return replica.machine.read(key)
       })
       if (record === null) return part

@@ -17,7 +17,7 @@ import type { JobStatus } from '../../mapreduce/index.js'
 import type { ClusterMap } from '../../shard/map/cluster-map.js'
 import type { Router } from '../../shard/router.js'
 import { serveStatus } from '../../status/cluster-status.js'
-import type { NodeStatus } from '../../status/node-status.js'
+import type { MeasuredStatus } from '../../status/node-status.js'
 import { Notices } from '../../status/notices.js'
 import { NodeHealth } from '../health.js'
 import { type Member, openMember } from '../member.js'
@@ -144,6 +144,7 @@ export class EngineService {
     serveStatus(member.messenger, () => this.#statusForPeer(health))
     link.serve({
       snapshot,
+      measure: () => ({ snapshot: snapshot(), ...health.measurements() }),
       hasPolledGroups: () => health.hasPolledGroups(),
       reportRefusal: (refusal) => this.#notices.report('warn', describeRefusal(refusal)),
       beginClosing: () => health.close(),
@@ -155,12 +156,12 @@ export class EngineService {
     })
   }
 
-  async #statusForPeer(health: NodeHealth): Promise<NodeStatus> {
+  async #statusForPeer(health: NodeHealth): Promise<MeasuredStatus> {
     const reason = () => new UnavailableError('The application does not respond')
     const { signal, release } = linkSignals([], { runtime: systemRuntime, timeoutMs: jobsTimeoutMs, reason })
     this.#jobs = await this.#link.call('runningJobs', [], signal).catch(() => this.#jobs)
     release()
-    return health.status()
+    return health.measuredStatus()
   }
 
   #snapshot(router: Router, health: NodeHealth): Snapshot {

@@ -12,6 +12,7 @@ import type { JobStatus } from '../../mapreduce/index.js'
 import type { ClusterMap } from '../../shard/map/cluster-map.js'
 import type { AddressBook } from '../../shard/router.js'
 import type { NodeFacts } from '../../status/findings.js'
+import type { MeasuredStatus } from '../../status/node-status.js'
 import type { DiagnosticsMessage } from '../../status/notices.js'
 import type { TransportRecipe } from '../../transport/portable.js'
 import type { PeerListener, Refusal, RequestOptions, Sender } from '../../transport/rpc/messenger.js'
@@ -87,6 +88,7 @@ export interface EngineFunctions {
   refreshChecks(timeoutMs: number | undefined, signal: AbortSignal): Promise<void>
   reportRefusal(refusal: Refusal): void
   snapshot(): Snapshot
+  measure(signal: AbortSignal): Pick<MeasuredStatus, 'metrics'> & { readonly snapshot: Snapshot }
   hasPolledGroups(): boolean
   /** Does nothing. As a query, it waits for everything that was requested before. */
   settle(): void

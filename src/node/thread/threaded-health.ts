@@ -3,6 +3,7 @@
  *
  * `status` is synchronous, and includes numbers that change with every write. Sending them along with each response
  * would slow down all calls, so `status` asks the engine instead, and blocks until the engine has answered.
+ * `measuredStatus` asks without blocking.
  *
  * Invariants:
  * 1. A status is as current as one in the calling thread, unless the engine does not answer within `queryTimeoutMs`. It
@@ -10,12 +11,13 @@
  * 2. A failure appears in the status as the same object that the `failure` event carried. That of the whole node does
  *    not appear before its event.
  */
-import { messageOf } from '../../base/errors.js'
+import { messageOf, UnavailableError } from '../../base/errors.js'
 import { systemRuntime } from '../../base/runtime.js'
+import { linkSignals } from '../../base/signals.js'
 import type { JobStatus } from '../../mapreduce/index.js'
 import type { Router } from '../../shard/router.js'
 import { findingsOf, type NodeFacts } from '../../status/findings.js'
-import type { NodeStatus } from '../../status/node-status.js'
+import type { MeasuredStatus, NodeStatus } from '../../status/node-status.js'
 import { type NoticeSink, Notices } from '../../status/notices.js'
 import type { Health } from '../health.js'
 import { restoreError } from './cloned-errors.js'
@@ -56,6 +58,8 @@ export class ThreadedHealth implements Health {
 
   /** Adopts the engine's state. The routes come with it, so that `cluster.nodes()` agrees with the status. */
   adopt(snapshot: Snapshot): void {
+    // The answer to a query overtakes the responses to earlier calls.
+    if (snapshot.routes.sequence < this.#snapshot.routes.sequence) return
     this.#snapshot = snapshot
     this.#options.onRoutes(snapshot.routes)
   }
@@ -80,6 +84,19 @@ export class ThreadedHealth implements Health {
 
   status(): NodeStatus {
     this.#refresh(queryTimeoutMs)
+    return this.#lastStatus()
+  }
+
+  async measuredStatus(): Promise<MeasuredStatus> {
+    const reason = () => new UnavailableError("The engine's thread does not respond")
+    const { signal, release } = linkSignals([], { runtime: systemRuntime, timeoutMs: queryTimeoutMs, reason })
+    const measured = await this.#options.link.call('measure', [], signal).catch(() => undefined)
+    release()
+    if (measured !== undefined) this.adopt(measured.snapshot)
+    return { ...this.#lastStatus(), ...(measured?.metrics && { metrics: measured.metrics }) }
+  }
+
+  #lastStatus(): NodeStatus {
     const { router, runningJobs } = this.#options
     const { failureScope: _scope, ...engineFacts } = this.#snapshot.facts
     const facts: NodeFacts = {

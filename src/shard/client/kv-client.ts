@@ -86,6 +86,7 @@ import type { TransactionFunction, TransactionOptions } from '../../engine/kv/tr
 import { runTransaction } from '../../engine/kv/transactions/run-transaction.js'
 import { type ValueCodec, View } from '../../engine/kv/view.js'
 import type { TransactionRecovery } from '../../engine/service/expiry.js'
+import type { OperationMetrics } from './operation-metrics.js'
 import { OperationSender, type SenderOptions } from './operation-sender.js'
 import {
   JoinedError,
@@ -137,6 +138,10 @@ export class KvClient implements Store, Partitioned {
       ...{ ...options, owner: this, sender: this.#sender, awaitWithin: this.#awaitWithin },
       shardsByGroup: (range, shards) => this.#shardsByGroup(range, shards),
     })
+  }
+
+  get metrics(): OperationMetrics {
+    return this.#sender.metrics
   }
 
   /** Finishes the transactions of other clients, on behalf of the groups that this node leads. */
@@ -304,7 +309,17 @@ export class KvClient implements Store, Partitioned {
     options: TransactionOptions = noOptions,
   ): Promise<Result> {
     this.#closing.signal.throwIfAborted()
-    return runTransaction(this.#transactions, run, options)
+    const { runtime } = this.#options
+    const counter = this.metrics.kinds.transaction
+    const startedMs = runtime.nowMs()
+    try {
+      return await runTransaction(this.#transactions, run, options)
+    } catch (error) {
+      counter.countError(error)
+      throw error
+    } finally {
+      counter.durations.record(runtime.nowMs() - startedMs)
+    }
   }
 
   touch(key: KeyLike, options: FenceOptions & LifetimeOptions = noOptions): Promise<boolean> {

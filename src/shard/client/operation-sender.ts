@@ -23,6 +23,7 @@ import { type Attempt, Attempts } from './attempts.js'
 import { separateWaiting, splitIntoRequests } from './batching.js'
 import { ClientSession } from './client-session.js'
 import { GroupRoute } from './group-route.js'
+import { OperationMetrics } from './operation-metrics.js'
 import {
   type BaseOperation,
   type Operation,
@@ -77,6 +78,7 @@ const minReadsForEarlyFlush = 32
 const sweepIntervalMs = 20
 
 export class OperationSender {
+  readonly metrics = new OperationMetrics()
   readonly #options: SenderOptions
   readonly #session: ClientSession
   readonly #pending: PendingOperations
@@ -105,6 +107,7 @@ export class OperationSender {
     this.#pending = new PendingOperations({
       runtime,
       session: this.#session,
+      metrics: this.metrics,
       requestTimeoutMs: options.requestTimeoutMs,
       maxWaitingOperations: options.maxWaitingOperations,
       maxWaitingBytes: options.maxWaitingBytes,

@@ -230,41 +230,35 @@ export function listenForAbort({ signal }: WaitOptions, onAbort: (signal: AbortS
   return signal === undefined ? null : whenAborted(signal, () => onAbort(signal))
 }
 
-/** Resolves or rejects a write according to its result. */
-export function finishWrite(operation: WriteOperation, { status, version, revision, body }: CommandResult): void {
+/** Returns the error that the result of a write stands for, or null if the write has succeeded. */
+export function writeError(operation: WriteOperation, { status, version, revision }: CommandResult): Error | null {
   switch (status) {
     case CommandStatus.ok:
     case CommandStatus.absent:
-      return operation.resolve({ version, revision, absent: status === CommandStatus.absent, body })
+      return null
     case CommandStatus.conditionFailed:
-      return operation.reject(conditionError(operation, { version, revision }))
+      return conditionError(operation, { version, revision })
     case CommandStatus.fenced:
-      return operation.reject(fenceError(operation.fence?.revision, { version, revision }))
+      return fenceError(operation.fence?.revision, { version, revision })
     case CommandStatus.notANumber:
-      return operation.reject(notANumberError({ version, revision }))
+      return notANumberError({ version, revision })
     case CommandStatus.outOfRange:
-      return operation.reject(outOfRangeError({ version, revision }))
+      return outOfRangeError({ version, revision })
     case CommandStatus.tooLarge:
-      return operation.reject(
-        new InvalidArgumentError(
-          `The gets of the transaction returned more than ${maxResultBytes} bytes, so nothing was applied: read fewer keys in it`,
-          'RESULT_TOO_LARGE',
-        ),
+      return new InvalidArgumentError(
+        `The gets of the transaction returned more than ${maxResultBytes} bytes, so nothing was applied: read fewer keys in it`,
+        'RESULT_TOO_LARGE',
       )
     case CommandStatus.leaseLost:
-      return operation.reject(leaseLostError())
+      return leaseLostError()
     case CommandStatus.leaseFull:
-      return operation.reject(leaseFullError())
+      return leaseFullError()
     case CommandStatus.again:
     case CommandStatus.moved:
       throw new Error(`A write with status ${status} must be retried, and has no result`)
     case CommandStatus.stale:
     case CommandStatus.expired:
-      return operation.reject(
-        new OutcomeUnknownError('The write was processed earlier, and its result is no longer available'),
-      )
-    default:
-      status satisfies never
+      return new OutcomeUnknownError('The write was processed earlier, and its result is no longer available')
   }
 }
 

@@ -13,6 +13,7 @@ import type { Runtime } from '../../base/runtime.js'
 import type { WaitOptions } from '../../engine/kv/kv.js'
 import type { Router } from '../router.js'
 import type { ClientSession } from './client-session.js'
+import type { OperationMetrics } from './operation-metrics.js'
 import {
   abortedError,
   type BaseOperation,
@@ -38,6 +39,7 @@ export interface PendingLimits {
 export interface PendingOperationsOptions extends PendingLimits {
   readonly runtime: Runtime
   readonly session: ClientSession
+  readonly metrics: OperationMetrics
   /** Describes what an operation is waiting for, for use in error messages. */
   readonly waitReason: (operation: Operation) => string
 }
@@ -77,10 +79,7 @@ export class PendingOperations {
     checkSignal(signal)
     if (this.#isClosed) throw this.#closedError()
     if (signal?.aborted) throw signal.reason
-    if (this.#operations.size >= maxWaitingOperations || this.#bytes >= maxWaitingBytes)
-      throw new OverloadedError(
-        `Too many pending operations (${this.#operations.size}, with ${this.#bytes} bytes): wait for some to finish, then retry`,
-      )
+    if (this.#operations.size >= maxWaitingOperations || this.#bytes >= maxWaitingBytes) throw this.#refuse(operation)
     const pending: BaseOperation<Result> = operation
     const result = new Promise<Result>((resolve, reject) => {
       pending.resolve = resolve
@@ -101,10 +100,25 @@ export class PendingOperations {
     return result
   }
 
-  /** Marks an operation as settled. Returns true if it was still pending: the caller must then resolve or reject it. */
-  settle(operation: Operation): boolean {
+  /** Counts an operation for which there is no capacity, and returns its error. */
+  #refuse(operation: Operation): OverloadedError {
+    const error = new OverloadedError(
+      `Too many pending operations (${this.#operations.size}, with ${this.#bytes} bytes): wait for some to finish, then retry`,
+    )
+    const counter = this.#options.metrics.counterOf(operation)
+    counter?.durations.record(0)
+    counter?.countError(error)
+    return error
+  }
+
+  /**
+   * Marks an operation as settled. Returns true if it was still pending: the caller must then resolve or reject it.
+   * The operations of one reply share `nowMs`, because reading the clock costs more than the rest of the metrics.
+   */
+  settle(operation: Operation, nowMs: number): boolean {
     if (operation.settled) return false
     operation.settled = true
+    this.#options.metrics.counterOf(operation)?.durations.record(nowMs - operation.startedMs)
     operation.detach?.()
     this.#operations.take(operation.id)
     this.#bytes -= sizeOf(operation)
@@ -114,7 +128,10 @@ export class PendingOperations {
   }
 
   fail(operation: Operation, error: unknown): void {
-    if (this.settle(operation)) operation.reject(error)
+    const { runtime, metrics } = this.#options
+    if (!this.settle(operation, runtime.nowMs())) return
+    metrics.counterOf(operation)?.countError(error)
+    operation.reject(error)
   }
 
   /** Fails those of the operations whose deadline has passed. */

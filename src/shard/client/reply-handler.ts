@@ -28,7 +28,7 @@ import type { Router } from '../router.js'
 import type { Attempt, Attempts } from './attempts.js'
 import type { ClientSession } from './client-session.js'
 import type { GroupRoute } from './group-route.js'
-import { finishWrite, type Operation, ShardsMovedError, shardOfOperation, type WriteOperation } from './operations.js'
+import { type Operation, ShardsMovedError, shardOfOperation, type WriteOperation, writeError } from './operations.js'
 import type { PendingOperations } from './pending-operations.js'
 import { readQueryResults } from './read-requests.js'
 
@@ -241,14 +241,15 @@ export class ReplyHandler {
    */
   #onSuccess(attempt: Attempt, reader: Reader, isPartial = false): void {
     const { operations, route, kind, target, isLate } = attempt
+    const nowMs = this.#options.runtime.nowMs()
     let resultCount = operations.length
     if (kind === RequestKind.time) {
-      route.recordLogTime(reader.varint(), this.#options.runtime.nowMs())
+      route.recordLogTime(reader.varint(), nowMs)
     } else if (kind === RequestKind.write) {
       const { results, timeMs } = readResults(reader)
       resultCount = results.length
       if (resultCount === 0 || resultCount > operations.length) return
-      route.recordLogTime(timeMs, this.#options.runtime.nowMs())
+      route.recordLogTime(timeMs, nowMs)
       if (!isLate && results.some(({ status }) => status === CommandStatus.moved))
         this.#recordMovedWrites(operations as readonly WriteOperation[], results)
       for (let resultIndex = 0; resultIndex < resultCount; resultIndex++) {
@@ -269,7 +270,7 @@ export class ReplyHandler {
           if (operation.settled) continue
           operation.isBlocked = result.status === CommandStatus.again && result.version === lockedVersion
           this.#options.retry([this.#pending.renew(operation)])
-        } else if (this.#pending.settle(operation)) finishWrite(operation, result)
+        } else this.#finishWrite(operation, result, nowMs)
       }
     } else {
       const { values, index } = readQueryResults(reader, kind)
@@ -278,7 +279,7 @@ export class ReplyHandler {
       for (let resultIndex = 0; resultIndex < resultCount; resultIndex++) {
         const operation = operations[resultIndex] as Exclude<Operation, WriteOperation>
         if (this.movingShards.size > 0) this.movingShards.delete(shardOfOperation(operation) ?? -1)
-        if (!this.#pending.settle(operation)) continue
+        if (!this.#pending.settle(operation, nowMs)) continue
         if (index !== null && operation.onPosition !== undefined)
           reportPosition(operation.onPosition, { group: route.group, index })
         operation.resolve(values[resultIndex] as never)
@@ -294,6 +295,14 @@ export class ReplyHandler {
     if (resultCount < operations.length) this.#options.retry(operations)
     if (!isPartial) this.#end(attempt)
     if (!attempt.isStale) route.confirm(target)
+  }
+
+  #finishWrite(operation: WriteOperation, result: CommandResult, nowMs: number): void {
+    const { status, version, revision, body } = result
+    const error = writeError(operation, result)
+    if (error !== null) this.#pending.fail(operation, error)
+    else if (this.#pending.settle(operation, nowMs))
+      operation.resolve({ version, revision, absent: status === CommandStatus.absent, body })
   }
 
   #recordMovedWrites(operations: readonly WriteOperation[], results: readonly CommandResult[]): void {

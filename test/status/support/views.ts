@@ -16,11 +16,18 @@ export async function httpOf(node: Node, path: string): Promise<{ code: number; 
   return response
 }
 
-/** Returns the value of a series, named without its prefix, or undefined if there is none. */
+/** Returns the value of every series, by its name without the prefix. Throws if the scrape fails. */
+export async function metricsOf(node: Node): Promise<Record<string, number>> {
+  const { code, text } = await httpOf(node, '/metrics')
+  if (code !== 200) throw new Error(`The scrape failed with status ${code}: ${text}`)
+  return Object.fromEntries(
+    [...text.matchAll(/^quorate_(.*) (\S+)$/gm)].map(([, name, value]) => [name, Number(value)]),
+  )
+}
+
+/** Returns the value of a series, or undefined if there is none. */
 export async function metricOf(node: Node, series: string): Promise<number | undefined> {
-  const { text } = await httpOf(node, '/metrics')
-  const line = text.split('\n').find((each) => each.startsWith(`quorate_${series} `))
-  return line === undefined ? undefined : Number(line.split(' ').at(-1))
+  return (await metricsOf(node))[series]
 }
 
 /** Runs `quorate status`. */

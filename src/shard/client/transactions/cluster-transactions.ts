@@ -127,6 +127,7 @@ class ClusterCoordinator implements Coordinator {
   }
 
   awaitTurn(footprint: AttemptFootprint, attemptMs: number): Promise<void> {
+    this.#shared.sender.metrics.transactionConflicts++
     this.#claimant ??= new Claimant(this.#shared)
     return this.#claimant.awaitTurn(footprint, attemptMs, this.#remaining)
   }
