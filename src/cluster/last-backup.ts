@@ -43,10 +43,13 @@ export class LastBackup {
    * read is stale, so it needs no majority. If no replica responds, the result is the previous one.
    */
   async read(): Promise<number | undefined> {
-    const options = { consistency: 'stale', timeoutMs: readTimeoutMs } as const
-    const stored = await this.#options.client.readMeta(key, options).catch(() => undefined)
-    if (stored !== undefined && stored.revision > (this.#known?.revision ?? 0))
-      this.#known = { ...JSON.parse(Buffer.from(stored.value).toString()), revision: stored.revision }
+    try {
+      const stored = await this.#options.client.readMeta(key, { consistency: 'stale', timeoutMs: readTimeoutMs })
+      if (stored !== undefined && stored.revision > (this.#known?.revision ?? 0))
+        this.#known = { ...JSON.parse(Buffer.from(stored.value).toString()), revision: stored.revision }
+    } catch {
+      // The node may be cut off, overloaded or closed, or a restricted client. Its other metrics matter most then.
+    }
     return this.#known?.endedAtMs
   }
 }

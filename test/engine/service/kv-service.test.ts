@@ -458,6 +458,7 @@ describe('a read that others have to confirm', () => {
       expect([replies.length, replies[0]!.status, reader.varint()]).to.deep.equal([1, ReplyStatus.done, 1])
       const value = Buffer.from(readReadResult(reader)!.value).toString()
       found = [value, reader.varint()]
+      expect(replica.machine.operations, 'two writes, and the read counts once').to.equal(3)
     })
     return found
   }

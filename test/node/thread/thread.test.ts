@@ -27,6 +27,7 @@ import {
 } from '../../../src/index.js'
 import { MemoryNetwork } from '../../../src/transport/memory.js'
 import { TcpCounters, TcpTransport, tcp } from '../../../src/transport/tcp.js'
+import { httpOf, metricOf } from '../../status/support/views.js'
 import { failureOf, until } from '../../support/conditions.js'
 import { withTempDirectory } from '../../support/directories.js'
 import { type ControlledOptions, controlledModule } from './controlled-transport.js'
@@ -280,6 +281,7 @@ describe('a member on a thread of its own', () => {
       try {
         expect(await failureOf(node.kv.get('key', { timeoutMs: 50 }))).to.include({ code: 'TIMEOUT' })
         expect(node.status()).to.include({ state: 'member' })
+        expect((await httpOf(node, '/live')).code).to.equal(200)
       } finally {
         Atomics.store(gate, 0, 2)
         Atomics.notify(gate, 0)
@@ -326,6 +328,7 @@ describe('a member on a thread of its own', () => {
             .and.include({ cause: failure })
         expect(node.status()).to.include({ failure, failureScope: 'node' })
         expect(node.status().groups.map(({ isStopped }) => isStopped)).to.deep.equal([true, true])
+        expect(await metricOf(node, 'node_live')).to.equal(0)
         expect(lines.at(-1))
           .to.match(/^error .*stopped serving/)
           .and.include(reason)
