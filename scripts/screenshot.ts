@@ -7,8 +7,10 @@ import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
+import { Writable } from 'node:stream'
 import { fileURLToPath } from 'node:url'
 import { fromItems, openNode, toArray } from '../src/index.js'
+import { Queue } from '../src/queue/index.js'
 import { statusHandler } from '../src/status/index.js'
 import { tcp } from '../src/transport/tcp.js'
 import { openBrowser } from '../test/support/browser.js'
@@ -31,11 +33,17 @@ await Promise.all([a!, b!, c!].map((node) => node.ready()))
 const report = await a!.locks.acquire('nightly report', { label: 'web-1' })
 const waiting = [b!, a!].map((node, at) => node.locks.acquire('nightly report', { label: `web-${at + 2}` }))
 const order = await b!.locks.acquire('{order 7}', { label: 'checkout' })
+const [mails, invoices] = ['mails', 'invoices'].map((name) => new Queue<number>(a!.kv, name))
+await Promise.all(Array.from({ length: 5000 }, (_, at) => b!.kv.put(`orders/${at}`, 'x'.repeat(400))))
+await Promise.all(Array.from({ length: 140 }, (_, at) => mails!.add(at)))
+await Promise.all(Array.from({ length: 12 }, (_, at) => invoices!.add(at, { delayMs: 3600_000 })))
+await a!.cluster.backup(new Writable({ write: (_chunk, _encoding, done) => done() }))
 await c!.close()
 while (a!.status().problems.length + b!.status().problems.length < 3)
   await new Promise((resolve) => setTimeout(resolve, 50))
 const browser = await openBrowser()
 const page = await browser.newPage({ viewport: { width: 820, height: 940 } })
+await Promise.all(Array.from({ length: 4000 }, (_, at) => b!.kv.get(`orders/${at % 3 === 0 ? 7 : at}`)))
 // The input is large enough that the job is still running when the page is rendered.
 const texts = Array.from({ length: 400_000 }, (_, at) => `to be or not to be ${at}`)
 const job = a!.mapReduce({ job: 'word-count', input: fromItems(texts), output: toArray(), splitBytes: 400_000 })

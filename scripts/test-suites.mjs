@@ -10,7 +10,7 @@ const thorough = ['labs/4-appends', 'labs/2-real-memory', 'labs/5-shards-older']
 
 /**
  * The slow suite, which `npm test` leaves out, longest first: campaigns, tests that start many processes, and tests
- * that need a browser (`status/page`) or a package registry (`package/pack`).
+ * that need a browser (`status/page`), promtool (`status/prometheus`) or a package registry (`package/pack`).
  */
 const slow = [
   'processes/torture',
@@ -66,6 +66,8 @@ const slow = [
   'engine/storage/leveldb/verify-files',
   'integration/cluster/rejoin',
   'status/page',
+  'status/prometheus',
+  'status/metrics',
   'sim/nodes/mutations',
   'sim/nodes/simulation',
   'labs/2-kv-and-lock',

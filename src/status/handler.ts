@@ -21,7 +21,8 @@ import type { Monitor } from './monitor.js'
 import type { NodeStatus } from './node-status.js'
 import { type PageContent, toPage } from './page.js'
 import { metricsType } from './prometheus.js'
-import { backupMetrics, callerMetrics, memberMetrics } from './usage-metrics.js'
+import { failedReport, QueueCounter } from './queues.js'
+import { backupMetrics, callerMetrics, memberMetrics, queueMetrics } from './usage-metrics.js'
 
 /** The part of a node that the handler needs. */
 export interface StatusSource {
@@ -61,8 +62,8 @@ interface Reply {
 }
 
 /**
- * Creates a request handler for monitoring a node and its cluster. It has no authentication and reveals lock names,
- * addresses and errors, so protect it as you do your other internal pages.
+ * Creates a request handler for monitoring a node and its cluster. It has no authentication and reveals lock and queue
+ * names, addresses and errors, so protect it as you do your other internal pages.
  *
  * | path | response |
  * |---|---|
@@ -85,9 +86,10 @@ export function statusHandler(node: StatusSource, options: StatusHandlerOptions 
       `Expected \`node\` to be a node that openNode has resolved to, got ${describe(node)}`,
     )
   const root = path.replace(/\/+$/, '')
+  const queues = node.monitor && new QueueCounter(node.monitor.kv)
   let pending: Promise<PageContent> | null = null
   const content = (): Promise<PageContent> => {
-    pending ??= contentOf(node).finally(() => {
+    pending ??= contentOf(node, queues).finally(() => {
       pending = null
     })
     return pending
@@ -102,7 +104,7 @@ export function statusHandler(node: StatusSource, options: StatusHandlerOptions 
       ...{ code: 200, type: 'application/json' },
       body: JSON.stringify(await content(), (_name, value) => (typeof value === 'bigint' ? `${value}` : value), 2),
     }),
-    '/metrics': async () => ({ code: 200, type: metricsType, body: await metricsOf(node) }),
+    '/metrics': async () => ({ code: 200, type: metricsType, body: await metricsOf(node, queues) }),
     '/live': async () => probe(notLiveReasons(await ownStatus())),
     '/ready': async () => {
       const status = await ownStatus()
@@ -151,23 +153,37 @@ function probe(reasons: readonly string[], notes: readonly string[] = []): Reply
   }
 }
 
-async function metricsOf(node: StatusSource): Promise<string> {
+async function metricsOf(node: StatusSource, queues: QueueCounter | undefined): Promise<string> {
   const { monitor } = node
-  if (monitor === undefined) return toMetrics(node.status())
-  const [status, lastBackupAtMs] = await Promise.all([monitor.status(), monitor.lastBackupAtMs()])
-  return toMetrics(status) + memberMetrics(status.metrics) + callerMetrics(monitor) + backupMetrics(lastBackupAtMs)
+  if (monitor === undefined || queues === undefined) return toMetrics(node.status())
+  const status = await monitor.status()
+  // A count that is bound to time out would only delay the scrape.
+  const [notReady] = notReadyReasons(status)
+  const counting = notReady === undefined ? queues.read() : failedReport(notReady)
+  const [report, backupAtMs] = await Promise.all([counting, monitor.lastBackupAtMs()])
+  const ofNode = toMetrics(status) + memberMetrics(status.metrics) + callerMetrics(monitor)
+  return ofNode + queueMetrics(report) + backupMetrics(backupAtMs)
 }
 
-async function contentOf(node: StatusSource): Promise<PageContent> {
+async function contentOf(node: StatusSource, queues: QueueCounter | undefined): Promise<PageContent> {
   let locksFailure: string | null = null
-  const [status, locks, lastBackupAtMs = null] = await Promise.all([
+  const [status, locks, report, lastBackupAtMs = null] = await Promise.all([
     node.clusterStatus({ timeoutMs }),
     node.locks.list({ timeoutMs }).catch((error: unknown): LockInspection[] => {
       locksFailure = messageOf(error)
       return []
     }),
+    queues?.read(),
     node.monitor?.lastBackupAtMs(),
   ])
   const moreLocks = Math.max(locks.length - maxShownLocks, 0)
-  return { nodeId: node.id, ...status, locks: locks.slice(0, maxShownLocks), moreLocks, locksFailure, lastBackupAtMs }
+  return {
+    nodeId: node.id,
+    ...status,
+    locks: locks.slice(0, maxShownLocks),
+    moreLocks,
+    locksFailure,
+    ...report,
+    lastBackupAtMs,
+  }
 }

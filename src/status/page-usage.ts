@@ -1,12 +1,13 @@
 /**
  * Renders the parts of the status page that show how the cluster is used: its totals, the placement of its replicas,
- * and its busiest shards.
+ * its busiest shards and its queues.
  *
  * Invariant: a figure that no responding node reports is shown as `?`, and so is a total that would include it.
  */
 import type { ClusterStatus, GroupEntry, NodeEntry } from './cluster-status.js'
 import { formatBytes, formatDuration, formatNumber, html, type Markup, section } from './html.js'
 import { busiestOf, type GroupMetrics } from './member-metrics.js'
+import { jobStates, type QueueReport } from './queues.js'
 
 const maxShownShards = 5
 
@@ -63,6 +64,17 @@ function stateOf({ id, status }: NodeEntry, entry: GroupEntry): keyof typeof rep
   if (responding.includes(id)) return 'follower'
   if (replica?.learners.includes(id)) return 'behind'
   return members.includes(id) ? 'missing' : null
+}
+
+export function queueTable({ queues = [], moreQueues = 0, queuesFailure = null }: Partial<QueueReport>): Markup {
+  if (queuesFailure !== null) return html`<p class="bad">The queues could not be read: ${queuesFailure}</p>`
+  const rows = queues.map((queue) => {
+    const counts = jobStates.map((state) => html`<td>${formatNumber(queue[state])}</td>`)
+    const age = queue.waiting === 0 ? '' : formatDuration(queue.oldestWaitingMs)
+    return html`<tr><td>${queue.name}</td>${counts}<td>${age}</td></tr>`
+  })
+  const note = moreQueues === 0 ? html`` : html`<p class="soft">and ${moreQueues} more queues</p>`
+  return section('Queues', rows, ['queue', ...jobStates, 'longest wait'], note)
 }
 
 export function busiestShards({ nodes }: ClusterStatus): Markup {

@@ -10,9 +10,10 @@ import { formatTime } from './certificates.js'
 import { type ClusterStatus, describeNode } from './cluster-status.js'
 import { describeChecks } from './corruption.js'
 import { formatBytes, formatDuration, formatNumber, html, Markup, section } from './html.js'
-import { busiestShards, metricsOf, placement, totals } from './page-usage.js'
+import { busiestShards, metricsOf, placement, queueTable, totals } from './page-usage.js'
+import type { QueueReport } from './queues.js'
 
-export interface PageContent extends ClusterStatus {
+export interface PageContent extends ClusterStatus, Partial<QueueReport> {
   /** The node that served the request. */
   readonly nodeId: string
   readonly locks: readonly LockInspection[]
@@ -136,6 +137,7 @@ ${checkSection}
 ${section('Corruption since the node started', corruptionRows, ['node', 'found', 'replicas rebuilt', 'databases replaced'])}
 ${section('Certificates', certificateRows, ['node', 'subject', 'expires', 'state'])}
 ${section('Shard moves', moveRows, ['from', 'to', 'remaining'])}
+${queueTable(content)}
 ${section('Locks', lockRows, ['lock', 'held by', 'age', 'waiters'])}${lockNote}
 ${section('Jobs', jobRows, ['job', 'started on', 'tasks', ''])}
 ${section('Recent warnings and errors', noticeRows, ['when', 'node', 'message'])}

@@ -1,12 +1,13 @@
 /**
  * Formats the metrics that describe how a node is used: its callers' operations and locks, its storage, and the
- * cluster's backups. docs/monitoring.md describes each of them.
+ * cluster's queues and backups. docs/monitoring.md describes each of them.
  *
  * Invariant: no label holds a key, a lock's name or an error message, so the number of series does not grow with use.
  */
 import type { GroupMetrics, MemberMetrics } from './member-metrics.js'
 import type { Monitor } from './monitor.js'
 import { family, histogram, type Sample, single } from './prometheus.js'
+import { jobStates, type QueueReport } from './queues.js'
 
 export function callerMetrics({ operations, locks }: Pick<Monitor, 'operations' | 'locks'>): string {
   const kinds = Object.entries(operations.kinds)
@@ -74,6 +75,26 @@ export function memberMetrics(metrics: MemberMetrics | undefined): string {
       'gauge',
       'Recent operations per second of the ten busiest shards that this node leads.',
       busiestShards.map(({ group, shard, operationsPerSecond }) => [{ group, shard }, operationsPerSecond]),
+    ),
+  ].join('')
+}
+
+export function queueMetrics({ queues, moreQueues, queuesFailure }: QueueReport): string {
+  const isReadable = queuesFailure === null
+  return [
+    family('queues_readable', 'gauge', 'Whether the queues could be counted.', single(Number(isReadable))),
+    family('queues', 'gauge', 'Number of queues that have jobs.', isReadable ? single(queues.length + moreQueues) : []),
+    family(
+      'queue_jobs',
+      'gauge',
+      'Number of jobs in a queue, by state.',
+      queues.flatMap((queue) => jobStates.map((state): Sample => [{ queue: queue.name, state }, queue[state]])),
+    ),
+    family(
+      'queue_oldest_waiting_seconds',
+      'gauge',
+      'How long the oldest job that is due has waited for a worker.',
+      queues.map(({ name, oldestWaitingMs }) => [{ queue: name }, oldestWaitingMs / 1000]),
     ),
   ].join('')
 }

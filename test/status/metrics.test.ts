@@ -1,4 +1,4 @@
-/** Tests the metrics of operations, storage, locks and backups on real clusters, in both thread modes. */
+/** Tests the metrics of operations, storage, locks, queues and backups on real clusters, in both thread modes. */
 import { execFile } from 'node:child_process'
 import { statfsSync } from 'node:fs'
 import { join } from 'node:path'
@@ -10,11 +10,14 @@ import { UnavailableError } from '../../src/base/errors.js'
 import { Histogram } from '../../src/base/histogram.js'
 import { systemRuntime } from '../../src/base/runtime.js'
 import type { Node } from '../../src/index.js'
+import { Queue } from '../../src/queue/index.js'
 import { OperationCounter } from '../../src/shard/client/operation-metrics.js'
+import { statusHandler } from '../../src/status/index.js'
 import { histogram } from '../../src/status/prometheus.js'
 import { TestCluster } from '../support/cluster.js'
 import { failureOf, until } from '../support/conditions.js'
 import { threadModes } from '../support/thread-mode.js'
+import { textOf, withServer } from './support/http.js'
 import { httpOf, metricOf, metricsOf } from './support/views.js'
 
 const main = fileURLToPath(new URL('../../src/command/main.js', import.meta.url))
@@ -27,6 +30,16 @@ async function growthOf(node: Node, pattern: RegExp, work: () => Promise<unknown
   const after = Object.entries(await metricsOf(node)).filter(([series]) => pattern.test(series))
   const changes = after.map(([series, value]) => [series, value - (before[series] ?? 0)] as const)
   return Object.fromEntries(changes.filter(([, change]) => change !== 0))
+}
+
+/** Waits for a scrape whose count of the queues has finished in time. */
+async function metricsWithQueues(node: Node): Promise<Record<string, number>> {
+  let metrics: Record<string, number> = {}
+  await until(async () => {
+    metrics = await metricsOf(node)
+    return metrics['queues_readable'] === 1
+  }, 'the queues are counted')
+  return metrics
 }
 
 for (const thread of threadModes)
@@ -149,6 +162,30 @@ for (const thread of threadModes)
       })
     })
 
+    it('have the depth and the age of a queue, which a handler counts once for several requests', async () => {
+      const queue = new Queue(client.kv, 'mail "x"')
+      const startMs = Date.now()
+      await Promise.all([queue.add(1), queue.add(2), queue.add(3, { delayMs: 3600_000 })])
+      for (const node of [member(), client]) {
+        const metrics = await metricsWithQueues(node)
+        const jobs = ['waiting', 'delayed', 'running', 'failed'].map(
+          (state) => metrics[`queue_jobs{queue="mail \\"x\\"",state="${state}"}`],
+        )
+        expect([metrics['queues'], jobs]).to.deep.equal([1, [2, 1, 0, 0]])
+        expect(metrics['queue_oldest_waiting_seconds{queue="mail \\"x\\""}']).to.be.within(
+          0.001,
+          (Date.now() - startMs) / 1000,
+        )
+      }
+      const scansOf = (requests: number) =>
+        growthOf(client, /^operations_total.*"scan"/, () =>
+          withServer(statusHandler(client), async (url) => {
+            await Promise.all(Array.from({ length: requests }, () => textOf(`${url}/metrics`)))
+          }),
+        )
+      expect(await scansOf(3)).to.deep.equal(await scansOf(1))
+    })
+
     it('are served, like the probes and the page, without blocking the thread', async () => {
       const { wait } = Atomics
       let waits = 0
@@ -200,13 +237,14 @@ for (const thread of threadModes)
 
     it('are served without a majority, and keep the time of the backup over a restart', async () => {
       const [id] = cluster.nodes.keys()
-      const before = await metricsOf(member(id))
+      const before = await metricsOf(client)
       for (const each of [...cluster.nodes.keys()]) await cluster.stop(each)
       const alone = await cluster.start(id!, { thread })
       const [ofMember, ofClient] = await Promise.all([metricsOf(alone), metricsOf(client)])
-      expect(ofMember).to.include({ node_ready: 0, [backupTime]: before[backupTime] })
+      expect(ofMember).to.include({ node_ready: 0, queues_readable: 0, [backupTime]: before[backupTime] })
       expect(ofMember['group_keys{group="1"}']).to.be.above(0)
-      expect(ofClient).to.include({ [backupTime]: before[backupTime] })
+      expect(ofMember).to.not.have.property('queues')
+      expect(ofClient).to.include({ queues_readable: 0, [backupTime]: before[backupTime] })
     })
   })
 
@@ -230,6 +268,28 @@ describe('the rate of operations', () => {
       await node.kv.getMany(['a', 'b', 'b', 'b'])
       expect(await readAfter(5000)).to.deep.equal({ group: 4, shards: [3, 1] })
       expect(await readAfter(5000)).to.deep.equal({ group: 0, shards: [] })
+    } finally {
+      await cluster.close()
+    }
+  })
+})
+
+describe('the metrics of many queues', () => {
+  it('have series for the 100 whose jobs have waited longest', async () => {
+    const cluster = await TestCluster.open(1, { bootstrap: { groups: 1 } })
+    try {
+      const node = cluster.nodes.get('n1')!
+      await new Queue(node.kv, 'z').add(0)
+      await Promise.all(
+        Array.from({ length: 100 }, (_, index) => new Queue(node.kv, `q${index}`).add(0, { delayMs: 3600_000 })),
+      )
+      const metrics = await metricsWithQueues(node)
+      const ages = Object.keys(metrics).filter((series) => series.startsWith('queue_oldest'))
+      expect([metrics['queues'], ages.length, ages[0]]).to.deep.equal([
+        101,
+        100,
+        'queue_oldest_waiting_seconds{queue="z"}',
+      ])
     } finally {
       await cluster.close()
     }

@@ -1,6 +1,8 @@
 /** Tests the status page in a real browser. This file needs `chromium` on the PATH. */
+import { join } from 'node:path'
 import { expect } from 'chai'
-import type { Node } from '../../src/index.js'
+import { type Node, openLocal } from '../../src/index.js'
+import { Queue } from '../../src/queue/index.js'
 import { statusHandler } from '../../src/status/index.js'
 import { openBrowser } from '../support/browser.js'
 import { TestCluster } from '../support/cluster.js'
@@ -9,6 +11,7 @@ import { textOf, withServer } from './support/http.js'
 
 /** A lock name that would run a script if it were not escaped. */
 const hostile = `{x}<script>document.title="harm"</script><img src=x onerror=document.title="harm">\u202e&amp;${'long'.repeat(50)}`
+const hostileQueue = '<img src=x onerror=document.title="harm">&amp;'
 
 /** Returns what a browser renders for the page, on a screen as wide as a phone's. */
 async function renderInBrowser(url: string) {
@@ -35,6 +38,9 @@ async function renderInBrowser(url: string) {
       nodes: await rowsOf('Nodes'),
       groups: await rowsOf('Groups'),
       locks: await rowsOf('Locks'),
+      queues: await rowsOf('Queues'),
+      totals: await page.locator('dd').allTextContents(),
+      replicas: await Promise.all((await page.getByRole('img').all()).map((box) => box.getAttribute('aria-label'))),
       foreign: await page.locator('script, img, iframe').count(),
       width: await page.evaluate('document.documentElement.scrollWidth'),
       requested: [...new Set(requested)],
@@ -59,6 +65,10 @@ describe('the status of a cluster', () => {
     const held = await first.locks.acquire(hostile, { label: 'the holder' })
     const waiting = first.locks.acquire(hostile, { label: 'who waits' })
     await until(async () => (await first.locks.inspect(hostile)).waiters.length === 1)
+    // The queue is in a local store, which no election can make unavailable.
+    await using local = await openLocal({ location: join(cluster.directory, 'local') })
+    await new Queue(local.kv, hostileQueue).add({})
+    const keys = await first.kv.count()
     // Capture a healthy status now, because nodes may time out on each other while the browser starts.
     let status = await first.clusterStatus()
     await until(async () => {
@@ -67,11 +77,11 @@ describe('the status of a cluster', () => {
     })
     const list = await first.locks.list()
     const source = {
-      ...{ id: first.id, status: () => first.status() },
+      ...{ id: first.id, status: () => first.status(), monitor: { ...first.monitor, kv: local.kv } },
       ...{ clusterStatus: async () => status, locks: { list: async () => list } },
     }
     await withServer(statusHandler(source), async (url) => {
-      const { title, text, nodes, groups, locks, foreign, width, requested } = await renderInBrowser(url)
+      const { title, text, nodes, groups, locks, foreign, width, requested, ...usage } = await renderInBrowser(url)
       expect(title).to.equal('quorate: healthy')
       expect(text).to.include('The cluster is healthy.')
       expect(nodes.map(([id, address]) => ({ id, address }))).to.deep.equal(cluster.members)
@@ -81,6 +91,13 @@ describe('the status of a cluster', () => {
       expect(locks.map(([name, holder, , waiters]) => [name, holder, waiters])).to.deep.equal([
         [hostile, 'the holder', 'who waits'],
       ])
+      expect(usage.queues.map((row) => row.slice(0, 5))).to.deep.equal([[hostileQueue, '1', '0', '0', '0']])
+      expect(usage.totals.join('|')).to.match(new RegExp(`^[\\d.,]+\\|${keys}\\|[\\d.,]+ (Ki)?B\\|none known$`))
+      expect(usage.replicas).to.deep.equal(
+        cluster.members.flatMap(({ id }) =>
+          status.groups.map(({ group, leader }) => `group ${group} on ${id}: ${leader === id ? 'leader' : 'follower'}`),
+        ),
+      )
       expect(foreign).to.equal(0)
       expect(width, 'nothing is beyond the right edge').to.equal(360)
       expect(requested).to.deep.equal([`${url}/`])

@@ -96,6 +96,8 @@ describe('the status of a cluster', () => {
     )
     const { nodes } = status
     expect(nodes.find(({ id }) => id === 'n3')?.status).to.equal(null)
+    const noLocks = { locks: [], moreLocks: 0, locksFailure: null }
+    expect(toPage({ ...status, ...noLocks, nodeId: 'n1' }, '', 0)).to.include('title="group 1 on n3: missing"')
     unsubscribe('quorate', listen)
     expect(heard.some(({ nodeId, text }) => nodeId === 'n1' && text.includes('lost the connection to n3'))).to.equal(
       true,
@@ -109,7 +111,9 @@ describe('the status of a cluster', () => {
       expect((await textOf(`${url}/ready`)).text).to.match(/group [012] has no leader/)
       expect((await textOf(`${url}/live`)).code).to.equal(200)
       // The page is served anyway.
-      expect((await textOf(url)).text).to.include('The locks could not be read')
+      expect((await textOf(url)).text)
+        .to.include('The locks could not be read')
+        .and.include('The queues could not be read: The count did not finish within 2000 ms')
     })
     const error = await failureOf(first.ready({ timeoutMs: 0 }))
     expect(error).to.include({ code: 'TIMEOUT' })

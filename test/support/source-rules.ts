@@ -78,7 +78,7 @@ const layerRules: Readonly<Record<string, LayerRule>> = {
     packages: ['node:', '@msgpack/msgpack', 'csv-parse/sync', 'jiti', 'p-queue', 'piscina', 'tinyglobby'],
   },
   status: {
-    sources: ['base', 'raft', 'snapshot', 'engine', 'shard', 'cluster', 'lock', 'mapreduce', 'transport'],
+    sources: ['base', 'raft', 'snapshot', 'engine', 'shard', 'cluster', 'lock', 'mapreduce', 'queue', 'transport'],
     packages: ['node:'],
   },
   level: {
