@@ -116,7 +116,7 @@ for (const thread of threadModes)
       })
       expect(growth).to.deep.equal({
         'operations_total{operation="transaction"}': 2,
-        'operation_errors_total{operation="transaction",code="OTHER"}': 1,
+        'operation_errors_total{operation="transaction",code="other"}': 1,
         transaction_conflicts_total: 1,
       })
     })
@@ -318,6 +318,6 @@ describe('the error codes of an operation', () => {
   it('are limited in number', () => {
     const counter = new OperationCounter()
     for (let index = 0; index < 100; index++) counter.countError(new UnavailableError('Aborted', `CODE_${index}`))
-    expect([counter.errors.size, counter.errors.get('OTHER')]).to.deep.equal([33, 70])
+    expect([counter.errors.size, counter.errors.get('other')]).to.deep.equal([33, 70])
   })
 })

@@ -29,7 +29,7 @@ export class OperationCounter {
     if (error instanceof ShardsMovedError || error instanceof JoinedError) return
     const { errors } = this
     const hasOwnSeries = error instanceof QuorateError && (errors.has(error.code) || errors.size < maxErrorCodes)
-    const code = hasOwnSeries ? error.code : 'OTHER'
+    const code = hasOwnSeries ? error.code : 'other'
     errors.set(code, (errors.get(code) ?? 0) + 1)
   }
 }
