@@ -216,7 +216,7 @@ export function messageOf(error: unknown): string {
   try {
     return inspect(subject, { breakLength: Number.POSITIVE_INFINITY })
   } catch {
-    return 'An unprintable value was thrown'
+    return 'an unprintable value was thrown'
   }
 }
 

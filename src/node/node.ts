@@ -21,6 +21,7 @@ import { checkTimeout } from '../shard/client/operations.js'
 import type { Router } from '../shard/router.js'
 import { type ClusterStatus, statusOfCluster } from '../status/cluster-status.js'
 import { notReadyReasons } from '../status/findings.js'
+import type { Monitor } from '../status/monitor.js'
 import type { NodeStatus } from '../status/node-status.js'
 import type { Refusal, RequestMessenger } from '../transport/rpc/messenger.js'
 import type { Health } from './health.js'
@@ -56,6 +57,7 @@ export interface NodeParts {
   readonly runner: JobRunner
   readonly cluster: Administration
   readonly health: Health
+  readonly monitor: Monitor
   /** What `close` runs, in this order. */
   readonly closers: readonly Closer[]
 }
@@ -144,7 +146,7 @@ export class Node extends EventEmitter<NodeEvents> {
    */
   async clusterStatus(options: WaitOptions = noOptions): Promise<ClusterStatus> {
     const { messenger, router, id } = this.#parts
-    const source = { messenger, router, nodeId: id, own: () => this.status() }
+    const source = { messenger, router, nodeId: id, own: () => this.monitor.status() }
     return statusOfCluster(source, checkOptions(optionTable.wait, options))
   }
 
@@ -181,6 +183,11 @@ export class Node extends EventEmitter<NodeEvents> {
       }
       await pause(runtime, readyPollMs).finally(keepAlive(runtime))
     }
+  }
+
+  /** @internal */
+  get monitor(): Monitor {
+    return this.#parts.monitor
   }
 
   /** @internal */
