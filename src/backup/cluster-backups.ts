@@ -2,8 +2,10 @@
 import type { Writable } from 'node:stream'
 import { OverloadedError } from '../base/errors.js'
 import { pause } from '../base/pacer.js'
+import { encodeRestoreEntry, RestoreAction } from '../engine/kv/codec/restore-entry.js'
+import { RestoreOutcome } from '../engine/machine/restoration.js'
 import { LeaderMethod } from '../shard/leader-messages.js'
-import { Leaders } from '../shard/leaders.js'
+import { type LeaderResult, Leaders } from '../shard/leaders.js'
 import { type BackupOptions, type BackupProgress, writeBackup } from './backup.js'
 import { type ClusterSnapshotOptions, takeSnapshot } from './barrier.js'
 import type { RestoreInput } from './input.js'
@@ -43,6 +45,18 @@ export class ClusterBackups {
     } finally {
       this.#isBackingUp = false
     }
+  }
+
+  /** Resolves to whether a restore of this backup has ended in some group, and is open in none. It changes no key. */
+  async isRestored(backupId: string, signal: AbortSignal): Promise<boolean> {
+    const leaders = new Leaders(this.#options)
+    // Only a group in which this restore has begun accepts a `put`.
+    const entry = encodeRestoreEntry(Buffer.from(backupId, 'hex'), { action: RestoreAction.put, entries: [] })
+    const ask = (group: number) =>
+      leaders.request({ group, method: LeaderMethod.propose, entry, timeoutMs: groupTimeoutMs, signal })
+    const hasEnded = ({ version }: LeaderResult) => version === RestoreOutcome.alreadyRestored
+    const begun = (await Promise.all(this.#options.router.dataGroups.map(ask))).filter(({ isDone }) => isDone)
+    return begun.length > 0 && begun.every(hasEnded)
   }
 
   restore(input: RestoreInput, options: BackupOptions): Promise<BackupSummary> {

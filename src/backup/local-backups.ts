@@ -15,7 +15,7 @@ import { type LocalEngine, localGroup } from '../engine/local/local-engine.js'
 import { type BackupOptions, type BackupProgress, type SnapshotPart, writeBackup } from './backup.js'
 import { GroupSnapshot } from './group-snapshot.js'
 import type { RestoreInput } from './input.js'
-import { type BackupSummary, restoreBackup } from './restore.js'
+import { type BackupSummary, restoreBackup, withBackupFile } from './restore.js'
 import { SizeCheck } from './size-check.js'
 
 const chunkBytes = 256 * 1024
@@ -98,6 +98,12 @@ export function restoreLocal(
     },
   }
   return restoreBackup(input, target, options, runtime)
+}
+
+/** Restores the file of `restoreFrom`, unless the store has been restored already. */
+export async function restoreLocalOnce(engine: LocalEngine, path: string, runtime: Runtime): Promise<void> {
+  if (engine.replica(localGroup)!.machine.restoration.isDone) return
+  await withBackupFile(path, () => restoreLocal(engine, path, {}, runtime))
 }
 
 function allShards({ identity }: LocalEngine): number[] {

@@ -12,8 +12,16 @@
  *    have all their keys.
  * 6. A restore that is refused, or fails before all groups have accepted it, is cancelled in all groups.
  */
+import { stat } from 'node:fs/promises'
 import { inBackground } from '../base/background.js'
-import { CorruptionError, messageOf, RefusedError, UnavailableError } from '../base/errors.js'
+import {
+  CorruptionError,
+  InvalidArgumentError,
+  messageOf,
+  QuorateError,
+  RefusedError,
+  UnavailableError,
+} from '../base/errors.js'
 import { pause } from '../base/pacer.js'
 import type { Runtime } from '../base/runtime.js'
 import { linkSignals } from '../base/signals.js'
@@ -74,9 +82,38 @@ const cancelTimeoutMs = 10_000
  * const { entries } = await verifyBackup('./backup')
  */
 export async function verifyBackup(input: RestoreInput): Promise<BackupSummary> {
-  const reader = new BackupReader(input, new AbortController().signal)
-  const { head, end, bytes } = await verify(reader, false).finally(() => reader.close())
+  const { head, end, bytes } = await verifyOnce(input)
   return { clusterId: head.clusterId, entries: end.entries, bytes }
+}
+
+/** Verifies the file of `restoreFrom`, and resolves to the backup's id in hexadecimal. */
+export async function identifyBackup(path: string): Promise<string> {
+  const { head } = await withBackupFile(path, verifyOnce)
+  return Buffer.from(head.id).toString('hex')
+}
+
+/**
+ * Calls `read` with the file of `restoreFrom`, and names the file in the errors that concern it. It must be a regular
+ * file, because a restart reads it again.
+ */
+export async function withBackupFile<Result>(path: string, read: (path: string) => Promise<Result>): Promise<Result> {
+  const unreadable = (reason: string, cause?: unknown) =>
+    new InvalidArgumentError(`The backup ${path} in \`restoreFrom\` cannot be read: ${reason}`, 'INVALID_ARGUMENT', {
+      cause,
+    })
+  try {
+    if (!(await stat(path)).isFile()) throw unreadable('it is not a regular file')
+    return await read(path)
+  } catch (cause) {
+    if (!(cause instanceof QuorateError)) throw unreadable(messageOf(cause), cause)
+    if (cause.code === 'BAD_BACKUP') throw new CorruptionError(`${path}: ${cause.message}`, cause.code, { cause })
+    throw cause
+  }
+}
+
+function verifyOnce(input: RestoreInput): Promise<VerifiedBackup> {
+  const reader = new BackupReader(input, new AbortController().signal)
+  return verify(reader, false).finally(() => reader.close())
 }
 
 export async function restoreBackup(

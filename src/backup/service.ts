@@ -10,7 +10,7 @@
  * 4. A snapshot that has prepared writes is not sent until they are settled.
  */
 import { inBackground } from '../base/background.js'
-import { CorruptionError, messageOf, UnavailableError } from '../base/errors.js'
+import { CorruptionError, messageOf, RefusedError, UnavailableError } from '../base/errors.js'
 import { pause } from '../base/pacer.js'
 import type { Cancel, Runtime } from '../base/runtime.js'
 import type { Engine } from '../engine/engine.js'
@@ -23,6 +23,7 @@ import { hasShard } from '../engine/machine/moves.js'
 import { RestoreOutcome } from '../engine/machine/restoration.js'
 import { isFit } from '../engine/service/corrupt-replica.js'
 import type { Ownership } from '../engine/service/kv-service.js'
+import { isRestoring } from '../engine/service/restore-gate.js'
 import type { HeldState } from '../engine/snapshots.js'
 import { decodeLeaderRequest, encodeLeaderResponse, LeaderMethod } from '../shard/leader-messages.js'
 import { SnapshotErrorCode } from '../snapshot/messages.js'
@@ -92,7 +93,7 @@ export class BackupService {
     const { engine, runtime } = this.#options
     const replica = engine.host.replica(group)
     if (replica?.isCurrent !== true) return encodeLeaderResponse({ isLeader: false, leader: replica?.leaderNode ?? '' })
-    if (replica.machine.restoration.isOpen)
+    if (isRestoring(replica, this.#options.ownership.restore))
       return encodeLeaderResponse({ isLeader: true, isDone: false, version: 0, index: 0 })
     const state = await engine.snapshots.hold(group).catch((cause: unknown) => {
       // The disk may be full, for example. The error is transient: space may be freed, or another node may become the
@@ -276,7 +277,10 @@ function shardsOf(entry: Uint8Array): readonly number[] {
   return step.action === RestoreAction.put ? step.entries.map(({ shard }) => shard) : step.shards
 }
 
-/** Throws CorruptionError `MALFORMED` unless the entry may be proposed in this group. */
+/**
+ * Throws CorruptionError `MALFORMED` unless the entry may be proposed in this group, and RefusedError `WRONG_CLUSTER` if
+ * the cluster waits for another backup.
+ */
 function checkEntry(entry: Uint8Array, group: number, ownership: Ownership): void {
   if (group === metaGroup || !(isBarrierEntry(entry) || isRestoreEntry(entry)))
     throw new CorruptionError(`Group ${group} does not accept this kind of entry`, 'MALFORMED')
@@ -286,6 +290,16 @@ function checkEntry(entry: Uint8Array, group: number, ownership: Ownership): voi
     throw new CorruptionError(
       `The restore entry names a shard that does not exist; the store has ${ownership.shards} shards`,
       'MALFORMED',
+    )
+  const { restore } = ownership
+  if (
+    step.action === RestoreAction.begin &&
+    restore?.isDone === false &&
+    restore.backupId !== Buffer.from(step.id).toString('hex')
+  )
+    throw new RefusedError(
+      'WRONG_CLUSTER',
+      'The cluster was bootstrapped from another backup, and waits for it: restore that backup, or start again with empty data directories',
     )
   if (step.action !== RestoreAction.put) return
   if (step.entries.some(({ shard, entry: { key } }) => shardOf(key, ownership.shards) !== shard))

@@ -5,6 +5,7 @@
  * Invariant: a node with data rejoins the cluster that its data directory names. Only `bootstrap` creates a cluster.
  */
 
+import { resolve } from 'node:path'
 import { InvalidArgumentError } from '../base/errors.js'
 import { optionTable, takeOptions } from '../base/options/options.js'
 import { systemRuntime } from '../base/runtime.js'
@@ -27,13 +28,15 @@ import { openOnThread } from './thread/assemble-threaded.js'
  *
  * The promise can resolve before the cluster is able to serve. Calls wait for that, and so does `node.ready()`.
  *
- * @throws InvalidArgumentError if an option is invalid.
+ * @throws InvalidArgumentError if an option is invalid, or the file of `bootstrap.restoreFrom` cannot be read.
  * @throws UnavailableError if no seed responds within `openTimeoutMs`.
- * @throws CorruptionError if the data directory is corrupt, unless `rejoinIfCorrupt` lets the node rejoin.
+ * @throws CorruptionError if the data directory is corrupt, unless `rejoinIfCorrupt` lets the node rejoin;
+ * `BAD_BACKUP` if the file of `bootstrap.restoreFrom` is corrupt or incomplete.
  * @throws QuorateError `OPEN_FAILED` if the data directory cannot be created, read or written.
  * @throws RefusedError `WRONG_NODE`, `WRONG_CLUSTER`, `WRONG_FOLDER` or `FOLDER_IN_USE` if the data directory is not
  * this node's to use; `REMOVED` if it belongs to a removed node; `NO_DATA` if it is empty and neither `bootstrap` nor
- * `seeds` is set; `WRONG_PROTOCOL` if the cluster needs a later release.
+ * `seeds` is set; `WRONG_PROTOCOL` if the cluster needs a later release; `NOT_EMPTY` if `bootstrap.restoreFrom` is set,
+ * but the directory belongs to a cluster that was bootstrapped without it.
  * @example
  * const node = await openNode({
  *   location: './data', id: 'a', transport: tcp({ listen: '127.0.0.1:7001' }),
@@ -45,7 +48,7 @@ export async function openNode(rawOptions: NodeOptions): Promise<Node> {
   const options =
     rawOptions?.role === 'client'
       ? takeOptions(optionTable.client, rawOptions)
-      : takeOptions(optionTable.member, rawOptions)
+      : withAbsoluteBackupPath(takeOptions(optionTable.member, rawOptions))
   checkNodeValues(options)
   let warning: string | undefined
   if (options.role !== 'client' && usesThread(options)) {
@@ -55,6 +58,13 @@ export async function openNode(rawOptions: NodeOptions): Promise<Node> {
   }
   if (options.transport instanceof ModuleTransport) await options.transport.load()
   return options.role === 'client' ? openClient(options) : openInCallingThread(options, warning)
+}
+
+/** The backup is read in the background, when the application may have changed its working directory. */
+function withAbsoluteBackupPath(options: MemberOptions): MemberOptions {
+  const { bootstrap } = options
+  if (typeof bootstrap !== 'object' || !bootstrap.restoreFrom) return options
+  return { ...options, bootstrap: { ...bootstrap, restoreFrom: resolve(bootstrap.restoreFrom) } }
 }
 
 /** Throws InvalidArgumentError if `thread` is true although an option cannot cross threads. */

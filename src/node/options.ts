@@ -92,6 +92,7 @@ export interface MemberOptions extends CommonOptions, DataOptions {
    * - `true`, or options without `nodes`, creates a cluster of this node alone. Other nodes join it through `seeds`.
    * - Options with `nodes` create a cluster of all the listed nodes. Pass the same options to each of them until the
    *   cluster has formed.
+   * - `restoreFrom` fills the new cluster from a backup before it serves anybody.
    * - `false` is the same as omitting the option.
    */
   readonly bootstrap?: boolean | BootstrapOptions
@@ -154,6 +155,16 @@ export interface LocalOptions extends DataOptions {
    * writes across the whole store. Default: 64, as in a cluster.
    */
   readonly shards?: number
+  /**
+   * The path of a backup file with which a new store starts. `openLocal` resolves once all keys are restored. Opening
+   * the store again continues an interrupted restore, and does not read the file after a finished one. It rejects with
+   * InvalidArgumentError if the file cannot be read, with CorruptionError `BAD_BACKUP` if it is corrupt, and with
+   * RefusedError `NOT_EMPTY` if the store has other data.
+   *
+   * @example
+   * const store = await openLocal({ location: './data', restoreFrom: './monday' })
+   */
+  readonly restoreFrom?: string
   /** Size limits for keys and values. */
   readonly limits?: Partial<Limits>
   /** The timeout of key-value operations that do not set their own `timeoutMs`, in milliseconds. Default: 10,000. */

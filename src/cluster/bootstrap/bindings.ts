@@ -51,6 +51,8 @@ export interface BindingsOptions {
   readonly nodes: (requester: NodeId) => readonly ClusterNode[]
   /** Called when another initial member has sent a request from this address. */
   readonly onPeerSeen: (nodeId: NodeId, address: Address) => void
+  /** Returns whether a request's list differs from this waiting node's only by a backup, which both will then use. */
+  readonly shareBackup: (request: BootstrapRequest) => boolean
   /** Called when a node with a different list has sent a request. */
   readonly onListMismatch: (from: Address, detail: string) => void
 }
@@ -124,6 +126,8 @@ export class Bindings {
       if (own !== null) onPeerSeen(decoded.nodeId, from)
       return decoded
     }
+    if (this.#options.shareBackup(decoded))
+      throw new UnavailableError(`Nodes ${nodeId} and ${decoded.nodeId} are agreeing on a backup: retry shortly`)
     const detail = `Node ${decoded.nodeId} was started with a different bootstrap list or different options than ${nodeId}`
     if (detail !== this.#lastMismatch) onListMismatch(from, detail)
     this.#lastMismatch = detail

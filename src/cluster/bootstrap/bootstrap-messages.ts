@@ -19,6 +19,8 @@ export interface BootstrapRequest {
   readonly listId: string
   readonly nodeId: NodeId
   readonly directoryId: number
+  /** The id of the backup with which the sender's cluster is to start (initial-restore.ts). */
+  readonly backupId?: string | undefined
 }
 
 /**
@@ -32,15 +34,17 @@ export type Agreement = { readonly nodes: readonly ClusterNode[] } & (
   | { readonly kind: 'active'; readonly clusterId: string; readonly bootstrapRecord: BootstrapRecord }
 )
 
-export function encodeBootstrapRequest({ to, listId, nodeId, directoryId }: BootstrapRequest): Uint8Array {
-  return new Writer(192).text(to).text(listId).text(nodeId).u32(directoryId).finish()
+export function encodeBootstrapRequest({ to, listId, nodeId, directoryId, backupId }: BootstrapRequest): Uint8Array {
+  const writer = new Writer(192).text(to).text(listId).text(nodeId).u32(directoryId)
+  return (backupId === undefined ? writer : writer.text(backupId)).finish()
 }
 
 export function decodeBootstrapRequest(bytes: Uint8Array): BootstrapRequest {
   const reader = new Reader(bytes)
   const request = { to: reader.text(), listId: reader.text(), nodeId: reader.text(), directoryId: reader.u32() }
+  const backup = reader.remaining > 0 && { backupId: reader.text() }
   reader.end()
-  return request
+  return { ...request, ...backup }
 }
 
 export function encodeAgreement(agreement: Agreement): Uint8Array {

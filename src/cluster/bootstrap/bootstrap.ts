@@ -89,6 +89,7 @@ export interface BootstrapProtocolOptions {
   readonly listId: string
   readonly nodeId: NodeId
   readonly directoryId: number
+  readonly backupId?: string | undefined
   /** All initial members, including this node, sorted by id. */
   readonly initialMembers: readonly ClusterNode[]
   /** The seeds that this node received instead of the list when it was restarted. */
@@ -102,7 +103,8 @@ export interface BootstrapProtocolOptions {
  * How the bootstrap ends:
  *
  * - `bootstrapped`: the cluster was bootstrapped with this list.
- * - `other-list`: it was bootstrapped with another list, which this node must now use.
+ * - `other-list`: it was bootstrapped with another list, or a peer has added a backup to the list. This node must now
+ *   use that list.
  * - `known`: this node must join, because the cluster knows an earlier directory of it or is the cluster of its seeds.
  *   The map is encoded.
  */
@@ -209,6 +211,11 @@ export class BootstrapProtocol {
     }
   }
 
+  /** Ends this run, so that the node continues with another list. */
+  switchList(record: BootstrapRecord): void {
+    this.#end({ kind: 'other-list', record })
+  }
+
   #end(outcome: BootstrapOutcome): void {
     this.#outcome ??= outcome
     this.#done.abort()
@@ -253,8 +260,8 @@ export class BootstrapProtocol {
 
   /** Sends one round of requests, and resolves to whether the response had new information. */
   async #pollOnce(peer: Peer, address: Address): Promise<boolean> {
-    const { messenger, listId, nodeId, directoryId } = this.#options
-    const request = encodeBootstrapRequest({ to: peer.id, listId, nodeId, directoryId })
+    const { messenger, listId, nodeId, directoryId, backupId } = this.#options
+    const request = encodeBootstrapRequest({ to: peer.id, listId, nodeId, directoryId, backupId })
     const options = { timeoutMs: requestTimeoutMs, signal: this.#done.signal }
     if (!peer.hasBound) {
       const reply = new Reader(await messenger.request(address, 'found', request, options))

@@ -19,6 +19,8 @@ import type { Messenger, Refusal } from '../../transport/rpc/messenger.js'
 import type { ClusterTimers } from '../cluster-timers.js'
 import { Bindings } from './bindings.js'
 import { type AwaitedFounder, BootstrapProtocol } from './bootstrap.js'
+import type { BootstrapRequest } from './bootstrap-messages.js'
+import { restoreListId, withRestore } from './initial-restore.js'
 import type { OwnAddress } from './own-address.js'
 import { checkIdNotInUse, initialReplicas, type StartupSettings } from './startup.js'
 
@@ -118,10 +120,21 @@ export class Bootstrapper {
           address: id === requester ? (router.respondedAt(id) ?? address) : address,
         })),
       onPeerSeen: (nodeId, address) => this.#pending?.protocol.recordAddress(nodeId, address),
+      shareBackup: (request) => this.#shareBackup(request),
       onListMismatch: (from, detail) => onRefused({ kind: 'wrong-cluster', from, detail }),
     })
     messenger.handle('found', (from, request) => bindings.handleFound(from.address, request))
     messenger.handle('agree', (from, request) => bindings.handleAgree(from.address, request))
+  }
+
+  /** If a peer has this node's list with a backup, this node adopts it. In the opposite case the peer will do so. */
+  #shareBackup({ listId, backupId }: BootstrapRequest): boolean {
+    if (this.#pending === null) return false
+    const { map } = this.#options.router
+    if (map.restore !== undefined) return restoreListId(listId, map.restore.backupId) === this.#pending.listId
+    if (backupId === undefined || restoreListId(this.#pending.listId, backupId) !== listId) return false
+    this.#pending.protocol.switchList({ listId, map: encodeClusterMap(withRestore(map, backupId)) })
+    return true
   }
 
   /**
@@ -139,6 +152,7 @@ export class Bootstrapper {
     const { nodeId } = this.#identity
     const protocol = new BootstrapProtocol({
       ...{ runtime, messenger, listId, nodeId, directoryId },
+      backupId: router.map.restore?.backupId,
       initialMembers: router.map.nodes,
       seeds: bootstrap === undefined ? seeds : [],
       signal,
@@ -152,7 +166,8 @@ export class Bootstrapper {
     const outcome = await protocol.run()
     this.#isPersisting = true
     if (outcome.kind === 'other-list') {
-      // Another node has bootstrapped with a list that this node confirmed before it got its current list.
+      // Another node has bootstrapped with a list that this node confirmed before it got its current list, or has a
+      // backup.
       const next: PendingAdmission = { kind: 'founding', directoryId, listId: outcome.record.listId }
       const map = decodeClusterMap(outcome.record.map)
       await directory.switchBootstrapList(next, outcome.record.map)

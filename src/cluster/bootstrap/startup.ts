@@ -14,8 +14,10 @@
  * 1. Only `bootstrap` creates a cluster. A timeout never does.
  * 2. A node that lost its data directory never resumes its old identity: its replicas are new incarnations (hazards p5,
  *    D5.45).
+ * 3. The backup of `restoreFrom` is verified before the directory gets an identity.
  */
 
+import { identifyBackup } from '../../backup/restore.js'
 import { CorruptionError, InvalidArgumentError, RefusedError } from '../../base/errors.js'
 import { memberId } from '../../base/node-id.js'
 import { checkMemberVersion } from '../../base/protocol.js'
@@ -29,6 +31,7 @@ import { decodeClusterMap, encodeClusterMap } from '../../shard/map/map-codec.js
 import type { Messenger } from '../../transport/rpc/messenger.js'
 import type { Address } from '../../transport/transport.js'
 import { isSameAddress } from './advertised-address.js'
+import { checkBootstrappedFromBackup, withRestore } from './initial-restore.js'
 import { anonymousIntroduction } from './introduction.js'
 import { describeCluster } from './seeds.js'
 
@@ -58,6 +61,8 @@ export interface StartupPlan {
   readonly stored: StartupState | undefined
   /** The map that the bootstrap list describes; undefined without a list, or once the cluster is bootstrapped. */
   readonly listed: ClusterMap | undefined
+  /** The id of the backup in `restoreFrom`; undefined without that option, or once the cluster is bootstrapped. */
+  readonly backupId: string | undefined
   /**
    * Whether the messenger must be open before `applyStartupPlan`: a joining node asks its seeds, and a node that
    * bootstraps alone knows its address only once it listens.
@@ -83,12 +88,16 @@ export async function planStartup(
   if (stored === undefined) checkEntryOptions(settings, listed)
   const nodeId = stored?.identity.nodeId ?? id ?? `node-${Buffer.from(runtime.randomBytes(6)).toString('hex')}`
   if (listed !== undefined) checkListed(nodeId, listed)
-  return { nodeId, stored, listed, needsNetwork: stored === undefined && listed === undefined }
+  const path = bootstrap?.restoreFrom
+  if (path !== undefined && !listApplies) checkBootstrappedFromBackup(stored.map)
+  const backupId = path !== undefined && listApplies ? await identifyBackup(path) : undefined
+  const needsNetwork = stored === undefined && listed === undefined
+  return { nodeId, stored, listed: listed && withRestore(listed, backupId), backupId, needsNetwork }
 }
 
 /** Makes the node's identity and first cluster map durable, unless the directory has them already, and returns them. */
 export async function applyStartupPlan(
-  { nodeId, stored, listed }: StartupPlan,
+  { nodeId, stored, listed, backupId }: StartupPlan,
   directory: DataDirectory,
   messenger: Messenger,
   settings: StartupSettings,
@@ -97,7 +106,12 @@ export async function applyStartupPlan(
   const { bootstrap, runtime } = settings
   if (stored === undefined) {
     if (bootstrap === undefined) return initializeForJoin(directory, messenger, nodeId, settings)
-    const map = listed ?? makeClusterMap({ ...bootstrap, nodes: [{ id: nodeId, address: messenger.address }] }, timers)
+    const map =
+      listed ??
+      withRestore(
+        makeClusterMap({ ...bootstrap, nodes: [{ id: nodeId, address: messenger.address }] }, timers),
+        backupId,
+      )
     return initializeForBootstrap(directory, nodeId, map, listed !== undefined, runtime)
   }
   if (listed === undefined) return stored

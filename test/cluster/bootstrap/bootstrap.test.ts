@@ -101,6 +101,7 @@ class World {
       map: () => Buffer.from(own.clusterId!),
       nodes: () => this.present.map((each) => ({ id: each, address: each })),
       onPeerSeen: () => {},
+      shareBackup: () => false,
       onListMismatch: () => {},
     })
     messenger.handle('found', (from, request) => bindings.handleFound(from.address, request))

@@ -1,0 +1,140 @@
+/**
+ * The restore with which a cluster starts (`bootstrap.restoreFrom`). The first cluster map names the backup, which keeps
+ * the data groups from serving (src/engine/service/restore-gate.ts). InitialRestorer then runs an ordinary restore, and
+ * records its end in the map.
+ *
+ * Invariants:
+ * 1. The backup is part of the id of the bootstrap list, so either all initial members wait for it or none does.
+ * 2. Progress is recorded only in the groups' logs. Any number of members may restore at once, and start over.
+ * 3. The map says that the restore is done only when it has ended in all groups. The file is not read from then on.
+ */
+
+import { createHash } from 'node:crypto'
+import { ClusterBackups } from '../../backup/cluster-backups.js'
+import { withBackupFile } from '../../backup/restore.js'
+import { messageOf, RefusedError } from '../../base/errors.js'
+import { pause } from '../../base/pacer.js'
+import { isTransient } from '../../base/retry.js'
+import { sharedController } from '../../base/signals.js'
+import type { Host } from '../../engine/host.js'
+import type { LeadersOptions } from '../../shard/leaders.js'
+import type { BootstrapOptions, ClusterMap } from '../../shard/map/cluster-map.js'
+
+/** Nodes of earlier versions would serve an empty group, so the cluster refuses them from its first map on. */
+const restoreProtocolVersion = 2
+const pollMs = 100
+const retryMs = 1000
+const progressIntervalMs = 5000
+
+/** Returns the id that a bootstrap list has when a backup is added to it. */
+export function restoreListId(listId: string, backupId: string): string {
+  return createHash('sha256').update(`${listId} restores ${backupId}`).digest('hex').slice(0, 16)
+}
+
+/** Makes the first map of a cluster wait for a backup, if there is one. */
+export function withRestore(map: ClusterMap, backupId: string | undefined): ClusterMap {
+  if (backupId === undefined) return map
+  return {
+    ...map,
+    clusterId: restoreListId(map.clusterId, backupId),
+    protocolVersion: restoreProtocolVersion,
+    nodes: map.nodes.map((node) => ({ ...node, maxProtocolVersion: restoreProtocolVersion })),
+    restore: { backupId, isDone: false },
+  }
+}
+
+/** Throws RefusedError `NOT_EMPTY`, so that nobody mistakes the data of another cluster for that of the backup. */
+export function checkBootstrappedFromBackup({ clusterId, restore }: ClusterMap): void {
+  if (restore === undefined)
+    throw new RefusedError(
+      'NOT_EMPTY',
+      `Cluster ${clusterId} exists already, and was not bootstrapped from a backup: start all initial members with empty data directories, or remove \`restoreFrom\``,
+    )
+}
+
+export interface InitialRestorerOptions extends LeadersOptions {
+  readonly bootstrap: BootstrapOptions | undefined
+  readonly host: Pick<Host, 'replicas'>
+  readonly keeper: {
+    latest(options: { readonly signal: AbortSignal }): Promise<ClusterMap>
+    changeAndAnnounce(change: (map: ClusterMap) => ClusterMap | null, options: { signal: AbortSignal }): Promise<void>
+  }
+  readonly onNotice: (level: 'info' | 'warn', text: string) => void
+  readonly onFailure: (error: unknown) => void
+}
+
+/** Runs on every member, because a member without the file may be the only one that sees the restore end. */
+export class InitialRestorer {
+  readonly #options: InitialRestorerOptions
+  readonly #backups: ClusterBackups
+  readonly #closing = sharedController()
+
+  constructor(options: InitialRestorerOptions) {
+    this.#options = options
+    this.#backups = new ClusterBackups({ ...options, refreshMap: (signal) => options.keeper.latest({ signal }) })
+  }
+
+  start(): void {
+    this.#run().catch((error: unknown) => {
+      if (!this.#closing.signal.aborted) this.#options.onFailure(error)
+    })
+  }
+
+  wake(): void {}
+
+  async #run(): Promise<void> {
+    const { runtime, router, bootstrap, onNotice } = this.#options
+    const { signal } = this.#closing
+    const path = bootstrap?.restoreFrom
+    if (path !== undefined) checkBootstrappedFromBackup(router.map)
+    if (path !== undefined && router.restore?.isDone)
+      onNotice('info', `${path} is not read: the cluster has been restored`)
+    while (router.restore?.isDone === false) {
+      try {
+        await this.#advance(router.restore.backupId, path)
+        await pause(runtime, pollMs, signal)
+      } catch (error) {
+        // The cluster is empty and accepts only this backup, so `NOT_EMPTY` means that another member is restoring it.
+        const isRace = error instanceof RefusedError && error.code === 'NOT_EMPTY'
+        if (signal.aborted || !(isRace || isTransient(error, { idempotent: true }))) throw error
+        if (!isRace) onNotice('warn', `the restore was interrupted, and will be repeated: ${messageOf(error)}`)
+        await pause(runtime, retryMs, signal)
+      }
+    }
+  }
+
+  /** Restores the file if this member has one, and records the end of the restore in the map. */
+  async #advance(backupId: string, path: string | undefined): Promise<void> {
+    const { host, keeper } = this.#options
+    const { signal } = this.#closing
+    // Asking the groups writes to their logs, so a member without the file waits for a sign of the end.
+    const hasSeenEnd = host.replicas.some((replica) => replica.isServing && replica.machine.restoration.isDone)
+    if (path === undefined && !hasSeenEnd) return
+    if (!(await this.#backups.isRestored(backupId, signal))) {
+      if (path === undefined) return
+      await this.#restore(path)
+    }
+    await keeper.changeAndAnnounce(
+      (map) => (map.restore?.isDone ? null : { ...map, epoch: map.epoch + 1, restore: { backupId, isDone: true } }),
+      { signal },
+    )
+  }
+
+  async #restore(path: string): Promise<void> {
+    const { runtime, onNotice } = this.#options
+    onNotice('info', `restoring ${path}`)
+    let nextReportMs = 0
+    const onProgress = ({ entries }: { readonly entries: number }) => {
+      if (runtime.nowMs() < nextReportMs) return
+      nextReportMs = runtime.nowMs() + progressIntervalMs
+      onNotice('info', `restoring ${path}: ${entries} entries so far`)
+    }
+    const options = { signal: this.#closing.signal, onProgress }
+    const { entries } = await withBackupFile(path, () => this.#backups.restore(path, options))
+    onNotice('info', `restored ${entries} entries from ${path}`)
+  }
+
+  close(): void {
+    this.#closing.abort()
+  }
+}

@@ -1,0 +1,35 @@
+/**
+ * Decides whether a replica must refuse requests because it lacks keys of a backup.
+ *
+ * Invariant: in a cluster that was bootstrapped from a backup, a data group serves nothing before its restore has
+ * ended. The first cluster map says so already, so there is no moment at which the empty group serves.
+ */
+import { metaGroup } from '../kv/codec/command.js'
+import type { ServedReplica } from './served-replica.js'
+
+/** The restore with which a cluster starts, as its map records it. */
+export interface InitialRestore {
+  /** The id of the backup, in hexadecimal. */
+  readonly backupId: string
+  /** Whether the restore has ended in all groups. */
+  readonly isDone: boolean
+}
+
+/** Whether the replica waits for the cluster's initial restore, or is in the middle of any restore. */
+export function isRestoring(
+  { group, machine: { restoration } }: Pick<ServedReplica, 'group' | 'machine'>,
+  restore: InitialRestore | undefined,
+): boolean {
+  return restoration.isOpen || (restore?.isDone === false && group !== metaGroup && !restoration.isDone)
+}
+
+/**
+ * Whether a follower has not applied the cluster's initial restore yet. It may have been down meanwhile, and would
+ * answer a stale read from its empty state. Groups that were added later have no initial shards, and no restore.
+ */
+export function lagsBehindRestore(
+  { group, machine, isLeader }: ServedReplica,
+  cluster: { readonly restore?: InitialRestore | undefined; shardsOf(group: number): readonly number[] },
+): boolean {
+  return cluster.restore !== undefined && !isLeader && !machine.restoration.isDone && cluster.shardsOf(group).length > 0
+}
