@@ -1,0 +1,230 @@
+/**
+ * The settings of `quorate serve`: its flags, their environment variables, and the node options that they stand for.
+ *
+ * Invariants:
+ * 1. A flag overrides its variable, and an error names the one that was used.
+ * 2. Nothing unauthenticated listens beyond loopback, unless a flag of its own allows it.
+ */
+import { existsSync } from 'node:fs'
+import { join } from 'node:path'
+import { pathToFileURL } from 'node:url'
+import { InvalidArgumentError } from '../base/errors.js'
+import type { MemberOptions } from '../node/options.js'
+import type { ClusterNode } from '../shard/map/cluster-map.js'
+import { checkNodeId } from '../shard/map/map-checks.js'
+import { isLoopback, parseAddress, type TcpOptions } from '../transport/tcp/options.js'
+import type { CliOptions } from './options.js'
+import { type ServeOption, serveOptions } from './serve-options.js'
+
+/** The port of the first initial member that is listed without an address. */
+const firstPort = 7001
+
+export interface ServeSettings {
+  readonly node: Omit<MemberOptions, 'transport'>
+  readonly tcp: TcpOptions
+  /** Where the status page listens, if anywhere. */
+  readonly http: { readonly host: string; readonly port: number } | undefined
+}
+
+const variableOf = (name: string) => `QUORATE_${name.toUpperCase().replaceAll('-', '_')}`
+
+/** Reads each setting from its flag, or else from its variable. An empty variable counts as unset. */
+class SettingReader {
+  readonly #flags: CliOptions
+  readonly #environment: NodeJS.ProcessEnv
+
+  constructor(flags: CliOptions, environment: NodeJS.ProcessEnv) {
+    this.#flags = flags
+    this.#environment = environment
+  }
+
+  isFlag(name: ServeOption): boolean {
+    const flag = this.#flags[name]
+    return flag !== undefined && flag !== this.#environment[variableOf(name)]
+  }
+
+  label(name: ServeOption): string {
+    return this.isFlag(name) ? `--${name}` : variableOf(name)
+  }
+
+  invalid(name: ServeOption, expected: string, value = this.text(name)): InvalidArgumentError {
+    return new InvalidArgumentError(`Expected ${this.label(name)} to be ${expected}, got "${value}"`)
+  }
+
+  text(name: ServeOption): string | undefined {
+    const flag = this.#flags[name]?.trim()
+    if (flag === '') throw new InvalidArgumentError(`Expected a value for --${name}, got an empty string`)
+    return flag ?? (this.#environment[variableOf(name)]?.trim() || undefined)
+  }
+
+  list(name: ServeOption): string[] | undefined {
+    return this.text(name)?.split(/\s*,\s*/)
+  }
+
+  integer(name: ServeOption): number | undefined {
+    const text = this.text(name)
+    if (text !== undefined && !/^[0-9]{1,12}$/.test(text)) throw this.invalid(name, 'an integer')
+    return text === undefined ? undefined : Number(text)
+  }
+
+  boolean(name: ServeOption): boolean {
+    const text = this.text(name) ?? 'false'
+    if (!/^(?:true|false|1|0)$/.test(text)) throw this.invalid(name, 'true or false')
+    return text === 'true' || text === '1'
+  }
+
+  /** Checks an address that the setting contains. A port alone is on 127.0.0.1. */
+  toAddress(name: ServeOption, text: string): string {
+    const address = /^[0-9]+$/.test(text) ? `127.0.0.1:${text}` : text
+    try {
+      parseAddress(address)
+    } catch {
+      throw this.invalid(name, 'an address such as 127.0.0.1:7001, or a port', text)
+    }
+    return address
+  }
+
+  address(name: ServeOption): string | undefined {
+    const text = this.text(name)
+    return text === undefined ? undefined : this.toAddress(name, text)
+  }
+}
+
+/** `isAuthenticated` says whether the node has a secret or certificates. Throws InvalidArgumentError. */
+export function settingsOf(flags: CliOptions, environment: NodeJS.ProcessEnv, isAuthenticated: boolean): ServeSettings {
+  const read = new SettingReader(flags, environment)
+  const nodes = read.list('bootstrap')?.map((entry, position): ClusterNode => {
+    const [id, address = `${firstPort + position}`] = splitPair(entry)
+    if (id === '' || id.includes(':')) throw read.invalid('bootstrap', 'entries such as a=10.0.0.1:7000', entry)
+    return { id: checkNodeId(id), address: read.toAddress('bootstrap', address) }
+  })
+  const id = read.text('id') ?? (nodes?.length === 1 ? nodes[0]!.id : undefined)
+  if (id === undefined)
+    throw new InvalidArgumentError("Expected --id with this node's id, as in: quorate serve --id a --bootstrap a,b,c")
+  checkNodeId(id)
+  const jobs = jobsOf(read)
+  const node = {
+    ...{ id, location: read.text('data') ?? join('data', id), jobs },
+    ...entryOf(read, id, nodes),
+    limits: defined({
+      maxKeyBytes: read.integer('max-key-bytes'),
+      maxValueBytes: read.integer('max-value-bytes'),
+      maxBatchOperations: read.integer('max-batch-operations'),
+      maxBatchBytes: read.integer('max-batch-bytes'),
+      maxPageEntries: read.integer('max-page-entries'),
+      maxPageBytes: read.integer('max-page-bytes'),
+    }),
+    tuning: defined({
+      electionTimeoutMs: read.integer('election-timeout-ms'),
+      heartbeatIntervalMs: read.integer('heartbeat-interval-ms'),
+      cacheBytes: read.integer('cache-bytes'),
+    }),
+    rejoinIfCorrupt: read.boolean('rejoin-if-corrupt'),
+    ...defined({
+      // An application may register its own module under the name of a built-in job, whose tasks must not run here.
+      workers: read.integer('workers') ?? (Object.keys(jobs).length === 0 ? 0 : undefined),
+      openTimeoutMs: read.integer('open-timeout-ms'),
+      checkIntervalMs: read.text('check-interval-ms') === 'off' ? Infinity : read.integer('check-interval-ms'),
+    }),
+  }
+  const listed = nodes?.find((each) => each.id === id)?.address
+  return { node, tcp: tcpOf(read, listed, isAuthenticated), http: httpOf(read) }
+}
+
+/** A listed node bootstraps, and any other node joins. All nodes can therefore share one environment. */
+function entryOf(
+  read: SettingReader,
+  id: string,
+  nodes: readonly ClusterNode[] | undefined,
+): Pick<MemberOptions, 'bootstrap' | 'seeds'> {
+  const seeds = read
+    .text('seeds')
+    ?.split(/[\s,]+/)
+    .map((seed) => read.toAddress('seeds', seed))
+  if (nodes?.some((node) => node.id === id)) {
+    if (read.isFlag('seeds'))
+      throw new InvalidArgumentError(
+        `Expected either ${read.label('bootstrap')} or --seeds, got both: a node either creates a cluster or joins one`,
+      )
+    const layout = {
+      groups: read.integer('groups'),
+      shards: read.integer('shards'),
+      replicas: read.integer('replicas'),
+    }
+    return {
+      bootstrap: { nodes, ...defined({ ...layout, name: read.text('name'), restoreFrom: read.text('restore') }) },
+    }
+  }
+  if (nodes !== undefined && seeds === undefined)
+    throw new InvalidArgumentError(`Node ${id} is not in ${read.label('bootstrap')}: add it, or join through --seeds`)
+  for (const name of ['restore', 'groups', 'shards', 'replicas', 'name'] as const)
+    if (read.text(name) !== undefined && (nodes === undefined || read.isFlag(name)))
+      throw new InvalidArgumentError(
+        `${read.label(name)} applies only to a new cluster: list this node in --bootstrap, as in --bootstrap ${id}`,
+      )
+  return defined({ seeds })
+}
+
+function tcpOf(read: SettingReader, listed: string | undefined, isAuthenticated: boolean): TcpOptions {
+  const listen = read.address('listen') ?? listed
+  if (listen === undefined)
+    throw new InvalidArgumentError(
+      'Expected --listen with the address of this node, or --bootstrap with a list that has it',
+    )
+  const insecureAllowRemote = read.boolean('insecure-allow-remote')
+  const { host } = parseAddress(listen)
+  if (!isLoopback(host) && !isAuthenticated && !insecureAllowRemote)
+    throw new InvalidArgumentError(
+      `Refusing to listen on ${listen}: anyone who can reach the port could join, read and write. Set QUORATE_SECRET, or pass --insecure-allow-remote on a network that you trust`,
+      'INSECURE_LISTEN',
+    )
+  const isWildcard = host === '0.0.0.0' || host === '::'
+  return { listen, advertise: read.address('advertise') ?? (isWildcard ? listed : undefined), insecureAllowRemote }
+}
+
+function httpOf(read: SettingReader): ServeSettings['http'] {
+  const address = read.address('http')
+  const allowsRemote = read.boolean('http-allow-remote')
+  if (address === undefined) return undefined
+  const target = parseAddress(address)
+  if (!isLoopback(target.host) && !allowsRemote)
+    throw new InvalidArgumentError(
+      `Refusing to serve the status page on ${address}: it has no authentication, and shows addresses, lock names and errors. Pass --http-allow-remote on a network that you trust`,
+      'INSECURE_LISTEN',
+    )
+  return target
+}
+
+function jobsOf(read: SettingReader): Record<string, URL> {
+  const entries = (read.list('jobs') ?? []).map((entry) => {
+    const [name, path] = splitPair(entry)
+    if (!path || !existsSync(path)) throw read.invalid('jobs', 'NAME=FILE with a file that exists', entry)
+    return [name, pathToFileURL(path)]
+  })
+  return Object.fromEntries(entries)
+}
+
+function splitPair(entry: string): [name: string, value?: string] {
+  const at = entry.indexOf('=')
+  return at < 0 ? [entry] : [entry.slice(0, at), entry.slice(at + 1)]
+}
+
+function defined<Values extends object>(values: Values): { [Name in keyof Values]?: NonNullable<Values[Name]> } {
+  return Object.fromEntries(Object.entries(values).filter(([, value]) => value !== undefined)) as object
+}
+
+/** Replaces the names of options in a message of the library with those of the flags. */
+export function withFlagNames(message: string): string {
+  const renamed: Readonly<Record<string, string>> = { restoreFrom: 'restore', location: 'data' }
+  return message.replace(
+    /`(\w+)(?:\.nodes|: true)?`|\b(?:electionTimeout|heartbeatInterval)Ms\b/g,
+    (text, option: string = text) => {
+      if (option === 'secret') return 'QUORATE_SECRET'
+      if (option === 'tls') return 'QUORATE_TLS_*'
+      const flag = Object.hasOwn(renamed, option)
+        ? renamed[option]!
+        : option.replace(/[A-Z]/g, (letter) => `-${letter.toLowerCase()}`)
+      return Object.hasOwn(serveOptions, flag) ? `--${flag}` : text
+    },
+  )
+}
