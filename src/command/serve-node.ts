@@ -26,7 +26,7 @@ import { settingsOf, withFlagNames } from './serve-settings.js'
 
 const stopSignals = availableSignals('SIGTERM', 'SIGINT', 'SIGHUP', 'SIGBREAK')
 /** How often a node that is not ready yet checks whether it has a new reason to log. */
-const waitingReportMs = 2000
+const waitingReportMs = 1000
 
 function log(level: keyof Logger, line: string): void {
   const time = new Date(systemRuntime.wallClockMs()).toISOString()

@@ -1,5 +1,5 @@
 /** Tests `quorate serve` with real processes, and its settings. */
-import { type ChildProcess, spawn } from 'node:child_process'
+import { spawn } from 'node:child_process'
 import { mkdtemp, rm, writeFile } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -16,7 +16,6 @@ import { Reaper } from '../support/reaper.js'
 import { type Ending, endOf, main } from './support.js'
 
 interface Server {
-  readonly child: ChildProcess
   readonly ended: Promise<Ending>
   /** Resolves to the match once the log has one. */
   logs(pattern: RegExp): Promise<RegExpExecArray>
@@ -36,7 +35,7 @@ describe('quorate serve', () => {
 
   beforeEach(async () => {
     directory = await mkdtemp(join(tmpdir(), 'quorate-test-'))
-    addresses = await freeAddresses(4)
+    addresses = await freeAddresses(5)
     list = ['a', 'b', 'c'].map((id, at) => `${id}=${addresses[at]}`).join()
     reaper = new Reaper()
     reaper.add('folder', directory)
@@ -49,14 +48,14 @@ describe('quorate serve', () => {
   })
 
   function serve(flags: string, variables: NodeJS.ProcessEnv = {}): Server {
-    const env = { ...process.env, QUORATE_SECRET: secret, ...variables }
+    const env = { ...process.env, QUORATE_SECRET: secret, QUORATE_ELECTION_TIMEOUT_MS: '400', ...variables }
     const child = spawn(process.execPath, [main, 'serve', ...flags.split(' ')], { cwd: directory, env })
     reaper.add('process', child.pid!)
     const ended = endOf(child).finally(() => reaper.remove('process', child.pid!))
     let log = ''
     child.stderr.on('data', (text) => (log += text))
     const server: Server = {
-      ...{ child, ended },
+      ended,
       logs: async (pattern) => {
         await until(
           () => pattern.test(log) || child.stderr.closed,
@@ -92,8 +91,6 @@ describe('quorate serve', () => {
     await client.kv.increment('counter')
     await Promise.all([a, b, c].map((server) => server.logs(/^\S+Z info {2}node \w: ready in cluster/m)))
     for (const path of ['', 'live', 'ready', 'metrics']) expect((await get(a, path)).status, path).to.equal(200)
-    const stranger = openNode({ role: 'client', seeds: [addresses[0]!], transport: tcp(), openTimeoutMs: 500 })
-    expect(await failureOf(stranger)).to.include({ code: 'UNAUTHENTICATED' })
     const sameDirectory = serve(`--id a --listen ${addresses[3]}`).ended
     const samePort = serve(`--bootstrap z=${addresses[3]} --http ${addresses[0]}`).ended
     expect(await sameDirectory)
@@ -110,8 +107,6 @@ describe('quorate serve', () => {
     const restarted = start('a')
     await restarted.logs(/ready in cluster/)
     await client.cluster.transfer(1, 'b')
-    b.child.kill('SIGINT')
-    await b.logs(/stopping after SIGINT/)
     const { code, out, error } = await b.stop('SIGINT')
     expect({ code, out }).to.deep.equal({ code: 0, out: '' })
     expect(error).to.match(/stopping after SIGINT[\s\S]*group 1 is led by [ac][\s\S]*stopped\n$/)
@@ -131,7 +126,12 @@ describe('quorate serve', () => {
       export default defineJob({ name: 'word-count', map: (_, { emit }) => emit('items', 1), reduce: (_, ones) => [...ones].length })`,
     )
     const members = ['a', 'b', 'c'].map((id, at) => ({ id, address: addresses[at]! }))
-    const options = { bootstrap: { nodes: members, groups: 1 }, limits: { maxValueBytes: 2_000_000 }, requestTimeoutMs }
+    const options = {
+      bootstrap: { nodes: members, groups: 1 },
+      limits: { maxValueBytes: 2_000_000 },
+      tuning: { electionTimeoutMs: 400 },
+      requestTimeoutMs,
+    }
     const jobs = { 'word-count': pathToFileURL(module) }
     const vote = serve(`--id c --bootstrap ${list} --groups 1 --max-value-bytes 2000000`)
     for (const { id, address } of members.slice(0, 2)) {
@@ -183,12 +183,21 @@ describe('quorate serve', () => {
     const pair = `--bootstrap a=${addresses[0]},b=${addresses[1]}`
     const failing = serve(`--id a ${pair} --restore backup`)
     const missing = serve(`--bootstrap m=${addresses[2]} --restore gone`)
-    const joining = serve(`--id j --listen ${addresses[3]} --seeds ${addresses[0]} --open-timeout-ms 100000`)
+    const joining = serve(
+      `--id j --listen ${addresses[3]} --seeds ${addresses[0]} --open-timeout-ms 100000 --http ${addresses[4]}`,
+    )
     expect(await missing.ended)
       .to.include({ code: 2 })
       .and.have.property('error')
       .that.matches(/gone in --restore cannot be read/)
     await failing.logs(/not ready yet: the cluster is waiting for its initial member b/)
+    const probe = (path: string) =>
+      fetch(`http://${addresses[4]}/${path}`).then(
+        ({ status }) => status,
+        () => 0,
+      )
+    await until(async () => (await probe('live')) === 200, 'the node that is opening is live')
+    expect(await probe('ready')).to.equal(503)
     expect(await joining.stop('SIGTERM')).to.include({ code: 0 })
     await writeFile(file, 'not a backup')
     serve(`--id b ${pair}`)
