@@ -4,6 +4,8 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { PassThrough } from 'node:stream'
 import { expect } from 'chai'
+import { lagsBehindRestore } from '../../src/engine/service/restore-gate.js'
+import type { ServedReplica } from '../../src/engine/service/served-replica.js'
 import { type MemberOptions, type Node, openLocal, openNode } from '../../src/index.js'
 import { tcp } from '../../src/transport/tcp.js'
 import { TestCluster } from '../support/cluster.js'
@@ -57,6 +59,7 @@ describe('restoreFrom', () => {
       expect((await restarted[1]!.kv.increment('counter')).value).to.equal(savedCount + 4n)
       // A group that is added later has no restore of its own, and serves only once the map records the end.
       await restarted[1]!.cluster.addGroup()
+      await until(() => restarted[1]!.status().groups.length === 4 && restarted[1]!.status().restoring!.length === 0)
       expect(await countKeys(restarted[2]!)).to.equal(count)
       await Promise.all(restarted.map((node) => node.ready()))
     })
@@ -89,7 +92,6 @@ describe('restoreFrom', () => {
       // A follower that misses the whole restore must not answer from its empty state.
       await cluster.stop('n3')
       await client.cluster.restore(copy)
-      await one.cluster.addGroup()
       expect(await countKeys(one)).to.equal(count)
       const late = await start('n3', file)
       expect(await late.kv.get('counter', { consistency: 'stale' })).to.include({ version: 1 })
@@ -161,5 +163,16 @@ describe('restoreFrom', () => {
       expect(await countKeys(store)).to.equal(count)
       await rm(file, { force: true })
     }
+  })
+})
+
+describe('a replica of a restored cluster', () => {
+  it('refuses stale reads until it has applied the restore, even as a new leader', () => {
+    const cluster = { restore: { backupId: '', isDone: true }, shardsOf: (group: number) => (group === 1 ? [0] : []) }
+    const replica = (group: number, isDone: boolean, isCurrent = false) =>
+      ({ group, isLeader: true, isCurrent, machine: { restoration: { isDone } } }) as ServedReplica
+    const replicas = [replica(1, false), replica(1, true), replica(1, false, true), replica(2, false)]
+    expect(replicas.map((each) => lagsBehindRestore(each, cluster))).to.deep.equal([true, false, false, false])
+    expect(lagsBehindRestore(replicas[0]!, { ...cluster, restore: undefined })).to.equal(false)
   })
 })

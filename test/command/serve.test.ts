@@ -1,5 +1,5 @@
 /** Tests `quorate serve` with real processes, and its settings. */
-import { spawn } from 'node:child_process'
+import { execFileSync, spawn } from 'node:child_process'
 import { mkdtemp, rm, writeFile } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -11,11 +11,12 @@ import { settingsOf } from '../../src/command/serve-settings.js'
 import { fromItems, type Node, openNode, toArray } from '../../src/index.js'
 import { tcp } from '../../src/transport/tcp.js'
 import { savedCount, writeBackupFile } from '../backup/support/backup-file.js'
-import { failureOf, until } from '../support/conditions.js'
+import { until } from '../support/conditions.js'
 import { Reaper } from '../support/reaper.js'
 import { type Ending, endOf, main } from './support.js'
 
 interface Server {
+  readonly pid: number
   readonly ended: Promise<Ending>
   /** Resolves to the match once the log has one. */
   logs(pattern: RegExp): Promise<RegExpExecArray>
@@ -55,6 +56,7 @@ describe('quorate serve', () => {
     let log = ''
     child.stderr.on('data', (text) => (log += text))
     const server: Server = {
+      pid: child.pid!,
       ended,
       logs: async (pattern) => {
         await until(
@@ -117,7 +119,7 @@ describe('quorate serve', () => {
     for (const server of [d, c, restarted]) expect(await server.stop('SIGTERM')).to.include({ code: 0 })
   })
 
-  it('is the third vote of two applications, and runs no task of their jobs', async () => {
+  it('is the third vote of two applications, runs no task of their jobs, and exits when its disk fails', async () => {
     const module = join(directory, 'job.mjs')
     // The built-in job of this name would count words.
     await writeFile(
@@ -151,6 +153,13 @@ describe('quorate serve', () => {
     await b.close()
     await a.cluster.transfer(1, 'c')
     await a.kv.put('large', Buffer.alloc(1_500_000))
+
+    execFileSync('prlimit', [`--pid=${vote.pid}`, '--fsize=0'])
+    a.kv.put('lost', 'write').catch(() => {})
+    expect(await vote.ended)
+      .to.include({ code: 1 })
+      .and.have.property('error')
+      .that.matches(/^quorate serve: .*EFBIG/m)
   })
 
   it('restores under writers, and finishes after SIGKILL in the middle', async () => {

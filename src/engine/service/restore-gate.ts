@@ -24,12 +24,15 @@ export function isRestoring(
 }
 
 /**
- * Whether a follower has not applied the cluster's initial restore yet. It may have been down meanwhile, and would
- * answer a stale read from its empty state. Groups that were added later have no initial shards, and no restore.
+ * Whether a replica has not applied the cluster's initial restore yet. It may have been down, or be replaying its log
+ * after a crash, and would answer a stale read from its empty state. Groups that were added later have no initial shards
+ * and no restore. A current leader has applied everything, so a group that was recovered without data still serves.
  */
 export function lagsBehindRestore(
-  { group, machine, isLeader }: ServedReplica,
+  { group, machine, isCurrent }: ServedReplica,
   cluster: { readonly restore?: InitialRestore | undefined; shardsOf(group: number): readonly number[] },
 ): boolean {
-  return cluster.restore !== undefined && !isLeader && !machine.restoration.isDone && cluster.shardsOf(group).length > 0
+  return (
+    cluster.restore !== undefined && !isCurrent && !machine.restoration.isDone && cluster.shardsOf(group).length > 0
+  )
 }
