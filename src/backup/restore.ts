@@ -12,7 +12,7 @@
  *    have all their keys.
  * 6. A restore that is refused, or fails before all groups have accepted it, is cancelled in all groups.
  */
-import { stat } from 'node:fs/promises'
+import { statSync } from 'node:fs'
 import { inBackground } from '../base/background.js'
 import {
   CorruptionError,
@@ -92,23 +92,30 @@ export async function identifyBackup(path: string): Promise<string> {
   return Buffer.from(head.id).toString('hex')
 }
 
-/**
- * Calls `read` with the file of `restoreFrom`, and names the file in the errors that concern it. It must be a regular
- * file, because a restart reads it again.
- */
-export async function withBackupFile<Result>(path: string, read: (path: string) => Promise<Result>): Promise<Result> {
-  const unreadable = (reason: string, cause?: unknown) =>
-    new InvalidArgumentError(`The backup ${path} in \`restoreFrom\` cannot be read: ${reason}`, 'INVALID_ARGUMENT', {
-      cause,
-    })
+/** Throws InvalidArgumentError unless `restoreFrom` names a regular file, which a restart can read again. */
+export function checkBackupFile(path: string): void {
   try {
-    if (!(await stat(path)).isFile()) throw unreadable('it is not a regular file')
+    if (!statSync(path).isFile()) throw new Error('it is not a regular file')
+  } catch (cause) {
+    throw unreadable(path, cause)
+  }
+}
+
+/** Calls `read` with the file of `restoreFrom`, and names the file in the errors that concern it. */
+export async function withBackupFile<Result>(path: string, read: (path: string) => Promise<Result>): Promise<Result> {
+  checkBackupFile(path)
+  try {
     return await read(path)
   } catch (cause) {
-    if (!(cause instanceof QuorateError)) throw unreadable(messageOf(cause), cause)
+    if (!(cause instanceof QuorateError)) throw unreadable(path, cause)
     if (cause.code === 'BAD_BACKUP') throw new CorruptionError(`${path}: ${cause.message}`, cause.code, { cause })
     throw cause
   }
+}
+
+function unreadable(path: string, cause: unknown): InvalidArgumentError {
+  const message = `The backup ${path} in \`restoreFrom\` cannot be read: ${messageOf(cause)}`
+  return new InvalidArgumentError(message, 'INVALID_ARGUMENT', { cause })
 }
 
 function verifyOnce(input: RestoreInput): Promise<VerifiedBackup> {

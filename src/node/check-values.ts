@@ -6,6 +6,7 @@
  * which would disable a limit.
  */
 import { readdirSync } from 'node:fs'
+import { checkBackupFile } from '../backup/restore.js'
 import { InvalidArgumentError } from '../base/errors.js'
 import { describe } from '../base/options/messages.js'
 import { checkEntryOptions, checkListed } from '../cluster/bootstrap/startup.js'
@@ -51,6 +52,7 @@ export function checkLocalValues(options: LocalOptions): void {
   const { requestTimeoutMs, cacheBytes, recordCacheBytes } = options
   checkCommon(options, { requestTimeoutMs, cacheBytes, recordCacheBytes })
   checkTasks(options)
+  if (options.restoreFrom !== undefined && isNew(options)) checkBackupFile(options.restoreFrom)
 }
 
 function checkCommon({ limits, locks = {} }: NodeOptions | LocalOptions, amounts: Record<string, number | undefined>) {
@@ -69,7 +71,7 @@ function checkTasks(options: DataOptions): void {
 }
 
 /** Whether the data directory is certain to have no data. Any doubt is left to the code that opens it. */
-function isNew({ location, openDatabase }: MemberOptions): boolean {
+function isNew({ location, openDatabase }: MemberOptions | LocalOptions): boolean {
   return openDatabase === undefined && location !== '' && /^(?:empty|ENOENT)$/.test(stateOf(location))
 }
 
@@ -90,4 +92,5 @@ function checkFirstStart({ location, id, seeds = [], ...options }: MemberOptions
   const listed = bootstrap?.nodes && map
   checkEntryOptions({ location, id, bootstrap, seeds }, listed)
   if (listed !== undefined) checkListed(id!, listed)
+  if (bootstrap?.restoreFrom !== undefined) checkBackupFile(bootstrap.restoreFrom)
 }
