@@ -24,6 +24,8 @@ const slow = [
   'labs/2-real-',
   'command/jobs',
   'command/command',
+  'command/serve',
+  'command/transfer',
   'mapreduce/engine',
   'engine/storage/directory/upgrade',
   'command/backup',

@@ -497,6 +497,15 @@ export class Administration {
   }
 
   /**
+   * Like `backup`, for a reader that does not keep the backup, so that the metrics do not report one.
+   *
+   * @internal
+   */
+  async backupUnrecorded(writable: Writable, options: BackupOptions): Promise<BackupProgress> {
+    return this.#backups.backup(writable, options)
+  }
+
+  /**
    * Restores a backup of any cluster or local store into this cluster, which must never have been written to. The
    * backup is verified first, and the cluster serves no requests until the restore is complete. If a restore is
    * interrupted, run it again with the same backup.

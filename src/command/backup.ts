@@ -71,13 +71,14 @@ export async function backUp(
   { seeds, local }: CliOptions,
   writable: Writable,
   options: BackupOptions & { readonly signal: AbortSignal },
+  method: 'backup' | 'backupUnrecorded' = 'backup',
 ): Promise<BackupProgress> {
   if (local !== undefined) {
     const store = await openExistingLocal(local)
     return store.backup(writable, options).finally(() => store.close())
   }
   const node = await unlessAborted(openClient(seeds, options), options.signal)
-  return node.cluster.backup(writable, options).finally(() => node.close())
+  return node.cluster[method](writable, options).finally(() => node.close())
 }
 
 /** Recognizes other names of standard output, such as `/dev/fd/1`, where the summary would corrupt the backup. */

@@ -65,7 +65,7 @@ export async function openClient(
 }
 
 /** Reads the TLS files that the environment names. Resolves to undefined if it names none. */
-async function readCertificates(): Promise<TcpCertificates | undefined> {
+export async function readCertificates(): Promise<TcpCertificates | undefined> {
   if (certificateVariables.every((name) => !process.env[name])) return undefined
   const files: Buffer[] = []
   for (const name of certificateVariables) {

@@ -11,12 +11,13 @@ import { locks } from './locks.js'
 import { drain, inspect, recover, removeNode, undrain } from './operator.js'
 import { failed, queues } from './queues.js'
 import { salvage } from './salvage.js'
+import { serve } from './serve.js'
 import { status } from './status.js'
 import { exportKeys } from './transfer/export.js'
 import { importKeys } from './transfer/import.js'
 
 export const commands: Commands = {
-  ...{ status, get, put, delete: remove, scan, watch },
+  ...{ serve, status, get, put, delete: remove, scan, watch },
   ...{ export: exportKeys, import: importKeys },
   ...{ lock, locks, queues, failed, run, map, reduce },
   ...{ backup, restore, verify, check, salvage, drain, undrain, 'remove-node': removeNode, inspect, recover },

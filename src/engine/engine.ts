@@ -24,6 +24,7 @@ import { NodeAddresses } from './node-addresses.js'
 import { Repairs } from './repair/repairs.js'
 import type { Replica } from './replica.js'
 import { ReplicaLoader } from './replica-loader.js'
+import { type InitialRestore, isRestoring } from './service/restore-gate.js'
 import { Snapshots } from './snapshots.js'
 import type { DataDirectory } from './storage/directory/data-directory.js'
 import type { ReplicaRecord } from './storage/directory/identity.js'
@@ -50,6 +51,7 @@ export interface EngineOptions {
   readonly onStatus: (status: GroupStatus) => void
   /** Receives a sentence about each step that was taken against corruption, for the node's log. */
   readonly onRepair?: (text: string) => void
+  readonly initialRestore?: () => InitialRestore | undefined
 }
 
 /**
@@ -281,10 +283,12 @@ export class Engine {
     return this.#corruptions.has(group) && this.host.replica(group)?.stopped !== false
   }
 
-  /** Returns the groups whose running replicas are in the middle of a restore. */
+  /** Returns the groups whose running replicas wait for a restore, or are in the middle of one. */
   restoringGroups(): number[] {
-    const isRestoring = (replica: Replica) => replica.isServing && replica.machine.restoration.isOpen
-    return this.host.replicas.filter(isRestoring).map(({ group }) => group)
+    const restore = this.#options.initialRestore?.()
+    return this.host.replicas
+      .filter((replica) => replica.isServing && isRestoring(replica, restore))
+      .map(({ group }) => group)
   }
 
   /** Stops the groups and flushes the applied state. The data directory stays open. */

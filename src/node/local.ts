@@ -15,10 +15,10 @@
 import { EventEmitter } from 'node:events'
 import type { Writable } from 'node:stream'
 import type { BackupOptions, BackupProgress } from '../backup/backup.js'
-import { backupLocal, restoreLocal } from '../backup/local-backups.js'
+import { backupLocal, restoreLocal, restoreLocalOnce } from '../backup/local-backups.js'
 import type { BackupSummary, RestoreInput } from '../backup/restore.js'
 import { checkOptions, noOptions, optionTable, takeOptions } from '../base/options/options.js'
-import { queueMicrotask } from '../base/runtime.js'
+import { queueMicrotask, systemRuntime } from '../base/runtime.js'
 import type { KV } from '../engine/kv/kv.js'
 import type { Store } from '../engine/kv/store.js'
 import type { Locks, NamedLock } from '../lock/index.js'
@@ -57,6 +57,8 @@ export async function openLocal(rawOptions: LocalOptions): Promise<LocalStore> {
     else store.fail(error)
   })
   try {
+    if (options.restoreFrom !== undefined)
+      await restoreLocalOnce(engine, options.restoreFrom, options.runtime ?? systemRuntime)
     store = new LocalStore(assembleLocal(options, engine))
     if (earlyFailure !== null) store.fail(earlyFailure)
     // A disk failure here is reported through later calls and the `failure` event.

@@ -18,6 +18,7 @@ import { Reconciler } from '../cluster/balance/reconciler.js'
 import { ShardMover } from '../cluster/balance/shard-mover.js'
 import { chooseAddress } from '../cluster/bootstrap/advertised-address.js'
 import { Bootstrapper } from '../cluster/bootstrap/bootstrapper.js'
+import { InitialRestorer } from '../cluster/bootstrap/initial-restore.js'
 import { OwnAddress } from '../cluster/bootstrap/own-address.js'
 import { applyStartupPlan, planStartup, type StartupSettings } from '../cluster/bootstrap/startup.js'
 import { BackgroundChecks } from '../cluster/check/background-checks.js'
@@ -194,6 +195,7 @@ async function openComponents(options: MemberOptions, settings: MemberSettings):
       ...{ nodeId, runtime, messenger, tuning, timers, onFailure, onStatus },
       directory,
       addressOf: (node) => router.addressOf(node),
+      initialRestore: () => router.restore,
       onRepair: (text) => settings.onNotice('info', text),
     })
     closers.unshift(() => engine.close())
@@ -274,6 +276,7 @@ function startMember(resources: Resources, options: MemberOptions, settings: Mem
   const controllers = [
     ...createControllers(resources, settings, keeper, bootstrapper),
     new BackgroundChecks({ ...checks, host, intervalMs: options.checkIntervalMs }),
+    new InitialRestorer({ ...settings, messenger, router, host, keeper }),
   ]
   serveTransfers(messenger, host)
   const membership = new Membership({

@@ -70,6 +70,10 @@ export class Router implements Ownership {
     return this.#map
   }
 
+  get restore(): ClusterMap['restore'] {
+    return this.#map.restore
+  }
+
   /** Adopts a map if it is a later epoch of the same cluster, and returns whether it did. */
   update(map: ClusterMap): boolean {
     if (map.clusterId !== this.#map.clusterId || map.epoch <= this.#map.epoch) return false
@@ -157,6 +161,9 @@ export class Router implements Ownership {
       },
       get shards() {
         return router.shards
+      },
+      get restore() {
+        return router.restore
       },
       groupOf: (shard) => (shard === metaShard ? metaGroup : initialGroupOf(this.#map, shard)),
       shardsOf: (group) => this.#initialShardsOf.get(group) ?? [],

@@ -103,7 +103,14 @@ const common = shape({
   runtime,
 })
 
-const bootstrap = shape({ nodes: records, groups: number, shards: number, replicas: number, name: string })
+const bootstrap = shape({
+  nodes: records,
+  groups: number,
+  shards: number,
+  replicas: number,
+  name: string,
+  restoreFrom: string,
+})
 const directory = shape({ location: required(string), openDatabase: callback, onUpgrade: callback, runtime })
 
 const faults = shape({
@@ -198,6 +205,7 @@ export const options = {
   local: shape({
     ...directory,
     shards: number,
+    restoreFrom: string,
     limits: nested(limits),
     requestTimeoutMs: number,
     recordCacheBytes: number,

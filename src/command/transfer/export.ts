@@ -41,7 +41,9 @@ export const exportKeys: Command = {
     const selection = new Selection(prefix)
     const { isStandard } = await writeOutput(file!, 'export', async (writable, signal) => {
       const backup = new PassThrough()
-      const reading = backUp(cliOptions, backup, { ...timeout, signal }).catch((error) => void backup.destroy(error))
+      const reading = backUp(cliOptions, backup, { ...timeout, signal }, 'backupUnrecorded').catch(
+        (error) => void backup.destroy(error),
+      )
       try {
         await pipeline(textOf(backup, selection, writable), writable, { signal })
       } finally {

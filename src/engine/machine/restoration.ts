@@ -59,6 +59,11 @@ export class Restoration {
     return record !== null && record.phase !== RestorePhase.done
   }
 
+  /** Whether a restore has ended, so that the group has all keys of the backup. */
+  get isDone(): boolean {
+    return this.#record?.phase === RestorePhase.done
+  }
+
   /** Applies a restore step. The result's `version` is a `RestoreOutcome`. */
   apply(entry: RestoreEntry, timeMs: number): CommandResult {
     const { shards } = this.#options

@@ -67,6 +67,7 @@ import { refusedParts, withScopedList } from './access.js'
 import { Contention, type EndClaim } from './contention.js'
 import { findUnreadable, isFit, readOrReport, replyCorrupt } from './corrupt-replica.js'
 import { encodeLocked, ReplyCause } from './reply-cause.js'
+import { type InitialRestore, isRestoring, lagsBehindRestore } from './restore-gate.js'
 import type { ReadReply, ReplicaSource, ServedReplica } from './served-replica.js'
 import { WatchService } from './watch-service.js'
 
@@ -75,6 +76,8 @@ export interface Ownership {
   /** The protocol version that may be written and sent (base/protocol.ts). */
   readonly protocolVersion: number
   readonly shards: number
+  /** Set if the cluster was bootstrapped from a backup. */
+  readonly restore?: InitialRestore | undefined
   /** Returns the group to which a shard was assigned at bootstrap. That group owns it until its log says otherwise. */
   groupOf(shard: number): number
   /** Returns the shards that were assigned to a group at bootstrap. */
@@ -202,7 +205,11 @@ export class KvService {
     if (!replica.stopped && !replica.isLeader && !isStale) return refuse(replica, 'not-leader', reply)
     if (!isFit(replica, isStale)) return replyCorrupt(replica, reply)
     // During a restore the client retries until the group has all its keys.
-    if (replica.machine.restoration.isOpen) return reply(ReplyStatus.overloaded, Uint8Array.of(ReplyCause.restoring))
+    if (
+      isRestoring(replica, this.#options.ownership.restore) ||
+      (isStale && lagsBehindRestore(replica, this.#options.ownership))
+    )
+      return reply(ReplyStatus.overloaded, Uint8Array.of(ReplyCause.restoring))
     const bytes = payload.length + requestOverheadBytes
     if (this.#bytesInFlight + bytes > this.#maxBytesInFlight && this.#bytesInFlight > 0 && group !== metaGroup)
       return reply(ReplyStatus.overloaded, emptyBody)

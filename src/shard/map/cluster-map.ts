@@ -23,6 +23,7 @@ import type { NodeId } from '../../base/node-id.js'
 import { firstProtocolVersion } from '../../base/protocol.js'
 import type { Timers } from '../../base/timers.js'
 import { metaGroup } from '../../engine/kv/codec/command.js'
+import type { InitialRestore } from '../../engine/service/restore-gate.js'
 import type { Address } from '../../transport/transport.js'
 
 export interface ClusterNode {
@@ -138,11 +139,13 @@ export interface ClusterMap {
   readonly moves?: readonly CompletedMove[]
   /** The most recent `addGroup` requests. */
   readonly requests?: readonly GroupRequest[]
+  /** Set if the cluster was bootstrapped from a backup. */
+  readonly restore?: InitialRestore
   /** Fields that a later release has added. */
   readonly unknownFields?: readonly unknown[]
 }
 
-/** Options for creating a cluster. Every initial member must receive the same options. */
+/** Options for creating a cluster. Every initial member must receive the same options, except for `restoreFrom`. */
 export interface BootstrapOptions {
   /**
    * The initial members. If omitted, this node creates the cluster alone, and other nodes join through `seeds`.
@@ -160,6 +163,16 @@ export interface BootstrapOptions {
   readonly replicas?: number
   /** Distinguishes clusters that consist of the same nodes. Default: `quorate`. */
   readonly name?: string
+  /**
+   * The path of a backup file with which the cluster starts. No node serves a request or is ready until all keys are
+   * restored. One initial member with this option is enough; the others learn of the restore from it. A restart
+   * continues an interrupted restore, and does not read the file after a finished one.
+   *
+   * @example
+   * const node = await openNode({ id: 'a', location, transport, bootstrap: { nodes, restoreFrom: './monday' } })
+   * await node.ready()
+   */
+  readonly restoreFrom?: string
 }
 
 /** Returns the protocol version that the cluster has reached. */

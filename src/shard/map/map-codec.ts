@@ -55,7 +55,7 @@ export function encodeClusterMap(map: ClusterMap): Uint8Array {
       lastGroup,
       extraGroups || undefined,
     ],
-    ...[moves, requests],
+    ...[moves, requests, map.restore && [map.restore.backupId, Number(map.restore.isDone)]],
   ]
   return encode(
     withOptionalFields([map.clusterId, map.epoch, map.shards, map.replicas, nodes, groups], optional, unknownFields),
@@ -102,10 +102,11 @@ export function decodeClusterMap(bytes: Uint8Array): ClusterMap {
       number?,
       [number, number, number, number, number][]?,
       [string, number][]?,
+      [string, 0 | 1]?,
       ...unknown[],
     ]
     const [clusterId, epoch, shards, replicas, nodes, groups, protocolVersion, timers, untimed, ...optional] = fields
-    const [initialSize, moved, lastGroup, extraGroups, moves, requests, ...unknownFields] = optional
+    const [initialSize, moved, lastGroup, extraGroups, moves, requests, restore, ...unknownFields] = optional
     if (!/^[0-9a-f]{16}$/.test(clusterId)) throw new InvalidArgumentError('The cluster id is not 16 hexadecimal digits')
     checkInteger('epoch', epoch, 1, Number.MAX_SAFE_INTEGER)
     checkInteger('groups', groups.length, 2, maxGroups + 1)
@@ -142,6 +143,7 @@ export function decodeClusterMap(bytes: Uint8Array): ClusterMap {
       ...timersField(timers),
       ...untimedField(untimed),
       ...shardFields(initialSize, moved, lastGroup, extraGroups, moves, requests),
+      ...(restore ? { restore: { backupId: restore[0], isDone: restore[1] === 1 } } : {}),
       ...unknownFieldsOf(unknownFields),
     }
     const known = new Set(map.nodes.map(({ id }) => id))

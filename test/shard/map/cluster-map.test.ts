@@ -254,6 +254,7 @@ describe('ClusterMap', () => {
       -1,
       [[2, 3, 1, 4, 1_700_000_000_000]],
       [['a request', 1]],
+      ['a backup', 1],
     ]
     const map = decodeClusterMap(encode([...plain, 'of all', ['more']]))
     expect(decode(encodeClusterMap(map))).to.deep.equal([...plain, 'of all', ['more']])
@@ -275,7 +276,7 @@ describe('ClusterMap', () => {
         1,
         // Its nodes ask for no more groups than there are.
         null,
-        ...plain.slice(-2),
+        ...plain.slice(-3),
         'of all',
         ['more'],
       ],
