@@ -28,6 +28,8 @@ export interface ClaimContext {
   readonly outcomes: Outcomes
   /** Aborts when the worker closes. */
   readonly closing: AbortSignal
+  /** Returns a string that no other claim has. */
+  readonly newNonce: () => string
   /** Reports an error to the application. */
   readonly report: (error: unknown) => void
 }
@@ -62,7 +64,7 @@ export async function claimJob(context: ClaimContext, job: Candidate): Promise<C
   }
 
   const record = { ...previous, attempts: previous.attempts + 1 }
-  const nonce = runtime.randomBytes(12)
+  const nonce = Buffer.from(context.newNonce())
   const then = [records.put(job.key, record), { put: claimKey, value: nonce, ttlMs: settings.leaseMs }, ...cleanup]
   const since = new HeldTime(runtime)
   // Closing stops the retries but not a request in flight, or its job would stay claimed and then be a suspect.

@@ -96,11 +96,11 @@ export class JobFinder {
 
   readonly #isExcluded = (key: string): boolean => this.#options.isHeld(key) || this.#postponed.has(key)
 
-  /** Adapts the spread so that about one claim in eight is lost to another worker. */
+  /** Widens the spread while more than about one claim in eight is lost to other workers. */
   onClaim(isWon: boolean): void {
     this.#spread = isWon
       ? Math.max(1, this.#spread * 0.97)
-      : Math.min(this.#spread * 1.25, this.#candidates.length + 1, maxSpread)
+      : Math.min(this.#spread * 1.25, this.#hasBacklog ? maxSpread : this.#candidates.length + 1)
   }
 
   /** Skips a job that could not be claimed. */

@@ -27,7 +27,7 @@ import type { Candidate } from './search.js'
 import type { Job, JobScope } from './types.js'
 import { overdue, waitAtMost } from './waiting.js'
 
-export interface WorkerContext extends Omit<ClaimContext, 'closing' | 'report'> {
+export interface WorkerContext extends Omit<ClaimContext, 'closing' | 'newNonce' | 'report'> {
   readonly run: (job: Job<unknown>, scope: JobScope) => unknown
   readonly onError: (error: unknown) => void
 }
@@ -65,7 +65,10 @@ export class QueueWorker implements AsyncDisposable {
   constructor(context: WorkerContext, concurrency: number, signal?: AbortSignal) {
     const { records, runtime, onError } = context
     const closing = this.#closing.signal
-    this.#context = { ...context, closing, report: (error) => notify(() => onError(error)) }
+    const workerId = Buffer.from(runtime.randomBytes(12)).toString('base64url')
+    let claims = 0
+    const newNonce = () => `${workerId} ${++claims}`
+    this.#context = { ...context, closing, newNonce, report: (error) => notify(() => onError(error)) }
     this.#concurrency = concurrency
     this.#isolation = isolationOf(runtime)
     this.#finder = new JobFinder({
