@@ -22,6 +22,7 @@ import { Capacity } from './capacity.js'
 import { describeJob } from './errors.js'
 import { awaitResult, countJobs, getJob, listJobs, locate } from './inspection.js'
 import { Outcomes, type Settings } from './outcomes.js'
+import { Placement } from './placement.js'
 import {
   checkJobId,
   type JobRecord,
@@ -87,6 +88,7 @@ export class Queue<Data = unknown, Result = unknown> {
   readonly #keepResultMs: number | undefined
   readonly #records: QueueRecords
   readonly #capacity: Capacity
+  readonly #placement: Placement
 
   /** Throws `InvalidArgumentError` if `name` is empty or contains a slash or a brace, or if an option is invalid. */
   constructor(kv: Store, name: string, options: QueueOptions = {}) {
@@ -106,6 +108,7 @@ export class Queue<Data = unknown, Result = unknown> {
     this.#keepResultMs = keepResultMs
     this.#records = new QueueRecords(kv, name)
     this.#capacity = new Capacity(this.#records, runtime, Math.ceil(this.#settings.maxJobs))
+    this.#placement = new Placement(this.#records, runtime)
     rememberOptions(this, { ...this.#settings, keepResultMs })
   }
 
@@ -132,7 +135,7 @@ export class Queue<Data = unknown, Result = unknown> {
       return transaction.view(this.#records.json).include(this.#addWithin(transaction, data, options))
     const { id, operations, duplicateKeys } = await this.#prepareJob(data, options)
     const isNew = duplicateKeys.map((key) => ({ key, absent: true }))
-    await this.#kv.txn({ if: isNew, then: operations }, { signal, timeoutMs })
+    await this.#placement.observe(storedIdOf(id), this.#kv.txn({ if: isNew, then: operations }, { signal, timeoutMs }))
     return id
   }
 
@@ -177,7 +180,8 @@ export class Queue<Data = unknown, Result = unknown> {
     const records = this.#records
     const tracking = this.#trackingOf(options)
     const dueMs = this.#runtime.wallClockMs() + delayMs
-    const id = options.id ?? newJobId(this.#runtime, near, tracking === undefined ? dueMs : undefined)
+    const newId = () => newJobId(this.#runtime, near, tracking === undefined ? dueMs : undefined)
+    const id = options.id ?? (near === undefined ? this.#placement.choose(newId) : newId())
     const storedId = storedIdOf(id)
     const operations = records.enqueue(storedId, dueMs, { data, attempts: 0, tracking })
     const bytes = operations[0]!.value.length

@@ -48,6 +48,13 @@ describe('a queue in a cluster', () => {
         await fresh.add('after', { near: '{up}', timeoutMs: 5000 })
         expect(await fresh.cancel(await fresh.add('never', { near: '{up}', delayMs: 60_000 }))).to.equal(true)
         await until(() => done.includes('after'))
+        // Once a write has stalled, jobs that may be anywhere avoid that group.
+        const later = { delayMs: 60_000, timeoutMs: 1100 }
+        await until(async () =>
+          (await Promise.allSettled(Array.from({ length: 50 }, () => fresh.add('any', later)))).every(
+            ({ status }) => status === 'fulfilled',
+          ),
+        )
         const closed = worker.close({ timeoutMs: 0 })
         await using _second = fresh.work(({ data }) => `${data} done`)
         expect(await fresh.result(await fresh.add('new', { id: '{up} new' }))).to.equal('new done')

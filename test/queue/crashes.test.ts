@@ -1,6 +1,7 @@
 /** Tests which attempts count against a job when workers die, stall or close, and what an idle queue costs. */
 import { expect } from 'chai'
-import { type Job, type JobScope, Queue, type QueueOptions } from '../../src/queue/index.js'
+import { listPartitions } from '../../src/engine/kv/partitions.js'
+import { type Job, type JobScope, Queue, type QueueOptions, type ScanOptions } from '../../src/queue/index.js'
 import { failureOf } from '../support/conditions.js'
 import { all, type Simulation, simulate } from './support/simulation.js'
 
@@ -156,6 +157,36 @@ describe('a worker', () => {
         await worker.close({ timeoutMs: 0 })
       }
       expect(await queue.counts()).to.include({ waiting: 2, running: 0, failed: 0 })
+    }))
+
+  it('gives the slot of an overdue claim to another job, and stays within its concurrency afterwards', () =>
+    simulate(async ({ runtime, kv, until }) => {
+      const queue = new Queue<string>(kv, 'work', { runtime })
+      await queue.add('slow', { near: '{slow}' })
+      await queue.add('other', { near: '{other}' })
+      // Each tag is a partition, and the first request for a claim takes three seconds.
+      const partitionOf = (tag: string) => ({
+        id: tag.length,
+        async *scan(options: ScanOptions) {
+          for await (const entry of kv.scan(options)) if (Buffer.from(entry.key).includes(tag)) yield entry
+        },
+      })
+      Object.assign(kv, { [listPartitions]: () => ['{slow}', '{other}'].map(partitionOf) })
+      const txn = kv.txn.bind(kv)
+      kv.txn = (request) => {
+        kv.txn = txn
+        return runtime.sleep(3000).then(() => txn(request))
+      }
+      const starts: [string, number][] = []
+      await using _worker = queue.work(({ data }) => {
+        starts.push([data, Math.floor(runtime.nowMs() / 1000)])
+        return runtime.sleep(4000)
+      })
+      await until(() => starts.length === 2)
+      expect(starts).to.deep.equal([
+        ['other', 1],
+        ['slow', 5],
+      ])
     }))
 
   it('writes nothing while it has no job', () =>

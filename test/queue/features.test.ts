@@ -76,6 +76,16 @@ describe('priorities', () => {
       const plain = (length: number) => Array.from({ length }, () => 'plain')
       expect(runs).to.deep.equal(['-1', '0', ...plain(8), 'urgent', ...plain(112), '2', '10'])
     }))
+
+  it('hold when a worker uses up its candidates faster than it can search', () =>
+    simulate(async ({ runtime, kv, until }) => {
+      const queue = new Queue<number>(kv, 'work', { runtime })
+      await Promise.all([1, ...Array(1300).fill(0)].map((priority) => queue.add(priority, { priority })))
+      const runs: number[] = []
+      await using _worker = queue.work(({ data }) => runs.push(data), { concurrency: 200 })
+      await until(() => runs.length === 1301)
+      expect(runs.indexOf(1)).to.be.above(1100)
+    }))
 })
 
 describe('cancelling', () => {
