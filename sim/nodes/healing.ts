@@ -7,6 +7,7 @@
  * - C4: A replica check repairs all damage, and the last one finds equal digests.
  * - K1: The history is linearizable.
  * - K3, K4: The outcomes that clients received agree with the applied log (`requests.ts`).
+ * - Q8: The queue becomes empty, and its workers close.
  * - X6: Every transaction call ends, a new one commits, and no prepared part or commit record remains.
  *
  * Finally all nodes lose power at once, and all committed data must survive.
@@ -26,12 +27,14 @@ import type { ClusterMap } from '../../src/shard/map/cluster-map.js'
 import type { History, Operation } from '../../src/testing/history.js'
 import { checkHistory } from '../../src/testing/history-checker.js'
 import type { NodeInvariants } from './checks/checker.js'
+import { queuePrefix } from './checks/job-ledger.js'
 import { checkKeyHistory } from './checks/known-order.js'
 import type { UnfinishedState } from './checks/reference-steps.js'
 import type { RequestLedger } from './checks/requests.js'
 import type { StateDamage } from './checks/state-damage.js'
 import type { NodeBackups } from './clients/backups.js'
 import type { NodeLockers } from './clients/lockers.js'
+import type { NodeQueues } from './clients/queues.js'
 import type { NodeTransactions } from './clients/transactions.js'
 import { type NodeWatchers, unboundedHistoryBytes } from './clients/watchers.js'
 import type { NodeWorkload } from './clients/workload.js'
@@ -56,6 +59,7 @@ export interface HealingEnvironment {
   readonly watchers: NodeWatchers
   readonly backups: NodeBackups
   readonly lockers: NodeLockers
+  readonly queues: NodeQueues | undefined
   readonly history: History
   /** Returns the latest committed cluster map. */
   map(): ClusterMap
@@ -103,6 +107,7 @@ export class NodeHealing {
         'R18',
         `${workload.pending} operations and ${backups.pending} backups are still pending long after their deadlines`,
       )
+    await this.#drainQueue()
     if ((this.#environment.plan.transactions?.length ?? 0) > 0) await this.#finishTransactions()
     if ((this.#environment.plan.backups?.length ?? 0) > 0) await this.#backUp()
     await this.#settleMoves()
@@ -236,6 +241,18 @@ export class NodeHealing {
       (target) => lockers.acquireEach(target, timeoutMs),
       'L5',
     )
+  }
+
+  async #drainQueue(): Promise<void> {
+    const { queues, plan } = this.#environment
+    if (queues === undefined) return
+    const nodes = this.#servingNodes()
+    queues.drainOn(nodes[plan.seed % nodes.length]!)
+    if (!(await this.#eventually(() => queues.calls === 0 && queues.remaining.length === 0)))
+      this.#fail('Q8', `${queues.calls} calls and these jobs remain long after the last fault: ${queues.remaining}`)
+    queues.close()
+    if (!(await this.#eventually(() => queues.workers === 0)))
+      this.#fail('Q8', `${queues.workers} queue workers do not close`)
   }
 
   async #finishTransactions(): Promise<void> {
@@ -504,10 +521,11 @@ export class NodeHealing {
   }
 
   #checkHistory(): void {
-    const { checker, requests, history, backups, lockers, transactions } = this.#environment
+    const { checker, requests, history, backups, lockers, queues, transactions } = this.#environment
     requests.check()
     transactions.ledger.checkLists()
     lockers.check()
+    queues?.ledger.check()
     backups.check(requests.requested, requests.observed)
     const { writes } = checker
     const expiredKeys = new Set<string>()
@@ -520,8 +538,11 @@ export class NodeHealing {
       if (problem !== null) this.#fail('K1', `Key "${key}": ${problem}`)
     }
     // Cross-check with the search-based checker. It does not see the log, so keys that expired are excluded. If the
-    // search finishes within its budget, both checkers must agree. The history lacks the plain calls on lists.
-    const searched = records.filter(({ key }) => !expiredKeys.has(key) && !key.startsWith(listPrefix))
+    // search finishes within its budget, both checkers must agree. The history lacks the plain calls on lists, and the
+    // writes of the queue, whose keys the workload's scans see.
+    const searched = records.filter(
+      ({ key }) => !expiredKeys.has(key) && !key.startsWith(listPrefix) && !key.startsWith(queuePrefix),
+    )
     const result = checkHistory(searched, { maxConfigurations: 3000 })
     if (result.ok) checker.reach('history-searched')
     else if (result.reason !== 'out-of-budget') this.#fail('K1', `Key "${result.key}": ${result.message}`)

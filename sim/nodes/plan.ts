@@ -12,6 +12,7 @@ import { SeededRandom } from '../../src/testing/seeded-random.js'
 import type { DiskModel } from './disk/disk.js'
 import { counters, countersFrom, keysOfTag, keysPerTag, tags } from './keys.js'
 import type { NetworkModel } from './network.js'
+import { type QueuePlan, randomQueue } from './queue-plan.js'
 import { type PlannedTransaction, randomTransactions } from './transaction-plan.js'
 
 export const nodeFaultKinds = [
@@ -187,7 +188,7 @@ export interface PlannedTuning {
   readonly historyBytes: number
 }
 
-export interface NodePlan {
+export interface NodePlan extends QueuePlan {
   readonly seed: number
   readonly nodes: number
   readonly groups: number
@@ -340,6 +341,7 @@ export function generateNodePlan(seed: number): NodePlan {
     watches: generateWatches(shape),
     backups: generateBackups(shape),
     locks: generateLocks(shape),
+    ...randomQueue(shape),
     moves: generateMoves(shape, shards),
     groupChanges: generateGroupChanges(shape),
     editsList: new SeededRandom(seed, 'node list').chance(0.3),

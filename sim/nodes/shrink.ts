@@ -55,6 +55,7 @@ export async function shrinkPlan({ plan, invariant, inject, maxRuns = 300 }: Shr
   await minimise('transactions')
   await minimise('faults')
   await minimise('locks')
+  await minimise('jobs')
   await minimise('moves')
   await minimise('groupChanges')
   await minimise('comparisons')
@@ -78,7 +79,7 @@ export async function shrinkPlan({ plan, invariant, inject, maxRuns = 300 }: Shr
 
   /** Removes progressively smaller parts of a list (ddmin). */
   async function minimise(
-    list: 'faults' | 'operations' | 'transactions' | 'locks' | 'moves' | 'groupChanges' | 'comparisons',
+    list: 'faults' | 'operations' | 'transactions' | 'locks' | 'jobs' | 'moves' | 'groupChanges' | 'comparisons',
   ): Promise<void> {
     let parts = 2
     while (runs < maxRuns) {

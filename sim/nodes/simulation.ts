@@ -28,6 +28,7 @@ import { NodeComparisons } from './clients/comparisons.js'
 import { ProcessLeases } from './clients/leases.js'
 import { lockPrefix, NodeLockers } from './clients/lockers.js'
 import { NodeMoves } from './clients/moves.js'
+import { NodeQueues } from './clients/queues.js'
 import { NodeTransactions } from './clients/transactions.js'
 import { NodeWatchers } from './clients/watchers.js'
 import { NodeWorkload } from './clients/workload.js'
@@ -239,12 +240,11 @@ class NodeSimulation {
     )
     this.workload = workload
     const watchers = new NodeWatchers(clients)
-    const transactions = new NodeTransactions(
-      { ...clients, inflict: faults.inflict.bind(faults), trace: this.trace },
-      this.seams,
-    )
+    const faultyClients = { ...clients, inflict: faults.inflict.bind(faults), trace: this.trace }
+    const transactions = new NodeTransactions(faultyClients, this.seams)
     const backups = new NodeBackups({ ...clients, onBackup: transactions.onBackup.bind(transactions) }, this.seams)
     const lockers = new NodeLockers(clients, this.seams)
+    const queues = plan.queue && new NodeQueues(faultyClients, plan.queue)
     const moves = new NodeMoves(clients)
     const comparisons = new NodeComparisons(clients)
     const restartEnded = (): void => {
@@ -259,6 +259,7 @@ class NodeSimulation {
     clients.leases.stop()
     backups.stop()
     lockers.stop()
+    queues?.stop()
     moves.stop()
     comparisons.stop()
     faults.stop()
@@ -276,6 +277,7 @@ class NodeSimulation {
       watchers,
       backups,
       lockers,
+      queues,
       history: this.history,
       map: this.map,
       replicas: this.replicas,

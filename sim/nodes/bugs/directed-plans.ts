@@ -16,6 +16,7 @@ import {
   type PlannedOperation,
   type PlannedTuning,
 } from '../plan.js'
+import { generateQueue, type QueueMix } from '../queue-plan.js'
 import { generateTransactions, type TransactionMix } from '../transaction-plan.js'
 
 /** How a plan differs from three quiet nodes with one group. Times are in election timeouts. */
@@ -37,6 +38,7 @@ interface Direction {
   readonly lifetimes?: readonly PlannedOperation['lifetime']['kind'][]
   readonly valueBytes?: number
   readonly transactions?: Partial<TransactionMix>
+  readonly queue?: QueueMix
   readonly watches?: number
   readonly backups?: number
   readonly comparisons?: number
@@ -61,6 +63,10 @@ const acrossGroups = { groups: 2, shards: 8, operations: 0, duration: 10 }
 const noTransactions: TransactionMix = {
   ...{ count: 0, kinds: ['transfer'], keys: 4, lifetimes: ['for-ever'] },
   ...{ pauses: [0, 0, 0.05], scanShare: 0, faultShare: 0, impatientShare: 0 },
+}
+const busyQueue: QueueMix = {
+  ...{ jobs: 24, workers: 5, maxAttempts: 2, maxJobs: 1000, lease: 3, durations: [20], endings: ['return', 'throw'] },
+  ...{ idShare: 0.3, cancelShare: 0.2, closeShare: 0.3 },
 }
 
 const directions = {
@@ -320,6 +326,25 @@ const directions = {
     transactions: { count: 40, kinds: ['mixed'], lifetimes: ['limited'], scanShare: 0.3, faultShare: 0.2 },
     disk: { syncMeanUs: 3000 },
   },
+  /** Workers are cut off or paused for longer than their claims last, while their handlers continue. */
+  lostClaims: {
+    queue: busyQueue,
+    operations: 0,
+    faults: ['isolate', 'pause'],
+    faultInterval: 8,
+    faultDuration: 10,
+    atLeader: 0,
+    duration: 35,
+  },
+  /** Jobs kill their processes while other jobs run there. */
+  crashingJobs: {
+    queue: {
+      ...busyQueue,
+      ...{ jobs: 40, maxAttempts: 1, durations: [4], endings: ['return', 'return', 'throw', 'poison'], idShare: 0.6 },
+    },
+    operations: 0,
+    duration: 40,
+  },
 } as const satisfies Record<string, Direction>
 
 export type DirectedPlanName = keyof typeof directions
@@ -365,6 +390,7 @@ export function directedPlan(name: DirectedPlanName, seed: number): NodePlan {
     }
   })
   const clients = [0, 1, 2, 3]
+  const shape = { seed, clients, keys, faultyUs, electionTimeoutUs }
   const mix = { ...noTransactions, ...direction.transactions }
   const faultCount = faults.length === 0 ? 0 : Math.floor((duration - 1) / faultInterval)
   return {
@@ -400,7 +426,8 @@ export function directedPlan(name: DirectedPlanName, seed: number): NodePlan {
       }
     }),
     operations: operations.sort((one, other) => one.atUs - other.atUs),
-    transactions: generateTransactions({ seed, clients, keys, faultyUs, electionTimeoutUs }, mix),
+    transactions: generateTransactions(shape, mix),
+    ...(direction.queue && generateQueue(shape, direction.queue)),
     watches: requests(direction.watches, () => ({
       atUs: 0,
       of: 'all' as const,

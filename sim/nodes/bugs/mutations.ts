@@ -38,6 +38,7 @@ import { lockMutations } from './lock-mutations.js'
 import { logMutations } from './log-mutations.js'
 import { migrationMutations } from './migration-mutations.js'
 import { moveMutations } from './move-mutations.js'
+import { queueMutations } from './queue-mutations.js'
 import { transactionMutations } from './transaction-mutations.js'
 
 export interface NodeMutation {
@@ -501,4 +502,5 @@ export const nodeMutations: readonly NodeMutation[] = [
   ...migrationMutations,
   ...damageMutations,
   ...transactionMutations,
+  ...queueMutations,
 ]

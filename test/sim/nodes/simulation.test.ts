@@ -9,9 +9,10 @@ import { generateNodePlan } from '../../../sim/nodes/plan.js'
 import { runNodeSimulation } from '../../../sim/nodes/simulation.js'
 import { sized } from '../../support/thorough.js'
 
-/** Runs a seed that once exposed a bug, with the plan that it had before plans had transactions. */
+/** Runs a seed that once exposed a bug, with the plan that it had before plans had transactions and queues. */
 async function violationOfOldSeed(seed: number) {
-  const plan = { ...generateNodePlan(seed), transactions: [], startsCalm: false }
+  const { queue: _queue, ...generated } = generateNodePlan(seed)
+  const plan = { ...generated, transactions: [], startsCalm: false }
   return (await runNodeSimulation({ seed, plan })).violation
 }
 
@@ -61,6 +62,12 @@ describe('the simulator of whole nodes', function () {
       'prepared-part-moved',
       'audit-ok',
       'lists-ok',
+      'job-completed',
+      'job-retried',
+      'job-interrupted',
+      'job-dead-lettered',
+      'job-result',
+      'job-write',
     ])
       expect(reached[state] ?? 0, state).to.be.greaterThan(0)
   })

@@ -1,0 +1,68 @@
+/** Injected bugs in the queue. Each violates one of Q1 to Q9. */
+import { LeaseLostError } from '../../../src/base/errors.js'
+import { Claim } from '../../../src/queue/claim.js'
+import { Isolation } from '../../../src/queue/isolation.js'
+import { KvClient } from '../../../src/shard/client/kv-client.js'
+import { jobOutputPrefix, queuePrefix } from '../checks/job-ledger.js'
+import type { NodeMutation } from './mutations.js'
+
+export const queueMutations: readonly NodeMutation[] = [
+  {
+    name: 'lost-claim-keeps-signal',
+    plan: 'lostClaims',
+    description: 'The signal of an attempt does not abort when its claim expires (Q2)',
+    inject: (seams) => {
+      seams.replaceGetter(Claim, 'signal', (_, signal) => {
+        const controller = new AbortController()
+        signal.addEventListener('abort', () => signal.reason instanceof LeaseLostError || controller.abort())
+        return controller.signal
+      })
+    },
+  },
+  {
+    name: 'job-guard-ignored',
+    plan: 'lostClaims',
+    description: "A handler's write is not fenced by the guard of its attempt (Q3)",
+    inject: (seams) => {
+      seams.replace(KvClient, 'put', (put) => {
+        return function (key, value, options) {
+          return put.call(this, key, value, String(key).startsWith(jobOutputPrefix) ? {} : options)
+        }
+      })
+    },
+  },
+  {
+    name: 'job-outcome-not-fenced',
+    plan: 'lostClaims',
+    description: 'An attempt records its outcome although the job was cancelled or claimed again (Q4)',
+    inject: (seams) => {
+      seams.replace(KvClient, 'batch', (batch) => {
+        return function (operations, options) {
+          return batch.call(this, operations, String(options?.fence?.key).startsWith(queuePrefix) ? {} : options)
+        }
+      })
+    },
+  },
+  {
+    name: 'dead-lettered-id-added-again',
+    plan: 'crashingJobs',
+    description: 'A job is added although a dead-lettered job has its id (Q5)',
+    inject: (seams) => {
+      seams.replace(KvClient, 'txn', (txn) => {
+        return function (request, options) {
+          const conditions = request.if?.filter(({ key }) => !String(key).startsWith(`${queuePrefix}failed/`))
+          return txn.call(this, { ...request, if: conditions ?? [] }, options)
+        }
+      })
+    },
+  },
+  {
+    name: 'suspect-shares-its-process',
+    plan: 'crashingJobs',
+    description: 'Other jobs start beside an interrupted job, so that their crashes count against it (Q7)',
+    inject: (seams) => {
+      seams.replace(Isolation, 'admits', () => () => true)
+      seams.replace(Isolation, 'drain', () => async () => true)
+    },
+  },
+]

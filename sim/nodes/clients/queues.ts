@@ -1,0 +1,289 @@
+/**
+ * The producers and workers of one queue. Producers add jobs, cancel them and wait for their results. Workers are closed
+ * and started again, and some of their handlers keep making fenced writes after their signal has aborted. The job
+ * ledger (`job-ledger.ts`) compares all of this with the log.
+ *
+ * - Q2: Two attempts of a job never both run with a signal that has not aborted, despite pauses and partitions.
+ * - Q8: Long after the last fault, the queue is empty, every call has ended, and every worker closes.
+ * - Q9: Calls fail, and workers report errors, only for the documented reasons.
+ */
+import {
+  ClosedError,
+  ConditionFailedError,
+  LeaseLostError,
+  OutcomeUnknownError,
+  OverloadedError,
+  QuorateError,
+  UnavailableError,
+} from '../../../src/base/errors.js'
+import { pause } from '../../../src/base/pacer.js'
+import type { Runtime } from '../../../src/base/runtime.js'
+import type { Store } from '../../../src/engine/kv/store.js'
+import { UnrecoverableError } from '../../../src/queue/errors.js'
+import { Queue } from '../../../src/queue/queue.js'
+import { storedIdOf } from '../../../src/queue/records.js'
+import type { Job, JobScope } from '../../../src/queue/types.js'
+import { attemptName, type HandlerRun, JobLedger, jobOutputPrefix, queueName } from '../checks/job-ledger.js'
+import { leaseDrift, type PlannedFault } from '../plan.js'
+import { keepMs, type PlannedJob, type PlannedQueue, type PlannedWorker } from '../queue-plan.js'
+import { describeError, type SimulatedNode } from '../simulated-node.js'
+import type { SimulatedProcess } from '../world.js'
+import type { LockersEnvironment } from './lockers.js'
+
+export interface QueuesEnvironment extends LockersEnvironment {
+  inflict(fault: PlannedFault, victim: SimulatedNode): void
+  trace(node: string, event: string, detail?: string): void
+}
+
+/** The application in one incarnation of a node. */
+interface Application {
+  readonly home: SimulatedNode
+  readonly process: SimulatedProcess
+  readonly kv: Store
+  readonly queue: Queue<number, string>
+  /** The handlers that are running, with their signals. */
+  readonly running: Map<HandlerRun, AbortSignal>
+  /** For each worker that has not finished closing, the function that closes it. */
+  readonly workers: Set<() => void>
+  /** The number of producers whose calls have not ended. */
+  producers: number
+}
+
+/** The interval at which a planned worker checks whether it must be started again. */
+const pollIntervalUs = 100_000
+
+export class NodeQueues {
+  readonly ledger: JobLedger
+  readonly #environment: QueuesEnvironment
+  readonly #plan: PlannedQueue
+  readonly #applications = new Map<SimulatedProcess, Application>()
+  /** The highest attempt of each job whose handler was called. */
+  readonly #latestAttempts = new Map<number, number>()
+  #isStopped = false
+  #isClosed = false
+
+  constructor(environment: QueuesEnvironment, plan: PlannedQueue) {
+    this.#environment = environment
+    this.#plan = plan
+    const { world, checker, home } = environment
+    this.ledger = new JobLedger(checker, plan.options.maxAttempts)
+    for (const worker of plan.workers) this.#keepWorking(home(worker.client), worker)
+    for (const [number, job] of (environment.plan.jobs ?? []).entries())
+      world.schedule(job.atUs, () =>
+        this.#runOn(home(job.client), (application) => {
+          application.producers++
+          return this.#produce(application, job, number).finally(() => application.producers--)
+        }),
+      )
+  }
+
+  /** Stops adding jobs, and makes the handlers end without pausing. */
+  stop(): void {
+    this.#isStopped = true
+  }
+
+  /** Starts one more worker, because the planned ones may all be on nodes that have been removed. */
+  drainOn(home: SimulatedNode): void {
+    this.#keepWorking(home, { concurrency: 8, closeAfterMs: null, closeTimeoutMs: null })
+  }
+
+  /** The keys of the jobs that are waiting, delayed or running. */
+  get remaining(): string[] {
+    return this.ledger.keys().filter((key) => /\/(ready|jobs)\//.test(key))
+  }
+
+  /** Closes all workers permanently. */
+  close(): void {
+    this.#isClosed = true
+    for (const { process, workers } of this.#live) for (const close of workers) process.complete(0, close)
+  }
+
+  /** The number of producers in live processes whose calls have not ended. */
+  get calls(): number {
+    return this.#live.reduce((sum, { producers }) => sum + producers, 0)
+  }
+
+  /** The number of workers in live processes that have not finished closing. */
+  get workers(): number {
+    return this.#live.reduce((sum, { workers }) => sum + workers.size, 0)
+  }
+
+  get #live(): Application[] {
+    return [...this.#applications.values()].filter(({ process }) => process.alive)
+  }
+
+  /** Runs a task in the current incarnation of a node, if the node is open. */
+  #runOn(home: SimulatedNode, task: (application: Application) => Promise<void>): void {
+    const { process, node } = home
+    if (process === null || node === null) return
+    process.complete(0, () => {
+      const application = this.#applications.get(process) ?? {
+        ...{ home, process, kv: node.kv, running: new Map(), workers: new Set<() => void>(), producers: 0 },
+        queue: new Queue<number, string>(node.kv, queueName, { ...this.#plan.options, runtime: this.#runtimeOf(home) }),
+      }
+      this.#applications.set(process, application)
+      task(application).catch(this.#onError)
+    })
+  }
+
+  /**
+   * Returns the runtime of a node's process, with a wall clock that is roughly right. The processes' own wall clocks are
+   * minutes or years apart, so most jobs would never become due for most workers.
+   */
+  #runtimeOf(home: SimulatedNode): Runtime {
+    const { world } = this.#environment
+    const process = home.process!
+    const skewMs = world.stream(`queue clock ${home.name} ${home.incarnation}`).between(-1, 1) * this.#plan.clockSkewMs
+    const offsetMs = 1_700_000_000_000 + world.nowUs / 1000 + skewMs - process.nowMs()
+    return {
+      nowMs: () => process.nowMs(),
+      wallClockMs: () => process.nowMs() + offsetMs,
+      random: () => process.random(),
+      randomBytes: (length) => process.randomBytes(length),
+      defer: (task) => process.defer(task),
+      schedule: (delayMs, task) => process.schedule(delayMs, task),
+    }
+  }
+
+  readonly #onError = (error: unknown): void => {
+    const expected = [OutcomeUnknownError, UnavailableError, OverloadedError, ClosedError]
+    if (expected.some((kind) => error instanceof kind)) return
+    this.#environment.violation('Q9', `A queue operation failed with an unexpected error: ${describeError(error)}`)
+  }
+
+  async #produce({ queue, process }: Application, job: PlannedJob, number: number): Promise<void> {
+    if (this.#isStopped) return
+    const { checker, trace } = this.#environment
+    const { options, cancelAfterMs } = job
+    const id = await queue.add(number, options).catch((error: unknown) => {
+      if (!(error instanceof OutcomeUnknownError)) this.ledger.adds.set(number, null)
+      checker.reach(error instanceof OutcomeUnknownError ? 'job-in-doubt' : 'job-rejected')
+      throw error
+    })
+    trace(process.name, 'job-added', `${number} as ${id}`)
+    this.ledger.adds.set(number, storedIdOf(id))
+    const calls = this.ledger.callsOf(storedIdOf(id))
+    const cancel = async (delayMs: number) => {
+      await pause(process, delayMs)
+      calls.cancelsRequested++
+      if (await queue.cancel(id, { timeoutMs: options.timeoutMs })) calls.cancelsAcknowledged++
+    }
+    const awaitResult = async () => {
+      try {
+        // The wait ends before a result can expire, which would look like a cancellation.
+        calls.results.push(await queue.result(id, { timeoutMs: keepMs / 2 }))
+        checker.reach('job-result')
+      } catch (error) {
+        if (!(error instanceof QuorateError && error.code.startsWith('QUEUE_JOB_'))) throw error
+        // A duplicate's original may have ended long ago. Any other job is missing only if it was cancelled.
+        if (error.code !== 'QUEUE_JOB_NOT_FOUND' && error.code !== 'QUEUE_JOB_CANCELLED') calls.results.push(error.code)
+        else if (options.id === undefined || error.code === 'QUEUE_JOB_CANCELLED')
+          calls.results.push('QUEUE_JOB_CANCELLED')
+      }
+    }
+    await Promise.all([
+      cancelAfterMs !== null && cancel(cancelAfterMs).catch(this.#onError),
+      options.keepResultMs !== undefined && awaitResult().catch(this.#onError),
+    ])
+  }
+
+  /** Starts a worker whenever the node is up and its current incarnation does not have this one. */
+  #keepWorking(home: SimulatedNode, planned: Omit<PlannedWorker, 'client'>): void {
+    let current: SimulatedProcess | null = null
+    const poll = () => {
+      if (this.#isClosed) return
+      if (home.state === 'up' && home.process !== current) {
+        current = home.process
+        this.#runOn(home, async (application) => {
+          await this.#work(application, planned)
+          if (current === application.process) current = null
+        })
+      }
+      this.#environment.world.schedule(pollIntervalUs, poll)
+    }
+    poll()
+  }
+
+  async #work(application: Application, planned: Omit<PlannedWorker, 'client'>): Promise<void> {
+    if (this.#isClosed) return
+    const { checker, violation } = this.#environment
+    const { queue, process, workers } = application
+    const { concurrency, closeAfterMs, closeTimeoutMs } = planned
+    const onError = (error: unknown) =>
+      error instanceof LeaseLostError
+        ? checker.reach('job-claim-lost')
+        : violation('Q9', `A worker reported an unexpected error: ${describeError(error)}`)
+    const worker = queue.work((job, scope) => this.#handle(application, job, scope), { concurrency, onError })
+    let close = () => {}
+    await new Promise<void>((resolve) => {
+      close = resolve
+      workers.add(close)
+      if (closeAfterMs !== null) process.schedule(closeAfterMs, () => this.#isStopped || close())
+    })
+    await worker.close(closeTimeoutMs === null ? {} : { timeoutMs: closeTimeoutMs })
+    workers.delete(close)
+  }
+
+  async #handle(application: Application, job: Job<number>, scope: JobScope): Promise<string> {
+    const { plan, trace, inflict, violation } = this.#environment
+    const { process, home, running } = application
+    const planned = plan.jobs![job.data]!
+    const name = attemptName(job.data, job.attempt)
+    const run: HandlerRun = {}
+    // A process that was killed in the middle of its code still runs its microtasks.
+    if (!process.alive) return name
+    trace(process.name, 'job-started', name)
+    if (this.ledger.runs.has(name)) violation('Q4', `Attempt ${name} runs twice`)
+    this.ledger.runs.set(name, run)
+    for (const [other, signal] of running) if (!signal.aborted) other.wasShared = run.wasShared = true
+    running.set(run, scope.signal)
+    // Claims assume bounded clock drift.
+    if (plan.clockDrift <= leaseDrift) this.#pollSignal(process, job, run, scope.signal)
+    const { jobTimeoutMs } = planned.options
+    // This timer fires just before that of the worker.
+    if (jobTimeoutMs !== undefined) process.schedule(jobTimeoutMs - 1, () => (run.hasTimedOut = !run.ending))
+
+    const isStopped = await this.#perform(application, planned, job, scope)
+    const ending = planned.endings[job.attempt - 1] ?? planned.endings.at(-1)!
+    if (ending === 'poison' && !isStopped && process.alive)
+      inflict({ kind: 'kill', atUs: 0, node: 0, group: 0, amount: 0, durationUs: pollIntervalUs }, home)
+    running.delete(run)
+    run.ending = isStopped ? 'stopped' : ending === 'poison' ? 'return' : ending
+    trace(process.name, 'job-ended', `${name} ${run.ending}`)
+    if (run.ending === 'return') return name
+    // The queue stores the stack of a thrown object, and a real stack contains the path of the checkout.
+    throw run.ending === 'unrecoverable' ? Object.assign(new UnrecoverableError(name), { stack: name }) : name
+  }
+
+  /** Does the work of a handler. Resolves to true if it stopped because its signal had aborted. */
+  async #perform({ kv, process }: Application, planned: PlannedJob, job: Job<number>, scope: JobScope) {
+    const { checker } = this.#environment
+    const { durationMs, writes, heedsSignal } = planned
+    const options = { fence: scope.guard, timeoutMs: this.#plan.options.leaseMs }
+    const endMs = process.nowMs() + durationMs
+    for (;;) {
+      if (heedsSignal && scope.signal.aborted) return true
+      if (writes)
+        await kv.put(jobOutputPrefix + storedIdOf(job.id), attemptName(job.data, job.attempt), options).then(
+          () => checker.reach('job-write'),
+          (error) =>
+            error instanceof ConditionFailedError ? checker.reach('job-write-refused') : this.#onError(error),
+        )
+      if (this.#isStopped || process.nowMs() >= endMs) return false
+      await pause(process, durationMs / 4)
+    }
+  }
+
+  /** Checks Q2 from within the handler's process, because reading a signal can abort it. */
+  #pollSignal(process: SimulatedProcess, { data, attempt }: Job<number>, run: HandlerRun, signal: AbortSignal): void {
+    const poll = () => {
+      if (run.ending !== undefined || signal.aborted) return
+      const latest = Math.max(attempt, this.#latestAttempts.get(data) ?? 0)
+      this.#latestAttempts.set(data, latest)
+      if (latest > attempt)
+        this.#environment.violation('Q2', `Job ${data} has started attempt ${latest}, but ${attempt} is not aborted`)
+      process.schedule(this.#plan.options.leaseMs / 20, poll)
+    }
+    poll()
+  }
+}

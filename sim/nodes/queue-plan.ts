@@ -1,0 +1,135 @@
+/**
+ * The queue of a plan: its options, its workers and its jobs, as plain JSON.
+ *
+ * Invariant: it is generated from random streams of its own, so it does not change the other parts of a plan.
+ */
+import { SeededRandom } from '../../src/testing/seeded-random.js'
+import type { TransactionShape } from './transaction-plan.js'
+
+/** A worker that is started again whenever it was closed, or its node has restarted. */
+export interface PlannedWorker {
+  readonly client: number
+  readonly concurrency: number
+  /** The delay after which the worker is closed, or null if it runs as long as its process. */
+  readonly closeAfterMs: number | null
+  /** Null waits for the running jobs. */
+  readonly closeTimeoutMs: number | null
+}
+
+/** How the handler ends. `poison` kills its process while faults are active, and succeeds afterwards. */
+export type Ending = 'return' | 'throw' | 'unrecoverable' | 'poison'
+
+export interface PlannedJob {
+  readonly atUs: number
+  readonly client: number
+  /** The options of `add`. Several jobs of a plan have the same id. */
+  readonly options: {
+    readonly id?: string
+    readonly priority?: number
+    readonly jobTimeoutMs?: number
+    readonly keepResultMs?: number
+    readonly delayMs: number
+    readonly timeoutMs: number
+  }
+  /** The ending of each attempt. The last one also applies to all further attempts. */
+  readonly endings: readonly Ending[]
+  readonly durationMs: number
+  /** Whether the handler makes fenced writes while it runs. */
+  readonly writes: boolean
+  /** Whether the handler throws when its signal has aborted. Otherwise it continues. */
+  readonly heedsSignal: boolean
+  /** The delay from `add` to `cancel`, or null if the job is not cancelled. */
+  readonly cancelAfterMs: number | null
+}
+
+export interface PlannedQueue {
+  readonly options: {
+    readonly maxAttempts: number
+    readonly maxJobs: number
+    readonly leaseMs: number
+    readonly retryAfterMs: number
+    readonly keepFailedMs: number
+  }
+  /** The largest error of a process's wall clock. */
+  readonly clockSkewMs: number
+  readonly workers: readonly PlannedWorker[]
+}
+
+export interface QueuePlan {
+  readonly queue?: PlannedQueue
+  readonly jobs?: readonly PlannedJob[]
+}
+
+/** The composition of a plan's queue. Times are in election timeouts. */
+export interface QueueMix {
+  readonly jobs: number
+  readonly workers: number
+  readonly maxAttempts: number
+  readonly maxJobs: number
+  readonly lease: number
+  /** Each job picks its longest duration and its endings from these. */
+  readonly durations: readonly number[]
+  readonly endings: readonly Ending[]
+  /** The shares of jobs that have an id and that are cancelled, and of workers that are closed. */
+  readonly idShare: number
+  readonly cancelShare: number
+  readonly closeShare: number
+}
+
+/** Results and dead-lettered jobs are kept only this long, because a run waits for every TTL to expire. */
+export const keepMs = 10_000
+
+/** Generates a queue for two fifths of the runs. */
+export function randomQueue(shape: TransactionShape): QueuePlan {
+  const random = new SeededRandom(shape.seed, 'node queue mix')
+  if (!random.chance(0.4)) return {}
+  const endings = ['return', 'return', 'return', 'return', 'throw', 'throw', 'throw', 'unrecoverable'] as const
+  return generateQueue(shape, {
+    jobs: random.pick([10, 30, 60]),
+    workers: random.integer(1, 4),
+    maxAttempts: random.pick([1, 2, 3]),
+    maxJobs: random.pick([5, 100_000, 100_000]),
+    lease: random.pick([3, 6, 12]),
+    durations: random.pick([[0], [0, 1, 4], [0, 4, 20]]),
+    endings: random.chance(0.25) ? [...endings, 'poison'] : endings,
+    idShare: random.pick([0, 0.3, 0.8]),
+    cancelShare: random.pick([0, 0.1, 0.4]),
+    closeShare: random.pick([0, 0.5]),
+  })
+}
+
+export function generateQueue(shape: TransactionShape, mix: QueueMix): QueuePlan {
+  const random = new SeededRandom(shape.seed, 'node queue')
+  const electionTimeoutMs = shape.electionTimeoutUs / 1000
+  const upTo = (timeouts: number) => random.between(0, timeouts * electionTimeoutMs)
+  const anyClient = () => random.integer(0, shape.clients.length - 1)
+  const workers = Array.from({ length: mix.workers }, () => ({
+    client: anyClient(),
+    concurrency: random.pick([1, 3, 8]),
+    closeAfterMs: random.chance(mix.closeShare) ? electionTimeoutMs + upTo(15) : null,
+    closeTimeoutMs: random.pick([null, 0, electionTimeoutMs]),
+  }))
+  const jobs = Array.from({ length: mix.jobs }, () => ({
+    atUs: random.integer(0, shape.faultyUs),
+    client: anyClient(),
+    options: {
+      ...(random.chance(mix.idShare)
+        ? { id: `job-${random.integer(0, Math.floor(mix.jobs / 2))}`, keepResultMs: keepMs }
+        : random.chance(0.2) && { keepResultMs: keepMs }),
+      ...(random.chance(0.2) && { priority: random.integer(-2, 2) }),
+      ...(random.chance(0.15) && { jobTimeoutMs: 2 + upTo(4) }),
+      delayMs: random.chance(0.2) ? upTo(10) : 0,
+      timeoutMs: electionTimeoutMs * random.pick([0.5, 20, 20]),
+    },
+    endings: Array.from({ length: random.integer(1, 3) }, () => random.pick(mix.endings)),
+    durationMs: upTo(random.pick(mix.durations)),
+    writes: random.chance(0.6),
+    heedsSignal: random.chance(0.4),
+    cancelAfterMs: random.chance(mix.cancelShare) ? upTo(random.pick([0.1, 5])) : null,
+  }))
+  const options = {
+    ...{ maxAttempts: mix.maxAttempts, maxJobs: mix.maxJobs, keepFailedMs: keepMs },
+    ...{ leaseMs: mix.lease * electionTimeoutMs, retryAfterMs: electionTimeoutMs / 2 },
+  }
+  return { queue: { options, clockSkewMs: random.pick([0, 10, 1000]), workers }, jobs }
+}
