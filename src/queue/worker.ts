@@ -14,7 +14,7 @@ import { checkOptions, noOptions, optionTable } from '../base/options/options.js
 import { scopeMark } from '../base/options/refusals.js'
 import { pause } from '../base/pacer.js'
 import { isTransient } from '../base/retry.js'
-import { keepProcessAlive } from '../base/runtime.js'
+import { keepProcessAlive, systemRuntime } from '../base/runtime.js'
 import { linkSignals, sharedController, whenAborted } from '../base/signals.js'
 import type { WaitOptions } from '../engine/kv/kv.js'
 import { type Claim, type ClaimContext, claimJob, retryDelayMs } from './claim.js'
@@ -99,7 +99,8 @@ export class QueueWorker implements AsyncDisposable {
     if (!(timeoutMs >= 0))
       throw new InvalidArgumentError(`Expected \`timeoutMs\` to be a number of at least 0, got ${timeoutMs}`)
     const { runtime, closing } = this.#context
-    const cancelKeepAlive = keepProcessAlive()
+    // A simulated process may be killed before it cancels the real timer.
+    const cancelKeepAlive = runtime === systemRuntime ? keepProcessAlive() : () => {}
     this.#stop()
     const finished = Promise.all([...this.#tasks.values()].map(({ done }) => done))
     const waiting = linkSignals([signal])
