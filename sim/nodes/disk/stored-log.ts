@@ -74,12 +74,14 @@ export function damageLog(disk: SimulatedDisk, location: string, group: number):
 
 /**
  * Rewrites the log as directory version 3 stores it, so that the node migrates it on its next start. Returns false if
- * the log is new, damaged or being migrated.
+ * the log is new, damaged, being migrated or not durable.
  */
 export function downgradeLog(disk: SimulatedDisk, location: string): boolean {
   const scanned = scanLog(disk, location)
   if (scanned === undefined || scanned.end === null || scanned.losses.size > 0) return false
   const { stored } = disk.logFiles
+  // The power does not fail for a node that is already down, so its last write may be only in the cache.
+  if ([...stored.values()].some(({ cached }) => cached !== null)) return false
   const records = [...scanned.marks].map(([group, reason]) => encodeLegacyMark(group, reason))
   for (const [group, log] of scanned.logs) {
     const { hardState, base } = log.state()
