@@ -334,6 +334,8 @@ export class Messenger implements MessengerFace {
         if (trust === Trust.client) this.#notAllowed(peer, channel)
         else if (trust === Trust.unjoined) {
           counters.notOpen++
+          // A node may join while its bootstrap request to a slower member is in flight. The late reply is no problem.
+          if (channel === SystemChannel.reply || channel === SystemChannel.errorReply) continue
           this.#refusals.report('not-open', peer, () => `channel ${channel} requires the cluster id`)
           if (!this.#policy.hasJoined && channel >= 16) this.#refusals.send(peer, RefusalReason.noClusterYet, noRequest)
         }

@@ -92,6 +92,18 @@ describe('Messenger: clusters', () => {
     expect(client.messenger.counters.refusedByPeer).to.equal(1)
   })
 
+  it('a node that joins while its request is in flight drops the reply without reporting a refusal', async () => {
+    const world = new World(1)
+    const fast = await world.node('fast', { clusterId: unknownClusterId })
+    const slow = await world.node('slow', { clusterId: unknownClusterId, openMethods: ['agree'] })
+    slow.messenger.handle('agree', () => {
+      fast.messenger.setClusterId(clusterId)
+      return nothing
+    })
+    await world.failure(fast.messenger.request('slow', 'agree', nothing, { timeoutMs: 500 }))
+    expect([fast.messenger.counters.notOpen, fast.refusals]).to.deep.equal([1, []])
+  })
+
   it('a node that knows no cluster can ask open methods, large replies included, and nothing else', async () => {
     const world = new World(1, { maxFrameBytes: 10_000 })
     const member = await world.node('member', { openMethods: ['describe'] })
