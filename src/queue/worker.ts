@@ -272,7 +272,9 @@ export class QueueWorker implements AsyncDisposable {
           claim.abort(error)
           fail(error.message)
         })
-      const handler = async () => run({ id: publicIdOf(job.id), data: record.data, attempt: record.attempts }, scope)
+      // The record is written again after a failure, so the handler must not be able to change its data.
+      const handler = async () =>
+        run({ id: publicIdOf(job.id), data: structuredClone(record.data), attempt: record.attempts }, scope)
       handler().then(
         (result) => resolve(outcomes.completed(job, record, result)),
         // After the loss of the claim, the rejection is probably the response to the signal.

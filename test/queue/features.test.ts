@@ -160,6 +160,18 @@ describe('a failed attempt', () => {
       expect(await queue.get(id)).to.include({ state: 'waiting', attempts: 0, priority: 3 })
     }))
 
+  it('keeps the data of the job, whatever the handler has done to it', () =>
+    simulate(async ({ runtime, kv, until }) => {
+      const queue = new Queue<Record<string, unknown>>(kv, 'work', { runtime, maxAttempts: 1 })
+      const id = await queue.add({ to: 'ada' })
+      await using _worker = queue.work(({ data }) => {
+        data['self'] = data
+        throw new Error('refused')
+      })
+      await until(async () => (await queue.counts()).failed === 1)
+      expect(await queue.get(id)).to.deep.include({ data: { to: 'ada' }, error: 'refused' })
+    }))
+
   it('records any thrown value so that the cause is visible', () =>
     simulate(async ({ runtime, kv, until }) => {
       const revoked = Proxy.revocable({}, {})
