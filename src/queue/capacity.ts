@@ -6,7 +6,6 @@
  * 1. A caller waits only if its job may have to be rejected, and then for at most `maxWaitMs`.
  * 2. A partition that does not respond keeps its last count, and delays nobody after that first wait.
  */
-import { inBackground } from '../base/background.js'
 import { OverloadedError } from '../base/errors.js'
 import type { Runtime } from '../base/runtime.js'
 import { type Partition, partitionsOf } from '../engine/kv/partitions.js'
@@ -66,16 +65,17 @@ export class Capacity {
     const added = this.#addedSinceCount
     this.#countedAtMs = this.#runtime.nowMs()
     // Until its count arrives, a partition is assumed to hold its share of the added jobs.
-    const known = this.#maxJobs - this.#free
-    const isSame = partitions.length === this.#counts.size && partitions.every(({ id }) => this.#counts.has(id))
-    if (isSame) for (const [id, count] of this.#counts) this.#counts.set(id, count + added / partitions.length)
+    const estimate = this.#maxJobs - this.#free
+    const hasSamePartitions =
+      partitions.length === this.#counts.size && partitions.every(({ id }) => this.#counts.has(id))
+    if (hasSamePartitions)
+      for (const [id, count] of this.#counts) this.#counts.set(id, count + added / partitions.length)
     else if (this.#counts.size > 0 || added > 0) {
       this.#counts.clear()
-      for (const { id } of partitions) this.#counts.set(id, known / partitions.length)
+      for (const { id } of partitions) this.#counts.set(id, estimate / partitions.length)
     }
     this.#addedSinceCount = 0
     const counts = Promise.all(partitions.filter(({ id }) => !this.#counting.has(id)).map((each) => this.#count(each)))
-    inBackground(counts)
     await waitAtMost(this.#runtime, maxWaitMs, counts)
     this.#recount = null
   }

@@ -5,14 +5,15 @@
  * closed, because it would send every job to every worker, and frequent searches refill the list instead.
  *
  * Invariants:
- * 1. Each partition is searched by itself. One that does not respond delays the others once, by `maxRoundMs`.
+ * 1. Each partition is searched by itself. One that does not respond delays the others by `maxRoundMs`, and then not
+ *    again until its request has timed out.
  * 2. A candidate is only a hint. The claim decides who gets the job, so a stale or missing candidate costs only time.
  * 3. The finder never writes.
  */
 import { inBackground } from '../base/background.js'
 import type { Cancel, Runtime } from '../base/runtime.js'
 import type { Watch, WatchPut } from '../engine/kv/kv.js'
-import { type Partition, partitionsOf } from '../engine/kv/partitions.js'
+import { type Partition, partitionOf, partitionsOf } from '../engine/kv/partitions.js'
 import { compareJobs, type JobKey, type QueueRecords } from './records.js'
 import { type Candidate, candidateOf, type SearchResult, searchPartition } from './search.js'
 import { waitAtMost } from './waiting.js'
@@ -246,7 +247,7 @@ export class JobFinder {
     const { records, runtime, concurrency, onChange } = this.#options
     const delayMs = job.dueMs - runtime.wallClockMs()
     if (delayMs > 0) return this.#searchAt(runtime.nowMs() + delayMs)
-    const [{ id: partition }] = partitionsOf(records.kv, job.key) as [Partition]
+    const partition = partitionOf(records.kv, job.key).id
     this.#searching.get(partition)?.add(job.key)
     const index = this.#candidates.findLastIndex((candidate) => compareJobs(candidate, job) <= 0) + 1
     this.#candidates.splice(index, 0, candidateOf(job, partition, revision, false))

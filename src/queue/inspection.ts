@@ -10,7 +10,7 @@ import { checkArgument, checkOptions, noOptions, optionTable } from '../base/opt
 import { retry } from '../base/retry.js'
 import { type Runtime, systemRuntime } from '../base/runtime.js'
 import type { WaitOptions } from '../engine/kv/kv.js'
-import { type Partition, partitionsOf } from '../engine/kv/partitions.js'
+import { partitionOf } from '../engine/kv/partitions.js'
 import type { Store } from '../engine/kv/store.js'
 import { describeJob, jobError } from './errors.js'
 import {
@@ -67,7 +67,7 @@ async function readJob(records: QueueRecords, key: string, options: WaitOptions)
 
 /** A retry moves a job to a later key, so the scan cannot miss it. */
 async function findPlainKey(records: QueueRecords, id: string, options: WaitOptions): Promise<string | undefined> {
-  const [partition] = partitionsOf(records.kv, records.claimPrefix + id) as [Partition]
+  const partition = partitionOf(records.kv, id)
   for await (const entry of partition.scan({ ...options, prefix: records.plainPrefix, keysOnly: true })) {
     const job = records.parse(Buffer.from(entry.key).toString())!
     if (job.id === id) return job.key
@@ -127,7 +127,7 @@ export async function* listJobs(
       for await (const { key, value } of scan(prefix)) {
         const job = records.parse(key)!
         const found = stateOf(job, claimed.has(job.id), runtime.wallClockMs())
-        if (found === (state ?? found)) yield infoOf(job.id, found, value as JobRecord, job.dueMs)
+        if (state === undefined || found === state) yield infoOf(job.id, found, value as JobRecord, job.dueMs)
       }
   }
   if (state === undefined || state === 'failed')
@@ -169,7 +169,7 @@ export async function countJobs(records: QueueRecords, runtime: Runtime, options
 
 /**
  * Resolves to the name and the counts of every queue that has waiting, delayed, running or failed jobs, in the order of
- * their names. `timeoutMs` applies to each request.
+ * their keys. `timeoutMs` applies to each request.
  *
  * @example
  * for (const { name, waiting } of await listQueues(node.kv)) console.log(name, waiting)

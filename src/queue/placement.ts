@@ -5,7 +5,7 @@
  */
 import { inBackground } from '../base/background.js'
 import type { Runtime } from '../base/runtime.js'
-import { type Partition, partitionsOf } from '../engine/kv/partitions.js'
+import { type Partition, partitionOf } from '../engine/kv/partitions.js'
 import type { QueueRecords } from './records.js'
 
 const maxStallMs = 1000
@@ -27,7 +27,7 @@ export class Placement {
     for (let draw = 1; ; draw++) {
       const id = newId()
       if (this.#stalled.size === 0 || draw === maxDraws) return id
-      const partition = this.#partitionOf(id)
+      const partition = partitionOf(this.#records.kv, id)
       const isProbing = this.#stalled.get(partition.id)
       if (isProbing === undefined) return id
       if (!isProbing) inBackground(this.#probe(partition))
@@ -37,14 +37,10 @@ export class Placement {
   /** Waits for the write of a job, and avoids its partition from the moment that the write is overdue. */
   observe<Result>(storedId: string, write: Promise<Result>): Promise<Result> {
     const cancel = this.#runtime.schedule(maxStallMs, () => {
-      const { id } = this.#partitionOf(storedId)
+      const { id } = partitionOf(this.#records.kv, storedId)
       if (!this.#stalled.has(id)) this.#stalled.set(id, false)
     })
     return write.finally(cancel)
-  }
-
-  #partitionOf(storedId: string): Partition {
-    return partitionsOf(this.#records.kv, storedId)[0]!
   }
 
   async #probe(partition: Partition): Promise<void> {

@@ -1,5 +1,6 @@
 /**
- * The keys and values in which a queue is stored. All keys start with `queues/NAME/`, and values are JSON.
+ * The keys and values in which a queue is stored. All keys start with `queues/NAME/`. Values are JSON,
+ * except those of claims.
  *
  *     ready/DUE/ID           a plain job; DUE is when it becomes due (15 digits, milliseconds since the Unix epoch)
  *     jobs/PRIORITY/DUE/ID   a tracked job: one with an id of the caller's, a priority, a timeout or a kept result

@@ -66,7 +66,10 @@ async function searchRange(request: SearchRequest, prefix: string, result: Searc
       const candidate = candidateOf(job, partition.id, revision, version > 1)
       if (version > 1) {
         if (started.push(candidate) >= maxStarted) return
-      } else if (result.candidates.push(candidate) && ++collected === limit) return void result.cutoffs.push(job)
+        continue
+      }
+      result.candidates.push(candidate)
+      if (++collected === limit) return void result.cutoffs.push(job)
     }
   }
 }

@@ -105,10 +105,10 @@ export class QueueWorker implements AsyncDisposable {
     const finished = Promise.all([...this.#tasks.values()].map(({ done }) => done))
     const waiting = linkSignals([signal])
     const deadline = pause(runtime, timeoutMs, waiting.signal).catch(() => {})
-    const isInterrupted = (await Promise.race([finished, deadline])) === undefined
+    const isCutShort = (await Promise.race([finished, deadline])) === undefined
     // This cancels the timer and releases the link.
     waiting.abort()
-    if (isInterrupted) {
+    if (isCutShort) {
       for (const task of this.#tasks.values()) {
         task.claim?.abort(closing.reason)
         task.abandon?.()

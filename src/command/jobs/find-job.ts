@@ -6,6 +6,7 @@ import { InvalidArgumentError, messageOf } from '../../base/errors.js'
 import { builtInJobs } from '../../mapreduce/api/built-in-jobs.js'
 import { type AnyJob, isJob, isJobName } from '../../mapreduce/api/job.js'
 import { loadDefault } from '../../mapreduce/task/load-module.js'
+import { hasJsonExtension } from './job-input.js'
 
 interface BuiltInJobUsage {
   /** The name of a parameter that the job takes as an argument before the files. */
@@ -52,7 +53,7 @@ export async function findJob(
     throw new InvalidArgumentError(`The job ${name} needs a ${parameter} as its first argument`)
   if (name === 'grep') checkPattern(first!)
   const inputs = parameter === undefined ? rest : others
-  const isJson = readsStore || /\.(?:json|jsonl|ndjson)(?:\.gz|\.zst)?$/i.test(inputs[0] ?? '')
+  const isJson = readsStore || hasJsonExtension(inputs[0] ?? '')
   const url = builtInJobs[isJson && jsonVariant !== undefined ? jsonVariant : name]!
   return { job: await loadJob(name, url), url, params: parameter && { [parameter]: first }, inputs }
 }

@@ -10,6 +10,10 @@ export const inputOptions = {
   columns: 'comma-separated column names, for CSV without a header',
 }
 
+export function hasJsonExtension(path: string): boolean {
+  return /\.(?:json|jsonl|ndjson)(?:\.gz|\.zst)?$/i.test(path)
+}
+
 /** The input of `run --prefix`: the keys of the store with that prefix. */
 export async function storeInputOf(
   prefix: string,

@@ -17,7 +17,7 @@ import { defaultLimits, type Limits, limitsOf } from '../../engine/kv/limits.js'
 import { checkStoreOptions, openClient, storeOptions } from '../client.js'
 import type { Command } from '../command.js'
 import { interruptible } from '../interruption.js'
-import { inputOf, inputOptions } from '../jobs/job-input.js'
+import { hasJsonExtension, inputOf, inputOptions } from '../jobs/job-input.js'
 import { type CliOptions, integerOption, timeoutOf } from '../options.js'
 import { countOf, showProgress, warn } from '../terminal.js'
 import type { ImportInput, ImportInputOptions } from './import-input.js'
@@ -97,7 +97,7 @@ function limitsFor(cliOptions: CliOptions): Limits {
 function csvOf(file: string, cliOptions: CliOptions): ImportInputOptions['csv'] {
   const { key: column, prefix = '' } = cliOptions
   if (column !== undefined) {
-    if (!/\.(?:json|jsonl|ndjson)(?:\.gz|\.zst)?$/i.test(file)) return { column, prefix }
+    if (!hasJsonExtension(file)) return { column, prefix }
     throw new InvalidArgumentError('--key applies only to CSV: each line of JSON Lines has its own "key" and "value"')
   }
   const misplaced = csvOptions.find((name) => cliOptions[name] !== undefined)

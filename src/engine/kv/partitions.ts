@@ -21,11 +21,16 @@ export interface Partitioned {
   [listPartitions](key?: string): Partition[] | undefined
 }
 
-/** Returns the partitions of a store, or only the one that holds `key`. A store without groups is one partition. */
-export function partitionsOf(kv: KV & Partial<Partitioned>, key?: string): Partition[] {
-  return (
-    kv[listPartitions]?.(key) ?? [
-      { id: -1, scan: (options) => kv.scan(options), count: (options) => kv.count(options) },
-    ]
-  )
+/** Returns the partitions of a store. A store without groups is one partition. */
+export function partitionsOf(kv: KV & Partial<Partitioned>): Partition[] {
+  return kv[listPartitions]?.() ?? [wholeStore(kv)]
+}
+
+/** Returns the partition that holds a key. */
+export function partitionOf(kv: KV & Partial<Partitioned>, key: string): Partition {
+  return kv[listPartitions]?.(key)?.[0] ?? wholeStore(kv)
+}
+
+function wholeStore(kv: KV): Partition {
+  return { id: -1, scan: (options) => kv.scan(options), count: (options) => kv.count(options) }
 }
