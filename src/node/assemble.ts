@@ -90,6 +90,9 @@ function placementOf(router: Router, client: KvClient): Placement {
     get shards() {
       return router.shards
     },
+    get protocolVersion() {
+      return router.protocolVersion
+    },
     isScattered: () => router.dataGroups.some(isMissingOnSomeNode),
     holdersOf: (shard) => router.membersOf(router.groupOf(shard)),
     scan: (shard, options) => client.scanShard(shard, options),

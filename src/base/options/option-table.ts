@@ -278,7 +278,10 @@ export const options = {
     signal,
     timeoutMs: number,
   }),
-  fromFiles: shape({ encoding: string, separator: string, headerLine: number, columns: strings }),
+  fromFiles: shape({
+    ...{ encoding: string, inputFormat: string, separator: string, headerLine: number, columns: strings },
+    ...{ quote: string, escape: string, comment: string, extraCells: string },
+  }),
   fromJob: shape({ job: anything, input: required(record), params: anything, reducers: number }),
   fromKv: shape({ prefix: required(bytes) }),
   toFolder: shape({ overwrite: boolean, format: string }),
@@ -346,11 +349,12 @@ export const parts = {
   tcpClient: shape({ secret: stringOrStrings, name: string, readOnly: boolean, prefix: bytes }),
   definition: shape({
     ...{ name: string, input: string, keys: string, sorted: boolean, unordered: boolean },
+    ...{ exactNumbers: boolean, fields: callback },
     ...{ map: callback, combine: callback, sortValues: callback, reduce: callback },
     ...{ partition: callback, format: callback },
   }),
   join: shape({
-    ...{ name: string, input: string, keep: string, sorted: boolean, unordered: boolean },
+    ...{ name: string, input: string, keep: string, sorted: boolean, unordered: boolean, exactNumbers: boolean },
     ...{ left: callback, right: callback, join: callback, format: callback },
   }),
 } satisfies Readonly<Record<string, Shape>>

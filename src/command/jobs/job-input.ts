@@ -1,18 +1,21 @@
 /** The input options of the commands that run a job, and their conversion to a `JobInput`. */
 import { InvalidArgumentError } from '../../base/errors.js'
-import type { JobInput } from '../../mapreduce/api/input.js'
+import type { FromFilesOptions, JobInput } from '../../mapreduce/api/input.js'
 import { type CliOptions, integerOption } from '../options.js'
 
 export const inputOptions = {
   encoding: 'the encoding of files that do not declare one, such as windows-1252',
+  'input-format': 'the format of the files: csv, json, jsonl or parquet (default: detected)',
   separator: 'the CSV separator (default: detected); \\t is a tab',
   'header-line': 'the line number of the CSV header (default: detected)',
   columns: 'comma-separated column names, for CSV without a header',
+  quote: `the character that encloses CSV cells: ", ' or none (default: detected)`,
+  escape: 'how CSV escapes a quote: " (doubled), \\ (Spark) or mysql (default: detected)',
+  comment: 'the character that starts a comment line in CSV, or none (default: detected)',
+  'extra-cells': 'what to do with CSV cells beyond the header: fail, keep or ignore (default: detected)',
 }
 
-export function hasJsonExtension(path: string): boolean {
-  return /\.(?:json|jsonl|ndjson)(?:\.gz|\.zst)?$/i.test(path)
-}
+export { hasJsonExtension } from '../../mapreduce/formats/detect-format.js'
 
 /** The input of `run --prefix`: the keys of the store with that prefix. */
 export async function storeInputOf(
@@ -36,7 +39,12 @@ export async function inputOf(paths: readonly string[], cliOptions: CliOptions):
     separator: cliOptions['separator']?.replace('\\t', '\t'),
     headerLine: integerOption(cliOptions, 'header-line', 1),
     columns: cliOptions['columns']?.split(',').map((name) => name.trim()),
-  }
+    inputFormat: cliOptions['input-format'],
+    quote: cliOptions['quote']?.replace(/^none$/, ''),
+    escape: cliOptions['escape']?.replace(/^\\\\$/, '\\'),
+    comment: cliOptions['comment']?.replace(/^none$/, ''),
+    extraCells: cliOptions['extra-cells'],
+  } as FromFilesOptions
   if (paths.length === 0)
     throw new InvalidArgumentError(
       'No input was given: name files, directories, glob patterns, or - for standard input',

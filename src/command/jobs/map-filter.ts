@@ -10,7 +10,8 @@ import { InvalidArgumentError } from '../../base/errors.js'
 import type { RecordKind } from '../../mapreduce/api/data-formats.js'
 import type { JobInput } from '../../mapreduce/api/input.js'
 import { type AnyJob, type InputRecord, type JobKey, recordsOf } from '../../mapreduce/api/job.js'
-import { entryHeader, RecordReader } from '../../mapreduce/formats/entries.js'
+import { entryHeader, RecordReader, readOptionsOf } from '../../mapreduce/formats/entries.js'
+import type { ReadOptions } from '../../mapreduce/formats/entry.js'
 import { isPlain } from '../../mapreduce/formats/text-files.js'
 import { resolvePosition } from '../../mapreduce/plan/input-position.js'
 import type { HeldSplit } from '../../mapreduce/plan/splits.js'
@@ -44,12 +45,16 @@ export const map: Command = {
     const filter = new Filter(params)
     // These are the environment variables that Hadoop sets.
     const { mapreduce_map_input_file: path = 'standard input', mapreduce_map_input_start: start } = process.env
-    if (inputs.length === 0 && job.input !== 'csv' && !Object.keys(inputOptions).some((option) => cliOptions[option])) {
-      const kind = job.input === 'files' ? 'whole' : (job.input ?? 'lines')
+    if (
+      inputs.length === 0 &&
+      recordsOf(job.input, 'files') !== 'csv' &&
+      !Object.keys(inputOptions).some((option) => cliOptions[option])
+    ) {
+      const kind = recordsOf(job.input ?? 'lines', 'items')
       return filter.run(() => mapAll(job, filter, kind, standardInputChunks(path, kind)))
     }
     const isFromMiddle = inputs.length === 0 && Number(start) > 0
-    if (isFromMiddle && job.input === 'csv' && cliOptions['columns'] === undefined)
+    if (isFromMiddle && recordsOf(job.input, 'files') === 'csv' && cliOptions['columns'] === undefined)
       throw new InvalidArgumentError(`This part of ${path} has no header: name its columns with --columns`)
     const { 'header-line': _line, ...withoutHeader } = cliOptions
     const input = (await inputOf(
@@ -105,13 +110,19 @@ async function mapAll(job: AnyJob, filter: Filter, kind: RecordKind, splits: Ite
     if (buffered.size >= maxBufferedKeys) flushBuffered()
   }
   const context = { ...filter.context, emit }
-  for (const split of splits) await eachRecord(split, kind, (record) => job.map(record, context))
+  for (const split of splits)
+    await eachRecord(split, kind, readOptionsOf(job, context.params), (record) => job.map(record, context))
   flushBuffered()
 }
 
-async function eachRecord(split: HeldSplit, kind: RecordKind, map: (record: InputRecord) => unknown): Promise<void> {
+async function eachRecord(
+  split: HeldSplit,
+  kind: RecordKind,
+  options: ReadOptions,
+  map: (record: InputRecord) => unknown,
+): Promise<void> {
   const onWarning = (text: string): void => warn(`${reader.positionOf(undefined)}: ${text}`)
-  const reader = new RecordReader(await split.read(0, split.length), kind, onWarning)
+  const reader = new RecordReader(await split.read(0, split.length), kind, onWarning, options)
   let current: InputRecord | undefined
   try {
     await reader.each((record) => {

@@ -209,8 +209,8 @@ const encodingAdvice = 'specify its encoding, as in --encoding windows-1252'
 /** The readers name the options of `fromFiles` in their messages. This names the flags instead. */
 function withFlags(message: string): string {
   return message
-    .replace(/specify its encoding, as in fromFiles.*/, encodingAdvice)
+    .replace(/specify its encoding, as in .*/, encodingAdvice)
     .replace(/`headerLine`(?: in fromFiles)?/, '--header-line')
-    .replace('`columns` in fromFiles', '--columns')
+    .replace('`columns`', '--columns')
     .replace(/(pass the output of `\w+`) to the job/, '$1 to standard input')
 }

@@ -8,7 +8,8 @@ export const recordKinds = ['lines', 'whole', 'csv', 'json', 'json-file'] as con
 
 /**
  * How a map task divides entries into records. `json-file` is like `json`, except that a file that consists of one
- * array yields its items as records.
+ * array yields its items as records. With `csv`, the format of each file is detected, and the task checks that the job
+ * accepts it.
  */
 export type RecordKind = (typeof recordKinds)[number]
 

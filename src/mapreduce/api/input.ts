@@ -29,12 +29,39 @@ export interface CsvOptions {
   readonly headerLine?: number | undefined
   /** The column names for files without a header. With `headerLine`, they replace the names in the header. */
   readonly columns?: readonly string[] | undefined
+  /** The character that encloses cells: `"`, `'`, or the empty string if quotes are ordinary text. */
+  readonly quote?: '"' | "'" | '' | undefined
+  /**
+   * How special characters are escaped. `"`: a quote inside a quoted cell is doubled, as the standard says. `\`: it has
+   * a backslash before it, as Spark writes it. `mysql`: a backslash escapes separators, line breaks and quotes in all
+   * cells, and `\t`, `\n`, `\r` and `\0` are control characters, as MySQL and PostgreSQL's text format write them.
+   */
+  readonly escape?: '"' | '\\' | 'mysql' | undefined
+  /** The ASCII character that starts a comment line, or the empty string if no line is a comment. */
+  readonly comment?: string | undefined
+  /**
+   * What happens to a row with more cells than the header. `fail`: it is a bad record. `keep`: the further cells are
+   * named by their position, such as `column_4`. `ignore`: they are dropped.
+   */
+  readonly extraCells?: 'fail' | 'keep' | 'ignore' | undefined
 }
+
+export const inputFormats = ['csv', 'json', 'jsonl', 'parquet'] as const
+export const csvChoices = {
+  quote: ['"', "'", ''],
+  escape: ['"', '\\', 'mysql'],
+  extraCells: ['fail', 'keep', 'ignore'],
+} as const
+
+/** The format of input files. `jsonl` is like `json`, except that a file that is one array is one record. */
+export type InputFormat = (typeof inputFormats)[number]
 
 /** The options of `fromFiles`. */
 export interface FromFilesOptions extends CsvOptions {
   /** The encoding of files that have no byte order mark, such as `windows-1252`. Default: UTF-8. */
   readonly encoding?: string | undefined
+  /** The format of all files. Default: detected for each file from its content, among those that the job reads. */
+  readonly inputFormat?: InputFormat | undefined
 }
 
 /** The input of a job. Create it with `fromFiles`, `fromKv`, `fromItems` or `fromJob`. */
@@ -45,6 +72,7 @@ export type JobInput =
       readonly stream?: ByteStream | undefined
       readonly encoding?: string | undefined
       readonly csv?: CsvOptions | undefined
+      readonly inputFormat?: InputFormat | undefined
     }
   | { readonly kind: 'kv'; readonly prefix: KeyLike }
   | { readonly kind: 'items'; readonly items: Iterable<InputItem> | AsyncIterable<InputItem> }
@@ -99,21 +127,38 @@ export function fromFiles(
   paths: string | readonly string[] | ByteStream,
   options: FromFilesOptions = noOptions,
 ): JobInput {
-  const { encoding, ...layout } = takeOptions(optionTable.fromFiles, options)
+  const { encoding, inputFormat, ...layout } = takeOptions(optionTable.fromFiles, options)
   const csv = checkCsv(layout)
   if (encoding !== undefined) checkEncoding(encoding)
-  if (isStream(paths)) return rememberOptions({ kind: 'files', paths: [], stream: paths, encoding, csv }, options)
+  checkChoice('inputFormat', inputFormat, inputFormats)
+  if (csv !== undefined && (inputFormat ?? 'csv') !== 'csv')
+    throw new InvalidArgumentError(`The options for CSV cannot be combined with \`inputFormat: '${inputFormat}'\``)
+  const reading = { encoding, csv, ...(inputFormat && { inputFormat }) }
+  if (isStream(paths)) return rememberOptions({ kind: 'files', paths: [], stream: paths, ...reading }, options)
   const list = typeof paths === 'string' ? [paths] : paths
   if (!Array.isArray(list))
     throw new InvalidArgumentError(`Expected \`paths\` to be a path or an array of paths, got ${describe(paths)}`)
   if (list.length === 0 || [...list].some((path) => typeof path !== 'string' || path === '' || path.includes('\0'))) {
     throw new InvalidArgumentError('fromFiles needs at least one path, and every path must be a non-empty string')
   }
-  return rememberOptions({ kind: 'files', paths: [...list], encoding, csv }, options)
+  return rememberOptions({ kind: 'files', paths: [...list], ...reading }, options)
 }
 
 /** Validates the CSV options. Returns undefined if none is set. */
-function checkCsv({ separator, headerLine, columns }: CsvOptions): CsvOptions | undefined {
+function checkCsv(options: CsvOptions): CsvOptions | undefined {
+  const { separator, headerLine, columns, ...dialect } = options
+  const { quote, comment } = dialect
+  for (const name of ['quote', 'escape', 'extraCells'] as const) checkChoice(name, options[name], csvChoices[name])
+  if (comment !== undefined && !/^[!#-~]?$/.test(comment))
+    throw new InvalidArgumentError(
+      `Expected \`comment\` to be one printable ASCII character other than a quote, or empty, got ${describe(comment)}`,
+    )
+  if (
+    separator !== undefined &&
+    [quote, comment, (dialect.escape ?? '"') === '"' ? '' : '\\'].includes(separator) &&
+    separator !== ''
+  )
+    throw new InvalidArgumentError('`separator` must differ from the characters of `quote`, `escape` and `comment`')
   if (separator !== undefined && !(separator.length === 1 && separator < '\x7f' && !'"\r\n'.includes(separator)))
     throw new InvalidArgumentError(
       `Expected \`separator\` to be one ASCII character other than a quote or a line break, got ${describe(separator)}`,
@@ -126,9 +171,14 @@ function checkCsv({ separator, headerLine, columns }: CsvOptions): CsvOptions | 
     throw new InvalidArgumentError(
       `Expected \`columns\` to have at least one name, and at most ${maxColumnsBytes} bytes in total`,
     )
-  return (separator ?? headerLine ?? columns) === undefined
-    ? undefined
-    : { separator, headerLine, columns: columns && [...columns] }
+  if (Object.values(options).every((value) => value === undefined)) return undefined
+  return { separator, headerLine, columns: columns && [...columns], ...dialect }
+}
+
+function checkChoice(name: string, value: string | undefined, choices: readonly string[]): void {
+  if (value === undefined || choices.includes(value)) return
+  const expected = choices.map((choice) => (choice === "'" ? `"'"` : `'${choice}'`)).join(', ')
+  throw new InvalidArgumentError(`Expected \`${name}\` to be one of ${expected}, got ${describe(value)}`)
 }
 
 function checkEncoding(encoding: string): void {

@@ -32,7 +32,7 @@ export interface InputRecord {
   readonly offset: number
   /**
    * The parsed content. With `input: 'csv'`, it is an object that maps column names to strings. With `input: 'json'`,
-   * it is the parsed value. With `fromJob`, it is the value that the previous job produced.
+   * it is the parsed value, and with `input: 'parquet'` the row as an object. With `fromJob`, it is the value that the previous job produced.
    */
   // biome-ignore lint/suspicious/noExplicitAny: only the job's author knows what a file contains.
   readonly value?: any
@@ -78,10 +78,21 @@ export interface JobDefinition<Key extends JobKey = string, Value = unknown, Out
   /** The job's name. It must equal the name under which the nodes register the module. */
   readonly name: string
   /**
-   * What one record is: a line, a whole file, a row of a CSV file, or a value of JSON Lines. By default, files are read
-   * as lines, and each value in the store or item of a list is one record.
+   * What one record is: a line, a whole file, a row of CSV, a JSON value, or a row of Parquet. With `auto`, each file is
+   * read as CSV, JSON or Parquet according to its content. By default, files are read as lines, and each value in the
+   * store or item of a list is one record.
    */
-  readonly input?: 'lines' | 'files' | 'csv' | 'json'
+  readonly input?: 'lines' | 'files' | 'csv' | 'json' | 'parquet' | 'auto'
+  /**
+   * Whether integers beyond 2^53 in JSON or Parquet, such as 64-bit ids, arrive as bigints. Otherwise they are rounded
+   * to numbers, and the result has a warning. Default: false.
+   */
+  readonly exactNumbers?: boolean
+  /**
+   * Returns the top-level fields of `value` that `map` reads. If a CSV or Parquet file has all of them, its other
+   * columns are not decoded, which is faster.
+   */
+  fields?(params: Params): readonly string[]
   /** Whether keys are strings (`text`, the default) or bytes. */
   readonly keys?: Key extends Uint8Array ? 'bytes' : 'text'
   /**
@@ -194,12 +205,15 @@ export function defineJob<Key extends JobKey = string, Value = unknown, Out = Va
     if (typeof definition[required] !== 'function') reject(`${required} is not a function`)
   if (types.isGeneratorFunction(definition.map))
     reject('map is a generator: use a normal function that calls emit for each pair')
-  for (const optional of ['combine', 'sortValues', 'partition', 'format'] as const) {
+  for (const optional of ['combine', 'sortValues', 'partition', 'format', 'fields'] as const) {
     if (definition[optional] !== undefined && typeof definition[optional] !== 'function')
       reject(`${optional} is not a function`)
   }
-  if (definition.input !== undefined && !['lines', 'files', 'csv', 'json'].includes(definition.input))
-    reject(`input must be "lines", "files", "csv" or "json", got "${definition.input}"`)
+  if (
+    definition.input !== undefined &&
+    !['lines', 'files', 'csv', 'json', 'parquet', 'auto'].includes(definition.input)
+  )
+    reject(`input must be "lines", "files", "csv", "json", "parquet" or "auto", got "${definition.input}"`)
   if (definition.keys !== undefined && definition.keys !== 'text' && definition.keys !== 'bytes')
     reject(`keys must be "text" or "bytes", got "${definition.keys}"`)
   if (definition.sorted === true && definition.partition !== undefined)
@@ -217,7 +231,12 @@ export function recordsOf(input: AnyJob['input'], source: 'files' | 'kv' | 'item
   const isFile = source === 'files'
   if (input === 'json') return isFile ? 'json-file' : 'json'
   if (input === undefined) return isFile ? 'lines' : 'whole'
-  return input === 'files' ? 'whole' : input
+  return input === 'files' ? 'whole' : input === 'lines' ? 'lines' : 'csv'
+}
+
+/** Returns a job's input as its node describes it. A coordinator plans all inputs alike whose format is detected. */
+export function describedInput(input: AnyJob['input']): 'lines' | 'files' | 'csv' | 'json' | undefined {
+  return input === 'auto' || input === 'parquet' ? 'csv' : input
 }
 
 /** Whether a module's export was created by `defineJob`, in this or another copy of the package. */

@@ -7,12 +7,15 @@ import { InvalidArgumentError, messageOf } from '../../base/errors.js'
 import { checkPart, partTable } from '../../base/options/options.js'
 import { defineJob, type InputRecord, type Job, type JobDefinition } from './job.js'
 
-/** The join key of a record. A number is converted to a string. Undefined means that the record is not on this side. */
-export type JoinKey = string | number | undefined
+/** The join key of a record. A number or bigint is converted to a string. Undefined means that the record is not on this side. */
+export type JoinKey = string | number | bigint | undefined
 
 /** The settings that all joins share. */
 export interface JoinSides<Out>
-  extends Pick<JobDefinition<string, unknown, Out>, 'name' | 'input' | 'format' | 'sorted' | 'unordered'> {
+  extends Pick<
+    JobDefinition<string, unknown, Out>,
+    'name' | 'input' | 'exactNumbers' | 'format' | 'sorted' | 'unordered'
+  > {
   /** Returns the join key of a record on the left side, or undefined for any other record. */
   left(record: InputRecord): JoinKey
   /**
@@ -24,7 +27,7 @@ export interface JoinSides<Out>
 
 /**
  * The definition of a join. `join` is called for each pair of a left and a right record with the same key, and returns
- * their output; undefined adds nothing. It receives the `value` of CSV and JSON records, and the `text` of all others.
+ * their output; undefined adds nothing. It receives the `value` of CSV, JSON and Parquet records, and the `text` of all others.
  * `Left` and `Right` are the types of these arguments.
  */
 export type JoinDefinition<Left, Right, Out> = JoinSides<Out> &
@@ -78,7 +81,7 @@ export function defineJoin<Left, Right, Out = unknown>(
   for (const [name, value] of Object.entries({ left, right, join }))
     if (typeof value !== 'function') reject(`${name} is not a function`)
   if (!['inner', 'left', 'full'].includes(keep)) reject(`keep must be "inner", "left" or "full", got "${keep}"`)
-  const hasValues = job.input === 'csv' || job.input === 'json'
+  const hasValues = job.input !== undefined && job.input !== 'lines' && job.input !== 'files'
   const joined = join as (left: unknown, right: unknown, key: string) => Out | undefined
   return defineJob<string, TaggedRecord, Out>({
     ...job,
@@ -88,7 +91,10 @@ export function defineJoin<Left, Right, Out = unknown>(
         [sides.right, right(record)],
       ] as const)
         if (key !== undefined)
-          emit(typeof key === 'number' ? `${key}` : key, [side, hasValues ? record.value : record.text])
+          emit(typeof key === 'number' || typeof key === 'bigint' ? `${key}` : key, [
+            side,
+            hasValues ? record.value : record.text,
+          ])
     },
     sortValues: ([side]) => side,
     reduce(key, values, { emit }) {

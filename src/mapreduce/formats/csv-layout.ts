@@ -1,68 +1,103 @@
 /**
- * Detects the layout of a CSV file from its first rows: the separator, and which row is the header.
+ * Determines the layout of a CSV file: its separator, header, quoting and escapes, and whether its rows grow wider.
  *
  * Invariants:
  * 1. The caller's options take precedence, followed by what the file declares about itself.
- * 2. A guess that skips content, or that treats a row that looks like data as the header, comes with a warning.
+ * 2. Standard quoting is assumed unless a row in the sample contradicts it.
+ * 3. The layout depends only on the first and last bytes of the file, so it is the same however the file is divided.
  */
 import type { Buffer } from 'node:buffer'
 import type { CsvOptions } from '../api/input.js'
-import { parseRows, type Row } from './csv-rows.js'
+import {
+  endOfComments,
+  filledCells,
+  findTable,
+  headerWarning,
+  noSeparator,
+  sampleBytes,
+  withNarrowHeader,
+} from './csv-header.js'
+import { RowParser } from './csv-parser.js'
+import { type CsvRules, type RowKind, RowReader } from './csv-rows.js'
 
-/** If two fit equally well, the earlier one wins, because commas also occur in numbers and prose. */
-const separators = ['\t', ';', '|', ','] as const
-/** The separator for a file with one column: a character that does not occur in text. */
-const noSeparator = '\x1f'
-const sampleRows = 100
-export const sampleBytes = 256 * 1024
+export const headBytes = 2 * sampleBytes
+export const tailBytes = 64 * 1024
+/** A file whose last rows are all wider than its header has gained columns. Fewer wide rows may be mistakes. */
+const minWiderRows = 3
 
-export interface CsvLayout {
-  readonly separator: string
+export interface CsvLayout extends CsvRules {
+  /** The cells of the header, or the caller's names for the columns. */
+  readonly header: readonly string[]
+  /** Undefined if the file has no header, or if the line is not known. */
+  readonly headerLine?: number | undefined
+  readonly extraCells?: CsvOptions['extraCells']
+}
+
+export interface DetectedCsv {
+  readonly layout: CsvLayout
   /** The byte offsets of the header's start and end. They are equal if the file has no header. */
   readonly headerStart: number
   readonly headerEnd: number
-  readonly warning: string | undefined
+  readonly warnings: readonly string[]
 }
 
-interface Guess {
-  readonly separator: string
-  readonly rows: readonly Row[]
-  /** The index of the header in `rows`. */
-  readonly header: number
-  /** How well the rows form a table with this separator. Higher is better. */
-  readonly score: number
-}
-
-const filledCells = ({ cells }: Row): number => cells.filter((cell) => cell !== '').length
-/** The number of cells up to and including the last non-empty one. */
-const usedWidth = ({ cells }: Row): number => cells.findLastIndex((cell) => cell !== '') + 1
-
-/** Returns undefined if the sample has only empty rows, or starts with a row that cannot be parsed. */
-export function layoutOf(
-  text: Buffer,
-  { separator: specified, headerLine, columns }: CsvOptions = {},
-): CsvLayout | undefined {
+/**
+ * Finds the separator and the header. Returns undefined if the sample has only empty rows, or starts with a row that
+ * cannot be parsed. `isVersion1` selects the rules of protocol 1, which knows no comments and no rows that grow wider.
+ */
+export function detectHeader(head: Buffer, options: CsvOptions, isVersion1 = false): DetectedCsv | undefined {
+  const { headerLine, columns, comment, quote } = options
   // A first line of the form `sep=;` declares the separator to Excel.
-  const declared = /^"?sep=(.)"?(?:\r\n|\r|\n)/i.exec(text.toString('latin1', 0, 16))
-  const start = headerLine === undefined ? (declared?.[0].length ?? 0) : startOfLine(text, headerLine)
-  const sample = text.subarray(start, start + sampleBytes)
-  const chosen = specified ?? declared?.[1]
-  const isHeaderKnown = headerLine !== undefined || columns !== undefined
-  const best = (chosen === undefined ? separators : [chosen])
-    .flatMap((separator) => guess(sample, separator) ?? [])
-    .sort((left, right) => right.score - left.score)[0]
-  const separator = best?.separator ?? chosen ?? noSeparator
-  if (columns !== undefined && headerLine === undefined)
-    return { separator, headerStart: start, headerEnd: start, warning: undefined }
-  const rows = best?.rows ?? sampleOf(sample, separator)
-  const header = isHeaderKnown || best === undefined ? rows.findIndex((row) => filledCells(row) > 0) : best.header
-  if (header < 0) return undefined
-  return {
-    separator,
-    headerStart: start + (rows[header - 1]?.end ?? 0),
-    headerEnd: start + (rows[header] as Row).end,
-    warning: isHeaderKnown ? undefined : headerWarning(rows, header),
+  const declared = /^"?sep=(.)"?(?:\r\n|\r|\n)/i.exec(head.toString('latin1', 0, 16))
+  let start = headerLine === undefined ? (declared?.[0].length ?? 0) : startOfLine(head, headerLine)
+  const rules = {
+    ...{ separator: options.separator ?? declared?.[1], quote: quote ?? '"', escape: options.escape ?? '"', comment },
+    ...{ guessesQuote: quote === undefined, guessesEscape: options.escape === undefined },
   }
+  const sample = (): Buffer => head.subarray(start, start + sampleBytes)
+  // A header that the caller points to may look like a comment.
+  let table = findTable(sample(), headerLine === undefined ? rules : { ...rules, comment: '' })
+  if (columns !== undefined && headerLine === undefined) {
+    const layout = { ...rules, separator: table.separator, header: columns }
+    return { layout, headerStart: start, headerEnd: start, warnings: [] }
+  }
+  if (headerLine !== undefined) table = { ...table, header: table.rows.findIndex((row) => filledCells(row) > 0) }
+  else if (!isVersion1) {
+    const skipped = comment === undefined ? endOfComments(sample(), rules, table) : 0
+    start += skipped
+    table = withNarrowHeader(skipped === 0 ? table : findTable(sample(), rules))
+  }
+  const row = table.rows[table.header]
+  if (row === undefined) return undefined
+  const warning = headerLine === undefined ? headerWarning(table) : undefined
+  const headerStart = start + row.start
+  return {
+    layout: {
+      ...rules,
+      separator: table.separator,
+      header: columns ?? row.cells,
+      headerLine: lineAt(head, headerStart),
+    },
+    headerStart,
+    headerEnd: start + row.end,
+    warnings: warning === undefined ? [] : [warning],
+  }
+}
+
+/** Detects the whole layout from the first `headBytes` and the last `tailBytes` of a file. */
+export function detectCsv(head: Buffer, tail: Buffer, options: CsvOptions): DetectedCsv | undefined {
+  const found = detectHeader(head, options)
+  if (found === undefined) return undefined
+  const rest = head.subarray(found.headerEnd, found.headerEnd + sampleBytes)
+  const sample = rest.length < sampleBytes ? rest : rest.subarray(0, rest.lastIndexOf(10) + 1)
+  const warnings = [...found.warnings]
+  const layout = withQuoting(sample, withEscapes(sample, found.layout, warnings))
+  const extraCells = options.extraCells ?? (growsWider(sample, tail, layout) ? 'keep' : 'fail')
+  if (extraCells === 'keep' && options.extraCells === undefined)
+    warnings.push(
+      `later rows have more cells than this header: they are read as column_${layout.header.length + 1} and so on; override with \`columns\` or \`extraCells\``,
+    )
+  return { ...found, layout: { ...layout, extraCells }, warnings }
 }
 
 function startOfLine(text: Buffer, line: number): number {
@@ -71,54 +106,86 @@ function startOfLine(text: Buffer, line: number): number {
   return start
 }
 
-/** Evaluates one separator. Returns undefined if the rows do not form a table with it. */
-function guess(sample: Buffer, separator: string): Guess | undefined {
-  if (!sample.includes(separator)) return undefined
-  const rows = sampleOf(sample, separator)
-  const multiCell = rows.filter((row) => row.cells.length > 1 && filledCells(row) > 0)
-  const byWidth = new Map<number, Row[]>()
-  for (const row of multiCell) byWidth.set(row.cells.length, [...(byWidth.get(row.cells.length) ?? []), row])
-  let [usual] = byWidth.values()
-  if (usual === undefined) return undefined
-  // Lines above a table may share a width too. If two widths are equally frequent, the later one wins.
-  for (const each of byWidth.values()) if (each.length > 1 && each.length >= usual.length) usual = each
-  const width = (usual[0] as Row).cells.length
-  const used = Math.max(...usual.map(usedWidth))
-  // A title differs from the header in that it is narrower than the table, or is padded with empty cells.
-  const header = rows.findIndex((row, at) => {
-    if (filledCells(row) * 2 < usedWidth(row)) return false
-    const isUsual = row.cells.length === width
-    if (isUsual && usedWidth(row) === used) return true
-    const isDetached = row.cells[0]?.startsWith('#') || filledCells(rows[at + 1] ?? row) === 0
-    return !isDetached && (usedWidth(row) >= used || (isUsual && filledCells(row) * 2 > used))
-  })
-  if (header < 0) return undefined
-  const table = rows.slice(header).filter((row) => filledCells(row) > 0)
-  const singleCell = table.filter((row) => row.cells.length === 1).length
-  // In a file with a single column, some cells may happen to contain the separator.
-  const isFirst = rows.slice(0, header).every((row) => filledCells(row) === 0)
-  if (!isFirst && table.length - 1 <= 2 * singleCell) return undefined
-  return { separator, rows, header, score: table.length - 3 * singleCell + usual.length - 1 / width }
+function lineAt(text: Buffer, offset: number): number {
+  let line = 1
+  for (let end = text.indexOf(10); end >= 0 && end < offset; end = text.indexOf(10, end + 1)) line++
+  return line
 }
 
-/** Parses the sample up to the first error. With the wrong separator, the quotes may be invalid. */
-function sampleOf(sample: Buffer, separator: string): Row[] {
-  const rows: Row[] = []
-  try {
-    parseRows(sample, separator, rows, sampleRows)
-  } catch {
-    // A real error is reported when the rows are read as records.
+/** Counts the rows of a sample by kind. `irregular` counts those that are malformed or lack the header's width. */
+function survey(sample: Buffer, layout: CsvLayout): Partial<Record<RowKind, number>> & { irregular: number } {
+  const counts: ReturnType<typeof survey> = { irregular: 0 }
+  const reader = new RowReader(sample, layout, layout.header.length)
+  for (let start = 0; start < sample.length; start = reader.end) {
+    const kind = reader.read(start)
+    counts[kind] = (counts[kind] ?? 0) + 1
+    const isMisfit = kind === 'data' && reader.row.count !== layout.header.length && reader.row.hasContent(0)
+    if (kind === 'malformed' || isMisfit) counts.irregular++
   }
-  // The last row may be truncated by the end of the sample.
-  return rows.filter(({ end }) => end < sampleBytes)
+  return counts
 }
 
-function headerWarning(rows: readonly Row[], header: number): string | undefined {
-  if (rows.slice(0, header).some((row) => filledCells(row) > 0))
-    return 'this row is used as the header, and the rows above it are skipped: override with `headerLine` in fromFiles'
-  // Years and other integers are common column names, but rarely for the first column.
-  const isData = (cell: string, at: number) => /^[-+]?\d[\d.,:/ -]*$/.test(cell) && (at === 0 || /[.,]/.test(cell))
-  if ((rows[header] as Row).cells.some(isData))
-    return 'this row is used as the header, but looks like data: if the file has no header, set `columns` in fromFiles'
-  return undefined
+function withEscapes(sample: Buffer, layout: CsvLayout, warnings: string[]): CsvLayout {
+  if (!layout.guessesEscape || !sample.includes('\\')) return layout
+  const { separator } = layout
+  const text = sample.toString('latin1')
+  const escaped = new Set(Array.from(text.matchAll(/\\(.?)/gs), (match) => match[1]!))
+  const hasNulls = escaped.delete('N') && /(?:^|[^\w\\"])\\N(?:$|[^\w"])/.test(text)
+  const asGuessed = survey(sample, layout)
+  if (escaped.size > 0 && [...escaped].every((character) => `tnr0\\"\t\n\r${separator}`.includes(character))) {
+    const mysql = { ...layout, escape: 'mysql' } as const
+    const gain = asGuessed.irregular - survey(sample, mysql).irregular
+    if (gain > 0 || (gain === 0 && hasNulls)) return mysql
+    // Nothing distinguishes `C:\temp` from an escaped tab.
+    if (separator === '\t' && !escaped.has('"'))
+      warnings.push("backslashes are read as text: if they are escapes, as MySQL writes them, set `escape: 'mysql'`")
+  }
+  return asGuessed.backslash === undefined ? layout : { ...layout, escape: '\\' }
+}
+
+function withQuoting(sample: Buffer, layout: CsvLayout): CsvLayout {
+  if (!layout.guessesQuote || ',;'.includes(layout.separator) || !sample.includes('"')) return layout
+  const unquoted = { ...layout, quote: '' }
+  const asGuessed = survey(sample, layout)
+  return asGuessed.unquoted !== undefined && survey(sample, unquoted).irregular <= asGuessed.irregular
+    ? unquoted
+    : layout
+}
+
+/** Rows that are too wide from the first one on are not accepted: their cause is often a separator inside a cell. */
+function growsWider(sample: Buffer, tail: Buffer, layout: CsvLayout): boolean {
+  const width = layout.header.length
+  if (new RowParser(sample, layout).parse(0).hasContent(width)) return false
+  let end = tail.length
+  while (end > 0 && tail[end - 1]! <= 0x20) end--
+  for (let rows = 0; rows < minWiderRows; rows++) {
+    const lineEnd = end > 0 ? tail.lastIndexOf(10, end - 1) : -1
+    if (lineEnd < 0) return false
+    const row = new RowParser(tail.subarray(lineEnd + 1, end), layout).parse(0)
+    if (row.fault !== undefined || !row.hasContent(width)) return false
+    end = lineEnd
+  }
+  return true
+}
+
+/** Describes a layout by the options that would select it. */
+export function describeLayout({
+  separator,
+  headerLine,
+  quote,
+  escape: style,
+  comment,
+  extraCells,
+}: CsvLayout): string {
+  const literal = (text: string): string => `'${text.replaceAll('\t', '\\t')}'`
+  const options = [
+    separator !== noSeparator && `separator: ${literal(separator)}`,
+    headerLine !== undefined && `headerLine: ${headerLine}`,
+    `quote: ${quote === "'" ? `"'"` : literal(quote)}`,
+    (quote !== '' || style !== '"') && `escape: ${style === '\\' ? "'\\\\'" : literal(style)}`,
+    comment !== undefined && `comment: ${literal(comment)}`,
+    extraCells !== undefined && extraCells !== 'fail' && `extraCells: '${extraCells}'`,
+  ]
+  const columns = separator === noSeparator ? ' of one column' : ''
+  return `read as CSV${columns} with ${options.flatMap((option) => (option ? `\`${option}\`` : [])).join(', ')}`
 }

@@ -1,172 +1,127 @@
 /**
- * Parses the rows of CSV with a known separator. Most rows are simple, and a fast path reads those about ten times
- * faster than the library, which handles all others.
+ * RowReader decides what each row of a CSV file is: data, a comment, or malformed. A file's dialect is guessed from its
+ * start, so a later row may contradict the guess. Such a row is read in the dialect in which it is a complete row.
  *
- * Invariant: the fast path returns exactly what the library would. The library takes over at the first row for which
- * that is not certain.
+ * Invariants:
+ * 1. A row that is valid and has the header's width is read in the file's dialect. The exception is a quoted cell that
+ *    would swallow lines that are complete rows themselves, in a file with tabs or another unusual separator.
+ * 2. A malformed row is one line, so that a stray quote never takes other rows with it.
  */
-import { Buffer } from 'node:buffer'
-import { parse } from 'csv-parse/sync'
-import { InvalidArgumentError, messageOf } from '../../base/errors.js'
+import type { Buffer } from 'node:buffer'
+import { type CsvDialect, RowParser } from './csv-parser.js'
 
-export interface Row {
-  readonly cells: readonly string[]
-  /** The byte offset of the row's end. */
-  readonly end: number
-}
-
-const quote = 0x22
-const carriageReturn = 13
-const space = 0x20
-
-/** Rows are parsed in small batches, because short-lived objects are cheap to collect. */
-const batchRows = 500
-
-/** Yields all rows. If a row cannot be parsed, it throws a CsvError at or shortly before that row. */
-export function* readRows(text: Buffer, separator: string): Generator<Row> {
-  // Decoding as latin1 is safe: separators and line endings never occur inside a UTF-8 character.
-  const source = text.toString('latin1')
-  for (let start = 0; start < text.length; ) {
-    let rows: Row[] = []
-    readCleanRows(source, start, separator, rows, batchRows)
-    if (rows.length === 0) {
-      const offset = start
-      try {
-        rows = parseRows(text.subarray(start), separator, [], batchRows).map(({ cells, end }) => ({
-          cells,
-          end: offset + end,
-        }))
-      } catch (error) {
-        throw error instanceof CsvError ? new CsvError(offset + error.start, error.message) : error
-      }
-    }
-    if (rows.length === 0) return
-    yield* rows
-    start = (rows.at(-1) as Row).end
-  }
-}
-
-/** Parses rows with the library and appends them to `rows`. Throws a CsvError at the first invalid row. */
-export function parseRows(text: Buffer, separator: string, rows: Row[] = [], maxRows = -1): Row[] {
-  // Carriage returns at the ends of rows are not part of any cell, but those inside quotes need converting.
-  const hasReturns = text.includes('\r')
-  try {
-    parse(text, {
-      delimiter: separator,
-      record_delimiter: ['\r\n', '\n', '\r'],
-      ...{ relax_column_count: true, relax_quotes: true, trim: true, to: maxRows },
-      on_record: (cells: string[], { bytes }) => {
-        rows.push({ cells: hasReturns ? cells.map(withLineFeeds) : cells, end: bytes })
-        return null
-      },
-    })
-  } catch (error) {
-    // The library's line number is relative to this chunk, so it is removed. The caller reports the real position.
-    throw new CsvError(rows.at(-1)?.end ?? 0, messageOf(error).replace(/ at line \d+.*/s, ''))
-  }
-  return rows
-}
-
-/** Normalizes line breaks inside a cell, so that they do not depend on the system that saved the file. */
-function withLineFeeds(cell: string): string {
-  return cell.includes('\r') ? cell.replace(/\r\n?/g, '\n') : cell
-}
-
-/** A row cannot be parsed. `start` is the row's byte offset. */
-export class CsvError extends InvalidArgumentError {
-  readonly start: number
-
-  constructor(start: number, message: string) {
-    super(message, 'INVALID_RECORD')
-    this.start = start
-  }
+export interface CsvRules extends CsvDialect {
+  /** The character that starts a comment line, or the empty string for none. Undefined: comments are guessed. */
+  readonly comment?: string | undefined
+  /** Whether the quoting and the escapes are only guessed, so that a row may be read in another way. */
+  readonly guessesQuote: boolean
+  readonly guessesEscape: boolean
 }
 
 /**
- * The fast path. It appends rows from the offset `start` until `rows` has `maxRows`, and stops at the first row that
- * needs the library. `source` is the text with one character for each byte.
+ * `backslash` and `unquoted` are data in another dialect than the file's. `swallowing` is data with a quoted cell whose
+ * lines look like rows.
  */
-export function readCleanRows(source: string, start: number, separator: string, rows: Row[], maxRows: number): void {
-  const separatorCode = separator.charCodeAt(0)
-  // The library trims whitespace around cells, so a separator that is whitespace (other than a tab) is left to it.
-  if (separator.length !== 1 || (separatorCode <= space && separator !== '\t') || separatorCode > 0x7f) return
-  for (let rowStart = start; rowStart < source.length && rows.length < maxRows; ) {
-    const found = source.indexOf('\n', rowStart)
-    const lineEnd = found < 0 ? source.length : found
-    const rowEnd = found > rowStart && source.charCodeAt(found - 1) === carriageReturn ? found - 1 : lineEnd
-    const cells: string[] = []
-    for (let at = rowStart; at <= rowEnd; ) {
-      const isQuoted = source.charCodeAt(at) === quote
-      let end = isQuoted ? source.indexOf('"', at + 1) + 1 : source.indexOf(separator, at)
-      if (isQuoted) {
-        if (end === 0 || end > rowEnd || (end < rowEnd && source.charCodeAt(end) !== separatorCode)) return
-      } else if (end < 0 || end > rowEnd) end = rowEnd
-      const cell = isQuoted ? cleanCell(source.slice(at + 1, end - 1), true) : cleanCell(source.slice(at, end), false)
-      if (cell === undefined) return
-      cells.push(cell)
-      at = end + 1
+export type RowKind = 'data' | 'backslash' | 'unquoted' | 'swallowing' | 'comment' | 'malformed'
+
+/** If this many lines after an opening quote are complete rows, the closing quote no longer matters. */
+const maxExaminedLines = 100
+const numberSign = 0x23
+
+export class RowReader {
+  readonly #bytes: Buffer
+  readonly #rules: CsvRules
+  readonly #width: number
+  readonly #commentByte: number
+  readonly #standard: RowParser
+  #backslash: RowParser | undefined
+  #unquoted: RowParser | undefined
+  /** The parser that holds the cells of the last row. */
+  row: RowParser
+  /** The offset after the last row. */
+  end = 0
+  /** The offset up to which the bytes had to be examined to read the last row. */
+  examined = 0
+
+  /** `width` is the number of cells in the header, or 0 if that is not known yet. */
+  constructor(bytes: Buffer, rules: CsvRules, width: number) {
+    this.#bytes = bytes
+    this.#rules = rules
+    this.#width = width
+    this.#commentByte = rules.comment === '' ? -1 : (rules.comment?.charCodeAt(0) ?? numberSign)
+    this.#standard = new RowParser(bytes, rules)
+    this.row = this.#standard
+  }
+
+  read(start: number): RowKind {
+    this.examined = 0
+    if (this.#bytes[start] === this.#commentByte && this.#isComment(start)) return 'comment'
+    const row = this.#use(this.#standard.parse(start))
+    if (!row.hasQuotes || (row.count === this.#width && row.fault === undefined && !row.spansLines)) return 'data'
+    return this.#readIrregular(start, row)
+  }
+
+  #use(row: RowParser): RowParser {
+    this.row = row
+    this.end = row.end
+    if (row.end > this.examined) this.examined = row.end
+    return row
+  }
+
+  /** Parses one line with its quotes as text. */
+  #line(start: number): RowParser {
+    this.#unquoted ??= new RowParser(this.#bytes, { ...this.#rules, quote: '' })
+    return this.#unquoted.parse(start)
+  }
+
+  /** A row of data may start with `#` too, as in `#1,Ann` or `#fff,white`. */
+  #isComment(start: number): boolean {
+    const { count } = this.#use(this.#line(start))
+    if (this.#rules.comment !== undefined) return true
+    const isProse = this.#bytes[start + 1] === 0x20 || this.#bytes[start + 1] === numberSign
+    if (this.#width < 2 || count === this.#width || (count > 1 && !isProse)) return false
+    return this.#standard.parse(start).count !== this.#width
+  }
+
+  #readIrregular(start: number, row: RowParser): RowKind {
+    const { separator, escape: style, guessesQuote, guessesEscape } = this.#rules
+    const width = this.#width
+    const isInvalid = row.fault !== undefined || (width > 0 && row.count !== width)
+    // Programs that write commas or semicolons quote their cells, because these characters are common in text.
+    const mayLackQuoting = guessesQuote && width > 1 && separator !== ',' && separator !== ';'
+    const lines = guessesQuote && width > 1 && row.spansLines ? this.#countCompleteLines(start, row.end) : 0
+    if (mayLackQuoting && lines === maxExaminedLines) {
+      this.examined = this.#unquoted!.end
+      return this.#readUnquoted(start)
     }
-    rowStart = Math.min(lineEnd + 1, source.length)
-    rows.push({ cells, end: rowStart })
-  }
-}
-
-/** Decodes a cell. Returns undefined if the library might read it differently. */
-function cleanCell(cell: string, isQuoted: boolean): string | undefined {
-  let isAscii = true
-  for (let index = 0; index < cell.length; index++) {
-    const code = cell.charCodeAt(index)
-    if (code > 0x7f) isAscii = false
-    else if (code === carriageReturn || code === quote) return undefined
-  }
-  const text = isAscii ? cell : Buffer.from(cell, 'latin1').toString()
-  return isQuoted || text.trim().length === text.length ? text : undefined
-}
-
-/** The scanner's states and byte classes. They are numbers because every byte of a file passes through it. */
-const scanState = { begin: 0, plain: 1, quoted: 2, closed: 3 } as const
-const byteClass = { other: 0, space: 1, separator: 2, quote: 3, lineFeed: 4 } as const
-
-/**
- * Finds the ends of rows in text that arrives in chunks. A line ending inside quotes does not end a row, and a quote is
- * special only at the start of a cell.
- */
-export class RowEnds {
-  readonly #kinds = new Uint8Array(256)
-  #state: number = scanState.begin
-
-  constructor(separator: string) {
-    this.#kinds[0x20] = byteClass.space
-    this.#kinds[separator.charCodeAt(0)] = byteClass.separator
-    this.#kinds[quote] = byteClass.quote
-    this.#kinds[0x0a] = byteClass.lineFeed
-  }
-
-  /** Scans a chunk from `start`. Returns the offset after the first row ending at or after `from`, or -1. */
-  next(chunk: Uint8Array, start: number, from: number): number {
-    const kinds = this.#kinds
-    let state = this.#state
-    for (let at = start; at < chunk.length; at++) {
-      if (state === scanState.quoted) {
-        at = chunk.indexOf(quote, at)
-        if (at < 0) break
-        state = scanState.closed
-        continue
-      }
-      const kind = kinds[chunk[at] as number]
-      if (kind === byteClass.other) state = scanState.plain
-      else if (kind === byteClass.separator) state = scanState.begin
-      else if (kind === byteClass.quote) {
-        // A quote that directly follows a closing quote is the second half of an escaped quote.
-        if (state !== scanState.plain) state = scanState.quoted
-      } else if (kind === byteClass.lineFeed) {
-        state = scanState.begin
-        if (at < from) continue
-        this.#state = state
-        return at + 1
-      }
+    if (isInvalid && guessesEscape && style === '"' && this.#bytes.subarray(start, row.end).includes('\\"')) {
+      this.#backslash ??= new RowParser(this.#bytes, { ...this.#rules, escape: '\\' })
+      const { fault, count } = this.#use(this.#backslash.parse(start))
+      if (fault === undefined && (width === 0 || count === width)) return 'backslash'
     }
-    this.#state = state
-    return -1
+    if (mayLackQuoting && (lines > 1 || (isInvalid && this.#line(start).count === width)))
+      return this.#readUnquoted(start)
+    this.#use(row)
+    if (row.fault === undefined) return lines > (width > 2 ? 1 : 2) ? 'swallowing' : 'data'
+    if (row.fault === 'stray' && !row.spansLines) return 'data'
+    this.end = this.#line(start).end
+    return 'malformed'
+  }
+
+  #readUnquoted(start: number): RowKind {
+    this.#use(this.#line(start))
+    return 'unquoted'
+  }
+
+  /** Counts the lines in a range if each of them has the header's width, and returns 0 otherwise. */
+  #countCompleteLines(start: number, end: number): number {
+    let lines = 0
+    for (let at = start; at < end && lines < maxExaminedLines; lines++) {
+      const line = this.#line(at)
+      // In a table of two columns, a line of a cell that is indented by a tab has the header's width too.
+      if (line.count !== this.#width || (this.#width === 2 && line.cell(0) === '')) return 0
+      at = line.end
+    }
+    return lines
   }
 }

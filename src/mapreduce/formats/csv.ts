@@ -1,149 +1,174 @@
 /**
- * Reads CSV, as people and spreadsheets save it, as records, and splits it into pieces that can be read independently.
+ * Reads the rows of a CSV file, or of a piece of one, as records.
  *
  * Invariants:
- * 1. A row becomes an object that maps the names in the header to its cells. Every cell is a string, without
- *    surrounding whitespace.
- * 2. The layout of a file is detected once, at its start. When a file is split, each piece gets a preamble: a line with
- *    `pieceMark`, the separator and any warning about the layout, followed by the header.
+ * 1. A row becomes an object that maps the names in the header to its cells. Every cell is a string.
+ * 2. A row that is not empty is a record, a warning or an error, unless the caller has declared it a comment.
  */
 import { Buffer } from 'node:buffer'
-import type { FileHandle } from 'node:fs/promises'
-import { InvalidArgumentError } from '../../base/errors.js'
-import type { CsvOptions } from '../api/input.js'
-import { type CsvLayout, layoutOf, sampleBytes } from './csv-layout.js'
-import { CsvError, type Row, RowEnds, readRows } from './csv-rows.js'
+import { type CsvLayout, describeLayout, detectCsv, detectHeader, headBytes, tailBytes } from './csv-layout.js'
+import type { RowParser } from './csv-parser.js'
+import { type RowKind, RowReader } from './csv-rows.js'
+import { type Entry, invalidRecord } from './entry.js'
+import { type MapRecord, SplitRecord } from './records.js'
 
-export { CsvError }
-
-const pieceMark = '\x1esep='
+/** In protocol 1, a piece starts with a line of this mark, the separator and any warning, followed by the header. */
+export const version1Mark = '\x1esep='
 /** An empty spreadsheet is saved as nothing but these characters. */
 const blanks = Buffer.from(' \t\r\n,;|')
 /** Common labels of a totals row below a table. A job that adds it to the other rows counts everything twice. */
 const totals = /^(?:(?:grand |sub)?totals?|sum|summe|gesamt):?$/i
 
-export interface CsvRecord {
-  readonly value: Readonly<Record<string, string>>
-  readonly start: number
-  readonly end: number
+export interface CsvPieceLayout extends CsvLayout {
+  /** The offset of the first row in the piece. In a file's first piece, the header precedes it. */
+  readonly rowsStart?: number
+  /** The warnings about the layout, and the offset of the header, at which they are reported. */
+  readonly warnings?: readonly string[]
+  readonly headerStart?: number
 }
 
-/** Receives reports of irregular rows. `start` is the row's byte offset. */
-export interface CsvListener {
-  warn(start: number, text: string): void
-  /** Reports an invalid row, which is skipped unless this method throws. */
-  reject(error: CsvError): void
+const kindWarnings: Partial<Record<RowKind, string>> = {
+  backslash:
+    "a backslash escapes a quote in this row, unlike in earlier rows: if all rows are so, set `escape: '\\\\'`",
+  unquoted: "the quotes in this row are read as text, unlike in earlier rows: if no cell is quoted, set `quote: ''`",
+  swallowing: "a quoted cell spans lines that look like rows: if its quotes are text, set `quote: ''`",
 }
+
+const faultMessages = {
+  unclosed: "a quote is not closed: if quotes are text in this file, set `quote: ''`",
+  stray: "a quote is not closed at the end of its cell: if quotes are text in this file, set `quote: ''`",
+  escaped: "a quote has a backslash before it: if backslashes escape quotes in this file, set `escape: '\\\\'`",
+} as const
 
 /** Returns the column names of a header. An unnamed third column is `column_3`, and a second `price` is `price_2`. */
 function namesOf(cells: readonly string[]): string[] {
-  const names: string[] = []
+  const names = new Set<string>()
   for (const [index, cell] of cells.entries()) {
     // `__proto__` cannot be assigned as a field of an object.
     const plain = cell === '' || cell === '__proto__' ? `column_${index + 1}` : cell
     let name = plain
-    for (let count = 2; names.includes(name); count++) name = `${plain}_${count}`
-    names.push(name)
+    for (let count = 2; names.has(name); count++) name = `${plain}_${count}`
+    names.add(name)
   }
-  return names
+  return [...names]
 }
 
-/** Reads the records of a file or a piece. `contentStart` is the offset at which a piece's preamble ends. */
-export function readCsv(
-  text: Buffer,
-  listener: CsvListener,
-): { readonly contentStart: number; readonly records: Iterable<CsvRecord> } {
-  if (text.every((byte) => blanks.includes(byte))) return { contentStart: 0, records: [] }
-  const isPiece = text.toString('latin1', 0, pieceMark.length) === pieceMark
-  const preamble = isPiece ? text.toString('latin1', pieceMark.length, text.indexOf(10)) : ''
-  const layout = layoutOf(text, isPiece ? { separator: preamble[0], headerLine: 2 } : {})
-  if (layout === undefined) throw new CsvError(0, 'no row looks like a header')
-  const warning = preamble.slice(1) || layout.warning
-  const contentStart = !isPiece ? 0 : warning === undefined ? layout.headerEnd : layout.headerStart
-  return { contentStart, records: csvRecords(text, { ...layout, warning }, listener) }
+/** Without a layout, the entry is a whole file or a piece of protocol 1. */
+export async function readCsv(entry: Entry, known: CsvPieceLayout | undefined, map: MapRecord): Promise<void> {
+  if (known === undefined && entry.text.every((byte) => blanks.includes(byte))) return
+  const layout = known ?? readVersion1Preamble(entry) ?? detectLayout(entry.text)
+  const problem = entry.findInvalidText()
+  if (problem !== undefined) throw invalidRecord(problem)
+  entry.guesses = describeLayout(layout)
+  entry.at = layout.headerStart ?? 0
+  for (const warning of layout.warnings ?? []) entry.warn(warning)
+  const { text: bytes, offsetDelta } = entry
+  const reader = new RowReader(bytes, layout, layout.header.length)
+  const rows = new RowValues(entry, layout)
+  for (let start = layout.rowsStart ?? 0; start < bytes.length; start = reader.end) {
+    entry.at = start
+    const kind = reader.read(start)
+    if (kind !== 'data' && !reportKind(entry, layout, kind, reader.row)) continue
+    const value = rows.valueOf(reader.row)
+    if (value === undefined) continue
+    let stop = reader.end
+    while (stop > start && (bytes[stop - 1] === 10 || bytes[stop - 1] === 13)) stop--
+    entry.records++
+    const pending = map(new SplitRecord(entry, start + offsetDelta, bytes, start, stop, undefined, value))
+    if (pending !== undefined) await pending
+  }
 }
 
-function* csvRecords(text: Buffer, layout: CsvLayout, listener: CsvListener): Generator<CsvRecord> {
-  const { separator, headerStart: textStart, warning } = layout
-  if (warning !== undefined) listener.warn(textStart, warning)
-  let header: readonly string[] | undefined
-  let names: readonly string[] = []
-  let end = textStart
-  for (const { cells, end: rowEnd } of rowsAt(text.subarray(textStart), separator, textStart)) {
-    const start = end
-    end = textStart + rowEnd
-    if (header === undefined) {
-      header = cells
-      names = namesOf(cells)
-    } else if (header.length > 1 && header.every((name, index) => cells[index] === name)) {
-      listener.warn(start, 'the header is repeated, as in concatenated files: this row is skipped')
-    } else if (cells.length > names.length && cells.slice(names.length).some((cell) => cell !== '')) {
-      listener.reject(new CsvError(start, `the row has ${cells.length} cells, but the header has ${names.length}`))
-    } else if (cells.some((cell) => cell !== '')) {
-      const value: Record<string, string> = {}
-      for (let index = 0; index < names.length; index++) {
-        const cell = cells[index] ?? ''
-        // A separator at the end of each row creates a column with no name and no content, which is omitted.
-        if (cell !== '' || header[index] !== '') value[names[index] as string] = cell
+/** Reports a row that is not plain data. Returns whether it is a record nevertheless. */
+function reportKind(entry: Entry, { comment }: CsvLayout, kind: RowKind, { fault }: RowParser): boolean {
+  if (kind === 'malformed') entry.reject(faultMessages[fault!])
+  else if (kind !== 'comment') entry.warn(kindWarnings[kind]!)
+  else if (comment === undefined)
+    entry.warn("lines like this one are skipped as comments: confirm with `comment: '#'`, or set `comment: ''`")
+  return kind !== 'malformed' && kind !== 'comment'
+}
+
+function detectLayout(text: Buffer): CsvPieceLayout {
+  const found = detectCsv(text.subarray(0, headBytes), text.subarray(-tailBytes), {})
+  if (found === undefined) throw invalidRecord('no row looks like a header: set `headerLine`, `columns` or `quote`')
+  const { layout, headerStart, headerEnd, warnings } = found
+  return { ...layout, headerStart, rowsStart: headerEnd, warnings }
+}
+
+/** Removes the preamble of protocol 1 from an entry, and returns the layout that it describes. */
+function readVersion1Preamble(entry: Entry): CsvPieceLayout | undefined {
+  const { text } = entry
+  if (text.toString('latin1', 0, version1Mark.length) !== version1Mark) return undefined
+  const line = text.toString('latin1', version1Mark.length, text.indexOf(10))
+  const { layout, headerStart, headerEnd } = detectHeader(text, { separator: line[0], headerLine: 2 })!
+  if (!text.subarray(0, headerEnd).equals(Buffer.from(text.toString('utf8', 0, headerEnd))))
+    throw invalidRecord(entry.findInvalidText()!)
+  // A piece with a warning holds only the header, so that the warning has the header's position.
+  const warnings = line.length > 1 ? [line.slice(1)] : []
+  entry.text = text.subarray(warnings.length > 0 ? headerStart : headerEnd)
+  return { ...layout, headerLine: undefined, warnings, rowsStart: warnings.length > 0 ? headerEnd - headerStart : 0 }
+}
+
+/** Converts rows to objects, and reports the rows that do not fit the header. */
+class RowValues {
+  readonly #entry: Entry
+  readonly #layout: CsvLayout
+  #names: readonly string[]
+  /** The indexes of the columns that the job reads. */
+  readonly #columns: readonly number[]
+
+  constructor(entry: Entry, layout: CsvLayout) {
+    this.#entry = entry
+    this.#layout = layout
+    const names = namesOf(layout.header)
+    const selected = entry.options.fields?.map((field) => names.indexOf(field))
+    this.#names = names
+    this.#columns = selected === undefined || selected.includes(-1) ? [...names.keys()] : selected
+  }
+
+  /** Returns undefined for a row that is not a record. */
+  valueOf(row: RowParser): Record<string, string> | undefined {
+    const entry = this.#entry
+    const { header, extraCells, comment } = this.#layout
+    const first = row.cell(0)
+    if (first === header[0] && header.length > 1 && header.every((name, index) => row.cell(index) === name)) {
+      entry.warn('the header is repeated, as in concatenated files: this row is skipped')
+      return undefined
+    }
+    if (first === '' && !row.hasContent(1)) return undefined
+    const value: Record<string, string> = {}
+    const names = this.#names
+    for (const index of this.#columns) {
+      const cell = row.cell(index)
+      // A separator at the end of each row creates a column with no name and no content, which is omitted.
+      if (cell !== '' || header[index] !== '') value[names[index]!] = cell
+    }
+    if (row.count < header.length)
+      entry.warn('the row has fewer cells than the header: the missing cells are treated as empty')
+    else if (row.count > header.length && extraCells !== 'ignore' && row.hasContent(header.length)) {
+      if (extraCells === 'keep') this.#addExtraCells(row, value)
+      else {
+        entry.reject(
+          `the row has ${row.count} cells, but the header has ${header.length}: to read such rows, set \`extraCells: 'keep'\``,
+        )
+        return undefined
       }
-      if (cells.length < names.length)
-        listener.warn(start, 'the row has fewer cells than the header: the missing cells are treated as empty')
-      if (totals.test(cells[0] as string))
-        listener.warn(start, 'the row looks like a total of other rows: it is read like any other row')
-      yield { value, start, end }
     }
+    const initial = first.charCodeAt(0) | 0x20
+    if ((initial === 0x67 || initial === 0x73 || initial === 0x74) && totals.test(first))
+      entry.warn('the row looks like a total of other rows: it is read like any other row')
+    else if (initial === 0x23 && comment === undefined && header.length > 1 && first.startsWith('# '))
+      entry.warn("the row looks like a comment, but has the header's width: to skip it, set `comment: '#'`")
+    return value
   }
-}
 
-function* rowsAt(text: Buffer, separator: string, textStart: number): Generator<Row> {
-  try {
-    yield* readRows(text, separator)
-  } catch (error) {
-    throw error instanceof CsvError ? new CsvError(textStart + error.start, error.message) : error
-  }
-}
-
-/** Splits a CSV file at row boundaries into pieces of about `pieceBytes`. */
-export async function* splitCsv(
-  file: FileHandle,
-  { path, size }: { readonly path: string; readonly size: number },
-  pieceBytes: number,
-  options: CsvOptions | undefined,
-): AsyncGenerator<{ readonly start: number; readonly length: number; readonly header?: Uint8Array }> {
-  const window = Buffer.allocUnsafe(2 * sampleBytes)
-  const { bytesRead: headLength } = await file.read(window, 0, Math.min(window.length, size), 0)
-  const bomLength = window.toString('utf8', 0, Math.min(headLength, 3)) === '\ufeff' ? 3 : 0
-  const head = window.subarray(bomLength, headLength)
-  const layout = layoutOf(head, options)
-  if (layout === undefined && options?.headerLine !== undefined && head.length > 0)
-    throw new InvalidArgumentError(
-      `${path} has no header in line ${options.headerLine}: check \`headerLine\``,
-      'INVALID_RECORD',
-    )
-  if (layout === undefined) return yield { start: 0, length: size }
-  const { separator, headerStart, headerEnd, warning } = layout
-  const named = options?.columns?.map((name) => `"${name.replaceAll('"', '""')}"`).join(separator)
-  const names = named === undefined ? head.subarray(headerStart, headerEnd) : Buffer.from(`${named}\n`)
-  const header = Buffer.concat([Buffer.from(`${pieceMark}${separator}\n`), names])
-  // The warning travels in a piece that holds only the header, so that it is reported at the header's position.
-  if (warning !== undefined)
-    yield {
-      start: bomLength + headerStart,
-      length: names.length,
-      header: Buffer.from(`${pieceMark}${separator}${warning}\n`),
+  #addExtraCells(row: RowParser, value: Record<string, string>): void {
+    const { header } = this.#layout
+    if (this.#names.length < row.count)
+      this.#names = namesOf(Array.from({ length: row.count }, (_, at) => header[at] ?? ''))
+    for (let index = header.length; index < row.count; index++) {
+      const cell = row.cell(index)
+      if (cell !== '') value[this.#names[index]!] = cell
     }
-  const ends = new RowEnds(separator)
-  let start = bomLength + headerEnd
-  for (let at = start; at < size; ) {
-    const { bytesRead } = await file.read(window, 0, Math.min(window.length, size - at), at)
-    if (bytesRead === 0) break
-    const piece = window.subarray(0, bytesRead)
-    const wanted = (): number => start + pieceBytes - at - 1
-    for (let end = ends.next(piece, 0, wanted()); end >= 0; end = ends.next(piece, end, wanted())) {
-      yield { start, length: at + end - start, header }
-      start = at + end
-    }
-    at += bytesRead
   }
-  if (start < size) yield { start, length: size - start, header }
 }

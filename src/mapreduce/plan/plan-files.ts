@@ -8,24 +8,32 @@
  *    different inputs. A file that has only grown is read up to its planned size.
  * 4. An input that cannot be read twice, or cannot be divided as it is stored, is first copied to a temporary file.
  * 5. However many files there are, the event loop is never blocked for long.
+ * 6. Protocol 1 divides CSV and JSON by other rules. The digest of a plan shows which rules it follows, so a job that is
+ *    taken over or resumed keeps its plan.
  */
 import { createHash } from 'node:crypto'
-import { type FileHandle, open, stat } from 'node:fs/promises'
-import { InvalidArgumentError } from '../../base/errors.js'
-import type { CsvOptions } from '../api/input.js'
+import { stat } from 'node:fs/promises'
+import { InvalidArgumentError, RefusedError } from '../../base/errors.js'
+import { inputProtocolVersion } from '../../base/protocol.js'
+import type { CsvOptions, InputFormat } from '../api/input.js'
 import { limits, maxLatestFiles } from '../api/limits.js'
-import { isJson } from '../formats/entries.js'
+import { detectFormat, detectionBytes } from '../formats/detect-format.js'
+import type { FilePiece } from '../formats/preamble.js'
 import { TimeSlice } from '../util/time-slice.js'
 import { type FileSource, type FileState, listFiles, unreadable } from './file-sources.js'
+import { checkPieceSize, OpenFile } from './open-file.js'
 import { FilesSplit, type Piece } from './split-files.js'
 import { checkTaskCount, type HeldSplit, type InputPlan, type LatestFile, type PlanOptions } from './splits.js'
-import { needsSpool, readHead, spool } from './spool.js'
+import { needsSpool, spool } from './spool.js'
 
 export interface FileOptions {
   /** The directory for temporary files. */
   readonly directory: string
   readonly encoding?: string | undefined
   readonly csv?: CsvOptions | undefined
+  readonly inputFormat?: InputFormat | undefined
+  /** The digest in the plan of an earlier coordinator. */
+  readonly earlierDigest?: Uint8Array | undefined
   /** The most recently modified files in the plan of an earlier coordinator. */
   readonly latest?: readonly LatestFile[] | undefined
   readonly stream?: FileSource['stream']
@@ -34,6 +42,7 @@ export interface FileOptions {
 /** The files are spread over this many splits, within the lower and upper limits on files per split. */
 const targetSplits = 16
 const minSplitFiles = 16
+const version1Options = ['separator', 'headerLine', 'columns']
 
 /** Plans the splits of the files at `paths`. It rejects files inside `outputDirectory`. */
 export async function planFiles(
@@ -42,15 +51,18 @@ export async function planFiles(
   options: PlanOptions,
   fileOptions: FileOptions,
 ): Promise<InputPlan> {
-  if (fileOptions.csv !== undefined && options.records !== 'csv')
-    throw new InvalidArgumentError("`separator`, `headerLine` and `columns` apply only to jobs with `input: 'csv'`")
+  checkOptions(options, fileOptions)
   const files = await listFiles(paths, fileOptions.stream, outputDirectory, options.signal)
   for (const { index, size, modifiedMs } of fileOptions.latest ?? []) {
     const file = files[index]
     // The digest later verifies that it is the same file.
     if (file !== undefined && file.size > size) files[index] = { ...file, size, modifiedMs }
   }
-  const source = await fingerprintOf(files)
+  const fingerprint = await fingerprintOf(files)
+  const { earlierDigest } = fileOptions
+  const isVersion1 = earlierDigest === undefined ? options.isVersion1 : fingerprint.digest.equals(earlierDigest)
+  const hasRulesOfVersion1 = isVersion1 || options.records === 'lines' || options.records === 'whole'
+  const digest = hasRulesOfVersion1 ? fingerprint.digest : createHash('sha256').update(fingerprint.digest).digest()
   const splitFiles = Math.min(Math.max(Math.ceil(files.length / targetSplits), minSplitFiles), limits.maxSplitFiles)
   const splits: HeldSplit[] = []
   let pieces: Piece[] = []
@@ -62,24 +74,30 @@ export async function planFiles(
     bytes = 0
     checkTaskCount(splits.length, options)
   }
+  const { encoding, csv, inputFormat } = fileOptions
   const slice = new TimeSlice()
   for (const found of files) {
-    const isSpooled = await needsSpool(found, options, fileOptions).catch((cause) => unreadable(found.path, cause))
+    const isSpooled = await needsSpool(found, options, { encoding, csv: csv ?? (inputFormat && {}) }).catch((cause) =>
+      unreadable(found.path, cause),
+    )
     const file = isSpooled ? await spooled(found, options, fileOptions) : found
-    for await (const piece of divideFile(file, options, fileOptions.csv)) {
+    for await (const piece of divideFile(file, { ...options, isVersion1 }, fileOptions)) {
+      checkPieceSize(file.path, piece.length)
       if (pieces.length === splitFiles || (bytes > 0 && bytes + piece.length > options.splitBytes)) close()
-      pieces.push(piece)
+      pieces.push({ file, ...piece })
       bytes += piece.length
     }
     if (slice.isExpired) await slice.next()
     options.signal.throwIfAborted()
   }
   close()
-  return { splits, source, divide: async () => [], close: async () => {} }
+  return { splits, source: { ...fingerprint, digest }, divide: async () => [], close: async () => {} }
 }
 
 /** Returns a fingerprint that distinguishes these files from other files and from later versions of themselves. */
-export async function fingerprintOf(files: readonly FileState[]): Promise<NonNullable<InputPlan['source']>> {
+export async function fingerprintOf(
+  files: readonly FileState[],
+): Promise<NonNullable<InputPlan['source']> & { readonly digest: Buffer }> {
   const hash = createHash('sha256')
   const slice = new TimeSlice()
   const latest: LatestFile[] = []
@@ -104,60 +122,50 @@ async function spooled(file: FileState, options: PlanOptions, fileOptions: FileO
 }
 
 /** Divides a file into pieces at record boundaries. */
-async function* divideFile(file: FileState, options: PlanOptions, csv: CsvOptions | undefined): AsyncGenerator<Piece> {
-  const { splitBytes, records } = options
-  const isSmall = file.size <= splitBytes && csv === undefined
-  if (isSmall || records === 'whole' || (records === 'json-file' && (await isOneJsonValue(file)))) {
-    checkSize(file, file.size)
-    yield { file, start: 0, length: file.size }
-    return
-  }
-  const handle = await open(file.copy ?? file.path, 'r')
-  try {
-    if (records === 'csv') {
-      const { splitCsv: cutCsv } = await import('../formats/csv.js')
-      for await (const piece of cutCsv(handle, file, splitBytes, csv)) {
-        checkSize(file, piece.length)
-        yield { file, ...piece }
-      }
-      return
-    }
-    for (let start = 0; start < file.size; ) {
-      let end = await afterNextLineEnd(handle, start + splitBytes - 1, file.size)
-      // A first piece with only one line could be mistaken for a file that is a single JSON array.
-      if (start === 0 && records === 'json-file') end = await afterNextLineEnd(handle, end, file.size)
-      yield { file, start, length: end - start }
-      start = end
-    }
-  } finally {
-    await handle.close()
+async function* divideFile(
+  state: FileState,
+  options: PlanOptions,
+  { csv, inputFormat }: FileOptions,
+): AsyncGenerator<FilePiece> {
+  const { splitBytes, records, signal, isVersion1 } = options
+  // A task detects the format of a small file itself, so the planner does not have to open it.
+  const isSmall = state.size <= splitBytes && (csv ?? inputFormat) === undefined
+  if (isSmall || state.size === 0 || records === 'whole') return yield { start: 0, length: state.size }
+  yield* OpenFile.use(state, signal, async function* (file) {
+    if (records === 'lines') return yield* divideLines(file, splitBytes)
+    const detected = detectFormat(await file.read(0, detectionBytes), file.path)
+    const expected = records === 'json-file' ? 'json' : csv !== undefined ? 'csv' : detected
+    const format = inputFormat ?? (detected === 'parquet' ? detected : expected)
+    if (isVersion1 && format !== (records === 'csv' ? 'csv' : 'json')) requireUpgrade(`Reading ${file.path}`)
+    if (format === 'csv') return yield* (await import('./divide-csv.js')).divideCsv(file, options, csv)
+    if (format === 'parquet') return yield { start: 0, length: file.size }
+    yield* (await import('./divide-json.js')).divideJson(file, options, format === 'jsonl')
+  })
+}
+
+async function* divideLines(file: OpenFile, splitBytes: number): AsyncGenerator<FilePiece> {
+  for (let start = 0, end = 0; start < file.size; start = end) {
+    end = await file.afterLineEnd(start + splitBytes - 1)
+    yield { start, length: end - start }
   }
 }
 
-/** Whether a file is a single JSON array or object over many lines, as opposed to JSON Lines. */
-async function isOneJsonValue(file: FileState): Promise<boolean> {
-  const [first = '', second = ''] = (await readHead(file.copy ?? file.path)).toString().trimStart().split('\n', 2)
-  return first.trimEnd() === '{' || (first.startsWith('[') && !(isJson(first) && second !== ''))
+/** Rejects the options that do not apply to the job, or that a node of the cluster would not understand. */
+function checkOptions({ records, isVersion1 }: PlanOptions, { csv = {}, inputFormat }: FileOptions): void {
+  const names = Object.keys(csv).filter((name) => csv[name as keyof CsvOptions] !== undefined)
+  if (names.length > 0 && records !== 'csv')
+    throw new InvalidArgumentError(`\`${names[0]}\` applies only to jobs whose input is 'csv' or 'auto'`)
+  if (inputFormat !== undefined && (records === 'lines' || records === 'whole'))
+    throw new InvalidArgumentError(
+      "`inputFormat` applies only to jobs whose input is 'csv', 'json', 'parquet' or 'auto'",
+    )
+  const added = inputFormat === undefined ? names.find((name) => !version1Options.includes(name)) : 'inputFormat'
+  if (isVersion1 && added !== undefined) requireUpgrade(`\`${added}\``)
 }
 
-function checkSize(file: FileState, length: number): void {
-  if (length <= limits.maxSplitBytes - 1024 * 1024) return
-  throw new InvalidArgumentError(
-    `${file.path} has a record that exceeds the limit of ${limits.maxSplitBytes - 1024 * 1024} bytes`,
-    'RECORD_TOO_LARGE',
+function requireUpgrade(subject: string): never {
+  throw new RefusedError(
+    'WRONG_PROTOCOL',
+    `${subject} needs protocol version ${inputProtocolVersion}: upgrade all nodes of the cluster, and start the job again`,
   )
-}
-
-async function afterNextLineEnd(handle: FileHandle, from: number, size: number): Promise<number> {
-  for (let at = from; at < size; ) {
-    // The first read is small: most lines are short, and a large input allocates thousands of these buffers before any
-    // garbage is collected.
-    const window = Buffer.allocUnsafe(at === from ? 1024 : 64 * 1024)
-    const { bytesRead } = await handle.read(window, 0, window.length, at)
-    if (bytesRead === 0) break
-    const found = window.subarray(0, bytesRead).indexOf(10)
-    if (found >= 0) return Math.min(at + found + 1, size)
-    at += bytesRead
-  }
-  return size
 }

@@ -6,6 +6,7 @@
  * 2. The splits of the later jobs in a chain follow those of the input.
  */
 import { InvalidArgumentError } from '../../base/errors.js'
+import { inputProtocolVersion } from '../../base/protocol.js'
 import type { Runtime } from '../../base/runtime.js'
 import type { CheckedOptions } from '../api/job-options.js'
 import type { StoreWithPlacement } from './placement.js'
@@ -23,7 +24,8 @@ interface PlannedJob extends StoreWithPlacement {
 }
 
 export async function planInput(planned: PlannedJob, options: PlanOptions, earlier?: EarlierPlan): Promise<InputPlan> {
-  const plan = await planSource(planned, options, earlier)
+  const isVersion1 = (planned.placement?.protocolVersion ?? inputProtocolVersion) < inputProtocolVersion
+  const plan = await planSource(planned, { ...options, isVersion1 }, earlier)
   const parts = planned.job.before.flatMap(({ reducers }, at) =>
     Array.from({ length: reducers }, (_, part): PartSplit => ({ kind: 'part', stage: at + 1, part })),
   )
@@ -36,7 +38,7 @@ async function planSource(planned: PlannedJob, options: PlanOptions, earlier?: E
   switch (input.kind) {
     case 'files': {
       const outputDirectory = output.kind === 'folder' ? output.path : undefined
-      const fileOptions: FileOptions = { ...input, latest: earlier?.latest, directory }
+      const fileOptions: FileOptions = { ...input, latest: earlier?.latest, earlierDigest: earlier?.digest, directory }
       return requireSameFiles(await planFiles(input.paths, outputDirectory, options, fileOptions), earlier)
     }
     case 'kv': {

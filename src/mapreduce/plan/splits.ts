@@ -110,6 +110,8 @@ export interface PlanOptions {
   readonly records: RecordKind
   /** Whether keys in the store are divided by shard first. */
   readonly byShards?: boolean
+  /** Whether files are divided so that nodes of protocol 1 can read the pieces. */
+  readonly isVersion1?: boolean | undefined
   readonly signal: AbortSignal
 }
 

@@ -12,7 +12,7 @@
  * | `mapreduce.cancel` | any node | cancels the job |
  */
 
-import { maxColumnsBytes } from '../api/input.js'
+import { csvChoices, inputFormats, maxColumnsBytes } from '../api/input.js'
 import { limits, maxLatestFiles } from '../api/limits.js'
 import { maxKeyBytes } from '../shuffle/buffered-pairs.js'
 import {
@@ -27,6 +27,7 @@ import {
   optional,
   type Shaped,
   text,
+  trailing,
   variants,
 } from '../util/schema.js'
 import { attempt, jobId, jobName, nodeId, outcome, session, shard, splitPoints, taskId } from './task-messages.js'
@@ -47,6 +48,10 @@ const csv = fields({
   separator: optional(text(1)),
   headerLine: optional(integer(1)),
   columns: optional(list(text(maxColumnsBytes), maxColumnsBytes)),
+  quote: trailing(choice(...csvChoices.quote)),
+  escape: trailing(choice(...csvChoices.escape)),
+  comment: trailing(text(1)),
+  extraCells: trailing(choice(...csvChoices.extraCells)),
 })
 
 const stage = { job: jobName, params: bytes(limits.maxParamsBytes), reducers: integer(1, limits.maxReducers) }
@@ -59,7 +64,12 @@ const spec = fields({
   /** The earlier jobs of the chain. */
   before: list(fields(stage), limits.maxStages),
   input: variants({
-    files: fields({ paths: list(path, 100_000), encoding: optional(text(100)), csv: optional(csv) }),
+    files: fields({
+      paths: list(path, 100_000),
+      encoding: optional(text(100)),
+      csv: optional(csv),
+      inputFormat: trailing(choice(...inputFormats)),
+    }),
     kv: fields({ prefix: bytes(maxKeyBytes) }),
     /** The input exists only in the process that started the job. */
     process: fields({}),

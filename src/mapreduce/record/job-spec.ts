@@ -31,9 +31,9 @@ function inputOf(input: CheckedOptions['input']): JobSpec['input'] {
   if (input.kind === 'items' || input.stream !== undefined) return { kind: 'process' }
   // These paths refer to something different in each process.
   if (input.paths.some((path) => /^\/(?:dev\/stdin$|dev\/fd\/|proc\/self\/)/.test(path))) return { kind: 'process' }
-  const { paths, encoding, csv } = input
-  const layout = csv && { separator: csv.separator, headerLine: csv.headerLine, columns: csv.columns }
-  return { kind: 'files', paths, encoding, csv: layout }
+  const { paths, encoding, csv, inputFormat } = input
+  const layout = csv && { ...csv, separator: csv.separator, headerLine: csv.headerLine, columns: csv.columns }
+  return { kind: 'files', paths, encoding, csv: layout, ...(inputFormat && { inputFormat }) }
 }
 
 export function jobOf({

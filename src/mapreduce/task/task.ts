@@ -16,7 +16,7 @@ import { systemRuntime } from '../../base/runtime.js'
 import { skippedCounter } from '../api/counters.js'
 import type { OutputFormat, RecordKind } from '../api/data-formats.js'
 import type { AnyJob, InputRecord, JobKey, TaskContext } from '../api/job.js'
-import { RecordReader, type RecordSource } from '../formats/entries.js'
+import { RecordReader, type RecordSource, readOptionsOf } from '../formats/entries.js'
 import { combineNeighbours } from '../shuffle/combined-values.js'
 import { KeySample } from '../shuffle/key-ranges.js'
 import { MapBuffer, requireKey, type SegmentIndex } from '../shuffle/map-buffer.js'
@@ -170,7 +170,9 @@ export async function runMapTask(options: MapTaskOptions): Promise<MapTaskResult
   }
   const context = { ...makeContext(options, counters), emit: sample === undefined ? buffer.emit : emitSample }
   const warn = (text: string): void => counters.warn(`${records.positionOf(undefined)}: ${text}`)
-  const records = isBytes(options.split) ? new RecordReader(options.split, options.records, warn) : options.split(warn)
+  const records = isBytes(options.split)
+    ? new RecordReader(options.split, options.records, warn, readOptionsOf(job, options.params))
+    : options.split(warn)
   const badRecords =
     options.skipBadRecords === 0
       ? undefined

@@ -9,7 +9,7 @@
 import { isBytes } from '../../base/bytes.js'
 import { inheritConsole } from '../../base/console.js'
 import { InvalidArgumentError, isError, messageOf, QuorateError } from '../../base/errors.js'
-import { type AnyJob, isJob } from '../api/job.js'
+import { type AnyJob, describedInput, isJob } from '../api/job.js'
 import { readSplitFiles } from '../plan/split-files.js'
 import type { SplitFiles } from '../plan/splits.js'
 import { CorruptRunError } from '../shuffle/run-reader.js'
@@ -40,7 +40,7 @@ export interface JobReference {
 
 /** What a coordinator needs to know about a job without loading its module. */
 export interface JobDescription {
-  readonly input: AnyJob['input'] | undefined
+  readonly input: ReturnType<typeof describedInput>
   readonly keys: 'text' | 'bytes'
   readonly sorted?: boolean | undefined
   /** Nodes that disagree on this could not read each other's runs. */
@@ -109,7 +109,7 @@ export async function loadJob(url: string, name: string): Promise<AnyJob> {
 }
 
 function describeJob({ input, keys = 'text', sorted, unordered }: AnyJob): JobDescription {
-  return { input, keys, sorted: sorted || undefined, unordered: unordered || undefined }
+  return { input: describedInput(input), keys, sorted: sorted || undefined, unordered: unordered || undefined }
 }
 
 /** Converts a thrown value to a Failure. For a full disk, the message names `directory`. */

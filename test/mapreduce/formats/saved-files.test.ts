@@ -186,7 +186,7 @@ describe('files as people save them', () => {
     const messageOf = (kind: RecordKind) =>
       read(Buffer.from('a,b\n'), kind, 1000, { csv: { headerLine: 3 } }).catch(String)
     expect(await messageOf('csv')).to.include('has no header in line 3')
-    expect(await messageOf('lines')).to.include("apply only to jobs with `input: 'csv'`")
+    expect(await messageOf('lines')).to.include("`headerLine` applies only to jobs whose input is 'csv'")
   })
 
   it('leaves out a row that is too long, where bad records may be', async () => {

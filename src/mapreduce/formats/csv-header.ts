@@ -1,0 +1,146 @@
+/**
+ * Detects the separator of a CSV file and which row is its header, from the first rows.
+ *
+ * Invariant: a guess that skips content other than comments, or that takes a row for the header that may be something
+ * else, comes with a warning.
+ */
+import type { Buffer } from 'node:buffer'
+import { type CsvRules, RowReader } from './csv-rows.js'
+
+/** If two fit equally well, the earlier one wins, because commas also occur in numbers and prose. */
+const separators = ['\t', ';', '|', ','] as const
+/** The separator for a file with one column: a character that does not occur in text. */
+export const noSeparator = '\x1f'
+const sampleRows = 100
+export const sampleBytes = 256 * 1024
+
+export interface Row {
+  readonly cells: readonly string[]
+  readonly start: number
+  readonly end: number
+}
+
+export interface Table {
+  readonly separator: string
+  readonly rows: readonly Row[]
+  /** The index of the header in `rows`, or -1 if all rows are empty. */
+  readonly header: number
+}
+
+interface Guess extends Table {
+  /** How well the rows form a table with this separator. Higher is better. */
+  readonly score: number
+}
+
+export type RulesAndSeparator = Omit<CsvRules, 'separator'> & { readonly separator: string | undefined }
+
+export const filledCells = ({ cells }: Row): number => cells.filter((cell) => cell !== '').length
+/** The number of cells up to and including the last non-empty one. */
+export const usedWidth = ({ cells }: Row): number => cells.findLastIndex((cell) => cell !== '') + 1
+const isNumeric = (cell: string): boolean => /^[-+]?\d[\d.,:/ -]*$/.test(cell)
+const hasNumbers = ({ cells }: Row): boolean => cells.some(isNumeric)
+const isComment = ({ cells }: Row): boolean =>
+  /^#(?:[\s#]|$)/.test(cells[0]!) && (cells[0] !== '#' || cells.length === 1)
+
+/** Finds the separator with which the rows form the best table, and the first row that is as wide as that table. */
+export function findTable(sample: Buffer, rules: RulesAndSeparator): Table {
+  const best = (rules.separator === undefined ? separators : [rules.separator])
+    .flatMap((separator) => guess(sample, { ...rules, separator }) ?? [])
+    .sort((left, right) => right.score - left.score)[0]
+  if (best !== undefined) return best
+  const separator = rules.separator ?? noSeparator
+  const rows = sampleOf(sample, { ...rules, separator })
+  return { separator, rows, header: rows.findIndex((row) => filledCells(row) > 0) }
+}
+
+/** Evaluates one separator. Returns undefined if the rows do not form a table with it. */
+function guess(sample: Buffer, rules: CsvRules): Guess | undefined {
+  const { separator } = rules
+  if (!sample.includes(separator)) return undefined
+  const rows = sampleOf(sample, rules)
+  const multiCell = rows.filter((row) => row.cells.length > 1 && filledCells(row) > 0)
+  const byWidth = new Map<number, Row[]>()
+  for (const row of multiCell) byWidth.set(row.cells.length, [...(byWidth.get(row.cells.length) ?? []), row])
+  let [usual] = byWidth.values()
+  if (usual === undefined) return undefined
+  // Lines above a table may share a width too. If two widths are equally frequent, the later one wins.
+  for (const each of byWidth.values()) if (each.length > 1 && each.length >= usual.length) usual = each
+  const width = (usual[0] as Row).cells.length
+  const used = Math.max(...usual.map(usedWidth))
+  // A title differs from the header in that it is narrower than the table, or is padded with empty cells.
+  const header = rows.findIndex((row, at) => {
+    if (filledCells(row) * 2 < usedWidth(row)) return false
+    const isUsual = row.cells.length === width
+    if (isUsual && usedWidth(row) === used) return true
+    const isDetached = row.cells[0]?.startsWith('#') || filledCells(rows[at + 1] ?? row) === 0
+    return !isDetached && (usedWidth(row) >= used || (isUsual && filledCells(row) * 2 > used))
+  })
+  if (header < 0) return undefined
+  const table = rows.slice(header).filter((row) => filledCells(row) > 0)
+  const singleCell = table.filter((row) => row.cells.length === 1).length
+  // In a file with a single column, some cells may happen to contain the separator.
+  const isFirst = rows.slice(0, header).every((row) => filledCells(row) === 0)
+  if (!isFirst && table.length - 1 <= 2 * singleCell) return undefined
+  return { separator, rows, header, score: table.length - 3 * singleCell + usual.length - 1 / width }
+}
+
+/** Parses the sample up to the first malformed row. With the wrong separator, the quotes may be invalid. */
+function sampleOf(sample: Buffer, rules: CsvRules): Row[] {
+  const rows: Row[] = []
+  const reader = new RowReader(sample, rules, 0)
+  for (let start = 0; start < sample.length && rows.length < sampleRows; start = reader.end) {
+    const kind = reader.read(start)
+    // The last row may be truncated by the end of the sample.
+    if (kind === 'malformed' || reader.end >= sampleBytes) break
+    if (kind !== 'comment') rows.push({ cells: reader.row.cells(), start, end: reader.end })
+  }
+  return rows
+}
+
+/** Returns the offset after the comment lines at the start of a sample, if `table` mistakes one for its header. */
+export function endOfComments(sample: Buffer, rules: RulesAndSeparator, { rows, header }: Table): number {
+  if (header < 0 || !isComment(rows[header]!)) return 0
+  const { length } = /^(?:(?:#(?:[ \t#].*)?)?\r?\n)*/.exec(sample.toString('latin1'))![0]
+  const rest = findTable(sample.subarray(length), rules)
+  const [first, ...below] = rest.rows.slice(Math.max(0, rest.header))
+  if (first === undefined || first.cells.length < 2) return 0
+  // Some programs write their header as a comment. The row below it is then data, and as wide.
+  const isHeader = first.cells.length !== rows[header]!.cells.length || (!hasNumbers(first) && below.some(hasNumbers))
+  return isHeader ? length : 0
+}
+
+/**
+ * If a program has added columns to its rows but not to the header, most rows may be wider than the header. The header
+ * then looks like a title, and the first wide row like the header. Returns the table with its true header.
+ */
+export function withNarrowHeader(table: Table): Table {
+  const { rows, header } = table
+  let first = header
+  while (first > 0 && filledCells(rows[first - 1]!) > 1 && !isComment(rows[first - 1]!)) first--
+  if (first >= header || hasNumbers(rows[first]!) || !looksLikeData(rows[header]!, rows.slice(header + 1))) return table
+  return { ...table, header: first }
+}
+
+function looksLikeData({ cells }: Row, below: readonly Row[]): boolean {
+  const numbers = cells.filter(isNumeric)
+  // The columns of a pivot table are often named by years, months or dates, in order.
+  const isSeries =
+    numbers.length > 1 &&
+    numbers.every((cell, at) => at === 0 || cell.localeCompare(numbers[at - 1]!, 'en', { numeric: true }) > 0)
+  if (numbers.length > 0)
+    return isNumeric(cells[0]!) || !(isSeries || numbers.every((cell) => /^(?:19|20)\d\d$/.test(cell)))
+  const others = below.filter((row) => row.cells.join() !== cells.join())
+  return cells.some((cell, at) => cell !== '' && others.some((row) => row.cells[at] === cell))
+}
+
+export function headerWarning({ rows, header }: Table): string | undefined {
+  const row = rows[header]!
+  if (rows.slice(0, header).some((above) => filledCells(above) > 0 && !isComment(above)))
+    return 'this row is used as the header, and the rows above it are skipped: override with `headerLine`'
+  // Years and other integers are common column names, but rarely for the first column.
+  if (row.cells.some((cell, at) => isNumeric(cell) && (at === 0 || /[.,]/.test(cell))))
+    return 'this row is used as the header, but looks like data: if the file has no header, set `columns`'
+  if (isComment(row) && !hasNumbers(rows[header + 1] ?? row))
+    return "this row is used as the header, but looks like a comment: if it is one, set `comment: '#'`"
+  return undefined
+}

@@ -1,0 +1,200 @@
+/**
+ * RowParser parses one row of CSV in one dialect. It only notes where the cells are, and decodes a cell on request. The
+ * planner can therefore find row boundaries with the same code that tasks read the rows with.
+ *
+ * Invariants:
+ * 1. A row ends with \n, \r\n or \r outside of quotes.
+ * 2. A quote is special only at the start of a cell. Whitespace around a cell is not part of it, unless it is quoted.
+ * 3. Parsing never fails. A row with invalid quotes has a `fault`, and its cell keeps the quotes as text.
+ */
+import type { Buffer } from 'node:buffer'
+
+export type CsvEscape = '"' | '\\' | 'mysql'
+
+export interface CsvDialect {
+  readonly separator: string
+  /** The empty string if cells are never quoted. */
+  readonly quote: string
+  readonly escape: CsvEscape
+}
+
+// These are plain numbers because every byte of a file is compared with them.
+const plain = 0
+const blank = 1
+const nonAscii = 2
+const quoteMark = 3
+const backslash = 4
+const separatorMark = 5
+const lineFeed = 6
+const carriageReturn = 7
+
+const isQuoted = 1
+const needsDecoding = 2
+const needsUnescaping = 4
+
+/** `\N` stands for NULL. It stays as it is, because cells are strings, and the empty string is a different value. */
+const mysqlEscapes: Readonly<Record<string, string>> = {
+  t: '\t',
+  n: '\n',
+  r: '\r',
+  0: '\0',
+  b: '\b',
+  f: '\f',
+  v: '\v',
+  Z: '\x1a',
+  N: '\\N',
+}
+
+export class RowParser {
+  readonly #bytes: Buffer
+  readonly #dialect: CsvDialect
+  readonly #classes = new Uint8Array(256).fill(nonAscii, 0x80)
+  /** The start, end and flags of each cell. */
+  #cells = new Int32Array(3 * 16)
+  /** The bytes with one character for each, because slicing a string is faster than decoding a buffer. */
+  #source: string | undefined
+  /** The number of cells in the row. */
+  count = 0
+  /** The offset after the row's line ending. */
+  end = 0
+  hasQuotes = false
+  /** Whether a quoted cell contains a line break. */
+  spansLines = false
+  /** `stray`: text follows a closing quote. `escaped`: the same, and a backslash precedes that quote. */
+  fault: 'unclosed' | 'stray' | 'escaped' | undefined
+
+  constructor(bytes: Buffer, dialect: CsvDialect) {
+    this.#bytes = bytes
+    this.#dialect = dialect
+    const classes = this.#classes
+    for (const byte of [0x20, 9, 11, 12]) classes[byte] = blank
+    classes[10] = lineFeed
+    classes[13] = carriageReturn
+    if (dialect.escape !== '"') classes[0x5c] = backslash
+    if (dialect.quote !== '') classes[dialect.quote.charCodeAt(0)] = quoteMark
+    classes[dialect.separator.charCodeAt(0)] = separatorMark
+  }
+
+  /** Parses the row that starts at the offset `start`. */
+  parse(start: number): this {
+    const bytes = this.#bytes
+    const classes = this.#classes
+    const { length } = bytes
+    const escapesEverywhere = this.#dialect.escape === 'mysql'
+    this.count = 0
+    this.hasQuotes = false
+    this.spansLines = false
+    this.fault = undefined
+    for (let at = start; ; at++) {
+      while (at < length && classes[bytes[at]!] === blank) at++
+      const cellStart = at
+      let flags = 0
+      let isClosed = false
+      if (at < length && classes[bytes[at]!] === quoteMark) {
+        const { count } = this
+        at = this.#parseQuoted(at)
+        isClosed = this.count > count
+        flags = needsDecoding
+      }
+      if (!isClosed) {
+        for (; at < length; at++) {
+          const kind = classes[bytes[at]!]!
+          if (kind === plain) continue
+          if (kind >= separatorMark) break
+          if (kind === nonAscii) flags |= needsDecoding
+          else if (kind === backslash && escapesEverywhere && at + 1 < length) {
+            flags |= needsDecoding | needsUnescaping
+            at++
+          }
+        }
+        let cellEnd = at
+        while (cellEnd > cellStart && classes[bytes[cellEnd - 1]!] === blank) cellEnd--
+        this.#add(cellStart, cellEnd, flags)
+      }
+      if (at < length && classes[bytes[at]!] === separatorMark) continue
+      this.end = at >= length ? length : at + 1 < length && bytes[at] === 13 && bytes[at + 1] === 10 ? at + 2 : at + 1
+      return this
+    }
+  }
+
+  /** Adds the cell whose opening quote is at `start`, or sets `fault`. Returns the offset at which parsing continues. */
+  #parseQuoted(start: number): number {
+    const bytes = this.#bytes
+    const classes = this.#classes
+    const { length } = bytes
+    let flags = isQuoted
+    let at = start + 1
+    this.hasQuotes = true
+    for (; at < length; at++) {
+      const kind = classes[bytes[at]!]!
+      if (kind <= blank || kind === separatorMark) continue
+      if (kind === nonAscii) flags |= needsDecoding
+      else if (kind === lineFeed) this.spansLines = true
+      else if (kind === quoteMark && (at + 1 === length || bytes[at + 1] !== bytes[at])) break
+      else {
+        flags |= needsDecoding | needsUnescaping
+        if (kind !== carriageReturn) at++
+      }
+    }
+    if (at >= length) {
+      this.fault = 'unclosed'
+      return length
+    }
+    const closing = at++
+    while (at < length && classes[bytes[at]!] === blank) at++
+    if (at === length || classes[bytes[at]!]! >= separatorMark) this.#add(start + 1, closing, flags)
+    else this.fault ??= bytes[closing - 1] === 0x5c ? 'escaped' : 'stray'
+    return at
+  }
+
+  #add(start: number, end: number, flags: number): void {
+    const index = 3 * this.count++
+    if (index === this.#cells.length) {
+      const grown = new Int32Array(2 * index)
+      grown.set(this.#cells)
+      this.#cells = grown
+    }
+    const cells = this.#cells
+    cells[index] = start
+    cells[index + 1] = end
+    cells[index + 2] = flags
+  }
+
+  /** Returns a cell of the row. Cells beyond the row's end are empty. */
+  cell(index: number): string {
+    if (index >= this.count) return ''
+    const cells = this.#cells
+    const start = cells[3 * index]!
+    const end = cells[3 * index + 1]!
+    const flags = cells[3 * index + 2]!
+    if (flags <= isQuoted) {
+      this.#source ??= this.#bytes.toString('latin1')
+      return this.#source.slice(start, end)
+    }
+    const text = this.#bytes.toString('utf8', start, end)
+    if (flags & needsUnescaping) return this.#unescape(text, (flags & isQuoted) !== 0)
+    return flags & isQuoted ? text : text.trim()
+  }
+
+  cells(): string[] {
+    return Array.from({ length: this.count }, (_, index) => this.cell(index))
+  }
+
+  /** Whether the cell at `from` or a later one is not empty. */
+  hasContent(from: number): boolean {
+    for (let index = from; index < this.count; index++) if (this.cell(index) !== '') return true
+    return false
+  }
+
+  /** Also normalizes line breaks, so that they do not depend on the system that saved the file. */
+  #unescape(text: string, isInQuotes: boolean): string {
+    const { quote, escape: style } = this.#dialect
+    const normalized = text.includes('\r') ? text.replace(/\r\n?/g, '\n') : text
+    if (style === '"') return normalized.replaceAll(quote + quote, () => quote)
+    return normalized.replace(/\\(.)|(["'`])\2/gs, (match, escaped: string | undefined) => {
+      if (escaped === undefined) return isInQuotes && match[0] === quote ? quote : match
+      if (style === 'mysql') return mysqlEscapes[escaped] ?? escaped
+      return escaped === quote || escaped === '\\' ? escaped : match
+    })
+  }
+}

@@ -1,0 +1,32 @@
+/** Detects whether a file is CSV, JSON or Parquet. The content decides, and the name only if the content is unclear. */
+import type { Buffer } from 'node:buffer'
+
+export type DataFormat = 'csv' | 'json' | 'parquet'
+
+export const detectionBytes = 16 * 1024
+/** The start of an object, or of an array of objects, arrays or strings. `jq --seq` writes U+001E before each value. */
+// biome-ignore lint/suspicious/noControlCharactersInRegex: see above.
+const jsonStart = /^[\s\x1e]*(?:\{\s*(?:"[^\n]*"\s*:|\}\s*(?:$|[{\n]))|\[\s*(?:\{\s*["}]|\[\s*["\d[{-]|\]\s*$))/
+const arrayOfScalars = /^\s*\[\s*(?:"[^"\n]*"|-?[\d.]+|true|false|null)\s*(?:,|\]\s*$)/
+
+export function hasJsonExtension(path: string): boolean {
+  return /\.(?:json|jsonl|ndjson)(?:\.gz|\.zst)?$/i.test(path)
+}
+
+/** The magic number is `PARE` if the file is encrypted. What follows it is never text. */
+export function isParquet(head: Buffer): boolean {
+  // biome-ignore lint/suspicious/noControlCharactersInRegex: they distinguish the format from text.
+  return /^PAR[1E][^\n]{0,16}?[\x00-\x08\x0e-\x1d]/.test(head.toString('latin1', 0, 24))
+}
+
+/** `head` is the start of the file, decompressed and in UTF-8. */
+export function detectFormat(head: Buffer, path: string): DataFormat {
+  if (isParquet(head)) return 'parquet'
+  const sample = head.toString('utf8', 0, detectionBytes).replace(/^\ufeff/, '')
+  if (jsonStart.test(sample) || arrayOfScalars.test(sample)) return 'json'
+  if (hasJsonExtension(path) && (/^\s*[{[]/m.test(sample) || !/[,;\t|]/.test(sample))) return 'json'
+  // A log may begin with a few lines of plain text.
+  const lines = sample.split('\n', 50).filter((line) => line.trim() !== '')
+  const objects = lines.filter((line) => /^\{"[^"]*":.*\}\s*$/.test(line))
+  return objects.length > 1 && objects.length * 2 > lines.length ? 'json' : 'csv'
+}

@@ -1,0 +1,71 @@
+/** The records that readers pass to `map`. */
+import { Buffer, isAscii } from 'node:buffer'
+import type { InputRecord } from '../api/job.js'
+import { toUtf8 } from './text-files.js'
+
+export type MapRecord = (record: InputRecord) => unknown
+
+/** A record whose fields are decoded lazily, so those that a job does not use cost nothing. */
+export class SplitRecord implements InputRecord {
+  readonly keyBytes: Uint8Array
+  readonly offset: number
+  readonly value: unknown
+  readonly #bytes: Buffer
+  readonly #start: number
+  readonly #end: number
+  #key: string | undefined
+  #text: string | undefined
+
+  constructor(
+    entry: { readonly keyBytes: Uint8Array; readonly key?: string },
+    offset: number,
+    bytes: Buffer,
+    start: number,
+    end: number,
+    text?: string,
+    value?: unknown,
+  ) {
+    this.keyBytes = entry.keyBytes
+    this.#key = entry.key
+    this.offset = offset
+    this.#bytes = bytes
+    this.#start = start
+    this.#end = end
+    this.#text = text
+    this.value = value
+  }
+
+  get key(): string {
+    this.#key ??= Buffer.from(this.keyBytes).toString('utf8')
+    return this.#key
+  }
+
+  get text(): string {
+    this.#text ??= decodeText(this.#bytes, this.#start, this.#end)
+    return this.#text
+  }
+
+  get bytes(): Uint8Array {
+    return this.#bytes.subarray(this.#start, this.#end)
+  }
+}
+
+/** A whole entry as one record. `text` is decompressed and decoded, while `bytes` is the original content. */
+export class WholeRecord extends SplitRecord {
+  #decoded: string | undefined
+
+  override get text(): string {
+    if (this.#decoded === undefined) {
+      const { text } = toUtf8(this.bytes as Buffer)
+      this.#decoded = decodeText(text, 0, text.length)
+    }
+    return this.#decoded
+  }
+}
+
+/** Long ASCII text is decoded as latin1, which is twice as fast and takes one byte per character. */
+function decodeText(bytes: Buffer, start: number, end: number): string {
+  return end - start > 256 && isAscii(bytes.subarray(start, end))
+    ? bytes.toString('latin1', start, end)
+    : bytes.toString('utf8', start, end)
+}

@@ -1,0 +1,135 @@
+/**
+ * Divides a CSV file into pieces that can be read independently.
+ *
+ * Invariants:
+ * 1. The layout is detected once, and each piece has a preamble with it.
+ * 2. A piece ends at the first line ending that ends a row and makes the piece at least `splitBytes` long.
+ */
+import { Buffer } from 'node:buffer'
+import { InvalidArgumentError } from '../../base/errors.js'
+import type { CsvOptions } from '../api/input.js'
+import { version1Mark } from '../formats/csv.js'
+import {
+  type CsvLayout,
+  type DetectedCsv,
+  detectCsv,
+  detectHeader,
+  headBytes,
+  tailBytes,
+} from '../formats/csv-layout.js'
+import { RowParser } from '../formats/csv-parser.js'
+import { RowReader } from '../formats/csv-rows.js'
+import { encodePreamble, type FilePiece } from '../formats/preamble.js'
+import type { OpenFile } from './open-file.js'
+import type { PlanOptions } from './splits.js'
+
+export async function* divideCsv(
+  file: OpenFile,
+  { splitBytes, isVersion1 }: PlanOptions,
+  options: CsvOptions = {},
+): AsyncGenerator<FilePiece> {
+  const { textStart, size } = file
+  const head = await file.read(textStart, headBytes)
+  const found = isVersion1
+    ? detectHeader(head, options, true)
+    : detectCsv(head, await file.read(Math.max(textStart, size - tailBytes), tailBytes), options)
+  if (found === undefined && options.headerLine !== undefined && head.length > 0)
+    throw new InvalidArgumentError(
+      `${file.path} has no header in line ${options.headerLine}: check \`headerLine\``,
+      'INVALID_RECORD',
+    )
+  if (found === undefined) return yield { start: 0, length: size }
+  if (isVersion1) return yield* divideAsVersion1(file, head, found, splitBytes, options)
+  const { layout, headerStart, headerEnd, warnings } = found
+  const later = encodePreamble({ format: 'csv', ...layout })
+  // The first piece includes the header, so that the task can check its encoding and report warnings at its position.
+  let header = encodePreamble({ format: 'csv', ...layout, headerStart, rowsStart: headerEnd, warnings })
+  let start = textStart
+  for await (const end of pieceEnds(file, textStart + headerEnd, splitBytes, layout, false)) {
+    yield { start, length: end - start, header }
+    start = end
+    header = later
+  }
+  if (start < size) yield { start, length: size - start, header }
+}
+
+async function* divideAsVersion1(
+  file: OpenFile,
+  head: Buffer,
+  { layout, headerStart, headerEnd, warnings: [warning] }: DetectedCsv,
+  splitBytes: number,
+  { columns }: CsvOptions,
+): AsyncGenerator<FilePiece> {
+  const { separator } = layout
+  const named = columns?.map((name) => `"${name.replaceAll('"', '""')}"`).join(separator)
+  const names = named === undefined ? head.subarray(headerStart, headerEnd) : Buffer.from(`${named}\n`)
+  const header = Buffer.concat([Buffer.from(`${version1Mark}${separator}\n`), names])
+  if (warning !== undefined)
+    yield {
+      start: file.textStart + headerStart,
+      length: names.length,
+      header: Buffer.from(`${version1Mark}${separator}${warning}\n`),
+    }
+  let start = file.textStart + headerEnd
+  for await (const end of pieceEnds(file, start, splitBytes, layout, true)) {
+    yield { start, length: end - start, header }
+    start = end
+  }
+  if (start < file.size) yield { start, length: file.size - start, header }
+}
+
+/** Only the rows with a quote or an escape are parsed. All other line endings end a row. */
+async function* pieceEnds(
+  file: OpenFile,
+  from: number,
+  splitBytes: number,
+  layout: CsvLayout,
+  isVersion1: boolean,
+): AsyncGenerator<number> {
+  const specials = [layout.quote, layout.escape === 'mysql' ? '\\' : ''].filter((character) => character !== '')
+  /** The earliest offset in the file at which the current piece may have its last line ending. */
+  let earliest = from + splitBytes - 1
+  for (let offset = from, length = headBytes; offset < file.size; ) {
+    const window = await file.read(offset, length)
+    const isLast = offset + window.length === file.size
+    const endOfRow = rowEndFinder(window, layout, isVersion1)
+    const positions = specials.map(() => -1)
+    let at = 0
+    while (at < window.length) {
+      for (const [index, character] of specials.entries())
+        if (positions[index]! < at) positions[index] = window.indexOf(character.charCodeAt(0), at) >>> 0
+      const special = Math.min(...positions, window.length)
+      const lineEnd = earliest - offset < special ? window.indexOf(10, Math.max(at, earliest - offset)) : -1
+      if (lineEnd >= 0 && lineEnd < special) at = lineEnd + 1
+      else {
+        if (special > at) at = Math.max(at, window.lastIndexOf(10, special - 1) + 1)
+        if (special === window.length) break
+        const { end, examined = end } = endOfRow(at)
+        if (examined === window.length && !isLast) break
+        at = end
+      }
+      if (offset + at <= earliest || window[at - 1] !== 10) continue
+      yield offset + at
+      earliest = offset + at + splitBytes - 1
+    }
+    if (isLast) return
+    offset += at
+    length = at === 0 ? file.checkRecordSize(2 * length, "if a quote is not closed, set `quote: ''`") : headBytes
+  }
+}
+
+function rowEndFinder(
+  window: Buffer,
+  layout: CsvLayout,
+  isVersion1: boolean,
+): (start: number) => { readonly end: number; readonly examined?: number } {
+  if (isVersion1) {
+    const parser = new RowParser(window, layout)
+    return (start) => parser.parse(start)
+  }
+  const reader = new RowReader(window, layout, layout.header.length)
+  return (start) => {
+    reader.read(start)
+    return reader
+  }
+}

@@ -1,0 +1,107 @@
+/**
+ * Divides a JSON file into pieces that can be read independently: between its values or, if it is one array, between
+ * the items.
+ *
+ * Invariant: a task arrives at the same records whether it reads the pieces or the whole file (formats/json.ts).
+ */
+import { arrayStart, continues, isOpen, isSpace, Nesting, nextBoundary, skipSpace } from '../formats/json-scan.js'
+import { encodePreamble, type FilePiece } from '../formats/preamble.js'
+import type { OpenFile } from './open-file.js'
+import type { PlanOptions } from './splits.js'
+
+const windowBytes = 512 * 1024
+const version1HeadBytes = 64 * 1024
+
+/** `isLines` makes each value a record, even if the file is one array. */
+export async function* divideJson(
+  file: OpenFile,
+  { splitBytes, isVersion1 }: PlanOptions,
+  isLines: boolean,
+): AsyncGenerator<FilePiece> {
+  if (isVersion1) return yield* divideAsVersion1(file, splitBytes)
+  const items = isLines ? undefined : await divideArray(file, splitBytes)
+  if (items !== undefined) return yield* items
+  const header = encodePreamble({ format: 'json', shape: 'values' })
+  for (let start = file.textStart, end = 0; start < file.size; start = end) {
+    end = await afterNextValue(file, start + splitBytes - 1)
+    yield { start, length: end - start, header }
+  }
+}
+
+/** Returns undefined if the file is not one array. That is known only at the array's end. */
+async function divideArray(file: OpenFile, splitBytes: number): Promise<FilePiece[] | undefined> {
+  let start = await skipSpaceIn(file, file.textStart)
+  const head = await file.read(start++, windowBytes)
+  if (head[0] !== arrayStart) return undefined
+  const header = encodePreamble({ format: 'json', shape: 'items' })
+  const pieces: FilePiece[] = []
+  const nesting = new Nesting()
+  for (let offset = start; offset < file.size && nesting.depth >= 0; offset += windowBytes) {
+    const window = await file.read(offset, windowBytes)
+    for (let at = nesting.next(window, 0, -1); at < window.length; at = nesting.next(window, at + 1, -1)) {
+      const end = offset + at + 1
+      if (nesting.depth < 0) {
+        if ((await skipSpaceIn(file, end)) < file.size) return undefined
+        break
+      }
+      if (end - start < splitBytes) continue
+      pieces.push({ start, length: end - start, header })
+      start = end
+    }
+  }
+  if (nesting.depth >= 0 && nextBoundary(head, 0) < head.length) return undefined
+  return [
+    ...pieces,
+    { start, length: file.size - start, header: encodePreamble({ format: 'json', shape: 'last-items' }) },
+  ]
+}
+
+async function skipSpaceIn(file: OpenFile, from: number): Promise<number> {
+  for (let at = from; at < file.size; at += 1024) {
+    const window = await file.read(at, 1024)
+    const found = skipSpace(window, 0)
+    if (found < window.length) return at + found
+  }
+  return file.size
+}
+
+/** The streaming form of `nextBoundary`. It starts at the first token at or after `from`. */
+async function afterNextValue(file: OpenFile, from: number): Promise<number> {
+  let previous: number | undefined
+  let lineEnd = -1
+  for (let offset = from; offset < file.size; ) {
+    const window = await file.read(offset, offset === from ? 4096 : windowBytes)
+    for (let at = 0; at < window.length; at++) {
+      const byte = window[at]!
+      if (byte === 10) lineEnd = offset + at
+      if (isSpace(byte)) continue
+      if (lineEnd >= 0 && previous !== undefined && !isOpen(previous) && !continues(byte)) return lineEnd + 1
+      previous = byte
+      lineEnd = -1
+    }
+    offset += window.length
+  }
+  return file.size
+}
+
+/** Protocol 1 divides JSON Lines at any line ending, and does not divide a file that is one value. */
+async function* divideAsVersion1(file: OpenFile, splitBytes: number): AsyncGenerator<FilePiece> {
+  const [first = '', second = ''] = (await file.read(0, version1HeadBytes)).toString().trimStart().split('\n', 2)
+  if (first.trimEnd() === '{' || (first.startsWith('[') && !(isJson(first) && second !== '')))
+    return yield { start: 0, length: file.size }
+  for (let start = 0, end = 0; start < file.size; start = end) {
+    end = await file.afterLineEnd(start + splitBytes - 1)
+    // A first piece with only one line could be mistaken for a file that is a single array.
+    if (start === 0) end = await file.afterLineEnd(end)
+    yield { start, length: end - start }
+  }
+}
+
+function isJson(text: string): boolean {
+  try {
+    JSON.parse(text)
+    return true
+  } catch {
+    return false
+  }
+}

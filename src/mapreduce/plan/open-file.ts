@@ -1,0 +1,84 @@
+/** OpenFile is an input file while the planner looks for the boundaries of its records. */
+import { Buffer } from 'node:buffer'
+import { type FileHandle, open } from 'node:fs/promises'
+import { InvalidArgumentError } from '../../base/errors.js'
+import { limits } from '../api/limits.js'
+import { type FileState, unreadable } from './file-sources.js'
+
+/** This leaves room for a preamble. */
+const maxRecordBytes = limits.maxSplitBytes - limits.maxPieceBytes
+
+export function checkPieceSize(path: string, length: number, advice?: string): void {
+  if (length <= maxRecordBytes) return
+  throw new InvalidArgumentError(
+    `${path} has a record that exceeds the limit of ${maxRecordBytes} bytes${advice === undefined ? '' : `: ${advice}`}`,
+    'RECORD_TOO_LARGE',
+  )
+}
+
+export class OpenFile {
+  readonly path: string
+  /** The size that the file had when it was listed. */
+  readonly size: number
+  readonly handle: FileHandle
+  readonly #signal: AbortSignal
+  /** The length of the byte order mark. */
+  textStart = 0
+
+  private constructor({ path, size }: FileState, handle: FileHandle, signal: AbortSignal) {
+    this.path = path
+    this.size = size
+    this.handle = handle
+    this.#signal = signal
+  }
+
+  /** Opens the file while `divide` runs. */
+  static async *use<Piece>(
+    state: FileState,
+    signal: AbortSignal,
+    divide: (file: OpenFile) => AsyncGenerator<Piece>,
+  ): AsyncGenerator<Piece> {
+    const handle = await open(state.copy ?? state.path, 'r').catch((cause) => unreadable(state.path, cause))
+    try {
+      const file = new OpenFile(state, handle, signal)
+      if ((await file.read(0, 3)).toString() === '\ufeff') file.textStart = 3
+      yield* divide(file)
+    } finally {
+      await handle.close()
+    }
+  }
+
+  /** Reads `length` bytes, or up to the end of the file. */
+  async read(start: number, length: number): Promise<Buffer> {
+    this.#signal.throwIfAborted()
+    const bytes = Buffer.allocUnsafe(Math.max(0, Math.min(length, this.size - start)))
+    for (let done = 0; done < bytes.length; ) {
+      const { bytesRead } = await this.handle
+        .read(bytes, done, bytes.length - done, start + done)
+        .catch((cause) => unreadable(this.path, cause))
+      if (bytesRead === 0)
+        throw new InvalidArgumentError(`The input ${this.path} changed while the job was running`, 'INPUT_CHANGED')
+      done += bytesRead
+    }
+    return bytes
+  }
+
+  /** Returns `length` if a record of half that size is within the limit. */
+  checkRecordSize(length: number, advice: string): number {
+    checkPieceSize(this.path, length / 2, advice)
+    return length
+  }
+
+  /** Returns the offset after the first line ending at or after `from`, or the size of the file. */
+  async afterLineEnd(from: number): Promise<number> {
+    for (let at = from; at < this.size; ) {
+      // The first read is small: most lines are short, and a large input allocates thousands of these buffers before any
+      // garbage is collected.
+      const window = await this.read(at, at === from ? 1024 : 64 * 1024)
+      const found = window.indexOf(10)
+      if (found >= 0) return at + found + 1
+      at += window.length
+    }
+    return this.size
+  }
+}
