@@ -80,7 +80,9 @@ export class RowReader {
     if (this.#rules.comment !== undefined) return true
     const isProse = this.#bytes[start + 1] === 0x20 || this.#bytes[start + 1] === numberSign
     if (this.#width < 2 || count === this.#width || (count > 1 && !isProse)) return false
-    return this.#standard.parse(start).count !== this.#width
+    const row = this.#standard.parse(start)
+    this.examined = Math.max(this.examined, row.end)
+    return row.fault !== undefined || row.count !== this.#width
   }
 
   #readIrregular(start: number, row: RowParser): RowKind {

@@ -25,8 +25,9 @@ export function detectFormat(head: Buffer, path: string): DataFormat {
   const sample = head.toString('utf8', 0, detectionBytes).replace(/^\ufeff/, '')
   if (jsonStart.test(sample) || arrayOfScalars.test(sample)) return 'json'
   if (hasJsonExtension(path) && (/^\s*[{[]/m.test(sample) || !/[,;\t|]/.test(sample))) return 'json'
-  // A log may begin with a few lines of plain text.
+  // A log may begin with a few lines of plain text. A single word is the header of a column that holds JSON.
   const lines = sample.split('\n', 50).filter((line) => line.trim() !== '')
+  if (/^"?[\w-]+"?\s*$/.test(lines[0] ?? '')) return 'csv'
   const objects = lines.filter((line) => /^\{"[^"]*":.*\}\s*$/.test(line))
   return objects.length > 1 && objects.length * 2 > lines.length ? 'json' : 'csv'
 }

@@ -109,11 +109,14 @@ export function outputPath({ directory, fileName }: OutputLocation, segment: num
 /** An error in user code. `at` names the record or key at which it occurred. */
 export class TaskFailure extends Error {
   readonly at: string
+  /** Describes what was detected about the file that was being read. */
+  readonly guesses: string | undefined
 
-  constructor(at: string, cause: unknown) {
+  constructor(at: string, cause: unknown, guesses?: string) {
     super(messageOf(cause), { cause })
     this.name = 'TaskFailure'
     this.at = at
+    this.guesses = guesses
   }
 }
 
@@ -199,7 +202,7 @@ export async function runMapTask(options: MapTaskOptions): Promise<MapTaskResult
   } catch (error) {
     const isUnparsable = error instanceof QuorateError && error.code === 'INVALID_RECORD'
     const position = (isUnparsable ? records.positionOf(undefined) : undefined) ?? records.positionOf(current)
-    throw new TaskFailure(position ?? 'the end of the split', error)
+    throw new TaskFailure(position ?? 'the end of the split', error, records.guesses)
   }
   const last = segments[segments.length - 1]
   if (last !== undefined && 'bytes' in last.data && last.data.bytes.length > options.keepBytes)

@@ -1,0 +1,424 @@
+/** Tests that the CSV of other programs is read as it was meant, whole and in pieces, and that guesses can be overridden. */
+import { expect } from 'chai'
+import { fromFiles } from '../../../src/mapreduce/api/input.js'
+import { fc } from '../../support/fast-check.js'
+import { errorsOf, type Reading, readBothWays, readFile } from '../support/read-file.js'
+
+const objectsOf = ([names, ...rows]: readonly (readonly string[])[]) =>
+  rows.map((row) => Object.fromEntries(row.map((cell, index) => [names![index], cell])))
+
+describe('CSV as other programs write it', () => {
+  const wide = 'sell,20,web\nsell,21,web\nsell,22,shop\nsell,23,web\n'
+  const wideRows = [
+    ['sell', '20', 'web'],
+    ['sell', '21', 'web'],
+    ['sell', '22', 'shop'],
+    ['sell', '23', 'web'],
+  ]
+  const cases: [string, string, string[][], (RegExp | undefined)?, Reading?][] = [
+    [
+      'TSV in which one cell begins with a quote and a later one ends with one',
+      'kind\ttitle\tyear\nfilm\t"Untitled\t1999\nshort\t"Heroes"\t2001\nrecord\tRemix 12"\t1987\n',
+      [
+        ['kind', 'title', 'year'],
+        ['film', '"Untitled', '1999'],
+        ['short', '"Heroes"', '2001'],
+        ['record', 'Remix 12"', '1987'],
+      ],
+    ],
+    [
+      'TSV in which the two quotes would make a row of the right width',
+      'a\tb\nx\t"one\ny\ttwo"\nz\tthree\n',
+      [
+        ['a', 'b'],
+        ['x', '"one'],
+        ['y', 'two"'],
+        ['z', 'three'],
+      ],
+    ],
+    [
+      'TSV with a quote that is never closed',
+      'a\tb\nx\t"one\ny\ttwo\n',
+      [
+        ['a', 'b'],
+        ['x', '"one'],
+        ['y', 'two'],
+      ],
+    ],
+    [
+      'TSV with two quotes in one row',
+      'a\tb\tc\n"x\t12"\t1\ny\tz\t2\n',
+      [
+        ['a', 'b', 'c'],
+        ['"x', '12"', '1'],
+        ['y', 'z', '2'],
+      ],
+    ],
+    [
+      'TSV with text after a quoted word',
+      'a\tb\n"Weird Al" Y.\t1\n',
+      [
+        ['a', 'b'],
+        ['"Weird Al" Y.', '1'],
+      ],
+    ],
+    [
+      'TSV of a spreadsheet, with line breaks and tabs in quoted cells',
+      'a\tb\nx\t"one\ntwo"\ny\t"if:\n\tpass"\n"z\t"\t"5"""\n',
+      [
+        ['a', 'b'],
+        ['x', 'one\ntwo'],
+        ['y', 'if:\n\tpass'],
+        ['z\t', '5"'],
+      ],
+    ],
+    [
+      'commas and a quoted cell whose lines look like rows',
+      'a,b,c\n1,"x,2\n3,y",4\n',
+      [
+        ['a', 'b', 'c'],
+        ['1', 'x,2\n3,y', '4'],
+      ],
+      /^file:2: .*spans lines that look like rows.*`quote: ''`/,
+    ],
+    [
+      'the same, with no quoting',
+      'a,b,c\n1,"x,2\n3,y",4\n',
+      [
+        ['a', 'b', 'c'],
+        ['1', '"x', '2'],
+        ['3', 'y"', '4'],
+      ],
+      undefined,
+      { quote: '' },
+    ],
+    [
+      'TSV whose quoting the caller confirms',
+      'a\tb\nx\t"one\ny\ttwo"\n',
+      [
+        ['a', 'b'],
+        ['x', 'one\ny\ttwo'],
+      ],
+      undefined,
+      { quote: '"' },
+    ],
+    [
+      'single quotes',
+      "a,b\n'x, ''y''',2\n",
+      [
+        ['a', 'b'],
+        ["x, 'y'", '2'],
+      ],
+      undefined,
+      { quote: "'" },
+    ],
+    [
+      'the backslashes of Spark',
+      'id,item\n1,"pipe 3\\" wide"\n2,"say \\"hi\\""\n3,C:\\new\n4,"a\\\\b,\nc"\n',
+      [
+        ['id', 'item'],
+        ['1', 'pipe 3" wide'],
+        ['2', 'say "hi"'],
+        ['3', 'C:\\new'],
+        ['4', 'a\\b,\nc'],
+      ],
+    ],
+    [
+      'standard quotes around paths that end with a backslash',
+      'path,n\n"C:\\temp\\",1\n"\\\\nas\\",2\nD:\\,3\n',
+      [
+        ['path', 'n'],
+        ['C:\\temp\\', '1'],
+        ['\\\\nas\\', '2'],
+        ['D:\\', '3'],
+      ],
+    ],
+    [
+      'the output file of MySQL',
+      '1\ta\\\tb\t\\N\n2\tone\\\ntwo\tC:\\\\x\n',
+      [
+        ['id', 'x', 'y'],
+        ['1', 'a\tb', '\\N'],
+        ['2', 'one\ntwo', 'C:\\x'],
+      ],
+      undefined,
+      { columns: ['id', 'x', 'y'] },
+    ],
+    [
+      'the same, with commas and quotes',
+      'id,x\n"1","say \\"hi\\"\\\nnow"\n"2",\\N\n',
+      [
+        ['id', 'x'],
+        ['1', 'say "hi"\nnow'],
+        ['2', '\\N'],
+      ],
+    ],
+    [
+      'the text format of PostgreSQL',
+      'id\tx\n1\ta\\tb\\nc\n2\t\\N\n',
+      [
+        ['id', 'x'],
+        ['1', 'a\tb\nc'],
+        ['2', '\\N'],
+      ],
+    ],
+    [
+      'TSV whose backslashes may be text',
+      'id\tx\n1\tC:\\temp\n',
+      [
+        ['id', 'x'],
+        ['1', 'C:\\temp'],
+      ],
+      /^file:1: .*backslashes are read as text.*`escape: 'mysql'`/,
+    ],
+    [
+      'the same, with escapes',
+      'id\tx\n1\ta\\tb\n',
+      [
+        ['id', 'x'],
+        ['1', 'a\tb'],
+      ],
+      undefined,
+      { escape: 'mysql' },
+    ],
+    [
+      'comments between the rows',
+      'a,b\n1,2\n# restarted, "again, at 5\n#3,4\n#done\n',
+      [
+        ['a', 'b'],
+        ['1', '2'],
+        ['#3', '4'],
+      ],
+      /^file:3: .*skipped as comments/,
+    ],
+    [
+      'comments that the caller declares',
+      '% x,y\na,b\n%3,"4\n1,2\n',
+      [
+        ['a', 'b'],
+        ['1', '2'],
+      ],
+      undefined,
+      { comment: '%' },
+    ],
+    [
+      'no comments',
+      'a,b\n#x\n',
+      [
+        ['a', 'b'],
+        ['#x', ''],
+      ],
+      /fewer cells/,
+      { comment: '' },
+    ],
+    [
+      'a comment as wide as a row',
+      'a,b\n1,2\n# x, y\n',
+      [
+        ['a', 'b'],
+        ['1', '2'],
+        ['# x', 'y'],
+      ],
+      /^file:3: .*looks like a comment/,
+    ],
+    [
+      'a comment above the header that is as wide',
+      '# by Ann, Bob\nname,age\nCy,4\n',
+      [
+        ['name', 'age'],
+        ['Cy', '4'],
+      ],
+    ],
+    [
+      '200 comments above the header',
+      `${'# key, value, more\n'.repeat(200)}name,city\nCy,Rome\n`,
+      [
+        ['name', 'city'],
+        ['Cy', 'Rome'],
+      ],
+    ],
+    [
+      'a header that is a comment',
+      '# x,y\n1,2\n3,4\n',
+      [
+        ['# x', 'y'],
+        ['1', '2'],
+        ['3', '4'],
+      ],
+    ],
+    [
+      'a column that is named #',
+      '#,name\n1,Cy\n',
+      [
+        ['#', 'name'],
+        ['1', 'Cy'],
+      ],
+    ],
+    ['one column of hashtags', 'tag\n#a\n# b\n', [['tag'], ['#a'], ['# b']]],
+    [
+      'rows that grow wider',
+      `side,price\nbuy,10\n${wide}`,
+      [['side', 'price', 'column_3'], ['buy', '10'], ...wideRows],
+      /^file:1: .*later rows have more cells.*column_3/,
+    ],
+    [
+      'rows of text that grow wider',
+      'who,did\nann,login\nbob,logout,web\ncy,login,web\ndi,login,app\n',
+      [
+        ['who', 'did', 'column_3'],
+        ['ann', 'login'],
+        ['bob', 'logout', 'web'],
+        ['cy', 'login', 'web'],
+        ['di', 'login', 'app'],
+      ],
+      /later rows have more cells/,
+    ],
+    [
+      'wider rows that the caller keeps',
+      `side,price\n${wide}`,
+      [['side', 'price', 'column_3'], ...wideRows],
+      undefined,
+      { extraCells: 'keep' },
+    ],
+    [
+      'wider rows that the caller cuts',
+      'a,b\n1,2,3\n4,5\n',
+      [
+        ['a', 'b'],
+        ['1', '2'],
+        ['4', '5'],
+      ],
+      undefined,
+      { extraCells: 'ignore' },
+    ],
+    [
+      'a title of two cells above a pivot table',
+      'Sales,EUR\nland,2024,2025\nFR,1,2\nDE,1,2\n',
+      [
+        ['land', '2024', '2025'],
+        ['FR', '1', '2'],
+        ['DE', '1', '2'],
+      ],
+      /^file:2: .*the rows above it are skipped/,
+    ],
+  ]
+  for (const [name, text, table, warning, reading] of cases) {
+    it(`reads ${name}`, async () => {
+      for (const { values, warnings } of await readBothWays(text, 'csv', reading)) {
+        expect(values).to.deep.equal(objectsOf(table))
+        if (warning === undefined) expect(warnings).to.deep.equal([])
+        else expect(warnings[0]).to.match(warning)
+      }
+    })
+  }
+
+  const failures: [string, string, RegExp, Reading?][] = [
+    [
+      'rows that are all too wide',
+      `side,price\n${wide}`,
+      /^file:2: .*3 cells, but the header has 2.*`extraCells: 'keep'`/,
+    ],
+    ['wider rows that the caller refuses', `side,price\nbuy,10\n${wide}`, /^file:3: .*3 cells/, { extraCells: 'fail' }],
+    ['a stray quote among commas', 'a,b\n1,"x\n2,y\n3,"z"\n', /^file:2: .*not closed.*`quote: ''`/],
+    [
+      'a backslash that the caller has ruled out',
+      'a,b\n1,"3\\" wide"\n',
+      /^file:2: .*has a backslash before it/,
+      { escape: '"' },
+    ],
+  ]
+  for (const [name, text, error, reading] of failures) {
+    it(`fails for ${name}`, async () => {
+      for (const message of await errorsOf(text, 'csv', reading)) expect(message).to.match(error)
+    })
+  }
+
+  it('skips only the line that has a stray quote', async () => {
+    for (const { values, skipped } of await readBothWays('a,b\n1,"x\n2,y\n3,"z"\n', 'csv', { skips: true })) {
+      expect(values).to.deep.equal(
+        objectsOf([
+          ['a', 'b'],
+          ['2', 'y'],
+          ['3', 'z'],
+        ]),
+      )
+      expect(skipped).to.have.length(1)
+    }
+  })
+
+  const filler = (separator: string) => `${'x'.repeat(500)}${separator}y\n`.repeat(1200)
+  for (const [name, separator, irregular, expected, warning] of [
+    [
+      'a stray quote',
+      '\t',
+      `1\t"open\n${filler('\t')}2\tclosed"\n`,
+      '"open',
+      /^file:1202: .*quotes in this row are read as text/,
+    ],
+    [
+      'a backslash',
+      ',',
+      `1,"say \\"hi\\""\n${filler(',')}2,"closed"\n`,
+      'say "hi"',
+      /^file:1202: .*a backslash escapes a quote/,
+    ],
+  ] as const) {
+    it(`reads ${name} beyond the sample, with a warning`, async () => {
+      for (const splitBytes of [8_000_000, 100_000]) {
+        const { values, warnings } = await readFile(`a${separator}b\n${filler(separator)}${irregular}`, 'csv', {
+          splitBytes,
+        })
+        expect(values).to.have.length(2402)
+        expect(values[1200]).to.deep.equal({ a: '1', b: expected })
+        expect(warnings).to.have.length(1)
+        expect(warnings[0]).to.match(warning)
+      }
+    })
+  }
+
+  it('does not divide a cell that is larger than what the planner reads at a time', async () => {
+    const long = 'line\n'.repeat(300_000)
+    const { values, splits } = await readFile(`a,b\n1,"${long}"\n2,x\n`, 'csv', { splitBytes: 1000 })
+    expect(splits).to.equal(2)
+    expect(values).to.deep.equal(
+      objectsOf([
+        ['a', 'b'],
+        ['1', long],
+        ['2', 'x'],
+      ]),
+    )
+  })
+
+  it('decodes only the fields of the job, unless one of them is missing', async () => {
+    const valuesOf = async (fields: string[]) => (await readFile('a,b,c\n1,2,3\n', 'csv', { job: { fields } })).values
+    expect(await valuesOf(['c'])).to.deep.equal([{ c: '3' }])
+    expect(await valuesOf(['c', 'd'])).to.deep.equal([{ a: '1', b: '2', c: '3' }])
+  })
+
+  it('finds the same records in pieces as in the whole file, whatever its quotes are (random)', async () => {
+    const cell = fc.constantFrom('a', 'b', 'c', '"a"', '"a', 'a"', '"a""b"', '"a\\"b"', '"a\nb"', '# a', '', 'a\\')
+    const rows = fc.array(fc.array(cell, { minLength: 3, maxLength: 3 }), { maxLength: 6 })
+    await fc.assert(
+      fc.asyncProperty(rows, fc.constantFrom(',', '\t'), async (table, separator) => {
+        const text = [['x', 'y', 'z'], ...table].map((row) => `${row.join(separator)}\n`).join('')
+        const [whole, divided] = await readBothWays(text, 'csv', { skips: true, separator, headerLine: 1 })
+        expect(divided.values).to.deep.equal(whole.values)
+        expect(divided.skipped.length).to.equal(whole.skipped.length)
+      }),
+      { numRuns: 150 },
+    )
+  })
+
+  it('refuses options that are invalid or contradict each other', () => {
+    for (const [options, message] of [
+      [{ quote: '`' }, '`quote`'],
+      [{ escape: '/' }, '`escape`'],
+      [{ comment: '//' }, '`comment`'],
+      [{ extraCells: 'drop' }, '`extraCells`'],
+      [{ inputFormat: 'xml' }, '`inputFormat`'],
+      [{ separator: ';', comment: ';' }, 'must differ'],
+      [{ separator: ';', inputFormat: 'json' }, 'cannot be combined'],
+    ] as const)
+      expect(() => fromFiles('a.csv', options as never)).to.throw(message)
+  })
+})
