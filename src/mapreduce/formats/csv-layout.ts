@@ -69,7 +69,7 @@ export function detectHeader(head: Buffer, options: CsvOptions, isVersion1 = fal
   }
   const row = table.rows[table.header]
   if (row === undefined) return undefined
-  const warning = headerLine === undefined ? headerWarning(table) : undefined
+  const warning = headerLine === undefined ? headerWarning(table, !isVersion1) : undefined
   const headerStart = start + row.start
   return {
     layout: {
@@ -131,13 +131,21 @@ function withEscapes(sample: Buffer, layout: CsvLayout, warnings: string[]): Csv
   const text = sample.toString('latin1')
   const escaped = new Set(Array.from(text.matchAll(/\\(.?)/gs), (match) => match[1]!))
   const hasNulls = escaped.delete('N') && /(?:^|[^\w\\"])\\N(?:$|[^\w"])/.test(text)
+  const hasDoubledQuotes = /[^\\,;|\t\n]""/.test(text)
+  // Only the programs that separate by tabs write control characters as letters.
+  const known = `0\\"\n\r${separator === '\t' ? '\ttnr' : separator}`
   const asGuessed = survey(sample, layout)
-  if (escaped.size > 0 && [...escaped].every((character) => `tnr0\\"\t\n\r${separator}`.includes(character))) {
+  if (escaped.size > 0 && !hasDoubledQuotes && [...escaped].every((character) => known.includes(character))) {
     const mysql = { ...layout, escape: 'mysql' } as const
     const gain = asGuessed.irregular - survey(sample, mysql).irregular
-    if (gain > 0 || (gain === 0 && hasNulls)) return mysql
+    if (gain > 0) return mysql
     // Nothing distinguishes `C:\temp` from an escaped tab.
-    if (separator === '\t' && !escaped.has('"'))
+    const isAmbiguous = gain === 0 && /\\[tnr0]/.test(text.replaceAll('\\\\', ''))
+    if (gain === 0 && hasNulls) {
+      if (isAmbiguous) warnings.push("backslashes are read as escapes, because a cell is \\N: if they are text, set `escape: '\"'`")
+      return mysql
+    }
+    if (gain === 0 && separator === '\t' && !escaped.has('"'))
       warnings.push("backslashes are read as text: if they are escapes, as MySQL writes them, set `escape: 'mysql'`")
   }
   return asGuessed.backslash === undefined ? layout : { ...layout, escape: '\\' }

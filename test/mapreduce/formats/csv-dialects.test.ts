@@ -161,6 +161,7 @@ describe('CSV as other programs write it', () => {
         ['1', 'a\tb\nc'],
         ['2', '\\N'],
       ],
+      /^file:1: .*backslashes are read as escapes/,
     ],
     [
       'TSV whose backslashes may be text',
