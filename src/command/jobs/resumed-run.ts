@@ -3,7 +3,8 @@
  * command can continue the job after the process has ended for any reason.
  *
  * Invariants:
- * 1. A run is resumed only by the same command, in the same working directory, with an unchanged job module.
+ * 1. A run is resumed only by the same command, in the same working directory, with an unchanged job module. The
+ *    modules of the built-in jobs may change, so that a run can be resumed after an upgrade.
  * 2. All state is in one subdirectory of the user's directory, which is removed when the job succeeds or fails.
  */
 import { createHash } from 'node:crypto'
@@ -11,14 +12,21 @@ import { writeFileSync } from 'node:fs'
 import { readFile, rm, rmdir } from 'node:fs/promises'
 import { dirname, resolve } from 'node:path'
 import { InvalidArgumentError } from '../../base/errors.js'
+import type { KV } from '../../engine/kv/kv.js'
+import { builtInJobs } from '../../mapreduce/api/built-in-jobs.js'
+import type { JobOptions } from '../../mapreduce/index.js'
+import type { JobSpec } from '../../mapreduce/protocol/record-messages.js'
 
 export class ResumedRun {
   readonly directory: string
   /** The job id of the previous run, if there was one. */
   readonly jobId: string | undefined
   readonly #digest: string
+  /** Whether the state is known to belong to this command. Otherwise it is neither used nor removed. */
+  #isVerified: boolean
 
-  private constructor(directory: string, digest: string, jobId: string | undefined) {
+  private constructor(directory: string, digest: string, jobId: string | undefined, isVerified: boolean) {
+    this.#isVerified = isVerified
     this.directory = directory
     this.#digest = digest
     this.jobId = jobId
@@ -32,14 +40,30 @@ export class ResumedRun {
     // The leading underscore excludes this directory from the input, in case it lies among the input files.
     const directory = resolve(parent, '_quorate-run')
     const hash = createHash('sha256').update(JSON.stringify([process.cwd(), command]))
-    const digest = hash.update(await readFile(module)).digest('hex')
+    const isBuiltIn = Object.values(builtInJobs).some(({ href }) => href === module.href)
+    const digest = hash.update(isBuiltIn ? '' : await readFile(module)).digest('hex')
     const saved = await readFile(resolve(directory, 'job'), 'utf8').catch(() => '')
-    const [, jobId, savedDigest = digest] = /^(\w{32}) (\w{64})$/.exec(saved) ?? []
-    if (savedDigest !== digest)
-      throw new InvalidArgumentError(
-        `${directory} holds the state of another command, or the job's module has changed: remove it to start again`,
-      )
-    return new ResumedRun(directory, digest, jobId)
+    const [, jobId, savedDigest = digest, version] = /^(\w{32}) (\w{64})( 2)?$/.exec(saved) ?? []
+    // In version 1 of this file, the digest also covers the module of a built-in job, so it cannot be compared.
+    if (savedDigest !== digest && !(isBuiltIn && version === undefined)) throw anotherCommand(directory)
+    return new ResumedRun(directory, digest, jobId, savedDigest === digest)
+  }
+
+  /** Compares the command with the job's record in the store, unless the digest has shown that they are the same. */
+  async verify(kv: KV, options: JobOptions): Promise<void> {
+    if (this.#isVerified) return
+    const [{ checkJob }, { specMessage }, { recordKey }, { specOf }] = await Promise.all([
+      import('../../mapreduce/api/job-options.js'),
+      import('../../mapreduce/protocol/record-messages.js'),
+      import('../../mapreduce/record/job-record.js'),
+      import('../../mapreduce/record/job-spec.js'),
+    ])
+    const recorded = await kv.get(recordKey(this.jobId!, 'options'))
+    const current = specMessage.decode(specMessage.encode(specOf(checkJob(options))))
+    if (recorded === undefined || commandOf(specMessage.decode(recorded.value)) !== commandOf(current))
+      throw anotherCommand(this.directory)
+    this.#isVerified = true
+    this.recordJobId(this.jobId!)
   }
 
   /**
@@ -47,11 +71,23 @@ export class ResumedRun {
    * unrecorded.
    */
   recordJobId(jobId: string): void {
-    writeFileSync(resolve(this.directory, 'job'), `${jobId} ${this.#digest}`, { flush: true })
+    writeFileSync(resolve(this.directory, 'job'), `${jobId} ${this.#digest} 2`, { flush: true })
   }
 
   async remove(): Promise<void> {
+    if (!this.#isVerified) return
     await rm(this.directory, { recursive: true, force: true, maxRetries: 5 })
     await rmdir(dirname(this.directory)).catch(() => {})
   }
+}
+
+/** `count-by` may have chosen its JSON variant, which gives the same result. */
+function commandOf({ job, params, reducers, input, output, skipBadRecords, cwd }: JobSpec): string {
+  return JSON.stringify([job.replace(/-json$/, ''), [...params], reducers, input, output, skipBadRecords, cwd])
+}
+
+function anotherCommand(directory: string): InvalidArgumentError {
+  return new InvalidArgumentError(
+    `${directory} holds the state of another command, or the job's module has changed: remove it to start again`,
+  )
 }

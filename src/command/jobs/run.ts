@@ -14,6 +14,7 @@ import { pipeline } from 'node:stream/promises'
 import { InvalidArgumentError, QuorateError } from '../../base/errors.js'
 import { oneLine, printableLines } from '../../base/printable.js'
 import { unlessAborted } from '../../base/signals.js'
+import type { KV } from '../../engine/kv/kv.js'
 import type { FolderFormat, FolderOutput, JobHandle, JobOptions, JobResult } from '../../mapreduce/index.js'
 import { checkStoreOptions, openClient, openExistingLocal } from '../client.js'
 import type { Command } from '../command.js'
@@ -26,6 +27,7 @@ import { ResumedRun } from './resumed-run.js'
 
 /** Runs jobs: either a local store, or a client of a cluster. */
 interface Engine {
+  readonly kv: KV
   mapReduce(options: JobOptions<FolderOutput>): JobHandle<FolderOutput>
   job(jobId: string): JobHandle
   close(): Promise<unknown>
@@ -153,8 +155,10 @@ async function resume(
   options: JobOptions<FolderOutput>,
   signal: AbortSignal,
 ): Promise<JobResult> {
+  await resumed.verify(engine.kv, options)
   // Close the engine instead of cancelling the job, because cancelling would discard the completed work.
   signal.addEventListener('abort', () => void engine.close().catch(() => {}))
+  signal.throwIfAborted()
   try {
     if (resumed.jobId !== undefined) return await follow(engine.job(resumed.jobId))
   } catch (error) {

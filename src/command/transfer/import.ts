@@ -27,7 +27,8 @@ import { describeView, listIndexedViews, resetIndexes } from './indexes.js'
 const batchKeys = 2000
 const batchBytes = 1024 * 1024
 const maxBatchesInFlight = 4
-const csvOptions = ['prefix', 'separator', 'header-line', 'columns']
+const { 'input-format': _, ...fileOptions } = inputOptions
+const csvOptions = ['prefix', ...Object.keys(fileOptions).filter((name) => name !== 'encoding')]
 
 export const importKeys: Command = {
   usage: '<file or -> --seeds <address>,…',
@@ -37,7 +38,7 @@ export const importKeys: Command = {
     local: `${storeOptions.local}; it is created if necessary`,
     key: 'read CSV or TSV: this column has the key, and the value is the row as a JSON object',
     prefix: 'with --key: put this before each key',
-    ...inputOptions,
+    ...fileOptions,
     'keep-last': 'if a key occurs several times, import its last record (default: refuse the input)',
     'reset-indexes': 'import into views that have indexes; their lookups fail until buildIndexes() is called',
     'max-value-bytes': "the store's `limits.maxValueBytes`, if it is not the default of 1 MiB",

@@ -142,7 +142,8 @@ function withEscapes(sample: Buffer, layout: CsvLayout, warnings: string[]): Csv
     // Nothing distinguishes `C:\temp` from an escaped tab.
     const isAmbiguous = gain === 0 && /\\[tnr0]/.test(text.replaceAll('\\\\', ''))
     if (gain === 0 && hasNulls) {
-      if (isAmbiguous) warnings.push("backslashes are read as escapes, because a cell is \\N: if they are text, set `escape: '\"'`")
+      if (isAmbiguous)
+        warnings.push("backslashes are read as escapes, because a cell is \\N: if they are text, set `escape: '\"'`")
       return mysql
     }
     if (gain === 0 && separator === '\t' && !escaped.has('"'))

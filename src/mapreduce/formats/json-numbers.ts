@@ -2,7 +2,7 @@
 import { randomUUID } from 'node:crypto'
 
 /** 2^53 has 16 digits. This also matches inside strings, so it only selects the texts that need a closer look. */
-const longInteger = /(?:^|[\s:,[])-?\d{16}/
+const longInteger = /\d{16}/
 const token = /"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g
 const isUnsafe = (text: string): boolean => /^-?\d{16,}$/.test(text) && !Number.isSafeInteger(Number(text))
 
