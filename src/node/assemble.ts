@@ -6,6 +6,8 @@
  */
 
 import { join, resolve } from 'node:path'
+import { pause } from '../base/pacer.js'
+import { protocol } from '../base/protocol.js'
 import { Administration } from '../cluster/administration.js'
 import type { CoordinatorOptions } from '../cluster/check/check-run.js'
 import { RequestedChecks } from '../cluster/check/requested-checks.js'
@@ -14,8 +16,7 @@ import type { MapEditor } from '../cluster/map-keeper.js'
 import { createNodeLocks } from '../lock/locks.js'
 import { JobRunner, type JobStatus } from '../mapreduce/index.js'
 import type { Placement } from '../mapreduce/plan/placement.js'
-import type { KvClient } from '../shard/client/kv-client.js'
-import type { Router } from '../shard/router.js'
+import { protocolVersionOf } from '../shard/map/cluster-map.js'
 import type { Monitor } from '../status/monitor.js'
 import { publishTo } from '../status/notices.js'
 import type { Health } from './health.js'
@@ -23,6 +24,9 @@ import type { Closer } from './lifecycle.js'
 import { Node, type NodeParts } from './node.js'
 import type { CommonOptions, DataOptions } from './options.js'
 import { defaultRequestTimeoutMs } from './wiring.js'
+
+const versionWaitMs = 2000
+const versionPollMs = 100
 
 /** What a `JobRunner` needs to run tasks. */
 export interface TaskSettings {
@@ -62,7 +66,7 @@ export function assembleNode(base: NodeBase, options: CommonOptions): Node {
   const runner = new JobRunner({
     ...{ messenger, kv: client, nodeId, runtime, ...tasks },
     peers: () => router.currentNodes(),
-    placement: placementOf(router, client),
+    placement: placementOf(base),
   })
   closers.unshift(() => runner.close())
   const { requestTimeoutMs = defaultRequestTimeoutMs } = options
@@ -84,17 +88,27 @@ export function assembleNode(base: NodeBase, options: CommonOptions): Node {
 }
 
 /** Describes to the job planner which nodes hold each shard, so that map tasks can run next to their input. */
-function placementOf(router: Router, client: KvClient): Placement {
+function placementOf(base: NodeBase): Placement {
+  const { router, client } = base
   const isMissingOnSomeNode = (group: number): boolean => router.membersOf(group).length < router.map.nodes.length
   return {
     get shards() {
       return router.shards
     },
-    get protocolVersion() {
-      return router.protocolVersion
-    },
+    protocolVersion: (signal) => awaitProtocolVersion(base, signal),
     isScattered: () => router.dataGroups.some(isMissingOnSomeNode),
     holdersOf: (shard) => router.membersOf(router.groupOf(shard)),
     scan: (shard, options) => client.scanShard(shard, options),
   }
+}
+
+/** A cluster's version rises only a moment after its last node has started or upgraded, so this waits briefly for it. */
+async function awaitProtocolVersion({ router, keeper, runtime }: NodeBase, signal: AbortSignal): Promise<number> {
+  const deadlineMs = runtime.nowMs() + versionWaitMs
+  let version = router.protocolVersion
+  while (version < protocol.latest && runtime.nowMs() < deadlineMs) {
+    await pause(runtime, versionPollMs, signal)
+    version = protocolVersionOf(await keeper.latest({ timeoutMs: versionWaitMs, signal }).catch(() => router.map))
+  }
+  return version
 }

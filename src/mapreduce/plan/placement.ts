@@ -10,8 +10,8 @@ import type { KeyValue, KV, ScanOptions } from '../../engine/kv/kv.js'
 export interface Placement {
   /** The number of shards. */
   readonly shards: number
-  /** The protocol version that all nodes support. Default: the latest. */
-  readonly protocolVersion?: number
+  /** Resolves to the protocol version that all nodes support. Default: the latest. */
+  protocolVersion?(signal: AbortSignal): Promise<number>
   /** Whether at least one node lacks a replica of at least one shard. */
   isScattered(): boolean
   /** Returns the ids of the nodes that currently have a replica of the shard. */

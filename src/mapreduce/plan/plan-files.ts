@@ -166,6 +166,6 @@ function checkOptions({ records, isVersion1 }: PlanOptions, { csv = {}, inputFor
 function requireUpgrade(subject: string): never {
   throw new RefusedError(
     'WRONG_PROTOCOL',
-    `${subject} needs protocol version ${inputProtocolVersion}: upgrade all nodes of the cluster, and start the job again`,
+    `${subject} needs protocol version ${inputProtocolVersion}: start all nodes of the cluster with this release, and run the job again`,
   )
 }

@@ -24,8 +24,7 @@ interface PlannedJob extends StoreWithPlacement {
 }
 
 export async function planInput(planned: PlannedJob, options: PlanOptions, earlier?: EarlierPlan): Promise<InputPlan> {
-  const isVersion1 = (planned.placement?.protocolVersion ?? inputProtocolVersion) < inputProtocolVersion
-  const plan = await planSource(planned, { ...options, isVersion1 }, earlier)
+  const plan = await planSource(planned, options, earlier)
   const parts = planned.job.before.flatMap(({ reducers }, at) =>
     Array.from({ length: reducers }, (_, part): PartSplit => ({ kind: 'part', stage: at + 1, part })),
   )
@@ -39,7 +38,14 @@ async function planSource(planned: PlannedJob, options: PlanOptions, earlier?: E
     case 'files': {
       const outputDirectory = output.kind === 'folder' ? output.path : undefined
       const fileOptions: FileOptions = { ...input, latest: earlier?.latest, earlierDigest: earlier?.digest, directory }
-      return requireSameFiles(await planFiles(input.paths, outputDirectory, options, fileOptions), earlier)
+      const hasPreambles = options.records === 'csv' || options.records === 'json-file'
+      const version =
+        hasPreambles && earlier === undefined ? await placement?.protocolVersion?.(options.signal) : undefined
+      const isVersion1 = version !== undefined && version < inputProtocolVersion
+      return requireSameFiles(
+        await planFiles(input.paths, outputDirectory, { ...options, isVersion1 }, fileOptions),
+        earlier,
+      )
     }
     case 'kv': {
       const keyOptions = { ...options, placement, runtime, earlier: earlier?.ranges }
