@@ -2,16 +2,20 @@
  * Lists the files of an input: it expands patterns, walks directories and follows symbolic links.
  *
  * Invariants:
- * 1. The files in a directory are listed in byte order of their names, so every node arrives at the same list.
+ * 1. The files in a directory are listed in byte order of their names, and the files of a pattern in byte order of
+ *    their paths, so every node arrives at the same list.
  * 2. A link is not followed if its target is read anyway, or if following it would loop.
  * 3. However many files there are, the event loop is never blocked for long.
  */
 import type { Stats } from 'node:fs'
 import { lstat, opendir, realpath, stat } from 'node:fs/promises'
-import { isAbsolute, join, relative, resolve, sep } from 'node:path'
-import { InvalidArgumentError, messageOf } from '../../base/errors.js'
+import { join, relative, resolve, sep } from 'node:path'
+import { InvalidArgumentError } from '../../base/errors.js'
 import { compareTextByBytes } from '../util/key-order.js'
 import { TimeSlice } from '../util/time-slice.js'
+import { isInside, unreadable } from './file-access.js'
+
+export { unreadable }
 
 export interface FileSource {
   /** The path as the caller knows it. */
@@ -41,25 +45,16 @@ function isSkipped(name: string): boolean {
   return name.startsWith('.') || name.startsWith('_')
 }
 
-/** Returns the files that match a glob pattern, in byte order. A path that exists is never treated as a pattern. */
-export async function expandPattern(path: string): Promise<readonly string[]> {
-  if (!/[*?[{]/.test(path)) return [path]
+/** Returns the files and directories that match a glob pattern, in byte order. A path that exists is not a pattern. */
+export async function expandPattern(path: string, signal?: AbortSignal): Promise<readonly string[]> {
+  if (!/[*?[{]|[+@!]\(/.test(path)) return [path]
   const exists = await lstat(path).then(
     () => true,
     () => false,
   )
   if (exists) return [path]
-  const { glob } = await import('tinyglobby')
-  // The directories before the first wildcard count as named explicitly, so they are never skipped or expanded.
-  const pattern = path.replaceAll(sep, '/')
-  const directory = pattern.slice(0, pattern.lastIndexOf('/', pattern.search(/[*?[{]/)) + 1)
-  const rest = pattern.slice(directory.length)
-  const hasUnderscore = (names: string) => /(?:^|\/)_/.test(names)
-  const found = (await glob(rest, { cwd: resolve(directory), expandDirectories: true }))
-    .filter((each) => hasUnderscore(rest) || !hasUnderscore(each))
-    .map((each) => join(directory, each))
-  if (found.length === 0) throw new InvalidArgumentError(`No file matches ${path}`, 'INPUT_UNREADABLE')
-  return found.sort(compareTextByBytes)
+  const { matchPattern } = await import('./file-patterns.js')
+  return sorted(await matchPattern(path, signal), new TimeSlice())
 }
 
 /**
@@ -76,7 +71,9 @@ export async function listFiles(
   if (stream !== undefined) files.push(streamed({ path: nameOf(stream), stream }))
   const forbidden =
     outputDirectory === undefined ? undefined : await realpath(outputDirectory).catch(() => resolve(outputDirectory))
-  const roots = (await Promise.all(paths.map(expandPattern))).flat()
+  const matches: (readonly string[])[] = []
+  for (const path of paths) matches.push(await expandPattern(path, signal))
+  const roots = matches.flat()
   /** The real paths of everything that is read. It is filled when the first link is found. */
   const visited: string[] = []
   const collectRoot = async (path: string): Promise<void> => {
@@ -103,12 +100,16 @@ export async function listFiles(
     visited.push(target)
     await collectRoot(path)
   }
-  for (const path of roots) await collectRoot(path)
+  for (const [index, found] of matches.entries()) {
+    const before = files.length
+    for (const path of found) await collectRoot(path)
+    if (found[0] === paths[index]) continue
+    // A pattern may match both a directory and files inside it.
+    const byPath = new Map(files.splice(before).map((file) => [file.path, file]))
+    if (byPath.size === 0) throw new InvalidArgumentError(`No file matches ${paths[index]}`, 'INPUT_UNREADABLE')
+    for (const path of await sorted([...byPath.keys()], new TimeSlice())) files.push(byPath.get(path) as FileState)
+  }
   return files
-}
-
-export function unreadable(path: string, cause: unknown): never {
-  throw new InvalidArgumentError(`The input ${path} cannot be read: ${messageOf(cause)}`, 'INPUT_UNREADABLE', { cause })
 }
 
 /** Returns the state of a source whose size is not known yet: a pipe, a device or a stream. */
@@ -119,12 +120,6 @@ function streamed(source: FileSource): FileState {
 function nameOf(stream: object): string {
   const { path, fd } = stream as { path?: unknown; fd?: unknown }
   return typeof path === 'string' ? path : fd === 0 ? 'standard input' : 'stream'
-}
-
-function isInside(directory: string, path: string): boolean {
-  const inside = relative(directory, path)
-  // For a path on another drive, `relative` returns an absolute path.
-  return !isAbsolute(inside) && inside !== '..' && !inside.startsWith(`..${sep}`)
 }
 
 /** Throws if the real path of any file is inside `directory`. No link below `root` was followed to reach the files. */
@@ -153,8 +148,12 @@ async function collect(
   else if (stats.isSymbolicLink()) await followLink(path)
   else if (stats.isDirectory()) {
     const names: string[] = []
-    const directory = await opendir(path, { bufferSize: namesPerStep }).catch((cause) => unreadable(path, cause))
-    for await (const { name } of directory) if (!isSkipped(name)) names.push(name)
+    try {
+      for await (const { name } of await opendir(path, { bufferSize: namesPerStep }))
+        if (!isSkipped(name)) names.push(name)
+    } catch (cause) {
+      unreadable(path, cause)
+    }
     const ordered = await sorted(names, new TimeSlice())
     for (let at = 0; at < ordered.length; at += statConcurrency) {
       const children = ordered.slice(at, at + statConcurrency).map((name) => join(path, name))

@@ -14,6 +14,7 @@ import { open } from 'node:fs/promises'
 import { isAbsolute, resolve } from 'node:path'
 import { InvalidArgumentError } from '../../base/errors.js'
 import { entryHeader } from '../formats/entries.js'
+import { isMissing, unreadable } from './file-access.js'
 import type { FileState } from './file-sources.js'
 import type { HeldSplit, SplitFiles } from './splits.js'
 
@@ -179,11 +180,14 @@ async function readPiece({ file }: Piece, into: Uint8Array, position: number): P
       cause,
     })
   }
-  const handle = await open(file.copy ?? file.path, 'r').catch(changed)
+  // A file that was there when the job was planned, and is gone now, has changed.
+  const failed = (cause: unknown): never => (isMissing(file.path, cause) ? changed(cause) : unreadable(file.path, cause))
+  const handle = await open(file.copy ?? file.path, readOnly).catch(failed)
   try {
-    if (!isAsPlanned(file, await handle.stat())) changed()
+    const found = await handle.stat().catch(failed)
+    if (!found.isFile() || !isAsPlanned(file, found)) changed()
     for (let done = 0; done < into.length; ) {
-      const { bytesRead } = await handle.read(into, done, into.length - done, position + done)
+      const { bytesRead } = await handle.read(into, done, into.length - done, position + done).catch(failed)
       if (bytesRead === 0) changed()
       done += bytesRead
     }
