@@ -75,7 +75,22 @@ const layerRules: Readonly<Record<string, LayerRule>> = {
   },
   mapreduce: {
     sources: ['base', 'engine/kv/kv.ts', 'engine/kv/reserved-keys.ts', 'transport', 'lock'],
-    packages: ['node:', '@msgpack/msgpack', 'brace-expansion', 'csv-parse/sync', 'hyparquet', 'hyparquet/src/column.js', 'hyparquet/src/convert.js', 'hyparquet/src/datapage.js', 'hyparquet/src/plain.js', 'hyparquet-compressors', 'jiti', 'minimatch', 'p-queue', 'piscina'],
+    packages: [
+      'node:',
+      '@msgpack/msgpack',
+      'brace-expansion',
+      'csv-parse/sync',
+      'hyparquet',
+      'hyparquet/src/column.js',
+      'hyparquet/src/convert.js',
+      'hyparquet/src/datapage.js',
+      'hyparquet/src/plain.js',
+      'hyparquet-compressors',
+      'jiti',
+      'minimatch',
+      'p-queue',
+      'piscina',
+    ],
   },
   status: {
     sources: ['base', 'raft', 'snapshot', 'engine', 'shard', 'cluster', 'lock', 'mapreduce', 'queue', 'transport'],

@@ -43,6 +43,9 @@ const binaryFormats: readonly (readonly [start: RegExp, advice: string])[] = [
   [/^53514c69746520666f726d6174203300/, 'an SQLite database: export a table as CSV or JSON'],
 ]
 
+/** A piece of a Parquet file that was split starts with this mark (parquet-layout.ts). */
+export const parquetPieceMark = '\0parquet'
+
 /** Whether a file starts like a Parquet file. The fifth byte tells it from text that starts with "PAR1". */
 export function isParquet(head: Uint8Array): boolean {
   return startsWith(head, 0x50, 0x41, 0x52, 0x31, 0x15)

@@ -29,7 +29,11 @@ export async function matchPattern(path: string, signal?: AbortSignal): Promise<
   const pattern = path.replaceAll(sep, '/')
   let search = await new Search(path, signal).run('', pattern)
   // A directory may have special characters in its own name, as in `Photos [2024]/*.jpg`.
-  for (let end = pattern.lastIndexOf('/'); search.matches.size === 0 && end > 0; end = pattern.lastIndexOf('/', end - 1)) {
+  for (
+    let end = pattern.lastIndexOf('/');
+    search.matches.size === 0 && end > 0;
+    end = pattern.lastIndexOf('/', end - 1)
+  ) {
     const directory = pattern.slice(0, end + 1)
     if (!/[*?[{(\\]/.test(directory) || !(await isDirectory(directory))) continue
     search = await new Search(path, signal).run(directory, pattern.slice(end + 1))
@@ -102,7 +106,7 @@ class Search {
     if (segment === undefined) this.matches.add(await simplified(path))
     else if (typeof segment === 'string') {
       if (rest.length > 0) await this.#match(`${path}${segment}/`, rest)
-      else if (await exists(path + segment || '.')) await this.#match(path + segment, rest)
+      else if (await exists(path + segment)) await this.#match(path + segment, rest)
     } else if (segment !== GLOBSTAR) {
       for await (const entry of this.#entries(path, segment))
         if (rest.length === 0) await this.#add(path + entry.name, entry)
@@ -164,7 +168,7 @@ function parseSegment(text: string): Segment {
   const glob = narrowed(text).replace(/(?<![\\?*+@!])\((?=[^()]*\|[^()]*\))/g, '@(')
   const options = { nobrace: true, nocomment: true, nonegate: true, platform: 'linux' } as const
   const parsed = new Minimatch(glob, options).set[0]?.[0] ?? text
-  if (parsed instanceof RegExp) return (name) => parsed.test(narrowed(name))
+  if (typeof parsed === 'object') return (name) => parsed.test(narrowed(name))
   if (parsed === GLOBSTAR) return parsed
   // The library also simplifies a class of one character, as in `[a]`, to a literal. It remains a wildcard.
   return /(?<!\\)\[.+\]/.test(text) ? (name) => narrowed(name) === parsed : text.replace(/\\(.)/gs, '$1')

@@ -181,7 +181,8 @@ async function readPiece({ file }: Piece, into: Uint8Array, position: number): P
     })
   }
   // A file that was there when the job was planned, and is gone now, has changed.
-  const failed = (cause: unknown): never => (isMissing(file.path, cause) ? changed(cause) : unreadable(file.path, cause))
+  const failed = (cause: unknown): never =>
+    isMissing(file.path, cause) ? changed(cause) : unreadable(file.path, cause)
   const handle = await open(file.copy ?? file.path, readOnly).catch(failed)
   try {
     const found = await handle.stat().catch(failed)
