@@ -14,10 +14,12 @@ import { isZstd, ZstdFrames } from './zstd-frames.js'
 export type Compression = 'gzip' | 'zstd'
 
 /** These functions were added in Node.js 22.15 and 23.8. */
-export const { createZstdDecompress, zstdDecompressSync } = zlib as Partial<{
+const { createZstdDecompress, zstdDecompressSync } = zlib as Partial<{
   createZstdDecompress: typeof zlib.createGunzip
   zstdDecompressSync: typeof zlib.gunzipSync
 }>
+
+export const hasZstd = zstdDecompressSync !== undefined
 
 export function compressionOf(head: Uint8Array): Compression | undefined {
   if (head[0] === 0x1f && head[1] === 0x8b && head[2] === 8) return 'gzip'
@@ -65,10 +67,7 @@ export function decompressChunks(chunks: AsyncIterable<Uint8Array>, compression:
 }
 
 /** The streaming form of `unzstd`. */
-export async function* unzstdChunks(
-  chunks: AsyncIterable<Uint8Array>,
-  createDecompressor = createZstdDecompress ?? noZstd,
-): AsyncGenerator<Buffer> {
+async function* unzstdChunks(chunks: AsyncIterable<Uint8Array>): AsyncGenerator<Buffer> {
   const parts = (async function* () {
     const frames = new ZstdFrames()
     for await (const chunk of chunks) yield* frames.push(chunk)
@@ -81,7 +80,7 @@ export async function* unzstdChunks(
     }
   }
   for (let first = await parts.next(); !first.done; first = await parts.next())
-    yield* through(createDecompressor(), frame(first))
+    yield* through((createZstdDecompress ?? noZstd)(), frame(first))
 }
 
 /** Passes chunks through a decompressor. Unlike `pipeline`, it checks the input that the decompressor leaves unread. */

@@ -13,8 +13,9 @@ import { DEFAULT_PARSERS } from 'hyparquet/src/convert.js'
 import { decompressPage, readDataPage, readDataPageV2 } from 'hyparquet/src/datapage.js'
 import { readPlain } from 'hyparquet/src/plain.js'
 import { compressors as portable } from 'hyparquet-compressors'
-import { InvalidArgumentError, messageOf } from '../../base/errors.js'
-import { unzstd, zstdDecompressSync } from './compression.js'
+import { messageOf } from '../../base/errors.js'
+import { hasZstd, unzstd } from './compression.js'
+import { invalidRecord } from './entry.js'
 import type { Convert } from './parquet-values.js'
 
 /** The codecs of Node.js are faster than the portable ones, and verify checksums. */
@@ -22,7 +23,7 @@ const compressors: Compressors = {
   ...portable,
   GZIP: (page, length) => zlib.gunzipSync(page, { maxOutputLength: Math.max(length, 1) }),
   BROTLI: (page, length) => zlib.brotliDecompressSync(page, { maxOutputLength: Math.max(length, 1) }),
-  ...(zstdDecompressSync === undefined ? {} : { ZSTD: (page) => unzstd(page) }),
+  ...(hasZstd ? { ZSTD: (page) => unzstd(page) } : {}),
 }
 
 type Levels = Uint8Array | Uint32Array
@@ -149,8 +150,7 @@ export class ColumnCursor {
   }
 
   #corrupt(problem: string, cause?: unknown): never {
-    const message = `the Parquet column ${JSON.stringify(this.#name)} cannot be read: ${problem}`
-    throw new InvalidArgumentError(message, 'INVALID_RECORD', { cause })
+    throw invalidRecord(`the Parquet column ${JSON.stringify(this.#name)} cannot be read: ${problem}`, cause)
   }
 }
 

@@ -1,18 +1,16 @@
 /**
  * Reads the footer of a Parquet file, and divides a large file into pieces of whole row groups.
  *
- *     piece := "\0parquet" layoutLength uint32, layout as deflated JSON, the bytes of the row groups
- *
- * Invariant: a piece can be read without its file, because its preamble repeats what it needs from the footer. A small
- * file is not divided and has no preamble.
+ * Invariant: a piece can be read without its file, because the attachment of its preamble repeats what it needs from the
+ * footer, as deflated JSON. A small file is not divided and has no preamble.
  */
-import { Buffer } from 'node:buffer'
-import type { FileHandle } from 'node:fs/promises'
+import type { Buffer } from 'node:buffer'
 import { deflateRawSync, inflateRawSync } from 'node:zlib'
 import { type CompressionCodec, parquetMetadata, type RowGroup, type SchemaElement } from 'hyparquet'
-import { InvalidArgumentError, messageOf } from '../../base/errors.js'
+import { messageOf } from '../../base/errors.js'
 import { limits } from '../api/limits.js'
-import { isParquet, parquetPieceMark } from './text-files.js'
+import { invalidRecord } from './entry.js'
+import { encodePreamble, type FilePiece } from './preamble.js'
 
 /** The pages of one column in one row group. `start` is an offset in the file. */
 export interface ColumnChunk {
@@ -38,21 +36,21 @@ interface Layout {
 
 /** A file ends with its footer, the footer's length and "PAR1". */
 const trailerBytes = 8
-const preambleBytes = parquetPieceMark.length + 4
 
 /** Limits the size of a preamble, which travels in the message that starts a task. */
 const maxPieceChunks = 10_000
 
 function invalid(problem: string, cause?: unknown): never {
-  throw new InvalidArgumentError(`the file is ${problem}`, 'INVALID_RECORD', { cause })
+  throw invalidRecord(`the file is ${problem}`, cause)
 }
 
 /** Returns the number of bytes from the start of the footer to the end of the file. */
 function footerBytes(head: Buffer, tail: Buffer, size: number): number {
   const end = tail.toString('latin1', tail.length - 4)
-  if (end === 'PARE' && head.toString('latin1', 0, 4) === end) invalid('an encrypted Parquet file: decrypt it first')
-  if (!isParquet(head) && !(end === 'PAR1' && head.toString('latin1', 0, 4) === end)) invalid('not in Parquet format')
-  if (end !== 'PAR1' || size < 12) invalid('a Parquet file without a footer: it is truncated or still being written')
+  const start = head.toString('latin1', 0, 4)
+  if (start === 'PARE') invalid('an encrypted Parquet file: decrypt it first')
+  if (start !== 'PAR1') invalid('not in Parquet format')
+  if (end !== 'PAR1' || size < 12) invalid('truncated or still being written: its Parquet footer is missing')
   const length = tail.readUInt32LE(tail.length - trailerBytes) + trailerBytes
   return length <= size - 4 ? length : invalid('corrupt: its Parquet footer is longer than the file')
 }
@@ -89,34 +87,26 @@ function chunkOf(column: RowGroup['columns'][number], dataEnd: number): ColumnCh
 }
 
 /**
- * Returns the layout and the data of a piece or of a whole file.
+ * Returns the layout of a piece or, without an attachment, of a whole file.
  * @throws InvalidArgumentError `INVALID_RECORD`
  */
-export function openPiece(content: Buffer): Layout & { readonly data: Buffer } {
-  if (content.toString('latin1', 0, parquetPieceMark.length) !== parquetPieceMark) {
-    const footer = content.subarray(-footerBytes(content, content, content.length))
-    return { ...parseFooter(footer, content.length), data: content }
-  }
-  const end = preambleBytes + content.readUInt32LE(parquetPieceMark.length)
-  const layout = JSON.parse(inflateRawSync(content.subarray(preambleBytes, end)).toString()) as Layout
-  return { ...layout, data: content.subarray(end) }
+export function layoutOf(content: Buffer, attachment: Buffer | undefined): Layout {
+  if (attachment !== undefined) return JSON.parse(inflateRawSync(attachment).toString()) as Layout
+  return parseFooter(content.subarray(-footerBytes(content, content, content.length)), content.length)
 }
 
 /**
  * Divides a file into pieces of at most `splitBytes`, or of one row group if that is larger.
  * @throws InvalidArgumentError `INVALID_RECORD` if the file is not a complete Parquet file
  */
-export async function splitParquet(
-  handle: FileHandle,
-  size: number,
+export async function piecesOf(
+  file: { readonly size: number; read(start: number, length: number): Promise<Buffer> },
   splitBytes: number,
-): Promise<{ start: number; length: number; header: Uint8Array }[]> {
-  const read = async (position: number, length: number): Promise<Buffer> => {
-    const { buffer, bytesRead } = await handle.read(Buffer.alloc(length), 0, length, Math.max(position, 0))
-    return buffer.subarray(0, bytesRead)
-  }
-  const length = footerBytes(await read(0, 8), await read(size - trailerBytes, trailerBytes), size)
-  const { schema, groups } = parseFooter(await read(size - length, length), size)
+): Promise<FilePiece[]> {
+  const { size } = file
+  const tail = (length: number): Promise<Buffer> => file.read(Math.max(size - length, 0), length)
+  const length = footerBytes(await file.read(0, 4), await tail(trailerBytes), size)
+  const { schema, groups } = parseFooter(await tail(length), size)
   const pieces: { start: number; end: number; groups: GroupLayout[] }[] = []
   for (const group of groups) {
     const chunks = group.chunks.filter((chunk) => chunk !== null)
@@ -131,9 +121,10 @@ export async function splitParquet(
   }
   return pieces.map(({ start, end, groups }) => {
     const layout = deflateRawSync(JSON.stringify({ schema, groups, start } satisfies Layout))
-    const header = Buffer.concat([Buffer.from(parquetPieceMark), Buffer.alloc(4), layout])
-    header.writeUInt32LE(layout.length, parquetPieceMark.length)
+    const header = encodePreamble({ format: 'parquet' }, layout)
     if (header.length > limits.maxPieceBytes) invalid(`too wide: its schema has ${schema.length} fields`)
+    if (header.length + end - start > limits.maxSplitBytes - limits.maxPieceBytes)
+      invalid(`written with a row group of ${end - start} bytes, which is too large: write smaller row groups`)
     return { start, length: end - start, header }
   })
 }

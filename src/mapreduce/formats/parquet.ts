@@ -6,93 +6,107 @@
  * 2. A column that is not among the requested fields is not decoded, unless the file lacks one of those fields.
  * 3. A column of the file takes precedence over a directory of the same name.
  */
-import type { Buffer } from 'node:buffer'
+import { Buffer } from 'node:buffer'
 import { parquetSchema, type SchemaTree } from 'hyparquet'
-import { InvalidArgumentError } from '../../base/errors.js'
+import type { InputRecord } from '../api/job.js'
+import { type Entry, invalidRecord } from './entry.js'
 import { ColumnCursor } from './parquet-column.js'
-import { type GroupLayout, openPiece } from './parquet-layout.js'
+import { type GroupLayout, layoutOf } from './parquet-layout.js'
 import { converterOf, toJson } from './parquet-values.js'
 import { partitionColumns } from './partition-columns.js'
-
-export interface ParquetOptions {
-  /** The top-level fields that the job reads. Undefined means all of them. */
-  readonly fields?: readonly string[] | undefined
-  readonly exactNumbers?: boolean | undefined
-  /** Receives each warning once, after the row that caused it has been assembled. */
-  readonly warn: (text: string) => void
-}
+import { formatPosition } from './record-position.js'
+import type { MapRecord } from './records.js'
 
 type Row = Record<string, unknown>
 /** Returns the next value of a field, and moves the cursors of the columns below it. */
 type Read = () => unknown
 
-export class ParquetRows {
-  /** The number in the file of the row that is being read, starting at 1. It is 0 before the first row. */
-  number = 0
-  /** The row that was read last. Undefined while a row is being assembled. */
-  row: Row | undefined
-  readonly #path: string
-  readonly #content: Buffer
-  readonly #options: ParquetOptions
-  readonly #warnings = new Set<string>()
-  readonly #pendingWarnings: string[] = []
+class RowRecord implements InputRecord {
+  readonly key: string
+  readonly keyBytes: Uint8Array
+  /** The number of rows in the file before this one. */
+  readonly offset: number
+  readonly value: Row
 
-  constructor(path: string, content: Buffer, options: ParquetOptions) {
-    this.#path = path
-    this.#content = content
-    this.#options = options
+  constructor({ key, keyBytes }: Entry, offset: number, value: Row) {
+    this.key = key
+    this.keyBytes = keyBytes
+    this.offset = offset
+    this.value = value
   }
 
-  /** @throws InvalidArgumentError `INVALID_RECORD` if the file is not Parquet, or is truncated, corrupt or encrypted */
-  *[Symbol.iterator](): Generator<Row> {
-    const { fields, warn, exactNumbers = false } = this.#options
-    if (this.#content.length === 0) return warn('the file is empty, which a complete Parquet file never is')
-    const { schema, groups, data, start } = openPiece(this.#content)
-    const root = parquetSchema({ schema })
-    const names = new Set(root.children.map(nameOf))
-    if (names.size < root.children.length) {
-      const repeated = root.children.map(nameOf).find((name) => !names.delete(name))
-      throw new InvalidArgumentError(`the file has two columns named ${JSON.stringify(repeated)}`, 'INVALID_RECORD')
-    }
-    const constants = [...partitionColumns(this.#path)].filter(([name]) => !names.has(name))
-    const hasAll = fields?.every((field) => names.has(field) || constants.some(([name]) => name === field))
-    const selected = root.children.filter((field) => !hasAll || fields?.includes(nameOf(field)))
-    const leaves = new Map(leavesOf(root).map((leaf, index) => [leaf, index]))
-    const openColumn = ({ chunks }: GroupLayout, path: SchemaTree[]): ColumnCursor => {
-      const leaf = path.at(-1) as SchemaTree
-      const column = `the Parquet column ${JSON.stringify(leaf.path.join('.'))}`
-      const chunk = chunks[leaves.get(leaf) as number]
-      if (!chunk) throw new InvalidArgumentError(`${column} is encrypted: decrypt the file first`, 'INVALID_RECORD')
-      const bytes = data.subarray(chunk.start - start, chunk.start - start + chunk.length)
-      const convert = converterOf(leaf.element, { exactNumbers, warn: this.#warnerOf(column) })
-      return new ColumnCursor(path, bytes, chunk.codec, convert)
-    }
-    for (const group of groups) {
-      const assembler = new Assembler((path) => openColumn(group, path))
-      const read = objectOf([
-        ...selected.map((field) => [nameOf(field), assembler.field([root, field])] as const),
-        ...constants.map(([name, value]) => [name, () => value] as const),
-      ])
-      for (let index = 1; index <= group.rows; index++) {
-        this.number = group.rowsBefore + index
-        this.row = undefined
-        this.row = read()
-        while (this.#pendingWarnings.length > 0) warn(this.#pendingWarnings.shift() as string)
-        yield this.row
-      }
-      for (const cursor of assembler.cursors) cursor.end()
-    }
+  get text(): string {
+    return toJson(this.value)
   }
 
-  #warnerOf(column: string): (problem: string) => void {
-    let last: string | undefined
-    return (problem) => {
-      if (problem === last) return
-      last = problem
-      const text = `${column} ${problem}`
-      if (!this.#warnings.has(text)) this.#pendingWarnings.push(text)
-      this.#warnings.add(text)
+  get bytes(): Uint8Array {
+    return Buffer.from(this.text)
+  }
+}
+
+/**
+ * Calls `map` for each row. `entry.text` is a range of row groups that `attachment` describes, or else a whole file.
+ * @throws InvalidArgumentError `INVALID_RECORD` if the file is truncated, corrupt or encrypted
+ */
+export async function readParquet(entry: Entry, attachment: Buffer | undefined, map: MapRecord): Promise<void> {
+  let offset: number | undefined
+  let current: RowRecord | undefined
+  entry.locate = (record = current) => {
+    const before = record?.offset ?? offset
+    const key = before === undefined ? entry.key : `${entry.key} (row ${before + 1})`
+    return formatPosition({ key, text: record?.text ?? '' })
+  }
+  const { schema, groups, start } = layoutOf(entry.text, attachment)
+  const root = parquetSchema({ schema })
+  const { columns, constants } = selectFields(root, entry)
+  const leaves = new Map(leavesOf(root).map((leaf, index) => [leaf, index]))
+  /** Warnings wait until their row is complete, so that they can quote it. */
+  const warnings: string[] = []
+  const openColumn = ({ chunks }: GroupLayout, path: SchemaTree[]): ColumnCursor => {
+    const leaf = path.at(-1) as SchemaTree
+    const column = `the Parquet column ${JSON.stringify(leaf.path.join('.'))}`
+    const chunk = chunks[leaves.get(leaf) as number]
+    if (!chunk) throw invalidRecord(`${column} is encrypted: decrypt the file first`)
+    let hasWarned = false
+    const warn = (problem: string): void => {
+      if (!hasWarned) warnings.push(`${column} ${problem}`)
+      hasWarned = true
     }
+    const convert = converterOf(leaf.element, { exactNumbers: entry.options.exactNumbers === true, warn })
+    const bytes = entry.text.subarray(chunk.start - start, chunk.start - start + chunk.length)
+    return new ColumnCursor(path, bytes, chunk.codec, convert)
+  }
+  for (const group of groups) {
+    const assembler = new Assembler((path) => openColumn(group, path))
+    const read = objectOf([
+      ...columns.map((column) => [nameOf(column), assembler.field([root, column])] as const),
+      ...constants.map(([name, value]) => [name, () => value] as const),
+    ])
+    for (let index = 0; index < group.rows; index++) {
+      offset = group.rowsBefore + index
+      current = undefined
+      current = new RowRecord(entry, offset, read())
+      while (warnings.length > 0) entry.warn(warnings.shift() as string)
+      entry.records++
+      const pending = map(current)
+      if (pending !== undefined) await pending
+    }
+    for (const cursor of assembler.cursors) cursor.end()
+  }
+}
+
+/** Returns the columns to decode, and the fields that the directories of the file add. */
+function selectFields(root: SchemaTree, { key, options: { fields } }: Entry) {
+  const names = new Set<string>()
+  for (const name of root.children.map(nameOf)) {
+    if (names.has(name)) throw invalidRecord(`the file has two columns named ${JSON.stringify(name)}: rename one`)
+    names.add(name)
+  }
+  const directories = partitionColumns(key)
+  const hasAll = fields?.every((field) => names.has(field) || directories.has(field))
+  return {
+    columns: root.children.filter((column) => !hasAll || fields?.includes(nameOf(column))),
+    constants: [...directories].filter(([name]) => !names.has(name)),
   }
 }
 

@@ -10,6 +10,7 @@
 import { Buffer } from 'node:buffer'
 import { InvalidArgumentError } from '../../base/errors.js'
 import { compressionOf, decompress, decompressChunks } from './compression.js'
+import { isParquet } from './detect-format.js'
 
 /** This many leading bytes are enough to identify a file's compression and encoding. */
 const headBytes = 64
@@ -42,14 +43,6 @@ const binaryFormats: readonly (readonly [start: RegExp, advice: string])[] = [
   [/^53455106/, 'a Hadoop SequenceFile: pass the output of `hadoop fs -text` to the job'],
   [/^53514c69746520666f726d6174203300/, 'an SQLite database: export a table as CSV or JSON'],
 ]
-
-/** A piece of a Parquet file that was split starts with this mark (parquet-layout.ts). */
-export const parquetPieceMark = '\0parquet'
-
-/** Whether a file starts like a Parquet file. The fifth byte tells it from text that starts with "PAR1". */
-export function isParquet(head: Uint8Array): boolean {
-  return startsWith(head, 0x50, 0x41, 0x52, 0x31, 0x15)
-}
 
 /** Throws for a file in a known binary format, whose lines would be meaningless. */
 export function rejectBinaryFormats(file: Buffer): void {

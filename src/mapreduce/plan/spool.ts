@@ -3,7 +3,7 @@
  * read only once, and large files need it when they are compressed or not in UTF-8.
  *
  * Invariant: a temporary file holds the text as UTF-8 with \n line endings, or the original bytes when each record is a
- * whole file.
+ * whole file. A Parquet file is only decompressed.
  */
 import { createReadStream, createWriteStream } from 'node:fs'
 import { mkdir, open, stat } from 'node:fs/promises'
@@ -11,7 +11,8 @@ import { join } from 'node:path'
 import { addAbortSignal } from 'node:stream'
 import { pipeline } from 'node:stream/promises'
 import { openPipe } from '../../base/pipes.js'
-import { isPlain, utf8Chunks } from '../formats/text-files.js'
+import { isParquet } from '../formats/detect-format.js'
+import { isPlain, rejectBinaryFormats, utf8Chunks } from '../formats/text-files.js'
 import type { FileSource } from './file-sources.js'
 import type { PlanOptions } from './splits.js'
 
@@ -41,13 +42,22 @@ export async function needsSpool(
   const size = /\.(?:gz|zst)$/i.test(file.path) ? file.size * compressionRatio : file.size
   // CSV options are applied through a preamble before the text, so even a small file must then be plain UTF-8.
   if (records === 'whole' || (size <= splitBytes && csv === undefined)) return false
-  return !isPlain(await readHead(file.path)) || (await hasCarriageReturnsAlone(file.path))
+  const head = await readHead(file.path)
+  rejectUnknownFormat(head, records)
+  return !isPlain(head) || (await hasCarriageReturnsAlone(file.path))
+}
+
+/** Rejects a binary file before the planner looks for rows or values in it. A task that reads lines checks by itself. */
+function rejectUnknownFormat(head: Buffer, records: PlanOptions['records']): void {
+  if (records !== 'lines' && records !== 'whole' && !isParquet(head)) rejectBinaryFormats(head)
 }
 
 async function hasCarriageReturnsAlone(path: string): Promise<boolean> {
   let found = false
+  let isFirst = true
   for await (const chunk of createReadStream(path) as AsyncIterable<Buffer>) {
-    if (chunk.includes(10)) return false
+    if (chunk.includes(10) || (isFirst && isParquet(chunk))) return false
+    isFirst = false
     found ||= chunk.includes(13)
   }
   return found
@@ -71,6 +81,7 @@ export async function spool(
       : createReadStream(path, size > 0 ? { end: size - 1 } : {}))
   const isText = records !== 'whole' || encoding !== undefined
   await pipeline(isText ? utf8Chunks(source, encoding) : source, createWriteStream(copy, { flags: 'wx' }), { signal })
+  rejectUnknownFormat(await readHead(copy), records)
   if (isText && (await hasCarriageReturnsAlone(copy))) {
     const replaced = `${copy}-lines`
     await pipeline(createReadStream(copy), withLineFeeds, createWriteStream(replaced, { flags: 'wx' }), { signal })
