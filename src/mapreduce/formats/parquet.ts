@@ -8,6 +8,7 @@
  */
 import { Buffer } from 'node:buffer'
 import { parquetSchema, type SchemaTree } from 'hyparquet'
+import { InvalidArgumentError, messageOf } from '../../base/errors.js'
 import type { InputRecord } from '../api/job.js'
 import { type Entry, invalidRecord } from './entry.js'
 import { ColumnCursor } from './parquet-column.js'
@@ -85,7 +86,12 @@ export async function readParquet(entry: Entry, attachment: Buffer | undefined, 
     for (let index = 0; index < group.rows; index++) {
       offset = group.rowsBefore + index
       current = undefined
-      current = new RowRecord(entry, offset, read())
+      try {
+        current = new RowRecord(entry, offset, read())
+      } catch (cause) {
+        if (cause instanceof InvalidArgumentError) throw cause
+        throw invalidRecord(`the row does not match the file's Parquet schema: ${messageOf(cause)}`, cause)
+      }
       while (warnings.length > 0) entry.warn(warnings.shift() as string)
       entry.records++
       const pending = map(current)

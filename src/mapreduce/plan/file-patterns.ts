@@ -52,6 +52,7 @@ class Search {
   readonly matches = new Set<string>()
   /** The first path that the pattern names without a wildcard, and that does not exist. */
   missing: string | undefined
+  /** The directories that are read completely. */
   readonly #directories = new Set<string>()
   /** The links to directories that a wildcard at the end of the pattern has matched. */
   readonly #links = new Set<string>()
@@ -80,7 +81,7 @@ class Search {
         'INPUT_UNREADABLE',
       )
     for (const alternative of alternatives) {
-      const names = alternative.split('/')
+      const names = alternative.replace(/(?<=^|\/)\*\*\/\*$/, '**').split('/')
       const segments = names.map(parseSegment)
       const wildcard = segments.findIndex((segment) => typeof segment !== 'string')
       this.#wantsBookkeeping = names.slice(wildcard).some((name) => name.startsWith('_'))
@@ -112,13 +113,16 @@ class Search {
         if (rest.length === 0) await this.#add(path + entry.name, entry)
         else if (entry.isDirectory() || entry.isSymbolicLink()) await this.#match(`${path}${entry.name}/`, rest)
     } else {
-      const below = rest.length === 0 ? [isVisible] : rest
-      await this.#match(path, below)
+      if (rest.length > 0) await this.#match(path, rest)
       for await (const entry of this.#entries(path, isVisible)) {
         const child = `${path}${entry.name}/`
-        if (entry.isDirectory()) await this.#match(child, [segment, ...rest])
+        if (entry.isDirectory()) {
+          // At the end of a pattern, the files inside stand for the directory, so that it is not listed again.
+          if (rest.length === 0) this.#directories.add(child)
+          await this.#match(child, [segment, ...rest])
+        } else if (rest.length === 0) await this.#add(path + entry.name, entry)
         // As in bash, `**` may end at a link, but does not continue through it.
-        else if (rest.length > 0 && entry.isSymbolicLink() && (await isDirectory(child)) && !(await isLoop(child)))
+        else if (entry.isSymbolicLink() && (await isDirectory(child)) && !(await isLoop(child)))
           await this.#match(child, rest)
       }
     }

@@ -1,0 +1,135 @@
+/** Tests that compressed, wrongly encoded and binary files are read completely or rejected, whole and as streams. */
+import { readFileSync } from 'node:fs'
+import { Readable } from 'node:stream'
+import { buffer } from 'node:stream/consumers'
+import { gzipSync } from 'node:zlib'
+import { expect } from 'chai'
+import { decompressZstd } from 'hyparquet-compressors'
+import { hasZstd, unzstd } from '../../../src/mapreduce/formats/compression.js'
+import { toUtf8, utf8Chunks } from '../../../src/mapreduce/formats/text-files.js'
+import { ZstdFrames } from '../../../src/mapreduce/formats/zstd-frames.js'
+import { errorsOf, readFile } from '../support/read-file.js'
+
+const join = (...parts: (string | Uint8Array)[]) => Buffer.concat(parts.map((part) => Buffer.from(part)))
+
+function chunksOf(bytes: Buffer, size: number): Buffer[] {
+  return Array.from({ length: Math.ceil(bytes.length / size) }, (_, at) => bytes.subarray(at * size, (at + 1) * size))
+}
+
+/** Returns the text or the error message of a file, read whole and as streams with chunks of several sizes. */
+function outcomesOf(file: Buffer): Promise<string[]> {
+  const streamed = [1, 7, 1000].map((size) => buffer(utf8Chunks(Readable.from(chunksOf(file, size)))))
+  const whole = (async () => toUtf8(file).text)()
+  return Promise.all([whole, ...streamed].map((text) => text.then(String, ({ message }) => `error: ${message}`)))
+}
+
+describe('gzip files', () => {
+  const text = Array.from({ length: 100 }, (_, line) => `${line * 7919}\n`).join('')
+  const member = gzipSync(text)
+  const zeros = Buffer.alloc(10)
+
+  it('are read with all of their members, and with padding', async () => {
+    for (const outcome of await outcomesOf(join(member, member, zeros))) expect(outcome).to.equal(text + text)
+  })
+
+  for (const [what, file, message] of [
+    ['truncated', member.subarray(0, -1), /unexpected end of file/],
+    ['truncated in a later member', join(member, member.subarray(0, 20)), /unexpected end of file/],
+    ['followed by text', join(member, 'more text'), /incorrect header check/],
+    ['continued after zeros, as after a crash', join(member, zeros, member), /other data follows/],
+  ] as const)
+    it(`are rejected when ${what}`, async () => {
+      for (const outcome of await outcomesOf(file)) expect(outcome).to.match(message)
+    })
+})
+
+describe('zstd files', () => {
+  const file = readFileSync(new URL('../../../../test/fixtures/input/frames.zst', import.meta.url))
+  const texts = ['first\n'.repeat(20), 'second\n', '', `${'x'.repeat(300_000)}\n`, 'third\n'.repeat(100)]
+  /** Node.js 20 has no zstd, so the frames are also decompressed by the decoder for Parquet pages. */
+  const portable = (frame: unknown) => Buffer.from(decompressZstd(frame as Uint8Array))
+
+  function framesOf(chunks: readonly Buffer[]): Buffer[] {
+    const parser = new ZstdFrames()
+    const frames: Uint8Array[][] = [[]]
+    for (const { bytes, isLast } of chunks.flatMap((chunk) => [...parser.push(chunk)])) {
+      frames.at(-1)?.push(bytes)
+      if (isLast) frames.push([])
+    }
+    parser.end()
+    return frames.slice(0, -1).map((parts) => Buffer.concat(parts))
+  }
+
+  it('are divided into their frames, wherever the chunks end', () => {
+    const frames = framesOf([file])
+    expect(frames.map(portable).map(String)).to.deep.equal(texts)
+    for (let size = 1; size < file.length; size++) expect(framesOf(chunksOf(file, size))).to.deep.equal(frames)
+    expect(String(unzstd(file, portable))).to.equal(texts.join(''))
+  })
+
+  it('are rejected when they end inside a frame, or are followed by other data', () => {
+    const accepted = [...file.keys()].filter((length) => {
+      try {
+        return unzstd(file.subarray(0, length + 1), portable)
+      } catch (error) {
+        expect(String(error)).to.include('truncated')
+        return false
+      }
+    })
+    // The file may end after each of its frames, and after the skippable frame.
+    expect(accepted).to.have.length(texts.length + 1)
+    expect(() => unzstd(join(file, 'more text'), portable)).to.throw('other data follows')
+  })
+
+  it('are read completely where Node.js has zstd, and rejected elsewhere', async () => {
+    for (const outcome of await outcomesOf(file))
+      expect(outcome).to.include(hasZstd ? texts.join('') : 'needs Node.js 22.15')
+    for (const outcome of await outcomesOf(file.subarray(0, -6)))
+      expect(outcome).to.include(hasZstd ? 'truncated' : 'needs Node.js 22.15')
+  })
+})
+
+describe('text with invalid bytes', () => {
+  const utf16 = (text: string) => Buffer.from(`\ufeff${text}`, 'utf16le')
+
+  it('is rejected in UTF-16, with its line', async () => {
+    for (const file of [utf16('a\nb\nc\ud800d\ne\n'), utf16('a\nb\ncd').subarray(0, -1)])
+      for (const outcome of await outcomesOf(file)) expect(outcome).to.include('line 3 is not valid utf-16le')
+    for (const outcome of await outcomesOf(utf16('a\ufffd😀'))) expect(outcome).to.equal('a\ufffd😀')
+  })
+
+  it('is rejected in an encoding that the caller names', async () => {
+    for (const error of await errorsOf(Buffer.from('a\n\x82\xa0\x82\n', 'latin1'), 'lines', { encoding: 'shift_jis' }))
+      expect(error).to.include('line 2 is not valid shift_jis')
+  })
+})
+
+describe('binary files', () => {
+  for (const [format, start] of [
+    ['LZ4', '04224d186440a7'],
+    ['Snappy', 'ff060000734e61507059'],
+    ['Hadoop', '00014a630000c078e39405'],
+    ['zlib', '789c94bdc995'],
+    ['ORC', '4f52431300000a07'],
+    ['Avro', '4f626a0104166176726f'],
+    ['Arrow', '4152524f57310000ffffffff'],
+    ['SQLite', '53514c69746520666f726d6174203300'],
+    ['UTF-32', 'fffe0000610000000a000000'],
+    ['UTF-32', '00000061000000620000000a'],
+  ] as const)
+    it(`are rejected as ${format} if they start with ${start}`, async () => {
+      const file = join(Buffer.from(start, 'hex'), '\nmore\nlines\n')
+      const errors = [
+        ...(await errorsOf(file, 'lines')),
+        ...(await errorsOf(file, 'csv')),
+        ...(await errorsOf(gzipSync(file), 'csv')),
+        ...(await errorsOf(file, 'lines', { encoding: 'windows-1252' })),
+      ]
+      for (const error of errors) expect(error).to.include(format)
+    })
+
+  it('are not confused with text that starts like them', async () => {
+    for (const line of ['ORCID,name', 'ORC', 'PAR1,PAR2', 'PARENT', 'Object', 'ARROW1', 'SEQ'])
+      expect((await readFile(`${line}\n1\t2\r\n`, 'lines')).texts).to.deep.equal([line, '1\t2'])
+  })
+})

@@ -1,0 +1,168 @@
+/** Tests Parquet input with files that pyarrow, DuckDB and Spark wrote (test/fixtures/input/generate.py). */
+import { readdirSync, readFileSync } from 'node:fs'
+import { mkdir, writeFile } from 'node:fs/promises'
+import { join } from 'node:path'
+import { Readable } from 'node:stream'
+import { gzipSync } from 'node:zlib'
+import { expect } from 'chai'
+import { RecordReader } from '../../../src/mapreduce/formats/entries.js'
+import { partitionColumns } from '../../../src/mapreduce/formats/partition-columns.js'
+import { type FileOptions, planFiles } from '../../../src/mapreduce/plan/plan-files.js'
+import type { HeldSplit } from '../../../src/mapreduce/plan/splits.js'
+import { withTempDirectory } from '../../support/directories.js'
+import { errorsOf, readBothWays, readFile } from '../support/read-file.js'
+
+const fixture = (name: string) =>
+  readFileSync(new URL(`../../../../test/fixtures/input/${name}.parquet`, import.meta.url))
+const job = { input: 'parquet' } as const
+const codecs = ['none', 'snappy', 'gzip', 'zstd', 'brotli', 'lz4']
+const pageRows = Array.from({ length: 60 }, (_, id) => ({
+  id,
+  list: [0, 1, 2].slice(0, id % 4),
+  empty: null,
+  ...Object.fromEntries(codecs.map((codec) => [codec, `${codec}-${id % 7}`])),
+}))
+
+/** Returns the rows of files or of a stream. */
+async function rowsOf(paths: string[], fileOptions: FileOptions, fields?: string[]): Promise<unknown[]> {
+  const options = { splitBytes: 1000, maxTasks: 100, records: 'csv', signal: new AbortController().signal } as const
+  const rows: unknown[] = []
+  for (const split of (await planFiles(paths, undefined, options, fileOptions)).splits as HeldSplit[]) {
+    const reader = new RecordReader(await split.read(0, split.length), 'csv', undefined, { ...job, fields })
+    await reader.each(({ value }) => void rows.push(value))
+  }
+  return rows
+}
+
+describe('Parquet files', () => {
+  const bytes = Uint8Array.of(255, 0)
+  const types = {
+    id: [2 ** 53 - 1, 2n ** 53n + 1n],
+    uint64: [1, 2n ** 64n - 1n],
+    uint32: [1, 2 ** 32 - 1],
+    price: [0.3, -1234567.89],
+    wide: [0.1, '-0.123456789012345678'],
+    double: [0.1, Number.NaN],
+    flag: [true, false],
+    text: ['Zürich 😀', ''],
+    bytes: [bytes, bytes],
+    uuid: ['01234567-89ab-cdef-0123-456789abcdef', '00000000-0000-0000-0000-000000000000'],
+    date: ['2024-03-01', '1969-12-31'],
+    time: ['12:34:56.000001', '00:00:00.000'],
+    utc: ['2024-03-01T12:00:00.123456Z', '1969-12-31T23:59:59.999Z'],
+    local: ['2024-03-01T12:00:00.123456789', '1970-01-01T00:00:00.000'],
+    list: [[[1, null], [], null, [2]], []],
+    map: [JSON.parse('{"__proto__":1,"b":null}'), {}],
+    struct: [
+      { a: 1, b: ['x'] },
+      { a: null, b: null },
+    ],
+  }
+
+  it('give every type without loss with exactNumbers', async () => {
+    const expected = [0, 1, 2].map((row) =>
+      Object.fromEntries(Object.entries(types).map(([name, values]) => [name, values[row] ?? null])),
+    )
+    const reading = { job: { ...job, exactNumbers: true } }
+    for (const { values, texts, warnings } of await readBothWays(fixture('types'), 'csv', reading)) {
+      expect(values).to.deep.equal(expected)
+      expect(warnings).to.deep.equal([])
+      const [first, second] = values as { bytes: Uint8Array }[]
+      expect(first?.bytes).not.to.equal(second?.bytes)
+      expect(texts[0]).to.include('"map":{"__proto__":1,"b":null}')
+      expect(texts[1]).to.match(/^\{"id":9007199254740993,.*"double":"NaN",.*"bytes":"\/wA=",/)
+    }
+  })
+
+  it('warn of each column whose numbers were rounded, with the row', async () => {
+    const { values, warnings } = await readFile(fixture('types'), 'csv', { job })
+    expect(values[1]).to.include({ id: 2 ** 53, wide: -0.12345678901234568 })
+    const parts = warnings.map((text) => /^file \((row \d)\): .* column "(\w+)" .*`exactNumbers/.exec(text)?.slice(1))
+    expect(parts).to.deep.equal(['id', 'uint64', 'wide'].map((name) => ['row 2', name]))
+  })
+
+  it('are read as DuckDB and Spark write them', async () => {
+    expect((await readFile(fixture('duckdb'), 'csv', { job })).values).to.deep.equal([
+      { pair: null, date: 'infinity', span: { months: 1, days: 2, milliseconds: 3000 }, price: 0.1 },
+      { pair: [1, 2], date: '0001-01-01', span: null, price: -0.7 },
+    ])
+    const nested = { list: [1, 2], structs: [{ a: 1 }], lists: [[1], [2, 3]], map: { 7: 'x' } }
+    expect((await readFile(fixture('spark-legacy'), 'csv', { job })).values).to.deep.equal([
+      { at: '1969-12-31T23:59:59.123456Z', price: -0.3, ...nested },
+    ])
+  })
+
+  for (const name of ['pages-v1', 'pages-v2'])
+    it(`are read with every codec, and divided between row groups: ${name}`, async () => {
+      for (const [splitBytes, splits] of [
+        [1, 3],
+        [3500, 2],
+        [100_000, 1],
+      ] as const) {
+        const read = await readFile(fixture(name), 'csv', { job: { input: 'auto' }, splitBytes })
+        expect(read.values).to.deep.equal(pageRows)
+        expect(read.splits).to.equal(splits)
+      }
+    })
+
+  it('are read from a stream, compressed, and whatever encoding is named', async () => {
+    const file = fixture('pages-v1')
+    await withTempDirectory(async (directory) => {
+      expect(await rowsOf([], { directory, stream: Readable.from([file]) })).to.deep.equal(pageRows)
+    })
+    for (const { values } of await readBothWays(gzipSync(file), 'csv', { job })) expect(values).to.deep.equal(pageRows)
+    expect((await readFile(file, 'csv', { job, encoding: 'windows-1252' })).values).to.deep.equal(pageRows)
+  })
+
+  it('keep their carriage returns if they have no line feed', async () => {
+    const file = Buffer.from(fixture('no-rows').map((byte) => (byte === 10 ? 11 : byte)))
+    const text = Buffer.concat([file.subarray(0, 5), Buffer.from('\r'), file.subarray(5)])
+    await withTempDirectory(async (directory) => {
+      await rowsOf([], { directory, stream: Readable.from([text]) })
+      expect(readdirSync(directory).map((name) => readFileSync(join(directory, name)))).to.deep.equal([text])
+    })
+  })
+
+  it('have the columns of their directories, unless they have a column of that name', async () => {
+    await withTempDirectory(async (directory) => {
+      const partition = join(directory, 'year=2024', 'price=1')
+      await mkdir(partition, { recursive: true })
+      await writeFile(join(partition, 'part=0'), fixture('duckdb'))
+      expect(await rowsOf([directory], { directory }, ['price', 'year'])).to.deep.equal([
+        { price: 0.1, year: '2024' },
+        { price: -0.7, year: '2024' },
+      ])
+    })
+    const path = 'x/a=1/a=2/city=a%2Fb%3A %C3%A9+/none=__HIVE_DEFAULT_PARTITION__/e=/=x/k%3D=5%=%FF/file'
+    const columns = { a: '2', city: 'a/b: é+', none: null, e: '', 'k=': '5%=%FF' }
+    expect(Object.fromEntries(partitionColumns(path))).to.deep.equal(columns)
+  })
+
+  it('decode only the fields of the job, if they have all of them', async () => {
+    const read = async (name: string, fields: string[]) =>
+      (await readFile(fixture(name), 'csv', { job: { ...job, fields } })).values
+    expect(await read('encrypted-column', ['open'])).to.deep.equal([{ open: 1 }])
+    expect(await read('pages-v1', ['id', 'misspelled'])).to.deep.equal(pageRows)
+  })
+
+  it('have no rows if they are empty', async () => {
+    for (const file of [fixture('no-rows'), ''])
+      for (const { values } of await readBothWays(file, 'csv', { job })) expect(values).to.deep.equal([])
+  })
+
+  const corrupt = fixture('pages-v1')
+  corrupt.write('N', corrupt.lastIndexOf('none-6'))
+  for (const [what, file, message] of [
+    ['truncated', fixture('types').subarray(0, -1), /file.*: the file is truncated or still being written/],
+    ['corrupt', corrupt, /^file \(row 41\): .*column "none" cannot be read: the checksum of a page does not match/],
+    ['encrypted', fixture('encrypted'), /file.*: the file is an encrypted Parquet file/],
+    ['partly encrypted', fixture('encrypted-column'), /^file: .*column "secret" is encrypted/],
+  ] as const)
+    it(`are rejected when ${what}`, async () => {
+      for (const error of await errorsOf(file, 'csv', { job })) expect(error).to.match(message)
+    })
+
+  it('are rejected by a job that reads lines', async () => {
+    for (const error of await errorsOf(fixture('types'), 'lines')) expect(error).to.include("`input: 'parquet'`")
+  })
+})
