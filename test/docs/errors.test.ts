@@ -21,8 +21,10 @@ function codesIn(text: string): string[] {
 }
 
 describe('docs/errors.md', () => {
-  // The codes in tls-problems.ts are OpenSSL's.
-  const sources = listSources(join(root, 'src')).filter((path) => !/^testing\/|\/tls-problems\.ts$/.test(path))
+  // The codes in tls-problems.ts are OpenSSL's, and those in parquet*.ts are the type names of that format.
+  const sources = listSources(join(root, 'src')).filter(
+    (path) => !/^testing\/|\/(?:tls-problems|parquet[\w-]*)\.ts$/.test(path),
+  )
   const used = new Set(sources.flatMap((path) => codesIn(readFileSync(join(root, 'src', path), 'utf8'))))
   const rows = readFileSync(join(root, 'docs/errors.md'), 'utf8').match(/^\| `\w+Error` \|[^|]*\|/gm) ?? []
   const listed = new Set(rows.flatMap((row) => [...row.matchAll(/`([A-Z_]+)`/g)].map(([, code]) => code!)))

@@ -79,7 +79,6 @@ const layerRules: Readonly<Record<string, LayerRule>> = {
       'node:',
       '@msgpack/msgpack',
       'brace-expansion',
-      'csv-parse/sync',
       'hyparquet',
       'hyparquet/src/column.js',
       'hyparquet/src/convert.js',

@@ -114,7 +114,17 @@ function infinityOf(stored: number | bigint, largest: number | bigint): string |
 /** The Gregorian calendar repeats every 400 years, which lets a Date format days outside its own range. */
 const daysPer400Years = 146_097
 
+/** Formatting a date is slow, and the rows of a file share few dates. */
+const dates = new Map<number, string>()
+const maxDates = 10_000
+
 function dateOf(days: number): string {
+  if (dates.size > maxDates) dates.clear()
+  if (!dates.has(days)) dates.set(days, formatDate(days))
+  return dates.get(days) as string
+}
+
+function formatDate(days: number): string {
   const cycles = Math.floor(days / daysPer400Years)
   const text = new Date((days - cycles * daysPer400Years) * 86_400_000).toISOString()
   const year = Number(text.slice(0, 4)) + cycles * 400
