@@ -23,6 +23,7 @@ import { type DataFormat, detectFormat, isParquet } from './detect-format.js'
 import { Entry, invalidRecord, type ReadOptions } from './entry.js'
 import { readJson } from './json.js'
 import { readLines } from './lines.js'
+import { withPartitionColumns } from './partition-columns.js'
 import { decodePreamble } from './preamble.js'
 import { formatPosition } from './record-position.js'
 import { type MapRecord, WholeRecord } from './records.js'
@@ -60,7 +61,7 @@ export type RecordSource = Pick<RecordReader, 'each' | 'positionOf' | 'records' 
   readonly guesses?: string | undefined
 }
 
-const formatNames = { csv: 'CSV', json: 'JSON', parquet: 'Parquet' } as const
+const nameOf = (format: string): string => (format === 'parquet' ? 'Parquet' : format.toUpperCase())
 
 export class RecordReader {
   readonly #split: Buffer
@@ -120,12 +121,13 @@ export class RecordReader {
   async #read(entry: Entry, content: Buffer, map: MapRecord): Promise<void> {
     const kind = this.#kind
     const piece = kind === 'lines' ? undefined : decodePreamble(content)
+    const mapRow = withPartitionColumns(entry, map)
     entry.text = piece?.content ?? content
     if (piece !== undefined) {
       const { layout, attachment } = piece
       this.#requireFormat(layout.format)
       if (layout.format === 'parquet') return readParquet(entry, attachment, map)
-      return layout.format === 'csv' ? readCsv(entry, layout, map) : readJson(entry, layout, map)
+      return layout.format === 'csv' ? readCsv(entry, layout, mapRow) : readJson(entry, layout, mapRow)
     }
     if (entry.offset === 0) {
       entry.text = Buffer.alloc(0)
@@ -140,8 +142,8 @@ export class RecordReader {
     if (kind === 'lines') return readLines(entry, map)
     const format = kind !== 'csv' ? 'json' : entry.offset === 0 ? detectFormat(entry.text, entry.key) : 'csv'
     if (entry.text.length > 0) this.#requireFormat(format)
-    if (format === 'csv') return readCsv(entry, undefined, map)
-    return readJson(entry, { shape: kind === 'json' || entry.offset > 0 ? 'values' : 'file' }, map)
+    if (format === 'csv') return readCsv(entry, undefined, mapRow)
+    return readJson(entry, { shape: kind === 'json' || entry.offset > 0 ? 'values' : 'file' }, mapRow)
   }
 
   #requireFormat(format: DataFormat): void {
@@ -149,12 +151,12 @@ export class RecordReader {
     if (input === 'auto' || input === format) return
     const override = format === 'json' && input === 'csv' ? ", or `inputFormat: 'csv'` if the file is CSV" : ''
     throw invalidRecord(
-      `the file is ${format === 'csv' ? 'text' : formatNames[format]}, but the job reads ${formatNames[input as DataFormat]}: set the job's input to '${format}' or 'auto'${override}`,
+      `the file is ${format === 'csv' ? 'text' : nameOf(format)}, but the job reads ${nameOf(input)}: set the job's input to '${format}' or 'auto'${override}`,
     )
   }
 }
 
-/** `entry.text` is a range of row groups that `metadata` describes or, without that, a whole file. */
-async function readParquet(_entry: Entry, _metadata: Buffer | undefined, _map: MapRecord): Promise<void> {
-  throw invalidRecord('the file is Parquet, which cannot be read')
+/** The Parquet reader and its codecs are loaded only by a task that meets such a file. */
+async function readParquet(entry: Entry, attachment: Buffer | undefined, map: MapRecord): Promise<void> {
+  await (await import('./parquet.js')).readParquet(entry, attachment, map)
 }

@@ -138,7 +138,7 @@ async function* divideFile(
     const format = inputFormat ?? (detected === 'parquet' ? detected : expected)
     if (isVersion1 && format !== (records === 'csv' ? 'csv' : 'json')) requireUpgrade(`Reading ${file.path}`)
     if (format === 'csv') return yield* (await import('./divide-csv.js')).divideCsv(file, options, csv)
-    if (format === 'parquet') return yield { start: 0, length: file.size }
+    if (format === 'parquet') return yield* await (await import('./divide-parquet.js')).divideParquet(file, splitBytes)
     yield* (await import('./divide-json.js')).divideJson(file, options, format === 'jsonl')
   })
 }

@@ -136,6 +136,13 @@ describe('the format of a file', () => {
       expect(values).to.deep.equal([{ payload: '{"a":1}' }, { payload: '{"a":2}' }])
   })
 
+  it('does not matter for the columns in directory names that the job asks for', async () => {
+    const reading = { name: 'year=2024/a=dir/town=Rome/part-0', job: { input: 'auto', fields: ['year', 'a'] } } as const
+    for (const content of ['a\nx\n', '{"a":"x"}\n'])
+      for (const { values } of await readBothWays(content, 'csv', reading))
+        expect(values).to.deep.equal([{ a: 'x', year: '2024' }])
+  })
+
   it('must be one that the job reads, and can be overridden', async () => {
     const content = '{"a":1}\n{"a":2}\n'
     for (const message of await errorsOf(content, 'csv'))

@@ -1,7 +1,7 @@
 /** Plans a file and reads all of its splits, as a job would. */
-import { mkdtemp, rm, writeFile } from 'node:fs/promises'
+import { mkdir, mkdtemp, rm, writeFile } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
-import { join } from 'node:path'
+import { dirname, join } from 'node:path'
 import type { RecordKind } from '../../../src/mapreduce/api/data-formats.js'
 import { type FromFilesOptions, fromFiles } from '../../../src/mapreduce/api/input.js'
 import { RecordReader } from '../../../src/mapreduce/formats/entries.js'
@@ -25,6 +25,7 @@ export async function readFile(content: string | Uint8Array, records: RecordKind
   const path = join(directory, name)
   const result = { values: [] as unknown[], texts: [] as string[], warnings: [] as string[], skipped: [] as string[] }
   try {
+    await mkdir(dirname(path), { recursive: true })
     await writeFile(path, content)
     const plan = { splitBytes, maxTasks: 100_000, records, isVersion1, signal: new AbortController().signal }
     const splits = (await planFiles([path], undefined, plan, { ...fromFiles(path, options), directory }))
