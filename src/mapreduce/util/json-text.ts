@@ -1,0 +1,29 @@
+/** Formats values as JSON without losing anything that `JSON.stringify` would drop or replace by null. */
+import { checkValue, jsonFormOf } from './value-check.js'
+
+/**
+ * Formats a value as `JSON.stringify` does, except that a bigint is written as its digits, and undefined as null.
+ * `key` is the key of the value's pair, for the error message.
+ *
+ * @throws InvalidArgumentError `INVALID_VALUE` if JSON cannot represent a part of the value, such as NaN or a Map.
+ * @example
+ * jsonText({ id: 9007199254740993n }) // '{"id":9007199254740993}'
+ */
+export function jsonText(value: unknown, key?: string | Uint8Array): string {
+  checkValue(value, 'json', key)
+  return format(value) ?? 'null'
+}
+
+function format(original: unknown): string | undefined {
+  const value = jsonFormOf(original)
+  if (value === undefined) return undefined
+  if (typeof value === 'string') return JSON.stringify(value)
+  if (typeof value !== 'object' || value === null) return String(value)
+  if (Array.isArray(value)) return `[${value.map((item) => format(item) ?? 'null').join(',')}]`
+  let members = ''
+  for (const [name, member] of Object.entries(value)) {
+    const text = format(member)
+    if (text !== undefined) members += `${members === '' ? '' : ','}${JSON.stringify(name)}:${text}`
+  }
+  return `{${members}}`
+}

@@ -1,0 +1,145 @@
+/**
+ * Decides which values a job may emit, return or receive as `params`, and explains why any other value is refused.
+ *
+ * Invariant: an accepted value arrives unchanged, with these exceptions, on which released programs rely:
+ * - An undefined value becomes null, and an undefined property is left out.
+ * - An instance of a class becomes a plain object with the same fields, and an array keeps only its items.
+ * - JSON has the result of `toJSON` in place of an object, which makes a date a string, and it has 0 for -0.
+ */
+import { types } from 'node:util'
+import { InvalidArgumentError } from '../../base/errors.js'
+import { quote } from './raw-text.js'
+
+/** `binary` is the encoding between tasks, and of `toKv` and `toArray` (value-codec.ts). */
+export type Encoding = 'binary' | 'json'
+
+interface Fault {
+  readonly path: string
+  /** The rest of a sentence that starts with the path, including what to do. */
+  readonly problem: string
+}
+
+const maxDepth = 256
+const maxPathLength = 120
+
+/**
+ * Throws unless the encoding can carry the value. `key` is the key of the value's pair, and `name` starts the path.
+ * @throws InvalidArgumentError `INVALID_VALUE`
+ */
+export function checkValue(value: unknown, encoding: Encoding, key?: string | Uint8Array, name = 'value'): void {
+  const fault = findFault(value, encoding, 0)
+  if (fault === undefined) return
+  const path = fault.path.length > maxPathLength ? `${fault.path.slice(0, maxPathLength)}…` : fault.path
+  const owner = key === undefined ? '' : ` of key ${quote(key)}`
+  throw new InvalidArgumentError(`${name}${path}${owner} ${fault.problem}`, 'INVALID_VALUE')
+}
+
+/** Returns what JSON writes in place of a value: the result of its `toJSON`, if it has one. */
+export function jsonFormOf(value: unknown): unknown {
+  const toJSON = typeof value === 'object' ? (value as { toJSON?: unknown } | null)?.toJSON : undefined
+  return typeof toJSON === 'function' ? toJSON.call(value) : value
+}
+
+const fault = (problem: string): Fault => ({ path: '', problem })
+
+function findFault(original: unknown, encoding: Encoding, depth: number): Fault | undefined {
+  if (original instanceof Date && Number.isNaN(original.getTime()))
+    return fault('is an invalid date: check the text that it was parsed from, or use null')
+  const value = encoding === 'json' ? jsonFormOf(original) : original
+  switch (typeof value) {
+    case 'number':
+      if (encoding === 'binary' || Number.isFinite(value)) return undefined
+      return fault(`is ${value}, which JSON cannot represent: check the numbers that it was computed from, or use null`)
+    case 'function':
+    case 'symbol':
+      return fault(`is a ${typeof value}, which is not data: leave it out, or use a string`)
+    case 'object':
+      if (value === null) return undefined
+      if (depth === maxDepth) return fault(`contains itself, or is nested more than ${maxDepth} deep: flatten it`)
+      return Array.isArray(value) ? findInArray(value, encoding, depth) : findInObject(value, encoding, depth)
+    default:
+      return undefined
+  }
+}
+
+function findInArray(items: readonly unknown[], encoding: Encoding, depth: number): Fault | undefined {
+  for (let index = 0; index < items.length; index++) {
+    const item = items[index]
+    const found =
+      item === undefined
+        ? fault(`is ${index in items ? 'undefined' : 'a hole'}, which an array cannot keep: use null`)
+        : findFault(item, encoding, depth + 1)
+    if (found !== undefined) return { ...found, path: `[${index}]${found.path}` }
+  }
+  return undefined
+}
+
+function findInObject(object: object, encoding: Encoding, depth: number): Fault | undefined {
+  const prototype = Object.getPrototypeOf(object)
+  if (prototype !== Object.prototype && prototype !== null) {
+    if (types.isUint8Array(object))
+      return encoding === 'binary' ? undefined : fault('is bytes, which JSON cannot represent: convert them to base64')
+    if (types.isDate(object)) return undefined
+    const problem = problemOfInstance(object, encoding)
+    if (problem !== undefined) return fault(problem)
+  }
+  for (const name of Object.keys(object)) {
+    const found =
+      name === '__proto__' && encoding === 'binary'
+        ? fault('has a name that objects reserve: rename the property, or use an array of entries')
+        : findFault((object as Record<string, unknown>)[name], encoding, depth + 1)
+    if (found !== undefined)
+      return { ...found, path: `${/^[A-Za-z_$][\w$]*$/.test(name) ? `.${name}` : `[${quote(name)}]`}${found.path}` }
+  }
+  for (const symbol of Object.getOwnPropertySymbols(object))
+    if (Object.prototype.propertyIsEnumerable.call(object, symbol))
+      return { path: `[${String(symbol)}]`, problem: 'has a symbol as its name: use a string' }
+  return undefined
+}
+
+const toPlainObject = 'convert it to a plain object or a string'
+const conversions: Readonly<Record<string, string>> = {
+  Map: 'convert it to a plain object with Object.fromEntries(map), or to an array with [...map]',
+  Set: 'convert it to an array with [...set]',
+  Values: 'convert it to an array with [...values]',
+  Promise: 'await it first',
+  ArrayBuffer: 'convert it to bytes with new Uint8Array(buffer)',
+  DataView: 'use a Uint8Array',
+  Error: 'use its message',
+}
+
+/** Refuses an object whose own fields are not all of its content. */
+function problemOfInstance(object: object, encoding: Encoding): string | undefined {
+  const type = Object.prototype.toString.call(object).slice(8, -1)
+  if (types.isBoxedPrimitive(object)) return `is a boxed ${type}: unwrap it with valueOf()`
+  if (types.isTypedArray(object)) return `is an object of type ${type}: convert it to an array with [...array]`
+  const hasFields = Object.keys(object).length > 0
+  if (type !== 'Object' && (!hasFields || Object.hasOwn(conversions, type)))
+    return `is an object of type ${type}: ${conversions[type] ?? toPlainObject}`
+  const prototype = Object.getPrototypeOf(object)
+  // The prototype of a plain object from another realm has no prototype itself.
+  if (Object.getPrototypeOf(prototype) === null) return undefined
+  const lost = hasFields ? encoding === 'binary' && inheritedData(prototype) : 'content'
+  if (!lost) return undefined
+  return `is an instance of ${object.constructor?.name || 'a class'}, whose ${lost} would be lost: ${toPlainObject}`
+}
+
+const inherited = new WeakMap<object, string | false>()
+
+/**
+ * Names an inherited member whose absence would change a result silently. An ordinary method is not one, because
+ * calling a missing method throws.
+ */
+function inheritedData(prototype: object): string | false {
+  const parent = Object.getPrototypeOf(prototype)
+  if (parent === null) return false
+  let found = inherited.get(prototype)
+  if (found === undefined) {
+    const member = Object.entries(Object.getOwnPropertyDescriptors(prototype)).find(
+      ([name, { value }]) => typeof value !== 'function' || name === 'toJSON' || name === 'valueOf',
+    )
+    found = member === undefined ? inheritedData(parent) : `member ${quote(member[0])}`
+    inherited.set(prototype, found)
+  }
+  return found
+}
