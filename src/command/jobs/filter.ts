@@ -11,6 +11,7 @@ import { InvalidArgumentError, messageOf } from '../../base/errors.js'
 import { oneLine, printable } from '../../base/printable.js'
 import type { TaskContext } from '../../mapreduce/api/job.js'
 import { lateEmitMessage } from '../../mapreduce/shuffle/stray-work.js'
+import { TaskCounters } from '../../mapreduce/task/task-counters.js'
 import { LineWriter } from './standard-streams.js'
 
 export const filterOptions = { params: "JSON that is passed to the job's functions as `params`" }
@@ -19,7 +20,7 @@ export const filterOptions = { params: "JSON that is passed to the job's functio
 export class Filter {
   readonly output = new LineWriter()
   readonly context: TaskContext
-  readonly #counters = new Map<string, number>()
+  readonly #counters = new TaskCounters()
   #isFinished = false
 
   constructor(params: unknown) {
@@ -29,9 +30,7 @@ export class Filter {
       params,
       taskId,
       attempt: Number(/_(\d+)$/.exec(attemptId)?.[1] ?? 0) + 1,
-      counter: (name) => ({
-        add: (amount) => void this.#counters.set(name, (this.#counters.get(name) ?? 0) + amount),
-      }),
+      counter: (name) => this.#counters.counter(name),
     }
   }
 
@@ -50,8 +49,8 @@ export class Filter {
       if (this.output.isReaderGone) return 0
       throw error
     }
-    for (const [name, sum] of this.#counters)
-      process.stderr.write(`reporter:counter:quorate,${printable(String(name))},${sum}\n`)
+    for (const [name, sum] of Object.entries(this.#counters.sums()))
+      process.stderr.write(`reporter:counter:quorate,${printable(name)},${sum}\n`)
     return 0
   }
 }

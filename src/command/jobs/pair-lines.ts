@@ -6,19 +6,25 @@
  * 1. Decoding returns exactly the key and the value that were encoded, whatever they contain.
  * 2. Equal keys have equal text, and each line has exactly one tab and one line ending.
  */
+import { fromLatin1, toLatin1 } from '../../base/bytes.js'
 import { InvalidArgumentError, messageOf } from '../../base/errors.js'
 import type { JobKey } from '../../mapreduce/api/job.js'
+import { escapeCell } from '../../mapreduce/task/pair-writers.js'
+import { escapeBytes, exactText, RawText } from '../../mapreduce/util/raw-text.js'
+import { checkValue } from '../../mapreduce/util/value-check.js'
 import { bytesToValue, valueToBytes } from '../../mapreduce/util/value-codec.js'
 
-const escapes: Readonly<Record<string, string>> = { '\t': '\\t', '\n': '\\n', '\r': '\\r', '\\': '\\\\' }
 const escaped: Readonly<Record<string, string>> = { '\\t': '\t', '\\n': '\n', '\\r': '\r', '\\\\': '\\' }
 /** Marks a value that JSON cannot represent: bytes, a date, or anything that contains one. No JSON starts with it. */
 const binaryMark = '~'
 
-/** Binary keys are written in hexadecimal, which preserves their sort order. */
+/**
+ * Binary keys are written in hexadecimal, which preserves their sort order. Text that is not UTF-8 has escapes such as
+ * `\xfc`, because an engine may decode the lines.
+ */
 export function encodeKey(key: JobKey): string {
-  if (typeof key !== 'string') return Buffer.from(key).toString('hex')
-  return /[\t\n\r\\]/.test(key) ? key.replace(/[\t\n\r\\]/g, (found) => escapes[found]!) : key
+  if (typeof key === 'string') return escapeCell(key)
+  return key instanceof RawText ? escapeBytes(escapeCell(key) as Uint8Array) : Buffer.from(key).toString('hex')
 }
 
 export function decodeKey(text: string, keys: 'text' | 'bytes' = 'text'): JobKey {
@@ -27,11 +33,17 @@ export function decodeKey(text: string, keys: 'text' | 'bytes' = 'text'): JobKey
     if (key.length * 2 === text.length) return key
     throw new InvalidArgumentError(`Expected a hexadecimal key, got "${text.slice(0, 100)}"`, 'INVALID_RECORD')
   }
-  return text.includes('\\') ? text.replace(/\\[tnr\\]/g, (found) => escaped[found]!) : text
+  if (!text.includes('\\')) return text
+  const unescaped = toLatin1(Buffer.from(text)).replace(
+    /\\(?:[tnr\\]|x[89a-f][\da-f])/g,
+    (found) => escaped[found] ?? String.fromCharCode(Number.parseInt(found.slice(2), 16)),
+  )
+  return exactText(fromLatin1(unescaped))
 }
 
-/** Throws the same error as the job runner for a value that a job may not emit. */
-export function encodeValue(value: unknown): string {
+/** Throws the same error as the job runner for a value that a job may not emit. `key` is for that error. */
+export function encodeValue(value: unknown, key?: JobKey): string {
+  checkValue(value, 'binary', key)
   if (isJson(value)) return JSON.stringify(value)
   return `${binaryMark}${Buffer.from(valueToBytes(value)).toString('base64')}`
 }

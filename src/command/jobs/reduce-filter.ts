@@ -5,15 +5,16 @@
  * 1. The values of a key are never all in memory at once.
  * 2. Unsorted input, in which a key could be reduced twice, is rejected.
  */
-import { isBytes } from '../../base/bytes.js'
+import { isUtf8 } from 'node:buffer'
 import { InvalidArgumentError } from '../../base/errors.js'
 import type { AnyJob, JobKey } from '../../mapreduce/api/job.js'
 import { ValuesOnce } from '../../mapreduce/shuffle/merge.js'
-import { asText } from '../../mapreduce/util/value-codec.js'
+import { lineFormatter } from '../../mapreduce/task/pair-writers.js'
+import { quote } from '../../mapreduce/util/raw-text.js'
 import type { Command } from '../command.js'
-import { Filter, failureAt, filterOptions, warn, withTemporaryDirectory } from './filter.js'
+import { Filter, failureAt, filterOptions, withTemporaryDirectory } from './filter.js'
 import { findJob } from './find-job.js'
-import { decodeKey, decodeValue, encodeKey } from './pair-lines.js'
+import { decodeKey, decodeValue } from './pair-lines.js'
 import { type Group, sortValues } from './sort-values.js'
 import { readLines } from './standard-streams.js'
 
@@ -39,21 +40,18 @@ export const reduce: Command = {
 
 async function reduceAll(job: AnyJob, filter: Filter, groups: Iterable<Group>): Promise<void> {
   const { output, context } = filter
-  const { jsonWriter } = await import('../../mapreduce/task/pair-writers.js')
-  const toJson = jsonWriter(warn)
   // The output has the same format as that of `quorate run`.
+  const write = lineFormatter(job, 'tsv', (text) => output.write(text))
   const emit = (key: JobKey, value: unknown): void => {
     filter.checkNotFinished()
-    if (job.format !== undefined) return output.write(job.format(key, value))
-    const text = typeof value === 'string' || isBytes(value) ? asText(value) : toJson(key, value)
-    output.write(`${encodeKey(asText(key))}\t${encodeKey(text)}\n`)
+    write(key, value)
   }
   for (const [key, values] of groups) {
     try {
       const result: unknown = await job.reduce(key, values, { ...context, emit })
       if (result !== undefined) emit(key, result)
     } catch (cause) {
-      throw failureAt(`key ${JSON.stringify(asText(key))}`, cause)
+      throw failureAt(`key ${quote(key)}`, cause)
     }
   }
 }
@@ -117,6 +115,11 @@ class SortedPairs {
 
 function* splitLines(): Generator<string, undefined> {
   for (const chunk of readLines()) {
+    if (!isUtf8(chunk))
+      throw new InvalidArgumentError(
+        'Expected the output of `quorate map`, got a line that is not UTF-8: convert the input, as with iconv',
+        'INVALID_RECORD',
+      )
     const lines = chunk.toString().split('\n')
     if (lines.at(-1) === '') lines.pop()
     yield* lines

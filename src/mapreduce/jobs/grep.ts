@@ -1,8 +1,13 @@
 /**
  * The built-in job `grep` outputs the lines that match a regular expression, each prefixed with its file's name, in
- * input order.
+ * input order and with the bytes that they had.
  */
 import { defineJob, type InputRecord } from '../api/job.js'
+import { exactText, exactTextOf, joinText, mayBeLossy, type RawText } from '../util/raw-text.js'
+
+type Text = string | RawText
+
+const offsetDigits = 16
 
 let last: { readonly pattern: string; readonly expression: RegExp } | undefined
 
@@ -13,18 +18,20 @@ function expressionOf(pattern: string): RegExp {
 }
 
 /** A key that sorts lines by file and then by offset. */
-const positionKey = ({ key, offset }: InputRecord) => `${key}\u0000${`${offset}`.padStart(16, '0')}`
+function positionKey({ key, keyBytes, offset }: InputRecord): Text {
+  return joinText(mayBeLossy(key) ? exactText(keyBytes, key) : key, `\u0000${`${offset}`.padStart(offsetDigits, '0')}`)
+}
 
-export default defineJob<string, string, string, { readonly pattern: string }>({
+export default defineJob<Text, Text, Text, { readonly pattern: string }>({
   name: 'grep',
   input: 'lines',
   // Each key has one value.
   unordered: true,
   map(record, { emit, params: { pattern } }) {
-    if (expressionOf(pattern).test(record.text)) emit(positionKey(record), record.text)
+    if (expressionOf(pattern).test(record.text)) emit(positionKey(record), exactTextOf(record))
   },
   reduce(position, lines, { emit }) {
     for (const line of lines) emit(position, line)
   },
-  format: (position, line) => `${position.slice(0, position.indexOf('\u0000'))}:${line}\n`,
+  format: (position, line) => joinText(position.slice(0, -offsetDigits - 1), ':', line, '\n'),
 })

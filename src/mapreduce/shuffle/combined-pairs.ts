@@ -13,17 +13,22 @@ import { KeyTable } from './key-table.js'
 /** The memory that a group needs in addition to its key and value, including spare capacity. */
 const groupOverheadBytes = 64
 
+/** Checks a result of `combine` when it is encoded. Checking every intermediate result would take quadratic time. */
+export type CheckCombined = (value: unknown, bufferedKey: Uint8Array) => void
+
 export class CombinedPairs implements BufferedPairs {
   readonly #combine: NonNullable<AnyJob['combine']>
+  readonly #check: CheckCombined
   readonly #table: KeyTable
   /** Indexed by the key's number in the table. */
   #values: unknown[] = []
   /** The estimated size of all values other than numbers. */
   #valueBytes = 0
 
-  constructor(combine: NonNullable<AnyJob['combine']>, maxKeyBytes?: number) {
+  constructor(combine: NonNullable<AnyJob['combine']>, check: CheckCombined, maxKeyBytes?: number) {
     this.#table = new KeyTable(maxKeyBytes)
     this.#combine = combine
+    this.#check = check
   }
 
   get isEmpty(): boolean {
@@ -56,7 +61,9 @@ export class CombinedPairs implements BufferedPairs {
       run.varint(end - start)
       run.raw(bytes, start, end)
       run.byte(1)
-      writeValue(run, this.#values[group])
+      const value = this.#values[group]
+      if (typeof value !== 'number') this.#check(value, bytes.subarray(start, end))
+      writeValue(run, value)
     }
   }
 
@@ -71,7 +78,7 @@ export class CombinedPairs implements BufferedPairs {
 export function requireCombined(combined: unknown, value: unknown): unknown {
   if (combined === undefined && value !== undefined && value !== null)
     throw new InvalidArgumentError('combine returned nothing: it must return the combined value', 'INVALID_VALUE')
-  return combined
+  return combined ?? null
 }
 
 export function estimateBytes(value: unknown): number {

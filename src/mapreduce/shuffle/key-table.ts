@@ -7,7 +7,7 @@
  * small: it uses open addressing with linear probing and is at most three quarters full.
  *
  * Invariants:
- * 1. Keys are equal when their bytes are equal. A string with a lone surrogate equals the string that it is encoded as.
+ * 1. Keys are equal when their bytes are equal.
  * 2. Each table has a random hash seed, so an attacker cannot choose inputs that collide.
  */
 
@@ -45,6 +45,11 @@ export class KeyTable {
   /** The offsets of the keys in `bytes`. */
   get spans(): KeySpans {
     return this.#spans
+  }
+
+  /** Returns the bytes of a key, as a view that the next key may invalidate. */
+  keyOf(number: number): Uint8Array {
+    return this.bytes.subarray(this.#spans[2 * number], this.#spans[2 * number + 1])
   }
 
   /** Returns the number of a key. A new key is added and gets the previous `size` as its number. */

@@ -35,13 +35,11 @@ export class ListedPairs implements BufferedPairs {
     if (typeof key === 'string') bytes.utf8(key)
     else bytes.raw(key)
     const end = bytes.length
-    try {
-      if (end - start > this.#maxKeyBytes) throw keyTooLarge()
-      writeValue(bytes, value)
-    } catch (error) {
+    if (end - start > this.#maxKeyBytes) {
       bytes.truncate(start)
-      throw error
+      throw keyTooLarge()
     }
+    writeValue(bytes, value)
     const at = 2 * this.#count++
     // One extra element records where the last value ends.
     if (at + 3 > this.#spans.length) {

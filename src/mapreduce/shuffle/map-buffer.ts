@@ -14,12 +14,15 @@
  */
 import { Buffer } from 'node:buffer'
 import { crc32 } from 'node:zlib'
-import { fnv1a, isBytes } from '../../base/bytes.js'
+import { fnv1a } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
+import { describe } from '../../base/options/messages.js'
 import type { AnyJob, JobKey } from '../api/job.js'
 import { ByteBuilder } from '../util/byte-builder.js'
+import { quote, RawText } from '../util/raw-text.js'
+import { checkedCopy, checkValue, isByteArray, unpairedSurrogate } from '../util/value-check.js'
 import { type BufferedPairs, maxSortedKeyBytes, type RunChooser } from './buffered-pairs.js'
-import { CombinedPairs } from './combined-pairs.js'
+import { type CheckCombined, CombinedPairs } from './combined-pairs.js'
 import { compressRun } from './compressed-run.js'
 import { partOf } from './key-ranges.js'
 import { ListedPairs } from './listed-pairs.js'
@@ -89,17 +92,20 @@ export class MapBuffer {
     this.#buffered.setOrigin?.(origin)
   }
 
-  #add(key: JobKey, value: unknown): void {
+  #add(key: JobKey, emitted: unknown): void {
     if (this.#ended) {
       if (!this.#wasLate) warnOfLateEmit()
       this.#wasLate = true
       return
     }
     requireKey(key, this.#bytesAsKeys)
-    this.#pairs++
     const { job } = this.#options
+    let value = emitted
+    if (job.combine !== undefined) value = checkedCopy(emitted, key)
+    else if (typeof value !== 'number') checkValue(value, 'binary', key)
+    this.#pairs++
     this.#buffered.add(
-      job.sortValues === undefined ? key : toSortedKey(key, requireSortValue(job.sortValues(value, key))),
+      job.sortValues === undefined ? key : toSortedKey(key, requireSortValue(job.sortValues(emitted, key), key)),
       value,
     )
     if (this.#buffered.isFull(this.#options.memoryBytes)) this.flush()
@@ -124,8 +130,10 @@ export class MapBuffer {
 function createBufferedPairs(job: AnyJob, byShards: boolean | undefined): BufferedPairs {
   const maxKeyBytes = job.sortValues && maxSortedKeyBytes
   const combine = combineOf(job)
-  if (hasOrigins(job, byShards)) return new OriginPairs(combine, maxKeyBytes)
-  return combine === undefined ? new ListedPairs(maxKeyBytes) : new CombinedPairs(combine, maxKeyBytes)
+  const check: CheckCombined = (value, key) =>
+    checkValue(value, 'binary', job.sortValues === undefined ? key : decodeSortedKey(key), 'the combined value')
+  if (hasOrigins(job, byShards)) return new OriginPairs(combine, check, maxKeyBytes)
+  return combine === undefined ? new ListedPairs(maxKeyBytes) : new CombinedPairs(combine, check, maxKeyBytes)
 }
 
 /** Adapts the job's `combine` to buffered keys, which are sorted keys if the job has `sortValues`. */
@@ -137,15 +145,22 @@ function combineOf({ combine, sortValues, keys }: AnyJob): AnyJob['combine'] {
   }
 }
 
-/** Throws unless the key has the type that the job declares. */
+/** Throws unless the key has the type that the job declares, and can be encoded without merging with another key. */
 export function requireKey(key: JobKey, bytesAsKeys: boolean): void {
-  if (bytesAsKeys ? isBytes(key) : typeof key === 'string') return
-  throw new InvalidArgumentError(
-    bytesAsKeys
-      ? `emit: the key must be bytes, because the job sets keys: 'bytes'`
-      : `emit: the key must be a string, because the job does not set keys: 'bytes'`,
-    'INVALID_KEY',
+  if (
+    typeof key === 'string'
+      ? !bytesAsKeys && key.isWellFormed()
+      : bytesAsKeys
+        ? isByteArray(key)
+        : key instanceof RawText
   )
+    return
+  const problem = bytesAsKeys
+    ? `must be bytes, because the job sets keys: 'bytes', got ${describe(key)}`
+    : typeof key === 'string'
+      ? `${quote(key)} ${unpairedSurrogate}`
+      : `must be a string, because the job does not set keys: 'bytes', got ${describe(key)}`
+  throw new InvalidArgumentError(`emit: the key ${problem}`, 'INVALID_KEY')
 }
 
 /** The runs of the segment that is being built. */

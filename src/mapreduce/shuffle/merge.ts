@@ -12,6 +12,7 @@ import { closeSync, openSync, writeSync } from 'node:fs'
 import { crc32 } from 'node:zlib'
 import { InvalidArgumentError } from '../../base/errors.js'
 import { ByteBuilder } from '../util/byte-builder.js'
+import type { RawText } from '../util/raw-text.js'
 import { noOrigin, OriginMerge, writeOrigin } from './origins.js'
 import { RunReader, type RunSource } from './run-reader.js'
 
@@ -90,7 +91,7 @@ export class MergedGroups {
     return new GroupValues(this.#current)
   }
 
-  keyAsText(): string {
+  keyAsText(): string | RawText {
     return (this.#current[0] as RunReader).keyAsText()
   }
 
@@ -120,7 +121,7 @@ export class GroupValues<Value> implements Iterable<Value>, Iterator<Value> {
     this.#more = more
   }
 
-  /** This tag makes the encoder reject the iterable as a value, instead of writing it as {}. */
+  /** This tag names the iterable in the error for a job that returns it as a value. */
   get [Symbol.toStringTag](): string {
     return 'Values'
   }

@@ -11,7 +11,7 @@ import { ByteBuilder } from '../util/byte-builder.js'
 import { maxSortedKeys } from '../util/byte-order.js'
 import { writeValue } from '../util/value-codec.js'
 import type { BufferedPairs, RunChooser } from './buffered-pairs.js'
-import { estimateBytes, requireCombined } from './combined-pairs.js'
+import { type CheckCombined, estimateBytes, requireCombined } from './combined-pairs.js'
 import { KeyTable } from './key-table.js'
 import { noOrigin, writeOrigin } from './origins.js'
 
@@ -31,6 +31,7 @@ const overheadBytes = { group: 128, pair: 24 }
 
 export class OriginPairs implements BufferedPairs {
   readonly #combine: AnyJob['combine']
+  readonly #check: CheckCombined
   readonly #table: KeyTable
   readonly #bytes = new ByteBuilder(64 * 1024)
   /** Indexed by the key's number in the table. */
@@ -39,11 +40,13 @@ export class OriginPairs implements BufferedPairs {
   #starts = [0]
   #next: number[] = []
   #origin = noOrigin
-  #open: Group[] = []
+  /** The numbers of the open groups. */
+  #open: number[] = []
   #openBytes = 0
 
-  constructor(combine: AnyJob['combine'], maxKeyBytes?: number) {
+  constructor(combine: AnyJob['combine'], check: CheckCombined, maxKeyBytes?: number) {
     this.#combine = combine
+    this.#check = check
     this.#table = new KeyTable(maxKeyBytes)
   }
 
@@ -75,12 +78,14 @@ export class OriginPairs implements BufferedPairs {
     } else {
       group.isOpen = true
       group.value = value
-      this.#open.push(group)
+      this.#open.push(number)
     }
   }
 
   #close(): void {
-    for (const group of this.#open) {
+    for (const number of this.#open) {
+      const group = this.#groups[number]!
+      if (typeof group.value !== 'number') this.#check(group.value, this.#table.keyOf(number))
       this.#append(group, group.value)
       group.isOpen = false
       group.value = undefined
@@ -91,8 +96,6 @@ export class OriginPairs implements BufferedPairs {
 
   #append(group: Group, value: unknown): void {
     const pair = this.#next.length
-    // If the previous value was rejected, its origin is still in the buffer.
-    this.#bytes.truncate(this.#starts[pair]!)
     writeOrigin(this.#bytes, this.#origin, group.lastOrigin)
     writeValue(this.#bytes, value)
     this.#starts.push(this.#bytes.length)

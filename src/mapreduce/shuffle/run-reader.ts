@@ -12,6 +12,7 @@ import { crc32 } from 'node:zlib'
 import { asBuffer } from '../../base/bytes.js'
 import { messageOf, QuorateError } from '../../base/errors.js'
 import { copyBytes } from '../util/byte-builder.js'
+import { exactText, mayBeLossy, type RawText } from '../util/raw-text.js'
 import { readValue } from '../util/value-codec.js'
 import { maxKeyBytes, maxSortedKeyBytes } from './buffered-pairs.js'
 import { RunDecompressor } from './compressed-run.js'
@@ -194,19 +195,9 @@ export class RunReader {
     return at < 0
   }
 
-  keyAsText(): string {
-    const length = this.#keyEnd - this.#keyStart
-    if (length <= 16) {
-      // Most keys are short and ASCII, and are decoded faster without a native call.
-      let text = ''
-      for (let index = this.#keyStart; index < this.#keyEnd; index++) {
-        const byte = this.#window[index] as number
-        if (byte > 0x7f) return this.#window.toString('utf8', this.#keyStart, this.#keyEnd)
-        text += String.fromCharCode(byte)
-      }
-      return text
-    }
-    return this.#window.toString('utf8', this.#keyStart, this.#keyEnd)
+  keyAsText(): string | RawText {
+    const text = this.#window.toString('utf8', this.#keyStart, this.#keyEnd)
+    return mayBeLossy(text) ? exactText(this.keyAsBytes(), text) : text
   }
 
   /** Returns a copy of the current key. */

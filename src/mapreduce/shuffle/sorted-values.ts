@@ -17,6 +17,8 @@ import { CorruptionError, InvalidArgumentError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
 import type { JobKey } from '../api/job.js'
 import { ByteBuilder } from '../util/byte-builder.js'
+import { quote } from '../util/raw-text.js'
+import { checkWellFormed } from '../util/value-check.js'
 import { keyTooLarge, maxKeyBytes } from './buffered-pairs.js'
 import { GroupValues, type MergedGroups } from './merge.js'
 
@@ -25,10 +27,11 @@ const builder = new ByteBuilder()
 const number = Buffer.alloc(8)
 
 /** Validates the result of `sortValues`. */
-export function requireSortValue(sortValue: unknown): number | string {
-  if (typeof sortValue === 'string' || (typeof sortValue === 'number' && !Number.isNaN(sortValue))) return sortValue
+export function requireSortValue(sortValue: unknown, key: JobKey): number | string {
+  if (typeof sortValue === 'string') return checkWellFormed(sortValue, 'the result of sortValues', key)
+  if (typeof sortValue === 'number' && !Number.isNaN(sortValue)) return sortValue
   throw new InvalidArgumentError(
-    `sortValues must return a number or a string, got ${describe(sortValue)}`,
+    `sortValues must return a number or a string, got ${describe(sortValue)} for key ${quote(key)}`,
     'INVALID_KEY',
   )
 }

@@ -7,11 +7,10 @@
  * 2. A task may skip as many records as the whole job may. The coordinator enforces the limit on the total.
  */
 
-import { isBytes } from '../../base/bytes.js'
 import { messageOf } from '../../base/errors.js'
 import type { AnyJob, InputRecord, JobKey, MapContext } from '../api/job.js'
-import { copyBytes } from '../util/byte-builder.js'
-import { bytesToValue, valueToBytes } from '../util/value-codec.js'
+import { requireKey } from '../shuffle/map-buffer.js'
+import { checkedCopy } from '../util/value-check.js'
 
 /** A task warns about this many skipped records, and only counts the rest. */
 const maxWarnings = 5
@@ -47,8 +46,9 @@ export class BadRecords {
     let isDone = false
     const emit = (key: JobKey, value: unknown): void => {
       // The pair is copied, because `map` may modify it after the call.
-      if (isDone) context.emit(key, value)
-      else pending.push([isBytes(key) ? copyBytes(key) : key, bytesToValue(valueToBytes(value))])
+      if (isDone) return context.emit(key, value)
+      requireKey(key, job.keys === 'bytes')
+      pending.push([typeof key === 'string' ? key : Uint8Array.prototype.slice.call(key), checkedCopy(value, key)])
     }
     try {
       await job.map(record, { ...context, emit })

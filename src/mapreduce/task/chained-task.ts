@@ -8,6 +8,7 @@
  *    the task, which is removed once they are mapped.
  */
 import { rm } from 'node:fs/promises'
+import { inspect } from 'node:util'
 import { isBytes } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
 import type { AnyJob, InputRecord } from '../api/job.js'
@@ -15,7 +16,7 @@ import { limits } from '../api/limits.js'
 import { entryHeader, type MapRecord, RecordReader, type RecordSource } from '../formats/entries.js'
 import { formatPosition } from '../formats/record-position.js'
 import { type Pair, readPairBatches } from '../output/pair-file.js'
-import { asText, bytesToValue, valueToText } from '../util/value-codec.js'
+import { asText, bytesToValue, formatValue, valueToText } from '../util/value-codec.js'
 import {
   type MapTaskOptions,
   type MapTaskResult,
@@ -75,12 +76,11 @@ class PairRecord implements InputRecord {
   }
 
   get text(): string {
-    const { value } = this
-    return typeof value === 'string' || isBytes(value) ? asText(value) : JSON.stringify(value)
+    return typeof this.value === 'string' ? this.value : asText(formatValue(this.value, this.keyBytes))
   }
 
   get bytes(): Uint8Array {
-    return valueToText(this.value)
+    return valueToText(this.value, this.keyBytes)
   }
 }
 
@@ -126,6 +126,15 @@ class PairRecords implements RecordSource {
   }
 
   positionOf(record: InputRecord | undefined): string | undefined {
-    return this.#reader?.positionOf(record) ?? (record && formatPosition(record))
+    return this.#reader?.positionOf(record) ?? (record && formatPosition({ key: record.key, text: excerptOf(record) }))
+  }
+}
+
+/** Returns a record's text for an error message, even if JSON cannot represent its value. */
+function excerptOf(record: InputRecord): string {
+  try {
+    return record.text
+  } catch {
+    return inspect(record.value, { breakLength: Number.POSITIVE_INFINITY })
   }
 }

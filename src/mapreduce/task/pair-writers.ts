@@ -1,97 +1,109 @@
-/** Encodes the pairs that a reduce emits: as lines of text, TSV or JSON, or in binary. */
-import { isBytes } from '../../base/bytes.js'
+/**
+ * Encodes the pairs that a reduce emits: as lines of text, TSV or JSON, or in binary.
+ *
+ * Invariant: a pair that the format cannot carry is refused before any part of it is written.
+ */
+import { fromLatin1, isBytes, toLatin1 } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
 import type { OutputFormat } from '../api/data-formats.js'
 import type { AnyJob, JobKey } from '../api/job.js'
 import { keyTooLarge, maxKeyBytes } from '../shuffle/buffered-pairs.js'
-import { ByteBuilder } from '../util/byte-builder.js'
-import { asText, rejectOpaqueObject, writeValue } from '../util/value-codec.js'
-import type { TaskCounters } from './task-counters.js'
+import { requireKey } from '../shuffle/map-buffer.js'
+import { jsonText } from '../util/json-text.js'
+import { exactText, quote, RawText } from '../util/raw-text.js'
+import { checkValue, checkWellFormed, isByteArray } from '../util/value-check.js'
+import { formatValue, writeValue } from '../util/value-codec.js'
 import type { TaskOutput } from './task-output.js'
 
 export type Emit = (key: JobKey, value: unknown) => void
 
-function checkKey(job: AnyJob, key: JobKey): void {
-  if ((job.keys === 'bytes') !== isBytes(key) || (typeof key !== 'string' && !isBytes(key))) {
-    throw new InvalidArgumentError(
-      `emit: the key must be ${job.keys === 'bytes' ? 'bytes' : 'a string'}, got ${describe(key)}`,
-      'INVALID_KEY',
-    )
-  }
-}
+type LineFormat = Exclude<OutputFormat, 'pairs'>
+type Text = string | Uint8Array
 
-export function lineWriter(
-  job: AnyJob,
-  output: TaskOutput,
-  kind: Exclude<OutputFormat, 'pairs'>,
-  counters: TaskCounters,
-): Emit {
-  const toJson = jsonWriter((text) => counters.warn(text))
-  const format = job.format?.bind(job)
+/** Writes pairs as lines into the output of a task. */
+export function lineWriter(job: AnyJob, output: TaskOutput, kind: LineFormat): Emit {
+  const { builder } = output
+  const format = lineFormatter(job, kind, (text) => (typeof text === 'string' ? builder.utf8(text) : builder.raw(text)))
   return (key, value) => {
-    checkKey(job, key)
-    const { builder } = output
-    if (format !== undefined) {
-      const formatted = format(key, value)
-      if (typeof formatted === 'string') builder.utf8(formatted)
-      else if (isBytes(formatted)) builder.raw(formatted)
-      else throw new InvalidArgumentError(`format() must return a string or bytes, got ${describe(formatted)}`)
-    } else if (kind === 'json') {
-      builder.utf8(`${toJson(key, { key: asText(key), value: isBytes(value) ? asText(value) : value })}\n`)
-    } else {
-      const isTable = kind === 'tsv'
-      const write = (text: string | Uint8Array): void => {
-        if (isTable) builder.utf8(escapeCell(asText(text)))
-        else if (typeof text === 'string') builder.utf8(text)
-        else builder.raw(text)
-      }
-      write(key)
-      builder.byte(isTable ? 0x09 : 0x20)
-      write(typeof value === 'string' || isBytes(value) ? value : toJson(key, value))
-      builder.byte(0x0a)
-    }
+    format(key, value)
     output.endPair()
   }
 }
 
+/** Returns a function that formats a pair as a line, which it passes to `write` in one or more pieces. */
+export function lineFormatter(job: AnyJob, kind: LineFormat, write: (text: Text) => unknown): Emit {
+  const bytesAsKeys = job.keys === 'bytes'
+  return (key, value) => {
+    requireKey(key, bytesAsKeys)
+    if (job.format !== undefined) write(checkFormatted(job.format(key, value), key))
+    else if (kind === 'json') {
+      const json = jsonText(isByteArray(value) ? jsonString(value, 'value', key) : value, key)
+      write(`{"key":${JSON.stringify(jsonString(key, 'key', key))},"value":${json}}\n`)
+    } else {
+      const text = formatValue(value, key)
+      const isTable = kind === 'tsv'
+      write(isTable ? escapeCell(key) : key)
+      write(isTable ? '\t' : ' ')
+      write(isTable ? escapeCell(text) : text)
+      write('\n')
+    }
+  }
+}
+
+function checkFormatted(line: unknown, key: JobKey): Text {
+  if (typeof line === 'string') return checkWellFormed(line, 'the formatted line', key)
+  if (isByteArray(line)) return line
+  throw new InvalidArgumentError(`format() must return a string or bytes, got ${describe(line)}`)
+}
+
+/** Converts a key or a value to the string that JSON writes for it. */
+function jsonString(text: Text, part: 'key' | 'value', key: JobKey): string {
+  const exact = typeof text === 'string' ? text : exactText(text)
+  if (typeof exact === 'string') return exact
+  throw new InvalidArgumentError(
+    `${part === 'key' ? '' : 'value of '}key ${quote(key)} is not UTF-8, which JSON cannot represent: ` +
+      "convert it to base64, or use `format: 'tsv'`",
+    part === 'key' ? 'INVALID_KEY' : 'INVALID_VALUE',
+  )
+}
+
 /** Escapes the characters that would end a TSV cell or line, with backslashes as databases do. */
-function escapeCell(text: string): string {
+export function escapeCell(text: string): string
+export function escapeCell(text: Text): Text
+export function escapeCell(text: Text): Text {
+  if (isBytes(text)) return fromLatin1(escapeCell(toLatin1(text)))
   return /[\t\n\r\\]/.test(text) ? text.replace(/[\t\n\r\\]/g, (found) => cellEscapes[found] as string) : text
 }
 
 const cellEscapes: Readonly<Record<string, string>> = { '\t': '\\t', '\n': '\\n', '\r': '\\r', '\\': '\\\\' }
 
-/** Returns a function that serializes a key's value as JSON. It warns once if a number is not finite. */
-export function jsonWriter(warn: (text: string) => void): (key: JobKey, value: unknown) => string {
-  let hasWarned = false
-  const check = (key: JobKey, part: unknown): unknown => {
-    rejectOpaqueObject(part)
-    if (typeof part === 'number' && !Number.isFinite(part) && !hasWarned) {
-      hasWarned = true
-      warn(`Key ${JSON.stringify(asText(key))}: ${part} is written as null`)
-    }
-    return part
-  }
-  return (key, value) =>
-    typeof value === 'object'
-      ? JSON.stringify(value, (_name, part) => check(key, part))
-      : (JSON.stringify(check(key, value)) ?? 'null')
-}
-
-/** Writes pairs for the store or an array, each as `keyLength varint, key, valueLength varint, MessagePack`. */
+/** Writes pairs for the store, an array or the next job, each as `keyLength varint, key, valueLength varint, value`. */
 export function pairWriter(job: AnyJob, output: TaskOutput): Emit {
-  const scratch = new ByteBuilder()
+  const { builder } = output
   return (key, value) => {
-    checkKey(job, key)
-    const { builder } = output
-    scratch.reset()
-    if (typeof key === 'string') scratch.utf8(key)
-    else scratch.raw(key)
-    if (scratch.length > maxKeyBytes) throw keyTooLarge()
-    builder.varint(scratch.length)
-    builder.raw(scratch.view())
+    requireKey(key, job.keys === 'bytes')
+    if (key instanceof RawText) throw notAString(key, 'INVALID_KEY')
+    if (value instanceof RawText) throw notAString(value, 'INVALID_VALUE')
+    checkValue(value, 'binary', key)
+    const start = builder.length
+    builder.byte(0)
+    if (typeof key === 'string') builder.utf8(key)
+    else builder.raw(key)
+    if (builder.length - start - 1 > maxKeyBytes) {
+      builder.truncate(start)
+      throw keyTooLarge()
+    }
+    builder.prefixLength(start)
     writeValue(builder, value)
     output.endPair()
   }
+}
+
+function notAString(text: RawText, code: 'INVALID_KEY' | 'INVALID_VALUE'): InvalidArgumentError {
+  return new InvalidArgumentError(
+    `${quote(text)} is not UTF-8, and this output holds strings: specify the input's encoding, as in ` +
+      "`encoding: 'windows-1252'`, or use toFolder, which keeps the bytes",
+    code,
+  )
 }

@@ -5,6 +5,8 @@ import { describe } from '../../base/options/messages.js'
 import { warningPrefix } from '../api/counters.js'
 import type { Counter } from '../api/job.js'
 import { limits } from '../api/limits.js'
+import { quote } from '../util/raw-text.js'
+import { checkWellFormed } from '../util/value-check.js'
 import { addWarning } from '../util/warnings.js'
 
 export class TaskCounters {
@@ -15,6 +17,9 @@ export class TaskCounters {
     if (typeof name !== 'string' || name === '' || name.length > 200)
       throw new InvalidArgumentError(`A counter needs a name of 1 to 200 characters, got ${describe(name)}`)
     if (!this.#sums.has(name)) {
+      checkWellFormed(name, `The name of counter ${quote(name)}`)
+      if (name.startsWith(warningPrefix))
+        throw new InvalidArgumentError(`The name of counter ${quote(name)} must not start with a NUL character`)
       if (this.#sums.size >= limits.maxCounters)
         throw new InvalidArgumentError(`A job has at most ${limits.maxCounters} counters, so "${name}" cannot be added`)
       this.#sums.set(name, 0)
@@ -22,8 +27,11 @@ export class TaskCounters {
     return {
       add: (amount) => {
         if (!Number.isFinite(amount))
-          throw new InvalidArgumentError(`Counter ${name}: ${amount} is not a finite number`)
-        this.#sums.set(name, (this.#sums.get(name) ?? 0) + amount)
+          throw new InvalidArgumentError(`Counter ${name}: ${describe(amount)} is not a finite number`)
+        const sum = (this.#sums.get(name) ?? 0) + amount
+        if (!Number.isFinite(sum))
+          throw new InvalidArgumentError(`Counter ${name}: the sum exceeds the largest number: count in a larger unit`)
+        this.#sums.set(name, sum)
       },
     }
   }

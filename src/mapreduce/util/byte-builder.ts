@@ -9,7 +9,7 @@
  */
 
 import { Buffer } from 'node:buffer'
-import { maxVarintBytes, writeVarint } from '../../base/varint.js'
+import { maxVarintBytes, varintBytes, writeVarint } from '../../base/varint.js'
 
 const float = new DataView(new ArrayBuffer(8))
 /** Up to this many bytes, a JavaScript loop is faster than a native call. */
@@ -41,7 +41,7 @@ export class ByteBuilder {
   }
 
   /** Appends a big-endian unsigned integer of `byteLength` bytes. */
-  uint(value: number, byteLength: 2 | 4): void {
+  uint(value: number, byteLength: 1 | 2 | 4): void {
     this.#reserve(byteLength)
     this.#length = this.#buffer.writeUIntBE(value, this.#length, byteLength)
   }
@@ -56,6 +56,17 @@ export class ByteBuilder {
   varint(value: number): void {
     this.#reserve(maxVarintBytes)
     this.#length = writeVarint(this.#buffer, this.#length, value)
+  }
+
+  /** Replaces the placeholder byte at `start` with a varint: the number of bytes that follow it. */
+  prefixLength(start: number): void {
+    const length = this.#length - start - 1
+    if (length > 0x7f) {
+      const extra = varintBytes(length) - 1
+      this.skip(extra)
+      this.#buffer.copyWithin(start + 1 + extra, start + 1, start + 1 + length)
+    }
+    writeVarint(this.#buffer, start, length)
   }
 
   raw(bytes: Uint8Array, start = 0, end = bytes.length): void {
@@ -156,5 +167,5 @@ export class ByteBuilder {
 
 /** Copies bytes. This also works for a Buffer, whose own `slice` returns a view. */
 export function copyBytes(bytes: Uint8Array, start = 0, end = bytes.length): Uint8Array<ArrayBuffer> {
-  return Uint8Array.from(bytes.subarray(start, end))
+  return new Uint8Array(bytes.subarray(start, end))
 }

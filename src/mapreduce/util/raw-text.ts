@@ -7,7 +7,8 @@
  * 2. Only line output accepts RawText. Output that promises strings refuses it (task/pair-writers.ts).
  */
 import { isUtf8 } from 'node:buffer'
-import { asBuffer } from '../../base/bytes.js'
+import { asBuffer, toBytes } from '../../base/bytes.js'
+import type { InputRecord } from '../api/job.js'
 
 export class RawText extends Uint8Array {}
 
@@ -19,6 +20,17 @@ export function exactText(bytes: Uint8Array, text = asBuffer(bytes).toString()):
 /** Whether decoding may have replaced bytes. This test is much cheaper than creating a view of the bytes. */
 export function mayBeLossy(text: string): boolean {
   return text.includes('\ufffd')
+}
+
+/** Returns the content of a record without loss. */
+export function exactTextOf(record: InputRecord): string | RawText {
+  const { text } = record
+  return mayBeLossy(text) ? exactText(record.bytes, text) : text
+}
+
+/** Concatenates text without loss. */
+export function joinText(...parts: readonly (string | Uint8Array)[]): string | RawText {
+  return parts.every((part) => typeof part === 'string') ? parts.join('') : exactText(Buffer.concat(parts.map(toBytes)))
 }
 
 /** Converts bytes to a string in which each byte beyond ASCII is written as `\xfc`. */

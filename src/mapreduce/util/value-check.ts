@@ -7,6 +7,7 @@
  * - JSON has the result of `toJSON` in place of an object, which makes a date a string, and it has 0 for -0.
  */
 import { types } from 'node:util'
+import { isBytes } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
 import { quote } from './raw-text.js'
 
@@ -30,8 +31,51 @@ export function checkValue(value: unknown, encoding: Encoding, key?: string | Ui
   const fault = findFault(value, encoding, 0)
   if (fault === undefined) return
   const path = fault.path.length > maxPathLength ? `${fault.path.slice(0, maxPathLength)}…` : fault.path
-  const owner = key === undefined ? '' : ` of key ${quote(key)}`
-  throw new InvalidArgumentError(`${name}${path}${owner} ${fault.problem}`, 'INVALID_VALUE')
+  throw new InvalidArgumentError(`${name}${path}${ownedBy(key)} ${fault.problem}`, 'INVALID_VALUE')
+}
+
+/**
+ * Returns a string unless UTF-8 would change it. `name` says what the string is, and `key` is the key of its pair.
+ * @throws InvalidArgumentError `INVALID_VALUE`
+ */
+export function checkWellFormed(text: string, name: string, key?: string | Uint8Array): string {
+  if (text.isWellFormed()) return text
+  throw new InvalidArgumentError(`${name}${ownedBy(key)} ${unpairedSurrogate}`, 'INVALID_VALUE')
+}
+
+/** The end of the message for a string that is not well formed. */
+export const unpairedSurrogate =
+  'contains an unpaired surrogate, which UTF-8 cannot represent: cut strings between characters, or call toWellFormed()'
+
+/** Unlike `isBytes`, this excludes a DataView and the typed arrays whose elements are wider than a byte. */
+export function isByteArray(value: unknown): value is Uint8Array {
+  return isBytes(value) && value.BYTES_PER_ELEMENT === 1
+}
+
+/**
+ * Checks an emitted value, and returns a copy for code that holds it beyond the call of `emit`. Without the copy, a job
+ * that reuses an object would get different results depending on when its buffer is flushed. The copy keeps the classes,
+ * whose methods `combine` may call.
+ */
+export function checkedCopy(value: unknown, key: string | Uint8Array): unknown {
+  if (typeof value === 'number') return value
+  checkValue(value, 'binary', key)
+  return copyOf(value) ?? null
+}
+
+function copyOf(value: unknown): unknown {
+  if (typeof value !== 'object' || value === null) return value
+  if (Array.isArray(value)) return value.map(copyOf)
+  // The `slice` of a Buffer returns a view.
+  if (isBytes(value)) return Uint8Array.prototype.slice.call(value)
+  const prototype = Object.getPrototypeOf(value)
+  if (prototype !== Object.prototype && types.isDate(value)) return new Date(value)
+  const copy = prototype === Object.prototype ? {} : Object.create(prototype)
+  for (const name of Object.keys(value)) {
+    const field = (value as Record<string, unknown>)[name]
+    if (field !== undefined) copy[name] = copyOf(field)
+  }
+  return copy
 }
 
 /** Returns what JSON writes in place of a value: the result of its `toJSON`, if it has one. */
@@ -40,6 +84,7 @@ export function jsonFormOf(value: unknown): unknown {
   return typeof toJSON === 'function' ? toJSON.call(value) : value
 }
 
+const ownedBy = (key: string | Uint8Array | undefined): string => (key === undefined ? '' : ` of key ${quote(key)}`)
 const fault = (problem: string): Fault => ({ path: '', problem })
 
 function findFault(original: unknown, encoding: Encoding, depth: number): Fault | undefined {

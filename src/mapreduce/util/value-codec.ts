@@ -1,123 +1,124 @@
 /**
- * Encodes the values of emitted pairs as length-prefixed MessagePack. The values that most jobs emit (small integers,
- * other numbers and strings) have fast paths, which produce exactly the same bytes as the library.
+ * Encodes the values of emitted pairs as length-prefixed MessagePack. The library's encoder is not used because it
+ * changes -0 and unpaired surrogates, and has no hook for either.
  *
  * Invariants:
- * 1. A decoded value equals the encoded one, except that undefined becomes null, -0 becomes 0, and an object with
- *    fields loses its class.
- * 2. A value that would change in any other way is rejected when it is encoded.
+ * 1. A value that value-check.ts accepts is decoded unchanged, with the exceptions that are listed there.
+ * 2. Whatever the library encodes without loss has the same bytes here.
+ * 3. The types that MessagePack lacks are always written as `ext 32`. Earlier releases refuse that format, whereas they
+ *    would pass a shorter extension to `reduce` as an object.
  */
 
 import { Buffer } from 'node:buffer'
-import { decodeTimestampExtension, Encoder, ExtData, ExtensionCodec } from '@msgpack/msgpack'
-import { asBuffer, isBytes } from '../../base/bytes.js'
-import { CorruptionError, InvalidArgumentError, messageOf } from '../../base/errors.js'
-import { type ByteBuilder, copyBytes } from './byte-builder.js'
+import { types } from 'node:util'
+import { decodeTimestampExtension, ExtData, encodeDateToTimeSpec, encodeTimeSpecToTimestamp } from '@msgpack/msgpack'
+import { asBuffer, isBytes, toBytes } from '../../base/bytes.js'
+import { CorruptionError, InvalidArgumentError } from '../../base/errors.js'
+import { ByteBuilder, copyBytes } from './byte-builder.js'
+import { jsonText } from './json-text.js'
+import { RawText } from './raw-text.js'
+import { checkWellFormed, isByteArray } from './value-check.js'
 
-/** Checks every object that is encoded, including nested ones. */
-class CheckingCodec extends ExtensionCodec {
-  override tryToEncode(object: unknown, context: undefined): ReturnType<ExtensionCodec['tryToEncode']> {
-    const extension = super.tryToEncode(object, context)
-    if (extension === null) rejectOpaqueObject(object)
-    return extension
-  }
-}
+/** The extension types: the digits of a bigint, the UTF-16 of a string that UTF-8 cannot hold, and RawText. */
+const extensions = { bigint: 1, utf16: 2, rawText: 3 } as const
 
-/** Rejects objects such as a Map, Set, Error or Promise, which have no own fields and would be decoded as {}. */
-export function rejectOpaqueObject(value: unknown): void {
-  if (value === null || typeof value !== 'object' || Array.isArray(value)) return
-  const kind = Object.prototype.toString.call(value).slice(8, -1)
-  if (ArrayBuffer.isView(value) ? kind === 'Uint8Array' : kind === 'Object' || Object.keys(value).length > 0) return
-  const advice: Readonly<Record<string, string>> = {
-    Map: ': convert it to a plain object with Object.fromEntries(map), or to an array with [...map]',
-    Set: ': convert it to an array with [...set]',
-    Values: ': convert it to an array with [...values]',
-    Promise: ': await it first',
-  }
-  throw new InvalidArgumentError(`it contains an object of type ${kind}${advice[kind] ?? ''}`, 'INVALID_VALUE')
-}
-
-const encoder = new Encoder({ ignoreUndefined: true, maxDepth: 32, extensionCodec: new CheckingCodec() })
-
-function encodeAny(value: unknown): Uint8Array {
-  try {
-    const bytes = encoder.encodeSharedRef(value)
-    // The decoder rejects an object with this key. Failing now points at the value's source, not at the reduce task.
-    if (Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length).includes('__proto__')) bytesToValue(bytes)
-    return bytes
-  } catch (cause) {
-    throw new InvalidArgumentError(`A value cannot be encoded as MessagePack: ${messageOf(cause)}`, 'INVALID_VALUE', {
-      cause,
-    })
-  }
-}
-
-/** Appends the value's length and its bytes. */
+/** Appends the value's length and its bytes. A value from user code must have passed `checkValue`. */
 export function writeValue(builder: ByteBuilder, value: unknown): void {
-  if (typeof value === 'number') {
-    if (value >= 0 && value <= 0xffffffff && Math.floor(value) === value) {
-      if (value <= 0x7f) {
-        builder.byte(1)
-        builder.byte(value)
-      } else if (value <= 0xff) {
-        builder.byte(2)
-        builder.byte(0xcc)
-        builder.byte(value)
-      } else if (value <= 0xffff) {
-        builder.byte(3)
-        builder.byte(0xcd)
-        builder.uint(value, 2)
-      } else {
-        builder.byte(5)
-        builder.byte(0xce)
-        builder.uint(value, 4)
-      }
-      return
-    }
-    if (!Number.isSafeInteger(value)) {
-      builder.byte(9)
-      builder.byte(0xcb)
-      builder.double(value)
-      return
-    }
-  } else if (typeof value === 'string' && value.length <= 0xffff && writeText(builder, value)) return
-  const bytes = encodeAny(value)
-  builder.varint(bytes.length)
-  builder.raw(bytes)
-}
-
-/** The size of the header of a string of `length` bytes: the length prefix plus MessagePack's own header. */
-function textHeaderBytes(length: number): number {
-  if (length < 32) return 2
-  if (length < 126) return 3
-  return length < 256 ? 4 : length < 0x4000 - 3 ? 5 : 6
-}
-
-/**
- * Writes a string after reserving space for its header, whose size is guessed from the number of characters. Returns
- * false, with nothing written, if the guess was wrong.
- */
-function writeText(builder: ByteBuilder, value: string): boolean {
   const start = builder.length
-  const headerBytes = textHeaderBytes(value.length)
-  builder.skip(headerBytes)
-  const length = builder.utf8(value)
-  builder.truncate(start)
-  if (length > 0xffff || textHeaderBytes(length) !== headerBytes) return false
-  if (length < 32) {
-    builder.byte(length + 1)
-    builder.byte(0xa0 | length)
-  } else if (length < 256) {
-    builder.varint(length + 2)
-    builder.byte(0xd9)
-    builder.byte(length)
-  } else {
-    builder.varint(length + 3)
-    builder.byte(0xda)
-    builder.uint(length, 2)
+  builder.byte(0)
+  write(builder, value)
+  builder.prefixLength(start)
+}
+
+function write(builder: ByteBuilder, value: unknown): void {
+  if (typeof value === 'number') writeNumber(builder, value)
+  else if (typeof value === 'string') writeText(builder, value)
+  else if (value === null || value === undefined) builder.byte(0xc0)
+  else if (typeof value === 'boolean') builder.byte(value ? 0xc3 : 0xc2)
+  else if (typeof value === 'bigint') writeExtension(builder, extensions.bigint, Buffer.from(`${value}`))
+  else if (typeof value === 'object') writeObject(builder, value)
+  else throw new InvalidArgumentError(`A ${typeof value} cannot be encoded as MessagePack`, 'INVALID_VALUE')
+}
+
+function writeNumber(builder: ByteBuilder, value: number): void {
+  if (!Number.isSafeInteger(value) || Object.is(value, -0)) {
+    builder.byte(0xcb)
+    builder.double(value)
+  } else if (value >= -0x20 && value <= 0x7f) builder.byte(value & 0xff)
+  else if (value > 0xffffffff || value < -0x80000000) {
+    builder.byte(value > 0 ? 0xcf : 0xd3)
+    builder.uint(Math.floor(value / 2 ** 32) >>> 0, 4)
+    builder.uint(value >>> 0, 4)
+  } else if (value > 0) writeSized(builder, 0xcc, value)
+  else {
+    const width = value >= -0x80 ? 1 : value >= -0x8000 ? 2 : 4
+    builder.byte(0xd0 + (width >> 1))
+    builder.uint(value + 2 ** (8 * width), width)
   }
-  builder.skip(length)
-  return true
+}
+
+/** Appends a number in 1, 2 or 4 bytes, after the format byte `head`, `head + 1` or `head + 2`. */
+function writeSized(builder: ByteBuilder, head: number, value: number): void {
+  const width = value <= 0xff ? 1 : value <= 0xffff ? 2 : 4
+  builder.byte(head + (width >> 1))
+  builder.uint(value, width)
+}
+
+function writeTextHeader(builder: ByteBuilder, length: number): void {
+  if (length < 32) builder.byte(0xa0 | length)
+  else writeSized(builder, 0xd9, length)
+}
+
+/** The header is first written for ASCII, and corrected if the string turns out to need more bytes. */
+function writeText(builder: ByteBuilder, text: string): void {
+  const start = builder.length
+  writeTextHeader(builder, text.length)
+  const textStart = builder.length
+  const length = builder.utf8(text)
+  if (length === text.length) return
+  builder.truncate(start)
+  if (!text.isWellFormed()) return writeExtension(builder, extensions.utf16, Buffer.from(text, 'utf16le'))
+  writeTextHeader(builder, length)
+  if (builder.length === textStart) builder.skip(length)
+  else builder.utf8(text)
+}
+
+function writeExtension(builder: ByteBuilder, type: number, data: Uint8Array): void {
+  builder.byte(0xc9)
+  builder.uint(data.length, 4)
+  builder.byte(type)
+  builder.raw(data)
+}
+
+/** Appends the header of an array or a map. `short` is the format for up to 15 items, and `long` for 65,535. */
+function writeCount(builder: ByteBuilder, short: number, long: number, count: number): void {
+  if (count < 16) return builder.byte(short | count)
+  builder.byte(count <= 0xffff ? long : long + 1)
+  builder.uint(count, count <= 0xffff ? 2 : 4)
+}
+
+function writeObject(builder: ByteBuilder, value: object): void {
+  if (Array.isArray(value)) {
+    writeCount(builder, 0x90, 0xdc, value.length)
+    for (const item of value) write(builder, item)
+  } else if (value instanceof RawText) writeExtension(builder, extensions.rawText, value)
+  else if (isBytes(value)) {
+    writeSized(builder, 0xc4, value.length)
+    builder.raw(value)
+  } else if (value.constructor !== Object && types.isDate(value)) {
+    const data = encodeTimeSpecToTimestamp(encodeDateToTimeSpec(value))
+    for (const byte of data.length === 12 ? [0xc7, 12, 0xff] : [data.length === 4 ? 0xd6 : 0xd7, 0xff])
+      builder.byte(byte)
+    builder.raw(data)
+  } else {
+    const fields = value as Record<string, unknown>
+    const names = Object.keys(fields).filter((name) => fields[name] !== undefined)
+    writeCount(builder, 0x80, 0xde, names.length)
+    for (const name of names) {
+      writeText(builder, name)
+      write(builder, fields[name])
+    }
+  }
 }
 
 /** Decodes the value that is stored from `start` to `end`. */
@@ -176,6 +177,8 @@ class ValueReader {
         return copyBytes(this.#take(this.#uint(2 ** (head - 0xc4))))
       case 0xc7:
         return this.#extension(this.#uint(1))
+      case 0xc9:
+        return this.#ownExtension(this.#uint(4))
       case 0xca:
         return this.#take(4).readFloatBE()
       case 0xcb:
@@ -252,7 +255,16 @@ class ValueReader {
     return object
   }
 
-  /** Decodes a Date, or a value that the job wrapped in the library's ExtData. */
+  #ownExtension(length: number): unknown {
+    const type = this.#uint(1)
+    const data = this.#take(length)
+    if (type === extensions.bigint) return BigInt(data.toString('latin1'))
+    if (type === extensions.utf16) return data.toString('utf16le')
+    if (type === extensions.rawText) return new RawText(data)
+    throw new RangeError(`The extension type ${type} is unknown`)
+  }
+
+  /** Decodes a Date, or a value that a job of an earlier release wrapped in the library's ExtData. */
   #extension(length: number): unknown {
     const type = this.#take(1).readInt8()
     const data = copyBytes(this.#take(length))
@@ -260,9 +272,11 @@ class ValueReader {
   }
 }
 
-/** Encodes a value without a length prefix. */
+/** Encodes a value without a length prefix. A value from user code must have passed `checkValue`. */
 export function valueToBytes(value: unknown): Uint8Array {
-  return encodeAny(value).slice()
+  const builder = new ByteBuilder(256)
+  write(builder, value)
+  return copyBytes(builder.view())
 }
 
 /** Decodes the result of `valueToBytes`. */
@@ -271,9 +285,18 @@ export function bytesToValue(bytes: Uint8Array): unknown {
   return readValue(buffer, 0, buffer.length)
 }
 
-/** Formats the value of a pair the way `toFolder` writes it. */
-export function valueToText(value: unknown): Uint8Array {
-  return isBytes(value) ? value : Buffer.from(typeof value === 'string' ? value : JSON.stringify(value))
+/**
+ * Formats the value of a pair the way `toFolder` writes it: a string or bytes as they are, and anything else as JSON.
+ * @throws InvalidArgumentError `INVALID_VALUE`
+ */
+export function formatValue(value: unknown, key?: string | Uint8Array): string | Uint8Array {
+  if (typeof value === 'string') return checkWellFormed(value, 'value', key)
+  return isByteArray(value) ? value : jsonText(value, key)
+}
+
+/** Returns the result of `formatValue` as bytes. */
+export function valueToText(value: unknown, key?: string | Uint8Array): Uint8Array {
+  return toBytes(formatValue(value, key))
 }
 
 export function asText(text: string | Uint8Array): string {

@@ -140,7 +140,7 @@ describe('merging runs', () => {
     const merged = new MergedGroups(makeRuns(manyLists))
     const seen: string[] = []
     while (merged.next()) {
-      seen.push(merged.keyAsText())
+      seen.push(merged.keyAsText() as string)
       const values = new GroupValues(merged.readers)
       values.next()
       values.end()

@@ -112,7 +112,7 @@ describe('sortValues', () => {
     expect([...toSortedKey('key', -0)]).to.deep.equal([...toSortedKey('key', 0)])
     expect(String(decodeSortedKey(keys[0]!))).to.equal('key')
     for (const wrong of [undefined, Number.NaN, new Date()])
-      expect(() => requireSortValue(wrong))
+      expect(() => requireSortValue(wrong, 'key'))
         .to.throw('sortValues')
         .with.property('code', 'INVALID_KEY')
   })
