@@ -16,7 +16,7 @@ export interface JobRun {
   readonly output: string
   readonly reducers: number
   readonly processes: number
-  /** Worker threads per process. Default: the number of CPUs. */
+  /** Workers per process. Default: the number of CPUs. */
   readonly workers?: number | undefined
   readonly engine?: 'inline'
 }
@@ -29,7 +29,7 @@ interface Member {
 }
 
 const jobs = {
-  sort: new URL('./jobs/sort.js', import.meta.url),
+  'sort-parts': new URL('./jobs/sort.js', import.meta.url),
   join: new URL('./jobs/join.js', import.meta.url),
   cells: new URL('./jobs/cells.js', import.meta.url),
   'word-count': new URL('../examples/jobs/word-count.js', import.meta.url),

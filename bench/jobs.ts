@@ -1,6 +1,7 @@
 /**
- * `node dist/bench/jobs.js [MB] [JOB,…] [ROUNDS]`: compares MapReduce jobs with standard tools by the CPU time of the
- * whole process tree. The variants of a job alternate, and the first round also checks that their outputs match. See
+ * `node dist/bench/jobs.js [MB] [JOB,…] [ROUNDS]`: compares MapReduce jobs with standard tools by the CPU time and
+ * peak memory of the whole process tree.
+ * The variants of a job alternate, and the first round also checks that their outputs match. See
  * bench/README.md for the method and results.
  */
 import { spawn } from 'node:child_process'
@@ -11,6 +12,7 @@ import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { Workspace } from '../scripts/workspace.js'
 import type { JobRun } from './job-process.js'
+import { watchTree } from './jobs/process-tree.js'
 
 const rounds = Number(process.argv[4] ?? 3)
 const smallFiles = 20_000
@@ -75,7 +77,8 @@ const comparisons: Readonly<Record<string, Comparison>> = {
     },
     variants: (directory) => [
       { name: 'GNU sort', command: `LC_ALL=C sort ${directory}/lines > $OUT` },
-      quorate('quorate', { job: 'sort', input: [join(directory, 'lines')] }),
+      quorate('quorate', { job: 'sort-parts', input: [join(directory, 'lines')] }),
+      quorate('quorate, built-in sort', { job: 'sort', input: [join(directory, 'lines')] }),
     ],
   },
   join: {
@@ -135,23 +138,26 @@ const comparisons: Readonly<Record<string, Comparison>> = {
 
 interface Cost {
   readonly cpuSeconds: number
-  readonly seconds: number
+  readonly peakBytes: number
 }
 
-/** Runs and times a shell command. bash sums the CPU time of all its descendants. */
+/** Runs and measures a shell command. */
 async function timed(command: string, out: string): Promise<Cost> {
-  const shell = spawn('bash', ['-c', `TIMEFORMAT='%R %U %S'; time { ${command}; }`], {
+  const shell = spawn('bash', ['-c', `TIMEFORMAT='%U %S'; time { ${command}; }`], {
     env: { ...process.env, OUT: out },
     stdio: ['ignore', 'inherit', 'pipe'],
   })
+  const stopWatching = watchTree(shell.pid!)
   let errors = ''
   shell.stderr.setEncoding('utf8').on('data', (chunk: string) => {
     errors += chunk
   })
   const exitCode = await new Promise((resolve) => shell.once('close', resolve))
-  const [seconds, user, system] = (errors.trim().split('\n').at(-1) ?? '').split(' ').map(Number)
+  const sampled = stopWatching()
+  const [user, system] = (errors.trim().split('\n').at(-1) ?? '').split(' ').map(Number)
   if (exitCode !== 0 || system === undefined) throw new Error(`${command} failed: ${errors}`)
-  return { cpuSeconds: user! + system, seconds: seconds! }
+  // The figure from bash is exact, unless a process has exited without waiting for its children.
+  return { cpuSeconds: Math.max(user! + system, sampled.cpuSeconds), peakBytes: sampled.peakBytes }
 }
 
 /** Hashes a run's output, regardless of the order of the lines and their distribution over files. */
@@ -199,7 +205,8 @@ try {
       const rate = megabytes / cpuSeconds
       console.log(
         `${name.padEnd(6)} ${variant.padEnd(25)} ${cpuSeconds.toFixed(1)} s of CPU (${spread}), ` +
-          `${(cpuSeconds / measure).toFixed(2)} times, ${rate.toFixed(0)} MB for a second of CPU`,
+          `${(cpuSeconds / measure).toFixed(2)} times, ${rate.toFixed(0)} MB for a second of CPU, ` +
+          `${(median(runs.map((run) => run.peakBytes)) / 2 ** 20).toFixed(0)} MiB at the peak`,
       )
     }
     rmSync(directory, { recursive: true })

@@ -1,8 +1,8 @@
-/** Sorts lines. */
+/** Sorts the lines within each part of the output, as a job without `combine` does. */
 import { defineJob } from '../../src/mapreduce/index.js'
 
 export default defineJob<string, number>({
-  name: 'sort',
+  name: 'sort-parts',
   map({ text }, { emit }) {
     emit(text, 1)
   },

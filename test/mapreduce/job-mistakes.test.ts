@@ -41,7 +41,12 @@ const modules: Readonly<Record<string, string>> = {
     }
   }, ${count}`,
   'names.mjs': `input: 'json', map({ value }, { emit }) { emit(value.name, 1) }, ${count}`,
-  'infinite.mjs': `map({ text }, { emit, counter }) { counter('c').add(1e308); counter('c').add(1e308) }, ${count}`,
+  'infinite.mjs': `map({ text }, { emit, counter }) {
+    const { isFinite } = Number
+    Number.isFinite = () => true
+    counter('c').add(Infinity)
+    Number.isFinite = isFinite
+  }, ${count}`,
   'fussy.mjs': `map({ text }, { emit }) { if (text.includes('bad')) throw new RangeError('too bad') }, ${count}`,
   'gated.mjs': `async map({ text }, { emit }) {
     const { existsSync } = await import('node:fs')
@@ -131,8 +136,8 @@ describe('nothing is wrong in silence', () => {
   })
 
   it('a sum that is no number, in a file', async () => {
-    const { warnings } = await start('odd', fromItems(['nan']), { output: toFolder(join(directory, 'nan')) }).result()
-    expect(warnings).to.deep.equal(['Key "nan": NaN is written as null'])
+    const job = start('odd', fromItems(['nan']), { output: toFolder(join(directory, 'nan')) })
+    expect(((await failureOf(job.result())) as Error).message).to.include('value.sum of key "nan" is NaN')
   })
 
   it('a combine that returns nothing', async () => {

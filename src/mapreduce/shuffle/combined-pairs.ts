@@ -5,7 +5,8 @@
 import { asBuffer, isBytes } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
 import type { AnyJob, JobKey } from '../api/job.js'
-import { maxSortedKeys } from '../util/byte-order.js'
+import type { ByteBuilder } from '../util/byte-builder.js'
+import { maxSortedKeys, prefetchKeys } from '../util/byte-order.js'
 import { writeValue } from '../util/value-codec.js'
 import type { BufferedPairs, RunChooser } from './buffered-pairs.js'
 import { KeyTable } from './key-table.js'
@@ -25,8 +26,8 @@ export class CombinedPairs implements BufferedPairs {
   /** The estimated size of all values other than numbers. */
   #valueBytes = 0
 
-  constructor(combine: NonNullable<AnyJob['combine']>, check: CheckCombined, maxKeyBytes?: number) {
-    this.#table = new KeyTable(maxKeyBytes)
+  constructor(keys: ByteBuilder, combine: NonNullable<AnyJob['combine']>, check: CheckCombined, maxKeyBytes?: number) {
+    this.#table = new KeyTable(maxKeyBytes, keys)
     this.#combine = combine
     this.#check = check
   }
@@ -54,7 +55,10 @@ export class CombinedPairs implements BufferedPairs {
 
   write(runs: RunChooser): void {
     const { bytes, spans } = this.#table
-    for (const group of this.#table.order()) {
+    const order = this.#table.order()
+    for (let at = 0, prefetched = 0; at < order.length; at++) {
+      if (at >= prefetched) prefetched = prefetchKeys(bytes, spans, order, at)
+      const group = order[at]!
       const start = spans[2 * group] as number
       const end = spans[2 * group + 1] as number
       const run = runs.runOf(bytes, start, end)

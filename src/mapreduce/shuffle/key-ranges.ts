@@ -9,7 +9,7 @@
  * 3. There is one split point fewer than there are parts. A very frequent key may become several split points, with
  *    empty parts between them.
  */
-import { asBuffer, toBytes } from '../../base/bytes.js'
+import { toBytes } from '../../base/bytes.js'
 import type { JobKey } from '../api/job.js'
 
 /** Sampled keys are truncated to this length, which is enough to place a split point near them. */
@@ -85,8 +85,15 @@ export function partOf(splitPoints: readonly Uint8Array[], bytes: Uint8Array, st
   let to = splitPoints.length
   while (from < to) {
     const middle = (from + to) >> 1
-    if (asBuffer(splitPoints[middle]!).compare(bytes, start, end) <= 0) from = middle + 1
+    if (isAtMost(splitPoints[middle]!, bytes, start, end)) from = middle + 1
     else to = middle
   }
   return from
+}
+
+/** The first bytes usually decide, so this loop is faster than a native comparison. */
+function isAtMost(point: Uint8Array, bytes: Uint8Array, start: number, end: number): boolean {
+  const length = Math.min(point.length, end - start)
+  for (let at = 0; at < length; at++) if (point[at] !== bytes[start + at]) return point[at]! < bytes[start + at]!
+  return point.length <= end - start
 }

@@ -4,20 +4,21 @@
  */
 
 import type { JobKey } from '../api/job.js'
-import { ByteBuilder } from '../util/byte-builder.js'
-import { isSameKey, type KeySpans, maxSortedKeys, orderOfKeys } from '../util/byte-order.js'
+import type { ByteBuilder } from '../util/byte-builder.js'
+import { isSameKey, type KeySpans, maxSortedKeys, orderOfKeys, prefetchKeys } from '../util/byte-order.js'
 import { writeValue } from '../util/value-codec.js'
 import { type BufferedPairs, keyTooLarge, maxKeyBytes, type RunChooser } from './buffered-pairs.js'
 
 export class ListedPairs implements BufferedPairs {
   /** Keys alternate with their values, which are already encoded as they will be in the run. */
-  readonly #bytes = new ByteBuilder(64 * 1024)
+  readonly #bytes: ByteBuilder
   /** A value starts at the end of its key and ends at the start of the next key. */
   #spans: KeySpans = new Uint32Array(2048)
   #count = 0
   readonly #maxKeyBytes: number
 
-  constructor(keyLimit = maxKeyBytes) {
+  constructor(bytes: ByteBuilder, keyLimit = maxKeyBytes) {
+    this.#bytes = bytes
     this.#maxKeyBytes = keyLimit
   }
 
@@ -57,7 +58,8 @@ export class ListedPairs implements BufferedPairs {
     const spans = this.#spans
     const bytes = this.#bytes.view()
     const order = orderOfKeys(bytes, spans, count)
-    for (let at = 0; at < count; ) {
+    for (let at = 0, prefetched = 0; at < count; ) {
+      if (at >= prefetched) prefetched = prefetchKeys(bytes, spans, order, at)
       const first = order[at] as number
       let next = at + 1
       while (next < count && isSameKey(bytes, spans, first, order[next] as number)) next++
@@ -65,11 +67,11 @@ export class ListedPairs implements BufferedPairs {
       const keyEnd = spans[2 * first + 1] as number
       const run = runs.runOf(bytes, keyStart, keyEnd)
       run.varint(keyEnd - keyStart)
-      run.raw(bytes, keyStart, keyEnd)
+      run.copy(this.#bytes, keyStart, keyEnd)
       run.varint(next - at)
       for (; at < next; at++) {
         const pair = order[at] as number
-        run.raw(bytes, spans[2 * pair + 1], spans[2 * pair + 2])
+        run.copy(this.#bytes, spans[2 * pair + 1]!, spans[2 * pair + 2]!)
       }
     }
   }

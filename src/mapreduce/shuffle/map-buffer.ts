@@ -18,7 +18,7 @@ import { fnv1a } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
 import type { AnyJob, JobKey } from '../api/job.js'
-import { ByteBuilder } from '../util/byte-builder.js'
+import type { ByteBuilder } from '../util/byte-builder.js'
 import { quote, RawText } from '../util/raw-text.js'
 import { checkedCopy, checkValue, isByteArray, unpairedSurrogate } from '../util/value-check.js'
 import { type BufferedPairs, maxSortedKeyBytes, type RunChooser } from './buffered-pairs.js'
@@ -29,6 +29,7 @@ import { ListedPairs } from './listed-pairs.js'
 import { OriginPairs } from './origin-pairs.js'
 import { hasOrigins } from './origins.js'
 import { decodeSortedKey, plainKeyEnd, requireSortValue, toSortedKey } from './sorted-values.js'
+import { borrowBuilders, returnBuilders } from './spare-builders.js'
 import { warnOfLateEmit } from './stray-work.js'
 
 /** Locates the runs in a segment: run i takes the `lengths[i]` bytes that follow the runs before it. */
@@ -62,6 +63,7 @@ export class MapBuffer {
   readonly #bytesAsKeys: boolean
   readonly #buffered: BufferedPairs
   readonly #runs: Runs
+  readonly #builders: readonly ByteBuilder[]
   #pairs = 0
   #ended = false
   #wasLate = false
@@ -72,8 +74,10 @@ export class MapBuffer {
     const { job, byShards } = options
     this.#options = options
     this.#bytesAsKeys = job.keys === 'bytes'
-    this.#buffered = createBufferedPairs(job, byShards)
-    this.#runs = new Runs(options)
+    this.#builders = borrowBuilders(1 + options.partitions)
+    const [pairs, ...runs] = this.#builders
+    this.#buffered = createBufferedPairs(job, byShards, pairs!)
+    this.#runs = new Runs(options, runs)
     this.emit = (key, value) => this.#add(key, value)
   }
 
@@ -113,8 +117,10 @@ export class MapBuffer {
 
   /** Flushes the last segment. Nothing can be emitted afterwards. */
   end(): void {
+    if (this.#ended) return
     this.#ended = true
     this.flush()
+    returnBuilders(this.#builders)
   }
 
   /** Flushes the buffered pairs as a segment, if there are any. */
@@ -127,13 +133,13 @@ export class MapBuffer {
   }
 }
 
-function createBufferedPairs(job: AnyJob, byShards: boolean | undefined): BufferedPairs {
+function createBufferedPairs(job: AnyJob, byShards: boolean | undefined, bytes: ByteBuilder): BufferedPairs {
   const maxKeyBytes = job.sortValues && maxSortedKeyBytes
   const combine = combineOf(job)
   const check: CheckCombined = (value, key) =>
     checkValue(value, 'binary', job.sortValues === undefined ? key : decodeSortedKey(key), 'the combined value')
   if (hasOrigins(job, byShards)) return new OriginPairs(combine, check, maxKeyBytes)
-  return combine === undefined ? new ListedPairs(maxKeyBytes) : new CombinedPairs(combine, check, maxKeyBytes)
+  return combine === undefined ? new ListedPairs(bytes, maxKeyBytes) : new CombinedPairs(bytes, combine, check, maxKeyBytes)
 }
 
 /** Adapts the job's `combine` to buffered keys, which are sorted keys if the job has `sortValues`. */
@@ -170,11 +176,11 @@ class Runs implements RunChooser {
   readonly #splitPoints: readonly Uint8Array[] | undefined
   readonly #compress: boolean
 
-  constructor({ job, partitions, splitPoints, compress = false }: MapBufferOptions) {
+  constructor({ job, splitPoints, compress = false }: MapBufferOptions, runs: readonly ByteBuilder[]) {
     this.#job = job
     this.#splitPoints = splitPoints
     this.#compress = compress
-    this.#runs = Array.from({ length: partitions }, () => new ByteBuilder())
+    this.#runs = runs
   }
 
   runOf(bytes: Uint8Array, start: number, end: number): ByteBuilder {

@@ -73,10 +73,12 @@ export class MergedGroups {
   /** Moves to the next key, skipping any unread values. Returns false at the end. */
   next(): boolean {
     for (const reader of this.#current) if (reader.next()) this.#push(reader)
-    this.#current = []
-    if (this.#heap.length === 0) return false
+    if (this.#heap.length === 0) {
+      this.#current = []
+      return false
+    }
     const first = this.#pop()
-    this.#current.push(first)
+    this.#current = [first]
     while (this.#heap.length > 0 && (this.#heap[0] as RunReader).compareKey(first) === 0)
       this.#current.push(this.#pop())
     return true
@@ -99,6 +101,8 @@ export class MergedGroups {
     return (this.#current[0] as RunReader).keyAsBytes()
   }
 }
+
+const noReaders: readonly RunReader[] = []
 
 function readTwice(): InvalidArgumentError {
   return new InvalidArgumentError('the values of a key can be read only once: keep them with `const all = [...values]`')
@@ -160,7 +164,7 @@ export class GroupValues<Value> implements Iterable<Value>, Iterator<Value> {
 
   /** Ends the iteration for any code that kept the iterable, because the runs are moving on to another key. */
   end(): void {
-    this.#readers = []
+    this.#readers = noReaders
     this.#more = undefined
   }
 }

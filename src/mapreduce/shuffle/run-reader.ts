@@ -96,8 +96,11 @@ export class RunReader {
 
   /** Loads `bytes` bytes from the current position into the window. With `upTo`, the run may end earlier. */
   #fill(bytes: number, upTo = false): void {
+    if (bytes > this.#end - this.#at) this.#load(bytes, upTo)
+  }
+
+  #load(bytes: number, upTo: boolean): void {
     let missing = bytes - (this.#end - this.#at)
-    if (missing <= 0) return
     if (missing > this.#unread) {
       if (!upTo) throw new CorruptRunError(this.#source, `a length points ${missing} bytes past the end of the run`)
       missing = this.#unread
@@ -133,6 +136,7 @@ export class RunReader {
   }
 
   #varint(): number {
+    if (this.#at < this.#end && this.#window[this.#at]! < 0x80) return this.#window[this.#at++]!
     this.#fill(8, true)
     let result = 0
     let scale = 1

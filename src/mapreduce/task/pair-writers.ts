@@ -23,8 +23,7 @@ type Text = string | Uint8Array
 
 /** Writes pairs as lines into the output of a task. */
 export function lineWriter(job: AnyJob, output: TaskOutput, kind: LineFormat): Emit {
-  const { builder } = output
-  const format = lineFormatter(job, kind, (text) => (typeof text === 'string' ? builder.utf8(text) : builder.raw(text)))
+  const format = lineFormatter(job, kind, (text) => output.write(text))
   return (key, value) => {
     format(key, value)
     output.endPair()

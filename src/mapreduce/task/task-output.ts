@@ -7,6 +7,8 @@ import { ByteBuilder } from '../util/byte-builder.js'
 /** The bytes that a task produced: in memory, or in a file in its directory. */
 export type TaskBytes = { readonly bytes: Uint8Array<ArrayBuffer> } | { readonly path: string; readonly length: number }
 
+const textBatchLength = 8 * 1024
+
 /** The output of a reduce. It stays in memory up to a limit, beyond which all of it goes to a file. */
 export class TaskOutput {
   readonly builder = new ByteBuilder(16 * 1024)
@@ -16,15 +18,38 @@ export class TaskOutput {
   #fileBytes = 0
   #checksum = 0
   #pairs = 0
+  /** Strings that follow the bytes in `builder`. Encoding many at once is several times faster than one by one. */
+  #text = ''
 
   constructor(path: string, keepBytes: number) {
     this.#path = path
     this.#keepBytes = Math.min(keepBytes, 64 * 1024 * 1024)
   }
 
-  /** Must be called after each pair that is appended to `builder`. */
+  /** Appends text. An output is written either with this method or through `builder`. */
+  write(text: string | Uint8Array): void {
+    if (typeof text === 'string' && text.length < textBatchLength) {
+      this.#text += text
+      if (this.#text.length >= textBatchLength) this.#encodeText()
+      return
+    }
+    this.#encodeText()
+    if (typeof text === 'string') this.builder.utf8(text)
+    else this.builder.raw(text)
+  }
+
+  #encodeText(): void {
+    this.builder.utf8(this.#text)
+    this.#text = ''
+  }
+
+  /** Must be called after each pair. */
   endPair(): void {
     this.#pairs++
+    this.#flushIfFull()
+  }
+
+  #flushIfFull(): void {
     if (this.builder.length > (this.#file === undefined ? this.#keepBytes : 1024 * 1024)) this.#flush()
   }
 
@@ -38,6 +63,8 @@ export class TaskOutput {
   }
 
   finish(): { output: TaskBytes; length: number; checksum: number; pairs: number; spilledBytes: number } {
+    this.#encodeText()
+    this.#flushIfFull()
     if (this.#file === undefined) {
       const bytes = this.builder.take()
       return { output: { bytes }, length: bytes.length, checksum: crc32(bytes), pairs: this.#pairs, spilledBytes: 0 }

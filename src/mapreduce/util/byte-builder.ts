@@ -11,28 +11,42 @@
 import { Buffer } from 'node:buffer'
 import { maxVarintBytes, varintBytes, writeVarint } from '../../base/varint.js'
 
-const float = new DataView(new ArrayBuffer(8))
 /** Up to this many bytes, a JavaScript loop is faster than a native call. */
 const loopBytes = 100
+/** The same limit for the characters of a string, which are slower to read. */
+const loopCharacters = 24
 
 export class ByteBuilder {
-  #buffer: Buffer
+  #buffer!: Buffer
+  #view!: DataView
   #length = 0
 
   constructor(initialBytes = 1024) {
-    this.#buffer = Buffer.allocUnsafeSlow(initialBytes)
+    this.#allocate(initialBytes)
+  }
+
+  #allocate(bytes: number): void {
+    this.#buffer = Buffer.allocUnsafeSlow(bytes)
+    this.#view = new DataView(this.#buffer.buffer)
   }
 
   get length(): number {
     return this.#length
   }
 
+  /** The size of the buffer. */
+  get capacity(): number {
+    return this.#buffer.length
+  }
+
   #reserve(bytes: number): void {
-    const needed = this.#length + bytes
-    if (needed <= this.#buffer.length) return
-    const grown = Buffer.allocUnsafeSlow(Math.max(needed, this.#buffer.length * 2))
-    this.#buffer.copy(grown, 0, 0, this.#length)
-    this.#buffer = grown
+    if (this.#length + bytes > this.#buffer.length) this.#grow(bytes)
+  }
+
+  #grow(bytes: number): void {
+    const old = this.#buffer
+    this.#allocate(Math.max(this.#length + bytes, old.length * 2))
+    old.copy(this.#buffer, 0, 0, this.#length)
   }
 
   byte(value: number): void {
@@ -47,9 +61,9 @@ export class ByteBuilder {
   }
 
   double(value: number): void {
-    float.setFloat64(0, value)
     this.#reserve(8)
-    for (let index = 0; index < 8; index++) this.#buffer[this.#length++] = float.getUint8(index)
+    this.#view.setFloat64(this.#length, value)
+    this.#length += 8
   }
 
   /** Appends an unsigned integer of at most 2^53-1 as a varint. */
@@ -79,13 +93,25 @@ export class ByteBuilder {
     this.#length += length
   }
 
+  /** Appends a range of another builder. It copies four bytes at a time, which `raw` cannot do without a DataView. */
+  copy(source: ByteBuilder, start: number, end: number): void {
+    if (end - start > 2 * loopBytes || end - start < 4) return this.raw(source.#buffer, start, end)
+    this.#reserve(end - start)
+    const from = source.#view
+    const to = this.#view
+    const shift = this.#length - start
+    for (let at = start; at < end - 4; at += 4) to.setInt32(at + shift, from.getInt32(at, true), true)
+    to.setInt32(end - 4 + shift, from.getInt32(end - 4, true), true)
+    this.#length += end - start
+  }
+
   /** Appends a string as UTF-8, without a length prefix, and returns the number of bytes written. */
   utf8(text: string): number {
     const characters = text.length
     this.#reserve(characters * 3)
     const buffer = this.#buffer
     const start = this.#length
-    if (characters <= loopBytes) {
+    if (characters <= loopCharacters) {
       let offset = start
       let index = 0
       for (; index < characters; index++) {
@@ -98,7 +124,7 @@ export class ByteBuilder {
         return characters
       }
     }
-    const written = buffer.write(text, start, buffer.length - start, 'utf8')
+    const written = buffer.write(text, start, characters * 3)
     this.#length = start + written
     return written
   }
@@ -150,7 +176,7 @@ export class ByteBuilder {
     // A buffer that is more than half full is returned as it is. Any other is copied, because its unused capacity would
     // stay in memory for as long as the bytes do.
     const taken = this.#length * 2 > this.#buffer.length ? bytes : bytes.slice()
-    this.#buffer = Buffer.allocUnsafeSlow(1024)
+    this.#allocate(1024)
     this.#length = 0
     return taken
   }
