@@ -97,7 +97,10 @@ describe('the values of a job', () => {
     cluster = await RunnerCluster.start({ nodes: 0, workers: 1, options: () => ({ jobs }) })
     for (const [name, functions] of Object.entries(modules)) {
       const path = join(cluster.directory, `${name}.mjs`)
-      await writeFile(path, `import { defineJob } from '${library}'\nexport default defineJob({ name: '${name}', ${functions} })`)
+      await writeFile(
+        path,
+        `import { defineJob } from '${library}'\nexport default defineJob({ name: '${name}', ${functions} })`,
+      )
       jobs[name] = pathToFileURL(path)
     }
     for (const name of ['sort', 'grep', 'word-count'])
@@ -114,7 +117,7 @@ describe('the values of a job', () => {
     const { output } = await run(job, options)
     return 'pairs' in output && output.pairs
   }
-  const bytesOf = async (job: string, options: Partial<JobOptions>, format?: FolderFormat) => {
+  const bytesOf = async (job: string, options: Partial<JobOptions>, format: FolderFormat = 'text') => {
     const path = newPath()
     await run(job, { ...options, output: toFolder(path, { format }) })
     const parts = Array.from({ length: options.reducers ?? 1 }, (_, part) => readFile(join(path, `part-0000${part}`)))
@@ -127,7 +130,11 @@ describe('the values of a job', () => {
   )
 
   /** Maps one record, and returns the values of each key as a reduce task would read them. */
-  async function shuffle(emitAll: (emit: MapContext<JobKey, unknown>['emit']) => void, job: Partial<AnyJob> = {}, way = ways[0]!) {
+  async function shuffle(
+    emitAll: (emit: MapContext<JobKey, unknown>['emit']) => void,
+    job: Partial<AnyJob> = {},
+    way = ways[0]!,
+  ) {
     const { segments } = await runMapTask({
       ...{ params: null, taskId: 'map-0', attempt: 1, directory: cluster.directory, fileName: `map-${files++}` },
       ...{ keepBytes: 1e6, records: 'whole', partitions: 1, compress: false, ...way },
@@ -146,7 +153,10 @@ describe('the values of a job', () => {
 
   function line(key: JobKey, value: unknown, format: FolderFormat, job: Partial<AnyJob> = {}): string {
     const pieces: Uint8Array[] = []
-    lineFormatter(job as AnyJob, format, (text) => pieces.push(Buffer.from(text)))(key, value)
+    lineFormatter(job as AnyJob, format === 'text' ? 'lines' : format, (text) => pieces.push(Buffer.from(text)))(
+      key,
+      value,
+    )
     return Buffer.concat(pieces).toString('latin1')
   }
 

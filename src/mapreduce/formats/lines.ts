@@ -9,7 +9,7 @@ import type { Entry } from './entry.js'
 import { type MapRecord, SplitRecord } from './records.js'
 
 /** Text is decoded in chunks of about this size, which makes splitting it into lines cheap. */
-const chunkBytes = 256 * 1024
+const chunkBytes = 64 * 1024
 const lineEnd = 10
 const carriageReturn = 13
 
@@ -26,15 +26,16 @@ export async function readLines(entry: Entry, map: MapRecord): Promise<void> {
     }
     if (isAscii(bytes.subarray(at, chunkEnd))) {
       // Many lines are decoded in one call. Each character is one byte here, so lengths give the offsets.
-      const lines = bytes.toString('latin1', at, chunkEnd).split('\n')
-      if (lines[lines.length - 1] === '') lines.pop()
-      let start = at
-      for (const line of lines) {
-        const text = line.charCodeAt(line.length - 1) === carriageReturn ? line.slice(0, -1) : line
+      const chunk = bytes.toString('latin1', at, chunkEnd)
+      for (let from = 0; from < chunk.length; ) {
+        let stop = chunk.indexOf('\n', from)
+        if (stop < 0) stop = chunk.length
+        const to = stop > from && bytes[at + stop - 1] === carriageReturn ? stop - 1 : stop
         entry.records++
-        const pending = map(new SplitRecord(entry, start + offsetDelta, bytes, start, start + text.length, text))
+        const start = at + from
+        const pending = map(new SplitRecord(entry, start + offsetDelta, bytes, start, at + to, chunk.slice(from, to)))
         if (pending !== undefined) await pending
-        start += line.length + 1
+        from = stop + 1
       }
     } else {
       for (let start = at; start < chunkEnd; ) {

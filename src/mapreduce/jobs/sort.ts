@@ -1,7 +1,6 @@
 /** The built-in job `sort` outputs all lines in byte order, with the bytes that they had. */
 import { defineJob } from '../api/job.js'
 import { exactTextOf, joinText, type RawText } from '../util/raw-text.js'
-import { sum } from './sum.js'
 
 export default defineJob<string | RawText, number>({
   name: 'sort',
@@ -11,9 +10,10 @@ export default defineJob<string | RawText, number>({
   map(record, { emit }) {
     emit(exactTextOf(record), 1)
   },
-  combine: sum.combine,
+  // There is no `combine`, because most lines are unique and a lookup would be wasted. Earlier releases have one, so
+  // their map tasks deliver counts above 1.
   reduce(line, counts, { emit }) {
-    for (let remaining = sum.reduce('', counts); remaining > 0; remaining--) emit(line, 1)
+    for (const count of counts) for (let remaining = count; remaining > 0; remaining--) emit(line, 1)
   },
   format: (line) => (typeof line === 'string' ? `${line}\n` : joinText(line, '\n')),
 })

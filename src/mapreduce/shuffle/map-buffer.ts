@@ -139,7 +139,9 @@ function createBufferedPairs(job: AnyJob, byShards: boolean | undefined, bytes: 
   const check: CheckCombined = (value, key) =>
     checkValue(value, 'binary', job.sortValues === undefined ? key : decodeSortedKey(key), 'the combined value')
   if (hasOrigins(job, byShards)) return new OriginPairs(combine, check, maxKeyBytes)
-  return combine === undefined ? new ListedPairs(bytes, maxKeyBytes) : new CombinedPairs(bytes, combine, check, maxKeyBytes)
+  return combine === undefined
+    ? new ListedPairs(bytes, maxKeyBytes)
+    : new CombinedPairs(bytes, combine, check, maxKeyBytes)
 }
 
 /** Adapts the job's `combine` to buffered keys, which are sorted keys if the job has `sortValues`. */

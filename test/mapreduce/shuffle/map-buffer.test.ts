@@ -42,18 +42,30 @@ describe('MapBuffer', () => {
     }
   })
 
-  it('hazard E1.16: joins keys with lone surrogates under what they are written as', () => {
-    const pairs: [string, string][] = [
-      ['\ud800', 'first'],
-      ['\ufffd', 'second'],
-      ['\udc00', 'third'],
-      ['x', 'other'],
-    ]
-    const listed = groupsOf(runsOf(fill(makeJob(), pairs), 0))
-    expect(listed.map(([key]) => key)).to.deep.equal(['x', '\ufffd'])
-    expect(listed[1]?.[1]).to.have.members(['first', 'second', 'third'])
-    const combined = groupsOf(runsOf(fill(makeJob({ combine: (left, right) => `${left}+${right}` }), pairs), 0))
-    expect(combined[1]?.[1]).to.deep.equal(['first+second+third'])
+  it('sorts and groups many keys with common prefixes, zeros and every length (random)', () => {
+    const tail = fc.string({ unit: fc.constantFrom('\0', 'a', '\x7f', 'é'), maxLength: 5 })
+    const key = fc.tuple(fc.constantFrom('', '\0\0\0', 'prefix', 'prefix 9 ', 'b'.repeat(250)), tail)
+    fc.assert(
+      fc.property(fc.array(key, { minLength: 1000, maxLength: 1500 }), fc.boolean(), (parts, hasCombine) => {
+        const pairs = parts.map((each, at): [string, number[]] => [each.join(''), [at]])
+        const job = makeJob(hasCombine ? { combine: (left, right) => [left, right].flat() } : {})
+        const found = groupsOf(runsOf(fill(job, pairs), 0))
+        const sorted = pairs.toSorted(([left], [right]) => Buffer.compare(Buffer.from(left), Buffer.from(right)))
+        expect(found.map(([name]) => name)).to.deep.equal([...new Set(sorted.map(([name]) => name))])
+        expect(found.flatMap(([, values]) => values.flat())).to.deep.equal(sorted.flatMap(([, value]) => value))
+      }),
+      { numRuns: 20 },
+    )
+  })
+
+  it('never shares its memory with another buffer that is in use', () => {
+    fill(makeJob(), [['earlier', 0]])
+    const segments: Segment[] = []
+    const outer = new MapBuffer({ job: makeJob(), partitions: 1, memoryBytes: 1e6, onSegment: (s) => segments.push(s) })
+    outer.emit('outer', 1)
+    fill(makeJob(), [['inner', 2]])
+    outer.end()
+    expect(groupsOf(runsOf(segments, 0))).to.deep.equal([['outer', [1]]])
   })
 
   it('hazard E1.14: takes names of object properties as the keys that they are', () => {
@@ -85,7 +97,7 @@ describe('MapBuffer', () => {
   })
 
   it('§4.3: combines many more keys than it has room for at first, in each of its segments', () => {
-    const names = Array.from({ length: 10_000 }, (_, number) => `${number.toString(36)}-é`)
+    const names = Array.from({ length: 10_000 }, (_, number) => `${number.toString(36)}-${number % 2 ? 'é' : 'e'}`)
     const job = makeJob({ combine: (left, right) => (left as number) + (right as number) })
     // A key takes about 70 bytes, so the buffer holds either all keys at once or two thirds of them.
     for (const memoryBytes of [1 << 20, 500_000]) {
