@@ -3,6 +3,7 @@ import { spawnSync } from 'node:child_process'
 import { readFile, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { fileURLToPath, pathToFileURL } from 'node:url'
+import { inspect } from 'node:util'
 import { runInNewContext } from 'node:vm'
 import { expect } from 'chai'
 import { encodeValue } from '../../src/command/jobs/pair-lines.js'
@@ -75,7 +76,6 @@ cycle.push(cycle)
 const refused: readonly (readonly [unknown, string])[] = [
   [() => 1, 'is a function'],
   [Symbol('s'), 'is a symbol'],
-  [undefined, 'is undefined'],
   [new Date(Number.NaN), 'is an invalid date'],
   [Object.assign(new Map([['a', 1]]), { field: 1 }), 'is an object of type Map: convert it'],
   [Promise.resolve(1), 'is an object of type Promise: await it'],
@@ -218,7 +218,16 @@ describe('the values of a job', () => {
   })
 
   it('are written as JSON.stringify writes them, where that loses nothing (random)', () => {
-    const special = [new Stamp(), new Point(), new Date(0), Buffer.of(1), -0, '\ud83d', { absent: undefined }]
+    const special = [
+      new Stamp(),
+      new Point(),
+      new Date(0),
+      Buffer.of(1),
+      -0,
+      '\ud83d',
+      { absent: undefined },
+      [undefined],
+    ]
     for (const value of [...special, special, runInNewContext('({ a: [{}] })')])
       expect(jsonText(value)).to.equal(JSON.stringify(value))
     fc.assert(fc.property(fc.jsonValue(), (value) => jsonText(value) === JSON.stringify(value)))
@@ -239,6 +248,15 @@ describe('the values of a job', () => {
       const groups = (await shuffle(emitAll, { combine }, way)) as (typeof value)[][]
       const sums = groups.map((values) => values.reduce((sum, { point }) => sum + point.x, 0))
       expect([sums, groups[0]![0]!.text[0]], JSON.stringify(way)).to.deep.equal([[2, 2], 97])
+    }
+  })
+
+  it('are null in place of undefined, for combine as for reduce', async () => {
+    for (const value of [undefined, [undefined]]) {
+      const job = { combine: (left: unknown) => inspect(left) }
+      const [[alone]] = (await shuffle((emit) => emit('k', value), job)) as [unknown[]]
+      const twice = shuffle((emit) => void [value, value].map((each) => emit('k', each)), job, ways[1])
+      expect(await twice).to.deep.equal([[inspect(alone)]])
     }
   })
 

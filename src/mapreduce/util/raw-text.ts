@@ -8,7 +8,6 @@
  */
 import { isUtf8 } from 'node:buffer'
 import { asBuffer, toBytes } from '../../base/bytes.js'
-import type { InputRecord } from '../api/job.js'
 
 export class RawText extends Uint8Array {}
 
@@ -23,7 +22,7 @@ export function mayBeLossy(text: string): boolean {
 }
 
 /** Returns the content of a record without loss. */
-export function exactTextOf(record: InputRecord): string | RawText {
+export function exactTextOf(record: { readonly text: string; readonly bytes: Uint8Array }): string | RawText {
   const { text } = record
   return mayBeLossy(text) ? exactText(record.bytes, text) : text
 }

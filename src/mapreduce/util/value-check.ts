@@ -2,7 +2,7 @@
  * Decides which values a job may emit, return or receive as `params`, and explains why any other value is refused.
  *
  * Invariant: an accepted value arrives unchanged, with these exceptions, on which released programs rely:
- * - An undefined value becomes null, and an undefined property is left out.
+ * - Undefined becomes null, as in the rows of an outer join, but an undefined property is left out.
  * - An instance of a class becomes a plain object with the same fields, and an array keeps only its items.
  * - JSON has the result of `toJSON` in place of an object, which makes a date a string, and it has 0 for -0.
  */
@@ -65,7 +65,7 @@ export function checkedCopy(value: unknown, key: string | Uint8Array): unknown {
 
 function copyOf(value: unknown): unknown {
   if (typeof value !== 'object' || value === null) return value
-  if (Array.isArray(value)) return value.map(copyOf)
+  if (Array.isArray(value)) return value.map((item) => copyOf(item) ?? null)
   // The `slice` of a Buffer returns a view.
   if (isBytes(value)) return Uint8Array.prototype.slice.call(value)
   const prototype = Object.getPrototypeOf(value)
@@ -109,11 +109,10 @@ function findFault(original: unknown, encoding: Encoding, depth: number): Fault 
 
 function findInArray(items: readonly unknown[], encoding: Encoding, depth: number): Fault | undefined {
   for (let index = 0; index < items.length; index++) {
-    const item = items[index]
     const found =
-      item === undefined
-        ? fault(`is ${index in items ? 'undefined' : 'a hole'}, which an array cannot keep: use null`)
-        : findFault(item, encoding, depth + 1)
+      index in items
+        ? findFault(items[index], encoding, depth + 1)
+        : fault('is a hole in a sparse array: fill the array, or use an object')
     if (found !== undefined) return { ...found, path: `[${index}]${found.path}` }
   }
   return undefined
