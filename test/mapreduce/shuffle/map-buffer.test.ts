@@ -64,8 +64,12 @@ describe('MapBuffer', () => {
     const outer = new MapBuffer({ job: makeJob(), partitions: 1, memoryBytes: 1e6, onSegment: (s) => segments.push(s) })
     outer.emit('outer', 1)
     fill(makeJob(), [['inner', 2]])
+    outer.emit('rest', 3)
     outer.end()
-    expect(groupsOf(runsOf(segments, 0))).to.deep.equal([['outer', [1]]])
+    expect(groupsOf(runsOf(segments, 0))).to.deep.equal([
+      ['outer', [1]],
+      ['rest', [3]],
+    ])
   })
 
   it('hazard E1.14: takes names of object properties as the keys that they are', () => {
@@ -97,7 +101,10 @@ describe('MapBuffer', () => {
   })
 
   it('§4.3: combines many more keys than it has room for at first, in each of its segments', () => {
-    const names = Array.from({ length: 10_000 }, (_, number) => `${number.toString(36)}-${number % 2 ? 'é' : 'e'}`)
+    const names = Array.from(
+      { length: 10_000 },
+      (_, number) => `${number.toString(36)}-${number % 2 ? 'é' : 'eeeeeee'}`,
+    )
     const job = makeJob({ combine: (left, right) => (left as number) + (right as number) })
     // A key takes about 70 bytes, so the buffer holds either all keys at once or two thirds of them.
     for (const memoryBytes of [1 << 20, 500_000]) {
