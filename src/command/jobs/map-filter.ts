@@ -17,6 +17,7 @@ import { resolvePosition } from '../../mapreduce/plan/input-position.js'
 import type { HeldSplit } from '../../mapreduce/plan/splits.js'
 import { requireCombined } from '../../mapreduce/shuffle/combined-pairs.js'
 import { requireKey } from '../../mapreduce/shuffle/map-buffer.js'
+import { checkedCopy } from '../../mapreduce/util/value-check.js'
 import type { Command } from '../command.js'
 import { Filter, failureAt, filterOptions, warn, withTemporaryDirectory } from './filter.js'
 import { findJob } from './find-job.js'
@@ -95,7 +96,7 @@ function* standardInputChunks(path: string, kind: RecordKind): Generator<HeldSpl
 
 async function mapAll(job: AnyJob, filter: Filter, kind: RecordKind, splits: Iterable<HeldSplit>): Promise<void> {
   const buffered = new Map<string, unknown>()
-  const write = (text: string, value: unknown) => filter.output.write(`${text}\t${encodeValue(value)}\n`)
+  const write = (text: string, value: unknown) => filter.output.write(`${text}\t${encodeValue(value, text)}\n`)
   const flushBuffered = () => {
     for (const [text, value] of buffered) write(text, value)
     buffered.clear()
@@ -106,7 +107,8 @@ async function mapAll(job: AnyJob, filter: Filter, kind: RecordKind, splits: Ite
     const text = encodeKey(key)
     // Values are not combined if the job sorts them.
     if (job.combine === undefined || job.sortValues !== undefined) return write(text, value)
-    buffered.set(text, buffered.has(text) ? requireCombined(job.combine(buffered.get(text), value, key), value) : value)
+    const copy = checkedCopy(value, key)
+    buffered.set(text, buffered.has(text) ? requireCombined(job.combine(buffered.get(text), copy, key), copy) : copy)
     if (buffered.size >= maxBufferedKeys) flushBuffered()
   }
   const context = { ...filter.context, emit }

@@ -4,6 +4,7 @@ import { InvalidArgumentError, messageOf } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
 import { checkCompletePart, optionTable, partTable, takeOptions } from '../../base/options/options.js'
 import { rememberedOptions } from '../../base/options/refusals.js'
+import { checkValue } from '../util/value-check.js'
 import { valueToBytes } from '../util/value-codec.js'
 import type { FromJobOptions, JobInput } from './input.js'
 import { isJobName } from './job.js'
@@ -126,6 +127,7 @@ function checkStage({ job, params: value, reducers }: FromJobOptions<string>): S
     )
   let params: Uint8Array
   try {
+    checkValue(value, 'binary', undefined, 'params')
     params = valueToBytes(value)
   } catch (cause) {
     throw new InvalidArgumentError(`params must be plain data: ${messageOf(cause)}`, 'INVALID_ARGUMENT', { cause })

@@ -58,8 +58,8 @@ export interface TaskContext<Params = unknown> {
 /** The context that is passed to `map`. */
 export interface MapContext<Key extends JobKey, Value, Params = unknown> extends TaskContext<Params> {
   /**
-   * Sends a pair to the `reduce` call for its key. The value must be encodable as MessagePack: null, a boolean, a
-   * number, a string, bytes, or an array or plain object of these.
+   * Sends a pair to the `reduce` call for its key. The value must be plain data: null, a boolean, a number, a
+   * bigint, a string, bytes, a date, or an array or plain object of these. Anything else throws `INVALID_VALUE`.
    */
   readonly emit: (key: Key, value: Value) => void
 }

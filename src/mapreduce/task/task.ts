@@ -247,8 +247,7 @@ export async function runReduceTask(options: ReduceTaskOptions): Promise<ReduceT
       reduceFanIn(sources, () => join(options.directory, `${options.fileName}-merge-${merges++}`), opened),
     )
     const merged = job.sortValues === undefined ? merging : new SortedGroups(merging)
-    const write =
-      options.output === 'pairs' ? pairWriter(job, output) : lineWriter(job, output, options.output, counters)
+    const write = options.output === 'pairs' ? pairWriter(job, output) : lineWriter(job, output, options.output)
     let hasEnded = false
     let wasLate = false
     const emit: Emit = (key, value) => {

@@ -125,7 +125,7 @@ export async function scanRange(
     if (range.maxBytes !== undefined && builder.length >= range.maxBytes)
       return { bytes: builder.take(), next: fullKey }
     const key = prefixBytes === undefined ? fullKey : fullKey.subarray(prefixBytes)
-    const value = prefixBytes === undefined ? stored : valueToText(bytesToValue(stored))
+    const value = prefixBytes === undefined ? stored : valueToText(bytesToValue(stored), key)
     builder.varint(key.length)
     builder.raw(key)
     builder.varint(0)
