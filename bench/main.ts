@@ -27,6 +27,7 @@ import { measureScans } from './scans.js'
 import { measureSnapshots } from './snapshot.js'
 import { soak } from './soak.js'
 import { etcdSystem, findProgram, type LoadSource, quorateSystem, redisSystem, type System } from './systems.js'
+import { formatTables, measureTables } from './tables.js'
 import { measureTransfers } from './transfer.js'
 import { formatYcsb, measureYcsb } from './ycsb/run.js'
 
@@ -306,6 +307,17 @@ async function runNodes(nodes: number, options: BenchOptions): Promise<void> {
   }
 }
 
+async function runTables(megabytes: number, { rounds, json }: BenchOptions): Promise<void> {
+  const workspace = new Workspace('quorate-bench')
+  try {
+    const costs = await measureTables(workspace.directory, { megabytes, rounds, progress })
+    console.log(formatTables(costs))
+    if (json) console.log(JSON.stringify({ megabytes, costs }))
+  } finally {
+    await workspace.close()
+  }
+}
+
 function describeCell({ opsPerSecond, p50Ms, p99Ms }: CellResult, what = 'puts'): string {
   return `${Math.round(opsPerSecond)} ${what}/s, p50 ${p50Ms.toFixed(2)} ms, p99 ${p99Ms.toFixed(2)} ms`
 }
@@ -350,6 +362,7 @@ try {
   else if (options.movesMegabytes !== undefined) await runMoves(options.movesMegabytes, options)
   else if (options.nodes !== undefined) await runNodes(options.nodes, options)
   else if (options.growth !== undefined) await runGrowth(options.growth, options)
+  else if (options.tablesMegabytes !== undefined) await runTables(options.tablesMegabytes, options)
   else if (options.scans) await runScans(options)
   else if (options.snapshotMegabytes !== undefined) await runSnapshot(options.snapshotMegabytes, options)
   else if (options.transfers !== undefined) await runTransfers(options.transfers, options)

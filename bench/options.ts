@@ -59,6 +59,8 @@ export interface BenchOptions {
   readonly growth: readonly GrowthName[] | undefined
   /** Selects the benchmark of write latency while a shard of this many MiB moves. */
   readonly movesMegabytes: number | undefined
+  /** Selects questions about this many MB of CSV, in turn with Miller and DuckDB. */
+  readonly tablesMegabytes: number | undefined
   /** Selects the comparison of this many nodes with three. */
   readonly nodes: number | undefined
   /** Selects the benchmark of checkpoints of a database of this many gigabytes. */
@@ -93,6 +95,8 @@ Each of these runs a different benchmark instead:
                     --settle, --rounds, --groups, and --records, which also limits the keys and accounts)
   --parts LIST      parts of --busy (default all): work (puts while the applications are busy), delay (the applications'
                     event loop delay under each workload), embedded (callers inside a node), memory (of an idle node)
+  --tables MB       CPU time of count-by and aggregate over MB megabytes of CSV, in turn with Miller and DuckDB;
+                    needs mlr, duckdb and python3 on the PATH (uses --rounds, by default 3)
   --idle-groups N   CPU use of three nodes with N idle groups
   --transfers N     write stalls during N leadership transfers
   --snapshot MB     put latency with and without a snapshot of MB MiB streaming to a follower
@@ -138,6 +142,7 @@ export function parseOptions(args: readonly string[]): BenchOptions {
       ...{ settle: text, soak: text, keys: text, transfers: text },
       ...{ copies: text, moves: text, nodes: text },
       growth: text,
+      tables: text,
       records: text,
       parts: text,
       busy: { type: 'boolean' },
@@ -183,6 +188,7 @@ export function parseOptions(args: readonly string[]): BenchOptions {
   if (values.records !== undefined && busy) numberOption('records', values.records, 1000)
   if (values.alone !== undefined && !ycsb && !bank && !queue)
     throw new Error('--alone applies only to --ycsb, --bank and --queue')
+  const hasPeer = peers.length > 0 || values.secured || ycsb || bank || queue || values.tables !== undefined
   return {
     ycsb,
     bank,
@@ -199,7 +205,7 @@ export function parseOptions(args: readonly string[]): BenchOptions {
     operations,
     rounds: integerOption(
       'rounds',
-      values.rounds ?? (peers.length === 0 && values.secured !== true && !ycsb && !bank && !queue ? '1' : '3'),
+      values.rounds ?? (hasPeer ? '3' : '1'),
     ),
     groups: integerOption('groups', values.groups ?? '3'),
     peers,
@@ -208,6 +214,7 @@ export function parseOptions(args: readonly string[]): BenchOptions {
     scans: values.scans ?? false,
     growth,
     movesMegabytes: values.moves === undefined ? undefined : integerOption('moves', values.moves),
+    tablesMegabytes: values.tables === undefined ? undefined : numberOption('tables', values.tables, 0.1),
     nodes: values.nodes === undefined ? undefined : integerOption('nodes', values.nodes),
     checkpointGigabytes: values.copies === undefined ? undefined : numberOption('copies', values.copies, 0.01),
     soakMinutes: values.soak === undefined ? undefined : numberOption('soak', values.soak, 0.1),
