@@ -203,10 +203,7 @@ export function parseOptions(args: readonly string[]): BenchOptions {
       .split(',')
       .map((count) => integerOption('callers', count)),
     operations,
-    rounds: integerOption(
-      'rounds',
-      values.rounds ?? (hasPeer ? '3' : '1'),
-    ),
+    rounds: integerOption('rounds', values.rounds ?? (hasPeer ? '3' : '1')),
     groups: integerOption('groups', values.groups ?? '3'),
     peers,
     secured: values.secured ?? false,

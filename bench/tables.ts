@@ -42,7 +42,11 @@ const questions: readonly Question[] = [
     header: true,
     quorate: 'aggregate plain.csv --by city --sum amount --mean amount --top 10'.split(' '),
     Miller: '--csv stats1 -a sum,mean -f amount -g city then sort -nr amount_sum then head -n 10 plain.csv'.split(' '),
-    DuckDB: ['-csv', '-c', "select city, sum(amount), avg(amount) from 'plain.csv' group by 1 order by 2 desc limit 10"],
+    DuckDB: [
+      '-csv',
+      '-c',
+      "select city, sum(amount), avg(amount) from 'plain.csv' group by 1 order by 2 desc limit 10",
+    ],
   },
 ]
 
@@ -114,7 +118,9 @@ export async function measureTables(
     let expected: string | undefined
     for (let round = 0; round < options.rounds; round++) {
       for (const tool of tools) {
-        const { stdout } = await promisify(execFile)(python, ['-c', timer, ...programs[tool], ...question[tool]], { cwd })
+        const { stdout } = await promisify(execFile)(python, ['-c', timer, ...programs[tool], ...question[tool]], {
+          cwd,
+        })
         seconds[tool].push(Number(stdout))
         options.progress(`${question.name}, ${tool}: ${Number(stdout).toFixed(2)} s`)
         const result = normalize(await readFile(join(cwd, 'out'), 'utf8'), question)

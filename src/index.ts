@@ -70,6 +70,7 @@ export {
   JobHandle,
   OutputExistsError,
   openOutput,
+  parseNumber,
   toArray,
   toFolder,
   toKv,

@@ -3,7 +3,7 @@
  *
  * Invariants:
  * 1. Results go to standard output. Progress and errors go to standard error, and each error is one line
- *    without control characters.
+ *    without control characters, which names the command's flags in place of the library's options.
  * 2. The exit code is 0 for success, 1 for failure and 2 for a usage error. A command that runs a program exits with
  *    that program's code, and `check` exits with 3 if corruption remains.
  */
@@ -11,8 +11,9 @@ import { createRequire } from 'node:module'
 import { inspect, type ParseArgsConfig, parseArgs } from 'node:util'
 import { InvalidArgumentError, isError, messageOf } from '../base/errors.js'
 import { oneLine, printable } from '../base/printable.js'
+import { withFlags } from './flag-names.js'
 import { Stopped } from './interruption.js'
-import type { CliOptions } from './options.js'
+import { type CliOptions, valueSeparator } from './options.js'
 
 export interface Command {
   /** The synopsis that follows the command's name in the help. */
@@ -22,6 +23,8 @@ export interface Command {
   /** The help text of each option, by name. Every option takes a value, except those in `flags`. */
   readonly options: Readonly<Record<string, string>>
   readonly flags?: readonly string[]
+  /** The options that may be given several times. `listOption` returns their values. */
+  readonly repeatable?: readonly string[]
   /** The number of required positional arguments. `more` is the number of optional ones, or `true` for any number. */
   readonly arguments: number
   readonly more?: true | number
@@ -72,7 +75,7 @@ export async function runCommand(commands: Commands, argv: readonly string[], ou
     if (error instanceof Stopped) throw error
     const isUsageError = error instanceof InvalidArgumentError
     const hint = isUsageError ? `; see quorate ${name} --help` : ''
-    output.error(`quorate ${name}: ${describeError(error)}${hint}`)
+    output.error(`quorate ${name}: ${withFlags(describeError(error), command.options)}${hint}`)
     return isUsageError ? 2 : 1
   }
 }
@@ -80,7 +83,10 @@ export async function runCommand(commands: Commands, argv: readonly string[], ou
 function parse(command: Command, argv: readonly string[]) {
   const options: NonNullable<ParseArgsConfig['options']> = {}
   for (const option of Object.keys(command.options))
-    options[option] = { type: command.flags?.includes(option) ? 'boolean' : 'string' }
+    options[option] = {
+      type: command.flags?.includes(option) ? 'boolean' : 'string',
+      multiple: command.repeatable?.includes(option) ?? false,
+    }
   let parsed: ReturnType<typeof parseArgs>
   try {
     parsed = parseArgs({ args: [...argv], options, allowPositionals: true })
@@ -91,7 +97,7 @@ function parse(command: Command, argv: readonly string[]) {
   const { more = 0 } = command
   if (length < command.arguments || (more !== true && length > command.arguments + more))
     throw new InvalidArgumentError(`Expected the arguments ${command.usage}`)
-  const values = Object.entries(parsed.values).map(([name, value]) => [name, `${value}`])
+  const values = Object.entries(parsed.values).map(([name, value]) => [name, [value].flat().join(valueSeparator)])
   return { args: parsed.positionals, options: Object.fromEntries(values) as Record<string, string | undefined> }
 }
 

@@ -12,6 +12,7 @@ export type {
   Sender,
 } from '../transport/rpc/messenger-types.js'
 export type { Address, Identity, PeerState, Rights } from '../transport/transport.js'
+export type { AggregateParams, AggregateRow } from './api/aggregate-params.js'
 export type { ReadyJobName } from './api/built-in-jobs.js'
 export {
   type AttemptRecord,
@@ -65,6 +66,7 @@ export {
   toFolder,
   toKv,
 } from './api/output.js'
+export { type ParseNumberOptions, parseNumber } from './api/parse-number.js'
 export type * from './api/registered-jobs.js'
 export type { CoordinatorTiming } from './coordinator/coordinator-options.js'
 export type { Committed, Manifest } from './output/manifest.js'
@@ -75,3 +77,4 @@ export type { PeerAddress } from './protocol/peers.js'
 export type { RecordTiming } from './record/job-record.js'
 export { JobRunner, type JobStatus } from './runner.js'
 export { defaultJobTiming, type JobRunnerOptions, type JobTiming } from './runner-options.js'
+export type { DecimalMark } from './util/number-text.js'

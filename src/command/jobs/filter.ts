@@ -9,9 +9,12 @@ import { spawn } from 'node:child_process'
 import { tmpdir } from 'node:os'
 import { InvalidArgumentError, messageOf } from '../../base/errors.js'
 import { oneLine, printable } from '../../base/printable.js'
+import { ColumnFindings } from '../../mapreduce/api/column-findings.js'
 import type { TaskContext } from '../../mapreduce/api/job.js'
 import { lateEmitMessage } from '../../mapreduce/shuffle/stray-work.js'
 import { TaskCounters } from '../../mapreduce/task/task-counters.js'
+import { withFlags } from '../flag-names.js'
+import { inputOptions } from './job-input.js'
 import { LineWriter } from './standard-streams.js'
 
 export const filterOptions = { params: "JSON that is passed to the job's functions as `params`" }
@@ -49,8 +52,11 @@ export class Filter {
       if (this.output.isReaderGone) return 0
       throw error
     }
+    const findings = new ColumnFindings()
     for (const [name, sum] of Object.entries(this.#counters.sums()))
-      process.stderr.write(`reporter:counter:quorate,${printable(name)},${sum}\n`)
+      if (!findings.add(name))
+        process.stderr.write(`reporter:counter:quorate,${printable(name)},${sum}\n`)
+    if (findings.error !== undefined) throw new InvalidArgumentError(findings.error, 'TASK_FAILED')
     return 0
   }
 }
@@ -61,7 +67,7 @@ export function failureAt(position: string | undefined, cause: unknown): unknown
 }
 
 export function warn(text: string): void {
-  process.stderr.write(`quorate: ${oneLine(text)}\n`)
+  process.stderr.write(`quorate: ${oneLine(withFlags(text, inputOptions))}\n`)
 }
 
 /**

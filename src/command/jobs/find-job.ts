@@ -6,12 +6,13 @@ import { InvalidArgumentError, messageOf } from '../../base/errors.js'
 import { builtInJobs } from '../../mapreduce/api/built-in-jobs.js'
 import { type AnyJob, isJob, isJobName } from '../../mapreduce/api/job.js'
 import { loadDefault } from '../../mapreduce/task/load-module.js'
-import { hasJsonExtension } from './job-input.js'
+import type { CliOptions } from '../options.js'
+import { aggregateFlagsOf, aggregateParamsOf } from './aggregate-options.js'
 
 interface BuiltInJobUsage {
   /** The name of a parameter that the job takes as an argument before the files. */
   readonly parameter?: string
-  /** The job to run instead when the input is the store, or its first file has a JSON extension. */
+  /** The job to run instead when the input is the store, whose values are JSON. */
   readonly jsonVariant?: string
 }
 
@@ -20,6 +21,7 @@ const usages: Readonly<Record<string, BuiltInJobUsage>> = {
   grep: { parameter: 'pattern' },
   sort: {},
   'count-by': { parameter: 'column', jsonVariant: 'count-by-json' },
+  aggregate: {},
   index: {},
 }
 
@@ -45,35 +47,51 @@ export async function findJob(
     const url = pathToFileURL(resolve(name))
     return { job: await loadJob(name, url), url, params: parseParams(params), inputs: rest }
   }
-  if (params !== undefined)
-    throw new InvalidArgumentError(`The built-in job ${name} does not take --params: that option is for your own jobs`)
+  if (params !== undefined) throw paramsError(name)
+  if (name === 'aggregate')
+    throw new InvalidArgumentError('The job aggregate needs all of its input at once: use quorate run aggregate')
   const { parameter, jsonVariant } = usage
   const [first, ...others] = rest
   if (parameter !== undefined && first === undefined)
     throw new InvalidArgumentError(`The job ${name} needs a ${parameter} as its first argument`)
   if (name === 'grep') checkPattern(first!)
   const inputs = parameter === undefined ? rest : others
-  const isJson = readsStore || hasJsonExtension(inputs[0] ?? '')
-  const url = builtInJobs[isJson && jsonVariant !== undefined ? jsonVariant : name]!
+  const url = builtInJobs[readsStore && jsonVariant !== undefined ? jsonVariant : name]!
   return { job: await loadJob(name, url), url, params: parameter && { [parameter]: first }, inputs }
 }
 
 /** What this process knows about a job that runs on a cluster. */
 export interface ClusterJob extends Pick<FoundJob, 'params' | 'inputs'> {
-  readonly job: Pick<AnyJob, 'name' | 'sorted'>
+  readonly job: Pick<AnyJob, 'name' | 'sorted' | 'format'>
   readonly url?: URL
 }
 
-/** Like `findJob`, but also accepts the name of a job whose module only the nodes have. */
-export async function findClusterJob(
+/**
+ * Like `findJob`, but for `quorate run`, which also has `aggregate` and, on a cluster, the jobs whose modules only the
+ * nodes have.
+ */
+export async function findRunJob(
   name: string,
   rest: readonly string[],
-  params: string | undefined,
-  readsStore: boolean,
+  cliOptions: CliOptions,
+  isOnCluster: boolean,
 ): Promise<ClusterJob> {
-  if (Object.hasOwn(usages, name) || !isJobName(name) || (await isFile(name)))
-    return findJob(name, rest, params, readsStore)
+  const { params, prefix } = cliOptions
+  const [flag] = aggregateFlagsOf(cliOptions)
+  if (flag !== undefined && name !== 'aggregate')
+    throw new InvalidArgumentError(`--${flag} applies only to the job aggregate, and not to ${name}`)
+  // Without its flags, `aggregate` on a cluster is the job that the nodes have registered under that name.
+  if (name === 'aggregate' && (flag !== undefined || !isOnCluster)) {
+    if (params !== undefined) throw paramsError(name)
+    return { job: { name }, url: builtInJobs[name]!, params: await aggregateParamsOf(cliOptions), inputs: rest }
+  }
+  const isKnownHere = name !== 'aggregate' && (Object.hasOwn(usages, name) || !isJobName(name) || (await isFile(name)))
+  if (isKnownHere || !isOnCluster) return findJob(name, rest, params, prefix !== undefined)
   return { job: { name }, params: parseParams(params), inputs: rest }
+}
+
+function paramsError(name: string): InvalidArgumentError {
+  return new InvalidArgumentError(`The built-in job ${name} does not take --params: that option is for your own jobs`)
 }
 
 async function isFile(path: string | URL): Promise<boolean> {

@@ -18,9 +18,11 @@ import type { KV } from '../../engine/kv/kv.js'
 import type { FolderFormat, FolderOutput, JobHandle, JobOptions, JobResult } from '../../mapreduce/index.js'
 import { checkStoreOptions, openClient, openExistingLocal } from '../client.js'
 import type { Command } from '../command.js'
+import { withFlags } from '../flag-names.js'
 import { interruptible } from '../interruption.js'
 import { type CliOptions, integerOption } from '../options.js'
-import { type ClusterJob, findClusterJob, findJob } from './find-job.js'
+import { aggregateFlagsOf, aggregateOptions, repeatableAggregateOptions } from './aggregate-options.js'
+import { type ClusterJob, findRunJob } from './find-job.js'
 import { inputOf, inputOptions, storeInputOf } from './job-input.js'
 import { Progress } from './progress.js'
 import { ResumedRun } from './resumed-run.js'
@@ -35,14 +37,16 @@ interface Engine {
 
 export const run: Command = {
   usage: '<job> <file, directory, pattern or ->… [--out <directory>]',
-  summary: 'Runs a job over files or keys: a module, or word-count, grep <pattern>, sort, count-by <column>, index.',
+  summary: 'Runs a job: a module, or aggregate, count-by <column>, grep <pattern>, index, sort, word-count.',
   options: {
     out: 'a new directory for the result (default: print the result)',
-    format: 'the format of the result: tsv (default), json or text',
+    format: 'the format of the result: tsv (default), csv (default of aggregate), json or text',
     params: "JSON that is passed to the job's functions as `params`",
+    ...aggregateOptions,
     ...inputOptions,
     'skip-bad-records': 'skip up to this many records that cannot be read or mapped',
     reducers: 'the number of reduce tasks, each of which writes one part of the result',
+    'split-bytes': 'the approximate input size of one map task (default: 8388608)',
     workers: 'the number of threads (default: the number of processors)',
     temporary: 'a directory for temporary files',
     resume: 'a directory that keeps the progress, so that the same command continues after Ctrl-C or a crash',
@@ -52,40 +56,50 @@ export const run: Command = {
     local: 'with --prefix: the directory of a local store that no other process has open',
     json: 'print the summary of the job as JSON',
   },
-  flags: ['json'],
+  flags: ['json', 'count'],
+  repeatable: repeatableAggregateOptions,
   arguments: 1,
   more: true,
   examples: [
     'quorate run word-count ./logs --out ./counts',
     "quorate run count-by city 'sales/*.csv.gz'",
+    'quorate run aggregate sales.csv --by country --sum amount --mean amount --top 10',
     'quorate run ./my-job.mjs ./logs --params \'{"since":2024}\'',
     'quorate run count-by city --prefix customers/ --seeds 127.0.0.1:7001',
   ],
   async run([name, ...rest], cliOptions) {
-    const { out, prefix, local, params } = cliOptions
+    const { out, prefix, local } = cliOptions
     if (prefix !== undefined) checkStoreOptions(cliOptions)
     else if (local !== undefined)
       throw new InvalidArgumentError('--local needs --prefix, which selects the keys that the job reads')
-    const found = await (isOnCluster(cliOptions) ? findClusterJob : findJob)(name!, rest, params, prefix !== undefined)
+    const found = await findRunJob(name!, rest, cliOptions, isOnCluster(cliOptions))
     if (cliOptions['json'] !== undefined && out === undefined)
       throw new InvalidArgumentError(
         '--json summarizes a result in a directory: name one with --out, or use --format json',
       )
+    const isAggregate = aggregateFlagsOf(cliOptions).length > 0
+    const format = (cliOptions['format'] ?? (isAggregate ? 'csv' : 'tsv')) as FolderFormat
+    if (format === 'csv') (await import('../../mapreduce/task/table-format.js')).checkFormat(found.job, format)
+    const reducers = integerOption(cliOptions, 'reducers', 1)
+    const isPrintedTable = out === undefined && (isAggregate || format === 'csv')
+    if (isPrintedTable && reducers !== undefined && reducers > 1)
+      throw new InvalidArgumentError('--reducers divides the table into several files: name a directory with --out')
     // Each part is sorted only within itself, so output in key order needs a single part.
-    const isOnePart = name === 'grep' || (out === undefined && !found.job.sorted)
+    const isOnePart = name === 'grep' || isAggregate || isPrintedTable || (out === undefined && !found.job.sorted)
     const job = {
       job: found.job.name,
       params: found.params,
       input: await (prefix === undefined
         ? inputOf(found.inputs, cliOptions)
         : storeInputOf(prefix, found.inputs, cliOptions)),
-      reducers: integerOption(cliOptions, 'reducers', 1) ?? (isOnePart ? 1 : undefined),
+      reducers: reducers ?? (isOnePart ? 1 : undefined),
+      splitBytes: integerOption(cliOptions, 'split-bytes', 1),
       skipBadRecords: integerOption(cliOptions, 'skip-bad-records'),
     }
     const resumed = await findResumed(found, job, cliOptions)
     const { RunDirectory } = await import('../../node/run-directory.js')
     return interruptible('code', (signal) => {
-      const runIn = (directory: string) => runJob({ directory, found, job, cliOptions, resumed, signal })
+      const runIn = (directory: string) => runJob({ directory, found, job, format, cliOptions, resumed, signal })
       return resumed ? runIn(resumed.directory) : new RunDirectory(cliOptions['temporary'] ?? tmpdir()).use(runIn)
     })
   },
@@ -99,6 +113,7 @@ interface Run {
   readonly directory: string
   readonly found: ClusterJob
   readonly job: Omit<JobOptions, 'output'>
+  readonly format: FolderFormat
   readonly cliOptions: CliOptions
   readonly resumed: ResumedRun | undefined
   readonly signal: AbortSignal
@@ -123,18 +138,19 @@ async function findResumed(
   return ResumedRun.find(resume, found.url!, [job, out, format])
 }
 
-async function runJob({ directory, found, job, cliOptions, resumed, signal }: Run): Promise<string | number> {
-  const { out, seeds, format = 'tsv' } = cliOptions
+async function runJob({ directory, found, job, format, cliOptions, resumed, signal }: Run): Promise<string | number> {
+  const { out, seeds } = cliOptions
   const { toFolder } = await import('../../mapreduce/index.js')
-  const options = { ...job, output: toFolder(out ?? join(directory, 'result'), { format: format as FolderFormat }) }
+  const options = { ...job, output: toFolder(out ?? join(directory, 'result'), { format }) }
   const engine = isOnCluster(cliOptions)
     ? ((await unlessAborted(openClient(seeds), signal)) as Engine)
     : await openLocalEngine(directory, { [job.job]: found.url! }, cliOptions)
   try {
     signal.throwIfAborted()
-    const result = await (resumed
+    const finished = await (resumed
       ? resume(engine, resumed, options, signal)
       : follow(engine.mapReduce({ ...options, signal })))
+    const result = { ...finished, warnings: finished.warnings.map((warning) => withFlags(warning, run.options)) }
     if (out !== undefined) return cliOptions['json'] === undefined ? describe(result, out) : JSON.stringify(result)
     for (const warning of result.warnings) process.stderr.write(`quorate run: ${oneLine(warning)}\n`)
     await print(join(directory, 'result'), signal)

@@ -7,6 +7,7 @@ const jobs = {
   sort: job('sort'),
   'count-by': job('count-by'),
   'count-by-json': job('count-by-json'),
+  aggregate: job('aggregate'),
   index: job('index-words'),
 }
 

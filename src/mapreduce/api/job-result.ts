@@ -1,5 +1,6 @@
 /** The result of a job, and the collector that adds up the statistics, counters and warnings of its tasks. */
 import { addWarning } from '../util/warnings.js'
+import { ColumnFindings } from './column-findings.js'
 import { skippedCounter, warningPrefix } from './counters.js'
 import { JobFailedError } from './errors.js'
 import type { JobOutput, ResultOf } from './output.js'
@@ -49,9 +50,11 @@ export class StatsCollector {
   attempts = 0
   retried = 0
   readonly warnings: string[] = []
+  readonly #findings = new ColumnFindings()
 
   count(counters: readonly { readonly name: string; readonly sum: number }[]): void {
     for (const { name, sum } of counters) {
+      if (this.#findings.add(name)) continue
       if (!name.startsWith(warningPrefix)) this.counters[name] = (this.counters[name] ?? 0) + sum
       else addWarning(this.warnings, name.slice(warningPrefix.length))
     }
@@ -61,8 +64,15 @@ export class StatsCollector {
   checkSkipped(job: { readonly skipBadRecords: number }, jobId: string): void {
     const skipped = this.counters[skippedCounter] ?? 0
     if (job.skipBadRecords === 0 || skipped <= job.skipBadRecords) return
-    const message = `More than ${job.skipBadRecords} bad records (skipBadRecords): ${this.warnings.join('; ')}`
+    const message = `More than ${job.skipBadRecords} bad records (\`skipBadRecords\`): ${this.warnings.join('; ')}`
     throw new JobFailedError('TOO_MANY_BAD_RECORDS', message.slice(0, 5000), jobId)
+  }
+
+  /** Throws if the input as a whole shows that the result is wrong. Call it before the output is committed. */
+  checkFindings(jobId: string): void {
+    const { error, warnings } = this.#findings
+    if (error !== undefined) throw new JobFailedError('TASK_FAILED', error, jobId)
+    for (const warning of warnings) addWarning(this.warnings, warning)
   }
 
   finish(maps: number, reducers: number, elapsedMs: number): JobStats {

@@ -22,8 +22,12 @@ export interface FolderOutput {
  * - `text`: the key, a space and the value.
  * - `tsv`: the key, a tab and the value. Tabs, line breaks and backslashes are escaped as `\t`, `\n`, `\r` and `\\`.
  * - `json`: `{"key":…,"value":…}`.
+ * - `csv`: the key, a comma and the value, below the header `key,value` in each part. A cell that a spreadsheet would
+ *   run as a formula gets a leading apostrophe. A job that has a `format` function fails with this format.
+ *
+ * The built-in job `aggregate` writes its own columns instead of a key and a value, and `tsv` in place of `text`.
  */
-export type FolderFormat = 'text' | 'tsv' | 'json'
+export type FolderFormat = 'text' | 'tsv' | 'json' | 'csv'
 
 /** An output to the store, created by `toKv`. */
 export interface KvOutput {
@@ -64,8 +68,8 @@ export function toFolder(
   if (typeof path !== 'string' || path === '' || path.includes('\0'))
     throw new InvalidArgumentError('toFolder needs the path of a directory, as a non-empty string')
   const { overwrite = false, format = 'text' } = takeOptions(optionTable.toFolder, options)
-  if (!['text', 'tsv', 'json'].includes(format))
-    throw new InvalidArgumentError(`format must be "text", "tsv" or "json", got "${format}"`)
+  if (!['text', 'tsv', 'json', 'csv'].includes(format))
+    throw new InvalidArgumentError(`\`format\` must be "text", "tsv", "json" or "csv", got "${format}"`)
   return rememberOptions({ kind: 'folder', path, overwrite, format }, options)
 }
 

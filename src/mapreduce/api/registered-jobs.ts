@@ -1,9 +1,10 @@
 /**
  * Types that let the compiler check the names and parameters of a program's jobs. There is no runtime code here.
  *
- * Invariant: a program that declares no jobs may use any name with any parameters.
+ * Invariant: a program that declares no jobs may use any name, and any parameters for all jobs but `aggregate`.
  */
 
+import type { AggregateParams } from './aggregate-params.js'
 import type { ReadyJobName } from './built-in-jobs.js'
 import type { JobDefinition } from './job.js'
 
@@ -29,7 +30,9 @@ export type ParamsOf<Name extends string> = Name extends keyof RegisteredJobs
   ? RegisteredJobs[Name] extends { readonly default: JobDefinition<infer _Key, infer _Value, infer _Out, infer Params> }
     ? Params
     : unknown
-  : unknown
+  : Name extends 'aggregate'
+    ? AggregateParams | undefined
+    : unknown
 
 /** Makes `params` required for a job whose parameters cannot be undefined. */
 export type NeededParams<Name extends string> =

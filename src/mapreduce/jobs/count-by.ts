@@ -1,24 +1,26 @@
-/** The built-in job `count-by` counts the records for each value of a column, in CSV or JSON Lines. */
-import { InvalidArgumentError } from '../../base/errors.js'
-import { defineJob, type InputRecord, type Job, type MapContext } from '../api/job.js'
+/**
+ * The built-in job `count-by` counts the records for each value of a column, in CSV, JSON or Parquet. Records that lack
+ * the column are counted under `null`, together with those in which it is null.
+ */
+import { defineJob, type Job, type TaskContext } from '../api/job.js'
+import { Column, cellText, perTask } from './column.js'
 import { sum } from './sum.js'
 
 export interface CountByParams {
   readonly column: string
 }
 
-function map({ value }: InputRecord, { emit, params: { column } }: MapContext<string, number, CountByParams>): void {
-  const isRow = typeof value === 'object' && value !== null
-  if (!isRow || !Object.hasOwn(value, column)) {
-    const names = isRow ? Object.keys(value).slice(0, 50).join(', ') : 'none'
-    throw new InvalidArgumentError(`The record has no column ${column}; its columns are: ${names}`, 'INVALID_RECORD')
-  }
-  const found: unknown = value[column]
-  emit(typeof found === 'string' ? found : JSON.stringify(found), 1)
+const columnOf = perTask((context: TaskContext<CountByParams>) => new Column(String(context.params.column), context))
+
+export function countBy(name: string, input: 'auto' | 'json'): Job<string, number, number, CountByParams> {
+  return defineJob<string, number, number, CountByParams>({
+    name,
+    input,
+    exactNumbers: true,
+    fields: ({ column }) => [String(column)],
+    map: (record, context) => context.emit(cellText(columnOf(context).read(record)), 1),
+    ...sum,
+  })
 }
 
-export function countBy(name: string, input: 'csv' | 'json'): Job<string, number, number, CountByParams> {
-  return defineJob<string, number, number, CountByParams>({ name, input, map, ...sum })
-}
-
-export default countBy('count-by', 'csv')
+export default countBy('count-by', 'auto')

@@ -102,7 +102,7 @@ export class DirectorySink implements Sink {
     })
     if (present.length > 0)
       throw new OutputExistsError(
-        `The output directory ${this.#path} is not empty: choose another path, or allow it to be overwritten`,
+        `The output directory ${this.#path} is not empty: choose another path, or set \`overwrite\``,
       )
   }
 

@@ -1,0 +1,38 @@
+/** The parameters of the built-in job `aggregate` and the rows of its result. There is no runtime code here. */
+import type { DecimalMark } from '../util/number-text.js'
+
+/**
+ * The `params` of the built-in job `aggregate`. A column is named as in the header, or by a path such as `user.country`.
+ * The aggregates appear in the result in the order in which they are written here, and ignore empty cells and nulls.
+ *
+ * @example
+ * const params: AggregateParams = { by: 'country', sum: 'amount', mean: 'amount', where: 'year>=2025', top: 10 }
+ * const job = node.mapReduce({ job: 'aggregate', params, input: fromFiles('sales.csv'), output: toArray() })
+ */
+export interface AggregateParams {
+  /** The columns to group by. Default: none, so the result is one row for the whole input. */
+  readonly by?: string | readonly string[] | undefined
+  /** Adds the column `count`, the number of records. Default: true if there is no other aggregate. */
+  readonly count?: boolean | undefined
+  /** Adds the exact decimal sum of each column, as `sum_<column>`. */
+  readonly sum?: string | readonly string[] | undefined
+  /** Adds the arithmetic mean of each column, as `mean_<column>`. */
+  readonly mean?: string | readonly string[] | undefined
+  /** Adds the smallest number of each column, as `min_<column>`. */
+  readonly min?: string | readonly string[] | undefined
+  /** Adds the largest number of each column, as `max_<column>`. */
+  readonly max?: string | readonly string[] | undefined
+  /** Adds the exact number of different values of each column, as `distinct_<column>`. */
+  readonly distinct?: string | readonly string[] | undefined
+  /** Conditions that a record must all meet, such as `country=DE` or `amount>=100`. */
+  readonly where?: string | readonly string[] | undefined
+  /** Keeps only this many groups, from 1 to 100,000: the first ones in `order`. Ties go to the smaller key. */
+  readonly top?: number | undefined
+  /** The aggregate that `top` ranks by, largest first, or smallest first as in `count:asc`. Default: the first one. */
+  readonly order?: string | undefined
+  /** The decimal mark of numbers in text. Default: detected for each column; the job fails or warns if it is in doubt. */
+  readonly decimal?: DecimalMark | undefined
+}
+
+/** A row of the result of `aggregate`, by column name. An integer beyond 2^53 is a bigint. */
+export type AggregateRow = Readonly<Record<string, string | number | bigint | boolean | null>>

@@ -1,0 +1,82 @@
+/**
+ * Mapper turns the records of one map task of `aggregate` into summaries.
+ *
+ * Invariant: an empty cell, a null and a missing field are all null.
+ */
+import type { InputRecord, MapContext, TaskContext } from '../../api/job.js'
+import { cellText } from '../column.js'
+import type { Condition } from './condition.js'
+import { toNumber } from './decimal.js'
+import { emptyGroup, lastKey, summaryKey, valueKey, withCell } from './group-keys.js'
+import { NumberColumn } from './number-column.js'
+import type { Query } from './query.js'
+import { literalBit, type Summary } from './summary.js'
+
+type Emit = MapContext<string, Summary>['emit']
+
+export class Mapper {
+  readonly #query: Query
+  readonly #columns: readonly NumberColumn[]
+  /** The cells of the current record, in the order of `#columns`. The following lists hold indexes of them. */
+  readonly #cells: unknown[] = []
+  readonly #by: readonly number[]
+  readonly #numeric: readonly number[]
+  readonly #distinct: readonly number[]
+  readonly #conditions: readonly (Condition & { readonly at: number })[]
+  #hasStarted = false
+
+  constructor(query: Query, context: TaskContext) {
+    const indexOf = (name: string) => query.inputs.indexOf(name)
+    this.#query = query
+    this.#columns = query.inputs.map((name) => new NumberColumn(name, context, query.decimal))
+    this.#by = query.by.map(indexOf)
+    this.#numeric = query.numeric.map(indexOf)
+    this.#distinct = query.distinct.map(indexOf)
+    this.#conditions = query.conditions.map((condition) => ({ ...condition, at: indexOf(condition.column) }))
+  }
+
+  map(record: InputRecord, emit: Emit): void {
+    // All columns are read before the filter, so that a column counts as present even if only excluded records have it.
+    for (let at = 0; at < this.#columns.length; at++) {
+      const cell = this.#columns[at]!.read(record)
+      this.#cells[at] = cell === undefined || cell === '' ? null : cell
+    }
+    if (this.#matches(record)) this.#summarize(record, emit)
+    // This comes last, because the pairs of a record that is skipped as bad are discarded.
+    if (!this.#hasStarted) this.#start(emit)
+  }
+
+  #matches(record: InputRecord): boolean {
+    for (const { at, test } of this.#conditions) if (!test(this.#cells[at], this.#columns[at]!, record)) return false
+    return true
+  }
+
+  #summarize(record: InputRecord, emit: Emit): void {
+    const cells = this.#cells
+    const summary: Summary = [1, 0]
+    let group = emptyGroup(this.#query.top !== undefined)
+    for (let index = 0; index < this.#by.length; index++) {
+      const cell = cells[this.#by[index]!]
+      if (typeof cell !== 'string' && typeof cell !== 'object') summary[1] |= literalBit(index)
+      group = withCell(group, index, cell === null ? '' : cellText(cell))
+    }
+    for (const at of this.#numeric) {
+      const exact = cells[at] === null ? undefined : this.#columns[at]!.number(cells[at], record)
+      const number = exact && toNumber(exact)
+      summary.push(exact === undefined ? null : [1, exact, number!, number!])
+    }
+    emit(summaryKey(group), summary)
+    for (let index = 0; index < this.#distinct.length; index++) {
+      const cell = cells[this.#distinct[index]!]
+      if (cell !== null) emit(valueKey(group, index, cellText(cell)), [0, 0])
+    }
+  }
+
+  /** Emits the keys that `reduce` needs even if no record matches. */
+  #start(emit: Emit): void {
+    this.#hasStarted = true
+    const { by, top, numeric } = this.#query
+    if (by.length === 0) emit(summaryKey(emptyGroup(top !== undefined)), [0, 0, ...numeric.map(() => null)])
+    if (top !== undefined) emit(lastKey, [0, 0])
+  }
+}

@@ -1,0 +1,74 @@
+/**
+ * Formats output as a table with a header: any job's pairs as CSV, and the rows of a job with named columns in every
+ * text format.
+ *
+ * Invariants:
+ * 1. Each part starts with the header, even if it has no rows, so that every file can be read alone.
+ * 2. A spreadsheet runs no cell of CSV output as a formula. Such a cell gets a leading apostrophe, unless it is a number.
+ */
+import { isBytes } from '../../base/bytes.js'
+import { InvalidArgumentError } from '../../base/errors.js'
+import type { OutputFormat } from '../api/data-formats.js'
+import type { AnyJob, JobKey } from '../api/job.js'
+import { jsonText } from '../util/json-text.js'
+import { exactText, quote } from '../util/raw-text.js'
+import type { TaskOutput } from './task-output.js'
+
+const columnsKey = Symbol.for('quorate.mapreduce.columns')
+
+type ColumnsOf<Params> = (params: Params) => readonly string[]
+
+/** Spread into a job's definition, it declares that the output values are objects with these fields, which are rows. */
+export function asTable<Params>(columnsOf: ColumnsOf<Params>): object {
+  return { [columnsKey]: columnsOf }
+}
+
+/** Throws InvalidArgumentError if the job's own `format` function would replace the CSV that the caller asked for. */
+export function checkFormat(job: Pick<AnyJob, 'name' | 'format'>, format: string): void {
+  if (format === 'csv' && job.format !== undefined)
+    throw new InvalidArgumentError(`The job ${job.name} formats its own output: remove \`format: 'csv'\``)
+}
+
+/** If the output is a table, writes its header and returns the job with a `format` for its rows. */
+export function startTable(task: { job: AnyJob; params: unknown; output: OutputFormat }, output: TaskOutput): AnyJob {
+  const { job, params, output: format } = task
+  checkFormat(job, format)
+  const columns = (job as { [columnsKey]?: ColumnsOf<unknown> })[columnsKey]?.(params)
+  if (columns === undefined) {
+    if (format !== 'csv') return job
+    output.builder.utf8(csvLine(['key', 'value']))
+    return { ...job, format: (key, value) => csvLine([textOf(key, key), textOf(value, key)]) }
+  }
+  if (format === 'json') return { ...job, format: (key, row) => `${jsonText(row, key)}\n` }
+  const line = format === 'csv' ? csvLine : tsvLine
+  output.builder.utf8(line(columns))
+  return { ...job, format: (key, row) => line(columns.map((name) => textOf(row[name], key))) }
+}
+
+function textOf(value: unknown, key: JobKey): string {
+  if (value === null || value === undefined) return ''
+  if (typeof value === 'string') return value
+  if (value instanceof Date) return value.toISOString()
+  if (!isBytes(value)) return Number.isFinite(value) ? String(value) : jsonText(value, key)
+  const text = exactText(value)
+  if (typeof text === 'string') return text
+  throw new InvalidArgumentError(`${quote(value)} is not UTF-8, so it cannot be written as CSV`, 'INVALID_VALUE')
+}
+
+/** Spreadsheets skip leading whitespace, and some also accept the full-width forms of these characters. */
+const formula = /^[\s\p{Cc}\p{Cf}]*[-+=@－＋＝＠]|^[\t\r]/u
+const number = /^[-+](?:[\d.,]+(?:e[-+]?\d+)?)?$/i
+
+function csvCell(text: string): string {
+  const safe = formula.test(text) && !number.test(text) ? `'${text}` : text
+  // A spreadsheet may also split at semicolons or tabs, and readers trim cells that are not quoted.
+  return /[",;\t\r\n]|^\s|\s$/.test(safe) ? `"${safe.replaceAll('"', '""')}"` : safe
+}
+
+function csvLine(cells: readonly string[]): string {
+  return `${cells.map(csvCell).join(',') || '""'}\n`
+}
+
+function tsvLine(cells: readonly string[]): string {
+  return `${cells.map((cell) => cell.replace(/[\t\n\r\\]/g, (found) => JSON.stringify(found).slice(1, -1))).join('\t')}\n`
+}

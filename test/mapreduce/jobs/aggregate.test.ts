@@ -1,0 +1,221 @@
+/** Tests the built-in jobs `aggregate` and `count-by`, and CSV output, through the programming interface. */
+import { mkdtemp, writeFile } from 'node:fs/promises'
+import { join } from 'node:path'
+import { expect } from 'chai'
+import {
+  type AggregateParams,
+  type AggregateRow,
+  type FolderFormat,
+  fromFiles,
+  type JobOptions,
+  toArray,
+  toFolder,
+} from '../../../src/index.js'
+import { SeededRandom } from '../../../src/testing/seeded-random.js'
+import { newSeed } from '../../support/seed.js'
+import { RunnerCluster, readParts } from '../support/cluster.js'
+
+type More = Partial<Pick<JobOptions, 'engine' | 'reducers' | 'splitBytes' | 'skipBadRecords'>>
+
+describe('the built-in jobs over columns', () => {
+  let cluster: RunnerCluster
+  before(async () => {
+    cluster = await RunnerCluster.start({ nodes: 2, workers: 1 })
+  })
+  after(() => cluster.close())
+
+  /** Writes the files 0, 1 and so on, and returns the options of a job over them. */
+  async function jobOver(texts: string | readonly string[], more: More = {}) {
+    const directory = await mkdtemp(join(cluster.directory, 'input-'))
+    for (const [name, text] of [texts].flat().entries()) await writeFile(join(directory, `${name}`), text)
+    return { input: fromFiles(directory), engine: 'inline', reducers: 1, maxAttempts: 1, ...more } as const
+  }
+
+  async function aggregate(texts: string | readonly string[], params: AggregateParams, more?: More) {
+    const options = {
+      ...(await jobOver(texts, more)),
+      job: 'aggregate',
+      params,
+      output: toArray<string, AggregateRow>(),
+    }
+    const result = await cluster.first.runner.run(options).result()
+    return { ...result, rows: result.output.pairs.map(([, row]) => Object.values(row)) }
+  }
+
+  async function written(
+    job: string,
+    params: unknown,
+    texts: string | readonly string[],
+    format: FolderFormat,
+    more?: More,
+  ) {
+    const path = await mkdtemp(join(cluster.directory, 'output-'))
+    const options = { ...(await jobOver(texts, more)), job, params, output: toFolder(path, { format }) }
+    expect((await cluster.first.runner.run(options).result()).counters).to.deep.equal({})
+    return (await readParts(path)).all
+  }
+
+  const failureOf = (task: Promise<unknown>) =>
+    task.then(
+      () => 'no error',
+      (error: Error) => error.message,
+    )
+  const column = (...cells: string[]) => `id;n\n${cells.map((cell) => `1;${cell}\n`).join('')}`
+
+  it('aggregate agrees with integer arithmetic, however the work is divided', async () => {
+    const seed = newSeed()
+    const random = new SeededRandom(seed, 'aggregate')
+    const keys = ['a', 'ab', 'a\u0000', 'a\u0001', 'a\u0002b', '\u00031', 'ü', null]
+    const pick = () => keys[random.integer(0, keys.length - 1)]!
+    const records = Array.from({ length: 2000 }, () => ({ x: pick(), y: pick(), cents: random.integer(-9999, 9999) }))
+    const text = records
+      .map(({ x, y, cents }) => `${JSON.stringify({ x, in: { y }, n: cents / 100, d: cents % 9 })}\n`)
+      .join('')
+    const expected = keys.flatMap((x) =>
+      keys.flatMap((y) => {
+        const all = records.filter((each) => each.x === x && each.y === y).map(({ cents }) => cents)
+        const sum = all.reduce((total, cents) => total + cents, 0)
+        const extremes = [Math.min(...all) / 100, Math.max(...all) / 100]
+        const distinct = new Set(all.map((cents) => cents % 9)).size
+        return all.length === 0 ? [] : [[x, y, distinct, all.length, sum / 100, sum / (all.length * 100), ...extremes]]
+      }),
+    )
+    const params = { by: ['x', 'in.y'], distinct: 'd', count: true, sum: 'n', mean: 'n', min: 'n', max: 'n' }
+    const divided = { engine: 'threads', reducers: 3, splitBytes: 20_000 } as const
+    for (const more of [{}, divided])
+      expect((await aggregate(text, params, more)).rows, `seed ${seed}`).to.have.deep.members(expected)
+    // Many groups have the same number of different values, so the keys decide.
+    const keyOf = (row: unknown[]) =>
+      Buffer.from(
+        row
+          .slice(0, 2)
+          .map((cell) => Buffer.from(`${cell ?? ''}`).toString('hex'))
+          .join(' '),
+      )
+    const ranked = expected.toSorted((left, right) => +right[2]! - +left[2]! || keyOf(left).compare(keyOf(right)))
+    expect((await aggregate(text, { ...params, top: 7 }, divided)).rows, `seed ${seed}`).to.deep.equal(
+      ranked.slice(0, 7),
+    )
+  })
+
+  it('aggregate keeps every digit of sums and ids', async () => {
+    const sumOf = async (...cells: string[]) => (await aggregate(column(...cells), { sum: 'n' })).rows[0]![0]
+    expect(await sumOf('0.1', '0.2')).to.equal(0.3)
+    expect(await sumOf('1e30', '0.01', '-1e30')).to.equal(0.01)
+    expect(await sumOf(...Array(11).fill('999999999999999'))).to.equal(10_999_999_999_999_989n)
+    const ids = ['{"id":1311870245190434817}\n{"id":1311870245190434818}\n', 'id,x\n1311870245190434818,1\n']
+    expect(await written('aggregate', { by: 'id', max: 'id', count: true }, ids, 'json')).to.equal(
+      '{"id":1311870245190434817,"max_id":1311870245190434817,"count":1}\n' +
+        '{"id":"1311870245190434818","max_id":1311870245190434818,"count":2}\n',
+    )
+    expect(await written('count-by', { column: 'id' }, ids, 'text')).to.equal(
+      '1311870245190434817 1\n1311870245190434818 2\n',
+    )
+  })
+
+  it('aggregate treats empty cells, nulls and missing fields as SQL treats null', async () => {
+    const texts = ['k,n\na,\nb,2\nb,\n,1\n', '{"k":null,"n":3}\n{"n":""}\n{"k":"a"}\n']
+    const params = { by: 'k', mean: 'n', count: true, distinct: 'n' }
+    expect(await written('aggregate', params, texts, 'csv')).to.equal(
+      'k,mean_n,count,distinct_n\n,2,3,2\na,,2,0\nb,2,2,1\n',
+    )
+    expect((await aggregate(texts, { by: 'k', sum: 'n', top: 3, order: 'sum_n:asc' })).rows.join(' ')).to.equal(
+      'b,2 ,4 a,',
+    )
+    expect((await aggregate(texts, { count: true, sum: 'n', where: 'k=c' })).rows).to.deep.equal([[0, null]])
+    expect(await written('aggregate', { by: 'k', where: 'k=c' }, texts, 'tsv')).to.equal('k\tcount\n')
+  })
+
+  it('aggregate filters by numbers, text and null', async () => {
+    const text = 'id,n,zip,day\na,5.00,01067,2026-02-28\nb,10,1067,2026-03-01\nc,,N/A,\n'
+    const cases = { 'n=5': 'a', 'n="5"': '', 'n > 9': 'b', 'n<=5': 'a', 'n!=5': 'b', 'n=': 'c', 'n!=': 'ab' }
+    const more = { 'zip=01067': 'a', 'zip!=5': 'abc', 'day>=2026-03-01': 'b', 'n>1&n<10': 'a' }
+    for (const [where, ids] of Object.entries({ ...cases, ...more })) {
+      const { rows } = await aggregate(text, { by: 'id', where: where.split('&') })
+      expect(rows.map(([id]) => id).join(''), where).to.equal(ids)
+    }
+    expect(await failureOf(aggregate(text, { where: 'zip>5' }))).to.include('"N/A" in the column "zip" is not a number')
+  })
+
+  it('aggregate fails at a cell that is not a number, or skips its record', async () => {
+    const text = column('N/A', '1', '2')
+    expect(await failureOf(aggregate(text, { sum: 'n' }))).to.include(
+      '0:2: "1;N/A": "N/A" in the column "n" is not a number',
+    )
+    const { rows, counters } = await aggregate(text, { by: 'id', sum: 'n', count: true, top: 1 }, { skipBadRecords: 1 })
+    expect([rows, counters]).to.deep.equal([[['1', 3, 2]], { 'skipped records': 1 }])
+  })
+
+  it('aggregate decides on the decimal mark from the whole column, across tasks', async () => {
+    const outcomeOf = (cells: string[], params: AggregateParams = {}, more: More = {}) =>
+      aggregate(
+        cells.map((cell) => column(...cell.split(' '))),
+        { sum: 'n', ...params },
+        { splitBytes: 1, ...more },
+      ).then(
+        ({ rows, warnings }) => [rows[0]![0], ...warnings].join(),
+        (error: Error) => error.message,
+      )
+    expect(await outcomeOf(['1.200,50', '2,5'])).to.equal('1203')
+    expect(await outcomeOf(['3.141 1,200', '2.5'])).to.equal('1205.641')
+    expect(await outcomeOf(['1.200', '1.200,50'], { decimal: ',' })).to.equal('2400.5')
+    expect(await outcomeOf(['3.141'], { decimal: '.' })).to.equal('3.141')
+    expect(await outcomeOf(['3.141'])).to.match(/^3\.141,The point in "3\.141" of .*0 is read as a decimal mark/)
+    for (const engine of ['inline', 'threads'] as const)
+      expect(await outcomeOf(['1.200', '1.200,50'], {}, { engine })).to.match(
+        /"1\.200" of .*"1\.200,50" of .*`decimal: ','`/,
+      )
+    expect(await outcomeOf(['2.5 1.200 2,5'])).to.include('ambiguous number "1.200"')
+    expect(await outcomeOf(['1,200', '7'])).to.include('ambiguous number "1,200"')
+    expect(await outcomeOf(['2.5'], { decimal: ',' })).to.include("is not a number with `decimal: ','`")
+  })
+
+  it('aggregate refuses unknown params, and the compiler does too', async () => {
+    const options = { ...(await jobOver(column('1'), { skipBadRecords: 9 })), output: toArray() }
+    // @ts-expect-error: `summ` is not a parameter.
+    const job = cluster.first.runner.run({ ...options, job: 'aggregate', params: { summ: 'n' } })
+    expect(await failureOf(job.result())).to.include('did you mean `sum`')
+  })
+
+  it('count-by counts a missing field as null, unless no record has it or a CSV file lacks it', async () => {
+    const texts = [
+      '{"other":1}\n{"user":null}\n',
+      '{"user":{"city":"Rome"}}\n{"user.city":"Oslo","user":{"city":"Rome"}}\n',
+    ]
+    const count = (name: string, all: readonly string[], job = 'count-by') =>
+      written(job, { column: name }, all, 'text', { splitBytes: 1 })
+    for (const job of ['count-by', 'count-by-json'])
+      expect(await count('user.city', texts, job)).to.equal('Oslo 1\nRome 1\nnull 2\n')
+    expect(await failureOf(count('city', texts))).to.equal(
+      'No record has the column "city"; the columns are: other, user, user.city',
+    )
+    expect(await failureOf(count('a', ['a,b\n1,2\n', 'b,c\n1,2\n']))).to.include(
+      '1:2: "1,2": The record has no column "a"; its columns are: b, c',
+    )
+    expect(await failureOf(aggregate(texts, { sum: 'n', where: 'other=2' }))).to.include('No record has the column "n"')
+  })
+
+  it('CSV output keeps formulas as text, and numbers as numbers', async () => {
+    const cells = {
+      ' =1': "' =1",
+      '+A1': "'+A1",
+      '-1+2': "'-1+2",
+      '-5': '-5',
+      '=A("b")': `"'=A(""b"")"`,
+      '@a': "'@a",
+      'a,b': '"a,b"',
+    }
+    const text = Object.keys(cells)
+      .map((cell) => `${JSON.stringify({ '=k': cell, n: -1.5 })}\n`)
+      .join('')
+    const rows = (value: number) =>
+      Object.values(cells)
+        .map((cell) => `${cell},${value}\n`)
+        .join('')
+    expect(await written('aggregate', { by: '=k', sum: 'n' }, text, 'csv')).to.equal(`'=k,sum_n\n${rows(-1.5)}`)
+    expect(await written('count-by', { column: '=k' }, text, 'csv', { engine: 'threads' })).to.equal(
+      `key,value\n${rows(1)}`,
+    )
+    expect(await failureOf(written('sort', undefined, 'a\n', 'csv'))).to.include('formats its own output')
+  })
+})
