@@ -76,6 +76,7 @@ function argumentOf(literal: string | undefined): string {
     (found) => found[1] ?? found[2]!,
   )
   const text = strings.length === 0 ? literal : strings.join(',').replace(/\\([\\'"])/g, '$1')
+  if (text === '') return ' none'
   if (/^[\w-][\w.,-]*$/.test(text)) return ` ${text}`
   return text.includes("'") ? ` "${text}"` : ` '${text}'`
 }

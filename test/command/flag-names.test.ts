@@ -13,7 +13,7 @@ describe('option names on the command line', () => {
         "set `headerLine`, `encoding: 'utf-16'`, `separator: ';'`, `columns: ['a', 'b']` or `splitBytes: 9`",
       ),
     ).to.equal("set --header-line, --encoding utf-16, --separator ';', --columns a,b or --split-bytes 9")
-    expect(rewrite('run', "`separator: '\\\\'`")).to.equal("--separator '\\'")
+    expect(rewrite('run', "`escape: '\\\\'` `quote: ''`")).to.equal("--escape '\\' --quote none")
   })
 
   it("stay in the user's text, and if they belong to a job's module", () => {

@@ -8,11 +8,12 @@ import { type AnyJob, isJob, isJobName } from '../../mapreduce/api/job.js'
 import { loadDefault } from '../../mapreduce/task/load-module.js'
 import type { CliOptions } from '../options.js'
 import { aggregateFlagsOf, aggregateParamsOf } from './aggregate-options.js'
+import { hasJsonExtension } from './job-input.js'
 
 interface BuiltInJobUsage {
   /** The name of a parameter that the job takes as an argument before the files. */
   readonly parameter?: string
-  /** The job to run instead when the input is the store, whose values are JSON. */
+  /** The job to run instead when the input is known to be JSON. */
   readonly jsonVariant?: string
 }
 
@@ -40,7 +41,7 @@ export async function findJob(
   name: string,
   rest: readonly string[],
   params: string | undefined,
-  readsStore = false,
+  isJson = false,
 ): Promise<FoundJob> {
   const usage = Object.hasOwn(usages, name) ? usages[name] : undefined
   if (usage === undefined) {
@@ -56,7 +57,7 @@ export async function findJob(
     throw new InvalidArgumentError(`The job ${name} needs a ${parameter} as its first argument`)
   if (name === 'grep') checkPattern(first!)
   const inputs = parameter === undefined ? rest : others
-  const url = builtInJobs[readsStore && jsonVariant !== undefined ? jsonVariant : name]!
+  const url = builtInJobs[isJson && jsonVariant !== undefined ? jsonVariant : name]!
   return { job: await loadJob(name, url), url, params: parameter && { [parameter]: first }, inputs }
 }
 
@@ -86,7 +87,10 @@ export async function findRunJob(
     return { job: { name }, url: builtInJobs[name]!, params: await aggregateParamsOf(cliOptions), inputs: rest }
   }
   const isKnownHere = name !== 'aggregate' && (Object.hasOwn(usages, name) || !isJobName(name) || (await isFile(name)))
-  if (isKnownHere || !isOnCluster) return findJob(name, rest, params, prefix !== undefined)
+  // Nodes of the previous release read JSON only with the JSON variant of a job.
+  const isJson =
+    prefix !== undefined || (isOnCluster && !cliOptions['input-format'] && rest.slice(1).every(hasJsonExtension))
+  if (isKnownHere || !isOnCluster) return findJob(name, rest, params, isJson)
   return { job: { name }, params: parseParams(params), inputs: rest }
 }
 
