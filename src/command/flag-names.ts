@@ -64,7 +64,7 @@ function* clausesOf(message: string): Generator<[start: string, clause: string]>
   yield [start, message.slice(from)]
 }
 
-export function kebabCase(name: string): string {
+function kebabCase(name: string): string {
   return name.replace(/[A-Z]/g, (letter) => `-${letter.toLowerCase()}`)
 }
 

@@ -54,8 +54,7 @@ export class Filter {
     }
     const findings = new ColumnFindings()
     for (const [name, sum] of Object.entries(this.#counters.sums()))
-      if (!findings.add(name))
-        process.stderr.write(`reporter:counter:quorate,${printable(name)},${sum}\n`)
+      if (!findings.add(name)) process.stderr.write(`reporter:counter:quorate,${printable(name)},${sum}\n`)
     if (findings.error !== undefined) throw new InvalidArgumentError(findings.error, 'TASK_FAILED')
     return 0
   }

@@ -12,6 +12,7 @@ import type { OutputFormat } from '../api/data-formats.js'
 import type { AnyJob, JobKey } from '../api/job.js'
 import { jsonText } from '../util/json-text.js'
 import { exactText, quote } from '../util/raw-text.js'
+import { escapeCell } from './pair-writers.js'
 import type { TaskOutput } from './task-output.js'
 
 const columnsKey = Symbol.for('quorate.mapreduce.columns')
@@ -70,5 +71,5 @@ function csvLine(cells: readonly string[]): string {
 }
 
 function tsvLine(cells: readonly string[]): string {
-  return `${cells.map((cell) => cell.replace(/[\t\n\r\\]/g, (found) => JSON.stringify(found).slice(1, -1))).join('\t')}\n`
+  return `${cells.map((cell) => escapeCell(cell)).join('\t')}\n`
 }
