@@ -1,5 +1,5 @@
 /**
- * `npm run bench -- --tables MB`: answers everyday questions about a CSV file with `quorate run`, Miller and DuckDB, and
+ * `npm run bench -- --tables MB`: answers questions about a CSV file with `quorate run`, Miller and DuckDB, and
  * compares the CPU time that they take.
  *
  * 1. The tools alternate, and a difference between their results ends the benchmark.

@@ -26,8 +26,11 @@ const runOptions: ReadonlySet<string> = new Set([
 const quoted = /("(?:[^"\\]|\\.)*")/.source
 const option = /`(\w+)(?:\.nodes|: ([^`]+))?`(?: (?:in|of) fromFiles)?/.source
 const quotedOrOption = new RegExp(`${quoted}|${option}`, 'g')
-/** A clause starts at a colon, a semicolon, a sentence or an alternative, and the place of a task's failure ends it. */
-const quotedOrClauseStart = new RegExp(`${quoted}|\`[^\`]*\`|([:;.] |, or | \\(in \\w+-\\d+ on node )`, 'g')
+/** A clause starts at a colon, a semicolon, a sentence, an alternative, the failed task or the error code. */
+const quotedOrClauseStart = new RegExp(
+  `${quoted}|\`[^\`]*\`|([:;.] |, or | \\(in \\w+-\\d+ on node | \\([A-Z_]+\\)$)`,
+  'g',
+)
 
 /** `flags` has a property for each flag of the command. */
 export function withFlags(message: string, flags: object): string {

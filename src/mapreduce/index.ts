@@ -32,6 +32,7 @@ export {
   fromItems,
   fromJob,
   fromKv,
+  type InputFormat,
   type InputItem,
   type JobInput,
 } from './api/input.js'

@@ -2,7 +2,7 @@
 import type { DecimalMark } from '../util/number-text.js'
 
 /**
- * The `params` of the built-in job `aggregate`. A column is named as in the header, or by a path such as `user.country`.
+ * The `params` of the built-in job `aggregate`. A column is a name in the header, or a path such as `user.country`.
  * The aggregates appear in the result in the order in which they are written here, and ignore empty cells and nulls.
  *
  * @example
@@ -30,7 +30,7 @@ export interface AggregateParams {
   readonly top?: number | undefined
   /** The aggregate that `top` ranks by, largest first, or smallest first as in `count:asc`. Default: the first one. */
   readonly order?: string | undefined
-  /** The decimal mark of numbers in text. Default: detected for each column; the job fails or warns if it is in doubt. */
+  /** The decimal mark of numbers in text. Default: detected for each column; doubt is an error or a warning. */
   readonly decimal?: DecimalMark | undefined
 }
 

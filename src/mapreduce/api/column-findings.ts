@@ -25,6 +25,11 @@ export function report({ counter }: TaskContext, finding: Finding, column: strin
   counter(Buffer.from(['', finding, name, example].join(separator).slice(0, 200)).toString()).add(1)
 }
 
+/** Lists column names for a message. A name with punctuation is quoted. */
+export function listColumns(names: readonly string[]): string {
+  return names.map((name) => (/^[\p{L}\p{N}_. -]+$/u.test(name) ? name : JSON.stringify(name))).join(', ') || 'none'
+}
+
 export class ColumnFindings {
   /** The first example of each finding, by column. */
   readonly #columns = new Map<string, Partial<Record<Finding, string>>>()
@@ -45,7 +50,7 @@ export class ColumnFindings {
     for (const [column, found] of this.#columns) {
       const name = JSON.stringify(column)
       if (found.absent !== undefined && found.present === undefined)
-        return `No record has the column ${name}; the columns are: ${[...this.#others].join(', ') || 'none'}`
+        return `No record has the column ${name}; the columns are: ${listColumns([...this.#others])}`
       const ambiguous = found['.?'] ?? found[',?']
       if (ambiguous !== undefined && found[','] !== undefined)
         return `The column ${name} has the ambiguous number ${ambiguous}, and a decimal comma in ${found[',']}: set \`decimal: ','\``

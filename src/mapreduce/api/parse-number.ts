@@ -26,7 +26,7 @@ const optionShape = { decimal: string }
  * currency such as `$` or `EUR`, which is ignored, and negative as `-12`, `12-` or `(12)`. A finite number is returned
  * as it is. When it throws in `map`, the job's error names the file and the line.
  *
- * @throws InvalidArgumentError `INVALID_VALUE` for anything else, such as an empty string, null, `N/A`, `12%` or `0x1F`,
+ * @throws InvalidArgumentError `INVALID_VALUE` for anything else, such as an empty string, null, `N/A` or `0x1F`,
  * for ambiguous text (see `decimal`), and for an integer whose digits a number cannot hold.
  * @example
  * parseNumber('1.200,50 €') // 1200.5

@@ -7,7 +7,7 @@
  *    A CSV row may not, because then its whole file does.
  */
 import { InvalidArgumentError } from '../../base/errors.js'
-import { type Finding, maxListedColumns, report } from '../api/column-findings.js'
+import { type Finding, listColumns, maxListedColumns, report } from '../api/column-findings.js'
 import type { InputRecord, TaskContext } from '../api/job.js'
 import { jsonText } from '../util/json-text.js'
 
@@ -45,7 +45,7 @@ export class Column {
     const mayBeAbsent = isObject(value) && (/^\s*\{/.test(text) || /^column_\d+$/.test(this.name))
     if (!mayBeAbsent)
       throw new InvalidArgumentError(
-        `The record has no column ${JSON.stringify(this.name)}; its columns are: ${namesOf(value).join(', ') || 'none'}`,
+        `The record has no column ${JSON.stringify(this.name)}; its columns are: ${listColumns(namesOf(value))}`,
         'INVALID_RECORD',
       )
     if (this.#isPresent || this.#reported.has('absent')) return

@@ -4,7 +4,7 @@
  *
  * Invariants:
  * 1. Each part starts with the header, even if it has no rows, so that every file can be read alone.
- * 2. A spreadsheet runs no cell of CSV output as a formula. Such a cell gets a leading apostrophe, unless it is a number.
+ * 2. A spreadsheet runs no cell of CSV output as a formula. Such a cell gets an apostrophe, unless it is a number.
  */
 import { isBytes } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'

@@ -3,7 +3,7 @@
  * sign.
  *
  * Invariants:
- * 1. Text is a number only if all of it is understood. Nothing is skipped, and digit groups must have their usual sizes.
+ * 1. Text is a number only if all of it is understood. Digit groups must have their usual sizes.
  * 2. No digit is lost, because the result is text again.
  */
 
@@ -52,7 +52,7 @@ export function readingsOf(text: string): NumberText[] {
   return readings
 }
 
-/** Returns the sign that the text around the digits expresses, or undefined if it is more than a sign and a currency. */
+/** Returns the sign that the text around the digits means, or undefined if it is more than a sign and a currency. */
 function signOf(before: string, after: string): '' | '-' | undefined {
   if (before === '' && after === '') return ''
   const words = `${before} ${after}`.replace(signs, ' ').trim()

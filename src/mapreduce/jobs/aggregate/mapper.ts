@@ -6,11 +6,10 @@
 import type { InputRecord, MapContext, TaskContext } from '../../api/job.js'
 import { cellText } from '../column.js'
 import type { Condition } from './condition.js'
-import { toNumber } from './decimal.js'
 import { emptyGroup, lastKey, summaryKey, valueKey, withCell } from './group-keys.js'
 import { NumberColumn } from './number-column.js'
 import type { Query } from './query.js'
-import { literalBit, type Summary } from './summary.js'
+import { emptySummary, literalBit, type Summary, setNumber } from './summary.js'
 
 type Emit = MapContext<string, Summary>['emit']
 
@@ -53,17 +52,16 @@ export class Mapper {
 
   #summarize(record: InputRecord, emit: Emit): void {
     const cells = this.#cells
-    const summary: Summary = [1, 0]
+    const summary = emptySummary(1, this.#numeric.length)
     let group = emptyGroup(this.#query.top !== undefined)
     for (let index = 0; index < this.#by.length; index++) {
       const cell = cells[this.#by[index]!]
       if (typeof cell !== 'string' && typeof cell !== 'object') summary[1] |= literalBit(index)
       group = withCell(group, index, cell === null ? '' : cellText(cell))
     }
-    for (const at of this.#numeric) {
-      const exact = cells[at] === null ? undefined : this.#columns[at]!.number(cells[at], record)
-      const number = exact && toNumber(exact)
-      summary.push(exact === undefined ? null : [1, exact, number!, number!])
+    for (let index = 0; index < this.#numeric.length; index++) {
+      const at = this.#numeric[index]!
+      if (cells[at] !== null) setNumber(summary, index, this.#columns[at]!.number(cells[at], record))
     }
     emit(summaryKey(group), summary)
     for (let index = 0; index < this.#distinct.length; index++) {
@@ -76,7 +74,7 @@ export class Mapper {
   #start(emit: Emit): void {
     this.#hasStarted = true
     const { by, top, numeric } = this.#query
-    if (by.length === 0) emit(summaryKey(emptyGroup(top !== undefined)), [0, 0, ...numeric.map(() => null)])
+    if (by.length === 0) emit(summaryKey(emptyGroup(top !== undefined)), emptySummary(0, numeric.length))
     if (top !== undefined) emit(lastKey, [0, 0])
   }
 }

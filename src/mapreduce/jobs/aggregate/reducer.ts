@@ -8,7 +8,7 @@ import type { AggregateRow } from '../../api/aggregate-params.js'
 import { divide, toNumber } from './decimal.js'
 import { cellsOfKey, columnOfKey, lastKey } from './group-keys.js'
 import type { Aggregate, Query } from './query.js'
-import { firstColumn, literalBit, merge, type Numbers, type Summary } from './summary.js'
+import { literalBit, merge, numbersOf, type Summary } from './summary.js'
 
 type Cell = AggregateRow[string]
 
@@ -54,9 +54,8 @@ export class Reducer {
   #valueOf({ kind, column }: Aggregate, total: Summary): Cell {
     if (kind === 'count') return total[0]
     if (kind === 'distinct') return this.#distinct[this.#query.distinct.indexOf(column)]!
-    const numbers = total[firstColumn + this.#query.numeric.indexOf(column)] as Numbers | null
-    if (numbers === null) return null
-    const [count, sum, min, max] = numbers
+    const { count, sum, min, max } = numbersOf(total, this.#query.numeric.indexOf(column))
+    if (count === 0) return null
     if (kind === 'sum') return toNumber(sum)
     if (kind === 'mean') return divide(sum, count)
     return kind === 'min' ? min : max
