@@ -165,7 +165,7 @@ describe('the built-in jobs over columns', () => {
       expect(await outcomeOf(['1.200', '1.200,50'], {}, { engine })).to.match(
         /"1\.200" of .*"1\.200,50" of .*`decimal: ','`/,
       )
-    expect(await outcomeOf(['2.5 1.200 2,5'])).to.include('ambiguous number "1.200"')
+    expect(await outcomeOf(['2.5 1.200 2,5'], {}, { splitBytes: 1000 })).to.include('ambiguous number "1.200"')
     expect(await outcomeOf(['1,200', '7'])).to.include('ambiguous number "1,200"')
     expect(await outcomeOf(['2.5'], { decimal: ',' })).to.include("is not a number with `decimal: ','`")
   })
