@@ -16,6 +16,8 @@ export class Column {
   readonly #context: TaskContext
   readonly #reported = new Set<Finding>()
   #isPresent = false
+  /** The last file whose records may lack the column. It saves formatting each row of Parquet as text. */
+  #sparseFile: string | undefined
 
   constructor(name: string, context: TaskContext) {
     this.name = name
@@ -40,14 +42,17 @@ export class Column {
     report(this.#context, finding, this.name, record && `${JSON.stringify(cell)} of ${shortened(record.key)}`)
   }
 
-  #noteAbsence({ value, text }: InputRecord): void {
+  #noteAbsence(record: InputRecord): void {
+    const { key, value } = record
+    if (key === this.#sparseFile && isObject(value) && !Array.isArray(value)) return
     // A CSV column without a name in the header is left out of the rows in which it is empty.
-    const mayBeAbsent = isObject(value) && (/^\s*\{/.test(text) || /^column_\d+$/.test(this.name))
+    const mayBeAbsent = isObject(value) && (/^\s*\{/.test(record.text) || /^column_\d+$/.test(this.name))
     if (!mayBeAbsent)
       throw new InvalidArgumentError(
         `The record has no column ${JSON.stringify(this.name)}; its columns are: ${listColumns(namesOf(value))}`,
         'INVALID_RECORD',
       )
+    this.#sparseFile = key
     if (this.#isPresent || this.#reported.has('absent')) return
     this.report('absent')
     for (const name of namesOf(value)) report(this.#context, 'other', name)
