@@ -38,8 +38,8 @@ export const transactionProtocolVersion = 2
 /** The version from which a heartbeat may waive the followers' promise (raft/leader/lease.ts). */
 export const waiverProtocolVersion = 2
 
-/** The version from which the pieces of a job's input have preambles (mapreduce/formats/preamble.ts). */
-export const inputProtocolVersion = 2
+/** The version from which a job's input has preambles (mapreduce/formats/preamble.ts), and its output may be CSV. */
+export const jobProtocolVersion = 2
 
 /**
  * The request methods that every member serves once it has started. Do not add a method that an earlier release lacks:

@@ -13,6 +13,7 @@ import type { MemberOptions } from '../node/options.js'
 import type { ClusterNode } from '../shard/map/cluster-map.js'
 import { checkNodeId } from '../shard/map/map-checks.js'
 import { isLoopback, parseAddress, type TcpOptions } from '../transport/tcp/options.js'
+import { withFlags } from './flag-names.js'
 import type { CliOptions } from './options.js'
 import { type ServeOption, serveOptions } from './serve-options.js'
 
@@ -215,16 +216,9 @@ function defined<Values extends object>(values: Values): { [Name in keyof Values
 
 /** Replaces the names of options in a message of the library with those of the flags. */
 export function withFlagNames(message: string): string {
-  const renamed: Readonly<Record<string, string>> = { restoreFrom: 'restore', location: 'data' }
-  return message.replace(
-    /`(\w+)(?:\.nodes|: true)?`|\b(?:electionTimeout|heartbeatInterval)Ms\b/g,
-    (text, option: string = text) => {
-      if (option === 'secret') return 'QUORATE_SECRET'
-      if (option === 'tls') return 'QUORATE_TLS_*'
-      const flag = Object.hasOwn(renamed, option)
-        ? renamed[option]!
-        : option.replace(/[A-Z]/g, (letter) => `-${letter.toLowerCase()}`)
-      return Object.hasOwn(serveOptions, flag) ? `--${flag}` : text
-    },
-  )
+  const named = message
+    .replaceAll('`secret`', 'QUORATE_SECRET')
+    .replaceAll('`tls`', 'QUORATE_TLS_*')
+    .replace(/`?\b((?:electionTimeout|heartbeatInterval)Ms)\b`?/g, '`$1`')
+  return withFlags(named, serveOptions)
 }

@@ -188,6 +188,7 @@ export async function runInline(options: InlineOptions, signal: AbortSignal): Pr
       })
     }
     await plan.check?.()
+    stats.checkFindings(jobId)
     const output = await sink.commit(signal)
     committed = true
     return {

@@ -20,7 +20,9 @@ import { resolvePosition } from '../../mapreduce/plan/input-position.js'
 import { planFiles } from '../../mapreduce/plan/plan-files.js'
 import type { HeldSplit } from '../../mapreduce/plan/splits.js'
 import { TimeSlice } from '../../mapreduce/util/time-slice.js'
+import { withFlags } from '../flag-names.js'
 import { ExternalSort } from '../jobs/external-sort.js'
+import { inputOptions } from '../jobs/job-input.js'
 import { countOf, showProgress, warn } from '../terminal.js'
 import { type Entry, isOwnKey, ownPrefix, parseEntry } from './entry-lines.js'
 
@@ -63,11 +65,7 @@ export class ImportInput {
     showProgress('reading the input')
     const planning = planFiles(files.paths, undefined, plan, { ...files, directory })
     // Standard input may stall, and a read of it cannot be aborted.
-    const { splits } = await unlessAborted(planning, signal).catch((error) => {
-      throw error instanceof InvalidArgumentError
-        ? new InvalidArgumentError(withFlags(error.message), error.code)
-        : error
-    })
+    const { splits } = await unlessAborted(planning, signal)
     this.#splits = splits as HeldSplit[]
     let entries = 0
     await this.#eachRecord((record, number) => {
@@ -116,7 +114,8 @@ export class ImportInput {
   #entryOf(record: InputRecord): Entry | undefined {
     const { csv } = this.#options
     if (csv === undefined) {
-      if (!isUtf8(record.bytes)) throw new InvalidArgumentError(`the text is not UTF-8: ${encodingAdvice}`)
+      if (!isUtf8(record.bytes))
+        throw new InvalidArgumentError('the text is not UTF-8: specify its encoding, as in --encoding windows-1252')
       const line = record.text.trim()
       return line === '' ? undefined : parseEntry(line)
     }
@@ -182,10 +181,11 @@ export class ImportInput {
         })
       } catch (cause) {
         if (!(cause instanceof InvalidArgumentError)) throw cause
-        throw new InvalidArgumentError(`${await locate()}: ${withFlags(messageOf(cause))}`, 'INVALID_RECORD', { cause })
+        throw new InvalidArgumentError(`${await locate()}: ${messageOf(cause)}`, 'INVALID_RECORD', { cause })
       } finally {
         for (const [position, text] of warnings) {
-          if (!this.#warned.has(text)) warn('import', `${await resolvePosition(position, split)}: ${withFlags(text)}`)
+          if (!this.#warned.has(text))
+            warn('import', `${await resolvePosition(position, split)}: ${withFlags(text, inputOptions)}`)
           this.#warned.add(text)
         }
       }
@@ -202,15 +202,4 @@ export class ImportInput {
       this.#options.signal.throwIfAborted()
     }
   }
-}
-
-const encodingAdvice = 'specify its encoding, as in --encoding windows-1252'
-
-/** The readers name the options of `fromFiles` in their messages. This names the flags instead. */
-function withFlags(message: string): string {
-  return message
-    .replace(/specify its encoding, as in .*/, encodingAdvice)
-    .replace(/`headerLine`(?: in fromFiles)?/, '--header-line')
-    .replace('`columns`', '--columns')
-    .replace(/(pass the output of `\w+`) to the job/, '$1 to standard input')
 }

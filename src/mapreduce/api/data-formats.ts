@@ -14,5 +14,5 @@ export const recordKinds = ['lines', 'whole', 'csv', 'json', 'json-file'] as con
 export type RecordKind = (typeof recordKinds)[number]
 
 /** The formats in which a reduce task can write its part. */
-export const outputFormats = ['lines', 'pairs', 'tsv', 'json'] as const
+export const outputFormats = ['lines', 'pairs', 'tsv', 'json', 'csv'] as const
 export type OutputFormat = (typeof outputFormats)[number]

@@ -151,6 +151,7 @@ export class Coordinator {
     await this.#startTasks(planned, sink, sinkDirectory, onAllDone)
     await Promise.race([allDone, aborted])
     await planned.plan.check?.()
+    this.#progress.stats.checkFindings(this.#options.jobId)
     // The commit needs the claim, and a node that has to finish it needs the complete journal.
     if (job.output.kind !== 'array') await record?.flush().catch(ignoreTransient)
     signal.throwIfAborted()

@@ -14,7 +14,7 @@
 import { createHash } from 'node:crypto'
 import { stat } from 'node:fs/promises'
 import { InvalidArgumentError, RefusedError } from '../../base/errors.js'
-import { inputProtocolVersion } from '../../base/protocol.js'
+import { jobProtocolVersion } from '../../base/protocol.js'
 import type { CsvOptions, InputFormat } from '../api/input.js'
 import { limits, maxLatestFiles } from '../api/limits.js'
 import { detectFormat, detectionBytes } from '../formats/detect-format.js'
@@ -163,9 +163,9 @@ function checkOptions({ records, isVersion1 }: PlanOptions, { csv = {}, inputFor
   if (isVersion1 && added !== undefined) requireUpgrade(`\`${added}\``)
 }
 
-function requireUpgrade(subject: string): never {
+export function requireUpgrade(subject: string): never {
   throw new RefusedError(
     'WRONG_PROTOCOL',
-    `${subject} needs protocol version ${inputProtocolVersion}: start all nodes of the cluster with this release, and run the job again`,
+    `${subject} needs protocol version ${jobProtocolVersion}: start all nodes of the cluster with this release, and run the job again`,
   )
 }

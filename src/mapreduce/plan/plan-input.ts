@@ -6,11 +6,11 @@
  * 2. The splits of the later jobs in a chain follow those of the input.
  */
 import { InvalidArgumentError } from '../../base/errors.js'
-import { inputProtocolVersion } from '../../base/protocol.js'
+import { jobProtocolVersion } from '../../base/protocol.js'
 import type { Runtime } from '../../base/runtime.js'
 import type { CheckedOptions } from '../api/job-options.js'
 import type { StoreWithPlacement } from './placement.js'
-import { type FileOptions, planFiles } from './plan-files.js'
+import { type FileOptions, planFiles, requireUpgrade } from './plan-files.js'
 import { planItems } from './plan-items.js'
 import { planKeys } from './plan-keys.js'
 import { planOutput } from './plan-output.js'
@@ -24,11 +24,21 @@ interface PlannedJob extends StoreWithPlacement {
 }
 
 export async function planInput(planned: PlannedJob, options: PlanOptions, earlier?: EarlierPlan): Promise<InputPlan> {
-  const plan = await planSource(planned, options, earlier)
+  const isVersion1 = earlier === undefined && (await needsVersion1(planned, options))
+  const plan = await planSource(planned, { ...options, isVersion1 }, earlier)
   const parts = planned.job.before.flatMap(({ reducers }, at) =>
     Array.from({ length: reducers }, (_, part): PartSplit => ({ kind: 'part', stage: at + 1, part })),
   )
   return { ...plan, splits: [...plan.splits, ...parts] }
+}
+
+/** Whether the job's tasks may run on nodes of protocol 1. Throws if its output would be impossible there. */
+async function needsVersion1({ job, placement }: PlannedJob, { records, signal }: PlanOptions): Promise<boolean> {
+  const writesCsv = job.output.kind === 'folder' && job.output.format === 'csv'
+  const hasPreambles = job.input.kind === 'files' && (records === 'csv' || records === 'json-file')
+  if (job.engine === 'inline' || !(writesCsv || hasPreambles)) return false
+  if (((await placement?.protocolVersion?.(signal)) ?? jobProtocolVersion) >= jobProtocolVersion) return false
+  return writesCsv ? requireUpgrade("`format: 'csv'`") : true
 }
 
 async function planSource(planned: PlannedJob, options: PlanOptions, earlier?: EarlierPlan): Promise<InputPlan> {
@@ -38,14 +48,7 @@ async function planSource(planned: PlannedJob, options: PlanOptions, earlier?: E
     case 'files': {
       const outputDirectory = output.kind === 'folder' ? output.path : undefined
       const fileOptions: FileOptions = { ...input, latest: earlier?.latest, earlierDigest: earlier?.digest, directory }
-      const hasPreambles = options.records === 'csv' || options.records === 'json-file'
-      const version =
-        hasPreambles && earlier === undefined ? await placement?.protocolVersion?.(options.signal) : undefined
-      const isVersion1 = version !== undefined && version < inputProtocolVersion
-      return requireSameFiles(
-        await planFiles(input.paths, outputDirectory, { ...options, isVersion1 }, fileOptions),
-        earlier,
-      )
+      return requireSameFiles(await planFiles(input.paths, outputDirectory, options, fileOptions), earlier)
     }
     case 'kv': {
       const keyOptions = { ...options, placement, runtime, earlier: earlier?.ranges }

@@ -75,7 +75,7 @@ const spec = fields({
     process: fields({}),
   }),
   output: variants({
-    folder: fields({ path, overwrite: flag, format: optional(choice('text', 'tsv', 'json')) }),
+    folder: fields({ path, overwrite: flag, format: optional(choice('text', 'tsv', 'json', 'csv')) }),
     kv: fields({ prefix: bytes(maxKeyBytes), overwrite: flag }),
     array: fields({ maxBytes: integer() }),
   }),

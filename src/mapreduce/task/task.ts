@@ -27,6 +27,7 @@ import { SortedGroups } from '../shuffle/sorted-values.js'
 import { StrayWork, warnOfLateEmit } from '../shuffle/stray-work.js'
 import { BadRecords } from './bad-records.js'
 import { type Emit, lineWriter, pairWriter } from './pair-writers.js'
+import { startTable } from './table-format.js'
 import { TaskCounters } from './task-counters.js'
 import { type TaskBytes, TaskOutput, writeFile } from './task-output.js'
 
@@ -247,7 +248,10 @@ export async function runReduceTask(options: ReduceTaskOptions): Promise<ReduceT
       reduceFanIn(sources, () => join(options.directory, `${options.fileName}-merge-${merges++}`), opened),
     )
     const merged = job.sortValues === undefined ? merging : new SortedGroups(merging)
-    const write = options.output === 'pairs' ? pairWriter(job, output) : lineWriter(job, output, options.output)
+    const write =
+      options.output === 'pairs'
+        ? pairWriter(job, output)
+        : lineWriter(startTable(options, output), output, options.output)
     let hasEnded = false
     let wasLate = false
     const emit: Emit = (key, value) => {
