@@ -62,6 +62,10 @@ describe('the built-in jobs over columns', () => {
     )
   const column = (...cells: string[]) => `id;n\n${cells.map((cell) => `1;${cell}\n`).join('')}`
 
+  it('aggregate takes the NULL of MySQL for a null', async () => {
+    expect((await aggregate(column('2', '\\N', '4'), { mean: 'n' })).rows).to.deep.equal([[3]])
+  })
+
   it('aggregate agrees with integer arithmetic, however the work is divided', async () => {
     const seed = newSeed()
     const random = new SeededRandom(seed, 'aggregate')

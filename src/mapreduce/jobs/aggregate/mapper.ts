@@ -1,7 +1,7 @@
 /**
  * Mapper turns the records of one map task of `aggregate` into summaries.
  *
- * Invariant: an empty cell, a null and a missing field are all null.
+ * Invariant: an empty cell, the `\N` of MySQL, a null and a missing field are all null.
  */
 import type { InputRecord, MapContext, TaskContext } from '../../api/job.js'
 import { cellText } from '../column.js'
@@ -38,7 +38,7 @@ export class Mapper {
     // All columns are read before the filter, so that a column counts as present even if only excluded records have it.
     for (let at = 0; at < this.#columns.length; at++) {
       const cell = this.#columns[at]!.read(record)
-      this.#cells[at] = cell === undefined || cell === '' ? null : cell
+      this.#cells[at] = cell === undefined || cell === '' || cell === '\\N' ? null : cell
     }
     if (this.#matches(record)) this.#summarize(record, emit)
     // This comes last, because the pairs of a record that is skipped as bad are discarded.
