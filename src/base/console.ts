@@ -4,26 +4,26 @@
  */
 import { Console } from 'node:console'
 import { Writable } from 'node:stream'
+import { StringDecoder } from 'node:string_decoder'
 import { isatty } from 'node:tty'
-import { getEnvironmentData, setEnvironmentData } from 'node:worker_threads'
 import { printableLines } from './printable.js'
 
-const redirectFlag = 'quorate: the console writes to standard error'
+let isRedirected = false
 
-/** Redirects `console` in this thread, and in every thread started from it that calls `inheritConsole`. */
+/** Redirects `console` in this process, and all output of its task processes. */
 export function logToStandardError(): void {
-  setEnvironmentData(redirectFlag, true)
-  globalThis.console = new Console(isatty(2) ? escapingStandardError() : process.stderr)
+  isRedirected = true
+  globalThis.console = new Console(jobOutput('stderr'))
 }
 
-export function inheritConsole(): void {
-  if (getEnvironmentData(redirectFlag)) logToStandardError()
-}
-
-function escapingStandardError(): Writable {
+/** Returns the stream to which a standard stream of a job is written. */
+export function jobOutput(name: 'stdout' | 'stderr'): NodeJS.WritableStream {
+  if (!isRedirected) return process[name]
+  if (!isatty(2)) return process.stderr
+  const decoder = new StringDecoder()
   return new Writable({
-    write(text, _encoding, done) {
-      process.stderr.write(printableLines(String(text)))
+    write(bytes, _encoding, done) {
+      process.stderr.write(printableLines(decoder.write(bytes)))
       done()
     },
   })

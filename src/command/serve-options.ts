@@ -1,4 +1,5 @@
 /** The flags of `quorate serve`, with their help texts. serve-settings.ts reads them. */
+import { taskHeapHelp } from './task-heap.js'
 
 const limit = 'a size limit; it must match `limits` of the other nodes'
 
@@ -25,7 +26,8 @@ export const serveOptions = {
   'max-page-bytes': limit,
   'cache-bytes': "the size of LevelDB's cache",
   jobs: 'the MapReduce jobs whose tasks may run here, as NAME=FILE,…',
-  workers: 'the number of threads for MapReduce tasks; default: 0, or with --jobs the number of processors',
+  workers: 'the number of processes for MapReduce tasks; default: 0, or with --jobs the number of processors',
+  'task-heap': taskHeapHelp,
   'open-timeout-ms': 'how long to wait for a seed; default: 10000',
   'check-interval-ms': 'the pause between background checks of the replicas, or "off"; default: 24 hours',
   'rejoin-if-corrupt': 'set a corrupt data directory aside, and copy the data from the other nodes',

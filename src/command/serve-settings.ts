@@ -16,6 +16,7 @@ import { isLoopback, parseAddress, type TcpOptions } from '../transport/tcp/opti
 import { withFlags } from './flag-names.js'
 import type { CliOptions } from './options.js'
 import { type ServeOption, serveOptions } from './serve-options.js'
+import { parseTaskHeap } from './task-heap.js'
 
 /** The port of the first initial member that is listed without an address. */
 const firstPort = 7001
@@ -122,8 +123,9 @@ export function settingsOf(flags: CliOptions, environment: NodeJS.ProcessEnv, is
     }),
     rejoinIfCorrupt: read.boolean('rejoin-if-corrupt'),
     ...defined({
-      // An application may register its own module under the name of a built-in job, whose tasks must not run here.
+      // A node that only stores data should not spend its processors on the tasks of built-in jobs.
       workers: read.integer('workers') ?? (Object.keys(jobs).length === 0 ? 0 : undefined),
+      taskHeapBytes: parseTaskHeap(read.text('task-heap'), read.label('task-heap')),
       openTimeoutMs: read.integer('open-timeout-ms'),
       checkIntervalMs: read.text('check-interval-ms') === 'off' ? Infinity : read.integer('check-interval-ms'),
     }),

@@ -20,8 +20,9 @@ import { planInput } from './plan/plan-input.js'
 import { type InputPlan, type Split, stageOf } from './plan/splits.js'
 import { Sampling } from './shuffle/key-ranges.js'
 import { runChainedTask } from './task/chained-task.js'
+import { toFailure } from './task/failure.js'
+import { loadJob } from './task/run-task.js'
 import { type MapTaskResult, type ReduceRun, runMapTask, runReduceTask } from './task/task.js'
-import { loadJob, toFailure } from './task/thread.js'
 import { bytesToValue } from './util/value-codec.js'
 import { scanRange } from './worker/fetch.js'
 import { bytesOf, referenceTo } from './worker/worker-attempt.js'
@@ -77,7 +78,7 @@ export async function runInline(options: InlineOptions, signal: AbortSignal): Pr
       await new Promise<void>((resolve) => runtime.defer(resolve))
       return result
     } catch (error) {
-      const { code, message, at, stack } = toFailure(error)
+      const { code, message, at, stack, causes } = toFailure(error)
       const record: AttemptRecord = {
         attempt: 1,
         nodeId: options.nodeId,
@@ -85,6 +86,7 @@ export async function runInline(options: InlineOptions, signal: AbortSignal): Pr
         message,
         at,
         stack,
+        ...(causes && { causes }),
         durationMs: runtime.nowMs() - taskStartedMs,
       }
       emit({

@@ -8,6 +8,7 @@ import type { KV } from '../engine/kv/kv.js'
 import type { MessengerFace } from '../transport/rpc/messenger.js'
 import { builtInJobs } from './api/built-in-jobs.js'
 import { isJobName } from './api/job.js'
+import { minTaskHeapBytes } from './api/limits.js'
 import type { CoordinatorTiming } from './coordinator/coordinator-options.js'
 import { type ClaimTiming, defaultClaimTiming } from './output/output-claim.js'
 import type { Placement } from './plan/placement.js'
@@ -39,9 +40,11 @@ export interface JobRunnerOptions {
   readonly prepareFolder?: () => Promise<void>
   /** The source of time, timers and randomness. Default: the system's. */
   readonly runtime?: Runtime
-  /** The number of worker threads, from 0 to 1,024. With 0 the node only coordinates. Default: the number of CPUs. */
+  /** The number of task processes, from 0 to 1,024. With 0 the node only coordinates. Default: the number of CPUs. */
   readonly workers?: number
-  /** The JavaScript heap limit of a worker thread, in bytes. A thread that exceeds it is stopped. Default: 512 MiB. */
+  /** The JavaScript heap limit of a task, in bytes, at least 16 MiB. A task that exceeds it fails. Default: 512 MiB. */
+  readonly taskHeapBytes?: number
+  /** The earlier name of `taskHeapBytes`. */
   readonly threadHeapBytes?: number
   /** The memory in which a task groups its pairs before it spills them to disk, in bytes. Default: 64 MiB. */
   readonly taskMemoryBytes?: number
@@ -89,7 +92,7 @@ export interface RunnerSettings {
   readonly prepareDirectory: (() => Promise<void>) | undefined
   readonly runtime: Runtime
   readonly workers: number
-  readonly threadHeapBytes: number
+  readonly taskHeapBytes: number
   readonly taskMemoryBytes: number
   readonly outputMemoryBytes: number
   readonly timing: Required<JobTiming>
@@ -99,7 +102,9 @@ const mebibyte = 1024 * 1024
 
 /** Validates the options that a node passes on to its runner. Throws InvalidArgumentError. */
 export function checkTaskOptions(
-  options: Partial<Pick<JobRunnerOptions, 'jobs' | 'workers' | 'taskMemoryBytes' | 'temporaryFolder'>>,
+  options: Partial<
+    Pick<JobRunnerOptions, 'jobs' | 'workers' | 'taskHeapBytes' | 'taskMemoryBytes' | 'temporaryFolder'>
+  >,
 ): void {
   const { jobs = {}, workers = 0, taskMemoryBytes, temporaryFolder } = options
   if (Symbol.iterator in jobs)
@@ -118,6 +123,7 @@ export function checkTaskOptions(
   }
   if (!Number.isSafeInteger(workers) || workers < 0 || workers > 1024)
     throw new InvalidArgumentError(`\`workers\` must be an integer from 0 to 1024, got ${describe(workers)}`)
+  checkSize('taskHeapBytes', options.taskHeapBytes, minTaskHeapBytes)
   checkSize('taskMemoryBytes', taskMemoryBytes, 1)
   if (temporaryFolder?.includes('\0'))
     throw new InvalidArgumentError('Expected `temporaryFolder` to be a path without NUL characters')
@@ -138,6 +144,8 @@ export function resolveSettings(rawOptions: JobRunnerOptions): RunnerSettings {
     )
   checkTaskOptions(options)
   checkSize('threadHeapBytes', options.threadHeapBytes, 1)
+  if (options.threadHeapBytes !== undefined && options.taskHeapBytes !== undefined)
+    throw new InvalidArgumentError('`threadHeapBytes` is the earlier name of `taskHeapBytes`: set only one of them')
   checkSize('outputMemoryBytes', options.outputMemoryBytes, 0)
   const { record, claim, ...intervals } = options.timing ?? {}
   for (const [name, value] of Object.entries({ ...intervals, ...record, ...claim }))
@@ -154,7 +162,7 @@ export function resolveSettings(rawOptions: JobRunnerOptions): RunnerSettings {
     prepareDirectory: options.prepareFolder,
     runtime: options.runtime ?? systemRuntime,
     workers,
-    threadHeapBytes: options.threadHeapBytes ?? 512 * mebibyte,
+    taskHeapBytes: options.taskHeapBytes ?? options.threadHeapBytes ?? 512 * mebibyte,
     taskMemoryBytes,
     outputMemoryBytes: options.outputMemoryBytes ?? 16 * mebibyte,
     timing: { ...defaultJobTiming, ...options.timing },

@@ -4,7 +4,7 @@
  *
  * Invariants:
  * 1. Temporary files are in the runner's own directory, which is cleared on start and removed on close.
- * 2. After `close`, no thread, timer or file of the runner is left, except for jobs that continue: an empty marker
+ * 2. After `close`, no process, timer or file of the runner is left, except for jobs that continue: an empty marker
  *    directory for each, and the task outputs of detached jobs.
  */
 import { ClosedError, InvalidArgumentError } from '../base/errors.js'
@@ -116,7 +116,7 @@ export class JobRunner {
       rejectCyclicKeys(checked.input.prefix, checked.output.prefix)
     if (checked.detached && (checked.engine === 'inline' || specOf(checked).input.kind === 'process'))
       throw new InvalidArgumentError(
-        'A job that reads a stream or a list, or runs inline, cannot be detached: read files or keys, and run it in threads',
+        'A job that reads a stream or a list, or runs inline, cannot be detached: read files or keys, and leave `engine` out',
       )
     const jobId = Buffer.from(this.#settings.runtime.randomBytes(16)).toString('hex')
     return createHandle(jobId, this.#jobs.start(jobId, checked)) as JobHandle<Output>
@@ -159,7 +159,8 @@ export class JobRunner {
 
   /**
    * Closes the runner. It cancels the jobs that were started here, and leaves detached jobs and jobs that it took over
-   * to other nodes. It drops the tasks that it runs, stops all threads and removes all temporary files. Idempotent.
+   * to other nodes. It drops the tasks that it runs, kills their processes and removes all temporary files.
+   * Idempotent.
    *
    * @example
    * await runner.close()

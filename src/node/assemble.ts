@@ -34,15 +34,17 @@ export interface TaskSettings {
   readonly temporaryFolder: string
   readonly prepareFolder?: () => Promise<void>
   readonly workers?: number
+  readonly taskHeapBytes?: number
   readonly taskMemoryBytes?: number
 }
 
 /** The task settings of a member or local store whose data directory is at `location`. */
 export function taskSettings(options: DataOptions, location: string): TaskSettings {
-  const { jobs = {}, workers, taskMemoryBytes, temporaryFolder } = options
+  const { jobs = {}, workers, taskHeapBytes, taskMemoryBytes, temporaryFolder } = options
   return {
     jobs,
     temporaryFolder: resolve(temporaryFolder ?? join(location, 'temporary')),
+    ...(taskHeapBytes === undefined ? {} : { taskHeapBytes }),
     ...(taskMemoryBytes === undefined ? {} : { taskMemoryBytes }),
     ...(workers === undefined ? {} : { workers }),
   }

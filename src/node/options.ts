@@ -48,7 +48,7 @@ export interface DataOptions {
    */
   readonly jobs?: Readonly<Record<string, URL>>
   /**
-   * The number of worker threads for MapReduce tasks. Default: the number of processors. Jobs with `engine: 'inline'`
+   * The number of child processes for MapReduce tasks. Default: the number of processors. Jobs with `engine: 'inline'`
    * need none.
    */
   readonly workers?: number
@@ -57,7 +57,12 @@ export interface DataOptions {
    * data. Default: `temporary` inside the data directory.
    */
   readonly temporaryFolder?: string
-  /** How much memory each worker thread may use to group its task's data, in bytes. Default: 64 MiB. */
+  /**
+   * The JavaScript heap limit of each MapReduce task, in bytes, at least 16 MiB. A task that exceeds it fails with
+   * `WORKER_CRASHED`, and so does one that holds far more than this in buffers. Default: 512 MiB.
+   */
+  readonly taskHeapBytes?: number
+  /** How much memory each task may use to group its data, in bytes. Default: 64 MiB. */
   readonly taskMemoryBytes?: number
   /**
    * Reports the progress of an upgrade of the data directory. An upgrade copies the databases, and happens once: when a

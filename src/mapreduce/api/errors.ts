@@ -10,6 +10,24 @@
  */
 import { QuorateError, type QuorateErrorOptions } from '../../base/errors.js'
 
+/** How many causes of an error are kept, and how many characters of their texts. */
+export const causeLimits = { count: 8, textLength: 500, stackLength: 2000 } as const
+
+/** One cause of a task's error, as plain data. `TaskError` turns these records back into `cause` and `errors`. */
+export interface CauseRecord {
+  /** The index of the record that this one is a cause of, or -1 for the task's error itself. */
+  readonly parent: number
+  /** Whether it is one of the `errors` of an AggregateError, and not its `cause`. */
+  readonly isMember: boolean
+  readonly message: string
+  /** Undefined for a thrown value that is not an error. */
+  readonly name?: string | undefined
+  readonly code?: string | undefined
+  readonly stack?: string | undefined
+  /** The JSON of a value that is not an error, if it is small and JSON represents it exactly. */
+  readonly json?: string | undefined
+}
+
 /** Describes one failed attempt of a task. */
 export interface AttemptRecord {
   readonly attempt: number
@@ -20,6 +38,8 @@ export interface AttemptRecord {
   /** The record or key that was being processed when the attempt failed. */
   readonly at?: string | undefined
   readonly stack?: string | undefined
+  /** The nearest eight causes of the error, if it has any. */
+  readonly causes?: readonly CauseRecord[] | undefined
   readonly durationMs: number
 }
 
@@ -36,6 +56,7 @@ export interface JobFailure {
  * - `NO_WORKERS`: no node could run the job.
  * - `OUTPUT_FAILED`: the output could not be written.
  * - `TOO_MANY_BAD_RECORDS`: more records failed than `skipBadRecords` allows.
+ * - `COORDINATOR_LOST`: no node could continue the job, or its coordinator died `maxAttempts` times.
  * - `JOB_TIMEOUT`: the job took longer than `timeoutMs`.
  */
 export class JobFailedError extends QuorateError {
@@ -73,16 +94,38 @@ export class OutputExistsError extends QuorateError {
 }
 
 /**
- * The error that a job's function threw in a worker thread. It is the `cause` of a JobFailedError and has the code of
- * the failed attempt.
+ * The error that a job's function threw. It is the `cause` of a JobFailedError and has the code of the failed attempt.
+ * Its own `cause` is a copy of the original error's cause, or of the thrown value if that was not an error.
  */
 export class TaskError extends QuorateError {
   /** The record or key that was being processed when the error was thrown. */
   readonly at: string | undefined
+  /** Copies of the `errors` of the original error, if that was an AggregateError. */
+  declare readonly errors?: readonly unknown[]
 
   constructor(record: AttemptRecord) {
     super(record.code, record.at === undefined ? record.message : `${record.message} (at ${record.at})`, false)
     this.at = record.at
     if (record.stack !== undefined) this.stack = record.stack
+    const copies: unknown[] = [this]
+    for (const cause of record.causes ?? []) {
+      const parent = copies[cause.parent + 1]
+      const copy = copyOf(cause)
+      copies.push(copy)
+      if (!(parent instanceof Error)) continue
+      const linked: { cause?: unknown; errors?: unknown[] } = parent
+      if (cause.isMember) linked.errors = [...(linked.errors ?? []), copy]
+      else linked.cause = copy
+    }
+  }
+}
+
+function copyOf({ name, message, code, stack, json }: CauseRecord): unknown {
+  if (typeof name === 'string')
+    return Object.assign(new Error(message), { name, stack: stack ?? `${name}: ${message}` }, code && { code })
+  try {
+    return typeof json === 'string' ? JSON.parse(json) : message
+  } catch {
+    return message
   }
 }

@@ -30,7 +30,7 @@ export interface JobOptions<Output extends JobOutput = JobOutput, Name extends s
   /** The approximate input size of one map task, in bytes. Default: 8 MiB. */
   readonly splitBytes?: number | undefined
   /**
-   * The time limit of one task attempt, in milliseconds. After it, the thread is terminated and the attempt fails.
+   * The time limit of one task attempt, in milliseconds. After it, its process is killed and the attempt fails.
    * Default: 10 minutes.
    */
   readonly taskTimeoutMs?: number | undefined
@@ -61,7 +61,7 @@ export interface JobOptions<Output extends JobOutput = JobOutput, Name extends s
   readonly compress?: boolean | undefined
   /**
    * `inline` runs all tasks one after another in the calling thread, which is useful for tests and debugging. The
-   * output is byte for byte the same. Default: `threads`.
+   * output is byte for byte the same. Default: `threads`, which despite its name runs them in child processes.
    */
   readonly engine?: 'threads' | 'inline' | undefined
   /**

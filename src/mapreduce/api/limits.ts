@@ -22,3 +22,6 @@ export const limits = {
 
 /** How many of the most recently modified input files a plan records. */
 export const maxLatestFiles = 1000
+
+/** The lowest `taskHeapBytes`. Node.js itself needs about half of it. */
+export const minTaskHeapBytes = 16 * 1024 * 1024

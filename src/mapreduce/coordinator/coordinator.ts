@@ -28,9 +28,10 @@ import type { InputPlan, Split, SplitFiles } from '../plan/splits.js'
 import { endRequest, Method, type Report } from '../protocol/task-messages.js'
 import { encodeError, encodeRejection, encodeResult } from '../record/job-outcome.js'
 import { JobMovedError, unrecordedWarning } from '../record/job-record.js'
-import type { JobDescription } from '../task/thread.js'
+import type { JobDescription } from '../task/run-task.js'
 import { describeDiskFull } from '../util/disk-full.js'
 import type { CoordinatorOptions } from './coordinator-options.js'
+import { JobOrigins } from './job-origins.js'
 import { JobProgress } from './job-progress.js'
 import { OutputCopies } from './output-copies.js'
 import { PartCollector } from './part-collector.js'
@@ -75,6 +76,7 @@ export class Coordinator {
     const { record } = options
     if (record !== undefined && record.epoch > 1) this.#recovery = new Recovery(options, record)
     this.#progress = new JobProgress(options, this.#recovery?.elapsedMs ?? 0)
+    const origins = new JobOrigins(options)
     this.#nodes = new WorkerNodes({
       messenger: options.messenger,
       runtime: options.runtime,
@@ -83,6 +85,7 @@ export class Coordinator {
       jobs: stagesOf(options.job).map(({ job }) => job),
       heartbeatMs: options.timing.heartbeatMs,
       nodeTimeoutMs: options.timing.nodeTimeoutMs,
+      hasSameJobs: (address) => origins.admits(address),
       onFirstContact: async (node) => this.#recovery?.adopt(node),
       onUsable: (node, description) => this.#onNodeUsable(node, description),
       onLost: (node) => this.#onNodeLost(node),
@@ -128,6 +131,7 @@ export class Coordinator {
       else signal.addEventListener('abort', onAbort, { once: true })
     })
     aborted.catch(() => {})
+    if (this.#hasDiedTooOften) return this.#giveUp()
     this.#nodes.start()
     this.#tick()
     const described = new Promise<JobDescription>((resolve, reject) => {
@@ -158,6 +162,23 @@ export class Coordinator {
     const output = await sink.commit(this.#stopped.signal)
     this.#sink = undefined
     return this.#progress.result(output, planned.table.maps.length)
+  }
+
+  /** A single death never ends a job, whatever its `maxAttempts`: one is no sign that the job is the cause. */
+  get #hasDiedTooOften(): boolean {
+    const { record, job } = this.#options
+    return (record?.history.deaths ?? 0) >= Math.max(2, job.maxAttempts)
+  }
+
+  /** Ends the job without loading it on any node. The sink is opened only to find a commit, or to roll it back. */
+  async #giveUp(): Promise<JobResult> {
+    const { makeSink, record, jobId } = this.#options
+    const sink = makeSink(() => 'text')
+    this.#sink = sink
+    await sink.prepare(this.#stopped.signal)
+    if (sink.committed !== undefined) return this.#resultFromJournal(sink.committed)
+    const message = `The node that coordinated the job died ${record?.history.deaths} times before the same task could finish, so the job may be the cause: check its memory use, or raise \`maxAttempts\``
+    throw new JobFailedError('COORDINATOR_LOST', message, jobId)
   }
 
   /** Divides the input into splits, or rebuilds the plan of a previous coordinator, and records a new plan. */
@@ -259,16 +280,14 @@ export class Coordinator {
 
   /** Notifies every node that may hold data of the job. A node that is not reached drops the job after a timeout. */
   #notifyNodesOfEnd(): Promise<unknown>[] {
-    const { messenger, jobId, timing } = this.#options
+    const { messenger, jobId, timing, peers } = this.#options
     const payload = endRequest.encode({ jobId })
     // This node may hold persisted attempts even if it has not become usable yet.
     const mayHoldData = ({ state, session, address }: WorkerNode): boolean =>
       state === 'usable' || (state === 'lost' && session > 1) || address === messenger.address
-    return this.#nodes.all
-      .filter(mayHoldData)
-      .map(({ address }) =>
-        messenger.request(address, Method.end, payload, { timeoutMs: timing.nodeTimeoutMs }).catch(() => {}),
-      )
+    return (this.#hasDiedTooOften ? peers() : this.#nodes.all.filter(mayHoldData)).map(({ address }) =>
+      messenger.request(address, Method.end, payload, { timeoutMs: timing.nodeTimeoutMs }).catch(() => {}),
+    )
   }
 
   #onNodeUsable(node: WorkerNode, description: JobDescription): void {
@@ -299,7 +318,7 @@ export class Coordinator {
       const loadError = this.#nodes.all.find((node) => node.loadError !== undefined)?.loadError
       const names = stagesOf(job).map((stage) => stage.job)
       const missing = `${names.length === 1 ? 'a job' : 'all of the jobs'} ${names.join(', ')}`
-      const message = `No node has ${missing}: register each job in \`jobs\` on a node that has worker threads`
+      const message = `No node has ${missing}: register each job in \`jobs\` on a node whose \`workers\` is not 0`
       this.#fail(loadError ?? new InvalidArgumentError(message, 'UNKNOWN_JOB'))
     } else if (this.#nodes.idleMs > timing.noWorkersTimeoutMs) {
       const message = `No node that could run the job has responded for ${timing.noWorkersTimeoutMs} ms: check that the nodes are up and reachable, and that this is not a client with restricted permissions`

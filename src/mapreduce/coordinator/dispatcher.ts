@@ -2,7 +2,7 @@
  * Dispatcher chooses the node for a task, and delivers the attempt to that node.
  *
  * Invariants:
- * 1. A node gets no more concurrent attempts than it has worker threads.
+ * 1. A node gets no more concurrent attempts than its `workers`.
  * 2. An attempt is sent to only one node, and is resent until that node accepts it, refuses it or is lost.
  * 3. A task that failed on one node goes to another node, as long as another node has capacity.
  * 4. A map of a shard waits for a node with a replica of the shard, unless no such node works for the job, or another

@@ -164,6 +164,8 @@ export class Recovery {
         if (await sink.restore?.(taskId, { bytes, pairs, checksum })) table.restoreReduce(task as ReduceTask)
       }
     }
+    for (const { kind, taskId, ...failure } of this.#options.record?.history.failures ?? [])
+      table.restoreFailure(kind, taskId, failure)
     const held = this.#inventories
       .filter(({ node }) => node.state === 'usable')
       .flatMap(({ node, attempts }) => attempts.map((attempt) => ({ node, ...attempt })))

@@ -76,11 +76,11 @@ export class ReportHandler {
     const { kind, taskId, attempt, session, outcome } = report
     const task = this.#table.current(kind, taskId, attempt, from.nodeId, session)
     const node = nodes.get(from.nodeId)
-    const freeThread = (): void => {
+    const freeWorker = (): void => {
       if (node?.session === session) node.running--
     }
     if (task === undefined) {
-      if (this.#superseded.delete(`${from.nodeId} ${session} ${kind}-${taskId}-${attempt}`)) freeThread()
+      if (this.#superseded.delete(`${from.nodeId} ${session} ${kind}-${taskId}-${attempt}`)) freeWorker()
       return 'stale'
     }
     const current = (task.speculative?.number === attempt ? task.speculative : task.current) as Attempt
@@ -101,7 +101,7 @@ export class ReportHandler {
         this.#superseded.add(`${other.nodeId} ${other.session} ${kind}-${taskId}-${other.number}`)
     }
     if (outcome.kind === 'mapped' && planned.awaitsSplitPoints(task)) {
-      freeThread()
+      freeWorker()
       void this.#onSampled(task, outcome.sample ?? [])
       return 'stale'
     }
@@ -116,7 +116,7 @@ export class ReportHandler {
       }
       if (task.current !== current) return 'stale'
     }
-    freeThread()
+    freeWorker()
     if (outcome.kind === 'failed') this.#onFailed(task, outcome)
     else if (outcome.kind === 'mapped') this.#onMapped(task as MapTask, outcome, remainder)
     else this.#collector.add(task as ReduceTask, outcome)

@@ -8,6 +8,7 @@ import { queueMicrotask } from '../../base/runtime.js'
 import type { AttemptRecord } from '../api/errors.js'
 import { failureOf } from '../plan/input-position.js'
 import { shardOf } from '../plan/splits.js'
+import { withFailure } from '../record/job-history.js'
 import type { AttemptName } from '../worker/task-outputs.js'
 import type { CoordinatorOptions } from './coordinator-options.js'
 import { Dispatcher } from './dispatcher.js'
@@ -30,10 +31,7 @@ export interface SchedulingContext {
   readonly fail: (error: unknown) => void
 }
 
-type AttemptFailure = Pick<AttemptRecord, 'code' | 'message'> & {
-  readonly at?: string | undefined
-  readonly stack?: string | undefined
-}
+type AttemptFailure = Pick<AttemptRecord, 'code' | 'message' | 'at' | 'stack' | 'causes'>
 
 /** A task is slow when it has run this many times as long as the mean of its stage. */
 const slowFactor = 2
@@ -182,14 +180,16 @@ export class Scheduler {
     const { options, progress } = this.#context
     const record = this.#attemptRecord(task, failure)
     const willRetryInMs = this.#table.fail(task, record, options.runtime.nowMs())
+    options.record?.note(withFailure(options.record.history, task, record))
+    options.record?.flushSoon()
     progress.taskFailed(task, record, willRetryInMs)
     if (willRetryInMs === undefined) this.#failJob(task, record)
   }
 
-  #attemptRecord(task: Task, { code, message, at, stack }: AttemptFailure): AttemptRecord {
+  #attemptRecord(task: Task, { code, message, at, stack, causes }: AttemptFailure): AttemptRecord {
     const { number, nodeId, startedMs } = task.current as Attempt
     const durationMs = this.#context.options.runtime.nowMs() - startedMs
-    return { attempt: number, nodeId, code, message, at, stack, durationMs }
+    return { attempt: number, nodeId, code, message, at, stack, ...(causes && { causes }), durationMs }
   }
 
   #failJob(task: Task, last: AttemptRecord): void {

@@ -274,6 +274,15 @@ export class TaskTable {
     if (task !== undefined) task.attempts = Math.max(attempt, task.attempts)
   }
 
+  /** Counts an attempt that failed under a previous coordinator. */
+  restoreFailure(kind: 'map' | 'reduce', id: number, record: AttemptRecord): void {
+    this.reserveAttempt(kind, id, record.attempt)
+    const task = this.find(kind, id)
+    if (task === undefined) return
+    task.history.push(record)
+    task.failures++
+  }
+
   restoreOutput(task: MapTask, output: MapOutput): void {
     task.output = output
   }

@@ -1,6 +1,6 @@
 /**
  * WorkerNodes is a coordinator's view of the nodes that may run its job's tasks: which of them have the job, how many
- * threads they have, and which are lost. It discovers the nodes and sends the heartbeats.
+ * workers they have, and which are lost. It discovers the nodes and sends the heartbeats.
  *
  * Invariants:
  * 1. A node is lost if it has missed several heartbeats and has not responded for `nodeTimeoutMs`, or if it responds as
@@ -12,7 +12,7 @@ import { QuorateError } from '../../base/errors.js'
 import type { Runtime } from '../../base/runtime.js'
 import type { JobMessenger, PeerAddress } from '../protocol/peers.js'
 import { describeReply, describeRequest, heartbeatReply, heartbeatRequest, Method } from '../protocol/task-messages.js'
-import type { JobDescription } from '../task/thread.js'
+import type { JobDescription } from '../task/run-task.js'
 import type { AttemptName } from '../worker/task-outputs.js'
 
 export interface WorkerNode {
@@ -43,6 +43,8 @@ export interface WorkerNodesOptions {
   readonly jobs: readonly string[]
   readonly heartbeatMs: number
   readonly nodeTimeoutMs: number
+  /** Whether the jobs that a node has under these names are the ones that this run uses. */
+  readonly hasSameJobs: (address: string) => Promise<boolean>
   /** Called and awaited before a node that has the job is used for the first time. */
   readonly onFirstContact: (node: WorkerNode) => Promise<void>
   /** Called when a node becomes usable, for the first time or after it was lost. */
@@ -143,7 +145,7 @@ export class WorkerNodes {
   /** Requests the description of the job. A chain has the input of its first job and the output of its last. */
   async #requestDescription({ address }: WorkerNode): Promise<ReturnType<typeof describeReply.decode>> {
     const { messenger, jobs, nodeTimeoutMs } = this.#options
-    // The response may have to wait for a worker thread to load the job.
+    // The response may have to wait for a task process to load the job.
     const requestOptions = { timeoutMs: nodeTimeoutMs * 2 }
     const request = async (job: string) =>
       describeReply.decode(
@@ -155,7 +157,7 @@ export class WorkerNodes {
       const { job: next } = await request(name)
       job = job && next && { ...job, keys: next.keys, sorted: next.sorted }
     }
-    return { ...first, job }
+    return { ...first, job: job && (await this.#options.hasSameJobs(address)) ? job : undefined }
   }
 
   async #describe(node: WorkerNode): Promise<void> {

@@ -4,7 +4,8 @@
  *
  * | method | sender | effect |
  * |---|---|---|
- * | `mapreduce.describe` | coordinator | returns whether the node has a job, and its number of worker threads |
+ * | `mapreduce.describe` | coordinator | returns whether the node has a job, and how many tasks it runs at a time |
+ * | `mapreduce.origins` | coordinator | returns which built-in jobs the application has replaced; not in protocol 1 |
  * | `mapreduce.task` | coordinator | starts an attempt of a task |
  * | `mapreduce.beat` | coordinator | heartbeat that keeps the job alive on the node; returns its running attempts |
  * | `mapreduce.report` | worker | reports the outcome of an attempt |
@@ -18,6 +19,7 @@
  * nodes that may read the files anyway (`SplitFiles`).
  */
 import { outputFormats, recordKinds } from '../api/data-formats.js'
+import { causeLimits } from '../api/errors.js'
 import { limits } from '../api/limits.js'
 import { maxKeyBytes } from '../shuffle/buffered-pairs.js'
 import { maxSampledKeys, maxSplitPointBytes } from '../shuffle/key-ranges.js'
@@ -39,6 +41,7 @@ import {
 
 export const Method = {
   describe: 'mapreduce.describe',
+  origins: 'mapreduce.origins',
   task: 'mapreduce.task',
   heartbeat: 'mapreduce.beat',
   report: 'mapreduce.report',
@@ -77,6 +80,11 @@ export const describeReply = new Message(
     ),
   }),
 )
+
+const jobNames = list(jobName, limits.maxStages + 1)
+export const originsRequest = new Message('origins', fields({ jobs: jobNames }))
+/** `replaced` lists those of the requested jobs that are not built in on this node. */
+export const originsReply = new Message('origins reply', fields({ runsTasks: flag, replaced: jobNames }))
 
 /** The split points between the partitions of a sorted job. Each is a key or a prefix of a key. */
 export const splitPoints = list(bytes(maxSplitPointBytes), limits.maxReducers)
@@ -185,6 +193,12 @@ export const heartbeatReply = new Message(
 /** The counters also carry the task's warnings, which are longer than the names of counters. */
 const counters = list(fields({ name: text(1000), sum: finite }), limits.maxCounters)
 
+const causeText = text(causeLimits.textLength)
+const cause = fields({
+  ...{ parent: integer(-1, causeLimits.count), isMember: flag, message: causeText, name: trailing(causeText) },
+  ...{ code: trailing(causeText), stack: trailing(text(causeLimits.stackLength)), json: trailing(causeText) },
+})
+
 export const outcome = variants({
   mapped: fields({
     /** For each segment, the length and checksum of each partition's run. */
@@ -221,6 +235,8 @@ export const outcome = variants({
     at: optional(text(2000)),
     /** The map whose output was unavailable and must be produced again. If set, this task is not at fault. */
     lostMap: optional(fields({ map: taskId, attempt, gone: flag })),
+    /** A coordinator with protocol 1 refuses this field, and then gets the report without it. */
+    causes: trailing(list(cause, causeLimits.count)),
   }),
 })
 export type Outcome = Shaped<typeof outcome>

@@ -8,7 +8,7 @@
  */
 import { InvalidArgumentError, messageOf, QuorateError, UnavailableError } from '../../base/errors.js'
 import type { KeyValue, KV } from '../../engine/kv/kv.js'
-import { JobCancelledError, JobFailedError, OutputExistsError } from '../api/errors.js'
+import { JobCancelledError, JobFailedError, OutputExistsError, TaskError } from '../api/errors.js'
 import type { JobResult } from '../api/job-result.js'
 import type { ArrayResult } from '../api/output.js'
 import { TimeSlice } from '../util/time-slice.js'
@@ -129,5 +129,10 @@ function errorOf(
   if (kind === OutputExistsError.name) return new OutputExistsError(message)
   if (kind === InvalidArgumentError.name) return new InvalidArgumentError(message, code)
   if (kind === UnavailableError.name) return new UnavailableError(message, code)
-  return new JobFailedError(code, message, jobId, { taskId, attempts: attempts ?? [] })
+  // This is the attempt that the message quotes.
+  const quoted = attempts?.find(({ at }) => typeof at === 'string') ?? attempts?.[0]
+  const options = quoted && {
+    cause: new TaskError({ ...quoted, at: quoted.at ?? undefined, stack: quoted.stack ?? undefined }),
+  }
+  return new JobFailedError(code, message, jobId, { taskId, attempts: attempts ?? [] }, options)
 }

@@ -4,6 +4,7 @@
  *     quorate/job/{id}/claim      the current coordinator; expires when that node is gone
  *     quorate/job/{id}/options    the job's options and its epoch, which counts its coordinators
  *     quorate/job/{id}/journal/n  the plan and the finished tasks, in chronological order
+ *     quorate/job/{id}/history    the failed attempts, and the deaths of coordinators (job-history.ts)
  *     quorate/job/{id}/end        the job's result or error
  *
  * Invariants:
@@ -27,6 +28,7 @@ import {
   specMessage,
 } from '../protocol/record-messages.js'
 import { storeRetry } from '../util/store-retry.js'
+import { emptyHistory, historyMessage, type JobHistory, withDeath } from './job-history.js'
 
 export interface RecordTiming {
   /** A coordinator loses its claim on a job if it does not renew it within this many milliseconds. Default: 4,000. */
@@ -48,7 +50,7 @@ const pieceBytes = 64 * 1024
 /** The limit on the bytes that one write rewrites only to extend their time to live. */
 const refreshBytes = 512 * 1024
 
-export type RecordKey = 'claim' | 'options' | 'end' | `end/${number}` | `journal/${string}`
+export type RecordKey = 'claim' | 'options' | 'history' | 'end' | `end/${number}` | `journal/${string}`
 
 export function recordKey(jobId: string, name: RecordKey): string {
   return `${prefix}{${jobId}}/${name}`
@@ -91,6 +93,8 @@ export class JobRecord {
   readonly #pieces: Piece[] = []
   #spec: JobSpec
   #specWrittenMs = Number.NEGATIVE_INFINITY
+  #history = emptyHistory
+  #writtenHistory = emptyHistory
   /** The revision of the claim, or 0 if the claim does not exist yet. */
   #claimRevision = 0
   #writing: Promise<void> | undefined
@@ -133,6 +137,11 @@ export class JobRecord {
         writtenMs: Number.NEGATIVE_INFINITY,
       })
     }
+    const stored = await options.kv.get(record.#key('history'))
+    if (stored !== undefined) record.#history = historyMessage.decode(stored.value)
+    if (record.#history.releasedEpoch !== spec.epoch) record.note(withDeath(record.#history, record.journal))
+    // The death is in the store before the job gets a chance to kill this node too.
+    if (!(await record.#claim([]))) return undefined
     record.#renewLater()
     return record
   }
@@ -146,8 +155,21 @@ export class JobRecord {
     return this.#pieces.flatMap(({ entries }) => entries)
   }
 
+  get history(): JobHistory {
+    return this.#history
+  }
+
+  /** Changes the history. It is written together with the journal. */
+  note(change: Partial<JobHistory>): void {
+    this.#history = { ...this.#history, ...change }
+  }
+
   #key(name: RecordKey): string {
     return recordKey(this.#options.jobId, name)
+  }
+
+  get #keepMs(): number {
+    return this.#spec.detached ? detachedKeepMs : this.#options.timing.keepMs
   }
 
   /** Appends an entry to the journal. It is written with the next renewal of the claim, or by `flush`. */
@@ -244,7 +266,7 @@ export class JobRecord {
   async #claim(conditions: readonly Compare[]): Promise<boolean> {
     const { kv, runtime, timing, nodeId, address } = this.#options
     const { claimMs } = timing
-    const keepMs = this.#spec.detached ? detachedKeepMs : timing.keepMs
+    const keepMs = this.#keepMs
     const nowMs = runtime.nowMs()
     const claimKey = this.#key('claim')
     const then: TxnOperation[] = [
@@ -253,6 +275,9 @@ export class JobRecord {
     const isDue = (writtenMs: number): boolean => nowMs - writtenMs > Math.min(keepMs / 2, dayMs)
     const writesSpec = isDue(this.#specWrittenMs)
     if (writesSpec) then.push({ put: this.#key('options'), value: specMessage.encode(this.#spec), ttlMs: keepMs })
+    const history = this.#history
+    if (history !== (writesSpec ? emptyHistory : this.#writtenHistory))
+      then.push({ put: this.#key('history'), value: historyMessage.encode(history), ttlMs: keepMs })
     const written: [Piece, number][] = []
     let bytes = 0
     for (const piece of this.#pieces) {
@@ -268,6 +293,7 @@ export class JobRecord {
     if (!succeeded) return false
     this.#claimRevision = revision
     if (writesSpec) this.#specWrittenMs = nowMs
+    this.#writtenHistory = history
     for (const [piece, entries] of written) {
       piece.writtenMs = nowMs
       piece.isDirty = piece.entries.length > entries
@@ -295,12 +321,17 @@ export class JobRecord {
     }
   }
 
-  /** Deletes the claim, so that another node can take the job over at once. */
+  /** Deletes the claim, so that another node can take the job over at once and does not count a death. */
   async release(): Promise<void> {
     await this.#stopWriting()
     if (this.#state !== 'held') return
     this.#state = 'moved'
-    await this.#options.kv.delete(this.#key('claim'), { ifRevision: this.#claimRevision })
+    const claimKey = this.#key('claim')
+    const value = historyMessage.encode({ ...this.#history, releasedEpoch: this.epoch })
+    await this.#options.kv.txn({
+      if: [{ key: claimKey, revision: this.#claimRevision }],
+      then: [{ delete: claimKey }, { put: this.#key('history'), value, ttlMs: this.#keepMs }],
+    })
   }
 
   async #stopWriting(): Promise<void> {
@@ -317,7 +348,7 @@ export class JobRecord {
     const ttlMs = timing.keepMs
     const [head, ...pieces] = end
     for (const [index, value] of pieces.entries()) await kv.put(this.#key(`end/${index}`), value, { ttlMs })
-    const obsolete = ['claim', 'options', ...this.#pieces.map(({ name }) => name)] as const
+    const obsolete = ['claim', 'options', 'history', ...this.#pieces.map(({ name }) => name)] as const
     const then: TxnOperation[] = obsolete.map((name) => ({ delete: this.#key(name) }))
     if (head !== undefined) then.push({ put: this.#key('end'), value: head, ttlMs })
     const claimKey = this.#key('claim')

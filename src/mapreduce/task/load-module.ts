@@ -4,7 +4,7 @@
  * where Node.js cannot require an ES module. It also provides `quorate/mapreduce` where the package is not installed,
  * as under `npx`.
  *
- * Invariant: a module is loaded once per thread, and natively whenever Node.js can do so.
+ * Invariant: a module is loaded once per process, and natively whenever Node.js can do so.
  */
 import { fileURLToPath } from 'node:url'
 

@@ -162,7 +162,6 @@ export interface FetchRunsOptions {
 
 export interface FetchedRuns {
   readonly runs: readonly ReduceRun[]
-  readonly transfer: ArrayBuffer[]
   /** The number of bytes that came from other nodes. */
   readonly fetchedBytes: number
 }
@@ -220,7 +219,7 @@ export async function fetchRuns(context: FetchContext, options: FetchRunsOptions
     const runs = options.runs.map(
       (run, position) => localRuns[position] ?? target.runAt(run, targets[position] as number),
     )
-    return { runs, transfer: target.transfer, fetchedBytes }
+    return { runs, fetchedBytes }
   } finally {
     await target.close()
   }
@@ -285,7 +284,6 @@ async function fetchBatches(
 }
 
 interface Target {
-  readonly transfer: ArrayBuffer[]
   write(bytes: Uint8Array, position: number): Promise<void>
   runAt(run: RunReference, position: number): ReduceRun
   close(): Promise<void>
@@ -293,11 +291,9 @@ interface Target {
 
 class MemoryTarget implements Target {
   readonly #bytes: Uint8Array<ArrayBuffer>
-  readonly transfer: ArrayBuffer[]
 
   constructor(length: number) {
     this.#bytes = new Uint8Array(new ArrayBuffer(length))
-    this.transfer = [this.#bytes.buffer]
   }
 
   async write(bytes: Uint8Array, position: number): Promise<void> {
@@ -312,7 +308,6 @@ class MemoryTarget implements Target {
 }
 
 class FileTarget implements Target {
-  readonly transfer: ArrayBuffer[] = []
   readonly #file: FileHandle
   readonly #path: string
 

@@ -163,7 +163,7 @@ export class TaskOutputs {
     for (const blobs of this.#blobs.values())
       for (const { data } of blobs) if ('bytes' in data) this.#budget.usedBytes -= data.bytes.length
     this.#blobs.clear()
-    // A thread that was just stopped may still write one more file, so the removal is retried.
+    // A program that a task has started may still write one more file, so the removal is retried.
     await rm(this.directory, { recursive: true, force: true, maxRetries: 5, retryDelay: 50 })
     this.#directoryCreated = undefined
   }

@@ -1,9 +1,9 @@
 /**
- * WorkerAttempt runs one attempt of a task on a worker node: it fetches the input, runs the task in a thread and stores
- * the output.
+ * WorkerAttempt runs one attempt of a task on a worker node: it fetches the input, runs the task in a process and
+ * stores the output.
  *
  * Invariants:
- * 1. The input is fetched only once a thread is free for the task.
+ * 1. The input is fetched only once a process is free for the task.
  * 2. Every error becomes an outcome. If the cause is an unavailable map output, the outcome names that map.
  */
 import { InvalidArgumentError, QuorateError } from '../../base/errors.js'
@@ -17,9 +17,10 @@ import {
   sourceRequest,
   type TaskRequest,
 } from '../protocol/task-messages.js'
+import { type Failure, toFailure } from '../task/failure.js'
+import type { ProcessPool } from '../task/process-pool.js'
+import type { JobReference, Task, TaskResponse } from '../task/run-task.js'
 import type { ReduceTaskOptions } from '../task/task.js'
-import { type Failure, type JobReference, type ThreadResponse, toFailure } from '../task/thread.js'
-import type { ThreadPool } from '../task/thread-pool.js'
 import { type FetchedRuns, fetchRuns, fetchSplit, LostMapError, scanRange } from './fetch.js'
 import { type AttemptName, attemptKey } from './task-outputs.js'
 import type { WorkerJob } from './worker-job.js'
@@ -32,14 +33,12 @@ const sourceTimeoutMs = 10_000
 const keepBytes = 1024 * 1024
 
 export interface AttemptOptions extends WorkerServiceOptions {
-  readonly pool: ThreadPool
+  readonly pool: ProcessPool
   readonly job: WorkerJob
   readonly name: AttemptName
   readonly request: TaskRequest
   readonly signal: AbortSignal
 }
-
-type Prepare = Parameters<ThreadPool['run']>[0]
 
 /**
  * Looks up a job in a node's registry.
@@ -81,10 +80,10 @@ export class WorkerAttempt {
   async #map(work: MapWork): Promise<Outcome> {
     const { job, name, signal } = this.#options
     const files = work.input.kind === 'split' ? await this.#filesOf() : undefined
-    let response = await this.#inThread(() => this.#prepareMap(work, files))
+    let response = await this.#inProcess(() => this.#prepareMap(work, files))
     if (response.kind === 'unreadable') {
       job.canReadInputFiles = false
-      response = await this.#inThread(() => this.#prepareMap(work, undefined))
+      response = await this.#inProcess(() => this.#prepareMap(work, undefined))
     }
     if (response.kind !== 'mapped') return failureIn(response, work.before)
     const { segments, counters, ...result } = response.result
@@ -98,10 +97,7 @@ export class WorkerAttempt {
     }
   }
 
-  async #prepareMap(
-    { partitions, records, splitPoints, input, before }: MapWork,
-    files?: SplitFiles,
-  ): ReturnType<Prepare> {
+  async #prepareMap({ partitions, records, splitPoints, input, before }: MapWork, files?: SplitFiles): Promise<Task> {
     const { jobs, request, taskMemoryBytes: memoryBytes } = this.#options
     const job = referenceTo(jobs, request)
     const options = {
@@ -109,15 +105,12 @@ export class WorkerAttempt {
       skipBadRecords: request.settings?.skipBadRecords ?? 0,
     }
     if (before !== undefined) {
-      const { runs, transfer } = await this.#fetchRuns(before)
+      const { runs } = await this.#fetchRuns(before)
       const reduce = { job: referenceTo(jobs, before), runs, byShards: before.byShards }
-      return { task: { kind: 'chained', job, options, before: reduce }, transfer }
+      return { kind: 'chained', job, options, before: reduce }
     }
     const split = files ?? (await this.#read(input))
-    return {
-      task: { kind: 'map', job, options: { ...options, split } },
-      transfer: 'buffer' in split ? [split.buffer] : [],
-    }
+    return { kind: 'map', job, options: { ...options, split } }
   }
 
   async #read(input: MapWork['input']): Promise<Uint8Array<ArrayBuffer>> {
@@ -157,10 +150,10 @@ export class WorkerAttempt {
 
   async #reduce(work: ReduceWork): Promise<Outcome> {
     const { jobs, job, name, request, signal } = this.#options
-    const response = await this.#inThread(async () => {
-      const { runs, transfer } = await this.#fetchRuns(work)
+    const response = await this.#inProcess(async () => {
+      const { runs } = await this.#fetchRuns(work)
       const options = { ...this.#taskOptions, runs, output: work.output, byShards: work.byShards }
-      return { task: { kind: 'reduce', job: referenceTo(jobs, request), options }, transfer }
+      return { kind: 'reduce', job: referenceTo(jobs, request), options }
     })
     if (response.kind !== 'reduced') return failureIn(response, work)
     const { output, counters, ...result } = response.result
@@ -180,7 +173,7 @@ export class WorkerAttempt {
     })
   }
 
-  #inThread(prepare: Prepare): Promise<ThreadResponse> {
+  #inProcess(prepare: () => Promise<Task>): Promise<TaskResponse> {
     const { pool, job, request, signal } = this.#options
     return pool.run(() => job.outputs.ensureDirectory().then(prepare), { timeoutMs: request.timeoutMs, signal })
   }
@@ -205,11 +198,11 @@ export function bytesOf(runs: readonly { readonly length: number }[]): number {
   return runs.reduce((sum, { length }) => sum + length, 0)
 }
 
-function failureIn(response: ThreadResponse, reduced: ReduceWork | undefined): Outcome {
+function failureIn(response: TaskResponse, reduced: ReduceWork | undefined): Outcome {
   if (response.kind !== 'failed')
     throw new QuorateError(
       'WORKER_CRASHED',
-      `The worker thread returned an unexpected response: "${response.kind}"`,
+      `The task's process returned an unexpected response: "${response.kind}"`,
       true,
     )
   const run = reduced?.runs.find(({ map }) => map === response.failure.corruptMap)
@@ -228,5 +221,6 @@ export function failedOutcome(failure: Failure, lostMap?: { map: number; attempt
     stack: failure.stack?.slice(0, 20_000),
     at: failure.at?.slice(0, 2000),
     lostMap,
+    causes: failure.causes,
   }
 }

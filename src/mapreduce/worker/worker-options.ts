@@ -20,9 +20,9 @@ export interface WorkerServiceOptions extends StoreWithPlacement {
   readonly incarnation: string
   /** A job is dropped after this long without a message from its coordinator. */
   readonly coordinatorTimeoutMs: number
-  /** The JavaScript heap limit of each thread. */
-  readonly threadHeapBytes: number
-  /** The size of each thread's map buffer. */
+  /** The JavaScript heap limit of each task process. */
+  readonly taskHeapBytes: number
+  /** The size of each task's map buffer. */
   readonly taskMemoryBytes: number
   /** The memory for task outputs, over all jobs. */
   readonly outputMemoryBytes: number

@@ -1,5 +1,5 @@
 /**
- * WorkerService is a node's worker role. It serves the requests of coordinators, runs attempts in its worker threads,
+ * WorkerService is a node's worker role. It serves the requests of coordinators, runs attempts in its task processes,
  * and holds their outputs until the job ends.
  *
  * Invariants:
@@ -16,6 +16,7 @@ import { retry } from '../../base/retry.js'
 import { sharedController } from '../../base/signals.js'
 import type { KeyLike } from '../../engine/kv/kv.js'
 import type { Sender } from '../../transport/rpc/messenger.js'
+import { builtInJobs } from '../api/built-in-jobs.js'
 import { limits } from '../api/limits.js'
 import { discardDeadOutput } from '../output/output-claim.js'
 import {
@@ -34,6 +35,8 @@ import {
   heartbeatRequest,
   Method,
   type Outcome,
+  originsReply,
+  originsRequest,
   readRequest,
   reportReply,
   reportRequest,
@@ -42,8 +45,8 @@ import {
   taskRequest,
 } from '../protocol/task-messages.js'
 import { isRecorded } from '../record/job-record.js'
-import type { JobDescription } from '../task/thread.js'
-import { ThreadPool } from '../task/thread-pool.js'
+import { ProcessPool } from '../task/process-pool.js'
+import type { JobDescription } from '../task/run-task.js'
 import { copyBytes } from '../util/byte-builder.js'
 import { storeRetry } from '../util/store-retry.js'
 import { valueToBytes } from '../util/value-codec.js'
@@ -62,9 +65,9 @@ const maxNumbersPerPage = 100_000
 
 export class WorkerService {
   readonly #options: WorkerServiceOptions
-  readonly #pool: ThreadPool
+  readonly #pool: ProcessPool
   /** Loads job descriptions while the main pool is busy, so that a job that has to wait is not mistaken for unknown. */
-  readonly #describer: ThreadPool
+  readonly #describer: ProcessPool
   readonly #budget: MemoryBudget
   readonly #jobs = new Map<string, WorkerJob>()
   readonly #ended = new Map<string, number>()
@@ -76,13 +79,17 @@ export class WorkerService {
 
   constructor(options: WorkerServiceOptions) {
     this.#options = options
-    const { workers, runtime, threadHeapBytes: heapBytes } = options
-    this.#pool = new ThreadPool({ workers, runtime, heapBytes })
-    this.#describer = new ThreadPool({ workers: 1, runtime, heapBytes })
+    this.#pool = new ProcessPool(options)
+    this.#describer = new ProcessPool({ ...options, workers: 1 })
     this.#budget = new MemoryBudget(options.outputMemoryBytes)
     this.#restored = this.#restore()
     const { messenger } = options
     messenger.handle(Method.describe, (_from, payload) => this.#describe(describeRequest.decode(payload).job))
+    messenger.handle(Method.origins, (_from, payload) => {
+      const { jobs } = originsRequest.decode(payload)
+      const replaced = jobs.filter((name) => options.jobs[name]?.href !== builtInJobs[name]?.href)
+      return originsReply.encode({ runsTasks: options.workers > 0, replaced })
+    })
     messenger.handle(Method.task, async (from, payload) => {
       const request = taskRequest.decode(payload)
       await this.#restored
@@ -151,24 +158,20 @@ export class WorkerService {
     let description = this.#descriptions.get(name)
     if (description === undefined) {
       const pool = this.#pool.load < this.#options.workers ? this.#pool : this.#describer
+      const job = referenceTo(this.#options.jobs, { job: name, params: valueToBytes(null) })
+      const options = { timeoutMs: describeTimeoutMs, signal: this.#closing.signal }
       description = pool
-        .run(
-          async () => ({
-            task: { kind: 'describe', job: referenceTo(this.#options.jobs, { job: name, params: valueToBytes(null) }) },
-            transfer: [],
-          }),
-          {
-            timeoutMs: describeTimeoutMs,
-            signal: this.#closing.signal,
-          },
-        )
+        .run(async () => ({ kind: 'describe', job }), options)
         .then((response) => {
           if (response.kind === 'described') return response.description
-          const { code, message } =
-            response.kind === 'failed'
-              ? response.failure
-              : { code: 'INVALID_JOB', message: `The worker thread returned no description of job ${name}` }
-          throw new InvalidArgumentError(message, code)
+          const failure = response.kind === 'failed' ? response.failure : undefined
+          if (failure?.code === 'INVALID_JOB') throw new InvalidArgumentError(failure.message, failure.code)
+          // On a busy machine, the next try may succeed.
+          if (failure?.code === 'TASK_TIMEOUT') throw new QuorateError(failure.code, failure.message, true)
+          throw new InvalidArgumentError(
+            `The module of job ${name} cannot be loaded: ${failure?.message}`,
+            'INVALID_JOB',
+          )
         })
       this.#descriptions.set(name, description)
       description.catch(() => this.#descriptions.delete(name))
@@ -210,7 +213,7 @@ export class WorkerService {
     const name: AttemptName = { kind: request.work.kind, taskId: request.taskId, attempt: request.attempt }
     if (!job.hasAttempt(name)) {
       // The task is not queued: the coordinator may know of a free node, and the tasks of other jobs may take long.
-      if (this.#pool.load >= this.#options.workers) throw new OverloadedError('Every worker thread is busy')
+      if (this.#pool.load >= this.#options.workers) throw new OverloadedError('Every task process is busy')
       job.start(name, digestOfWork(request.work), (signal) => this.#attempt(job, name, request, signal))
     }
     return taskReply.encode({ incarnation })
@@ -233,6 +236,7 @@ export class WorkerService {
     const { messenger, runtime } = this.#options
     let payload = reportRequest.encode({ jobId: job.id, session, ...name, outcome })
     let isRefused = false
+    let hasCauses = outcome.kind === 'failed' && outcome.causes !== undefined
     for (let delayMs = reportDelayMs.first; !signal.aborted; delayMs = Math.min(delayMs * 2, reportDelayMs.last)) {
       try {
         const { verdict } = reportReply.decode(
@@ -249,6 +253,17 @@ export class WorkerService {
         }
         return
       } catch (error) {
+        if (isRejectedReport(error) && hasCauses && outcome.kind === 'failed') {
+          // A coordinator of the previous release does not know this field. The message names the causes too.
+          payload = reportRequest.encode({
+            jobId: job.id,
+            session,
+            ...name,
+            outcome: { ...outcome, causes: undefined },
+          })
+          hasCauses = false
+          continue
+        }
         if (isRejectedReport(error)) {
           // Resending the same report cannot help, so a failure is reported instead. If that is refused too, the
           // coordinator notices from the heartbeats that the attempt is missing.
@@ -348,7 +363,7 @@ export class WorkerService {
     this.#background(retry({ ...storeRetry, runtime, signal }, discard))
   }
 
-  /** Stops all attempts and threads, and removes the data of all jobs that are not detached. Idempotent. */
+  /** Stops all attempts and task processes, and removes the data of all jobs that are not detached. Idempotent. */
   async close(): Promise<void> {
     const reason = new ClosedError('The node is closed')
     this.#closing.abort(reason)

@@ -1,13 +1,13 @@
-/** Tests the guarantees that the thread pool gives to callers that clean up after a task. */
+/** Tests the guarantees that the process pool gives to callers that clean up after a task. */
 import { expect } from 'chai'
 import { systemRuntime } from '../../../src/base/runtime.js'
-import { ThreadPool } from '../../../src/mapreduce/task/thread-pool.js'
+import { ProcessPool } from '../../../src/mapreduce/task/process-pool.js'
 import { failureOf, until } from '../../support/conditions.js'
 import { oldBytes } from '../../support/garbage.js'
 
-describe('ThreadPool', () => {
+describe('ProcessPool', () => {
   it('ends an aborted task only when nothing is prepared for it any more: its folder is removed then', async () => {
-    const pool = new ThreadPool({ workers: 1, runtime: systemRuntime, heapBytes: 2 ** 25 })
+    const pool = new ProcessPool({ workers: 1, runtime: systemRuntime, taskHeapBytes: 2 ** 25, taskMemoryBytes: 1 })
     const controller = new AbortController()
     const steps: string[] = []
     let goOn = () => {}
@@ -17,7 +17,7 @@ describe('ThreadPool', () => {
         goOn = resolve
       })
       steps.push('makes a folder')
-      return { task: { kind: 'describe', job: { url: '', name: '', params: new Uint8Array() } } as const, transfer: [] }
+      return { kind: 'describe', job: { url: '', name: '', params: new Uint8Array() } } as const
     }
     const reason = new Error('enough')
     const ended = failureOf(pool.run(prepare, { timeoutMs: 60_000, signal: controller.signal })).then((error) => {
@@ -34,7 +34,7 @@ describe('ThreadPool', () => {
   })
 
   it('keeps nothing of the tasks that it has had', async () => {
-    const pool = new ThreadPool({ workers: 1, runtime: systemRuntime, heapBytes: 2 ** 25 })
+    const pool = new ProcessPool({ workers: 1, runtime: systemRuntime, taskHeapBytes: 2 ** 25, taskMemoryBytes: 1 })
     const limit = { timeoutMs: 60_000, signal: new AbortController().signal }
     const refused = Promise.reject(new Error('no input'))
     const heldAfter = async (tasks: number) => {

@@ -1,21 +1,19 @@
 /**
- * The entry point of a worker thread. It loads a job's module from the URL that its own node registered, and runs one
- * task at a time.
+ * The tasks that a node gives to its task processes, and how a process runs one: it loads the job's module from the URL
+ * that its own node registered, and calls task.ts.
  *
  * Invariants:
- * 1. An exception in user code never escapes the thread: a failure is returned as a response.
+ * 1. An exception in user code is returned as a response.
  * 2. Responses are copied. They are small, because a task keeps at most `keepBytes` of output in memory.
  */
 import { isBytes } from '../../base/bytes.js'
-import { inheritConsole } from '../../base/console.js'
-import { InvalidArgumentError, isError, messageOf, QuorateError } from '../../base/errors.js'
+import { InvalidArgumentError, messageOf } from '../../base/errors.js'
 import { type AnyJob, describedInput, isJob } from '../api/job.js'
 import { readSplitFiles } from '../plan/split-files.js'
 import type { SplitFiles } from '../plan/splits.js'
-import { CorruptRunError } from '../shuffle/run-reader.js'
-import { describeDiskFull } from '../util/disk-full.js'
 import { bytesToValue } from '../util/value-codec.js'
 import { type ReduceBefore, runChainedTask } from './chained-task.js'
+import { type Failure, toFailure } from './failure.js'
 import { loadDefault } from './load-module.js'
 import {
   type MapTaskOptions,
@@ -24,12 +22,9 @@ import {
   type ReduceTaskResult,
   runMapTask,
   runReduceTask,
-  TaskFailure,
 } from './task.js'
 
-inheritConsole()
-
-/** What a thread receives in place of the job's functions and parameters. */
+/** What a task process receives in place of the job's functions and parameters. */
 export interface JobReference {
   /** The URL of the job's module, from this node's own registry. */
   readonly url: string
@@ -49,7 +44,7 @@ export interface JobDescription {
 
 type Without<T> = Omit<T, 'job' | 'params'>
 
-export type ThreadTask =
+export type Task =
   | { readonly kind: 'describe'; readonly job: JobReference }
   | {
       readonly kind: 'map'
@@ -64,17 +59,7 @@ export type ThreadTask =
     }
   | { readonly kind: 'reduce'; readonly job: JobReference; readonly options: Without<ReduceTaskOptions> }
 
-/** A failure in a form that can be sent between threads and nodes. */
-export interface Failure {
-  readonly code: string
-  readonly message: string
-  readonly stack?: string | undefined
-  readonly at?: string | undefined
-  /** The id of the map whose output was corrupt. */
-  readonly corruptMap?: number | undefined
-}
-
-export type ThreadResponse =
+export type TaskResponse =
   | { readonly kind: 'described'; readonly description: JobDescription }
   /** The files of the split cannot be read on this node. */
   | { readonly kind: 'unreadable' }
@@ -112,28 +97,12 @@ function describeJob({ input, keys = 'text', sorted, unordered }: AnyJob): JobDe
   return { input: describedInput(input), keys, sorted: sorted || undefined, unordered: unordered || undefined }
 }
 
-/** Converts a thrown value to a Failure. For a full disk, the message names `directory`. */
-export function toFailure(thrown: unknown, directory?: string): Failure {
-  if (thrown instanceof TaskFailure) return { ...toFailure(thrown.cause, directory), at: thrown.at }
-  const error = directory === undefined ? thrown : describeDiskFull(thrown, directory, 'the temporary directory')
-  if (error instanceof CorruptRunError) return { code: error.code, message: error.message, corruptMap: error.map }
-  if (error instanceof QuorateError) return { code: error.code, message: error.message, stack: error.stack }
-  if (isError(error)) {
-    const code = (error as NodeJS.ErrnoException).code
-    return {
-      code: typeof code === 'string' ? code : 'USER_ERROR',
-      message: `${error.name}: ${error.message}`,
-      stack: error.stack,
-    }
+type Track = (job: AnyJob) => AnyJob
+
+async function run(task: Task, track: Track): Promise<TaskResponse> {
+  const load = async ({ url, name, params }: JobReference) => {
+    return { job: track(await loadJob(url, name)), params: bytesToValue(params), ownsThread: true }
   }
-  return { code: 'USER_ERROR', message: messageOf(error) }
-}
-
-async function load({ url, name, params }: JobReference): Promise<{ job: AnyJob; params: unknown; ownsThread: true }> {
-  return { job: await loadJob(url, name), params: bytesToValue(params), ownsThread: true }
-}
-
-async function run(task: ThreadTask): Promise<ThreadResponse> {
   const loaded = await load(task.job)
   switch (task.kind) {
     case 'describe':
@@ -153,10 +122,10 @@ async function run(task: ThreadTask): Promise<ThreadResponse> {
   }
 }
 
-/** The function that the pool calls for each task. */
-export default async function handleTask(task: ThreadTask): Promise<ThreadResponse> {
+/** Runs a task. `track` wraps each job, to record its position. */
+export async function runTask(task: Task, track: Track): Promise<TaskResponse> {
   try {
-    return await run(task)
+    return await run(task, track)
   } catch (error) {
     return { kind: 'failed', failure: toFailure(error, task.kind === 'describe' ? undefined : task.options.directory) }
   }

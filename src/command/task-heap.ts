@@ -1,0 +1,15 @@
+/** Parses `--task-heap`, which `run` and `serve` share. */
+import { InvalidArgumentError } from '../base/errors.js'
+import { minTaskHeapBytes } from '../mapreduce/api/limits.js'
+
+export const taskHeapHelp = 'the JavaScript heap limit of each task, such as 2G or 800M; default: 512M'
+
+/** Returns the size in bytes, or undefined without a text. The units are powers of 1024, however they are spelled. */
+export function parseTaskHeap(text: string | undefined, label = '--task-heap'): number | undefined {
+  if (text === undefined) return undefined
+  const [, number, unit = ''] = /^(\d{1,13}(?:\.\d+)?) ?(?:([kmg])(?:i?b)?)?$/i.exec(text) ?? []
+  const bytes = Math.ceil(Number(number) * 1024 ** ['', 'k', 'm', 'g'].indexOf(unit.toLowerCase()))
+  if (!Number.isSafeInteger(bytes) || bytes < minTaskHeapBytes)
+    throw new InvalidArgumentError(`Expected ${label} to be a size of at least 16M, such as 800M or 2G, got "${text}"`)
+  return bytes
+}

@@ -1,0 +1,65 @@
+/**
+ * What a job's record keeps about attempts, so that a takeover or a restart does not give the job a fresh start: the
+ * failed attempts of its tasks, and how often its coordinator has died. It has a key of its own, because nodes of the
+ * previous release reject a journal or options with unknown fields.
+ *
+ * Invariant: a death counts against the first unfinished task, and the count starts again when that task has finished.
+ * A task that kills its node therefore ends the job, while a long job survives any number of unrelated deaths.
+ */
+import type { AttemptRecord } from '../api/errors.js'
+import { limits } from '../api/limits.js'
+import type { JournalEntry } from '../protocol/record-messages.js'
+import { attempt, jobName, nodeId, taskId } from '../protocol/task-messages.js'
+import { choice, fields, finite, integer, list, Message, optional, type Shaped, text } from '../util/schema.js'
+
+/** Older failures are dropped. They belong to tasks that have most likely succeeded since. */
+const maxFailures = 100
+const maxTextLength = 500
+
+const history = fields({
+  /** The jobs of this run that are the application's own, although a built-in job has their name. */
+  replacedJobs: optional(list(jobName, limits.maxStages + 1)),
+  failures: list(
+    fields({
+      ...{ kind: choice('map', 'reduce'), taskId, attempt, nodeId, code: text(100), durationMs: finite },
+      ...{ message: text(maxTextLength), at: optional(text(maxTextLength)) },
+    }),
+    maxFailures,
+  ),
+  /** The last epoch whose coordinator was closed, and so did not die. */
+  releasedEpoch: integer(),
+  deaths: integer(),
+  /** The ids of the first unfinished map and reduce at the time of the last death. */
+  stalledAt: text(100),
+})
+export type JobHistory = Shaped<typeof history>
+export const historyMessage = new Message('job history', history, 2000)
+
+export const emptyHistory: JobHistory = {
+  ...{ replacedJobs: undefined, failures: [] },
+  ...{ releasedEpoch: 0, deaths: 0, stalledAt: '' },
+}
+
+export function withFailure(
+  { failures }: JobHistory,
+  task: { readonly kind: 'map' | 'reduce'; readonly id: number },
+  { attempt, nodeId, code, message, at, durationMs }: AttemptRecord,
+): Pick<JobHistory, 'failures'> {
+  const texts = { message: message.slice(0, maxTextLength), at: at?.slice(0, maxTextLength) }
+  const failure = { kind: task.kind, taskId: task.id, attempt, nodeId, code, durationMs, ...texts }
+  return { failures: [...failures, failure].slice(-maxFailures) }
+}
+
+export function withDeath(
+  { deaths, stalledAt }: JobHistory,
+  journal: readonly JournalEntry[],
+): Pick<JobHistory, 'deaths' | 'stalledAt'> {
+  const firstUnfinished = (kind: 'mapped' | 'reduced'): number => {
+    const finished = new Set(journal.map((entry) => entry.kind === kind && entry.taskId))
+    let id = 0
+    while (finished.has(id)) id++
+    return id
+  }
+  const now = `${firstUnfinished('mapped')} ${firstUnfinished('reduced')}`
+  return { deaths: now === stalledAt ? deaths + 1 : 1, stalledAt: now }
+}

@@ -1,0 +1,62 @@
+/**
+ * The entry point of a task process. It runs the tasks that its node sends, one at a time, until the node kills it.
+ *
+ * Invariants:
+ * 1. The watchdog is started before any code of a job is loaded.
+ * 2. Only the node decides when the process stops. A service manager sends SIGINT or SIGTERM to all processes of a
+ *    service, and the application may want its jobs to finish first.
+ */
+import { writeFileSync } from 'node:fs'
+import { Socket } from 'node:net'
+import { descriptors, receiveMessages, sendMessage } from './channel.js'
+import { type Failure, toFailure } from './failure.js'
+import { ProcessState, stateBytes, usualCredit } from './process-state.js'
+import { runTask, type Task, type TaskResponse } from './run-task.js'
+import { startWatchdog } from './watchdog.js'
+
+export interface ProcessRequest {
+  readonly task: Task
+  readonly maxResidentBytes: number
+}
+
+/** After `uncaught`, the process exits. */
+export type ProcessMessage = TaskResponse | { readonly kind: 'uncaught'; readonly failure: Failure }
+
+/** From this attempt on, every position is sent. That is slower, but finds the record of a sudden native crash. */
+const firstExactAttempt = 3
+
+const state = new ProcessState(new SharedArrayBuffer(stateBytes))
+startWatchdog(state)
+const channel = new Socket({ fd: descriptors.channel })
+const send = (message: ProcessMessage): void => sendMessage(channel, message)
+// These streams are created on first use. During a task, they would look like work that the job left running.
+const outputs = [process.stdout, process.stderr]
+const { exit, abort } = process
+
+for (const signal of ['SIGINT', 'SIGTERM']) process.on(signal, () => {})
+process.on('exit', () => state.sendLast())
+process.abort = () => {
+  state.sendLast()
+  return abort()
+}
+process.on('uncaughtException', (error) => {
+  state.sendLast()
+  send({ kind: 'uncaught', failure: toFailure(error) })
+  exit(1)
+})
+try {
+  // When the machine or container runs out of memory, Linux then kills this process and not the node.
+  writeFileSync('/proc/self/oom_score_adj', '1000', { flag: 'r+' })
+} catch {
+  // Other systems have no such setting.
+}
+
+receiveMessages<ProcessRequest>(channel, async ({ task, maxResidentBytes }) => {
+  state.allowResident(maxResidentBytes)
+  state.reset(task.kind !== 'describe' && task.options.attempt >= firstExactAttempt ? Infinity : usualCredit)
+  const response = await runTask(task, (job) => state.track(job))
+  state.reset(0)
+  // The node may kill this process as soon as it has the response.
+  for (const output of outputs) if (output.writableLength > 0) await new Promise((done) => output.write('', done))
+  send(response)
+})

@@ -1,0 +1,130 @@
+/**
+ * ProcessPool manages a node's task processes, in which all code of jobs runs. Threads would not do: V8 aborts the
+ * whole process when one array or Map outgrows the heap limit of a thread.
+ *
+ * Invariants:
+ * 1. At most `workers` tasks run at a time. Further callers wait in a bounded FIFO queue.
+ * 2. When a task times out or is aborted, its process is killed: that is the only way to stop user code that hangs.
+ * 3. A process that dies fails only its own task.
+ * 4. When `run` settles, nothing writes to the task's directory any more.
+ */
+import PQueue from 'p-queue'
+import { isBytes } from '../../base/bytes.js'
+import { ClosedError, OverloadedError, QuorateError } from '../../base/errors.js'
+import { type Cancel, type Runtime, systemRuntime } from '../../base/runtime.js'
+import { linkSignals, sharedController, whenAborted } from '../../base/signals.js'
+import type { Task, TaskResponse } from './run-task.js'
+import { cannotStart, TaskProcess } from './task-process.js'
+
+export interface ProcessPoolOptions {
+  readonly workers: number
+  readonly runtime: Runtime
+  /** The JavaScript heap limit of each process. */
+  readonly taskHeapBytes: number
+  /** The size of each task's map buffer. */
+  readonly taskMemoryBytes: number
+}
+
+/** How long an idle process is kept. Starting one takes about 0.1 s. */
+const idleMs = 10_000
+/** The memory of Node.js itself, and of buffers that are garbage but have not been collected yet. */
+const baseResidentBytes = 256 * 2 ** 20
+
+export class ProcessPool {
+  readonly #options: ProcessPoolOptions
+  readonly #queue: PQueue
+  readonly #closing = sharedController()
+  readonly #processes = new Set<TaskProcess>()
+  /** The most recently used process is last, and is used first, so that the others can expire. */
+  readonly #idle: { readonly child: TaskProcess; readonly cancelExpiry: Cancel }[] = []
+
+  constructor(options: ProcessPoolOptions) {
+    this.#options = options
+    this.#queue = new PQueue({ concurrency: Math.max(1, options.workers) })
+  }
+
+  /** The number of tasks that are waiting or running. */
+  get load(): number {
+    return this.#queue.size + this.#queue.pending
+  }
+
+  /**
+   * Waits for a free process, calls `prepare` to assemble the task, and runs the task. A crash and a timeout are
+   * failed responses, with the codes `WORKER_CRASHED` and `TASK_TIMEOUT`.
+   * @throws OverloadedError, ClosedError, the error of `prepare`, or the signal's reason
+   */
+  async run(prepare: () => Promise<Task>, options: { timeoutMs: number; signal: AbortSignal }): Promise<TaskResponse> {
+    const { workers } = this.#options
+    if (workers === 0) throw new QuorateError('NO_WORKERS', 'This node runs no tasks, because `workers` is 0', false)
+    if (this.#closing.signal.aborted) throw new ClosedError('The node is closed')
+    if (this.#queue.size >= workers * 8)
+      throw new OverloadedError(`${this.#queue.size} tasks are already waiting for a process`)
+    options.signal.throwIfAborted()
+    const { signal, release } = linkSignals([options.signal, this.#closing.signal])
+    let running: Promise<TaskResponse> | undefined
+    const start = () => {
+      running = prepare().then((task) => this.#runInProcess(task, options.timeoutMs, signal))
+      return running
+    }
+    try {
+      return (await this.#queue.add(start, { signal })) as TaskResponse
+    } finally {
+      // The queue rejects as soon as the signal aborts. The caller then removes the task's directory, which `prepare`
+      // may be about to create, and which the process may be writing to.
+      await running?.catch(() => {})
+      release()
+    }
+  }
+
+  async #runInProcess(task: Task, timeoutMs: number, signal: AbortSignal): Promise<TaskResponse> {
+    signal.throwIfAborted()
+    let child: TaskProcess
+    try {
+      child = this.#take()
+    } catch (error) {
+      return { kind: 'failed', failure: { code: 'WORKER_CRASHED', message: cannotStart(error) } }
+    }
+    const limited = linkSignals([signal], { runtime: this.#options.runtime, timeoutMs, reason: () => undefined })
+    const stopListening = whenAborted(limited.signal, () => void child.kill())
+    try {
+      const response = await child.run({ task, maxResidentBytes: this.#maxResidentBytes(task) })
+      signal.throwIfAborted()
+      if (response !== undefined) return response
+      if (!limited.signal.aborted) return { kind: 'failed', failure: child.crash() }
+      const message = `The task took more than ${timeoutMs} ms, so its process was stopped`
+      return { kind: 'failed', failure: child.withPosition({ code: 'TASK_TIMEOUT', message }) }
+    } finally {
+      stopListening()
+      limited.release()
+      if (child.isAlive)
+        this.#idle.push({ child, cancelExpiry: systemRuntime.schedule(idleMs, () => void child.kill()) })
+    }
+  }
+
+  /** A job may have as much in buffers as on its heap. The task itself holds copies of its input and of its pairs. */
+  #maxResidentBytes(task: Task): number {
+    const { taskHeapBytes, taskMemoryBytes } = this.#options
+    const split = task.kind === 'map' ? task.options.split : new Uint8Array(0)
+    const inputBytes = isBytes(split) ? split.length : split.pieces.reduce((sum, { length }) => sum + length, 0)
+    return baseResidentBytes + 2 * taskHeapBytes + 4 * (taskMemoryBytes + inputBytes)
+  }
+
+  #take(): TaskProcess {
+    for (let idle = this.#idle.pop(); idle !== undefined; idle = this.#idle.pop()) {
+      idle.cancelExpiry()
+      if (idle.child.isAlive) return idle.child
+    }
+    const child = new TaskProcess(this.#options.taskHeapBytes)
+    this.#processes.add(child)
+    void child.ended.then(() => this.#processes.delete(child))
+    return child
+  }
+
+  /** Kills all processes, including those that are running a task, and waits until they have ended. Idempotent. */
+  async close(): Promise<void> {
+    this.#closing.abort(new ClosedError('The node is closed'))
+    for (const { cancelExpiry } of this.#idle.splice(0)) cancelExpiry()
+    await Promise.all([...this.#processes].map((child) => child.kill()))
+    await this.#queue.onIdle()
+  }
+}
