@@ -94,7 +94,7 @@ export class LocalStore extends EventEmitter<LocalEvents> {
   }
 
   /**
-   * Runs a MapReduce job in this process: on worker threads, or on the calling thread with `engine: 'inline'`. See
+   * Runs a MapReduce job on this machine: in child processes, or on the calling thread with `engine: 'inline'`. See
    * `Node.mapReduce`.
    */
   mapReduce<Output extends JobOutput, Name extends JobName = JobName>(

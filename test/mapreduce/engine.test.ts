@@ -1,5 +1,5 @@
 /**
- * Tests the engine end to end: worker threads, the inline engine and a sequential reference implementation must produce
+ * Tests the engine end to end: task processes, the inline engine and a sequential reference implementation must produce
  * the same output, however the work is split.
  */
 import { mkdir, readdir, writeFile } from 'node:fs/promises'
@@ -148,7 +148,7 @@ describe('the engine', () => {
     expect(stats.spilledBytes).to.be.greaterThan(10_000_000)
   })
 
-  it('works through ten times the input that fits into the heap of a worker thread', async () => {
+  it('works through ten times the input that fits into the heap of a task', async () => {
     const heapBytes = 24 * 1024 * 1024
     const options = () => ({ threadHeapBytes: heapBytes, taskMemoryBytes: 2_000_000, outputMemoryBytes: 1_000_000 })
     cluster = await RunnerCluster.start({ nodes: 1, workers: 1, options })

@@ -1,4 +1,4 @@
-/** Tests jobs while nodes, threads, the network and user code fail. */
+/** Tests jobs while nodes, processes, the network and user code fail. */
 import { mkdir, readdir, readFile, rm, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect } from 'chai'

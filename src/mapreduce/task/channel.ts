@@ -8,7 +8,7 @@ import type { Duplex } from 'node:stream'
 import { deserialize, serialize } from 'node:v8'
 
 /** The file descriptors of a task process, after the three standard streams. */
-export const descriptors = { channel: 3, positions: 4, lifeline: 5 } as const
+export const descriptors = { channel: 3, positions: 4 } as const
 
 const headerBytes = 6
 

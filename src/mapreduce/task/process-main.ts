@@ -1,5 +1,6 @@
 /**
  * The entry point of a task process. It runs the tasks that its node sends, one at a time, until the node kills it.
+ * Its argument is the id of the node's process, which may be dead by the time this one has started.
  *
  * Invariants:
  * 1. The watchdog is started before any code of a job is loaded.
@@ -26,7 +27,7 @@ export type ProcessMessage = TaskResponse | { readonly kind: 'uncaught'; readonl
 const firstExactAttempt = 3
 
 const state = new ProcessState(new SharedArrayBuffer(stateBytes))
-startWatchdog(state)
+startWatchdog(state, Number(process.argv[2]))
 const channel = new Socket({ fd: descriptors.channel })
 const send = (message: ProcessMessage): void => sendMessage(channel, message)
 // These streams are created on first use. During a task, they would look like work that the job left running.

@@ -47,9 +47,9 @@ export class TaskProcess {
   constructor(heapBytes: number) {
     this.#heapBytes = heapBytes
     const { flags, env } = taskProcessOptions(heapBytes)
-    const child = spawn(process.execPath, [...flags, entry], {
+    const child = spawn(process.execPath, [...flags, entry, String(process.pid)], {
       ...{ env, detached: hasGroups, windowsHide: true },
-      stdio: ['ignore', 'pipe', 'pipe', 'pipe', 'pipe', 'overlapped'],
+      stdio: ['ignore', 'pipe', 'pipe', 'pipe', 'pipe'],
     })
     this.#child = child
     // There are no pipes if the application has run out of file descriptors.

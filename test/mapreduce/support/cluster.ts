@@ -1,4 +1,4 @@
-/** A cluster of JobRunners in the test's process, with a real transport, real worker threads and a model store. */
+/** A cluster of JobRunners in the test's process, with a real transport, real task processes and a model store. */
 import { mkdtemp, readdir, readFile, rm } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -33,6 +33,8 @@ export const jobs: Readonly<Record<string, URL>> = Object.fromEntries([
     'markers',
     'wide',
     'faulty',
+    'crashing',
+    'exits-on-load',
     'not-a-job',
     'broken',
   ].map((name) => [name, new URL(`../../fixtures/jobs/${name}.js`, import.meta.url)]),
@@ -42,7 +44,7 @@ export const jobs: Readonly<Record<string, URL>> = Object.fromEntries([
 export const fastTiming: Partial<JobTiming> = {
   heartbeatMs: 50,
   nodeTimeoutMs: 1000,
-  // On a busy disk, a worker thread takes seconds to load its first job.
+  // On a busy disk, a task process takes seconds to load its first job.
   noWorkersTimeoutMs: 60_000,
   coordinatorTimeoutMs: 3000,
   // No speculative attempts: tests count attempts, and may block a task for any length of time.
