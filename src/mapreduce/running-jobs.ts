@@ -189,7 +189,8 @@ export class RunningJobs {
       if (signal?.aborted) cancel()
       else if (signal !== undefined) stopListening = whenAborted(signal, cancel)
       await this.#directoryCleared
-      stop.signal.throwIfAborted()
+      // A job that was taken over has a record already, which only its coordinator ends.
+      if (run.record === undefined) stop.signal.throwIfAborted()
       const result = await this.#execute(run, stop)
       outcome = 'succeeded'
       return result

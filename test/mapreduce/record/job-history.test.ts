@@ -38,7 +38,7 @@ describe('the history of a job', () => {
   })
 
   /** Records a job whose coordinators end as listed, and then lets the node take it over. */
-  async function after(...endings: ('death' | 'close' | 'death after progress')[]) {
+  async function takeOverAfter(...endings: ('death' | 'close' | 'death after progress')[]) {
     const { kv, runner } = cluster.first
     const jobId = '0123456789abcdef0123456789abcdef'
     const timing = { claimMs: 60_000, keepMs: 60_000 }
@@ -57,17 +57,17 @@ describe('the history of a job', () => {
   }
 
   it('ends a job whose coordinator has died `maxAttempts` times, without running it again', async () => {
-    const error = (await after('death', 'close', 'death', 'death')) as JobFailedError
+    const error = (await takeOverAfter('death', 'close', 'death', 'death')) as JobFailedError
     expect(error.code).to.equal('COORDINATOR_LOST')
     expect(error.message).to.include('died 3 times')
     expect(await startedTasks(join(cluster.directory, 'steering')).catch(() => [])).to.deep.equal([])
   })
 
   it('does not count a coordinator that was closed', async () => {
-    expect(await after('death', 'close', 'close', 'death', 'close')).to.equal(undefined)
+    expect(await takeOverAfter('death', 'close', 'close', 'death', 'close')).to.equal(undefined)
   })
 
   it('starts to count again when the job has made progress', async () => {
-    expect(await after('death', 'death', 'death after progress', 'death')).to.equal(undefined)
+    expect(await takeOverAfter('death', 'death', 'death after progress', 'death')).to.equal(undefined)
   })
 })

@@ -14,7 +14,7 @@ import { jobs } from '../support/cluster.js'
 const source = (path: string) => new URL(`../../../src/${path}`, import.meta.url)
 const run = promisify(execFile)
 
-/** The arguments for an application that runs one job, prints its result, and does not close its store. */
+/** The arguments for an application that runs one job and prints its result. */
 function application(directory: string, job: string, params: unknown, prelude = ''): string[] {
   const program = `
     import { fromItems, openLocal, toArray } from '${source('index.js')}'
@@ -22,7 +22,9 @@ function application(directory: string, job: string, params: unknown, prelude = 
     const jobs = { ${job}: new URL('${jobs[job]}') }
     const store = await openLocal({ location: ${JSON.stringify(directory)}, shards: 1, workers: 1, jobs })
     const options = { input: fromItems(['a']), output: toArray(), params: ${JSON.stringify(params)}, maxAttempts: 1 }
-    console.log(JSON.stringify((await store.mapReduce({ job: '${job}', reducers: 1, ...options }).result()).output.pairs))`
+    console.log(JSON.stringify((await store.mapReduce({ job: '${job}', reducers: 1, ...options }).result()).output.pairs))
+    if (process.getActiveResourcesInfo().includes('ProcessWrap')) console.log('an idle process holds the application')
+    await store.close()`
   return ['--input-type', 'module', '-e', program]
 }
 
@@ -51,14 +53,13 @@ describe('a task process', () => {
       }
     }))
 
-  it('inherits loaders but not the debugger, and lets the application end when it is idle', () =>
+  it('inherits loaders but not the debugger, and does not keep the application alive when it is idle', () =>
     withTempDirectory(async (directory) => {
       const preload = join(directory, 'pre load.cjs')
       await writeFile(preload, "if (require('node:worker_threads').isMainThread) console.log('preloaded')")
       const env = { ...process.env, NODE_OPTIONS: `--inspect=127.0.0.1:0 --require ${JSON.stringify(preload)}` }
       const words = application(join(directory, 'store'), 'crashing', { how: 'print', at: 'a' })
-      // An idle process expires after ten seconds, by a timer that does not keep the application alive either.
-      const { stdout, stderr } = await run(process.execPath, words, { env })
+      const { stdout, stderr } = await run(process.execPath, words, { env, timeout: 60_000 })
       expect(stdout).to.equal('preloaded\npreloaded\nby console\nby stream\n[["key of a",1]]\n')
       expect(stderr.match(/Debugger listening/g)).to.have.length(1)
     }))
