@@ -18,13 +18,12 @@ import { startWatchdog } from './watchdog.js'
 export interface ProcessRequest {
   readonly task: Task
   readonly maxResidentBytes: number
+  /** Whether every position is sent. That is slow, but finds the record of a sudden native crash. */
+  readonly isTraced?: boolean | undefined
 }
 
 /** After `uncaught`, the process exits. */
 export type ProcessMessage = TaskResponse | { readonly kind: 'uncaught'; readonly failure: Failure }
-
-/** From this attempt on, every position is sent. That is slower, but finds the record of a sudden native crash. */
-const firstExactAttempt = 3
 
 const state = new ProcessState(new SharedArrayBuffer(stateBytes))
 startWatchdog(state, Number(process.argv[2]))
@@ -52,9 +51,9 @@ try {
   // Other systems have no such setting.
 }
 
-receiveMessages<ProcessRequest>(channel, async ({ task, maxResidentBytes }) => {
+receiveMessages<ProcessRequest>(channel, async ({ task, maxResidentBytes, isTraced }) => {
   state.allowResident(maxResidentBytes)
-  state.reset(task.kind !== 'describe' && task.options.attempt >= firstExactAttempt ? Infinity : usualCredit)
+  state.reset(isTraced ? Infinity : usualCredit)
   const response = await runTask(task, (job) => state.track(job))
   state.reset(0)
   // The node may kill this process as soon as it has the response.

@@ -13,6 +13,7 @@ import { isBytes } from '../../base/bytes.js'
 import { ClosedError, OverloadedError, QuorateError } from '../../base/errors.js'
 import { type Cancel, type Runtime, systemRuntime } from '../../base/runtime.js'
 import { linkSignals, sharedController, whenAborted } from '../../base/signals.js'
+import type { ProcessRequest } from './process-main.js'
 import type { Task, TaskResponse } from './run-task.js'
 import { cannotStart, TaskProcess } from './task-process.js'
 
@@ -23,6 +24,11 @@ export interface ProcessPoolOptions {
   readonly taskHeapBytes: number
   /** The size of each task's map buffer. */
   readonly taskMemoryBytes: number
+}
+
+interface RunOptions extends Pick<ProcessRequest, 'isTraced'> {
+  readonly timeoutMs: number
+  readonly signal: AbortSignal
 }
 
 /** How long an idle process is kept. Starting one takes about 0.1 s. */
@@ -53,7 +59,7 @@ export class ProcessPool {
    * failed responses, with the codes `WORKER_CRASHED` and `TASK_TIMEOUT`.
    * @throws OverloadedError, ClosedError, the error of `prepare`, or the signal's reason
    */
-  async run(prepare: () => Promise<Task>, options: { timeoutMs: number; signal: AbortSignal }): Promise<TaskResponse> {
+  async run(prepare: () => Promise<Task>, options: RunOptions): Promise<TaskResponse> {
     const { workers } = this.#options
     if (workers === 0) throw new QuorateError('NO_WORKERS', 'This node runs no tasks, because `workers` is 0', false)
     if (this.#closing.signal.aborted) throw new ClosedError('The node is closed')
@@ -63,7 +69,7 @@ export class ProcessPool {
     const { signal, release } = linkSignals([options.signal, this.#closing.signal])
     let running: Promise<TaskResponse> | undefined
     const start = () => {
-      running = prepare().then((task) => this.#runInProcess(task, options.timeoutMs, signal))
+      running = prepare().then((task) => this.#runInProcess(task, { ...options, signal }))
       return running
     }
     try {
@@ -76,7 +82,7 @@ export class ProcessPool {
     }
   }
 
-  async #runInProcess(task: Task, timeoutMs: number, signal: AbortSignal): Promise<TaskResponse> {
+  async #runInProcess(task: Task, { timeoutMs, signal, isTraced }: RunOptions): Promise<TaskResponse> {
     signal.throwIfAborted()
     let child: TaskProcess
     try {
@@ -87,7 +93,7 @@ export class ProcessPool {
     const limited = linkSignals([signal], { runtime: this.#options.runtime, timeoutMs, reason: () => undefined })
     const stopListening = whenAborted(limited.signal, () => void child.kill())
     try {
-      const response = await child.run({ task, maxResidentBytes: this.#maxResidentBytes(task) })
+      const response = await child.run({ task, isTraced, maxResidentBytes: this.#maxResidentBytes(task) })
       signal.throwIfAborted()
       if (response !== undefined) return response
       if (!limited.signal.aborted) return { kind: 'failed', failure: child.crash() }

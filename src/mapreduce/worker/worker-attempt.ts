@@ -173,9 +173,14 @@ export class WorkerAttempt {
     })
   }
 
-  #inProcess(prepare: () => Promise<Task>): Promise<TaskResponse> {
+  async #inProcess(prepare: () => Promise<Task>): Promise<TaskResponse> {
     const { pool, job, request, signal } = this.#options
-    return pool.run(() => job.outputs.ensureDirectory().then(prepare), { timeoutMs: request.timeoutMs, signal })
+    const { taskId } = this.#taskOptions
+    const options = { timeoutMs: request.timeoutMs, signal, isTraced: job.tracedTasks.has(taskId) }
+    const response = await pool.run(() => job.outputs.ensureDirectory().then(prepare), options)
+    if (response.kind === 'failed' && response.failure.code === 'WORKER_CRASHED' && response.failure.at === undefined)
+      job.tracedTasks.add(taskId)
+    return response
   }
 
   get #taskOptions(): Pick<

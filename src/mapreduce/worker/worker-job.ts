@@ -58,6 +58,8 @@ export class WorkerJob {
   #epoch = 1
   /** Whether this node can read the coordinator's input files directly. It is true until an attempt fails to. */
   canReadInputFiles = true
+  /** The tasks whose process has died on this node at an unknown position. Their next attempts here are traced. */
+  readonly tracedTasks = new Set<string>()
   #lastHeardMs: number
   #overdueChecks = 0
   readonly #attempts = new Map<string, RunningAttempt>()

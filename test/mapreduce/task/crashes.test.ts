@@ -40,8 +40,8 @@ describe('a task that fails', () => {
       expect(attempts.map(({ code }) => code)).to.deep.equal(['WORKER_CRASHED'])
     })
 
-  it('finds the key of a sudden death late in a task by the third attempt, and never blames another', async () => {
-    const { message, attempts } = await fail('kill', 'key of 9000', { maxAttempts: 3, backoff: { initialMs: 1 } })
+  it('finds the key of a sudden death late in a task by the second attempt, and never blames another', async () => {
+    const { message, attempts } = await fail('kill', 'key of 9000', { maxAttempts: 2, backoff: { initialMs: 1 } })
     expect(message).to.match(/^key "key of 9000": /)
     for (const { at, message } of attempts)
       if (at === undefined) expect(message).to.match(/^At or after key "key of \d+": /)
