@@ -9,6 +9,7 @@
  * 4. When `run` settles, nothing writes to the task's directory any more.
  */
 import PQueue from 'p-queue'
+import { inBackground } from '../../base/background.js'
 import { isBytes } from '../../base/bytes.js'
 import { ClosedError, OverloadedError, QuorateError } from '../../base/errors.js'
 import { type Cancel, type Runtime, systemRuntime } from '../../base/runtime.js'
@@ -91,7 +92,7 @@ export class ProcessPool {
       return { kind: 'failed', failure: { code: 'WORKER_CRASHED', message: cannotStart(error) } }
     }
     const limited = linkSignals([signal], { runtime: this.#options.runtime, timeoutMs, reason: () => undefined })
-    const stopListening = whenAborted(limited.signal, () => void child.kill())
+    const stopListening = whenAborted(limited.signal, () => child.kill())
     try {
       const response = await child.run({ task, isTraced, maxResidentBytes: this.#maxResidentBytes(task) })
       signal.throwIfAborted()
@@ -102,8 +103,7 @@ export class ProcessPool {
     } finally {
       stopListening()
       limited.release()
-      if (child.isAlive)
-        this.#idle.push({ child, cancelExpiry: systemRuntime.schedule(idleMs, () => void child.kill()) })
+      if (child.isAlive) this.#idle.push({ child, cancelExpiry: systemRuntime.schedule(idleMs, () => child.kill()) })
     }
   }
 
@@ -122,7 +122,7 @@ export class ProcessPool {
     }
     const child = new TaskProcess(this.#options.taskHeapBytes)
     this.#processes.add(child)
-    void child.ended.then(() => this.#processes.delete(child))
+    inBackground(child.ended.then(() => this.#processes.delete(child)))
     return child
   }
 
@@ -130,7 +130,8 @@ export class ProcessPool {
   async close(): Promise<void> {
     this.#closing.abort(new ClosedError('The node is closed'))
     for (const { cancelExpiry } of this.#idle.splice(0)) cancelExpiry()
-    await Promise.all([...this.#processes].map((child) => child.kill()))
+    for (const child of this.#processes) child.kill()
+    await Promise.all([...this.#processes].map(({ ended }) => ended))
     await this.#queue.onIdle()
   }
 }

@@ -60,7 +60,7 @@ export class TaskProcess {
         resolve()
       })
       child.on('exit', () => {
-        void this.kill()
+        this.kill()
         child.on('close', systemRuntime.schedule(drainMs, resolve))
       })
       child.on('close', () => resolve())
@@ -79,11 +79,11 @@ export class TaskProcess {
 
   #listen(): void {
     const channel = this.#pipes[descriptors.channel]!
-    channel.on('error', () => void this.kill())
+    channel.on('error', () => this.kill())
     receiveMessages<ProcessMessage>(channel, (message) => {
       if (message.kind !== 'uncaught') return this.#onResponse?.(message)
       this.#uncaught = message.failure
-      void this.kill()
+      this.kill()
     })
     let partial: Buffer = Buffer.alloc(0)
     this.#pipes[descriptors.positions]!.on('data', (chunk: Buffer) => {
@@ -130,8 +130,8 @@ export class TaskProcess {
     for (const pipe of this.#pipes) if (pipe?.destroyed === false) pipe[method]()
   }
 
-  /** Kills the process and its group, and resolves when it has ended. Idempotent. */
-  kill(): Promise<void> {
+  /** Kills the process and its group. Idempotent. */
+  kill(): void {
     const { pid } = this.#child
     if (this.#isAlive && pid !== undefined) {
       this.#setRef('ref')
@@ -143,7 +143,6 @@ export class TaskProcess {
       }
     }
     this.#isAlive = false
-    return this.ended
   }
 
   /** Adds the last known position to a failure. A position that may be out of date does not become `at`. */
