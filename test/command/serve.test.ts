@@ -230,7 +230,7 @@ describe('the settings of quorate serve', () => {
   })
 
   it('give effect to every flag and its variable, and prefer the flag', () => {
-    const values: Record<string, string> = { id: 'a', bootstrap: 'b', jobs: `job=${main}` }
+    const values: Record<string, string> = { id: 'a', bootstrap: 'b', jobs: `job=${main}`, 'task-heap': '1.5G' }
     for (const name of serveFlags) values[name] = 'true'
     for (const name of Object.keys(serveOptions)) {
       const base = name === 'seeds' ? { id: 'b', listen: '1' } : abc

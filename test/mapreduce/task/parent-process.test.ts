@@ -90,4 +90,21 @@ describe('a task process', () => {
         stderr: 'by console\nby stream\n',
       })
     }))
+
+  it('has the heap limit of --task-heap, and its failure names that flag', () =>
+    withTempDirectory(async (directory) => {
+      const input = join(directory, 'input')
+      await writeFile(input, 'a\n')
+      // Only the first attempt fills the heap, which keeps the test short.
+      const job = join(directory, 'greedy.mjs')
+      await writeFile(
+        job,
+        `import { defineJob } from '${source('mapreduce/api/job.js')}'
+        const map = (_record, { attempt }) => { for (const all = []; attempt === 1; ) all.push({}); throw 'again' }
+        export default defineJob({ name: 'greedy', map, reduce() {} })`,
+      )
+      const words = [fileURLToPath(source('command/main.js')), 'run', job, input, '--task-heap', '24M']
+      const { stderr } = (await failureOf(run(process.execPath, words))) as { stderr: string }
+      expect(stderr).to.match(/^quorate run: .*input: The task ran out of memory.* --task-heap \(now 24 MiB\).*\n$/)
+    }))
 })
