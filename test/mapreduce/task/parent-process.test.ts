@@ -69,7 +69,11 @@ describe('a task process', () => {
       const params = { folder: directory, gates: ['map-0'] }
       const prelude = "process.on('SIGINT', () => console.log('handled'))"
       const words = application(join(directory, 'store'), 'steered', params, prelude)
-      const parent = spawn(process.execPath, words, { detached: true, stdio: ['ignore', 'pipe', 'inherit'] })
+      const parent = spawn(process.execPath, words, {
+        detached: true,
+        timeout: 60_000,
+        stdio: ['ignore', 'pipe', 'inherit'],
+      })
       const lines = createInterface(parent.stdout)[Symbol.asyncIterator]()
       await until(async () => (await failureOf(readFile(join(directory, 'started-map-0-1')))) === undefined)
       process.kill(-parent.pid!, 'SIGINT')
