@@ -3,6 +3,7 @@
  * nodes with three replicas per group run in this process, on an in-memory network that counts bytes. See
  * bench/README.md for the method and results.
  */
+import { readdirSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { Workspace } from '../scripts/workspace.js'
 import { fromJob, fromKv, type JobOptions, openNode, toArray, toKv } from '../src/index.js'
@@ -43,6 +44,21 @@ variants.set('two jobs, through the store', async () => {
   await run({ input: fromKv({ prefix: 'between/' }) })
 })
 
+/** The CPU time of this process and of its task processes, both running and ended. It needs Linux. */
+function cpuSecondsWithChildren(): number {
+  const times = readdirSync('/proc').flatMap((pid) => {
+    try {
+      // After the name come the parent's id, and later the times of the process and of its ended children, in 10 ms.
+      const fields = readFileSync(`/proc/${pid}/stat`, 'utf8').split(') ').at(-1)!.split(' ')
+      return [pid, fields[1]].includes(String(process.pid)) ? fields.slice(11, 15) : []
+    } catch {
+      // The entry is not a process, or the process has just ended.
+      return []
+    }
+  })
+  return times.reduce((sum, time) => sum + Number(time), 0) / 100
+}
+
 try {
   const random = new SeededRandom(1)
   // Each record is 1 KB.
@@ -52,12 +68,11 @@ try {
   const costs: { variant: string; cpuSeconds: number; megabytes: number }[] = []
   for (let round = 0; round < rounds; round++) {
     for (const [variant, act] of variants) {
-      const before = { usage: process.cpuUsage(), sentBytes: network.counters.sentBytes }
+      const before = { cpuSeconds: cpuSecondsWithChildren(), sentBytes: network.counters.sentBytes }
       await act()
-      const { user, system } = process.cpuUsage(before.usage)
       costs.push({
         variant,
-        cpuSeconds: (user + system) / 1e6,
+        cpuSeconds: cpuSecondsWithChildren() - before.cpuSeconds,
         megabytes: (network.counters.sentBytes - before.sentBytes) / 1e6,
       })
     }

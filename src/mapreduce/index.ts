@@ -16,6 +16,7 @@ export type { AggregateParams, AggregateRow } from './api/aggregate-params.js'
 export type { ReadyJobName } from './api/built-in-jobs.js'
 export {
   type AttemptRecord,
+  type CauseRecord,
   JobCancelledError,
   JobFailedError,
   type JobFailure,

@@ -88,7 +88,6 @@ const layerRules: Readonly<Record<string, LayerRule>> = {
       'jiti',
       'minimatch',
       'p-queue',
-      'piscina',
     ],
   },
   status: {

@@ -21,6 +21,7 @@ import type { Command } from '../command.js'
 import { withFlags } from '../flag-names.js'
 import { interruptible } from '../interruption.js'
 import { type CliOptions, integerOption } from '../options.js'
+import { parseTaskHeap, taskHeapHelp } from '../task-heap.js'
 import { aggregateFlagsOf, aggregateOptions, repeatableAggregateOptions } from './aggregate-options.js'
 import { type ClusterJob, findRunJob } from './find-job.js'
 import { inputOf, inputOptions, storeInputOf } from './job-input.js'
@@ -47,7 +48,8 @@ export const run: Command = {
     'skip-bad-records': 'skip up to this many records that cannot be read or mapped',
     reducers: 'the number of reduce tasks, each of which writes one part of the result',
     'split-bytes': 'the approximate input size of one map task (default: 8388608)',
-    workers: 'the number of threads (default: the number of processors)',
+    workers: 'the number of task processes (default: the number of processors)',
+    'task-heap': taskHeapHelp,
     temporary: 'a directory for temporary files',
     resume: 'a directory that keeps the progress, so that the same command continues after Ctrl-C or a crash',
     seeds:
@@ -72,6 +74,8 @@ export const run: Command = {
     if (prefix !== undefined) checkStoreOptions(cliOptions)
     else if (local !== undefined)
       throw new InvalidArgumentError('--local needs --prefix, which selects the keys that the job reads')
+    if (cliOptions['task-heap'] !== undefined && isOnCluster(cliOptions))
+      throw new InvalidArgumentError('--task-heap has no effect on a cluster: give it to `quorate serve` on each node')
     const found = await findRunJob(name!, rest, cliOptions, isOnCluster(cliOptions))
     if (cliOptions['json'] !== undefined && out === undefined)
       throw new InvalidArgumentError(
@@ -188,7 +192,13 @@ async function resume(
 
 async function openLocalEngine(directory: string, jobs: Record<string, URL>, cliOptions: CliOptions): Promise<Engine> {
   const workers = integerOption(cliOptions, 'workers', 1)
-  const options = { temporaryFolder: directory, jobs, ...(workers !== undefined && { workers }) }
+  const taskHeapBytes = parseTaskHeap(cliOptions['task-heap'])
+  const options = {
+    temporaryFolder: directory,
+    jobs,
+    ...(workers && { workers }),
+    ...(taskHeapBytes && { taskHeapBytes }),
+  }
   if (cliOptions['local'] !== undefined) return openExistingLocal(cliOptions['local'], options)
   const { openLocal } = await import('../../node/local.js')
   return openLocal({ ...options, location: join(directory, 'store'), shards: 1 })

@@ -1,6 +1,6 @@
 /**
  * The definition of a job: the functions that a user writes, the contexts that they receive, and `defineJob`, which
- * validates them. A job is the default export of its own module, because worker threads and other nodes can load a
+ * validates them. A job is the default export of its own module, because task processes and other nodes can load a
  * module by its registered name but cannot receive a closure.
  *
  * Invariants:

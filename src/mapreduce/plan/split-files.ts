@@ -1,6 +1,6 @@
 /**
  * Reads a split that consists of file ranges, in two ways. FilesSplit reads it on the coordinator. `readSplitFiles`
- * reads it directly in a worker thread, which avoids fetching the bytes from the coordinator.
+ * reads it directly in a task process, which avoids fetching the bytes from the coordinator.
  *
  * Invariants:
  * 1. A worker reads exactly what the coordinator would have read, or nothing. On the coordinator's node, the files must

@@ -1,5 +1,5 @@
 /**
- * Runs one map task or one reduce task in the calling thread: a worker thread, or the caller's own thread with `engine:
+ * Runs one map task or one reduce task in the calling thread: that of a task process, or the caller's own with `engine:
  * 'inline'`. Every call of a job's functions starts here.
  *
  * Invariants:

@@ -154,7 +154,13 @@ describe('invalid arguments', () => {
 
   it('are refused before a data directory is created', async () => {
     const common = [
-      ...[{ workers: -1 }, { taskMemoryBytes: 0 }, { jobs: { job: './job.js' } }, { jobs: new Map() }],
+      ...[
+        { workers: -1 },
+        { taskMemoryBytes: 0 },
+        { taskHeapBytes: 512 },
+        { jobs: { job: './job.js' } },
+        { jobs: new Map() },
+      ],
       ...[{ limits: { maxKeyBytes: 0 } }, { locks: { prefix: '{}' } }, { locks: { session: { ttlMs: 1 } } }],
     ]
     const nodes = [{ id: 'a', address: 'a' }]
