@@ -1,5 +1,5 @@
 /** Tests `quorate run aggregate`, and `count-by` where the command line decides how its input is read. */
-import { readFile, writeFile } from 'node:fs/promises'
+import { copyFile, mkdir, readFile, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect } from 'chai'
 import { runCommand } from '../../src/command/command.js'
@@ -30,6 +30,27 @@ describe('quorate run aggregate', () => {
       expect(saved.out, saved.error).to.include("set --decimal '.', or --decimal ','")
       expect(await readFile(join(directory, 'out/part-00000'), 'utf8')).to.equal('max_n\n3.141\n')
       expect(typo.error).to.match(/^quorate map: No record has the column "levl"; the columns are: level /)
+    }))
+
+  it('reads Parquet, JSON and CSV together, and shows its guesses as flags when it fails', () =>
+    withTempDirectory(async (directory) => {
+      for (const year of [2024, 2025]) await mkdir(join(directory, `in/year=${year}`), { recursive: true })
+      const parquet = new URL('../../../test/fixtures/input/pages-v1.parquet', import.meta.url)
+      await copyFile(parquet, join(directory, 'in/year=2024/part-0'))
+      await writeFile(join(directory, 'in/year=2025/part-0'), '{\n  "id": 9007199254740993\n}\n{}\n')
+      await writeFile(join(directory, 'in/year=2025/part-1'), 'id,note\n2,"3\\" wide"\n')
+      await writeFile(join(directory, 'bad.csv'), '# made today\nid;note\n1;a\nN/A;b\n')
+      const [sums, failed] = await Promise.all([
+        shell(directory, 'quorate run aggregate in --by year --count --sum id'),
+        shell(directory, 'quorate run aggregate bad.csv --sum id'),
+      ])
+      expect(sums).to.deep.equal({
+        code: 0,
+        out: 'year,count,sum_id\n2024,60,1770\n2025,3,9007199254740995\n',
+        error: '',
+      })
+      expect(failed.error).to.include('bad.csv:4: "N/A;b"')
+      expect(failed.error).to.include(`The file was read as CSV with --separator ';', --header-line 2, --quote '"'`)
     }))
 
   it('refuses wrong flags before it reads anything', async () => {

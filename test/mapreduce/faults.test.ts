@@ -427,14 +427,14 @@ describe('jobs under faults', () => {
   const rules: [string, string, RegExp][] = [
     ['key is a number', 'INVALID_KEY', /must be a string/],
     ['key is too long', 'KEY_TOO_LARGE', /65536/],
-    ['value is a function', 'INVALID_VALUE', /MessagePack/],
-    ['value is cyclic', 'INVALID_VALUE', /MessagePack/],
+    ['value is a function', 'INVALID_VALUE', /is a function/],
+    ['value is cyclic', 'INVALID_VALUE', /contains itself/],
     ['counter without a name', 'INVALID_ARGUMENT', /name/],
     ['counter that is no number', 'INVALID_ARGUMENT', /finite/],
     ['partition out of range', 'INVALID_PARTITION', /from 0 to 1/],
     ['partition is no number', 'INVALID_PARTITION', /NaN/],
     ['reduce emits a number as key', 'INVALID_KEY', /must be a string/],
-    ['reduce gives a function', 'INVALID_VALUE', /MessagePack/],
+    ['reduce gives a function', 'INVALID_VALUE', /is a function/],
     ['memory', 'WORKER_CRASHED', /memory|heap/i],
   ]
   it('hazard w6: code that breaks a rule gets an error that says which', async () => {

@@ -12,6 +12,7 @@ import { oneLine, printable } from '../../base/printable.js'
 import { ColumnFindings } from '../../mapreduce/api/column-findings.js'
 import type { TaskContext } from '../../mapreduce/api/job.js'
 import { lateEmitMessage } from '../../mapreduce/shuffle/stray-work.js'
+import { withGuesses } from '../../mapreduce/task/failure.js'
 import { TaskCounters } from '../../mapreduce/task/task-counters.js'
 import { withFlags } from '../flag-names.js'
 import { inputOptions } from './job-input.js'
@@ -60,9 +61,9 @@ export class Filter {
   }
 }
 
-export function failureAt(position: string | undefined, cause: unknown): unknown {
+export function failureAt(position: string | undefined, cause: unknown, guesses?: string): unknown {
   if (position === undefined) return cause
-  return new InvalidArgumentError(`${position}: ${messageOf(cause)}`, 'TASK_FAILED', { cause })
+  return new InvalidArgumentError(`${position}: ${withGuesses(messageOf(cause), guesses)}`, 'TASK_FAILED', { cause })
 }
 
 export function warn(text: string): void {

@@ -134,6 +134,6 @@ async function eachRecord(
   } catch (cause) {
     const isInvalidRecord = cause instanceof InvalidArgumentError && cause.code === 'INVALID_RECORD'
     const position = (isInvalidRecord ? reader.positionOf(undefined) : undefined) ?? reader.positionOf(current)
-    throw failureAt(position && (await resolvePosition(position, split)), cause)
+    throw failureAt(position && (await resolvePosition(position, split)), cause, reader.guesses)
   }
 }

@@ -28,7 +28,10 @@ const maxMessageLength = 5000
 /** Converts a thrown value to a Failure. For a full disk, the message names `directory`. */
 export function toFailure(thrown: unknown, directory?: string): Failure {
   try {
-    if (thrown instanceof TaskFailure) return { ...toFailure(thrown.cause, directory), at: thrown.at }
+    if (thrown instanceof TaskFailure) {
+      const failure = toFailure(thrown.cause, directory)
+      return { ...failure, message: withGuesses(failure.message, thrown.guesses), at: thrown.at }
+    }
     const error = directory === undefined ? thrown : describeDiskFull(thrown, directory, 'the temporary directory')
     if (error instanceof CorruptRunError) return { code: error.code, message: error.message, corruptMap: error.map }
     if (!isError(error)) return { code: 'USER_ERROR', message: messageOf(error), causes: [recordOf(error, -1, false)] }
@@ -43,6 +46,11 @@ export function toFailure(thrown: unknown, directory?: string): Failure {
   } catch {
     return { code: 'USER_ERROR', message: messageOf(thrown) }
   }
+}
+
+/** A wrong guess about a file is a common cause of errors, also of those that `map` throws. */
+export function withGuesses(message: string, guesses: string | undefined): string {
+  return guesses === undefined ? message : `${message.replace(/\.$/, '')}. The file was ${guesses}`
 }
 
 function titleOf(name: string | undefined, message: string): string {

@@ -8,8 +8,8 @@ import type { RecordKind } from '../../../src/mapreduce/api/data-formats.js'
 import { planFiles } from '../../../src/mapreduce/plan/plan-files.js'
 import type { HeldSplit, InputPlan } from '../../../src/mapreduce/plan/splits.js'
 import { endOf, start } from '../../command/support.js'
-import { withTempDirectory } from '../../support/directories.js'
-import { type ReleasedBuild, releasedBuild } from '../../support/released-build.js'
+import { freePorts, withTempDirectory } from '../../support/directories.js'
+import { currentBuild, type ReleasedBuild, releasedBuild } from '../../support/released-build.js'
 import { readFile as readRecords } from '../support/read-file.js'
 
 const rows = Array.from({ length: 300 }, (_, id) => ({ id, town: `town ${id % 3}` }))
@@ -58,6 +58,42 @@ describe('a job that the previous release began', () => {
     expect(await errorOf(csv, { quote: '' })).to.include({ code: 'WRONG_PROTOCOL' })
     expect(await errorOf('{"a":1}\n{"a":2}\n')).to.include({ code: 'WRONG_PROTOCOL' })
   })
+
+  it('shares its input with an upgraded node, and the other way round', () =>
+    withTempDirectory(async (directory) => {
+      const path = join(directory, 'towns.csv')
+      await writeFile(path, csv)
+      const members = (await freePorts(2)).map((port, at) => ({ id: `n${at}`, address: `127.0.0.1:${port}` }))
+      // Only one node runs tasks, so that each build reads the pieces of the other.
+      for (const worker of [0, 1]) {
+        const builds = [old, currentBuild]
+        const nodes = await Promise.all(
+          members.map(({ id, address }, at) =>
+            builds[at]!.openNode({
+              ...{ id, location: join(directory, id), workers: at === worker ? 1 : 0 },
+              ...{ transport: builds[at]!.tcp({ listen: address }), bootstrap: { nodes: members, groups: 1 } },
+            }),
+          ),
+        )
+        try {
+          const [node, build] = [nodes[1 - worker]!, builds[1 - worker]!]
+          await node.ready()
+          const job = {
+            job: 'count-by',
+            params: { column: 'town' },
+            input: build.fromFiles(path),
+            splitBytes: 1000,
+          } as const
+          const { output } = await node.mapReduce({ ...job, output: build.toArray(), reducers: 1 }).result()
+          expect(output.pairs).to.deep.equal([0, 1, 2].map((town) => [`town ${town}`, 100]))
+          if (build === old) continue
+          const table = node.mapReduce({ ...job, output: build.toFolder(join(directory, 'out'), { format: 'csv' }) })
+          expect(await table.result().catch((error) => error)).to.include({ code: 'WRONG_PROTOCOL' })
+        } finally {
+          await Promise.all(nodes.map((node) => node.close()))
+        }
+      }
+    }))
 
   it('is resumed by the same command with a built-in job, and by no other', () =>
     withTempDirectory(async (temporary) => {
