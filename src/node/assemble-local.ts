@@ -3,7 +3,7 @@
  * groups, and without a network.
  */
 
-import { CorruptionError, UnavailableError } from '../base/errors.js'
+import { CorruptionError } from '../base/errors.js'
 import { protocol } from '../base/protocol.js'
 import { type Runtime, systemRuntime } from '../base/runtime.js'
 import { limitsOf } from '../engine/kv/limits.js'
@@ -21,9 +21,9 @@ import { DirectChannel } from '../shard/client/request-channel.js'
 import type { ClusterMap } from '../shard/map/cluster-map.js'
 import { makeClusterMap } from '../shard/map/initial-map.js'
 import { Router } from '../shard/router.js'
-import type { MessengerFace } from '../transport/rpc/messenger.js'
 import { taskSettings } from './assemble.js'
 import { keepAlive } from './lifecycle.js'
+import { localNodeId as nodeId, noMessenger } from './no-peers.js'
 import type { LocalOptions } from './options.js'
 import { clientSettings } from './wiring.js'
 
@@ -40,8 +40,6 @@ export interface LocalParts {
   stopServing(cause?: unknown): void
   close(): Promise<void>
 }
-
-const nodeId = 'local'
 
 /** Opens the data directory. Rejects as documented for `openLocal`. */
 export function openLocalEngine(options: LocalOptions, onFailure: (error: unknown) => void): Promise<LocalEngine> {
@@ -117,16 +115,4 @@ export function assembleLocal(options: LocalOptions, engine: LocalEngine): Local
 function localMap({ id, shards }: LocalIdentity): ClusterMap {
   const map = makeClusterMap({ nodes: [{ id: nodeId, address: nodeId }], groups: 1, shards, replicas: 1, name: id })
   return { ...map, protocolVersion: protocol.latest }
-}
-
-/** A local store has no peers, so this messenger sends nothing and rejects every request. */
-const noMessenger: MessengerFace = {
-  address: nodeId,
-  send: () => {},
-  onMessage: () => {},
-  request: (to) => Promise.reject(new UnavailableError(`${to} cannot be reached from a store without replication`)),
-  handle: () => {},
-  flush: () => {},
-  open: async () => {},
-  close: async () => {},
 }

@@ -27,6 +27,7 @@ import { type ClusterJob, findRunJob } from './find-job.js'
 import { inputOf, inputOptions, storeInputOf } from './job-input.js'
 import { Progress } from './progress.js'
 import { ResumedRun } from './resumed-run.js'
+import { isSmallJob } from './small-job.js'
 
 /** Runs jobs: either a local store, or a client of a cluster. */
 interface Engine {
@@ -144,8 +145,9 @@ async function findResumed(
 
 async function runJob({ directory, found, job, format, cliOptions, resumed, signal }: Run): Promise<string | number> {
   const { out, seeds } = cliOptions
-  const { toFolder } = await import('../../mapreduce/index.js')
+  const { toFolder } = await import('../../mapreduce/api/output.js')
   const options = { ...job, output: toFolder(out ?? join(directory, 'result'), { format }) }
+  const isInline = await isSmallJob(found, job, cliOptions)
   const engine = isOnCluster(cliOptions)
     ? ((await unlessAborted(openClient(seeds), signal)) as Engine)
     : await openLocalEngine(directory, { [job.job]: found.url! }, cliOptions)
@@ -153,7 +155,7 @@ async function runJob({ directory, found, job, format, cliOptions, resumed, sign
     signal.throwIfAborted()
     const finished = await (resumed
       ? resume(engine, resumed, options, signal)
-      : follow(engine.mapReduce({ ...options, signal })))
+      : follow(engine.mapReduce({ ...options, signal, engine: isInline ? 'inline' : undefined })))
     const result = { ...finished, warnings: finished.warnings.map((warning) => withFlags(warning, run.options)) }
     if (out !== undefined) return cliOptions['json'] === undefined ? describe(result, out) : JSON.stringify(result)
     for (const warning of result.warnings) process.stderr.write(`quorate run: ${oneLine(warning)}\n`)
@@ -200,6 +202,7 @@ async function openLocalEngine(directory: string, jobs: Record<string, URL>, cli
     ...(taskHeapBytes && { taskHeapBytes }),
   }
   if (cliOptions['local'] !== undefined) return openExistingLocal(cliOptions['local'], options)
+  if (cliOptions['resume'] === undefined) return (await import('../../node/file-jobs.js')).openFileJobs(options)
   const { openLocal } = await import('../../node/local.js')
   return openLocal({ ...options, location: join(directory, 'store'), shards: 1 })
 }

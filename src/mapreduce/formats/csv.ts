@@ -62,10 +62,16 @@ export async function readCsv(entry: Entry, known: CsvPieceLayout | undefined, m
   entry.guesses = describeLayout(layout)
   entry.at = layout.headerStart ?? 0
   for (const warning of layout.warnings ?? []) entry.warn(warning)
-  const { text: bytes, offsetDelta } = entry
-  const reader = new RowReader(bytes, layout, layout.header.length)
+  const reader = new RowReader(entry.text, layout, layout.header.length)
   const rows = new RowValues(entry, layout)
-  for (let start = layout.rowsStart ?? 0; start < bytes.length; start = reader.end) {
+  for (reader.end = layout.rowsStart ?? 0; reader.end < entry.text.length; )
+    await mapRows(entry, layout, reader, rows, map)
+}
+
+/** Maps rows until `map` returns a promise, and returns that. V8 compiles this loop better than an asynchronous one. */
+function mapRows(entry: Entry, layout: CsvLayout, reader: RowReader, rows: RowValues, map: MapRecord): unknown {
+  const { text: bytes, offsetDelta } = entry
+  for (let start = reader.end; start < bytes.length; start = reader.end) {
     entry.at = start
     const kind = reader.read(start)
     if (kind !== 'data' && !reportKind(entry, layout, kind, reader.row)) continue
@@ -75,8 +81,9 @@ export async function readCsv(entry: Entry, known: CsvPieceLayout | undefined, m
     while (stop > start && (bytes[stop - 1] === 10 || bytes[stop - 1] === 13)) stop--
     entry.records++
     const pending = map(new SplitRecord(entry, start + offsetDelta, bytes, start, stop, undefined, value))
-    if (pending !== undefined) await pending
+    if (pending !== undefined) return pending
   }
+  return undefined
 }
 
 /** Reports a row that is not plain data. Returns whether it is a record nevertheless. */

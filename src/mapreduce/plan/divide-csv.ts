@@ -78,7 +78,6 @@ async function* divideAsVersion1(
   if (start < file.size) yield { start, length: file.size - start, header }
 }
 
-/** Only the rows with a quote or an escape are parsed. All other line endings end a row. */
 async function* pieceEnds(
   file: OpenFile,
   from: number,
@@ -86,24 +85,21 @@ async function* pieceEnds(
   layout: CsvLayout,
   isVersion1: boolean,
 ): AsyncGenerator<number> {
-  const specials = [layout.quote, layout.escape === 'mysql' ? '\\' : ''].filter((character) => character !== '')
   /** The earliest offset in the file at which the current piece may have its last line ending. */
   let earliest = from + splitBytes - 1
   for (let offset = from, length = headBytes; offset < file.size; ) {
     const window = await file.read(offset, length)
     const isLast = offset + window.length === file.size
+    const nextIrregular = irregularityFinder(window, layout)
     const endOfRow = rowEndFinder(window, layout, isVersion1)
-    const positions = specials.map(() => -1)
     let at = 0
-    while (at < window.length) {
-      for (const [index, character] of specials.entries())
-        if (positions[index]! < at) positions[index] = window.indexOf(character.charCodeAt(0), at) >>> 0
-      const special = Math.min(...positions, window.length)
-      const lineEnd = earliest - offset < special ? window.indexOf(10, Math.max(at, earliest - offset)) : -1
-      if (lineEnd >= 0 && lineEnd < special) at = lineEnd + 1
+    for (let irregular = -1; at < window.length; ) {
+      if (irregular < at) irregular = nextIrregular(at)
+      const lineEnd = earliest - offset < irregular ? window.indexOf(10, Math.max(at, earliest - offset)) : -1
+      if (lineEnd >= 0 && lineEnd < irregular) at = lineEnd + 1
       else {
-        if (special > at) at = Math.max(at, window.lastIndexOf(10, special - 1) + 1)
-        if (special === window.length) break
+        if (irregular > at) at = Math.max(at, window.lastIndexOf(10, irregular - 1) + 1)
+        if (irregular === window.length) break
         const { end, examined = end } = endOfRow(at)
         if (examined === window.length && !isLast) break
         at = end
@@ -115,6 +111,27 @@ async function* pieceEnds(
     if (isLast) return
     offset += at
     length = at === 0 ? file.checkRecordSize(2 * length, "if a quote is not closed, set `quote: ''`") : headBytes
+  }
+}
+
+/**
+ * Returns a function that finds the next quote or escape that may keep a line ending from ending its row. Only such
+ * rows have to be parsed. A pair of quotes that starts a cell and stays within its line cannot.
+ */
+function irregularityFinder(window: Buffer, { separator, quote, escape: style }: CsvLayout): (start: number) => number {
+  const escapes = style === '"' ? '' : '\\\\'
+  if ((quote === '' || !window.includes(quote)) && (escapes === '' || !window.includes('\\')))
+    return () => window.length
+  const text = window.toString('latin1')
+  const outside = `[^${quote}${escapes}]*`
+  const cellStart = `(?<![^\\x${Buffer.from(separator).toString('hex')}\\n${quote}])`
+  const pair = `${cellStart}${quote}[^${quote}${escapes}\\n]*(?<!\\\\)${quote}`
+  // The number of repetitions is limited, because each one takes room on the stack of the regular expression.
+  const regular = new RegExp(quote === '' ? outside : `${outside}(?:${pair}${outside}){0,5000}`, 'y')
+  return (start) => {
+    regular.lastIndex = start
+    regular.test(text)
+    return regular.lastIndex
   }
 }
 

@@ -1,0 +1,39 @@
+/**
+ * Runs jobs from files to a directory without a store. Loading and opening one takes longer than many such jobs.
+ *
+ * Invariant: the jobs are not detached and do not use keys, so they have no record, and nothing is written to the store.
+ */
+import { InvalidArgumentError } from '../base/errors.js'
+import { keepProcessAlive } from '../base/runtime.js'
+import type { KV } from '../engine/kv/kv.js'
+import { JobRunner } from '../mapreduce/runner.js'
+import type { JobRunnerOptions } from '../mapreduce/runner-options.js'
+import { localNodeId, noMessenger } from './no-peers.js'
+
+/** The runner only looks for the records of earlier jobs in it. */
+const emptyStore = {
+  get: async () => undefined,
+  async *scan() {},
+  put: () => Promise.reject(new InvalidArgumentError('A job over files has no store')),
+} as unknown as KV
+
+export interface FileJobs extends Pick<JobRunner, 'job' | 'close'> {
+  readonly kv: KV
+  readonly mapReduce: JobRunner['run']
+}
+
+export function openFileJobs(
+  options: Pick<JobRunnerOptions, 'jobs' | 'temporaryFolder' | 'workers' | 'taskHeapBytes'>,
+): FileJobs {
+  const runner = new JobRunner({
+    ...{ ...options, messenger: noMessenger, kv: emptyStore, nodeId: localNodeId },
+    peers: () => [{ id: localNodeId, address: localNodeId }],
+  })
+  const releaseProcess = keepProcessAlive()
+  return {
+    kv: emptyStore,
+    mapReduce: runner.run.bind(runner),
+    job: runner.job.bind(runner),
+    close: () => runner.close().finally(releaseProcess),
+  }
+}
