@@ -108,7 +108,7 @@ const comparisons: Readonly<Record<string, Comparison>> = {
         { name: 'Node.js program', command: `${process.execPath} ${program} ${directory}/text > $OUT` },
         quorate('quorate', run),
         quorate('quorate, three processes', run, 3),
-        quorate('… of one thread each', { ...run, workers: 1 }, 3),
+        quorate('… of one worker each', { ...run, workers: 1 }, 3),
       ]
     },
   },

@@ -8,6 +8,7 @@ import { gzipSync } from 'node:zlib'
 import { expect } from 'chai'
 import { runCommand } from '../../src/command/command.js'
 import { commands } from '../../src/command/commands.js'
+import { findRunJob } from '../../src/command/jobs/find-job.js'
 import { decodeKey, decodeValue, encodeKey, encodeValue } from '../../src/command/jobs/pair-lines.js'
 import { Progress } from '../../src/command/jobs/progress.js'
 import { sortValues } from '../../src/command/jobs/sort-values.js'
@@ -68,6 +69,12 @@ describe('quorate run', () => {
       expect(warnings).to.have.length(11)
       expect(warnings.join()).to.include('z.csv:2: "Total,1"')
     }))
+
+  it('keeps the digits of a long id in --params', async () => {
+    const paramsOf = async (text: string) => (await findRunJob('remote', [], { params: text }, true)).params
+    expect(await paramsOf('{"id":1311870245190434817}')).to.deep.equal({ id: 1311870245190434817n })
+    expect(await paramsOf('{"limit":10000000000000000}')).to.deep.equal({ limit: 1e16 })
+  })
 
   it('a wrong call ends with 2 and one line that says why, before anything is read', async () => {
     const wrong: [string, string][] = [

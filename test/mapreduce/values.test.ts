@@ -124,6 +124,11 @@ describe('the values of a job', () => {
     return Buffer.concat(await Promise.all(parts))
   }
 
+  it('refuses an item whose key or value UTF-8 would change', async () => {
+    for (const item of ['\ud83d', { key: '\ud83d', value: 'a' }])
+      expect(await run('sort', { input: fromItems([item]) }).catch((error) => error.code)).to.equal('INVALID_VALUE')
+  })
+
   /** The ways in which a map task can hold a pair. */
   const ways = [false, true].flatMap((byShards) =>
     [0, 1].flatMap((skipBadRecords) => [1, 1e6].map((memoryBytes) => ({ byShards, skipBadRecords, memoryBytes }))),

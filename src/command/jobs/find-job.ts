@@ -5,6 +5,7 @@ import { pathToFileURL } from 'node:url'
 import { InvalidArgumentError, messageOf } from '../../base/errors.js'
 import { builtInJobs } from '../../mapreduce/api/built-in-jobs.js'
 import { type AnyJob, isJob, isJobName } from '../../mapreduce/api/job.js'
+import { findLongIntegers, losesDigits, parseExactly } from '../../mapreduce/formats/json-numbers.js'
 import { loadDefault } from '../../mapreduce/task/load-module.js'
 import type { CliOptions } from '../options.js'
 import { aggregateFlagsOf, aggregateParamsOf } from './aggregate-options.js'
@@ -123,7 +124,9 @@ async function loadJob(name: string, url: URL): Promise<AnyJob> {
 
 function parseParams(text: string | undefined): unknown {
   try {
-    return text === undefined ? undefined : JSON.parse(text)
+    if (text === undefined) return undefined
+    const params: unknown = JSON.parse(text)
+    return findLongIntegers(text)?.some(losesDigits) ? parseExactly(text) : params
   } catch (cause) {
     throw new InvalidArgumentError(`--params is not valid JSON: ${messageOf(cause)}`, 'INVALID_ARGUMENT', { cause })
   }

@@ -39,7 +39,7 @@ export class ResumedRun {
   static async find(parent: string, module: URL, command: unknown): Promise<ResumedRun> {
     // The leading underscore excludes this directory from the input, in case it lies among the input files.
     const directory = resolve(parent, '_quorate-run')
-    const hash = createHash('sha256').update(JSON.stringify([process.cwd(), command]))
+    const hash = createHash('sha256').update(JSON.stringify([process.cwd(), command], withBigints))
     const isBuiltIn = Object.values(builtInJobs).some(({ href }) => href === module.href)
     const digest = hash.update(isBuiltIn ? '' : await readFile(module)).digest('hex')
     const saved = await readFile(resolve(directory, 'job'), 'utf8').catch(() => '')
@@ -91,3 +91,6 @@ function anotherCommand(directory: string): InvalidArgumentError {
     `${directory} holds the state of another command, or the job's module has changed: remove it to start again`,
   )
 }
+
+const withBigints = (_key: string, value: unknown): unknown =>
+  typeof value === 'bigint' ? { bigint: `${value}` } : value

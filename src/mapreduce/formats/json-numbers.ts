@@ -13,6 +13,9 @@ export function findLongIntegers(text: string): readonly string[] | undefined {
   return found?.length ? found : undefined
 }
 
+/** Whether an integer is printed differently after it has become a number. */
+export const losesDigits = (integer: string): boolean => `${Number(integer)}` !== integer
+
 /** Marks a string that stands for an integer. It is random, so that no input can contain it. */
 let mark: string | undefined
 

@@ -9,7 +9,7 @@
 import type { Buffer } from 'node:buffer'
 import { messageOf } from '../../base/errors.js'
 import { type Entry, invalidRecord } from './entry.js'
-import { compact, findLongIntegers, parseExactly } from './json-numbers.js'
+import { compact, findLongIntegers, losesDigits, parseExactly } from './json-numbers.js'
 import {
   arrayEnd,
   arrayStart,
@@ -192,7 +192,7 @@ class JsonReader {
     const integers = findLongIntegers(text)
     if (integers !== undefined) {
       if (entry.options.exactNumbers) value = parseExactly(text)
-      else if (integers.some((digits) => `${Number(digits)}` !== digits))
+      else if (integers.some(losesDigits))
         entry.warn(
           "an integer has more digits than a number holds, and is rounded: set exactNumbers in the job's definition to get a bigint",
         )

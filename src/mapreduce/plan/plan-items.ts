@@ -15,6 +15,7 @@ import { limits } from '../api/limits.js'
 import { entryHeader } from '../formats/entries.js'
 import { copyBytes } from '../util/byte-builder.js'
 import { TimeSlice } from '../util/time-slice.js'
+import { checkWellFormed } from '../util/value-check.js'
 import { checkTaskCount, type HeldSplit, type InputPlan, type PlanOptions } from './splits.js'
 
 export async function planItems(
@@ -47,6 +48,8 @@ export async function planItems(
       const value = named ? item.value : item
       if (typeof value !== 'string' && !isBytes(value))
         throw new InvalidArgumentError(`Item ${position} of the input must be a string or bytes`)
+      for (const text of [value, named && item.key])
+        if (typeof text === 'string') checkWellFormed(text, `Item ${position} of the input`)
       const content = typeof value === 'string' ? Buffer.from(value) : copyBytes(value)
       const header = entryHeader(Buffer.from(named ? item.key : String(position)), 0, content.length)
       if (content.length + header.length > limits.maxSplitBytes)
