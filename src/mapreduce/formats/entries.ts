@@ -149,9 +149,11 @@ export class RecordReader {
   #requireFormat(format: DataFormat): void {
     const { input = this.#kind === 'csv' ? 'csv' : 'json' } = this.#options
     if (input === 'auto' || input === format) return
+    const found = `the file is ${format === 'csv' ? 'text' : nameOf(format)}`
+    if (this.#options.input === undefined) throw invalidRecord(`${found}, and not ${nameOf(input)}`)
     const override = format === 'json' && input === 'csv' ? ", or `inputFormat: 'csv'` if the file is CSV" : ''
     throw invalidRecord(
-      `the file is ${format === 'csv' ? 'text' : nameOf(format)}, but the job reads ${nameOf(input)}: set the job's input to '${format}' or 'auto'${override}`,
+      `${found}, but the job reads ${nameOf(input)}: set the job's input to '${format}' or 'auto'${override}`,
     )
   }
 }

@@ -145,7 +145,8 @@ describe('the format of a file', () => {
 
   it('must be one that the job reads, and can be overridden', async () => {
     const content = '{"a":1}\n{"a":2}\n'
-    for (const message of await errorsOf(content, 'csv'))
+    expect((await errorsOf(content, 'csv'))[0]).to.match(/the file is JSON, and not CSV$/)
+    for (const message of await errorsOf(content, 'csv', { job: { input: 'csv' } }))
       expect(message).to.match(/the file is JSON, but the job reads CSV/)
     expect((await readFile(content, 'csv', { inputFormat: 'csv' })).values).to.deep.equal([{ '{"a":1}': '{"a":2}' }])
     expect((await readFile('5\n6\n', 'csv', { ...auto, inputFormat: 'json' })).values).to.deep.equal([5, 6])
