@@ -68,6 +68,8 @@ describe('quorate run aggregate', () => {
       'run aggregate a.csv --count --reducers 2': 'name a directory with --out',
       'run sort a.txt --format csv': 'remove --format csv',
       'run sort a.txt --separator ab': 'Expected --separator',
+      'run sort a.txt --seeds 127.0.0.1:1 --workers 2': '--workers has no effect on a cluster',
+      'run sort a.txt --seeds 127.0.0.1:1 --task-heap 1G': '--task-heap has no effect on a cluster',
       'map aggregate': 'use quorate run aggregate',
     }
     for (const [words, why] of Object.entries(wrong)) {

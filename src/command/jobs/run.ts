@@ -75,8 +75,11 @@ export const run: Command = {
     if (prefix !== undefined) checkStoreOptions(cliOptions)
     else if (local !== undefined)
       throw new InvalidArgumentError('--local needs --prefix, which selects the keys that the job reads')
-    if (cliOptions['task-heap'] !== undefined && isOnCluster(cliOptions))
-      throw new InvalidArgumentError('--task-heap has no effect on a cluster: give it to `quorate serve` on each node')
+    const nodeFlag = ['task-heap', 'workers'].find((flag) => cliOptions[flag] !== undefined)
+    if (nodeFlag !== undefined && isOnCluster(cliOptions))
+      throw new InvalidArgumentError(
+        `--${nodeFlag} has no effect on a cluster: give it to \`quorate serve\` on each node`,
+      )
     const found = await findRunJob(name!, rest, cliOptions, isOnCluster(cliOptions))
     if (cliOptions['json'] !== undefined && out === undefined)
       throw new InvalidArgumentError(
