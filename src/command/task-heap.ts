@@ -4,7 +4,7 @@ import { minTaskHeapBytes } from '../mapreduce/api/limits.js'
 
 export const taskHeapHelp = 'the JavaScript heap limit of each task, such as 2G or 800M; default: 512M'
 
-/** Returns the size in bytes, or undefined without a text. The units are powers of 1024, however they are spelled. */
+/** Returns the size in bytes, or undefined if the flag is not set. `M`, `MB` and `MiB` all mean 1024 × 1024 bytes. */
 export function parseTaskHeap(text: string | undefined, label = '--task-heap'): number | undefined {
   if (text === undefined) return undefined
   const [, number, unit = ''] = /^(\d{1,13}(?:\.\d+)?) ?(?:([kmg])(?:i?b)?)?$/i.exec(text) ?? []

@@ -5,11 +5,11 @@ import { pathToFileURL } from 'node:url'
 import { InvalidArgumentError, messageOf } from '../../base/errors.js'
 import { builtInJobs } from '../../mapreduce/api/built-in-jobs.js'
 import { type AnyJob, isJob, isJobName } from '../../mapreduce/api/job.js'
+import { hasJsonExtension } from '../../mapreduce/formats/detect-format.js'
 import { findLongIntegers, losesDigits, parseExactly } from '../../mapreduce/formats/json-numbers.js'
 import { loadDefault } from '../../mapreduce/task/load-module.js'
 import type { CliOptions } from '../options.js'
 import { aggregateFlagsOf, aggregateParamsOf } from './aggregate-options.js'
-import { hasJsonExtension } from './job-input.js'
 
 interface BuiltInJobUsage {
   /** The name of a parameter that the job takes as an argument before the files. */

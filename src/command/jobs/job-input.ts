@@ -15,8 +15,6 @@ export const inputOptions = {
   'extra-cells': 'what to do with CSV cells beyond the header: fail, keep or ignore (default: detected)',
 }
 
-export { hasJsonExtension } from '../../mapreduce/formats/detect-format.js'
-
 /** The input of `run --prefix`: the keys of the store with that prefix. */
 export async function storeInputOf(
   prefix: string,

@@ -12,6 +12,7 @@ import type { JobInput } from '../../mapreduce/api/input.js'
 import { type AnyJob, type InputRecord, type JobKey, recordsOf } from '../../mapreduce/api/job.js'
 import { entryHeader, RecordReader, readOptionsOf } from '../../mapreduce/formats/entries.js'
 import type { ReadOptions } from '../../mapreduce/formats/entry.js'
+import { countLineEnds } from '../../mapreduce/formats/record-position.js'
 import { isPlain } from '../../mapreduce/formats/text-files.js'
 import { resolvePosition } from '../../mapreduce/plan/input-position.js'
 import type { HeldSplit } from '../../mapreduce/plan/splits.js'
@@ -89,7 +90,7 @@ function* standardInputChunks(path: string, kind: RecordKind): Generator<HeldSpl
       )
     const entry = Buffer.concat([entryHeader(Buffer.from(path), offset, chunk.length), chunk])
     yield { kind: 'held', length: entry.length, read: async () => entry, linesBefore: async () => lines }
-    for (let at = chunk.indexOf(10); at >= 0; at = chunk.indexOf(10, at + 1)) lines++
+    lines += countLineEnds(chunk)
     offset += chunk.length
   }
 }

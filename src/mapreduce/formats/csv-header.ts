@@ -36,7 +36,7 @@ export type RulesAndSeparator = Omit<CsvRules, 'separator'> & { readonly separat
 
 export const filledCells = ({ cells }: Row): number => cells.filter((cell) => cell !== '').length
 /** The number of cells up to and including the last non-empty one. */
-export const usedWidth = ({ cells }: Row): number => cells.findLastIndex((cell) => cell !== '') + 1
+const usedWidth = ({ cells }: Row): number => cells.findLastIndex((cell) => cell !== '') + 1
 const isNumeric = (cell: string): boolean => /^[-+]?\d[\d.,:/ -]*$/.test(cell)
 const hasNumbers = ({ cells }: Row): boolean => cells.some(isNumeric)
 const isComment = ({ cells }: Row): boolean =>

@@ -19,6 +19,7 @@ import {
 } from './csv-header.js'
 import { RowParser } from './csv-parser.js'
 import { type CsvRules, type RowKind, RowReader } from './csv-rows.js'
+import { countLineEnds } from './record-position.js'
 
 export const headBytes = 2 * sampleBytes
 export const tailBytes = 64 * 1024
@@ -76,7 +77,7 @@ export function detectHeader(head: Buffer, options: CsvOptions, isVersion1 = fal
       ...rules,
       separator: table.separator,
       header: columns ?? row.cells,
-      headerLine: lineAt(head, headerStart),
+      headerLine: countLineEnds(head.subarray(0, headerStart)) + 1,
     },
     headerStart,
     headerEnd: start + row.end,
@@ -104,12 +105,6 @@ function startOfLine(text: Buffer, line: number): number {
   let start = 0
   for (let count = 1; count < line && start < text.length; count++) start = text.indexOf(10, start) + 1 || text.length
   return start
-}
-
-function lineAt(text: Buffer, offset: number): number {
-  let line = 1
-  for (let end = text.indexOf(10); end >= 0 && end < offset; end = text.indexOf(10, end + 1)) line++
-  return line
 }
 
 /** Counts the rows of a sample by kind. `irregular` counts those that are malformed or lack the header's width. */

@@ -5,7 +5,7 @@
  * 1. A row becomes an object that maps the names in the header to its cells. Every cell is a string.
  * 2. A row that is not empty is a record, a warning or an error, unless the caller has declared it a comment.
  */
-import { Buffer } from 'node:buffer'
+import { Buffer, isUtf8 } from 'node:buffer'
 import { type CsvLayout, describeLayout, detectCsv, detectHeader, headBytes, tailBytes } from './csv-layout.js'
 import type { RowParser } from './csv-parser.js'
 import { type RowKind, RowReader } from './csv-rows.js'
@@ -108,8 +108,7 @@ function readVersion1Preamble(entry: Entry): CsvPieceLayout | undefined {
   if (text.toString('latin1', 0, version1Mark.length) !== version1Mark) return undefined
   const line = text.toString('latin1', version1Mark.length, text.indexOf(10))
   const { layout, headerStart, headerEnd } = detectHeader(text, { separator: line[0], headerLine: 2 })!
-  if (!text.subarray(0, headerEnd).equals(Buffer.from(text.toString('utf8', 0, headerEnd))))
-    throw invalidRecord(entry.findInvalidText()!)
+  if (!isUtf8(text.subarray(0, headerEnd))) throw invalidRecord(entry.findInvalidText()!)
   // A piece with a warning holds only the header, so that the warning has the header's position.
   const warnings = line.length > 1 ? [line.slice(1)] : []
   entry.text = text.subarray(warnings.length > 0 ? headerStart : headerEnd)
@@ -161,10 +160,11 @@ class RowValues {
         return undefined
       }
     }
+    // Only a cell that starts with g, s or t, in either case, can match. Testing that first is faster.
     const initial = first.charCodeAt(0) | 0x20
     if ((initial === 0x67 || initial === 0x73 || initial === 0x74) && totals.test(first))
       entry.warn('the row looks like a total of other rows: it is read like any other row')
-    else if (initial === 0x23 && comment === undefined && header.length > 1 && first.startsWith('# '))
+    else if (first.startsWith('# ') && comment === undefined && header.length > 1)
       entry.warn("the row looks like a comment, but has the header's width: to skip it, set `comment: '#'`")
     return value
   }

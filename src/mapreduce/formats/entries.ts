@@ -29,8 +29,6 @@ import { formatPosition } from './record-position.js'
 import { type MapRecord, WholeRecord } from './records.js'
 import { toUtf8 } from './text-files.js'
 
-export type { MapRecord }
-
 const headers = new ByteBuilder()
 
 /** Encodes the fields that precede an entry's content. */

@@ -7,7 +7,7 @@
 import { Buffer, isUtf8 } from 'node:buffer'
 import { InvalidArgumentError } from '../../base/errors.js'
 import type { AnyJob, InputRecord } from '../api/job.js'
-import { formatPosition } from './record-position.js'
+import { countLineEnds, formatPosition } from './record-position.js'
 import { rejectBinaryFormats } from './text-files.js'
 
 const lineEnd = 10
@@ -92,8 +92,7 @@ export class Entry {
     if (this.locate !== undefined) return this.locate(record)
     const { key, text, offset } = this
     const at = record === undefined ? this.at : record.offset - this.offsetDelta
-    let line = 1
-    for (let end = text.indexOf(lineEnd); end >= 0 && end < at; end = text.indexOf(lineEnd, end + 1)) line++
+    const line = countLineEnds(text.subarray(0, at)) + 1
     const stop = text.indexOf(lineEnd, at)
     const excerpt = record?.text ?? text.toString('utf8', at, Math.min(stop < 0 ? text.length : stop, at + 500))
     return formatPosition({ key, line, pieceOffset: offset, text: excerpt })

@@ -24,3 +24,9 @@ export function formatPosition({ key, line, pieceOffset = 0, text }: RecordPosit
     ? `${key}:${line}: ${excerpt}`
     : `${key} (line ${line} after byte ${pieceOffset}): ${excerpt}`
 }
+
+export function countLineEnds(bytes: Uint8Array): number {
+  let count = 0
+  for (let at = bytes.indexOf(10); at >= 0; at = bytes.indexOf(10, at + 1)) count++
+  return count
+}

@@ -20,7 +20,7 @@ import {
 import { RowParser } from '../formats/csv-parser.js'
 import { RowReader } from '../formats/csv-rows.js'
 import { encodePreamble, type FilePiece } from '../formats/preamble.js'
-import type { OpenFile } from './open-file.js'
+import { checkPieceSize, type OpenFile } from './open-file.js'
 import type { PlanOptions } from './splits.js'
 
 export async function* divideCsv(
@@ -110,7 +110,9 @@ async function* pieceEnds(
     }
     if (isLast) return
     offset += at
-    length = at === 0 ? file.checkRecordSize(2 * length, "if a quote is not closed, set `quote: ''`") : headBytes
+    // If not even one row fits into the window, the window grows.
+    if (at === 0) checkPieceSize(file.path, length, "if a quote is not closed, set `quote: ''`")
+    length = at === 0 ? 2 * length : headBytes
   }
 }
 

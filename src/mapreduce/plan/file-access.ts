@@ -13,6 +13,10 @@ export function unreadable(path: string, cause: unknown): never {
   throw new InvalidArgumentError(`The input ${path} cannot be read: ${reason}`, 'INPUT_UNREADABLE', { cause })
 }
 
+export function changed(path: string, cause?: unknown): never {
+  throw new InvalidArgumentError(`The input ${path} changed while the job was running`, 'INPUT_CHANGED', { cause })
+}
+
 /** Whether an error means that nothing is at a path, as opposed to something that cannot be read. */
 export function isMissing(path: string, cause: unknown): boolean {
   const { code = '' } = cause as NodeJS.ErrnoException

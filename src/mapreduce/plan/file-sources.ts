@@ -15,8 +15,6 @@ import { compareTextByBytes } from '../util/key-order.js'
 import { TimeSlice } from '../util/time-slice.js'
 import { isInside, unreadable } from './file-access.js'
 
-export { unreadable }
-
 export interface FileSource {
   /** The path as the caller knows it. */
   readonly path: string

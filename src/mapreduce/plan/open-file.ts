@@ -3,7 +3,8 @@ import { Buffer } from 'node:buffer'
 import { type FileHandle, open } from 'node:fs/promises'
 import { InvalidArgumentError } from '../../base/errors.js'
 import { limits } from '../api/limits.js'
-import { type FileState, unreadable } from './file-sources.js'
+import { changed, unreadable } from './file-access.js'
+import type { FileState } from './file-sources.js'
 
 /** This leaves room for a preamble. */
 const maxRecordBytes = limits.maxSplitBytes - limits.maxPieceBytes
@@ -20,7 +21,7 @@ export class OpenFile {
   readonly path: string
   /** The size that the file had when it was listed. */
   readonly size: number
-  readonly handle: FileHandle
+  readonly #handle: FileHandle
   readonly #signal: AbortSignal
   /** The length of the byte order mark. */
   textStart = 0
@@ -28,7 +29,7 @@ export class OpenFile {
   private constructor({ path, size }: FileState, handle: FileHandle, signal: AbortSignal) {
     this.path = path
     this.size = size
-    this.handle = handle
+    this.#handle = handle
     this.#signal = signal
   }
 
@@ -53,20 +54,13 @@ export class OpenFile {
     this.#signal.throwIfAborted()
     const bytes = Buffer.allocUnsafe(Math.max(0, Math.min(length, this.size - start)))
     for (let done = 0; done < bytes.length; ) {
-      const { bytesRead } = await this.handle
+      const { bytesRead } = await this.#handle
         .read(bytes, done, bytes.length - done, start + done)
         .catch((cause) => unreadable(this.path, cause))
-      if (bytesRead === 0)
-        throw new InvalidArgumentError(`The input ${this.path} changed while the job was running`, 'INPUT_CHANGED')
+      if (bytesRead === 0) changed(this.path)
       done += bytesRead
     }
     return bytes
-  }
-
-  /** Returns `length` if a record of half that size is within the limit. */
-  checkRecordSize(length: number, advice: string): number {
-    checkPieceSize(this.path, length / 2, advice)
-    return length
   }
 
   /** Returns the offset after the first line ending at or after `from`, or the size of the file. */

@@ -1,5 +1,5 @@
 /**
- * Plans the splits of files. Small files are grouped into one split, and large files are divided at line endings.
+ * Plans the splits of files. Small files are grouped into one split, and large files are divided between records.
  *
  * Invariants:
  * 1. A file is divided only at the end of a record, and never when each record is a whole file.
@@ -20,7 +20,8 @@ import { limits, maxLatestFiles } from '../api/limits.js'
 import { detectFormat, detectionBytes } from '../formats/detect-format.js'
 import type { FilePiece } from '../formats/preamble.js'
 import { TimeSlice } from '../util/time-slice.js'
-import { type FileSource, type FileState, listFiles, unreadable } from './file-sources.js'
+import { unreadable } from './file-access.js'
+import { type FileSource, type FileState, listFiles } from './file-sources.js'
 import { checkPieceSize, OpenFile } from './open-file.js'
 import { FilesSplit, type Piece } from './split-files.js'
 import { checkTaskCount, type HeldSplit, type InputPlan, type LatestFile, type PlanOptions } from './splits.js'
@@ -61,6 +62,7 @@ export async function planFiles(
   const fingerprint = await fingerprintOf(files)
   const { earlierDigest } = fileOptions
   const isVersion1 = earlierDigest === undefined ? options.isVersion1 : fingerprint.digest.equals(earlierDigest)
+  // Lines and whole files are divided alike in both versions. Any other plan of version 2 is marked by a second hash.
   const hasRulesOfVersion1 = isVersion1 || options.records === 'lines' || options.records === 'whole'
   const digest = hasRulesOfVersion1 ? fingerprint.digest : createHash('sha256').update(fingerprint.digest).digest()
   const splitFiles = Math.min(Math.max(Math.ceil(files.length / targetSplits), minSplitFiles), limits.maxSplitFiles)
@@ -74,12 +76,10 @@ export async function planFiles(
     bytes = 0
     checkTaskCount(splits.length, options)
   }
-  const { encoding, csv, inputFormat } = fileOptions
+  const reading = { encoding: fileOptions.encoding, needsPreamble: needsPreamble(fileOptions) }
   const slice = new TimeSlice()
   for (const found of files) {
-    const isSpooled = await needsSpool(found, options, { encoding, csv: csv ?? (inputFormat && {}) }).catch((cause) =>
-      unreadable(found.path, cause),
-    )
+    const isSpooled = await needsSpool(found, options, reading).catch((cause) => unreadable(found.path, cause))
     const file = isSpooled ? await spooled(found, options, fileOptions) : found
     for await (const piece of divideFile(file, { ...options, isVersion1 }, fileOptions)) {
       checkPieceSize(file.path, piece.length)
@@ -121,15 +121,21 @@ async function spooled(file: FileState, options: PlanOptions, fileOptions: FileO
   return { path, copy, size, modifiedMs: mtimeMs, inode: ino }
 }
 
+/** The caller's options reach a task only through a preamble, so even a small file then needs one. */
+function needsPreamble({ csv, inputFormat }: FileOptions): boolean {
+  return csv !== undefined || inputFormat !== undefined
+}
+
 /** Divides a file into pieces at record boundaries. */
 async function* divideFile(
   state: FileState,
   options: PlanOptions,
-  { csv, inputFormat }: FileOptions,
+  fileOptions: FileOptions,
 ): AsyncGenerator<FilePiece> {
+  const { csv, inputFormat } = fileOptions
   const { splitBytes, records, signal, isVersion1 } = options
   // A task detects the format of a small file itself, so the planner does not have to open it.
-  const isSmall = state.size <= splitBytes && (csv ?? inputFormat) === undefined
+  const isSmall = state.size <= splitBytes && !needsPreamble(fileOptions)
   if (isSmall || state.size === 0 || records === 'whole') return yield { start: 0, length: state.size }
   yield* OpenFile.use(state, signal, async function* (file) {
     if (records === 'lines') return yield* divideLines(file, splitBytes)

@@ -12,9 +12,9 @@ import { createHash } from 'node:crypto'
 import { closeSync, constants, createReadStream, fstatSync, openSync, readSync } from 'node:fs'
 import { open } from 'node:fs/promises'
 import { isAbsolute, resolve } from 'node:path'
-import { InvalidArgumentError } from '../../base/errors.js'
 import { entryHeader } from '../formats/entries.js'
-import { isMissing, unreadable } from './file-access.js'
+import { countLineEnds } from '../formats/record-position.js'
+import { changed, isMissing, unreadable } from './file-access.js'
 import type { FileState } from './file-sources.js'
 import type { HeldSplit, SplitFiles } from './splits.js'
 
@@ -167,29 +167,23 @@ export class FilesSplit implements HeldSplit {
     if (file === undefined) throw new Error(`${path} is not in this split`)
     let lines = 0
     const bytes = createReadStream(file.copy ?? path, { end: offset - 1 })
-    for await (const piece of bytes as AsyncIterable<Buffer>)
-      for (let at = piece.indexOf(10); at >= 0; at = piece.indexOf(10, at + 1)) lines++
+    for await (const piece of bytes as AsyncIterable<Buffer>) lines += countLineEnds(piece)
     return lines
   }
 }
 
 async function readPiece({ file }: Piece, into: Uint8Array, position: number): Promise<void> {
   if (into.length === 0) return
-  const changed = (cause?: unknown): never => {
-    throw new InvalidArgumentError(`The input ${file.path} changed while the job was running`, 'INPUT_CHANGED', {
-      cause,
-    })
-  }
   // A file that was there when the job was planned, and is gone now, has changed.
   const failed = (cause: unknown): never =>
-    isMissing(file.path, cause) ? changed(cause) : unreadable(file.path, cause)
+    isMissing(file.path, cause) ? changed(file.path, cause) : unreadable(file.path, cause)
   const handle = await open(file.copy ?? file.path, readOnly).catch(failed)
   try {
     const found = await handle.stat().catch(failed)
-    if (!found.isFile() || !isAsPlanned(file, found)) changed()
+    if (!found.isFile() || !isAsPlanned(file, found)) changed(file.path)
     for (let done = 0; done < into.length; ) {
       const { bytesRead } = await handle.read(into, done, into.length - done, position + done).catch(failed)
-      if (bytesRead === 0) changed()
+      if (bytesRead === 0) changed(file.path)
       done += bytesRead
     }
   } finally {

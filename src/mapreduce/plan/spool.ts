@@ -33,15 +33,15 @@ const compressionRatio = 16
 export async function needsSpool(
   file: FileSource & { readonly size: number },
   { records, splitBytes }: PlanOptions,
-  { encoding, csv }: { readonly encoding?: string | undefined; readonly csv?: object | undefined },
+  { encoding, needsPreamble }: { readonly encoding: string | undefined; readonly needsPreamble: boolean },
 ): Promise<boolean> {
   if (file.isReadOnce) return true
   // Files in /proc report a size of 0 although they have content.
   if (file.size === 0) return (await readHead(file.path)).length > 0 && (await stat(file.path)).size === 0
   if (encoding !== undefined) return true
   const size = /\.(?:gz|zst)$/i.test(file.path) ? file.size * compressionRatio : file.size
-  // CSV options are applied through a preamble before the text, so even a small file must then be plain UTF-8.
-  if (records === 'whole' || (size <= splitBytes && csv === undefined)) return false
+  // The text after a preamble must be plain UTF-8, even in a small file.
+  if (records === 'whole' || (size <= splitBytes && !needsPreamble)) return false
   const head = await readHead(file.path)
   rejectUnknownFormat(head, records)
   return !isPlain(head) || (await hasCarriageReturnsAlone(file.path))
