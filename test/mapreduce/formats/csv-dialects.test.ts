@@ -377,6 +377,16 @@ describe('CSV as other programs write it', () => {
     })
   }
 
+  it('does not divide a cell at a line break that follows an escaped quote beyond the sample', async () => {
+    const text = `a,b\n${filler(',')}1,"3\\" wide\npipe"\n2,x\n`
+    const { values, splits } = await readFile(text, 'csv', { splitBytes: filler(',').length + 1 })
+    expect(splits).to.equal(2)
+    expect(values.slice(1200)).to.deep.equal([
+      { a: '1', b: '3" wide\npipe' },
+      { a: '2', b: 'x' },
+    ])
+  })
+
   it('does not divide a cell that is larger than what the planner reads at a time', async () => {
     const long = 'line\n'.repeat(300_000)
     const { values, splits } = await readFile(`a,b\n1,"${long}"\n2,x\n`, 'csv', { splitBytes: 1000 })
