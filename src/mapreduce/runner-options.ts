@@ -8,7 +8,7 @@ import type { KV } from '../engine/kv/kv.js'
 import type { MessengerFace } from '../transport/rpc/messenger.js'
 import { builtInJobs } from './api/built-in-jobs.js'
 import { isJobName } from './api/job.js'
-import { minTaskHeapBytes } from './api/limits.js'
+import { defaultTaskHeapBytes, defaultTaskMemoryBytes, minTaskHeapBytes } from './api/limits.js'
 import type { CoordinatorTiming } from './coordinator/coordinator-options.js'
 import { type ClaimTiming, defaultClaimTiming } from './output/output-claim.js'
 import type { Placement } from './plan/placement.js'
@@ -137,7 +137,14 @@ function checkSize(name: string, bytes: number | undefined, min: number): void {
 /** @throws InvalidArgumentError if an option is invalid */
 export function resolveSettings(rawOptions: JobRunnerOptions): RunnerSettings {
   const options = takeOptions(optionTable.jobRunner, rawOptions)
-  const { kv, placement, nodeId, peers, workers = availableParallelism(), taskMemoryBytes = 64 * mebibyte } = options
+  const {
+    kv,
+    placement,
+    nodeId,
+    peers,
+    workers = availableParallelism(),
+    taskMemoryBytes = defaultTaskMemoryBytes,
+  } = options
   if (nodeId === '' || !nodeId.isWellFormed())
     throw new InvalidArgumentError(
       `Expected \`nodeId\` to be a non-empty string of well-formed Unicode, got ${describe(nodeId)}`,
@@ -162,7 +169,7 @@ export function resolveSettings(rawOptions: JobRunnerOptions): RunnerSettings {
     prepareDirectory: options.prepareFolder,
     runtime: options.runtime ?? systemRuntime,
     workers,
-    taskHeapBytes: options.taskHeapBytes ?? options.threadHeapBytes ?? 512 * mebibyte,
+    taskHeapBytes: options.taskHeapBytes ?? options.threadHeapBytes ?? defaultTaskHeapBytes,
     taskMemoryBytes,
     outputMemoryBytes: options.outputMemoryBytes ?? 16 * mebibyte,
     timing: { ...defaultJobTiming, ...options.timing },

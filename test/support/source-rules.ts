@@ -123,7 +123,8 @@ const layerRules: Readonly<Record<string, LayerRule>> = {
   },
   testing: { sources: belowNode, packages: ['node:', '@msgpack/msgpack'] },
   node: { sources: belowNode, packages: ['node:', 'classic-level', '@msgpack/msgpack', 'p-queue'] },
-  command: { sources: [...belowNode, 'node', 'queue'], packages: ['node:'] },
+  spark: { sources: ['base', 'mapreduce'], packages: ['node:', 'esbuild'] },
+  command: { sources: [...belowNode, 'node', 'queue', 'spark'], packages: ['node:'] },
   'index.ts': { sources: [...belowNode, 'node'], packages: [] },
 }
 

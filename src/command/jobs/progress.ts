@@ -1,10 +1,17 @@
 /** Shows a job's progress and remaining time on one line of a terminal. It writes nothing if there is no terminal. */
 import type { WriteStream } from 'node:tty'
-import type { JobEvent } from '../../mapreduce/api/events.js'
 import type { JobHandle, JobOutput, JobResult } from '../../mapreduce/index.js'
 
 const minUpdateIntervalMs = 200
 const eraseLine = '\r\u001b[K'
+
+interface Step {
+  readonly phase: string
+  readonly done: number
+  readonly total: number
+  readonly elapsedMs: number
+  readonly remainingMs?: number | undefined
+}
 
 export class Progress {
   readonly #terminal: Pick<WriteStream, 'write' | 'isTTY'>
@@ -19,15 +26,18 @@ export class Progress {
   /** Shows the progress until the job ends, and settles with the job's result. */
   async follow<Output extends JobOutput>(job: JobHandle<Output>): Promise<JobResult<Output>> {
     if (this.#terminal.isTTY) {
-      for await (const event of job) this.#show(event)
-      this.#terminal.write(eraseLine)
+      for await (const event of job) if (event.type === 'progress') this.show(event)
+      this.erase()
     }
     return job.result()
   }
 
-  #show(event: JobEvent): void {
-    if (event.type !== 'progress') return
-    const { phase, done, total, elapsedMs, remainingMs = 0 } = event
+  erase(): void {
+    if (this.#terminal.isTTY) this.#terminal.write(eraseLine)
+  }
+
+  show({ phase, done, total, elapsedMs, remainingMs = 0 }: Step): void {
+    if (!this.#terminal.isTTY) return
     const isNew = phase !== this.#phase
     this.#phase = phase
     if (!isNew && elapsedMs < this.#shownMs + minUpdateIntervalMs) return

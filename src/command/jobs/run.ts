@@ -1,5 +1,5 @@
 /**
- * `quorate run` runs a MapReduce job over files or keys, on all processors of this machine or on a cluster.
+ * `quorate run` runs a MapReduce job over files or keys, on all processors of this machine, on a cluster or on Spark.
  *
  * Invariants:
  * 1. Without `--out`, the result is written to standard output in key order, and nothing else is written there.
@@ -28,6 +28,7 @@ import { inputOf, inputOptions, storeInputOf } from './job-input.js'
 import { Progress } from './progress.js'
 import { ResumedRun } from './resumed-run.js'
 import { isSmallJob } from './small-job.js'
+import { sparkOptions, takeSubmitOptions } from './spark-options.js'
 
 /** Runs jobs: either a local store, or a client of a cluster. */
 interface Engine {
@@ -57,10 +58,11 @@ export const run: Command = {
       'run on the cluster with these nodes, which must have the job registered; the secret is read from QUORATE_SECRET',
     prefix: 'instead of files, read the keys with this prefix from --seeds (default: QUORATE_SEEDS) or --local',
     local: 'with --prefix: the directory of a local store that no other process has open',
+    ...sparkOptions,
     json: 'print the summary of the job as JSON',
   },
   flags: ['json', 'count'],
-  repeatable: repeatableAggregateOptions,
+  repeatable: [...repeatableAggregateOptions, 'conf'],
   arguments: 1,
   more: true,
   examples: [
@@ -69,8 +71,10 @@ export const run: Command = {
     'quorate run aggregate sales.csv --by country --sum amount --mean amount --top 10',
     'quorate run ./my-job.mjs ./logs --params \'{"since":2024}\'',
     'quorate run count-by city --prefix customers/ --seeds 127.0.0.1:7001',
+    'quorate run word-count /shared/logs --out /shared/counts --engine spark --master spark://master:7077',
   ],
   async run([name, ...rest], cliOptions) {
+    const { jobArguments, submitOptions } = takeSubmitOptions(rest, cliOptions)
     const { out, prefix, local } = cliOptions
     if (prefix !== undefined) checkStoreOptions(cliOptions)
     else if (local !== undefined)
@@ -80,7 +84,9 @@ export const run: Command = {
       throw new InvalidArgumentError(
         `--${nodeFlag} has no effect on a cluster: give it to \`quorate serve\` on each node`,
       )
-    const found = await findRunJob(name!, rest, cliOptions, isOnCluster(cliOptions))
+    const found = await findRunJob(name!, jobArguments, cliOptions, isOnCluster(cliOptions))
+    if (submitOptions !== undefined && found.inputs.includes('-'))
+      throw new InvalidArgumentError("Spark's executors cannot read standard input: save it to a file")
     if (cliOptions['json'] !== undefined && out === undefined)
       throw new InvalidArgumentError(
         '--json summarizes a result in a directory: name one with --out, or use --format json',
@@ -107,7 +113,8 @@ export const run: Command = {
     const resumed = await findResumed(found, job, cliOptions)
     const { RunDirectory } = await import('../../node/run-directory.js')
     return interruptible('code', (signal) => {
-      const runIn = (directory: string) => runJob({ directory, found, job, format, cliOptions, resumed, signal })
+      const runIn = (directory: string) =>
+        runJob({ directory, found, job, format, cliOptions, resumed, submitOptions, signal })
       return resumed ? runIn(resumed.directory) : new RunDirectory(cliOptions['temporary'] ?? tmpdir()).use(runIn)
     })
   },
@@ -124,6 +131,8 @@ interface Run {
   readonly format: FolderFormat
   readonly cliOptions: CliOptions
   readonly resumed: ResumedRun | undefined
+  /** The options for `spark-submit`, if the job runs on Spark. */
+  readonly submitOptions: readonly string[] | undefined
   readonly signal: AbortSignal
 }
 
@@ -146,28 +155,52 @@ async function findResumed(
   return ResumedRun.find(resume, found.url!, [job, out, format])
 }
 
-async function runJob({ directory, found, job, format, cliOptions, resumed, signal }: Run): Promise<string | number> {
-  const { out, seeds } = cliOptions
+async function runJob(current: Run): Promise<string | number> {
+  const { directory, job, format, cliOptions, submitOptions, signal } = current
+  const { out } = cliOptions
   const { toFolder } = await import('../../mapreduce/api/output.js')
   const options = { ...job, output: toFolder(out ?? join(directory, 'result'), { format }) }
+  const finished = await (submitOptions
+    ? runWithSpark(current, options, submitOptions)
+    : runWithEngine(current, options))
+  const result = { ...finished, warnings: finished.warnings.map((warning) => withFlags(warning, run.options)) }
+  if (out !== undefined) return cliOptions['json'] === undefined ? describe(result, out) : JSON.stringify(result)
+  for (const warning of result.warnings) process.stderr.write(`quorate run: ${oneLine(warning)}\n`)
+  await print(join(directory, 'result'), signal)
+  return 0
+}
+
+async function runWithEngine(
+  { directory, found, job, cliOptions, resumed, signal }: Run,
+  options: JobOptions<FolderOutput>,
+): Promise<JobResult> {
   const isInline = await isSmallJob(found, job, cliOptions)
   const engine = isOnCluster(cliOptions)
-    ? ((await unlessAborted(openClient(seeds), signal)) as Engine)
+    ? ((await unlessAborted(openClient(cliOptions['seeds']), signal)) as Engine)
     : await openLocalEngine(directory, { [job.job]: found.url! }, cliOptions)
   try {
     signal.throwIfAborted()
-    const finished = await (resumed
+    return await (resumed
       ? resume(engine, resumed, options, signal)
       : follow(engine.mapReduce({ ...options, signal, engine: isInline ? 'inline' : undefined })))
-    const result = { ...finished, warnings: finished.warnings.map((warning) => withFlags(warning, run.options)) }
-    if (out !== undefined) return cliOptions['json'] === undefined ? describe(result, out) : JSON.stringify(result)
-    for (const warning of result.warnings) process.stderr.write(`quorate run: ${oneLine(warning)}\n`)
-    await print(join(directory, 'result'), signal)
-    return 0
   } finally {
     await engine.close()
     if (!signal.aborted) await resumed?.remove()
   }
+}
+
+async function runWithSpark(
+  { directory, found, cliOptions, signal }: Run,
+  options: JobOptions<FolderOutput>,
+  submitOptions: readonly string[],
+): Promise<JobResult> {
+  const { runOnSpark } = await import('../../spark/run.js')
+  const progress = new Progress(process.stderr)
+  return runOnSpark(options, {
+    ...{ url: found.url!, submitOptions, directory, signal, logPath: cliOptions['spark-log'] },
+    taskHeapBytes: parseTaskHeap(cliOptions['task-heap']),
+    onProgress: (step) => progress.show(step),
+  }).finally(() => progress.erase())
 }
 
 function follow(job: JobHandle): Promise<JobResult> {

@@ -25,3 +25,6 @@ export const maxLatestFiles = 1000
 
 /** The lowest `taskHeapBytes`. Node.js itself needs about half of it. */
 export const minTaskHeapBytes = 16 * 1024 * 1024
+
+export const defaultTaskHeapBytes = 512 * 1024 * 1024
+export const defaultTaskMemoryBytes = 64 * 1024 * 1024

@@ -114,9 +114,8 @@ export class DirectorySink implements Sink {
   }
 
   async commit(): Promise<FolderResult> {
-    const manifest = { format: 1, job: this.#jobName, jobId: this.#jobId, files: this.#files }
     const path = join(this.#temporary, successName)
-    await writeFile(path, `${JSON.stringify(manifest, null, 2)}\n`)
+    await writeFile(path, successText(this.#jobName, this.#jobId, this.#files))
     await syncPath(path)
     await syncPath(this.#temporary)
     if (this.#overwrite) await ignoreMissing(rename(this.#path, this.#replaced))
@@ -181,9 +180,14 @@ async function exists(path: string): Promise<boolean> {
   )
 }
 
-const successName = '_SUCCESS'
+export const successName = '_SUCCESS'
 
-function partName(part: number): string {
+/** The content of the file that marks an output directory as complete. */
+export function successText(job: string, jobId: string, files: readonly OutputFile[]): string {
+  return `${JSON.stringify({ format: 1, job, jobId, files }, null, 2)}\n`
+}
+
+export function partName(part: number): string {
   return `part-${String(part).padStart(5, '0')}`
 }
 

@@ -7,14 +7,13 @@
  * 2. The part of a pattern before its first wildcard names a path, which must exist for every alternative in braces.
  * 3. Wildcards do not match hidden files, bookkeeping such as `_SUCCESS`, pipes or devices.
  */
-import type { Dirent } from 'node:fs'
-import { lstat, opendir, realpath, stat } from 'node:fs/promises'
 import { dirname, join, normalize, sep } from 'node:path'
 import { expand } from 'brace-expansion'
 import { GLOBSTAR, Minimatch } from 'minimatch'
 import { InvalidArgumentError } from '../../base/errors.js'
 import { TimeSlice } from '../util/time-slice.js'
 import { isInside, isMissing, unreadable } from './file-access.js'
+import type { DirectoryEntry, FileSystem } from './file-system.js'
 
 const maxAlternatives = 100_000
 
@@ -25,9 +24,9 @@ type Segment = string | typeof GLOBSTAR | ((name: string) => boolean)
  * Returns the files and directories that match a pattern, each once and in no particular order.
  * @throws InvalidArgumentError `INPUT_UNREADABLE`
  */
-export async function matchPattern(path: string, signal?: AbortSignal): Promise<string[]> {
+export async function matchPattern(path: string, signal: AbortSignal | undefined, fs: FileSystem): Promise<string[]> {
   const pattern = path.replaceAll(sep, '/')
-  let search = await new Search(path, signal).run('', pattern)
+  let search = await new Search(path, signal, fs).run('', pattern)
   // A directory may have special characters in its own name, as in `Photos [2024]/*.jpg`.
   for (
     let end = pattern.lastIndexOf('/');
@@ -35,8 +34,8 @@ export async function matchPattern(path: string, signal?: AbortSignal): Promise<
     end = pattern.lastIndexOf('/', end - 1)
   ) {
     const directory = pattern.slice(0, end + 1)
-    if (!/[*?[{(\\]/.test(directory) || !(await isDirectory(directory))) continue
-    search = await new Search(path, signal).run(directory, pattern.slice(end + 1))
+    if (!/[*?[{(\\]/.test(directory) || !(await isDirectory(fs, directory))) continue
+    search = await new Search(path, signal, fs).run(directory, pattern.slice(end + 1))
     break
   }
   if (search.matches.size === 0) throw new InvalidArgumentError(`No file matches ${path}`, 'INPUT_UNREADABLE')
@@ -57,13 +56,15 @@ class Search {
   /** The links to directories that a wildcard at the end of the pattern has matched. */
   readonly #links = new Set<string>()
   /** Alternatives in braces often search the same directories. */
-  readonly #listings = new Map<string, Dirent[]>()
+  readonly #listings = new Map<string, DirectoryEntry[]>()
   readonly #slice = new TimeSlice()
   readonly #pattern: string
   readonly #signal: AbortSignal | undefined
+  readonly #fs: FileSystem
   #wantsBookkeeping = false
 
-  constructor(pattern: string, signal: AbortSignal | undefined) {
+  constructor(pattern: string, signal: AbortSignal | undefined, fs: FileSystem) {
+    this.#fs = fs
     this.#pattern = pattern
     this.#signal = signal
   }
@@ -86,7 +87,7 @@ class Search {
       const wildcard = segments.findIndex((segment) => typeof segment !== 'string')
       this.#wantsBookkeeping = names.slice(wildcard).some((name) => name.startsWith('_'))
       const named = directory + (wildcard < 0 ? segments : [...segments.slice(0, wildcard), '']).join('/')
-      if (!(await exists(named || '.'))) this.missing ??= named
+      if (!(await exists(this.#fs, named || '.'))) this.missing ??= named
       else await this.#match(named, wildcard < 0 ? [] : segments.slice(wildcard))
     }
     return this
@@ -96,18 +97,18 @@ class Search {
   async withoutRedundantLinks(): Promise<string[]> {
     if (this.#links.size === 0) return [...this.matches]
     const targets = new Set<string>()
-    for (const directory of this.#directories) targets.add(await realPathOf(directory))
+    for (const directory of this.#directories) targets.add(await realPathOf(this.#fs, directory))
     for (const link of this.#links)
-      if (targets.has(await realPathOf(link)) || (await isLoop(link))) this.matches.delete(link)
+      if (targets.has(await realPathOf(this.#fs, link)) || (await isLoop(this.#fs, link))) this.matches.delete(link)
     return [...this.matches]
   }
 
   /** Matches the remaining segments below `path`, which is empty or ends with a slash unless no segment remains. */
   async #match(path: string, [segment, ...rest]: readonly Segment[]): Promise<void> {
-    if (segment === undefined) this.matches.add(await simplified(path))
+    if (segment === undefined) this.matches.add(await simplified(this.#fs, path))
     else if (typeof segment === 'string') {
       if (rest.length > 0) await this.#match(`${path}${segment}/`, rest)
-      else if (await exists(path + segment)) await this.#match(path + segment, rest)
+      else if (await exists(this.#fs, path + segment)) await this.#match(path + segment, rest)
     } else if (segment !== GLOBSTAR) {
       for await (const entry of this.#entries(path, segment))
         if (rest.length === 0) await this.#add(path + entry.name, entry)
@@ -122,26 +123,26 @@ class Search {
           await this.#match(child, [segment, ...rest])
         } else if (rest.length === 0) await this.#add(path + entry.name, entry)
         // As in bash, `**` may end at a link, but does not continue through it.
-        else if (entry.isSymbolicLink() && (await isDirectory(child)) && !(await isLoop(child)))
+        else if (entry.isSymbolicLink() && (await isDirectory(this.#fs, child)) && !(await isLoop(this.#fs, child)))
           await this.#match(child, rest)
       }
     }
   }
 
-  async #add(path: string, entry: Dirent): Promise<void> {
+  async #add(path: string, entry: DirectoryEntry): Promise<void> {
     if (!entry.isFile() && !entry.isDirectory() && !entry.isSymbolicLink()) return
-    const match = await simplified(path)
+    const match = await simplified(this.#fs, path)
     this.matches.add(match)
     if (entry.isDirectory()) this.#directories.add(match)
-    else if (entry.isSymbolicLink() && (await isDirectory(match))) this.#links.add(match)
+    else if (entry.isSymbolicLink() && (await isDirectory(this.#fs, match))) this.#links.add(match)
   }
 
-  async *#entries(path: string, isMatch: (name: string) => boolean): AsyncGenerator<Dirent> {
+  async *#entries(path: string, isMatch: (name: string) => boolean): AsyncGenerator<DirectoryEntry> {
     let entries = this.#listings.get(path)
     if (entries === undefined) {
       entries = []
       try {
-        for await (const entry of await opendir(path || '.', { bufferSize: 2000 })) entries.push(entry)
+        for await (const entry of await this.#fs.opendir(path || '.', { bufferSize: 2000 })) entries.push(entry)
       } catch (cause) {
         if (!isMissing(path, cause)) unreadable(path || '.', cause)
       }
@@ -179,34 +180,34 @@ function parseSegment(text: string): Segment {
 }
 
 /** Normalizes a path, unless a `..` after a link would then lead elsewhere. */
-async function simplified(path: string): Promise<string> {
+async function simplified(fs: FileSystem, path: string): Promise<string> {
   const normal = normalize(path)
   const end = `/${path}/`.lastIndexOf('/../') + 2
   if (end < 2) return normal
-  const parent = await realPathOf(path.slice(0, end))
-  const isSame = parent === (await realpath(normalize(path.slice(0, end))).catch(() => undefined))
+  const parent = await realPathOf(fs, path.slice(0, end))
+  const isSame = parent === (await fs.realpath(normalize(path.slice(0, end))).catch(() => undefined))
   return isSame ? normal : join(parent, path.slice(end))
 }
 
-function exists(path: string): Promise<boolean> {
-  return lstat(path).then(
+function exists(fs: FileSystem, path: string): Promise<boolean> {
+  return fs.lstat(path).then(
     () => true,
     (cause) => (isMissing(path, cause) ? false : unreadable(path, cause)),
   )
 }
 
-function isDirectory(path: string): Promise<boolean> {
-  return stat(path).then(
+function isDirectory(fs: FileSystem, path: string): Promise<boolean> {
+  return fs.stat(path).then(
     (stats) => stats.isDirectory(),
     (cause) => (isMissing(path, cause) ? false : unreadable(path, cause)),
   )
 }
 
-function realPathOf(path: string): Promise<string> {
-  return realpath(path).catch((cause) => unreadable(path, cause))
+function realPathOf(fs: FileSystem, path: string): Promise<string> {
+  return fs.realpath(path).catch((cause) => unreadable(path, cause))
 }
 
 /** Whether a link leads to a directory that contains the link. */
-async function isLoop(link: string): Promise<boolean> {
-  return isInside(await realPathOf(link), await realPathOf(dirname(link)))
+async function isLoop(fs: FileSystem, link: string): Promise<boolean> {
+  return isInside(await realPathOf(fs, link), await realPathOf(fs, dirname(link)))
 }

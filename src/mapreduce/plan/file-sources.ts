@@ -7,19 +7,14 @@
  * 2. A link is not followed if its target is read anyway, or if following it would loop.
  * 3. However many files there are, the event loop is never blocked for long.
  */
-import type { Stats } from 'node:fs'
-import { lstat, opendir, realpath, stat } from 'node:fs/promises'
 import { join, relative, resolve, sep } from 'node:path'
 import { InvalidArgumentError } from '../../base/errors.js'
 import { compareTextByBytes } from '../util/key-order.js'
 import { TimeSlice } from '../util/time-slice.js'
 import { isInside, unreadable } from './file-access.js'
+import { type FileLocation, type FileStats, type FileSystem, localFiles } from './file-system.js'
 
-export interface FileSource {
-  /** The path as the caller knows it. */
-  readonly path: string
-  /** The temporary file that is read instead (spool.ts). */
-  readonly copy?: string
+export interface FileSource extends FileLocation {
   /** Whether the source is a pipe, a device or a stream, which can be read only once. */
   readonly isReadOnce?: boolean
   /** The stream that is read instead of the path. */
@@ -44,15 +39,15 @@ function isSkipped(name: string): boolean {
 }
 
 /** Returns the files and directories that match a glob pattern, in byte order. A path that exists is not a pattern. */
-export async function expandPattern(path: string, signal?: AbortSignal): Promise<readonly string[]> {
+export async function expandPattern(path: string, signal?: AbortSignal, fs = localFiles): Promise<readonly string[]> {
   if (!/[*?[{]|[+@!]\(/.test(path)) return [path]
-  const exists = await lstat(path).then(
+  const exists = await fs.lstat(path).then(
     () => true,
     () => false,
   )
   if (exists) return [path]
   const { matchPattern } = await import('./file-patterns.js')
-  return sorted(await matchPattern(path, signal), new TimeSlice())
+  return sorted(await matchPattern(path, signal, fs), new TimeSlice())
 }
 
 /**
@@ -64,33 +59,34 @@ export async function listFiles(
   stream: FileSource['stream'],
   outputDirectory: string | undefined,
   signal: AbortSignal,
+  fs = localFiles,
 ): Promise<FileState[]> {
   const files: FileState[] = []
   if (stream !== undefined) files.push(streamed({ path: nameOf(stream), stream }))
   const forbidden =
-    outputDirectory === undefined ? undefined : await realpath(outputDirectory).catch(() => resolve(outputDirectory))
+    outputDirectory === undefined ? undefined : await fs.realpath(outputDirectory).catch(() => resolve(outputDirectory))
   const matches: (readonly string[])[] = []
-  for (const path of paths) matches.push(await expandPattern(path, signal))
+  for (const path of paths) matches.push(await expandPattern(path, signal, fs))
   const roots = matches.flat()
   /** The real paths of everything that is read. It is filled when the first link is found. */
   const visited: string[] = []
   const collectRoot = async (path: string): Promise<void> => {
-    const stats = await stat(path).catch((cause) => unreadable(path, cause))
+    const stats = await fs.stat(path).catch((cause) => unreadable(path, cause))
     if (!stats.isFile() && !stats.isDirectory()) {
       // It may have no real path: `<(zcat x.gz)` is an anonymous pipe.
       files.push(streamed({ path }))
       return
     }
     const before = files.length
-    await collect(path, stats, files, signal, followLink)
-    if (forbidden !== undefined) await rejectInside(forbidden, path, files.slice(before))
+    await collect(fs, path, stats, files, signal, followLink)
+    if (forbidden !== undefined) await rejectInside(fs, forbidden, path, files.slice(before))
   }
   /** Reads the target of a link, unless it is read anyway or would lead into a loop. */
   const followLink = async (path: string): Promise<void> => {
-    const target = await realpath(path).catch((cause) => unreadable(path, cause))
+    const target = await fs.realpath(path).catch((cause) => unreadable(path, cause))
     // A pipe has no real path, and no files below it.
     if (visited.length === 0)
-      visited.push(...(await Promise.all(roots.map((root) => realpath(root).catch(() => resolve(root))))))
+      visited.push(...(await Promise.all(roots.map((root) => fs.realpath(root).catch(() => resolve(root))))))
     const isKnown = (directory: string): boolean =>
       isInside(target, directory) ||
       (isInside(directory, target) && !relative(directory, target).split(sep).some(isSkipped))
@@ -121,8 +117,13 @@ function nameOf(stream: object): string {
 }
 
 /** Throws if the real path of any file is inside `directory`. No link below `root` was followed to reach the files. */
-async function rejectInside(directory: string, root: string, files: readonly FileState[]): Promise<void> {
-  const realRoot = await realpath(root)
+async function rejectInside(
+  fs: FileSystem,
+  directory: string,
+  root: string,
+  files: readonly FileState[],
+): Promise<void> {
+  const realRoot = await fs.realpath(root)
   const slice = new TimeSlice()
   for (const { path } of files) {
     if (slice.isExpired) await slice.next()
@@ -135,8 +136,9 @@ async function rejectInside(directory: string, root: string, files: readonly Fil
 }
 
 async function collect(
+  fs: FileSystem,
   path: string,
-  stats: Stats,
+  stats: FileStats,
   files: FileState[],
   signal: AbortSignal,
   followLink: (path: string) => Promise<void>,
@@ -147,7 +149,7 @@ async function collect(
   else if (stats.isDirectory()) {
     const names: string[] = []
     try {
-      for await (const { name } of await opendir(path, { bufferSize: namesPerStep }))
+      for await (const { name } of await fs.opendir(path, { bufferSize: namesPerStep }))
         if (!isSkipped(name)) names.push(name)
     } catch (cause) {
       unreadable(path, cause)
@@ -155,10 +157,10 @@ async function collect(
     const ordered = await sorted(names, new TimeSlice())
     for (let at = 0; at < ordered.length; at += statConcurrency) {
       const children = ordered.slice(at, at + statConcurrency).map((name) => join(path, name))
-      const results = await Promise.allSettled(children.map((child) => lstat(child)))
+      const results = await Promise.allSettled(children.map((child) => fs.lstat(child)))
       for (const [index, found] of results.entries()) {
         if (found.status === 'rejected') unreadable(children[index] as string, found.reason)
-        await collect(children[index] as string, found.value, files, signal, followLink)
+        await collect(fs, children[index] as string, found.value, files, signal, followLink)
       }
     }
   }

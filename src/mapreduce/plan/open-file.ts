@@ -1,10 +1,10 @@
 /** OpenFile is an input file while the planner looks for the boundaries of its records. */
 import { Buffer } from 'node:buffer'
-import { type FileHandle, open } from 'node:fs/promises'
 import { InvalidArgumentError } from '../../base/errors.js'
 import { limits } from '../api/limits.js'
 import { changed, unreadable } from './file-access.js'
 import type { FileState } from './file-sources.js'
+import { openFile, type ReadHandle } from './file-system.js'
 
 /** This leaves room for a preamble. */
 const maxRecordBytes = limits.maxSplitBytes - limits.maxPieceBytes
@@ -21,12 +21,12 @@ export class OpenFile {
   readonly path: string
   /** The size that the file had when it was listed. */
   readonly size: number
-  readonly #handle: FileHandle
+  readonly #handle: ReadHandle
   readonly #signal: AbortSignal
   /** The length of the byte order mark. */
   textStart = 0
 
-  private constructor({ path, size }: FileState, handle: FileHandle, signal: AbortSignal) {
+  private constructor({ path, size }: FileState, handle: ReadHandle, signal: AbortSignal) {
     this.path = path
     this.size = size
     this.#handle = handle
@@ -39,7 +39,7 @@ export class OpenFile {
     signal: AbortSignal,
     divide: (file: OpenFile) => AsyncGenerator<Piece>,
   ): AsyncGenerator<Piece> {
-    const handle = await open(state.copy ?? state.path, 'r').catch((cause) => unreadable(state.path, cause))
+    const handle = await openFile(state).catch((cause) => unreadable(state.path, cause))
     try {
       const file = new OpenFile(state, handle, signal)
       if ((await file.read(0, 3)).toString() === '\ufeff') file.textStart = 3

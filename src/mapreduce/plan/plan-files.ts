@@ -24,15 +24,19 @@ import { unreadable } from './file-access.js'
 import { type FileSource, type FileState, listFiles } from './file-sources.js'
 import { checkPieceSize, OpenFile } from './open-file.js'
 import { FilesSplit, type Piece } from './split-files.js'
-import { checkTaskCount, type HeldSplit, type InputPlan, type LatestFile, type PlanOptions } from './splits.js'
+import { checkTaskCount, type InputPlan, type LatestFile, type PlanOptions } from './splits.js'
 import { needsSpool, spool } from './spool.js'
 
-export interface FileOptions {
-  /** The directory for temporary files. */
-  readonly directory: string
+/** What the caller has said about the files, in place of guesses. */
+export interface ReadingOptions {
   readonly encoding?: string | undefined
   readonly csv?: CsvOptions | undefined
   readonly inputFormat?: InputFormat | undefined
+}
+
+export interface FileOptions extends ReadingOptions {
+  /** The directory for temporary files. */
+  readonly directory: string
   /** The digest in the plan of an earlier coordinator. */
   readonly earlierDigest?: Uint8Array | undefined
   /** The most recently modified files in the plan of an earlier coordinator. */
@@ -52,7 +56,7 @@ export async function planFiles(
   options: PlanOptions,
   fileOptions: FileOptions,
 ): Promise<InputPlan> {
-  checkOptions(options, fileOptions)
+  checkReadingOptions(options, fileOptions)
   const files = await listFiles(paths, fileOptions.stream, outputDirectory, options.signal)
   for (const { index, size, modifiedMs } of fileOptions.latest ?? []) {
     const file = files[index]
@@ -65,33 +69,41 @@ export async function planFiles(
   // Lines and whole files are divided alike in both versions. Any other plan of version 2 is marked by a second hash.
   const hasRulesOfVersion1 = isVersion1 || options.records === 'lines' || options.records === 'whole'
   const digest = hasRulesOfVersion1 ? fingerprint.digest : createHash('sha256').update(fingerprint.digest).digest()
-  const splitFiles = Math.min(Math.max(Math.ceil(files.length / targetSplits), minSplitFiles), limits.maxSplitFiles)
-  const splits: HeldSplit[] = []
-  let pieces: Piece[] = []
-  let bytes = 0
-  const close = (): void => {
-    if (pieces.length === 0) return
-    splits.push(new FilesSplit(pieces))
-    pieces = []
-    bytes = 0
-    checkTaskCount(splits.length, options)
-  }
-  const reading = { encoding: fileOptions.encoding, needsPreamble: needsPreamble(fileOptions) }
+  const groups = new PieceGroups<Piece>(files.length, options)
   const slice = new TimeSlice()
   for (const found of files) {
-    const isSpooled = await needsSpool(found, options, reading).catch((cause) => unreadable(found.path, cause))
-    const file = isSpooled ? await spooled(found, options, fileOptions) : found
-    for await (const piece of divideFile(file, { ...options, isVersion1 }, fileOptions)) {
-      checkPieceSize(file.path, piece.length)
-      if (pieces.length === splitFiles || (bytes > 0 && bytes + piece.length > options.splitBytes)) close()
-      pieces.push({ file, ...piece })
-      bytes += piece.length
-    }
+    const file = (await mustSpool(found, options, fileOptions)) ? await spooled(found, options, fileOptions) : found
+    for await (const piece of divideFile(file, { ...options, isVersion1 }, fileOptions)) groups.add({ file, ...piece })
     if (slice.isExpired) await slice.next()
     options.signal.throwIfAborted()
   }
-  close()
+  const splits = groups.all.map((pieces) => new FilesSplit(pieces))
   return { splits, source: { ...fingerprint, digest }, divide: async () => [], close: async () => {} }
+}
+
+/** Groups consecutive pieces. Each group is one split. */
+export class PieceGroups<Member extends Pick<Piece, 'file' | 'length'>> {
+  readonly all: Member[][] = []
+  readonly #options: PlanOptions
+  readonly #maxPieces: number
+  #bytes = 0
+
+  /** `fileCount` is the number of files in the whole input. */
+  constructor(fileCount: number, options: PlanOptions) {
+    this.#options = options
+    this.#maxPieces = Math.min(Math.max(Math.ceil(fileCount / targetSplits), minSplitFiles), limits.maxSplitFiles)
+  }
+
+  add(piece: Member): void {
+    checkPieceSize(piece.file.path, piece.length)
+    const isTooLarge = this.#bytes > 0 && this.#bytes + piece.length > this.#options.splitBytes
+    if (this.all.length === 0 || this.all.at(-1)!.length === this.#maxPieces || isTooLarge) {
+      checkTaskCount(this.all.push([]), this.#options)
+      this.#bytes = 0
+    }
+    this.all.at(-1)!.push(piece)
+    this.#bytes += piece.length
+  }
 }
 
 /** Returns a fingerprint that distinguishes these files from other files and from later versions of themselves. */
@@ -112,7 +124,13 @@ export async function fingerprintOf(
   return { digest: hash.digest(), latest, isLasting: !files.some(({ isReadOnce }) => isReadOnce) }
 }
 
-async function spooled(file: FileState, options: PlanOptions, fileOptions: FileOptions): Promise<FileState> {
+/** Whether a file has to be copied by `spooled` before it can be divided. */
+export function mustSpool(file: FileState, options: PlanOptions, fileOptions: ReadingOptions): Promise<boolean> {
+  const reading = { encoding: fileOptions.encoding, needsPreamble: needsPreamble(fileOptions) }
+  return needsSpool(file, options, reading).catch((cause) => unreadable(file.path, cause))
+}
+
+export async function spooled(file: FileState, options: PlanOptions, fileOptions: FileOptions): Promise<FileState> {
   const { path } = file
   const copy = await spool(file, options, fileOptions.directory, fileOptions.encoding).catch((cause) =>
     unreadable(path, cause),
@@ -122,15 +140,15 @@ async function spooled(file: FileState, options: PlanOptions, fileOptions: FileO
 }
 
 /** The caller's options reach a task only through a preamble, so even a small file then needs one. */
-function needsPreamble({ csv, inputFormat }: FileOptions): boolean {
+function needsPreamble({ csv, inputFormat }: ReadingOptions): boolean {
   return csv !== undefined || inputFormat !== undefined
 }
 
 /** Divides a file into pieces at record boundaries. */
-async function* divideFile(
+export async function* divideFile(
   state: FileState,
   options: PlanOptions,
-  fileOptions: FileOptions,
+  fileOptions: ReadingOptions,
 ): AsyncGenerator<FilePiece> {
   const { csv, inputFormat } = fileOptions
   const { splitBytes, records, signal, isVersion1 } = options
@@ -157,7 +175,10 @@ async function* divideLines(file: OpenFile, splitBytes: number): AsyncGenerator<
 }
 
 /** Rejects the options that do not apply to the job, or that a node of the cluster would not understand. */
-function checkOptions({ records, isVersion1 }: PlanOptions, { csv = {}, inputFormat }: FileOptions): void {
+export function checkReadingOptions(
+  { records, isVersion1 }: PlanOptions,
+  { csv = {}, inputFormat }: ReadingOptions,
+): void {
   const names = Object.keys(csv).filter((name) => csv[name as keyof CsvOptions] !== undefined)
   if (names.length > 0 && records !== 'csv')
     throw new InvalidArgumentError(`\`${names[0]}\` applies only to jobs whose input is 'csv' or 'auto'`)

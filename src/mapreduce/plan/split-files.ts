@@ -9,13 +9,13 @@
  *    has the bytes.
  */
 import { createHash } from 'node:crypto'
-import { closeSync, constants, createReadStream, fstatSync, openSync, readSync } from 'node:fs'
-import { open } from 'node:fs/promises'
+import { closeSync, fstatSync, openSync, readSync } from 'node:fs'
 import { isAbsolute, resolve } from 'node:path'
 import { entryHeader } from '../formats/entries.js'
 import { countLineEnds } from '../formats/record-position.js'
 import { changed, isMissing, unreadable } from './file-access.js'
 import type { FileState } from './file-sources.js'
+import { chunksOf, openFile, readOnly } from './file-system.js'
 import type { HeldSplit, SplitFiles } from './splits.js'
 
 /** A range of a file, which becomes one entry of a split. */
@@ -28,7 +28,7 @@ export interface Piece {
 }
 
 /** Whether a file can still be read as planned. A file that has only grown is read up to its planned size. */
-function isAsPlanned(
+export function isAsPlanned(
   planned: Pick<FileState, 'size' | 'modifiedMs' | 'inode'>,
   found: { size: number; mtimeMs: number; ino: number },
 ): boolean {
@@ -36,8 +36,6 @@ function isAsPlanned(
   return hasGrown || (found.size === planned.size && found.mtimeMs === planned.modifiedMs)
 }
 
-/** Files are opened without blocking, so that a path that is a pipe on this node cannot hang the thread. */
-const readOnly = constants.O_RDONLY | (constants.O_NONBLOCK ?? 0)
 const digestPieceBytes = 1024 * 1024
 
 interface PieceRange {
@@ -166,8 +164,7 @@ export class FilesSplit implements HeldSplit {
     const file = this.#pieces.find((piece) => piece.file.path === path)?.file
     if (file === undefined) throw new Error(`${path} is not in this split`)
     let lines = 0
-    const bytes = createReadStream(file.copy ?? path, { end: offset - 1 })
-    for await (const piece of bytes as AsyncIterable<Buffer>) lines += countLineEnds(piece)
+    for await (const chunk of chunksOf(file, offset)) lines += countLineEnds(chunk)
     return lines
   }
 }
@@ -177,7 +174,7 @@ async function readPiece({ file }: Piece, into: Uint8Array, position: number): P
   // A file that was there when the job was planned, and is gone now, has changed.
   const failed = (cause: unknown): never =>
     isMissing(file.path, cause) ? changed(file.path, cause) : unreadable(file.path, cause)
-  const handle = await open(file.copy ?? file.path, readOnly).catch(failed)
+  const handle = await openFile(file).catch(failed)
   try {
     const found = await handle.stat().catch(failed)
     if (!found.isFile() || !isAsPlanned(file, found)) changed(file.path)

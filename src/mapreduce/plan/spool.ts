@@ -5,8 +5,8 @@
  * Invariant: a temporary file holds the text as UTF-8 with \n line endings, or the original bytes when each record is a
  * whole file. A Parquet file is only decompressed.
  */
-import { createReadStream, createWriteStream } from 'node:fs'
-import { mkdir, open, stat } from 'node:fs/promises'
+import { createWriteStream } from 'node:fs'
+import { mkdir } from 'node:fs/promises'
 import { join } from 'node:path'
 import { addAbortSignal } from 'node:stream'
 import { pipeline } from 'node:stream/promises'
@@ -14,17 +14,12 @@ import { openPipe } from '../../base/pipes.js'
 import { isParquet } from '../formats/detect-format.js'
 import { isPlain, rejectBinaryFormats, utf8Chunks } from '../formats/text-files.js'
 import type { FileSource } from './file-sources.js'
+import { chunksOf, type FileLocation, statFile } from './file-system.js'
 import type { PlanOptions } from './splits.js'
 
-export async function readHead(path: string): Promise<Buffer> {
-  const file = await open(path, 'r')
-  try {
-    const head = Buffer.alloc(64 * 1024)
-    const { bytesRead } = await file.read(head, 0, head.length, 0)
-    return head.subarray(0, bytesRead)
-  } finally {
-    await file.close()
-  }
+async function readHead(file: FileLocation): Promise<Buffer> {
+  for await (const chunk of chunksOf(file)) return chunk
+  return Buffer.alloc(0)
 }
 
 /** The assumed compression ratio of a compressed text file. */
@@ -37,14 +32,14 @@ export async function needsSpool(
 ): Promise<boolean> {
   if (file.isReadOnce) return true
   // Files in /proc report a size of 0 although they have content.
-  if (file.size === 0) return (await readHead(file.path)).length > 0 && (await stat(file.path)).size === 0
+  if (file.size === 0) return (await readHead(file)).length > 0 && (await statFile(file)).size === 0
   if (encoding !== undefined) return true
   const size = /\.(?:gz|zst)$/i.test(file.path) ? file.size * compressionRatio : file.size
   // The text after a preamble must be plain UTF-8, even in a small file.
   if (records === 'whole' || (size <= splitBytes && !needsPreamble)) return false
-  const head = await readHead(file.path)
+  const head = await readHead(file)
   rejectUnknownFormat(head, records)
-  return !isPlain(head) || (await hasCarriageReturnsAlone(file.path))
+  return !isPlain(head) || (await hasCarriageReturnsAlone(file))
 }
 
 /** Rejects a binary file before the planner looks for rows or values in it. A task that reads lines checks by itself. */
@@ -52,10 +47,10 @@ function rejectUnknownFormat(head: Buffer, records: PlanOptions['records']): voi
   if (records !== 'lines' && records !== 'whole' && !isParquet(head)) rejectBinaryFormats(head)
 }
 
-async function hasCarriageReturnsAlone(path: string): Promise<boolean> {
+async function hasCarriageReturnsAlone(file: FileLocation): Promise<boolean> {
   let found = false
   let isFirst = true
-  for await (const chunk of createReadStream(path) as AsyncIterable<Buffer>) {
+  for await (const chunk of chunksOf(file)) {
     if (chunk.includes(10) || (isFirst && isParquet(chunk))) return false
     isFirst = false
     found ||= chunk.includes(13)
@@ -67,24 +62,22 @@ let copies = 0
 
 /** Copies a file's text to a temporary file, and returns the path of the copy. */
 export async function spool(
-  { path, stream, size, isReadOnce }: FileSource & { readonly size: number },
+  file: FileSource & { readonly size: number },
   { records, signal }: PlanOptions,
   directory: string,
   encoding: string | undefined,
 ): Promise<string> {
+  const { path, stream, size, isReadOnce } = file
   await mkdir(directory, { recursive: true })
   const copy = join(directory, `input-${copies++}`)
   const source =
-    stream ??
-    (isReadOnce
-      ? addAbortSignal(signal, await openPipe(path))
-      : createReadStream(path, size > 0 ? { end: size - 1 } : {}))
+    stream ?? (isReadOnce ? addAbortSignal(signal, await openPipe(path)) : chunksOf(file, size > 0 ? size : undefined))
   const isText = records !== 'whole' || encoding !== undefined
   await pipeline(isText ? utf8Chunks(source, encoding) : source, createWriteStream(copy, { flags: 'wx' }), { signal })
-  rejectUnknownFormat(await readHead(copy), records)
-  if (isText && (await hasCarriageReturnsAlone(copy))) {
+  rejectUnknownFormat(await readHead({ path: copy }), records)
+  if (isText && (await hasCarriageReturnsAlone({ path: copy }))) {
     const replaced = `${copy}-lines`
-    await pipeline(createReadStream(copy), withLineFeeds, createWriteStream(replaced, { flags: 'wx' }), { signal })
+    await pipeline(chunksOf({ path: copy }), withLineFeeds, createWriteStream(replaced, { flags: 'wx' }), { signal })
     return replaced
   }
   return copy

@@ -4,7 +4,7 @@
  *
  *     message := length (6 bytes, little-endian), value (v8.serialize)
  */
-import type { Duplex } from 'node:stream'
+import type { Readable, Writable } from 'node:stream'
 import { deserialize, serialize } from 'node:v8'
 
 /** The file descriptors of a task process, after the three standard streams. */
@@ -12,18 +12,27 @@ export const descriptors = { channel: 3, positions: 4 } as const
 
 const headerBytes = 6
 
-export function sendMessage(channel: Duplex, message: unknown): void {
-  const body = serialize(message)
+export function sendMessage(channel: Writable, message: unknown): void {
+  sendFrame(channel, [serialize(message)])
+}
+
+/** Sends the parts as one frame, after their total length. */
+export function sendFrame(channel: Writable, parts: readonly Uint8Array[]): void {
   const header = Buffer.alloc(headerBytes)
-  header.writeUIntLE(body.length, 0, headerBytes)
+  const length = parts.reduce((sum, part) => sum + part.length, 0)
+  header.writeUIntLE(length, 0, headerBytes)
   channel.cork()
-  channel.write(header)
-  channel.write(body)
+  for (const part of [header, ...parts]) channel.write(part)
   channel.uncork()
 }
 
 /** Calls `onMessage` for each message. Bytes that are not a message destroy the channel with an error. */
-export function receiveMessages<Message>(channel: Duplex, onMessage: (message: Message) => void): void {
+export function receiveMessages<Message>(channel: Readable, onMessage: (message: Message) => void): void {
+  receiveFrames(channel, (frame) => onMessage(deserialize(frame)))
+}
+
+/** Calls `onFrame` with the content of each frame. If it throws, the channel is destroyed with that error. */
+export function receiveFrames(channel: Readable, onFrame: (frame: Buffer) => void): void {
   const header = Buffer.alloc(headerBytes)
   let target = header
   let filled = 0
@@ -38,7 +47,7 @@ export function receiveMessages<Message>(channel: Duplex, onMessage: (message: M
         filled = 0
         // The byte strings of a message are views of this buffer, so it does not come from the shared pool.
         target = complete === header ? Buffer.allocUnsafeSlow(header.readUIntLE(0, headerBytes)) : header
-        if (complete !== header) onMessage(deserialize(complete))
+        if (complete !== header) onFrame(complete)
       }
     } catch (error) {
       channel.destroy(error as Error)

@@ -15,10 +15,16 @@ import { fileURLToPath } from 'node:url'
 const packageEntry = new URL('../index.js', import.meta.url).href
 
 const transpiled = new Map<string, Promise<unknown>>()
+const bundled = new Map<string, () => Promise<unknown>>()
+
+/** Makes a module that is part of the running bundle available under the URL of its source file. */
+export function provideModule(url: string, load: () => Promise<unknown>): void {
+  bundled.set(url, load)
+}
 
 /** Loads a module and returns its default export. */
 export async function loadDefault(url: string): Promise<unknown> {
-  const known = transpiled.get(url)
+  const known = bundled.get(url)?.() ?? transpiled.get(url)
   if (known !== undefined) return defaultOf(await known)
   try {
     return defaultOf(await import(url))

@@ -25,6 +25,8 @@ export interface ProcessPoolOptions {
   readonly taskHeapBytes: number
   /** The size of each task's map buffer. */
   readonly taskMemoryBytes: number
+  /** The path of a bundle that contains process-main.ts, and is started in its place. */
+  readonly entry?: string
 }
 
 interface RunOptions extends Pick<ProcessRequest, 'isTraced'> {
@@ -120,7 +122,7 @@ export class ProcessPool {
       idle.cancelExpiry()
       if (idle.child.isAlive) return idle.child
     }
-    const child = new TaskProcess(this.#options.taskHeapBytes)
+    const child = new TaskProcess(this.#options.taskHeapBytes, this.#options.entry)
     this.#processes.add(child)
     inBackground(child.ended.then(() => this.#processes.delete(child)))
     return child

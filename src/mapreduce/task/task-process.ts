@@ -20,7 +20,7 @@ import type { ProcessMessage, ProcessRequest } from './process-main.js'
 import { ProcessState, stateBytes } from './process-state.js'
 import type { TaskResponse } from './run-task.js'
 
-const entry = fileURLToPath(new URL('./process-main.js', import.meta.url))
+const defaultEntry = fileURLToPath(new URL('./process-main.js', import.meta.url))
 const hasGroups = process.platform !== 'win32'
 /** How long the pipes are read after the exit. A program that has left the process group may keep them open. */
 const drainMs = 1000
@@ -44,7 +44,7 @@ export class TaskProcess {
   #isAlive = true
 
   /** @throws if the system refuses to start a process. Some refusals appear as the failure of the first task instead. */
-  constructor(heapBytes: number) {
+  constructor(heapBytes: number, entry = defaultEntry) {
     this.#heapBytes = heapBytes
     const { flags, env } = taskProcessOptions(heapBytes)
     const child = spawn(process.execPath, [...flags, entry, String(process.pid)], {

@@ -1,0 +1,151 @@
+// Runs one Spark task in Node.js (executor.ts): it starts the bundle, and answers its requests for input, for files
+// and for shuffling output. The records are opaque to Spark, apart from the number of their partition.
+//
+// Invariants:
+// 1. A task succeeds only if Node.js has said that it is finished. Any other end of the process fails the task.
+// 2. When a task ends, the process loses its standard input, which makes it clean up and exit.
+package quorate;
+
+import java.io.File;
+import java.io.IOException;
+import java.util.ArrayDeque;
+import java.util.ArrayList;
+import java.util.Iterator;
+import java.util.List;
+import org.apache.spark.SparkEnv;
+import org.apache.spark.SparkFiles;
+import org.apache.spark.TaskContext;
+import org.apache.spark.api.java.function.PairFlatMapFunction;
+import org.apache.spark.util.SerializableConfiguration;
+import org.apache.spark.util.TaskCompletionListener;
+import org.apache.spark.util.Utils;
+import scala.Tuple2;
+
+public class NodeTask implements PairFlatMapFunction {
+  private static final long serialVersionUID = 1L;
+  private static final int BATCH_BYTES = 1024 * 1024;
+  /** The channel gets its own descriptor, so that nothing that Node.js prints can be mistaken for a message. */
+  private static final String SCRIPT = "exec \"$@\" 3>&1 1>&2";
+
+  final String bundle;
+  final String driverNode;
+  final byte[] settings;
+  final SerializableConfiguration configuration;
+
+  public NodeTask(String bundle, String driverNode, byte[] settings, SerializableConfiguration configuration) {
+    this.bundle = bundle;
+    this.driverNode = driverNode;
+    this.settings = settings;
+    this.configuration = configuration;
+  }
+
+  public Iterator call(Object input) throws IOException {
+    Attempt attempt = new Attempt(this, (Iterator) input);
+    TaskContext.get().addTaskCompletionListener((TaskCompletionListener) attempt);
+    return attempt;
+  }
+
+  static class Attempt implements Iterator, TaskCompletionListener {
+    private final TaskContext context = TaskContext.get();
+    private final String host = SparkEnv.get().blockManager().blockManagerId().host();
+    private final ArrayDeque output = new ArrayDeque();
+    private final NodeTask task;
+    private final Iterator input;
+    private final HadoopFiles files;
+    private final String node;
+    private final Process process;
+    private final Channel channel;
+    private boolean isFinished;
+
+    Attempt(NodeTask task, Iterator input) throws IOException {
+      this.task = task;
+      this.input = input;
+      files = new HadoopFiles(task.configuration.value());
+      node = SparkEnv.get().conf().get("spark.quorate.node", new File(task.driverNode).canExecute() ? task.driverNode : "node");
+      File bundle = new File(SparkFiles.get(task.bundle)).getAbsoluteFile();
+      ProcessBuilder builder = new ProcessBuilder(new String[] {"/bin/sh", "-c", SCRIPT, "sh", node, bundle.getPath()});
+      process = builder.directory(bundle.getParentFile()).redirectError(ProcessBuilder.Redirect.INHERIT).start();
+      channel = new Channel(process.getInputStream(), process.getOutputStream());
+    }
+
+    public boolean hasNext() {
+      while (output.isEmpty() && !isFinished) {
+        context.killTaskIfInterrupted();
+        try {
+          answer(channel.read());
+        } catch (IOException error) {
+          throw new RuntimeException(describeExit(), error);
+        }
+      }
+      return !output.isEmpty();
+    }
+
+    public Object next() {
+      hasNext();
+      return output.remove();
+    }
+
+    private void answer(List request) throws IOException {
+      String operation = Channel.text(request, 0);
+      if (operation.equals("fail")) throw new RuntimeException(Channel.text(request, 1));
+      List response = Channel.listOf();
+      if (operation.equals("start")) response = describeAttempt();
+      else if (operation.equals("input")) response = nextBatch();
+      else if (operation.equals("finish")) isFinished = true;
+      else if (operation.equals("output")) {
+        for (int at = 1; at < request.size(); at += 2)
+          output.add(new Tuple2(Integer.valueOf(Channel.integer(request, at)), request.get(at + 1)));
+      } else {
+        try {
+          response = files.answer(operation, request);
+        } catch (Exception error) {
+          channel.writeError(error);
+          return;
+        }
+      }
+      channel.write("ok", response);
+    }
+
+    private List describeAttempt() {
+      String directory = new File(Utils.getLocalDir(SparkEnv.get().conf())).getAbsolutePath();
+      return Channel.listOf(task.settings, directory, host, context.partitionId(), context.attemptNumber() + 1);
+    }
+
+    /** An empty batch is the end of the input. */
+    private List nextBatch() {
+      List batch = new ArrayList();
+      int bytes = 0;
+      while (bytes < BATCH_BYTES && input.hasNext()) {
+        byte[] record = (byte[]) input.next();
+        batch.add(record);
+        bytes += record.length;
+      }
+      return batch;
+    }
+
+    private String describeExit() {
+      try {
+        process.getOutputStream().close();
+      } catch (IOException error) {
+        // The process has ended already.
+      }
+      String code = "unknown";
+      try {
+        code = String.valueOf(process.waitFor());
+      } catch (InterruptedException error) {
+        Thread.currentThread().interrupt();
+      }
+      return "The command " + node + " on " + host + " ended with exit code " + code
+          + ". Executors need Node.js 20.19 or later, on their PATH or at the path in spark.quorate.node";
+    }
+
+    public void onTaskCompletion(TaskContext completed) {
+      files.close();
+      try {
+        process.getOutputStream().close();
+      } catch (IOException error) {
+        // The process has ended already.
+      }
+    }
+  }
+}

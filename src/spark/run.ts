@@ -1,0 +1,163 @@
+/**
+ * Runs a job on Apache Spark, from bundling it to committing its output. Spark schedules and retries the tasks, reads
+ * and writes its file systems, and shuffles. Dividing, parsing, sorting and formatting are done by the same code as on
+ * a node, which is why the result is the same.
+ *
+ * Invariants:
+ * 1. When the call ends, Spark has stopped, and a job that has failed has left no output.
+ * 2. The error of a failed job starts with the job's own error, and names Spark's log if that may say more.
+ */
+import { randomBytes } from 'node:crypto'
+import { type FileHandle, mkdir, open, rm } from 'node:fs/promises'
+import { dirname, join } from 'node:path'
+import { InvalidArgumentError, messageOf, QuorateError } from '../base/errors.js'
+import { whenAborted } from '../base/signals.js'
+import { JobFailedError, OutputExistsError } from '../mapreduce/api/errors.js'
+import type { JobInput } from '../mapreduce/api/input.js'
+import { recordsOf } from '../mapreduce/api/job.js'
+import { type CheckedOptions, checkJob, type JobOptions } from '../mapreduce/api/job-options.js'
+import { type JobResult, StatsCollector } from '../mapreduce/api/job-result.js'
+import { defaultTaskHeapBytes } from '../mapreduce/api/limits.js'
+import type { FolderOutput } from '../mapreduce/api/output.js'
+import { DirectorySink } from '../mapreduce/output/directory-sink.js'
+import type { Sink } from '../mapreduce/output/sink.js'
+import { checkReadingOptions } from '../mapreduce/plan/plan-files.js'
+import { loadJob } from '../mapreduce/task/run-task.js'
+import { bundleJob } from './bundle.js'
+import { JavaError } from './channel.js'
+import { Driver, findSparkSubmit } from './driver.js'
+import { originOf } from './hadoop-files.js'
+import { HadoopSink } from './hadoop-sink.js'
+import { listInput } from './input.js'
+import { decodeFailure, planOptionsOf } from './messages.js'
+import { type PhaseProgress, TaskProgress } from './progress.js'
+import { Stages } from './stages.js'
+
+export interface SparkOptions {
+  /** The job's module. */
+  readonly url: URL
+  /** The options of `spark-submit`. */
+  readonly submitOptions: readonly string[]
+  readonly taskHeapBytes: number | undefined
+  /** An empty directory for temporary files. Spark's log is put beside it, unless `logPath` is set. */
+  readonly directory: string
+  /** A file for Spark's log, which is then kept even if the job succeeds. */
+  readonly logPath: string | undefined
+  readonly signal: AbortSignal
+  onProgress(progress: PhaseProgress): void
+}
+
+type FileJob = CheckedOptions & { readonly input: Extract<JobInput, { kind: 'files' }>; readonly output: FolderOutput }
+
+/**
+ * Runs a job from files to a directory. Paths may be URLs of Hadoop's file systems.
+ * @throws InvalidArgumentError, OutputExistsError, JobFailedError, or QuorateError `NOT_INSTALLED`
+ */
+export async function runOnSpark(unchecked: JobOptions<FolderOutput>, options: SparkOptions): Promise<JobResult> {
+  const { directory, submitOptions, signal } = options
+  const job = checkJob(unchecked) as FileJob
+  const jobId = randomBytes(16).toString('hex')
+  const program = await findSparkSubmit()
+  const bundle = join(directory, 'quorate-job.mjs')
+  await bundleJob(options.url, bundle)
+  const logPath = options.logPath ?? join(dirname(directory), `quorate-spark-${jobId}.log`)
+  const log = await openLog(logPath)
+  const stats = new StatsCollector()
+  const progress = new TaskProgress(stats, options.onProgress)
+  const driver = new Driver({
+    program,
+    submitOptions,
+    directory,
+    log,
+    logPath,
+    onTaskEnd: progress.taskEnded.bind(progress),
+  })
+  const stopListening = whenAborted(signal, () => driver.channel.close(signal.reason))
+  let keepsLog = options.logPath !== undefined
+  try {
+    const { output, maps } = await runJob({ ...options, job, jobId, bundle, driver, stats, progress })
+    // The driver reports its last tasks before it ends.
+    await driver.close()
+    const totals = stats.finish(maps, job.reducers, progress.elapsedMs)
+    return { jobId, output, counters: { ...stats.counters }, stats: totals, warnings: stats.warnings }
+  } catch (thrown) {
+    const error = thrown instanceof JavaError ? explain(thrown) : thrown
+    if (signal.aborted || error instanceof InvalidArgumentError || error instanceof OutputExistsError) throw error
+    keepsLog = true
+    const code = error instanceof QuorateError ? error.code : 'OUTPUT_FAILED'
+    const message = `${messageOf(error).replace(/\.$/, '')}. Spark's log is in ${logPath}`
+    throw new JobFailedError(code, message, jobId, {}, { cause: error })
+  } finally {
+    stopListening()
+    await driver.close()
+    await log.close()
+    if (!keepsLog) await rm(logPath, { force: true })
+  }
+}
+
+async function openLog(path: string): Promise<FileHandle> {
+  try {
+    await mkdir(dirname(path), { recursive: true })
+    // The log may quote records.
+    return await open(path, 'w', 0o600)
+  } catch (cause) {
+    throw new InvalidArgumentError(`Spark's log cannot be written: ${messageOf(cause)}`, 'INVALID_ARGUMENT', { cause })
+  }
+}
+
+function explain(cause: JavaError): QuorateError {
+  const summary = cause.message.split('\n', 1)[0]!
+  return decodeFailure(cause.message) ?? new QuorateError('SPARK_FAILED', summary, false, { cause })
+}
+
+interface Run extends SparkOptions {
+  readonly job: FileJob
+  readonly jobId: string
+  readonly bundle: string
+  readonly driver: Driver
+  readonly stats: StatsCollector
+  readonly progress: TaskProgress
+}
+
+async function runJob({ job, jobId, driver, stats, progress, directory, url, signal, ...options }: Run) {
+  const { channel } = driver
+  const { paths, encoding, csv, inputFormat } = job.input
+  const { splitBytes, reducers, skipBadRecords } = job
+  const definition = await loadJob(url.href, job.job)
+  const records = recordsOf(definition.input, 'files')
+  const reading = { encoding, csv, inputFormat }
+  checkReadingOptions(planOptionsOf({ records, splitBytes }), reading)
+  const starting = driver.start(options.bundle)
+  // Local paths are checked while Spark starts, so that a mistake in them is reported without waiting for a cluster.
+  if ([...paths, job.output.path].some(originOf)) await starting
+  else starting.catch(() => {})
+  const isLocalOutput = originOf(job.output.path) === undefined
+  const owner = { name: job.job, id: jobId, directory }
+  const sink: Sink = isLocalOutput ? new DirectorySink(job.output, owner) : new HadoopSink(channel, job.output, owner)
+  try {
+    const temporary = await sink.prepare(signal)
+    const files = await listInput(channel, paths, job.output.path, signal)
+    await starting
+    // Attempts that Spark has given up may still write, so they stay out of the directory that becomes the output.
+    const partsDirectory = `${temporary}-parts`
+    for (const path of [temporary, partsDirectory])
+      await channel.request('create-temporary', [isLocalOutput ? `file://${path}` : path])
+    const settings = {
+      ...{ job: { url: url.href, name: job.job, params: job.params }, records, reading, fileCount: files.length },
+      ...{ splitBytes, reducers, skipBadRecords, format: sink.format, partsDirectory },
+      taskHeapBytes: options.taskHeapBytes ?? defaultTaskHeapBytes,
+    }
+    const stages = new Stages(driver, settings, stats, progress.start.bind(progress))
+    const splits = await stages.plan(files)
+    if (definition.sorted && reducers > 1) await stages.sample(splits)
+    const maps = await stages.map(splits)
+    stats.checkSkipped(job, jobId)
+    stats.checkFindings(jobId)
+    for (const [part, { path, bytes, pairs, checksum }] of (await stages.reduce()).entries())
+      await sink.accept(part, path, { bytes, pairs, checksum }, signal)
+    return { output: await sink.commit(signal), maps }
+  } catch (error) {
+    await sink.abort()
+    throw error
+  }
+}

@@ -1,0 +1,92 @@
+/**
+ * Stages runs the phases of a job on Spark, one after the other, and adds up what their tasks report.
+ *
+ * Invariant: the splits, the key ranges and the order of the reports are those of a job without Spark, except that a
+ * spooled file is divided by its map task. So the output, the counters and the warnings are the same.
+ */
+import type { StatsCollector } from '../mapreduce/api/job-result.js'
+import type { FileState } from '../mapreduce/plan/file-sources.js'
+import { PieceGroups } from '../mapreduce/plan/plan-files.js'
+import { sampledMaps, splitPointsOf } from '../mapreduce/shuffle/key-ranges.js'
+import type { Driver } from './driver.js'
+import { fileCostBytes, toTasks } from './input.js'
+import {
+  type MapReport,
+  type Phase,
+  type PlannedPiece,
+  type PlannedSplit,
+  planOptionsOf,
+  type ReduceReport,
+  type Settings,
+} from './messages.js'
+
+export class Stages {
+  readonly #driver: Driver
+  readonly #stats: StatsCollector
+  readonly #onStart: (phase: Phase, tasks: number) => void
+  #settings: Settings
+
+  constructor(
+    driver: Driver,
+    settings: Settings,
+    stats: StatsCollector,
+    onStart: (phase: Phase, tasks: number) => void,
+  ) {
+    this.#driver = driver
+    this.#settings = settings
+    this.#stats = stats
+    this.#onStart = onStart
+  }
+
+  /** Executors divide the files, because finding the rows of a CSV file means reading all of it. */
+  async plan(files: readonly FileState[]): Promise<PlannedSplit[]> {
+    const reports = await this.#run<FileState, PlannedPiece[]>('plan', files, ({ size }) => size + fileCostBytes)
+    const groups = new PieceGroups<PlannedSplit['pieces'][number]>(files.length, planOptionsOf(this.#settings))
+    for (const [index, file] of files.entries()) for (const piece of reports[index]!) groups.add({ ...piece, file })
+    return groups.all.map((pieces, index) => ({ index, pieces }))
+  }
+
+  /** Chooses the key ranges of a sorted job. */
+  async sample(splits: readonly PlannedSplit[]): Promise<void> {
+    const sampled = sampledMaps(splits.length).map((index) => splits[index]!)
+    const keys = (await this.#run<PlannedSplit, MapReport>('sample', sampled, costOf)).flatMap(({ sample }) => sample)
+    this.#settings = { ...this.#settings, splitPoints: splitPointsOf(keys, this.#settings.reducers) }
+  }
+
+  /** Returns the number of maps. */
+  async map(splits: readonly PlannedSplit[]): Promise<number> {
+    const reports = await this.#run<PlannedSplit, MapReport>('map', splits, costOf)
+    for (const report of reports.sort((left, right) => left.split - right.split)) {
+      this.#stats.inputBytes += report.inputBytes
+      this.#stats.inputRecords += report.records
+      this.#stats.mapPairs += report.pairs
+      this.#stats.spilledBytes += report.spilledBytes
+      this.#stats.count(report.counters)
+    }
+    return reports.length
+  }
+
+  /** Returns the parts, in order. */
+  async reduce(): Promise<ReduceReport[]> {
+    this.#onStart('reduce', this.#settings.reducers)
+    const reports = await this.#driver.runStage<ReduceReport>('reduce', this.#settings, [])
+    for (const report of reports) {
+      this.#stats.shuffledBytes += report.inputBytes
+      this.#stats.outputBytes += report.bytes
+      this.#stats.outputPairs += report.pairs
+      this.#stats.spilledBytes += report.spilledBytes
+      this.#stats.count(report.counters)
+    }
+    return reports
+  }
+
+  async #run<Item, Report>(phase: Phase, items: readonly Item[], bytesOf: (item: Item) => number): Promise<Report[]> {
+    const tasks = toTasks(items, bytesOf, await this.#driver.parallelism())
+    this.#onStart(phase, Math.max(1, tasks.length))
+    return this.#driver.runStage(phase, this.#settings, tasks)
+  }
+}
+
+function costOf({ pieces }: PlannedSplit): number {
+  return pieces.reduce((sum, { length }) => sum + length + fileCostBytes, 0)
+}
