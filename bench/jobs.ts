@@ -112,6 +112,23 @@ const comparisons: Readonly<Record<string, Comparison>> = {
       ]
     },
   },
+  spark: {
+    prepare: (directory, bytes) => write(join(directory, 'text'), bytes, text()),
+    variants(directory) {
+      const main = fileURLToPath(new URL('../src/command/main.js', import.meta.url))
+      const job = fileURLToPath(new URL('../examples/jobs/word-count.js', import.meta.url))
+      const run = `${process.execPath} ${main} run ${job} ${directory}/text --out $OUT >/dev/null`
+      const master = `--master 'local[*]' --conf spark.ui.enabled=false`
+      const script = fileURLToPath(new URL('../../bench/jobs/words.py', import.meta.url))
+      const submit = `SPARK_LOCAL_IP=127.0.0.1 "\${SPARK_HOME:+$SPARK_HOME/bin/}spark-submit" ${master} ${script}`
+      return [
+        { name: 'quorate run', command: run },
+        { name: '… --engine spark', command: `SPARK_LOCAL_IP=127.0.0.1 ${run} --engine spark ${master}` },
+        { name: 'PySpark, RDD', command: `${submit} rdd ${directory}/text $OUT` },
+        { name: 'PySpark, DataFrame', command: `${submit} dataframe ${directory}/text $OUT` },
+      ]
+    },
+  },
   files: {
     prepare(directory, bytes) {
       const line = text()
@@ -174,7 +191,7 @@ function median(values: readonly number[]): number {
 }
 
 const megabytes = Number(process.argv[2] ?? 200)
-const selected = process.argv[3]?.split(',') ?? Object.keys(comparisons)
+const selected = process.argv[3]?.split(',') ?? Object.keys(comparisons).filter((name) => name !== 'spark')
 if (!(megabytes > 0) || selected.some((name) => comparisons[name] === undefined))
   throw new Error(`usage: node dist/bench/jobs.js [MB] [${Object.keys(comparisons).join(',')}] [ROUNDS]`)
 const workspace = new Workspace('quorate-jobs')

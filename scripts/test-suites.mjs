@@ -6,15 +6,18 @@
  */
 
 /** Files that only the thorough run includes. Each is expensive, and a cheaper file covers the same code. */
-const thorough = ['labs/4-appends', 'labs/2-real-memory', 'labs/5-shards-older']
+const thorough = ['labs/4-appends', 'labs/2-real-memory', 'labs/5-shards-older', 'spark/standalone']
 
 /**
  * The slow suite, which `npm test` leaves out, longest first: campaigns, tests that start many processes, and tests
- * that need a browser (`status/page`), promtool (`status/prometheus`) or a package registry (`package/pack`).
+ * that need a browser (`status/page`), promtool (`status/prometheus`), Spark (`spark/`) or a package registry
+ * (`package/pack`).
  */
 const slow = [
   'processes/torture',
   'package/',
+  'spark/recipes',
+  'spark/failures',
   'integration/cluster/upgrade-from-release',
   'mapreduce/faults',
   'integration/store/corrupt-state',

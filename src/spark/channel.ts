@@ -5,8 +5,8 @@
  *     message := length (6 bytes, little-endian), field…
  *     field   := length (4 bytes, big-endian), bytes
  *
- * The first field of a request is the operation. That of a response is `ok`, `missing` or `error`. The driver also sends
- * a message `task` when a task has ended.
+ * The first field of a request is the operation. That of a response is `ok`, `missing` or `error`. The driver also
+ * sends a message `task` when a task has ended.
  *
  * Invariant: responses arrive in the order of their requests.
  */

@@ -95,8 +95,16 @@ export class Driver {
   /** Stops the application with all of its tasks, and waits until it has ended. Idempotent. */
   async close(reason: unknown = new ClosedError('Spark was stopped')): Promise<void> {
     this.channel.close(reason)
-    const cancel = systemRuntime.schedule(stopTimeoutMs, () => process.kill(-this.#child.pid!, 'SIGKILL'))
-    await this.#ended.finally(cancel)
+    await this.#ended.finally(systemRuntime.schedule(stopTimeoutMs, () => this.#kill()))
+  }
+
+  #kill(): void {
+    this.#child.stdio[3]?.destroy()
+    try {
+      process.kill(-this.#child.pid!, 'SIGKILL')
+    } catch {
+      // Every process of the group has ended already.
+    }
   }
 }
 

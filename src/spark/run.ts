@@ -54,8 +54,9 @@ type FileJob = CheckedOptions & { readonly input: Extract<JobInput, { kind: 'fil
  * @throws InvalidArgumentError, OutputExistsError, JobFailedError, or QuorateError `NOT_INSTALLED`
  */
 export async function runOnSpark(unchecked: JobOptions<FolderOutput>, options: SparkOptions): Promise<JobResult> {
-  const { directory, submitOptions, signal } = options
+  const { directory, signal } = options
   const job = checkJob(unchecked) as FileJob
+  const submitOptions = ['--conf', `spark.app.name=quorate ${job.job}`, ...options.submitOptions]
   const jobId = randomBytes(16).toString('hex')
   const program = await findSparkSubmit()
   const bundle = join(directory, 'quorate-job.mjs')
@@ -106,7 +107,8 @@ async function openLog(path: string): Promise<FileHandle> {
 }
 
 function explain(cause: JavaError): QuorateError {
-  const summary = cause.message.split('\n', 1)[0]!
+  // What java/NodeTask.java has to say comes after Spark's own account of the failed task.
+  const summary = cause.message.split('\n', 1)[0]!.replace(/^.*java\.lang\.RuntimeException: /, '')
   return decodeFailure(cause.message) ?? new QuorateError('SPARK_FAILED', summary, false, { cause })
 }
 
@@ -134,12 +136,13 @@ async function runJob({ job, jobId, driver, stats, progress, directory, url, sig
   const isLocalOutput = originOf(job.output.path) === undefined
   const owner = { name: job.job, id: jobId, directory }
   const sink: Sink = isLocalOutput ? new DirectorySink(job.output, owner) : new HadoopSink(channel, job.output, owner)
+  const temporary = await sink.prepare(signal)
+  // Attempts that Spark has given up may still write, so they stay out of the directory that becomes the output.
+  const partsDirectory = `${temporary}-parts`
   try {
-    const temporary = await sink.prepare(signal)
     const files = await listInput(channel, paths, job.output.path, signal)
     await starting
-    // Attempts that Spark has given up may still write, so they stay out of the directory that becomes the output.
-    const partsDirectory = `${temporary}-parts`
+    // The driver removes both directories when it stops, even if this process has been killed.
     for (const path of [temporary, partsDirectory])
       await channel.request('create-temporary', [isLocalOutput ? `file://${path}` : path])
     const settings = {
@@ -158,6 +161,8 @@ async function runJob({ job, jobId, driver, stats, progress, directory, url, sig
     return { output: await sink.commit(signal), maps }
   } catch (error) {
     await sink.abort()
+    // The driver may have crashed.
+    if (isLocalOutput) await rm(partsDirectory, { recursive: true, force: true, maxRetries: 5 })
     throw error
   }
 }

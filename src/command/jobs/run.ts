@@ -28,7 +28,7 @@ import { inputOf, inputOptions, storeInputOf } from './job-input.js'
 import { Progress } from './progress.js'
 import { ResumedRun } from './resumed-run.js'
 import { isSmallJob } from './small-job.js'
-import { sparkOptions, takeSubmitOptions } from './spark-options.js'
+import { checkPaths, sparkOptions, takeSubmitOptions } from './spark-options.js'
 
 /** Runs jobs: either a local store, or a client of a cluster. */
 interface Engine {
@@ -85,8 +85,7 @@ export const run: Command = {
         `--${nodeFlag} has no effect on a cluster: give it to \`quorate serve\` on each node`,
       )
     const found = await findRunJob(name!, jobArguments, cliOptions, isOnCluster(cliOptions))
-    if (submitOptions !== undefined && found.inputs.includes('-'))
-      throw new InvalidArgumentError("Spark's executors cannot read standard input: save it to a file")
+    checkPaths(found.inputs, cliOptions)
     if (cliOptions['json'] !== undefined && out === undefined)
       throw new InvalidArgumentError(
         '--json summarizes a result in a directory: name one with --out, or use --format json',

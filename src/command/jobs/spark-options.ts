@@ -4,6 +4,7 @@
  * Invariant: an option that has no meaning on the chosen engine is refused.
  */
 import { InvalidArgumentError } from '../../base/errors.js'
+import { originOf } from '../../spark/hadoop-files.js'
 import { type CliOptions, listOption } from '../options.js'
 
 export const sparkOptions = {
@@ -51,4 +52,20 @@ export function takeSubmitOptions(
   if (submitOptions.some((option) => /^--class(?:=|$)/.test(option)))
     throw new InvalidArgumentError('--class cannot be passed to Spark, because this command supplies the application')
   return { jobArguments: first < 0 ? args : args.slice(0, first), submitOptions }
+}
+
+/** Refuses standard input on Spark, and URLs without it, which would be mistaken for local paths. */
+export function checkPaths(inputs: readonly string[], { engine, out }: CliOptions): void {
+  if (engine !== undefined) {
+    if (!inputs.includes('-')) return
+    throw new InvalidArgumentError("Spark's executors cannot read standard input: save it to a file")
+  }
+  const url = inputs.find(originOf)
+  if (url !== undefined)
+    throw new InvalidArgumentError(
+      `The input ${url} is a URL: add --engine spark, or pipe the data in, as in rclone cat … | quorate run … -`,
+      'INPUT_UNREADABLE',
+    )
+  if (out !== undefined && originOf(out) !== undefined)
+    throw new InvalidArgumentError(`The output ${out} is a URL: add --engine spark, or name a local directory`)
 }

@@ -21,6 +21,7 @@ import org.apache.spark.api.java.JavaSparkContext;
 import org.apache.spark.scheduler.SparkListener;
 import org.apache.spark.scheduler.SparkListenerJobStart;
 import org.apache.spark.scheduler.SparkListenerTaskEnd;
+import org.apache.spark.scheduler.TaskInfo;
 import org.apache.spark.util.SerializableConfiguration;
 
 public class Driver {
@@ -127,8 +128,9 @@ public class Driver {
       boolean isMap = event.taskType().equals("ShuffleMapTask");
       // The other task of the map phase only collects the reports.
       if (phase.equals("map") && !isMap) return;
+      TaskInfo task = event.taskInfo();
       try {
-        channel.write("task", Channel.listOf(isMap ? "map" : phase, event.taskInfo().partitionId(), event.taskInfo().successful()));
+        channel.write("task", Channel.listOf(isMap ? "map" : phase, task.partitionId(), task.successful()));
       } catch (IOException error) {
         // The command has ended, so the application is stopping.
       }

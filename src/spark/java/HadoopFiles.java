@@ -1,4 +1,4 @@
-// Answers the requests of hadoop-files.ts and hadoop-sink.ts with Hadoop's file systems, on the driver and on executors.
+// Answers requests for files with Hadoop's file systems, on the driver and on executors.
 //
 // Invariant: at most one file is open. It stays open between reads, because reopening it is slow in an object store.
 package quorate;

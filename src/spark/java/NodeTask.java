@@ -12,6 +12,7 @@ import java.util.ArrayDeque;
 import java.util.ArrayList;
 import java.util.Iterator;
 import java.util.List;
+import org.apache.hadoop.io.IOUtils;
 import org.apache.spark.SparkEnv;
 import org.apache.spark.SparkFiles;
 import org.apache.spark.TaskContext;
@@ -55,13 +56,15 @@ public class NodeTask implements PairFlatMapFunction {
     private final String node;
     private final Process process;
     private final Channel channel;
+    private boolean hasStarted;
     private boolean isFinished;
 
     Attempt(NodeTask task, Iterator input) throws IOException {
       this.task = task;
       this.input = input;
       files = new HadoopFiles(task.configuration.value());
-      node = SparkEnv.get().conf().get("spark.quorate.node", new File(task.driverNode).canExecute() ? task.driverNode : "node");
+      String usualNode = new File(task.driverNode).canExecute() ? task.driverNode : "node";
+      node = SparkEnv.get().conf().get("spark.quorate.node", usualNode);
       File bundle = new File(SparkFiles.get(task.bundle)).getAbsoluteFile();
       ProcessBuilder builder = new ProcessBuilder(new String[] {"/bin/sh", "-c", SCRIPT, "sh", node, bundle.getPath()});
       process = builder.directory(bundle.getParentFile()).redirectError(ProcessBuilder.Redirect.INHERIT).start();
@@ -89,6 +92,7 @@ public class NodeTask implements PairFlatMapFunction {
       String operation = Channel.text(request, 0);
       if (operation.equals("fail")) throw new RuntimeException(Channel.text(request, 1));
       List response = Channel.listOf();
+      hasStarted = true;
       if (operation.equals("start")) response = describeAttempt();
       else if (operation.equals("input")) response = nextBatch();
       else if (operation.equals("finish")) isFinished = true;
@@ -124,28 +128,14 @@ public class NodeTask implements PairFlatMapFunction {
     }
 
     private String describeExit() {
-      try {
-        process.getOutputStream().close();
-      } catch (IOException error) {
-        // The process has ended already.
-      }
-      String code = "unknown";
-      try {
-        code = String.valueOf(process.waitFor());
-      } catch (InterruptedException error) {
-        Thread.currentThread().interrupt();
-      }
-      return "The command " + node + " on " + host + " ended with exit code " + code
-          + ". Executors need Node.js 20.19 or later, on their PATH or at the path in spark.quorate.node";
+      if (hasStarted) return "The task on " + host + " has lost its Node.js process or its input";
+      return "The executor on " + host + " cannot run " + node
+          + ": install Node.js 20.19 or later on its PATH, or name the program with --conf spark.quorate.node=PATH";
     }
 
     public void onTaskCompletion(TaskContext completed) {
       files.close();
-      try {
-        process.getOutputStream().close();
-      } catch (IOException error) {
-        // The process has ended already.
-      }
+      IOUtils.closeStream(process.getOutputStream());
     }
   }
 }
