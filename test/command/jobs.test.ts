@@ -8,6 +8,7 @@ import { gzipSync } from 'node:zlib'
 import { expect } from 'chai'
 import { runCommand } from '../../src/command/command.js'
 import { commands } from '../../src/command/commands.js'
+import { Filter } from '../../src/command/jobs/filter.js'
 import { findRunJob } from '../../src/command/jobs/find-job.js'
 import { decodeKey, decodeValue, encodeKey, encodeValue } from '../../src/command/jobs/pair-lines.js'
 import { Progress } from '../../src/command/jobs/progress.js'
@@ -23,6 +24,7 @@ import { makeJob } from '../mapreduce/support/runs.js'
 import { until } from '../support/conditions.js'
 import { freePorts, withTempDirectory } from '../support/directories.js'
 import { newSeed } from '../support/seed.js'
+import { shell } from './support.js'
 
 const main = fileURLToPath(new URL('../../src/command/main.js', import.meta.url))
 
@@ -251,8 +253,75 @@ describe('quorate map and reduce', () => {
       const { stdout } = mapFrom(0)
       expect(stdout.match(/^\d/gm)).to.deep.equal(['2', '1', '3'])
       for (const start of [0, 16]) expect(mapFrom(start, ...layout).stdout).to.equal(stdout)
-      expect(mapFrom(16).stderr).to.include('This part of orders.csv has no header')
+      expect(mapFrom(16).stderr).to.include('orders.csv: this part of the file has no header')
     }))
+
+  it('join and grep the parts of files through pipes, and say when a join lacks the names', () =>
+    withTempDirectory(async (directory) => {
+      await writeFile(join(directory, 'join.mjs'), joining)
+      const [joined, nameless, found, misplaced] = await Promise.all([
+        shell(
+          directory,
+          `{ echo '1;9' | quorate map join.mjs --file-name orders.csv --columns customer,amount
+          printf 'id,name\\n1,North' | quorate map join.mjs --file-offset 0; } | LC_ALL=C sort | quorate reduce join.mjs`,
+        ),
+        shell(directory, `echo '1;9' | quorate map join.mjs --columns customer,amount`),
+        shell(
+          directory,
+          `{ echo b | quorate map grep . --file-name log; echo a | quorate map grep . --file-name log --file-offset 2; } |
+          LC_ALL=C sort | quorate reduce grep . --format json`,
+        ),
+        shell(directory, 'quorate map sort join.mjs --file-name log'),
+      ])
+      expect(joined).to.deep.equal({ code: 0, out: '1\t["9","North"]\n', error: '' })
+      expect(nameless.error).to.match(/No record of "standard input" belongs to either side.*--file-name/)
+      expect(found.out).to.equal('log:b\nlog:a\n')
+      expect(found.error).to.include('--format has no effect')
+      expect(misplaced.error).to.include('--file-name describes standard input')
+    }))
+
+  it('skip bad records and format the result as run does', () =>
+    withTempDirectory(async (directory) => {
+      const functions = `input: 'json', reduce: (key, ones) => [...ones].length,
+        map({ value }, { emit }) { emit(value.key, 1); if (value.bad) throw new Error('bad') }`
+      await writeFile(join(directory, 'job.mjs'), moduleOf(functions))
+      await writeFile(join(directory, 'input'), '[{"key":"=a,b"},\n{"key":"c","bad":1},\n{"key"},\n{"key":"d"}]')
+      const [whole, piped, tooMany, unknown] = await Promise.all([
+        shell(directory, 'quorate run job.mjs - --skip-bad-records 2 --format csv --workers 1 <input'),
+        shell(
+          directory,
+          `quorate map job.mjs --skip-bad-records 2 <input | LC_ALL=C sort | tee pairs | quorate reduce job.mjs --format csv
+          for format in json text; do quorate reduce job.mjs --format $format <pairs | tail -1; done`,
+        ),
+        shell(directory, 'quorate map job.mjs --skip-bad-records 1 <input'),
+        shell(directory, 'quorate reduce job.mjs --format xml'),
+      ])
+      expect(whole.out).to.equal(`key,value\n"'=a,b",1\nd,1\n`)
+      expect(piped.out).to.equal(`${whole.out}{"key":"d","value":1}\nd 1\n`)
+      const warnings = whole.error.replaceAll('quorate run:', 'quorate:')
+      expect(piped.error).to.equal(`${warnings}reporter:counter:quorate,skipped records,2\n`)
+      expect(tooMany.error).to.match(/^quorate map: standard input.*the item is not valid JSON/m)
+      expect([tooMany.code, unknown.code]).to.deep.equal([2, 2])
+    }))
+
+  it('write only counter lines with two commas and an integer, and report other sums in a warning', async () => {
+    const lines: string[] = []
+    const filter = new Filter(undefined, undefined, (line) => lines.push(line))
+    await filter.run(async () => {
+      for (const [name, sum] of Object.entries({ 'a,b': -2, half: 1.5, huge: 1e21 }))
+        filter.context.counter(name).add(sum)
+    })
+    expect(lines).to.have.length(3)
+    expect(lines[0]).to.equal('reporter:counter:quorate,a\\u002cb,-2')
+    expect(lines[1]).to.match(/^quorate: The counter "half" is 1.5,/)
+    expect(lines[2]).to.match(/^quorate: The counter "huge" is 1e\+21,/)
+  })
+
+  it('only warn about a column that no record of standard input has, because other parts may have it', async () => {
+    const { status, stdout, stderr } = quorate('.', '{"level":1}', 'map', 'count-by', 'user')
+    expect({ status, stdout }).to.deep.equal({ status: 0, stdout: 'null\t1\n' })
+    expect(stderr).to.include('No record has the column "user"')
+  })
 
   it('sort more values than fit into their memory', () =>
     withTempDirectory(async (directory) => {

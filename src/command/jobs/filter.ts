@@ -1,9 +1,9 @@
 /**
- * The code that `quorate map` and `quorate reduce` share. They run the two phases of a job as filters that follow the
- * conventions of Hadoop Streaming, so the same job runs under Hadoop, under a batch scheduler, or with `sort` between
- * them.
+ * The code that `quorate map` and `quorate reduce` share. They run the two phases of a job as filters, with a program
+ * such as `sort` between them. Their lines and environment variables follow the conventions of Hadoop Streaming.
  *
- * Invariant: counters are written to standard error, in the format that Hadoop reads.
+ * Invariant: every counter is reported on standard error. A line that starts with `reporter:counter:` has exactly two
+ * commas and ends with a 64-bit integer, because Hadoop Streaming drops any other.
  */
 import { spawn } from 'node:child_process'
 import { tmpdir } from 'node:os'
@@ -14,22 +14,33 @@ import type { TaskContext } from '../../mapreduce/api/job.js'
 import { lateEmitMessage } from '../../mapreduce/shuffle/stray-work.js'
 import { withGuesses } from '../../mapreduce/task/failure.js'
 import { TaskCounters } from '../../mapreduce/task/task-counters.js'
+import { addWarning } from '../../mapreduce/util/warnings.js'
 import { withFlags } from '../flag-names.js'
 import { inputOptions } from './job-input.js'
 import { LineWriter } from './standard-streams.js'
 
 export const filterOptions = { params: "JSON that is passed to the job's functions as `params`" }
 
-/** The environment of a job's functions in a filter: their context, output and counters. */
+type Writer = Pick<LineWriter, 'write' | 'flush' | 'isReaderGone'>
+
+/** The environment of a job's functions in a filter: their context, output, counters and warnings. */
 export class Filter {
-  readonly output = new LineWriter()
+  readonly output: Writer
   readonly context: TaskContext
+  readonly #report: (line: string) => unknown
   readonly #counters = new TaskCounters()
+  readonly #warnings: string[] = []
   #isFinished = false
 
-  constructor(params: unknown) {
-    // These are the environment variables that Hadoop sets.
+  /** `report` receives the lines for standard error. */
+  constructor(
+    params: unknown,
+    output: Writer = new LineWriter(),
+    report: (line: string) => unknown = (line) => process.stderr.write(`${line}\n`),
+  ) {
     const { mapreduce_task_id: taskId = 'filter', mapreduce_task_attempt_id: attemptId = '' } = process.env
+    this.output = output
+    this.#report = report
     this.context = {
       params,
       taskId,
@@ -43,8 +54,16 @@ export class Filter {
     if (this.#isFinished) throw new InvalidArgumentError(lateEmitMessage, 'LATE_EMIT')
   }
 
-  /** Runs the filter, flushes its output, reports the counters, and resolves to the exit code. */
-  async run(task: () => Promise<void>): Promise<number> {
+  /** Writes a warning, within the limits that a job has for each kind. */
+  warn(text: string): void {
+    if (addWarning(this.#warnings, text)) this.#report(`quorate: ${oneLine(withFlags(text, inputOptions))}`)
+  }
+
+  /**
+   * Runs the filter, flushes its output, reports the counters, and resolves to the exit code. `isPart` says that other
+   * processes may have the rest of the input, so a column that no record has here is only worth a warning.
+   */
+  async run(task: () => Promise<void>, isPart = false): Promise<number> {
     try {
       await task()
       this.#isFinished = true
@@ -55,19 +74,24 @@ export class Filter {
     }
     const findings = new ColumnFindings()
     for (const [name, sum] of Object.entries(this.#counters.sums()))
-      if (!findings.add(name)) process.stderr.write(`reporter:counter:quorate,${printable(name)},${sum}\n`)
-    if (findings.error !== undefined) throw new InvalidArgumentError(findings.error, 'TASK_FAILED')
+      if (!findings.add(name)) this.#report(counterLine(name, sum))
+    const { error } = findings
+    if (error !== undefined && !isPart) throw new InvalidArgumentError(error, 'TASK_FAILED')
+    if (error !== undefined) this.warn(error)
     return 0
   }
+}
+
+/** A sum with a fraction is not rounded, because the errors of many tasks would add up. */
+function counterLine(name: string, sum: number): string {
+  if (Number.isInteger(sum) && Math.abs(sum) < 2 ** 63)
+    return `reporter:counter:quorate,${printable(name).replaceAll(',', '\\u002c')},${BigInt(sum)}`
+  return `quorate: The counter "${printable(name)}" is ${sum}, and has no counter line, which holds only a 64-bit integer`
 }
 
 export function failureAt(position: string | undefined, cause: unknown, guesses?: string): unknown {
   if (position === undefined) return cause
   return new InvalidArgumentError(`${position}: ${withGuesses(messageOf(cause), guesses)}`, 'TASK_FAILED', { cause })
-}
-
-export function warn(text: string): void {
-  process.stderr.write(`quorate: ${oneLine(withFlags(text, inputOptions))}\n`)
 }
 
 /**

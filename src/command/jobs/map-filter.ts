@@ -1,82 +1,92 @@
 /**
- * `quorate map` reads records and writes one line for each emitted pair.
+ * `quorate map` reads records from files or standard input, and writes one line for each emitted pair.
  *
  * Invariants:
- * 1. Memory use is bounded by one chunk of the input plus the pairs that are buffered for combining.
- * 2. When the engine (such as Hadoop) says that the input starts in the middle of a CSV file, the first row is not
- *    mistaken for the header.
+ * 1. Named files are read as `quorate run` reads them. Standard input may be a part of a file (input-part.ts).
+ * 2. Lines on standard input are mapped as they arrive. CSV, JSON and Parquet are first copied to a temporary file.
  */
 import { InvalidArgumentError } from '../../base/errors.js'
 import type { RecordKind } from '../../mapreduce/api/data-formats.js'
-import type { JobInput } from '../../mapreduce/api/input.js'
-import { type AnyJob, type InputRecord, type JobKey, recordsOf } from '../../mapreduce/api/job.js'
-import { entryHeader, RecordReader, readOptionsOf } from '../../mapreduce/formats/entries.js'
-import type { ReadOptions } from '../../mapreduce/formats/entry.js'
+import { recordsOf } from '../../mapreduce/api/job.js'
+import { entryHeader, readOptionsOf } from '../../mapreduce/formats/entries.js'
 import { countLineEnds } from '../../mapreduce/formats/record-position.js'
 import { isPlain } from '../../mapreduce/formats/text-files.js'
-import { resolvePosition } from '../../mapreduce/plan/input-position.js'
 import type { HeldSplit } from '../../mapreduce/plan/splits.js'
-import { requireCombined } from '../../mapreduce/shuffle/combined-pairs.js'
-import { requireKey } from '../../mapreduce/shuffle/map-buffer.js'
-import { checkedCopy } from '../../mapreduce/util/value-check.js'
 import type { Command } from '../command.js'
-import { Filter, failureAt, filterOptions, warn, withTemporaryDirectory } from './filter.js'
+import { type CliOptions, integerOption } from '../options.js'
+import { Filter, filterOptions, withTemporaryDirectory } from './filter.js'
 import { findJob } from './find-job.js'
+import { type Files, type Part, partInput } from './input-part.js'
 import { inputOf, inputOptions } from './job-input.js'
-import { encodeKey, encodeValue } from './pair-lines.js'
+import { Mapper, type MapperOptions } from './mapper.js'
 import { readLines } from './standard-streams.js'
 
-/** The maximum number of keys whose values are buffered and combined before they are written. */
-const maxBufferedKeys = 50_000
 const splitBytes = 8 * 1024 * 1024
 
-type Files = Extract<JobInput, { readonly kind: 'files' }>
+const partOptions = {
+  'file-name': 'the file that standard input comes from, which becomes the `key` of its records',
+  'file-offset': 'the byte of that file at which standard input starts; only 0 has the CSV header (default: unknown)',
+}
 
 export const map: Command = {
   usage: '<job> [<file>…] > pairs',
-  summary: 'Maps standard input or files, as a Hadoop Streaming filter. <job> is as for quorate run.',
-  options: { ...filterOptions, ...inputOptions },
+  summary: 'Maps files, or standard input, to a line for each pair. <job> is as for quorate run.',
+  options: {
+    ...filterOptions,
+    ...inputOptions,
+    ...partOptions,
+    'skip-bad-records': 'skip up to this many records that cannot be read or mapped',
+  },
   arguments: 1,
   more: true,
   examples: [
     'quorate map word-count < text | LC_ALL=C sort | quorate reduce word-count',
     'quorate map ./join.mjs orders.csv customers.csv | LC_ALL=C sort | quorate reduce ./join.mjs',
+    'quorate map ./join.mjs --file-name orders.csv --columns customer,amount < part > pairs',
   ],
   async run([name, ...rest], cliOptions) {
     const { job, params, inputs } = await findJob(name!, rest, cliOptions['params'])
+    const part = partOf(inputs, cliOptions)
     const filter = new Filter(params)
-    // These are the environment variables that Hadoop sets.
-    const { mapreduce_map_input_file: path = 'standard input', mapreduce_map_input_start: start } = process.env
-    if (
-      inputs.length === 0 &&
-      recordsOf(job.input, 'files') !== 'csv' &&
-      !Object.keys(inputOptions).some((option) => cliOptions[option])
-    ) {
-      const kind = recordsOf(job.input ?? 'lines', 'items')
-      return filter.run(() => mapAll(job, filter, kind, standardInputChunks(path, kind)))
-    }
-    const isFromMiddle = inputs.length === 0 && Number(start) > 0
-    if (isFromMiddle && recordsOf(job.input, 'files') === 'csv' && cliOptions['columns'] === undefined)
-      throw new InvalidArgumentError(`This part of ${path} has no header: name its columns with --columns`)
-    const { 'header-line': _line, ...withoutHeader } = cliOptions
-    const input = (await inputOf(
-      inputs.length > 0 ? inputs : ['-'],
-      isFromMiddle ? withoutHeader : cliOptions,
-    )) as Files
-    const stream = input.stream && Object.assign(input.stream, { path })
-    return filter.run(() =>
-      withTemporaryDirectory((directory) => mapFiles(job, filter, { ...input, stream }, directory)),
-    )
+    const options = { job, filter, part, skipBadRecords: integerOption(cliOptions, 'skip-bad-records') ?? 0 }
+    const kind = recordsOf(job.input, 'files')
+    const hasOptions = Object.keys(inputOptions).some((option) => cliOptions[option] !== undefined)
+    if (inputs.length === 0 && (kind === 'lines' || kind === 'whole') && !hasOptions)
+      return filter.run(() => new Mapper(options).mapAll(standardInputChunks(part!.path, kind), kind), true)
+    const input = (await inputOf(inputs.length > 0 ? inputs : ['-'], cliOptions)) as Files
+    const task = () => withTemporaryDirectory((directory) => mapInput(input, options, directory))
+    return filter.run(task, part !== undefined)
   },
 }
 
-/** Reads the input as `quorate run` does. For that, standard input is first copied to a file. */
-async function mapFiles(job: AnyJob, filter: Filter, input: Files, directory: string): Promise<void> {
+/** Returns undefined if the input is named files. The defaults are the variables that Hadoop Streaming defines. */
+function partOf(inputs: readonly string[], cliOptions: CliOptions): Part | undefined {
+  const file = inputs.find((input) => input !== '-')
+  if (file !== undefined) {
+    const misplaced = Object.keys(partOptions).find((name) => cliOptions[name] !== undefined)
+    if (misplaced === undefined) return undefined
+    throw new InvalidArgumentError(
+      `--${misplaced} describes standard input, and cannot be combined with the input ${file}`,
+    )
+  }
+  if (cliOptions['file-name'] === '') throw new InvalidArgumentError('--file-name must not be empty')
+  const { mapreduce_map_input_file: path, mapreduce_map_input_start: start = '' } = process.env
+  return {
+    path: cliOptions['file-name'] ?? (path || 'standard input'),
+    offset: integerOption(cliOptions, 'file-offset') ?? (/^\d+$/.test(start) ? Number(start) : undefined),
+  }
+}
+
+/** Maps an input with the planner of `quorate run`, which copies a stream to a file in `directory`. */
+export async function mapInput(given: Files, options: MapperOptions, directory: string): Promise<void> {
   const { planFiles } = await import('../../mapreduce/plan/plan-files.js')
+  const { job, filter, part } = options
+  const warn = (text: string): void => filter.warn(text)
+  const input = part ? await partInput(given, part, readOptionsOf(job, filter.context.params), warn) : given
   const records = recordsOf(job.input, 'files')
-  const options = { splitBytes, records, maxTasks: Number.POSITIVE_INFINITY, signal: new AbortController().signal }
-  const { splits } = await planFiles(input.paths, undefined, options, { ...input, directory })
-  await mapAll(job, filter, records, splits as HeldSplit[])
+  const limits = { splitBytes, records, maxTasks: Number.POSITIVE_INFINITY, signal: new AbortController().signal }
+  const { splits } = await planFiles(input.paths, undefined, limits, { ...input, directory })
+  await new Mapper(options).mapAll(splits as HeldSplit[], records)
 }
 
 /** Yields standard input in chunks as it arrives. */
@@ -92,49 +102,5 @@ function* standardInputChunks(path: string, kind: RecordKind): Generator<HeldSpl
     yield { kind: 'held', length: entry.length, read: async () => entry, linesBefore: async () => lines }
     lines += countLineEnds(chunk)
     offset += chunk.length
-  }
-}
-
-async function mapAll(job: AnyJob, filter: Filter, kind: RecordKind, splits: Iterable<HeldSplit>): Promise<void> {
-  const buffered = new Map<string, unknown>()
-  const write = (text: string, value: unknown) => filter.output.write(`${text}\t${encodeValue(value, text)}\n`)
-  const flushBuffered = () => {
-    for (const [text, value] of buffered) write(text, value)
-    buffered.clear()
-  }
-  const emit = (key: JobKey, value: unknown): void => {
-    filter.checkNotFinished()
-    requireKey(key, job.keys === 'bytes')
-    const text = encodeKey(key)
-    // Values are not combined if the job sorts them.
-    if (job.combine === undefined || job.sortValues !== undefined) return write(text, value)
-    const copy = checkedCopy(value, key)
-    buffered.set(text, buffered.has(text) ? requireCombined(job.combine(buffered.get(text), copy, key), copy) : copy)
-    if (buffered.size >= maxBufferedKeys) flushBuffered()
-  }
-  const context = { ...filter.context, emit }
-  for (const split of splits)
-    await eachRecord(split, kind, readOptionsOf(job, context.params), (record) => job.map(record, context))
-  flushBuffered()
-}
-
-async function eachRecord(
-  split: HeldSplit,
-  kind: RecordKind,
-  options: ReadOptions,
-  map: (record: InputRecord) => unknown,
-): Promise<void> {
-  const onWarning = (text: string): void => warn(`${reader.positionOf(undefined)}: ${text}`)
-  const reader = new RecordReader(await split.read(0, split.length), kind, onWarning, options)
-  let current: InputRecord | undefined
-  try {
-    await reader.each((record) => {
-      current = record
-      return map(record)
-    })
-  } catch (cause) {
-    const isInvalidRecord = cause instanceof InvalidArgumentError && cause.code === 'INVALID_RECORD'
-    const position = (isInvalidRecord ? reader.positionOf(undefined) : undefined) ?? reader.positionOf(current)
-    throw failureAt(position && (await resolvePosition(position, split)), cause, reader.guesses)
   }
 }

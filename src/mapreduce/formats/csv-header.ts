@@ -8,7 +8,7 @@ import type { Buffer } from 'node:buffer'
 import { type CsvRules, RowReader } from './csv-rows.js'
 
 /** If two fit equally well, the earlier one wins, because commas also occur in numbers and prose. */
-const separators = ['\t', ';', '|', ','] as const
+export const separators = ['\t', ';', '|', ','] as const
 /** The separator for a file with one column: a character that does not occur in text. */
 export const noSeparator = '\x1f'
 const sampleRows = 100
@@ -36,7 +36,7 @@ export type RulesAndSeparator = Omit<CsvRules, 'separator'> & { readonly separat
 
 export const filledCells = ({ cells }: Row): number => cells.filter((cell) => cell !== '').length
 /** The number of cells up to and including the last non-empty one. */
-const usedWidth = ({ cells }: Row): number => cells.findLastIndex((cell) => cell !== '') + 1
+export const usedWidth = ({ cells }: Row): number => cells.findLastIndex((cell) => cell !== '') + 1
 const isNumeric = (cell: string): boolean => /^[-+]?\d[\d.,:/ -]*$/.test(cell)
 const hasNumbers = ({ cells }: Row): boolean => cells.some(isNumeric)
 const isComment = ({ cells }: Row): boolean =>
@@ -85,7 +85,7 @@ function guess(sample: Buffer, rules: CsvRules): Guess | undefined {
 }
 
 /** Parses the sample up to the first malformed row. With the wrong separator, the quotes may be invalid. */
-function sampleOf(sample: Buffer, rules: CsvRules): Row[] {
+export function sampleOf(sample: Buffer, rules: CsvRules): Row[] {
   const rows: Row[] = []
   const reader = new RowReader(sample, rules, 0)
   for (let start = 0; start < sample.length && rows.length < sampleRows; start = reader.end) {
@@ -121,7 +121,7 @@ export function withNarrowHeader(table: Table): Table {
   return { ...table, header: first }
 }
 
-function looksLikeData({ cells }: Row, below: readonly Row[]): boolean {
+export function looksLikeData({ cells }: Row, below: readonly Row[]): boolean {
   const numbers = cells.filter(isNumeric)
   // The columns of a pivot table are often named by years, months or dates, in order.
   const isSeries =

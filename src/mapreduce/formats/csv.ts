@@ -34,7 +34,7 @@ const kindWarnings: Partial<Record<RowKind, string>> = {
   swallowing: "a quoted cell spans lines that look like rows: if its quotes are text, set `quote: ''`",
 }
 
-const faultMessages = {
+export const faultMessages = {
   unclosed: "a quote is not closed: if quotes are text in this file, set `quote: ''`",
   stray: "a quote is not closed at the end of its cell: if quotes are text in this file, set `quote: ''`",
   escaped: "a quote has a backslash before it: if backslashes escape quotes in this file, set `escape: '\\\\'`",

@@ -13,12 +13,14 @@ import { rejectBinaryFormats } from './text-files.js'
 const lineEnd = 10
 const carriageReturn = 13
 
-/** What a job says about how its records are read. */
+/** What a job, or the filter that runs it, says about how its records are read. */
 export interface ReadOptions {
   readonly input?: AnyJob['input'] | undefined
   readonly exactNumbers?: boolean | undefined
   /** The top-level fields that the job reads. Undefined means all of them. */
   readonly fields?: readonly string[] | undefined
+  /** Set if the input may be a part of a larger file: the byte offset of that part, which records add to theirs. */
+  readonly partOffset?: number | undefined
 }
 
 export interface EntryListener {
@@ -51,7 +53,7 @@ export class Entry {
     this.key = Buffer.from(keyBytes).toString('utf8')
     this.keyBytes = keyBytes
     this.offset = offset
-    this.offsetDelta = offset
+    this.offsetDelta = offset + (options.partOffset ?? 0)
     this.options = options
     this.#listener = listener
   }
@@ -60,7 +62,7 @@ export class Entry {
   setFileText({ text, start }: { readonly text: Buffer; readonly start: number }): void {
     rejectBinaryFormats(text)
     this.text = withLineFeeds(text)
-    this.offsetDelta = start
+    this.offsetDelta += start
   }
 
   /** Warns about the input at the reader's position, once for each text. */
@@ -104,7 +106,7 @@ export function invalidRecord(message: string, cause?: unknown): InvalidArgument
 }
 
 /** Converts text whose lines end with only \r, as old Macs and some spreadsheets write it, to \n line endings. */
-function withLineFeeds(text: Buffer): Buffer {
+export function withLineFeeds(text: Buffer): Buffer {
   if (text.includes(lineEnd) || !text.includes(carriageReturn)) return text
   return Buffer.from(text).map((byte) => (byte === carriageReturn ? lineEnd : byte)) as Buffer
 }

@@ -115,7 +115,8 @@ class JsonReader {
       let pending: unknown
       // Exceptions are slow, so a line that cannot be complete is not tried.
       if (!isOpen(bytes[last]!) && this.#parse(start, end)) {
-        const isOnlyValue = entry.offset === 0 && entry.records === 0 && skipSpace(bytes, end) === bytes.length
+        const isFile = entry.offset === 0 && entry.options.partOffset === undefined
+        const isOnlyValue = isFile && entry.records === 0 && skipSpace(bytes, end) === bytes.length
         pending = this.#emit(start, end, isOnlyValue ? ValueRecord : SplitRecord)
       } else if (bytes.toString('utf8', start, end).trim() !== '') {
         const boundary = start < examined ? end : nextBoundary(bytes, end)

@@ -30,19 +30,32 @@ export function checkFormat(job: Pick<AnyJob, 'name' | 'format'>, format: string
     throw new InvalidArgumentError(`The job ${job.name} formats its own output: remove \`format: 'csv'\``)
 }
 
+interface TableOptions {
+  readonly job: AnyJob
+  readonly params: unknown
+  readonly output: OutputFormat
+}
+
+/** Like `withTableFormat`, for the output of a task. */
+export function startTable(task: TableOptions, output: TaskOutput): AnyJob {
+  return withTableFormat(task, (header) => output.builder.utf8(header))
+}
+
 /** If the output is a table, writes its header and returns the job with a `format` for its rows. */
-export function startTable(task: { job: AnyJob; params: unknown; output: OutputFormat }, output: TaskOutput): AnyJob {
-  const { job, params, output: format } = task
+export function withTableFormat(
+  { job, params, output: format }: TableOptions,
+  write: (header: string) => void,
+): AnyJob {
   checkFormat(job, format)
   const columns = (job as { [columnsKey]?: ColumnsOf<unknown> })[columnsKey]?.(params)
   if (columns === undefined) {
     if (format !== 'csv') return job
-    output.builder.utf8(csvLine(['key', 'value']))
+    write(csvLine(['key', 'value']))
     return { ...job, format: (key, value) => csvLine([textOf(key, key), textOf(value, key)]) }
   }
   if (format === 'json') return { ...job, format: (key, row) => `${jsonText(row, key)}\n` }
   const line = format === 'csv' ? csvLine : tsvLine
-  output.builder.utf8(line(columns))
+  write(line(columns))
   return { ...job, format: (key, row) => line(columns.map((name) => textOf(row[name], key))) }
 }
 
