@@ -20,7 +20,7 @@ describe('quorate run aggregate', () => {
           `quorate run aggregate sales.csv --by country --by 'a\\,b' --sum amount --count --top 2 --where 'a,b=x' --where 'amount<9'`,
         ),
         shell(directory, `echo '{"n":"3.141"}' >n.log; quorate run aggregate n.log --max n --out out --resume work`),
-        shell(directory, `echo '{"level":1}' | quorate map count-by levl -`),
+        shell(directory, `echo '{"level":1}' >level.log; quorate map count-by levl level.log`),
       ])
       expect(top).to.deep.equal({
         code: 0,

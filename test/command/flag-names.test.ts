@@ -25,8 +25,8 @@ describe('option names on the command line', () => {
     const advice = (text: string) =>
       rewrite('map', `bad row: ${text} (in map-0 on node a)`).replace(' (in map-0 on node a)', '!')
     expect(rewrite('run', 'exists: rename it, or set `overwrite` (EXISTS)')).to.equal('exists: rename it (EXISTS)')
-    expect(advice('set `skipBadRecords: 5`')).to.equal('bad row!')
-    expect(advice('set `skipBadRecords`, or set `columns`')).to.equal('bad row: set --columns!')
-    expect(advice('set `columns`, or set `skipBadRecords`; see above')).to.equal('bad row: set --columns; see above!')
+    expect(advice('set `maxAttempts: 5`')).to.equal('bad row!')
+    expect(advice('set `maxAttempts`, or set `columns`')).to.equal('bad row: set --columns!')
+    expect(advice('set `columns`, or set `maxAttempts`; see above')).to.equal('bad row: set --columns; see above!')
   })
 })

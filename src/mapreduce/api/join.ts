@@ -6,6 +6,7 @@
 import { InvalidArgumentError, messageOf } from '../../base/errors.js'
 import { checkPart, partTable } from '../../base/options/options.js'
 import { defineJob, type InputRecord, type Job, type JobDefinition } from './job.js'
+import { joinMark } from './join-mark.js'
 
 /** The join key of a record. A number or bigint is converted to a string. Undefined means that the record is not on this side. */
 export type JoinKey = string | number | bigint | undefined
@@ -85,6 +86,7 @@ export function defineJoin<Left, Right, Out = unknown>(
   const joined = join as (left: unknown, right: unknown, key: string) => Out | undefined
   return defineJob<string, TaggedRecord, Out>({
     ...job,
+    ...joinMark,
     map(record, { emit }) {
       for (const [side, key] of [
         [sides.left, left(record)],
