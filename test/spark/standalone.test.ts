@@ -65,7 +65,11 @@ describe('a job on a standalone Spark cluster', () => {
       try {
         await start('I have been elected leader', 'master.Master', '--port', `${port}`)
         await Promise.all([worker('a'), worker('b')])
-        const properties = ['spark.default.parallelism=6', 'spark.shuffle.io.maxRetries=0']
+        const properties = [
+          ...['spark.default.parallelism=6', 'spark.cores.max=2', 'spark.scheduler.minRegisteredResourcesRatio=1'],
+          // On one machine, Spark would otherwise still read the files of the dead executor.
+          ...['spark.shuffle.readHostLocalDisk=false', 'spark.shuffle.io.maxRetries=0'],
+        ]
         const flags = [...project.flags(master), ...properties.flatMap((property) => ['--conf', property])]
         const ending = endOf(
           project.start([...wordsFor('gate'), ...flags, '--out', 'out', '--json', '--spark-log', 'log']),
