@@ -30,7 +30,15 @@ export async function listInput(
     const fileSystem = origin === undefined ? undefined : new HadoopFiles(channel, origin)
     const inside = (path: string): string => (origin === undefined ? path : path.slice(origin.length) || '/')
     const forbidden = originOf(output) === origin ? inside(output) : undefined
-    for (const file of await listFiles(group.map(inside), undefined, forbidden, signal, fileSystem)) {
+    const listed = await listFiles(group.map(inside), undefined, forbidden, signal, fileSystem).catch((cause) => {
+      if (origin === undefined || !(cause instanceof InvalidArgumentError)) throw cause
+      throw new InvalidArgumentError(
+        cause.message.replace(' /', () => ` ${origin}/`),
+        cause.code,
+        { cause },
+      )
+    })
+    for (const file of listed) {
       if (file.isReadOnce)
         throw new InvalidArgumentError(
           `Spark's executors cannot read ${file.path}, which is a pipe or a device: save it to a file`,
