@@ -14,8 +14,8 @@ import { fileURLToPath } from 'node:url'
 import { ClosedError, InvalidArgumentError, QuorateError } from '../base/errors.js'
 import { systemRuntime } from '../base/runtime.js'
 import { bytesToValue, valueToBytes } from '../mapreduce/util/value-codec.js'
-import { Channel } from './channel.js'
-import type { Phase, Settings } from './messages.js'
+import { Channel, type JavaError } from './channel.js'
+import { decodeFailure, type Phase, type Settings } from './messages.js'
 
 export interface DriverOptions {
   /** The path of `spark-submit`. */
@@ -51,8 +51,10 @@ export class Driver {
   readonly channel: Channel
   readonly #child: ChildProcess
   readonly #ended: Promise<void>
+  readonly #logPath: string
 
   constructor({ program, submitOptions, directory, log, logPath, onTaskEnd }: DriverOptions) {
+    this.#logPath = logPath
     const application = [
       ...['--class', 'org.codehaus.janino.SimpleCompiler', 'spark-internal', source('Launcher'), 'Launcher'],
       ...[join(directory, 'quorate.jar'), ...['Channel', 'HadoopFiles', 'NodeTask', 'Driver'].map(source)],
@@ -68,7 +70,7 @@ export class Driver {
       this.#child.on('error', ({ message }) => resolve(`cannot be started: ${message}`))
       this.#child.on('close', (code, signal) => resolve(`ended with ${signal ?? `exit code ${code}`}`))
     }).then(async (how) => {
-      const reason = reasonIn(await readFile(logPath, 'utf8').catch(() => ''))
+      const reason = reasonIn(await this.#readLog())
       this.channel.close(new QuorateError('SPARK_FAILED', `spark-submit ${how}${reason && `: ${reason}`}`, false))
     })
   }
@@ -90,6 +92,22 @@ export class Driver {
   async runStage<Report>(phase: Phase, settings: Settings, inputs: readonly unknown[]): Promise<Report[]> {
     const fields = [phase, valueToBytes({ ...settings, phase }), settings.reducers, ...inputs.map(valueToBytes)]
     return (await this.channel.request('stage', fields)).map((report) => bytesToValue(report) as Report)
+  }
+
+  /** Turns an exception of the driver into the error of the task that caused it, or else into `SPARK_FAILED`. */
+  async explain(cause: JavaError): Promise<QuorateError> {
+    const own = decodeFailure(cause.message)
+    if (own !== undefined) return own
+    // What java/NodeTask.java has to say comes after Spark's own account of the failed task.
+    let message = cause.message.split('\n', 1)[0]!.replace(/^.*java\.lang\.RuntimeException: /, '')
+    // When Spark gives up, as on a master that does not answer, only its log has the reason.
+    if (/SparkContext|MetricsSystem/.test(message))
+      message = / ERROR \w+: (.*)/.exec(await this.#readLog())?.[1] ?? message
+    return new QuorateError('SPARK_FAILED', message, false, { cause })
+  }
+
+  #readLog(): Promise<string> {
+    return readFile(this.#logPath, 'utf8').catch(() => '')
   }
 
   /** Stops the application with all of its tasks, and waits until it has ended. Idempotent. */

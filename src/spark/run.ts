@@ -29,7 +29,7 @@ import { Driver, findSparkSubmit } from './driver.js'
 import { originOf } from './hadoop-files.js'
 import { HadoopSink } from './hadoop-sink.js'
 import { listInput } from './input.js'
-import { decodeFailure, planOptionsOf } from './messages.js'
+import { planOptionsOf } from './messages.js'
 import { type PhaseProgress, TaskProgress } from './progress.js'
 import { Stages } from './stages.js'
 
@@ -82,7 +82,7 @@ export async function runOnSpark(unchecked: JobOptions<FolderOutput>, options: S
     const totals = stats.finish(maps, job.reducers, progress.elapsedMs)
     return { jobId, output, counters: { ...stats.counters }, stats: totals, warnings: stats.warnings }
   } catch (thrown) {
-    const error = thrown instanceof JavaError ? explain(thrown) : thrown
+    const error = thrown instanceof JavaError ? await driver.explain(thrown) : thrown
     if (signal.aborted || error instanceof InvalidArgumentError || error instanceof OutputExistsError) throw error
     keepsLog = true
     const code = error instanceof QuorateError ? error.code : 'OUTPUT_FAILED'
@@ -104,12 +104,6 @@ async function openLog(path: string): Promise<FileHandle> {
   } catch (cause) {
     throw new InvalidArgumentError(`Spark's log cannot be written: ${messageOf(cause)}`, 'INVALID_ARGUMENT', { cause })
   }
-}
-
-function explain(cause: JavaError): QuorateError {
-  // What java/NodeTask.java has to say comes after Spark's own account of the failed task.
-  const summary = cause.message.split('\n', 1)[0]!.replace(/^.*java\.lang\.RuntimeException: /, '')
-  return decodeFailure(cause.message) ?? new QuorateError('SPARK_FAILED', summary, false, { cause })
 }
 
 interface Run extends SparkOptions {

@@ -94,4 +94,11 @@ describe('a job on a standalone Spark cluster', () => {
         await Promise.all(running.map((daemon) => once(daemon, 'exit')))
       }
     }))
+
+  it('says that its master does not answer, which takes Spark a minute', () =>
+    withProject({ 'in.txt': 'a' }, async (project) => {
+      const [port] = await freePorts(1)
+      const { error } = await project.run(['sort', 'in.txt', ...project.flags(`spark://127.0.0.1:${port}`)])
+      expect(error).to.match(/^quorate run: .*All masters are unresponsive.*SPARK_FAILED/)
+    }))
 })
