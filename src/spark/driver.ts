@@ -43,7 +43,8 @@ export async function findSparkSubmit(): Promise<string> {
   }
   const advice = home
     ? `SPARK_HOME is ${home}, which has no bin/spark-submit: set it to the directory of Apache Spark`
-    : 'spark-submit was not found: install Java 17 and Apache Spark, for example with `conda install -c conda-forge pyspark` or `pip install pyspark`, and put spark-submit on the PATH or set SPARK_HOME'
+    : 'spark-submit was not found: install Java 17 and Apache Spark, for example with ' +
+      '`conda install -c conda-forge pyspark`, and put spark-submit on the PATH or set SPARK_HOME'
   throw new QuorateError('NOT_INSTALLED', advice, false)
 }
 
@@ -77,7 +78,8 @@ export class Driver {
 
   /** Connects to the cluster, and ships the bundle. */
   async start(bundle: string): Promise<void> {
-    await this.channel.request('start', [bundle, process.execPath])
+    const isNode = !['bun', 'deno'].some((runtime) => runtime in process.versions)
+    await this.channel.request('start', [bundle, isNode ? process.execPath : 'node'])
   }
 
   /** The number of cores that Spark has at the moment, or `spark.default.parallelism`. */

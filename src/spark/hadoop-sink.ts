@@ -9,7 +9,7 @@
  */
 import { writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
-import { InvalidArgumentError } from '../base/errors.js'
+import { InvalidArgumentError, QuorateError } from '../base/errors.js'
 import type { OutputFormat } from '../mapreduce/api/data-formats.js'
 import { OutputExistsError } from '../mapreduce/api/errors.js'
 import type { FolderOutput, FolderResult, OutputFile, PartInfo } from '../mapreduce/api/output.js'
@@ -67,6 +67,14 @@ export class HadoopSink implements Sink {
     // Hadoop moves a directory into a target that exists.
     if (await this.#isEmptyDirectory()) await this.#channel.request('remove-empty', [this.#url])
     await this.#channel.request('rename', [this.#temporary, this.#url])
+    // A driver that is being stopped may have removed some of the parts.
+    const renamed = await new HadoopFiles(this.#channel).opendir(this.#url)
+    if (renamed.length !== this.#files.length)
+      throw new QuorateError(
+        'OUTPUT_FAILED',
+        `${this.#url} has ${renamed.length} of ${this.#files.length} parts`,
+        false,
+      )
     const success = join(this.#job.directory, successName)
     await writeFile(success, successText(this.#job.name, this.#job.id, this.#files))
     await this.#channel.request('upload', [`${this.#url}/${successName}`, success])

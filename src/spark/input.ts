@@ -16,21 +16,15 @@ const maxTaskBytes = 128 * 1024 * 1024
 /** Opening a file counts as reading this much, so that many small files are spread over the tasks. */
 export const fileCostBytes = 64 * 1024
 
-/** @throws InvalidArgumentError `CYCLIC_INPUT` for a file inside `output`, `INPUT_UNREADABLE` */
-export async function listInput(
-  channel: Channel,
-  paths: readonly string[],
-  output: string,
-  signal: AbortSignal,
-): Promise<FileState[]> {
+/** @throws InvalidArgumentError `INPUT_UNREADABLE` */
+export async function listInput(channel: Channel, paths: readonly string[], signal: AbortSignal): Promise<FileState[]> {
   const files: FileState[] = []
   // Local paths are listed together if possible, because that decides which symbolic links are followed.
   for (const group of paths.some(originOf) ? paths.map((path) => [path]) : [paths]) {
     const origin = originOf(group[0]!)
     const fileSystem = origin === undefined ? undefined : new HadoopFiles(channel, origin)
     const inside = (path: string): string => (origin === undefined ? path : path.slice(origin.length) || '/')
-    const forbidden = originOf(output) === origin ? inside(output) : undefined
-    const listed = await listFiles(group.map(inside), undefined, forbidden, signal, fileSystem).catch((cause) => {
+    const listed = await listFiles(group.map(inside), undefined, undefined, signal, fileSystem).catch((cause) => {
       if (origin === undefined || !(cause instanceof InvalidArgumentError)) throw cause
       throw new InvalidArgumentError(
         cause.message.replace(' /', () => ` ${origin}/`),

@@ -23,6 +23,7 @@ import { DirectorySink } from '../mapreduce/output/directory-sink.js'
 import type { Sink } from '../mapreduce/output/sink.js'
 import { checkReadingOptions } from '../mapreduce/plan/plan-files.js'
 import { loadJob } from '../mapreduce/task/run-task.js'
+import { coordinatorDirectory, nodeDirectoryOf } from '../mapreduce/worker/job-directories.js'
 import { bundleJob } from './bundle.js'
 import { JavaError } from './channel.js'
 import { Driver, findSparkSubmit } from './driver.js'
@@ -128,17 +129,20 @@ async function runJob({ job, jobId, driver, stats, progress, directory, url, sig
   if ([...paths, job.output.path].some(originOf)) await starting
   else starting.catch(() => {})
   const isLocalOutput = originOf(job.output.path) === undefined
-  const owner = { name: job.job, id: jobId, directory }
-  const sink: Sink = isLocalOutput ? new DirectorySink(job.output, owner) : new HadoopSink(channel, job.output, owner)
+  // If this process is killed, the next command finds the temporary output through the directory of a coordinator.
+  const coordinated = coordinatorDirectory(nodeDirectoryOf(directory, 'spark'), jobId)
+  const sink: Sink = isLocalOutput
+    ? new DirectorySink(job.output, { name: job.job, id: jobId, directory: coordinated })
+    : new HadoopSink(channel, job.output, { name: job.job, id: jobId, directory })
   const temporary = await sink.prepare(signal)
   // Attempts that Spark has given up may still write, so they stay out of the directory that becomes the output.
   const partsDirectory = `${temporary}-parts`
   try {
-    const files = await listInput(channel, paths, job.output.path, signal)
+    const files = await listInput(channel, paths, signal)
     await starting
-    // The driver removes both directories when it stops, even if this process has been killed.
-    for (const path of [temporary, partsDirectory])
-      await channel.request('create-temporary', [isLocalOutput ? `file://${path}` : path])
+    // The driver removes these when it stops. It must not empty a local directory that this process may be committing.
+    for (const path of isLocalOutput ? [`file://${partsDirectory}`] : [temporary, partsDirectory])
+      await channel.request('create-temporary', [path])
     const settings = {
       ...{ job: { url: url.href, name: job.job, params: job.params }, records, reading, fileCount: files.length },
       ...{ splitBytes, reducers, skipBadRecords, format: sink.format, partsDirectory },
@@ -152,6 +156,7 @@ async function runJob({ job, jobId, driver, stats, progress, directory, url, sig
     stats.checkFindings(jobId)
     for (const [part, { path, bytes, pairs, checksum }] of (await stages.reduce()).entries())
       await sink.accept(part, path, { bytes, pairs, checksum }, signal)
+    signal.throwIfAborted()
     return { output: await sink.commit(signal), maps }
   } catch (error) {
     await sink.abort()

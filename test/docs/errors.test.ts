@@ -11,7 +11,8 @@ const codePattern = /^(?:[A-Z]{4,}|[A-Z]+(?:_[A-Z]+)+)$/
  * Strings that look like quorate's error codes but are not: LevelDB's file names, a magic number, warnings, environment
  * variables, signals, and the error codes of LevelDB, Node.js and the operating system.
  */
-const others = /^(?:CURRENT|LOCK|MANIFEST|QRTP|QUORATE_[A-Z_]+|LEVEL_LOCKED|ERR_[A-Z_]+|SIG[A-Z]+|E[A-Z]+)$/
+const others =
+  /^(?:CURRENT|LOCK|MANIFEST|QRTP|QUORATE_[A-Z_]+|LEVEL_LOCKED|MODULE_NOT_FOUND|ERR_[A-Z_]+|SIG[A-Z]+|E[A-Z]+)$/
 
 /** Returns the string literals in a source text that look like error codes. */
 function codesIn(text: string): string[] {

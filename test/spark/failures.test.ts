@@ -149,9 +149,10 @@ describe('a job on Spark', () => {
         expect(await ending).to.deep.equal({ code, out: '', error: '' })
         if (signal === 'SIGINT') expect(isRunning(pids[2]!), 'the JVM').to.equal(false)
         await until(() => !pids.some(isRunning), 'the end of the processes')
-        // The next run removes the directory of a command that was killed.
-        const kept = signal === 'SIGINT' ? /^$/ : /^quorate-(run|spark)-/
-        expect((await project.leftovers()).filter((name) => !kept.test(name))).to.deep.equal([])
+        // A command that was killed leaves Spark's log. The next run removes its other files.
+        if (signal === 'SIGKILL') await project.run(['sort', 'in.txt'])
+        const isKept = (name: string) => signal === 'SIGKILL' && name.endsWith('.log')
+        expect((await project.leftovers()).filter((name) => !isKept(name))).to.deep.equal([])
         expect(await readdir(join(project.directory, 'remote'))).to.deep.equal(['other'])
       })
     })

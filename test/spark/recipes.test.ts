@@ -95,6 +95,19 @@ describe('a job on Spark has the result of quorate run', () => {
     })
   })
 
+  for (const [words, line] of [
+    [['grep', '👍",7\\d$'], 'a.csv:"👍",75\n'],
+    [['count-by', 'name'], '𠮷田\t100\n'],
+    [['index'], 'oslo\t["a.csv","b.csv"]\n'],
+  ] as const)
+    it(`for ${words[0]}`, () => {
+      const table = `name,number\n${lines(300, (index) => `"${pick(index)}",${index}`)}`
+      return withProject({ 'a.csv': table, 'b.csv': table }, async (project) => {
+        const { text } = await project.compare(...words, '*.csv', '--split-bytes', '1000', '--reducers', '1')
+        expect(text).to.include(line)
+      })
+    })
+
   it('for aggregate, with the warning that needs all of the input', () => {
     const sales = `country,amount\n${lines(1500, (index) => `${pick(index)},${1 + (index % 9)}.125`)}`
     return withProject({ 'sales.csv': sales }, async (project) => {
@@ -128,11 +141,12 @@ describe('a job on Spark has the result of quorate run', () => {
       'node_modules/pad/main.js': `const { sep } = require('node:path')
         module.exports = (text) => (text + sep + typeof __dirname).repeat(4000)`,
       'node_modules/pad/wrong.js': "export default () => ''",
-      'input.txt': lines(600, String),
+      'input.txt': lines(300, String),
+      'more.gz': gzipSync(lines(300, String)),
     }
     return withProject(files, async (project) => {
       const words = ['--params', '{"id":1311870245190434817}', '--split-bytes', '500', '--reducers', '2']
-      const result = await project.compare('own.mjs', 'input.txt', ...words)
+      const result = await project.compare('own.mjs', 'input.txt', 'more.gz', ...words)
       expect(result.counters).to.include({ 'rows, all': 600, 'reduce-1': 2 })
       expect(result.text).to.include('input.txt,2,2,1311870245190434818,32000')
     })
