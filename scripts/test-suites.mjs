@@ -6,7 +6,13 @@
  */
 
 /** Files that only the thorough run includes. Each is expensive, and a cheaper file covers the same code. */
-const thorough = ['labs/4-appends', 'labs/2-real-memory', 'labs/5-shards-older', 'spark/standalone']
+const thorough = [
+  'labs/4-appends',
+  'labs/2-real-memory',
+  'labs/5-shards-older',
+  'spark/standalone',
+  'spark/setup-errors',
+]
 
 /**
  * The slow suite, which `npm test` leaves out, longest first: campaigns, tests that start many processes, and tests

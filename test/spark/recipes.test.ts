@@ -4,6 +4,7 @@ import { mkdir } from 'node:fs/promises'
 import { join } from 'node:path'
 import { gzipSync } from 'node:zlib'
 import { expect } from 'chai'
+import { sized } from '../support/thorough.js'
 import { jobModule, lines, recipe, root, withProject } from './support.js'
 
 /** In UTF-16, which Java compares, the emoji sorts before the full-width letters. In UTF-8 it sorts after them. */
@@ -95,11 +96,13 @@ describe('a job on Spark has the result of quorate run', () => {
     })
   })
 
-  for (const [words, line] of [
+  const builtIn = [
     [['grep', '👍",7\\d$'], 'a.csv:"👍",75\n'],
     [['count-by', 'name'], '𠮷田\t100\n'],
     [['index'], 'oslo\t["a.csv","b.csv"]\n'],
-  ] as const)
+  ] as const
+  // Each run starts a JVM, and these jobs use nothing that the others do not.
+  for (const [words, line] of builtIn.slice(0, sized(1, 3)))
     it(`for ${words[0]}`, () => {
       const table = `name,number\n${lines(300, (index) => `"${pick(index)}",${index}`)}`
       return withProject({ 'a.csv': table, 'b.csv': table }, async (project) => {
