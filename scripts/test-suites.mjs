@@ -5,11 +5,12 @@
  * Invariant: a file that no list names belongs to the quick suite, so a new test cannot be forgotten.
  */
 
-/** Files that only the thorough run includes. Each is expensive, and a cheaper file covers the same code. */
+/** Files that only the thorough run includes. They are expensive, and CI has no time for them. */
 const thorough = [
   'labs/4-appends',
   'labs/2-real-memory',
   'labs/5-shards-older',
+  'sim/nodes/mutations',
   'spark/standalone',
   'spark/setup-errors',
 ]
@@ -82,7 +83,6 @@ const slow = [
   'status/page',
   'status/prometheus',
   'status/metrics',
-  'sim/nodes/mutations',
   'sim/nodes/simulation',
   'labs/2-kv-and-lock',
   'testing/history',

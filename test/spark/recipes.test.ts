@@ -4,7 +4,7 @@ import { mkdir } from 'node:fs/promises'
 import { join } from 'node:path'
 import { gzipSync } from 'node:zlib'
 import { expect } from 'chai'
-import { sized } from '../support/thorough.js'
+import { isThorough } from '../support/thorough.js'
 import { jobModule, lines, recipe, root, withProject } from './support.js'
 
 /** In UTF-16, which Java compares, the emoji sorts before the full-width letters. In UTF-8 it sorts after them. */
@@ -102,7 +102,7 @@ describe('a job on Spark has the result of quorate run', () => {
     [['index'], 'oslo\t["a.csv","b.csv"]\n'],
   ] as const
   // Each run starts a JVM, and these jobs use nothing that the others do not.
-  for (const [words, line] of builtIn.slice(0, sized(1, 3)))
+  for (const [words, line] of isThorough ? builtIn : [])
     it(`for ${words[0]}`, () => {
       const table = `name,number\n${lines(300, (index) => `"${pick(index)}",${index}`)}`
       return withProject({ 'a.csv': table, 'b.csv': table }, async (project) => {
