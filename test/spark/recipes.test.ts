@@ -111,6 +111,14 @@ describe('a job on Spark has the result of quorate run', () => {
       })
     })
 
+  if (isThorough)
+    it('for a compressed file that is larger than a split may be', () => {
+      const member = gzipSync(`${'x'.repeat(2 ** 20)}\nneedle\n`, { level: 0 })
+      return withProject({ 'large.gz': Buffer.concat(Array(520).fill(member)) }, async (project) => {
+        expect((await project.compare('grep', 'needle', 'large.gz')).totals.outputPairs).to.equal(520)
+      })
+    })
+
   it('for aggregate, with the warning that needs all of the input', () => {
     const sales = `country,amount\n${lines(1500, (index) => `${pick(index)},${1 + (index % 9)}.125`)}`
     return withProject({ 'sales.csv': sales }, async (project) => {

@@ -22,7 +22,7 @@ import type { FilePiece } from '../formats/preamble.js'
 import { TimeSlice } from '../util/time-slice.js'
 import { unreadable } from './file-access.js'
 import { type FileSource, type FileState, listFiles } from './file-sources.js'
-import { checkPieceSize, OpenFile } from './open-file.js'
+import { OpenFile } from './open-file.js'
 import { FilesSplit, type Piece } from './split-files.js'
 import { checkTaskCount, type InputPlan, type LatestFile, type PlanOptions } from './splits.js'
 import { needsSpool, spool } from './spool.js'
@@ -82,7 +82,7 @@ export async function planFiles(
 }
 
 /** Groups consecutive pieces. Each group is one split. */
-export class PieceGroups<Member extends Pick<Piece, 'file' | 'length'>> {
+export class PieceGroups<Member extends Pick<Piece, 'length'>> {
   readonly all: Member[][] = []
   readonly #options: PlanOptions
   readonly #maxPieces: number
@@ -95,7 +95,6 @@ export class PieceGroups<Member extends Pick<Piece, 'file' | 'length'>> {
   }
 
   add(piece: Member): void {
-    checkPieceSize(piece.file.path, piece.length)
     const isTooLarge = this.#bytes > 0 && this.#bytes + piece.length > this.#options.splitBytes
     if (this.all.length === 0 || this.all.at(-1)!.length === this.#maxPieces || isTooLarge) {
       checkTaskCount(this.all.push([]), this.#options)

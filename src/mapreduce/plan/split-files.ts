@@ -16,6 +16,7 @@ import { countLineEnds } from '../formats/record-position.js'
 import { changed, isMissing, unreadable } from './file-access.js'
 import type { FileState } from './file-sources.js'
 import { chunksOf, openFile, readOnly } from './file-system.js'
+import { checkPieceSize } from './open-file.js'
 import type { HeldSplit, SplitFiles } from './splits.js'
 
 /** A range of a file, which becomes one entry of a split. */
@@ -101,7 +102,9 @@ export class FilesSplit implements HeldSplit {
   /** The byte offset of each piece's entry in the split. */
   readonly #starts: readonly number[]
 
+  /** @throws InvalidArgumentError `RECORD_TOO_LARGE` */
   constructor(pieces: readonly Piece[]) {
+    for (const { file, length } of pieces) checkPieceSize(file.path, length)
     this.#pieces = pieces
     this.#headers = pieces.map(({ file, start, length, header }) =>
       headerOf({ path: file.path, start, length, header }),
