@@ -90,6 +90,15 @@ function generator() {
 const linesOf = (text: string): string[] => text.split(/(?<=\n)/)
 
 describe('quorate map of the parts of a file', () => {
+  it('warns if it skips rows above a header that may be a repetition, but not if it skips a title', () =>
+    withTempDirectory(async (directory) => {
+      const mapping = { column: 'town', options: { columns: ['id', 'town'], headerLine: 2 } }
+      const repeated = await mapPart(directory, '1,Oslo\nid,town\n2,Rome\n', mapping)
+      expect(repeated.said).to.include('the lines before line 2 look like rows')
+      const titled = await mapPart(directory, 'Towns\nid,town\n2,Rome\n', mapping)
+      expect(titled).to.include({ out: 'Rome\t1\n', said: '' })
+    }))
+
   it('gives what run gives for CSV, or says that it may not', () =>
     withTempDirectory(async (directory) => {
       const { seed, random, pick, cut } = generator()

@@ -71,7 +71,12 @@ export class CsvPart {
       return columns.every((name, at) => name.toLowerCase() === cells?.[at]?.toLowerCase())
     }
     const named = (offset ?? 0) === 0 ? candidates.find(isNamed) : undefined
-    if (named !== undefined && columns.length > 1) return { ...csv, separator: named, headerLine }
+    if (named !== undefined && columns.length > 1) {
+      // A file may repeat its header, and the repetition may happen to be in that line of a later part.
+      if (offset === undefined && headerLine > 1 && this.#rowAt(1, named)?.layout.header.length === columns.length)
+        warn(`the lines before line ${headerLine} look like rows, but are skipped as titles: ${sayWhole}`)
+      return { ...csv, separator: named, headerLine }
+    }
     const options = { ...csv, separator: csv.separator ?? this.#fittingSeparator(columns.length) }
     if (named !== undefined) {
       // In a single column, a value may well equal the name.
