@@ -147,8 +147,8 @@ export class Attempt {
         ...{ split: await split.read(0, split.length), records, partitions: reducers, skipBadRecords },
         ...{ memoryBytes: defaultTaskMemoryBytes, splitPoints: phase === 'sample' ? [] : splitPoints },
       }
-      const isCounted = pieces.every(({ start }) => start <= maxCountedBytes)
-      const { result } = await this.#runTask('mapped', { kind: 'map', job, options }, isCounted ? split : undefined)
+      const countsLines = pieces.every(({ start }) => start <= maxCountedBytes)
+      const { result } = await this.#runTask('mapped', { kind: 'map', job, options }, countsLines ? split : undefined)
       for (const segment of phase === 'map' ? result.segments : []) {
         await sendSegment(this.#options.channel, planned.index, segments++, segment)
         if ('path' in segment.data) await rm(segment.data.path)

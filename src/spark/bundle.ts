@@ -25,14 +25,9 @@ export async function bundleJob(job: URL, path: string): Promise<void> {
   try {
     await esbuild.build({
       ...{ stdin: { contents, resolveDir: dirname(module) }, outfile: path, bundle: true, logLevel: 'silent' },
-      ...{
-        platform: 'node',
-        format: 'esm',
-        target: 'node20.19',
-        conditions: [],
-        mainFields: ['main'],
-        keepNames: true,
-      },
+      ...{ platform: 'node', format: 'esm', target: 'node20.19', keepNames: true },
+      // By default, esbuild may choose the `module` build of a package, which Node.js never loads.
+      ...{ conditions: [], mainFields: ['main'] },
       alias: { 'quorate/mapreduce': pathOf('../mapreduce/index.js') },
       // A bundled module needs no transpiler.
       external: ['jiti'],

@@ -78,6 +78,7 @@ export class Driver {
 
   /** Connects to the cluster, and ships the bundle. */
   async start(bundle: string): Promise<void> {
+    // Executors prefer the program that runs this command, unless it is another runtime.
     const isNode = !['bun', 'deno'].some((runtime) => runtime in process.versions)
     await this.channel.request('start', [bundle, isNode ? process.execPath : 'node'])
   }
@@ -113,8 +114,8 @@ export class Driver {
   }
 
   /** Stops the application with all of its tasks, and waits until it has ended. Idempotent. */
-  async close(reason: unknown = new ClosedError('Spark was stopped')): Promise<void> {
-    this.channel.close(reason)
+  async close(): Promise<void> {
+    this.channel.close(new ClosedError('Spark was stopped'))
     await this.#ended.finally(systemRuntime.schedule(stopTimeoutMs, () => this.#kill()))
   }
 

@@ -129,7 +129,7 @@ async function runJob({ job, jobId, driver, stats, progress, directory, url, sig
   if ([...paths, job.output.path].some(originOf)) await starting
   else starting.catch(() => {})
   const isLocalOutput = originOf(job.output.path) === undefined
-  // If this process is killed, the next command finds the temporary output through the directory of a coordinator.
+  // The sink records its temporary output here, where the next command looks for it if this process is killed.
   const coordinated = coordinatorDirectory(nodeDirectoryOf(directory, 'spark'), jobId)
   const sink: Sink = isLocalOutput
     ? new DirectorySink(job.output, { name: job.job, id: jobId, directory: coordinated })

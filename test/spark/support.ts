@@ -16,7 +16,7 @@ export const root = fileURLToPath(new URL('../../../', import.meta.url))
 export const sparkEnvironment = {
   ...process.env,
   SPARK_LOCAL_IP: '127.0.0.1',
-  // These halve the time that a JVM needs to start.
+  // These shorten the time that a JVM needs to start.
   JAVA_TOOL_OPTIONS: '-XX:TieredStopAtLevel=1 -XX:+UseSerialGC',
 }
 

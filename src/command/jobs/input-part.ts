@@ -9,7 +9,7 @@ import type { JobInput } from '../../mapreduce/api/input.js'
 import { recordsOf } from '../../mapreduce/api/job.js'
 import { headBytes } from '../../mapreduce/formats/csv-layout.js'
 import { CsvPart } from '../../mapreduce/formats/csv-part.js'
-import { detectFormat } from '../../mapreduce/formats/detect-format.js'
+import { chooseFormat, detectFormat } from '../../mapreduce/formats/detect-format.js'
 import { type ReadOptions, withLineFeeds } from '../../mapreduce/formats/entry.js'
 import { arrayStart, skipSpace } from '../../mapreduce/formats/json-scan.js'
 import { utf8Chunks } from '../../mapreduce/formats/text-files.js'
@@ -38,9 +38,7 @@ export async function partInput(
   const warn = (text: string): void => onWarning(`${path}: ${text}`)
   const chunks = utf8Chunks(input.stream!, input.encoding)
   const head = await readHead(chunks).catch((cause) => unreadable(path, cause))
-  const detected = detectFormat(head, path)
-  const expected = records === 'json-file' ? 'json' : input.csv === undefined ? detected : 'csv'
-  const format = input.inputFormat ?? (detected === 'parquet' ? detected : expected)
+  const format = chooseFormat(detectFormat(head, path), records, input)
   if (format === 'json' && input.inputFormat === undefined && isArrayOnOneLine(head))
     warn(
       "the items of the array in the only line are read as records: confirm with `inputFormat: 'json'`; for parts of JSON Lines, set `inputFormat: 'jsonl'`",

@@ -1,5 +1,7 @@
 /** Detects whether a file is CSV, JSON or Parquet. The content decides, and the name only if the content is unclear. */
 import type { Buffer } from 'node:buffer'
+import type { RecordKind } from '../api/data-formats.js'
+import type { InputFormat } from '../api/input.js'
 
 export type DataFormat = 'csv' | 'json' | 'parquet'
 
@@ -30,4 +32,15 @@ export function detectFormat(head: Buffer, path: string): DataFormat {
   if (/^"?[\w-]+"?\s*$/.test(lines[0] ?? '')) return 'csv'
   const objects = lines.filter((line) => /^\{"[^"]*":.*\}\s*$/.test(line))
   return objects.length > 1 && objects.length * 2 > lines.length ? 'json' : 'csv'
+}
+
+/** Chooses the format in which a file is divided: what the caller and the job have said, or else the detected one. */
+export function chooseFormat(
+  detected: DataFormat,
+  records: RecordKind,
+  { csv, inputFormat }: { readonly csv?: object | undefined; readonly inputFormat?: InputFormat | undefined },
+): InputFormat {
+  if (inputFormat !== undefined) return inputFormat
+  if (detected === 'parquet') return detected
+  return records === 'json-file' ? 'json' : csv === undefined ? detected : 'csv'
 }

@@ -17,7 +17,7 @@ import { InvalidArgumentError, RefusedError } from '../../base/errors.js'
 import { jobProtocolVersion } from '../../base/protocol.js'
 import type { CsvOptions, InputFormat } from '../api/input.js'
 import { limits, maxLatestFiles } from '../api/limits.js'
-import { detectFormat, detectionBytes } from '../formats/detect-format.js'
+import { chooseFormat, detectFormat, detectionBytes } from '../formats/detect-format.js'
 import type { FilePiece } from '../formats/preamble.js'
 import { TimeSlice } from '../util/time-slice.js'
 import { unreadable } from './file-access.js'
@@ -149,18 +149,15 @@ export async function* divideFile(
   options: PlanOptions,
   fileOptions: ReadingOptions,
 ): AsyncGenerator<FilePiece> {
-  const { csv, inputFormat } = fileOptions
   const { splitBytes, records, signal, isVersion1 } = options
   // A task detects the format of a small file itself, so the planner does not have to open it.
   const isSmall = state.size <= splitBytes && !needsPreamble(fileOptions)
   if (isSmall || state.size === 0 || records === 'whole') return yield { start: 0, length: state.size }
   yield* OpenFile.use(state, signal, async function* (file) {
     if (records === 'lines') return yield* divideLines(file, splitBytes)
-    const detected = detectFormat(await file.read(0, detectionBytes), file.path)
-    const expected = records === 'json-file' ? 'json' : csv !== undefined ? 'csv' : detected
-    const format = inputFormat ?? (detected === 'parquet' ? detected : expected)
+    const format = chooseFormat(detectFormat(await file.read(0, detectionBytes), file.path), records, fileOptions)
     if (isVersion1 && format !== (records === 'csv' ? 'csv' : 'json')) requireUpgrade(`Reading ${file.path}`)
-    if (format === 'csv') return yield* (await import('./divide-csv.js')).divideCsv(file, options, csv)
+    if (format === 'csv') return yield* (await import('./divide-csv.js')).divideCsv(file, options, fileOptions.csv)
     if (format === 'parquet') return yield* await (await import('./divide-parquet.js')).divideParquet(file, splitBytes)
     yield* (await import('./divide-json.js')).divideJson(file, options, format === 'jsonl')
   })
