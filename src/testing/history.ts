@@ -48,11 +48,13 @@ export type OperationResult = 'ok' | 'condition-failed' | 'failed' | 'unknown'
 
 /** One recorded operation on one key. */
 export interface Operation {
+  /** The name of the client, as passed to `recordHistory`. */
   readonly client: string
   /** When the operation was called, in milliseconds. */
   readonly call: number
   /** When the response arrived, in milliseconds. Null while the operation is pending, or if its outcome is unknown. */
   ret: number | null
+  /** The kind of operation. */
   readonly op: 'get' | 'put' | 'delete'
   /** The key as a string. It is hexadecimal with a `0x` prefix if it is not valid UTF-8 or itself starts with `0x`. */
   readonly key: string
@@ -66,8 +68,11 @@ export interface Operation {
    * `condition-failed`, the version that the key had. Null if unknown.
    */
   version: number | null
+  /** The outcome of the operation. */
   result: OperationResult
+  /** The version that a conditional write required. */
   readonly ifVersion?: number
+  /** The revision that a conditional write required. */
   readonly ifRevision?: number
   /** The revision that corresponds to `version`. Absent if unknown. */
   revision?: number
@@ -113,6 +118,7 @@ function valueText(value: ValueLike): string {
 
 /** Collects the operations of any number of clients, with timestamps from one clock. See `recordHistory`. */
 export class History {
+  /** The recorded operations, including those that are pending. */
   readonly operations: Operation[] = []
   readonly #runtime: Runtime
   #lastMs = 0

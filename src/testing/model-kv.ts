@@ -105,8 +105,9 @@ import { type ModelTransactionOptions, modelCoordinator } from './model-transact
  * The faults of the network between one client and the store. Probabilities range from 0 to 1 and apply per attempt.
  */
 export interface ModelFaults {
-  /** Each message is delayed by between `minimumDelayMs` and `maximumDelayMs` milliseconds in each direction. */
+  /** The minimum delay in milliseconds of a message, in each direction. */
   readonly minimumDelayMs: number
+  /** The maximum delay in milliseconds of a message that is not slow. */
   readonly maximumDelayMs: number
   /** The probability that the request never arrives. */
   readonly requestLost: number
@@ -117,6 +118,7 @@ export interface ModelFaults {
    * deadline.
    */
   readonly slow: number
+  /** The maximum additional delay in milliseconds of a slow message. */
   readonly slowMs: number
   /** The probability that the store rejects the request with UnavailableError, without executing it. */
   readonly refused: number

@@ -17,14 +17,19 @@ import type { DeleteResult, KeyValue, TxnOperationResult, TxnResult, WriteResult
 
 /** Allows a write only while `key` still has this revision. */
 export interface ModelFence {
+  /** The key that guards the write, such as the key of a lock. */
   readonly key: Uint8Array
+  /** The revision that the key must have. */
   readonly revision: number
 }
 
 /** The conditions of a write. If one does not hold, the write throws ConditionFailedError. */
 export interface ModelCondition {
+  /** The version that the key must have, or 0 if it must be absent. */
   readonly ifVersion?: number | undefined
+  /** The revision that the key must have, or 0 if it must be absent. */
   readonly ifRevision?: number | undefined
+  /** A condition on another key. */
   readonly fence?: ModelFence | undefined
 }
 
@@ -32,27 +37,35 @@ export interface ModelCondition {
  * A range of keys that satisfy all of the bounds given. Keys are latin1 strings (`modelKey`), which sort in byte order.
  */
 export interface ModelRange {
+  /** Keys start with this prefix, which may be empty. */
   readonly prefix: string
+  /** The exclusive lower bound. */
   readonly gt?: string | undefined
+  /** The inclusive lower bound. */
   readonly gte?: string | undefined
+  /** The exclusive upper bound. */
   readonly lt?: string | undefined
+  /** The inclusive upper bound. */
   readonly lte?: string | undefined
+  /** Whether the keys are returned in descending order. */
   readonly reverse: boolean
 }
 
 /** A write that took effect. Tests can use these records as the ground truth for a history. */
 export interface ModelWrite {
+  /** The key that was written or deleted. */
   readonly key: Uint8Array
   /** The new value, or undefined for a delete. */
   readonly value: Uint8Array | undefined
+  /** The version of the key after the write, or 0 for a delete. */
   readonly version: number
+  /** The revision of the write. The writes of one transaction share it. */
   readonly revision: number
 }
 
-/**
- * An expiry that keys can share, compared by identity. `endsMs` is when it is due, on the clock of the store's owner.
- */
+/** An expiry that keys can share, compared by identity. */
 export interface ModelLifetime {
+  /** When the expiry is due, in milliseconds on the clock of the store's owner. */
   endsMs: number
 }
 
@@ -72,9 +85,11 @@ function keyBytes(key: string): Uint8Array {
   return new Uint8Array(Buffer.from(key, 'latin1'))
 }
 
-/** A lease: the expiry of its keys, and a function that cancels its pending expiry timer. */
+/** An active lease. */
 export interface ModelLease {
+  /** The expiry that the lease's keys share. */
   readonly lifetime: ModelLifetime
+  /** Cancels the pending expiry timer. */
   readonly cancel: () => void
 }
 
@@ -129,6 +144,7 @@ export class ModelStore {
     return () => this.#listeners.delete(listener)
   }
 
+  /** The revision of the latest write, or 0 before the first. */
   get revision(): number {
     return this.#revision
   }

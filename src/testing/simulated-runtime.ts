@@ -281,6 +281,7 @@ export class SimulatedProcess implements Runtime {
     this.#clockRate = clockRate
   }
 
+  /** Whether the process is paused. */
   get paused(): boolean {
     return this.#paused
   }

@@ -45,10 +45,13 @@ export interface TransportManifest {
 }
 
 export interface TransportSuiteOptions {
+  /** The test runner's function that declares a group of tests. */
   readonly describe: (title: string, suite: () => void) => unknown
+  /** The test runner's function that declares a test. */
   readonly it: (title: string, test: () => Promise<void>) => unknown
   /** The adapter's name, which appears in the suite's title. */
   readonly name: string
+  /** The features that the implementation supports, which select the tests to run. */
   readonly manifest: TransportManifest
   /** Creates a fixture. It is called once per test. */
   readonly create: () => TransportFixture | Promise<TransportFixture>

@@ -34,6 +34,13 @@ describe('the generated reference', () => {
     expect(reference.problems).to.deep.equal([])
   })
 
+  it('has a description of every property', () => {
+    const undescribed = [...reference.pages].flatMap(([name, text]) =>
+      [...text.matchAll(/^\| `([^`]+)` \|.*\| +\|$/gm)].map(([, property]) => `${name}: ${property}`),
+    )
+    expect(undescribed).to.deep.equal([])
+  })
+
   it('is up to date', () => {
     const found = differences(committedPages(), reference.pages)
     expect(found, `Run \`npm run docs\` and commit docs/reference: ${found.join(', ')}`).to.deep.equal([])

@@ -8,14 +8,19 @@ import type { KeyValue, KV, ScanOptions } from '../../engine/kv/kv.js'
 
 /** What the suite needs from an implementation. */
 export interface KvFixture {
+  /** The implementation under test. */
   readonly kv: KV
   /** Creates another client of the same store. Required if the manifest sets `manyClients`. */
   another?(): Promise<KV>
+  /** The size in bytes of the largest key that the store accepts. */
   readonly maxKeyBytes: number
+  /** The size in bytes of the largest value that the store accepts. */
   readonly maxValueBytes: number
-  /** The limits of transactions. A limit that is omitted is not tested. */
+  /** The maximum number of conditions and operations in a transaction. It is not tested if omitted. */
   readonly maxBatchOperations?: number
+  /** The maximum total size in bytes of the keys and values in a transaction. It is not tested if omitted. */
   readonly maxBatchBytes?: number
+  /** The maximum size in bytes of the results of one transaction. It is not tested if omitted. */
   readonly maxResultBytes?: number
   /** Partitions `kv` from its store until `reconnect` is called. Required if the manifest sets `cut`. */
   cutOff?(): void

@@ -21,10 +21,13 @@ import { declareWrites } from './writes.js'
 export type { KvFixture, KvManifest } from './context.js'
 
 export interface KvSuiteOptions {
+  /** The test runner's function that declares a group of tests. */
   readonly describe: (title: string, suite: () => void) => unknown
+  /** The test runner's function that declares a test. */
   readonly it: (title: string, test: () => Promise<void>) => unknown
   /** The implementation's name, which appears in the suite's title. */
   readonly name: string
+  /** The features that the implementation supports, which select the tests to run. */
   readonly manifest: KvManifest
   /** Creates a fixture. It is called once per test, and may use the same store each time. */
   readonly create: () => Promise<KvFixture> | KvFixture

@@ -6,7 +6,14 @@ import type { Runtime } from '../../base/runtime.js'
 import type { Address, Identity, PeerState, Transport } from '../transport.js'
 
 /** The kinds of one-way messages that higher layers send. The values are part of the wire format. */
-export const Channel = { raft: 16, kvRequest: 17, kvReply: 18 } as const
+export const Channel = {
+  /** A message between the replicas of a Raft group. */
+  raft: 16,
+  /** A client's request to a group. */
+  kvRequest: 17,
+  /** A group's reply to a client. */
+  kvReply: 18,
+} as const
 /** The kind of a one-way message. */
 export type Channel = (typeof Channel)[keyof typeof Channel]
 

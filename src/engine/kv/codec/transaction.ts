@@ -18,10 +18,15 @@ import { readExpiry, type WantedLifetime, writeExpiry } from './expiry.js'
 
 /** A condition on a key. Every field that is set must hold. Version 0 and revision 0 mean that the key is absent. */
 export interface KeyCondition {
+  /** The key to check. */
   readonly key: Uint8Array
+  /** The version that the key must have. */
   readonly version: number | undefined
+  /** The revision that the key must have. */
   readonly revision: number | undefined
+  /** The value that the key must have. */
   readonly value: Uint8Array | undefined
+  /** True if the key must be absent, and false if it must exist. */
   readonly isAbsent: boolean | undefined
 }
 
@@ -30,7 +35,9 @@ export type StepKind = (typeof StepKind)[keyof typeof StepKind]
 
 /** One operation of a transaction. */
 export interface Step {
+  /** 1 for a put, 2 for a delete and 3 for a get. */
   readonly kind: StepKind
+  /** The key to write, delete or read. */
   readonly key: Uint8Array
   /** The value of a put; otherwise null. */
   readonly value: Uint8Array | null
@@ -41,6 +48,7 @@ export interface Step {
 export interface Transaction {
   /** Whether the response includes the result of each operation. Otherwise it contains only the revision. */
   readonly wantsResults: boolean
+  /** The conditions, which select the branch. */
   readonly compares: readonly KeyCondition[]
   /** The operations to run if all conditions hold, and those to run if not. */
   readonly branches: readonly [then: readonly Step[], otherwise: readonly Step[]]
