@@ -362,6 +362,8 @@ function withoutCopies(plan: NodePlan): NodePlan {
   return {
     ...plan,
     ...{ backups: [], moves: [], groupChanges: [] },
+    // Any fault that restarts a spare node makes it join, and a cluster that has grown moves shards by itself.
+    spareNodes: 0,
     tuning: { ...plan.tuning, compactLogBytes: 67108864, compactLogEntries: 1000000 },
     faults: plan.faults.filter(({ kind }) => !copying.includes(kind)),
   }

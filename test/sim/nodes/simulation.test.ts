@@ -84,6 +84,12 @@ describe('the simulator of whole nodes', function () {
     expect(await violationOfOldSeed(93002994)).to.equal(null)
   })
 
+  it('does not let the cluster grow, and so move shards, while a record is wrong despite its checksum', async () => {
+    const seed = 452858937
+    expect(generateNodePlan(seed).faults.map(({ kind }) => kind)).to.include('alter-state')
+    expect((await runNodeSimulation({ seed })).violation).to.equal(null)
+  })
+
   it('does the same twice with one seed, and something else with another', async () => {
     for (const seed of sized([3, 12], [3, 12, 25])) {
       const lines: string[][] = [[], []]
