@@ -1,5 +1,5 @@
 /** Tests the encoding of pair values: it matches the MessagePack library, and round-trips. */
-import { decode, encode } from '@msgpack/msgpack'
+import { encode } from '@msgpack/msgpack'
 import { expect } from 'chai'
 import { ByteBuilder } from '../../../src/mapreduce/util/byte-builder.js'
 import { bytesToValue, valueToBytes, writeValue } from '../../../src/mapreduce/util/value-codec.js'
@@ -71,9 +71,8 @@ describe('values of pairs', () => {
       .filter((generated) => !JSON.stringify(generated).includes('"__proto__":'))
     fc.assert(
       fc.property(value, (original) => {
-        const copy = decode(encode(original))
-        expect(bytesToValue(written(original))).to.deep.equal(copy)
-        expect(bytesToValue(valueToBytes(original))).to.deep.equal(copy)
+        expect(bytesToValue(written(original))).to.deep.equal(original)
+        expect(bytesToValue(valueToBytes(original))).to.deep.equal(original)
       }),
       { numRuns: 500 },
     )
