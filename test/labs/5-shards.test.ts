@@ -14,7 +14,7 @@ import { shardScenario as scenario } from './support/shard-scenario.js'
 /** The time after which state has been flushed to disk. */
 const flushedAfterMs = 1000
 
-/** Runs `change` while clerks repeatedly put the same key. */
+/** Runs `change` while clerks repeatedly put the same key, for at least `durationMs` and until `change` has ended. */
 async function withClerks(
   lab: ShardLab,
   clerks: number,
@@ -22,11 +22,14 @@ async function withClerks(
   change: (isDone: () => boolean) => Promise<void>,
 ): Promise<void> {
   const endMs = lab.runtime.nowMs() + durationMs
-  const changed = change(() => lab.runtime.nowMs() >= endMs)
+  let isChanging = true
+  const changed = change(() => lab.runtime.nowMs() >= endMs).finally(() => {
+    isChanging = false
+  })
   const counts: PutCounts = { ok: 0, maybe: 0 }
   if (clerks > 0)
     await withClients(lab, clerks, durationMs, async (kv, clerk, isDone) => {
-      for (let version = 0; !isDone(); ) version = await onePut(kv, clerk, 'clerks', version, counts, {})
+      for (let version = 0; isChanging || !isDone(); ) version = await onePut(kv, clerk, 'clerks', version, counts, {})
     })
   await changed
   if (clerks === 0) return
