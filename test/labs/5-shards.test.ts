@@ -440,6 +440,22 @@ describe('what the labs leave out', () => {
     },
   )
 
+  scenario('a new group waits for its third member, so that all keys survive the loss of another', {}, async (lab) => {
+    const values = await lab.putAll(await lab.createClient())
+    const controller = await lab.controller()
+    lab.disconnect(2)
+    await controller.addGroup()
+    await lab.sleep(2000)
+    const voters = lab.servers[0]!.node.node!.status().groups.find(({ group }) => group === 2)?.voters
+    expect(voters).to.deep.equal(['n1', 'n2'])
+    lab.crash(1)
+    lab.connect(2)
+    const kv = await lab.createClient()
+    await kv.getMany(keys, { timeoutMs: 5000 })
+    await lab.balanced(2)
+    await lab.checkAll(kv, values)
+  })
+
   scenario('shards leave servers that have far more to do than others, until that is no more so', {}, async (lab) => {
     const kv = await lab.createClient()
     const values = await lab.putAll(kv)

@@ -6,8 +6,7 @@
  * 1. A change of groups moves no more shards than necessary. A new group gets its share from the groups with the most
  *    shards, and a closing group gives each shard to the group with the fewest. Shard counts that differed by at most
  *    one still do afterwards. Shards that an operator has moved stay where they are, as far as possible.
- * 2. A group id is never reused. A group accepts shards from when a majority of its members has started it until it
- *    closes.
+ * 2. A group id is never reused. A group accepts shards from when its members have started it until it closes.
  * 3. A group leaves the map when it has no shard and no shard is moving to it.
  * 4. While no node joins or leaves, none of this changes the map.
  */

@@ -15,7 +15,7 @@
  * 4. A restart moves nothing: a member is replaced only after `deadAfterMs` of silence, and only if another node is
  *    available.
  * 5. A group gets shards only when a majority of its desired members are voters, so acknowledged data is never on fewer
- *    nodes than before.
+ *    nodes than before. It waits a while for the others, because a bare majority cannot survive a failure.
  * 6. Balancing proceeds one step at a time, each after all groups have completed the previous one.
  */
 
@@ -70,6 +70,8 @@ const settledAfterMs = 3000
 const settledWithEmptyNodesMs = 250
 /** While a group is starting, its members check this often whether it is ready for shards. */
 const startingIntervalMs = 25
+/** How long a new group in which a majority votes waits for its other members. */
+const lastMembersTimeoutMs = 5000
 /** A new group that has not started within this time is dropped, and planned again elsewhere. */
 const startTimeoutMs = 30_000
 /** A node that failed to start a group is passed over for this long, if another node is available. */
@@ -145,7 +147,7 @@ export class Rebalancer {
   #reconcileGroup(replica: Replica, map: ClusterMap): void {
     const { group } = replica
     const wanted = map.groups.find(({ id }) => id === group)!
-    if (wanted.beginsOn !== undefined && hasDesiredQuorum(replica, wanted))
+    if (wanted.beginsOn !== undefined && this.#isReadyForShards(replica, wanted))
       this.#change(`begun ${group}`, (latest) => withGroupStarted(latest, group))
     if (isEmptied(map, group)) this.#runOnce(`close ${group}`, () => this.#closeGroup(replica))
     const activeNodes = replica.core.progress().flatMap(({ peer, isActive }) => (isActive ? [nodeOf(peer)] : []))
@@ -157,6 +159,15 @@ export class Rebalancer {
         this.#change(`replace ${group}`, (latest) => withMemberReplaced(latest, group, node))
     }
     if (group === metaGroup) this.#rebalance(map)
+  }
+
+  #isReadyForShards({ core, group, appliedIndex }: Replica, { members }: ClusterGroup): boolean {
+    // A later configuration may be known only to this leader.
+    const committed = core.configurationAt(appliedIndex)
+    if (committed === undefined || committed.votersOutgoing.length > 0) return false
+    const voters = committed.voters.filter((voter) => members.includes(nodeOf(voter))).length
+    if (voters === members.length) return true
+    return 2 * voters > members.length && this.#hasHeldFor(`majority ${group}`, lastMembersTimeoutMs)
   }
 
   #rebalance(map: ClusterMap): void {
@@ -278,12 +289,4 @@ export class Rebalancer {
   close(): void {
     this.#loop.close()
   }
-}
-
-/** Whether a majority of the group's desired members are voters. */
-function hasDesiredQuorum({ core }: Replica, { members }: ClusterGroup): boolean {
-  const { voters, votersOutgoing } = core.configuration
-  return (
-    votersOutgoing.length === 0 && 2 * voters.filter((voter) => members.includes(nodeOf(voter))).length > members.length
-  )
 }
