@@ -36,13 +36,15 @@ describe('a queue in a cluster', () => {
         const queue = new Queue<string>(nodes.find(({ id }) => id === kept[0])!.kv, 'work', { leaseMs: 60_000 })
         for (const data of ['first', 'stuck'])
           await queue.add(data, { near: down, priority: data === 'first' ? -2 : -1 })
-        await queue.add('before', { near: '{up}' })
         const done: string[] = []
         // The only slot goes to the outcome of `first` and to the claim of `stuck`, neither of which gets a response.
         const worker = queue.work(({ data }) => {
           if (data === 'first') for (const id of victims.slice(0, 2)) network.crash(id)
           done.push(data)
         })
+        // A job that was added any earlier could overtake `first`, because a search does not wait for a slow group.
+        await until(() => done.includes('first'))
+        await queue.add('before', { near: '{up}' })
         await until(() => done.includes('before'))
         const fresh = new Queue<string>(nodes.find(({ id }) => id === kept[1])!.kv, 'work')
         await fresh.add('after', { near: '{up}', timeoutMs: 5000 })
