@@ -55,6 +55,7 @@ export class Session {
   /** The number of entries that exist or may exist. */
   #entryCount = 0
   #cancelIdleClose: Cancel = ignore
+  #revocation: Promise<void> | null = null
   #lostReason: LockLostReason = 'expired'
   /** When this process was last seen running. It is updated only while the session has entries. */
   #lastSeenRunning: HeldTime
@@ -223,8 +224,15 @@ export class Session {
     await this.#revoke()
   }
 
-  async #revoke(): Promise<void> {
+  /** Concurrent calls share one revocation, because a second would cost a write and be counted as a lost lease. */
+  #revoke(): Promise<void> {
     this.#cancelIdleClose()
-    await this.#lease.revoke({ timeoutMs: this.ttlMs }).catch(ignore)
+    this.#revocation ??= this.#lease
+      .revoke({ timeoutMs: this.ttlMs })
+      .catch(ignore)
+      .finally(() => {
+        this.#revocation = null
+      })
+    return this.#revocation
   }
 }

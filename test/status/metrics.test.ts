@@ -10,6 +10,7 @@ import { UnavailableError } from '../../src/base/errors.js'
 import { Histogram } from '../../src/base/histogram.js'
 import { systemRuntime } from '../../src/base/runtime.js'
 import type { Node } from '../../src/index.js'
+import { createLocks } from '../../src/lock/index.js'
 import { Queue } from '../../src/queue/index.js'
 import { OperationCounter } from '../../src/shard/client/operation-metrics.js'
 import { statusHandler } from '../../src/status/index.js'
@@ -85,6 +86,13 @@ for (const thread of threadModes)
           'operation_duration_seconds_count{operation="put"}': 3,
         })
       }
+    })
+
+    it('count one revocation and no error when an idle lock session ends', async () => {
+      const locks = createLocks(client.kv, { ttlMs: 600_000 })
+      await (await locks.acquire('idle')).release()
+      const growth = await growthOf(client, /_total\{operation="lease"/, () => locks.close())
+      expect(growth).to.deep.equal({ 'operations_total{operation="lease"}': 1 })
     })
 
     it('time an operation within its call, and the fsync that it needs', async () => {
