@@ -16,10 +16,11 @@ describe('a queue in a cluster', () => {
     withTempDirectory(async (directory) => {
       const network = new MemoryNetwork()
       const list = [...'abcdef'].map((id) => ({ id, address: id }))
-      const bootstrap = { nodes: list, groups: 4 }
+      // No request times out, so the worker must itself stop waiting for the group.
+      const options = { bootstrap: { nodes: list, groups: 4 }, requestTimeoutMs: 600_000 }
       const nodes = await Promise.all(
         list.map(({ id }) =>
-          openNode({ id, location: join(directory, id), transport: network.transport(id), bootstrap }),
+          openNode({ id, location: join(directory, id), transport: network.transport(id), ...options }),
         ),
       )
       try {
