@@ -5,6 +5,7 @@
  *     npm test                                  the quick suite
  *     npm run test:full                         the quick and the slow suite
  *     npm run test:full -- --skip-quick         the slow suite alone
+ *     npm test -- --skip-build                  the quick suite on the existing build
  *     npm run test:thorough                     everything, with larger campaigns
  *     npm test -- test/raft test/base/a.test.ts these directories and files, of either suite
  *
@@ -66,7 +67,7 @@ function parseArguments(args) {
   const named = []
   const mochaArgs = []
   for (const [position, argument] of args.entries()) {
-    if (argument === '--full' || argument === '--skip-quick') continue
+    if (['--full', '--skip-quick', '--skip-build'].includes(argument)) continue
     const path = relative(root, resolve(argument))
       .replaceAll('\\', '/')
       .replace(/^dist\//, '')
@@ -174,7 +175,7 @@ function printDetails(results) {
 
 async function main() {
   const { files, mochaArgs } = parseArguments(process.argv.slice(2))
-  if (!build()) throw new Error('The build failed, so no test ran')
+  if (!process.argv.includes('--skip-build') && !build()) throw new Error('The build failed, so no test ran')
   // This process stays alive to print the summary.
   for (const signal of /** @type {const} */ (['SIGINT', 'SIGTERM']))
     process.on(signal, () => {
