@@ -85,7 +85,7 @@ export const keyBound: Kind = {
 }
 export const stringOrNull: Kind = { expected: 'a string or null', type: 'string', accepts: (value) => value === null }
 export const transaction: Kind = {
-  expected: 'the `tx` of `kv.transaction()`',
+  expected: 'the `tx` of `kv.transaction()` (in `view.transaction()`, the second argument of the function)',
   accepts: (value) => hasMethods(value, 'get', 'put', 'view') && !hasMethods(value, 'txn'),
 }
 export const signal: Kind = {

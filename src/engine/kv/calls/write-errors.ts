@@ -19,7 +19,7 @@ export function fenceError(
   expectedRevision: number | undefined,
   { version, revision }: WriteResult,
 ): ConditionFailedError {
-  const message = `Expected the fence to have revision ${expectedRevision}, but it has revision ${revision}`
+  const message = `Expected the fence to have revision ${expectedRevision}, but it has revision ${revision}. If it is the guard of a lock or a queue job, the caller no longer holds that lock or job`
   return new ConditionFailedError(message, version, revision, { code: 'FENCED' })
 }
 
