@@ -16,7 +16,7 @@ export interface ReplicaView {
   readonly member: MemberId
   /** A random id that changes whenever the replica is loaded again: after a rebuild, and after a restart. */
   readonly loadId: string
-  /** Whether its state is known to be corrupt, and has not been rebuilt yet. */
+  /** Whether its state is known to be corrupt and has not been rebuilt yet, or its database is being replaced. */
   readonly isCorrupt: boolean
   readonly term: number
   readonly isLeader: boolean

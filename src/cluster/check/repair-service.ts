@@ -72,7 +72,9 @@ export class RepairService {
     const loadId = this.#loadIds.get(replica) ?? Buffer.from(this.#options.runtime.randomBytes(8)).toString('hex')
     this.#loadIds.set(replica, loadId)
     const raft = { term, isLeader, knowsLeader: core.leader !== null, commitIndex, voters, isChanging, learners }
-    return { member, loadId, isCorrupt: corruption !== null, ...raft }
+    // A corrupt file may hold no record of this replica, which is still rebuilt together with the whole database.
+    const isCorrupt = corruption !== null || this.#options.engine.repairs.isReplacingDatabase
+    return { member, loadId, isCorrupt, ...raft }
   }
 
   /** Takes the next step towards the rebuild. The response says why the odd replica may still have its state. */

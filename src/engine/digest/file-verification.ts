@@ -95,6 +95,8 @@ export class FileVerification {
         continue
       }
       const affected = engine.host.replicas.filter((replica) => affects(corrupt, replica)).map((each) => each.group)
+      if (affected.length === 0)
+        warn(`the file ${corrupt.file} of the state database is corrupt (${corrupt.reason}), and needs to be replaced`)
       // The whole database has to be replaced even if the damaged part holds no live record.
       for (const each of affected.length > 0 ? affected : [group]) findings.set(each, errorOfFile(corrupt).message)
     }

@@ -86,6 +86,11 @@ export class Repairs {
     return this.#states
   }
 
+  /** Whether the state database has a corrupt file, and is about to be replaced. */
+  get isReplacingDatabase(): boolean {
+    return this.#replacement.isExpected
+  }
+
   /**
    * Reads the mark of a replica that is about to be loaded. The only member of a group cannot be rebuilt, so it gets a
    * fresh start: an operator may have restored the files, and any damage that remains is found again.

@@ -4,7 +4,7 @@ import { join } from 'node:path'
 import { ClassicLevel } from 'classic-level'
 import { checksumBytes } from '../../../src/engine/storage/state/stored-record.js'
 
-async function withLevel<Result>(
+export async function withLevel<Result>(
   location: string,
   run: (level: ClassicLevel<Buffer, Buffer>) => Promise<Result>,
 ): Promise<Result> {

@@ -4,9 +4,9 @@ import { createWriteStream } from 'node:fs'
 import { open, readdir, readFile, rm } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect } from 'chai'
-import { openNode } from '../../../src/index.js'
+import { openNode, type QuorateError } from '../../../src/index.js'
 import { tcp } from '../../../src/transport/tcp.js'
-import { tablesOf } from '../../engine/support/state-damage.js'
+import { flipBitInTables, listTables, tablesOf, withLevel } from '../../engine/support/state-damage.js'
 import { TestCluster, withCluster } from '../../support/cluster.js'
 import { failureOf, until } from '../../support/conditions.js'
 import { freePorts, withTempDirectory } from '../../support/directories.js'
@@ -46,6 +46,29 @@ describe('cluster.check', () => {
       await cluster.close()
     }
   })
+
+  it('waits until a corrupt table is gone, even if it holds no record of any replica', () =>
+    withCluster(3, async (cluster) => {
+      const admin = cluster.nodes.get('n1')!.cluster
+      await admin.check()
+      await cluster.stop('n3')
+      const location = join(cluster.directory, 'n3')
+      // Like the state that a snapshot has replaced, this record is deleted but still in a table.
+      const [key, value] = [Buffer.of(0xff), randomBytes(64)]
+      await withLevel(location, (level) => level.put(key, value).then(() => level.del(key)))
+      expect(await flipBitInTables(location, value)).to.have.length(1)
+      const damaged = await cluster.start('n3')
+      await damaged.ready()
+      // A replacement takes longer than a comparison, because the other nodes first verify all their groups.
+      await Promise.all(Array.from({ length: 5000 }, (_, at) => damaged.kv.put(`key ${at}`, 'value')))
+      const codes: string[] = []
+      damaged.on('failure', (error) => codes.push((error as QuorateError).code))
+      const { outcome, groups } = await admin.check({ groups: [0] })
+      expect(outcome, JSON.stringify(groups)).to.equal('repaired')
+      expect(codes).to.include('CORRUPTION')
+      for (const table of await listTables(location))
+        expect((await readFile(table)).includes(value.subarray(40)), table).to.equal(false)
+    }))
 
   it('is refused while a node runs a44f664, and the background check starts after its upgrade', async function () {
     const old = await releasedBuild(this, 'a44f664')
