@@ -225,14 +225,11 @@ export class Session {
   }
 
   /** Concurrent calls share one revocation, because a second would cost a write and be counted as a lost lease. */
-  #revoke(): Promise<void> {
+  async #revoke(): Promise<void> {
     this.#cancelIdleClose()
-    this.#revocation ??= this.#lease
-      .revoke({ timeoutMs: this.ttlMs })
-      .catch(ignore)
-      .finally(() => {
-        this.#revocation = null
-      })
-    return this.#revocation
+    this.#revocation ??= this.#lease.revoke({ timeoutMs: this.ttlMs }).finally(() => {
+      this.#revocation = null
+    })
+    await this.#revocation.catch(ignore)
   }
 }
