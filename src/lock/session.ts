@@ -55,6 +55,7 @@ export class Session {
   /** The number of entries that exist or may exist. */
   #entryCount = 0
   #cancelIdleClose: Cancel = ignore
+  /** The revocation in flight. It is cleared afterwards, so that a later call retries one that has failed. */
   #revocation: Promise<void> | null = null
   #lostReason: LockLostReason = 'expired'
   /** When this process was last seen running. It is updated only while the session has entries. */

@@ -70,7 +70,7 @@ const settledAfterMs = 3000
 const settledWithEmptyNodesMs = 250
 /** While a group is starting, its members check this often whether it is ready for shards. */
 const startingIntervalMs = 25
-/** How long a new group in which a majority votes waits for its other members. */
+/** Once a majority of a new group's members are voters, the group waits this long for the others. */
 const lastMembersTimeoutMs = 5000
 /** A new group that has not started within this time is dropped, and planned again elsewhere. */
 const startTimeoutMs = 30_000

@@ -72,7 +72,7 @@ export class RepairService {
     const loadId = this.#loadIds.get(replica) ?? Buffer.from(this.#options.runtime.randomBytes(8)).toString('hex')
     this.#loadIds.set(replica, loadId)
     const raft = { term, isLeader, knowsLeader: core.leader !== null, commitIndex, voters, isChanging, learners }
-    // A corrupt file may hold no record of this replica, which is still rebuilt together with the whole database.
+    // Replacing the database rebuilds every replica, even one that has no record in the corrupt file.
     const isCorrupt = corruption !== null || this.#options.engine.repairs.isReplacingDatabase
     return { member, loadId, isCorrupt, ...raft }
   }

@@ -59,7 +59,7 @@ describe('cluster.check', () => {
       expect(await flipBitInTables(location, value)).to.have.length(1)
       const damaged = await cluster.start('n3')
       await damaged.ready()
-      // A replacement takes longer than a comparison, because the other nodes first verify all their groups.
+      // The other nodes verify these keys before the replacement, so a check that did not wait would finish first.
       await Promise.all(Array.from({ length: 5000 }, (_, at) => damaged.kv.put(`key ${at}`, 'value')))
       const codes: string[] = []
       damaged.on('failure', (error) => codes.push((error as QuorateError).code))
