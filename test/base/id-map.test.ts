@@ -2,7 +2,7 @@
 import { expect } from 'chai'
 import { IdMap } from '../../src/base/id-map.js'
 import { fc } from '../support/fast-check.js'
-import { oldBytes } from '../support/garbage.js'
+import { oldBytes, oldBytesAddedBy } from '../support/garbage.js'
 
 const id = fc.oneof(
   fc.nat({ max: 40 }),
@@ -47,14 +47,13 @@ describe('IdMap', () => {
 
   it('keeps nothing of what ran through it, as a Map does once its table is old', () => {
     /** The bytes that each entry adds to the old generation. */
-    const cost = (entries: number, set: (id: number, value: object) => void, take: (id: number) => void): number => {
-      const before = oldBytes({ collected: true })
-      for (let id = 0; id < entries; id++) {
-        set(id, { id, filling: new Array(10).fill(id) })
-        if (id >= 64) take(id - 64)
-      }
-      return (oldBytes() - before) / entries
-    }
+    const cost = (entries: number, set: (id: number, value: object) => void, take: (id: number) => void): number =>
+      oldBytesAddedBy(() => {
+        for (let id = 0; id < entries; id++) {
+          set(id, { id, filling: new Array(10).fill(id) })
+          if (id >= 64) take(id - 64)
+        }
+      }) / entries
     const map = new IdMap<object>()
     // Enough entries that the code which V8 compiles meanwhile, up to some hundred kilobytes, does not count.
     expect(
