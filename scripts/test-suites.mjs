@@ -7,6 +7,7 @@
 
 /** Files that only the thorough run includes. They are expensive, and CI has no time for them. */
 const thorough = [
+  'docs/environments',
   'labs/4-appends',
   'labs/2-real-memory',
   'labs/5-shards-older',

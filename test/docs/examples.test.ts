@@ -68,10 +68,12 @@ describe('the code blocks of the documentation', () => {
     expect(found).to.have.length(1)
   })
 
-  it('are valid shell syntax where they cannot be run', () => {
+  it('have an environment and valid shell syntax if only the thorough suite runs them', () => {
     for (const [page, blocks] of blocksByPage())
-      for (const { code, line } of blocks.filter(({ needs }) => needs !== undefined))
-        expect(spawnSync('bash', ['-n'], { input: code }).stderr.toString(), `${page}:${line}`).to.equal('')
+      for (const { code, language, line, needs } of blocks.filter(({ needs }) => needs !== undefined)) {
+        const input = read(`test/docs/environments/${needs}.sh`) + (language === 'sh' ? code : '')
+        expect(spawnSync('bash', ['-n'], { input }).stderr.toString(), `${page}:${line}`).to.equal('')
+      }
   })
 
   it('use each program that they save in a file', () => {
@@ -84,6 +86,7 @@ describe('the code blocks of the documentation', () => {
 
   it('are of a known kind, so that none escapes the tests', () => {
     expect(() => codeBlocksOf('text\n\n```bash\nls\n```\n')).to.throw('Line 3')
+    expect(() => codeBlocksOf('```yaml\na: 1\n```\n')).to.throw('Line 1')
     expect(() => codeBlocksOf('```js needs=docker\nrun()\n```\n')).to.throw('Line 1')
   })
 })

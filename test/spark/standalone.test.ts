@@ -1,18 +1,12 @@
-/**
- * Runs a job on a standalone Spark master with two workers, and kills one of them when it holds the output of maps. It
- * also runs the manual's page on Spark, for which CI has no time either.
- */
+/** Runs a job on a standalone Spark master with two workers, and kills one when it holds the output of maps. */
 import { type ChildProcess, spawn } from 'node:child_process'
 import { once } from 'node:events'
-import { readdirSync, readFileSync, rmSync } from 'node:fs'
+import { readdirSync, readFileSync } from 'node:fs'
 import { writeFile } from 'node:fs/promises'
 import { dirname, join } from 'node:path'
 import { expect } from 'chai'
 import { findSparkSubmit } from '../../src/spark/driver.js'
 import { endOf } from '../command/support.js'
-import { read } from '../docs/support/pages.js'
-import { createReaderProject } from '../docs/support/reader-project.js'
-import { runPage } from '../docs/support/run-page.js'
 import { until } from '../support/conditions.js'
 import { freePorts } from '../support/directories.js'
 import { isRunning, jobModule, lines, sparkEnvironment, withProject } from './support.js'
@@ -107,17 +101,4 @@ describe('a job on a standalone Spark cluster', () => {
       const { error } = await project.run(['sort', 'in.txt', ...project.flags(`spark://127.0.0.1:${port}`)])
       expect(error).to.match(/^quorate run: .*All masters are unresponsive.*SPARK_FAILED/)
     }))
-})
-
-describe('docs/spark.md', () => {
-  it('runs as written', async () => {
-    const project = createReaderProject()
-    // The page's shell keeps this variable, so Spark listens on loopback only.
-    const onLoopback = '```sh\nexport SPARK_LOCAL_IP=127.0.0.1\n```\n'
-    try {
-      await runPage(project, 'docs/spark.md', onLoopback + read('docs/spark.md'), ['spark'])
-    } finally {
-      rmSync(project, { recursive: true, force: true })
-    }
-  })
 })

@@ -1,4 +1,5 @@
 /** Parses the code blocks of a page. docs/internals/writing-the-manual.md describes the conventions for authors. */
+import { expect } from 'chai'
 
 export interface CodeBlock {
   readonly language: string
@@ -7,7 +8,7 @@ export interface CodeBlock {
   readonly code: string
   /** Set if the first line is a comment with a file name. Such a block is saved, and a later block uses the file. */
   readonly file: string | undefined
-  /** What a shell block requires that the test does not have, such as `docker`. The block is then not run. */
+  /** The environment that runs the block, such as `docker`, if the page's own shell cannot. */
   readonly needs: string | undefined
   /** The complete standard output, from the `text output` block that follows. */
   output?: string
@@ -16,7 +17,8 @@ export interface CodeBlock {
 export const isScript = ({ language }: CodeBlock): boolean => language === 'js' || language === 'ts'
 export const isProgram = (block: CodeBlock): boolean => isScript(block) || block.language === 'sh'
 
-const dataLanguages = ['text', 'json', 'csv', 'yaml', 'ini', 'sql', 'mermaid']
+/** Messages, tables and diagrams, which are not code. */
+const illustrations = ['text', 'mermaid']
 
 /** Returns the code blocks of a page. Throws for a block that would escape the tests, such as a `bash` block. */
 export function codeBlocksOf(text: string): CodeBlock[] {
@@ -30,10 +32,13 @@ export function codeBlocksOf(text: string): CodeBlock[] {
       previous.output = code
       continue
     }
-    const needs = language === 'sh' ? /^needs=([a-z]+)$/.exec(attribute ?? '')?.[1] : undefined
+    const needs = /^needs=(\w+)$/.exec(attribute ?? '')?.[1]
     const block = { language, line, code, needs, file: /^(?:\/\/|#) ([\w./-]+\.[a-z]+)\n/.exec(code)?.[1] }
-    if (!(isProgram(block) || dataLanguages.includes(language)) || (attribute !== undefined && needs === undefined))
-      throw new Error(`Line ${line} opens a code block of the unknown kind "${info}"`)
+    const isKnown =
+      attribute === undefined
+        ? isProgram(block) || illustrations.includes(language)
+        : needs !== undefined && !isScript(block)
+    if (!isKnown) throw new Error(`Line ${line} opens a code block of the unknown kind "${info}"`)
     blocks.push(block)
   }
   return blocks
@@ -55,4 +60,11 @@ export function outputPattern({ code, output }: CodeBlock): RegExp {
   const comments = [...code.matchAll(/console\.log\(.*\) +\/\/ (.*)$/gm)].map(([, comment]) => toPattern(comment!))
   // A comment matches whole words, so that "1" does not match "10".
   return new RegExp(comments.map((comment) => `(?<!\\S)${comment}(?!\\S)`).join('.*'))
+}
+
+/** Asserts that a block has printed what its page says. */
+export function expectOutput(block: CodeBlock, output: string, place: string): void {
+  const pattern = outputPattern(block)
+  const isMatch = pattern.test(output.trim().replace(/\s+/g, ' '))
+  expect(isMatch, `${place} printed\n${output}\nfor ${pattern}`).to.equal(true)
 }

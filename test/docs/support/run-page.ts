@@ -5,80 +5,18 @@
  * 1. The code runs as written, except that the manual's ports are replaced by free ones.
  * 2. Every process that the page starts belongs to a process group that is killed at the end.
  */
-import { type ChildProcessWithoutNullStreams, spawn } from 'node:child_process'
-import { EventEmitter, once } from 'node:events'
 import { existsSync, mkdirSync, mkdtempSync, symlinkSync, writeFileSync } from 'node:fs'
 import { delimiter, dirname, join } from 'node:path'
 import { fileURLToPath } from 'node:url'
-import { expect } from 'chai'
 import ts from 'typescript'
 import { freePorts } from '../../support/directories.js'
-import { type CodeBlock, codeBlocksOf, isProgram, outputPattern } from './code-blocks.js'
+import { type CodeBlock, codeBlocksOf, expectOutput, isProgram } from './code-blocks.js'
+import { Interpreter, marker } from './interpreter.js'
 import { read, root } from './pages.js'
 import type { HostRequest } from './script-host.js'
 
-const marker = '-- end of block --'
 const manualPorts = /\b(?:700[1-9]|808\d)\b/g
-const blockTimeoutMs = 300_000
 const hostProgram = fileURLToPath(new URL('./script-host.js', import.meta.url))
-
-/** A shell or a script host, which executes lines from its input and prints the marker after each. */
-class Interpreter {
-  readonly #process: ChildProcessWithoutNullStreams
-  readonly #changes = new EventEmitter()
-  #output = ''
-  #errors = ''
-  #exitCode: number | string | undefined
-
-  constructor(program: string, args: string[], cwd: string, env: NodeJS.ProcessEnv) {
-    this.#process = spawn(program, args, { cwd, env, detached: true })
-    this.#process.stdout.setEncoding('utf8').on('data', (text) => {
-      this.#output += text
-      this.#changes.emit('change')
-    })
-    this.#process.stderr.setEncoding('utf8').on('data', (text) => {
-      this.#errors += text
-    })
-    // Background programs would keep the pipes open, and so delay the event "close".
-    this.#process.on('exit', () => this.kill())
-    this.#process.on('close', (code, signal) => {
-      this.#exitCode = code ?? signal!
-      this.#changes.emit('change')
-    })
-  }
-
-  /** Executes one line, and resolves to its standard output. */
-  async run(line: string, place: string): Promise<string> {
-    this.#output = ''
-    this.#process.stdin.write(`${line}\n`)
-    await this.#until(() => this.#output.includes(marker), place)
-    return this.#output.slice(0, this.#output.indexOf(marker))
-  }
-
-  async end(place: string): Promise<void> {
-    this.#process.stdin.end()
-    await this.#until(() => this.#exitCode === 0, place)
-  }
-
-  kill(): void {
-    try {
-      process.kill(-this.#process.pid!, 'SIGKILL')
-    } catch {
-      // The group has no processes left.
-    }
-  }
-
-  async #until(condition: () => boolean, place: string): Promise<void> {
-    const signal = AbortSignal.timeout(blockTimeoutMs)
-    while (!condition()) {
-      if (signal.aborted || this.#exitCode !== undefined) {
-        const problem = signal.aborted ? 'did not finish' : `exited with ${this.#exitCode}`
-        throw new Error(`${place} ${problem}\n${this.#output}\n${this.#errors}`)
-      }
-      await once(this.#changes, 'change', { signal }).catch(() => {})
-    }
-  }
-}
 
 /** Removes the types of a TypeScript block, and translates `await using`, which Node.js 20 does not have. */
 function toJavaScript({ language, code }: CodeBlock): string {
@@ -89,9 +27,9 @@ function toJavaScript({ language, code }: CodeBlock): string {
 
 /**
  * Runs a page in a new directory of the reader's project, and rejects with the page and line of the first block that
- * fails or prints something else than the page says. `available` lists the values of `needs=` that are satisfied.
+ * fails or prints something else than the page says.
  */
-export async function runPage(project: string, page: string, text = read(page), available: string[] = []) {
+export async function runPage(project: string, page: string, text = read(page)) {
   const directory = mkdtempSync(join(project, 'page-'))
   // Pages name files of the installed package by a relative path.
   symlinkSync(join(project, 'node_modules'), join(directory, 'node_modules'))
@@ -125,16 +63,12 @@ export async function runPage(project: string, page: string, text = read(page), 
     for (const block of codeBlocksOf(withFreePorts(text))) {
       const place = `${page}:${block.line}`
       if (block.file !== undefined) save(block.file, block.code)
-      else if (isProgram(block) && (block.needs === undefined || available.includes(block.needs))) {
+      else if (isProgram(block) && block.needs === undefined) {
         const output =
           block.language === 'sh'
             ? await runShell(`.${block.line}.sh`, block.code, place)
             : await runScript(`.${block.line}.mjs`, toJavaScript(block), place)
-        const pattern = outputPattern(block)
-        expect(
-          pattern.test(output.trim().replace(/\s+/g, ' ')),
-          `${place} printed\n${output}\nfor ${pattern}`,
-        ).to.equal(true)
+        expectOutput(block, output, place)
       }
     }
     await shell?.end(`The shell of ${page}`)

@@ -59,7 +59,7 @@ export const toolchains: readonly Toolchain[] = [
 ]
 
 /** The environment without the outer npm's variables for this project, so that the inner npm finds its own project. */
-const cleanEnvironment = Object.fromEntries(
+export const cleanEnvironment = Object.fromEntries(
   Object.entries(process.env).filter(
     ([name]) => !/^(?:npm_(?:package|lifecycle)_.*|npm_config_local_prefix|INIT_CWD)$/.test(name),
   ),
