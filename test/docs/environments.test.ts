@@ -13,14 +13,15 @@ import { codeBlocksOf, expectOutput } from './support/code-blocks.js'
 import { Interpreter, marker } from './support/interpreter.js'
 import { pages, read, root } from './support/pages.js'
 
-/** The longest blocks run benchmarks. */
-const blockTimeoutMs = 40 * 60_000
+/** The time limit of one block. Those in a clone run benchmarks and simulations. */
+const timeoutMsOf = (name: string): number => (name === 'clone' ? 40 : 8) * 60_000
 
 const blocks = pages.flatMap((page) => codeBlocksOf(read(page)).map((block) => ({ ...block, page })))
 const succeeds = (command: string): boolean => spawnSync('sh', ['-c', command]).status === 0
 
 describe('the blocks of the manual', function () {
-  this.timeout(2 * blockTimeoutMs)
+  // The machine's own time limit applies instead, because it reports the output so far.
+  this.timeout(0)
   let shared: string
 
   before(async function () {
@@ -39,7 +40,7 @@ describe('the blocks of the manual', function () {
 
       before(async () => {
         const env = { ...cleanEnvironment, PROJECT: root, SHARED: shared, ENVIRONMENT: name }
-        machine = new Interpreter('bash', ['test/docs/support/machine.sh'], root, env, blockTimeoutMs)
+        machine = new Interpreter('bash', ['test/docs/support/machine.sh'], root, env, timeoutMsOf(name))
         await call('source /mnt/project/test/docs/support/environment.sh; start', `The start of ${name}.sh`)
       })
 

@@ -40,11 +40,12 @@ start_control_plane() {
   echo "$token,admin,admin,system:masters" >/tmp/tokens.csv
   openssl genrsa -out /tmp/accounts.key
   daemon etcd --data-dir /tmp/etcd
+  # The watch cache needs a later etcd than 3.4.16.
   daemon kube-apiserver --etcd-servers http://127.0.0.1:2379 --advertise-address 10.0.0.1 --cert-dir /tmp/certificates \
     --service-cluster-ip-range 10.1.0.0/24 --token-auth-file /tmp/tokens.csv --service-account-issuer https://machine \
-    --service-account-{key,signing-key}-file=/tmp/accounts.key
+    --service-account-{key,signing-key}-file=/tmp/accounts.key --watch-cache=false
   export KUBECONFIG=/tmp/kubeconfig
-  kubectl config set-cluster test --server https://127.0.0.1:6443 --certificate-authority /tmp/certificates/apiserver.crt
+  kubectl config set-cluster test --server https://10.0.0.1:6443 --certificate-authority /tmp/certificates/apiserver.crt
   kubectl config set-credentials admin --token "$token"
   kubectl config set-context test --cluster test --user admin
   kubectl config use-context test
@@ -55,9 +56,14 @@ start_control_plane() {
 }
 
 start_kubelet() {
-  # The feature gate lets the kubelet run although it cannot change global kernel settings.
+  # The kubelet reads the kernel's log and changes global settings. It gets plain files, so that the host is unaffected.
+  ln -s null /dev/kmsg
+  for setting in /proc/sys/{vm/overcommit_memory,kernel/{panic,panic_on_oops,keys/root_max{keys,bytes}}}; do
+    cat $setting >/tmp/${setting##*/}
+    mount --bind /tmp/${setting##*/} $setting
+  done
   daemon kubelet --kubeconfig $KUBECONFIG --root-dir /tmp/kubelet --node-ip 10.0.0.1 --fail-swap-on=false \
-    --cluster-dns 10.0.0.1 --cluster-domain cluster.local --feature-gates KubeletInUserNamespace=true
+    --cluster-dns 10.0.0.1 --cluster-domain cluster.local
   wait_until kubectl wait --timeout 0 --for condition=Ready node/machine
 }
 

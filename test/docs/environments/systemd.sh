@@ -22,7 +22,7 @@ END
   ip netns add "$1"
   ip link add "to-$1" up master lan type veth peer eth0 netns "$1"
   ip -n "$1" address add "$2/24" dev eth0
-  ip -n "$1" link set eth0 up
+  for device in lo eth0; do ip -n "$1" link set $device up; done
   # Each systemd needs control groups of its own.
   for hierarchy in /sys/fs/cgroup{,/systemd,/unified}; do
     if [ -e $hierarchy/cgroup.procs ]; then mkdir "$hierarchy/$1" && echo $BASHPID >"$hierarchy/$1/cgroup.procs"; fi

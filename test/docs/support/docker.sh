@@ -9,7 +9,7 @@ import_base_image() {
   mkdir -m 1777 $image/tmp
   ln -s usr/bin $image/bin
   cp $programs $image/usr/bin
-  cp --parents $(ldd $programs | grep -oP '/\S+(?= \(0x)' | sort -u) /lib/*-linux-gnu/lib{pthread,dl,rt}.so.? $image
+  cp --parents $(ldd $programs | grep -oP '/\S+(?= \(0x)' | sort -u) $image
   cp -r "$(dirname "$(realpath "$(type -P npm)")")/.." $image/usr/npm
   for name in npm npx; do ln -s ../npm/bin/$name-cli.js $image/usr/bin/$name; done
   cp -r /opt/npm-cache $image/root/.npm
@@ -21,7 +21,8 @@ import_base_image() {
 start_docker() {
   # Debian's client matches its engine.
   hash -p /usr/bin/docker docker
-  dockerd --data-root /tmp/docker "$@" &>/tmp/dockerd.log &
+  # Without --dns, containers would get public name servers.
+  dockerd --data-root /tmp/docker --dns 127.0.0.1 "$@" &>/tmp/dockerd.log &
   wait_until docker info
   import_base_image
 }

@@ -45,7 +45,8 @@ install_application() {
   cd /opt/visits
   cp /mnt/shared/quorate-*.tgz .
   echo '{ "private": true }' >package.json
-  npm install --no-audit --no-fund --cache /opt/npm-cache ./quorate-*.tgz "$@"
+  # With the URLs in the lock file, `npm ci` needs nothing but this cache.
+  npm install --no-audit --no-fund --omit-lockfile-registry-resolved=false --cache /opt/npm-cache ./quorate-*.tgz "$@"
   cp node_modules/quorate/examples/service/* .
 }
 
