@@ -88,6 +88,7 @@ const slow = [
   'status/prometheus',
   'status/metrics',
   'sim/nodes/simulation',
+  'labs/4-replicated-kv',
   'labs/2-kv-and-lock',
   'testing/history',
   'lock/invariants',
@@ -102,7 +103,6 @@ const long = [
   'integration/cluster/',
   'command/lock',
   'processes/',
-  'labs/4-replicated-kv',
   'labs/5-shards',
   'sim/core/',
 ]
