@@ -157,17 +157,21 @@ export class LeaseHandle implements Lease {
     this.#earliestExpiry = null
   }
 
-  #renewLater(shard: number): void {
+  /**
+   * Schedules the next renewal. The interval counts from when the last confirmed request was sent, as the lease's time
+   * does, so that a slow response does not use up the time of the next renewal. After a failure it counts from now.
+   */
+  #renewLater(shard: number, hasFailed = false): void {
     if (this.#isRevoked || this.#lostError !== null || this.#timers.has(shard)) return
     const { runtime } = this.#options
     this.#cancelWakeListener ??= onWake(runtime, () => this.#checkTime())
-    const cancel = runtime.schedule(
-      Math.min(this.#reliableMs / renewalsPerTtl, this.#remainingMs(this.#since.get(shard)!)),
-      () => {
-        this.#timers.delete(shard)
-        void this.#renew(shard)
-      },
-    )
+    const since = this.#since.get(shard)!
+    const intervalMs = this.#reliableMs / renewalsPerTtl
+    const delayMs = hasFailed ? Math.min(intervalMs, this.#remainingMs(since)) : intervalMs - since.elapsedMs
+    const cancel = runtime.schedule(Math.max(0, delayMs), () => {
+      this.#timers.delete(shard)
+      void this.#renew(shard)
+    })
     this.#timers.set(shard, cancel)
   }
 
@@ -176,11 +180,12 @@ export class LeaseHandle implements Lease {
     if (timeoutMs <= 0) return this.#lose(undefined)
     try {
       await this.#send(shard, LeaseAction.renew, { timeoutMs })
+      this.#renewLater(shard)
     } catch (error) {
       // Any other error may be transient, so the renewal is retried while time remains.
       if (error instanceof LeaseLostError || error instanceof ClosedError) this.#lose(error)
+      else this.#renewLater(shard, true)
     }
-    this.#renewLater(shard)
   }
 
   #lose(cause: unknown): void {
