@@ -39,6 +39,11 @@ const maxTimeoutMultiplier = 8
 /** How long a reply is still accepted after its request has timed out. */
 const lateReplyWindowMs = 60_000
 
+/** Whether a node may delay its reply until something happens, so that the delay says nothing about the link. */
+export function isLongPoll(kind: RequestKind): boolean {
+  return kind === RequestKind.watch || kind === RequestKind.claim
+}
+
 export class Attempts {
   readonly #runtime: Runtime
   readonly #attempts = new IdMap<Attempt>()
@@ -99,7 +104,7 @@ export class Attempts {
       // Attempts that were sent before the last increase do not increase the multiplier again.
       if (timeoutMultiplier === route.timeoutMultiplier)
         route.timeoutMultiplier = Math.min(timeoutMultiplier * 2, maxTimeoutMultiplier)
-      if (isStale || kind === RequestKind.time || kind === RequestKind.watch || kind === RequestKind.claim) continue
+      if (isStale || kind === RequestKind.time || isLongPoll(kind)) continue
       attempt.isLate = true
       attempt.expiresMs = nowMs + lateReplyWindowMs
       this.#attempts.set(attempt.requestId, attempt)

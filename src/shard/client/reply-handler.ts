@@ -25,7 +25,7 @@ import { HistoryMissingError, readOldest } from '../../engine/kv/codec/watch-pro
 import type { ReadPosition } from '../../engine/kv/kv.js'
 import { describeCause, ReplyCause, readUnreadable } from '../../engine/service/reply-cause.js'
 import type { Router } from '../router.js'
-import type { Attempt, Attempts } from './attempts.js'
+import { type Attempt, type Attempts, isLongPoll } from './attempts.js'
 import type { ClientSession } from './client-session.js'
 import type { GroupRoute } from './group-route.js'
 import { type Operation, ShardsMovedError, shardOfOperation, type WriteOperation, writeError } from './operations.js'
@@ -285,7 +285,8 @@ export class ReplyHandler {
         operation.resolve(values[resultIndex] as never)
       }
     }
-    if (isLate || route.latencyMs > 0) route.recordLatency(this.#options.runtime.nowMs() - attempt.sentMs)
+    if ((isLate || route.latencyMs > 0) && !isLongPoll(kind))
+      route.recordLatency(this.#options.runtime.nowMs() - attempt.sentMs)
     if (isLate) {
       this.#attempts.end(attempt)
       if (!route.hasLeader) route.confirm(target)

@@ -11,6 +11,7 @@ import {
 } from '../../../src/base/errors.js'
 import { CommandStatus } from '../../../src/engine/kv/codec/command.js'
 import { Consistency, encodeScanPage, ReplyStatus, RequestKind } from '../../../src/engine/kv/codec/kv-protocol.js'
+import { encodeWatchPage } from '../../../src/engine/kv/codec/watch-protocol.js'
 import type { WaitOptions } from '../../../src/engine/kv/kv.js'
 import { defaultLimits } from '../../../src/engine/kv/limits.js'
 import { shardOf } from '../../../src/engine/kv/sharding.js'
@@ -327,6 +328,28 @@ describe('KvClient', () => {
     fixture.acknowledge(extended)
     await fixture.runtime.advance(0)
     expect(second.state).to.equal('resolved')
+    fixture.client.close()
+  })
+
+  it('does not count the wait of a long poll as latency, so a lost write is still retried promptly', async () => {
+    const fixture = new ClientFixture({ attemptTimeoutMs: 100 })
+    // One late reply makes the client start to estimate the latency.
+    trackPromise(fixture.client.put(key1, 'v'))
+    const late = await fixture.request()
+    await fixture.request()
+    fixture.acknowledge(late)
+    trackPromise(fixture.client.watch({ key: key1 })[Symbol.asyncIterator]().next())
+    const sections = [{ shard: shardOf(Buffer.from(key1), router.shards), position: 1, events: [] }]
+    const page = encodeWatchPage({ node: 1, known: 1, sections })
+    // The wait of a poll doubles with each reply.
+    for (let count = 0; count < 8; count++) fixture.reply(await fixture.request(), ReplyStatus.done, page)
+    const poll = await fixture.request()
+    expect(poll.kind).to.equal(RequestKind.watch)
+    expect(await fixture.requests(1500)).to.deep.equal([])
+    fixture.reply(poll, ReplyStatus.done, page)
+    trackPromise(fixture.client.put(key1, 'w'))
+    const writes = (await fixture.requests(400)).filter(({ kind }) => kind === RequestKind.write)
+    expect(writes).to.have.length(2)
     fixture.client.close()
   })
 
