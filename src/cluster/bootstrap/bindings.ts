@@ -10,19 +10,24 @@ import type { BootstrapRecord } from '../../engine/storage/directory/bootstrap-r
 import type { ClusterNode } from '../../shard/map/cluster-map.js'
 import type { Address } from '../../transport/transport.js'
 import {
+  type Agreement,
   BindResponse,
   type BootstrapRequest,
   decodeBootstrapRequest,
   encodeAgreement,
   otherClusterCode,
+  otherDirectoryCode,
   otherListCode,
 } from './bootstrap-messages.js'
+
+/** The binding of a member that is active with an unknown directory id. No directory has this id. */
+const unknownDirectoryId = 0
 
 export interface BindingsOptions {
   readonly nodeId: NodeId
   /**
    * While this node waits for other initial members: its list id, its directory id, and the first member's directory id
-   * as far as it is known. Null once the node is active.
+   * as it is to be reported. Null once the node is active.
    */
   readonly waiting: () => {
     readonly listId: string
@@ -66,11 +71,35 @@ export class Bindings {
     this.#options = options
   }
 
-  /** Handles `found`. Requests are serialized, so that two directory ids are never bound concurrently. */
+  /** Runs one task at a time, so that two directory ids are never bound concurrently. */
+  #serialize<Result>(task: () => Promise<Result>): Promise<Result> {
+    const result = this.#queue.then(task)
+    this.#queue = result.catch(() => {})
+    return result
+  }
+
+  /**
+   * Sends this waiting node's own `agree` request with `ask`, and binds the directory that responds. Resolves to the
+   * response, or to null if another directory was bound meanwhile, because either of the two may be the lost one.
+   */
+  async bindResponder(nodeId: NodeId, ask: () => Promise<Agreement>): Promise<Agreement | null> {
+    const { binding, bind } = this.#options
+    const before = binding(nodeId)
+    const agreement = await ask()
+    return this.#serialize(async () => {
+      const known = binding(nodeId)
+      // An active member does not report its directory id. It never sends `found` again, so any binding is sufficient.
+      const directoryId = agreement.kind === 'waiting' ? agreement.directoryId : (known ?? unknownDirectoryId)
+      if (known === directoryId) return agreement
+      if (known !== before) return null
+      await bind(nodeId, directoryId)
+      return agreement
+    })
+  }
+
+  /** Handles `found`. */
   handleFound(from: Address, request: Uint8Array): Promise<Uint8Array> {
-    const response = this.#queue.then(() => this.#bind(from, request))
-    this.#queue = response.catch(() => {})
-    return response
+    return this.#serialize(() => this.#bind(from, request))
   }
 
   async #bind(from: Address, request: Uint8Array): Promise<Uint8Array> {
@@ -78,6 +107,8 @@ export class Bindings {
     const decoded = this.#read(from, request)
     const { nodeId, directoryId } = decoded
     const known = binding(nodeId)
+    if (waiting() !== null && known !== undefined && known !== directoryId)
+      throw new RefusedError(otherDirectoryCode, `The new data directory of node ${nodeId} is not confirmed yet`)
     const isInitialMember = bootstrapRecord() !== null && directoryIdOf(nodeId) === 0
     const mayBind = waiting() !== null || (isInitialMember && known === undefined)
     if (mayBind && known !== directoryId) await bind(nodeId, directoryId)

@@ -11,6 +11,8 @@ const AgreeResponse = { waiting: 0, active: 1 } as const
 export const otherListCode = 'OTHER_FOUNDERS'
 /** The refusal code when the lists differ and the refusing node is active in a cluster already. */
 export const otherClusterCode = 'WRONG_CLUSTER'
+/** The refusal code of `found` while a waiting node has bound another directory of the sender. The sender retries. */
+export const otherDirectoryCode = 'OTHER_DIRECTORY'
 
 /** The payload of both `found` and `agree`. */
 export interface BootstrapRequest {
@@ -26,7 +28,7 @@ export interface BootstrapRequest {
 /**
  * The response to `agree`. It carries the addresses that the responder knows, and one of two states:
  *
- * - `waiting`, with the responder's directory id and that of the first member (0 if not known yet).
+ * - `waiting`, with the responder's directory id and that of the first member (0 until it is ready for a decision).
  * - `active`, with the cluster in which the responder is active and its bootstrap list (empty if it joined).
  */
 export type Agreement = { readonly nodes: readonly ClusterNode[] } & (

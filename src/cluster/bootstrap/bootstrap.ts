@@ -9,18 +9,19 @@
  * - `found` asks the peer to bind the directory id to the sender's node id, durably. An active peer that has bound a
  *   different directory id says so. The sender then had an earlier directory, with which it may have voted and
  *   acknowledged writes. It no longer counts as an initial member, and joins as a new node with new replicas.
- * - `agree` asks for the cluster id. The first member (by node id) decides it once all others have bound its directory
- *   id and know it. The cluster id is derived from the list and that directory id, so two clusters bootstrapped from
- *   the same list differ. The others become active when they learn the decision, from the first member or from a peer
- *   that has it.
+ * - `agree` asks for the cluster id. The first member (by node id) decides it once all members have bound each other
+ *   and know its directory id. The cluster id is derived from the list and that directory id, so two clusters
+ *   bootstrapped from the same list differ. The others become active when they learn the decision, from the first
+ *   member or from a peer that has it.
  *
  * Invariants:
- * 1. An initial member's replicas become active only after every other initial member has bound its directory id. Any
- *    active node that has heard from those replicas therefore knows the directory id, and lets no later directory
- *    impersonate it (hazards p5, D5.45). A member that was removed meanwhile need not bind it, because a later
- *    directory will not ask that member either.
+ * 1. An initial member's replicas become active only after every other initial member has bound its directory id, and
+ *    it has bound theirs. Any active node that has heard from those replicas therefore lets no later directory
+ *    impersonate them (hazards p5, D5.45). A member that was removed meanwhile is exempt, because a later directory
+ *    will not ask that member either.
  * 2. The bindings of an active member never change. A member that is still waiting has relied on nobody, and binds the
- *    latest directory id.
+ *    latest directory id. Only a response to its own request replaces a binding, because a `found` request may be a
+ *    delayed one from a lost directory.
  * 3. A node whose directory is not that of an initial member (it joined, or was recovered) has no bindings and lets
  *    nobody bootstrap. The exception is while it waits to enter the map: it then objects to nobody, because it may need
  *    those nodes to get in.
@@ -43,12 +44,14 @@ import type { ClusterNode } from '../../shard/map/cluster-map.js'
 import { decodeClusterMap } from '../../shard/map/map-codec.js'
 import type { MessengerFace } from '../../transport/rpc/messenger.js'
 import type { Address } from '../../transport/transport.js'
+import type { Bindings } from './bindings.js'
 import {
   type Agreement,
   BindResponse,
   decodeAgreement,
   encodeBootstrapRequest,
   otherClusterCode,
+  otherDirectoryCode,
   otherListCode,
 } from './bootstrap-messages.js'
 import { describeSeed } from './seeds.js'
@@ -89,6 +92,7 @@ export interface AwaitedFounder {
 export interface BootstrapProtocolOptions {
   readonly runtime: Runtime
   readonly messenger: MessengerFace
+  readonly bindings: Bindings
   readonly listId: string
   readonly nodeId: NodeId
   readonly directoryId: number
@@ -125,7 +129,9 @@ interface Peer {
   nextAddress: number
   /** The address at which the peer last responded. */
   respondedAt: Address | null
+  /** Whether the peer has bound this node's directory id. */
   hasBound: boolean
+  /** The peer's last response. It is set only after this node has bound the peer. */
   agreement: Agreement | null
   problem: string | null
   /** The number of consecutive requests that timed out. */
@@ -161,9 +167,17 @@ export class BootstrapProtocol {
       }))
   }
 
-  /** The first member's directory id, or 0 while it is not known. */
+  /**
+   * The first member's directory id as reported to peers, or 0 while this node lacks anything but the decision. The
+   * first member waits for this report, so a member that fails after the decision holds up no other.
+   */
   get firstDirectoryId(): number {
-    return this.#firstDirectoryId
+    return this.#hasAllBindings ? this.#firstDirectoryId : 0
+  }
+
+  /** Whether this node and each of its peers have bound each other (invariant 1). */
+  get #hasAllBindings(): boolean {
+    return this.#peers.every(({ id, hasBound, agreement }) => (hasBound && agreement !== null) || this.#isRemoved(id))
   }
 
   /** Records an address at which this node or a peer has seen another initial member. */
@@ -263,19 +277,21 @@ export class BootstrapProtocol {
 
   /** Sends one round of requests, and resolves to whether the response had new information. */
   async #pollOnce(peer: Peer, address: Address): Promise<boolean> {
-    const { messenger, listId, nodeId, directoryId, backupId } = this.#options
+    const { messenger, bindings, listId, nodeId, directoryId, backupId } = this.#options
     const request = encodeBootstrapRequest({ to: peer.id, listId, nodeId, directoryId, backupId })
     const options = { timeoutMs: requestTimeoutMs, signal: this.#done.signal }
-    if (!peer.hasBound) {
-      const reply = new Reader(await messenger.request(address, 'found', request, options))
+    const send = (method: 'found' | 'agree') => messenger.request(address, method, request, options)
+    const response = peer.hasBound ? null : await send('found').catch(ignoreOtherDirectory)
+    if (response !== null) {
+      const reply = new Reader(response)
       if (reply.u8() !== BindResponse.bound) this.#end({ kind: 'known', map: Buffer.from(reply.bytes()) })
       if (this.#done.signal.aborted) return false
       peer.hasBound = true
       peer.respondedAt = address
     }
-    const agreement = decodeAgreement(await messenger.request(address, 'agree', request, options))
+    const agreement = await bindings.bindResponder(peer.id, async () => decodeAgreement(await send('agree')))
     // A response can arrive after the bootstrap has ended.
-    if (this.#done.signal.aborted) return false
+    if (agreement === null || this.#done.signal.aborted) return false
     peer.respondedAt = address
     for (const { id, address: peerAddress } of agreement.nodes) {
       if (id === nodeId) this.#reachedAt.add(peerAddress)
@@ -315,7 +331,7 @@ export class BootstrapProtocol {
       )
         return this.#end({ kind: 'other-list', record: agreement.bootstrapRecord })
     }
-    if (!this.#peers.every(({ id, hasBound }) => hasBound || this.#isRemoved(id))) return
+    if (!this.#hasAllBindings) return
     const clusterId = this.#isFirst ? this.#ownDecision(listId, directoryId) : this.#learnedDecision(listId)
     if (clusterId !== null) this.#end({ kind: 'bootstrapped', clusterId })
   }
@@ -353,6 +369,12 @@ export class BootstrapProtocol {
     }
     return null
   }
+}
+
+/** After this refusal `agree` must still be sent, because the peer may be waiting for the same confirmation. */
+function ignoreOtherDirectory(error: unknown): null {
+  if (error instanceof QuorateError && error.code === otherDirectoryCode) return null
+  throw error
 }
 
 function describe(agreement: Agreement | null): string {

@@ -43,7 +43,9 @@ export interface BootstrapResult {
 
 export class Bootstrapper {
   readonly #options: BootstrapperOptions
+  readonly #bindings: Bindings
   #identity: Identity
+  #isJoining = () => false
   /** The running protocol; null unless this node is waiting for other initial members. */
   #pending: { readonly listId: string; readonly directoryId: number; readonly protocol: BootstrapProtocol } | null =
     null
@@ -53,6 +55,7 @@ export class Bootstrapper {
   constructor(options: BootstrapperOptions) {
     this.#options = options
     this.#identity = options.identity
+    this.#bindings = this.#createBindings()
   }
 
   /** The node's current identity. Its cluster id and directory id can change until the bootstrap has ended. */
@@ -95,8 +98,15 @@ export class Bootstrapper {
 
   /** Registers the handlers of `found` and `agree`. `isJoining` returns whether the node waits to enter the map. */
   serve(isJoining: () => boolean): void {
-    const { directory, messenger, router, onRefused } = this.#options
-    const bindings = new Bindings({
+    const { messenger } = this.#options
+    this.#isJoining = isJoining
+    messenger.handle('found', (from, request) => this.#bindings.handleFound(from.address, request))
+    messenger.handle('agree', (from, request) => this.#bindings.handleAgree(from.address, request))
+  }
+
+  #createBindings(): Bindings {
+    const { directory, router, onRefused } = this.#options
+    return new Bindings({
       nodeId: this.#identity.nodeId,
       waiting: () => {
         if (this.#pending === null) return null
@@ -104,7 +114,7 @@ export class Bootstrapper {
         return { listId, directoryId, firstDirectoryId: protocol.firstDirectoryId }
       },
       isPersisting: () => this.#isPersisting,
-      isJoining,
+      isJoining: () => this.#isJoining(),
       clusterId: () => this.#identity.clusterId,
       bootstrapRecord: () => this.#bootstrapRecord,
       listId: () => this.#bootstrapRecord?.listId ?? this.#identity.originId,
@@ -123,8 +133,6 @@ export class Bootstrapper {
       shareBackup: (request) => this.#shareBackup(request),
       onListMismatch: (from, detail) => onRefused({ kind: 'wrong-cluster', from, detail }),
     })
-    messenger.handle('found', (from, request) => bindings.handleFound(from.address, request))
-    messenger.handle('agree', (from, request) => bindings.handleAgree(from.address, request))
   }
 
   /** If a peer has this node's list with a backup, this node adopts it. In the opposite case the peer will do so. */
@@ -152,6 +160,7 @@ export class Bootstrapper {
     const { nodeId } = this.#identity
     const protocol = new BootstrapProtocol({
       ...{ runtime, messenger, listId, nodeId, directoryId },
+      bindings: this.#bindings,
       backupId: router.map.restore?.backupId,
       initialMembers: router.map.nodes,
       seeds: bootstrap === undefined ? seeds : [],

@@ -34,6 +34,7 @@ class World {
   readonly lost: { readonly id: string; readonly folder: Folder }[] = []
   /** Founders that the cluster has let go. */
   readonly removed = new Set<string>()
+  readonly servers = new Map<string, Bindings>()
   readonly #stops = new Map<string, () => void>()
 
   constructor(seed: number, count: number, faults = {}) {
@@ -67,18 +68,6 @@ class World {
     })
     const ending = new AbortController()
     let isDeciding = false
-    const asker = new BootstrapProtocol({
-      ...{
-        runtime,
-        messenger,
-        listId: own.listId,
-        nodeId: id,
-        directoryId: own.incarnation,
-        signal: ending.signal,
-        onRefused: () => {},
-      },
-      initialMembers: this.ids.map((each) => ({ id: each, address: each })),
-    })
     const foundation = (): BootstrapRecord | null =>
       own.role === 'founder' ? { listId: own.listId, map: noMap } : null
     const bindings = new Bindings({
@@ -104,6 +93,20 @@ class World {
       shareBackup: () => false,
       onListMismatch: () => {},
     })
+    const asker: BootstrapProtocol = new BootstrapProtocol({
+      ...{
+        runtime,
+        messenger,
+        bindings,
+        listId: own.listId,
+        nodeId: id,
+        directoryId: own.incarnation,
+        signal: ending.signal,
+        onRefused: () => {},
+      },
+      initialMembers: this.ids.map((each) => ({ id: each, address: each })),
+    })
+    this.servers.set(id, bindings)
     messenger.handle('found', (from, request) => bindings.handleFound(from.address, request))
     messenger.handle('agree', (from, request) => bindings.handleAgree(from.address, request))
     this.#stops.set(id, () => {
@@ -161,6 +164,12 @@ class World {
   check(): void {
     const clusters = new Set([...this.folders.values()].flatMap(({ clusterId }) => clusterId ?? []))
     expect([...clusters], `clusters of seed ${this.runtime.seed}`).to.have.length.at.most(1)
+    for (const [id, { role, bindings }] of this.folders) {
+      if (role !== 'founder') continue
+      // Without a binding, it would accept any later directory of that member.
+      const unbound = this.present.filter((other) => other !== id && !bindings.has(other))
+      expect(unbound, `members that ${id} has not bound, seed ${this.runtime.seed}`).to.deep.equal([])
+    }
     for (const { id, folder: directory } of this.lost) {
       if (directory.role !== 'founder' || this.folders.get(id)?.role !== 'founder') continue
       // It comes back as who it was: only if nobody who is still there can have relied on the folder that is lost.
@@ -244,6 +253,96 @@ describe('founding', () => {
     await world.runtime.advance(2000)
     for (const id of world.ids) expect(world.folders.get(id)).to.include({ role: 'founder' })
     await world.end()
+  })
+
+  it('keeps the binding of a new directory when a request from the lost one arrives late', async () => {
+    const world = new World(5, 3)
+    await world.start('n1')
+    world.network.setLink('n2', 'n1', { minDelayMs: 3000, maxDelayMs: 3000 })
+    await world.start('n2')
+    await world.runtime.advance(10)
+    world.wipe('n2')
+    world.network.setLink('n2', 'n1', undefined)
+    await world.start('n2')
+    await world.runtime.advance(2000)
+    world.kill('n2')
+    await world.runtime.advance(2000)
+    expect(world.folders.get('n1')!.bindings.get('n2')).to.equal(world.folders.get('n2')!.incarnation)
+    await world.end()
+  })
+
+  it('keeps the binding of a new directory when a response from the lost one arrives late', async () => {
+    const world = new World(5, 3)
+    await world.start('n1')
+    const late = world.servers.get('n1')!.bindResponder('n2', async () => {
+      await world.runtime.sleep(2000)
+      return { kind: 'waiting', nodes: [], directoryId: 20, firstDirectoryId: 0 }
+    })
+    await world.start('n2')
+    expect(await world.runtime.settle(late)).to.equal(null)
+    expect(world.folders.get('n1')!.bindings.get('n2')).to.equal(world.folders.get('n2')!.incarnation)
+    await world.end()
+  })
+
+  it('lets a late member recognize the lost directory of a member that was active before it', async () => {
+    const world = new World(9, 3)
+    const active = { listId: 'list', clusterId: 'list', role: 'founder' } as const
+    world.folders.set('n1', { ...active, incarnation: 10, bindings: new Map([['n2', 20]]) })
+    world.folders.set('n2', { ...active, incarnation: 20, bindings: new Map([['n1', 10]]) })
+    // n3 learns the decision from n1 long before it hears from n2.
+    world.network.setLink('n2', 'n3', { minDelayMs: 400, maxDelayMs: 400 })
+    for (const id of world.ids) await world.start(id)
+    await world.runtime.advance(2000)
+    expect(world.folders.get('n3')).to.include({ role: 'founder' })
+    world.remove('n1')
+    world.wipe('n2')
+    await world.start('n2')
+    await world.runtime.advance(2000)
+    expect(world.folders.get('n2')).to.include({ role: 'joined' })
+    await world.end()
+  })
+
+  it('completes when two members have each bound a lost directory of the other', async () => {
+    const world = new World(6, 2)
+    const waiting = { listId: 'list', clusterId: null, role: 'waiting' } as const
+    world.folders.set('n1', { ...waiting, incarnation: 11, bindings: new Map([['n2', 20]]) })
+    world.folders.set('n2', { ...waiting, incarnation: 21, bindings: new Map([['n1', 10]]) })
+    for (const id of world.ids) await world.start(id)
+    await world.runtime.advance(2000)
+    for (const id of world.ids) expect(world.folders.get(id)).to.include({ role: 'founder' })
+    await world.end()
+  })
+
+  it('lets a member that lost its directory while it waited recognize the later loss of another', async () => {
+    const world = new World(7, 3)
+    for (const id of ['n1', 'n2']) await world.start(id)
+    await world.runtime.advance(2000)
+    world.wipe('n1')
+    for (const id of world.ids) await world.start(id)
+    await world.runtime.advance(2000)
+    for (const id of world.ids) expect(world.folders.get(id)).to.include({ role: 'founder' })
+    world.remove('n3')
+    world.wipe('n2')
+    await world.start('n2')
+    await world.runtime.advance(2000)
+    expect(world.folders.get('n2')).to.include({ role: 'joined' })
+    await world.end()
+  })
+
+  it('activates the last member although another fails as soon as a majority is active', async () => {
+    let lateMembers = 0
+    for (let seed = 0; seed < 40; seed++) {
+      const world = new World(seed, 3, { maxDelayMs: 5, dropProbability: 0.1 })
+      const active = () => world.ids.filter((id) => world.folders.get(id)!.role === 'founder')
+      for (const id of world.ids) await world.start(id)
+      while (active().length < 2) await world.runtime.advance(10)
+      if (active().length === 2) lateMembers++
+      world.kill(world.random.pick(active()))
+      await world.runtime.advance(10_000)
+      expect(active(), `seed ${seed}`).to.deep.equal(world.ids)
+      await world.end()
+    }
+    expect(lateMembers).to.be.greaterThan(0)
   })
 
   it('hazards p5, D5.45: never two clusters, and no founder that votes twice, whoever restarts and loses its folder when', async () => {
