@@ -206,6 +206,24 @@ describe('nodes that come and go', () => {
       expect((await a.kv.get('k'))?.version).to.equal(1)
     }))
 
+  it('hazard p5: an initial member that was wiped while it waited does not let another return with its old vote', () =>
+    withSite(async (site) => {
+      const list = await site.founders('a', 'b', 'c')
+      await site.open('a', list)
+      const waiting = await site.open('b', list)
+      await until(() => waiting.status().waitingFor?.length === 1)
+      await site.wipe('a')
+      const a = await site.open('a', list)
+      await site.open('c', list)
+      await until(() => isReplicatedOn([...site.nodes.values()], ['a', 'b', 'c']))
+      await a.cluster.remove('c')
+      await site.close('c')
+      await site.wipe('b')
+      const b = await site.open('b', list)
+      await until(() => b.status().state !== 'founding')
+      expect(b.status()).to.deep.include({ state: 'joining', groups: [] })
+    }))
+
   it('leadership can be handed over before the node has taken part: the call waits for that', () =>
     withSite(async (site) => {
       const list = await site.founders('a', 'b', 'c')
