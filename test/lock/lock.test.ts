@@ -226,7 +226,7 @@ describe('lock', () => {
 
     it('is counted from before what granted or renewed it was sent, not from the answer', async () => {
       const world = new World(13)
-      const faults = { minimumDelayMs: 400, maximumDelayMs: 400 }
+      const faults = { minimumDelayMs: 150, maximumDelayMs: 150 }
       const lostAtMs = async (name: string, cutAtMs: number) => {
         const startMs = world.runtime.nowMs()
         const a = world.client(name, { ttlMs, faults })
@@ -236,9 +236,9 @@ describe('lock', () => {
         while (handle.held) await world.runtime.advance(1)
         return world.runtime.nowMs() - startMs
       }
-      // The lease was requested first. Its response arrived after 800 ms, and it is renewed 1000 ms after that.
-      expect(await lostAtMs('before the renewal is answered', 2500)).to.be.within(ttlMs * 0.9, ttlMs * 0.9 + 2)
-      expect(await lostAtMs('after that', 2700)).to.be.within(1800 + ttlMs * 0.9, 1800 + ttlMs * 0.9 + 2)
+      // The lease is requested first. Its renewal is sent after 1000 ms, and is answered after 1300 ms.
+      expect(await lostAtMs('before the renewal is answered', 1200)).to.be.within(ttlMs * 0.9, ttlMs * 0.9 + 2)
+      expect(await lostAtMs('after that', 1400)).to.be.within(1000 + ttlMs * 0.9, 1000 + ttlMs * 0.9 + 2)
     })
 
     it('is not revived by an answer that comes after the loss', async () => {
