@@ -27,7 +27,7 @@ export interface BindingsOptions {
   readonly nodeId: NodeId
   /**
    * While this node waits for other initial members: its list id, its directory id, and the first member's directory id
-   * as it is to be reported. Null once the node is active.
+   * (see `BootstrapProtocol.firstDirectoryId`). Null once the node is active.
    */
   readonly waiting: () => {
     readonly listId: string

@@ -22,7 +22,7 @@
  * 2. The bindings of an active member never change. A member that is still waiting has relied on nobody, and binds the
  *    latest directory id. Only a response to its own request replaces a binding, because a `found` request may be a
  *    delayed one from a lost directory.
- * 3. A node whose directory is not that of an initial member (it joined, or was recovered) has no bindings and lets
+ * 3. A node whose directory is not that of an initial member (it joined, or was recovered) uses no bindings and lets
  *    nobody bootstrap. The exception is while it waits to enter the map: it then objects to nobody, because it may need
  *    those nodes to get in.
  * 4. A member learns the first member's directory id only from responses to its own sequential requests. It therefore
@@ -168,8 +168,8 @@ export class BootstrapProtocol {
   }
 
   /**
-   * The first member's directory id as reported to peers, or 0 while this node lacks anything but the decision. The
-   * first member waits for this report, so a member that fails after the decision holds up no other.
+   * The first member's directory id as reported to peers, or 0 until this node and all peers have bound each other.
+   * The first member decides only after this report, so a member that fails after the decision blocks no other.
    */
   get firstDirectoryId(): number {
     return this.#hasAllBindings ? this.#firstDirectoryId : 0
@@ -371,7 +371,10 @@ export class BootstrapProtocol {
   }
 }
 
-/** After this refusal `agree` must still be sent, because the peer may be waiting for the same confirmation. */
+/**
+ * Lets a poll continue with `agree` after `found` was refused with `OTHER_DIRECTORY`. Otherwise two members that have
+ * each bound a lost directory of the other would refuse each other forever.
+ */
 function ignoreOtherDirectory(error: unknown): null {
   if (error instanceof QuorateError && error.code === otherDirectoryCode) return null
   throw error

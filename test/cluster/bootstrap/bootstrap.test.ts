@@ -34,6 +34,7 @@ class World {
   readonly lost: { readonly id: string; readonly folder: Folder }[] = []
   /** Founders that the cluster has let go. */
   readonly removed = new Set<string>()
+  /** The server side of the protocol in each node's latest process. */
   readonly servers = new Map<string, Bindings>()
   readonly #stops = new Map<string, () => void>()
 
