@@ -18,7 +18,7 @@ import { ModelStore } from '../../src/testing/model-store.js'
 import { withTempDirectory } from '../support/directories.js'
 
 function model(): ModelKV {
-  return new ModelKV({ runtime: systemRuntime, store: new ModelStore(), requestTimeoutMs: 1000 })
+  return new ModelKV({ runtime: systemRuntime, store: new ModelStore() })
 }
 
 async function failure(promise: Promise<unknown>): Promise<LevelError> {

@@ -12,7 +12,7 @@ import { codeBlocksOf } from '../docs/support/code-blocks.js'
 import { allPages, linkTargets, read } from '../docs/support/pages.js'
 import { freePorts } from '../support/directories.js'
 import { isThorough } from '../support/thorough.js'
-import { createProject, installTool, npmInstall, run, toolchains } from './support/toolchains.js'
+import { createProject, installTool, npmInstall, programTimeoutMs, run, toolchains } from './support/toolchains.js'
 
 const root = fileURLToPath(new URL('../../..', import.meta.url))
 const manifest = JSON.parse(readFileSync(join(root, 'package.json'), 'utf8')) as {
@@ -84,7 +84,9 @@ describe('package.json', () => {
   })
 })
 
-describe('the packed package', () => {
+describe('the packed package', function () {
+  // Packing and installing thousands of files takes minutes while other test files compete for the processor.
+  this.timeout(2 * programTimeoutMs)
   let tempDirectory: string
   let project: string
   let tarball: string

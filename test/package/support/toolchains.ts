@@ -65,13 +65,21 @@ export const cleanEnvironment = Object.fromEntries(
   ),
 )
 
+/** A program that takes longer has hung. */
+export const programTimeoutMs = 300_000
+
 /** Runs a program, and resolves to its standard output. */
 export async function run(
   [program, ...args]: Command,
   directory: string,
   environment: NodeJS.ProcessEnv = {},
 ): Promise<string> {
-  const options = { cwd: directory, env: { ...cleanEnvironment, ...environment }, maxBuffer: 1 << 26, timeout: 150_000 }
+  const options = {
+    cwd: directory,
+    env: { ...cleanEnvironment, ...environment },
+    maxBuffer: 1 << 26,
+    timeout: programTimeoutMs,
+  }
   try {
     return (await promisify(execFile)(program, args, options)).stdout
   } catch (error) {
