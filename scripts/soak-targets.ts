@@ -16,6 +16,8 @@ export interface SoakRun {
   /** A name in `campaigns`, or the path of a test file. */
   readonly target: string
   readonly seed: number
+  /** Restricts a test file to the tests whose titles match this regular expression. */
+  readonly grep?: string
 }
 
 const damages = 'flip-value,flip-key,flip-key-compact,flip-index,flip-filter,flip-log,delete-table'
@@ -40,17 +42,19 @@ export function seededTestFiles(): string[] {
     .sort()
 }
 
-function argumentsOf({ target, seed }: SoakRun): string[] {
+function argumentsOf({ target, seed, grep }: SoakRun): string[] {
   const campaign = campaigns[target]
   if (campaign !== undefined) return [...campaign, String(seed)]
-  return ['node_modules/mocha/bin/mocha.js', `dist/${target.replace(/\.ts$/, '.js')}`]
+  // A renamed test must not leave a regression that runs nothing.
+  const filter = grep === undefined ? [] : ['--fail-zero', '--grep', grep]
+  return ['node_modules/mocha/bin/mocha.js', ...filter, `dist/${target.replace(/\.ts$/, '.js')}`]
 }
 
 /** The shell command that repeats a run. */
 export function commandOf(run: SoakRun): string {
   return run.target in campaigns
     ? `node ${argumentsOf(run).join(' ')}`
-    : `THOROUGH=1 SEED=${run.seed} npm test -- ${run.target}`
+    : `THOROUGH=1 SEED=${run.seed} npm test -- ${run.target}${run.grep === undefined ? '' : ` --grep '${run.grep}'`}`
 }
 
 /** Resolves to the end of the run's output if it failed, and to undefined if it passed. */
