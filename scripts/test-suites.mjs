@@ -43,6 +43,9 @@ const slow = [
   'command/transfer',
   'mapreduce/engine',
   'engine/storage/directory/upgrade',
+  'base/options/foreign-options',
+  'base/options/odd-values',
+  'engine/digest/digest-service',
   'command/backup',
   'command/output',
   'integration/cluster/address-changes',
@@ -89,11 +92,11 @@ const slow = [
   'status/metrics',
   'sim/nodes/simulation',
   'labs/4-replicated-kv',
+  'labs/5-shards',
   'labs/2-kv-and-lock',
   'testing/history',
   'lock/invariants',
   'sim/core/simulation',
-  'labs/5-hazards',
 ]
 
 /** The longest files of the quick suite. They start first, so that no lane is left working alone at the end. */
@@ -103,7 +106,7 @@ const long = [
   'integration/cluster/',
   'command/lock',
   'processes/',
-  'labs/5-shards',
+  'labs/5-hazards',
   'sim/core/',
 ]
 

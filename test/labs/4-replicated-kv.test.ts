@@ -9,6 +9,7 @@
  * Partitions begin when the clerks are about to finish, as in the lab. The `long` variants partition throughout.
  */
 import { expect } from 'chai'
+import { isThorough } from '../support/thorough.js'
 import { scenario } from './support/cluster-scenario.js'
 import {
   type GenericOptions,
@@ -34,6 +35,8 @@ function generic(part: '4B' | '4C', { name, servers = 5, unreliable = false, ...
   const lab = { servers, unreliable, ...(part === '4C' ? { maxRaftState: 1000 } : {}) }
   scenario(`${part} ${name}`, lab, (cluster) => puts(cluster, options))
   if (options.partitions === undefined) return
+  // A reliable network completes many more operations in the same simulated time, which makes these variants expensive.
+  if (!unreliable && !isThorough) return
   scenario(`${part} ${name}, long`, lab, (cluster) => puts(cluster, { ...options, partitions: 'long' }))
   scenario(`${part} ${name}, long, with unknown outcomes`, lab, (cluster) =>
     puts(cluster, { ...options, partitions: 'long', timeoutMs: 300 }),

@@ -19,6 +19,7 @@ import {
   toFolder,
   toKv,
 } from '../../src/mapreduce/index.js'
+import { sized } from '../support/thorough.js'
 import { jobs, RunnerCluster, readParts, watch } from './support/cluster.js'
 import { type Document, makeDocuments, runSequentially, toRecords } from './support/sequential.js'
 
@@ -52,7 +53,7 @@ describe('the engine', () => {
           const cut = job.input === 'files' ? 'whole' : 'lines'
           const expected = await runSequentially(job, toRecords(documents, cut), 5)
           for (const engine of ['threads', 'inline'] as const) {
-            for (const splitBytes of [2500, 30_000]) {
+            for (const splitBytes of sized([2500], [2500, 30_000])) {
               const out = join(cluster.directory, `out-${engine}-${splitBytes}`)
               const input = fromFiles(join(cluster.directory, 'input'))
               const { stats } = await cluster.first.runner

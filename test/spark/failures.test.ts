@@ -5,6 +5,7 @@ import { basename, join } from 'node:path'
 import { expect } from 'chai'
 import { endOf, onTerminal } from '../command/support.js'
 import { until } from '../support/conditions.js'
+import { thoroughIt } from '../support/thorough.js'
 import { isRunning, jobModule, lines, recipe, sparkEnvironment, withProject } from './support.js'
 
 const count = 'reduce: (_key, values) => [...values].length'
@@ -28,7 +29,7 @@ describe('a job on Spark', () => {
     })
   })
 
-  it('fails if its process exits with code 0, and names the key', () => {
+  thoroughIt('fails if its process exits with code 0, and names the key', () => {
     const job = jobModule("map: ({ text }, { emit }) => emit(text, 1), reduce: (key) => key === 'b' && process.exit(0)")
     return withProject({ 'own.mjs': job, 'in.txt': 'a\nb\n' }, async (project) => {
       const { code, error, out } = await project.run(['own.mjs', 'in.txt', ...project.flags()])
@@ -37,7 +38,7 @@ describe('a job on Spark', () => {
     })
   })
 
-  it('fails if the tasks together have skipped too many records', () => {
+  thoroughIt('fails if the tasks together have skipped too many records', () => {
     const job = jobModule(`map({ text }) { if (text % 100 === 0) throw new Error('round') }, ${count}`)
     return withProject({ 'own.mjs': job, 'in.txt': lines(300, String) }, async (project) => {
       const words = 'own.mjs in.txt --out out --split-bytes 100 --skip-bad-records 2'.split(' ')

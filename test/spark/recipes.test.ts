@@ -1,10 +1,13 @@
-/** Runs the jobs of the manual on a real Spark, and compares the results with those of `quorate run`, byte for byte. */
+/**
+ * Runs the jobs of the manual on a real Spark, and compares the results with those of `quorate run`, byte for byte.
+ * Each test starts a JVM, so most input formats and built-in jobs are left to the thorough run.
+ */
 import { readFileSync } from 'node:fs'
 import { mkdir } from 'node:fs/promises'
 import { join } from 'node:path'
 import { gzipSync } from 'node:zlib'
 import { expect } from 'chai'
-import { isThorough } from '../support/thorough.js'
+import { thoroughIt } from '../support/thorough.js'
 import { jobModule, lines, recipe, root, withProject } from './support.js'
 
 /** In UTF-16, which Java compares, the emoji sorts before the full-width letters. In UTF-8 it sorts after them. */
@@ -31,7 +34,7 @@ describe('a job on Spark has the result of quorate run', () => {
     })
   })
 
-  it('for sorted values from JSON Lines, an array and indented values', () => {
+  thoroughIt('for sorted values from JSON Lines, an array and indented values', () => {
     const visit = (index: number) => ({ visitor: pick(index), time: (index * 31) % 17, page: `/${index}` })
     const visits = Array.from({ length: 400 }, (_, index) => visit(index))
     const files = {
@@ -46,7 +49,7 @@ describe('a job on Spark has the result of quorate run', () => {
     })
   })
 
-  it('for a join, with options for files that have no header', () => {
+  thoroughIt('for a join, with options for files that have no header', () => {
     const files = {
       // The manual's jobs are JavaScript, so this one gets a type to show that TypeScript is bundled too.
       'join.ts': `${recipe('mapreduce.md', 'orders-with-names')}export type Amount = string`,
@@ -60,7 +63,7 @@ describe('a job on Spark has the result of quorate run', () => {
     })
   })
 
-  it('for Parquet that is divided between row groups, with columns from directories', () => {
+  thoroughIt('for Parquet that is divided between row groups, with columns from directories', () => {
     const files = {
       'years.mjs': recipe('job-input.md', 'orders-by-year'),
       'orders/year=2024/part-0.parquet': fixture('pages-v1.parquet'),
@@ -75,7 +78,7 @@ describe('a job on Spark has the result of quorate run', () => {
     })
   })
 
-  it('for files of several formats and encodings, compressed or not, with long ids', () => {
+  thoroughIt('for files of several formats and encodings, compressed or not, with long ids', () => {
     const post = (index: number) => `{"author":131187024519043481${index % 10}}`
     const files = {
       'posts.mjs': recipe('job-input.md', 'posts-by-author'),
@@ -102,9 +105,8 @@ describe('a job on Spark has the result of quorate run', () => {
     [['count-by', 'name'], '𠮷田\t100\n'],
     [['index'], 'oslo\t["a.csv","b.csv"]\n'],
   ] as const
-  // Each run starts a JVM, and these jobs use nothing that the others do not.
-  for (const [words, line] of isThorough ? builtIn : [])
-    it(`for ${words[0]}`, () => {
+  for (const [words, line] of builtIn)
+    thoroughIt(`for ${words[0]}`, () => {
       const table = `name,number\n${lines(300, (index) => `"${pick(index)}",${index}`)}`
       return withProject({ 'a.csv': table, 'b.csv': table }, async (project) => {
         const { text } = await project.compare(...words, '*.csv', '--split-bytes', '1000', '--reducers', '1')
@@ -112,15 +114,14 @@ describe('a job on Spark has the result of quorate run', () => {
       })
     })
 
-  if (isThorough)
-    it('for a compressed file that is larger than a split may be', () => {
-      const member = gzipSync(`${'x'.repeat(2 ** 20)}\nneedle\n`, { level: 0 })
-      return withProject({ 'large.gz': Buffer.concat(Array(520).fill(member)) }, async (project) => {
-        expect((await project.compare('grep', 'needle', 'large.gz')).totals.outputPairs).to.equal(520)
-      })
+  thoroughIt('for a compressed file that is larger than a split may be', () => {
+    const member = gzipSync(`${'x'.repeat(2 ** 20)}\nneedle\n`, { level: 0 })
+    return withProject({ 'large.gz': Buffer.concat(Array(520).fill(member)) }, async (project) => {
+      expect((await project.compare('grep', 'needle', 'large.gz')).totals.outputPairs).to.equal(520)
     })
+  })
 
-  it('for aggregate, with the warning that needs all of the input', () => {
+  thoroughIt('for aggregate, with the warning that needs all of the input', () => {
     const sales = `country,amount\n${lines(1500, (index) => `${pick(index)},${1 + (index % 9)}.125`)}`
     return withProject({ 'sales.csv': sales }, async (project) => {
       const query = '--by country --sum amount --mean amount --top 3 --split-bytes 4000'.split(' ')

@@ -19,13 +19,13 @@ async function violationOfOldSeed(seed: number) {
 describe('the simulator of whole nodes', function () {
   // Runs must not overlap. A run that continued after its test timed out would interfere with the next one, because
   // both patch the same classes.
-  // A seed takes over two seconds of processor time, and other test files have priority.
-  this.timeout(1_200_000)
+  // Other test files have priority, so the campaign may take as long as the whole suite.
+  this.timeout(3_600_000)
 
   it('finds no violation in a range of seeds, and reaches what it is there for', async () => {
     const { violations, faults, reached } = await runNodeCampaign({
       firstSeed: 1,
-      seeds: sized(20, 40),
+      seeds: sized(14, 40),
       repeatEvery: 0,
     })
     expect(violations).to.deep.equal([])
