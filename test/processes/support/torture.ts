@@ -218,6 +218,7 @@ export async function runTorture(options: TortureOptions): Promise<TortureSummar
           for (const end of ends) if (end.status === 'rejected') throw end.reason
           await cluster.waitUntilHealthy()
           await load.progress()
+          // A membership change may have removed the target group of the move.
           if (!hasChurn) await moves?.finishLast()
           await backups?.takeLast()
           await load.stop()

@@ -25,6 +25,7 @@ describe('the simulator of whole nodes', function () {
   it('finds no violation in a range of seeds, and reaches what it is there for', async () => {
     const { violations, faults, reached } = await runNodeCampaign({
       firstSeed: 1,
+      // The smaller campaign just reaches every state below, so a change to the engine may require more seeds.
       seeds: sized(14, 40),
       repeatEvery: 0,
     })
