@@ -34,7 +34,8 @@ export interface JobOptions<Output extends JobOutput = JobOutput, Name extends s
   readonly splitBytes?: number | undefined
   /**
    * The time limit of one task attempt, in milliseconds. After it, its process is killed and the attempt fails.
-   * Default: 10 minutes.
+   * Starting the process and loading the job's module are timed separately, with the same limit but at least 30
+   * seconds. Default: 10 minutes.
    */
   readonly taskTimeoutMs?: number | undefined
   /**

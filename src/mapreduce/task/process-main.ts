@@ -22,8 +22,11 @@ export interface ProcessRequest {
   readonly isTraced?: boolean | undefined
 }
 
-/** After `uncaught`, the process exits. */
-export type ProcessMessage = TaskResponse | { readonly kind: 'uncaught'; readonly failure: Failure }
+/** `loaded` precedes the response, unless the job cannot be loaded. After `uncaught`, the process exits. */
+export type ProcessMessage =
+  | TaskResponse
+  | { readonly kind: 'loaded' }
+  | { readonly kind: 'uncaught'; readonly failure: Failure }
 
 const state = new ProcessState(new SharedArrayBuffer(stateBytes))
 startWatchdog(state, Number(process.argv[2]))
@@ -54,7 +57,7 @@ try {
 receiveMessages<ProcessRequest>(channel, async ({ task, maxResidentBytes, isTraced }) => {
   state.allowResident(maxResidentBytes)
   state.reset(isTraced ? Infinity : usualCredit)
-  const response = await runTask(task, (job) => state.track(job))
+  const response = await runTask(task, { track: (job) => state.track(job), onLoaded: () => send({ kind: 'loaded' }) })
   state.reset(0)
   // The node may kill this process as soon as it has the response.
   for (const output of outputs) if (output.writableLength > 0) await new Promise((done) => output.write('', done))

@@ -7,6 +7,8 @@
  * 2. When a task times out or is aborted, its process is killed: that is the only way to stop user code that hangs.
  * 3. A process that dies fails only its own task.
  * 4. When `run` settles, nothing writes to the task's directory any more.
+ * 5. A task's time starts when its job is loaded. The task after a timeout needs a new process, so on a busy machine one
+ *    timeout would otherwise cause the next.
  */
 import PQueue from 'p-queue'
 import { inBackground } from '../../base/background.js'
@@ -34,6 +36,8 @@ interface RunOptions extends Pick<ProcessRequest, 'isTraced'> {
   readonly signal: AbortSignal
 }
 
+/** How long a process may take to start and to load a job, unless the task's own time limit is longer. */
+export const loadTimeoutMs = 30_000
 /** How long an idle process is kept. Starting one takes about 0.1 s. */
 const idleMs = 10_000
 /** The memory of Node.js itself, and of buffers that are garbage but have not been collected yet. */
@@ -93,18 +97,27 @@ export class ProcessPool {
     } catch (error) {
       return { kind: 'failed', failure: { code: 'WORKER_CRASHED', message: cannotStart(error) } }
     }
-    const limited = linkSignals([signal], { runtime: this.#options.runtime, timeoutMs, reason: () => undefined })
-    const stopListening = whenAborted(limited.signal, () => child.kill())
+    let timeoutMessage: string | undefined
+    const startTimer = (activity: string, limitMs: number) =>
+      this.#options.runtime.schedule(limitMs, () => {
+        timeoutMessage ??= `${activity} took more than ${limitMs} ms, so its process was stopped`
+        child.kill()
+      })
+    let cancelTimer = startTimer('Loading the job', Math.max(timeoutMs, loadTimeoutMs))
+    const onLoaded = () => {
+      cancelTimer()
+      cancelTimer = startTimer('The task', timeoutMs)
+    }
+    const stopListening = whenAborted(signal, () => child.kill())
     try {
-      const response = await child.run({ task, isTraced, maxResidentBytes: this.#maxResidentBytes(task) })
+      const response = await child.run({ task, isTraced, maxResidentBytes: this.#maxResidentBytes(task) }, onLoaded)
       signal.throwIfAborted()
       if (response !== undefined) return response
-      if (!limited.signal.aborted) return { kind: 'failed', failure: child.crash() }
-      const message = `The task took more than ${timeoutMs} ms, so its process was stopped`
-      return { kind: 'failed', failure: child.withPosition({ code: 'TASK_TIMEOUT', message }) }
+      if (timeoutMessage === undefined) return { kind: 'failed', failure: child.crash() }
+      return { kind: 'failed', failure: child.withPosition({ code: 'TASK_TIMEOUT', message: timeoutMessage }) }
     } finally {
       stopListening()
-      limited.release()
+      cancelTimer()
       if (child.isAlive) this.#idle.push({ child, cancelExpiry: systemRuntime.schedule(idleMs, () => child.kill()) })
     }
   }

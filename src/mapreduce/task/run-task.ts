@@ -97,13 +97,24 @@ function describeJob({ input, keys = 'text', sorted, unordered }: AnyJob): JobDe
   return { input: describedInput(input), keys, sorted: sorted || undefined, unordered: unordered || undefined }
 }
 
-type Track = (job: AnyJob) => AnyJob
+interface TaskHooks {
+  /** Wraps each job, to record its position. */
+  readonly track: (job: AnyJob) => AnyJob
+  /** Called once, when the modules of all of the task's jobs are loaded. */
+  readonly onLoaded: () => void
+}
 
-async function run(task: Task, track: Track): Promise<TaskResponse> {
+async function run(task: Task, { track, onLoaded }: TaskHooks): Promise<TaskResponse> {
   const load = async ({ url, name, params }: JobReference) => {
     return { job: track(await loadJob(url, name)), params: bytesToValue(params), ownsThread: true }
   }
   const loaded = await load(task.job)
+  if (task.kind === 'chained') {
+    const before = { ...task.before, ...(await load(task.before.job)) }
+    onLoaded()
+    return { kind: 'mapped', result: await runChainedTask(before, { ...task.options, ...loaded }) }
+  }
+  onLoaded()
   switch (task.kind) {
     case 'describe':
       return { kind: 'described', description: describeJob(loaded.job) }
@@ -113,19 +124,15 @@ async function run(task: Task, track: Track): Promise<TaskResponse> {
       if (split === undefined) return { kind: 'unreadable' }
       return { kind: 'mapped', result: await runMapTask({ ...options, split, ...loaded }) }
     }
-    case 'chained': {
-      const before = { ...task.before, ...(await load(task.before.job)) }
-      return { kind: 'mapped', result: await runChainedTask(before, { ...task.options, ...loaded }) }
-    }
     case 'reduce':
       return { kind: 'reduced', result: await runReduceTask({ ...task.options, ...loaded }) }
   }
 }
 
-/** Runs a task. `track` wraps each job, to record its position. */
-export async function runTask(task: Task, track: Track): Promise<TaskResponse> {
+/** Runs a task, and returns any error as a failed response. */
+export async function runTask(task: Task, hooks: TaskHooks): Promise<TaskResponse> {
   try {
-    return await run(task, track)
+    return await run(task, hooks)
   } catch (error) {
     return { kind: 'failed', failure: toFailure(error, task.kind === 'describe' ? undefined : task.options.directory) }
   }

@@ -38,6 +38,7 @@ export class TaskProcess {
   /** The last state that the process has sent. */
   readonly #state = new ProcessState(new ArrayBuffer(stateBytes))
   #onResponse: ((response: TaskResponse | undefined) => void) | undefined
+  #onLoaded: (() => void) | undefined
   #uncaught: Failure | undefined
   #startError: unknown
   #isHeapFull = false
@@ -81,6 +82,7 @@ export class TaskProcess {
     const channel = this.#pipes[descriptors.channel]!
     channel.on('error', () => this.kill())
     receiveMessages<ProcessMessage>(channel, (message) => {
+      if (message.kind === 'loaded') return this.#onLoaded?.()
       if (message.kind !== 'uncaught') return this.#onResponse?.(message)
       this.#uncaught = message.failure
       this.kill()
@@ -110,13 +112,15 @@ export class TaskProcess {
     })
   }
 
-  /** Runs a task. Resolves to undefined if the process ends first. */
-  async run(request: ProcessRequest): Promise<TaskResponse | undefined> {
+  /** Runs a task, and calls `onLoaded` when its job is loaded. Resolves to undefined if the process ends first. */
+  async run(request: ProcessRequest, onLoaded: () => void): Promise<TaskResponse | undefined> {
     this.#setRef('ref')
     const response = await new Promise<TaskResponse | undefined>((resolve) => {
+      this.#onLoaded = onLoaded
       this.#onResponse = resolve
       if (this.#child.pid !== undefined) sendMessage(this.#pipes[descriptors.channel]!, request)
     })
+    this.#onLoaded = undefined
     this.#onResponse = undefined
     if (!this.#isAlive) return response
     // The process has survived, so it was the job that printed something like the report of V8.

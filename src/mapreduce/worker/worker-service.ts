@@ -45,7 +45,7 @@ import {
   taskRequest,
 } from '../protocol/task-messages.js'
 import { isRecorded } from '../record/job-record.js'
-import { ProcessPool } from '../task/process-pool.js'
+import { loadTimeoutMs, ProcessPool } from '../task/process-pool.js'
 import type { JobDescription } from '../task/run-task.js'
 import { copyBytes } from '../util/byte-builder.js'
 import { storeRetry } from '../util/store-retry.js'
@@ -59,7 +59,6 @@ const maxJobs = 64
 /** How many ended jobs are remembered with their last session, so that a late message does not start them again. */
 const maxRememberedJobs = 1000
 const reportDelayMs = { first: 100, last: 2000 }
-const describeTimeoutMs = 30_000
 /** A page of an adopt response carries about this many lengths and checksums. */
 const maxNumbersPerPage = 100_000
 
@@ -159,7 +158,7 @@ export class WorkerService {
     if (description === undefined) {
       const pool = this.#pool.load < this.#options.workers ? this.#pool : this.#describer
       const job = referenceTo(this.#options.jobs, { job: name, params: valueToBytes(null) })
-      const options = { timeoutMs: describeTimeoutMs, signal: this.#closing.signal }
+      const options = { timeoutMs: loadTimeoutMs, signal: this.#closing.signal }
       description = pool
         .run(async () => ({ kind: 'describe', job }), options)
         .then((response) => {
