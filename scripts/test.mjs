@@ -23,13 +23,15 @@ import { createRequire } from 'node:module'
 import { availableParallelism, setPriority } from 'node:os'
 import { dirname, join, relative, resolve } from 'node:path'
 import { fileURLToPath } from 'node:url'
+import { runInLanes } from './test-lanes.mjs'
 import { isOnlyThorough, isSimulated, isSlow, longestFirst, unusedEntries } from './test-suites.mjs'
 
 const root = resolve(dirname(fileURLToPath(import.meta.url)), '..')
 const require = createRequire(import.meta.url)
-/** Simulations keep a core busy. The other files wait most of the time, so more of them fit on one. */
-const simulatedLanes = Math.min(availableParallelism(), 8)
-const realTimeLanes = Math.min(2 * availableParallelism(), 8)
+const cores = Math.min(availableParallelism(), 8)
+/** Simulations keep a core busy. Many of the other files mostly wait, so more of them may fit on one. */
+const simulatedLanes = { min: cores, max: cores }
+const realTimeLanes = { min: cores, max: Math.min(2 * cores, 8) }
 
 /** @type {Set<import('node:child_process').ChildProcess>} */
 const running = new Set()
@@ -128,7 +130,7 @@ async function runFile(file, { mochaArgs, lane, isAlone }) {
   })
   running.add(mocha)
   // Tests with real deadlines get the processor first.
-  if (isSimulated(file) && mocha.pid !== undefined) setPriority(mocha.pid, 5)
+  if (isSimulated(file) && mocha.pid !== undefined) setPriority(mocha.pid, 8)
   let output = ''
   let counts = { passes: 0, failures: 0, notRun: /** @type {string[]} */ ([]) }
   for (const pipe of [mocha.stdout, mocha.stderr]) pipe?.setEncoding('utf8').on('data', (text) => (output += text))
@@ -153,13 +155,12 @@ async function runFile(file, { mochaArgs, lane, isAlone }) {
 async function runFiles(files, mochaArgs) {
   /** @type {Awaited<ReturnType<typeof runFile>>[]} */
   const results = []
-  const startLanes = (/** @type {number} */ count, /** @type {string[]} */ queue) =>
-    Array.from({ length: count }, async (_, lane) => {
-      while (queue.length > 0 && !isInterrupted)
-        results.push(await runFile(queue.shift(), { mochaArgs, lane, isAlone: files.length === 1 }))
-    })
+  const run = async (/** @type {string} */ file, /** @type {number} */ lane) => {
+    if (!isInterrupted) results.push(await runFile(file, { mochaArgs, lane, isAlone: files.length === 1 }))
+  }
   const realTime = files.filter((file) => !isSimulated(file))
-  await Promise.all([...startLanes(realTimeLanes, realTime), ...startLanes(simulatedLanes, files.filter(isSimulated))])
+  const simulated = files.filter(isSimulated)
+  await Promise.all([runInLanes(realTime, realTimeLanes, run), runInLanes(simulated, simulatedLanes, run)])
   return results
 }
 

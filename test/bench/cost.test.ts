@@ -4,8 +4,7 @@ import { countCosts } from '../../bench/cost.js'
 import { valueBytes } from '../../bench/load.js'
 
 describe('the count of costs', () => {
-  it('finds that a put is synced by three replicas, a get by none, and that load shares syncs', async function () {
-    this.timeout(120_000)
+  it('finds that a put is synced by three replicas, a get by none, and that load shares syncs', async () => {
     const { operations, idle } = await countCosts(3, [
       { callsPerSecond: 100, calls: 20 },
       { callsPerSecond: 5000, calls: 40 },
