@@ -14,6 +14,7 @@
  */
 
 import { toLatin1 } from '../../src/base/bytes.js'
+import { OutcomeUnknownError } from '../../src/base/errors.js'
 import { nodeOf } from '../../src/base/node-id.js'
 import { missingGroups } from '../../src/cluster/balance/rebalance-plan.js'
 import type { CheckOutcome } from '../../src/cluster/check/report.js'
@@ -314,14 +315,28 @@ export class NodeHealing {
       // Shards are assigned to groups round-robin.
       const key = this.#keyOf(group)
       const node = nodes[(group + plan.seed) % nodes.length]!
-      await this.#runOnNode(node, `a write of ${key}`, ({ kv }) =>
-        kv.put(key, `healed ${round} ${group}`, { timeoutMs: this.#timeLimitUs / 1000 }),
-      )
+      await this.#runOnNode(node, `a write of ${key}`, (target) => this.#write(target, key, `healed ${round} ${group}`))
     }
     const timeouts = (world.nowUs - startedUs) / 1000 / plan.tuning.electionTimeoutMs
     checker.reach(
       `served-within-${[1, 2, 4, 8, 16, 32].find((limit) => timeouts <= limit) ?? 'more'}-election-timeouts`,
     )
+  }
+
+  /**
+   * Writes a key. A plan's session TTL may be shorter than the backlog of a slow group, and a write that outlasts the
+   * TTL may end with an unknown outcome (docs/consistency.md). Only then is a second write made, which must succeed.
+   */
+  async #write({ kv }: Node, key: string, value: string): Promise<void> {
+    const { plan, world } = this.#environment
+    const put = () => kv.put(key, value, { timeoutMs: this.#timeLimitUs / 1000 })
+    const sessionEndUs = world.nowUs + plan.tuning.sessionTtlMs * 1000
+    try {
+      await put()
+    } catch (error) {
+      if (!(error instanceof OutcomeUnknownError) || world.nowUs < sessionEndUs) throw error
+      await put()
+    }
   }
 
   /**
