@@ -2,7 +2,7 @@
  * Decides when the next test file starts. Some files mostly wait and others start many processes, so a fixed number of
  * files would either leave the processor idle or overload it until tests miss their deadlines.
  *
- * Invariant: no two files that run at the same time have the same lane number, which selects their ports.
+ * Invariant: within one call, files that run at the same time have different lane numbers, which select their ports.
  */
 import { cpus } from 'node:os'
 import { setTimeout as sleep } from 'node:timers/promises'

@@ -324,8 +324,8 @@ export class NodeHealing {
   }
 
   /**
-   * Writes a key. A plan's session TTL may be shorter than the backlog of a slow group, and a write that outlasts the
-   * TTL may end with an unknown outcome (docs/consistency.md). Only then is a second write made, which must succeed.
+   * Writes a key. In a slow group, a write may take longer than the plan's short session TTL, and may therefore
+   * end with an unknown outcome (docs/consistency.md). Only then is a second write made, which must succeed.
    */
   async #write({ kv }: Node, key: string, value: string): Promise<void> {
     const { plan, world } = this.#environment

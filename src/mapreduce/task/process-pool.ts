@@ -7,8 +7,8 @@
  * 2. When a task times out or is aborted, its process is killed: that is the only way to stop user code that hangs.
  * 3. A process that dies fails only its own task.
  * 4. When `run` settles, nothing writes to the task's directory any more.
- * 5. A task's time starts when its job is loaded. The task after a timeout needs a new process, so on a busy machine one
- *    timeout would otherwise cause the next.
+ * 5. A task's timer starts when its job is loaded. The task after a timeout needs a new process, so on a busy machine
+ *    one timeout would otherwise cause the next.
  */
 import PQueue from 'p-queue'
 import { inBackground } from '../../base/background.js'
