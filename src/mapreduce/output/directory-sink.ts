@@ -12,7 +12,19 @@
  * 5. The sibling's name contains the epoch of the job's coordinator. The next coordinator renames the sibling, so a
  *    predecessor that was only slow finds nothing to commit.
  */
-import { access, mkdir, readdir, readFile, readlink, realpath, rename, rm, stat, writeFile } from 'node:fs/promises'
+import {
+  access,
+  mkdir,
+  readdir,
+  readFile,
+  readlink,
+  realpath,
+  rename,
+  rm,
+  rmdir,
+  stat,
+  writeFile,
+} from 'node:fs/promises'
 import { basename, dirname, join, resolve } from 'node:path'
 import { syncPath } from '../../base/files.js'
 import type { OutputFormat } from '../api/data-formats.js'
@@ -120,7 +132,8 @@ export class DirectorySink implements Sink {
     await syncPath(this.#temporary)
     if (this.#overwrite) await ignoreMissing(rename(this.#path, this.#replaced))
     try {
-      // The rename succeeds only if the target does not exist or is an empty directory.
+      // On Windows, a rename cannot replace an empty directory.
+      await ignoreMissing(rmdir(this.#path))
       await rename(this.#temporary, this.#path)
     } catch (error) {
       if (this.#overwrite) await ignoreMissing(rename(this.#replaced, this.#path))
