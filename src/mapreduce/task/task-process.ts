@@ -22,6 +22,8 @@ import type { TaskResponse } from './run-task.js'
 
 const defaultEntry = fileURLToPath(new URL('./process-main.js', import.meta.url))
 const hasGroups = process.platform !== 'win32'
+/** On Windows, a pending read of an ordinary pipe blocks writes to it. Pipes that `writeSync` uses must stay ordinary. */
+const twoWayPipe = process.platform === 'win32' ? 'overlapped' : 'pipe'
 /** How long the pipes are read after the exit. A program that has left the process group may keep them open. */
 const drainMs = 1000
 /** The start of what V8 prints when the heap is full: pages of statistics, which the task's failure replaces. */
@@ -49,8 +51,10 @@ export class TaskProcess {
     this.#heapBytes = heapBytes
     const { flags, env } = taskProcessOptions(heapBytes)
     const child = spawn(process.execPath, [...flags, entry, String(process.pid)], {
-      ...{ env, detached: hasGroups, windowsHide: true },
-      stdio: ['ignore', 'pipe', 'pipe', 'pipe', 'pipe'],
+      env,
+      detached: hasGroups,
+      windowsHide: true,
+      stdio: ['ignore', 'pipe', 'pipe', twoWayPipe, 'pipe'],
     })
     this.#child = child
     // There are no pipes if the application has run out of file descriptors.
