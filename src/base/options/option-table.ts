@@ -344,7 +344,14 @@ export const options = {
 export const parts = {
   faults,
   limits,
-  filesInput: shape({ kind: string, paths: required(strings), stream: record, encoding: string, csv: record }),
+  filesInput: shape({
+    kind: string,
+    paths: required(strings),
+    stream: record,
+    encoding: string,
+    csv: record,
+    inputFormat: string,
+  }),
   kvInput: shape({ kind: string, prefix: required(bytes) }),
   itemsInput: shape({ kind: string, items: required(iterable) }),
   jobInput: shape({ kind: string, job: anything, input: required(record), params: anything, reducers: number }),

@@ -2,7 +2,7 @@
 import { isDeepStrictEqual } from 'node:util'
 import { InvalidArgumentError, messageOf } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
-import { checkCompletePart, optionTable, partTable, takeOptions } from '../../base/options/options.js'
+import { checkCompletePart, optionTable, partTable, type ShapeOf, takeOptions } from '../../base/options/options.js'
 import { rememberedOptions } from '../../base/options/refusals.js'
 import { checkValue } from '../util/value-check.js'
 import { valueToBytes } from '../util/value-codec.js'
@@ -167,6 +167,14 @@ function checkChain(options: FromJobOptions<string>): Stage & Pick<CheckedOption
   return { ...last, before, input }
 }
 
+/** `pair` exists only as a type. */
+type PartShapes<Part extends { kind: string }, Role extends string> = {
+  readonly [Each in Part as `${Each['kind']}${Role}`]: ShapeOf<Omit<Each, 'pair'>>
+}
+
+/** The type makes it a compile error if the table lacks a field of an input or output, which would then be refused. */
+const partShapes: PartShapes<JobInput, 'Input'> & PartShapes<JobOutput, 'Output'> = partTable
+
 /** Options of a job that a caller may expect its input or output to honour. */
 const jobWideOptions = ['params', 'reducers', 'skipBadRecords', 'detached'] as const
 
@@ -175,10 +183,10 @@ const jobWideOptions = ['params', 'reducers', 'skipBadRecords', 'detached'] as c
  * job that was passed to one of them is harmless only if the job has it too, which is not known before this point.
  */
 function checkParts(options: JobOptions<JobOutput, string>): void {
-  checkCompletePart(partTable[`${options.output.kind}Output`], options.output, 'output')
+  checkCompletePart(partShapes[`${options.output.kind}Output`], options.output, 'output')
   checkJobWideOptions(options.output, 'output', options)
   for (let stage: FromJobOptions<string> = options; ; stage = stage.input) {
-    checkCompletePart(partTable[`${stage.input.kind}Input`], stage.input, 'input')
+    checkCompletePart(partShapes[`${stage.input.kind}Input`], stage.input, 'input')
     checkJobWideOptions(stage.input, 'input', { ...options, ...stage })
     if (stage.input.kind !== 'job') return
   }
