@@ -20,7 +20,7 @@ import { specOf } from './record/job-spec.js'
 import { Takeovers } from './record/takeovers.js'
 import { type JobRunnerOptions, otherPeers, type RunnerSettings, resolveSettings } from './runner-options.js'
 import { maxRunningJobs, type ObservedJob, RunningJobs } from './running-jobs.js'
-import { clearNodeDirectory, removeNodeDirectory, workerDirectory } from './worker/job-directories.js'
+import { clearNodeDirectory, removeNodeDirectory, storeDirectoryOf, workerDirectory } from './worker/job-directories.js'
 import { WorkerService } from './worker/worker-service.js'
 
 /** The status of a running job, as reported by the node that coordinates it. */
@@ -50,15 +50,20 @@ export class JobRunner {
   readonly #takeovers: Takeovers
 
   /**
-   * Creates a runner, and registers its request handlers on the messenger.
+   * Creates a runner, and registers its request handlers on the messenger. If runners with the same `nodeId` may share
+   * `temporaryFolder`, pass the path of the store's data directory as `location`, which keeps their files apart.
    *
    * @throws InvalidArgumentError if an option is invalid, with the code `INVALID_JOB` for an entry of `jobs`
    */
-  constructor(options: JobRunnerOptions) {
-    const settings = resolveSettings(options)
-    const { kv, runtime, timing, peers, nodeDirectory } = settings
+  constructor(options: JobRunnerOptions, location?: string) {
+    const resolved = resolveSettings(options)
+    const nodeDirectory = location
+      ? storeDirectoryOf(options.temporaryFolder, options.nodeId, location)
+      : resolved.nodeDirectory
+    const settings = { ...resolved, nodeDirectory }
+    const { kv, runtime, timing, peers } = settings
     this.#settings = settings
-    const leftovers = clearNodeDirectory(nodeDirectory)
+    const leftovers = clearNodeDirectory(nodeDirectory, resolved.nodeDirectory)
     leftovers.catch(() => {})
     this.#service = new WorkerService({
       ...settings,

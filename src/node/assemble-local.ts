@@ -87,10 +87,9 @@ export function assembleLocal(options: LocalOptions, engine: LocalEngine): Local
     onCorruption: createWarner(),
   })
   const locks = createSoleOwnerLocks(kv, { ...options.locks, runtime })
-  const runner = new JobRunner({
-    ...{ messenger: noMessenger, kv, nodeId, runtime, ...taskSettings(options, engine.location) },
-    peers: () => [{ id: nodeId, address: nodeId }],
-  })
+  const { location: owner, ...tasks } = taskSettings(options, engine.location)
+  const peers = () => [{ id: nodeId, address: nodeId }]
+  const runner = new JobRunner({ messenger: noMessenger, kv, nodeId, runtime, peers, ...tasks }, owner)
   const releaseProcess = keepAlive(runtime)
   const stopServing = (cause?: unknown) => {
     expiry.close()

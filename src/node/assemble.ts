@@ -32,6 +32,8 @@ const versionPollMs = 100
 export interface TaskSettings {
   readonly jobs: Readonly<Record<string, URL>>
   readonly temporaryFolder: string
+  /** The data directory, if other stores may use the same `temporaryFolder`. */
+  readonly location?: string | undefined
   readonly prepareFolder?: () => Promise<void>
   readonly workers?: number
   readonly taskHeapBytes?: number
@@ -44,6 +46,7 @@ export function taskSettings(options: DataOptions, location: string): TaskSettin
   return {
     jobs,
     temporaryFolder: resolve(temporaryFolder ?? join(location, 'temporary')),
+    location: temporaryFolder === undefined ? undefined : location,
     ...(taskHeapBytes === undefined ? {} : { taskHeapBytes }),
     ...(taskMemoryBytes === undefined ? {} : { taskMemoryBytes }),
     ...(workers === undefined ? {} : { workers }),
@@ -62,14 +65,13 @@ export interface NodeBase extends Omit<NodeParts, 'locks' | 'runner' | 'cluster'
 
 /** Adds locks, jobs and administration to the key-value layer. */
 export function assembleNode(base: NodeBase, options: CommonOptions): Node {
-  const { id: nodeId, runtime, router, messenger, client, keeper, closers, tasks } = base
+  const { id: nodeId, runtime, router, messenger, client, keeper, closers } = base
+  const { location, ...tasks } = base.tasks
   const locks = createNodeLocks(client, { ...options.locks, runtime })
   closers.unshift(() => locks.close())
-  const runner = new JobRunner({
-    ...{ messenger, kv: client, nodeId, runtime, ...tasks },
-    peers: () => router.currentNodes(),
-    placement: placementOf(base),
-  })
+  const peers = () => router.currentNodes()
+  const placement = placementOf(base)
+  const runner = new JobRunner({ messenger, kv: client, nodeId, runtime, peers, placement, ...tasks }, location)
   closers.unshift(() => runner.close())
   const { requestTimeoutMs = defaultRequestTimeoutMs } = options
   const health = base.createHealth(() => runner.running())

@@ -4,8 +4,8 @@
  * Invariants:
  * 1. A directory that a killed process left behind is deleted when the next process creates its own under the same
  *    parent.
- * 2. Another directory is deleted only if it belongs to this user, its owner file is not locked, and its process no
- *    longer exists.
+ * 2. Another directory is deleted only if it has a generated name, it belongs to this user, its owner file is not
+ *    locked, and its process no longer exists.
  */
 import { randomUUID } from 'node:crypto'
 import { closeSync, openSync, readFileSync, rmSync, writeSync } from 'node:fs'
@@ -15,6 +15,7 @@ import { lockFile } from '../engine/storage/directory/file-lock.js'
 import { clearJobDirectories } from '../mapreduce/worker/job-directories.js'
 
 const prefix = 'quorate-run-'
+const generatedName = new RegExp(`^${prefix}[0-9a-f-]{36}$`)
 const ownerName = 'owner'
 
 export class RunDirectory {
@@ -39,7 +40,7 @@ export class RunDirectory {
 
   async #create(): Promise<void> {
     for (const name of await readdir(this.#parent).catch(() => []))
-      if (name.startsWith(prefix)) await removeIfAbandoned(join(this.#parent, name)).catch(() => {})
+      if (generatedName.test(name)) await removeIfAbandoned(join(this.#parent, name)).catch(() => {})
     await mkdir(this.path, { recursive: true, mode: 0o700 })
     const owner = openSync(join(this.path, ownerName), 'wx')
     const unlock = lockFile(owner)

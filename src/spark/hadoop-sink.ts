@@ -7,13 +7,15 @@
  * 2. Only an empty directory is replaced.
  * 3. The driver creates the temporary directory, and removes it when it stops.
  */
+
 import { writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { InvalidArgumentError, QuorateError } from '../base/errors.js'
+import { realPathOf } from '../base/owned-paths.js'
 import type { OutputFormat } from '../mapreduce/api/data-formats.js'
 import { OutputExistsError } from '../mapreduce/api/errors.js'
 import type { FolderOutput, FolderResult, OutputFile, PartInfo } from '../mapreduce/api/output.js'
-import { partName, successName, successText } from '../mapreduce/output/directory-sink.js'
+import { checkReplaceable, partName, successName, successText } from '../mapreduce/output/output-directory.js'
 import type { Sink } from '../mapreduce/output/sink.js'
 import { isMissing } from '../mapreduce/plan/file-access.js'
 import type { Channel } from './channel.js'
@@ -42,6 +44,7 @@ export class HadoopSink implements Sink {
   }
 
   async prepare(): Promise<string> {
+    if (/^file:\/\/\//i.test(this.#url)) await checkReplaceable(realPathOf(this.#url.slice('file://'.length)), false)
     await this.#isEmptyDirectory()
     return this.#temporary
   }

@@ -7,10 +7,13 @@
  * 1. When the call ends, Spark has stopped, and a job that has failed has left no output.
  * 2. The error of a failed job starts with the job's own error, and names Spark's log if that may say more.
  */
+
 import { randomBytes } from 'node:crypto'
 import { type FileHandle, mkdir, open, rm } from 'node:fs/promises'
 import { dirname, join } from 'node:path'
+import { fileURLToPath } from 'node:url'
 import { InvalidArgumentError, messageOf, QuorateError } from '../base/errors.js'
+import { realPathOf, refuseReservedPath } from '../base/owned-paths.js'
 import { whenAborted } from '../base/signals.js'
 import { JobFailedError, OutputExistsError } from '../mapreduce/api/errors.js'
 import type { JobInput } from '../mapreduce/api/input.js'
@@ -59,6 +62,7 @@ export async function runOnSpark(unchecked: JobOptions<FolderOutput>, options: S
   const job = checkJob(unchecked) as FileJob
   const submitOptions = ['--conf', `spark.app.name=quorate ${job.job}`, ...options.submitOptions]
   const jobId = randomBytes(16).toString('hex')
+  if (options.logPath !== undefined) checkLogPath(options.logPath, [fileURLToPath(options.url), ...job.input.paths])
   const program = await findSparkSubmit()
   const bundle = join(directory, 'quorate-job.mjs')
   await bundleJob(options.url, bundle)
@@ -95,6 +99,13 @@ export async function runOnSpark(unchecked: JobOptions<FolderOutput>, options: S
     await log.close()
     if (!keepsLog) await rm(logPath, { force: true })
   }
+}
+
+/** Opening the log empties the file. */
+function checkLogPath(path: string, sources: readonly string[]): void {
+  refuseReservedPath(path)
+  if (sources.map(realPathOf).includes(realPathOf(path)))
+    throw new InvalidArgumentError(`Spark's log would replace ${path}, which the job reads: name another file`)
 }
 
 async function openLog(path: string): Promise<FileHandle> {

@@ -6,16 +6,21 @@
  * 1. A run is resumed only by the same command, in the same working directory, with an unchanged job module. The
  *    modules of the built-in jobs may change, so that a run can be resumed after an upgrade.
  * 2. All state is in one subdirectory of the user's directory, which is removed when the job succeeds or fails.
+ * 3. Nothing else is removed, except for the user's directory if it is then empty and not the working directory.
  */
+
 import { createHash } from 'node:crypto'
 import { writeFileSync } from 'node:fs'
-import { readFile, rm, rmdir } from 'node:fs/promises'
+import { readdir, readFile, rm, rmdir } from 'node:fs/promises'
 import { dirname, resolve } from 'node:path'
 import { InvalidArgumentError } from '../../base/errors.js'
+import { enclosingPaths, isWorkingDirectory, realPathOf } from '../../base/owned-paths.js'
 import type { KV } from '../../engine/kv/kv.js'
 import { builtInJobs } from '../../mapreduce/api/built-in-jobs.js'
 import type { JobOptions } from '../../mapreduce/index.js'
 import type { JobSpec } from '../../mapreduce/protocol/record-messages.js'
+
+const stateEntries = ['job', 'store', 'quorate-jobs']
 
 export class ResumedRun {
   readonly directory: string
@@ -34,11 +39,19 @@ export class ResumedRun {
 
   /**
    * `command` is everything that the result depends on. Throws `InvalidArgumentError` if the directory belongs to
-   * another run.
+   * another run, or if its removal would affect the working directory or one of `paths`, the job's input and output.
    */
-  static async find(parent: string, module: URL, command: unknown): Promise<ResumedRun> {
+  static async find(parent: string, module: URL, command: unknown, paths: readonly string[]): Promise<ResumedRun> {
     // The leading underscore excludes this directory from the input, in case it lies among the input files.
     const directory = resolve(parent, '_quorate-run')
+    const real = realPathOf(directory)
+    const foreign =
+      [process.cwd(), ...paths].find((path) => [...enclosingPaths(path)].includes(real)) ??
+      (await readdir(directory).catch(() => [])).find((name) => !stateEntries.includes(name) && !name.startsWith('.'))
+    if (foreign !== undefined)
+      throw new InvalidArgumentError(
+        `--resume removes ${directory} when the job ends, but ${JSON.stringify(foreign)} is in it: name another directory`,
+      )
     const hash = createHash('sha256').update(JSON.stringify([process.cwd(), command], withBigints))
     const isBuiltIn = Object.values(builtInJobs).some(({ href }) => href === module.href)
     const digest = hash.update(isBuiltIn ? '' : await readFile(module)).digest('hex')
@@ -76,8 +89,10 @@ export class ResumedRun {
 
   async remove(): Promise<void> {
     if (!this.#isVerified) return
-    await rm(this.directory, { recursive: true, force: true, maxRetries: 5 })
-    await rmdir(dirname(this.directory)).catch(() => {})
+    for (const name of stateEntries)
+      await rm(resolve(this.directory, name), { recursive: true, force: true, maxRetries: 5 })
+    for (const path of [this.directory, dirname(this.directory)])
+      if (!isWorkingDirectory(path)) await rmdir(path).catch(() => {})
   }
 }
 

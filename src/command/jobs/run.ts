@@ -151,7 +151,7 @@ async function findResumed(
     throw new InvalidArgumentError(
       '--resume keeps all state in its own directory, and cannot be combined with --seeds or --temporary',
     )
-  return ResumedRun.find(resume, found.url!, [job, out, format])
+  return ResumedRun.find(resume, found.url!, [job, out, format], [out, ...found.inputs])
 }
 
 async function runJob(current: Run): Promise<string | number> {

@@ -63,8 +63,9 @@ export type JobOutput = FolderOutput | KvOutput | ArrayOutput
  * number of pairs and CRC-32 of each part. Within a part, `reduce` receives its keys in byte order, and pairs are
  * written in the order in which it returns or emits them. A part is therefore sorted unless `reduce` emits other keys.
  *
- * Unless `overwrite` is set, the directory must be empty or not exist, or the job fails with OutputExistsError. With
- * the default `format`, `text`, a key that contains a space cannot be parsed back.
+ * The directory must be empty or not exist, or the job fails with OutputExistsError. With `overwrite`, it may also hold
+ * the output of an earlier job, but nothing else. It cannot be the working directory. With the default `format`,
+ * `text`, a key that contains a space cannot be parsed back.
  *
  * @throws InvalidArgumentError if the path is empty or an option is invalid.
  * @example
@@ -91,9 +92,9 @@ export function toFolder(
  * Writes the output to the store, from which `openOutput` reads it. A single conditional write makes the output visible
  * when the job succeeds.
  *
- * All keys that start with the prefix belong to the output, and only one job at a time can write to a prefix. Unless
- * `overwrite` is set, an existing output fails the job with OutputExistsError. If the job emits a key twice, the later
- * value is kept.
+ * The prefix is for this output alone, and only one job at a time can write to it. The job fails with
+ * OutputExistsError if the prefix holds other keys instead of an output, or holds an output and `overwrite` is not set.
+ * If the job emits a key twice, the later value is kept.
  *
  * @throws InvalidArgumentError if the prefix is empty.
  * @example

@@ -5,31 +5,22 @@
  * Invariants:
  * 1. The directory appears through a single rename, after every file and the sibling directory are synced to disk.
  * 2. An existing output is not touched before that, and only with `overwrite`. It is renamed away first, so readers may
- *    briefly see no output, but never a mixture.
+ *    briefly see no output, but never a mixture. Nothing but an output or an empty directory is replaced.
  * 3. No key ever becomes part of a path.
  * 4. A symbolic link is preserved, and the output is written to its target. A path that a rename cannot replace is
  *    rejected before any work is done.
  * 5. The sibling's name contains the epoch of the job's coordinator. The next coordinator renames the sibling, so a
  *    predecessor that was only slow finds nothing to commit.
  */
-import {
-  access,
-  mkdir,
-  readdir,
-  readFile,
-  readlink,
-  realpath,
-  rename,
-  rm,
-  rmdir,
-  stat,
-  writeFile,
-} from 'node:fs/promises'
+
+import { access, mkdir, readdir, readFile, rename, rm, rmdir, stat, writeFile } from 'node:fs/promises'
 import { basename, dirname, join, resolve } from 'node:path'
 import { syncPath } from '../../base/files.js'
+import { realPathOf } from '../../base/owned-paths.js'
 import type { OutputFormat } from '../api/data-formats.js'
 import { JobFailedError, OutputExistsError } from '../api/errors.js'
 import type { FolderOutput, FolderResult, OutputFile, PartInfo } from '../api/output.js'
+import { checkReplaceable, partName, readSuccess, removeOutput, successName, successText } from './output-directory.js'
 import type { Sink } from './sink.js'
 
 export class DirectorySink implements Sink {
@@ -58,13 +49,13 @@ export class DirectorySink implements Sink {
   }
 
   async prepare(): Promise<string> {
-    this.#path = await followLinks(this.#name)
+    this.#path = realPathOf(this.#name)
     const { temporary, replaced } = siblings(this.#path, this.#jobId, this.#epoch)
     this.#replaced = replaced
     if (this.#epoch > 1) await this.#takeOver(temporary)
     if (this.committed !== undefined) return ''
     this.#temporary = temporary
-    await this.#rejectExisting()
+    await checkReplaceable(this.#path, this.#overwrite)
     if (await isMountPoint(this.#path))
       throw new JobFailedError(
         'OUTPUT_FAILED',
@@ -84,14 +75,12 @@ export class DirectorySink implements Sink {
       const earlier = siblings(this.#path, this.#jobId, epoch)
       await ignoreMissing(rename(earlier.temporary, temporary))
       if (!(await exists(this.#path))) await ignoreMissing(rename(earlier.replaced, this.#path))
-      else await rm(earlier.replaced, { recursive: true, force: true })
+      else await removeOutput(earlier.replaced)
     }
     // Parts that were in flight when the previous coordinator died are collected again, possibly under other names.
     for (const name of await readdir(temporary).catch(() => []))
       if (name.startsWith('collected-')) await rm(join(temporary, name), { force: true })
-    const manifest = await readFile(join(this.#path, successName), 'utf8')
-      .then(JSON.parse)
-      .catch(() => undefined)
+    const manifest = await readSuccess(this.#path)
     if (manifest?.jobId !== this.#jobId) return
     this.committed = { kind: 'folder', path: this.#name, files: manifest.files }
   }
@@ -102,20 +91,6 @@ export class DirectorySink implements Sink {
     if (found?.size !== info.bytes) return false
     this.#files[part] = { name, bytes: info.bytes, pairs: info.pairs, checksum: info.checksum }
     return true
-  }
-
-  async #rejectExisting(): Promise<void> {
-    if (this.#overwrite) return
-    const present = await readdir(this.#path).catch((error: NodeJS.ErrnoException) => {
-      if (error.code === 'ENOENT') return []
-      throw new OutputExistsError(`The output ${this.#path} exists and is not a directory: choose another path`, {
-        cause: error,
-      })
-    })
-    if (present.length > 0)
-      throw new OutputExistsError(
-        `The output directory ${this.#path} is not empty: choose another path, or set \`overwrite\``,
-      )
   }
 
   async accept(part: number, path: string, info: PartInfo): Promise<void> {
@@ -130,13 +105,15 @@ export class DirectorySink implements Sink {
     await writeFile(path, successText(this.#jobName, this.#jobId, this.#files))
     await syncPath(path)
     await syncPath(this.#temporary)
-    if (this.#overwrite) await ignoreMissing(rename(this.#path, this.#replaced))
+    // Anything may have been put there while the job ran.
+    const isReplacing = await checkReplaceable(this.#path, this.#overwrite)
+    if (isReplacing) await ignoreMissing(rename(this.#path, this.#replaced))
     try {
       // On Windows, a rename cannot replace an empty directory.
       await ignoreMissing(rmdir(this.#path))
       await rename(this.#temporary, this.#path)
     } catch (error) {
-      if (this.#overwrite) await ignoreMissing(rename(this.#replaced, this.#path))
+      if (isReplacing) await ignoreMissing(rename(this.#replaced, this.#path))
       const code = (error as NodeJS.ErrnoException).code
       if (code === 'ENOTEMPTY' || code === 'EEXIST' || code === 'ENOTDIR') {
         throw new OutputExistsError(`The output directory ${this.#path} was created while the job was running`, {
@@ -146,7 +123,7 @@ export class DirectorySink implements Sink {
       throw error
     }
     await syncPath(dirname(this.#path))
-    await rm(this.#replaced, { recursive: true, force: true })
+    await removeOutput(this.#replaced)
     return { kind: 'folder', path: this.#name, files: this.#files }
   }
 
@@ -165,21 +142,13 @@ export class DirectorySink implements Sink {
   }
 }
 
-async function followLinks(path: string): Promise<string> {
-  const target = await readlink(path).catch(() => undefined)
-  if (target === undefined) return path
-  // A dangling link has no real path, so it is followed one step at a time.
-  return realpath(path).catch(({ code }) => (code === 'ELOOP' ? path : followLinks(resolve(dirname(path), target))))
-}
-
 async function isMountPoint(path: string): Promise<boolean> {
   const stats = await stat(path).catch(() => undefined)
   if (stats === undefined) return false
   if (stats.dev !== (await stat(dirname(path))).dev) return true
   // On Linux, a bind mount can be on the same device as its parent.
   const mounts = await readFile('/proc/self/mountinfo', 'utf8').catch(() => '')
-  const real = await realpath(path)
-  return mounts.split('\n').some((line) => unescapeMount(line.split(' ')[4] ?? '') === real)
+  return mounts.split('\n').some((line) => unescapeMount(line.split(' ')[4] ?? '') === path)
 }
 
 function unescapeMount(path: string): string {
@@ -191,17 +160,6 @@ async function exists(path: string): Promise<boolean> {
     () => true,
     () => false,
   )
-}
-
-export const successName = '_SUCCESS'
-
-/** The content of the file that marks an output directory as complete. */
-export function successText(job: string, jobId: string, files: readonly OutputFile[]): string {
-  return `${JSON.stringify({ format: 1, job, jobId, files }, null, 2)}\n`
-}
-
-export function partName(part: number): string {
-  return `part-${String(part).padStart(5, '0')}`
 }
 
 /** The temporary directories are siblings of the output, so that they are on the same file system. */
@@ -226,7 +184,8 @@ export async function recoverDirectoryOutput(directory: string): Promise<void> {
     const { temporary, replaced } = siblings(path, basename(directory), Number(epoch[1] ?? 1))
     // If the process died between the two renames of an overwrite, the previous output is restored.
     if (!(await exists(path))) await ignoreMissing(rename(replaced, path))
-    for (const sibling of [temporary, replaced]) await rm(sibling, { recursive: true, force: true })
+    await rm(temporary, { recursive: true, force: true })
+    await removeOutput(replaced)
   }
 }
 

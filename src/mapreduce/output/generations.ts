@@ -1,9 +1,17 @@
 /**
  * The generations of an output in the store. Each job writes its pairs under `<prefix>data/<generation>/`, and the
  * manifest (manifest.ts) names the one generation that readers see.
+ *
+ * Invariants:
+ * 1. A prefix gets its first output only while it holds none of the application's keys.
+ * 2. Only the keys of a generation are deleted, and only if the manifest names it neither as visible nor as claimed.
  */
-import { prefixEnd, toBytes } from '../../base/bytes.js'
+
+import { prefixEnd, toBytes, toLatin1 } from '../../base/bytes.js'
+import { printableKey } from '../../base/printable.js'
 import type { KeyLike, KV } from '../../engine/kv/kv.js'
+import { OutputExistsError } from '../api/errors.js'
+import { manifestKey, readManifest } from './manifest.js'
 
 function dataPrefix(prefix: KeyLike): Uint8Array {
   return Buffer.concat([toBytes(prefix), Buffer.from('data/')])
@@ -14,13 +22,16 @@ export function generationPrefix(prefix: KeyLike, generation: string): Uint8Arra
   return Buffer.concat([dataPrefix(prefix), Buffer.from(`${generation}/`)])
 }
 
-/** Removes the pairs of a generation that is not visible and can no longer become visible. */
+/** Removes the pairs of a generation unless it is visible or can still become visible. */
 export async function deleteGeneration(
   kv: KV,
   prefix: KeyLike,
   generation: string,
   signal?: AbortSignal,
 ): Promise<void> {
+  // The caller may have been paused since it last read the manifest.
+  const { current, claim } = (await readManifest(kv, prefix, signal)).manifest
+  if (generation === current?.generation || generation === claim?.generation) return
   const keys: Uint8Array[] = []
   const flush = async (): Promise<void> => {
     await Promise.all(keys.splice(0).map((key) => kv.delete(key, { signal })))
@@ -32,22 +43,40 @@ export async function deleteGeneration(
   await flush()
 }
 
-/** Removes every generation except those in `keep`, which cleans up after crashed jobs. */
-export async function sweepGenerations(
-  kv: KV,
-  prefix: KeyLike,
-  keep: readonly (string | undefined)[],
-  signal: AbortSignal,
-): Promise<void> {
-  const data = dataPrefix(prefix)
-  const end = prefixEnd(data)
-  let from: Uint8Array | undefined = data
-  while (from !== undefined) {
-    let found: Uint8Array | undefined
-    for await (const { key } of kv.scan({ gte: from, lt: end, limit: 1, signal })) found = key
-    if (found === undefined) return
-    const generation = Buffer.from(found.subarray(data.length, data.length + 32)).toString('latin1')
-    if (!keep.includes(generation)) await deleteGeneration(kv, prefix, generation, signal)
-    from = prefixEnd(generationPrefix(prefix, generation))
+/** Removes the generations that crashed jobs have left. */
+export async function sweepGenerations(kv: KV, prefix: KeyLike, signal: AbortSignal): Promise<void> {
+  for await (const { generation } of contentsOf(kv, prefix, dataPrefix(prefix), signal))
+    if (generation !== undefined) await deleteGeneration(kv, prefix, generation, signal)
+}
+
+/**
+ * Throws OutputExistsError if the prefix holds keys that no job wrote. An output that already has such keys beside it
+ * may be replaced, which leaves them unchanged.
+ */
+export async function refuseForeignKeys(kv: KV, prefix: KeyLike, signal: AbortSignal): Promise<void> {
+  for await (const { key, generation } of contentsOf(kv, prefix, toBytes(prefix), signal)) {
+    // A job writes the manifest before any other key, so a manifest that is missing now proves that the key is foreign.
+    const { manifest, version } = await readManifest(kv, prefix, signal)
+    if (manifest.current !== undefined) return
+    if (version === 0 || (generation === undefined && Buffer.compare(key, manifestKey(prefix)) !== 0))
+      throw new OutputExistsError(
+        `The output prefix ${printableKey(toBytes(prefix))} holds the key ${printableKey(key)}, which is not part of an output at that prefix: choose an unused prefix`,
+      )
+  }
+}
+
+/** Yields the keys that start with `within`, but only the first of each generation. It only ever moves forward. */
+async function* contentsOf(kv: KV, prefix: KeyLike, within: Uint8Array, signal: AbortSignal) {
+  const prefixBytes = toBytes(prefix).length
+  for (let gte: Uint8Array | undefined = within; gte !== undefined; ) {
+    const keys: AsyncIterable<Uint8Array> = kv.keys({ prefix: within, gte, signal })
+    gte = undefined
+    for await (const key of keys) {
+      const generation = /^data\/([0-9a-f]{32})\//.exec(toLatin1(key.subarray(prefixBytes)))?.[1]
+      yield { key, generation }
+      if (generation === undefined) continue
+      gte = prefixEnd(generationPrefix(prefix, generation))
+      break
+    }
   }
 }

@@ -16,7 +16,7 @@ import { isTransient, retry } from '../../base/retry.js'
 import { JobFailedError } from '../api/errors.js'
 import type { KvOutput, KvResult, PartInfo } from '../api/output.js'
 import { storeRetry } from '../util/store-retry.js'
-import { deleteGeneration, generationPrefix, sweepGenerations } from './generations.js'
+import { deleteGeneration, generationPrefix, refuseForeignKeys, sweepGenerations } from './generations.js'
 import { readManifest } from './manifest.js'
 import { type ClaimOptions, OutputClaim } from './output-claim.js'
 import { readPairs } from './pair-file.js'
@@ -65,14 +65,14 @@ export class KvSink implements Sink {
   }
 
   async prepare(signal: AbortSignal): Promise<string> {
-    const { kv, prefix, generation, runtime } = this.#claimOptions
-    if (this.#isContinued && (await this.#findCommitted(signal))) return ''
+    const { kv, prefix, runtime } = this.#claimOptions
+    if (!this.#isContinued) await retry({ ...storeRetry, runtime, signal }, () => refuseForeignKeys(kv, prefix, signal))
+    else if (await this.#findCommitted(signal)) return ''
     // The prefix is recorded first, so that the keys can be found even if all nodes crash.
     await mkdir(this.#directory, { recursive: true })
     await writeFile(join(this.#directory, markerName), toBytes(prefix))
     this.#claim = await OutputClaim.take(this.#claimOptions, this.#output.overwrite, signal)
-    const keep = [this.#claim.previous?.generation, generation]
-    await retry({ ...storeRetry, runtime, signal }, () => sweepGenerations(kv, prefix, keep, signal))
+    await this.#sweep(signal)
     return this.#directory
   }
 
@@ -84,7 +84,7 @@ export class KvSink implements Sink {
     if (current?.generation === generation) {
       this.committed = { kind: 'kv', generation, fence: current.fence, pairs: current.pairs }
       // That coordinator may have died before it removed the previous generation.
-      if (claim === undefined) await this.#sweep(signal)
+      await this.#sweep(signal)
       return true
     }
     // Another node considered the job dead and ended its claim, so its pairs have been or will be removed.
@@ -97,14 +97,9 @@ export class KvSink implements Sink {
     return false
   }
 
-  /** Removes all generations except the visible one. A claim that never commits keeps other jobs out meanwhile. */
-  async #sweep(signal: AbortSignal): Promise<void> {
+  #sweep(signal: AbortSignal): Promise<void> {
     const { kv, prefix, runtime } = this.#claimOptions
-    const generation = Buffer.from(runtime.randomBytes(16)).toString('hex')
-    const claim = await OutputClaim.take({ ...this.#claimOptions, generation }, true, signal)
-    const keep = [claim.previous?.generation]
-    await retry({ ...storeRetry, runtime, signal }, () => sweepGenerations(kv, prefix, keep, signal))
-    await claim.revoke(revokeTimeoutMs)
+    return retry({ ...storeRetry, runtime, signal }, () => sweepGenerations(kv, prefix, signal))
   }
 
   async restore(_part: number, info: PartInfo): Promise<boolean> {

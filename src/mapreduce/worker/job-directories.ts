@@ -4,10 +4,13 @@
  *     quorate-jobs/node-{id}/coordinated/{job}    the coordinator's files, and notes on where the output goes
  *     quorate-jobs/node-{id}/tasks/{job}          the worker's files
  *
+ * In a temporary directory that other stores may use too, `store-{hash}` takes the place of `node-{id}`.
+ *
  * Invariant: after `clearNodeDirectory`, nothing is left there or next to the outputs of jobs, except for the persisted
  * attempts of detached jobs.
  */
-import { mkdir, readdir, rm, rmdir } from 'node:fs/promises'
+import { createHash } from 'node:crypto'
+import { mkdir, readdir, rename, rm, rmdir } from 'node:fs/promises'
 import { dirname, join } from 'node:path'
 import { recoverDirectoryOutput } from '../output/directory-sink.js'
 import { recordedPrefix } from '../output/kv-sink.js'
@@ -30,6 +33,12 @@ export function nodeDirectoryOf(temporaryDirectory: string, nodeId: string): str
   return join(temporaryDirectory, sharedName, `node-${encodeURIComponent(nodeId)}`)
 }
 
+/** Names a node's directory after its data directory too, because nodes of different stores may have the same id. */
+export function storeDirectoryOf(temporaryDirectory: string, nodeId: string, location: string): string {
+  const hash = createHash('sha256').update(`${nodeId}\0${location}`).digest('hex').slice(0, 16)
+  return join(temporaryDirectory, sharedName, `store-${hash}`)
+}
+
 /** The directory of a job that the node coordinates. */
 export function coordinatorDirectory(nodeDirectory: string, jobId: string): string {
   return join(nodeDirectory, 'coordinated', jobId)
@@ -48,8 +57,12 @@ export async function clearJobDirectories(temporaryDirectory: string): Promise<v
     await clearNodeDirectory(join(temporaryDirectory, sharedName, name))
 }
 
-/** Clears a node's directory, and returns what the node's previous incarnation left in it. */
-export async function clearNodeDirectory(directory: string): Promise<LeftoverJobs> {
+/**
+ * Clears a node's directory, and returns what the node's previous incarnation left in it. `former` is the path that the
+ * directory had up to release 0.2.0.
+ */
+export async function clearNodeDirectory(directory: string, former = directory): Promise<LeftoverJobs> {
+  if (former !== directory) await rename(former, directory).catch(() => {})
   const coordinated = new Map<string, Uint8Array | undefined>()
   for (const jobId of await namesIn(directory, 'coordinated')) {
     await recoverDirectoryOutput(coordinatorDirectory(directory, jobId))

@@ -18,7 +18,7 @@ import {
 } from '../../../src/mapreduce/index.js'
 import { DirectorySink } from '../../../src/mapreduce/output/directory-sink.js'
 import { generationPrefix } from '../../../src/mapreduce/output/generations.js'
-import { manifestKey, readManifest } from '../../../src/mapreduce/output/manifest.js'
+import { manifestKey, readManifest, writeManifestIf } from '../../../src/mapreduce/output/manifest.js'
 import { ModelKV } from '../../../src/testing/model-kv.js'
 import { until } from '../../support/conditions.js'
 import { RunnerCluster, readParts, watch } from '../support/cluster.js'
@@ -318,6 +318,8 @@ describe('outputs', () => {
     it('M8: the next job sweeps what a crashed one has left', async () => {
       const dead = 'd'.repeat(32)
       const { kv } = cluster.first
+      const unclaimed = await readManifest(kv, prefix)
+      await writeManifestIf(kv, prefix, unclaimed, unclaimed.manifest, () => false, undefined)
       for (let number = 0; number < 100; number++)
         await kv.put(Buffer.concat([generationPrefix(prefix, dead), Buffer.from(`key-${number}`)]), 'left')
       await cluster.first.runner

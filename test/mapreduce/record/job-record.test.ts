@@ -1,4 +1,5 @@
 /** Tests a running job's record in the store, and how the next coordinator recovers the job's output. */
+
 import { mkdir, readdir, readFile, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect } from 'chai'
@@ -9,6 +10,7 @@ import type { JobOptions } from '../../../src/mapreduce/index.js'
 import { openOutput, toFolder } from '../../../src/mapreduce/index.js'
 import { DirectorySink } from '../../../src/mapreduce/output/directory-sink.js'
 import { KvSink } from '../../../src/mapreduce/output/kv-sink.js'
+import { successText } from '../../../src/mapreduce/output/output-directory.js'
 import { type JournalEntry, specMessage } from '../../../src/mapreduce/protocol/record-messages.js'
 import { JobMovedError, JobRecord, type RecordOptions, readRecord } from '../../../src/mapreduce/record/job-record.js'
 import { jobOf, specOf } from '../../../src/mapreduce/record/job-spec.js'
@@ -146,11 +148,11 @@ describe('the output of a job that changes hands', () => {
     withTempDirectory(async (directory) => {
       const path = join(directory, 'out')
       await mkdir(join(directory, `.out.${jobId}.old`))
-      await writeFile(join(directory, `.out.${jobId}.old`, 'earlier'), '')
+      await writeFile(join(directory, `.out.${jobId}.old`, '_SUCCESS'), successText('earlier', 'e'.repeat(32), []))
       const output = toFolder(path, { overwrite: true })
       const second = new DirectorySink(output, { name: 'test', id: jobId, directory: join(directory, 'job'), epoch: 2 })
       await second.prepare()
-      expect(await readdir(path)).to.deep.equal(['earlier'])
+      expect(await readdir(path)).to.deep.equal(['_SUCCESS'])
       await second.abort()
       expect((await readdir(directory)).sort()).to.deep.equal(['job', 'out'])
     }))

@@ -1,0 +1,64 @@
+/**
+ * Recognizes the paths that no output may take: the working directory, and the places whose contents quorate replaces
+ * and deletes by itself (docs/internals/deletion.md).
+ *
+ * Invariant: a path is judged by where its symbolic links lead, even if its target does not exist yet.
+ */
+import { existsSync, readlinkSync, realpathSync } from 'node:fs'
+import { basename, dirname, join, resolve } from 'node:path'
+import { InvalidArgumentError } from './errors.js'
+
+/** The entries of a data directory that belong to the store. The application may keep other files beside them. */
+export const storeEntries: readonly string[] = ['log', 'state', 'local', 'quorate-copies', 'owner']
+
+/** Links can form a cycle. This is Linux's limit. */
+const maxLinks = 40
+
+/** Like `realpath`, but the path, or the target of a link in it, need not exist. */
+export function realPathOf(path: string): string {
+  let links = 0
+  const follow = (next: string): string => {
+    const real = orUndefined(() => realpathSync.native(next))
+    if (real !== undefined || dirname(next) === next) return real ?? next
+    const parent = follow(dirname(next))
+    const entry = join(parent, basename(next))
+    const target = orUndefined(() => readlinkSync(entry))
+    return target === undefined || ++links > maxLinks ? entry : follow(resolve(parent, target))
+  }
+  return follow(path)
+}
+
+export function isWorkingDirectory(path: string): boolean {
+  return realPathOf(path) === realPathOf('.')
+}
+
+/** Lists a path and its parents, both as written and with links resolved, because a database may be a link. */
+export function* enclosingPaths(path: string): Generator<string> {
+  for (const start of [resolve(path), realPathOf(path)])
+    for (let next = start; dirname(next) !== next; next = dirname(next)) yield next
+}
+
+/** Throws InvalidArgumentError if the path is among a store's own files, or among the temporary files of jobs. */
+export function refuseReservedPath(path: string): void {
+  const reserved = [...enclosingPaths(path)].find(isReserved)
+  if (reserved !== undefined)
+    throw new InvalidArgumentError(
+      `${path} cannot be used, because ${reserved} is reserved for quorate's own files: choose a path outside it`,
+    )
+}
+
+function isReserved(path: string): boolean {
+  const [parent, name] = [dirname(path), basename(path)]
+  if (basename(parent) === 'quorate-jobs' && /^(?:node|store)-/.test(name)) return true
+  const hasDatabase = (database: string) => orUndefined(() => existsSync(join(parent, database, 'CURRENT')))
+  return storeEntries.includes(name) && ['log', 'local'].some(hasDatabase)
+}
+
+/** A path that cannot be examined is treated as absent. The call that then uses the path reports the cause. */
+export function orUndefined<Result>(examine: () => Result): Result | undefined {
+  try {
+    return examine()
+  } catch {
+    return undefined
+  }
+}

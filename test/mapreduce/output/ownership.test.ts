@@ -1,0 +1,179 @@
+/** Tests that jobs delete only what a job wrote. Each test has a temporary directory as its working directory. */
+import { existsSync } from 'node:fs'
+import { mkdir, mkdtemp, readdir, readFile, rename, rm, symlink, writeFile } from 'node:fs/promises'
+import { tmpdir } from 'node:os'
+import { dirname, join } from 'node:path'
+import { expect } from 'chai'
+import { systemRuntime } from '../../../src/base/runtime.js'
+import { fromItems, openLocal, openOutput, toFolder, toKv } from '../../../src/index.js'
+import type { JobOutput } from '../../../src/mapreduce/api/output.js'
+import { DirectorySink } from '../../../src/mapreduce/output/directory-sink.js'
+import { sweepGenerations } from '../../../src/mapreduce/output/generations.js'
+import { OutputClaim } from '../../../src/mapreduce/output/output-claim.js'
+import { releasedBuild } from '../../support/released-build.js'
+
+describe('what a job may delete', () => {
+  const original = process.cwd()
+  const id = 'a'.repeat(32)
+  const job = { job: 'word-count', engine: 'inline', reducers: 1 } as const
+  let root: string
+  let store: Awaited<ReturnType<typeof openLocal>>
+
+  beforeEach(async () => {
+    root = await mkdtemp(join(tmpdir(), 'quorate-test-'))
+    process.chdir(root)
+    store = await openLocal({ location: 'data/db', temporaryFolder: 'scratch', workers: 1 })
+  })
+  afterEach(async () => {
+    await store.close()
+    process.chdir(original)
+    await rm(root, { recursive: true })
+  })
+
+  /** Calls `meanwhile` when the job reads its input. */
+  function run(output: JobOutput, meanwhile: () => unknown = () => {}) {
+    async function* items() {
+      await meanwhile()
+      yield 'new'
+    }
+    return store.mapReduce({ ...job, input: fromItems(items()), output }).result()
+  }
+
+  async function expectRefusal(output: JobOutput, text: string, code = 'OUTPUT_EXISTS'): Promise<void> {
+    let hasStarted = false
+    const error = await run(output, () => (hasStarted = true)).catch((thrown) => thrown)
+    expect(error).to.include({ code }).and.have.property('message').that.includes(text)
+    expect(hasStarted).to.equal(false)
+  }
+
+  async function write(path: string, content = 'mine'): Promise<void> {
+    await mkdir(dirname(path), { recursive: true })
+    await writeFile(path, content)
+  }
+
+  const over = (path: string) => toFolder(path, { overwrite: true })
+
+  it('refuses a data directory, its parent, its database and links to them', async () => {
+    await symlink('data', 'link')
+    for (const path of ['data', 'data/db', 'data/db/local', 'link', 'link/db'])
+      await expectRefusal(over(path), "is not part of a job's output")
+    expect(await readdir('data/db/local')).to.include('CURRENT')
+  })
+
+  it('refuses a new path that a store would clear, and accepts one beside it', async () => {
+    await symlink('data/db/quorate-copies', 'dangling')
+    for (const path of ['data/db/local/copy', 'data/db/log', 'dangling/out', 'scratch/quorate-jobs/node-a/out'])
+      await expectRefusal(toFolder(path), 'is reserved', 'INVALID_ARGUMENT')
+    await run(toFolder('data/db/report'))
+  })
+
+  it('refuses the working directory, even if it is empty or an output', async () => {
+    await run(toFolder('out'))
+    await mkdir('empty')
+    await symlink('.', 'root')
+    for (const name of ['out', 'empty']) {
+      process.chdir(join(root, name))
+      for (const output of [toFolder('.'), over('.'), over(`../root/${name}`)])
+        await expectRefusal(output, 'is the working directory')
+    }
+  })
+
+  it("refuses a file, another program's output, and links that form a cycle", async () => {
+    await write('hadoop/_SUCCESS', '')
+    await write('hadoop/part-00000')
+    await expectRefusal(over('hadoop'), "is not part of a job's output")
+    await symlink('missing/../cycle', 'cycle')
+    for (const path of ['hadoop/part-00000', 'cycle']) await expectRefusal(over(path), 'is not a directory')
+  })
+
+  for (const added of ['notes.txt', 'part-00007', 'collected-1/notes.txt'])
+    it(`keeps an output to which ${added} is added during or before the job`, async () => {
+      await run(toFolder('out'))
+      const error = await run(over('out'), () => write(`out/${added}`)).catch((thrown) => thrown)
+      expect(error).to.include({ code: 'OUTPUT_EXISTS' })
+      await expectRefusal(over('out'), `"${added.split('/')[0]}"`)
+      expect(await readFile(`out/${added}`, 'utf8')).to.equal('mine')
+      expect(await readdir('.')).to.have.members(['data', 'out', 'scratch'])
+    })
+
+  it('keeps a foreign file in an output that a crashed job had renamed away', async () => {
+    await run(toFolder('out'))
+    await rename('out', `.out.${id}.old`)
+    await write(`.out.${id}.old/notes.txt`)
+    await run(toFolder('out'))
+    await new DirectorySink(over('out'), { name: 'test', id, directory: 'job', epoch: 2 }).prepare()
+    expect(await readdir(`.out.${id}.old`)).to.deep.equal(['notes.txt'])
+  })
+
+  it('fills an empty directory, and replaces an output that has checksums of Hadoop', async () => {
+    await mkdir('out')
+    await run(toFolder('out'))
+    for (const name of ['.part-00000.crc', '._SUCCESS.crc', 'collected-0-2']) await write(`out/${name}`, '')
+    await run(over('out'))
+    expect(await readFile('out/part-00000', 'utf8')).to.include('new 1')
+    expect(await readdir('out')).to.have.members(['_SUCCESS', 'part-00000'])
+    expect(await readdir('.')).to.have.members(['data', 'out', 'scratch'])
+  })
+
+  for (const key of ['ada', 'zoe', `data/${id}/avatar`])
+    it(`refuses a prefix that holds the application's key ${key}`, async () => {
+      await store.kv.put(`users/${key}`, 'mine')
+      for (const overwrite of [false, true]) await expectRefusal(toKv({ prefix: 'users/', overwrite }), `users/${key}`)
+      expect(await store.kv.count({ prefix: 'users/' })).to.equal(1)
+    })
+
+  it('refuses a prefix that the application has used since a job failed there', async () => {
+    const output = toKv({ prefix: 'users/' })
+    await run(output, () => Promise.reject(new Error('no input'))).catch(() => {})
+    await store.kv.put('users/zoe', 'mine')
+    await expectRefusal(output, 'users/zoe')
+  })
+
+  it('replaces an output and keeps the keys beside it', async () => {
+    await run(toKv({ prefix: 'out/' }))
+    const keys = ['notes', 'data/x', `data/${'x'.repeat(32)}/y`, `data/${id}a`].map((key) => `out/${key}`)
+    for (const key of [...keys, `out/data/${'b'.repeat(32)}/crashed`]) await store.kv.put(key, 'mine')
+    await run(toKv({ prefix: 'out/', overwrite: true }))
+    expect(await store.kv.getMany(keys)).not.to.include(undefined)
+    expect(await store.kv.count({ prefix: 'out/' })).to.equal(keys.length + 2)
+  })
+
+  it('sweeps neither the visible generation nor the one that another job is writing', async () => {
+    const { kv } = store
+    const { signal } = new AbortController()
+    await run(toKv({ prefix: 'out/' }))
+    const timing = { renewMs: 60_000, expiryMs: 60_000 }
+    const options = { kv, prefix: 'out/', generation: id, nodeId: 'b', job: 'other', runtime: systemRuntime, timing }
+    await (await OutputClaim.take(options, true, signal)).leave()
+    await kv.put(`out/data/${id}/key`, '')
+    await sweepGenerations(kv, 'out/', signal)
+    expect(await kv.count({ prefix: 'out/data/' })).to.equal(2)
+  })
+
+  it('keeps its files when another store opens and closes with the same temporaryFolder', async () => {
+    await run(toFolder('out'), async () => (await openLocal({ location: 'other', temporaryFolder: 'scratch' })).close())
+    expect(await readFile('out/part-00000', 'utf8')).to.equal('new 1\n')
+  })
+
+  it('cleans up after a job that crashed in the temporary directory of an earlier release', async () => {
+    await write(`former/quorate-jobs/node-local/coordinated/${id}/output-folder-1`, join(root, 'out'))
+    await write(`.out.${id}.tmp/part-00000`)
+    await (await openLocal({ location: 'other', temporaryFolder: 'former' })).close()
+    expect([existsSync(`.out.${id}.tmp`), await readdir('former')]).to.deep.equal([false, []])
+  })
+
+  it("replaces the outputs of a released build, including one among the application's keys", async function () {
+    this.timeout(120_000)
+    const old = await releasedBuild(this, 'a44f664')
+    const earlier = await old.openLocal({ location: 'old', workers: 1 })
+    await earlier.kv.put('users/ada', 'mine')
+    for (const output of [old.toFolder('out'), old.toKv({ prefix: 'users/' })])
+      await earlier.mapReduce({ ...job, input: old.fromItems(['old']), output }).result()
+    await Promise.all([earlier.close(), store.close()])
+    store = await openLocal({ location: 'old', workers: 1 })
+    for (const output of [over('out'), toKv({ prefix: 'users/', overwrite: true })]) await run(output)
+    expect(await readFile('out/part-00000', 'utf8')).to.equal('new 1\n')
+    expect(await (await openOutput(store.kv, 'users/')).get('new')).to.equal(1)
+    expect(await store.kv.count({ prefix: 'users/' })).to.equal(3)
+  })
+})
