@@ -27,6 +27,7 @@ import type { JobHandle, JobName, JobOptions, JobOutput, NeededParams } from '..
 import { assembleLocal, type LocalParts, openLocalEngine } from './assemble-local.js'
 import { checkLocalValues } from './check-values.js'
 import type { LocalOptions } from './options.js'
+import { checkPermissionModel } from './permission-model.js'
 
 /** The events of a `LocalStore`. */
 export interface LocalEvents {
@@ -51,6 +52,7 @@ export interface LocalEvents {
 export async function openLocal(rawOptions: LocalOptions): Promise<LocalStore> {
   const options = takeOptions(optionTable.local, rawOptions)
   checkLocalValues(options)
+  checkPermissionModel()
   let store: LocalStore | null = null
   let earlyFailure: unknown = null
   const engine = await openLocalEngine(options, (error) => {

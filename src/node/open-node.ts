@@ -17,6 +17,7 @@ import { openInCallingThread } from './assemble-member.js'
 import { checkNodeValues } from './check-values.js'
 import type { Node } from './node.js'
 import type { MemberOptions, NodeOptions } from './options.js'
+import { checkPermissionModel } from './permission-model.js'
 import { openOnThread } from './thread/assemble-threaded.js'
 
 /**
@@ -49,11 +50,13 @@ export async function openNode(rawOptions: NodeOptions): Promise<Node> {
       ? takeOptions(optionTable.client, rawOptions)
       : withAbsoluteBackupPath(takeOptions(optionTable.member, rawOptions))
   checkNodeValues(options)
+  if (options.role !== 'client') checkPermissionModel()
   let warning: string | undefined
   if (options.role !== 'client' && usesThread(options)) {
     const opened = await openOnThread(options)
     if (typeof opened !== 'string') return opened
     warning = `the engine runs in the application's thread, because its own thread could not be started: ${opened}. Keep quorate out of the bundle, if there is one, or pass \`thread: false\``
+    process.emitWarning(`quorate: ${warning}`, { code: 'QUORATE_THREAD' })
   }
   if (options.transport instanceof ModuleTransport) await options.transport.load()
   return options.role === 'client' ? openClient(options) : openInCallingThread(options, warning)

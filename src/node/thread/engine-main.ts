@@ -7,7 +7,7 @@
  */
 import { setDefaultResultOrder } from 'node:dns'
 import { setDefaultAutoSelectFamily } from 'node:net'
-import { parentPort, workerData } from 'node:worker_threads'
+import { workerData } from 'node:worker_threads'
 import { nextTick } from '../../base/runtime.js'
 import { LogThread } from '../../engine/storage/log/log-thread.js'
 import { loadAdapter } from '../../transport/module.js'
@@ -19,8 +19,8 @@ import { EngineService } from './engine-service.js'
 import { Link } from './link.js'
 import type { ApplicationLink, ThreadData } from './messages.js'
 
-const { options, transport: recipe, answers, memory, network } = workerData as ThreadData
-const link: ApplicationLink = new Link({ side: 'engine', port: parentPort!, answers, memory })
+const { options, transport: recipe, port, answers, memory, network } = workerData as ThreadData
+const link: ApplicationLink = new Link({ side: 'engine', port, answers, memory })
 
 setDefaultResultOrder(network.resultOrder)
 setDefaultAutoSelectFamily(network.autoSelectFamily)
@@ -61,7 +61,7 @@ link.serve({
   },
   closeTransport: () => transport.close(),
 })
-parentPort!.on('message', (batch) => link.receive(batch))
+port.on('message', (batch) => link.receive(batch))
 link.notify('loaded')
 link.flush()
 

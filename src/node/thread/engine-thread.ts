@@ -8,7 +8,7 @@
 import { getDefaultResultOrder } from 'node:dns'
 import { getDefaultAutoSelectFamily } from 'node:net'
 import { resolve } from 'node:path'
-import { MessageChannel, type Worker } from 'node:worker_threads'
+import { MessageChannel, receiveMessageOnPort, type Worker } from 'node:worker_threads'
 import { notify } from '../../base/background.js'
 import { ClosedError, messageOf, QuorateError } from '../../base/errors.js'
 import { type Cancel, systemRuntime } from '../../base/runtime.js'
@@ -59,9 +59,9 @@ export class EngineThread {
 
   /** Throws if no thread can be started. The transport must be portable. */
   constructor(options: MemberOptions) {
+    const { port1: port, port2: threadPort } = new MessageChannel()
     const { port1: answers, port2: threadAnswers } = new MessageChannel()
     const memory = new SharedArrayBuffer(linkMemoryBytes)
-    const port = { postMessage: (batch: unknown, transfer: ArrayBuffer[]) => this.#worker.postMessage(batch, transfer) }
     const link: EngineLink = new Link({ side: 'application', port, answers, memory })
     this.link = link
     this.#transport = options.transport
@@ -81,14 +81,16 @@ export class EngineThread {
     try {
       const network = { resultOrder: getDefaultResultOrder(), autoSelectFamily: getDefaultAutoSelectFamily() }
       const { recipe } = this.#handle
-      const data = { options: engineOptionsOf(options), transport: recipe, answers: threadAnswers, memory, network }
+      const ports = { port: threadPort, answers: threadAnswers }
+      const data = { options: engineOptionsOf(options), transport: recipe, ...ports, memory, network }
       this.#worker = startThread(
         new URL('./engine-main.js', import.meta.url),
-        { name: 'quorate engine', workerData: data as ThreadData, transferList: [threadAnswers] },
+        { name: 'quorate engine', workerData: data as ThreadData, transferList: Object.values(ports) },
         recipe.kind === 'module',
       )
     } catch (error) {
       this.#handle.detach()
+      port.close()
       answers.close()
       throw error
     }
@@ -99,10 +101,13 @@ export class EngineThread {
       connectionRefused: (...args) => notify(() => this.#handle.onRefused?.(...args)),
       relayFrame: (to, frame) => this.#transport.send(to, frame),
     })
-    this.#worker.on('message', (batch) => link.receive(batch))
+    port.on('message', (batch) => link.receive(batch))
     let cause: unknown
     this.#worker.on('error', (error) => (cause ??= error))
     this.#worker.on('exit', (code) => {
+      // The exit can overtake the thread's last messages.
+      for (let last = receiveMessageOnPort(port); last; last = receiveMessageOnPort(port)) link.receive(last.message)
+      port.close()
       runningLinks.delete(link)
       if (runningLinks.size === 0) process.off('exit', haltEngines)
       if (this.#isStopping) return

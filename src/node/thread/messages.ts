@@ -32,6 +32,7 @@ export type EngineOptions = Omit<
 export interface ThreadData {
   readonly options: EngineOptions
   readonly transport: TransportRecipe
+  readonly port: MessagePort
   readonly answers: MessagePort
   readonly memory: SharedArrayBuffer
   /** Defaults of Node.js that an application can set, and that a new thread does not inherit. */

@@ -98,18 +98,41 @@ describe('a program with a member on its own thread', () => {
       expect(await runText(directory, program)).to.equal('timed-out')
     }))
 
-  it('runs in the calling thread, and logs why, if the file of a thread is missing as in a bundle', () =>
+  it('does not fall back to the calling thread if the engine has loaded and died while the application was busy', () =>
+    withTempDirectory(async (directory) => {
+      const module = `
+        import { readlinkSync } from 'node:fs'
+        import { tcp } from '${source}transport/tcp.js'
+        export default ({ threadId }) => {
+          Atomics.store(threadId, 0, Number(readlinkSync('/proc/thread-self').split('/').pop()))
+          return Object.assign(tcp({ listen: '127.0.0.1:0' }), { open: () => process.exit(1) })
+        }`
+      writeFileSync(join(directory, 'dying.mjs'), module)
+      const program = `${imports()}
+        import { existsSync } from 'node:fs'
+        import { transportFromModule } from '${source}index.js'
+        const threadId = new Int32Array(new SharedArrayBuffer(4))
+        const opening = open({ transport: transportFromModule('${pathToFileURL(join(directory, 'dying.mjs'))}', { threadId }) })
+        while (threadId[0] === 0 || existsSync('/proc/self/task/' + threadId[0])) Atomics.wait(threadId, 0, threadId[0], 10)
+        console.log(await opening.catch((error) => error.code))`
+      expect(await runText(directory, program)).to.equal('THREAD_FAILED')
+    }))
+
+  it('runs in the calling thread, and warns why, if the file of a thread is missing as in a bundle', () =>
     withTempDirectory(async (directory) => {
       cpSync(source, join(directory, 'src'), { recursive: true, filter: (path) => !/\.(?:map|ts)$/.test(path) })
       symlinkSync(fileURLToPath(new URL('../../node_modules', source)), join(directory, 'node_modules'))
       writeFileSync(join(directory, 'package.json'), '{ "type": "module" }')
       const program = `${imports(pathToFileURL(join(directory, 'src/')))}
+        process.on('warning', ({ code, message }) => console.log(code, message))
         console.log(await use({ logger: { info() {}, warn: console.log, error: console.log } }))`
       for (const file of ['engine/storage/log/log-thread-main.js', 'node/thread/engine-main.js']) {
         for (const path of [join('src', file), 'data']) rmSync(join(directory, path), { recursive: true, force: true })
-        const [warning, thread] = (await runText(directory, program)).split('\n')
+        const [warning, logged, thread] = (await runText(directory, program, ['--no-warnings'])).split('\n')
         expect(thread).to.equal('false')
-        expect(warning).to.include("runs in the application's thread").and.include(file)
+        expect(warning).to.match(/^QUORATE_THREAD /)
+        for (const text of [warning, logged])
+          expect(text).to.include("runs in the application's thread").and.include(file)
       }
     }))
 })
