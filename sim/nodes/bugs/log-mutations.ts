@@ -64,7 +64,10 @@ export const logMutations: readonly NodeMutation[] = [
     name: 'cached-frame-believed',
     plan: 'restarts',
     description: 'A frame that a killed process left in the cache is relied on without a sync (D1.4)',
-    inject: (seams) => changedFile(seams, () => ({ sync: async () => {} })),
+    inject: (seams) => {
+      changedFile(seams, () => ({ sync: async () => {} }))
+      seams.replace(LogScan, 'unanchoredFrame', () => () => null)
+    },
   },
   {
     name: 'segment-name-not-synced',

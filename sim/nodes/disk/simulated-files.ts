@@ -92,6 +92,8 @@ export class SimulatedFiles {
       read: (position, length) => this.#read(process, () => file.bytes.slice(position, position + length)),
       write: (bytes, position) => {
         const write = { bytes: Uint8Array.from(bytes), position, note: this.note }
+        // Writing a durable frame again changes nothing, whichever of its sectors are written.
+        if (process.alive && file.cached === null && file.holds(write)) return Promise.resolve()
         this.note = null
         const written = this.#change(process, model.syncMeanUs, (error) => {
           if (error !== null) return this.#interrupt()

@@ -16,7 +16,7 @@ export interface LogFile {
   read(position: number, length: number): Promise<Uint8Array>
   /** Overwrites or extends the file, durably when the promise resolves. `bytes` must not change until then. */
   write(bytes: Uint8Array, position: number): Promise<void>
-  /** Makes durable what a killed process left in the operating system's cache. */
+  /** Makes durable what a killed process left in the operating system's cache, but not what a failed write left. */
   sync(): Promise<void>
   close(): Promise<void>
 }

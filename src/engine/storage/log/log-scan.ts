@@ -128,6 +128,17 @@ export class LogScan {
     }
   }
 
+  /** Returns the last frame, with its padding, if it is complete but the anchor does not prove that it is durable. */
+  unanchoredFrame(): { readonly segment: Segment; readonly bytes: Uint8Array; readonly offset: number } | null {
+    if (this.#newest === null) return null
+    const { segment, number, bytes, frames } = this.#newest
+    const last = frames.at(-1)!
+    const isAnchored = (number - this.#anchor.segment || last.ordinal - this.#anchor.frames) < 0
+    if (isAnchored || !isComplete(bytes, last)) return null
+    const { offset, end } = last
+    return { segment, bytes: Buffer.concat([bytes.subarray(offset, end)], end - offset), offset }
+  }
+
   /** Derives the groups' states from the newest segment, and returns its end. */
   #replay({ segment, number, bytes, frames }: ScannedFile): LogEnd {
     const anchor = number === this.#anchor.segment ? this.#anchor : { frames: 0, fileBytes: 0, lastGroups: [] }

@@ -107,7 +107,10 @@ export class LogStore {
         throw new CorruptionError(`The newest file of the Raft log, segment-${anchor.file}, is missing`)
       pool.current = scanned.newest
       const store = new LogStore(pool, scanned, anchor, options)
-      // The last frame may never have been acknowledged, but from now on the replicas rely on it.
+      // The last frame may never have been acknowledged, but from now on the replicas rely on it. If its write failed,
+      // Linux may have kept it in the cache as clean pages, which no sync writes. It is therefore written again.
+      const frame = scan.unanchoredFrame()
+      await frame?.segment.file.write(frame.bytes, frame.offset)
       await store.#writer.updateAnchor()
       return store
     } catch (error) {

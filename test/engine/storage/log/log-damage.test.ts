@@ -333,3 +333,43 @@ describe('a damaged Raft log', () => {
       expect(corrupt).to.be.within(100, 2900)
     }))
 })
+
+describe('LogStore after a write that may have failed', () => {
+  /** Opens the log, and returns the frames that it wrote before it moved the anchor. */
+  async function rewrittenFrames(log: LogFixture): Promise<Frame[]> {
+    const { files, anchor } = log
+    const frames = log.frames()
+    const rewritten: Frame[] = []
+    const open = async (id: number): Promise<LogFile> => {
+      const file = await files.open(id)
+      const write: LogFile['write'] = async (bytes, position) => {
+        const frame = frames.find(({ path, offset }) => path.endsWith(`-${id}`) && offset === position)!
+        expect(bytes).to.deep.equal(readFileSync(frame.path).subarray(position, frame.end))
+        await file.write(bytes, position)
+        if (log.anchor === anchor) rewritten.push(frame)
+      }
+      return { ...file, write }
+    }
+    log.files = { ...files, open }
+    await log.open()
+    return rewritten
+  }
+
+  for (const segment of ['the anchored segment', 'a newer segment'])
+    it(`hazard d12: writes the last frame of ${segment} again before it relies on it`, () =>
+      withLog(groups, async (log) => {
+        await log.reopen()
+        const anchor = log.anchor!
+        do await append(log, 1, 1, 'x'.repeat(2 * blockBytes))
+        while (log.anchor!.segment === anchor.segment)
+        await log.crash()
+        if (segment === 'a newer segment') log.anchor = anchor
+        expect(await rewrittenFrames(log)).to.deep.equal(log.frames().slice(-1))
+      }))
+
+  it('writes nothing after a clean shutdown', () =>
+    withLog(groups, async (log) => {
+      await log.store.close()
+      expect(await rewrittenFrames(log)).to.deep.equal([])
+    }))
+})

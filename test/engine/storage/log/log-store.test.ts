@@ -105,6 +105,7 @@ describe('LogStore', () => {
         }
         expect((await failureOf(log.store.write(works, onProgress))) === undefined).to.equal(frames === 4)
         expect(progressCalls).to.equal(Math.min(frames, 3))
+        files.writes.failure = null
         const store = await log.reopen()
         const lastIndex = Math.min(frames, 3)
         expect(await store.load(group)).to.deep.include({ hardState: { term: 2, vote: 'b' }, lastIndex })
