@@ -6,7 +6,7 @@
  * 2. A command that fails or is interrupted removes what it has created: a partial backup, or a new local store.
  */
 import { createWriteStream, fstatSync, open, openSync, rmSync, type Stats } from 'node:fs'
-import { mkdir, readdir, realpath, rename, rm, rmdir, stat } from 'node:fs/promises'
+import { readdir, realpath, rename, rm, rmdir, stat } from 'node:fs/promises'
 import { Socket } from 'node:net'
 import { dirname, join, resolve } from 'node:path'
 import type { Writable } from 'node:stream'
@@ -154,7 +154,9 @@ async function restoreLocal(location: string, input: RestoreInput, options: Back
   const { openLocal } = await import('../node/local.js')
   const { localDatabaseName } = await import('../engine/storage/directory/data-directory.js')
   // `openLocal` reports a directory that cannot be used.
-  const firstCreated = await mkdir(location, { recursive: true }).catch(() => undefined)
+  const firstCreated = await import('../engine/storage/leveldb/directories.js')
+    .then(({ createPrivateDirectory }) => createPrivateDirectory(location))
+    .catch(() => undefined)
   const before = await readdir(location).catch(() => undefined)
   const store = await openLocal({ location })
   try {

@@ -12,11 +12,12 @@
  *    symbolic links have no effect.
  * 4. Every failure to open the directory is a QuorateError that names it.
  */
-import { closeSync, constants, fstatSync, mkdirSync, openSync, realpathSync, statSync } from 'node:fs'
+import { closeSync, constants, fstatSync, openSync, realpathSync, statSync } from 'node:fs'
 import { join, resolve } from 'node:path'
 import { InvalidArgumentError, messageOf, QuorateError, RefusedError } from '../../../base/errors.js'
 import { removeCheckpoint } from '../leveldb/checkpoint.js'
 import type { OpenDatabase } from '../leveldb/database.js'
+import { createPrivateDirectory } from '../leveldb/directories.js'
 import { openLevel } from '../leveldb/open-level.js'
 import { examineTables, markClosed } from './before-open.js'
 import { type LockFile, lockFile } from './file-lock.js'
@@ -92,7 +93,7 @@ export function lockDirectory(location: string, lock: LockFile = lockFile): Owne
   try {
     for (let attempt = 1; attempt <= maxAttempts; attempt++) {
       const path = resolve(location)
-      mkdirSync(path, { recursive: true })
+      createPrivateDirectory(path)
       const realPath = realpathSync(path)
       const file = join(realPath, ownerFile)
       // Use a raw descriptor. A FileHandle would be closed by the garbage collector, which would release the lock.

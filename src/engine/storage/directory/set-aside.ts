@@ -13,11 +13,12 @@
  * 3. Each step is idempotent, and is durable before the next one starts.
  */
 import { existsSync } from 'node:fs'
-import { mkdir, readdir, readFile, rename, rm, writeFile } from 'node:fs/promises'
+import { readdir, readFile, rename, rm, writeFile } from 'node:fs/promises'
 import { dirname, join } from 'node:path'
 import { CorruptionError } from '../../../base/errors.js'
 import { syncPath } from '../../../base/files.js'
 import { formatDateMs, parseDateMs } from '../../../base/runtime.js'
+import { createPrivateDirectory } from '../leveldb/directories.js'
 import type { Identity } from './identity.js'
 
 /** The old data of a node that was set aside, so that the node could rejoin its cluster. */
@@ -87,7 +88,7 @@ export async function finishSettingAside(location: string): Promise<void> {
   const plan = await readPlan(path)
   if (plan === undefined) return
   const target = join(location, plan.name)
-  await mkdir(target, { recursive: true })
+  createPrivateDirectory(target)
   for (const name of plan.databases) await moveDatabase(join(location, name), join(target, name), plan.name)
   // The reason is only informative, and a full disk must not leave the move unfinished.
   await writeFile(join(target, reasonFile), `${plan.reason}\n`).catch(() => {})
@@ -100,7 +101,7 @@ export async function finishSettingAside(location: string): Promise<void> {
 async function moveDatabase(directory: string, preferredTarget: string, name: string): Promise<void> {
   if (!existsSync(directory)) return
   const moveTo = async (target: string) => {
-    await mkdir(target, { recursive: true })
+    createPrivateDirectory(target)
     for (const entry of await readdir(directory))
       if (!setAsideName.test(entry) && entry !== replacedStateName && entry !== 'lost+found')
         await rename(join(directory, entry), join(target, entry))

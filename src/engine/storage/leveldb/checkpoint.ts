@@ -1,7 +1,7 @@
 /**
  * Creates checkpoints: read-only copies of an open LevelDB at one point in time, each in its own directory. Tables are
  * hard-linked, so a checkpoint is quick to create and uses disk space only for data that the database has since
- * rewritten.
+ * rewritten. On Windows they are copied, because no link to a table can be deleted there while LevelDB has it open.
  *
  * Invariants:
  * 1. Only tables listed in MANIFEST are linked, because LevelDB never writes to those again. A table that is still
@@ -17,6 +17,7 @@ import { join } from 'node:path'
 import { pipeline } from 'node:stream/promises'
 import { CorruptionError } from '../../../base/errors.js'
 import { type CheckpointDisk, copyDatabaseFiles, type PauseWrites } from './checkpoint-files.js'
+import { createPrivateDirectory } from './directories.js'
 import { isMissing, logName, logsAmong, tableName } from './file-names.js'
 import { Manifest, openManifest, writeManifest } from './manifest.js'
 import { checkFirstLog, inDatabase, scanLog } from './verify-files.js'
@@ -40,7 +41,7 @@ export interface CheckpointOptions {
 /** Creates a checkpoint of an open LevelDB. The checkpoint can be opened like any other LevelDB. */
 export async function createCheckpoint({ from, to, pauseWrites, linkFile = link }: CheckpointOptions): Promise<void> {
   await removeCheckpoint(to)
-  await mkdir(to, { recursive: true })
+  createPrivateDirectory(to)
   try {
     await inDatabase(from, async () => {
       const manifest = await openManifest(from)
@@ -108,12 +109,11 @@ class LevelCheckpointDisk implements CheckpointDisk {
   async linkTable(table: number): Promise<boolean> {
     const name = tableName(table)
     const [from, to] = [join(this.#from, name), join(this.#to, name)]
+    const copy = () => copyFile(from, to, constants.COPYFILE_FICLONE)
     try {
+      if (process.platform === 'win32') await copy()
       // Fall back to copying: some file systems have no hard links, or limit their number per file.
-      await this.#linkFile(from, to).catch((error) => {
-        if (isMissing(error)) throw error
-        return copyFile(from, to, constants.COPYFILE_FICLONE)
-      })
+      else await this.#linkFile(from, to).catch((error) => (isMissing(error) ? Promise.reject(error) : copy()))
       return true
     } catch (error) {
       if (!isMissing(error)) throw error

@@ -2,13 +2,14 @@
  * Opens a real LevelDB (classic-level) as a `Database`, behind the read-write lock. It also converts LevelDB's errors
  * to QuorateErrors that name the directory.
  */
-import { mkdir, statfs } from 'node:fs/promises'
+import { statfs } from 'node:fs/promises'
 import { ClassicLevel } from 'classic-level'
 import { CorruptionError, isError, messageOf, QuorateError, RefusedError } from '../../../base/errors.js'
 import { checkBeforeOpen } from './before-open.js'
 import { createCheckpoint, removeCheckpoint } from './checkpoint.js'
 import { CorruptFileError } from './corruption.js'
 import type { DatabaseOptions, OpenDatabase, UnlockedDatabase } from './database.js'
+import { createPrivateDirectory, syncWithAncestors } from './directories.js'
 import { withFullSync } from './full-sync.js'
 import { absorbJournal } from './legacy-journal.js'
 import { iterateLevel } from './level-iterator.js'
@@ -34,10 +35,12 @@ const unreadableTable =
  * another process has it open, and with CorruptionError if it is corrupt.
  */
 export const openLevel: OpenDatabase = async (location, options) => {
-  await mkdir(location, { recursive: true })
+  createPrivateDirectory(location)
   await checkBeforeOpen(location)
   const database = withReadWriteLock(await withFullSync(await openUnlocked(location, options), location))
   try {
+    // LevelDB syncs neither the path to the database nor the rename by which opening replaces CURRENT.
+    await syncWithAncestors(location)
     if (options.isJournaled) await absorbJournal(database, location)
     return database
   } catch (error) {
