@@ -4,18 +4,33 @@
  * them.
  *
  * Invariant: the global functions are captured once, when this module is loaded. Fake timers that an application
- * installs later for its own tests therefore do not stop its store.
+ * installs later for its own tests therefore do not stop its store. `afterTick` and `queueMicrotask`, which are all that
+ * the store in memory needs, work even if the fake timers were installed first.
  */
 import { randomBytes } from 'node:crypto'
 import { performance } from 'node:perf_hooks'
+import { scheduler } from 'node:timers/promises'
 
 const { clearInterval, clearTimeout, setImmediate, setInterval, setTimeout } = globalThis
 const { now: wallClockMs } = Date
 const nowMs = performance.now.bind(performance)
 
-/** The real functions, captured at load time, for work that must run within the current event loop tick. */
-export const { queueMicrotask } = globalThis
+/** The real function, captured at load time, for work that must run within the current event loop tick. */
 export const nextTick = process.nextTick.bind(process)
+
+/** Resolves when a `setImmediate` callback would run. */
+export const afterTick = (): Promise<void> => scheduler.yield()
+
+/** Like the global function: an exception of the task is uncaught. */
+export function queueMicrotask(task: () => void): void {
+  Promise.resolve().then(task).catch(throwUncaught)
+}
+
+export function throwUncaught(error: unknown): void {
+  nextTick(() => {
+    throw error
+  })
+}
 
 /** Converts a date to milliseconds since 1970. It does not read the clock. */
 export const { parse: parseDateMs } = Date
@@ -43,6 +58,11 @@ export interface Runtime {
   defer(task: () => void): void
   /** Runs the task once, no earlier than `delayMs` from now. */
   schedule(delayMs: number, task: () => void): Cancel
+  /**
+   * @internal Whether this is the clock of a store in memory, which never jumps, and which a test may advance by weeks.
+   * Polls that could only notice a jump or a lost message then stop while the store does not change.
+   */
+  readonly isManual?: boolean
 }
 
 /** The longest delay that a Node.js timer accepts. With a longer delay, the timer fires immediately. */

@@ -25,6 +25,7 @@ import { pause } from '../base/pacer.js'
 import { isTransient } from '../base/retry.js'
 import type { Runtime } from '../base/runtime.js'
 import { linkSignals } from '../base/signals.js'
+import { yieldInLoops } from '../base/yielding.js'
 import { keyBytes } from '../engine/kv/calls/kv-arguments.js'
 import { metaGroup } from '../engine/kv/codec/command.js'
 import type { KeyLike, WaitOptions } from '../engine/kv/kv.js'
@@ -565,6 +566,8 @@ export class Administration {
     await requestTransfer(this.#options, group, to, timeoutMs, signal)
   }
 }
+
+yieldInLoops(Administration.prototype)
 
 function ignoreTransient(error: unknown): void {
   if (!isTransient(error, { idempotent: false })) throw error

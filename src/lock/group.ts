@@ -1,6 +1,7 @@
 /** HeldGroup combines several locks into one handle, which is held for as long as all of them are. */
 import { selfCheckingSignal } from '../base/held-time.js'
 import { linkSignals } from '../base/signals.js'
+import { yieldInLoops } from '../base/yielding.js'
 import type { LockGroup, LockHandle, ReleaseResult } from './types.js'
 
 export class HeldGroup implements LockGroup {
@@ -28,3 +29,5 @@ export class HeldGroup implements LockGroup {
     await this.release()
   }
 }
+
+yieldInLoops(HeldGroup.prototype)

@@ -9,6 +9,7 @@
 import { InvalidArgumentError } from '../base/errors.js'
 import { selfCheckingSignal } from '../base/held-time.js'
 import { checkOptions, noOptions, optionTable } from '../base/options/options.js'
+import { yieldInLoops } from '../base/yielding.js'
 import type {
   DeleteResult,
   Fence,
@@ -146,3 +147,5 @@ export class HeldLock implements LockHandle, SessionHandle {
     await this.release()
   }
 }
+
+yieldInLoops(HeldLock.prototype)

@@ -13,6 +13,7 @@ import { rememberOptions } from '../base/options/refusals.js'
 import { pause } from '../base/pacer.js'
 import { queueMicrotask, runtimeOf } from '../base/runtime.js'
 import { linkSignals, sharedController } from '../base/signals.js'
+import { yieldInLoops, yielding } from '../base/yielding.js'
 import type { KV, WaitOptions } from '../engine/kv/kv.js'
 import { Acquisition, type LockContext } from './acquisition.js'
 import { LockElection } from './election.js'
@@ -275,7 +276,7 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
     checkName(name)
     if (!(Number.isSafeInteger(permits) && permits >= 1))
       throw new InvalidArgumentError(`Expected \`permits\` to be a positive integer, got ${describe(permits)}`)
-    return this.#named({ name, permits }, (options) =>
+    return this.#named({ name, permits }, async (options) =>
       inspectSemaphore(this.#context, name, this.#readOptions(options)),
     )
   }
@@ -283,13 +284,13 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
   #named(target: Target, inspect: (options: WaitOptions) => Promise<LockInspection>): NamedLock {
     return {
       name: target.name,
-      acquire: (options = noOptions) => this.#wait(target, options),
-      tryAcquire: (options = noOptions) => this.#try(target, options),
+      acquire: (options = noOptions) => yielding(this.#wait(target, options)),
+      tryAcquire: (options = noOptions) => yielding(this.#try(target, options)),
       run: async (callback, options = noOptions) => {
         checkArgument('callback', callback, isCallback)
-        return this.#run(target, options, (handle) => callback(scopeOf(handle)))
+        return yielding(this.#run(target, options, (handle) => callback(scopeOf(handle))))
       },
-      inspect: async (options = noOptions) => inspect(options),
+      inspect: (options = noOptions) => yielding(inspect(options)),
     }
   }
 
@@ -359,6 +360,8 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
     while (this.#tasks.size > 0) await Promise.all(this.#tasks)
   }
 }
+
+yieldInLoops(KVLocks.prototype)
 
 function checkTimeout(timeoutMs: number | undefined): void {
   if (timeoutMs !== undefined && !(timeoutMs >= 0))

@@ -19,6 +19,7 @@ import { backupLocal, restoreLocal, restoreLocalOnce } from '../backup/local-bac
 import type { BackupSummary, RestoreInput } from '../backup/restore.js'
 import { checkOptions, noOptions, optionTable, takeOptions } from '../base/options/options.js'
 import { queueMicrotask, systemRuntime } from '../base/runtime.js'
+import { yieldInLoops } from '../base/yielding.js'
 import type { KV } from '../engine/kv/kv.js'
 import type { Store } from '../engine/kv/store.js'
 import type { Locks, NamedLock } from '../lock/index.js'
@@ -169,3 +170,5 @@ export class LocalStore extends EventEmitter<LocalEvents> {
     return this.close()
   }
 }
+
+yieldInLoops(LocalStore.prototype)

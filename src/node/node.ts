@@ -10,6 +10,7 @@ import { ClosedError, UnavailableError } from '../base/errors.js'
 import { checkOptions, noOptions, optionTable } from '../base/options/options.js'
 import { pause } from '../base/pacer.js'
 import type { Runtime } from '../base/runtime.js'
+import { yieldInLoops } from '../base/yielding.js'
 import type { Administration } from '../cluster/administration.js'
 import type { GroupStatus } from '../engine/group-status.js'
 import type { WaitOptions } from '../engine/kv/kv.js'
@@ -225,3 +226,5 @@ export class Node extends EventEmitter<NodeEvents> {
     return this.close()
   }
 }
+
+yieldInLoops(Node.prototype)

@@ -13,6 +13,7 @@ import { describe } from '../base/options/messages.js'
 import { record as isRecord } from '../base/options/option-kinds.js'
 import { checkArgument } from '../base/options/options.js'
 import { parseDateMs, systemRuntime } from '../base/runtime.js'
+import { yieldInLoops } from '../base/yielding.js'
 import type { View } from '../engine/kv/view.js'
 import { storeTtlMs } from './expiry.js'
 
@@ -130,6 +131,8 @@ export class SessionRecords {
     }
   }
 }
+
+yieldInLoops(SessionRecords.prototype)
 
 function cookieOf(record: SessionRecord): Cookie {
   checkArgument('session.cookie', record?.cookie, isRecord)

@@ -32,7 +32,10 @@ export interface FinderOptions {
   readonly onError: (error: unknown) => number
 }
 
-/** Periodic searches catch what no event reports, such as a change of the clock. */
+/**
+ * Periodic searches catch what no event reports, such as a change of the clock. On a manual clock, they pause from a
+ * sweep until the next event.
+ */
 export const pollIntervalMs = 5000
 /** With a backlog, the list is refreshed this often, so that an urgent job does not wait behind old candidates. */
 const refreshIntervalMs = 100
@@ -140,7 +143,7 @@ export class JobFinder {
     const isSweep = nowMs >= this.#sweepAtMs
     if (isSweep) this.#sweepAtMs = nowMs + sweepIntervalMs
     this.#usableUntilMs = Math.min(this.#searchAtMs, nowMs) + refreshIntervalMs
-    this.#searchAtMs = nowMs + pollIntervalMs
+    this.#searchAtMs = runtime.isManual && isSweep ? Number.POSITIVE_INFINITY : nowMs + pollIntervalMs
     for (const [key, untilMs] of this.#postponed)
       if (untilMs <= nowMs) this.#postponed.delete(key)
       else this.#searchAtMs = Math.min(this.#searchAtMs, untilMs)
@@ -224,10 +227,11 @@ export class JobFinder {
   }
 
   async #consume(watch: Watch): Promise<void> {
-    const { records } = this.#options
+    const { records, runtime } = this.#options
     let lastDeletedId: string | undefined
     for await (const event of watch) {
       if (event.type === 'bookmark') continue
+      if (runtime.isManual) this.#searchAt(runtime.nowMs() + pollIntervalMs)
       const key = Buffer.from(event.key).toString()
       const job = records.parse(key)
       if (job === undefined) {

@@ -15,6 +15,7 @@ import { rememberOptions } from '../base/options/refusals.js'
 import { oneLine } from '../base/printable.js'
 import { type Runtime, runtimeOf } from '../base/runtime.js'
 import { linkSignals } from '../base/signals.js'
+import { yieldInLoops } from '../base/yielding.js'
 import type { BatchOperation, PutOperation, WaitOptions } from '../engine/kv/kv.js'
 import type { Store } from '../engine/kv/store.js'
 import type { Transaction } from '../engine/kv/transaction.js'
@@ -157,7 +158,7 @@ export class Queue<Data = unknown, Result = unknown> {
       const added = addedIds.get(transaction) ?? new Set()
       if (added.has(duplicateKeys[0]!)) return id
       addedIds.set(transaction, added.add(duplicateKeys[0]!))
-      if ((await transaction.getMany(duplicateKeys)).some((entry) => entry !== undefined)) return id
+      if (await transaction.view(this.#records.json).hasAny(duplicateKeys)) return id
     }
     for (const { put, value } of operations) transaction.put(put, value)
     return id
@@ -396,6 +397,8 @@ export class Queue<Data = unknown, Result = unknown> {
     return (await this.#kv.delete(this.#records.failedPrefix + storedIdOf(id), options)).deleted
   }
 }
+
+yieldInLoops(Queue.prototype)
 
 /** The status keys of the jobs that each transaction has added with an id. */
 const addedIds = new WeakMap<Transaction, Set<string>>()

@@ -16,6 +16,7 @@ import { pause } from '../base/pacer.js'
 import { isTransient } from '../base/retry.js'
 import { keepProcessAlive, systemRuntime } from '../base/runtime.js'
 import { linkSignals, sharedController, whenAborted } from '../base/signals.js'
+import { yieldInLoops } from '../base/yielding.js'
 import type { WaitOptions } from '../engine/kv/kv.js'
 import { type Claim, type ClaimContext, claimJob, retryDelayMs } from './claim.js'
 import { failureOf, jobError } from './errors.js'
@@ -287,3 +288,5 @@ export class QueueWorker implements AsyncDisposable {
     return outcome
   }
 }
+
+yieldInLoops(QueueWorker.prototype)

@@ -5,13 +5,14 @@
  * Invariant: during `advance`, all work that one timer starts is finished before the next timer fires. A lease is
  * therefore renewed in time, however large the step is.
  */
-import { type Cancel, type Runtime, systemRuntime } from '../base/runtime.js'
+import { afterTick, type Cancel, type Runtime, systemRuntime, throwUncaught } from '../base/runtime.js'
 import { SimulatedRuntime } from './simulated-runtime.js'
 
 /** After this many tasks at one instant, time moves on. Otherwise an endless loop of calls would block `advance`. */
 const maxTasksPerInstant = 100_000
 
 export class ManualClock implements Runtime {
+  readonly isManual = true
   readonly #simulation = new SimulatedRuntime({ seed: 1 })
   readonly #startMs = systemRuntime.wallClockMs()
   #isAdvancing = false
@@ -37,7 +38,7 @@ export class ManualClock implements Runtime {
   defer(task: () => void): void {
     if (this.#instant.timeMs !== this.nowMs()) this.#instant = { timeMs: this.nowMs(), tasks: 0 }
     if (this.#isAdvancing && this.#instant.tasks++ < maxTasksPerInstant) this.#simulation.defer(task)
-    else systemRuntime.defer(task)
+    else afterTick().then(task).catch(throwUncaught)
   }
 
   schedule(delayMs: number, task: () => void): Cancel {

@@ -25,6 +25,7 @@ import {
 import { checkOptions, optionTable } from '../base/options/options.js'
 import type { Cancel, Runtime } from '../base/runtime.js'
 import { linkSignals, whenAborted } from '../base/signals.js'
+import { yieldInLoops } from '../base/yielding.js'
 import {
   batchOf,
   checkTxn,
@@ -165,7 +166,7 @@ export interface ModelKVOptions {
   readonly maxKeyBytes?: number
   /** The maximum size of a value in bytes. Default: 1 MiB. */
   readonly maxValueBytes?: number
-  /** The maximum number of operations in a batch or transaction. Default: 1024. */
+  /** The maximum number of operations in a batch or transaction. Default: 16,384. */
   readonly maxBatchOperations?: number
   /** The maximum size of a batch or transaction in bytes. Default: 4 MiB. */
   readonly maxBatchBytes?: number
@@ -504,7 +505,7 @@ export class ModelKV implements Store {
     return new Promise((resolve) => {
       const end = () => {
         stopListening()
-        cancel()
+        cancel?.()
         signal.removeEventListener('abort', end)
         resolve()
       }
@@ -515,9 +516,12 @@ export class ModelKV implements Store {
         })
       }
       const stopListening = this.store.onChange((key) => {
+        cancel ??= runtime.schedule(waitMs, end)
         if (this.#isWatched(key)) notify()
       })
-      const cancel = runtime.schedule(waitMs, end)
+      // Until the store changes, there is no notification to lose, and another poll would only cost real time.
+      const isIdle = runtime.isManual && this.store.revision === revision && !this.#watches.hasBookmarks
+      let cancel = isIdle ? undefined : runtime.schedule(waitMs, end)
       signal.addEventListener('abort', end, { once: true })
       if (signal.aborted) end()
       // The store may have changed while the response was in flight.
@@ -674,6 +678,8 @@ export class ModelKV implements Store {
     })
   }
 }
+
+yieldInLoops(ModelKV.prototype)
 
 /** Builds a watch response. The model has a single shard, so there is a single section. */
 function watchSections(

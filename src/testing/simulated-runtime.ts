@@ -9,7 +9,8 @@
  *    Simulated code must not wait for real I/O or timers: the driver would find nothing scheduled and report that it is
  *    stuck.
  */
-import type { Cancel, Runtime } from '../base/runtime.js'
+import { afterTick, type Cancel, type Runtime } from '../base/runtime.js'
+import { isYielding } from '../base/yielding.js'
 import { SeededRandom } from './seeded-random.js'
 
 /** The wall clock time at which every simulation starts. */
@@ -35,9 +36,13 @@ export interface SettleOptions {
   readonly maxEvents?: number
 }
 
-/** Resolves after all pending microtasks of the real event loop have run. */
-function drainMicrotasks(): Promise<void> {
-  return new Promise((resolve) => setImmediate(resolve))
+/** A loop of calls that has yielded this often is taken to wait for something, so the next event runs beside it. */
+const maxYieldsPerEvent = 100
+
+/** Resolves after all pending microtasks of the real event loop have run, and the loops of calls that they began. */
+async function drainMicrotasks(): Promise<void> {
+  await afterTick()
+  for (let yields = 0; isYielding() && yields < maxYieldsPerEvent; yields++) await afterTick()
 }
 
 /** A deterministic Runtime for tests, in which time passes only during `settle` and `advance`. */

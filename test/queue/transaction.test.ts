@@ -46,6 +46,14 @@ describe('a job that is added in a transaction', () => {
       expect(startedMs[1]! - addedMs).to.be.within(2000, 2200)
     }))
 
+  it('is added once under its id, although that takes a read which the function does not await', () =>
+    simulate(async ({ kv, runtime }) => {
+      const queue = new Queue<string>(kv, 'work', { runtime })
+      for (const data of ['first', 'second'])
+        await kv.transaction((transaction) => void queue.add(data, { transaction, id: 'once' }))
+      expect([await queue.count(), (await queue.get('once'))?.data]).to.deep.equal([1, 'first'])
+    }))
+
   it('fails the transaction if it is refused, even if the error is caught', () =>
     simulate(async ({ kv, runtime, connect }) => {
       const queue = new Queue<string>(kv, 'work', { runtime, maxJobs: 1 })

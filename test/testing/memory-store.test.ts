@@ -1,9 +1,10 @@
 /** Tests `openMemory` as an application's tests use it: with plain awaits, and with time that only `advance` moves. */
+import { execFileSync } from 'node:child_process'
 import { expect } from 'chai'
 import { defaultLimits } from '../../src/engine/kv/limits.js'
 import { createLocks } from '../../src/lock/index.js'
 import { Queue } from '../../src/queue/index.js'
-import { kvSuite, type MemoryOptions, openMemory } from '../../src/testing/index.js'
+import { kvSuite, type MemoryOptions, type ModelKV, openMemory } from '../../src/testing/index.js'
 
 const codeOf = (promise: Promise<unknown>) =>
   promise.then(
@@ -104,6 +105,88 @@ describe('openMemory', () => {
     expect(failuresAtMs).to.deep.equal([60_000, 61_000, 63_000])
     await worker.close()
   })
+
+  it('sends no requests while a worker idles for a week, and starts its job on time', async () => {
+    const weekMs = 7 * 86_400_000
+    const store = await openMemory()
+    const queue = new Queue(store.kv, 'reminders')
+    const dueMs = store.now() + weekMs
+    await using _worker = queue.work(() => store.now())
+    const result = queue.result(await queue.add('meeting', { delayMs: weekMs, id: 'meeting' }))
+    await store.advance(60_000)
+    const { requestsSent } = store.kv as ModelKV
+    await store.advance(3_600_000)
+    expect(store.kv).to.include({ requestsSent })
+    await store.advance(weekMs)
+    expect(await result).to.equal(dueMs)
+  })
+
+  it('lets an idle worker find a job that was added while it was cut off', async () => {
+    const store = await openMemory()
+    let runs = 0
+    await using _worker = new Queue(store.kv, 'jobs').work(() => runs++)
+    await store.advance(3_600_000)
+    store.disconnect()
+    await new Queue(store.connect().kv, 'jobs').add('job')
+    await store.advance(60_000)
+    store.reconnect()
+    await store.advance(5000)
+    expect(runs).to.equal(1)
+  })
+
+  it('lets an idle worker take over a retry whose worker was cut off', async () => {
+    const store = await openMemory()
+    const attempts: number[] = []
+    for (const connection of [store.connect(), store.connect()])
+      new Queue(connection.kv, 'jobs').work(
+        ({ attempt }) => {
+          attempts.push(attempt)
+          if (attempt === 1) throw new Error('The server is down')
+          if (attempt === 2) connection.disconnect()
+        },
+        { onError: () => {} },
+      )
+    await new Queue(store.kv, 'jobs').add('job')
+    await store.advance(30_000)
+    expect(attempts).to.deep.equal([1, 2, 3])
+  })
+
+  it('lets no time pass while a long loop of calls yields', async () => {
+    const store = await openMemory()
+    const startMs = store.now()
+    const ended = store.kv.transaction(async (tx) => {
+      for (let count = 0; count < 5000; count++) await tx.get('key')
+      return store.now()
+    })
+    await store.advance(60_000)
+    expect(await ended).to.equal(startMs)
+  })
+
+  for (const when of ['before', 'after'])
+    it(`works with fake timers that are installed ${when} the import`, () => {
+      const urlOf = (name: string) => JSON.stringify(new URL(`../../src/${name}/index.js`, import.meta.url))
+      const program = `
+        import { writeSync } from 'node:fs'
+        import { mock } from 'node:test'
+        const fake = () => {
+          mock.timers.enable()
+          globalThis.queueMicrotask = process.nextTick = () => {}
+        }
+        ${when === 'before' ? 'fake()' : ''}
+        const [{ openMemory }, { Queue }] = await Promise.all([import(${urlOf('testing')}), import(${urlOf('queue')})])
+        ${when === 'after' ? 'fake()' : ''}
+        const store = await openMemory()
+        store.locks.on('acquired', () => writeSync(1, 'acquired, '))
+        const queue = new Queue(store.kv, 'jobs')
+        const worker = queue.work(({ data }) => store.lock('lock').run(() => writeSync(1, data)))
+        await store.kv.transaction((transaction) => queue.add('ran', { transaction, delayMs: 60_000 }))
+        for (let count = 0; count < 3000; count++) await store.kv.batch([])
+        await store.advance(60_000)
+        await worker.close()
+        await store.close()`
+      const flags = ['--no-warnings', '--input-type=module', '--eval', program]
+      expect(execFileSync(process.execPath, flags, { encoding: 'utf8' })).to.equal('acquired, ran')
+    })
 
   it('advances past an endless loop of calls, and from within a timer', async () => {
     const store = await openMemory()

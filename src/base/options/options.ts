@@ -3,7 +3,7 @@
  *
  * Invariants:
  * 1. A name that no call of the package accepts is rejected. foreign-options.ts decides on a name of another call.
- * 2. An option whose value is undefined counts as omitted.
+ * 2. An option whose value is undefined counts as omitted, unless it selects what a call deletes.
  * 3. The returned object reads like the caller's object, even after it is spread: inherited and computed options become
  *    own properties. It contains no foreign option, so none reaches an inner call that would honour it.
  * 4. Checking a plain object of the call's own options allocates no memory.
@@ -64,6 +64,21 @@ export function takeOptions<Options extends object>(
 ): Options {
   checkNames(shape as Shape, options, '', nothingIsData, subject)
   return copyOptions(shape as Shape, options, '') as Options
+}
+
+/**
+ * Refuses a selector that is present but undefined, which would turn a misspelt variable into deleting too much. It
+ * needs the caller's own object, because a copy has no such options. Throws InvalidArgumentError.
+ */
+export function checkSelectors(options: object): void {
+  for (const name of ['key', 'keys'])
+    if (name in options && Reflect.get(options, name) === undefined)
+      throw new InvalidArgumentError(`\`${name}\` is not an option of clear(): use \`delete\` or \`batch\``)
+  for (const name of ['prefix', 'gt', 'gte', 'lt', 'lte', 'limit'])
+    if (name in options && Reflect.get(options, name) === undefined)
+      throw new InvalidArgumentError(
+        `\`${name}\` is undefined, so clear() could delete more than you intend: pass a value, or leave the option out`,
+      )
 }
 
 /** Validates an object that belongs to a single call, and rejects every unknown name. Throws InvalidArgumentError. */

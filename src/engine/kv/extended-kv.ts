@@ -45,7 +45,7 @@ export interface ExtendedKV extends KV {
    * concurrently may or may not be deleted, and if it rejects, part of the range may be gone.
    *
    * `{ prefix: '' }` deletes everything, including locks. A call without a prefix or bound rejects with
-   * InvalidArgumentError.
+   * InvalidArgumentError, and so does a prefix, bound or limit that is present but undefined.
    *
    * @example
    * const deleted = await kv.clear({ prefix: 'cache/' })

@@ -332,6 +332,12 @@ export interface Watch extends AsyncIterable<WatchEvent>, AsyncDisposable {
   close(): Promise<void>
 }
 
+/** @internal The watch of a store that has views. */
+export interface DecodingWatch extends Watch {
+  /** Iterates over decoded events. If `decode` throws, the watch ends, with its cursor before that event. */
+  decoded<Event>(decode: (event: WatchEvent) => Event): AsyncIterator<Event, void, void>
+}
+
 /** A condition on one key. Set at least one field besides `key`; all fields that are set must hold. */
 export interface Compare {
   /** The key that the condition tests. */

@@ -12,10 +12,12 @@ import { isBytes } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
 import { callback, list, record, string } from '../../base/options/option-kinds.js'
-import { checkArgument, checkOptions, noOptions, optionTable } from '../../base/options/options.js'
+import { checkArgument, checkOptions, checkSelectors, noOptions, optionTable } from '../../base/options/options.js'
+import { yieldInLoops } from '../../base/yielding.js'
 import type { ExtendedKV } from './extended-kv.js'
 import type {
   BatchOperation,
+  DecodingWatch,
   DeleteResult,
   FenceOptions,
   KeyValue,
@@ -25,7 +27,7 @@ import type {
   ReadOptions,
   ScanOptions,
   WaitOptions,
-  Watch,
+  WatchEvent,
   WatchOptions,
   WriteOptions,
   WriteResult,
@@ -410,15 +412,15 @@ export class View<Value, Key = string, Indexes = unknown> {
     return readViewPage(this.#kv, this.#format, checkOptions(optionTable.page, options))
   }
 
-  /** Deletes all keys of the view, or of a range within it, and resolves to the number deleted. It is not atomic. */
+  /**
+   * Deletes all keys of the view, or of a range within it, and resolves to the number deleted. It is not atomic. A
+   * prefix, bound or limit that is present but undefined rejects with InvalidArgumentError.
+   */
   async clear(options: ViewClearOptions<Key> = {}): Promise<number> {
     const range = this.#format.withPrefix(
       checkOptions(this.#format.hasParts ? optionTable.partsClear : optionTable.clear, options),
     )
-    // Undefined counts as omitted elsewhere, but here it would turn a mistake into deleting the whole view.
-    for (const name of ['key', 'keys'])
-      if (name in options)
-        throw new InvalidArgumentError(`\`${name}\` is not an option of clear(): use \`delete\` or \`batch\``)
+    checkSelectors(options)
     return this.#writes.clear(range)
   }
 
@@ -431,7 +433,7 @@ export class View<Value, Key = string, Indexes = unknown> {
         ? this.#format.withPrefix(options)
         : { ...(options as WatchOptions), key: this.#format.keyOf(key) },
     )
-    const events = () => this.#eventsOf(watch)
+    const events = () => this.#eventsOf(watch as DecodingWatch)
     return {
       ready: watch.ready,
       get cursor() {
@@ -443,11 +445,14 @@ export class View<Value, Key = string, Indexes = unknown> {
     }
   }
 
-  async *#eventsOf(watch: Watch): AsyncGenerator<ViewEvent<Value, Key>, void, void> {
-    for await (const event of watch) {
-      if (event.type === 'bookmark') yield event
-      else if (event.type === 'delete') yield { ...event, key: this.#format.relativeKey(event.key) }
-      else yield { ...this.#format.decode(event), type: 'put', isLast: event.isLast }
+  async *#eventsOf(watch: DecodingWatch): AsyncGenerator<ViewEvent<Value, Key>, void, void> {
+    const decode = (event: WatchEvent): ViewEvent<Value, Key> => {
+      if (event.type === 'bookmark') return event
+      if (event.type === 'delete') return { ...event, key: this.#format.relativeKey(event.key) }
+      return { ...this.#format.decode(event), type: 'put', isLast: event.isLast }
     }
+    for await (const event of { [Symbol.asyncIterator]: () => watch.decoded(decode) }) yield event
   }
 }
+
+yieldInLoops(View.prototype)

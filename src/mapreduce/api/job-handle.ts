@@ -1,4 +1,6 @@
 /** JobHandle is the caller's handle to a running job. */
+
+import { yieldInLoops } from '../../base/yielding.js'
 import type { JobEvent, JobEvents } from './events.js'
 import type { JobResult } from './job-result.js'
 import type { JobOutput } from './output.js'
@@ -63,3 +65,5 @@ export class JobHandle<Output extends JobOutput = JobOutput> implements AsyncIte
     await this.cancel(new Error('The job handle was disposed'))
   }
 }
+
+yieldInLoops(JobHandle.prototype)

@@ -12,6 +12,7 @@ import { ClosedError, InvalidArgumentError, RefusedError, UnavailableError } fro
 import type { NodeId } from '../../base/node-id.js'
 import { checkOptions, noOptions, optionTable } from '../../base/options/options.js'
 import { whenAborted } from '../../base/signals.js'
+import { yieldInLoops } from '../../base/yielding.js'
 import {
   batchOf,
   checkCount,
@@ -580,6 +581,8 @@ export class KvClient implements Store, Partitioned {
     this.#joined.reject(closed)
   }
 }
+
+yieldInLoops(KvClient.prototype)
 
 function createDeferred() {
   let [resolve, reject] = [() => {}, (_error: unknown) => {}]

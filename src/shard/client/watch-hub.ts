@@ -195,6 +195,11 @@ export class WatchHub implements WatchGroupHost {
     for (const watch of this.#bookmarked) watch.onBookmarkDue()
   }
 
+  /** Whether any watch wants bookmarks. */
+  get hasBookmarks(): boolean {
+    return this.#bookmarked.size > 0
+  }
+
   /** Sends the part of the range list that the node lacks with each poll, and repeats until the node has all of it. */
   async poll(group: number, node: number | null, request: PollRequest, signal: AbortSignal): Promise<WatchPage> {
     for (let target = node; ; ) {

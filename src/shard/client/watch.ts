@@ -5,17 +5,18 @@
  * 1. Groups are served round-robin, one transaction at a time. `cursor` never points inside a transaction. For shards
  *    without buffered events, it advances with the group's position.
  * 2. The buffer is limited. A group that fills it delivers nothing more until its events have been consumed.
- * 3. A watch ends once: on `close`, when its signal aborts, when the client closes, or at a gap (CompactedError). A gap
- *    is reported after all events that precede it.
+ * 3. A watch ends once: on `close`, when its signal aborts, when the client closes, at a gap (CompactedError), or at
+ *    an event that cannot be decoded. The last two are reported after all events that precede them.
  * 4. A watch has no groups until the node has joined its cluster, because the node can only guess the cluster's shards
  *    and groups before that.
  */
 import { fromLatin1 } from '../../base/bytes.js'
 import { ClosedError, CompactedError, InvalidArgumentError, UnavailableError } from '../../base/errors.js'
+import { yieldInLoops } from '../../base/yielding.js'
 import { keyAfter } from '../../engine/kv/calls/ranges.js'
 import type { KeyRange } from '../../engine/kv/codec/range-index.js'
 import type { HistoryEvent, OldestPosition } from '../../engine/kv/codec/watch-protocol.js'
-import type { Watch, WatchEvent, WatchOptions } from '../../engine/kv/kv.js'
+import type { DecodingWatch, WatchEvent, WatchOptions } from '../../engine/kv/kv.js'
 import { shardOfRange } from '../../engine/kv/sharding.js'
 import { checkSignal, listenForAbort } from './operations.js'
 import { badCursor, type Cursor, checkIssuer, decodeCursor, encodeCursor } from './watch-cursor.js'
@@ -58,7 +59,7 @@ export interface WatchCluster {
   readonly joined: Promise<void> | null
 }
 
-export class WatchStream implements Watch, WatchSubscriber {
+export class WatchStream implements DecodingWatch, WatchSubscriber {
   readonly ready: Promise<void>
   readonly #hub: WatchHub
   readonly #cluster: WatchCluster
@@ -270,9 +271,13 @@ export class WatchStream implements Watch, WatchSubscriber {
   }
 
   [Symbol.asyncIterator](): AsyncIterator<WatchEvent, void, void> {
+    return this.decoded((event) => event)
+  }
+
+  decoded<Event>(decode: (event: WatchEvent) => Event): AsyncIterator<Event, void, void> {
     return {
       next: () => {
-        const result = this.#lastNext.then(() => this.#next())
+        const result = this.#lastNext.then(() => this.#next(decode))
         this.#lastNext = result.catch(() => {})
         return result
       },
@@ -283,7 +288,7 @@ export class WatchStream implements Watch, WatchSubscriber {
     }
   }
 
-  async #next(): Promise<IteratorResult<WatchEvent, void>> {
+  async #next<Event>(decode: (event: WatchEvent) => Event): Promise<IteratorResult<Event, void>> {
     for (;;) {
       if (this.#end !== null) {
         const end = this.#end
@@ -293,34 +298,33 @@ export class WatchStream implements Watch, WatchSubscriber {
         return { done: true, value: undefined }
       }
       this.#isAtBookmark = false
-      const value = this.#nextEvent() ?? this.#nextBookmark()
-      if (value !== undefined) return { done: false, value }
-      if (this.#end !== null) continue
+      try {
+        const value = this.#nextEvent(decode) ?? this.#nextBookmark(decode)
+        if (value !== undefined) return { done: false, value }
+      } catch (error) {
+        this.fail(error)
+        continue
+      }
       await new Promise<void>((resolve) => {
         this.#wake = resolve
       })
     }
   }
 
-  /** Returns the next buffered event, taking the groups round-robin. */
-  #nextEvent(): WatchEvent | undefined {
+  /** Returns the next buffered event, taking the groups round-robin. If it throws, nothing is consumed. */
+  #nextEvent<Event>(decode: (event: WatchEvent) => Event): Event | undefined {
     const [next] = this.#buffers
     if (next === undefined) return undefined
     const [group, buffer] = next
     const [transaction] = buffer.transactions
-    if (transaction === undefined) {
-      this.fail(this.#compacted(buffer.gap))
-      return undefined
-    }
-    const event = transaction.events[buffer.consumed++]!
+    if (transaction === undefined) throw this.#compacted(buffer.gap)
+    const event = transaction.events[buffer.consumed]!
+    const isLast = buffer.consumed === transaction.events.length - 1
+    const decoded = decode(publicEventOf(event, isLast))
+    buffer.consumed++
     this.#bufferedBytes -= sizeOf(event)
-    const isLast = buffer.consumed === transaction.events.length
     if (isLast) this.#endTransaction(group, buffer)
-    const { key, value, version, revision } = event
-    const bytes = fromLatin1(key)
-    if (value === null) return { type: 'delete', key: bytes, revision, isLast }
-    // Copy the value, which other watches share.
-    return { type: 'put', key: bytes, value: Buffer.from(value), version, revision, isLast }
+    return decoded
   }
 
   #endTransaction(group: number, buffer: EventBuffer): void {
@@ -332,14 +336,14 @@ export class WatchStream implements Watch, WatchSubscriber {
     else for (const each of group === mergedGroup ? this.#groups.keys() : [group]) this.#hub.group(each).resume(this)
   }
 
-  #nextBookmark(): WatchEvent | undefined {
-    if (!this.#isBookmarkDue || !this.#isReady || this.#end !== null) return undefined
+  #nextBookmark<Event>(decode: (event: WatchEvent) => Event): Event | undefined {
+    if (!this.#isBookmarkDue || !this.#isReady) return undefined
     this.#isBookmarkDue = false
     const { cursor } = this
     if (cursor === this.#bookmark) return undefined
     this.#bookmark = cursor
     this.#isAtBookmark = true
-    return { type: 'bookmark', cursor }
+    return decode({ type: 'bookmark', cursor })
   }
 
   #compacted(missed: readonly OldestPosition[]): CompactedError {
@@ -358,6 +362,14 @@ export class WatchStream implements Watch, WatchSubscriber {
   [Symbol.asyncDispose](): Promise<void> {
     return this.close()
   }
+}
+
+yieldInLoops(WatchStream.prototype)
+
+function publicEventOf({ key, value, version, revision }: HistoryEvent, isLast: boolean): WatchEvent {
+  if (value === null) return { type: 'delete', key: fromLatin1(key), revision, isLast }
+  // Copy the value, which other watches share.
+  return { type: 'put', key: fromLatin1(key), value: Buffer.from(value), version, revision, isLast }
 }
 
 const sizeOf = ({ key, valueBytes }: HistoryEvent): number => key.length + valueBytes + eventOverheadBytes

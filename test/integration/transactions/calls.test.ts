@@ -320,6 +320,79 @@ describe('transaction', () => {
         expect((await failureOf(tx.get(`${p}a`))).code).to.equal('CLOSED')
       })
 
+      it('writes nothing if its function returns before its reads end, whatever follows those reads', async () => {
+        const view = kv.view(p)
+        const reads: ((tx: Transaction) => Promise<unknown>)[] = [
+          (tx) => tx.get(`${p}a`),
+          (tx) => tx.view(view).getMany(['a', 'b']),
+          (tx) => tx.view(view).get('cached'),
+          (tx) => tx.count({ prefix: p }),
+          (tx) => collect(tx.view(view).keys()),
+          (tx) => tx.increment(`${p}a`).then(() => tx.get(`${p}b`)),
+        ]
+        const steps: ((tx: Transaction, read: Promise<unknown>) => Promise<unknown>)[] = [
+          (tx, read) => read.then(() => tx.get(`${p}c`)).then(() => tx.put(`${p}stock`, '')),
+          // This step decides against its own write, and the function never learns that.
+          (tx, read) => Promise.all([tx.put(`${p}order`, ''), read]),
+        ]
+        for (const read of reads)
+          for (const step of steps) {
+            let running: Promise<unknown> | undefined
+            const call = kv.transaction(async (tx) => {
+              await tx.get(`${p}cached`)
+              running = step(tx, read(tx))
+            })
+            expect((await failureOf(call)).code, `${read} ${step}`).to.equal('READ_NOT_AWAITED')
+            // A rejection of the step would be unhandled in an application.
+            await running
+          }
+        expect(await stored()).to.deep.equal([])
+      })
+
+      it('allows a read that is left behind if nothing is written, and a scan that is left between entries', async () => {
+        await kv.put(`${p}a`, 'old')
+        expect(await kv.transaction((tx) => Promise.race([tx.get(`${p}a`), 'default']))).to.equal('default')
+        await kv.transaction(async (tx) => {
+          const first = await tx.keys({ prefix: p })[Symbol.asyncIterator]().next()
+          tx.put(first.value, 'new')
+        })
+        expect(await stored()).to.deep.equal(['a=new'])
+      })
+
+      it('ends and repeats a run that loops because it has read an old and a new link', async () => {
+        const parents = kv.view<string | null>(p)
+        const setRoot = (root: string, child: string) =>
+          parents.transaction((view) => [view.put(root, null), view.put(child, root)])
+        for (const catches of [false, true]) {
+          await setRoot('b', 'a')
+          let [runs, reads] = [0, 0]
+          const depth = await parents.transaction(async (view) => {
+            runs++
+            let depth = 0
+            for (let id: string | null | undefined = 'a'; id && reads < 5000; depth++) {
+              if (++reads === 2) await setRoot('a', 'b')
+              id = (await view.get(id).catch((error) => (catches ? undefined : Promise.reject(error))))?.value
+            }
+            return depth
+          })
+          expect([depth, runs]).to.deep.equal([1, 2])
+          expect(reads).to.be.below(200)
+        }
+      })
+
+      it('lets a run repeat consistent reads, until a timer aborts it', async () => {
+        const controller = new AbortController()
+        let runs = 0
+        const loop = async (tx: Transaction) => {
+          runs++
+          for (let reads = 0; ; reads++) {
+            await tx.getMany(keysOf(2))
+            if (reads === 1000) setTimeout(() => controller.abort('stop'))
+          }
+        }
+        expect([await failureOf(kv.transaction(loop, { signal: controller.signal })), runs]).to.deep.equal(['stop', 1])
+      })
+
       it('is named by CROSS_SHARD', async () => {
         const error = await failureOf(kv.batch(keysOf(10).map((key) => ({ put: key, value: '' }))))
         expect([error.code, error.message.includes('kv.transaction()')]).to.deep.equal(['CROSS_SHARD', true])

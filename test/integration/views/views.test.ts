@@ -3,12 +3,54 @@ import { expect } from 'chai'
 import { systemRuntime } from '../../../src/base/runtime.js'
 import { encodeParts } from '../../../src/engine/kv/views/key-parts.js'
 import type { Page, PageOptions, TransactionView, View } from '../../../src/index.js'
+import { QuorateLevel } from '../../../src/level/index.js'
 import { ModelKV } from '../../../src/testing/index.js'
 import { fc } from '../../support/fast-check.js'
 import { collect, failureOf, keysOf, useStores } from './support.js'
 
 describe('views', () => {
   const stores = useStores()
+
+  it('refuse to clear by a selector that is undefined, as the store and a Level database do', async () => {
+    const { local: kv, prefix } = stores
+    const plain = kv.view<number>(`${prefix}plain/`)
+    const indexed = kv.view<number>(`${prefix}indexed/`).withIndex('value', (value) => value)
+    const parts = kv.view<number>(`${prefix}parts/`).withKeyParts<[string]>()
+    await using level = new QuorateLevel(kv, { prefix: `${prefix}{level}/` })
+    const sublevel = level.sublevel('inner')
+    await Promise.all([plain.put('a', 1), indexed.put('a', 1), parts.put(['a'], 1), sublevel.put('a', '1')])
+    const store = { clear: (range: object) => kv.clear({ gte: prefix, ...range }) }
+    const targets: { clear(range: object): Promise<unknown> }[] = [plain, indexed, parts, sublevel, level, store]
+    for (const target of targets)
+      for (const name of ['prefix', 'gt', 'gte', 'lt', 'lte', 'limit', 'key', 'keys'])
+        for (const shared of [{}, { label: 'an option of another call' }])
+          expect((await failureOf(target.clear({ [name]: undefined, ...shared }))).message).to.include(
+            `\`${name}\` is `,
+          )
+    for (const [at, target] of targets.slice(0, 4).entries()) {
+      await target.clear({ signal: undefined, reverse: undefined })
+      expect(await kv.count({ prefix })).to.equal(3 - at)
+    }
+  })
+
+  it('keep the cursor of a watch before an event that they cannot decode, and before the rest of its batch', async () => {
+    const { kv, prefix } = stores
+    const texts = kv.view(`{${prefix}}`, 'text')
+    for (const batch of [['bad'], ['2', 'bad'], ['bad', '2']]) {
+      const watch = kv.view(texts.prefix).watch()
+      await watch.ready
+      await texts.put('before', '1')
+      await texts.batch(batch.map((value, at) => ({ put: `${at}`, value })))
+      await texts.delete('before')
+      expect(await failureOf(collect(watch))).to.include({ code: 'UNREADABLE_VALUE' })
+      const resumed: string[] = []
+      for await (const event of texts.watch({ cursor: watch.cursor })) {
+        if (event.type !== 'put') break
+        resumed.push(event.value)
+      }
+      expect(resumed).to.deep.equal(batch)
+    }
+  })
 
   describe('within a transaction', () => {
     it('read and write typed values atomically with other views', async () => {

@@ -22,6 +22,7 @@ import { HeldTime, onWake, selfCheckingSignal } from '../../../base/held-time.js
 import { describe } from '../../../base/options/messages.js'
 import { checkOptions, noOptions, optionTable } from '../../../base/options/options.js'
 import type { Cancel, Runtime } from '../../../base/runtime.js'
+import { yieldInLoops } from '../../../base/yielding.js'
 import { LeaseAction } from '../codec/command.js'
 import { leaseIdBytes, maxTtlMs } from '../codec/expiry.js'
 import type { Lease, LeaseOptions, WaitOptions } from '../kv.js'
@@ -225,3 +226,5 @@ export class LeaseHandle implements Lease {
     await this.revoke()
   }
 }
+
+yieldInLoops(LeaseHandle.prototype)

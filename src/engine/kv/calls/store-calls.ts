@@ -8,7 +8,7 @@ import { toBytes, toLatin1 } from '../../../base/bytes.js'
 import { InvalidArgumentError } from '../../../base/errors.js'
 import { describe } from '../../../base/options/messages.js'
 import { callback, list } from '../../../base/options/option-kinds.js'
-import { checkArgument, checkOptions, optionTable } from '../../../base/options/options.js'
+import { checkArgument, checkOptions, checkSelectors, optionTable } from '../../../base/options/options.js'
 import type { ClearOptions, ManyUpdater } from '../extended-kv.js'
 import type { FenceOptions, KeyLike, KeyValue, KV, LifetimeOptions, TxnOperation, WriteResult } from '../kv.js'
 import { copyBytes, listOf } from './kv-arguments.js'
@@ -34,6 +34,7 @@ export async function clear(kv: Pick<KV, 'keys' | 'delete'>, callOptions: ClearO
     optionTable.clear,
     callOptions,
   )
+  checkSelectors(callOptions)
   if ([prefix, gt, gte, lt, lte].every((bound) => bound === undefined))
     throw new InvalidArgumentError(
       "Expected a prefix or bounds for the keys to delete; to delete everything, pass `{ prefix: '' }`",

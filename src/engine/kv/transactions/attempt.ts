@@ -6,12 +6,15 @@
  * 1. Every stored key or range that influences a result is in the footprint before the function sees that result.
  * 2. A key is fetched at most once, so repeated reads of it agree.
  * 3. The footprint stays within the limits, so no node can refuse it as too large.
+ * 4. A function that returns before its reads have ended commits nothing, because its writes may be incomplete.
+ * 5. A function cannot go on reading for ever from a state that never existed.
  */
 
 import { fromLatin1, toLatin1 } from '../../../base/bytes.js'
 import { ClosedError, InvalidArgumentError } from '../../../base/errors.js'
 import { describe } from '../../../base/options/messages.js'
 import { checkOptions, noOptions, optionTable } from '../../../base/options/options.js'
+import { yielding } from '../../../base/yielding.js'
 import { expiryOf, incrementBy, keyBytes, leasesOf, listOf, valueBytes } from '../calls/kv-arguments.js'
 import { keysOf } from '../calls/kv-conveniences.js'
 import { limitOf, rangeOf } from '../calls/ranges.js'
@@ -25,11 +28,14 @@ import type { Transaction, Transactional, TransactionScanOptions } from '../tran
 import type {
   AttemptFootprint,
   BufferedWrite,
+  Conflict,
   Coordinator,
   ObservedKey,
   PagePosition,
+  Remaining,
   TransactionBackend,
 } from './backend.js'
+import { PendingCalls } from './pending-calls.js'
 
 /** A range that grows as its scan proceeds. It is empty at first. */
 interface ScannedRange {
@@ -39,28 +45,36 @@ interface ScannedRange {
 }
 
 const noValue = Buffer.alloc(0)
+/** A function is suspected of looping when it has made this many reads, and this many for each key that it uses. */
+const minLoopReads = 100
+const minLoopReadsPerKey = 4
 
 export class Attempt implements Transaction {
   /** The revision of the first written key's shard, once the attempt has committed. */
   revision = 0
+  /** The conflict that has ended the attempt while its function was running. */
+  conflict: Conflict | null = null
   readonly #backend: TransactionBackend
   readonly #coordinator: Coordinator
+  readonly #remaining: Remaining
   readonly #isReadOnly: boolean
   readonly #stored = new Map<string, Promise<KeyValue | undefined>>()
   readonly #reads: ObservedKey[] = []
   readonly #ranges: ScannedRange[] = []
   readonly #writes = new Map<string, BufferedWrite>()
-  /** The work that must finish before the commit. */
-  readonly #included: Promise<unknown>[] = []
+  readonly #pending = new PendingCalls()
   /** The work that starts when the function has returned and the included work has finished. */
   readonly #deferred: (() => Promise<void>)[] = []
   #bytes = 0
+  #readCalls = 0
+  #validateAtCalls = minLoopReads
   #hasReturned = false
   #hasEnded = false
 
-  constructor(backend: TransactionBackend, coordinator: Coordinator, isReadOnly: boolean) {
+  constructor(backend: TransactionBackend, coordinator: Coordinator, remaining: Remaining, isReadOnly: boolean) {
     this.#backend = backend
     this.#coordinator = coordinator
+    this.#remaining = remaining
     this.#isReadOnly = isReadOnly
   }
 
@@ -77,13 +91,49 @@ export class Attempt implements Transaction {
     return this.#backend.limits
   }
 
-  async get(key: KeyLike): Promise<KeyValue | undefined> {
-    return this.#get(this.#nameOf(key))
+  get(key: KeyLike): Promise<KeyValue | undefined> {
+    return this.#read(() => this.#get(this.#nameOf(key)))
   }
 
-  async getMany(keys: readonly KeyLike[]): Promise<(KeyValue | undefined)[]> {
+  getMany(keys: readonly KeyLike[]): Promise<(KeyValue | undefined)[]> {
+    return this.#read(() => this.getManyForWrite(keys))
+  }
+
+  /** Like `getMany`, for included work, which may go on after the function has returned. */
+  getManyForWrite(keys: readonly KeyLike[]): Promise<(KeyValue | undefined)[]> {
     const names = listOf(keys, 'keys').map((key) => this.#nameOf(key))
     return Promise.all(names.map((name) => this.#get(name)))
+  }
+
+  /** Runs a read that the function must await. */
+  async #read<Result>(read: () => Promise<Result>): Promise<Result> {
+    this.#pending.beginRead()
+    try {
+      return await yielding(this.#unlessLooping(read))
+    } finally {
+      this.#pending.endRead()
+    }
+  }
+
+  /**
+   * Values from different points in time can lead a correct function into an endless loop, such as an old and a new
+   * link that form a ring. A loop over new keys or ranges ends at a limit. One that repeats its reads is validated
+   * each time that their number has doubled.
+   */
+  async #unlessLooping<Result>(read: () => Promise<Result>): Promise<Result> {
+    const result = await read()
+    if (++this.#readCalls < minLoopReadsPerKey * this.#operations || this.#hasReturned) return result
+    this.#remaining()
+    if (this.#readCalls < this.#validateAtCalls) return result
+    this.#validateAtCalls = 2 * this.#readCalls
+    this.conflict = (await this.validate(this.#footprint())) ?? this.conflict
+    this.#checkOpen()
+    return result
+  }
+
+  /** A single read is linearizable by itself, and needs no validation. */
+  validate(footprint: AttemptFootprint): Promise<Conflict | null> | null {
+    return footprint.ranges.length === 0 && footprint.reads.length <= 1 ? null : this.#coordinator.validate(footprint)
   }
 
   async #get(name: string): Promise<KeyValue | undefined> {
@@ -152,8 +202,11 @@ export class Attempt implements Transaction {
     return keysOf(this.#scan({ ...this.#plan(options), keysOnly: true }))
   }
 
-  async count(options: TransactionScanOptions = noOptions): Promise<number> {
-    const plan = this.#plan(options)
+  count(options: TransactionScanOptions = noOptions): Promise<number> {
+    return this.#read(() => this.#count(this.#plan(options)))
+  }
+
+  async #count(plan: ScanPlan): Promise<number> {
     if (plan.limit === Number.POSITIVE_INFINITY && this.#writesIn(plan).length === 0) {
       const scanned = this.#addRange(plan)
       const count = await this.#coordinator.count(storeOptionsOf(plan, plan.limit), (page) => scanned.pages.push(page))
@@ -174,15 +227,26 @@ export class Attempt implements Transaction {
   }
 
   async *#scan(plan: ScanPlan): AsyncGenerator<KeyValue, void, void> {
-    if (plan.limit === 0) return
+    if (plan.limit === 0) return this.#read(async () => {})
     const scanned = this.#addRange(plan)
     let remaining = plan.limit
-    for await (const [name, entry] of this.#merged(plan, scanned)) {
-      this.#checkOpen()
-      scanned.gte = plan.reverse ? name : plan.gte
-      scanned.lt = plan.reverse ? plan.lt : `${name}\0`
-      yield entry
-      if (--remaining === 0) return
+    this.#pending.beginRead()
+    try {
+      for await (const [name, entry] of this.#merged(plan, scanned)) {
+        this.#checkOpen()
+        scanned.gte = plan.reverse ? name : plan.gte
+        scanned.lt = plan.reverse ? plan.lt : `${name}\0`
+        // The function may take one entry, and never ask for the next.
+        this.#pending.endRead()
+        try {
+          yield entry
+        } finally {
+          this.#pending.beginRead()
+        }
+        if (--remaining === 0) return
+      }
+    } finally {
+      this.#pending.endRead()
     }
     scanned.gte = plan.gte
     scanned.lt = plan.lt
@@ -243,7 +307,7 @@ export class Attempt implements Transaction {
     by: number | bigint = 1,
     options: LifetimeOptions = noOptions,
   ): Promise<{ readonly value: bigint }> {
-    return this.include(this.#increment(key, by, options))
+    return this.include(this.#unlessLooping(() => this.#increment(key, by, options)))
   }
 
   async #increment(key: KeyLike, by: number | bigint, rawOptions: LifetimeOptions): Promise<{ value: bigint }> {
@@ -288,11 +352,15 @@ export class Attempt implements Transaction {
     return toLatin1(keyBytes(key, this.#backend.limits))
   }
 
+  get #operations(): number {
+    return this.#stored.size + this.#ranges.length + this.#writes.size
+  }
+
   /** Accounts for an addition to the footprint, or throws if it would exceed a limit. */
   #reserve(operations: number, bytes: number): void {
     this.#checkOpen()
     const { maxBatchOperations, maxBatchBytes } = this.#backend.limits
-    if (this.#stored.size + this.#ranges.length + this.#writes.size + operations > maxBatchOperations)
+    if (this.#operations + operations > maxBatchOperations)
       throw new InvalidArgumentError(
         `The transaction has more than ${maxBatchOperations} reads, scans and writes: split it, or raise \`maxBatchOperations\``,
         'TOO_MANY_OPERATIONS',
@@ -306,6 +374,10 @@ export class Attempt implements Transaction {
   }
 
   #checkOpen(): void {
+    if (this.conflict !== null)
+      throw new ClosedError(
+        'This run of the transaction has a conflict: let the error pass, and the function runs again',
+      )
     if (this.#hasEnded) throw endedError()
   }
 
@@ -325,14 +397,20 @@ export class Attempt implements Transaction {
    * have awaited it, and must not commit without its writes.
    */
   include<Result>(work: Promise<Result>): Promise<Result> {
-    work.catch(() => {})
-    this.#included.push(work)
-    return work
+    const result = yielding(work)
+    this.#pending.addWrite(result)
+    return result
   }
 
-  /** Waits for the included work, and then runs the deferred work. */
+  /** Waits for the calls that the function has left behind, and then runs the deferred work. */
   async finish(): Promise<void> {
-    while (this.#included.length > 0) await Promise.all(this.#included.splice(0))
+    const hasLeftReads = await this.#pending.settle(this.#backend.runtime)
+    // The code that awaited those reads may have thrown, or may now be waiting for something else before it writes.
+    if (hasLeftReads && this.#writes.size > 0)
+      throw new InvalidArgumentError(
+        'The function of the transaction returned before its reads had ended, so nothing was written: await every read, for example with `for...of` or `Promise.all` instead of `forEach`',
+        'READ_NOT_AWAITED',
+      )
     this.#hasReturned = true
     for (const work of this.#deferred) await work()
   }
@@ -340,6 +418,10 @@ export class Attempt implements Transaction {
   /** Refuses further calls, and returns what was read and written so far. */
   end(): AttemptFootprint {
     this.#hasEnded = true
+    return this.#footprint()
+  }
+
+  #footprint(): AttemptFootprint {
     const ranges = this.#ranges.filter(({ gte, lt }) => lt === null || gte < lt)
     return {
       reads: [...this.#reads],

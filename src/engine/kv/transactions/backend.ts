@@ -64,7 +64,7 @@ export interface Coordinator {
 export interface TransactionBackend {
   /** The store, which must also be the owner of every lease in a write. */
   readonly owner: object
-  readonly runtime: Pick<Runtime, 'nowMs'>
+  readonly runtime: Pick<Runtime, 'nowMs' | 'defer'>
   readonly limits: WriteLimits
   readonly requestTimeoutMs: number
   readonly awaitWithin?: AwaitWithin

@@ -16,7 +16,7 @@ import { resultOf } from '../calls/kv-conveniences.js'
 import type { CommandFence } from '../codec/command.js'
 import type { TransactionFunction, TransactionOptions } from '../transaction.js'
 import { Attempt } from './attempt.js'
-import type { AttemptFootprint, Conflict, Coordinator, Remaining, TransactionBackend } from './backend.js'
+import type { Conflict, Remaining, TransactionBackend } from './backend.js'
 
 type Outcome<Result> = { readonly result: Result } | { readonly error: unknown }
 
@@ -54,7 +54,7 @@ export async function runTransaction<Result>(
     for (;;) {
       remaining()
       const startMs = runtime.nowMs()
-      const attempt = new Attempt(backend, coordinator, readOnly)
+      const attempt = new Attempt(backend, coordinator, remaining, readOnly)
       try {
         outcome = { result: await resultOf(backend, runAttempt(attempt, run, fence), remainingForFunction) }
       } catch (error) {
@@ -66,7 +66,8 @@ export async function runTransaction<Result>(
         throw outcome.error
       remaining()
       const mustCommit = 'result' in outcome && footprint.writes.length > 0
-      const verdict = await (mustCommit ? coordinator.commit(footprint) : validate(coordinator, footprint))
+      const verdict =
+        attempt.conflict ?? (await (mustCommit ? coordinator.commit(footprint) : attempt.validate(footprint)))
       if (verdict === null) break
       if ('revision' in verdict) {
         attempt.revision = verdict.revision
@@ -94,11 +95,6 @@ async function runAttempt<Result>(
   const result = await run(attempt)
   await attempt.finish()
   return result
-}
-
-/** A single read is linearizable by itself, and needs no validation. */
-function validate(coordinator: Coordinator, footprint: AttemptFootprint): Promise<Conflict | null> | null {
-  return footprint.ranges.length === 0 && footprint.reads.length <= 1 ? null : coordinator.validate(footprint)
 }
 
 function isTimeout(error: unknown): error is UnavailableError {

@@ -73,7 +73,8 @@ export class ViewFormat<Value, Key> {
     if (this.hasParts) {
       const range = rangeOfParts(options)
       const [gte, lt] = [range.gte, range.lt].map((bound) => fromLatin1(this.encodedPrefix + bound))
-      return { ...options, prefix: undefined, gt: undefined, lte: undefined, gte, lt }
+      const { prefix: _prefix, gt: _gt, lte: _lte, ...others } = options
+      return { ...others, gte, lt } as Omit<Options, keyof Bounds> & StoreBounds
     }
     const bounds: Record<string, KeyLike> = { prefix: this.keyOf(options.prefix ?? '') }
     for (const name of ['gt', 'gte', 'lt', 'lte'] as const)

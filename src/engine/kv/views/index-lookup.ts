@@ -9,6 +9,7 @@
 import { fromLatin1, toLatin1 } from '../../../base/bytes.js'
 import { InvalidArgumentError } from '../../../base/errors.js'
 import { checkOptions, noOptions, optionTable } from '../../../base/options/options.js'
+import { yieldInLoops } from '../../../base/yielding.js'
 import { limitOf } from '../calls/ranges.js'
 import { contains } from '../footprint.js'
 import type { KeyValue, ReadOptions, ScanOptions, WaitOptions } from '../kv.js'
@@ -188,5 +189,7 @@ class IndexLookup implements UniqueViewIndex<Entry, unknown> {
     return known.get(this.#index)
   }
 }
+
+yieldInLoops(IndexLookup.prototype)
 
 const positions = new WeakMap<BufferedWrite, Map<IndexDeclaration, string | undefined>>()

@@ -4,6 +4,7 @@
  * Invariant: a write of an indexed view is tracked before it is buffered, so none is committed without its entries.
  */
 import { checkOptions, noOptions, optionTable } from '../../../base/options/options.js'
+import { yieldInLoops } from '../../../base/yielding.js'
 import type { KeyLike, LifetimeOptions } from '../kv.js'
 import type { TransactionScanOptions } from '../transaction.js'
 import type { Attempt } from '../transactions/attempt.js'
@@ -71,9 +72,16 @@ export class AttemptView<Value, Key, Indexes> implements TransactionView<Value, 
     return this.#attempt.include(work)
   }
 
+  async hasAny(keys: readonly Key[]): Promise<boolean> {
+    return (await this.#attempt.getManyForWrite(this.#format.keysOf(keys))).some((entry) => entry !== undefined)
+  }
+
   #keyToWrite(key: Key): KeyLike {
     const own = this.#format.keyOf(key)
     if (this.#set !== undefined) track(this.#attempt, this.#set, own)
     return own
   }
 }
+
+// These two yield by themselves, and return promises that the caller may ignore.
+yieldInLoops(AttemptView.prototype, ['increment', 'include'])

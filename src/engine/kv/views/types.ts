@@ -214,4 +214,6 @@ export interface TransactionView<Value, Key = string, Indexes = unknown> {
   increment(key: Key, by?: number | bigint, options?: LifetimeOptions): Promise<{ readonly value: bigint }>
   /** @internal Makes the commit wait for `work`, and fail if it fails. */
   include<Result>(work: Promise<Result>): Promise<Result>
+  /** @internal Resolves to whether one of the keys exists. Included work may call it after the function has returned. */
+  hasAny(keys: readonly Key[]): Promise<boolean>
 }

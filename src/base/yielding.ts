@@ -1,0 +1,57 @@
+/**
+ * Keeps an application's loop of asynchronous calls from starving the event loop. Many calls can settle without I/O: a
+ * repeated read in a transaction, an empty batch, or a rejection because the store is overloaded or closed. A loop that
+ * awaits them would never let a timer fire, or the response arrive that would end the overload.
+ *
+ * Invariants:
+ * 1. At most `maxCallsPerTick` calls settle in the tick in which they were made.
+ * 2. Only results are delayed. Every call starts at once, so it copies its arguments and keeps its order.
+ */
+import { afterTick } from './runtime.js'
+
+const maxCallsPerTick = 1000
+
+let calls = 0
+let tickEnd: Promise<void> | undefined
+
+function resetCalls(): void {
+  calls = 0
+}
+
+/** Counts a call, and returns whether its result must wait for the next tick. */
+function countCall(): boolean {
+  if (calls++ === 0) tickEnd = afterTick().then(resetCalls, resetCalls)
+  return isYielding()
+}
+
+/** Whether results are waiting for the next tick. */
+export function isYielding(): boolean {
+  return calls > maxCallsPerTick
+}
+
+/** Returns the result of a call, delayed until the next tick if this tick has had too many calls. */
+export function yielding<Result>(result: Promise<Result>): Promise<Result> {
+  if (!countCall()) return result
+  const end = tickEnd
+  return result.finally(() => end)
+}
+
+/** Applies `yielding` to those methods of a public class's prototype that return a promise or an async iterator. */
+export function yieldInLoops<Methods extends object>(methods: Methods, except: (keyof Methods)[] = []): void {
+  for (const name of Reflect.ownKeys(methods)) {
+    const method: unknown = Object.getOwnPropertyDescriptor(methods, name)!.value
+    if (typeof method !== 'function' || name === 'constructor' || except.includes(name as keyof Methods)) continue
+    const call = function (this: unknown, ...args: unknown[]): unknown {
+      const result = method.apply(this, args)
+      if (result instanceof Promise) return yielding(result)
+      // An iterator waits for I/O after each page, so only its creation counts as a call.
+      if (typeof result?.next === 'function' && countCall()) {
+        const next = result.next.bind(result)
+        result.next = () => yielding(next())
+      }
+      return result
+    }
+    Object.defineProperties(call, { name: { value: method.name }, length: { value: method.length } })
+    Object.defineProperty(methods, name, { value: call })
+  }
+}
