@@ -70,6 +70,7 @@ spec:
           readinessProbe: { httpGet: { path: /quorate/ready, port: 8080 }, periodSeconds: 2 }
           resources:
             requests: { cpu: 500m, memory: 1Gi }
+            # Exceeding this limit kills every process of the container. The task limits in server.mjs fit into it.
             limits: { memory: 2Gi }
           volumeMounts: [{ name: data, mountPath: /data }]
   volumeClaimTemplates:

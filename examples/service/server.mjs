@@ -29,6 +29,9 @@ const node = await openNode({
   ...(isInitialMember ? { bootstrap: { nodes } } : { seeds: nodes.map(({ address }) => address) }),
   // The cluster replies to a joining node at its host name, for which DNS may still cache a stale or negative result.
   openTimeoutMs: 120_000,
+  // A MapReduce task is then stopped at about 1 GiB, before a container of 2 GiB would be killed with its node.
+  workers: 1,
+  taskHeapBytes: 256 * 2 ** 20,
   logger: console,
 })
 const status = statusHandler(node, { path: '/quorate' })

@@ -27,7 +27,8 @@ export const serveOptions = {
   'max-page-bytes': limit('the target size of a page of a scan', defaultLimits.maxPageBytes),
   'cache-bytes': "the size of LevelDB's block cache; default: 67108864 (64 MiB)",
   jobs: 'the MapReduce jobs whose tasks may run here, as NAME=FILE,…',
-  workers: 'the number of processes for MapReduce tasks; default: 0, or with --jobs the number of processors',
+  workers:
+    'the number of processes for MapReduce tasks; default: 0, or with --jobs as many as processors and memory allow',
   'task-heap': taskHeapHelp,
   'open-timeout-ms': 'how long to wait for a seed; default: 10000',
   'check-interval-ms': 'the pause between background checks of the replicas, or "off"; default: 24 hours',

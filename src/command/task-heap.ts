@@ -2,7 +2,8 @@
 import { InvalidArgumentError } from '../base/errors.js'
 import { minTaskHeapBytes } from '../mapreduce/api/limits.js'
 
-export const taskHeapHelp = 'the JavaScript heap limit of each task, such as 2G or 800M; default: 512M'
+export const taskHeapHelp =
+  'the JavaScript heap limit of each task, such as 2G or 800M; default: 512M, if memory allows'
 
 /** Returns the size in bytes, or undefined if the flag is not set. `M`, `MB` and `MiB` all mean 1024 × 1024 bytes. */
 export function parseTaskHeap(text: string | undefined, label = '--task-heap'): number | undefined {

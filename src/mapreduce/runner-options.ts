@@ -1,20 +1,21 @@
 /** The options of a JobRunner: their types, defaults and validation. */
-import { availableParallelism } from 'node:os'
 import { InvalidArgumentError } from '../base/errors.js'
 import { describe } from '../base/options/messages.js'
 import { optionTable, takeOptions } from '../base/options/options.js'
+import { availableResources } from '../base/resources.js'
 import { type Runtime, systemRuntime } from '../base/runtime.js'
 import type { KV } from '../engine/kv/kv.js'
 import type { MessengerFace } from '../transport/rpc/messenger.js'
 import { builtInJobs } from './api/built-in-jobs.js'
 import { isJobName } from './api/job.js'
-import { defaultTaskHeapBytes, defaultTaskMemoryBytes, minTaskHeapBytes } from './api/limits.js'
+import { minTaskHeapBytes } from './api/limits.js'
 import type { CoordinatorTiming } from './coordinator/coordinator-options.js'
 import { type ClaimTiming, defaultClaimTiming } from './output/output-claim.js'
 import type { Placement } from './plan/placement.js'
 import { Loopback } from './protocol/loopback.js'
 import type { JobMessenger, PeerAddress } from './protocol/peers.js'
 import { defaultRecordTiming, type RecordTiming } from './record/job-record.js'
+import { taskSizes } from './task/task-sizes.js'
 import { nodeDirectoryOf } from './worker/job-directories.js'
 
 /** The options of `new JobRunner()`. */
@@ -43,13 +44,22 @@ export interface JobRunnerOptions {
   readonly prepareFolder?: () => Promise<void>
   /** The source of time, timers and randomness. Default: the system's. */
   readonly runtime?: Runtime
-  /** The number of task processes, from 0 to 1,024. With 0 the node only coordinates. Default: the number of CPUs. */
+  /**
+   * The number of task processes, from 0 to 1,024. With 0 the node only coordinates. Default: one for each processor,
+   * but no more than fit in memory.
+   */
   readonly workers?: number
-  /** The JavaScript heap limit of a task, in bytes, at least 16 MiB. A task that exceeds it fails. Default: 512 MiB. */
+  /**
+   * The JavaScript heap limit of a task, in bytes, at least 16 MiB. A task that exceeds it fails. Default: 512 MiB,
+   * or less with under 1 GiB of memory.
+   */
   readonly taskHeapBytes?: number
   /** Another name for `taskHeapBytes`, in bytes. It is ignored if both are set. */
   readonly threadHeapBytes?: number
-  /** The memory in which a task groups its pairs before it spills them to disk, in bytes. Default: 64 MiB. */
+  /**
+   * The memory in which a task groups its pairs before it spills them to disk, in bytes. Default: 64 MiB, or less with
+   * under 1 GiB of memory.
+   */
   readonly taskMemoryBytes?: number
   /** The memory for the outputs of tasks over all jobs, in bytes. The excess goes to files. Default: 16 MiB. */
   readonly outputMemoryBytes?: number
@@ -140,14 +150,7 @@ function checkSize(name: string, bytes: number | undefined, min: number): void {
 /** @throws InvalidArgumentError if an option is invalid */
 export function resolveSettings(rawOptions: JobRunnerOptions): RunnerSettings {
   const options = takeOptions(optionTable.jobRunner, rawOptions)
-  const {
-    kv,
-    placement,
-    nodeId,
-    peers,
-    workers = availableParallelism(),
-    taskMemoryBytes = defaultTaskMemoryBytes,
-  } = options
+  const { kv, placement, nodeId, peers, workers, taskHeapBytes = options.threadHeapBytes, taskMemoryBytes } = options
   if (nodeId === '' || !nodeId.isWellFormed())
     throw new InvalidArgumentError(
       `Expected \`nodeId\` to be a non-empty string of well-formed Unicode, got ${describe(nodeId)}`,
@@ -171,9 +174,7 @@ export function resolveSettings(rawOptions: JobRunnerOptions): RunnerSettings {
     nodeDirectory: nodeDirectoryOf(options.temporaryFolder, nodeId),
     prepareDirectory: options.prepareFolder,
     runtime: options.runtime ?? systemRuntime,
-    workers,
-    taskHeapBytes: options.taskHeapBytes ?? options.threadHeapBytes ?? defaultTaskHeapBytes,
-    taskMemoryBytes,
+    ...taskSizes({ workers, taskHeapBytes, taskMemoryBytes }, availableResources()),
     outputMemoryBytes: options.outputMemoryBytes ?? 16 * mebibyte,
     timing: { ...defaultJobTiming, ...options.timing },
   }

@@ -50,8 +50,8 @@ export interface DataOptions {
    */
   readonly jobs?: Readonly<Record<string, URL>>
   /**
-   * The number of child processes for MapReduce tasks. Default: the number of processors. Jobs with `engine: 'inline'`
-   * need none.
+   * The number of child processes for MapReduce tasks. Default: one for each processor, but no more than fit in memory,
+   * within the limits of the container. Jobs with `engine: 'inline'` need none.
    */
   readonly workers?: number
   /**
@@ -61,10 +61,11 @@ export interface DataOptions {
   readonly temporaryFolder?: string
   /**
    * The JavaScript heap limit of each MapReduce task, in bytes, at least 16 MiB. A task that exceeds it fails with
-   * `WORKER_CRASHED`, and so does one that holds far more than this in buffers. Default: 512 MiB.
+   * `WORKER_CRASHED`, and so does one that holds far more than this in buffers. Default: 512 MiB, or less with under
+   * 1 GiB of memory.
    */
   readonly taskHeapBytes?: number
-  /** How much memory each task may use to group its data, in bytes. Default: 64 MiB. */
+  /** How much memory each task may use to group its data, in bytes. Default: 64 MiB, or less with under 1 GiB of memory. */
   readonly taskMemoryBytes?: number
   /**
    * Reports the progress of an upgrade of the data directory. An upgrade copies the databases, and happens once: when a

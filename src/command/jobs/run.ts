@@ -50,7 +50,7 @@ export const run: Command = {
     'skip-bad-records': 'skip up to this many records that cannot be read or mapped',
     reducers: 'the number of reduce tasks, each of which writes one part of the result',
     'split-bytes': 'the approximate input size of one map task (default: 8388608)',
-    workers: 'the number of task processes (default: the number of processors)',
+    workers: 'the number of task processes (default: one for each processor, if memory allows)',
     'task-heap': taskHeapHelp,
     temporary: 'a directory for temporary files',
     resume: 'a directory that keeps the progress, so that the same command continues after Ctrl-C or a crash',

@@ -48,7 +48,7 @@ process.on('uncaughtException', (error) => {
   exit(1)
 })
 try {
-  // When the machine or container runs out of memory, Linux then kills this process and not the node.
+  // When the machine or container runs out of memory, Linux then chooses this process before the node.
   writeFileSync('/proc/self/oom_score_adj', '1000', { flag: 'r+' })
 } catch {
   // Other systems have no such setting.

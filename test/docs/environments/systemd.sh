@@ -62,5 +62,6 @@ run_block() {
     for host in "${hosts[@]}"; do ssh $host bash -e <"$1"; done
     for host in "${hosts[@]}"; do wait_until curl -fs http://$host:8080/quorate/ready; done
   fi
+  expect_equal "$(ssh one systemctl show --value --property OOMPolicy visits)" continue
   visit {one,two,three}:8080
 }
