@@ -35,8 +35,10 @@ export interface StageSettings extends Settings {
   readonly phase: Phase
 }
 
-export function planOptionsOf({ records, splitBytes }: Pick<Settings, 'records' | 'splitBytes'>): PlanOptions {
-  return { records, splitBytes, maxTasks: Number.POSITIVE_INFINITY, signal: new AbortController().signal }
+export function planOptionsOf(settings: Pick<PlanOptions, 'records' | 'splitBytes' | 'skipBadRecords'>): PlanOptions {
+  const { records, splitBytes, skipBadRecords } = settings
+  const { signal } = new AbortController()
+  return { records, splitBytes, skipBadRecords, maxTasks: Number.POSITIVE_INFINITY, signal }
 }
 
 /** `isSpooled` marks a whole file that its map task has to decompress or convert, and divide itself. */

@@ -5,11 +5,14 @@
  * 1. Named files are read as `quorate run` reads them. Standard input may be a part of a file (input-part.ts).
  * 2. Lines on standard input are mapped as they arrive. CSV, JSON and Parquet are first copied to a temporary file.
  */
+
 import { InvalidArgumentError } from '../../base/errors.js'
 import type { RecordKind } from '../../mapreduce/api/data-formats.js'
 import { recordsOf } from '../../mapreduce/api/job.js'
 import { entryHeader, readOptionsOf } from '../../mapreduce/formats/entries.js'
+import { encodePlaceholder, linePosition } from '../../mapreduce/formats/long-line.js'
 import { countLineEnds } from '../../mapreduce/formats/record-position.js'
+import { adviseNodeOptions } from '../../mapreduce/formats/record-size.js'
 import { isPlain } from '../../mapreduce/formats/text-files.js'
 import type { HeldSplit } from '../../mapreduce/plan/splits.js'
 import type { Command } from '../command.js'
@@ -47,6 +50,7 @@ export const map: Command = {
   ],
   async run([name, ...rest], cliOptions) {
     const { job, params, inputs } = await findJob(name!, rest, cliOptions['params'])
+    adviseNodeOptions()
     const part = partOf(inputs, cliOptions)
     const filter = new Filter(params)
     const options = { job, filter, part, skipBadRecords: integerOption(cliOptions, 'skip-bad-records') ?? 0 }
@@ -81,12 +85,12 @@ function partOf(inputs: readonly string[], cliOptions: CliOptions): Part | undef
 /** Maps an input with the planner of `quorate run`, which copies a stream to a file in `directory`. */
 export async function mapInput(given: Files, options: MapperOptions, directory: string): Promise<void> {
   const { planFiles } = await import('../../mapreduce/plan/plan-files.js')
-  const { job, filter, part } = options
+  const { job, filter, part, skipBadRecords } = options
   const warn = (text: string): void => filter.warn(text)
   const input = part ? await partInput(given, part, readOptionsOf(job, filter.context.params), warn) : given
   const records = recordsOf(job.input, 'files')
   const limits = { splitBytes, records, maxTasks: Number.POSITIVE_INFINITY, signal: new AbortController().signal }
-  const { splits } = await planFiles(input.paths, undefined, limits, { ...input, directory })
+  const { splits } = await planFiles(input.paths, undefined, { ...limits, skipBadRecords }, { ...input, directory })
   await new Mapper(options).mapAll(splits as HeldSplit[], records)
 }
 
@@ -94,14 +98,16 @@ export async function mapInput(given: Files, options: MapperOptions, directory: 
 function* standardInputChunks(path: string, kind: RecordKind): Generator<HeldSplit> {
   let offset = 0
   let lines = 0
-  for (const chunk of kind === 'whole' ? [Buffer.concat([...readLines()])] : readLines()) {
-    if (offset === 0 && kind !== 'whole' && !isPlain(chunk))
+  for (const chunk of kind === 'whole' ? [Buffer.concat([...readLines(0, Infinity)] as Buffer[])] : readLines()) {
+    const isLong = 'head' in chunk
+    if (offset === 0 && kind !== 'whole' && !isPlain(isLong ? chunk.head : chunk))
       throw new InvalidArgumentError(
         'The input is compressed or in UTF-16: name its file, or pass - for standard input',
       )
-    const entry = Buffer.concat([entryHeader(Buffer.from(path), offset, chunk.length), chunk])
+    const content = isLong ? encodePlaceholder(linePosition(path, lines + 1, chunk.head)) : chunk
+    const entry = Buffer.concat([entryHeader(Buffer.from(path), offset, content.length), content])
     yield { kind: 'held', length: entry.length, read: async () => entry, linesBefore: async () => lines }
-    lines += countLineEnds(chunk)
+    lines += isLong ? 1 : countLineEnds(chunk)
     offset += chunk.length
   }
 }

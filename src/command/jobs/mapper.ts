@@ -40,7 +40,7 @@ export class Mapper {
   readonly #badRecords: BadRecords | undefined
   readonly #buffered = new Map<string, unknown>()
   #reader: RecordReader | undefined
-  #record: InputRecord | undefined
+  #lastKey: string | undefined
   #hasEmitted = false
 
   constructor(options: MapperOptions) {
@@ -61,9 +61,9 @@ export class Mapper {
     const { job, filter, part } = this.#options
     for (const split of splits) await this.#mapSplit(split, kind)
     this.#flush()
-    if (isJoin(job) && this.#record !== undefined && !this.#hasEmitted)
+    if (isJoin(job) && this.#lastKey !== undefined && !this.#hasEmitted)
       filter.warn(
-        `No record of ${quote(this.#record.key)} belongs to either side of the join` +
+        `No record of ${quote(this.#lastKey)} belongs to either side of the join` +
           (part === undefined ? '' : ': if the join tells its sides by the name of the file, set --file-name'),
       )
   }
@@ -89,7 +89,7 @@ export class Mapper {
       const error = advised === messageOf(cause) ? cause : new InvalidArgumentError(advised, 'INVALID_RECORD')
       throw failureAt(position && (await resolvePosition(position, split)), error, reader.guesses)
     }
-    this.#record = current ?? this.#record
+    this.#lastKey = current?.key ?? this.#lastKey
   }
 
   /** In a part, the likely cause of a quote that is not closed is the cut. */

@@ -5,23 +5,39 @@
  * 1. The values of a key are never all in memory at once.
  * 2. All keys of the input ascend in one and the same order, so no key is reduced twice. Other input is rejected.
  */
+
 import { isUtf8 } from 'node:buffer'
-import { InvalidArgumentError } from '../../base/errors.js'
+import { InvalidArgumentError, messageOf } from '../../base/errors.js'
+import { skippedCounter } from '../../mapreduce/api/counters.js'
 import type { AnyJob, JobKey } from '../../mapreduce/api/job.js'
+import { longLineMessage } from '../../mapreduce/formats/long-line.js'
+import { formatPosition } from '../../mapreduce/formats/record-position.js'
+import {
+  adviseNodeOptions,
+  heapExcess,
+  jsonExcess,
+  safeBytes,
+  stringBytes,
+} from '../../mapreduce/formats/record-size.js'
 import { ValuesOnce } from '../../mapreduce/shuffle/merge.js'
 import { lineFormatter } from '../../mapreduce/task/pair-writers.js'
 import { withTableFormat } from '../../mapreduce/task/table-format.js'
 import { compareTextByBytes } from '../../mapreduce/util/key-order.js'
 import { quote } from '../../mapreduce/util/raw-text.js'
 import type { Command } from '../command.js'
+import { integerOption } from '../options.js'
 import { Filter, failureAt, filterOptions, withTemporaryDirectory } from './filter.js'
 import { findJob } from './find-job.js'
 import { decodeKey, decodeValue } from './pair-lines.js'
 import { type Group, sortValues } from './sort-values.js'
-import { readLines } from './standard-streams.js'
+import { type LongLine, readLines } from './standard-streams.js'
 
 const formats = ['tsv', 'csv', 'json', 'text'] as const
 type Format = (typeof formats)[number]
+
+type Chunks = Iterable<Buffer | LongLine>
+/** A line as a string, or the start of one that cannot be decoded. */
+type Line = string | { readonly head: Buffer; readonly problem: string }
 
 type Order = (left: string, right: string) => boolean
 
@@ -39,7 +55,11 @@ const orders: readonly Order[] = [
 export const reduce: Command = {
   usage: '<job> < sorted-pairs > result',
   summary: 'Reduces the sorted output of quorate map, from standard input.',
-  options: { ...filterOptions, format: 'the format of the result: tsv (default), csv, json or text' },
+  options: {
+    ...filterOptions,
+    format: 'the format of the result: tsv (default), csv, json or text',
+    'skip-bad-records': 'skip up to this many lines that cannot be read as pairs',
+  },
   arguments: 1,
   more: true,
   examples: ['quorate map word-count < text | LC_ALL=C sort | quorate reduce word-count --format csv'],
@@ -54,13 +74,21 @@ export const reduce: Command = {
     // CSV is refused for such a job.
     if (job.format !== undefined && cliOptions['format'] !== undefined && format !== 'csv')
       filter.warn(`--format has no effect, because the job ${job.name} formats its own output`)
-    return filter.run(() => reduceLines(job, filter, format, readLines()))
+    const maxSkipped = integerOption(cliOptions, 'skip-bad-records')
+    adviseNodeOptions()
+    return filter.run(() => reduceLines(job, filter, format, readLines(), maxSkipped))
   },
 }
 
 /** Reduces the pairs in chunks of whole lines. */
-export function reduceLines(job: AnyJob, filter: Filter, format: Format, chunks: Iterable<Buffer>): Promise<void> {
-  const groups = groupsOf(job, filter, chunks)
+export async function reduceLines(
+  job: AnyJob,
+  filter: Filter,
+  format: Format,
+  chunks: Chunks,
+  maxSkipped = 0,
+): Promise<void> {
+  const groups = groupsOf(job, filter, new SortedPairs(splitLines(chunks), filter, maxSkipped))
   if (job.sortValues === undefined) return reduceAll(job, filter, format, groups)
   return withTemporaryDirectory((directory) => reduceAll(job, filter, format, sortValues(job, groups, directory)))
 }
@@ -84,8 +112,7 @@ async function reduceAll(job: AnyJob, filter: Filter, format: Format, groups: It
   }
 }
 
-function* groupsOf(job: AnyJob, filter: Filter, chunks: Iterable<Buffer>): Generator<Group> {
-  const pairs = new SortedPairs(splitLines(chunks))
+function* groupsOf(job: AnyJob, filter: Filter, pairs: SortedPairs): Generator<Group> {
   // Sorting the values also sorts the keys again.
   let checksOrder = job.sorted === true && job.sortValues === undefined
   let previous = ''
@@ -106,36 +133,64 @@ function* groupsOf(job: AnyJob, filter: Filter, chunks: Iterable<Buffer>): Gener
   }
 }
 
+const skipped = Symbol('skipped')
+
 /** A cursor over the pairs of the input. */
 class SortedPairs {
-  readonly #lines: Iterator<string, undefined>
+  readonly #lines: Iterator<Line, undefined>
+  readonly #filter: Filter
+  #skipsLeft: number
+  #lineNumber = 0
   /** The orders that the keys so far are in. */
   #orders = orders
   /** The current key, still encoded. Undefined at the end of the input. */
   key: string | undefined
   #value = ''
 
-  constructor(lines: Iterator<string, undefined>) {
+  constructor(lines: Iterator<Line, undefined>, filter: Filter, maxSkipped: number) {
     this.#lines = lines
+    this.#filter = filter
+    this.#skipsLeft = maxSkipped
     this.next()
   }
 
   next(): void {
-    const { value: line } = this.#lines.next()
-    if (line === undefined) {
-      this.key = undefined
-      return
+    for (let line = this.#lines.next().value; line !== undefined; line = this.#lines.next().value) {
+      this.#lineNumber++
+      if (typeof line !== 'string') this.#reject(line.head.toString('utf8', 0, 500), line.problem)
+      else if (this.#accept(line)) return
     }
+    this.key = undefined
+  }
+
+  #accept(line: string): boolean {
     const tab = line.indexOf('\t')
-    if (tab < 0)
-      throw new InvalidArgumentError(
-        `Expected a tab between the key and the value, got the line "${line.slice(0, 100)}"`,
-        'INVALID_RECORD',
-      )
+    if (tab < 0) return this.#reject(line, 'Expected a tab between the key and the value')
     const key = line.slice(0, tab)
+    this.#value = line.slice(tab + 1)
+    // A value is skipped before its key is seen, so that `reduce` never gets a key without values.
+    if (this.#skipsLeft > 0 && this.#decode(key) === skipped) return false
     if (this.key !== undefined && key !== this.key) this.#checkOrder(this.key, key)
     this.key = key
-    this.#value = line.slice(tab + 1)
+    return true
+  }
+
+  #decode(key: string): unknown {
+    try {
+      return decodeValue(this.#value)
+    } catch (error) {
+      this.#reject(`${key.slice(0, 500)}\t${this.#value.slice(0, 500)}`, messageOf(error))
+      return skipped
+    }
+  }
+
+  /** Skips the current line if the limit allows it, and throws otherwise. */
+  #reject(text: string, problem: string): false {
+    const message = `${formatPosition({ key: 'standard input', line: this.#lineNumber, text })}: ${problem}`
+    if (this.#skipsLeft-- <= 0) throw new InvalidArgumentError(message, 'INVALID_RECORD')
+    this.#filter.context.counter(skippedCounter).add(1)
+    this.#filter.warn(`Skipped ${message}`)
+    return false
   }
 
   #checkOrder(previous: string, key: string): void {
@@ -152,23 +207,36 @@ class SortedPairs {
   *values(): Generator<unknown> {
     const { key } = this
     while (this.key === key && key !== undefined) {
-      const value = decodeValue(this.#value)
+      const value = this.#decode(key)
       this.next()
       yield value
     }
   }
 }
 
-function* splitLines(chunks: Iterable<Buffer>): Generator<string, undefined> {
+/** Returns the reason why a line cannot be decoded, if there is one. */
+function problemOf(line: Buffer): string | undefined {
+  if (!isUtf8(line))
+    return 'Expected the output of `quorate map`, got a line that is not UTF-8: convert the input, as with iconv'
+  return (
+    heapExcess(`the line of ${line.length} bytes`, stringBytes(line)) ?? jsonExcess(line.subarray(line.indexOf(9) + 1))
+  )
+}
+
+function* splitLines(chunks: Chunks): Generator<Line, undefined> {
   for (const chunk of chunks) {
-    if (!isUtf8(chunk))
-      throw new InvalidArgumentError(
-        'Expected the output of `quorate map`, got a line that is not UTF-8: convert the input, as with iconv',
-        'INVALID_RECORD',
-      )
-    const lines = chunk.toString().split('\n')
-    if (lines.at(-1) === '') lines.pop()
-    yield* lines
+    if ('head' in chunk) yield { head: chunk.head, problem: longLineMessage }
+    else if (chunk.length <= safeBytes && isUtf8(chunk)) {
+      const lines = chunk.toString().split('\n')
+      if (lines.at(-1) === '') lines.pop()
+      yield* lines
+    } else
+      for (let start = 0, end = 0; start < chunk.length; start = end) {
+        end = chunk.indexOf(10, start) + 1 || chunk.length + 1
+        const head = chunk.subarray(start, end - 1)
+        const problem = problemOf(head)
+        yield problem === undefined ? head.toString() : { head, problem }
+      }
   }
   return undefined
 }

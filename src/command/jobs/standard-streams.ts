@@ -2,10 +2,12 @@
  * Synchronous standard input and output for the filters. A reduce function can pull one value after another from a
  * pipe, and each stream keeps only one buffer in memory.
  */
+
 import { readSync, writeSync } from 'node:fs'
 import { isatty } from 'node:tty'
 import { asBuffer } from '../../base/bytes.js'
 import { printableLines } from '../../base/printable.js'
+import { maxRecordBytes } from '../../mapreduce/formats/long-line.js'
 
 const bufferBytes = 256 * 1024
 const lineEnd = 10
@@ -22,24 +24,43 @@ function retryIfBusy<Result>(operation: () => Result): Result {
   }
 }
 
+export interface LongLine {
+  readonly head: Buffer
+  readonly length: number
+}
+
 /**
  * Yields chunks of whole lines with their line endings, which the last line may lack. A line that is longer than the
- * buffer is not split.
+ * buffer is a chunk of its own. Of a line that exceeds `maxBytes`, only the start is kept.
  */
-export function* readLines(file = 0): Generator<Buffer> {
-  let rest = Buffer.alloc(0)
-  for (;;) {
-    const buffer = Buffer.allocUnsafe(Math.max(bufferBytes, 2 * rest.length))
-    rest.copy(buffer)
-    const start = rest.length
-    const length = retryIfBusy(() => readSync(file, buffer, start, buffer.length - start, null))
-    if (length === 0) break
-    const filled = buffer.subarray(0, start + length)
-    const end = filled.lastIndexOf(lineEnd) + 1
-    if (end > 0) yield filled.subarray(0, end)
-    rest = filled.subarray(end)
+export function* readLines(file = 0, maxBytes = maxRecordBytes): Generator<Buffer | LongLine> {
+  /** The line that has not ended yet, and its length. */
+  let parts: Buffer[] = []
+  let length = 0
+  const add = (part: Buffer): void => {
+    length += part.length
+    if (length <= maxBytes) parts.push(Buffer.from(part))
+    else parts = [Buffer.concat([...parts, part], 500)]
   }
-  if (rest.length > 0) yield rest
+  const take = (): Buffer | LongLine => {
+    const chunk = length <= maxBytes ? Buffer.concat(parts) : { head: parts[0]!, length }
+    parts = []
+    length = 0
+    return chunk
+  }
+  for (const buffer = Buffer.allocUnsafe(bufferBytes); ; ) {
+    const count = retryIfBusy(() => readSync(file, buffer))
+    if (count === 0) break
+    const filled = buffer.subarray(0, count)
+    const first = filled.indexOf(lineEnd) + 1
+    const last = filled.lastIndexOf(lineEnd) + 1
+    add(filled.subarray(0, first))
+    if (first > 0 && length > bufferBytes) yield take()
+    add(filled.subarray(first, last))
+    if (last > 0 && length > 0) yield take()
+    add(filled.subarray(last))
+  }
+  if (length > 0) yield take()
 }
 
 /** Buffers output. On a terminal it escapes control characters, and anywhere else it writes the exact bytes. */

@@ -8,6 +8,9 @@
 import { toLatin1 } from '../../base/bytes.js'
 import { InvalidArgumentError, messageOf } from '../../base/errors.js'
 import { maxTtlMs } from '../../engine/kv/codec/expiry.js'
+import { defaultLimits } from '../../engine/kv/limits.js'
+import { arrayStart, skipSpace } from '../../mapreduce/formats/json-scan.js'
+import { heapExcess, measureJson, safeBytes } from '../../mapreduce/formats/record-size.js'
 import { toJson } from '../data.js'
 
 export interface Entry {
@@ -21,6 +24,10 @@ export const ownPrefix = 'quorate/'
 /** `scan --json` prints the last two. Its output can be imported, but a write cannot set them. */
 const fields = ['key', 'value', 'ttlMs', 'version', 'revision']
 const csvAdvice = 'for CSV, name the column with the keys in --key'
+const arrayAdvice = "convert a JSON array with jq -c '.[]'"
+export const limitAdvice = 'if the store has a higher one, pass it in --max-value-bytes'
+/** An entry has fewer than ten values. Parsing this many is harmless, and gives a more specific error. */
+const maxValues = 1000
 
 export function isOwnKey(key: Uint8Array): boolean {
   return toLatin1(key.subarray(0, ownPrefix.length)) === ownPrefix
@@ -30,20 +37,44 @@ export function formatEntry({ key, value, ttlMs }: Entry): string {
   return JSON.stringify({ key: toJson(key), value: toJson(value), ttlMs })
 }
 
+/** Throws InvalidArgumentError for a line that is too large to be an entry, without decoding it. */
+export function checkLineSize(line: Uint8Array, maxValueBytes: number): void {
+  // A byte takes at most eight characters, in base64 that is written as escapes.
+  const maxBytes = 8 * (defaultLimits.maxKeyBytes + maxValueBytes) + 64 * 1024
+  if (line.length <= Math.min(maxBytes, safeBytes)) return
+  if (line[skipSpace(line, 0)] === arrayStart)
+    throw new InvalidArgumentError(`expected one object per line, got an array of ${line.length} bytes: ${arrayAdvice}`)
+  if (line.length > maxBytes)
+    throw new InvalidArgumentError(
+      `the line has ${line.length} bytes, but the limit for a value is ${maxValueBytes}: ${limitAdvice}`,
+    )
+  const { values, depth, bytes } = measureJson(line)
+  if (values > maxValues)
+    throw new InvalidArgumentError(
+      `expected one object with "key" and "value" as strings, got ${values} values, nested ${depth} deep`,
+    )
+  // The text of the line is usually outside the heap.
+  const excess = heapExcess(`the line of ${line.length} bytes`, bytes - line.length)
+  if (excess !== undefined) throw new InvalidArgumentError(excess)
+}
+
 /** Throws InvalidArgumentError. */
 export function parseEntry(line: string): Entry {
+  const formatAdvice = line.startsWith('[') ? arrayAdvice : csvAdvice
   let parsed: unknown
   try {
     parsed = JSON.parse(line)
   } catch (cause) {
-    const advice = line.startsWith('{') ? 'the file may be incomplete' : `expected one object per line; ${csvAdvice}`
+    const advice = line.startsWith('{') ? 'the file may be incomplete' : `expected one object per line; ${formatAdvice}`
     throw new InvalidArgumentError(`the line is not valid JSON (${messageOf(cause)}): ${advice}`)
   }
   if (typeof parsed !== 'object' || parsed === null || Array.isArray(parsed))
-    throw new InvalidArgumentError(`expected one object with "key" and "value" per line; ${csvAdvice}`)
+    throw new InvalidArgumentError(`expected one object with "key" and "value" per line; ${formatAdvice}`)
   const unknown = Object.keys(parsed).find((name) => !fields.includes(name))
   if (unknown !== undefined)
-    throw new InvalidArgumentError(`unknown field ${JSON.stringify(unknown)}: expected "key", "value" and "ttlMs"`)
+    throw new InvalidArgumentError(
+      `unknown field ${JSON.stringify(unknown.slice(0, 100))}: expected "key", "value" and "ttlMs"`,
+    )
   const { key, value, ttlMs } = parsed as Record<string, unknown>
   return { key: bytesOf('key', key), value: bytesOf('value', value), ttlMs: ttlOf(ttlMs) }
 }
@@ -68,7 +99,6 @@ function bytesOf(name: string, field: unknown): Buffer {
 function ttlOf(field: unknown): number | undefined {
   if (field === undefined || field === null) return undefined
   if (typeof field === 'number' && field > 0 && field <= maxTtlMs) return field
-  throw new InvalidArgumentError(
-    `expected "ttlMs" to be a number above 0 and at most ${maxTtlMs}, got ${JSON.stringify(field)}`,
-  )
+  const found = typeof field === 'object' ? 'an array or an object' : JSON.stringify(field).slice(0, 100)
+  throw new InvalidArgumentError(`expected "ttlMs" to be a number above 0 and at most ${maxTtlMs}, got ${found}`)
 }

@@ -4,7 +4,7 @@
  *
  * Invariants:
  * 1. Every entry can be written, and no key occurs twice, so the result does not depend on the order of the writes.
- * 2. An invalid record is an InvalidArgumentError `INVALID_RECORD` that names its file and line.
+ * 2. An invalid record is skipped and counted, or is an error `INVALID_RECORD` that names its file and line.
  * 3. Memory use is bounded by one split of the input and the buffer of the sort.
  */
 import { isUtf8 } from 'node:buffer'
@@ -24,13 +24,14 @@ import { withFlags } from '../flag-names.js'
 import { ExternalSort } from '../jobs/external-sort.js'
 import { inputOptions } from '../jobs/job-input.js'
 import { countOf, showProgress, warn } from '../terminal.js'
-import { type Entry, isOwnKey, ownPrefix, parseEntry } from './entry-lines.js'
+import { checkLineSize, type Entry, isOwnKey, limitAdvice, ownPrefix, parseEntry } from './entry-lines.js'
 
 export interface ImportInputOptions {
   readonly files: Extract<JobInput, { readonly kind: 'files' }>
   /** How the rows of CSV become entries. Without it, the input is JSON Lines. */
   readonly csv: { readonly column: string; readonly prefix: string } | undefined
   readonly keepLast: boolean
+  readonly skipBadRecords: number
   readonly maxValueBytes: number
   readonly directory: string
   readonly signal: AbortSignal
@@ -41,13 +42,14 @@ type Sorted = readonly [record: number, value: Uint8Array, ttlMs: number]
 
 const splitBytes = 1024 * 1024
 const maxListedColumns = 50
+const maxListedSkips = 10
 const byteKeys = defineJob<Uint8Array, unknown>({ name: 'import', keys: 'bytes', map() {}, reduce() {} })
 
 export class ImportInput {
   readonly #options: ImportInputOptions
   readonly #kind: 'csv' | 'lines'
   readonly #sort: ExternalSort
-  readonly #warned = new Set<string>()
+  readonly #warned = new Set<string | number>()
   #splits: readonly HeldSplit[] = []
   /** The number of distinct keys. */
   keys = 0
@@ -60,18 +62,15 @@ export class ImportInput {
 
   /** Reads and checks the input. Call it once, before the other methods. */
   async read(): Promise<void> {
-    const { files, directory, signal, keepLast } = this.#options
-    const plan = { splitBytes, records: this.#kind, maxTasks: Number.POSITIVE_INFINITY, signal }
+    const { files, directory, signal, keepLast, skipBadRecords } = this.#options
+    const plan = { splitBytes, records: this.#kind, maxTasks: Number.POSITIVE_INFINITY, skipBadRecords, signal }
     showProgress('reading the input')
     const planning = planFiles(files.paths, undefined, plan, { ...files, directory })
     // Standard input may stall, and a read of it cannot be aborted.
     const { splits } = await unlessAborted(planning, signal)
     this.#splits = splits as HeldSplit[]
     let entries = 0
-    await this.#eachRecord((record, number) => {
-      const entry = this.#entryOf(record)
-      if (entry === undefined) return
-      this.#check(entry)
+    const skipped = await this.#eachEntry((entry, number) => {
       this.#sort.add(entry.key, [number, entry.value, entry.ttlMs ?? 0] satisfies Sorted)
       entries++
     })
@@ -80,7 +79,8 @@ export class ImportInput {
       const [first, second] = values
       return second === undefined || keepLast ? undefined : this.#rejectDuplicate(key, first![0], second[0])
     })
-    if (entries === 0) warn('import', 'the input has no records')
+    if (skipped > 0) warn('import', `skipped ${countOf(skipped, 'bad record')}`)
+    else if (entries === 0) warn('import', 'the input has no records')
     if (entries > this.keys)
       warn('import', `skipped ${countOf(entries - this.keys, 'record')} whose key occurs again later`)
   }
@@ -112,9 +112,11 @@ export class ImportInput {
 
   /** Returns undefined for a blank line. */
   #entryOf(record: InputRecord): Entry | undefined {
-    const { csv } = this.#options
+    const { csv, maxValueBytes } = this.#options
     if (csv === undefined) {
-      if (!isUtf8(record.bytes))
+      const { bytes } = record
+      checkLineSize(bytes, maxValueBytes)
+      if (!isUtf8(bytes))
         throw new InvalidArgumentError('the text is not UTF-8: specify its encoding, as in --encoding windows-1252')
       const line = record.text.trim()
       return line === '' ? undefined : parseEntry(line)
@@ -127,6 +129,13 @@ export class ImportInput {
     }
     const cell = row[csv.column]!
     if (cell.trim() === '') throw new InvalidArgumentError(`the key column ${column} is empty`)
+    // A row that is only a little too large is converted, so that the error has the exact size of its value.
+    let length = 0
+    for (const name in row) length += row[name]!.length
+    if (length > 2 * maxValueBytes)
+      throw new InvalidArgumentError(
+        `the value has over ${length} bytes, but the limit is ${maxValueBytes}: ${limitAdvice}`,
+      )
     return { key: Buffer.from(csv.prefix + cell), value: Buffer.from(JSON.stringify(row)) }
   }
 
@@ -139,7 +148,7 @@ export class ImportInput {
       throw new InvalidArgumentError(`the keys under ${ownPrefix} are reserved, and cannot be imported`)
     if (value.length > maxValueBytes)
       throw new InvalidArgumentError(
-        `the value has ${value.length} bytes, but the limit is ${maxValueBytes}: if the store has a higher one, pass it in --max-value-bytes`,
+        `the value has ${value.length} bytes, but the limit is ${maxValueBytes}: ${limitAdvice}`,
       )
   }
 
@@ -149,7 +158,7 @@ export class ImportInput {
     const remember = (position: string) => {
       earlier = position
     }
-    await this.#eachRecord((_record, number, locate) => {
+    await this.#eachEntry((_entry, number, locate) => {
       if (number === second)
         throw new InvalidArgumentError(
           `the key ${printableKey(key)} is already in ${earlier}; make the keys unique, or pass --keep-last`,
@@ -158,13 +167,14 @@ export class ImportInput {
     })
   }
 
-  async #eachRecord(
-    visit: (record: InputRecord, number: number, locate: () => Promise<string>) => unknown,
-  ): Promise<void> {
+  /** Visits the valid entries in input order, and resolves to the number of bad records that were skipped. */
+  async #eachEntry(visit: (entry: Entry, number: number, locate: () => Promise<string>) => unknown): Promise<number> {
+    const { skipBadRecords } = this.#options
     let records = 0
+    let skipped = 0
     for (const split of this.#splits) {
       this.#options.signal.throwIfAborted()
-      const warnings: [position: string, text: string][] = []
+      const warnings: [position: string, text: string, skip?: number][] = []
       const onWarning = (text: string) => void warnings.push([reader.positionOf(undefined)!, text])
       const bytes = await split.read(0, split.length)
       // The only warning about lines concerns their encoding, which is an error here.
@@ -172,25 +182,47 @@ export class ImportInput {
       /** The record that is being visited. Without one, an error comes from the reader. */
       let current: InputRecord | undefined
       const locate = () => resolvePosition(reader.positionOf(current)!, split)
+      reader.maySkip = (error) => {
+        if (!(error instanceof InvalidArgumentError) || ++skipped > skipBadRecords) return false
+        if (skipped <= maxListedSkips) warnings.push([reader.positionOf(current)!, error.message, skipped])
+        return true
+      }
+      const entryOf = (record: InputRecord): Entry | undefined => {
+        try {
+          const entry = this.#entryOf(record)
+          if (entry !== undefined) this.#check(entry)
+          return entry
+        } catch (error) {
+          if (!reader.maySkip(error)) throw error
+          return undefined
+        }
+      }
       try {
         await reader.each((record) => {
           current = record
-          const pending = visit(record, records++, locate)
+          const entry = entryOf(record)
+          const pending = entry && visit(entry, records++, locate)
           current = undefined
           return pending
         })
       } catch (cause) {
         if (!(cause instanceof InvalidArgumentError)) throw cause
-        throw new InvalidArgumentError(`${await locate()}: ${messageOf(cause)}`, 'INVALID_RECORD', { cause })
+        const limit =
+          skipBadRecords > 0 && skipped > skipBadRecords ? `; --skip-bad-records allows only ${skipBadRecords}` : ''
+        throw new InvalidArgumentError(`${await locate()}: ${messageOf(cause)}${limit}`, 'INVALID_RECORD', { cause })
       } finally {
-        for (const [position, text] of warnings) {
-          if (!this.#warned.has(text))
-            warn('import', `${await resolvePosition(position, split)}: ${withFlags(text, inputOptions)}`)
-          this.#warned.add(text)
+        for (const [position, text, skip] of warnings) {
+          if (!this.#warned.has(skip ?? text))
+            warn(
+              'import',
+              `${skip ? 'skipped ' : ''}${await resolvePosition(position, split)}: ${withFlags(text, inputOptions)}`,
+            )
+          this.#warned.add(skip ?? text)
         }
       }
       showProgress(`${countOf(records, 'record')} checked`)
     }
+    return skipped
   }
 
   async #eachGroup(visit: (key: Uint8Array, values: Iterable<Sorted>) => unknown): Promise<void> {

@@ -8,6 +8,7 @@
  *    runs in between does not count.
  * 4. The writes in flight are limited in number and in bytes.
  */
+
 import { tmpdir } from 'node:os'
 import { InvalidArgumentError, messageOf, UnavailableError } from '../../base/errors.js'
 import { systemRuntime } from '../../base/runtime.js'
@@ -15,6 +16,7 @@ import { linkSignals, unlessAborted } from '../../base/signals.js'
 import type { KV } from '../../engine/kv/kv.js'
 import { defaultLimits, type Limits, limitsOf } from '../../engine/kv/limits.js'
 import { hasJsonExtension } from '../../mapreduce/formats/detect-format.js'
+import { adviseNodeOptions } from '../../mapreduce/formats/record-size.js'
 import { checkStoreOptions, openClient, storeOptions } from '../client.js'
 import type { Command } from '../command.js'
 import { interruptible } from '../interruption.js'
@@ -41,6 +43,7 @@ export const importKeys: Command = {
     prefix: 'with --key: a prefix to add to each key',
     ...fileOptions,
     'keep-last': 'if a key occurs several times, import its last record (default: refuse the input)',
+    'skip-bad-records': 'skip up to this many records that cannot be read or stored',
     'reset-indexes': 'import into views that have indexes; their lookups fail until buildIndexes() is called',
     'max-value-bytes': "the store's `limits.maxValueBytes`, if it is not the default of 1 MiB",
   },
@@ -58,8 +61,10 @@ export const importKeys: Command = {
       csv: csvOf(file!, cliOptions),
       files: (await inputOf([file!], cliOptions)) as ImportInputOptions['files'],
       keepLast: cliOptions['keep-last'] !== undefined,
+      skipBadRecords: integerOption(cliOptions, 'skip-bad-records') ?? 0,
       maxValueBytes: limits.maxValueBytes,
     }
+    adviseNodeOptions()
     const { ImportInput } = await import('./import-input.js')
     const { RunDirectory } = await import('../../node/run-directory.js')
     const reason = () => new UnavailableError(`The import did not finish within ${timeoutMs} ms`, 'TIMEOUT')

@@ -7,7 +7,9 @@
  * 2. A quote is special only at the start of a cell. Whitespace around a cell is not part of it, unless it is quoted.
  * 3. Parsing never fails. A row with invalid quotes has a `fault`, and its cell keeps the quotes as text.
  */
+
 import type { Buffer } from 'node:buffer'
+import { stringBytes } from './record-size.js'
 
 export type CsvEscape = '"' | '\\' | 'mysql'
 
@@ -27,6 +29,9 @@ const backslash = 4
 const separatorMark = 5
 const lineFeed = 6
 const carriageReturn = 7
+
+/** The most cells of a row that are noted. The last one also stands for any later cell that is not empty. */
+export const maxCells = 2 ** 22
 
 const isQuoted = 1
 const needsDecoding = 2
@@ -148,8 +153,11 @@ export class RowParser {
   }
 
   #add(start: number, end: number, flags: number): void {
-    const index = 3 * this.count++
-    if (index === this.#cells.length) {
+    let index = 3 * this.count++
+    if (this.count > maxCells) {
+      if (start === end) return
+      index = 3 * (maxCells - 1)
+    } else if (index === this.#cells.length) {
       const grown = new Int32Array(2 * index)
       grown.set(this.#cells)
       this.#cells = grown
@@ -162,7 +170,7 @@ export class RowParser {
 
   /** Returns a cell of the row. Cells beyond the row's end are empty. */
   cell(index: number): string {
-    if (index >= this.count) return ''
+    if (index >= this.count || index >= maxCells) return ''
     const cells = this.#cells
     const start = cells[3 * index]!
     const end = cells[3 * index + 1]!
@@ -174,6 +182,21 @@ export class RowParser {
     const text = this.#bytes.toString('utf8', start, end)
     if (flags & needsUnescaping) return this.#unescape(text, (flags & isQuoted) !== 0)
     return flags & isQuoted ? text : text.trim()
+  }
+
+  /** Estimates the heap that `cell` needs. A plain cell is a slice of a string that Node.js keeps outside the heap. */
+  heapBytes(index: number): number {
+    const flags = this.#cells[3 * index + 2]!
+    if (index >= this.count || flags <= isQuoted) return 0
+    const bytes = this.#bytes.subarray(this.#cells[3 * index], this.#cells[3 * index + 1])
+    if (!(flags & needsUnescaping)) return stringBytes(bytes)
+    let marks = 0
+    for (let at = 0; at < bytes.length; at++) {
+      const kind = this.#classes[bytes[at]!]
+      if (kind === quoteMark || kind === backslash) marks++
+    }
+    // Until it is flattened, the result is a tree of strings, with nodes for each escape.
+    return stringBytes(bytes) + (this.#dialect.escape === '"' ? 32 : 16) * marks
   }
 
   cells(): string[] {

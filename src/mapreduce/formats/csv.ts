@@ -7,9 +7,10 @@
  */
 import { Buffer, isUtf8 } from 'node:buffer'
 import { type CsvLayout, describeLayout, detectCsv, detectHeader, headBytes, tailBytes } from './csv-layout.js'
-import type { RowParser } from './csv-parser.js'
+import { maxCells, type RowParser } from './csv-parser.js'
 import { type RowKind, RowReader } from './csv-rows.js'
 import { type Entry, invalidRecord } from './entry.js'
+import { heapExcess, safeBytes } from './record-size.js'
 import { type MapRecord, SplitRecord } from './records.js'
 
 /** In protocol 1, a piece starts with a line of this mark, the separator and any warning, followed by the header. */
@@ -18,6 +19,9 @@ export const version1Mark = '\x1esep='
 const blanks = Buffer.from(' \t\r\n,;|')
 /** Common labels of a totals row below a table. A job that adds it to the other rows counts everything twice. */
 const totals = /^(?:(?:grand |sub)?totals?|sum|summe|gesamt):?$/i
+
+/** A longer row is measured before it is decoded. */
+const measuredBytes = Math.min(safeBytes, maxCells - 1)
 
 export interface CsvPieceLayout extends CsvLayout {
   /** The offset of the first row in the piece. In a file's first piece, the header precedes it. */
@@ -75,6 +79,7 @@ function mapRows(entry: Entry, layout: CsvLayout, reader: RowReader, rows: RowVa
     entry.at = start
     const kind = reader.read(start)
     if (kind !== 'data' && !reportKind(entry, layout, kind, reader.row)) continue
+    if (reader.end - start > measuredBytes && !rows.fits(reader.row, reader.end - start)) continue
     const value = rows.valueOf(reader.row)
     if (value === undefined) continue
     let stop = reader.end
@@ -130,6 +135,25 @@ class RowValues {
     const selected = entry.options.fields?.map((field) => names.indexOf(field))
     this.#names = names
     this.#columns = selected === undefined || selected.includes(-1) ? [...names.keys()] : selected
+  }
+
+  /** Returns whether a row of `length` bytes can be decoded, and rejects it otherwise. */
+  fits(row: RowParser, length: number): boolean {
+    const { header, extraCells } = this.#layout
+    const subject = `the row (${length} bytes, ${row.count} cells)`
+    const extra = extraCells === 'ignore' ? 0 : Math.min(row.count, maxCells) - header.length
+    let bytes = 0
+    for (const index of new Set([0, ...this.#columns])) bytes += row.heapBytes(index)
+    for (let index = 0; index < extra; index++) bytes += row.heapBytes(header.length + index)
+    let excess = heapExcess(subject, bytes)
+    // Each extra cell that is kept needs a name and a property.
+    if (excess === undefined && extraCells === 'keep' && row.hasContent(header.length))
+      excess =
+        row.count > maxCells
+          ? `${subject} has more than ${maxCells} cells: divide it`
+          : heapExcess(subject, bytes + 160 * extra)
+    if (excess !== undefined) this.#entry.reject(excess)
+    return excess === undefined
   }
 
   /** Returns undefined for a row that is not a record. */

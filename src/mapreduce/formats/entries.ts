@@ -23,6 +23,7 @@ import { type DataFormat, detectFormat, isParquet } from './detect-format.js'
 import { Entry, invalidRecord, type ReadOptions } from './entry.js'
 import { readJson } from './json.js'
 import { readLines } from './lines.js'
+import { decodePlaceholder, longLineMessage } from './long-line.js'
 import { withPartitionColumns } from './partition-columns.js'
 import { decodePreamble } from './preamble.js'
 import { formatPosition } from './record-position.js'
@@ -118,6 +119,11 @@ export class RecordReader {
 
   async #read(entry: Entry, content: Buffer, map: MapRecord): Promise<void> {
     const kind = this.#kind
+    const longLine = decodePlaceholder(content)
+    if (longLine !== undefined) {
+      entry.locate = () => longLine
+      return entry.reject(longLineMessage)
+    }
     const piece = kind === 'lines' ? undefined : decodePreamble(content)
     const mapRow = withPartitionColumns(entry, map)
     entry.text = piece?.content ?? content

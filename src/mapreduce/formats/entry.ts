@@ -4,10 +4,12 @@
  *
  * Invariant: lines end with \n or \r\n. In a file that has no \n, each \r is converted to \n.
  */
+
 import { Buffer, isUtf8 } from 'node:buffer'
 import { InvalidArgumentError } from '../../base/errors.js'
 import type { AnyJob, InputRecord } from '../api/job.js'
 import { countLineEnds, formatPosition } from './record-position.js'
+import { excerptOf } from './records.js'
 import { rejectBinaryFormats } from './text-files.js'
 
 const lineEnd = 10
@@ -96,7 +98,9 @@ export class Entry {
     const at = record === undefined ? this.at : record.offset - this.offsetDelta
     const line = countLineEnds(text.subarray(0, at)) + 1
     const stop = text.indexOf(lineEnd, at)
-    const excerpt = record?.text ?? text.toString('utf8', at, Math.min(stop < 0 ? text.length : stop, at + 500))
+    const excerpt = record
+      ? excerptOf(record)
+      : text.toString('utf8', at, Math.min(stop < 0 ? text.length : stop, at + 500))
     return formatPosition({ key, line, pieceOffset: offset, text: excerpt })
   }
 }

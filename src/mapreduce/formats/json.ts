@@ -5,7 +5,9 @@
  * 1. A bad record is one line or, if it is indented over several lines, one value. It never takes a valid record with
  *    it, and no part of it becomes a record.
  * 2. An integer never loses digits without a warning.
+ * 3. No text is decoded or parsed unless it fits the heap (record-size.ts).
  */
+
 import type { Buffer } from 'node:buffer'
 import { messageOf } from '../../base/errors.js'
 import { type Entry, invalidRecord } from './entry.js'
@@ -21,6 +23,7 @@ import {
   nextBoundary,
   skipSpace,
 } from './json-scan.js'
+import { jsonExcess, safeBytes } from './record-size.js'
 import { type MapRecord, SplitRecord } from './records.js'
 
 export interface JsonLayout {
@@ -35,8 +38,22 @@ export interface JsonLayout {
 class ValueRecord extends SplitRecord {
   override get text(): string {
     const source = super.text
-    return findLongIntegers(source) === undefined ? JSON.stringify(JSON.parse(source)) : compact(source)
+    if (findLongIntegers(source) !== undefined) return compact(source)
+    try {
+      return JSON.stringify(JSON.parse(source))
+    } catch {
+      // The value is nested too deeply for the stack of JSON.stringify.
+      return compact(source)
+    }
   }
+}
+
+/** A value within a line or over several lines. Without a `text`, it has to be parsed again. */
+interface FoundValue {
+  readonly start: number
+  readonly end: number
+  readonly text?: string
+  readonly value?: unknown
 }
 
 export async function readJson(entry: Entry, { shape }: JsonLayout, map: MapRecord): Promise<void> {
@@ -57,6 +74,13 @@ function isOneArray(text: Buffer, start: number): boolean {
   return end < 0 ? nextBoundary(text, start) === text.length : skipSpace(text, end) === text.length
 }
 
+function* valuesIn(bytes: Buffer, from: number): Generator<FoundValue> {
+  for (let start = skipSpace(bytes, from), end = 0; start < bytes.length; start = skipSpace(bytes, end)) {
+    end = endOfValue(bytes, start)
+    yield { start, end }
+  }
+}
+
 class JsonReader {
   readonly #entry: Entry
   readonly #bytes: Buffer
@@ -65,6 +89,7 @@ class JsonReader {
   #text = ''
   #value: unknown
   #error: unknown
+  #excess: string | undefined
 
   constructor(entry: Entry, map: MapRecord) {
     this.#entry = entry
@@ -118,7 +143,7 @@ class JsonReader {
         const isFile = entry.offset === 0 && entry.options.partOffset === undefined
         const isOnlyValue = isFile && entry.records === 0 && skipSpace(bytes, end) === bytes.length
         pending = this.#emit(start, end, isOnlyValue ? ValueRecord : SplitRecord)
-      } else if (bytes.toString('utf8', start, end).trim() !== '') {
+      } else if (end - start > safeBytes || bytes.toString('utf8', start, end).trim() !== '') {
         const boundary = start < examined ? end : nextBoundary(bytes, end)
         const values = this.#divide(start, boundary)
         if (values !== undefined) {
@@ -137,23 +162,28 @@ class JsonReader {
   }
 
   /** Divides a range into objects and arrays, and parses them. Returns undefined if it holds anything else. */
-  #divide(from: number, to: number): { start: number; end: number; text: string; value: unknown }[] | undefined {
+  #divide(from: number, to: number): Iterable<FoundValue> | undefined {
     const bytes = this.#bytes.subarray(0, to)
+    // The values of a long range may not fit the heap together.
+    const isKept = to - from <= safeBytes
     const values = []
     for (let start = skipSpace(bytes, from), end = 0; start < to; start = skipSpace(bytes, end)) {
       end = (bytes[start]! | 0x20) === 0x7b ? endOfValue(bytes, start) : -1
-      if (end < 0 || !this.#parse(start, end)) return undefined
-      values.push({ start, end, text: this.#text, value: this.#value })
+      if (end < 0 || (!this.#parse(start, end) && this.#excess === undefined)) return undefined
+      const found = { start, end, text: this.#text, value: this.#value }
+      if (isKept) values.push(found)
+      else if (start === from && skipSpace(bytes, end) === to) return [found]
     }
-    return values
+    return isKept ? values : valuesIn(bytes, from)
   }
 
-  async #emitAll(values: readonly { start: number; end: number; text: string; value: unknown }[]): Promise<void> {
-    for (const { start, end, text, value } of values) {
+  async #emitAll(values: Iterable<FoundValue>): Promise<void> {
+    for (const { start, end, text = '', value } of values) {
       this.#entry.at = start
       this.#text = text
       this.#value = value
-      const pending = this.#emit(start, end, ValueRecord)
+      const isParsed = text !== '' || this.#parse(start, end)
+      const pending = isParsed ? this.#emit(start, end, ValueRecord) : this.#reject('value')
       if (pending !== undefined) await pending
     }
   }
@@ -172,6 +202,14 @@ class JsonReader {
   }
 
   #parse(start: number, end: number): boolean {
+    this.#excess = undefined
+    if (end - start > safeBytes) {
+      // The previous record may be large too, so it is released first.
+      this.#text = ''
+      this.#value = this.#error = undefined
+      this.#excess = jsonExcess(this.#bytes.subarray(start, end), this.#entry.options.exactNumbers)
+      if (this.#excess !== undefined) return false
+    }
     this.#text = this.#bytes.toString('utf8', start, end).trim()
     try {
       this.#value = JSON.parse(this.#text)
@@ -183,7 +221,7 @@ class JsonReader {
   }
 
   #reject(what: string): void {
-    this.#entry.reject(`the ${what} is not valid JSON: ${messageOf(this.#error)}`, this.#error)
+    this.#entry.reject(this.#excess ?? `the ${what} is not valid JSON: ${messageOf(this.#error)}`, this.#error)
   }
 
   #emit(start: number, end: number, Record: typeof SplitRecord): unknown {

@@ -6,6 +6,7 @@
  *    can take gigabytes.
  * 2. A page that has a checksum is verified.
  */
+
 import * as zlib from 'node:zlib'
 import type { CompressionCodec, Compressors, DataReader, DecodedArray, ParquetType, SchemaTree } from 'hyparquet'
 import { parquetHeader } from 'hyparquet/src/column.js'
@@ -17,6 +18,7 @@ import { messageOf } from '../../base/errors.js'
 import { hasZstd, unzstd } from './compression.js'
 import { invalidRecord } from './entry.js'
 import type { Convert } from './parquet-values.js'
+import { heapExcess } from './record-size.js'
 
 /** The codecs of Node.js are faster than the portable ones, and verify checksums. */
 const compressors: Compressors = {
@@ -127,6 +129,13 @@ export class ColumnCursor {
     // would yield the bytes of other files. Each page therefore gets a buffer of its own.
     const page = (): Uint8Array => isolated(decompressPage(stored, header.uncompressed_page_size, codec, compressors))
     const { dictionary_page_header: dictionary, data_page_header: first, data_page_header_v2: second } = header
+    const { num_values: slots = 0, encoding = '' } = dictionary ?? first ?? second ?? {}
+    const count = slots - (second?.num_nulls ?? Number(first?.statistics?.null_count ?? 0))
+    // The library makes an array of the indexes into a dictionary, and a view of each string. Numbers need no heap.
+    const hasIndexes = dictionary === undefined && encoding.endsWith('_DICTIONARY')
+    const views = type === 'BYTE_ARRAY' ? Math.min(count, header.uncompressed_page_size / 4) : 0
+    const excess = heapExcess(`a page of ${slots} values`, hasIndexes ? 8 * count : 104 * views)
+    if (excess !== undefined) throw new Error(excess)
     if (dictionary !== undefined) {
       // A column of nulls has an empty dictionary, which the LZ4 decoder rejects.
       if (dictionary.num_values === 0) return

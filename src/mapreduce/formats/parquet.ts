@@ -6,6 +6,7 @@
  * 2. A column that is not among the requested fields is not decoded, unless the file lacks one of those fields.
  * 3. A column of the file takes precedence over a directory of the same name.
  */
+
 import { Buffer } from 'node:buffer'
 import { parquetSchema, type SchemaTree } from 'hyparquet'
 import { InvalidArgumentError, messageOf } from '../../base/errors.js'
@@ -16,6 +17,7 @@ import { type GroupLayout, layoutOf } from './parquet-layout.js'
 import { converterOf, toJson } from './parquet-values.js'
 import { partitionColumns } from './partition-columns.js'
 import { formatPosition } from './record-position.js'
+import { heapExcess, usableHeapBytes } from './record-size.js'
 import type { MapRecord } from './records.js'
 
 type Row = Record<string, unknown>
@@ -86,11 +88,17 @@ export async function readParquet(entry: Entry, attachment: Buffer | undefined, 
     for (let index = 0; index < group.rows; index++) {
       offset = group.rowsBefore + index
       current = undefined
+      assembler.listBytes = 0
       try {
         current = new RowRecord(entry, offset, read())
       } catch (cause) {
         if (cause instanceof InvalidArgumentError) throw cause
         throw invalidRecord(`the row does not match the file's Parquet schema: ${messageOf(cause)}`, cause)
+      }
+      if (assembler.listBytes > usableHeapBytes) {
+        current = undefined
+        entry.reject(heapExcess('the row with its lists', assembler.listBytes)!)
+        continue
       }
       while (warnings.length > 0) entry.warn(warnings.shift() as string)
       entry.records++
@@ -119,6 +127,8 @@ function selectFields(root: SchemaTree, { key, options: { fields } }: Entry) {
 /** Builds the functions that read the fields of one row group. A path leads from the root of the schema to a field. */
 class Assembler {
   readonly cursors: ColumnCursor[] = []
+  /** The estimated heap for the lists of the current row. Items beyond the usable heap are read and dropped. */
+  listBytes = 0
   readonly #openColumn: (path: SchemaTree[]) => ColumnCursor
 
   constructor(openColumn: (path: SchemaTree[]) => ColumnCursor) {
@@ -147,7 +157,12 @@ class Assembler {
     return () => {
       if (isAbsent()) return []
       const items = [read()]
-      while (first.repetition === repetition) items.push(read())
+      while (first.repetition === repetition) {
+        const item = read()
+        // An array that grows is held twice while it is copied.
+        this.listBytes += typeof item === 'object' && item !== null ? 44 + 8 * cursors.length : 20
+        if (this.listBytes <= usableHeapBytes) items.push(item)
+      }
       return items
     }
   }

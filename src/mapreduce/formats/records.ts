@@ -1,6 +1,9 @@
 /** The records that readers pass to `map`. */
+
 import { Buffer, isAscii } from 'node:buffer'
+import { InvalidArgumentError } from '../../base/errors.js'
 import type { InputRecord } from '../api/job.js'
+import { heapExcess, safeBytes, stringBytes } from './record-size.js'
 import { toUtf8 } from './text-files.js'
 
 export type MapRecord = (record: InputRecord) => unknown
@@ -63,9 +66,18 @@ export class WholeRecord extends SplitRecord {
   }
 }
 
+/** Returns the text of a record or, if decoding all of it could fill the heap, its start. */
+export function excerptOf(record: InputRecord): string {
+  const isLarge = record instanceof SplitRecord && record.bytes.length > safeBytes
+  return isLarge ? (record.bytes as Buffer).toString('utf8', 0, 500) : record.text
+}
+
 /** Long ASCII text is decoded as latin1, which is twice as fast and takes one byte per character. */
 function decodeText(bytes: Buffer, start: number, end: number): string {
-  return end - start > 256 && isAscii(bytes.subarray(start, end))
-    ? bytes.toString('latin1', start, end)
-    : bytes.toString('utf8', start, end)
+  if (end - start > 256 && isAscii(bytes.subarray(start, end))) return bytes.toString('latin1', start, end)
+  // Node.js keeps a long latin1 string outside the heap, but not any other.
+  const excess =
+    end - start > safeBytes && heapExcess(`the text of ${end - start} bytes`, stringBytes(bytes.subarray(start, end)))
+  if (excess) throw new InvalidArgumentError(excess, 'RECORD_TOO_LARGE')
+  return bytes.toString('utf8', start, end)
 }

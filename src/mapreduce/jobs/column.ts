@@ -6,9 +6,11 @@
  * 2. An object of JSON or Parquet may lack the column, as long as some record of the job has it (column-findings.ts).
  *    A CSV row may not, because then its whole file does.
  */
+
 import { InvalidArgumentError } from '../../base/errors.js'
 import { type Finding, listColumns, maxListedColumns, report } from '../api/column-findings.js'
 import type { InputRecord, TaskContext } from '../api/job.js'
+import { excerptOf } from '../formats/records.js'
 import { jsonText } from '../util/json-text.js'
 
 export class Column {
@@ -46,7 +48,7 @@ export class Column {
     const { key, value } = record
     if (key === this.#sparseFile && isObject(value) && !Array.isArray(value)) return
     // A CSV column without a name in the header is left out of the rows in which it is empty.
-    const mayBeAbsent = isObject(value) && (/^\s*\{/.test(record.text) || /^column_\d+$/.test(this.name))
+    const mayBeAbsent = isObject(value) && (/^\s*\{/.test(excerptOf(record)) || /^column_\d+$/.test(this.name))
     if (!mayBeAbsent)
       throw new InvalidArgumentError(
         `The record has no column ${JSON.stringify(this.name)}; its columns are: ${listColumns(namesOf(value))}`,

@@ -1,5 +1,7 @@
 /** The built-in job `index` lists the files in which each word occurs. */
+
 import { defineJob } from '../api/job.js'
+import { countWords, sliceLength } from './words.js'
 
 const word = /[\p{L}\p{M}\p{N}]+/gu
 
@@ -14,7 +16,8 @@ export default defineJob<string, string[]>({
   input: 'lines',
   unordered: true,
   map({ key, text }, { emit }) {
-    for (const found of new Set(text.toLowerCase().match(word))) emit(found, [key])
+    if (text.length > sliceLength) for (const [found] of countWords(text, word)) emit(found, [key])
+    else for (const found of new Set(text.toLowerCase().match(word))) emit(found, [key])
   },
   combine: append,
   reduce(_word, files) {

@@ -5,6 +5,7 @@
  * 1. The layout is detected once, and each piece has a preamble with it.
  * 2. A piece ends at the first line ending that ends a row and makes the piece at least `splitBytes` long.
  */
+
 import { Buffer } from 'node:buffer'
 import { InvalidArgumentError } from '../../base/errors.js'
 import type { CsvOptions } from '../api/input.js'
@@ -19,6 +20,7 @@ import {
 } from '../formats/csv-layout.js'
 import { RowParser } from '../formats/csv-parser.js'
 import { RowReader } from '../formats/csv-rows.js'
+import { maxRecordBytes } from '../formats/long-line.js'
 import { encodePreamble, type FilePiece } from '../formats/preamble.js'
 import { checkPieceSize, type OpenFile } from './open-file.js'
 import type { PlanOptions } from './splits.js'
@@ -110,8 +112,17 @@ async function* pieceEnds(
     }
     if (isLast) return
     offset += at
+    const lineEnd = at === 0 && length === headBytes ? await file.afterLineEnd(offset) : offset
+    // A line that no split can hold ends its piece without being parsed (large-piece.ts).
+    if (lineEnd - offset > maxRecordBytes) {
+      yield lineEnd
+      offset = lineEnd
+      earliest = lineEnd + splitBytes - 1
+      continue
+    }
     // If not even one row fits into the window, the window grows.
-    if (at === 0) checkPieceSize(file.path, length, "if a quote is not closed, set `quote: ''`")
+    if (at === 0)
+      checkPieceSize(`${file.path} (after byte ${offset})`, length, "if a quote is not closed, set `quote: ''`")
     length = at === 0 ? 2 * length : headBytes
   }
 }

@@ -1,13 +1,10 @@
 /** OpenFile is an input file while the planner looks for the boundaries of its records. */
 import { Buffer } from 'node:buffer'
 import { InvalidArgumentError } from '../../base/errors.js'
-import { limits } from '../api/limits.js'
+import { maxRecordBytes } from '../formats/long-line.js'
 import { changed, unreadable } from './file-access.js'
 import type { FileState } from './file-sources.js'
 import { openFile, type ReadHandle } from './file-system.js'
-
-/** This leaves room for a preamble. */
-const maxRecordBytes = limits.maxSplitBytes - limits.maxPieceBytes
 
 export function checkPieceSize(path: string, length: number, advice?: string): void {
   if (length <= maxRecordBytes) return

@@ -11,6 +11,7 @@
  * 6. Protocol 1 divides CSV and JSON by other rules. The digest of a plan shows which rules it follows, so a job that is
  *    taken over or resumed keeps its plan.
  */
+
 import { createHash } from 'node:crypto'
 import { stat } from 'node:fs/promises'
 import { InvalidArgumentError, RefusedError } from '../../base/errors.js'
@@ -18,6 +19,7 @@ import { jobProtocolVersion } from '../../base/protocol.js'
 import type { CsvOptions, InputFormat } from '../api/input.js'
 import { limits, maxLatestFiles } from '../api/limits.js'
 import { chooseFormat, detectFormat, detectionBytes } from '../formats/detect-format.js'
+import { maxRecordBytes } from '../formats/long-line.js'
 import type { FilePiece } from '../formats/preamble.js'
 import { TimeSlice } from '../util/time-slice.js'
 import { unreadable } from './file-access.js'
@@ -149,18 +151,30 @@ export async function* divideFile(
   options: PlanOptions,
   fileOptions: ReadingOptions,
 ): AsyncGenerator<FilePiece> {
-  const { splitBytes, records, signal, isVersion1 } = options
+  const { splitBytes, records, signal } = options
   // A task detects the format of a small file itself, so the planner does not have to open it.
   const isSmall = state.size <= splitBytes && !needsPreamble(fileOptions)
   if (isSmall || state.size === 0 || records === 'whole') return yield { start: 0, length: state.size }
   yield* OpenFile.use(state, signal, async function* (file) {
-    if (records === 'lines') return yield* divideLines(file, splitBytes)
-    const format = chooseFormat(detectFormat(await file.read(0, detectionBytes), file.path), records, fileOptions)
-    if (isVersion1 && format !== (records === 'csv' ? 'csv' : 'json')) requireUpgrade(`Reading ${file.path}`)
-    if (format === 'csv') return yield* (await import('./divide-csv.js')).divideCsv(file, options, fileOptions.csv)
-    if (format === 'parquet') return yield* await (await import('./divide-parquet.js')).divideParquet(file, splitBytes)
-    yield* (await import('./divide-json.js')).divideJson(file, options, format === 'jsonl')
+    for await (const piece of divideRecords(file, options, fileOptions)) {
+      if (piece.length <= maxRecordBytes) yield piece
+      else yield* await (await import('./large-piece.js')).withoutLongLine(file, piece, options)
+    }
   })
+}
+
+async function* divideRecords(
+  file: OpenFile,
+  options: PlanOptions,
+  fileOptions: ReadingOptions,
+): AsyncGenerator<FilePiece> {
+  const { splitBytes, records, isVersion1 } = options
+  if (records === 'lines') return yield* divideLines(file, splitBytes)
+  const format = chooseFormat(detectFormat(await file.read(0, detectionBytes), file.path), records, fileOptions)
+  if (isVersion1 && format !== (records === 'csv' ? 'csv' : 'json')) requireUpgrade(`Reading ${file.path}`)
+  if (format === 'csv') return yield* (await import('./divide-csv.js')).divideCsv(file, options, fileOptions.csv)
+  if (format === 'parquet') return yield* await (await import('./divide-parquet.js')).divideParquet(file, splitBytes)
+  yield* (await import('./divide-json.js')).divideJson(file, options, format === 'jsonl')
 }
 
 async function* divideLines(file: OpenFile, splitBytes: number): AsyncGenerator<FilePiece> {

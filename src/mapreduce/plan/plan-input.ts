@@ -25,7 +25,11 @@ interface PlannedJob extends StoreWithPlacement {
 
 export async function planInput(planned: PlannedJob, options: PlanOptions, earlier?: EarlierPlan): Promise<InputPlan> {
   const isVersion1 = earlier === undefined && (await needsVersion1(planned, options))
-  const plan = await planSource(planned, { ...options, isVersion1 }, earlier)
+  const plan = await planSource(
+    planned,
+    { ...options, isVersion1, skipBadRecords: planned.job.skipBadRecords },
+    earlier,
+  )
   const parts = planned.job.before.flatMap(({ reducers }, at) =>
     Array.from({ length: reducers }, (_, part): PartSplit => ({ kind: 'part', stage: at + 1, part })),
   )
