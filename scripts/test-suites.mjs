@@ -46,6 +46,7 @@ const slow = [
   'base/options/foreign-options',
   'base/options/odd-values',
   'engine/digest/digest-service',
+  'command/large-records',
   'command/backup',
   'command/output',
   'integration/cluster/address-changes',
