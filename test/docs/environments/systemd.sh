@@ -31,7 +31,24 @@ END
     --network-namespace-path "/run/netns/$1"
 }
 
+# Checks with the real kernel that a service follows the limits of its slice. The hosts cannot set limits themselves.
+check_limits() (
+  mkdir -p /sys/fs/cgroup/{cpu,memory}/slice/service
+  echo 150000 >/sys/fs/cgroup/cpu/slice/cpu.cfs_quota_us
+  echo 512M >/sys/fs/cgroup/memory/slice/memory.limit_in_bytes
+  for controller in cpu memory; do echo $BASHPID >/sys/fs/cgroup/$controller/slice/service/cgroup.procs; done
+  local resources="require('./node_modules/quorate/dist/src/base/resources.js').availableResources()"
+  expect_equal "$(node -p "$resources.processors")" 1
+  cat >greedy.mjs <<END
+import { defineJob } from 'quorate/mapreduce'
+export default defineJob({ name: 'greedy', map() { for (const all = []; ; ) all.push(Array(1e5).fill(1)) }, reduce() {} })
+END
+  node_modules/.bin/quorate run greedy.mjs visits.service &>/tmp/greedy.log || true
+  grep -q 'JavaScript heap.*227 MiB' /tmp/greedy.log || fail 'The task was not stopped by its own heap limit'
+)
+
 start() {
+  check_limits
   secret=$(openssl rand -base64 32)
   [ -e /usr/bin/node ] || cp "$(command -v node)" /usr/bin/node
   cp visits.service /etc/systemd/system
