@@ -2,11 +2,12 @@
  * The commands `backup`, `restore` and `verify`.
  *
  * Invariants:
- * 1. An existing backup file is only ever replaced by a complete one.
+ * 1. An existing backup file is only ever replaced by a complete one, and a store's own file is never replaced.
  * 2. A command that fails or is interrupted removes what it has created: a partial backup, or a new local store.
  */
+import { randomInt } from 'node:crypto'
 import { createWriteStream, fstatSync, open, openSync, rmSync, type Stats } from 'node:fs'
-import { readdir, realpath, rename, rm, rmdir, stat } from 'node:fs/promises'
+import { lstat, readdir, rename, rm, rmdir, stat } from 'node:fs/promises'
 import { Socket } from 'node:net'
 import { dirname, join, resolve } from 'node:path'
 import type { Writable } from 'node:stream'
@@ -16,6 +17,7 @@ import type { BackupOptions, BackupProgress } from '../backup/backup.js'
 import type { BackupSummary, RestoreInput } from '../backup/restore.js'
 import { InvalidArgumentError, RefusedError } from '../base/errors.js'
 import { syncPath } from '../base/files.js'
+import { realPathOf, refuseReservedPath } from '../base/owned-paths.js'
 import { unlessAborted } from '../base/signals.js'
 import { checkStoreOptions, openClient, openExistingLocal, storeOptions } from './client.js'
 import type { Command } from './command.js'
@@ -106,9 +108,12 @@ export async function replaceFile<Result>(
   found: Stats | undefined,
   write: (writable: Writable) => Promise<Result>,
 ): Promise<Result> {
-  const path = found ? await realpath(file) : file
-  const partial = `${path}.${process.pid}.partial`
-  const writable = createWriteStream(partial, { fd: openSync(partial, 'w', found?.mode ?? 0o600), flush: true })
+  refuseReservedPath(file)
+  // A symbolic link is preserved, even if its target does not exist yet.
+  const path = (await lstat(file).catch(() => undefined)) ? realPathOf(file) : file
+  // A process id would not be unique among containers.
+  const partial = `${path}.${randomInt(2 ** 32)}.partial`
+  const writable = createWriteStream(partial, { fd: openSync(partial, 'wx', found?.mode ?? 0o600), flush: true })
   const remove = () => rmSync(partial, { force: true })
   process.on('exit', remove)
   try {
@@ -169,7 +174,7 @@ async function restoreLocal(location: string, input: RestoreInput, options: Back
       (error instanceof RefusedError && error.code === 'NOT_EMPTY')
     )
       throw error
-    for (const name of await readdir(location))
+    for (const name of [localDatabaseName, 'owner'])
       if (!before.includes(name)) await rm(join(location, name), { recursive: true, force: true })
     for (let path = location; firstCreated !== undefined && path.length >= firstCreated.length; path = dirname(path))
       await rmdir(path).catch(() => {})

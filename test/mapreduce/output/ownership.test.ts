@@ -1,4 +1,5 @@
 /** Tests that jobs delete only what a job wrote. Each test has a temporary directory as its working directory. */
+
 import { existsSync } from 'node:fs'
 import { mkdir, mkdtemp, readdir, readFile, rename, rm, symlink, writeFile } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
@@ -10,6 +11,7 @@ import type { JobOutput } from '../../../src/mapreduce/api/output.js'
 import { DirectorySink } from '../../../src/mapreduce/output/directory-sink.js'
 import { sweepGenerations } from '../../../src/mapreduce/output/generations.js'
 import { OutputClaim } from '../../../src/mapreduce/output/output-claim.js'
+import { HadoopSink } from '../../../src/spark/hadoop-sink.js'
 import { releasedBuild } from '../../support/released-build.js'
 
 describe('what a job may delete', () => {
@@ -75,6 +77,13 @@ describe('what a job may delete', () => {
       process.chdir(join(root, name))
       for (const output of [toFolder('.'), over('.'), over(`../root/${name}`)])
         await expectRefusal(output, 'is the working directory')
+      // A local URL is refused before any request is sent to Spark, so no channel is needed.
+      const sink = new HadoopSink(undefined as never, toFolder(`file://${process.cwd()}`), {
+        name,
+        id,
+        directory: root,
+      })
+      expect(await sink.prepare().catch((error) => error)).to.include({ code: 'OUTPUT_EXISTS' })
     }
   })
 

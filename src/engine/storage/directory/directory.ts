@@ -5,13 +5,14 @@
  * out 0.1.0-preview, which does not know the `owner` file.
  *
  * Invariants:
- * 1. No other file in the directory is touched without holding the lock.
+ * 1. No other file in the directory is changed without holding the lock.
  * 2. The `owner` file is never deleted or replaced. Otherwise one process could lock the old file and another the new
  *    one, and both would own the directory.
  * 3. The location is resolved to a real, absolute path once, on opening. Later changes to the working directory or to
  *    symbolic links have no effect.
  * 4. Every failure to open the directory is a QuorateError that names it.
  */
+
 import { closeSync, constants, fstatSync, openSync, realpathSync, statSync } from 'node:fs'
 import { join, resolve } from 'node:path'
 import { InvalidArgumentError, messageOf, QuorateError, RefusedError } from '../../../base/errors.js'
@@ -21,6 +22,7 @@ import { createPrivateDirectory } from '../leveldb/directories.js'
 import { openLevel } from '../leveldb/open-level.js'
 import { examineTables, markClosed } from './before-open.js'
 import { type LockFile, lockFile } from './file-lock.js'
+import { refuseForeignFiles } from './foreign-files.js'
 import { finishSettingAside } from './set-aside.js'
 import { type DirectoryKind, directoryKinds, type OnUpgrade, upgradeDirectory } from './upgrade.js'
 
@@ -56,7 +58,7 @@ export interface DirectoryOptions {
 /**
  * Takes ownership of a directory, which is created if it does not exist, and upgrades its databases.
  *
- * Rejects with RefusedError `FOLDER_IN_USE`, QuorateError `OPEN_FAILED` or CorruptionError, and with
+ * Rejects with RefusedError `FOLDER_IN_USE` or `WRONG_FOLDER`, QuorateError `OPEN_FAILED` or CorruptionError, and with
  * InvalidArgumentError if `location` is not a path.
  */
 export async function openDirectory({
@@ -93,6 +95,7 @@ export function lockDirectory(location: string, lock: LockFile = lockFile): Owne
   try {
     for (let attempt = 1; attempt <= maxAttempts; attempt++) {
       const path = resolve(location)
+      refuseForeignFiles(path)
       createPrivateDirectory(path)
       const realPath = realpathSync(path)
       const file = join(realPath, ownerFile)

@@ -83,6 +83,8 @@ export async function isMarkedUpToDate(location: string, names: readonly string[
 export async function markUpToDate(location: string, names: readonly string[]): Promise<void> {
   const file = await open(join(location, markerFile), constants.O_RDWR | constants.O_CREAT)
   try {
+    // A file of any other size is the application's. Without the marker, each open merely repeats the check.
+    if (![0, markerBytes].includes((await file.stat()).size)) return
     await file.write(Buffer.from(await markerText(location, names), 'latin1'), 0, markerBytes, 0)
     await syncFile(file)
   } finally {
