@@ -12,10 +12,12 @@ import { pause } from '../base/pacer.js'
 import { keepProcessAlive, systemRuntime } from '../base/runtime.js'
 import { unlessAborted } from '../base/signals.js'
 import type { Locks } from '../lock/index.js'
+import type { LocalOptions } from '../node/options.js'
 import { checkStoreOptions, openClient, seedsOption } from './client.js'
 import type { Command } from './command.js'
 import { exitCodeOf, Stopped, terminatingSignals } from './interruption.js'
 import { forwardedSignals, graceMs, LockedProgram } from './locked-program.js'
+import { keyPrefixOption } from './locks.js'
 import { integerOption } from './options.js'
 
 /** Together with the lock delay, this equals the default TTL of other locks. */
@@ -37,13 +39,14 @@ export const lock: Command = {
     try: 'give up immediately if the lock is taken',
     'ttl-ms':
       'the TTL of the lease (default: 10000); if this process dies, the lock is free after this time plus five seconds',
+    'key-prefix': keyPrefixOption,
   },
   flags: ['try'],
   arguments: 2,
   more: true,
   examples: ['quorate lock report --seeds 127.0.0.1:7001 --wait 60 -- ./write-report.sh --all'],
   async run([name, program, ...programArgs], cliOptions) {
-    const { seeds, local, wait, try: isTry } = cliOptions
+    const { seeds, local, wait, try: isTry, 'key-prefix': prefix } = cliOptions
     checkStoreOptions(cliOptions)
     const ttlMs = integerOption(cliOptions, 'ttl-ms') ?? defaultTtlMs
     if (wait !== undefined && !/^[0-9]{1,7}(\.[0-9]+)?$/.test(wait))
@@ -60,11 +63,14 @@ export const lock: Command = {
     for (const signal of forwardedSignals) process.on(signal, forwardSignal)
     let store: Store | null = null
     try {
-      const locks = { session: { lockDelayMs: graceMs } }
+      const locks = prefix === undefined ? {} : { prefix }
       store =
         local === undefined
-          ? await unlessAborted(openClient(seeds, { locks }), stop.signal)
-          : await openWhenFree(local, deadlineMs, stop.signal)
+          ? await unlessAborted(
+              openClient(seeds, { locks: { ...locks, session: { lockDelayMs: graceMs } } }),
+              stop.signal,
+            )
+          : await openWhenFree({ location: local, locks }, deadlineMs, stop.signal)
       const options = { ttlMs, signal: stop.signal, label: label(program!) }
       // Try first, so that a free lock is acquired even if connecting used up the waiting time.
       const handle =
@@ -97,12 +103,12 @@ export const lock: Command = {
 const label = (program: string) => program.slice(-30)
 
 /** Waits until the directory is free, and opens it. A directory has one owner, who in effect holds all of its locks. */
-async function openWhenFree(location: string, deadlineMs: number, signal: AbortSignal): Promise<Store> {
+async function openWhenFree(options: LocalOptions, deadlineMs: number, signal: AbortSignal): Promise<Store> {
   const { openLocal } = await import('../node/local.js')
   for (;;) {
     signal.throwIfAborted()
     try {
-      return await openLocal({ location })
+      return await openLocal(options)
     } catch (error) {
       const isTaken = error instanceof QuorateError && error.code === 'FOLDER_IN_USE'
       if (!isTaken || systemRuntime.nowMs() >= deadlineMs) throw error

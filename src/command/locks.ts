@@ -5,13 +5,15 @@ import { openClient, storeOptions } from './client.js'
 import type { Command } from './command.js'
 import { timeoutOf } from './options.js'
 
+export const keyPrefixOption = 'the `locks.prefix` option of the application (default: quorate/lock/)'
+
 export const locks: Command = {
   usage: '[<name prefix>] --seeds <address>,…',
   summary: 'Lists the locks that are held, with their holders and waiters.',
   options: {
     seeds: storeOptions.seeds,
     'timeout-ms': storeOptions['timeout-ms'],
-    'key-prefix': 'the `locks.prefix` option of the application (default: quorate/lock/)',
+    'key-prefix': keyPrefixOption,
     json: 'print one line of JSON for each lock',
   },
   flags: ['json'],

@@ -29,7 +29,7 @@ export interface EngineTuning extends Timers {
    * A group's state is also flushed when its oldest unflushed change is this many milliseconds old. Default: 15,000.
    */
   readonly flushAfterMs: number
-  /** The size in bytes of the state database's LevelDB block cache. Default: 64 MiB. */
+  /** The size in bytes of the state database's LevelDB block cache, which never exceeds 4 GiB. Default: 64 MiB. */
   readonly cacheBytes: number
   /**
    * The bytes of recent writes that each group retains so that watches can catch up. A watch that falls further behind

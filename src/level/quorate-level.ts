@@ -307,6 +307,11 @@ export class QuorateLevel<KDefault = string, VDefault = string> extends Abstract
       )
     const { type, value, ttlMs, lease, ifVersion, ifRevision } = encoded
     const isConditional = ifVersion !== undefined || ifRevision !== undefined
+    // The store would refuse these under the names that they have in a condition.
+    if (isConditional)
+      for (const [name, count = 0] of Object.entries({ ifVersion, ifRevision }))
+        if (!(Number.isSafeInteger(count) && count >= 0))
+          throw new InvalidArgumentError(`Expected \`${name}\` to be an integer of at least 0, got ${count}`)
     return {
       key,
       operation: type === 'put' ? { put: key, value: value!, ttlMs, lease } : { delete: key },

@@ -54,7 +54,7 @@ export interface JobRunnerOptions {
    * or less with under 1 GiB of memory.
    */
   readonly taskHeapBytes?: number
-  /** Another name for `taskHeapBytes`, in bytes. It is ignored if both are set. */
+  /** Another name for `taskHeapBytes`, in bytes. Set only one of them. */
   readonly threadHeapBytes?: number
   /**
    * The memory in which a task groups its pairs before it spills them to disk, in bytes. Default: 64 MiB, or less with
@@ -112,6 +112,8 @@ export interface RunnerSettings {
 }
 
 const mebibyte = 1024 * 1024
+/** The longest TTL that the store accepts. */
+const maxTtlMs = 3650 * 86_400_000
 
 /** Validates the options that a node passes on to its runner. Throws InvalidArgumentError. */
 export function checkTaskOptions(
@@ -156,13 +158,18 @@ export function resolveSettings(rawOptions: JobRunnerOptions): RunnerSettings {
       `Expected \`nodeId\` to be a non-empty string of well-formed Unicode, got ${describe(nodeId)}`,
     )
   checkTaskOptions(options)
-  checkSize('threadHeapBytes', options.threadHeapBytes, 1)
+  checkSize('threadHeapBytes', options.threadHeapBytes, minTaskHeapBytes)
   if (options.threadHeapBytes !== undefined && options.taskHeapBytes !== undefined)
     throw new InvalidArgumentError('`threadHeapBytes` is the earlier name of `taskHeapBytes`: set only one of them')
   checkSize('outputMemoryBytes', options.outputMemoryBytes, 0)
   const { record, claim, ...intervals } = options.timing ?? {}
-  for (const [name, value] of Object.entries({ ...intervals, ...record, ...claim }))
-    if (!(value >= 0)) throw new InvalidArgumentError(`\`${name}\` must be a number of at least 0, got ${value}`)
+  for (const [name, value] of Object.entries({ ...intervals, ...record, ...claim })) {
+    // With 0, a job would be abandoned, or its record would expire, as soon as it has started.
+    const min = ['coordinatorTimeoutMs', 'nodeTimeoutMs', 'claimMs', 'keepMs'].includes(name) ? 1 : 0
+    if (!(value >= min)) throw new InvalidArgumentError(`\`${name}\` must be a number of at least ${min}, got ${value}`)
+    if (record !== undefined && name in record && Number.isFinite(value) && value > maxTtlMs)
+      throw new InvalidArgumentError(`\`${name}\` is a TTL, so it must be at most ten years or Infinity, got ${value}`)
+  }
   const jobs = { ...builtInJobs, ...options.jobs }
   return {
     messenger: new Loopback(options.messenger, nodeId),

@@ -60,7 +60,7 @@ const defaults: Settings = {
   jobTimeoutMs: Number.POSITIVE_INFINITY,
 }
 /** The longest TTL that the store accepts. */
-const maxKeepResultMs = 3650 * dayMs
+const maxTtlMs = 3650 * dayMs
 /** The worker learns of a cancellation through a watch, so the key need not last. */
 const cancelledTtlMs = 1000
 const states: readonly string[] = ['waiting', 'delayed', 'running', 'failed', 'completed']
@@ -106,16 +106,18 @@ export class Queue<Data = unknown, Result = unknown> {
       )
     const { runtime = runtimeOf(kv), keepResultMs, ...settings } = takeOptions(optionTable.queue, options)
     for (const [option, value] of Object.entries(settings)) checkRange(option, value, 1)
-    checkRange('keepResultMs', keepResultMs ?? 0, 0, maxKeepResultMs)
+    checkRange('keepResultMs', keepResultMs ?? 0, 0, maxTtlMs)
     this.name = name
     this.#kv = kv
     this.#runtime = runtime
-    this.#settings = { ...defaults, ...settings }
+    const given = { ...defaults, ...settings }
+    const [keepFailedMs, leaseMs] = [Math.min(given.keepFailedMs, maxTtlMs), Math.min(given.leaseMs, maxTtlMs)]
+    this.#settings = { ...given, keepFailedMs, leaseMs }
     this.#keepResultMs = keepResultMs
     this.#records = new QueueRecords(kv, name)
     this.#capacity = new Capacity(this.#records, runtime, Math.ceil(this.#settings.maxJobs))
     this.#placement = new Placement(this.#records, runtime)
-    rememberOptions(this, { ...this.#settings, keepResultMs })
+    rememberOptions(this, { ...given, keepResultMs })
   }
 
   /**
@@ -216,7 +218,7 @@ export class Queue<Data = unknown, Result = unknown> {
         `Expected \`priority\` to be an integer from -${maxPriority} to ${maxPriority}, got ${priority}`,
       )
     checkRange('jobTimeoutMs', jobTimeoutMs ?? 1, 1)
-    checkRange('keepResultMs', keepResultMs, 0, maxKeepResultMs)
+    checkRange('keepResultMs', keepResultMs, 0, maxTtlMs)
     const isPlain = id === undefined && priority === 0 && jobTimeoutMs === undefined && keepResultMs === 0
     return isPlain ? undefined : { priority, jobTimeoutMs, keepResultMs }
   }

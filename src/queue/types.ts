@@ -19,7 +19,7 @@ export interface QueueOptions {
    * approximate, because the jobs are counted only periodically. Default: 100,000.
    */
   readonly maxJobs?: number
-  /** How long dead-lettered jobs are kept, in milliseconds. Default: 30 days. */
+  /** How long dead-lettered jobs are kept, in milliseconds. No job is kept beyond ten years. Default: 30 days. */
   readonly keepFailedMs?: number
   /**
    * How long the results of the jobs that this object adds are kept, in milliseconds, unless a job has its own

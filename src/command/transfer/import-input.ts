@@ -8,7 +8,7 @@
  * 3. Memory use is bounded by one split of the input and the buffer of the sort.
  */
 import { isUtf8 } from 'node:buffer'
-import { toLatin1 } from '../../base/bytes.js'
+import { commonLength, toLatin1 } from '../../base/bytes.js'
 import { InvalidArgumentError, messageOf } from '../../base/errors.js'
 import { printableKey } from '../../base/printable.js'
 import { unlessAborted } from '../../base/signals.js'
@@ -53,6 +53,8 @@ export class ImportInput {
   #splits: readonly HeldSplit[] = []
   /** The number of distinct keys. */
   keys = 0
+  /** The longest prefix that all keys share, or undefined if there is no key. */
+  commonPrefix: Uint8Array | undefined
 
   constructor(options: ImportInputOptions) {
     this.#options = options
@@ -76,6 +78,8 @@ export class ImportInput {
     })
     await this.#eachGroup((key, values) => {
       this.keys++
+      const shared = this.commonPrefix ?? Buffer.from(key)
+      this.commonPrefix = shared.subarray(0, commonLength(shared, key))
       const [first, second] = values
       return second === undefined || keepLast ? undefined : this.#rejectDuplicate(key, first![0], second[0])
     })

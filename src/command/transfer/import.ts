@@ -123,7 +123,9 @@ async function openStore(
 }
 
 async function load(kv: KV, input: ImportInput, mayReset: boolean, signal: AbortSignal): Promise<void> {
-  const affectedViews = async () => input.usedPrefixes(await listIndexedViews(kv, { signal }))
+  const { commonPrefix } = input
+  if (commonPrefix === undefined) return
+  const affectedViews = async () => input.usedPrefixes(await listIndexedViews(kv, commonPrefix, { signal }))
   const views = await affectedViews()
   if (views.length > 0 && !mayReset)
     throw new InvalidArgumentError(

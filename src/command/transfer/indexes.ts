@@ -7,6 +7,7 @@
  */
 import { randomUUID } from 'node:crypto'
 import { asBuffer, prefixEnd, toLatin1 } from '../../base/bytes.js'
+import { RefusedError } from '../../base/errors.js'
 import { printableKey } from '../../base/printable.js'
 import type { KeyValue, KV, WaitOptions } from '../../engine/kv/kv.js'
 import { indexPrefix } from '../../engine/kv/reserved-keys.js'
@@ -23,11 +24,25 @@ export function viewOfCatalog(key: Uint8Array): Uint8Array | undefined {
   return isCatalog ? key.subarray(root.length, -1) : undefined
 }
 
-/** Lists the prefixes of the views that have indexes. It reads one key for each view, and skips their entries. */
-export async function listIndexedViews(kv: KV, wait: WaitOptions): Promise<Uint8Array[]> {
+/**
+ * Lists the prefixes of the views that have indexes, as far as the caller may read them. A client does not know the
+ * prefix to which it is restricted, so ever longer parts of `keyPrefix`, which it wants to write to, are tried.
+ */
+export async function listIndexedViews(kv: KV, keyPrefix: Uint8Array, wait: WaitOptions): Promise<Uint8Array[]> {
+  for (let length = 0; ; length++) {
+    try {
+      return await listViewsUnder(kv, Buffer.concat([root, keyPrefix.subarray(0, length)]), wait)
+    } catch (error) {
+      if (!(error instanceof RefusedError && error.code === 'NOT_ALLOWED') || length === keyPrefix.length) throw error
+    }
+  }
+}
+
+/** Reads one key for each view, and skips the entries of its indexes. */
+async function listViewsUnder(kv: KV, prefix: Uint8Array, wait: WaitOptions): Promise<Uint8Array[]> {
   const views: Uint8Array[] = []
-  for (let gte: Uint8Array | undefined = root; gte !== undefined; ) {
-    const first: AsyncIterable<KeyValue> = kv.scan({ ...wait, prefix: root, gte, limit: 1 })
+  for (let gte: Uint8Array | undefined = prefix; gte !== undefined; ) {
+    const first: AsyncIterable<KeyValue> = kv.scan({ ...wait, prefix, gte, limit: 1 })
     gte = undefined
     for await (const entry of first) {
       const view = viewOfCatalog(entry.key)

@@ -122,7 +122,7 @@ export interface CheckedOptions extends Stage {
 function checkInteger(name: string, value: number | undefined, defaultValue: number, min: number, max: number): number {
   const checked = value ?? defaultValue
   if (!Number.isSafeInteger(checked) || checked < min || checked > max) {
-    throw new InvalidArgumentError(`${name} must be an integer from ${min} to ${max}, got ${checked}`)
+    throw new InvalidArgumentError(`\`${name}\` must be an integer from ${min} to ${max}, got ${checked}`)
   }
   return checked
 }
@@ -217,6 +217,8 @@ export function checkJob(unchecked: JobOptions<JobOutput, string>): CheckedOptio
     throw new InvalidArgumentError(
       'backoff is out of range: initialMs must be at least 0, factor at least 1, and maxMs from 0 to 3600000',
     )
+  // The job's record holds only finite numbers. `maxMs` caps the delays anyway.
+  for (const name of ['initialMs', 'factor'] as const) backoff[name] = Math.min(backoff[name], Number.MAX_VALUE)
   return {
     ...chain,
     output: options.output,

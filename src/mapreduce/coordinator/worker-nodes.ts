@@ -10,6 +10,7 @@
  */
 import { QuorateError } from '../../base/errors.js'
 import type { Runtime } from '../../base/runtime.js'
+import { JobFailedError } from '../api/errors.js'
 import type { JobMessenger, PeerAddress } from '../protocol/peers.js'
 import { describeReply, describeRequest, heartbeatReply, heartbeatRequest, Method } from '../protocol/task-messages.js'
 import type { JobDescription } from '../task/run-task.js'
@@ -181,10 +182,14 @@ export class WorkerNodes {
       onUsable(node, reply.job)
     } catch (error) {
       node.missedRequests++
-      // A node that responds but cannot load the job's module is treated like a node without the job.
-      if (!isInvalid(error)) return
+      // A node that refuses this caller, or cannot load the job's module, is treated like a node without the job.
+      if (error instanceof QuorateError && error.code === 'NOT_ALLOWED') {
+        const message =
+          'A client with restricted permissions cannot run jobs on the cluster: use the credentials of a node'
+        node.loadError = new JobFailedError('NO_WORKERS', message, this.#options.jobId)
+      } else if (isInvalid(error)) node.loadError = error
+      else return
       node.state = 'unsuitable'
-      node.loadError = error
     }
   }
 

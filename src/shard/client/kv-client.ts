@@ -350,12 +350,16 @@ export class KvClient implements Store, Partitioned {
   }
 
   [listPartitions](key?: string): Partition[] | undefined {
-    const { router } = this.#options
+    const { router, limits } = this.#options
     if (this.#sender.isPaused) return undefined
     const groups = router.groupShards(key === undefined ? undefined : [shardOf(Buffer.from(key), router.shards)])
     return [...groups].map(([id, shards]) => ({
       id,
-      scan: (options) => scanGroups(copyScanOptions(options), this.#sourceOfShards(shards, options)),
+      scan: (options) => {
+        // The layer that reads a partition does not know the store's limits.
+        const pageEntries = options.pageEntries && Math.min(options.pageEntries, limits.maxPageEntries)
+        return scanGroups({ ...copyScanOptions(options), pageEntries }, this.#sourceOfShards(shards, options))
+      },
       count: (options) => countGroups(options, this.#sourceOfShards(shards, options)),
     }))
   }

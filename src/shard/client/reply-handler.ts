@@ -156,7 +156,7 @@ export class ReplyHandler {
       case ReplyStatus.notAllowed: {
         const error = new RefusedError(
           'NOT_ALLOWED',
-          'This client has no permission for this operation: check its `prefix` and `readOnly` in the `clients` option of the nodes. Locks and queues need a prefix that covers their keys, and no restricted client may write the MapReduce records under "quorate/job/"',
+          'This client has no permission for this operation: check its entry in the `clients` option of the nodes. Locks and queues need a prefix that covers their keys. Administration, checks, backups, exports, restores and writes under "quorate/job/" need the credentials of a node',
         )
         const refused = readPartIndexes(reader)
         if (refused.length === 0) throw new CorruptionError('A "not allowed" reply names no operation', 'MALFORMED')

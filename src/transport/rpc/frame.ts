@@ -79,7 +79,8 @@ export class FrameBuilder {
 
   constructor(header: Buffer, maxBytes: number) {
     this.#header = header
-    this.#maxBytes = maxBytes
+    // A transport may state any number, such as Infinity, but the length of a section must be an integer.
+    this.#maxBytes = Math.floor(Math.min(maxBytes, Number.MAX_SAFE_INTEGER))
   }
 
   /** Whether there is an unsealed frame. */

@@ -12,6 +12,9 @@ import type { Cancel, Runtime } from '../../base/runtime.js'
 import type { Credentials } from './credentials.js'
 import { credentialProblem } from './tls-problems.js'
 
+/** Node.js warns about a longer timeout for each connection, and throws if it is infinite. */
+const maxSocketTimeoutMs = 2 ** 31 - 1
+
 export interface HandshakesOptions {
   readonly credentials: Credentials
   readonly maxHandshakes: number
@@ -37,7 +40,8 @@ export class Handshakes {
   constructor(options: HandshakesOptions) {
     this.#options = options
     // Node's handshake timeout restarts with each byte, so `begin` enforces an absolute one.
-    this.#server = createServer({ ...options.credentials.serverOptions, handshakeTimeout: 2 * options.timeoutMs })
+    const handshakeTimeout = Math.min(2 * options.timeoutMs, maxSocketTimeoutMs)
+    this.#server = createServer({ ...options.credentials.serverOptions, handshakeTimeout })
     this.#server.on('secureConnection', (socket) => {
       if (this.#end(remoteOf(socket))) options.onSecure(socket)
       else socket.destroy()

@@ -76,9 +76,12 @@ const limitNames = [
 
 /** Validates all limits, and returns those of a connection, with defaults applied. */
 export function connectionLimits(options: TcpOptions): ConnectionLimits {
-  for (const name of limitNames)
+  for (const name of limitNames) {
     if (!((options[name] ?? 0) >= 0))
       throw new InvalidArgumentError(`Expected \`${name}\` to be 0 or more, got ${options[name]}`)
+    if (options[name] === 0 && name.endsWith('TimeoutMs'))
+      throw new InvalidArgumentError(`A \`${name}\` of 0 would close healthy connections: use Infinity for no limit`)
+  }
   const maxFrameBytes = options.maxFrameBytes ?? 1024 * 1024
   if (!(maxFrameBytes >= 1024 && maxFrameBytes <= 0x7fffffff))
     throw new InvalidArgumentError(`Expected \`maxFrameBytes\` to be from 1024 to 2^31-1, got ${maxFrameBytes}`)

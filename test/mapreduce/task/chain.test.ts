@@ -79,7 +79,7 @@ describe('a chain of jobs', () => {
     const input = fromItems([''])
     const refusal = async (before: JobInput) => String(await failureOf(pairsOf('relay', before)))
     expect(await refusal(fromJob({ job: 'missing', input }))).to.include('No node has all of the jobs missing, relay')
-    expect(await refusal(fromJob({ job: 'relay', input, reducers: 0 }))).to.include('reducers must be an integer')
+    expect(await refusal(fromJob({ job: 'relay', input, reducers: 0 }))).to.include('`reducers` must be an integer')
     let long = input
     for (let count = 1; count < 32; count++) long = fromJob({ job: 'relay', input: long, params: [1], reducers: 1 })
     expect(await pairsOf('relay', long)).to.deep.equal([['all', ['all', '1', 1]]])

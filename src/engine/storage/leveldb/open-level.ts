@@ -53,7 +53,8 @@ async function openUnlocked(location: string, options: DatabaseOptions): Promise
   const level = new ClassicLevel<Uint8Array, Uint8Array>(location, {
     keyEncoding: 'buffer',
     valueEncoding: 'buffer',
-    cacheSize: options.cacheBytes,
+    // classic-level keeps only the low 32 bits, so 4 GiB would mean no cache.
+    cacheSize: Math.min(options.cacheBytes, 2 ** 32 - 1),
     writeBufferSize: options.writeBufferBytes,
     maxOpenFiles: options.maxOpenFiles ?? 1000,
     maxFileSize: maxTableBytes,
