@@ -26,6 +26,7 @@ const slow = [
   'docs/run-examples',
   'docs/reference',
   'docs/tsdoc-examples',
+  'reference/',
   'package/',
   'spark/recipes',
   'spark/failures',

@@ -2,16 +2,16 @@
 import { mkdir, mkdtemp, rm, writeFile } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import { fromItems, openLocal, openNode, openOutput, toKv } from '../../../src/index.js'
+import { fromItems, type LocalOptions, openLocal, openNode, openOutput, toKv } from '../../../src/index.js'
 import { QuorateLevel } from '../../../src/level/index.js'
 import { Queue } from '../../../src/queue/index.js'
 import { MemoryNetwork } from '../../../src/transport/memory.js'
 
 export type Fixture = Awaited<ReturnType<typeof openFixture>>
 
-async function openFixture() {
+async function openFixture(local: Partial<LocalOptions>) {
   const root = await mkdtemp(join(tmpdir(), 'quorate-test-'))
-  const store = await openLocal({ location: join(root, 'store'), workers: 0 })
+  const store = await openLocal({ location: join(root, 'store'), workers: 0, ...local })
   const network = new MemoryNetwork()
   const node = await openNode({
     ...{ location: join(root, 'node'), id: 'a', transport: network.transport('a'), workers: 0 },
@@ -62,10 +62,10 @@ async function openFixture() {
 }
 
 /** Opens a fixture before the tests of the current suite, and closes it after them. */
-export function useFixture(): () => Fixture {
+export function useFixture(local: Partial<LocalOptions> = {}): () => Fixture {
   let fixture: Fixture
   before(async () => {
-    fixture = await openFixture()
+    fixture = await openFixture(local)
   })
   after(() => fixture.close())
   return () => fixture

@@ -1,0 +1,222 @@
+/** The trials of the options of MapReduce. Each runs a job, because an input or output is checked again when it starts. */
+import { writeFile } from 'node:fs/promises'
+import { fileURLToPath, pathToFileURL } from 'node:url'
+import { expect } from 'chai'
+import { systemRuntime } from '../../../src/base/runtime.js'
+import { openLocal } from '../../../src/index.js'
+import { checkJob } from '../../../src/mapreduce/api/job-options.js'
+import {
+  fromFiles,
+  fromJob,
+  fromKv,
+  JobRunner,
+  parseNumber,
+  toArray,
+  toFolder,
+  toKv,
+} from '../../../src/mapreduce/index.js'
+import { startRequest } from '../../../src/mapreduce/protocol/record-messages.js'
+import { specOf } from '../../../src/mapreduce/record/job-spec.js'
+import { Messenger } from '../../../src/transport/rpc/messenger.js'
+import type { Fixture } from '../../base/options/fixture.js'
+import { listed } from './store-trials.js'
+import { each, minuteMs, newName, newPath, type Options, type Trial, type Trials } from './trial.js'
+
+const wordCount = { job: 'word-count', input: fromKv({ prefix: 'r' }), reducers: 1 } as const
+export const ownJobs = { 'word-count': new URL('../../../examples/jobs/word-count.js', import.meta.url) }
+
+export async function runJob(store: Options, options: Options): Promise<void> {
+  const job = { ...wordCount, output: toArray(), ...options }
+  const handle = store.mapReduce(job)
+  expect((await handle.result()).stats.outputPairs).to.be.above(0)
+  if (!job.detached) return
+  // Another node must be able to read the options, and a later caller the result.
+  startRequest.decode(startRequest.encode({ jobId: handle.jobId, spec: specOf(checkJob(job)) }))
+  await store.job(handle.jobId).result()
+}
+
+const runInline = (f: Fixture, options: Options) => runJob(f.store, { engine: 'inline', ...options })
+
+export async function fileOf(f: Fixture, format = 'csv'): Promise<string> {
+  if (format === 'parquet')
+    return fileURLToPath(new URL('../../../../test/fixtures/input/duckdb.parquet', import.meta.url))
+  const path = newPath(f)
+  await writeFile(path, format.startsWith('json') ? '{"a":1}\n' : 'a,b\n1,2\n3,4\n')
+  return path
+}
+
+/** Writes the definition to a module, and runs that. */
+function defining(define: string, required: Options, optional: Options): Trial {
+  const all = { name: 'own', format: () => 'line\n', ...required, ...optional }
+  return {
+    samples: () => Object.fromEntries(Object.keys(all).map((name) => [name, [all[name]]])),
+    async run(options, f) {
+      const fields = Object.entries({ name: 'own', input: 'csv', ...required, ...options }).map(
+        ([name, value]) => `${name}: ${typeof value === 'function' ? value : JSON.stringify(value)}`,
+      )
+      const own = pathToFileURL(`${newPath(f)}.mjs`)
+      const library = new URL('../../../src/mapreduce/index.js', import.meta.url)
+      await writeFile(own, `import { ${define} } from '${library}'\nexport default ${define}({ ${fields} })`)
+      await using store = await openLocal({ location: newPath(f), jobs: { own }, shards: 1 })
+      const input = fromFiles(await fileOf(f, options.input))
+      await runJob(store, { job: 'own', engine: 'inline', input, output: toFolder(newPath(f)), params: options.keys })
+    },
+  }
+}
+
+async function openRunner(f: Fixture, address: string, { messenger: _, ...options }: Options) {
+  const { nodeId = address } = options
+  const transport = f.network.transport(address)
+  const messenger = new Messenger({ transport, runtime: systemRuntime, clusterId: Buffer.alloc(8, 1), nodeId })
+  await messenger.open()
+  // A process for each value would be expensive, so the options of a coordinator use those of the shared worker.
+  const peers = () => [{ id: nodeId, address }, ...(options.workers ? [] : [workerPeer])]
+  const runner = new JobRunner({ messenger, kv: f.kv, nodeId, peers, temporaryFolder: newPath(f), ...options })
+  const close = () => runner.close().finally(() => messenger.close())
+  return {
+    mapReduce: (job: Options) => runner.run(job),
+    job: (id: string) => runner.job(id),
+    [Symbol.asyncDispose]: close,
+  }
+}
+
+/** Opens the runner that runs the tasks of the trials' coordinators. */
+export const openSharedWorker = (f: Fixture) => openRunner(f, workerPeer.address, { workers: 1 })
+
+async function runRunner(options: Options, f: Fixture): Promise<void> {
+  const isForWorker = /Bytes|jobs|placement|coordinator/.test(Object.keys(options.timing ?? options).join())
+  await using runner = await openRunner(f, newName(), { workers: isForWorker ? 1 : 0, ...options })
+  await runJob(runner, { detached: true, output: toKv({ prefix: `${newName()}/` }) })
+}
+
+const workerPeer = { id: 'worker', address: 'worker' }
+const record = { claimMs: minuteMs, keepMs: minuteMs }
+const claim = { renewMs: 1000, expiryMs: minuteMs }
+const stageSamples = {
+  job: [wordCount.job],
+  input: [wordCount.input],
+  params: [{ text: 'x'.repeat(2 ** 20 - 11) }],
+  reducers: [2],
+}
+
+export const jobTrials: Trials = {
+  'node.mapReduce': {
+    samples: () => ({
+      ...stageSamples,
+      ...each('splitBytes maxAttempts skipBadRecords', 1000),
+      ...each('taskTimeoutMs backupAfterMs', minuteMs),
+      output: [toArray()],
+      backoff: [{}],
+    }),
+    run: (options, f) => runJob(f.store, { detached: options.engine !== 'inline', ...options }),
+  },
+  'Options in backoff': {
+    samples: () => ({ initialMs: [10] }),
+    run: (backoff, f) => runJob(f.store, { backoff, detached: true }),
+  },
+  defineJob: defining(
+    'defineJob',
+    {
+      map: (_: unknown, { emit, params }: Options) => emit(params === 'bytes' ? Buffer.of(1) : 'key', 1),
+      reduce: () => 1,
+    },
+    { fields: () => ['a'], combine: () => 1, sortValues: () => 1, partition: () => 0 },
+  ),
+  defineJoin: defining('defineJoin', { left: () => 'key', right: () => 'key', join: () => 1 }, {}),
+  fromFiles: {
+    samples: () => ({
+      encoding: ['windows-1252'],
+      inputFormat: ['csv', 'json', 'jsonl', 'parquet'],
+      separator: [','],
+      columns: [['c', 'd']],
+      comment: ['#', ''],
+    }),
+    run: async (options, f) =>
+      runJob(f.store, {
+        job: 'aggregate',
+        detached: true,
+        input: fromFiles(await fileOf(f, options.inputFormat), options),
+      }),
+  },
+  fromKv: {
+    samples: () => ({ prefix: ['r', Buffer.from('r')] }),
+    run: (options, f) => runJob(f.store, { input: fromKv(options) }),
+  },
+  fromJob: {
+    samples: () => ({ ...stageSamples, params: [{}] }),
+    run: (options, f) => runJob(f.store, { job: 'aggregate', input: fromJob({ ...wordCount, ...options }) }),
+  },
+  toFolder: {
+    samples: () => ({ format: ['text', 'tsv', 'csv', 'json'] }),
+    run: (options, f) => runJob(f.store, { output: toFolder(newPath(f), options) }),
+  },
+  toKv: {
+    samples: () => ({ prefix: ['output/'] }),
+    run: (options, f) => runJob(f.store, { output: toKv({ prefix: `${newName()}/`, ...options }) }),
+  },
+  toArray: {
+    samples: () => ({ maxBytes: [1000] }),
+    effects: { maxBytes: /exceeds toArray's maxBytes/ },
+    run: (options, f) => runJob(f.store, { output: toArray(options) }),
+  },
+  'openOutput and output.get': listed('openOutput|output.get'),
+  'output.scan': listed('output.scan'),
+  'The params of the job aggregate': {
+    samples: () => ({
+      ...each('by sum mean min max distinct', 'a', ['a', 'b']),
+      where: ['a>=1'],
+      order: ['sum_b:asc'],
+      decimal: ['.', ','],
+    }),
+    run: async (params, f) =>
+      runInline(f, {
+        job: 'aggregate',
+        input: fromFiles(await fileOf(f)),
+        params: { by: 'a', sum: 'b', top: 1, ...params },
+      }),
+  },
+  parseNumber: {
+    samples: () => ({ decimal: ['.', ','] }),
+    run: (options) => expect(parseNumber(`1${options.decimal}200`, options)).to.equal(1.2),
+  },
+  'new JobRunner': {
+    samples: (f) => ({
+      ...each('threadHeapBytes taskMemoryBytes outputMemoryBytes', 2 ** 26),
+      messenger: ['a new one'],
+      kv: [f.kv],
+      nodeId: ['runner'],
+      peers: [() => [workerPeer]],
+      temporaryFolder: [newPath(f)],
+      placement: [
+        {
+          shards: 1,
+          isScattered: () => true,
+          holdersOf: () => ['a'],
+          scan: (_: number, range: Options) => f.kv.scan(range),
+        },
+      ],
+      jobs: [ownJobs],
+      prepareFolder: [async () => {}],
+      timing: [{}],
+    }),
+    run: runRunner,
+  },
+  'Options in timing': {
+    samples: () => ({
+      ...each('nodeTimeoutMs noWorkersTimeoutMs backupAfterMs coordinatorTimeoutMs', minuteMs),
+      heartbeatMs: [100],
+      record: [record],
+      claim: [claim],
+    }),
+    effects: { noWorkersTimeoutMs: /NO_WORKERS/ },
+    run: (timing, f) => runRunner({ timing }, f),
+  },
+  'Options in timing.record': {
+    samples: () => each('claimMs keepMs', minuteMs),
+    run: (options, f) => runRunner({ timing: { record: { ...record, ...options } } }, f),
+  },
+  'Options in timing.claim': {
+    samples: () => ({ renewMs: [1000], expiryMs: [minuteMs] }),
+    run: (options, f) => runRunner({ timing: { claim: { ...claim, ...options } } }, f),
+  },
+}

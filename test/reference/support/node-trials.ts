@@ -1,0 +1,278 @@
+/**
+ * The trials of the options that open and administer nodes and stores. Timers and replication are tried on whole nodes
+ * in simulated time, in which a long timer costs nothing and a short one does not race with the machine.
+ */
+import { once } from 'node:events'
+import { createWriteStream } from 'node:fs'
+import { createServer } from 'node:http'
+import type { AddressInfo } from 'node:net'
+import { expect } from 'chai'
+import { openLevel } from '../../../src/engine/storage/leveldb/open-level.js'
+import {
+  checkLocal,
+  inspectFolder,
+  type Node,
+  openLocal,
+  openNode,
+  recoverFromQuorumLoss,
+  type Store,
+  salvageLocal,
+} from '../../../src/index.js'
+import { Queue } from '../../../src/queue/index.js'
+import { statusHandler } from '../../../src/status/index.js'
+import { openMemory, SimulatedRuntime } from '../../../src/testing/index.js'
+import { MemoryNetwork } from '../../../src/transport/memory.js'
+import { tcp } from '../../../src/transport/tcp.js'
+import { collect, type Fixture } from '../../base/options/fixture.js'
+import { memoryDatabases } from '../../support/memory-database.js'
+import { ownJobs, runJob } from './job-trials.js'
+import { each, minuteMs, newName, newPath, nothing, type Options, type Trials } from './trial.js'
+
+/** Writes, reads, scans and watches a key. */
+async function useStore({ kv }: { readonly kv: Store }): Promise<void> {
+  await using watch = kv.watch({ key: 'r' })
+  await watch.ready
+  await kv.put('r', 'v')
+  expect(await kv.get('r')).to.not.equal(undefined)
+  expect(await collect(kv.scan({ gte: 'r', lte: 'r' }))).to.have.length(1)
+  expect((await watch[Symbol.asyncIterator]().next()).value).to.include({ type: 'put' })
+}
+
+const periodMs = 2000
+
+type Open = (id: string, options?: Options) => Promise<Node>
+
+/** Runs `use` in simulated time. Node `a` creates the cluster, and `open` adds a node to it. */
+async function simulate(options: Options, use: (a: Node, open: Open, runtime: SimulatedRuntime) => Promise<unknown>) {
+  const runtime = new SimulatedRuntime({ seed: 1 })
+  const network = new MemoryNetwork({ runtime, faults: { minDelayMs: 2, maxDelayMs: 2 } })
+  const nodes: Node[] = []
+  const open: Open = async (id, entry = { seeds: ['a'] }) => {
+    const data = entry.role ? {} : { id, location: id, openDatabase: memoryDatabases(runtime), workers: 0 }
+    const node = await openNode({ transport: network.transport(id), runtime, ...data, ...entry, ...options })
+    nodes.push(node)
+    await node.ready()
+    return node
+  }
+  const limit = { maxEvents: 100_000 }
+  try {
+    await runtime.settle(
+      async () => use(await open('a', { bootstrap: { groups: 1, shards: 2 } }), open, runtime),
+      limit,
+    )
+  } finally {
+    await runtime.settle(Promise.all(nodes.map((node) => node.close())), limit)
+  }
+}
+
+/** Adds a second node, which copies the data and is then needed for every write. */
+async function grow(a: Node, open: Open, runtime: SimulatedRuntime): Promise<Node> {
+  const b = await open('b')
+  while (a.status().groups.some(({ voters }) => voters.length < 2)) await runtime.sleep(20)
+  return b
+}
+
+const replicate = (options: Options) =>
+  simulate(options, async (a, open, runtime) => {
+    await useStore(a)
+    // At one byte per second, a second node would rightly take hours to join.
+    const last = options.tuning?.snapshotBytesPerSecond === 1 ? a : await grow(a, open, runtime)
+    // The periods of the samples end meanwhile.
+    if (isTimer(options.tuning ?? options)) await runtime.sleep(3 * periodMs)
+    await useStore(last)
+    expect(a.status().failure).to.not.exist
+  })
+
+const useLocks = (locks: Options) => simulate({ locks }, (node) => node.locks.withLock('lock', {}, nothing))
+
+async function backUp(f: Fixture, options?: Options): Promise<string> {
+  const path = newPath(f)
+  await f.node.cluster.backup(createWriteStream(path), options)
+  return path
+}
+
+const withBackup = async (options: Options, f: Fixture) =>
+  options.restoreFrom ? { restoreFrom: await backUp(f) } : options
+
+/** Opens a store on disk, uses it, and returns its directory. */
+async function useDisk(open: typeof openLocal | typeof openMember, options: Options, f: Fixture): Promise<string> {
+  const location = newPath(f)
+  await using store = await open({ location, workers: 1, requestTimeoutMs: minuteMs, ...options })
+  await useStore(store)
+  if (/jobs|workers|temporary|task/.test(Object.keys(options).join()) && options.workers !== 0) await runJob(store, {})
+  return location
+}
+
+function openMember(options: Options): Promise<Node> {
+  const transport = options.thread ? tcp({ listen: '127.0.0.1:0' }) : new MemoryNetwork().transport('a')
+  return openNode({ transport, id: 'a', bootstrap: { groups: 1, shards: 1 }, ...options })
+}
+
+const openSamples = (f: Fixture) => ({
+  ...each('requestTimeoutMs attemptTimeoutMs openTimeoutMs', minuteMs),
+  ...each('limits tuning locks', {}),
+  ...each('taskMemoryBytes recordCacheBytes cacheBytes', 2 ** 20),
+  ...each('location temporaryFolder', newPath(f)),
+  ...each('workers shards', 1),
+  transport: [f.network.transport(newName())],
+  logger: [{ info: nothing, warn: nothing, error: nothing }],
+  openDatabase: [openLevel],
+  bootstrap: [true],
+  seeds: [['a']],
+  jobs: [ownJobs],
+  restoreFrom: ['a new backup'],
+})
+const isTimer = (options: Options) => Object.keys(options).some((name) => name.endsWith('Ms'))
+const expired = { requestTimeoutMs: /TIMEOUT|within 0 ms/, openTimeoutMs: /within 0 ms/ }
+
+/** Writes and reads as much as a limit allows. */
+async function fillLimit(kv: Store, limits: Options): Promise<void> {
+  const { maxKeyBytes, maxValueBytes = 0, maxBatchOperations = 1, maxBatchBytes, maxPageEntries } = limits
+  const count = maxBatchBytes ? Math.ceil(maxBatchBytes / 2 ** 20) : maxBatchOperations
+  const operations = Array.from({ length: count }, (_, index) => {
+    const put = count > 1 ? `{k}${index}` : 'k'.repeat(maxKeyBytes ?? 1)
+    return { put, value: Buffer.alloc(maxBatchBytes ? maxBatchBytes / count - put.length : maxValueBytes) }
+  })
+  await kv.batch(operations)
+  expect(await collect(kv.scan({ pageEntries: maxPageEntries }))).to.have.length(count)
+}
+
+export const nodeTrials: Trials = {
+  'openNode for a member': {
+    samples: openSamples,
+    effects: expired,
+    run: (options, f) =>
+      options.seeds ? replicate({}) : isTimer(options) ? replicate(options) : useDisk(openMember, options, f),
+  },
+  'Options in limits': {
+    run: (limits) =>
+      simulate({ limits }, async (a, open, runtime) => {
+        const { kv } = await grow(a, open, runtime)
+        await fillLimit(kv, limits)
+        if (!(limits.maxPageEntries || limits.maxPageBytes)) return
+        // Small pages must not stop a layer that chooses its own page size.
+        const queue = new Queue(kv, 'queue', { runtime })
+        const id = await queue.add('data', { id: 'id' })
+        await using _worker = queue.work(nothing)
+        await queue.result(id, { timeoutMs: minuteMs })
+      }),
+  },
+  'Options in tuning': {
+    samples: () => ({
+      ...each('maxInflightBytes maxAppendBytes maxTailBytes maxUncommittedBytes recordCacheBytes flushBytes', 4096),
+      ...each(
+        'cacheBytes historyBytes compactLogBytes compactLogEntries snapshotChunkBytes snapshotBytesPerSecond',
+        4096,
+      ),
+      ...each('flushAfterMs historyKeepMs sessionTtlMs', periodMs),
+      ...each('electionTimeoutMs heartbeatIntervalMs', 200),
+    }),
+    run: (tuning, f) =>
+      'cacheBytes' in tuning
+        ? useDisk(openMember, { tuning }, f)
+        : replicate({ tuning: { compactLogEntries: 2, ...tuning } }),
+  },
+  'Options in locks': {
+    samples: () => ({ session: [{}] }),
+    run: (locks, f) => (locks.runtime ? useDisk(openLocal, { locks }, f) : useLocks(locks)),
+  },
+  'Options in locks.session': {
+    samples: () => each('lockDelayMs renewEveryMs', 100),
+    run: (session) => useLocks({ session }),
+  },
+  'Options in bootstrap': {
+    samples: () => ({ nodes: [[{ id: 'a', address: 'a' }]], name: ['name'], restoreFrom: ['a new backup'] }),
+    async run(options, f) {
+      const bootstrap = { groups: 1, shards: 1024, ...(await withBackup(options, f)) }
+      await (options.groups ? simulate({ bootstrap }, useStore) : useDisk(openMember, { bootstrap }, f))
+    },
+  },
+  'openNode for a client': {
+    samples: openSamples,
+    effects: expired,
+    async run(options, f) {
+      const client = { role: 'client', seeds: ['a'], ...options }
+      if (isTimer(options)) return simulate({}, async (_, open) => useStore(await open('client', client)))
+      await using node = await openNode({ transport: f.network.transport(newName()), ...client })
+      await useStore(node)
+    },
+  },
+  openLocal: {
+    samples: openSamples,
+    effects: expired,
+    run: async (options, f) => useDisk(openLocal, await withBackup(options, f), f),
+  },
+  openMemory: {
+    samples: openSamples,
+    effects: expired,
+    async run(options) {
+      await using store = await openMemory(options)
+      await useStore(store)
+    },
+  },
+  statusHandler: {
+    samples: () => ({ path: ['/quorate'] }),
+    async run(options, f) {
+      await using server = createServer(statusHandler(f.node, options)).listen(0, '127.0.0.1')
+      await once(server, 'listening')
+      const { port } = server.address() as AddressInfo
+      expect((await fetch(`http://127.0.0.1:${port}/quorate/live`)).status).to.equal(200)
+    },
+  },
+  'kv.lease': {
+    samples: () => ({ marginMs: [100, minuteMs - 100] }),
+    run: (options) =>
+      simulate({}, async ({ kv }) => kv.put('key', '', { lease: await kv.lease({ ttlMs: minuteMs, ...options }) })),
+  },
+
+  'cluster.remove, replace and drain': {
+    run: (options) =>
+      simulate({}, async (a, open, runtime) => {
+        await grow(a, open, runtime)
+        await open('c')
+        await a.cluster.replace('b', 'c', options)
+        await a.cluster.drain('c', options)
+        await a.cluster.remove('c', options)
+        await runtime.sleep(periodMs)
+      }),
+  },
+  'cluster.addGroup': { run: (options) => simulate({}, ({ cluster }) => cluster.addGroup(options)) },
+  'cluster.moveShard, removeGroup, undrain and transfer': {
+    run: (options) =>
+      simulate({}, async (a, open, runtime) => {
+        const { cluster } = await grow(a, open, runtime)
+        await cluster.transfer(1, 'b', options)
+        await cluster.undrain('b', options)
+        await cluster.addGroup()
+        await runtime.sleep(periodMs)
+        await cluster.moveShard(0, 2, options)
+        await cluster.removeGroup(2, options)
+      }),
+  },
+  'backup and restore': {
+    async run(options, f) {
+      await using store = await openLocal({ location: newPath(f) })
+      await store.restore(await backUp(f, options), options)
+    },
+  },
+  'cluster.check': {
+    samples: () => ({ groups: [[0, 1]] }),
+    run: (options) => simulate({}, ({ cluster }) => cluster.check(options)),
+  },
+  'checkLocal and salvageLocal': {
+    samples: () => ({ onFinding: [nothing] }),
+    async run(options, f) {
+      const location = await useDisk(openLocal, {}, f)
+      await checkLocal(location, options)
+      await salvageLocal(location, createWriteStream(newPath(f)), options)
+    },
+  },
+  inspectFolder: {
+    samples: openSamples,
+    run: async (options, f) => inspectFolder({ ...options, location: await useDisk(openMember, {}, f) }),
+  },
+  recoverFromQuorumLoss: {
+    samples: openSamples,
+    run: async (options, f) => recoverFromQuorumLoss({ ...options, location: await useDisk(openMember, {}, f) }),
+  },
+}

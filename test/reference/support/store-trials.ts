@@ -1,0 +1,192 @@
+/** The trials of the options of keys, views, locks, queues and `quorate/level`. */
+import { expect } from 'chai'
+import { createLocks, type Store } from '../../../src/index.js'
+import { QuorateLevel } from '../../../src/level/index.js'
+import { listQueues, Queue } from '../../../src/queue/index.js'
+import { calls, runWith } from '../../base/options/calls.js'
+import type { Fixture } from '../../base/options/fixture.js'
+import { until } from '../../support/conditions.js'
+import { each, minuteMs, newName, nothing, type Options, type Trial, type Trials } from './trial.js'
+
+/** Tries the calls of the shared list whose names match. */
+export function listed(pattern: string, samples: Record<string, unknown[]> = {}): Trial {
+  const matching = calls.filter(({ name }) => new RegExp(`^(?:${pattern})$`).test(name))
+  return {
+    samples: () => samples,
+    async run(options, f) {
+      expect(matching).to.not.be.empty
+      // The samples of the conditions expect the keys to be absent.
+      if ('ifVersion' in options || 'ifRevision' in options) {
+        for (const key of ['put', 'counter', '{held}/key'])
+          await Promise.all([f.kv.delete(key), f.view.delete(key), f.indexed.delete(key), f.db.del(key)])
+      }
+      for (const call of matching) await runWith(call, f, (valid) => ({ ...valid, ...options }))
+    },
+  }
+}
+
+const ofStores = (methods: string) => listed(`(kv|view|indexed).(${methods})`)
+const partBounds = each('key prefix gt gte lt lte', ['q'])
+const encodings = each('keyEncoding valueEncoding', 'utf8', 'json')
+const firstPage = { cursor: [null, ''] }
+const jobSamples = { ...each('jobTimeoutMs keepResultMs', minuteMs), delayMs: [1], near: ['{tag}'] }
+
+function watching(ownerOf: (f: Fixture) => Options, samples: Record<string, unknown[]>): Trial {
+  return {
+    samples: () => ({ ...samples, cursor: ['of an earlier watch'] }),
+    async run(options, f) {
+      await using earlier = ownerOf(f).watch({})
+      await earlier.ready
+      await using watch = ownerOf(f).watch('cursor' in options ? { cursor: earlier.cursor } : options)
+      await watch.ready
+    },
+  }
+}
+
+/** Runs a job that fails once. A job that an option delays is only expected to wait. */
+async function runQueue(kv: Store, { queue: settings = {}, add = {}, work = {}, isBatch = false }: Options) {
+  const queue = new Queue(kv, newName(), { retryAfterMs: 1, ...settings })
+  if (isBatch) await kv.batch(await queue.operations('data', add))
+  else if (add.transaction) await kv.transaction((transaction) => queue.add('data', { transaction }))
+  else await queue.add('data', add)
+  const errors: unknown[] = []
+  let attempts = 0
+  const isDelayed = (add.delayMs ?? settings.retryAfterMs) > minuteMs
+  const fails = settings.maxAttempts === 1 || 'keepFailedMs' in settings
+  const handle = () => {
+    if (++attempts === 1 || fails) throw new Error('The attempt fails')
+  }
+  await using _worker = queue.work(handle, { onError: (error) => errors.push(error), ...work })
+  await until(async () => {
+    expect(errors.join()).to.equal('')
+    const { delayed, failed } = await queue.counts()
+    return isDelayed ? delayed === 1 : fails ? failed === 1 : attempts === 2 && (await queue.count()) === 0
+  })
+}
+
+export const storeTrials: Trials = {
+  'Calls that wait': listed(
+    'node.ready|node.clusterStatus|lease.revoke|locks.inspect|worker.close|cluster.(explain|moves|shards)',
+  ),
+  'kv.get, getMany and ttlMs': ofStores('get|getMany|ttlMs'),
+  'kv.put': ofStores('put'),
+  'kv.increment': ofStores('increment'),
+  'kv.delete': ofStores('delete'),
+  'kv.getOrPut': { run: (options, f) => f.kv.getOrPut(newName(), 'value', options) },
+  'kv.update, updateMany and touch': ofStores('update|updateMany|touch'),
+  'kv.scan, keys, values and count': listed('kv.(scan|keys|values|count)'),
+  'kv.clear': ofStores('clear'),
+  'kv.watch': watching((f) => f.kv, { key: ['q'] }),
+  'kv.transaction': {
+    run: (options, f) =>
+      f.kv.transaction(async (tx) => (options.readOnly ? tx.get('r1') : tx.put('put', 'value')), options),
+  },
+  'tx.put and increment': {
+    run: (options, f) =>
+      f.kv.transaction((tx) => Promise.all([tx.put('put', 'value', options), tx.increment('counter', 1, options)])),
+  },
+  'tx.scan, keys and count': listed('kv.tx.scan'),
+  'kv.txn and batch': listed('kv.txn|(kv|view).batch'),
+  'The request of kv.txn': {
+    samples: () => ({ if: [[{ key: 'r1', version: 1 }]], ...each('then else', [{ get: 'r1' }]) }),
+    run: (options, f) => f.kv.txn(options),
+  },
+  'A condition of kv.txn': {
+    samples: () => ({ ...each('key value', 'r1'), ...each('version revision', 1) }),
+    run: (options, f) => f.kv.txn({ if: [{ ...(options.key ? { version: 1 } : { key: 'r1' }), ...options }] }),
+  },
+  'An operation of kv.txn or batch': {
+    samples: () => each('get put delete value', 'put'),
+    run: (options, f) =>
+      f.kv.txn({ then: [options.get || options.delete ? options : { put: 'put', value: '', ...options }] }),
+  },
+
+  'view.scan, keys, values and count': listed('view.(scan|keys|values|count)'),
+  'view.scan with keys of several parts, and index.scan': listed('view.(parts|index).(scan|count)', partBounds),
+  'view.clear with keys of several parts': listed('view.parts.clear', partBounds),
+  'view.watch with keys of several parts': watching((f) => f.parts, partBounds),
+  'view.page and index.page': listed('view(.index)?.page', firstPage),
+  'view.scan in a transaction': listed('view.tx(.index)?.scan'),
+  'view.page in a transaction': listed('view.tx.page', firstPage),
+  'index.get': listed('view.index.get'),
+  'view.buildIndexes': listed('view.buildIndexes'),
+  'view.dropIndex': listed('view.dropIndex'),
+
+  createLocks: {
+    samples: () => ({ session: [{}] }),
+    async run(options, f) {
+      const locks = createLocks(f.kv, options)
+      await locks.withLock(newName(), {}, nothing).finally(() => locks.close())
+    },
+  },
+  'locks.acquire, tryAcquire, acquireAll and election.campaign': listed(
+    'locks.(acquire|tryAcquire|acquireAll)|election.campaign',
+    { mode: ['exclusive'] },
+  ),
+  'lock.run and locks.withLock': listed('lock.run|locks.withLock', { mode: ['exclusive', 'shared'] }),
+  'handle.put': listed('handle.put'),
+  'handle.delete': listed('handle.delete'),
+  'locks.list': listed('locks.list'),
+  'locks.watch and election.observe': listed('locks.watch|election.observe'),
+  'locks.close': listed('locks.close'),
+
+  'new Queue': {
+    samples: () => ({
+      ...each('maxAttempts retryAfterMs maxRetryAfterMs maxJobs', 2),
+      ...each('keepFailedMs leaseMs keepResultMs jobTimeoutMs', minuteMs),
+    }),
+    run: (options, f) => runQueue(f.kv, { queue: { maxAttempts: 2, ...options } }),
+  },
+  'queue.add': {
+    samples: () => ({ ...jobSamples, transaction: ['a new one'] }),
+    run: (add, f) => runQueue(f.kv, { add }),
+  },
+  'queue.operations': { samples: () => jobSamples, run: (add, f) => runQueue(f.kv, { add, isBatch: true }) },
+  'queue.work': { samples: () => ({ onError: [nothing] }), run: (work, f) => runQueue(f.kv, { work }) },
+  'queue.get, result, cancel, counts and listQueues': {
+    async run(options, f) {
+      await listed('queue.(get|cancel|counts)').run(options, f)
+      await listQueues(f.node.kv, options)
+      await using _worker = f.queue.work(() => 7)
+      expect(await f.queue.result(await f.queue.add('data', { id: newName() }), options)).to.equal(7)
+    },
+  },
+  'queue.list': listed('queue.list', { state: ['waiting', 'delayed', 'running', 'failed', 'completed'] }),
+  'queue.count': listed('queue.count'),
+  'queue.retry': {
+    samples: () => jobSamples,
+    async run(options, f) {
+      const queue = new Queue(f.kv, newName(), { maxAttempts: 1 })
+      const id = await queue.add('data')
+      const worker = queue.work(() => Promise.reject(new Error('The attempt fails')))
+      await until(async () => (await queue.counts()).failed === 1).finally(() => worker.close())
+      expect(await queue.retry(id, options)).to.be.ok
+    },
+  },
+
+  'new QuorateLevel': {
+    samples: () => ({ ...encodings, prefix: ['{other}'] }),
+    async run(options, f) {
+      await using db = new QuorateLevel(f.kv, options)
+      await db.open()
+      await db.batch([{ type: 'put', key: 'put', value: 'value' }])
+      expect(await db.get('put')).to.equal('value')
+    },
+  },
+  'db.open': listed('db.open', { passive: [false] }),
+  'db.sublevel': {
+    samples: () => ({ ...encodings, separator: ['#'] }),
+    run: (options, f) => f.db.sublevel('name', options).put('key', 'value'),
+  },
+  'db.get, getMany, has and hasMany': listed('db.(get|has)(Many)?'),
+  'db.put': listed('db.put'),
+  'db.del': listed('db.del'),
+  'db.batch': listed('db.batch'),
+  'An operation of db.batch': {
+    samples: (f) => ({ ...encodings, ...each('type key value', 'put', 'del'), sublevel: [f.db.sublevel('name')] }),
+    run: (options, f) =>
+      f.db.batch([{ type: 'put', key: newName(), value: 'value', ...options }], { fence: options.fence }),
+  },
+  'db.iterator, keys and values': listed('db.(iterator|keys|values)', each('reverse keys values', true, false)),
+  'db.clear': listed('db.clear', { reverse: [true] }),
+}
