@@ -11,7 +11,8 @@ import { getHeapStatistics } from 'node:v8'
 
 /** The limit that V8 reports includes the young generation, which can be several times as large as a small heap. */
 function heapLimit(): number {
-  const flags = [process.env['NODE_OPTIONS'], ...process.execArgv].join(' ')
+  const { NODE_OPTIONS } = process.env
+  const flags = [NODE_OPTIONS, ...process.execArgv].join(' ')
   const mebibytes = Number(/.*--max.old.space.size=(\d+)/s.exec(flags)?.[1]) || Number.POSITIVE_INFINITY
   return Math.min(mebibytes * 2 ** 20, getHeapStatistics().heap_size_limit)
 }
