@@ -3,7 +3,7 @@
  * manual's first examples with each package manager and runtime. Dependencies come from the configured registry.
  */
 
-import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { existsSync, mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { dirname, join } from 'node:path'
 import { fileURLToPath } from 'node:url'
@@ -11,8 +11,10 @@ import { expect } from 'chai'
 import { codeBlocksOf } from '../docs/support/code-blocks.js'
 import { allPages, linkTargets, read } from '../docs/support/pages.js'
 import { freePorts } from '../support/directories.js'
+import { notRun } from '../support/not-run.js'
 import { isThorough } from '../support/thorough.js'
 import { createProject, installTool, npmInstall, programTimeoutMs, run, toolchains } from './support/toolchains.js'
+import { hasWine, setUpWine, stopWine } from './support/wine.js'
 
 const root = fileURLToPath(new URL('../../..', import.meta.url))
 const manifest = JSON.parse(readFileSync(join(root, 'package.json'), 'utf8')) as {
@@ -21,7 +23,7 @@ const manifest = JSON.parse(readFileSync(join(root, 'package.json'), 'utf8')) as
   types: string
   dependencies: Record<string, string>
 }
-/** Other package managers, and some checks of the other runtimes, are left to `npm run test:toolchains`. */
+/** Other package managers, Wine and some checks of the other runtimes, are left to `npm run test:toolchains`. */
 const selectedToolchains = toolchains.filter(({ name }) => isThorough || ['npm', 'Bun', 'Deno'].includes(name))
 
 /** Uses the file system in the ways that the manual's first examples do not, with a job that is written in TypeScript. */
@@ -44,12 +46,32 @@ const filesProgram = `
     await store.backup(createWriteStream('backup'))
     await verifyBackup('backup')
     // Reading its file releases LevelDB's own lock, so only the directory's lock can refuse the second process.
-    for (const name of readdirSync('data/files', { recursive: true })) if (name.endsWith('LOCK')) readFileSync('data/files/' + name)
-    const [program, ...args] = JSON.parse(process.argv[2])
+    const isWindows = process.platform === 'win32'
+    if (!isWindows) for (const name of readdirSync('data/files', { recursive: true })) if (name.endsWith('LOCK')) readFileSync('data/files/' + name)
+    const [program, ...args] = isWindows ? [process.execPath] : JSON.parse(process.argv[2])
     console.log(await tryOpening(), spawnSync(program, [...args, 'files.mjs', 'second']).stdout.toString().trim())
     await store.close()
     console.log(await tryOpening())
   }`
+/** Windows refuses to delete any link to a table that LevelDB has open. */
+const checkpointsProgram = `
+  import { createWriteStream, readdirSync } from 'node:fs'
+  import { setTimeout } from 'node:timers/promises'
+  import { openLocal } from 'quorate'
+
+  let store = await openLocal({ location: 'data/backed-up' })
+  await store.kv.view('').put('key', 'value')
+  await store.close()
+  // Opening turns LevelDB's log into a table.
+  store = await openLocal({ location: 'data/backed-up' })
+  await store.backup(createWriteStream('backup'))
+  const checkpoints = () => readdirSync('data/backed-up/quorate-copies').length
+  for (let polls = 0; polls < 600 && checkpoints() > 0; polls++) await setTimeout(100)
+  console.log(checkpoints())
+  await store.close()
+  store = await openLocal({ location: 'data/restored', restoreFrom: 'backup' })
+  console.log((await store.kv.view('').get('key')).value)
+  await store.close()`
 const linesJob = `
   import { defineJob } from 'quorate/mapreduce'
   enum Weight { line = 1 }
@@ -103,8 +125,10 @@ describe('the packed package', function () {
 
   after(() => rmSync(tempDirectory, { recursive: true, force: true }))
 
-  for (const [index, { name, tool, install, runModule, runCommand, replacesFileCalls }] of selectedToolchains.entries())
+  for (const [index, { name, ...toolchain }] of selectedToolchains.entries())
     describe(`with ${name}`, () => {
+      const { tool, install, runModule, runCommand, replacesFileCalls, needsWine } = toolchain
+      const toolDirectory = () => join(tempDirectory, `tool-${index}`)
       let directory: string
       let environment: NodeJS.ProcessEnv = {}
       const isComplete = tool === undefined || isThorough
@@ -113,14 +137,17 @@ describe('the packed package', function () {
         return run([...runModule, file, ...args], directory, environment)
       }
 
-      before(async () => {
-        if (tool !== undefined) environment = await installTool(tool, join(tempDirectory, `tool-${index}`))
+      before(async function () {
+        if (needsWine && !hasWine()) notRun(this, 'Wine is not installed')
+        if (tool !== undefined) environment = await installTool(tool, toolDirectory(), needsWine)
+        if (needsWine) Object.assign(environment, await setUpWine(toolDirectory()))
         directory = install === undefined ? project : createProject(join(tempDirectory, `project-${index}`))
         if (install !== undefined) await run([...install, `quorate@file:${tarball}`], directory, environment)
         expect(existsSync(join(directory, '.pnp.cjs'))).to.equal(install?.[0] === 'yarn')
       })
 
       after(() => {
+        if (needsWine) stopWine(toolDirectory())
         for (const name of ['data', 'output']) rmSync(join(project, name), { recursive: true, force: true })
       })
 
@@ -172,9 +199,16 @@ describe('the packed package', function () {
       if (isComplete || replacesFileCalls)
         it('runs a job on files, takes a backup, and keeps a second owner out of the directory', async () => {
           writeFileSync(join(directory, 'lines.ts'), linesJob)
+          // On Windows, a rename cannot replace an empty directory.
+          if (needsWine) mkdirSync(join(directory, 'output'))
           expect(await runFile('files.mjs', filesProgram, JSON.stringify(runModule))).to.equal(
             'a\t2\nb\t1\nFOLDER_IN_USE FOLDER_IN_USE\nopened\n',
           )
+        })
+
+      if (needsWine)
+        it('removes the checkpoint of a backup while the store is open, and restores the backup', async () => {
+          expect(await runFile('checkpoints.mjs', checkpointsProgram)).to.equal('0\nvalue\n')
         })
     })
 

@@ -102,7 +102,8 @@ export class Dialer {
     try {
       const target = parseAddress(route.address)
       socket = credentials === null ? dialPlain(target) : credentials.dial(target)
-      socket.setNoDelay(true).setKeepAlive(true, 10_000)
+      // If the system rejects a keepalive delay that was set earlier, as Wine does, the connection attempt fails.
+      socket.setNoDelay(true).once('connect', () => socket.setKeepAlive(true, 10_000))
     } catch {
       this.#dialFailed(route, 'the address is not of the form host:port')
       return
