@@ -37,7 +37,7 @@ const cases: readonly Case[] = [
   ['watch shop/ --json --seeds SEED', /"key":"shop\/b"/],
   ...onBoth('export NEW --prefix shop/', /: 2 keys exported/),
   ...onBoth(
-    `import odd.csv --key x --prefix odd/ ${dialect} --keep-last --reset-indexes --max-value-bytes 16777216`,
+    `import odd.csv --key x --prefix odd/ ${dialect} --keep-last --skip-bad-records 1 --reset-indexes --max-value-bytes 16777216`,
     /: 1 key imported/,
   ),
   ['lock NEW --seeds SEED --wait 9999999 --key-prefix locks/ -- true', /^$/],
@@ -79,7 +79,7 @@ export default defineJob({
   reduce: (_key, _values, { params }) => params.by,
 })`
 const mapLine = `map job.mjs --params {"by":"x"} --input-format csv ${dialect} --file-name odd.csv --file-offset 0 --skip-bad-records 1`
-const reduceLine = 'reduce job.mjs --params {"by":"x"} --format text'
+const reduceLine = 'reduce job.mjs --params {"by":"x"} --format text --skip-bad-records 1'
 
 const limits =
   '--max-key-bytes 65536 --max-value-bytes 16777216 --max-batch-operations 65536 --max-batch-bytes 33554432 --max-page-entries 100000 --max-page-bytes 4194304'
