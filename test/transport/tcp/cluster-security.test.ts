@@ -135,8 +135,8 @@ describe('clients with rights of their own', () => {
     }
     for (const [name, write] of Object.entries(writes)) expect(await codeOf(write), name).to.equal('NOT_ALLOWED')
     const input = fromKv({ prefix: '{other}' })
-    const job = writer.mapReduce({ job: 'sort', input, output: toArray(), detached: true, timeoutMs: 300 })
-    expect(await codeOf(() => job.result())).to.equal('JOB_TIMEOUT')
+    const job = writer.mapReduce({ job: 'sort', input, output: toArray(), detached: true })
+    expect(await codeOf(() => job.result())).to.equal('NO_WORKERS')
     expect(await kv.count({ prefix: 'quorate/job/' })).to.equal(1)
     expect((await kv.get(key))?.version).to.equal(1)
     await kv.txn({ if: [{ key, absent: false }], then: [{ get: key }, { put: sibling, value: '' }] })
@@ -212,9 +212,8 @@ describe('clients with rights of their own', () => {
       job: 'any',
       input: fromKv({ prefix: '' }),
       output: toArray(),
-      timeoutMs: 1000,
     })
-    expect(await codeOf(() => job.result())).to.equal('JOB_TIMEOUT')
+    expect(await codeOf(() => job.result())).to.equal('NO_WORKERS')
     expect(node.cluster.nodes().map(({ id }) => id)).to.deep.equal(['a'])
   })
 
