@@ -50,6 +50,7 @@ const slow = [
   'command/large-records',
   'command/backup',
   'command/output',
+  'command/ownership',
   'integration/cluster/address-changes',
   'transport/tcp/slow-link',
   'engine/storage/directory/directory.test',
