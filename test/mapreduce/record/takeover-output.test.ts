@@ -7,6 +7,7 @@ import { join } from 'node:path'
 import { expect } from 'chai'
 import type { toArray } from '../../../src/index.js'
 import type { JobResult } from '../../../src/mapreduce/index.js'
+import { readSuccess } from '../../../src/mapreduce/output/output-directory.js'
 import { until } from '../../support/conditions.js'
 import { readParts } from '../support/cluster.js'
 import type { JobCluster } from '../support/member-process.js'
@@ -60,15 +61,17 @@ describe('a job outlives its coordinator', () => {
     const output = join(cluster.directory, 'committing-out')
     await mkdir(output)
     await writeFile(join(output, 'part-00009'), 'earlier')
+    const earlier = { format: 1, jobId: 'earlier', files: [{ name: 'part-00009' }] }
+    await writeFile(join(output, '_SUCCESS'), JSON.stringify(earlier))
     const jobId = await cluster.run('n1', committing.sent)
     await until(async () => (await committing.started()).length === maps.length + reducers, 'all reduces have begun')
     await committing.open()
     await until(async () => {
       const beside = (await readdir(cluster.directory)).filter((name) => name.startsWith('.committing-out'))
-      const files = await Promise.all(
-        [...beside, 'committing-out'].map((name) => readdir(join(cluster.directory, name)).catch(() => [])),
+      const marks = await Promise.all(
+        [...beside, 'committing-out'].map((name) => readSuccess(join(cluster.directory, name))),
       )
-      return files.flat().includes('_SUCCESS')
+      return marks.some((mark) => mark?.jobId === jobId)
     }, 'it commits')
     await cluster.kill('n1')
     const { output: result } = await cluster.client.job(jobId).result()
