@@ -81,14 +81,14 @@ export const reduce: Command = {
 }
 
 /** Reduces the pairs in chunks of whole lines. */
-export async function reduceLines(
+export function reduceLines(
   job: AnyJob,
   filter: Filter,
   format: Format,
   chunks: Chunks,
   maxSkipped = 0,
 ): Promise<void> {
-  const groups = groupsOf(job, filter, new SortedPairs(splitLines(chunks), filter, maxSkipped))
+  const groups = groupsOf(job, filter, chunks, maxSkipped)
   if (job.sortValues === undefined) return reduceAll(job, filter, format, groups)
   return withTemporaryDirectory((directory) => reduceAll(job, filter, format, sortValues(job, groups, directory)))
 }
@@ -112,7 +112,8 @@ async function reduceAll(job: AnyJob, filter: Filter, format: Format, groups: It
   }
 }
 
-function* groupsOf(job: AnyJob, filter: Filter, pairs: SortedPairs): Generator<Group> {
+function* groupsOf(job: AnyJob, filter: Filter, chunks: Chunks, maxSkipped: number): Generator<Group> {
+  const pairs = new SortedPairs(splitLines(chunks), filter, maxSkipped)
   // Sorting the values also sorts the keys again.
   let checksOrder = job.sorted === true && job.sortValues === undefined
   let previous = ''
