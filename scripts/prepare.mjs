@@ -10,7 +10,7 @@ import { createRequire } from 'node:module'
 import { fileURLToPath } from 'node:url'
 
 const root = fileURLToPath(new URL('..', import.meta.url))
-const isBuilt = existsSync(new URL('../dist/src/index.js', import.meta.url))
+const isBuilt = existsSync(new URL('../dist/bundle/index.js', import.meta.url))
 const { NODE_ENV, npm_config_omit: omitted = '', npm_execpath: npm } = process.env
 const isDevelopmentOmitted = NODE_ENV === 'production' || /\bdev\b/.test(omitted)
 /** The environment without the npm variables that describe the linking project. */
@@ -34,7 +34,10 @@ function run(...args) {
 }
 
 const compiler = findCompiler()
-if (compiler !== undefined) run(compiler, '-p', 'tsconfig.json')
-// `npm ci` installs the compiler and runs this script again.
-else if (!isBuilt && !isDevelopmentOmitted && npm !== undefined) run(npm, 'ci', '--no-audit', '--no-fund')
-else if (!isBuilt) console.error(`quorate is not built: run \`npm ci\` in ${root}`)
+if (compiler !== undefined) {
+  run(compiler, '-p', 'tsconfig.json')
+  if (process.exitCode === 0) run('scripts/bundle.mjs')
+} else if (!isBuilt && !isDevelopmentOmitted && npm !== undefined) {
+  // `npm ci` installs the compiler and runs this script again.
+  run(npm, 'ci', '--no-audit', '--no-fund')
+} else if (!isBuilt) console.error(`quorate is not built: run \`npm ci\` in ${root}`)

@@ -55,7 +55,8 @@ function removeStaleOutput() {
 function build() {
   removeStaleOutput()
   const compiler = require.resolve('typescript/bin/tsc')
-  return spawnSync(process.execPath, [compiler, '-p', 'tsconfig.json'], { cwd: root, stdio: 'inherit' }).status === 0
+  const steps = [[compiler, '-p', 'tsconfig.json'], ['scripts/bundle.mjs']]
+  return steps.every((args) => spawnSync(process.execPath, args, { cwd: root, stdio: 'inherit' }).status === 0)
 }
 
 /**

@@ -5,7 +5,7 @@
  * `params.group` truncates document names to that many path segments, for example to index packages instead of files:
  * with `group: 2`, `node_modules/p-queue/readme.md` becomes `node_modules/p-queue`.
  */
-import { defineJob } from '../../src/mapreduce/index.js'
+import { defineJob } from 'quorate/mapreduce'
 
 export interface IndexParams {
   readonly group?: number

@@ -1,5 +1,5 @@
 /** Counts words, ignoring case. A word is a run of letters of any alphabet. */
-import { defineJob } from '../../src/mapreduce/index.js'
+import { defineJob } from 'quorate/mapreduce'
 
 const words = /\p{L}+/gu
 

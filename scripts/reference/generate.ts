@@ -50,6 +50,9 @@ function entryPointFiles(): Map<string, string> {
   }
   const modules = Object.entries(exports).filter(([, target]) => target.endsWith('.js'))
   return new Map(
-    modules.map(([path, target]) => [`quorate${path.slice(1)}`, join(root, target.replace(/dist\/(.*)js$/, '$1ts'))]),
+    modules.map(([path, target]) => [
+      `quorate${path.slice(1)}`,
+      join(root, target.replace(/dist\/bundle(.*)js$/, 'src$1ts')),
+    ]),
   )
 }

@@ -10,15 +10,14 @@ import { dirname, join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import type * as Esbuild from 'esbuild'
 import { InvalidArgumentError, messageOf, QuorateError } from '../base/errors.js'
-
-const pathOf = (relative: string): string => fileURLToPath(new URL(relative, import.meta.url))
+import { moduleUrl, packageFileUrl } from '../base/package-files.js'
 
 /**
  * Writes the bundle to `path`.
  * @throws InvalidArgumentError `INVALID_JOB`; QuorateError `NOT_INSTALLED` without esbuild
  */
 export async function bundleJob(job: URL, path: string): Promise<void> {
-  const [executor, url, module] = [pathOf('./executor.js'), job.href, fileURLToPath(job)]
+  const [executor, url, module] = [fileURLToPath(moduleUrl('spark/executor')), job.href, fileURLToPath(job)]
   const contents = `import { main } from ${JSON.stringify(executor)}
     await main(${JSON.stringify(url)}, () => import(${JSON.stringify(module)}))`
   const esbuild = findEsbuild(job)
@@ -28,7 +27,7 @@ export async function bundleJob(job: URL, path: string): Promise<void> {
       ...{ platform: 'node', format: 'esm', target: 'node20.19', keepNames: true },
       // By default, esbuild may choose the `module` build of a package, which Node.js never loads.
       ...{ conditions: [], mainFields: ['main'] },
-      alias: { 'quorate/mapreduce': pathOf('../mapreduce/index.js') },
+      alias: { 'quorate/mapreduce': fileURLToPath(moduleUrl('mapreduce/index')) },
       // A bundled module needs no transpiler.
       external: ['jiti'],
       // CommonJS modules expect these three names.
@@ -46,7 +45,7 @@ export async function bundleJob(job: URL, path: string): Promise<void> {
 
 /** Under `npx`, or if this package is a link, the application's packages cannot be found from this file. */
 function findEsbuild(job: URL): typeof Esbuild {
-  for (const from of [import.meta.url, job, join(process.cwd(), 'package.json')])
+  for (const from of [packageFileUrl('package.json'), job, join(process.cwd(), 'package.json')])
     try {
       return createRequire(from)('esbuild')
     } catch (error) {

@@ -12,6 +12,7 @@ import type { Socket } from 'node:net'
 import { delimiter, join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { ClosedError, InvalidArgumentError, QuorateError } from '../base/errors.js'
+import { packageFileUrl } from '../base/package-files.js'
 import { systemRuntime } from '../base/runtime.js'
 import { bytesToValue, valueToBytes } from '../mapreduce/util/value-codec.js'
 import { Channel, type JavaError } from './channel.js'
@@ -30,7 +31,7 @@ export interface DriverOptions {
 }
 
 const stopTimeoutMs = 10_000
-const source = (name: string): string => fileURLToPath(new URL(`../../../src/spark/java/${name}.java`, import.meta.url))
+const source = (name: string): string => fileURLToPath(packageFileUrl(`src/spark/java/${name}.java`))
 
 /** @throws QuorateError `NOT_INSTALLED` */
 export async function findSparkSubmit(): Promise<string> {

@@ -5,7 +5,7 @@ import { expect } from 'chai'
 import ts from 'typescript'
 
 const root = fileURLToPath(new URL('../../..', import.meta.url))
-const declarations = `${root}dist/src/`
+const declarations = `${root}dist/bundle/`
 const manifest = JSON.parse(readFileSync(`${root}package.json`, 'utf8')) as { exports: Record<string, string> }
 const entries = Object.entries(manifest.exports)
   .filter(([, path]) => path.endsWith('.js'))

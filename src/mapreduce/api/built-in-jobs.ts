@@ -1,14 +1,14 @@
 /** The built-in jobs, which every node can run without registering a module. */
-const job = (file: string) => new URL(`../jobs/${file}.js`, import.meta.url)
+import { moduleUrl } from '../../base/package-files.js'
 
 const jobs = {
-  'word-count': job('word-count'),
-  grep: job('grep'),
-  sort: job('sort'),
-  'count-by': job('count-by'),
-  'count-by-json': job('count-by-json'),
-  aggregate: job('aggregate'),
-  index: job('index-words'),
+  'word-count': moduleUrl('mapreduce/jobs/word-count'),
+  grep: moduleUrl('mapreduce/jobs/grep'),
+  sort: moduleUrl('mapreduce/jobs/sort'),
+  'count-by': moduleUrl('mapreduce/jobs/count-by'),
+  'count-by-json': moduleUrl('mapreduce/jobs/count-by-json'),
+  aggregate: moduleUrl('mapreduce/jobs/aggregate'),
+  index: moduleUrl('mapreduce/jobs/index-words'),
 }
 
 /** The name of a built-in job. */

@@ -7,12 +7,13 @@
  * Invariant: a module is loaded once per process, and natively whenever Node.js can do so.
  */
 import { fileURLToPath } from 'node:url'
+import { moduleUrl } from '../../base/package-files.js'
 
 /**
  * The file that `quorate/mapreduce` resolves to in a job's module. It is the job that depends on it: the loader uses
  * none of its exports, and passes them on as they are.
  */
-const packageEntry = new URL('../index.js', import.meta.url).href
+const packageEntry = moduleUrl('mapreduce/index').href
 
 const transpiled = new Map<string, Promise<unknown>>()
 const bundled = new Map<string, () => Promise<unknown>>()

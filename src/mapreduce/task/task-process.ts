@@ -13,6 +13,7 @@ import { fileURLToPath } from 'node:url'
 import { jobOutput } from '../../base/console.js'
 import { messageOf } from '../../base/errors.js'
 import { taskProcessOptions } from '../../base/node-flags.js'
+import { moduleUrl } from '../../base/package-files.js'
 import { systemRuntime } from '../../base/runtime.js'
 import { descriptors, receiveMessages, sendMessage } from './channel.js'
 import type { Failure } from './failure.js'
@@ -20,7 +21,7 @@ import type { ProcessMessage, ProcessRequest } from './process-main.js'
 import { ProcessState, stateBytes } from './process-state.js'
 import type { TaskResponse } from './run-task.js'
 
-const defaultEntry = fileURLToPath(new URL('./process-main.js', import.meta.url))
+const defaultEntry = fileURLToPath(moduleUrl('mapreduce/task/process-main'))
 const hasGroups = process.platform !== 'win32'
 /** On Windows, a pending read of an ordinary pipe blocks writes to it. Pipes that `writeSync` uses must stay ordinary. */
 const twoWayPipe = process.platform === 'win32' ? 'overlapped' : 'pipe'

@@ -11,6 +11,7 @@ import { resolve } from 'node:path'
 import { MessageChannel, receiveMessageOnPort, type Worker } from 'node:worker_threads'
 import { notify } from '../../base/background.js'
 import { ClosedError, messageOf, QuorateError } from '../../base/errors.js'
+import { moduleUrl } from '../../base/package-files.js'
 import { type Cancel, systemRuntime } from '../../base/runtime.js'
 import { startThread } from '../../base/threads.js'
 import { attachCopy, type TransportHandle } from '../../transport/portable.js'
@@ -84,7 +85,7 @@ export class EngineThread {
       const ports = { port: threadPort, answers: threadAnswers }
       const data = { options: engineOptionsOf(options), transport: recipe, ...ports, memory, network }
       this.#worker = startThread(
-        new URL('./engine-main.js', import.meta.url),
+        moduleUrl('node/thread/engine-main'),
         { name: 'quorate engine', workerData: data as ThreadData, transferList: Object.values(ports) },
         recipe.kind === 'module',
       )

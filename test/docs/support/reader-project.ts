@@ -32,7 +32,7 @@ export function createReaderProject(): string {
     if (!name.startsWith('.')) symlinkSync(join(root, 'node_modules', name), join(modules, name))
   const program = (name: string, command: string): void =>
     writeFileSync(join(modules, '.bin', name), `#!/bin/sh\nexec ${command} "$@"\n`, { mode: 0o755 })
-  program('quorate', `"${process.execPath}" "${join(root, 'dist/src/command/main.js')}"`)
+  program('quorate', `"${process.execPath}" "${join(root, 'dist/bundle/command/main.js')}"`)
   // The real npx only finds the same program, and would double the time of each command.
   program('npx', '')
   return project

@@ -15,7 +15,7 @@
  */
 import { spawnSync } from 'node:child_process'
 import { fstatSync } from 'node:fs'
-import { createRequire } from 'node:module'
+import { requireDependency } from '../../../base/package-files.js'
 
 /**
  * Locks an open file, and returns a function that unlocks it. Call that function before closing the descriptor. Returns
@@ -30,13 +30,11 @@ interface Extensions {
   unlock(descriptor: number, offset: number, length: number): void
 }
 
-const require = createRequire(import.meta.url)
-
 function loadExtensions(): Extensions {
   // Deno loads the addon, but lacks a libuv function that it calls, and the dynamic linker then kills the process.
   if (process.versions.deno !== undefined) throw new Error('Deno cannot run fs-native-extensions')
   // The version is pinned, because 1.6.0 crashes Node.js 20 with a segmentation fault.
-  return require('fs-native-extensions')
+  return requireDependency('fs-native-extensions')
 }
 
 /**

@@ -10,6 +10,7 @@
 
 import type { Worker } from 'node:worker_threads'
 import { ClosedError } from '../../../base/errors.js'
+import { moduleUrl } from '../../../base/package-files.js'
 import { startThread } from '../../../base/threads.js'
 import type { FileCalls } from './file-calls.js'
 import { Call, dataBytes, Field, memoryBytes, State, viewsOf } from './log-thread-memory.js'
@@ -33,7 +34,7 @@ export class LogThread implements FileCalls {
   constructor() {
     const memory = new SharedArrayBuffer(memoryBytes)
     this.#views = viewsOf(memory)
-    this.#worker = startThread(new URL('./log-thread-main.js', import.meta.url), {
+    this.#worker = startThread(moduleUrl('engine/storage/log/log-thread-main'), {
       name: 'quorate log',
       workerData: memory,
       resourceLimits: { maxYoungGenerationSizeMb: 1 },

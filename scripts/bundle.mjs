@@ -1,0 +1,60 @@
+/**
+ * Turns the compiler's output, `dist/src`, into the code that the package ships, `dist/bundle`. Node.js spends more
+ * time on resolving and linking hundreds of small modules than on their code.
+ *
+ * Invariants:
+ * 1. All entry points are built together, so each module exists once, and they share their classes.
+ * 2. Nothing is minified, and functions and classes keep their names. Stack traces and `error.name` depend on that.
+ * 3. The name of a shared file contains a hash. If the package is replaced under a running process, a later import
+ *    fails instead of mixing two releases.
+ */
+import { chmodSync, cpSync, readFileSync, rmSync } from 'node:fs'
+import { dirname, join } from 'node:path'
+import { fileURLToPath } from 'node:url'
+import { build } from 'rolldown'
+import { standaloneModules } from '../dist/src/base/package-files.js'
+
+const dist = fileURLToPath(new URL('../dist', import.meta.url))
+const source = join(dist, 'src')
+const target = join(dist, 'bundle')
+const manifest = JSON.parse(readFileSync(join(dist, '../package.json'), 'utf8'))
+
+/** The modules that a field of the manifest names, such as `lock/index`. */
+const modulesIn = (/** @type {object} */ field) => JSON.stringify(field).match(/(?<=dist\/bundle\/)[^"]*(?=\.js")/g)
+
+async function bundleCode() {
+  const entries = [...modulesIn(manifest.exports), ...modulesIn(manifest.bin), ...standaloneModules]
+  await build({
+    cwd: dist,
+    input: Object.fromEntries(entries.map((module) => [module, join(source, `${module}.js`)])),
+    platform: 'node',
+    external: (specifier, importer) => importer !== undefined && /^(?:node:|[@\w][\w/.-]*$)/.test(specifier),
+    treeshake: { moduleSideEffects: false },
+    preserveEntrySignatures: 'strict',
+    onLog: (level, log, handle) => handle(level === 'warn' ? 'error' : level, log),
+    output: {
+      dir: target,
+      chunkFileNames: 'chunks/[name]-[hash].js',
+      keepNames: true,
+      minifyInternalExports: false,
+      comments: { jsdoc: false },
+    },
+  })
+}
+
+/** Copies the declarations that the exports refer to, directly or not. */
+function copyDeclarations() {
+  const modules = new Set(modulesIn(manifest.exports).map((module) => join(module)))
+  for (const module of modules) {
+    const text = readFileSync(join(source, `${module}.d.ts`), 'utf8')
+    cpSync(join(source, `${module}.d.ts`), join(target, `${module}.d.ts`))
+    for (const [, path] of text.replace(/\/\*\*.*?\*\//gs, '').matchAll(/(?:from |import[ (])['"](\..*?)\.js['"]/g))
+      modules.add(join(dirname(module), path))
+  }
+}
+
+rmSync(target, { recursive: true, force: true })
+await bundleCode()
+// A project that links to this directory runs the file directly.
+chmodSync(join(dist, '..', manifest.bin.quorate), 0o755)
+copyDeclarations()
