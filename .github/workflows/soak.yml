@@ -1,0 +1,44 @@
+# This workflow has been checked with actionlint, but it has not run on GitHub yet.
+name: Soak
+
+on:
+  schedule:
+    - cron: '17 3 * * 1'
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  check:
+    strategy:
+      fail-fast: false
+      matrix:
+        # The parts that run the manual's environments are missing, because they need a Debian host with cgroups v1.
+        script:
+          - soak -- --minutes 60
+          - release:check simulations store threads level
+          - release:check jobs toolchains
+    runs-on: ubuntu-latest
+    timeout-minutes: 90
+    container:
+      image: node:20-bookworm
+      options: --init --privileged
+    env:
+      SPARK_HOME: /opt/spark/pyspark
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0
+          persist-credentials: false
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - name: Install the programs that the tests need
+        run: |
+          apt-get update -qq
+          apt-get install -y -qq --no-install-recommends chromium default-jre-headless prometheus wine wine64
+          micromamba create -q -y -p /opt/spark -c conda-forge --no-deps pyspark=4.1
+      - run: npm ci
+      - run: npm run ${{ matrix.script }}
