@@ -82,6 +82,7 @@ async function main(): Promise<number> {
     console.log(usage)
     return 0
   }
+  let passes = 0
   let failures = 0
   for (const [targetName, open] of select(targets, values.on, 'on')) {
     for (const [layoutName, createDatabase] of select(layouts, values.layout, 'layout')) {
@@ -96,12 +97,14 @@ async function main(): Promise<number> {
         console.log(
           `${targetName}, ${layoutName}: ${passed} of ${assertions} assertions passed, in ${tests} tests on ${databases} databases, ${seconds.toFixed(1)} s`,
         )
+        passes += passed
         failures += failed + (assertions === 0 ? 1 : 0)
       } finally {
         await close()
       }
     }
   }
+  console.log(`${passes} passed, ${failures} failed`)
   return failures === 0 ? 0 : 1
 }
 

@@ -5,16 +5,10 @@
  * Invariant: a file that no list names belongs to the quick suite, so a new test cannot be forgotten.
  */
 
-/** Files that only the thorough run includes. They are expensive, and CI has no time for them. */
-const thorough = [
-  'docs/environments',
-  'labs/4-appends',
-  'labs/2-real-memory',
-  'labs/5-shards-older',
-  'sim/nodes/mutations',
-  'spark/standalone',
-  'spark/setup-errors',
-]
+/** @typedef {{ file: string, grep?: string }} Selection A file to run, or those of its tests that match `grep`. */
+
+/** Files that only the thorough suite includes. `npm run release:check` runs them, and CI does not. */
+const thorough = ['docs/environments', 'labs/2-real-memory', 'spark/standalone', 'spark/setup-errors']
 
 /**
  * The slow suite, which `npm test` leaves out, longest first: campaigns, tests that start many processes, and tests
@@ -24,6 +18,7 @@ const thorough = [
 const slow = [
   'processes/torture',
   'docs/run-examples',
+  'command/output',
   'docs/reference',
   'docs/tsdoc-examples',
   'reference/',
@@ -49,7 +44,6 @@ const slow = [
   'engine/digest/digest-service',
   'command/large-records',
   'command/backup',
-  'command/output',
   'command/ownership',
   'integration/cluster/address-changes',
   'transport/tcp/slow-link',
@@ -94,7 +88,9 @@ const slow = [
   'status/prometheus',
   'status/metrics',
   'sim/nodes/simulation',
+  'sim/nodes/mutations',
   'labs/4-replicated-kv',
+  'labs/4-appends',
   'labs/5-shards',
   'labs/2-kv-and-lock',
   'testing/history',
@@ -128,17 +124,47 @@ const simulated = [
   'lock/invariants',
 ]
 
+/** Quick files that CI repeats on each version of Node.js. They use threads, sockets, native addons or processes. */
+const runtime = [
+  'base/options/realms',
+  'base/signals',
+  'command/small-job',
+  'engine/storage/directory/data-directory',
+  'engine/storage/log/log-store',
+  'engine/storage/log/log-thread',
+  'engine/storage/state/state-store',
+  'integration/store/backup',
+  'labs/1-mapreduce.test',
+  'lock/cluster',
+  'lock/lock.test',
+  'mapreduce/formats/compression',
+  'mapreduce/task/process-pool',
+  'node/node.test',
+  'node/thread/',
+  'processes/kill',
+  'transport/tcp/certificate-files',
+  'transport/tcp/connection-errors',
+  'transport/tcp/security',
+  'transport/tcp/tcp.test',
+]
+
 /** @param {string[]} list @param {string} file */
 const positionIn = (list, file) => list.findIndex((start) => file.startsWith(`test/${start}`))
 
-/** @param {string} file */
-export const isOnlyThorough = (file) => positionIn(thorough, file) >= 0
+/** @param {string[]} list @param {string} file */
+export const isListed = (list, file) => positionIn(list, file) >= 0
 
 /** @param {string} file */
-export const isSlow = (file) => positionIn(slow, file) >= 0
+export function suiteOf(file) {
+  if (isListed(thorough, file)) return 'thorough'
+  return isListed(slow, file) ? 'slow' : 'quick'
+}
 
 /** @param {string} file */
-export const isSimulated = (file) => positionIn(simulated, file) >= 0
+export const isSimulated = (file) => isListed(simulated, file)
+
+/** @param {string} file */
+export const dependsOnRuntime = (file) => isListed(runtime, file)
 
 /** @param {string[]} files */
 export function longestFirst(files) {
@@ -151,7 +177,7 @@ export function longestFirst(files) {
  * @param {string[]} files
  */
 export function unusedEntries(files) {
-  return [...thorough, ...slow, ...long, ...simulated].filter(
+  return [...thorough, ...slow, ...long, ...simulated, ...runtime].filter(
     (start) => !files.some((file) => file.startsWith(`test/${start}`)),
   )
 }

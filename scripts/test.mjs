@@ -3,10 +3,13 @@
  * is plain JavaScript because it must be able to report that the build failed.
  *
  *     npm test                                  the quick suite
- *     npm run test:full                         the quick and the slow suite
- *     npm run test:full -- --skip-quick         the slow suite alone
+ *     npm test -- --changed[=COMMIT]            also the slow files that the changes since main, or COMMIT, affect
+ *     npm test -- --full                        the quick and the slow suite
+ *     npm test -- --full --skip-quick           the slow suite alone
+ *     npm test -- --full --thorough             everything, with larger campaigns
+ *     npm test -- --runtime                     only the files that depend most on the version of Node.js
+ *     npm test -- --part=NAME                   one part of the release check
  *     npm test -- --skip-build                  the quick suite on the existing build
- *     npm run test:thorough                     everything, with larger campaigns
  *     npm test -- test/raft test/base/a.test.ts these directories and files, of either suite
  *
  * Other arguments go to mocha, for example `--grep lock`.
@@ -23,8 +26,13 @@ import { createRequire } from 'node:module'
 import { availableParallelism, setPriority } from 'node:os'
 import { dirname, join, relative, resolve } from 'node:path'
 import { fileURLToPath } from 'node:url'
+import { changedPaths, selectByChanges } from './test-changes.mjs'
 import { runInLanes } from './test-lanes.mjs'
-import { isOnlyThorough, isSimulated, isSlow, longestFirst, unusedEntries } from './test-suites.mjs'
+import { selectPart } from './test-parts.mjs'
+import { dependsOnRuntime, isSimulated, longestFirst, suiteOf, unusedEntries } from './test-suites.mjs'
+import { printSummary, sumOf } from './test-summary.mjs'
+
+/** @typedef {import('./test-suites.mjs').Selection} Selection */
 
 const root = resolve(dirname(fileURLToPath(import.meta.url)), '..')
 const require = createRequire(import.meta.url)
@@ -60,17 +68,21 @@ function build() {
 }
 
 /**
- * Separates the test files to run from the arguments for mocha.
+ * Separates this command's flags and the named test files from the arguments for mocha.
  * @param {string[]} args
+ * @param {string[]} all
  */
-function parseArguments(args) {
-  const all = filesIn('test').filter((file) => file.endsWith('.test.ts'))
-  const unused = unusedEntries(all)
-  if (unused.length > 0) throw new Error(`scripts/test-suites.mjs lists files that do not exist: ${unused.join(', ')}`)
+function parseArguments(args, all) {
+  /** @type {Map<string, string | undefined>} */
+  const flags = new Map()
   const named = []
   const mochaArgs = []
   for (const [position, argument] of args.entries()) {
-    if (['--full', '--skip-quick', '--skip-build'].includes(argument)) continue
+    if (/^--(?:full|skip-quick|skip-build|thorough|runtime|(?:changed|part)(?:=.*)?)$/.test(argument)) {
+      const [name, value] = argument.split(/=(.*)/)
+      flags.set(name, value)
+      continue
+    }
     const path = relative(root, resolve(argument))
       .replaceAll('\\', '/')
       .replace(/^dist\//, '')
@@ -84,11 +96,30 @@ function parseArguments(args) {
     if (matches.length === 0) throw new Error(`No test file was found at ${argument}`)
     named.push(...matches)
   }
-  const isWanted = (/** @type {string} */ file) => {
-    if (isOnlyThorough(file)) return process.env.THOROUGH === '1'
-    return isSlow(file) ? args.includes('--full') : !args.includes('--skip-quick')
-  }
-  return { files: longestFirst(named.length > 0 ? [...new Set(named)] : all.filter(isWanted)), mochaArgs }
+  return { flags, named: [...new Set(named)], mochaArgs }
+}
+
+/**
+ * @param {ReturnType<typeof parseArguments>} options
+ * @param {string[]} all
+ * @returns {Selection[]}
+ */
+function select({ flags, named }, all) {
+  const whole = (/** @type {string[]} */ files) => files.map((file) => ({ file }))
+  const suite = (/** @type {string} */ name) => all.filter((file) => suiteOf(file) === name)
+  const choices = ['--changed', '--runtime', '--part'].filter((flag) => flags.has(flag))
+  if (named.length > 0 || flags.has('--full')) choices.push(named[0] ?? '--full')
+  if (choices.length > 1) throw new Error(`${choices.join(' and ')} each select the files to run. Use one of them.`)
+
+  if (named.length > 0) return whole(named)
+  if (flags.has('--part')) return selectPart(all, flags.get('--part') ?? '')
+  if (flags.has('--runtime')) return whole(all.filter(dependsOnRuntime))
+  const selected = flags.has('--skip-quick') ? [] : whole(suite('quick'))
+  if (flags.has('--full')) selected.push(...whole(suite('slow')))
+  if (flags.has('--full') && process.env.THOROUGH === '1') selected.push(...whole(suite('thorough')))
+  if (flags.has('--changed'))
+    selected.push(...selectByChanges(suite('slow'), changedPaths(flags.get('--changed') ?? 'main', root)))
+  return selected
 }
 
 /**
@@ -116,26 +147,37 @@ function environmentOf(file) {
 
 /**
  * Runs one file in a mocha process of its own. Its output is printed in one piece when it ends, unless it runs alone.
- * @param {string} file
+ * @param {Selection} selection
  * @param {{ mochaArgs: string[], lane: number, isAlone: boolean }} options
+ * @returns {Promise<import('./test-summary.mjs').FileResult>}
  */
-async function runFile(file, { mochaArgs, lane, isAlone }) {
+async function runFile({ file, grep }, { mochaArgs, lane, isAlone }) {
   const startMs = performance.now()
   const built = join('dist', file.replace(/\.ts$/, '.js'))
   const stream = isAlone ? 'inherit' : 'pipe'
-  const mocha = spawn(process.execPath, [...commandOf(file), ...mochaArgs, built], {
+  // Mocha uses the last pattern, so one on the command line takes precedence.
+  const pattern = grep === undefined ? [] : ['--grep', grep]
+  const mocha = spawn(process.execPath, [...commandOf(file), ...pattern, ...mochaArgs, built], {
     cwd: root,
     env: { ...environmentOf(file), QUORATE_TEST_LANE: String(lane) },
-    // The reporter (test/support/reporter.ts) sends its counts over the fourth stream.
+    // reporter.ts and root-hooks.ts in test/support send their counts over the fourth stream.
     stdio: ['ignore', stream, stream, 'ipc'],
   })
   running.add(mocha)
   // Tests with real deadlines get the processor first.
   if (isSimulated(file) && mocha.pid !== undefined) setPriority(mocha.pid, 8)
   let output = ''
-  let counts = { passes: 0, failures: 0, notRun: /** @type {string[]} */ ([]) }
+  const counts = {
+    passes: 0,
+    failures: 0,
+    notRun: [],
+    cpuSeconds: 0,
+    thoroughTests: 0,
+    smallerCampaigns: 0,
+    unstartedTests: 0,
+  }
   for (const pipe of [mocha.stdout, mocha.stderr]) pipe?.setEncoding('utf8').on('data', (text) => (output += text))
-  mocha.on('message', (message) => (counts = /** @type {typeof counts} */ (message)))
+  mocha.on('message', (message) => Object.assign(counts, message))
   const ending = await new Promise((resolve) => {
     mocha.on('error', (error) => resolve(error.message))
     mocha.on('close', (exitCode, signal) => resolve(signal ?? exitCode))
@@ -145,19 +187,22 @@ async function runFile(file, { mochaArgs, lane, isAlone }) {
     output += `\nmocha ended abnormally: ${ending}\n`
     counts.failures = 1
   }
-  process.stdout.write(`${file} (${((performance.now() - startMs) / 1000).toFixed(1)} s)${output.trimEnd()}\n\n`)
+  const times = `${((performance.now() - startMs) / 1000).toFixed(1)} s, ${counts.cpuSeconds.toFixed(1)} s of CPU`
+  process.stdout.write(`${file} (${times})${output.trimEnd()}\n\n`)
   return { file, output, ...counts }
 }
 
 /**
- * @param {string[]} files
+ * @param {Selection[]} selections
  * @param {string[]} mochaArgs
  */
-async function runFiles(files, mochaArgs) {
+async function runFiles(selections, mochaArgs) {
+  const byFile = new Map(selections.map((selection) => [selection.file, selection]))
+  const files = longestFirst([...byFile.keys()])
   /** @type {Awaited<ReturnType<typeof runFile>>[]} */
   const results = []
   const run = async (/** @type {string} */ file, /** @type {number} */ lane) => {
-    if (!isInterrupted) results.push(await runFile(file, { mochaArgs, lane, isAlone: files.length === 1 }))
+    if (!isInterrupted) results.push(await runFile(byFile.get(file), { mochaArgs, lane, isAlone: files.length === 1 }))
   }
   const realTime = files.filter((file) => !isSimulated(file))
   const simulated = files.filter(isSimulated)
@@ -165,30 +210,24 @@ async function runFiles(files, mochaArgs) {
   return results
 }
 
-/** @param {Awaited<ReturnType<typeof runFiles>>} results */
-function printDetails(results) {
-  for (const { file, output } of results.filter(({ failures }) => failures > 0)) {
-    // From mocha's summary on, or the end of the output if a crash left no summary.
-    const start = output.search(/^ *\d+ passing/m)
-    console.log(`FAILED: SEED=${process.env.SEED ?? 1} npm test -- ${file}\n${output.slice(start < 0 ? -4000 : start)}`)
-  }
-  for (const title of results.flatMap(({ notRun }) => notRun)) console.log(`NOT RUN: ${title}`)
-}
-
 async function main() {
-  const { files, mochaArgs } = parseArguments(process.argv.slice(2))
-  if (!process.argv.includes('--skip-build') && !build()) throw new Error('The build failed, so no test ran')
+  const all = filesIn('test').filter((file) => file.endsWith('.test.ts'))
+  const unused = unusedEntries(all)
+  if (unused.length > 0) throw new Error(`scripts/test-suites.mjs lists files that do not exist: ${unused.join(', ')}`)
+  const options = parseArguments(process.argv.slice(2), all)
+  if (options.flags.has('--thorough') || options.flags.has('--part')) process.env.THOROUGH = '1'
+  const selections = select(options, all)
+  if (!options.flags.has('--skip-build') && !build()) throw new Error('The build failed, so no test ran')
   // This process stays alive to print the summary.
   for (const signal of /** @type {const} */ (['SIGINT', 'SIGTERM']))
     process.on(signal, () => {
       isInterrupted = true
       for (const mocha of running) mocha.kill(signal)
     })
-  const results = await runFiles(files, mochaArgs)
-  printDetails(results)
-  const passes = results.reduce((sum, result) => sum + result.passes, 0)
-  const failures = results.reduce((sum, result) => sum + result.failures, 0)
-  return { passes, failures: Math.max(failures, isInterrupted || passes === 0 ? 1 : 0) }
+  const results = await runFiles(selections, options.mochaArgs)
+  printSummary(results, all)
+  const passes = sumOf(results, 'passes')
+  return { passes, failures: Math.max(sumOf(results, 'failures'), isInterrupted || passes === 0 ? 1 : 0) }
 }
 
 const { passes, failures } = await main().catch((error) => {

@@ -9,7 +9,7 @@
  * Partitions begin when the clerks are about to finish, as in the lab. The `long` variants partition throughout.
  */
 import { expect } from 'chai'
-import { isThorough } from '../support/thorough.js'
+import { thorough } from '../support/thorough.js'
 import { scenario } from './support/cluster-scenario.js'
 import {
   type GenericOptions,
@@ -36,9 +36,10 @@ function generic(part: '4B' | '4C', { name, servers = 5, unreliable = false, ...
   scenario(`${part} ${name}`, lab, (cluster) => puts(cluster, options))
   if (options.partitions === undefined) return
   // A reliable network completes many more operations in the same simulated time, which makes these variants expensive.
-  if (!unreliable && !isThorough) return
-  scenario(`${part} ${name}, long`, lab, (cluster) => puts(cluster, { ...options, partitions: 'long' }))
-  scenario(`${part} ${name}, long, with unknown outcomes`, lab, (cluster) =>
+  scenario(thorough(`${part} ${name}, long`, !unreliable), lab, (cluster) =>
+    puts(cluster, { ...options, partitions: 'long' }),
+  )
+  scenario(thorough(`${part} ${name}, long, with unknown outcomes`, !unreliable), lab, (cluster) =>
     puts(cluster, { ...options, partitions: 'long', timeoutMs: 300 }),
   )
 }

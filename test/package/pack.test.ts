@@ -12,7 +12,7 @@ import { codeBlocksOf } from '../docs/support/code-blocks.js'
 import { allPages, linkTargets, read } from '../docs/support/pages.js'
 import { freePorts } from '../support/directories.js'
 import { notRun } from '../support/not-run.js'
-import { isThorough } from '../support/thorough.js'
+import { thorough } from '../support/thorough.js'
 import { createProject, installTool, npmInstall, programTimeoutMs, run, toolchains } from './support/toolchains.js'
 import { hasWine, setUpWine, stopWine } from './support/wine.js'
 
@@ -23,8 +23,8 @@ const manifest = JSON.parse(readFileSync(join(root, 'package.json'), 'utf8')) as
   types: string
   dependencies: Record<string, string>
 }
-/** Other package managers, Wine and some checks of the other runtimes, are left to `npm run test:toolchains`. */
-const selectedToolchains = toolchains.filter(({ name }) => isThorough || ['npm', 'Bun', 'Deno'].includes(name))
+/** The other package managers and Wine are left to the release check. */
+const usualToolchains = ['npm', 'Bun', 'Deno']
 
 /** Uses the file system in the ways that the manual's first examples do not, with a job that is written in TypeScript. */
 const filesProgram = `
@@ -125,13 +125,12 @@ describe('the packed package', function () {
 
   after(() => rmSync(tempDirectory, { recursive: true, force: true }))
 
-  for (const [index, { name, ...toolchain }] of selectedToolchains.entries())
-    describe(`with ${name}`, () => {
-      const { tool, install, runModule, runCommand, replacesFileCalls, needsWine } = toolchain
+  for (const [index, { name, ...toolchain }] of toolchains.entries())
+    describe(thorough(`with ${name}`, !usualToolchains.includes(name)), () => {
+      const { tool, install, runModule, runCommand, needsWine } = toolchain
       const toolDirectory = () => join(tempDirectory, `tool-${index}`)
       let directory: string
       let environment: NodeJS.ProcessEnv = {}
-      const isComplete = tool === undefined || isThorough
       const runFile = (file: string, code: string, ...args: string[]) => {
         writeFileSync(join(directory, file), code)
         return run([...runModule, file, ...args], directory, environment)
@@ -151,23 +150,21 @@ describe('the packed package', function () {
         for (const name of ['data', 'output']) rmSync(join(project, name), { recursive: true, force: true })
       })
 
-      if (isComplete)
-        it('brings the command', async () => {
-          expect(await run([...runCommand, '--help'], directory, environment)).to.contain('backup')
-        })
+      it('brings the command', async () => {
+        expect(await run([...runCommand, '--help'], directory, environment)).to.contain('backup')
+      })
 
-      if (isComplete)
-        it('lets every export be imported, with names in it', async () => {
-          const specifiers = Object.keys(manifest.exports)
-            .filter((path) => path !== './package.json')
-            .map((path) => path.replace(/^\./, manifest.name))
-          const code = `
+      it('lets every export be imported, with names in it', async () => {
+        const specifiers = Object.keys(manifest.exports)
+          .filter((path) => path !== './package.json')
+          .map((path) => path.replace(/^\./, manifest.name))
+        const code = `
           for (const specifier of ${JSON.stringify(specifiers)})
             if (Object.keys(await import(specifier)).length === 0) throw new Error(specifier + ' exports nothing')
           const { default: manifest } = await import('quorate/package.json', { with: { type: 'json' } })
           console.log(manifest.name)`
-          expect(await runFile('imports.mjs', code)).to.equal('quorate\n')
-        })
+        expect(await runFile('imports.mjs', code)).to.equal('quorate\n')
+      })
 
       const runFirstExample = async (page: string): Promise<string> => {
         const { code } = codeBlocksOf(read(page))[0]!
@@ -179,11 +176,10 @@ describe('the packed package', function () {
         return runFile('example.mjs', `${warn}\n${text}`)
       }
 
-      if (isComplete)
-        it('runs the example of the README', async () => {
-          expect(await runFirstExample('README.md')).to.equal('7\n')
-          rmSync(join(directory, 'data'), { recursive: true })
-        })
+      it('runs the example of the README', async () => {
+        expect(await runFirstExample('README.md')).to.equal('7\n')
+        rmSync(join(directory, 'data'), { recursive: true })
+      })
 
       it('runs a cluster of three nodes', async () => {
         expect(await runFirstExample('docs/clusters.md')).to.equal('hello\n')
@@ -196,15 +192,14 @@ describe('the packed package', function () {
         expect((await runFile(program!.file!, program!.code)).match(/\w+/g)?.join(' ')).to.equal('be 2 not 1 or 1 to 2')
       })
 
-      if (isComplete || replacesFileCalls)
-        it('runs a job on files, takes a backup, and keeps a second owner out of the directory', async () => {
-          writeFileSync(join(directory, 'lines.ts'), linesJob)
-          // On Windows, a rename cannot replace an empty directory.
-          if (needsWine) mkdirSync(join(directory, 'output'))
-          expect(await runFile('files.mjs', filesProgram, JSON.stringify(runModule))).to.equal(
-            'a\t2\nb\t1\nFOLDER_IN_USE FOLDER_IN_USE\nopened\n',
-          )
-        })
+      it('runs a job on files, takes a backup, and keeps a second owner out of the directory', async () => {
+        writeFileSync(join(directory, 'lines.ts'), linesJob)
+        // On Windows, a rename cannot replace an empty directory.
+        if (needsWine) mkdirSync(join(directory, 'output'))
+        expect(await runFile('files.mjs', filesProgram, JSON.stringify(runModule))).to.equal(
+          'a\t2\nb\t1\nFOLDER_IN_USE FOLDER_IN_USE\nopened\n',
+        )
+      })
 
       if (needsWine)
         it('removes the checkpoint of a backup while the store is open, and restores the backup', async () => {

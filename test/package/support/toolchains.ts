@@ -19,8 +19,6 @@ export interface Toolchain {
   readonly runModule: Command
   /** Runs the command `quorate`. */
   readonly runCommand: Command
-  /** Whether files are flushed or locked differently than with plain Node.js. */
-  readonly replacesFileCalls?: true
   /** Whether the tool is a Windows program (wine.ts). */
   readonly needsWine?: true
 }
@@ -42,7 +40,6 @@ export const toolchains: readonly Toolchain[] = [
     install: ['yarn', 'add'],
     runModule: ['yarn', 'node'],
     runCommand: ['yarn', 'quorate'],
-    replacesFileCalls: true,
   },
   {
     name: 'Bun',
@@ -56,7 +53,6 @@ export const toolchains: readonly Toolchain[] = [
     tool: 'deno@2.9.6',
     runModule: ['deno', 'run', '-A'],
     runCommand: ['deno', 'run', '-A', 'npm:quorate'],
-    replacesFileCalls: true,
   },
   {
     name: 'Node.js for Windows under Wine',
