@@ -16,8 +16,8 @@
  *
  * Invariants:
  * 1. The summary line is the last line that this process prints.
- * 2. M is at least 1 exactly when the exit code is not 0. A build error, an import error, a crash after the last test
- *    and a run without any test all count as failures.
+ * 2. M is at least 1 exactly when the exit code is not 0. A build error, an import error, a crash or hang after the
+ *    last test and a run without any test all count as failures.
  * 3. A test that this machine cannot run is listed above the summary, and is counted neither as passed nor as failed.
  */
 import { spawn, spawnSync } from 'node:child_process'
@@ -40,6 +40,11 @@ const cores = Math.min(availableParallelism(), 8)
 /** Simulations keep a core busy. Many of the other files mostly wait, so more of them may fit on one. */
 const simulatedLanes = { min: cores, max: cores }
 const realTimeLanes = { min: cores, max: Math.min(2 * cores, 8) }
+/**
+ * How long a process may live after its last test. The reporter's watchdog fires earlier, but it cannot run while the
+ * event loop is blocked or after Node.js has begun to exit.
+ */
+const exitTimeoutMs = Number(process.env.QUORATE_TEST_EXIT_TIMEOUT_MS ?? 60_000)
 
 /** @type {Set<import('node:child_process').ChildProcess>} */
 const running = new Set()
@@ -146,6 +151,28 @@ function environmentOf(file) {
 }
 
 /**
+ * Waits for mocha to end, and kills it if it hangs after its last test.
+ * @param {import('node:child_process').ChildProcess} mocha
+ * @returns {Promise<number | string | null>} The exit code, or the reason why there is none.
+ */
+function endingOf(mocha) {
+  return new Promise((resolve) => {
+    mocha.on('error', (error) => resolve(error.message))
+    mocha.on('close', (exitCode, signal) => resolve(signal ?? exitCode))
+    // The first message follows the last test.
+    mocha.once('message', () => {
+      const timer = setTimeout(() => {
+        mocha.kill('SIGKILL')
+        // A process that a test left behind may have inherited the pipes.
+        for (const pipe of [mocha.stdout, mocha.stderr]) pipe?.destroy()
+        resolve(`it or one of its children was still running ${exitTimeoutMs} ms after the last test`)
+      }, exitTimeoutMs)
+      mocha.on('close', () => clearTimeout(timer))
+    })
+  })
+}
+
+/**
  * Runs one file in a mocha process of its own. Its output is printed in one piece when it ends, unless it runs alone.
  * @param {Selection} selection
  * @param {{ mochaArgs: string[], lane: number, isAlone: boolean }} options
@@ -178,14 +205,12 @@ async function runFile({ file, grep }, { mochaArgs, lane, isAlone }) {
   }
   for (const pipe of [mocha.stdout, mocha.stderr]) pipe?.setEncoding('utf8').on('data', (text) => (output += text))
   mocha.on('message', (message) => Object.assign(counts, message))
-  const ending = await new Promise((resolve) => {
-    mocha.on('error', (error) => resolve(error.message))
-    mocha.on('close', (exitCode, signal) => resolve(signal ?? exitCode))
-  })
+  const ending = await endingOf(mocha)
   running.delete(mocha)
-  if (ending !== 0 && counts.failures === 0) {
+  // Mocha's exit code is its number of failures.
+  if (ending !== 0 && ending !== counts.failures) {
     output += `\nmocha ended abnormally: ${ending}\n`
-    counts.failures = 1
+    counts.failures ||= 1
   }
   const times = `${((performance.now() - startMs) / 1000).toFixed(1)} s, ${counts.cpuSeconds.toFixed(1)} s of CPU`
   process.stdout.write(`${file} (${times})${output.trimEnd()}\n\n`)

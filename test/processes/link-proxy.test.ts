@@ -1,4 +1,5 @@
 /** Tests the harness's link proxy: what each fault does to the bytes of a connection. */
+import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { once } from 'node:events'
 import { connect, createServer, type Server, type Socket } from 'node:net'
 import { performance } from 'node:perf_hooks'
@@ -138,6 +139,22 @@ describe('LinkProxy', () => {
     expect(arrived[0]!.bytes.length).to.equal(expected.length + 10_000)
     await proxy.heal()
     await until(() => arrived[0]!.bytes.length === expected.length + 10_054, 'what was held arrived')
+  })
+
+  it('closes a socket that is reset while it forwards a FIN, so that the process can exit', async () => {
+    const accepted: Socket[] = []
+    const onAccepted = (message: unknown) => accepted.push((message as { socket: Socket }).socket)
+    subscribe('net.server.socket', onAccepted)
+    const dialler = await dial(addresses[2]!)
+    await until(() => arrived.length === 1, 'the connection arrived')
+    unsubscribe('net.server.socket', onAccepted)
+    const proxySide = accepted[0]!
+    // At `end`, the proxy starts to shut down both of its sockets.
+    proxySide.once('end', () =>
+      process.nextTick(() => proxy.link('b', 'a').disconnect({ how: 'rst', midFrame: false })),
+    )
+    dialler.end()
+    await once(proxySide, 'close')
   })
 
   it('refuses connections, and takes them again', async () => {

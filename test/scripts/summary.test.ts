@@ -77,6 +77,17 @@ describe('the summary', () => {
     expect(numberAt(/TOTAL: .*, (.*) s of CPU/)).to.equal(seconds)
   })
 
+  it('reports a failure if a process hangs while it exits, and kills the process', () => {
+    const hanging = `it('passes', () => void process.on('exit', () => {
+      Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 30_000)
+      console.log('survived')
+    }))`
+    const shortTimeout = '--import=data:text/javascript,process.env.QUORATE_TEST_EXIT_TIMEOUT_MS=500'
+    const { stdout, ending } = run(hanging, shortTimeout, 'scripts/test.mjs', '--skip-build', sample)
+    expect(stdout).to.include('still running 500 ms after the last test').and.not.include('survived')
+    expect(ending).to.deep.equal(['1 passed, 1 failed', 1])
+  })
+
   it('reports a failure if two arguments select the files', () => {
     const { stderr, ending } = test(variants, '--changed')
     expect(stderr).to.include(`--changed and ${sample} each select`)

@@ -9,7 +9,6 @@
  *    where each handle was created.
  * 3. An unhandled rejection fails the running test. Mocha 12 listens for these and drops them, which also disables
  *    Node's default of crashing the process.
- * 4. The process exits as soon as the event loop is empty.
  */
 
 import { createHook } from 'node:async_hooks'
@@ -43,7 +42,6 @@ export default class CountingReporter extends Mocha.reporters.Spec {
       this.#report()
       // The watchdog is unreferenced, so it fires only if something else keeps the process alive.
       setTimeout(() => this.#endLingering(), lingerMs).unref()
-      endWithoutCleanup()
       if (process.send === undefined) {
         process.once('exit', () => process.stdout.write(`${this.stats.passes} passed, ${this.stats.failures} failed\n`))
       }
@@ -61,16 +59,6 @@ export default class CountingReporter extends Mocha.reporters.Spec {
     this.#report()
     process.exit(1)
   }
-}
-
-/**
- * Exits once the event loop is empty, after all other exit listeners. This skips Node.js's environment teardown, which
- * has been seen to spin forever (in one of three full runs, in `CleanupHandles`, with only the IPC channel open).
- */
-function endWithoutCleanup(): void {
-  process.once('beforeExit', () => {
-    process.once('exit', () => process.exit())
-  })
 }
 
 /** Lists the active resources and handles, with as much detail as Node.js provides. */

@@ -222,6 +222,15 @@ class Flow {
   }
 }
 
+/**
+ * Resets a connection, or only closes it if it is about to send its FIN. libuv refuses a reset during a shutdown, but
+ * Node.js still marks the handle as closing, and spins forever at exit while it waits for that handle.
+ */
+function reset(socket: Socket): void {
+  if (socket.writableEnded && !socket.writableFinished) socket.destroy()
+  else socket.resetAndDestroy()
+}
+
 /** Both directions of one connection through the proxy. */
 interface Pipe {
   readonly forward: Flow
@@ -382,7 +391,7 @@ export class LinkProxy {
       pipe.forward.stop()
       pipe.backward.stop()
       for (const socket of [dialler, target]) {
-        if (how === 'rst') socket.resetAndDestroy()
+        if (how === 'rst') reset(socket)
         else socket.destroySoon()
       }
     }
