@@ -8,9 +8,11 @@ export {
   type SalvageSummary,
   salvageLocal,
 } from './backup/salvage/salvage.js'
+export type { ErrorCode } from './base/error-codes.js'
 export * from './base/errors.js'
 export type { Durations } from './base/histogram.js'
 export type { MemberId, NodeId } from './base/node-id.js'
+export type { PartialOptions } from './base/options/option-kinds.js'
 export type { Cancel, Runtime } from './base/runtime.js'
 export type { Timers } from './base/timers.js'
 export type {

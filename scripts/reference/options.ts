@@ -23,7 +23,8 @@ This page lists every option of every call. [Configuration](../configuration.md)
 and the [command reference](commands.md) lists flags and environment variables.
 
 A name that ends in \`Ms\` is a time in milliseconds, and one that ends in \`Bytes\` is a size in bytes. An option
-that is \`undefined\` counts as omitted.
+that is \`undefined\` counts as omitted. The exceptions are the range of \`clear\`, and the \`secret\`, \`tls\` and client
+\`prefix\` of \`tcp\`, which refuse it.
 
 An unknown option causes an \`InvalidArgumentError\`, except in \`quorate/level\`, where other packages add options.
 An option of another call is accepted only if ignoring it is harmless, so that calls can share one options object.`
@@ -154,9 +155,11 @@ function typeOf(declarations: readonly ts.Declaration[], kind: Kind | undefined)
   if (kind?.nestedShape !== undefined) return kind.accepts(true) ? 'boolean | object' : 'object'
   const types = new Set(
     declarations.map((declaration) =>
-      ts.isPropertySignature(declaration) ? declaration.type!.getText().replace(/\s*\|\s*undefined$/, '') : 'function',
+      ts.isPropertySignature(declaration) && !declaration.type!.getText().includes("['method']")
+        ? declaration.type!.getText().replace(/\s*\|\s*undefined$/, '')
+        : 'function',
     ),
   )
   const text = [...types].join(' | ').replace(/^\|\s*|readonly |\/\*\*[\s\S]*?\*\//g, '')
-  return text.replace(/^\((\(.*)\)$/s, '$1')
+  return text.replace(/^\((\(.*|\w+ extends .*)\)$/s, '$1')
 }

@@ -23,6 +23,7 @@
  */
 
 import { inspect, types } from 'node:util'
+import type { ErrorCode } from './error-codes.js'
 
 /** Options that the constructor of every quorate error accepts. */
 export interface QuorateErrorOptions {
@@ -50,7 +51,7 @@ function isInstanceOf(errorClass: typeof QuorateError, value: unknown): boolean 
 /** The base class of all quorate errors. It carries a stable `code`, the `cause`, and whether a retry may succeed. */
 export class QuorateError extends Error {
   /** A stable identifier in SCREAMING_SNAKE_CASE, which is safe to switch on. */
-  readonly code: string
+  readonly code: ErrorCode
   /** True if the same call may succeed when it is repeated later. */
   readonly retryable: boolean
 
@@ -104,7 +105,7 @@ export class ConditionFailedError extends QuorateError {
     message: string,
     actualVersion: number,
     actualRevision: number,
-    options?: QuorateErrorOptions & { code?: ConditionCode },
+    options?: QuorateErrorOptions & { code?: ConditionCode | undefined },
   ) {
     super(options?.code ?? 'CONDITION_FAILED', message, false, options)
     this.actualVersion = actualVersion

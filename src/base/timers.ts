@@ -6,6 +6,7 @@
  * bootstraps a cluster.
  */
 import { InvalidArgumentError } from './errors.js'
+import type { PartialOptions } from './options/option-kinds.js'
 
 /** The election and heartbeat timers. All nodes of a cluster use the values with which it was bootstrapped. */
 export interface Timers {
@@ -32,7 +33,7 @@ const maxTimerMs = 600_000
 export function timersOf({
   electionTimeoutMs = defaultTimers.electionTimeoutMs,
   heartbeatIntervalMs,
-}: Partial<Timers>): Timers {
+}: PartialOptions<Timers>): Timers {
   const timers = {
     electionTimeoutMs,
     heartbeatIntervalMs: heartbeatIntervalMs ?? Math.min(defaultTimers.heartbeatIntervalMs, electionTimeoutMs / 5),

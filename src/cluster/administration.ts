@@ -70,7 +70,7 @@ export interface AddGroupOptions extends WaitOptions {
    * An idempotency key of 1 to 64 characters: repeating the call with the same key adds no second group. Default: a
    * random key.
    */
-  readonly requestId?: string
+  readonly requestId?: string | undefined
 }
 
 /** The options of `remove`, `replace` and `drain`. */

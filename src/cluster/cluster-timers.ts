@@ -11,6 +11,7 @@
  */
 
 import { type MemberId, nodeOf } from '../base/node-id.js'
+import type { PartialOptions } from '../base/options/option-kinds.js'
 import { waiverProtocolVersion } from '../base/protocol.js'
 import type { Timers } from '../base/timers.js'
 import type { ClusterMap } from '../shard/map/cluster-map.js'
@@ -50,7 +51,7 @@ export class ClusterTimers implements Timers {
   }
 
   /** Explains, as the end of a warning, which timers are not in effect. Returns null if there is nothing to warn of. */
-  whyIgnored({ electionTimeoutMs, heartbeatIntervalMs }: Partial<Timers>): string | null {
+  whyIgnored({ electionTimeoutMs, heartbeatIntervalMs }: PartialOptions<Timers>): string | null {
     const { timers } = this.#router.map
     if (timers !== undefined && !this.matchesCluster)
       return `uses ${formatTimers(this)} until it is restarted, while its cluster uses ${formatTimers(timers)}: until then, no read trusts a lease`

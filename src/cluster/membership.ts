@@ -10,6 +10,7 @@
  */
 
 import { ClosedError, UnavailableError } from '../base/errors.js'
+import type { PartialOptions } from '../base/options/option-kinds.js'
 import { pause } from '../base/pacer.js'
 import { checkMemberVersion, protocol } from '../base/protocol.js'
 import type { Runtime } from '../base/runtime.js'
@@ -44,7 +45,7 @@ export interface MembershipOptions {
   readonly router: Router
   readonly timers: ClusterTimers
   /** The timers that the node's options specify. */
-  readonly configuredTimers: Partial<Timers>
+  readonly configuredTimers: PartialOptions<Timers>
   readonly client: KvClient
   readonly keeper: MapKeeper
   readonly ownAddress: OwnAddress

@@ -40,11 +40,11 @@ export interface FolderOptions {
   /** The node's data directory. No process may have it open. */
   readonly location: string
   /** Reports progress if a directory of 0.1.0-preview or 0.1.0 has to be upgraded first, as in `openNode`. */
-  readonly onUpgrade?: OnUpgrade
+  readonly onUpgrade?: OnUpgrade | undefined
   /** Replaces the function that opens a LevelDB database. Intended for simulations. Default: LevelDB on disk. */
-  readonly openDatabase?: OpenDatabase
+  readonly openDatabase?: OpenDatabase | undefined
   /** The source of time, timers and randomness, for simulations. Default: the system's. */
-  readonly runtime?: Runtime
+  readonly runtime?: Runtime | undefined
 }
 
 /**
@@ -80,7 +80,7 @@ export interface RecoveryOptions extends FolderOptions {
    * Allows the recovery even if this directory lacks some groups. They start empty, and their data is lost. Default:
    * false, which makes the recovery fail before it changes anything.
    */
-  readonly acceptLostGroups?: boolean
+  readonly acceptLostGroups?: boolean | undefined
 }
 
 /** The result of `recoverFromQuorumLoss`: what the directory held before the recovery, and the new cluster id. */

@@ -13,16 +13,21 @@
  *
  * Invalid options cause a TypeError without a code, as elsewhere in abstract-level.
  */
+import type { LevelErrorCode } from '../base/error-codes.js'
 import { ClosedError, CorruptionError, InvalidArgumentError, QuorateError, UnavailableError } from '../base/errors.js'
 
 /** A database error with an abstract-level error code. Its `cause` is the store's error. */
 export class LevelError extends Error {
   /** A stable code that starts with `LEVEL_`. */
-  readonly code: string
+  readonly code: LevelErrorCode
   /** Whether the same call may succeed later. */
   readonly transient: boolean
 
-  constructor(code: string, message: string, options: { readonly cause: unknown; readonly transient?: boolean }) {
+  constructor(
+    code: string,
+    message: string,
+    options: { readonly cause: unknown; readonly transient?: boolean | undefined },
+  ) {
     super(message, { cause: options.cause })
     this.name = code === 'LEVEL_ABORTED' ? 'AbortError' : new.target.name
     this.code = code

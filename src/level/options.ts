@@ -24,35 +24,35 @@ export interface QuorateLevelOptions<K, V> extends AbstractDatabaseOptions<K, V>
    * Without `spread`, the prefix must contain a `{tag}`. The tag keeps the database and its sublevels in one shard, so
    * that every batch is atomic. With `spread`, the prefix must not contain a `{`.
    */
-  readonly prefix?: string | Uint8Array
+  readonly prefix?: string | Uint8Array | undefined
   /**
    * Spreads the keys over all shards, for more data or throughput than one shard can handle. Only keys with the same
    * `{tag}` are then guaranteed to share a shard. Default: false.
    */
-  readonly spread?: boolean
+  readonly spread?: boolean | undefined
   /**
    * What happens to a batch that spans several shards. `refuse` (the default) rejects it with `LEVEL_NOT_SUPPORTED`.
    * `split` writes it in parts: one for each `{tag}`, and one for each key without a tag. Each part is atomic but the
    * batch is not, so some parts may have been written when it rejects. `atomic` writes it in one transaction, which
    * takes more round trips and needs a store with `transaction`.
    */
-  readonly crossShardBatch?: 'refuse' | 'split' | 'atomic'
+  readonly crossShardBatch?: 'refuse' | 'split' | 'atomic' | undefined
   /** The consistency of reads that do not specify their own. Default: `linearizable`. */
-  readonly consistency?: ReadOptions['consistency']
+  readonly consistency?: ReadOptions['consistency'] | undefined
   /**
    * The timeout of operations that do not specify their own, in milliseconds. For an iterator, it applies to each page.
    * Default: the store's timeout.
    */
-  readonly timeoutMs?: number
+  readonly timeoutMs?: number | undefined
   /**
    * The fence of writes that do not specify their own, for a database with a single writer. A lock handle's `guard()`
    * returns one. Default: no fence.
    */
-  readonly fence?: Fence
+  readonly fence?: Fence | undefined
   /**
    * What `open()` waits for: `store` (the default) waits until the store serves a read, and `nothing` does not wait.
    */
-  readonly waitFor?: 'store' | 'nothing'
+  readonly waitFor?: 'store' | 'nothing' | undefined
 }
 
 /** The options of `get`: those of abstract-level, and those of a read of the store. */

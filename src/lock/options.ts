@@ -8,36 +8,38 @@ import { defaultPrefix } from './queue-entries.js'
 /** The options of `createLocks`, and the `locks` option of a node or a local store. */
 export interface LocksOptions {
   /** The prefix of all lock keys. Default: `quorate/lock/`. */
-  readonly prefix?: string
+  readonly prefix?: string | undefined
   /**
    * The TTL of the lease, in milliseconds. It is a shorter way to set `session.ttlMs`, and is ignored if both are set.
    * Default: 15,000.
    */
-  readonly ttlMs?: number
+  readonly ttlMs?: number | undefined
   /** The options of the lease that keeps the locks of this process alive. */
-  readonly session?: {
-    /**
-     * The TTL of the lease, in milliseconds. A holder that dies or stalls blocks the others for this long. A holder
-     * whose event loop is blocked for this long loses the lock, so keep it well above your longest synchronous task.
-     * From 100 to 3,600,000. Default: 15,000.
-     */
-    readonly ttlMs?: number
-    /**
-     * How much longer than its lease a lock stays taken when it is lost without being released, in milliseconds. Where
-     * no fencing token is checked, this gives the holder time to stop and its requests time to arrive. At most
-     * 3,600,000. Default: 0.
-     */
-    readonly lockDelayMs?: number
-    /** @deprecated This option has no effect. A lease is always renewed three times per TTL. */
-    readonly renewEveryMs?: number
-  }
+  readonly session?:
+    | {
+        /**
+         * The TTL of the lease, in milliseconds. A holder that dies or stalls blocks the others for this long. A holder
+         * whose event loop is blocked for this long loses the lock, so keep it well above your longest synchronous task.
+         * From 100 to 3,600,000. Default: 15,000.
+         */
+        readonly ttlMs?: number | undefined
+        /**
+         * How much longer than its lease a lock stays taken when it is lost without being released, in milliseconds. Where
+         * no fencing token is checked, this gives the holder time to stop and its requests time to arrive. At most
+         * 3,600,000. Default: 0.
+         */
+        readonly lockDelayMs?: number | undefined
+        /** @deprecated This option has no effect. A lease is always renewed three times per TTL. */
+        readonly renewEveryMs?: number | undefined
+      }
+    | undefined
   /**
    * Identifies this process in the results of `inspect`. At most 128 bytes. Default: `pid` and the process id, such as
    * `pid 4711`.
    */
-  readonly label?: string
+  readonly label?: string | undefined
   /** The source of time, timers and randomness, for simulations. Default: the system's. */
-  readonly runtime?: Runtime
+  readonly runtime?: Runtime | undefined
 }
 
 export interface ResolvedOptions {

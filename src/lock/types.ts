@@ -366,6 +366,6 @@ export interface Locks extends AsyncDisposable {
    */
   close(options?: {
     /** How long to wait for the store, in milliseconds. Default: 2,000. */
-    readonly timeoutMs?: number
+    readonly timeoutMs?: number | undefined
   }): Promise<void>
 }

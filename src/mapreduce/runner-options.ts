@@ -1,7 +1,9 @@
 /** The options of a JobRunner: their types, defaults and validation. */
+
 import { InvalidArgumentError } from '../base/errors.js'
 import { describe } from '../base/options/messages.js'
-import { optionTable, takeOptions } from '../base/options/options.js'
+import type { PartialOptions } from '../base/options/option-kinds.js'
+import { optionTable, takeOptions, withDefaults } from '../base/options/options.js'
 import { availableResources } from '../base/resources.js'
 import { type Runtime, systemRuntime } from '../base/runtime.js'
 import type { KV } from '../engine/kv/kv.js'
@@ -25,7 +27,7 @@ export interface JobRunnerOptions {
   /** The store that holds the records of jobs, and that `fromKv` reads and `toKv` writes. */
   readonly kv: KV
   /** Which nodes hold which keys of `kv`, so that maps run near their input. Default: any node maps any key. */
-  readonly placement?: Placement
+  readonly placement?: Placement | undefined
   /** The id of this node, as it appears in `peers`. */
   readonly nodeId: string
   /**
@@ -37,34 +39,34 @@ export interface JobRunnerOptions {
    * The jobs that this node can run in addition to the built-in ones: the URL of each job's module, by job name.
    * Default: none.
    */
-  readonly jobs?: Readonly<Record<string, URL>>
+  readonly jobs?: Readonly<Record<string, URL>> | undefined
   /** The directory for temporary files. The runner creates the subdirectory `quorate-jobs` in it. */
   readonly temporaryFolder: string
   /** Awaited before a job that this node coordinates writes anything to `temporaryFolder`. */
-  readonly prepareFolder?: () => Promise<void>
+  readonly prepareFolder?: (() => Promise<void>) | undefined
   /** The source of time, timers and randomness. Default: the system's. */
-  readonly runtime?: Runtime
+  readonly runtime?: Runtime | undefined
   /**
    * The number of task processes, from 0 to 1,024. With 0 the node only coordinates. Default: one for each processor,
    * but no more than fit in memory.
    */
-  readonly workers?: number
+  readonly workers?: number | undefined
   /**
    * The JavaScript heap limit of a task, in bytes, at least 16 MiB. A task that exceeds it fails. Default: 512 MiB,
    * or less with under 1 GiB of memory.
    */
-  readonly taskHeapBytes?: number
+  readonly taskHeapBytes?: number | undefined
   /** Another name for `taskHeapBytes`, in bytes. Set only one of them. */
-  readonly threadHeapBytes?: number
+  readonly threadHeapBytes?: number | undefined
   /**
    * The memory in which a task groups its pairs before it spills them to disk, in bytes. Default: 64 MiB, or less with
    * under 1 GiB of memory.
    */
-  readonly taskMemoryBytes?: number
+  readonly taskMemoryBytes?: number | undefined
   /** The memory for the outputs of tasks over all jobs, in bytes. The excess goes to files. Default: 16 MiB. */
-  readonly outputMemoryBytes?: number
+  readonly outputMemoryBytes?: number | undefined
   /** Overrides fields of `defaultJobTiming`. */
-  readonly timing?: Partial<JobTiming>
+  readonly timing?: PartialOptions<JobTiming> | undefined
 }
 
 /** The intervals and timeouts of jobs, in milliseconds. */
@@ -117,7 +119,7 @@ const maxTtlMs = 3650 * 86_400_000
 
 /** Validates the options that a node passes on to its runner. Throws InvalidArgumentError. */
 export function checkTaskOptions(
-  options: Partial<
+  options: PartialOptions<
     Pick<JobRunnerOptions, 'jobs' | 'workers' | 'taskHeapBytes' | 'taskMemoryBytes' | 'temporaryFolder'>
   >,
 ): void {
@@ -162,12 +164,13 @@ export function resolveSettings(rawOptions: JobRunnerOptions): RunnerSettings {
   if (options.threadHeapBytes !== undefined && options.taskHeapBytes !== undefined)
     throw new InvalidArgumentError('`threadHeapBytes` is the earlier name of `taskHeapBytes`: set only one of them')
   checkSize('outputMemoryBytes', options.outputMemoryBytes, 0)
-  const { record, claim, ...intervals } = options.timing ?? {}
+  const timing = withDefaults(defaultJobTiming, options.timing)
+  const { record, claim, ...intervals } = timing
   for (const [name, value] of Object.entries({ ...intervals, ...record, ...claim })) {
     // With 0, a job would be abandoned, or its record would expire, as soon as it has started.
     const min = ['coordinatorTimeoutMs', 'nodeTimeoutMs', 'claimMs', 'keepMs'].includes(name) ? 1 : 0
     if (!(value >= min)) throw new InvalidArgumentError(`\`${name}\` must be a number of at least ${min}, got ${value}`)
-    if (record !== undefined && name in record && Number.isFinite(value) && value > maxTtlMs)
+    if (name in record && Number.isFinite(value) && value > maxTtlMs)
       throw new InvalidArgumentError(`\`${name}\` is a TTL, so it must be at most ten years or Infinity, got ${value}`)
   }
   const jobs = { ...builtInJobs, ...options.jobs }
@@ -183,7 +186,7 @@ export function resolveSettings(rawOptions: JobRunnerOptions): RunnerSettings {
     runtime: options.runtime ?? systemRuntime,
     ...taskSizes({ workers, taskHeapBytes, taskMemoryBytes }, availableResources()),
     outputMemoryBytes: options.outputMemoryBytes ?? 16 * mebibyte,
-    timing: { ...defaultJobTiming, ...options.timing },
+    timing,
   }
 }
 

@@ -10,6 +10,8 @@
 
 import { BackupService } from '../backup/service.js'
 import { UnavailableError } from '../base/errors.js'
+import type { PartialOptions } from '../base/options/option-kinds.js'
+import { withDefaults } from '../base/options/options.js'
 import { checkMemberVersion } from '../base/protocol.js'
 import { systemRuntime } from '../base/runtime.js'
 import { type Timers, timersOf } from '../base/timers.js'
@@ -85,7 +87,7 @@ export interface MemberEnvironment {
 interface MemberSettings extends StartupSettings, MemberEnvironment {
   readonly tuning: EngineTuning
   /** The timers that the options specify. They apply only when a cluster is bootstrapped. */
-  readonly configuredTimers: Partial<Timers>
+  readonly configuredTimers: PartialOptions<Timers>
   readonly limits: Limits
   readonly onWarning: (text: string) => void
   /** Tells the logger the node's id, which the options may lack. */
@@ -160,8 +162,8 @@ export async function openMember(options: MemberOptions, environment: MemberEnvi
   return member
 }
 
-function tuningOf(overrides: Partial<EngineTuning> | undefined): EngineTuning {
-  const tuning = { ...defaultTuning, ...overrides }
+function tuningOf(overrides: PartialOptions<EngineTuning> | undefined): EngineTuning {
+  const tuning = withDefaults(defaultTuning, overrides)
   return { ...tuning, historyKeepMs: Math.min(tuning.historyKeepMs, maxHistoryKeepMs) }
 }
 

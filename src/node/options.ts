@@ -1,5 +1,6 @@
 /** The options of `openNode` and `openLocal`. Their names and types are checked against base/options at run time. */
 
+import type { PartialOptions } from '../base/options/option-kinds.js'
 import type { Runtime } from '../base/runtime.js'
 import type { Limits } from '../engine/kv/limits.js'
 import type { OnUpgrade } from '../engine/storage/directory/upgrade.js'
@@ -18,28 +19,28 @@ export interface CommonOptions {
    */
   readonly transport: Transport
   /** The timeout of key-value operations that do not set their own `timeoutMs`, in milliseconds. Default: 10,000. */
-  readonly requestTimeoutMs?: number
+  readonly requestTimeoutMs?: number | undefined
   /**
    * How long to wait for another node's response before the request is sent again, possibly to a different node, in
    * milliseconds. Default: 1,000. Lower it if your transport can lose frames.
    */
-  readonly attemptTimeoutMs?: number
+  readonly attemptTimeoutMs?: number | undefined
   /** Size limits for keys and values. They must be the same on every node. */
-  readonly limits?: Partial<Limits>
+  readonly limits?: PartialOptions<Limits> | undefined
   /** Timers and limits of the Raft groups. */
-  readonly tuning?: Partial<EngineTuning>
+  readonly tuning?: PartialOptions<EngineTuning> | undefined
   /** Options for `node.locks`, such as the lease duration and the key prefix. */
-  readonly locks?: Omit<LocksOptions, 'runtime'>
+  readonly locks?: Omit<LocksOptions, 'runtime'> | undefined
   /**
    * Receives one line for each event that an operator may want to see: leader changes, lost and restored connections,
    * refusals and failures. `console`, pino and winston loggers all work. Default: no logging. The same events are
    * published as `DiagnosticsMessage` on the `quorate` channel of `node:diagnostics_channel`.
    */
-  readonly logger?: Logger
+  readonly logger?: Logger | undefined
   /**
    * Replaces the clock, the source of randomness and the event loop. Intended for simulations. Default: the system's.
    */
-  readonly runtime?: Runtime
+  readonly runtime?: Runtime | undefined
 }
 
 /** Options of everything that has a data directory and runs tasks: a member or a local store. */
@@ -48,25 +49,25 @@ export interface DataOptions {
    * The MapReduce jobs whose tasks can run here: a module URL for each job name. Nodes exchange only job names, never
    * code or paths. Default: only the built-in jobs.
    */
-  readonly jobs?: Readonly<Record<string, URL>>
+  readonly jobs?: Readonly<Record<string, URL>> | undefined
   /**
    * The number of child processes for MapReduce tasks. Default: one for each processor, but no more than fit in memory,
    * within the limits of the container. Jobs with `engine: 'inline'` need none.
    */
-  readonly workers?: number
+  readonly workers?: number | undefined
   /**
    * The directory to which MapReduce tasks spill data that does not fit in memory. It needs enough free space for that
    * data. Default: `temporary` inside the data directory.
    */
-  readonly temporaryFolder?: string
+  readonly temporaryFolder?: string | undefined
   /**
    * The JavaScript heap limit of each MapReduce task, in bytes, at least 16 MiB. A task that exceeds it fails with
    * `WORKER_CRASHED`, and so does one that holds far more than this in buffers. Default: 512 MiB, or less with under
    * 1 GiB of memory.
    */
-  readonly taskHeapBytes?: number
+  readonly taskHeapBytes?: number | undefined
   /** How much memory each task may use to group its data, in bytes. Default: 64 MiB, or less with under 1 GiB of memory. */
-  readonly taskMemoryBytes?: number
+  readonly taskMemoryBytes?: number | undefined
   /**
    * Reports the progress of an upgrade of the data directory. An upgrade copies the databases, and happens once: when a
    * directory that 0.1.0-preview or 0.1.0 wrote is first opened. Errors that the callback throws are ignored.
@@ -77,25 +78,25 @@ export interface DataOptions {
    *   onUpgrade: ({ database, doneBytes, totalBytes }) => console.log(`${database}: ${doneBytes} of ${totalBytes}`),
    * })
    */
-  readonly onUpgrade?: OnUpgrade
+  readonly onUpgrade?: OnUpgrade | undefined
   /**
    * Replaces the function that opens a LevelDB database. Intended for simulations. A node then needs no directory on
    * disk, and keeps its Raft log in the database `log` instead of in files. Default: LevelDB on disk.
    */
-  readonly openDatabase?: OpenDatabase
+  readonly openDatabase?: OpenDatabase | undefined
 }
 
 /** Options of `openNode` for a member: a node that stores data. */
 export interface MemberOptions extends CommonOptions, DataOptions {
   /** Selects a member, which stores data. Default: `'member'`. */
-  readonly role?: 'member'
+  readonly role?: 'member' | undefined
   /** The path of the data directory. It is created if it does not exist. */
   readonly location: string
   /**
    * This node's id: 1 to 64 letters, digits, `.`, `_` or `-`. It is required when `bootstrap` lists nodes. If the data
    * directory has data, the id must match the one stored there. Default: a random id, which the directory keeps.
    */
-  readonly id?: string
+  readonly id?: string | undefined
   /**
    * Creates a cluster if the data directory is empty, and has no effect if it has data.
    *
@@ -105,14 +106,14 @@ export interface MemberOptions extends CommonOptions, DataOptions {
    * - `restoreFrom` fills the new cluster from a backup before it serves anybody.
    * - `false` is the default, and creates no cluster.
    */
-  readonly bootstrap?: boolean | BootstrapOptions
+  readonly bootstrap?: boolean | BootstrapOptions | undefined
   /**
    * Addresses of nodes of an existing cluster, which this node joins if its data directory is empty. One reachable seed
    * is enough. If the directory has data, the seeds are only hints for finding the other nodes. Default: none.
    */
-  readonly seeds?: readonly Address[]
+  readonly seeds?: readonly Address[] | undefined
   /** How long to wait for a seed to respond, in milliseconds. Default: `requestTimeoutMs`. */
-  readonly openTimeoutMs?: number
+  readonly openTimeoutMs?: number | undefined
   /**
    * Lets a node whose data directory is too corrupt to open move its data into the subdirectory `corrupt-TIME`, and
    * join its cluster again without data. It does so only if the other nodes confirm within `openTimeoutMs` that each of
@@ -123,13 +124,13 @@ export interface MemberOptions extends CommonOptions, DataOptions {
    * const transport = tcp({ listen: '127.0.0.1:7001' })
    * await using node = await openNode({ location: './node-data', transport, rejoinIfCorrupt: true })
    */
-  readonly rejoinIfCorrupt?: boolean
+  readonly rejoinIfCorrupt?: boolean | undefined
   /**
    * The pause between two background checks of the cluster's replicas, in milliseconds: at least 1,000, or `Infinity`
    * to turn them off. Give every member the same value, because the node that leads group 0 runs the checks. Default:
    * 24 hours.
    */
-  readonly checkIntervalMs?: number
+  readonly checkIntervalMs?: number | undefined
   /**
    * Whether Raft, storage and the network run on a thread of their own, so that a busy application does not slow down
    * the cluster. That requires an unmodified `tcp()` or `transportFromModule()`, and neither `runtime` nor
@@ -140,7 +141,7 @@ export interface MemberOptions extends CommonOptions, DataOptions {
    * const transport = tcp({ listen: '127.0.0.1:7001' })
    * await using node = await openNode({ location: './data', transport, bootstrap: true, thread: false })
    */
-  readonly thread?: boolean
+  readonly thread?: boolean | undefined
 }
 
 /** Options of `openNode` for a client: a node with the same API that stores no data and sends requests to members. */
@@ -150,7 +151,7 @@ export interface ClientOptions extends CommonOptions {
   /** Addresses of nodes of the cluster. One reachable seed is enough. */
   readonly seeds: readonly Address[]
   /** How long to wait for a seed to respond, in milliseconds. Default: `requestTimeoutMs`. */
-  readonly openTimeoutMs?: number
+  readonly openTimeoutMs?: number | undefined
 }
 
 /** Options of `openNode`. `role` selects between a member (the default) and a client. */
@@ -167,7 +168,7 @@ export interface LocalOptions extends DataOptions {
    * The number of shards of a new data directory. Keys in the same shard can be written atomically, so 1 allows atomic
    * writes across the whole store. Default: 64, as in a cluster.
    */
-  readonly shards?: number
+  readonly shards?: number | undefined
   /**
    * The path of a backup file with which a new store starts. `openLocal` resolves once all keys are restored. Opening
    * the store again continues an interrupted restore, and does not read the file after a finished one. It rejects with
@@ -177,19 +178,19 @@ export interface LocalOptions extends DataOptions {
    * @example
    * await using store = await openLocal({ location: './data', restoreFrom: './backup' })
    */
-  readonly restoreFrom?: string
+  readonly restoreFrom?: string | undefined
   /** Size limits for keys and values. */
-  readonly limits?: Partial<Limits>
+  readonly limits?: PartialOptions<Limits> | undefined
   /** The timeout of key-value operations that do not set their own `timeoutMs`, in milliseconds. Default: 10,000. */
-  readonly requestTimeoutMs?: number
+  readonly requestTimeoutMs?: number | undefined
   /** The size of the in-memory record cache, in bytes. Default: 64 MiB. */
-  readonly recordCacheBytes?: number
+  readonly recordCacheBytes?: number | undefined
   /** The size of LevelDB's own cache, in bytes. Default: 64 MiB. */
-  readonly cacheBytes?: number
+  readonly cacheBytes?: number | undefined
   /** Options for `store.locks`, such as the lease duration and the key prefix. */
-  readonly locks?: Omit<LocksOptions, 'runtime'>
+  readonly locks?: Omit<LocksOptions, 'runtime'> | undefined
   /**
    * Replaces the clock, the source of randomness and the event loop. Intended for simulations. Default: the system's.
    */
-  readonly runtime?: Runtime
+  readonly runtime?: Runtime | undefined
 }

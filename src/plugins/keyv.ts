@@ -124,7 +124,7 @@ export class KeyvStore extends EventEmitter {
    * written.
    */
   async setMany(
-    entries: readonly { readonly key: string; readonly value: string; readonly ttl?: number }[],
+    entries: readonly { readonly key: string; readonly value: string; readonly ttl?: number | undefined }[],
     // biome-ignore lint/suspicious/noExplicitAny: Keyv 5 declares `void`, but returns the result as its `boolean[]`
   ): Promise<any> {
     checkArgument('entries', entries, records)

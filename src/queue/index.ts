@@ -1,4 +1,6 @@
 /** The entry point `quorate/queue`: durable work queues. This file only re-exports. */
+
+export type { ErrorCode } from '../base/error-codes.js'
 export type { QuorateError, QuorateErrorOptions } from '../base/errors.js'
 export type { Cancel, Runtime } from '../base/runtime.js'
 export type * from '../engine/kv/kv.js'

@@ -1,12 +1,13 @@
 /** Decides what happens to a job after an attempt, and returns the writes for that. It does no I/O. */
 import { messageOf } from '../base/errors.js'
+import type { ResolvedOptions } from '../base/options/option-kinds.js'
 import type { Runtime } from '../base/runtime.js'
 import type { BatchOperation } from '../engine/kv/kv.js'
 import type { Failure } from './errors.js'
 import { type CompletedStatus, type JobKey, type JobRecord, maxJobBytes, type QueueRecords } from './records.js'
 import type { QueueOptions } from './types.js'
 
-export type Settings = Required<Omit<QueueOptions, 'runtime' | 'keepResultMs'>>
+export type Settings = ResolvedOptions<Omit<QueueOptions, 'runtime' | 'keepResultMs'>>
 
 /**
  * The writes of an outcome, followed by smaller alternatives. They are used if the store refuses the writes, because its

@@ -10,7 +10,14 @@
 import { InvalidArgumentError, LeaseLostError, messageOf, UnavailableError } from '../base/errors.js'
 import { describe } from '../base/options/messages.js'
 import { callback, fullStore, string } from '../base/options/option-kinds.js'
-import { checkArgument, checkOptions, noOptions, optionTable, takeOptions } from '../base/options/options.js'
+import {
+  checkArgument,
+  checkOptions,
+  noOptions,
+  optionTable,
+  takeOptions,
+  withDefaults,
+} from '../base/options/options.js'
 import { rememberOptions } from '../base/options/refusals.js'
 import { oneLine } from '../base/printable.js'
 import { type Runtime, runtimeOf } from '../base/runtime.js'
@@ -105,12 +112,12 @@ export class Queue<Data = unknown, Result = unknown> {
         `Expected the queue name to be a non-empty string without slashes or braces, got ${describe(name)}`,
       )
     const { runtime = runtimeOf(kv), keepResultMs, ...settings } = takeOptions(optionTable.queue, options)
-    for (const [option, value] of Object.entries(settings)) checkRange(option, value, 1)
+    for (const [option, value] of Object.entries(settings)) if (value !== undefined) checkRange(option, value, 1)
     checkRange('keepResultMs', keepResultMs ?? 0, 0, maxTtlMs)
     this.name = name
     this.#kv = kv
     this.#runtime = runtime
-    const given = { ...defaults, ...settings }
+    const given = withDefaults(defaults, settings)
     const [keepFailedMs, leaseMs] = [Math.min(given.keepFailedMs, maxTtlMs), Math.min(given.leaseMs, maxTtlMs)]
     this.#settings = { ...given, keepFailedMs, leaseMs }
     this.#keepResultMs = keepResultMs

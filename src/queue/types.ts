@@ -9,32 +9,32 @@ export interface QueueOptions {
    * How many times a job may fail before it is dead-lettered (see `Queue.failed`). The death of a worker counts only if
    * the job was running alone. Default: 10.
    */
-  readonly maxAttempts?: number
+  readonly maxAttempts?: number | undefined
   /** The delay before the first retry, in milliseconds. It doubles with each further failure. Default: 1000. */
-  readonly retryAfterMs?: number
+  readonly retryAfterMs?: number | undefined
   /** The longest delay between two attempts, in milliseconds. Default: one hour. */
-  readonly maxRetryAfterMs?: number
+  readonly maxRetryAfterMs?: number | undefined
   /**
    * The maximum number of jobs in the queue. When it is reached, `add` rejects with `OverloadedError`. The limit is
    * approximate, because the jobs are counted only periodically. Default: 100,000.
    */
-  readonly maxJobs?: number
+  readonly maxJobs?: number | undefined
   /** How long dead-lettered jobs are kept, in milliseconds. No job is kept beyond ten years. Default: 30 days. */
-  readonly keepFailedMs?: number
+  readonly keepFailedMs?: number | undefined
   /**
    * How long the results of the jobs that this object adds are kept, in milliseconds, unless a job has its own
    * `keepResultMs`. Default: one day for a job with an `id`, and 0 for others.
    */
-  readonly keepResultMs?: number
+  readonly keepResultMs?: number | undefined
   /**
    * The time limit of each attempt in milliseconds, which this object's workers apply to a job without its own
    * `jobTimeoutMs`. Default: no limit.
    */
-  readonly jobTimeoutMs?: number
+  readonly jobTimeoutMs?: number | undefined
   /** How long after a worker's death its jobs become available again, in milliseconds. Default: 10,000. */
-  readonly leaseMs?: number
+  readonly leaseMs?: number | undefined
   /** The source of time, timers and randomness, for simulations. Default: the system's. */
-  readonly runtime?: Runtime
+  readonly runtime?: Runtime | undefined
 }
 
 /** The options of `Queue.add`. */
@@ -57,12 +57,12 @@ export interface AddOptions extends WaitOptions {
    */
   readonly keepResultMs?: number | undefined
   /** The job becomes due after this many milliseconds. Default: 0. */
-  readonly delayMs?: number
+  readonly delayMs?: number | undefined
   /**
    * A key with a `{tag}`. The job is stored in that key's shard, so that both can be written in one `batch` or
    * `txn`. Default: a random shard.
    */
-  readonly near?: string
+  readonly near?: string | undefined
   /**
    * Adds the job as part of this transaction: it exists exactly if the transaction commits. The transaction's `signal`
    * and `timeoutMs` apply, so passing either here as well is rejected with InvalidArgumentError.
@@ -73,7 +73,7 @@ export interface AddOptions extends WaitOptions {
 /** The options of `Queue.retry`. A `fence` must be in the job's shard. */
 export interface RetryJobOptions extends FenceOptions {
   /** The job becomes due after this many milliseconds. Default: 0. */
-  readonly delayMs?: number
+  readonly delayMs?: number | undefined
 }
 
 /** A job, as its handler receives it. */
@@ -174,14 +174,14 @@ export interface QueueSummary extends JobCounts {
 /** The options of `Queue.work`. */
 export interface WorkOptions {
   /** How many jobs this worker runs at the same time, from 1 to 1000. Default: 1. */
-  readonly concurrency?: number
+  readonly concurrency?: number | undefined
   /**
    * Called with errors that keep the worker from processing a job and are not transient, such as missing permissions
    * or an unreadable job record, and with a LeaseLostError when the worker has lost a job. It is not called with errors
    * that the job handler throws. The worker keeps running.
    * Default: emit a process warning, unless the message is the same as the previous one.
    */
-  readonly onError?: (error: unknown) => void
+  readonly onError?: ((error: unknown) => void) | undefined
   /** Closes the worker when it aborts: the worker takes no more jobs, and finishes those that are running. */
   readonly signal?: AbortSignal | undefined
 }

@@ -44,7 +44,7 @@ export interface StatusHandlerOptions {
    * The path of the page, such as `'/quorate'`. Set it when the server does not strip the mount path from the URL, as
    * with `node:http` and Fastify. Default: `/`, which suits an Express router wherever it is mounted.
    */
-  readonly path?: string
+  readonly path?: string | undefined
 }
 
 /**

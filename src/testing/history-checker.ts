@@ -30,7 +30,7 @@ import {
 
 export interface CheckOptions {
   /** The maximum number of configurations to explore, across all keys. Default: 5 million. */
-  readonly maxConfigurations?: number
+  readonly maxConfigurations?: number | undefined
 }
 
 /** Statistics if the history is linearizable. Otherwise, the first key that failed and a report. */

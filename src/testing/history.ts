@@ -123,7 +123,7 @@ export class History {
   readonly #runtime: Runtime
   #lastMs = 0
 
-  constructor(options: { readonly runtime?: Runtime } = {}) {
+  constructor(options: { readonly runtime?: Runtime | undefined } = {}) {
     this.#runtime = options.runtime ?? systemRuntime
   }
 
@@ -137,7 +137,10 @@ export class History {
   /** Adds an operation that starts now. Its result is `unknown` until the caller fills in the returned object. */
   begin(
     operation: Pick<Operation, 'client' | 'op'> &
-      Pick<WriteOptions, 'ifVersion' | 'ifRevision'> & { readonly key: KeyLike; readonly value?: ValueLike },
+      Pick<WriteOptions, 'ifVersion' | 'ifRevision'> & {
+        readonly key: KeyLike
+        readonly value?: ValueLike | undefined
+      },
   ): Operation {
     const { client, op, key, value, ifVersion, ifRevision } = operation
     const started: Operation = {

@@ -2,6 +2,8 @@
  * `quorate/testing` provides a store in memory for the tests of applications, a simulated runtime, conformance suites
  * for adapters, and a linearizability checker.
  */
+
+export type { PartialOptions } from '../base/options/option-kinds.js'
 export type { Cancel, Runtime } from '../base/runtime.js'
 export type { WantedLifetime } from '../engine/kv/codec/expiry.js'
 export type { KeyCondition, Step, Transaction } from '../engine/kv/codec/transaction.js'

@@ -4,8 +4,10 @@
  *
  * Invariant: all connections of one store share its data and its clock, and nothing else.
  */
+
 import { InvalidArgumentError } from '../base/errors.js'
 import { describe } from '../base/options/messages.js'
+import type { PartialOptions } from '../base/options/option-kinds.js'
 import { noOptions, optionTable, takeOptions } from '../base/options/options.js'
 import { setRuntimeOf } from '../base/runtime.js'
 import { limitsOf, type WriteLimits } from '../engine/kv/limits.js'
@@ -20,16 +22,16 @@ import { ModelStore } from './model-store.js'
 /** Options of `openMemory`. */
 export interface MemoryOptions {
   /** The number of shards, which decides when a call fails with `CROSS_SHARD`. Default: 64, as in a cluster. */
-  readonly shards?: number
+  readonly shards?: number | undefined
   /** Size limits for keys, values and batches. Default: those of a cluster. */
-  readonly limits?: Partial<WriteLimits>
+  readonly limits?: PartialOptions<WriteLimits> | undefined
   /**
    * The timeout of key-value operations that do not set their own `timeoutMs`, in milliseconds of the store's clock.
    * Default: 10,000.
    */
-  readonly requestTimeoutMs?: number
+  readonly requestTimeoutMs?: number | undefined
   /** Options for `store.locks`, such as the lease duration and the key prefix. */
-  readonly locks?: Omit<LocksOptions, 'runtime'>
+  readonly locks?: Omit<LocksOptions, 'runtime'> | undefined
 }
 
 /**

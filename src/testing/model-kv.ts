@@ -22,7 +22,8 @@ import {
   OutcomeUnknownError,
   UnavailableError,
 } from '../base/errors.js'
-import { checkOptions, optionTable } from '../base/options/options.js'
+import type { PartialOptions, ResolvedOptions } from '../base/options/option-kinds.js'
+import { checkOptions, optionTable, withDefaults } from '../base/options/options.js'
 import type { Cancel, Runtime } from '../base/runtime.js'
 import { linkSignals, whenAborted } from '../base/signals.js'
 import { yieldInLoops } from '../base/yielding.js'
@@ -151,29 +152,29 @@ export interface ModelKVOptions {
    * The runtime that delivers messages. Default: `runtime`. If `runtime` is a process that may be paused, pass the
    * `SimulatedRuntime` itself.
    */
-  readonly network?: Runtime
+  readonly network?: Runtime | undefined
   /** The store that all clients of one simulated cluster share. Default: a new store. */
-  readonly store?: ModelStore
+  readonly store?: ModelStore | undefined
   /** The network faults. Omitted fields default to `reliableFaults`. */
-  readonly faults?: Partial<ModelFaults>
+  readonly faults?: PartialOptions<ModelFaults> | undefined
   /** The timeout of a call that has no `timeoutMs`, in milliseconds. Default: 10,000. */
-  readonly requestTimeoutMs?: number
+  readonly requestTimeoutMs?: number | undefined
   /** How long an attempt waits for its reply before the next attempt is sent, in milliseconds. Default: 100. */
-  readonly retryAfterMs?: number
+  readonly retryAfterMs?: number | undefined
   /** The number of entries that a scan fetches per request. Default: 100. */
-  readonly pageEntries?: number
+  readonly pageEntries?: number | undefined
   /** The maximum size of a key in bytes. Default: 4096. */
-  readonly maxKeyBytes?: number
+  readonly maxKeyBytes?: number | undefined
   /** The maximum size of a value in bytes. Default: 1 MiB. */
-  readonly maxValueBytes?: number
+  readonly maxValueBytes?: number | undefined
   /** The maximum number of operations in a batch or transaction. Default: 16,384. */
-  readonly maxBatchOperations?: number
+  readonly maxBatchOperations?: number | undefined
   /** The maximum size of a batch or transaction in bytes. Default: 4 MiB. */
-  readonly maxBatchBytes?: number
+  readonly maxBatchBytes?: number | undefined
   /**
    * As in the real store, a transaction is rejected if its keys would span shards with this shard count. Default: 64.
    */
-  readonly shards?: number
+  readonly shards?: number | undefined
 }
 
 type Outcome<T> = { readonly value: T } | { readonly error: unknown }
@@ -196,7 +197,7 @@ export class ModelKV implements Store {
   cut: ModelCut = 'none'
   /** The number of requests that this client has sent, including retries. */
   requestsSent = 0
-  readonly #options: Required<Omit<ModelKVOptions, 'faults' | 'store'>>
+  readonly #options: ResolvedOptions<Omit<ModelKVOptions, 'faults' | 'store'>>
 
   readonly #watches: WatchHub
   /** Callbacks that end the waiting polls when a new watch starts, because those polls do not cover it. */
@@ -205,7 +206,7 @@ export class ModelKV implements Store {
 
   constructor(options: ModelKVOptions) {
     this.store = options.store ?? new ModelStore()
-    this.faults = { ...reliableFaults, ...options.faults }
+    this.faults = withDefaults(reliableFaults, options.faults)
     this.#options = {
       runtime: options.runtime,
       network: options.network ?? options.runtime,

@@ -110,7 +110,12 @@ export class ModelStore {
   #writes: ModelWrite[] = []
   readonly #listeners = new Set<(key: string) => void>()
 
-  constructor(options: { readonly onWrite?: (write: ModelWrite) => void; readonly keptWrites?: number } = {}) {
+  constructor(
+    options: {
+      readonly onWrite?: ((write: ModelWrite) => void) | undefined
+      readonly keptWrites?: number | undefined
+    } = {},
+  ) {
     this.#onWrite = options.onWrite
     this.#keptWrites = options.keptWrites ?? keptWrites
   }

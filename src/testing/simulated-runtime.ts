@@ -28,12 +28,12 @@ interface SimulatedEvent {
 
 export interface SettleOptions {
   /** `settle` fails if this many simulated milliseconds pass first. Default: one day. */
-  readonly maxSimulatedMs?: number
+  readonly maxSimulatedMs?: number | undefined
   /**
    * `settle` fails if this many events run first, so a livelock ends after a fixed count rather than after real time.
    * Default: 20 million.
    */
-  readonly maxEvents?: number
+  readonly maxEvents?: number | undefined
 }
 
 /** A loop of calls that has yielded this often is taken to wait for something, so the next event runs beside it. */
@@ -111,7 +111,7 @@ export class SimulatedRuntime implements Runtime {
    * Creates a simulated process, which can be paused as if by SIGSTOP. `clockRate` is the speed of its clock (default:
    * 1).
    */
-  process(name: string, options: { readonly clockRate?: number } = {}): SimulatedProcess {
+  process(name: string, options: { readonly clockRate?: number | undefined } = {}): SimulatedProcess {
     return new SimulatedProcess(this, this.stream(`process ${name}`), options.clockRate ?? 1)
   }
 

@@ -56,7 +56,7 @@ export interface TransportSuiteOptions {
   /** Creates a fixture. It is called once per test. */
   readonly create: () => TransportFixture | Promise<TransportFixture>
   /** How long a test waits for an expected event, in milliseconds. Default: 10,000. */
-  readonly patienceMs?: number
+  readonly patienceMs?: number | undefined
 }
 
 interface Received {

@@ -9,7 +9,9 @@
  * 4. The bytes in flight to one endpoint are limited.
  * 5. An endpoint that was closed, reopened or replaced at its address receives no frame that was sent before.
  */
+
 import { InvalidArgumentError, UnavailableError } from '../base/errors.js'
+import type { PartialOptions } from '../base/options/option-kinds.js'
 import { string, strings } from '../base/options/option-kinds.js'
 import {
   checkArgument,
@@ -19,6 +21,7 @@ import {
   optionTable,
   partTable,
   takeOptions,
+  withDefaults,
 } from '../base/options/options.js'
 import { type Runtime, systemRuntime } from '../base/runtime.js'
 import type { Address, FrameHandler, PeerStateHandler, Transport } from './transport.js'
@@ -81,7 +84,7 @@ export interface MemoryNetworkOptions {
   /** The seed of the random faults. Default: 1. */
   readonly seed?: number | undefined
   /** The faults of all links that have no settings of their own. Default: none. */
-  readonly faults?: Partial<LinkFaults> | undefined
+  readonly faults?: PartialOptions<LinkFaults> | undefined
   /** The size of the largest frame, in bytes. Default: 1 MiB. */
   readonly maxFrameBytes?: number | undefined
   /** The most bytes in flight to one endpoint. Further frames are dropped. Default: 64 MiB. */
@@ -156,7 +159,7 @@ export class MemoryNetwork {
     const options = takeOptions(optionTable.network, rawOptions)
     this.runtime = options.runtime ?? systemRuntime
     this.#random = seededRandom(options.seed ?? 1)
-    this.#faults = { ...reliable, ...options.faults }
+    this.#faults = withDefaults(reliable, options.faults)
     this.maxFrameBytes = options.maxFrameBytes ?? 1024 * 1024
     this.maxQueueBytes = options.maxQueueBytes ?? 64 * 1024 * 1024
     this.peerStates = options.peerStates ?? true
@@ -192,7 +195,7 @@ export class MemoryNetwork {
     address: Address,
     options: {
       /** Does not notify the peers, as when a machine is lost. Default: false. */
-      readonly silent?: boolean
+      readonly silent?: boolean | undefined
     } = noOptions,
   ): void {
     checkArgument('address', address, string)
@@ -206,9 +209,9 @@ export class MemoryNetwork {
    * @example
    * network.setFaults({ dropProbability: 0.1 })
    */
-  setFaults(faults: Partial<LinkFaults>): void {
+  setFaults(faults: PartialOptions<LinkFaults>): void {
     checkPart(partTable.faults, faults, 'the faults')
-    this.#faults = { ...reliable, ...faults }
+    this.#faults = withDefaults(reliable, faults)
   }
 
   /**
@@ -218,12 +221,12 @@ export class MemoryNetwork {
    * @example
    * network.setLink('a', 'b', { minDelayMs: 50, maxDelayMs: 80 })
    */
-  setLink(from: Address, to: Address, faults: Partial<LinkFaults> | undefined): void {
+  setLink(from: Address, to: Address, faults: PartialOptions<LinkFaults> | undefined): void {
     checkArgument('from', from, string)
     checkArgument('to', to, string)
     if (faults !== undefined) checkPart(partTable.faults, faults, 'the faults')
     if (faults === undefined) this.#links.delete(linkKey(from, to))
-    else this.#links.set(linkKey(from, to), { ...reliable, ...faults })
+    else this.#links.set(linkKey(from, to), withDefaults(reliable, faults))
   }
 
   /**
@@ -237,7 +240,7 @@ export class MemoryNetwork {
     to: Address,
     options: {
       /** Blocks only the frames from `from` to `to`. Default: false. */
-      oneWay?: boolean
+      oneWay?: boolean | undefined
     } = noOptions,
   ): void {
     checkArgument('from', from, string)

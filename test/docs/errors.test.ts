@@ -61,8 +61,9 @@ const codeOf = (error: string): string => error.split(' ')[1]!
 
 describe('docs/errors.md', () => {
   // The codes in tls-problems.ts are OpenSSL's, and those in parquet*.ts are the type names of that format.
+  // error-codes.ts repeats the page, so it would hide a code that is no longer used.
   const sources = listSources(join(root, 'src')).filter(
-    (path) => !/^testing\/|\/(?:tls-problems|parquet[\w-]*)\.ts$/.test(path),
+    (path) => !/^testing\/|\/(?:error-codes|tls-problems|parquet[\w-]*)\.ts$/.test(path),
   )
   const texts = sources.map((path) => readFileSync(join(root, 'src', path), 'utf8'))
   const used = new Set(texts.flatMap(codesIn))

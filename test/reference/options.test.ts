@@ -6,6 +6,7 @@
  * 2. Samples, stated choices and stated limits work. A value just beyond a stated limit is refused.
  * 3. An extreme number either works, or is refused with an error that names the option. The maximum that this error
  *    states works too.
+ * 4. An optional option may be undefined, unless that could delete or expose more than the caller intends.
  */
 import { inspect } from 'node:util'
 import { expect } from 'chai'
@@ -18,10 +19,34 @@ import { nodeTrials } from './support/node-trials.js'
 import { choicesOf, type Row, rangeOf, readSections } from './support/pages.js'
 import { storeTrials } from './support/store-trials.js'
 import { transportTrials } from './support/transport-trials.js'
-import { each, minuteMs, nothing, type Trial } from './support/trial.js'
+import { each, minuteMs, nothing } from './support/trial.js'
 
 const sections = [...readSections('options.md')].filter(([, rows]) => rows.length > 0)
 const trials = { ...storeTrials, ...jobTrials, ...nodeTrials, ...transportTrials }
+
+const range = ['prefix', 'gt', 'gte', 'lt', 'lte', 'limit']
+const refusingUndefined: Readonly<Record<string, readonly string[]>> = {
+  tcp: ['secret', 'tls'],
+  'transport.secure': ['secret', 'tls'],
+  'An entry of clients': ['prefix'],
+  'kv.clear': range,
+  'view.clear with keys of several parts': range,
+  'db.clear': range,
+}
+
+/** The trial of the section would also fail if one of these options were omitted. */
+const neededByTrial: typeof refusingUndefined = {
+  'openNode for a member': ['bootstrap'],
+  statusHandler: ['path'],
+  tcp: ['listen'],
+  'An entry of clients': ['secret'],
+  'The request of kv.txn': ['if', 'then', 'else'],
+  'A condition of kv.txn': ['version', 'revision', 'value', 'absent'],
+  'An operation of kv.txn or batch': ['put', 'value'],
+  parseNumber: ['decimal'],
+  'An operation of db.batch': ['type', 'key', 'value'],
+  'new MemoryNetwork': ['runtime'],
+}
 
 /** A deadline of 1 ms is left out, because it races with the work. */
 function extremesOf({ name, type }: Row, sample: unknown): number[] {
@@ -73,7 +98,8 @@ describe('the options of the reference', () => {
     runtime: [systemRuntime],
   })
 
-  async function faultsOf(trial: Trial, row: Row): Promise<string[]> {
+  async function faultsOf(title: string, row: Row): Promise<string[]> {
+    const trial = trials[title]!
     const { name } = row
     const samples = trial.samples?.(fixture())[name] ?? sharedSamples()[name] ?? []
     const valid = [...samples, ...choicesOf(row.type), ...limitsOf(row, 0)]
@@ -93,6 +119,9 @@ describe('the options of the reference', () => {
         faults.push(`${name}: ${inspect(value, { depth: 0, maxStringLength: 20 })}: ${error ?? 'accepted'}`)
     }
     for (const value of valid) await check(value, (error) => error === undefined)
+    if (refusingUndefined[title]?.includes(name)) await check(undefined, (error) => /is undefined/.test(`${error}`))
+    else if (!row.isRequired && !neededByTrial[title]?.includes(name))
+      await check(undefined, (error) => error === undefined)
     for (const value of limitsOf(row, 1)) await check(value, isRefusal)
     let advisedMax: number | undefined
     for (const value of extremesOf(row, valid[0]))
@@ -125,7 +154,7 @@ describe('the options of the reference', () => {
     describe(title, () => {
       for (const row of rows)
         it(`works with every accepted value of ${row.name}`, async () => {
-          expect((await faultsOf(trials[title]!, row)).join('\n')).to.equal('')
+          expect((await faultsOf(title, row)).join('\n')).to.equal('')
         })
     })
 })

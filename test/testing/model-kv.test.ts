@@ -26,6 +26,10 @@ const failure = (promise: Promise<unknown>): Promise<QuorateError> =>
   )
 
 describe('ModelKV', () => {
+  it('uses the default of a fault that is undefined', () => {
+    expect(setUp({ faults: { maximumDelayMs: undefined } }).kv.faults).to.deep.equal(setUp().kv.faults)
+  })
+
   it('retries a lost request and a lost reply, and takes effect once', async () => {
     for (const seed of seedRange(50)) {
       const { runtime, writes, kv } = setUp({ faults: { requestLost: 0.4, replyLost: 0.4, maximumDelayMs: 30 } }, seed)

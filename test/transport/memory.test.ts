@@ -197,6 +197,20 @@ describe('MemoryNetwork', () => {
     return { received, transports }
   }
 
+  it('uses the default of a fault that is undefined', async () => {
+    const runtime = new SimulatedRuntime({ seed: 1 })
+    const network = new MemoryNetwork({ runtime })
+    const { received, transports } = await ends(network, 'a', 'b', 'c')
+    const faults = { minDelayMs: undefined, maxDelayMs: 100_000 }
+    network.setFaults(faults)
+    network.setLink('a', 'c', faults)
+    for (const to of ['b', 'c']) transports[0]!.send(to, Buffer.from('x'))
+    await runtime.advance(1)
+    expect(received).to.deep.equal({ a: [], b: [], c: [] })
+    await runtime.advance(100_000)
+    expect(received).to.deep.equal({ a: [], b: ['a:x'], c: ['a:x'] })
+  })
+
   it('the same seed does the same, another seed something else', async () => {
     const run = async (seed: number): Promise<string> => {
       const runtime = new SimulatedRuntime({ seed: 1 })

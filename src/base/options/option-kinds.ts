@@ -141,3 +141,9 @@ export function required(kind: Kind): Kind {
 export function deprecated(kind: Kind): Kind {
   return { ...kind, isDeprecated: true }
 }
+
+/** Like `Partial`, but each option also accepts `undefined` under `exactOptionalPropertyTypes`. */
+export type PartialOptions<Options> = { [Name in keyof Options]?: Options[Name] | undefined }
+
+/** Options with their defaults filled in. `Required` would keep an explicit `undefined`. */
+export type ResolvedOptions<Options> = { [Name in keyof Options]-?: Exclude<Options[Name], undefined> }

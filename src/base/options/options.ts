@@ -11,7 +11,7 @@
 import { InvalidArgumentError } from '../errors.js'
 import { type CallRules, callsWith, rulesOf, shareableNames } from './foreign-options.js'
 import { describe, likelyName } from './messages.js'
-import { isObject, isOfKind, type Kind, type Shape } from './option-kinds.js'
+import { isObject, isOfKind, type Kind, type PartialOptions, type Shape } from './option-kinds.js'
 import { condition, levelOperation, operation, options as optionTable, parts } from './option-table.js'
 import type { ForeignOption } from './refusals.js'
 
@@ -219,6 +219,14 @@ function nestedPathOf(shape: Shape, name: string): string | undefined {
     if (likely !== undefined) return `${outer}.${likely}`
   }
   return undefined
+}
+
+/** Returns the options with a default in place of each one that is omitted or undefined. */
+export function withDefaults<Options extends object>(
+  defaults: Options,
+  options: PartialOptions<NoInfer<Options>> = {},
+): Options {
+  return { ...defaults, ...Object.fromEntries(Object.entries(options).filter(([, value]) => value !== undefined)) }
 }
 
 /** Copies the options that a shape defines, reading each of them once. */

@@ -5,6 +5,7 @@
  * therefore be the same on all nodes and clients of a cluster.
  */
 import { InvalidArgumentError } from '../../base/errors.js'
+import type { PartialOptions } from '../../base/options/option-kinds.js'
 
 /** The size limits for writes. */
 export interface WriteLimits {
@@ -57,7 +58,7 @@ const maxLimits: Limits = {
 const minBatchOperations = 3
 
 /** Validates the configured limits and fills in the defaults. Throws InvalidArgumentError. */
-export function limitsOf(configured: Partial<Limits> = {}): Limits {
+export function limitsOf(configured: PartialOptions<Limits> = {}): Limits {
   const limits: { -readonly [Name in keyof Limits]: number } = { ...defaultLimits }
   for (const [name, value] of Object.entries(configured) as [keyof Limits, unknown][]) {
     if (value === undefined) continue

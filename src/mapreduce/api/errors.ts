@@ -8,6 +8,7 @@
  * | JobCancelledError | nothing: the cancellation was requested |
  * | OutputExistsError | choose another output, or set `overwrite` |
  */
+import type { ErrorCode } from '../../base/error-codes.js'
 import { QuorateError, type QuorateErrorOptions } from '../../base/errors.js'
 
 /** How many causes of an error are kept, and how many characters of their texts. */
@@ -38,7 +39,7 @@ export interface AttemptRecord {
   /** The node on which the attempt ran. */
   readonly nodeId: string
   /** A stable error code, such as `USER_ERROR`, `TASK_TIMEOUT`, `WORKER_CRASHED` or `WORKER_LOST`. */
-  readonly code: string
+  readonly code: ErrorCode
   /** The message of the error. */
   readonly message: string
   /** The record or key that was being processed when the attempt failed. */
@@ -56,7 +57,7 @@ export interface JobFailure {
   /** The task that failed, such as `map-3` or `reduce-0`. Undefined if the job failed for another reason. */
   readonly taskId?: string | undefined
   /** The failed attempts of that task, oldest first. */
-  readonly attempts?: readonly AttemptRecord[]
+  readonly attempts?: readonly AttemptRecord[] | undefined
 }
 
 /**

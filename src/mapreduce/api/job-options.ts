@@ -2,7 +2,14 @@
 import { isDeepStrictEqual } from 'node:util'
 import { InvalidArgumentError, messageOf } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
-import { checkCompletePart, optionTable, partTable, type ShapeOf, takeOptions } from '../../base/options/options.js'
+import {
+  checkCompletePart,
+  optionTable,
+  partTable,
+  type ShapeOf,
+  takeOptions,
+  withDefaults,
+} from '../../base/options/options.js'
 import { rememberedOptions } from '../../base/options/refusals.js'
 import { checkValue } from '../util/value-check.js'
 import { valueToBytes } from '../util/value-codec.js'
@@ -47,11 +54,11 @@ export interface JobOptions<Output extends JobOutput = JobOutput, Name extends s
   readonly backoff?:
     | {
         /** The delay before the second attempt, in milliseconds. Default: 100. */
-        readonly initialMs?: number
+        readonly initialMs?: number | undefined
         /** The factor by which each further delay grows, at least 1. Default: 2. */
-        readonly factor?: number
+        readonly factor?: number | undefined
         /** The longest delay, in milliseconds, at most one hour. Default: 5,000. */
-        readonly maxMs?: number
+        readonly maxMs?: number | undefined
       }
     | undefined
   /**
@@ -212,7 +219,7 @@ export function checkJob(unchecked: JobOptions<JobOutput, string>): CheckedOptio
   checkParts(options)
   if (options.engine !== undefined && options.engine !== 'threads' && options.engine !== 'inline')
     throw new InvalidArgumentError(`engine must be "threads" or "inline", got "${options.engine}"`)
-  const backoff = { initialMs: 100, factor: 2, maxMs: 5000, ...options.backoff }
+  const backoff = withDefaults({ initialMs: 100, factor: 2, maxMs: 5000 }, options.backoff)
   if (!(backoff.initialMs >= 0 && backoff.factor >= 1 && backoff.maxMs >= 0 && backoff.maxMs <= 3_600_000))
     throw new InvalidArgumentError(
       'backoff is out of range: initialMs must be at least 0, factor at least 1, and maxMs from 0 to 3600000',

@@ -77,6 +77,8 @@ export interface ReduceContext<Key extends JobKey, Out, Params = unknown> extend
 
 /** The functions and settings of a job, as passed to `defineJob`. */
 export interface JobDefinition<Key extends JobKey = string, Value = unknown, Out = Value, Params = unknown> {
+  // An optional method cannot be undefined, and a function type checks its parameters more strictly than `map` and
+  // `reduce` do. The optional functions are therefore properties that have the type of a method.
   /** The job's name. It must equal the name under which the nodes register the module. */
   readonly name: string
   /**
@@ -84,19 +86,19 @@ export interface JobDefinition<Key extends JobKey = string, Value = unknown, Out
    * is read as CSV, JSON or Parquet according to its content. By default, files are read as lines, and each value in
    * the store or item of a list is one record.
    */
-  readonly input?: 'lines' | 'files' | 'csv' | 'json' | 'parquet' | 'auto'
+  readonly input?: 'lines' | 'files' | 'csv' | 'json' | 'parquet' | 'auto' | undefined
   /**
    * Whether integers beyond 2^53 in JSON or Parquet, such as 64-bit ids, arrive as bigints. Otherwise they are rounded
    * to numbers, and the result has a warning. Default: false.
    */
-  readonly exactNumbers?: boolean
+  readonly exactNumbers?: boolean | undefined
   /**
    * Returns the top-level fields of `value` that `map` reads. If a CSV or Parquet file has all of them, its other
    * columns are not decoded, which is faster.
    */
-  fields?(params: Params): readonly string[]
+  fields?: { method(params: Params): readonly string[] }['method'] | undefined
   /** Whether keys are strings (`text`, the default) or bytes. */
-  readonly keys?: Key extends Uint8Array ? 'bytes' : 'text'
+  readonly keys?: (Key extends Uint8Array ? 'bytes' : 'text') | undefined
   /**
    * Emits pairs for one input record. It may be asynchronous. It is called at least once for each record, and exactly
    * once if no task is repeated.
@@ -107,13 +109,13 @@ export interface JobDefinition<Key extends JobKey = string, Value = unknown, Out
    * times, with values in the order in which they were emitted. For sums, counts and similar jobs, it is the most
    * effective optimization.
    */
-  combine?(left: Value, right: Value, key: Key): Value
+  combine?: { method(left: Value, right: Value, key: Key): Value }['method'] | undefined
   /**
    * Returns the number or string by which the values of a key are sorted for `reduce` (a secondary sort). Values that
    * compare equal stay in input order. Numbers sort before strings, and strings sort by their UTF-8 bytes. `combine`
    * merges only values that compare equal.
    */
-  sortValues?(value: Value, key: Key): number | string
+  sortValues?: { method(value: Value, key: Key): number | string }['method'] | undefined
   /**
    * Called once for each key with all of its values, in input order or in the order of `sortValues`. It may be
    * asynchronous. `values` is streamed, so it can be iterated only once. The return value is the output for the key;
@@ -129,23 +131,23 @@ export interface JobDefinition<Key extends JobKey = string, Value = unknown, Out
    * Returns the output part of a key, from 0 to `reducers - 1`. It must always return the same part for the same key.
    * Default: the FNV-1a hash of the key's bytes, modulo `reducers`.
    */
-  partition?(key: Key, reducers: number): number
+  partition?: { method(key: Key, reducers: number): number }['method'] | undefined
   /**
    * Sorts the whole output: each part holds one range of keys, so the concatenated parts are in key order. The ranges
    * are chosen from a sample, for which some of the input passes through `map` twice. It cannot be used with
    * `partition`. Default: false.
    */
-  readonly sorted?: boolean
+  readonly sorted?: boolean | undefined
   /**
    * Declares that `combine` and `reduce` accept the values of a key in any order, as a count or a maximum does. In a
    * cluster with more nodes than replicas, this makes jobs that read from the store faster. Default: false.
    */
-  readonly unordered?: boolean
+  readonly unordered?: boolean | undefined
   /**
    * Formats one output pair for `toFolder`. Default: the key, a space, the value (a string as it is, anything else as
    * JSON) and a newline.
    */
-  format?(key: Key, value: Out): string | Uint8Array
+  format?: { method(key: Key, value: Out): string | Uint8Array }['method'] | undefined
 }
 
 const marker = Symbol.for('quorate.mapreduce.job')

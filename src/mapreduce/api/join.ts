@@ -38,7 +38,7 @@ export type JoinDefinition<Left, Right, Out> = JoinSides<Out> &
   (
     | {
         /** An inner join, the default: only records that have a match are joined. */
-        readonly keep?: 'inner'
+        readonly keep?: 'inner' | undefined
         /** Returns the output for a left and a right record with the same key. */
         join(left: Left, right: Right, key: string): Out | undefined
       }

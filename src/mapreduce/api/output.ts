@@ -75,9 +75,9 @@ export function toFolder(
   path: string,
   options: {
     /** Replaces an existing output. Default: false. */
-    readonly overwrite?: boolean
+    readonly overwrite?: boolean | undefined
     /** The format of the files, unless the job has a `format` function. Default: `text`. */
-    readonly format?: FolderFormat
+    readonly format?: FolderFormat | undefined
   } = noOptions,
 ): FolderOutput {
   if (typeof path !== 'string' || path === '' || path.includes('\0'))
@@ -105,7 +105,7 @@ export function toKv(options: {
   /** The prefix of the output's keys in the store. Required. */
   readonly prefix: KeyLike
   /** Replaces an existing output. Default: false. */
-  readonly overwrite?: boolean
+  readonly overwrite?: boolean | undefined
 }): KvOutput {
   const { prefix, overwrite = false } = takeOptions(optionTable.toKv, options)
   if (toBytes(prefix).length === 0)
@@ -125,7 +125,7 @@ export function toKv(options: {
 export function toArray<Key extends JobKey = JobKey, Value = unknown>(
   options: {
     /** The maximum size of all pairs as MessagePack, in bytes. Default: 64 MiB. */
-    readonly maxBytes?: number
+    readonly maxBytes?: number | undefined
   } = noOptions,
 ): ArrayOutput<Key, Value> {
   const { maxBytes = 64 * 1024 * 1024 } = takeOptions(optionTable.toArray, options)

@@ -154,18 +154,18 @@ export interface BootstrapOptions {
    * The initial members. If omitted, this node creates the cluster alone, and other nodes join through `seeds`.
    * Otherwise every listed node needs the same list, and the cluster starts when all of them have reached each other.
    */
-  readonly nodes?: readonly ClusterNode[]
+  readonly nodes?: readonly ClusterNode[] | undefined
   /** The number of Raft groups that share the shards, from 1 to 1024 and at most `shards`. Default: 2. */
-  readonly groups?: number
+  readonly groups?: number | undefined
   /** The number of shards into which the key space is divided, at most 4096. Default: 64. */
-  readonly shards?: number
+  readonly shards?: number | undefined
   /**
    * The replication factor: how many nodes hold each group, from 1 to 7. While the cluster has fewer nodes, all of them
    * hold every group, and replicas are added as nodes join. Default: 3.
    */
-  readonly replicas?: number
+  readonly replicas?: number | undefined
   /** Distinguishes clusters that consist of the same nodes. Default: `quorate`. */
-  readonly name?: string
+  readonly name?: string | undefined
   /**
    * The path of a backup file with which the cluster starts. No node serves a request or is ready until all keys are
    * restored. One initial member with this option is enough; the others learn of the restore from it. A restart
@@ -177,7 +177,7 @@ export interface BootstrapOptions {
    * await using node = await openNode({ location: './data', transport, bootstrap: { restoreFrom: './backup' } })
    * await node.ready()
    */
-  readonly restoreFrom?: string
+  readonly restoreFrom?: string | undefined
 }
 
 /** Returns the protocol version that the cluster has reached. */

@@ -17,11 +17,11 @@ export interface KvFixture {
   /** The size in bytes of the largest value that the store accepts. */
   readonly maxValueBytes: number
   /** The maximum number of conditions and operations in a transaction. It is not tested if omitted. */
-  readonly maxBatchOperations?: number
+  readonly maxBatchOperations?: number | undefined
   /** The maximum total size in bytes of the keys and values in a transaction. It is not tested if omitted. */
-  readonly maxBatchBytes?: number
+  readonly maxBatchBytes?: number | undefined
   /** The maximum size in bytes of the results of one transaction. It is not tested if omitted. */
-  readonly maxResultBytes?: number
+  readonly maxResultBytes?: number | undefined
   /** Partitions `kv` from its store until `reconnect` is called. Required if the manifest sets `cut`. */
   cutOff?(): void
   reconnect?(): void
@@ -41,11 +41,11 @@ export interface KvManifest {
    * Whether a transaction may span any keys. Default: false, meaning that it is rejected unless a `{tag}` keeps its
    * keys in one shard.
    */
-  readonly crossShard?: boolean
+  readonly crossShard?: boolean | undefined
   /** Whether the history for watches is short enough that a few megabytes of writes overflow it. Default: false. */
-  readonly boundedHistory?: boolean
+  readonly boundedHistory?: boolean | undefined
   /** Whether it also implements the methods that `Store` adds to `KV`. Default: false. */
-  readonly store?: boolean
+  readonly store?: boolean | undefined
 }
 
 /** The store and helpers that a test receives. */

@@ -6,6 +6,7 @@ export interface Row {
   /** The type of an option, or the variable of a flag. It is empty if the table has no such column. */
   readonly type: string
   readonly description: string
+  readonly isRequired?: boolean
 }
 
 /** Returns the rows of each section by its title, without backticks. A link to another section yields that row. */
@@ -14,8 +15,10 @@ export function readSections(page: string): Map<string, Row[]> {
   const sections = new Map<string, Row[]>()
   for (const section of text.split(/^##+ /m).slice(1)) {
     const rows: Row[] = []
-    for (const [, name, type = '', description] of section.matchAll(/^\| `([\w-]+)[^|]*\|(?: `(.+?)` \|)? (.*) \|$/gm))
-      rows.push({ name: name!, type, description: description! })
+    for (const [line, name, type = '', description] of section.matchAll(
+      /^\| `([\w-]+)[^|]*\|(?: `(.+?)` \|)? (.*) \|$/gm,
+    ))
+      rows.push({ name: name!, type, description: description!, isRequired: line.includes('` (required) |') })
     for (const [, names, title] of section.replaceAll('`', '').matchAll(/^- (.+): see \[(.+)\]/gm))
       for (const name of names!.split(', '))
         rows.push(sections.get(title!)?.find((row) => row.name === name) ?? { name, type: '', description: '' })

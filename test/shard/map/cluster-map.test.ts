@@ -86,9 +86,10 @@ describe('ClusterMap', () => {
       { shards: '64' as unknown as number },
     ]
     for (const each of wrong)
-      expect(() => makeClusterMap({ nodes: nodesOf(3), ...each }), JSON.stringify(each).slice(0, 100)).to.throw(
-        InvalidArgumentError,
-      )
+      expect(
+        () => makeClusterMap({ ...each, nodes: each.nodes ?? nodesOf(3) }),
+        JSON.stringify(each).slice(0, 100),
+      ).to.throw(InvalidArgumentError)
     for (const id of ['', 'a b', 'a/b', 'a\n', 'x'.repeat(65), 'ü', 7 as unknown as string])
       expect(() => checkNodeId(id), String(id)).to.throw(InvalidArgumentError)
   })

@@ -72,7 +72,7 @@ export type ViewClearOptions<Key = string> = Omit<ClearOptions, keyof ViewRange>
 export type ViewWatchOptions<Key = string> = Omit<WatchOptions, keyof ViewRange | 'key'> &
   ViewRange<Key> & {
     /** Watches only this key, which is relative to the view's prefix. */
-    readonly key?: Key
+    readonly key?: Key | undefined
   }
 /** The options of a scan within a transaction. The transaction's own `signal` and `timeoutMs` apply to it. */
 export type TransactionViewScanOptions<Key = string> = Omit<ViewScanOptions<Key>, keyof ReadOptions>

@@ -1,0 +1,121 @@
+/** Tests what a strict TypeScript project and its editor make of the shipped declarations. */
+import { readFileSync } from 'node:fs'
+import { fileURLToPath } from 'node:url'
+import { expect } from 'chai'
+import ts from 'typescript'
+
+const root = fileURLToPath(new URL('../../..', import.meta.url)).replaceAll('\\', '/')
+const { exports } = JSON.parse(readFileSync(`${root}package.json`, 'utf8')) as { exports: object }
+const entryPoints = Object.keys(exports).filter((path) => !path.endsWith('.json'))
+
+/**
+ * The types with an optional member that is not an option. Such a member must not gain `| undefined`, because a program
+ * that assigns the object to a type of its own would no longer compile.
+ */
+const notOptions = [
+  // Results.
+  'ClusterStatus CorruptionError FailedReplica GroupCheck GroupEntry GroupMetrics GroupStatus JobInfo LockInspection',
+  'MeasuredStatus MemberMetrics MoveReport NodeEntry NodeStatus Operation ReplicaCheck ShardInfo TaskError',
+  // Interfaces that an adapter implements, and the arguments that it receives.
+  'Database DatabaseCopy DatabaseOptions DatabaseRange DatabaseReader Identity KV KvFixture MessengerFace Placement',
+  'Transport TransportFixture',
+  // Members that exist only for the compiler, and the parts of a key.
+  'ArrayOutput MemberId NodeId Key',
+  // These are accepted only through `PartialOptions`.
+  'CoordinatorTiming JobTiming',
+].flatMap((line) => line.split(' '))
+
+const path = `${root}application.ts`
+const application = `
+  ${entryPoints.map((entryPoint, index) => `export * as entry${index} from 'quorate${entryPoint.slice(1)}'`).join('\n')}
+  import { defineJob, type Job, type JobFailedError, openLocal, QuorateError, RefusedError } from 'quorate'
+  import type { LevelError } from 'quorate/level'
+
+  declare const [error, failed, level, text]: [QuorateError, JobFailedError, LevelError, string]
+  const toComplete = [error.code === '', failed.attempts[0].code === '', level.code === '']
+
+  const compared = [error.code === 'MY_CODE', error.code === text, level.code === 'MY_CODE']
+  const constructed = [new QuorateError('MY_CODE', text, false), new RefusedError(text, text)]
+  class WithString extends QuorateError { override readonly code: string = text }
+  class WithLiteral extends QuorateError { override readonly code = 'MY_CODE' }
+  let { code } = error
+  code = text
+
+  openLocal({ location: text, workers: undefined, limits: { maxKeyBytes: undefined } })
+  const sums = defineJob<string, number>({ name: text, map() {}, reduce() {}, combine: text ? (a, b) => a + b : undefined })
+  const jobs: Job<string, unknown>[] = [sums]`
+
+const readFile = (file: string) => (file === path ? application : ts.sys.readFile(file))
+const service = ts.createLanguageService({
+  getCompilationSettings: () => ({
+    module: ts.ModuleKind.NodeNext,
+    lib: ['lib.es2023.d.ts'],
+    types: ['node'],
+    strict: true,
+    exactOptionalPropertyTypes: true,
+  }),
+  getScriptFileNames: () => [path],
+  getScriptVersion: () => '1',
+  getScriptSnapshot: (file) => ts.ScriptSnapshot.fromString(readFile(file) ?? ''),
+  getCurrentDirectory: () => root,
+  getDefaultLibFileName: ts.getDefaultLibFilePath,
+  fileExists: ts.sys.fileExists,
+  readFile,
+})
+
+/** Follows every name from the exports, and returns the declarations with an optional member that refuses undefined. */
+function typesRefusingUndefined(program: ts.Program): string[] {
+  const checker = program.getTypeChecker()
+  const declarations = new Set<ts.Declaration>()
+  const found = new Set<string>()
+  const follow = (symbol: ts.Symbol): void => {
+    const target = symbol.flags & ts.SymbolFlags.Alias ? checker.getAliasedSymbol(symbol) : symbol
+    for (const declaration of target.declarations ?? [])
+      if (ts.isSourceFile(declaration)) checker.getExportsOfModule(target).forEach(follow)
+      else if (declaration.getSourceFile().fileName.startsWith(`${root}dist/`) && ts.isSourceFile(declaration.parent))
+        declarations.add(declaration)
+  }
+  const refusesUndefined = (node: ts.Node): boolean => {
+    if (ts.isMethodSignature(node)) return node.questionToken !== undefined
+    if (!(ts.isPropertySignature(node) || ts.isPropertyDeclaration(node) || ts.isMappedTypeNode(node))) return false
+    if (node.questionToken?.kind !== ts.SyntaxKind.QuestionToken) return false
+    return !checker.isTypeAssignableTo(checker.getUndefinedType(), checker.getTypeFromTypeNode(node.type!))
+  }
+  const visit = (node: ts.Node, owner: string): void => {
+    if (refusesUndefined(node)) found.add(owner)
+    if (ts.isTypeReferenceNode(node) && node.typeName.getText() === 'Partial')
+      found.add(node.typeArguments![0]!.getText())
+    const symbol = ts.isIdentifier(node) && checker.getSymbolAtLocation(node)
+    if (symbol) follow(symbol)
+    ts.forEachChild(node, (child) => visit(child, owner))
+  }
+  follow(checker.getSymbolAtLocation(program.getSourceFile(path)!)!)
+  for (const declaration of declarations) visit(declaration, ts.getNameOfDeclaration(declaration)!.getText())
+  return [...found].sort()
+}
+
+function completionsOf(expression: string): string[] {
+  const start = `${expression} === '`
+  const completions = service.getCompletionsAtPosition(path, application.indexOf(start) + start.length, {})
+  return (completions?.entries ?? []).map(({ name }) => name).sort()
+}
+
+describe('the declarations, with exactOptionalPropertyTypes', () => {
+  it('accept undefined for every optional option, and do not add it to results', () => {
+    expect(typesRefusingUndefined(service.getProgram()!)).to.deep.equal(notOptions.toSorted())
+  })
+
+  it('compile a program that passes undefined and has error codes of its own', () => {
+    const problems = service.getSemanticDiagnostics(path)
+    expect(problems.map(({ messageText }) => ts.flattenDiagnosticMessageText(messageText, '\n'))).to.deep.equal([])
+  })
+
+  it('make an editor suggest exactly the codes of docs/errors.md', () => {
+    const rows = readFileSync(`${root}docs/errors.md`, 'utf8').match(/^\| `\w+Error` \|[^|]*\|/gm)!
+    const codes = [...new Set(rows.join().match(/(?<=`)[A-Z_]+(?=`)/g))].sort()
+    for (const expression of ['error.code', 'failed.attempts[0].code', 'level.code'])
+      expect(completionsOf(expression), expression).to.deep.equal(
+        codes.filter((code) => code.startsWith('LEVEL_') === expression.startsWith('level')),
+      )
+  })
+})
