@@ -8,8 +8,8 @@
  * 3. The name of a shared file contains a hash. If the package is replaced under a running process, a later import
  *    fails instead of mixing two releases.
  */
-import { chmodSync, cpSync, readFileSync, rmSync } from 'node:fs'
-import { dirname, join } from 'node:path'
+import { chmodSync, cpSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { basename, dirname, join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { build } from 'rolldown'
 import { standaloneModules } from '../dist/src/base/package-files.js'
@@ -53,8 +53,32 @@ function copyDeclarations() {
   }
 }
 
+/**
+ * Writes the `require` targets of an export, which only forward to its ES module. They serve Jest's CommonJS mode and
+ * TypeScript's `module: node16`. Node.js itself takes the `module-sync` target.
+ */
+function writeCommonJsEntry(/** @type {string} */ module) {
+  const specifier = `'./${basename(module)}.js'`
+  const code = `try {
+  module.exports = require(${specifier})
+} catch (error) {
+  if (error.name !== 'SyntaxError' && error.code !== 'ERR_REQUIRE_ESM') throw error
+  // Jest replaces \`require\`, \`process\` and \`node:module\` with versions that cannot load an ES module.
+  const realProcess = require('node:vm').runInThisContext('process')
+  if (!realProcess.features.require_module) throw error
+  module.exports = realProcess.getBuiltinModule('node:module').createRequire(__filename)(${specifier})
+}
+`
+  const types = `// @ts-ignore: \`module: node16\` assumes that Node.js cannot require an ES module.
+export * from ${specifier}
+`
+  writeFileSync(join(target, `${module}.cjs`), code)
+  writeFileSync(join(target, `${module}.d.cts`), types)
+}
+
 rmSync(target, { recursive: true, force: true })
 await bundleCode()
 // A project that links to this directory runs the file directly.
 chmodSync(join(dist, '..', manifest.bin.quorate), 0o755)
 copyDeclarations()
+for (const module of new Set(modulesIn(manifest.exports))) writeCommonJsEntry(module)

@@ -46,13 +46,13 @@ export async function generateReference(): Promise<Reference> {
 /** The source file of each entry point, by the name under which it is imported. */
 function entryPointFiles(): Map<string, string> {
   const { exports } = JSON.parse(readFileSync(join(root, 'package.json'), 'utf8')) as {
-    exports: Record<string, string>
+    exports: Record<string, { default: string }>
   }
-  const modules = Object.entries(exports).filter(([, target]) => target.endsWith('.js'))
+  const modules = Object.entries(exports).filter(([path]) => path !== './package.json')
   return new Map(
     modules.map(([path, target]) => [
       `quorate${path.slice(1)}`,
-      join(root, target.replace(/dist\/bundle(.*)js$/, 'src$1ts')),
+      join(root, target.default.replace(/dist\/bundle(.*)js$/, 'src$1ts')),
     ]),
   )
 }

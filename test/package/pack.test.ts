@@ -19,7 +19,7 @@ import { hasWine, setUpWine, stopWine } from './support/wine.js'
 const root = fileURLToPath(new URL('../../..', import.meta.url))
 const manifest = JSON.parse(readFileSync(join(root, 'package.json'), 'utf8')) as {
   name: string
-  exports: Record<string, string>
+  exports: Record<string, string | Record<string, string>>
   types: string
   dependencies: Record<string, string>
 }
@@ -92,8 +92,9 @@ function programOf(dependency: string, program: string): string {
 
 describe('package.json', () => {
   it('exports and types only what the build makes', () => {
-    const promised = [...Object.values(manifest.exports), manifest.types]
-    const typed = Object.values(manifest.exports).filter((path) => path.endsWith('.js'))
+    const targets = Object.values(manifest.exports).flatMap((to) => (typeof to === 'string' ? to : Object.values(to)))
+    const promised = [...targets, manifest.types]
+    const typed = targets.filter((path) => path.endsWith('.js'))
     expect(
       [...promised, ...typed.map((path) => path.replace(/\.js$/, '.d.ts'))].filter(
         (path) => !existsSync(join(root, path)),
@@ -222,6 +223,6 @@ describe('the packed package', function () {
 
   it('is clean by publint and by attw', async () => {
     await run([process.execPath, programOf('publint', 'publint'), 'run', tarball, '--strict'], root)
-    await run([process.execPath, programOf('@arethetypeswrong/cli', 'attw'), tarball, '--profile', 'esm-only'], root)
+    await run([process.execPath, programOf('@arethetypeswrong/cli', 'attw'), tarball], root)
   })
 })

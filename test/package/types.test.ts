@@ -6,10 +6,12 @@ import ts from 'typescript'
 
 const root = fileURLToPath(new URL('../../..', import.meta.url))
 const declarations = `${root}dist/bundle/`
-const manifest = JSON.parse(readFileSync(`${root}package.json`, 'utf8')) as { exports: Record<string, string> }
+const manifest = JSON.parse(readFileSync(`${root}package.json`, 'utf8')) as {
+  exports: Record<string, { default: string }>
+}
 const entries = Object.entries(manifest.exports)
-  .filter(([, path]) => path.endsWith('.js'))
-  .map(([name, path]) => ({ name, path: root + path.replace(/^\.\//, '').replace(/\.js$/, '.d.ts') }))
+  .filter(([name]) => name !== './package.json')
+  .map(([name, { default: path }]) => ({ name, path: root + path.replace(/^\.\//, '').replace(/\.js$/, '.d.ts') }))
 
 /** These types are private to the files that declare them. */
 const unexported = ['DatabaseName', 'StepKind']

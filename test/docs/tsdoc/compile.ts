@@ -26,9 +26,9 @@ export interface Compilation {
 
 /** Maps each function and class of the package to the first entry point that exports it. */
 async function entryPointsByExport(): Promise<Map<string, string>> {
-  const { exports } = JSON.parse(read('package.json')) as { exports: Record<string, string> }
+  const { exports } = JSON.parse(read('package.json')) as { exports: Record<string, { default: string }> }
   const entryPoints = new Map<string, string>()
-  for (const [subpath, file] of Object.entries(exports).filter(([, file]) => file.endsWith('.js')))
+  for (const [subpath, { default: file }] of Object.entries(exports).filter(([path]) => path !== './package.json'))
     for (const name of Object.keys(await import(pathToFileURL(join(root, file)).href)))
       if (!entryPoints.has(name)) entryPoints.set(name, `quorate${subpath.slice(1)}`)
   return entryPoints
