@@ -1,23 +1,19 @@
 /**
- * What `npm run soak` runs on fresh seeds, and the list of seeds that have failed. Each run is a child process, so that
- * a crash is a failure like any other. `test/regressions.test.ts` repeats every recorded failure.
+ * What `npm run soak` runs on fresh seeds. Each run is a child process, so that a crash is a failure like any other.
  */
 import { execFile } from 'node:child_process'
-import { readdirSync, readFileSync, writeFileSync } from 'node:fs'
+import { readdirSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 
 const root = fileURLToPath(new URL('../..', import.meta.url))
-const regressionsFile = join(root, 'test/regressions.json')
 /** A run that takes longer has hung. */
 const runTimeoutMs = 20 * 60_000
 
-export interface SoakRun {
+interface SoakRun {
   /** A name in `campaigns`, or the path of a test file. */
   readonly target: string
   readonly seed: number
-  /** Restricts a test file to the tests whose titles match this regular expression. */
-  readonly grep?: string
 }
 
 const damages = 'flip-value,flip-key,flip-key-compact,flip-index,flip-filter,flip-log,delete-table'
@@ -42,19 +38,17 @@ export function seededTestFiles(): string[] {
     .sort()
 }
 
-function argumentsOf({ target, seed, grep }: SoakRun): string[] {
+function argumentsOf({ target, seed }: SoakRun): string[] {
   const campaign = campaigns[target]
   if (campaign !== undefined) return [...campaign, String(seed)]
-  // A renamed test must not leave a regression that runs nothing.
-  const filter = grep === undefined ? [] : ['--fail-zero', '--grep', grep]
-  return ['node_modules/mocha/bin/mocha.js', ...filter, `dist/${target.replace(/\.ts$/, '.js')}`]
+  return ['node_modules/mocha/bin/mocha.js', `dist/${target.replace(/\.ts$/, '.js')}`]
 }
 
 /** The shell command that repeats a run. */
 export function commandOf(run: SoakRun): string {
   return run.target in campaigns
     ? `node ${argumentsOf(run).join(' ')}`
-    : `THOROUGH=1 SEED=${run.seed} npm test -- ${run.target}${run.grep === undefined ? '' : ` --grep '${run.grep}'`}`
+    : `THOROUGH=1 SEED=${run.seed} npm test -- ${run.target}`
 }
 
 /** Resolves to the end of the run's output if it failed, and to undefined if it passed. */
@@ -66,12 +60,4 @@ export function failureOfRun(run: SoakRun): Promise<string | undefined> {
       resolve(error === null ? undefined : `${stdout.slice(-4000)}${stderr.slice(-4000)}`),
     )
   })
-}
-
-export function readRegressions(file = regressionsFile): SoakRun[] {
-  return JSON.parse(readFileSync(file, 'utf8')) as SoakRun[]
-}
-
-export function addRegression(run: SoakRun, file = regressionsFile): void {
-  writeFileSync(file, `${JSON.stringify([...readRegressions(file), run], null, 2)}\n`)
 }

@@ -1,16 +1,17 @@
 /**
- * `npm run soak`: runs the simulators, the torture and the seeded tests on fresh seeds for a given time. A seed that
- * fails is added to `test/regressions.json`, which makes it a fixed test. The exit code is 1 if any run failed.
+ * `npm run soak`: runs the simulators, the torture and the seeded tests on fresh seeds for a given time. It prints the
+ * command that replays each run, and its exit code is 1 if any run failed.
+ *
+ * It does not record failing seeds as tests, because a seed takes another course after any change to the code.
  */
 import { randomInt } from 'node:crypto'
 import { parseArgs } from 'node:util'
 import { SeededRandom } from '../src/testing/seeded-random.js'
-import { addRegression, campaignNames, commandOf, failureOfRun, seededTestFiles } from './soak-targets.js'
+import { campaignNames, commandOf, failureOfRun, seededTestFiles } from './soak-targets.js'
 
-const usage = `usage: npm run soak -- --minutes N [--only TARGET] [--regressions FILE]
-  --minutes N         start no further run after N minutes
-  --only TARGET       ${campaignNames.join(', ')}, or the path of a test file
-  --regressions FILE  where failing seeds are recorded (default test/regressions.json)`
+const usage = `usage: npm run soak -- --minutes N [--only TARGET]
+  --minutes N    start no further run after N minutes
+  --only TARGET  ${campaignNames.join(', ')}, or the path of a test file`
 
 /** Test files are short compared with campaigns, so several follow each campaign. */
 const filesPerCampaign = 5
@@ -32,7 +33,7 @@ function* allTargets(): Generator<string> {
 
 function parseOptions() {
   const string = { type: 'string' } as const
-  const { values } = parseArgs({ options: { minutes: string, only: string, regressions: string } })
+  const { values } = parseArgs({ options: { minutes: string, only: string } })
   const minutes = Number(values.minutes)
   if (!(minutes > 0)) throw new RangeError(`--minutes must be a positive number, got ${values.minutes ?? 'nothing'}`)
   if (values.only !== undefined && ![...campaignNames, ...seededTestFiles()].includes(values.only))
@@ -40,25 +41,29 @@ function parseOptions() {
   return { ...values, minutes }
 }
 
-async function soak({ minutes, only, regressions }: ReturnType<typeof parseOptions>): Promise<number> {
+async function soak({ minutes, only }: ReturnType<typeof parseOptions>): Promise<number> {
   const deadlineMs = performance.now() + minutes * 60_000
-  const counts = { passed: 0, failed: 0 }
+  const failed: string[] = []
+  let passed = 0
   for (const target of only === undefined ? allTargets() : repeatShuffled([only])) {
     const run = { target, seed: freshSeed() }
     const failure = await failureOfRun(run)
     if (failure === undefined) {
-      counts.passed++
+      passed++
       console.log(`ok      ${commandOf(run)}`)
     } else {
-      counts.failed++
-      addRegression(run, regressions)
+      failed.push(commandOf(run))
       console.log(`FAILED  ${commandOf(run)}\n${failure}`)
     }
     if (performance.now() >= deadlineMs) break
   }
-  if (counts.failed > 0) console.log(`The failing seeds were added to ${regressions ?? 'test/regressions.json'}.`)
-  console.log(`${counts.passed} runs passed, ${counts.failed} failed`)
-  return counts.failed === 0 ? 0 : 1
+  if (failed.length > 0) {
+    console.log(`Replay the failed runs on this commit, with Node.js ${process.versions.node}:`)
+    for (const command of failed) console.log(`  ${command}`)
+    console.log('Then write a test that does not depend on the seed: see docs/internals/testing.md#regression-tests')
+  }
+  console.log(`${passed} runs passed, ${failed.length} failed`)
+  return failed.length === 0 ? 0 : 1
 }
 
 try {

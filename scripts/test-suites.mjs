@@ -26,7 +26,6 @@ const slow = [
   'spark/recipes',
   'spark/failures',
   'integration/cluster/upgrade-from-release',
-  'regressions',
   'mapreduce/faults',
   'integration/store/corrupt-state',
   'testing/kv-suite',

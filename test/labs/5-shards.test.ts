@@ -37,6 +37,18 @@ async function withClerks(
   checkPutCounts('reliable', (await read(await lab.createClient(), 'clerks')).version, counts)
 }
 
+describe('the clerks of lab 5', () => {
+  scenario('keep writing during a change that outlasts their minimum duration', {}, async (lab) => {
+    const kv = await lab.createClient()
+    await withClerks(lab, 1, 200, async () => {
+      await lab.sleep(400)
+      const { version } = await read(kv, 'clerks')
+      await lab.sleep(200)
+      expect((await read(kv, 'clerks')).version).to.be.above(version)
+    })
+  })
+})
+
 describe('lab 5A: groups that come and go', () => {
   scenario('5A InitQuery5A: the first group has all shards', {}, async (lab) => {
     expect([...(await lab.sizes())]).to.deep.equal([[1, 12]])

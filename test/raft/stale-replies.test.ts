@@ -56,7 +56,7 @@ describe('answers across leaderships', () => {
     expect(only(follower.settle(), 'heartbeat-reply').map(({ term, round }) => [term, round])).to.deep.equal([[3, 0]])
   })
 
-  it('hazard D2.21: an answer from before a member was removed does not pass for one since it came back (core simulator, seed 10003626)', () => {
+  it('hazard D2.21: ignores a response that a member sent before it was removed and added again', () => {
     const leader = new Solo()
     leader.leadAndReplicate()
     const change = (id: number, voters: string[]) => {

@@ -120,7 +120,7 @@ async function withService(
 const place = (key: string) => ({ shard: shardOf(Buffer.from(key), testShards), key: Buffer.from(key) })
 
 describe('KvService', () => {
-  it('K3: a leader that has not yet applied what was committed before tells no time: clients would take it for later than it is (node simulator, seed 9001956)', async () => {
+  it('K3: a leader does not report its time until it has applied the entries of earlier terms', async () => {
     const replica = { stopped: false, isLeader: true, isCurrent: false, machine: { timeMs: 7, ...idle } }
     const messenger = { onMessage: () => {} } as unknown as MessengerFace
     const host = { replica: () => replica as unknown as ServedReplica }

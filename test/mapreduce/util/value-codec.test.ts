@@ -74,7 +74,8 @@ describe('values of pairs', () => {
         expect(bytesToValue(written(original))).to.deep.equal(original)
         expect(bytesToValue(valueToBytes(original))).to.deep.equal(original)
       }),
-      { numRuns: 500 },
+      // The generator rarely produces -0, which the library would turn into 0.
+      { numRuns: 500, examples: [[-0], [{ nested: [-0] }]] },
     )
   })
 

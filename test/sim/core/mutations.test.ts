@@ -10,12 +10,10 @@ const seeds = readBugSeeds()
 describe('the simulator with a known bug', () => {
   for (const mutation of mutations) {
     it(`catches ${mutation.name}: ${mutation.description}`, () => {
-      expect(seeds).to.have.property(mutation.name)
+      const advice = `Record a seed that catches this bug with "npm run sim -- --mutations --record --mutation ${mutation.name}"`
+      expect(seeds, advice).to.have.property(mutation.name)
       const outcome = runMutation(mutation, seeds[mutation.name]!, 1)
-      expect(
-        outcome.caughtAfterSeeds,
-        `record a new seed: npm run sim -- --mutations --record --mutation ${mutation.name}`,
-      ).to.equal(1)
+      expect(outcome.caughtAfterSeeds, advice).to.equal(1)
     })
   }
 

@@ -18,12 +18,10 @@ describe('the node simulator with a known bug', function () {
   this.timeout(600_000)
   for (const mutation of nodeMutations) {
     it(`catches ${mutation.name}: ${mutation.description}`, async () => {
-      expect(seeds).to.have.property(mutation.name)
+      const advice = `Record a seed that catches this bug with "npm run sim -- --mutations --record --mutation ${mutation.name}"`
+      expect(seeds, advice).to.have.property(mutation.name)
       const outcome = await runNodeMutation(mutation, seeds[mutation.name]!, 1)
-      expect(
-        outcome.caughtAfterSeeds,
-        `record a new seed: npm run sim -- --mutations --record --mutation ${mutation.name}`,
-      ).to.equal(1)
+      expect(outcome.caughtAfterSeeds, advice).to.equal(1)
     })
   }
 

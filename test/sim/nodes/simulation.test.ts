@@ -9,13 +9,6 @@ import { generateNodePlan } from '../../../sim/nodes/plan.js'
 import { runNodeSimulation } from '../../../sim/nodes/simulation.js'
 import { sized } from '../../support/thorough.js'
 
-/** Runs a seed that once exposed a bug, with the plan that it had before plans had transactions and queues. */
-async function violationOfOldSeed(seed: number) {
-  const { queue: _queue, ...generated } = generateNodePlan(seed)
-  const plan = { ...generated, transactions: [], startsCalm: false }
-  return (await runNodeSimulation({ seed, plan })).violation
-}
-
 describe('the simulator of whole nodes', function () {
   // Runs must not overlap. A run that continued after its test timed out would interfere with the next one, because
   // both patch the same classes.
@@ -71,24 +64,6 @@ describe('the simulator of whole nodes', function () {
       'job-write',
     ])
       expect(reached[state] ?? 0, state).to.be.greaterThan(0)
-  })
-
-  it('does not attribute the effect of a write to an earlier one whose lease had been revoked', async () => {
-    expect(await violationOfOldSeed(93001708)).to.equal(null)
-  })
-
-  it('takes the last backup on a node that is restarting after an earlier disk fault', async () => {
-    expect(await violationOfOldSeed(93002044)).to.equal(null)
-  })
-
-  it('finds an initial member that is not at its listed address and finishes the bootstrap after others', async () => {
-    expect(await violationOfOldSeed(93002994)).to.equal(null)
-  })
-
-  it('does not let the cluster grow, and so move shards, while a record is wrong despite its checksum', async () => {
-    const seed = 452858937
-    expect(generateNodePlan(seed).faults.map(({ kind }) => kind)).to.include('alter-state')
-    expect((await runNodeSimulation({ seed })).violation).to.equal(null)
   })
 
   it('does the same twice with one seed, and something else with another', async () => {
