@@ -1,6 +1,5 @@
 /** Lab 3C (persistence and unreliable networks) on a simulated clock. Every test of the lab is here, with its name. */
 
-import { sized } from '../support/thorough.js'
 import { type LabProcess, labElectionTimeoutMs, type RaftLab } from './support/raft-lab.js'
 import { scenario } from './support/raft-scenario.js'
 
@@ -221,7 +220,7 @@ describe('lab 3C: persistence', () => {
     },
   )
 
-  scenario('3C ReliableChurn3C: clients propose while servers come and go', { servers: 5, seeds: sized(2, 8) }, churn)
+  scenario('3C ReliableChurn3C: clients propose while servers come and go', { servers: 5, seeds: 8 }, churn)
   scenario(
     '3C UnreliableChurn3C: clients propose while servers come and go, over a lossy network',
     { servers: 5, seeds: 8, unreliable: true },

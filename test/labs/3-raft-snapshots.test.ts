@@ -5,10 +5,9 @@
 
 import { expect } from 'chai'
 import { seedRange } from '../support/seed.js'
-import { sized } from '../support/thorough.js'
 import { SnapshotLab, type SnapshotLabOptions } from './support/snapshot-lab.js'
 
-const seeds = sized(1, 3)
+const seeds = 3
 
 /** Declares a test, under the lab's name for it, that runs the scenario with `seeds` consecutive seeds. */
 function scenario(

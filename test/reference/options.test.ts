@@ -13,7 +13,7 @@ import { expect } from 'chai'
 import { systemRuntime } from '../../src/base/runtime.js'
 import { InvalidArgumentError, JobFailedError, type Lease } from '../../src/index.js'
 import { failureOf, useFixture } from '../base/options/fixture.js'
-import { isThorough, sized } from '../support/thorough.js'
+import { sized } from '../support/thorough.js'
 import { jobTrials, openSharedWorker } from './support/job-trials.js'
 import { nodeTrials } from './support/node-trials.js'
 import { choicesOf, type Row, rangeOf, readSections } from './support/pages.js'
@@ -133,7 +133,7 @@ describe('the options of the reference', () => {
         return value <= 1 && effect?.test(inspect(error)) === true
       })
     // A job with the most reducers takes half a minute.
-    if (advisedMax !== undefined && (name !== 'reducers' || isThorough))
+    if (advisedMax !== undefined && !sized(['reducers'], []).includes(name))
       await check(advisedMax, (error) => error === undefined)
     return faults
   }

@@ -12,7 +12,6 @@ import { ModelKV, unreliableFaults } from '../../src/testing/model-kv.js'
 import { ModelStore } from '../../src/testing/model-store.js'
 import { SeededRandom } from '../../src/testing/seeded-random.js'
 import { type SimulatedProcess, SimulatedRuntime } from '../../src/testing/simulated-runtime.js'
-import { sized } from '../support/thorough.js'
 
 type Line = Partial<Operation> & Pick<Operation, 'op' | 'call'>
 
@@ -302,7 +301,7 @@ describe('history checker', () => {
   })
 
   it('a long history of many keys (`npm run history -- --measure` says how long it takes)', () => {
-    const size = sized({ operations: 40_000, keys: 200 }, { operations: 200_000, keys: 1000 })
+    const size = { operations: 200_000, keys: 1000 }
     const operations = randomHistory(size)
     expect(checkHistory(operations)).to.include({ ok: true, ...size })
     // One planted stale read among them is found.

@@ -11,7 +11,6 @@ import type { SeededRandom } from '../../../src/testing/seeded-random.js'
 import { networkPresets } from '../../../src/transport/memory.js'
 import { Channel, type Messenger } from '../../../src/transport/rpc/messenger.js'
 import { seedRange } from '../../support/seed.js'
-import { sized } from '../../support/thorough.js'
 import { pattern, World } from '../support/simulated-nodes.js'
 
 const addresses = ['a', 'b', 'c', 'd']
@@ -145,7 +144,7 @@ async function storm(seed: number): Promise<Outcome> {
 
 describe('Messenger in a storm', () => {
   it('keeps its promises with several seeds', async () => {
-    for (const seed of seedRange(sized(2, 6))) {
+    for (const seed of seedRange(6)) {
       const { replied, failed, delivered } = await storm(seed)
       // The run must have had both failures and successes to be meaningful.
       expect(Math.min(replied, failed, delivered), `seed ${seed}`).to.be.above(50)
