@@ -3,9 +3,9 @@ import { readFileSync } from 'node:fs'
 import { mkdir, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { performance } from 'node:perf_hooks'
+import { fromFiles, type LocalStore, openLocal, openNode, toArray } from 'quorate'
+import { tcp } from 'quorate/transport/tcp'
 import { childArgument, serve } from '../scripts/child.js'
-import { fromFiles, type LocalStore, openLocal, openNode, toArray } from '../src/index.js'
-import { tcp } from '../src/transport/tcp.js'
 import type { GrowthName } from './options.js'
 
 /** The scenarios that need only one process besides the cluster. */

@@ -4,10 +4,10 @@
  */
 import { availableParallelism } from 'node:os'
 import { join } from 'node:path'
+import { fromFiles, type Node, openLocal, openNode, toFolder } from 'quorate'
+import { tcp } from 'quorate/transport/tcp'
 import { childArgument, serve } from '../scripts/child.js'
 import { freeAddresses, Workspace } from '../scripts/workspace.js'
-import { fromFiles, type Node, openLocal, openNode, toFolder } from '../src/index.js'
-import { tcp } from '../src/transport/tcp.js'
 
 export interface JobRun {
   readonly job: string

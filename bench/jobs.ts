@@ -115,7 +115,7 @@ const comparisons: Readonly<Record<string, Comparison>> = {
   spark: {
     prepare: (directory, bytes) => write(join(directory, 'text'), bytes, text()),
     variants(directory) {
-      const main = fileURLToPath(new URL('../src/command/main.js', import.meta.url))
+      const main = fileURLToPath(new URL('../bundle/command/main.js', import.meta.url))
       const job = fileURLToPath(new URL('../examples/jobs/word-count.js', import.meta.url))
       const run = `${process.execPath} ${main} run ${job} ${directory}/text --out $OUT >/dev/null`
       const master = `--master 'local[*]' --conf spark.ui.enabled=false`

@@ -1,7 +1,8 @@
 /** A node of the latency benchmark (latency.ts). Its application makes one call at a time. */
+
+import { openNode } from 'quorate'
+import { tcp } from 'quorate/transport/tcp'
 import { childArgument, serve } from '../scripts/child.js'
-import { openNode } from '../src/node/open-node.js'
-import { tcp } from '../src/transport/tcp.js'
 import { measureCount, valueBytes } from './load.js'
 
 export interface LatencyArgument {

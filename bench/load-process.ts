@@ -4,11 +4,11 @@
  * YCSB and the bank and, for a quorate node, `status` and those of its application (busy/application.ts).
  */
 
+import { openNode } from 'quorate'
+import { tcp } from 'quorate/transport/tcp'
 import { childArgument, type Handlers, serve } from '../scripts/child.js'
 import type { EngineTuning } from '../src/engine/tuning.js'
 import type { Node } from '../src/node/node.js'
-import { openNode } from '../src/node/open-node.js'
-import { tcp } from '../src/transport/tcp.js'
 import { BankClient, type BankStore } from './bank/client.js'
 import { applicationHandlers } from './busy/application.js'
 import { type CellOptions, type CellTimes, fill, measure, type Operations, preload } from './load.js'

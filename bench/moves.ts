@@ -5,10 +5,10 @@
  */
 import { performance } from 'node:perf_hooks'
 import { setTimeout as sleep } from 'node:timers/promises'
+import { openNode } from 'quorate'
+import { tcp } from 'quorate/transport/tcp'
 import { freeAddresses, type Workspace } from '../scripts/workspace.js'
 import type { MoveReport } from '../src/cluster/balance/move-report.js'
-import { openNode } from '../src/node/open-node.js'
-import { tcp } from '../src/transport/tcp.js'
 import { forkLoad, memberNames } from './systems.js'
 
 /** Latencies of the writes that completed in an interval, including those that began before it. */

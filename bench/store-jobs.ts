@@ -5,10 +5,10 @@
  */
 import { readdirSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
+import { fromJob, fromKv, type JobOptions, openNode, toArray, toKv } from 'quorate'
+import { MemoryNetwork } from 'quorate/transport/memory'
 import { Workspace } from '../scripts/workspace.js'
-import { fromJob, fromKv, type JobOptions, openNode, toArray, toKv } from '../src/index.js'
 import { SeededRandom } from '../src/testing/seeded-random.js'
-import { MemoryNetwork } from '../src/transport/memory.js'
 
 const rounds = 3
 const wordsOfRecord = 100

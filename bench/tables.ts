@@ -105,7 +105,7 @@ export async function measureTables(
 ): Promise<TableCost[]> {
   const python = programOf('python3')
   const programs: Readonly<Record<Tool, readonly string[]>> = {
-    quorate: [process.execPath, fileURLToPath(new URL('../src/command/main.js', import.meta.url)), 'run'],
+    quorate: [process.execPath, fileURLToPath(new URL('../bundle/command/main.js', import.meta.url)), 'run'],
     Miller: [programOf('mlr')],
     DuckDB: [programOf('duckdb')],
   }

@@ -3,9 +3,9 @@
  * continuously. The stall is the longest gap between two responses around a transfer.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
+import { openNode } from 'quorate'
+import { tcp } from 'quorate/transport/tcp'
 import { freeAddresses, type Workspace } from '../scripts/workspace.js'
-import { openNode } from '../src/node/open-node.js'
-import { tcp } from '../src/transport/tcp.js'
 import { forkLoad, memberNames } from './systems.js'
 
 const callers = 4

@@ -22,6 +22,39 @@ const manifest = JSON.parse(readFileSync(join(dist, '../package.json'), 'utf8'))
 /** The modules that a field of the manifest names, such as `lock/index`. */
 const modulesIn = (/** @type {object} */ field) => JSON.stringify(field).match(/(?<=dist\/bundle\/)[^"]*(?=\.js")/g)
 
+/** The modules that each kind of program or thread starts from. */
+const parts = {
+  api: ['index'],
+  local: ['index', 'node/local-store'],
+  node: ['index', 'node/check-node-values', 'node/assemble-client', 'node/thread/assemble-threaded'],
+  tcp: ['transport/tcp'],
+  queue: ['queue/index'],
+  status: ['status/index'],
+  engine: ['node/thread/engine-main'],
+  log: ['engine/storage/log/log-thread-main'],
+  jobs: ['mapreduce/job-roles'],
+  task: ['mapreduce/task/process-main'],
+  command: ['command/main'],
+}
+
+/**
+ * Returns a function that names a module's file after the parts that import it. Left to itself, the bundler would also
+ * separate the modules of every subcommand, and a store would load twice as many files.
+ */
+function fileNamer() {
+  let imported
+  return (id, context) => {
+    imported ??= Object.entries(parts).map(([name, modules]) => {
+      const ids = new Set(modules.map((module) => join(source, `${module}.js`)))
+      for (const each of ids) for (const next of context.getModuleInfo(each).importedIds) ids.add(next)
+      return { name, ids }
+    })
+    // An entry point may run a program, so it must not share a file that others import.
+    if (context.getModuleInfo(id)?.isEntry) return null
+    return imported.flatMap(({ name, ids }) => (ids.has(id) ? [name] : [])).join('-') || null
+  }
+}
+
 async function bundleCode() {
   const entries = [...modulesIn(manifest.exports), ...modulesIn(manifest.bin), ...standaloneModules]
   await build({
@@ -30,11 +63,14 @@ async function bundleCode() {
     platform: 'node',
     external: (specifier, importer) => importer !== undefined && /^(?:node:|[@\w][\w/.-]*$)/.test(specifier),
     treeshake: { moduleSideEffects: false },
-    preserveEntrySignatures: 'strict',
+    optimization: { inlineConst: false },
+    preserveEntrySignatures: 'allow-extension',
     onLog: (level, log, handle) => handle(level === 'warn' ? 'error' : level, log),
     output: {
       dir: target,
-      chunkFileNames: 'chunks/[name]-[hash].js',
+      chunkFileNames: ({ name }) => `chunks/${name.split('-').length > 3 ? 'shared' : name}-[hash].js`,
+      codeSplitting: { groups: [{ name: fileNamer(), debugName: 'parts' }], includeDependenciesRecursively: false },
+      minify: false,
       keepNames: true,
       minifyInternalExports: false,
       comments: { jsdoc: false },

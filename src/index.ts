@@ -1,12 +1,10 @@
 /** The package's main entry point. It contains only re-exports. */
 export type { BackupOptions, BackupProgress } from './backup/backup.js'
-export { type BackupInput, type BackupSummary, type RestoreInput, verifyBackup } from './backup/restore.js'
-export {
-  checkLocal,
-  type SalvageFinding,
-  type SalvageOptions,
-  type SalvageSummary,
-  salvageLocal,
+export type { BackupInput, BackupSummary, RestoreInput } from './backup/restore.js'
+export type {
+  SalvageFinding,
+  SalvageOptions,
+  SalvageSummary,
 } from './backup/salvage/salvage.js'
 export type { ErrorCode } from './base/error-codes.js'
 export * from './base/errors.js'
@@ -26,14 +24,12 @@ export type { MoveReport } from './cluster/balance/move-report.js'
 export type { AwaitedFounder } from './cluster/bootstrap/bootstrap.js'
 export type * from './cluster/check/report.js'
 export type { MembershipState } from './cluster/membership.js'
-export {
-  type FolderGroup,
-  type FolderInspection,
-  type FolderOptions,
-  inspectFolder,
-  type Recovery,
-  type RecoveryOptions,
-  recoverFromQuorumLoss,
+export type {
+  FolderGroup,
+  FolderInspection,
+  FolderOptions,
+  Recovery,
+  RecoveryOptions,
 } from './cluster/recovery.js'
 export type { GroupStatus } from './engine/group-status.js'
 export type * from './engine/kv/kv.js'
@@ -42,7 +38,7 @@ export type * from './engine/kv/store.js'
 export type * from './engine/kv/transaction.js'
 export type * from './engine/kv/view.js'
 export type { SetAsideData } from './engine/storage/directory/set-aside.js'
-export type { OnUpgrade, UpgradeProgress } from './engine/storage/directory/upgrade.js'
+export type { OnUpgrade, UpgradeProgress } from './engine/storage/directory/upgrade-progress.js'
 export type {
   CorruptFile,
   Database,
@@ -79,6 +75,7 @@ export {
 } from './mapreduce/index.js'
 export { type LocalEvents, type LocalStore, openLocal } from './node/local.js'
 export { Node, type NodeEvents } from './node/node.js'
+export { checkLocal, inspectFolder, recoverFromQuorumLoss, salvageLocal, verifyBackup } from './node/offline.js'
 export { openNode } from './node/open-node.js'
 export type { ClientOptions, LocalOptions, MemberOptions, NodeOptions } from './node/options.js'
 export type { RaftStatus, Role } from './raft/types.js'

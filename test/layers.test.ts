@@ -6,6 +6,7 @@ import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { expect } from 'chai'
+import ts from 'typescript'
 import {
   clockViolations,
   cycleViolations,
@@ -48,6 +49,17 @@ describe('the shape of the source', () => {
   it('has one door to the clock and the event loop', () => {
     const others = sources.filter(({ path }) => path !== 'base/runtime.ts' && !path.startsWith('testing/'))
     expect(others.flatMap(clockViolations)).to.deep.equal([])
+  })
+
+  it('uses import.meta in one module, because bundling moves code', () => {
+    // Comments and messages mention it too.
+    const usesMeta = (node: ts.Node): boolean =>
+      (ts.isMetaProperty(node) && node.name.text === 'meta') || (node.forEachChild(usesMeta) ?? false)
+    const users = sources.filter(
+      ({ path, text }) =>
+        text.includes('import.meta') && usesMeta(ts.createSourceFile(path, text, ts.ScriptTarget.Latest)),
+    )
+    expect(users.map(({ path }) => path)).to.deep.equal(['base/package-files.ts'])
   })
 
   it('opens every file with a comment of what it owns', () => {

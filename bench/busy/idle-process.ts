@@ -1,7 +1,8 @@
 /** A process that only hosts a node. It loads none of the load generators, whose keys would count as its memory. */
+
+import { type BootstrapOptions, openNode } from 'quorate'
+import { tcp } from 'quorate/transport/tcp'
 import { childArgument, serve } from '../../scripts/child.js'
-import { type BootstrapOptions, openNode } from '../../src/index.js'
-import { tcp } from '../../src/transport/tcp.js'
 import { memoryStatus } from '../memory.js'
 
 export interface IdleProcessArgument {

@@ -1,5 +1,5 @@
 /** Sums one column of a CSV file, grouped by another. */
-import { defineJob } from '../../src/mapreduce/index.js'
+import { defineJob } from 'quorate/mapreduce'
 
 export default defineJob<string, number>({
   name: 'cells',

@@ -2,7 +2,7 @@
  * Counts the first `params` words of each record. The query of the module's URL selects which function needs its values
  * in order: `counted.js?none`, `?combine`, or `?reduce` for a job without `combine`.
  */
-import { defineJob } from '../../src/mapreduce/index.js'
+import { defineJob } from 'quorate/mapreduce'
 import { sum } from '../../src/mapreduce/jobs/sum.js'
 
 const order = new URL(import.meta.url).search.slice(1)

@@ -1,5 +1,5 @@
 /** Joins orders with customers on the customer number, which is the first column of both files. */
-import { defineJob } from '../../src/mapreduce/index.js'
+import { defineJob } from 'quorate/mapreduce'
 
 export default defineJob<string, string>({
   name: 'join',

@@ -1,5 +1,5 @@
 /** Sorts the lines within each part of the output, as a job without `combine` does. */
-import { defineJob } from '../../src/mapreduce/index.js'
+import { defineJob } from 'quorate/mapreduce'
 
 export default defineJob<string, number>({
   name: 'sort-parts',

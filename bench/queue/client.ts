@@ -1,7 +1,7 @@
 /** The commands with which a load process adds empty jobs to a queue and completes them. */
 import { createRequire } from 'node:module'
+import { Queue } from 'quorate/queue'
 import type { Store } from '../../src/index.js'
-import { Queue } from '../../src/queue/index.js'
 
 /** What the benchmark needs of a queue library. Each call of the function opens the queue with that name. */
 export type OpenQueue = (name: string) => {

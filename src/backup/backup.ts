@@ -13,9 +13,9 @@ import { InvalidArgumentError, UnavailableError } from '../base/errors.js'
 import type { Runtime } from '../base/runtime.js'
 import { type LinkedSignal, linkSignals } from '../base/signals.js'
 import { backupIdBytes } from '../engine/kv/codec/restore-entry.js'
+import { recordPrefixLength } from '../engine/storage/state/state-layout.js'
 import type { SnapshotRecord } from '../snapshot/messages.js'
 import { BackupEncoder, type BackupHead } from './format.js'
-import { isRevision } from './group-snapshot.js'
 
 /** The progress of a backup or a restore: the number of entries processed so far, and their size. */
 export interface BackupProgress {
@@ -128,4 +128,16 @@ async function* blocksOf(
   } finally {
     for (const part of parts) part.close()
   }
+}
+
+/** Refuses a backup during a restore: the partial contents of the store must not be mistaken for a complete backup. */
+export class RestoreInProgressError extends UnavailableError {
+  constructor() {
+    super('The store is being restored and has only part of its keys; finish the restore before taking a backup')
+  }
+}
+
+/** Whether the record with this key is a shard's revision rather than an entry. */
+export function isRevision(key: Uint8Array): boolean {
+  return key.length === recordPrefixLength
 }

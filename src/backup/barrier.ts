@@ -31,7 +31,7 @@ import { linkSignals } from '../base/signals.js'
 import { BarrierAction, barrierIdBytes, encodeBarrierEntry } from '../engine/kv/codec/barrier-entry.js'
 import { LeaderMethod } from '../shard/leader-messages.js'
 import { Leaders, type LeadersOptions } from '../shard/leaders.js'
-import { RestoreInProgressError } from './group-snapshot.js'
+import { RestoreInProgressError } from './backup.js'
 import { RemoteSnapshot } from './remote-snapshot.js'
 
 /** How long each leader has to make its checkpoint. That takes milliseconds, or longer on a busy disk. */

@@ -24,18 +24,12 @@ import { isIndexKey, recordPrefixLength, shardOfRecord, valueKeyOf } from '../en
 import type { StateStore } from '../engine/storage/state/state-store.js'
 import type { Entry } from '../raft/types.js'
 import { SnapshotErrorCode } from '../snapshot/messages.js'
+import { RestoreInProgressError } from './backup.js'
 import type { UnfinishedTransactions } from './messages.js'
 
 const maxSkippedRecords = 8
 /** The prefix of the store's internal keys, which sort after all shards of the key space. */
 const internalKeysPrefix = '\xff\xfe'
-
-/** Refuses a backup during a restore: the partial contents of the store must not be mistaken for a complete backup. */
-export class RestoreInProgressError extends UnavailableError {
-  constructor() {
-    super('The store is being restored and has only part of its keys; finish the restore before taking a backup')
-  }
-}
 
 export class GroupSnapshot {
   readonly #state: ReplayedState
@@ -159,11 +153,6 @@ export class GroupSnapshot {
   close(): Promise<void> {
     return this.#store.close()
   }
-}
-
-/** Whether the record with this key is a shard's revision rather than an entry. */
-export function isRevision(key: Uint8Array): boolean {
-  return key.length === recordPrefixLength
 }
 
 /** Encodes the revision of a shard record. Returns null for internal records: sessions, leases and history. */

@@ -28,11 +28,11 @@ import { linkSignals } from '../base/signals.js'
 import {
   encodeRestoreEntry,
   RestoreAction,
+  RestoreOutcome,
   type RestoreStep,
   type ShardEntry,
 } from '../engine/kv/codec/restore-entry.js'
 import { shardOf } from '../engine/kv/sharding.js'
-import { RestoreOutcome } from '../engine/machine/restoration.js'
 import { type BackupOptions, type BackupProgress, signalOf } from './backup.js'
 import type { BackupEnd, BackupHead } from './format.js'
 import { BackupReader, type RestoreInput } from './input.js'
@@ -73,14 +73,7 @@ const movePollMs = 50
 /** How long a restore that has failed tries to make the groups serve again. */
 const cancelTimeoutMs = 10_000
 
-/**
- * Reads a whole backup from a path or a stream, verifies its checksums, and resolves to its totals. The backup may be
- * compressed with gzip. Rejects with CorruptionError `BAD_BACKUP` if it is corrupt or incomplete, and with RefusedError
- * `WRONG_PROTOCOL` if a later release wrote it.
- *
- * @example
- * const { entries } = await verifyBackup('./backup')
- */
+/** Implements the public function of this name (node/offline.ts). */
 export async function verifyBackup(input: RestoreInput): Promise<BackupSummary> {
   const { head, end, bytes } = await verifyOnce(input)
   return { clusterId: head.clusterId, entries: end.entries, bytes }

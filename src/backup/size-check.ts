@@ -10,7 +10,7 @@ import { areaPrefix, readCurrentArea } from '../engine/storage/state/state-area.
 import { SizeRecord, sizeKey } from '../engine/storage/state/state-layout.js'
 import { readRecord } from '../engine/storage/state/stored-record.js'
 import type { SnapshotRecord } from '../snapshot/messages.js'
-import { isRevision } from './group-snapshot.js'
+import { isRevision } from './backup.js'
 
 export class SizeCheck {
   readonly #sizes: { keys: number; bytes: number }[]

@@ -24,7 +24,8 @@ import { decodeRecord } from '../engine/machine/records/records.js'
 import { DataDirectory, localDatabaseName } from '../engine/storage/directory/data-directory.js'
 import { openDirectory } from '../engine/storage/directory/directory.js'
 import type { Identity, ReplicaRecord } from '../engine/storage/directory/identity.js'
-import { directoryKinds, type OnUpgrade } from '../engine/storage/directory/upgrade.js'
+import { directoryKinds } from '../engine/storage/directory/upgrade.js'
+import type { OnUpgrade } from '../engine/storage/directory/upgrade-progress.js'
 import type { OpenDatabase } from '../engine/storage/leveldb/database.js'
 import type { LoadedLog, LogStore } from '../engine/storage/log/log-store.js'
 import { openLog } from '../engine/storage/log/open-log.js'
@@ -89,16 +90,7 @@ export interface Recovery extends FolderInspection {
   readonly newClusterId: string
 }
 
-/**
- * Reports what the data directory of a stopped node holds, so that you can compare the survivors of a lost quorum. It
- * changes no stored data.
- *
- * @throws RefusedError `NO_DATA` if the directory is empty, or `FOLDER_IN_USE` if it is open elsewhere.
- * @throws CorruptionError if the directory as a whole is corrupt.
- * @throws QuorateError `OPEN_FAILED` if it cannot be read or written.
- * @example
- * const { groups, missing } = await inspectFolder({ location: './node-data' })
- */
+/** Implements the public function of this name (node/offline.ts). */
 export async function inspectFolder(options: FolderOptions): Promise<FolderInspection> {
   return withDirectory(
     takeOptions(optionTable.directory, options),
@@ -106,19 +98,7 @@ export async function inspectFolder(options: FolderOptions): Promise<FolderInspe
   )
 }
 
-/**
- * Makes one survivor of a cluster that has permanently lost its majority the only node of a new cluster. Afterwards,
- * open the node as usual, and let the other nodes join it with empty data directories and `seeds`.
- *
- * **Acknowledged writes can be lost:** those that a majority without this node had, and that this node had not received
- * yet. **Unacknowledged writes can appear:** those that were in flight.
- *
- * @throws RefusedError `NO_DATA` or `FOLDER_IN_USE` as for `inspectFolder`, or `GROUPS_LOST` if the directory lacks
- * groups of the cluster and `acceptLostGroups` is not set.
- * @throws CorruptionError if the directory as a whole is corrupt.
- * @example
- * const { newClusterId } = await recoverFromQuorumLoss({ location: './node-data' })
- */
+/** Implements the public function of this name (node/offline.ts). */
 export async function recoverFromQuorumLoss(options: RecoveryOptions): Promise<Recovery> {
   const { acceptLostGroups = false, ...directoryOptions } = takeOptions(optionTable.recovery, options)
   return withDirectory(directoryOptions, (directory, runtime) => recover(directory, runtime, acceptLostGroups))

@@ -4,6 +4,8 @@
  */
 import { QuorateError } from '../base/errors.js'
 import { JobCancelledError } from './api/errors.js'
+import type { JobDispatcher } from './job-dispatcher.js'
+import { Method, RecordMethod } from './protocol/methods.js'
 import {
   cancelRequest,
   eventsReply,
@@ -11,27 +13,23 @@ import {
   followReply,
   followRequest,
   maxEventsPerReply,
-  RecordMethod,
   startReply,
   startRequest,
 } from './protocol/record-messages.js'
-import {
-  inputRequest,
-  Method,
-  reportReply,
-  reportRequest,
-  sourceMessage,
-  sourceRequest,
-} from './protocol/task-messages.js'
+import { inputRequest, reportReply, reportRequest, sourceMessage, sourceRequest } from './protocol/task-messages.js'
 import { followWaitMs } from './remote-job.js'
 import type { RunnerSettings } from './runner-options.js'
 import type { RunningJobs } from './running-jobs.js'
 
-export function serveJobRequests({ messenger, runtime }: RunnerSettings, jobs: RunningJobs): void {
+export function serveJobRequests(
+  { messenger, runtime }: RunnerSettings,
+  jobs: RunningJobs,
+  dispatcher: JobDispatcher,
+): void {
   const limitWait = (onTimeout: () => void) => runtime.schedule(followWaitMs, onTimeout)
   messenger.handle(RecordMethod.start, async (_from, payload) => {
     const { jobId, spec } = startRequest.decode(payload)
-    return startReply.encode({ isAccepted: jobs.acceptHandover(jobId, spec) })
+    return startReply.encode({ isAccepted: dispatcher.acceptHandover(jobId, spec) })
   })
   messenger.handle(RecordMethod.follow, async (_from, payload) => {
     const { jobId, seen } = followRequest.decode(payload)

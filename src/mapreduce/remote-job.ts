@@ -14,6 +14,7 @@ import type { KV } from '../engine/kv/kv.js'
 import { JobFailedError } from './api/errors.js'
 import type { JobEvent } from './api/events.js'
 import type { JobResult } from './api/job-result.js'
+import { RecordMethod } from './protocol/methods.js'
 import type { JobMessenger, PeerAddress } from './protocol/peers.js'
 import {
   cancelRequest,
@@ -22,7 +23,6 @@ import {
   followReply,
   followRequest,
   type JobSpec,
-  RecordMethod,
   startReply,
   startRequest,
 } from './protocol/record-messages.js'

@@ -12,13 +12,13 @@ import { builtInJobs } from './api/built-in-jobs.js'
 import { isJobName } from './api/job.js'
 import { minTaskHeapBytes } from './api/limits.js'
 import type { CoordinatorTiming } from './coordinator/coordinator-options.js'
-import { type ClaimTiming, defaultClaimTiming } from './output/output-claim.js'
+import type { ClaimTiming } from './output/output-claim.js'
 import type { Placement } from './plan/placement.js'
 import { Loopback } from './protocol/loopback.js'
-import type { JobMessenger, PeerAddress } from './protocol/peers.js'
-import { defaultRecordTiming, type RecordTiming } from './record/job-record.js'
+import type { PeerAddress } from './protocol/peers.js'
+import type { RecordTiming } from './record/job-record.js'
 import { taskSizes } from './task/task-sizes.js'
-import { nodeDirectoryOf } from './worker/job-directories.js'
+import { nodeDirectoryOf, storeDirectoryOf } from './worker/job-directories.js'
 
 /** The options of `new JobRunner()`. */
 export interface JobRunnerOptions {
@@ -89,21 +89,27 @@ export const defaultJobTiming: Required<JobTiming> = {
   noWorkersTimeoutMs: 30_000,
   backupAfterMs: 10_000,
   coordinatorTimeoutMs: 15_000,
-  record: defaultRecordTiming,
-  claim: defaultClaimTiming,
+  record: { claimMs: 4000, keepMs: 600_000 },
+  claim: { renewMs: 4000, expiryMs: 15_000 },
 }
 
 /** The options of a runner after validation, with all defaults applied. */
 export interface RunnerSettings {
-  readonly messenger: JobMessenger
+  readonly messenger: Loopback
   readonly kv: KV
   readonly placement: Placement | undefined
   readonly nodeId: string
   readonly peers: () => readonly PeerAddress[]
   /** Includes the built-in jobs. */
   readonly jobs: Readonly<Record<string, URL>>
+  /** Whether the application has registered jobs, and this node runs their tasks. */
+  readonly hasJobs: boolean
+  /** Distinguishes this runner from earlier ones of the same node. */
+  readonly incarnation: string
   /** This node's own directory for temporary files. */
   readonly nodeDirectory: string
+  /** The path of that directory up to release 0.2.0. */
+  readonly formerDirectory: string
   readonly prepareDirectory: (() => Promise<void>) | undefined
   readonly runtime: Runtime
   readonly workers: number
@@ -152,7 +158,7 @@ function checkSize(name: string, bytes: number | undefined, min: number): void {
 }
 
 /** @throws InvalidArgumentError if an option is invalid */
-export function resolveSettings(rawOptions: JobRunnerOptions): RunnerSettings {
+export function resolveSettings(rawOptions: JobRunnerOptions, location?: string): RunnerSettings {
   const options = takeOptions(optionTable.jobRunner, rawOptions)
   const { kv, placement, nodeId, peers, workers, taskHeapBytes = options.threadHeapBytes, taskMemoryBytes } = options
   if (nodeId === '' || !nodeId.isWellFormed())
@@ -174,6 +180,8 @@ export function resolveSettings(rawOptions: JobRunnerOptions): RunnerSettings {
       throw new InvalidArgumentError(`\`${name}\` is a TTL, so it must be at most ten years or Infinity, got ${value}`)
   }
   const jobs = { ...builtInJobs, ...options.jobs }
+  const { temporaryFolder, runtime = systemRuntime } = options
+  const formerDirectory = nodeDirectoryOf(temporaryFolder, nodeId)
   return {
     messenger: new Loopback(options.messenger, nodeId),
     kv,
@@ -181,9 +189,12 @@ export function resolveSettings(rawOptions: JobRunnerOptions): RunnerSettings {
     nodeId,
     peers,
     jobs,
-    nodeDirectory: nodeDirectoryOf(options.temporaryFolder, nodeId),
+    hasJobs: Object.keys(options.jobs ?? {}).length > 0 && workers !== 0,
+    incarnation: Buffer.from(runtime.randomBytes(8)).toString('hex'),
+    nodeDirectory: location ? storeDirectoryOf(temporaryFolder, nodeId, location) : formerDirectory,
+    formerDirectory,
     prepareDirectory: options.prepareFolder,
-    runtime: options.runtime ?? systemRuntime,
+    runtime,
     ...taskSizes({ workers, taskHeapBytes, taskMemoryBytes }, availableResources()),
     outputMemoryBytes: options.outputMemoryBytes ?? 16 * mebibyte,
     timing,

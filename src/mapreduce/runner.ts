@@ -1,27 +1,27 @@
 /**
- * JobRunner is the MapReduce API of a node. It assembles the node's two roles: WorkerService runs tasks for any
- * coordinator, and RunningJobs runs the jobs that are started on this node or taken over by it.
+ * JobRunner is the MapReduce API of a node. It validates calls, and starts the node's roles (job-roles.ts) at the first
+ * sign of jobs: a call, a request, a registered job or a leftover directory.
  *
  * Invariants:
  * 1. Temporary files are in the runner's own directory, which is cleared on start and removed on close.
  * 2. After `close`, no process, timer or file of the runner is left, except for jobs that continue: an empty marker
  *    directory for each, and the task outputs of detached jobs.
  */
+import { existsSync } from 'node:fs'
 import { ClosedError, InvalidArgumentError } from '../base/errors.js'
+import { onDemand } from '../base/on-demand.js'
 import { describe } from '../base/options/messages.js'
 import { JobCancelledError } from './api/errors.js'
 import { JobHandle } from './api/job-handle.js'
-import { checkJob, type JobOptions } from './api/job-options.js'
+import { checkJob, isOnlyInProcess, type JobOptions, rejectCyclicKeys } from './api/job-options.js'
 import type { JobOutput } from './api/output.js'
 import type { JobName, NeededParams } from './api/registered-jobs.js'
-import { serveJobRequests } from './job-requests.js'
-import { rejectCyclicKeys } from './plan/plan-keys.js'
-import { specOf } from './record/job-spec.js'
-import { Takeovers } from './record/takeovers.js'
+import type { JobRoles } from './job-roles.js'
+import { Method, RecordMethod } from './protocol/methods.js'
 import { type JobRunnerOptions, otherPeers, type RunnerSettings, resolveSettings } from './runner-options.js'
 import { maxRunningJobs, type ObservedJob, RunningJobs } from './running-jobs.js'
-import { clearNodeDirectory, removeNodeDirectory, storeDirectoryOf, workerDirectory } from './worker/job-directories.js'
-import { WorkerService } from './worker/worker-service.js'
+
+const loadRoles = onDemand(() => import('./job-roles.js'))
 
 /** The status of a running job, as reported by the node that coordinates it. */
 export interface JobStatus {
@@ -45,9 +45,9 @@ export interface JobStatus {
  */
 export class JobRunner {
   readonly #settings: RunnerSettings
-  readonly #service: WorkerService
   readonly #jobs: RunningJobs
-  readonly #takeovers: Takeovers
+  #roles: Promise<JobRoles> | undefined
+  #isStopped = false
 
   /**
    * Creates a runner, and registers its request handlers on the messenger. If runners with the same `nodeId` may share
@@ -56,53 +56,29 @@ export class JobRunner {
    * @throws InvalidArgumentError if an option is invalid, with the code `INVALID_JOB` for an entry of `jobs`
    */
   constructor(options: JobRunnerOptions, location?: string) {
-    const resolved = resolveSettings(options)
-    const nodeDirectory = location
-      ? storeDirectoryOf(options.temporaryFolder, options.nodeId, location)
-      : resolved.nodeDirectory
-    const settings = { ...resolved, nodeDirectory }
-    const { kv, runtime, timing, peers } = settings
+    const settings = resolveSettings(options, location)
+    const { messenger, timing, peers, hasJobs } = settings
     this.#settings = settings
-    const leftovers = clearNodeDirectory(nodeDirectory, resolved.nodeDirectory)
-    leftovers.catch(() => {})
-    this.#service = new WorkerService({
-      ...settings,
-      directory: workerDirectory(nodeDirectory),
-      incarnation: Buffer.from(runtime.randomBytes(8)).toString('hex'),
-      coordinatorTimeoutMs: timing.coordinatorTimeoutMs,
-      claimTiming: timing.claim,
-      persisted: leftovers.then(
-        ({ persisted }) => persisted,
-        () => new Map(),
-      ),
-      detachedTimeoutMs: timing.record.keepMs,
-      onHeartbeat: (jobId, coordinator) => this.#takeovers.recordHeartbeat(jobId, coordinator),
-      onEnd: (jobId) => this.#takeovers.forget(jobId),
-      localFilesOf: async (jobId, taskId) => this.#jobs.get(jobId)?.coordinator?.filesOf(taskId, true),
-    })
-    this.#jobs = new RunningJobs(settings, this.#service, leftovers)
-    this.#takeovers = new Takeovers({
-      kv,
-      runtime,
-      silenceMs: timing.nodeTimeoutMs,
-      takeOver: (jobId, orphan, previousCoordinator) => this.#jobs.takeOver(jobId, orphan, previousCoordinator),
-    })
-    // The store is searched for orphaned jobs only if there is a sign that the cluster runs jobs.
-    const hasJobs = Object.keys(options.jobs ?? {}).length > 0 && settings.workers > 0
-    void leftovers.then(
-      ({ coordinated, persisted }) => {
-        for (const [jobId, prefix] of coordinated) if (prefix !== undefined) this.#service.discardOutput(prefix, jobId)
-        if (hasJobs || coordinated.size + persisted.size > 0) this.#takeovers.scanForOrphans(timing.nodeTimeoutMs)
-      },
-      () => {},
-    )
+    this.#jobs = new RunningJobs(settings, async () => (await this.#start()).dispatcher())
+    messenger.serve([...Object.values(Method), ...Object.values(RecordMethod)], () => this.#start())
+    if (hasJobs || [settings.nodeDirectory, settings.formerDirectory].some(existsSync)) this.#whenStarted()
     if (hasJobs) {
       options.messenger.onPeerState?.((address, state, lostId) => {
         if (state === 'lost' && peers().some((peer) => peer.id === lostId || peer.address === address))
-          this.#takeovers.scanForOrphans(timing.heartbeatMs)
+          this.#whenStarted(({ takeovers }) => takeovers.scanForOrphans(timing.heartbeatMs))
       })
     }
-    serveJobRequests(settings, this.#jobs)
+  }
+
+  async #start(): Promise<JobRoles> {
+    if (this.#isStopped && this.#roles === undefined) throw new ClosedError('The node is closed')
+    this.#roles ??= loadRoles().then(({ startRoles }) => startRoles(this.#settings, this.#jobs))
+    return this.#roles
+  }
+
+  /** If the roles cannot be loaded, each job and each request reports that. */
+  #whenStarted(use?: (roles: JobRoles) => void): void {
+    void this.#start().then(use, () => {})
   }
 
   /**
@@ -126,12 +102,12 @@ export class JobRunner {
       throw new InvalidArgumentError(`${maxRunningJobs} jobs are already running from this node: wait for one to end`)
     if (checked.input.kind === 'kv' && checked.output.kind === 'kv')
       rejectCyclicKeys(checked.input.prefix, checked.output.prefix)
-    if (checked.detached && (checked.engine === 'inline' || specOf(checked).input.kind === 'process'))
+    if (checked.detached && (checked.engine === 'inline' || isOnlyInProcess(checked.input)))
       throw new InvalidArgumentError(
         'A job that reads a stream or a list, or runs inline, cannot be detached: read files or keys, and leave `engine` out',
       )
     const jobId = Buffer.from(this.#settings.runtime.randomBytes(16)).toString('hex')
-    return createHandle(jobId, this.#jobs.start(jobId, checked)) as JobHandle<Output>
+    return createHandle(jobId, this.#jobs.launch(jobId, checked, { hasRemoteCaller: false })) as JobHandle<Output>
   }
 
   /**
@@ -152,7 +128,8 @@ export class JobRunner {
     const running = this.#jobs.get(jobId)
     // A job that this node has taken over may move again, so it is followed through its record like a remote one.
     if (running?.isStartedHere) return createHandle(jobId, running)
-    if (running === undefined && otherPeers(this.#settings).length === 0) this.#takeovers.checkNow(jobId)
+    if (running === undefined && otherPeers(this.#settings).length === 0)
+      this.#whenStarted(({ takeovers }) => takeovers.checkNow(jobId))
     return createHandle(jobId, this.#jobs.observe(jobId))
   }
 
@@ -178,10 +155,10 @@ export class JobRunner {
    * await runner.close()
    */
   async close(): Promise<void> {
-    this.#takeovers.close()
-    const released = await this.#jobs.close()
-    await this.#service.close()
-    await removeNodeDirectory(this.#settings.nodeDirectory, released)
+    await this.#jobs.close()
+    this.#isStopped = true
+    const roles = await this.#roles?.catch(() => undefined)
+    await roles?.close()
   }
 
   /** Calls `close`, for `await using`. */

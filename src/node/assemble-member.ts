@@ -3,12 +3,13 @@
 import { systemRuntime } from '../base/runtime.js'
 import { serveStatus } from '../status/cluster-status.js'
 import { Notices, publishTo } from '../status/notices.js'
-import { assembleNode, taskSettings } from './assemble.js'
+import { assembleNode } from './assemble.js'
 import { NodeHealth } from './health.js'
 import { emitSafely, keepAlive } from './lifecycle.js'
 import { type Member, openMember } from './member.js'
 import type { Node } from './node.js'
 import type { MemberOptions } from './options.js'
+import { taskSettings } from './wiring.js'
 
 /** Opens a member, and logs `warning` if there is one. If it rejects, nothing stays open. */
 export async function openInCallingThread(options: MemberOptions, warning?: string): Promise<Node> {

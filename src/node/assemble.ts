@@ -5,7 +5,6 @@
  * Invariant: the order of construction, start and close is deterministic, because the node simulator replays by seed.
  */
 
-import { join, resolve } from 'node:path'
 import { pause } from '../base/pacer.js'
 import { protocol } from '../base/protocol.js'
 import { Administration } from '../cluster/administration.js'
@@ -14,44 +13,19 @@ import { RequestedChecks } from '../cluster/check/requested-checks.js'
 import { LastBackup } from '../cluster/last-backup.js'
 import type { MapEditor } from '../cluster/map-keeper.js'
 import { createNodeLocks } from '../lock/locks.js'
-import { JobRunner, type JobStatus } from '../mapreduce/index.js'
 import type { Placement } from '../mapreduce/plan/placement.js'
+import { JobRunner, type JobStatus } from '../mapreduce/runner.js'
 import { protocolVersionOf } from '../shard/map/cluster-map.js'
 import type { Monitor } from '../status/monitor.js'
 import { publishTo } from '../status/notices.js'
 import type { Health } from './health.js'
 import type { Closer } from './lifecycle.js'
 import { Node, type NodeParts } from './node.js'
-import type { CommonOptions, DataOptions } from './options.js'
-import { defaultRequestTimeoutMs } from './wiring.js'
+import type { CommonOptions } from './options.js'
+import { defaultRequestTimeoutMs, type TaskSettings } from './wiring.js'
 
 const versionWaitMs = 2000
 const versionPollMs = 100
-
-/** What a `JobRunner` needs to run tasks. */
-export interface TaskSettings {
-  readonly jobs: Readonly<Record<string, URL>>
-  readonly temporaryFolder: string
-  /** The data directory, if other stores may use the same `temporaryFolder`. */
-  readonly location?: string | undefined
-  readonly prepareFolder?: () => Promise<void>
-  readonly workers?: number
-  readonly taskHeapBytes?: number
-  readonly taskMemoryBytes?: number
-}
-
-/** The task settings of a member or local store whose data directory is at `location`. */
-export function taskSettings(options: DataOptions, location: string): TaskSettings {
-  const { jobs = {}, workers, taskHeapBytes, taskMemoryBytes, temporaryFolder } = options
-  return {
-    jobs,
-    temporaryFolder: resolve(temporaryFolder ?? join(location, 'temporary')),
-    location: temporaryFolder === undefined ? undefined : location,
-    ...(taskHeapBytes === undefined ? {} : { taskHeapBytes }),
-    ...(taskMemoryBytes === undefined ? {} : { taskMemoryBytes }),
-    ...(workers === undefined ? {} : { workers }),
-  }
-}
 
 /** The key-value layer of a member or client, on which `assembleNode` builds. */
 export interface NodeBase extends Omit<NodeParts, 'locks' | 'runner' | 'cluster' | 'health' | 'monitor'> {

@@ -7,18 +7,22 @@
 
 import { resolve } from 'node:path'
 import { InvalidArgumentError } from '../base/errors.js'
+import { onDemand } from '../base/on-demand.js'
 import { optionTable, takeOptions } from '../base/options/options.js'
 import { systemRuntime } from '../base/runtime.js'
 import { ModuleTransport } from '../transport/module.js'
-import { isPortable } from '../transport/portable.js'
-import { transportsInUse } from '../transport/rpc/messenger.js'
-import { openClient } from './assemble-client.js'
-import { openInCallingThread } from './assemble-member.js'
-import { checkNodeValues } from './check-values.js'
+import { isPortable, transportsInUse } from '../transport/portable.js'
 import type { Node } from './node.js'
 import type { MemberOptions, NodeOptions } from './options.js'
 import { checkPermissionModel } from './permission-model.js'
-import { openOnThread } from './thread/assemble-threaded.js'
+
+/** @internal A simulation calls these before it starts, because loading takes real time. */
+export const load = {
+  checks: onDemand(() => import('./check-node-values.js')),
+  client: onDemand(() => import('./assemble-client.js')),
+  member: onDemand(() => import('./assemble-member.js')),
+  threaded: onDemand(() => import('./thread/assemble-threaded.js')),
+}
 
 /**
  * Opens an embedded node. What it does depends on the data directory and the options:
@@ -49,17 +53,27 @@ export async function openNode(rawOptions: NodeOptions): Promise<Node> {
     rawOptions?.role === 'client'
       ? takeOptions(optionTable.client, rawOptions)
       : withAbsoluteBackupPath(takeOptions(optionTable.member, rawOptions))
+  const { checkNodeValues } = await load.checks()
   checkNodeValues(options)
-  if (options.role !== 'client') checkPermissionModel()
+  if (options.role !== 'client') return openMember(options)
+  if (options.transport instanceof ModuleTransport) await options.transport.load()
+  return (await load.client()).openClient(options)
+}
+
+async function openMember(options: MemberOptions): Promise<Node> {
+  checkPermissionModel()
+  const threaded = usesThread(options) ? await load.threaded() : undefined
+  // The messenger of the calling thread refuses a transport that is in use.
+  const opened = transportsInUse.has(options.transport) ? undefined : await threaded?.openOnThread(options)
+  if (typeof opened === 'object') return opened
+  const { openInCallingThread } = await load.member()
   let warning: string | undefined
-  if (options.role !== 'client' && usesThread(options)) {
-    const opened = await openOnThread(options)
-    if (typeof opened !== 'string') return opened
+  if (opened !== undefined) {
     warning = `the engine runs in the application's thread, because its own thread could not be started: ${opened}. Keep quorate out of the bundle, if there is one, or pass \`thread: false\``
     process.emitWarning(`quorate: ${warning}`, { code: 'QUORATE_THREAD' })
   }
   if (options.transport instanceof ModuleTransport) await options.transport.load()
-  return options.role === 'client' ? openClient(options) : openInCallingThread(options, warning)
+  return openInCallingThread(options, warning)
 }
 
 /** The backup is read in the background, when the application may have changed its working directory. */
@@ -71,7 +85,6 @@ function withAbsoluteBackupPath(options: MemberOptions): MemberOptions {
 
 /** Throws InvalidArgumentError if `thread` is true although an option cannot cross threads. */
 function usesThread({ thread, transport, runtime = systemRuntime, openDatabase }: MemberOptions): boolean {
-  // The messenger of the calling thread refuses a transport that is in use.
   if (thread === false || transportsInUse.has(transport)) return false
   const obstacles = [
     ...(isPortable(transport) ? [] : ['a transport other than an unmodified `tcp()` or `transportFromModule()`']),

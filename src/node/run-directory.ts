@@ -12,7 +12,6 @@ import { closeSync, openSync, readFileSync, rmSync, writeSync } from 'node:fs'
 import { lstat, mkdir, readdir, rm } from 'node:fs/promises'
 import { join } from 'node:path'
 import { lockFile } from '../engine/storage/directory/file-lock.js'
-import { clearJobDirectories } from '../mapreduce/worker/job-directories.js'
 
 const prefix = 'quorate-run-'
 const generatedName = new RegExp(`^${prefix}[0-9a-f-]{36}$`)
@@ -86,6 +85,7 @@ async function removeIfAbandoned(directory: string): Promise<void> {
   } finally {
     closeSync(owner)
   }
+  const { clearJobDirectories } = await import('../mapreduce/worker/leftovers.js')
   await clearJobDirectories(directory)
   await rm(directory, { recursive: true, force: true })
 }

@@ -3,12 +3,13 @@
  * locks nor jobs, so that an engine's thread does not load them.
  */
 
+import { join, resolve } from 'node:path'
 import type { KvClient } from '../shard/client/kv-client.js'
 import type { Router } from '../shard/router.js'
 import type { Notices } from '../status/notices.js'
 import type { Refusal, RequestMessenger } from '../transport/rpc/messenger.js'
 import type { Address } from '../transport/transport.js'
-import type { CommonOptions } from './options.js'
+import type { CommonOptions, DataOptions } from './options.js'
 
 /** The default of the option `requestTimeoutMs`. */
 export const defaultRequestTimeoutMs = 10_000
@@ -55,4 +56,29 @@ export function watchPeers(messenger: RequestMessenger, router: Router, client: 
 /** Identifies the node at an address: by the router's addresses, or else by the id that the peer sent. */
 export function peerAt(router: Router, address: Address, nodeId: string): string | undefined {
   return router.nodeAt(address) ?? router.node(nodeId)?.id
+}
+
+/** What a `JobRunner` needs to run tasks. */
+export interface TaskSettings {
+  readonly jobs: Readonly<Record<string, URL>>
+  readonly temporaryFolder: string
+  /** The data directory, if other stores may use the same `temporaryFolder`. */
+  readonly location?: string | undefined
+  readonly prepareFolder?: () => Promise<void>
+  readonly workers?: number
+  readonly taskHeapBytes?: number
+  readonly taskMemoryBytes?: number
+}
+
+/** The task settings of a member or local store whose data directory is at `location`. */
+export function taskSettings(options: DataOptions, location: string): TaskSettings {
+  const { jobs = {}, workers, taskHeapBytes, taskMemoryBytes, temporaryFolder } = options
+  return {
+    jobs,
+    temporaryFolder: resolve(temporaryFolder ?? join(location, 'temporary')),
+    location: temporaryFolder === undefined ? undefined : location,
+    ...(taskHeapBytes === undefined ? {} : { taskHeapBytes }),
+    ...(taskMemoryBytes === undefined ? {} : { taskMemoryBytes }),
+    ...(workers === undefined ? {} : { workers }),
+  }
 }

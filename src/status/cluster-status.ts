@@ -8,9 +8,9 @@
  */
 import { messageOf, QuorateError, RefusedError } from '../base/errors.js'
 import type { NodeId } from '../base/node-id.js'
+import { checkTimeout } from '../base/options/options.js'
 import type { CheckStatus } from '../cluster/check/report.js'
 import type { WaitOptions } from '../engine/kv/kv.js'
-import { checkTimeout } from '../shard/client/operations.js'
 import type { ClusterMap } from '../shard/map/cluster-map.js'
 import type { Router } from '../shard/router.js'
 import type { RequestMessenger } from '../transport/rpc/messenger.js'

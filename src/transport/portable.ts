@@ -60,3 +60,6 @@ export function isPortable(transport: Transport): boolean {
 export function attachCopy(transport: Transport, copy: TransportCopy): TransportHandle {
   return portables.get(transport)!.attach(copy)
 }
+
+/** The transports that a Messenger currently has open, in this thread or in an engine's thread. */
+export const transportsInUse = new WeakSet<Transport>()

@@ -14,7 +14,7 @@ import { TestCluster } from '../support/cluster.js'
 import { until } from '../support/conditions.js'
 import { withTempDirectory } from '../support/directories.js'
 
-const main = fileURLToPath(new URL('../../src/command/main.js', import.meta.url))
+const main = fileURLToPath(new URL('../../bundle/command/main.js', import.meta.url))
 const secret = 'a secret of more than thirty-two characters'
 
 function start(...words: string[]) {

@@ -26,7 +26,7 @@ import { freePorts, withTempDirectory } from '../support/directories.js'
 import { newSeed } from '../support/seed.js'
 import { shell } from './support.js'
 
-const main = fileURLToPath(new URL('../../src/command/main.js', import.meta.url))
+const main = fileURLToPath(new URL('../../bundle/command/main.js', import.meta.url))
 
 function quorate(cwd: string, input: string | Buffer, ...words: string[]) {
   const { status, stdout, stderr } = spawnSync(process.execPath, [main, ...words], { cwd, input, encoding: 'utf8' })

@@ -8,7 +8,7 @@ import { openNode } from '../../src/index.js'
 import { tcp } from '../../src/transport/tcp.js'
 import { withTempDirectory } from '../support/directories.js'
 
-const main = fileURLToPath(new URL('../../src/command/main.js', import.meta.url))
+const main = fileURLToPath(new URL('../../bundle/command/main.js', import.meta.url))
 
 const start = (...words: string[]): ChildProcess =>
   spawn(process.execPath, [main, 'lock', ...words], { stdio: ['ignore', 'pipe', 'pipe'] })

@@ -3,7 +3,7 @@ import { type ChildProcess, spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { fileURLToPath } from 'node:url'
 
-export const main = fileURLToPath(new URL('../../src/command/main.js', import.meta.url))
+export const main = fileURLToPath(new URL('../../bundle/command/main.js', import.meta.url))
 
 export interface Ending {
   /** The exit code, or the signal that killed the process. */

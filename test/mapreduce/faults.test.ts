@@ -16,7 +16,8 @@ import {
   toFolder,
   toKv,
 } from '../../src/mapreduce/index.js'
-import { Method, reportReply, reportRequest } from '../../src/mapreduce/protocol/task-messages.js'
+import { Method } from '../../src/mapreduce/protocol/methods.js'
+import { reportReply, reportRequest } from '../../src/mapreduce/protocol/task-messages.js'
 import { networkPresets } from '../../src/transport/memory.js'
 import { until } from '../support/conditions.js'
 import {

@@ -22,8 +22,9 @@ import {
 } from '../../src/mapreduce/index.js'
 import { KvSink } from '../../src/mapreduce/output/kv-sink.js'
 import { readManifest } from '../../src/mapreduce/output/manifest.js'
-import { defaultRecordTiming, JobRecord, readRecord } from '../../src/mapreduce/record/job-record.js'
+import { JobRecord, readRecord } from '../../src/mapreduce/record/job-record.js'
 import { canRunHere, specOf } from '../../src/mapreduce/record/job-spec.js'
+import { defaultJobTiming } from '../../src/mapreduce/runner-options.js'
 import { failureOf, until } from '../support/conditions.js'
 import { fastTiming, RunnerCluster, readParts, type TestNode } from './support/cluster.js'
 
@@ -153,7 +154,7 @@ describe('a job in other hands', () => {
   it('that is there by name goes on after all nodes have died, though they have no jobs of their own', async () => {
     await member.runner.close()
     const spec = specOf(checkJob({ job: 'word-count', input, output: toArray(), reducers: 1 }))
-    const options = { kv: client.kv, runtime: systemRuntime, timing: defaultRecordTiming, jobId: someId }
+    const options = { kv: client.kv, runtime: systemRuntime, timing: defaultJobTiming.record, jobId: someId }
     await JobRecord.begin({ ...options, nodeId: 'back', address: 'back' }, spec, () => {}).release()
     const temporaryFolder = join(cluster.directory, 'back')
     await mkdir(join(temporaryFolder, 'quorate-jobs/node-back/coordinated', someId), { recursive: true })

@@ -30,7 +30,7 @@ import { fc } from '../support/fast-check.js'
 import { RunnerCluster } from './support/cluster.js'
 
 const library = new URL('../../src/mapreduce/index.js', import.meta.url).href
-const command = fileURLToPath(new URL('../../src/command/main.js', import.meta.url))
+const command = fileURLToPath(new URL('../../bundle/command/main.js', import.meta.url))
 const latin1 = (text: string) => Buffer.from(text, 'latin1')
 const messageOf = async (result: Promise<unknown>) => ((await failureOf(result)) as Error).message
 

@@ -6,11 +6,12 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { promisify } from 'node:util'
 import { expect } from 'chai'
-import { openNode } from '../../src/index.js'
-import { tcp } from '../../src/transport/tcp.js'
+import { openNode } from 'quorate'
+import { tcp } from 'quorate/transport/tcp'
 import { programTimeoutMs } from './support/toolchains.js'
 
 const source = new URL('../../src/', import.meta.url)
+const bundle = new URL('../../bundle/', import.meta.url)
 const result = 'RESULT {"thread":true,"pairs":[["a",2]]}'
 
 const files = {
@@ -92,15 +93,15 @@ describe('an application', function () {
     const known = (await run(['--help'])).stdout.split(/[\s,]+/)
     const flags = [
       known.includes('--permission') ? '--permission' : '--experimental-permission',
-      ...['--allow-addons', '--allow-net'].filter((flag) => known.includes(flag)),
+      ...['--allow-net'].filter((flag) => known.includes(flag)),
       '--allow-fs-read=*',
     ]
     const transport = tcp({ listen: '127.0.0.1:0' })
     const member = await openNode({ location: join(cwd, 'member'), transport, bootstrap: true, thread: false })
     const runProgram = async (text: string, ...more: string[]) => {
       const imports = `
-          import { openLocal, openNode, QuorateError } from '${source}index.js'
-          import { tcp } from '${source}transport/tcp.js'`
+          import { openLocal, openNode, QuorateError } from '${bundle}index.js'
+          import { tcp } from '${bundle}transport/tcp.js'`
       return (await run([...flags, ...more, '--input-type=module', '-e', imports + text])).stdout
     }
     const client = `

@@ -3,7 +3,7 @@
  * manual's first examples with each package manager and runtime. Dependencies come from the configured registry.
  */
 
-import { existsSync, mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { existsSync, mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, statSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { dirname, join } from 'node:path'
 import { fileURLToPath } from 'node:url'
@@ -108,7 +108,7 @@ describe('package.json', () => {
 })
 
 describe('the packed package', function () {
-  // Packing and installing thousands of files takes minutes while other test files compete for the processor.
+  // Packing and installing can take minutes while other test files compete for the processor.
   this.timeout(2 * programTimeoutMs)
   let tempDirectory: string
   let project: string
@@ -207,6 +207,11 @@ describe('the packed package', function () {
           expect(await runFile('checkpoints.mjs', checkpointsProgram)).to.equal('0\nvalue\n')
         })
     })
+
+  it('is smaller than 2 MB, and has fewer than 1,100 files and directories', () => {
+    expect(statSync(tarball).size).to.be.below(2e6)
+    expect(readdirSync(join(project, 'node_modules/quorate'), { recursive: true }).length).to.be.below(1100)
+  })
 
   it('contains every file that its pages link to', () => {
     const installed = join(project, 'node_modules/quorate')

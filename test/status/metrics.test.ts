@@ -21,7 +21,7 @@ import { threadModes } from '../support/thread-mode.js'
 import { textOf, withServer } from './support/http.js'
 import { httpOf, metricOf, metricsOf } from './support/views.js'
 
-const main = fileURLToPath(new URL('../../src/command/main.js', import.meta.url))
+const main = fileURLToPath(new URL('../../bundle/command/main.js', import.meta.url))
 const backupTime = 'backup_last_timestamp_seconds'
 
 /** Returns how much the series that match have grown during `work`. Series that have not changed are omitted. */

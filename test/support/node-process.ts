@@ -12,7 +12,6 @@ import { once } from 'node:events'
 import { readSync } from 'node:fs'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { fileURLToPath } from 'node:url'
-import { isTransient } from '../../src/base/retry.js'
 import {
   type BootstrapOptions,
   type ClusterNode,
@@ -23,8 +22,9 @@ import {
   openNode,
   QuorateError,
   type Refusal,
-} from '../../src/index.js'
-import { type TcpRefusal, tcp } from '../../src/transport/tcp.js'
+} from 'quorate'
+import { type TcpRefusal, tcp } from 'quorate/transport/tcp'
+import { isTransient } from '../../src/base/retry.js'
 import type { Reaper } from './reaper.js'
 
 export interface NodeProcessOptions {

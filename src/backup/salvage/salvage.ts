@@ -46,21 +46,7 @@ const sliceSteps = 2048
 const revisionKey = new Uint8Array(recordPrefixLength)
 const entryKey = new Uint8Array(0)
 
-/**
- * Writes what is readable of a closed local store to a stream as a backup, and ends the stream. It works even if
- * `openLocal` refuses the directory, and never changes the directory. Keys that are lost or may be outdated are passed
- * to `onFinding`.
- *
- * @throws RefusedError `FOLDER_IN_USE` if the store is open, `NO_DATA` if there is none, `WRONG_FOLDER` for the
- * directory of a cluster node, or `WRONG_PROTOCOL` if a later release wrote it.
- * @throws QuorateError `OPEN_FAILED` if the file system refuses to read a file.
- * @example
- * import { createWriteStream } from 'node:fs'
- *
- * const { isComplete } = await salvageLocal('./local-data', createWriteStream('./salvaged'), {
- *   onFinding: ({ message }) => console.error(message),
- * })
- */
+/** Implements the public function of this name (node/offline.ts). */
 export async function salvageLocal(
   location: string,
   writable: Writable,
@@ -71,13 +57,7 @@ export async function salvageLocal(
   return salvage(location, writable, checked, false)
 }
 
-/**
- * Verifies every block and every record of a closed local store, and compares its keys with its index. It reports and
- * rejects as `salvageLocal` does, but writes nothing. The store is healthy if there is no finding.
- *
- * @example
- * const { findings } = await checkLocal('./local-data', { onFinding: ({ message }) => console.error(message) })
- */
+/** Implements the public function of this name (node/offline.ts). */
 export async function checkLocal(location: string, options: SalvageOptions = noOptions): Promise<SalvageSummary> {
   const discard = new Writable({ write: (_chunk, _encoding, done) => done() })
   return salvage(location, discard, checkOptions(optionTable.salvage, options), true)

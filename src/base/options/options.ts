@@ -251,3 +251,9 @@ function copyNested(shape: Shape, options: object, name: string): object {
 
 /** `partTable` holds the shapes to pass to `checkPart`. */
 export { optionTable, parts as partTable }
+
+/** Throws InvalidArgumentError unless the timeout is a non-negative number. */
+export function checkTimeout(name: string, timeoutMs: number): void {
+  if (!(typeof timeoutMs === 'number' && timeoutMs >= 0))
+    throw new InvalidArgumentError(`Expected \`${name}\` to be a number of at least 0, got ${describe(timeoutMs)}`)
+}

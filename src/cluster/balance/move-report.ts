@@ -60,3 +60,6 @@ export function recordReport(reports: MoveReport[], report: MoveReport): void {
   reports.push(report)
   if (reports.length > maxReports) reports.shift()
 }
+
+/** The stage that is reported for a shard that is being copied. Any other stage is the phase of its ownership. */
+export const copyingStage = 0

@@ -13,6 +13,7 @@ import { initialOwnership } from '../../engine/machine/records/shard-ownership.j
 import type { Ownership } from '../../engine/service/kv-service.js'
 import { decodeLeaderRequest, encodeLeaderResponse, LeaderMethod } from '../../shard/leader-messages.js'
 import type { MessengerFace } from '../../transport/rpc/messenger.js'
+import { copyingStage } from './move-report.js'
 import { proposeStep } from './move-steps.js'
 
 export interface MoveServiceOptions {
@@ -25,9 +26,6 @@ export interface MoveServiceOptions {
   /** Whether the mover is working on this shard of this group. */
   readonly isBusy: (group: number, shard: number) => boolean
 }
-
-/** The stage that is reported for a shard that is being copied. Any other stage is the phase of its ownership. */
-export const copyingStage = 0
 
 /** Registers the handlers of both requests. */
 export function serveMoves(options: MoveServiceOptions): void {

@@ -297,17 +297,6 @@ export function hasShard(
   return ownership === null ? placement.groupOf(shard) === replica.group : ownership.phase === OwnershipPhase.serving
 }
 
-/** Returns the shards that a group serves. `initial` lists those that it was assigned at bootstrap. */
-export function servedShards(
-  machine: { readonly ownerships: ReadonlyMap<number, ShardOwnership> },
-  initial: readonly number[],
-) {
-  const { ownerships } = machine
-  if (ownerships.size === 0) return initial
-  const arrived = [...ownerships].filter(([, { phase }]) => phase === OwnershipPhase.serving).map(([shard]) => shard)
-  return [...initial.filter((shard) => !ownerships.has(shard)), ...arrived].sort((one, other) => one - other)
-}
-
 /** Validates a step that another group sent. Throws CorruptionError if it cannot be applied. */
 export function checkMoveStep(entry: MoveEntry, shards: number): void {
   const { action, shard } = entry

@@ -10,7 +10,7 @@
 
 import { toLatin1 } from '../../base/bytes.js'
 import { type CommandResult, CommandStatus } from '../kv/codec/command.js'
-import { RestoreAction, type RestoreEntry, type ShardEntry } from '../kv/codec/restore-entry.js'
+import { RestoreAction, type RestoreEntry, RestoreOutcome, type ShardEntry } from '../kv/codec/restore-entry.js'
 import type { StateStore } from '../storage/state/state-store.js'
 import type { ExpiryIndex } from './expiry-index.js'
 import { restoreKey } from './records/records.js'
@@ -28,15 +28,6 @@ export interface RestorationOptions {
   readonly expiries: ExpiryIndex
   readonly history: History
 }
-
-/** The outcome of a restore step. It is returned in the result's `version`. */
-export const RestoreOutcome = {
-  normal: 0,
-  /** The group had already been restored completely from this backup. */
-  alreadyRestored: 1,
-  /** The step was refused, because one of the shards is not in this group. */
-  moved: 2,
-} as const
 
 export class Restoration {
   readonly #options: RestorationOptions

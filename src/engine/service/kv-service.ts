@@ -26,7 +26,7 @@ import { RecentSleep } from '../../base/held-time.js'
 import { transactionProtocolVersion } from '../../base/protocol.js'
 import type { Runtime } from '../../base/runtime.js'
 import type { Assent } from '../../raft/types.js'
-import { Channel, type MessengerFace, type Sender } from '../../transport/rpc/messenger.js'
+import { Channel, type MessengerFace, type Sender } from '../../transport/rpc/messenger-types.js'
 import {
   type CommandInBatch,
   CommandStatus,
@@ -57,10 +57,9 @@ import {
 } from '../kv/codec/kv-protocol.js'
 import { encodeClaimResponse, encodeVerdict, readClaim, readValidation } from '../kv/codec/transaction-protocol.js'
 import type { Limits } from '../kv/limits.js'
-import { servedShards } from '../machine/moves.js'
 import type { Page } from '../machine/page-content.js'
 import type { UnfinishedRead } from '../machine/page-reader.js'
-import { currentOwner, OwnershipPhase } from '../machine/records/shard-ownership.js'
+import { currentOwner, OwnershipPhase, servedShards } from '../machine/records/shard-ownership.js'
 import type { ValueRecord } from '../machine/records/value-record.js'
 import type { Lock } from '../machine/transactions/key-locks.js'
 import { refusedParts, withScopedList } from './access.js'

@@ -1,5 +1,6 @@
 /** The options with which a caller starts a job, their defaults and their validation. */
 import { isDeepStrictEqual } from 'node:util'
+import { commonLength, toBytes } from '../../base/bytes.js'
 import { InvalidArgumentError, messageOf } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
 import {
@@ -11,6 +12,7 @@ import {
   withDefaults,
 } from '../../base/options/options.js'
 import { rememberedOptions } from '../../base/options/refusals.js'
+import type { KeyLike } from '../../engine/kv/kv.js'
 import { checkValue } from '../util/value-check.js'
 import { valueToBytes } from '../util/value-codec.js'
 import type { FromJobOptions, JobInput } from './input.js'
@@ -245,4 +247,24 @@ export function checkJob(unchecked: JobOptions<JobOutput, string>): CheckedOptio
     timeoutMs:
       options.timeoutMs === undefined ? undefined : checkInteger('timeoutMs', options.timeoutMs, 0, 1, 7 * 86_400_000),
   }
+}
+
+/** Rejects a job that would read the keys that it writes. */
+export function rejectCyclicKeys(input: KeyLike, output: KeyLike): void {
+  const [inputBytes, outputBytes] = [toBytes(input), toBytes(output)]
+  const common = commonLength(inputBytes, outputBytes)
+  if (common === inputBytes.length || common === outputBytes.length) {
+    throw new InvalidArgumentError(
+      'The input and output prefixes overlap: a job cannot read its own output',
+      'CYCLIC_INPUT',
+    )
+  }
+}
+
+/** Whether only the process that starts a job can read its input. */
+export function isOnlyInProcess(input: CheckedOptions['input']): boolean {
+  if (input.kind === 'kv') return false
+  if (input.kind === 'items' || input.stream !== undefined) return true
+  // These paths refer to something different in each process.
+  return input.paths.some((path) => /^\/(?:dev\/stdin$|dev\/fd\/|proc\/self\/)/.test(path))
 }

@@ -11,8 +11,9 @@
 import { OverloadedError, UnavailableError } from '../../base/errors.js'
 import { pause } from '../../base/pacer.js'
 import type { Runtime } from '../../base/runtime.js'
+import { Method } from '../protocol/methods.js'
 import type { JobMessenger } from '../protocol/peers.js'
-import { Method, type TaskRequest, taskReply, taskRequest } from '../protocol/task-messages.js'
+import { type TaskRequest, taskReply, taskRequest } from '../protocol/task-messages.js'
 import type { Attempt, Task } from './task-state.js'
 import type { WorkerNode, WorkerNodes } from './worker-nodes.js'
 

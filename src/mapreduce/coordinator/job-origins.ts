@@ -10,7 +10,8 @@
 import { isDeepStrictEqual } from 'node:util'
 import { builtInJobs } from '../api/built-in-jobs.js'
 import { stagesOf } from '../api/job-options.js'
-import { Method, originsReply, originsRequest } from '../protocol/task-messages.js'
+import { Method } from '../protocol/methods.js'
+import { originsReply, originsRequest } from '../protocol/task-messages.js'
 import type { CoordinatorOptions } from './coordinator-options.js'
 
 type Origins = ReturnType<typeof originsReply.decode>

@@ -13,13 +13,8 @@ import PQueue from 'p-queue'
 import { inBackground, warnOfFailure } from '../../base/background.js'
 import { UnavailableError } from '../../base/errors.js'
 import { pause } from '../../base/pacer.js'
-import {
-  copyReply,
-  copyRequest,
-  type HeldAttempt,
-  maxConcurrentCopies,
-  RecordMethod,
-} from '../protocol/record-messages.js'
+import { RecordMethod } from '../protocol/methods.js'
+import { copyReply, copyRequest, type HeldAttempt, maxConcurrentCopies } from '../protocol/record-messages.js'
 import { attemptKey } from '../worker/task-outputs.js'
 import type { CoordinatorOptions } from './coordinator-options.js'
 import { outputPrefixOf } from './task-work.js'

@@ -14,13 +14,8 @@ import { pause } from '../../base/pacer.js'
 import type { Sender } from '../../transport/rpc/messenger.js'
 import type { Sink } from '../output/sink.js'
 import { type EarlierPlan, fixedRange, type InputPlan, type RangeSplit, type Split } from '../plan/splits.js'
-import {
-  adoptReply,
-  adoptRequest,
-  type HeldAttempt,
-  type JournalEntry,
-  RecordMethod,
-} from '../protocol/record-messages.js'
+import { RecordMethod } from '../protocol/methods.js'
+import { adoptReply, adoptRequest, type HeldAttempt, type JournalEntry } from '../protocol/record-messages.js'
 import type { Report } from '../protocol/task-messages.js'
 import type { JobRecord } from '../record/job-record.js'
 import type { CoordinatorOptions } from './coordinator-options.js'

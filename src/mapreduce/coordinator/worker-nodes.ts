@@ -11,8 +11,9 @@
 import { QuorateError } from '../../base/errors.js'
 import type { Runtime } from '../../base/runtime.js'
 import { JobFailedError } from '../api/errors.js'
+import { Method } from '../protocol/methods.js'
 import type { JobMessenger, PeerAddress } from '../protocol/peers.js'
-import { describeReply, describeRequest, heartbeatReply, heartbeatRequest, Method } from '../protocol/task-messages.js'
+import { describeReply, describeRequest, heartbeatReply, heartbeatRequest } from '../protocol/task-messages.js'
 import type { JobDescription } from '../task/run-task.js'
 import type { AttemptName } from '../worker/task-outputs.js'
 

@@ -27,7 +27,6 @@ export interface ClaimTiming {
   /** How long a claim lasts without a renewal, in milliseconds. Default: 15,000. */
   readonly expiryMs: number
 }
-export const defaultClaimTiming: ClaimTiming = { renewMs: 4000, expiryMs: 15_000 }
 
 export interface ClaimOptions {
   readonly kv: KV

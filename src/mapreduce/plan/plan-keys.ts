@@ -15,7 +15,6 @@
 
 import PQueue from 'p-queue'
 import { commonLength, prefixEnd, toBytes } from '../../base/bytes.js'
-import { InvalidArgumentError } from '../../base/errors.js'
 import { retry } from '../../base/retry.js'
 import type { Runtime } from '../../base/runtime.js'
 import type { KeyLike, KV } from '../../engine/kv/kv.js'
@@ -146,16 +145,4 @@ export async function divideRange(
   }
   ranges.push({ from, to: range.to })
   return ranges
-}
-
-/** Rejects a job that would read the keys that it writes. */
-export function rejectCyclicKeys(input: KeyLike, output: KeyLike): void {
-  const [inputBytes, outputBytes] = [toBytes(input), toBytes(output)]
-  const common = commonLength(inputBytes, outputBytes)
-  if (common === inputBytes.length || common === outputBytes.length) {
-    throw new InvalidArgumentError(
-      'The input and output prefixes overlap: a job cannot read its own output',
-      'CYCLIC_INPUT',
-    )
-  }
 }

@@ -24,9 +24,20 @@ export class Loopback implements JobMessenger {
     return this.#messenger.address
   }
 
+  /** Accepts these requests from other nodes. The first ones wait for `start`, which must register their handlers. */
+  serve(methods: readonly string[], start: () => Promise<unknown>): void {
+    for (const method of methods)
+      this.#messenger.handle(method, (from, payload) => {
+        const handle = (bytes: Uint8Array) => this.#handlers.get(method)!(from, bytes, this.#neverAborted)
+        if (this.#handlers.has(method)) return handle(payload)
+        // The payload may be a view of a buffer that the transport reuses.
+        const copy = Buffer.from(payload)
+        return start().then(() => handle(copy))
+      })
+  }
+
   handle(method: string, handler: RequestHandler): void {
     this.#handlers.set(method, handler)
-    this.#messenger.handle(method, handler)
   }
 
   async request(to: Address, method: string, payload: Uint8Array, options?: RequestOptions): Promise<Uint8Array> {

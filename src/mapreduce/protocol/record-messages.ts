@@ -32,15 +32,6 @@ import {
 } from '../util/schema.js'
 import { attempt, jobId, jobName, nodeId, outcome, session, shard, splitPoints, taskId } from './task-messages.js'
 
-export const RecordMethod = {
-  adopt: 'mapreduce.adopt',
-  copy: 'mapreduce.copy',
-  start: 'mapreduce.start',
-  follow: 'mapreduce.follow',
-  events: 'mapreduce.events',
-  cancel: 'mapreduce.cancel',
-} as const
-
 const path = text(32_768)
 const epoch = integer(1, 1_000_000)
 

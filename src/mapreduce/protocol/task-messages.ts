@@ -39,18 +39,6 @@ import {
   variants,
 } from '../util/schema.js'
 
-export const Method = {
-  describe: 'mapreduce.describe',
-  origins: 'mapreduce.origins',
-  task: 'mapreduce.task',
-  heartbeat: 'mapreduce.beat',
-  report: 'mapreduce.report',
-  input: 'mapreduce.input',
-  source: 'mapreduce.source',
-  read: 'mapreduce.read',
-  end: 'mapreduce.end',
-} as const
-
 export const jobId = text(32, /^[0-9a-f]{32}$/)
 export const taskId = integer(0, limits.maxTasks * 2)
 export const attempt = integer(1, 1_000_000)

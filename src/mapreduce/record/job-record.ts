@@ -40,7 +40,6 @@ export interface RecordTiming {
    */
   readonly keepMs: number
 }
-export const defaultRecordTiming: RecordTiming = { claimMs: 4000, keepMs: 600_000 }
 
 const dayMs = 86_400_000
 /** A detached job waits a week for a node. The eighth day covers keys that were last rewritten a day earlier. */

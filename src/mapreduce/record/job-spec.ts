@@ -9,6 +9,7 @@ import { isAbsolute, resolve } from 'node:path'
 import { toBytes } from '../../base/bytes.js'
 import { hostName } from '../../base/host-name.js'
 import type { CheckedOptions } from '../api/job-options.js'
+import { isOnlyInProcess } from '../api/job-options.js'
 import { expandPattern } from '../plan/file-sources.js'
 import type { JobSpec } from '../protocol/record-messages.js'
 
@@ -28,9 +29,7 @@ export function specOf({ input, output, engine: _engine, signal: _signal, ...job
 
 function inputOf(input: CheckedOptions['input']): JobSpec['input'] {
   if (input.kind === 'kv') return { kind: 'kv', prefix: toBytes(input.prefix) }
-  if (input.kind === 'items' || input.stream !== undefined) return { kind: 'process' }
-  // These paths refer to something different in each process.
-  if (input.paths.some((path) => /^\/(?:dev\/stdin$|dev\/fd\/|proc\/self\/)/.test(path))) return { kind: 'process' }
+  if (input.kind === 'items' || isOnlyInProcess(input)) return { kind: 'process' }
   const { paths, encoding, csv, inputFormat } = input
   const layout = csv && { ...csv, separator: csv.separator, headerLine: csv.headerLine, columns: csv.columns }
   return { kind: 'files', paths, encoding, csv: layout, ...(inputFormat && { inputFormat }) }

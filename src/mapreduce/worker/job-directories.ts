@@ -1,32 +1,15 @@
 /**
- * The layout of a node's temporary files for jobs, and their cleanup between two incarnations of the node:
+ * The layout of a node's temporary files for jobs:
  *
  *     quorate-jobs/node-{id}/coordinated/{job}    the coordinator's files, and notes on where the output goes
  *     quorate-jobs/node-{id}/tasks/{job}          the worker's files
  *
  * In a temporary directory that other stores may use too, `store-{hash}` takes the place of `node-{id}`.
- *
- * Invariant: after `clearNodeDirectory`, nothing is left there or next to the outputs of jobs, except for the persisted
- * attempts of detached jobs.
  */
 import { createHash } from 'node:crypto'
-import { mkdir, readdir, rename, rm, rmdir } from 'node:fs/promises'
-import { dirname, join } from 'node:path'
-import { recoverDirectoryOutput } from '../output/directory-sink.js'
-import { recordedPrefix } from '../output/kv-sink.js'
-import type { HeldAttempt } from '../protocol/record-messages.js'
-import { loadPersistedAttempts } from './persisted-attempts.js'
+import { join } from 'node:path'
 
-const sharedName = 'quorate-jobs'
-
-export type PersistedJobs = ReadonlyMap<string, readonly HeldAttempt[]>
-
-/** What a previous incarnation of the node left behind, by job id. */
-export interface LeftoverJobs {
-  /** The jobs that it coordinated, each with the key prefix of its output if that is in the store. */
-  readonly coordinated: ReadonlyMap<string, Uint8Array | undefined>
-  readonly persisted: PersistedJobs
-}
+export const sharedName = 'quorate-jobs'
 
 /** The directory of a node. Its name contains the node's id, because several nodes may share the parent directory. */
 export function nodeDirectoryOf(temporaryDirectory: string, nodeId: string): string {
@@ -47,45 +30,4 @@ export function coordinatorDirectory(nodeDirectory: string, jobId: string): stri
 /** The directory that has a subdirectory for each job that the node runs tasks for. */
 export function workerDirectory(nodeDirectory: string): string {
   return join(nodeDirectory, 'tasks')
-}
-
-const namesIn = (...path: string[]): Promise<string[]> => readdir(join(...path)).catch(() => [])
-
-/** Clears the directories of all nodes that used this temporary directory. None of these nodes may be running. */
-export async function clearJobDirectories(temporaryDirectory: string): Promise<void> {
-  for (const name of await namesIn(temporaryDirectory, sharedName))
-    await clearNodeDirectory(join(temporaryDirectory, sharedName, name))
-}
-
-/**
- * Clears a node's directory, and returns what the node's previous incarnation left in it. `former` is the path that the
- * directory had up to release 0.2.0.
- */
-export async function clearNodeDirectory(directory: string, former = directory): Promise<LeftoverJobs> {
-  if (former !== directory) await rename(former, directory).catch(() => {})
-  const coordinated = new Map<string, Uint8Array | undefined>()
-  for (const jobId of await namesIn(directory, 'coordinated')) {
-    await recoverDirectoryOutput(coordinatorDirectory(directory, jobId))
-    coordinated.set(jobId, await recordedPrefix(join(coordinatorDirectory(directory, jobId), 'parts')))
-  }
-  const persisted = new Map<string, readonly HeldAttempt[]>()
-  for (const jobId of await namesIn(workerDirectory(directory))) {
-    const attempts = await loadPersistedAttempts(join(workerDirectory(directory), jobId))
-    if (attempts.length > 0) persisted.set(jobId, attempts)
-  }
-  const unused = persisted.size === 0 ? directory : join(directory, 'coordinated')
-  await rm(unused, { recursive: true, force: true, maxRetries: 5, retryDelay: 50 })
-  return { coordinated, persisted }
-}
-
-/**
- * Clears the directory of a node that closes. It leaves an empty marker directory for each released job, so that the
- * node looks for these jobs when it restarts: all other nodes may be closed too.
- */
-export async function removeNodeDirectory(nodeDirectory: string, releasedJobIds: readonly string[]): Promise<void> {
-  await clearNodeDirectory(nodeDirectory)
-  for (const jobId of releasedJobIds)
-    await mkdir(coordinatorDirectory(nodeDirectory, jobId), { recursive: true }).catch(() => {})
-  // The last runner removes the shared parent directory. For the others this fails, because it is not empty.
-  await rmdir(dirname(nodeDirectory)).catch(() => {})
 }

@@ -8,9 +8,9 @@
  */
 import { InvalidArgumentError, QuorateError } from '../../base/errors.js'
 import type { SplitFiles } from '../plan/splits.js'
+import { Method } from '../protocol/methods.js'
 import {
   type MapWork,
-  Method,
   type Outcome,
   type ReduceWork,
   sourceMessage,

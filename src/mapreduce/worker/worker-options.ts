@@ -4,7 +4,7 @@ import type { ClaimTiming } from '../output/output-claim.js'
 import type { StoreWithPlacement } from '../plan/placement.js'
 import type { SplitFiles } from '../plan/splits.js'
 import type { JobMessenger, PeerAddress } from '../protocol/peers.js'
-import type { PersistedJobs } from './job-directories.js'
+import type { PersistedJobs } from './leftovers.js'
 
 export interface WorkerServiceOptions extends StoreWithPlacement {
   readonly messenger: JobMessenger

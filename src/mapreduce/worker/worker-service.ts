@@ -19,21 +19,14 @@ import type { Sender } from '../../transport/rpc/messenger.js'
 import { builtInJobs } from '../api/built-in-jobs.js'
 import { limits } from '../api/limits.js'
 import { discardDeadOutput } from '../output/output-claim.js'
-import {
-  adoptReply,
-  adoptRequest,
-  type CopyRequest,
-  copyReply,
-  copyRequest,
-  RecordMethod,
-} from '../protocol/record-messages.js'
+import { Method, RecordMethod } from '../protocol/methods.js'
+import { adoptReply, adoptRequest, type CopyRequest, copyReply, copyRequest } from '../protocol/record-messages.js'
 import {
   describeReply,
   describeRequest,
   endRequest,
   heartbeatReply,
   heartbeatRequest,
-  Method,
   type Outcome,
   originsReply,
   originsRequest,

@@ -11,11 +11,10 @@ import { resolve } from 'node:path'
 import { MessageChannel, receiveMessageOnPort, type Worker } from 'node:worker_threads'
 import { notify } from '../../base/background.js'
 import { ClosedError, messageOf, QuorateError } from '../../base/errors.js'
-import { moduleUrl } from '../../base/package-files.js'
+import { moduleUrl, requireDependency } from '../../base/package-files.js'
 import { type Cancel, systemRuntime } from '../../base/runtime.js'
 import { startThread } from '../../base/threads.js'
-import { attachCopy, type TransportHandle } from '../../transport/portable.js'
-import { transportsInUse } from '../../transport/rpc/messenger.js'
+import { attachCopy, type TransportHandle, transportsInUse } from '../../transport/portable.js'
 import type { Address, Transport } from '../../transport/transport.js'
 import type { MemberOptions } from '../options.js'
 import { restoreError } from './cloned-errors.js'
@@ -60,6 +59,8 @@ export class EngineThread {
 
   /** Throws if no thread can be started. The transport must be portable. */
   constructor(options: MemberOptions) {
+    // Node.js unloads an addon with the last thread that uses it, but LevelDB's compaction thread never ends.
+    requireDependency('classic-level/binding.js')
     const { port1: port, port2: threadPort } = new MessageChannel()
     const { port1: answers, port2: threadAnswers } = new MessageChannel()
     const memory = new SharedArrayBuffer(linkMemoryBytes)

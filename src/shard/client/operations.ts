@@ -4,7 +4,6 @@
  */
 
 import { InvalidArgumentError, LeaseLostError, OutcomeUnknownError, UnavailableError } from '../../base/errors.js'
-import { describe } from '../../base/options/messages.js'
 import { whenAborted } from '../../base/signals.js'
 import { conditionError, fenceError, notANumberError, outOfRangeError } from '../../engine/kv/calls/write-errors.js'
 import {
@@ -209,12 +208,6 @@ export function abortedError(operation: Operation, signal: AbortSignal): unknown
     )
   }
   return signal.reason
-}
-
-/** Throws InvalidArgumentError unless the timeout is a non-negative number. */
-export function checkTimeout(name: string, timeoutMs: number): void {
-  if (!(typeof timeoutMs === 'number' && timeoutMs >= 0))
-    throw new InvalidArgumentError(`Expected \`${name}\` to be a number of at least 0, got ${describe(timeoutMs)}`)
 }
 
 /** Throws InvalidArgumentError unless the value is an AbortSignal or undefined. */

@@ -9,6 +9,7 @@
  */
 import { ClosedError, CorruptionError, OutcomeUnknownError, OverloadedError } from '../../base/errors.js'
 import { IdMap } from '../../base/id-map.js'
+import { checkTimeout } from '../../base/options/options.js'
 import type { Runtime } from '../../base/runtime.js'
 import type { WaitOptions } from '../../engine/kv/kv.js'
 import type { Router } from '../router.js'
@@ -18,7 +19,6 @@ import {
   abortedError,
   type BaseOperation,
   checkSignal,
-  checkTimeout,
   expiredError,
   isUncertain,
   listenForAbort,

@@ -15,7 +15,7 @@ import {
   writeRequestHead,
 } from '../../engine/kv/codec/kv-protocol.js'
 import type { KvService } from '../../engine/service/kv-service.js'
-import { Channel, type MessengerFace } from '../../transport/rpc/messenger.js'
+import { Channel, type MessengerFace } from '../../transport/rpc/messenger-types.js'
 import type { Address } from '../../transport/transport.js'
 import type { Router } from '../router.js'
 

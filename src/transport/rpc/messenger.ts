@@ -20,6 +20,7 @@
 import { CorruptionError, InvalidArgumentError, messageOf, RefusedError } from '../../base/errors.js'
 import { oneLine } from '../../base/printable.js'
 import { firstProtocolVersion } from '../../base/protocol.js'
+import { transportsInUse } from '../portable.js'
 import type { Address, Identity, PeerState, Transport } from '../transport.js'
 import { encodeHeader, FrameReader, maxNodeIdBytes, minFrameBytes, SystemChannel } from './frame.js'
 import { MessengerCounters } from './messenger-counters.js'
@@ -53,9 +54,6 @@ export {
   type RequestOptions,
   type Sender,
 } from './messenger-types.js'
-
-/** The transports that a Messenger currently has open, in this thread or in an engine's thread. */
-export const transportsInUse = new WeakSet<Transport>()
 
 /**
  * Exchanges messages and requests with other nodes over any Transport.

@@ -37,7 +37,7 @@ check_limits() (
   echo 150000 >/sys/fs/cgroup/cpu/slice/cpu.cfs_quota_us
   echo 512M >/sys/fs/cgroup/memory/slice/memory.limit_in_bytes
   for controller in cpu memory; do echo $BASHPID >/sys/fs/cgroup/$controller/slice/service/cgroup.procs; done
-  local resources="require('./node_modules/quorate/dist/src/base/resources.js').availableResources()"
+  local resources="require('/mnt/project/dist/src/base/resources.js').availableResources()"
   expect_equal "$(node -p "$resources.processors")" 1
   cat >greedy.mjs <<END
 import { defineJob } from 'quorate/mapreduce'

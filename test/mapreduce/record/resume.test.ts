@@ -20,7 +20,7 @@ import { failureOf, until } from '../../support/conditions.js'
 import { withTempDirectory } from '../../support/directories.js'
 import { fastTiming, jobs, RunnerCluster, readParts, sortedLines, startedTasks } from '../support/cluster.js'
 
-const main = fileURLToPath(new URL('../../../src/command/main.js', import.meta.url))
+const main = fileURLToPath(new URL('../../../bundle/command/main.js', import.meta.url))
 const letters = [...'abcdefgh']
 const expected = letters.map((letter) => `${letter} 64`)
 const tasks = ['map-0', 'map-1', 'map-2', 'map-3', 'reduce-0', 'reduce-1', 'reduce-2']

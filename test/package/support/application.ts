@@ -1,6 +1,6 @@
 /** An application that uses the engine thread, the log thread and a task process, and prints what it has observed. */
-import { fromItems, openNode, toArray } from '../../../src/index.js'
-import { tcp } from '../../../src/transport/tcp.js'
+import { fromItems, openNode, toArray } from 'quorate'
+import { tcp } from 'quorate/transport/tcp'
 
 const node = await openNode({
   location: 'data',

@@ -5,7 +5,7 @@ import type { Node } from '../../../src/index.js'
 import { statusHandler } from '../../../src/status/index.js'
 import { textOf, withServer } from './http.js'
 
-const main = fileURLToPath(new URL('../../../src/command/main.js', import.meta.url))
+const main = fileURLToPath(new URL('../../../bundle/command/main.js', import.meta.url))
 
 /** Requests one path from the node's status handler. */
 export async function httpOf(node: Node, path: string): Promise<{ code: number; text: string }> {

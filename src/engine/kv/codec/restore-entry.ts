@@ -77,3 +77,12 @@ function readStep(reader: Reader): RestoreStep {
   for (let left = reader.count(1); left > 0; left--) shards.push(reader.varint())
   return { action, revision, shards }
 }
+
+/** The outcome of a restore step. It is returned in the result's `version`. */
+export const RestoreOutcome = {
+  normal: 0,
+  /** The group had already been restored completely from this backup. */
+  alreadyRestored: 1,
+  /** The step was refused, because one of the shards is not in this group. */
+  moved: 2,
+} as const

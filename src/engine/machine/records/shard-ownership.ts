@@ -119,3 +119,14 @@ export class OwnershipRecord implements StateRecord {
         .varint(parts)
   }
 }
+
+/** Returns the shards that a group serves. `initial` lists those that it was assigned at bootstrap. */
+export function servedShards(
+  machine: { readonly ownerships: ReadonlyMap<number, ShardOwnership> },
+  initial: readonly number[],
+) {
+  const { ownerships } = machine
+  if (ownerships.size === 0) return initial
+  const arrived = [...ownerships].filter(([, { phase }]) => phase === OwnershipPhase.serving).map(([shard]) => shard)
+  return [...initial.filter((shard) => !ownerships.has(shard)), ...arrived].sort((one, other) => one - other)
+}

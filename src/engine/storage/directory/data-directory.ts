@@ -47,7 +47,8 @@ import {
 import { migrateState, migrationWriteBufferBytes } from './migrate-state.js'
 import { openRaftLog } from './raft-log.js'
 import { finishRejoin, listSetAside, removeReplacedState, type SetAsideData, setStateAside } from './set-aside.js'
-import { directoryKinds, type OnUpgrade } from './upgrade.js'
+import { directoryKinds } from './upgrade.js'
+import type { OnUpgrade } from './upgrade-progress.js'
 
 /**
  * Point reads make LevelDB compact each new table down to the last level, which rewrites much of the database. A large

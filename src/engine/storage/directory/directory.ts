@@ -24,7 +24,8 @@ import { examineTables, markClosed } from './before-open.js'
 import { type LockFile, lockFile } from './file-lock.js'
 import { refuseForeignFiles } from './foreign-files.js'
 import { finishSettingAside } from './set-aside.js'
-import { type DirectoryKind, directoryKinds, type OnUpgrade, upgradeDirectory } from './upgrade.js'
+import { type DirectoryKind, directoryKinds, upgradeDirectory } from './upgrade.js'
+import type { OnUpgrade } from './upgrade-progress.js'
 
 const ownerFile = 'owner'
 /** The subdirectory for checkpoints. It is removed on every open, so it has a name that no application would use. */

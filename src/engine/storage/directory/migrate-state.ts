@@ -6,7 +6,8 @@ import { CorruptionError, messageOf, QuorateError } from '../../../base/errors.j
 import type { Database } from '../leveldb/database.js'
 import { StateMigration, sumRecords } from '../state/state-migration.js'
 import { currentIdentity, identityKey } from './format-version.js'
-import { checkFreeSpace, type OnUpgrade, reportProgress } from './upgrade.js'
+import { checkFreeSpace } from './upgrade.js'
+import { type OnUpgrade, reportProgress } from './upgrade-progress.js'
 
 const mebibyte = 1024 * 1024
 /** The write buffer of a database that is being migrated. The estimate of the disk space depends on it. */

@@ -22,7 +22,7 @@ import type { LogEnvironment, LogFiles } from '../log/log-files.js'
 import { LogStore } from '../log/log-store.js'
 import { currentIdentity, identityKey } from './format-version.js'
 import { readReplicas } from './identity.js'
-import { type OnUpgrade, reportProgress } from './upgrade.js'
+import { type OnUpgrade, reportProgress } from './upgrade-progress.js'
 
 const segmentBytes = 8 * 1024 * 1024
 /** Present from the commit of a migration until the legacy records are gone. */

@@ -25,29 +25,7 @@ import { syncPath } from '../../../base/files.js'
 import { openLevel } from '../leveldb/open-level.js'
 import { currentIdentity, identityKey, isMarkedUpToDate, markUpToDate, upgradeIdentity } from './format-version.js'
 import { cacheBytes, MigrationSource, writeBufferBytes } from './migration-source.js'
-
-/** The name of a database in a data directory. */
-type DatabaseName = 'log' | 'state' | 'local'
-
-/**
- * The progress of a data directory's upgrade. It makes one pass over one database at a time, each from 0 to its total.
- */
-export interface UpgradeProgress {
-  /** The database of this pass: `state` and then `log` for a node, or `local` for a store without replication. */
-  readonly database: DatabaseName
-  /** The approximate number of bytes of this database that have been copied. */
-  readonly doneBytes: number
-  /** The approximate size of this database, in bytes. */
-  readonly totalBytes: number
-}
-
-/** Receives the progress of an upgrade. Errors that it throws are ignored. */
-export type OnUpgrade = (progress: UpgradeProgress) => void
-
-export function reportProgress(onUpgrade: OnUpgrade | undefined, progress: UpgradeProgress): void {
-  // The async wrapper catches both synchronous exceptions and rejections.
-  void (async () => onUpgrade?.(progress))().catch(() => {})
-}
+import { type DatabaseName, type OnUpgrade, reportProgress } from './upgrade-progress.js'
 
 export interface DirectoryKind {
   /** The directory's databases, in upgrade order. */

@@ -10,7 +10,7 @@ import { DataDirectory } from '../../../../src/engine/storage/directory/data-dir
 import { identityKey } from '../../../../src/engine/storage/directory/format-version.js'
 import { putReplica } from '../../../../src/engine/storage/directory/identity.js'
 import { openRaftLog } from '../../../../src/engine/storage/directory/raft-log.js'
-import type { UpgradeProgress } from '../../../../src/engine/storage/directory/upgrade.js'
+import type { UpgradeProgress } from '../../../../src/engine/storage/directory/upgrade-progress.js'
 import { type Database, readPage } from '../../../../src/engine/storage/leveldb/database.js'
 import { openLevel } from '../../../../src/engine/storage/leveldb/open-level.js'
 import { legacyRange } from '../../../../src/engine/storage/log/legacy-log.js'

@@ -12,7 +12,7 @@ import { openLocal, openNode } from '../../../../src/index.js'
 import { tcp } from '../../../../src/transport/tcp.js'
 import { failureOf } from '../../../support/conditions.js'
 
-const command = fileURLToPath(new URL('../../../../src/command/main.js', import.meta.url))
+const command = fileURLToPath(new URL('../../../../bundle/command/main.js', import.meta.url))
 
 describe('a new data directory', () => {
   const { fsync } = fs

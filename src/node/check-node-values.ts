@@ -1,0 +1,48 @@
+/** Checks the values of the options that only `openNode` has, with the invariant of check-values.ts. */
+import { checkBackupFile } from '../backup/restore.js'
+import { InvalidArgumentError } from '../base/errors.js'
+import { checkEntryOptions, checkListed } from '../cluster/bootstrap/startup.js'
+import { minCheckIntervalMs } from '../cluster/check/background-checks.js'
+import { makeClusterMap } from '../shard/map/initial-map.js'
+import { checkAddress } from '../shard/map/map-checks.js'
+import { checkCommon, checkTasks, isNew } from './check-values.js'
+import type { MemberOptions, NodeOptions } from './options.js'
+
+/** Throws InvalidArgumentError, or RefusedError `NO_DATA` if a new member has no way into a cluster. */
+export function checkNodeValues(options: NodeOptions): void {
+  const { role = 'member', requestTimeoutMs, attemptTimeoutMs, openTimeoutMs, tuning, seeds = [] } = options
+  if (role !== 'member' && role !== 'client')
+    throw new InvalidArgumentError(`Expected \`role\` to be 'member' or 'client', got '${role}'`)
+  checkCommon(options, { requestTimeoutMs, attemptTimeoutMs, openTimeoutMs, ...tuning })
+  if ((tuning?.historyKeepMs ?? 1) < 1)
+    throw new InvalidArgumentError(
+      `Expected \`historyKeepMs\` to be at least 1, got ${tuning?.historyKeepMs}: watches are served from the history`,
+    )
+  for (const seed of seeds) checkAddress(seed)
+  if (options.role === 'client') return
+  for (const name of ['maxInflightBytes', 'maxAppendBytes', 'maxUncommittedBytes', 'snapshotBytesPerSecond'] as const)
+    if (tuning?.[name] === 0) throw new InvalidArgumentError(`Expected \`${name}\` to be greater than 0, got 0`)
+  if (options.rejoinIfCorrupt && options.openDatabase !== undefined)
+    throw new InvalidArgumentError(
+      '`rejoinIfCorrupt` moves the files of LevelDB, so it cannot be used with `openDatabase`',
+    )
+  const { checkIntervalMs = minCheckIntervalMs } = options
+  if (!(checkIntervalMs >= minCheckIntervalMs))
+    throw new InvalidArgumentError(
+      `Expected \`checkIntervalMs\` to be at least ${minCheckIntervalMs}, or Infinity for no background checks, got ${checkIntervalMs}`,
+    )
+  checkTasks(options)
+  // `bootstrap` has no effect on a directory with data, so it is not judged there.
+  if (isNew(options)) checkFirstStart(options)
+}
+
+/** Makes the checks of `planStartup` for an empty directory, before that directory is created. */
+function checkFirstStart({ location, id, seeds = [], ...options }: MemberOptions): void {
+  const bootstrap = options.bootstrap === true ? {} : options.bootstrap || undefined
+  // A node that bootstraps alone knows its address only once it listens.
+  const map = bootstrap && makeClusterMap({ ...bootstrap, nodes: bootstrap.nodes ?? [{ id: 'any', address: 'any' }] })
+  const listed = bootstrap?.nodes && map
+  checkEntryOptions({ location, id, bootstrap, seeds }, listed)
+  if (listed !== undefined) checkListed(id!, listed)
+  if (bootstrap?.restoreFrom !== undefined) checkBackupFile(bootstrap.restoreFrom)
+}

@@ -1,0 +1,158 @@
+/**
+ * LocalStore provides the store, locks and jobs of a node on a single LevelDB database, without replication. It is
+ * meant for tests, tools and small applications.
+ *
+ * Invariants:
+ * 1. Callers see no difference from a cluster of one node except speed: the same client, protocol, service and state
+ *    machine serve both.
+ * 2. A failed disk write is final: calls in flight and all later calls reject, with the failure as their cause. So is
+ *    corruption that a write finds in an internal record. Other corruption rejects only the call that met it.
+ * 3. `close` releases every timer, file and thread, even if an earlier step fails.
+ * 4. No lock is held when the store has opened. A data directory has one owner at a time, so every earlier holder is
+ *    gone.
+ */
+
+import { EventEmitter } from 'node:events'
+import type { Writable } from 'node:stream'
+import type { BackupOptions, BackupProgress } from '../backup/backup.js'
+import { backupLocal, restoreLocal, restoreLocalOnce } from '../backup/local-backups.js'
+import type { BackupSummary, RestoreInput } from '../backup/restore.js'
+import { checkOptions, noOptions, optionTable } from '../base/options/options.js'
+import { queueMicrotask, systemRuntime } from '../base/runtime.js'
+import { yieldInLoops } from '../base/yielding.js'
+import type { KV } from '../engine/kv/kv.js'
+import type { Store } from '../engine/kv/store.js'
+import type { Locks, NamedLock } from '../lock/index.js'
+import { clearQueueEntries, defaultPrefix } from '../lock/queue-entries.js'
+import type { JobHandle, JobName, JobOptions, JobOutput, NeededParams } from '../mapreduce/index.js'
+import { assembleLocal, type LocalParts, openLocalEngine } from './assemble-local.js'
+import { checkLocalValues } from './check-values.js'
+import type { LocalOptions } from './options.js'
+
+/** The events of a `LocalStore`. */
+export interface LocalEvents {
+  /** The store stopped serving because its disk failed or an internal record is corrupt. The argument is the cause. */
+  failure: [unknown]
+}
+
+/** Implements `openLocal`, which has checked the names and types of the options. */
+export async function openLocalStore(options: LocalOptions): Promise<LocalStore> {
+  checkLocalValues(options)
+  let store: LocalStore | null = null
+  let earlyFailure: unknown = null
+  const engine = await openLocalEngine(options, (error) => {
+    if (store === null) earlyFailure ??= error
+    else store.fail(error)
+  })
+  try {
+    if (options.restoreFrom !== undefined)
+      await restoreLocalOnce(engine, options.restoreFrom, options.runtime ?? systemRuntime)
+    store = new LocalStore(assembleLocal(options, engine))
+    if (earlyFailure !== null) store.fail(earlyFailure)
+    // A disk failure here is reported through later calls and the `failure` event.
+    await clearQueueEntries(store.kv, options.locks?.prefix ?? defaultPrefix).catch(() => {})
+    return store
+  } catch (error) {
+    await engine.close()
+    throw error
+  }
+}
+
+/** An open store without replication. Create one with `openLocal`. */
+export class LocalStore extends EventEmitter<LocalEvents> {
+  /** The key-value store, with the same interface as `node.kv`. */
+  readonly kv: Store
+  /** Locks on the store. `lock(name)` is a shortcut for `locks.lock(name)`. */
+  readonly locks: Locks
+  readonly #parts: LocalParts
+  #failure: unknown = null
+  #closing: Promise<void> | null = null
+
+  /** @internal */
+  constructor(parts: LocalParts) {
+    super()
+    this.#parts = parts
+    this.kv = parts.kv
+    this.locks = parts.locks
+  }
+
+  /** Returns the lock with this name, which all users of this store share. See `Node.lock`. */
+  lock(name: string): NamedLock {
+    return this.locks.lock(name)
+  }
+
+  /**
+   * Runs a MapReduce job on this machine: in child processes, or on the calling thread with `engine: 'inline'`. See
+   * `Node.mapReduce`.
+   */
+  mapReduce<Output extends JobOutput, Name extends JobName = JobName>(
+    options: JobOptions<Output, Name> & NeededParams<Name>,
+  ): JobHandle<Output> {
+    return this.#parts.runner.run(options)
+  }
+
+  /**
+   * Returns a handle for a job that runs here, or that was `detached` before the store was last opened. See `Node.job`.
+   */
+  job(jobId: string): JobHandle {
+    return this.#parts.runner.job(jobId)
+  }
+
+  /**
+   * Writes a point-in-time backup of all keys to a stream, and ends the stream. The backup can also be restored into a
+   * cluster. See `Administration.backup`.
+   *
+   * @example
+   * import { createWriteStream } from 'node:fs'
+   *
+   * await store.backup(createWriteStream('./backup'))
+   */
+  async backup(writable: Writable, options: BackupOptions = noOptions): Promise<BackupProgress> {
+    return backupLocal(this.#parts.engine, writable, checkOptions(optionTable.backup, options), this.#parts.runtime)
+  }
+
+  /**
+   * Restores a backup of any cluster or local store into this store, which must be new. See `Administration.restore`.
+   *
+   * @example
+   * await store.restore('./backup')
+   */
+  async restore(input: RestoreInput, options: BackupOptions = noOptions): Promise<BackupSummary> {
+    return restoreLocal(this.#parts.engine, input, checkOptions(optionTable.backup, options), this.#parts.runtime)
+  }
+
+  /** The error that stopped the store, or null while it is healthy. */
+  get failure(): unknown {
+    return this.#failure
+  }
+
+  /** @internal Creates another client, with its own session. */
+  another(): KV {
+    return this.#parts.createClient()
+  }
+
+  /** @internal */
+  fail(error: unknown): void {
+    if (this.#failure !== null) return
+    this.#failure = error
+    this.#parts.stopServing(error)
+    // The event is emitted later, so that a listener that throws cannot keep callers from getting their responses.
+    queueMicrotask(() => this.emit('failure', error))
+  }
+
+  /**
+   * Closes the store. Pending calls reject with ClosedError or OutcomeUnknownError. Calling `close` again returns the
+   * same promise.
+   */
+  close(): Promise<void> {
+    this.#closing ??= this.#parts.close()
+    return this.#closing
+  }
+
+  /** Calls `close`, for `await using`. */
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.close()
+  }
+}
+
+yieldInLoops(LocalStore.prototype)

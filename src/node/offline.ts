@@ -1,0 +1,95 @@
+/** The public functions that work on backups and on closed data directories. Each loads its code when it is called. */
+import { Stream, type Writable } from 'node:stream'
+import type { BackupSummary, RestoreInput } from '../backup/restore.js'
+import type { SalvageOptions, SalvageSummary } from '../backup/salvage/salvage.js'
+import { onDemand } from '../base/on-demand.js'
+import { noOptions } from '../base/options/options.js'
+import type { FolderInspection, FolderOptions, Recovery, RecoveryOptions } from '../cluster/recovery.js'
+
+const loadRestore = onDemand(() => import('../backup/restore.js'))
+const loadSalvage = onDemand(() => import('../backup/salvage/salvage.js'))
+const loadRecovery = onDemand(() => import('../cluster/recovery.js'))
+
+/** A stream's error while the code loads would be uncaught. The first use of the stream reports it instead. */
+function deferError(stream: unknown): void {
+  if (stream instanceof Stream) stream.on('error', () => {})
+}
+
+/**
+ * Reads a whole backup from a path or a stream, verifies its checksums, and resolves to its totals. The backup may be
+ * compressed with gzip. Rejects with CorruptionError `BAD_BACKUP` if it is corrupt or incomplete, and with RefusedError
+ * `WRONG_PROTOCOL` if a later release wrote it.
+ *
+ * @example
+ * const { entries } = await verifyBackup('./backup')
+ */
+export async function verifyBackup(input: RestoreInput): Promise<BackupSummary> {
+  deferError(input)
+  return (await loadRestore()).verifyBackup(input)
+}
+
+/**
+ * Writes what is readable of a closed local store to a stream as a backup, and ends the stream. It works even if
+ * `openLocal` refuses the directory, and never changes the directory. Keys that are lost or may be outdated are passed
+ * to `onFinding`.
+ *
+ * @throws RefusedError `FOLDER_IN_USE` if the store is open, `NO_DATA` if there is none, `WRONG_FOLDER` for the
+ * directory of a cluster node, or `WRONG_PROTOCOL` if a later release wrote it.
+ * @throws QuorateError `OPEN_FAILED` if the file system refuses to read a file.
+ * @example
+ * import { createWriteStream } from 'node:fs'
+ *
+ * const { isComplete } = await salvageLocal('./local-data', createWriteStream('./salvaged'), {
+ *   onFinding: ({ message }) => console.error(message),
+ * })
+ */
+export async function salvageLocal(
+  location: string,
+  writable: Writable,
+  options: SalvageOptions = noOptions,
+): Promise<SalvageSummary> {
+  deferError(writable)
+  return (await loadSalvage()).salvageLocal(location, writable, options)
+}
+
+/**
+ * Verifies every block and every record of a closed local store, and compares its keys with its index. It reports and
+ * rejects as `salvageLocal` does, but writes nothing. The store is healthy if there is no finding.
+ *
+ * @example
+ * const { findings } = await checkLocal('./local-data', { onFinding: ({ message }) => console.error(message) })
+ */
+export async function checkLocal(location: string, options: SalvageOptions = noOptions): Promise<SalvageSummary> {
+  return (await loadSalvage()).checkLocal(location, options)
+}
+
+/**
+ * Reports what the data directory of a stopped node holds, so that you can compare the survivors of a lost quorum. It
+ * changes no stored data.
+ *
+ * @throws RefusedError `NO_DATA` if the directory is empty, or `FOLDER_IN_USE` if it is open elsewhere.
+ * @throws CorruptionError if the directory as a whole is corrupt.
+ * @throws QuorateError `OPEN_FAILED` if it cannot be read or written.
+ * @example
+ * const { groups, missing } = await inspectFolder({ location: './node-data' })
+ */
+export async function inspectFolder(options: FolderOptions): Promise<FolderInspection> {
+  return (await loadRecovery()).inspectFolder(options)
+}
+
+/**
+ * Makes one survivor of a cluster that has permanently lost its majority the only node of a new cluster. Afterwards,
+ * open the node as usual, and let the other nodes join it with empty data directories and `seeds`.
+ *
+ * **Acknowledged writes can be lost:** those that a majority without this node had, and that this node had not received
+ * yet. **Unacknowledged writes can appear:** those that were in flight.
+ *
+ * @throws RefusedError `NO_DATA` or `FOLDER_IN_USE` as for `inspectFolder`, or `GROUPS_LOST` if the directory lacks
+ * groups of the cluster and `acceptLostGroups` is not set.
+ * @throws CorruptionError if the directory as a whole is corrupt.
+ * @example
+ * const { newClusterId } = await recoverFromQuorumLoss({ location: './node-data' })
+ */
+export async function recoverFromQuorumLoss(options: RecoveryOptions): Promise<Recovery> {
+  return (await loadRecovery()).recoverFromQuorumLoss(options)
+}
