@@ -12,6 +12,7 @@ import { ClosedError, InvalidArgumentError } from '../base/errors.js'
 import { onDemand } from '../base/on-demand.js'
 import { describe } from '../base/options/messages.js'
 import { JobCancelledError } from './api/errors.js'
+import { holdStream } from './api/input.js'
 import { JobHandle } from './api/job-handle.js'
 import { checkJob, isOnlyInProcess, type JobOptions, rejectCyclicKeys } from './api/job-options.js'
 import type { JobOutput } from './api/output.js'
@@ -107,7 +108,9 @@ export class JobRunner {
         'A job that reads a stream or a list, or runs inline, cannot be detached: read files or keys, and leave `engine` out',
       )
     const jobId = Buffer.from(this.#settings.runtime.randomBytes(16)).toString('hex')
-    return createHandle(jobId, this.#jobs.launch(jobId, checked, { hasRemoteCaller: false })) as JobHandle<Output>
+    const job = this.#jobs.launch(jobId, checked, { hasRemoteCaller: false })
+    void job.ended.then(holdStream(checked.input))
+    return createHandle(jobId, job) as JobHandle<Output>
   }
 
   /**

@@ -3,7 +3,7 @@
  * The plan directory turns these descriptions into splits.
  */
 import type { Interface } from 'node:readline'
-import type { Readable } from 'node:stream'
+import { Readable } from 'node:stream'
 import { InvalidArgumentError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
 import { iterable } from '../../base/options/option-kinds.js'
@@ -251,6 +251,28 @@ export function fromItems(items: Iterable<InputItem> | AsyncIterable<InputItem>)
 function isByteStream(items: object): items is ByteStream {
   const { readableObjectMode, readableEncoding } = items as Partial<Readable>
   return readableObjectMode === false && readableEncoding !== undefined
+}
+
+/**
+ * Protects an input stream until the job reads it, and returns a function that ends this. Node.js would discard the
+ * output of a child process that exits, by resuming the stream, and would crash on an error without a listener.
+ * @internal
+ */
+export function holdStream(input: JobInput): () => void {
+  const stream = input.kind === 'files' ? input.stream : input.kind === 'items' ? input.items : undefined
+  if (!(stream instanceof Readable)) return () => {}
+  let wasResumed = false
+  const pause = (): void => {
+    // A pipe resumes the stream in order to read it.
+    if (stream.listenerCount('data') > 0) return
+    wasResumed = true
+    stream.pause()
+  }
+  stream.on('resume', pause).on('error', () => {})
+  return () => {
+    stream.off('resume', pause)
+    if (wasResumed) stream.resume()
+  }
 }
 
 function isReadline(items: object): items is Interface {
