@@ -38,7 +38,8 @@ describe('gathering', () => {
     expect(placesOf(['a', 'a', 'd', 'b', 'd'], 1000, membersOf)).to.deep.equal(['a', 'a', 'd', 'd', 'd'])
   })
 
-  it('brings the leaders of three busy groups to one node; what was handed over by hand stays there', async () => {
+  it('brings the leaders of three busy groups to one node; what was handed over by hand stays there', async function () {
+    this.timeout(600_000)
     const cluster = await TestCluster.open(3)
     let isWriting = true
     const { kv } = cluster.nodes.get('n1')!
@@ -59,7 +60,9 @@ describe('gathering', () => {
       const written = async () => (await kv.get('key 0 0'))!.version
       // Time enough for several looks, by what is written meanwhile.
       const version = await written()
-      await until(async () => (await written()) > version + 20)
+      // Each round has its own time limit, because a single one would demand a minimum throughput.
+      for (let round = 0; round <= 20; round++)
+        await until(async () => (await written()) > version + round, 'another round of writes')
       expect(leaders()).to.include(other)
     } finally {
       isWriting = false

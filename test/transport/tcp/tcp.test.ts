@@ -225,6 +225,8 @@ describe('tcp', () => {
     const one = await end({
       runtime: {
         ...systemRuntime,
+        // On a busy machine, a backoff could otherwise expire before the next frame is sent, and need no timer.
+        nowMs: () => 0,
         schedule: (delayMs, task) => {
           delaysMs.push(delayMs)
           return systemRuntime.schedule(delayMs, task)
