@@ -5,6 +5,7 @@
  * deployment may later replace the package's files. Only jobs are loaded afterwards.
  */
 import { messageOf, QuorateError } from './errors.js'
+import { cannotLoad } from './package-files.js'
 
 /** Wraps an `import()`. Once the module is loaded, a call takes no real time, which simulations rely on. */
 export function onDemand<Module>(load: () => Promise<Module>): () => Promise<Module> {
@@ -14,12 +15,7 @@ export function onDemand<Module>(load: () => Promise<Module>): () => Promise<Mod
       loaded ??= await load()
       return loaded
     } catch (cause) {
-      throw new QuorateError(
-        'NOT_INSTALLED',
-        `A part of quorate cannot be loaded. Check the installation, and restart the process if the package was replaced: ${messageOf(cause)}`,
-        false,
-        { cause },
-      )
+      throw new QuorateError('NOT_INSTALLED', cannotLoad(messageOf(cause)), false, { cause })
     }
   }
 }

@@ -6,6 +6,7 @@
  * each of `standaloneModules` has the same path. A process therefore starts only code of its own build.
  */
 import { createRequire } from 'node:module'
+import { QuorateError } from './errors.js'
 
 /** The modules that remain files of their own in the bundle, by their path below `src`. */
 export const standaloneModules = [
@@ -24,12 +25,32 @@ export const standaloneModules = [
 ] as const
 
 /** An application's bundler would treat `new URL(path, import.meta.url)` as an asset, and try to copy it. */
-const here = import.meta.url
+const here: string | undefined = import.meta.url
 
-export const moduleUrl = (module: (typeof standaloneModules)[number]): URL => new URL(`../${module}.js`, here)
+/** The message for a file of this package that is missing or fails to load. */
+export const cannotLoad = (reason: string): string =>
+  `A part of quorate cannot be loaded. Check the installation, leave quorate out of the bundle if there is one, and restart the process if the package was replaced: ${reason}`
+
+function ownUrl(): string {
+  if (here !== undefined) return here
+  throw new QuorateError('NOT_INSTALLED', cannotLoad('its code was converted to CommonJS'), false)
+}
+
+export const moduleUrl = (module: (typeof standaloneModules)[number]): URL => new URL(`../${module}.js`, ownUrl())
 
 /** The URL of a file, given its path from the directory of `package.json`. */
-export const packageFileUrl = (path: string): URL => new URL(`../../../${path}`, here)
+export const packageFileUrl = (path: string): URL => new URL(`../../../${path}`, ownUrl())
 
 /** Loads a CommonJS dependency of this package synchronously. */
-export const requireDependency = <Exports>(name: string): Exports => createRequire(here)(name)
+export const requireDependency = <Exports>(name: string): Exports => createRequire(ownUrl())(name)
+
+/**
+ * Returns the first value that this installation gave the name. After Jest's `resetModules`, code that is loaded on
+ * demand gets new instances of all modules, and must still recognize the objects that the earlier ones created.
+ */
+export function sharedAcrossReloads<Value>(name: string, value: Value): Value {
+  const shared = globalThis as Record<symbol, Value>
+  const key = Symbol.for(`quorate.${name} ${here}`)
+  if (!(key in shared)) Object.defineProperty(shared, key, { value })
+  return shared[key]!
+}

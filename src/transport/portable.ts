@@ -5,6 +5,7 @@
  *
  * Invariant: a transport is portable only while its methods are the package's own. A copy would lack any other.
  */
+import { sharedAcrossReloads } from '../base/package-files.js'
 import type { TcpSecurity } from './tcp/credentials.js'
 import type { TcpOptions } from './tcp/options.js'
 import type { Address, Transport } from './transport.js'
@@ -40,7 +41,7 @@ interface Portable {
   attach(copy: TransportCopy): TransportHandle
 }
 
-const portables = new WeakMap<Transport, Portable>()
+const portables = sharedAcrossReloads('portables', new WeakMap<Transport, Portable>())
 
 export function markPortable(transport: Transport, portable: Portable): void {
   portables.set(transport, portable)
@@ -62,4 +63,4 @@ export function attachCopy(transport: Transport, copy: TransportCopy): Transport
 }
 
 /** The transports that a Messenger currently has open, in this thread or in an engine's thread. */
-export const transportsInUse = new WeakSet<Transport>()
+export const transportsInUse = sharedAcrossReloads('transportsInUse', new WeakSet<Transport>())

@@ -163,6 +163,11 @@ describe('a project with the packed package', function () {
           ['CommonJS', ['commonjs.test.js'], commonJs],
           ['ts-jest', ['typescript.test.ts', '--preset=ts-jest'], commonJs],
           ['ES modules', ['--testMatch=**/*.test.mjs'], environmentFor('Jest with ES modules')],
+          [
+            'ES modules and resetModules',
+            ['--testMatch=**/*.test.mjs', '--resetModules'],
+            environmentFor('Jest with ES modules'),
+          ],
         ] as const)
           it(`passes its tests in Jest ${jest} with ${mode}`, async () => {
             await once(jest, () => installJest(jest))
@@ -181,5 +186,25 @@ describe('a project with the packed package', function () {
           const file = await bundle(`external.${extension}`, settingOf('docs/deployment.md', 'esbuild'))
           expect(await resultsOf(file)).to.deep.equal(expected)
         })
+
+      describe('as an esbuild bundle that contains quorate', () => {
+        const advice = 'leave quorate out of the bundle'
+
+        for (const extension of ['mjs', 'cjs'])
+          it(`fails with advice in a .${extension} file`, async () => {
+            const file = await bundle(`inlined.${extension}`, '--external:quorate/testing')
+            // Depending on the format, either the import fails or the calls do.
+            expect(await node([file], commonJs).catch(String))
+              .to.include('NOT_INSTALLED')
+              .and.include(advice)
+          })
+
+        it('stores data if the native addon is left out, and fails a job with advice', async () => {
+          const banner = "--banner:js=const require = (await import('node:module')).createRequire(import.meta.url);"
+          const results = await resultsOf(await bundle('addon.mjs', '--external:classic-level', banner))
+          expect(results).to.deep.include({ local: expected.local, memory: expected.memory })
+          expect(results.node).to.include(advice)
+        })
+      })
     })
 })

@@ -5,6 +5,7 @@
  */
 import { isDeepStrictEqual } from 'node:util'
 import { asBuffer, isBytes, toBytes } from '../bytes.js'
+import { sharedAcrossReloads } from '../package-files.js'
 import { isObject } from './option-kinds.js'
 
 /** One option that a caller passed to a call that does not have it. */
@@ -25,7 +26,7 @@ export interface Refusal {
   readonly unless?: Exception
 }
 
-const remembered = new WeakMap<object, Readonly<Record<string, unknown>>>()
+const remembered = sharedAcrossReloads('remembered', new WeakMap<object, Readonly<Record<string, unknown>>>())
 
 /**
  * Records the options with which an object was created, and returns the object. A caller who shares these options with
@@ -42,7 +43,7 @@ export function rememberedOptions(owner: unknown): Readonly<Record<string, unkno
 }
 
 /** Marks the object that a callback receives, and every copy that is spread from it. */
-export const scopeMark = Symbol('scope')
+export const scopeMark = Symbol.for('quorate.scope')
 
 /** The value asks for what the call does anyway. */
 export const is =

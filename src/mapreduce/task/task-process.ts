@@ -8,12 +8,13 @@
  * 2. The process keeps the application alive only while it runs a task or is being killed.
  */
 import { type ChildProcess, spawn } from 'node:child_process'
+import { existsSync } from 'node:fs'
 import type { Socket } from 'node:net'
 import { fileURLToPath } from 'node:url'
 import { jobOutput } from '../../base/console.js'
 import { messageOf } from '../../base/errors.js'
 import { taskProcessOptions } from '../../base/node-flags.js'
-import { moduleUrl } from '../../base/package-files.js'
+import { cannotLoad, moduleUrl } from '../../base/package-files.js'
 import { systemRuntime } from '../../base/runtime.js'
 import { descriptors, receiveMessages, sendMessage } from './channel.js'
 import type { Failure } from './failure.js'
@@ -177,6 +178,7 @@ export class TaskProcess {
     if (this.#isHeapFull) return `The task ran out of memory on its JavaScript heap: ${advice}`
     if (exceededBytes !== undefined)
       return `The task ran out of memory, with more than ${mebibytes(exceededBytes)} in buffers and on its heap: ${advice}`
+    if (!existsSync(defaultEntry)) return cannotLoad(`${defaultEntry} does not exist`)
     if (signalCode === null) return `The task's process exited with code ${exitCode}: a job must not call process.exit`
     const hint =
       signalCode === 'SIGKILL' ? ': if the machine ran out of memory, lower `workers` or `taskHeapBytes`' : ''
