@@ -44,11 +44,10 @@ function switchesOf(file) {
 }
 
 /**
- * Whether a file's cluster members get their own threads only in the thorough suite (test/support/thread-mode.ts).
+ * Whether the thorough suite runs a file's cluster members in the other thread mode (test/support/thread-mode.ts).
  * @param {string} file
  */
-export const savesThreads = (file) =>
-  !isSimulated(file) && !isListed(['integration/cluster/'], file) && switchesOf(file).has('usualThreadMode')
+export const swapsThreadMode = (file) => !isSimulated(file) && switchesOf(file).has('usualThreadMode')
 
 /**
  * @param {string} file
@@ -74,7 +73,7 @@ export function selectPart(files, part) {
     const isLarger = suiteOf(file) === 'thorough' || switches.has('sized') || switches.has('isThorough')
     const hasMarkedTests = switches.has('thorough') || switches.has('thoroughIt')
     if (file === environmentsTest || partOf(file, !isLarger && !hasMarkedTests) !== part) return []
-    if (isLarger || savesThreads(file)) return [{ file }]
+    if (isLarger || swapsThreadMode(file)) return [{ file }]
     return hasMarkedTests ? [{ file, grep: '\\[thorough\\]' }] : []
   })
 }

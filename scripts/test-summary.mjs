@@ -1,5 +1,5 @@
 /** Prints the end of a test run, above its last line: the cost, the failures, and everything that did not run. */
-import { savesThreads } from './test-parts.mjs'
+import { swapsThreadMode } from './test-parts.mjs'
 import { suiteOf } from './test-suites.mjs'
 
 /**
@@ -40,13 +40,12 @@ function printCost(results) {
 function printOmissions(results, allFiles) {
   const ran = results.map(({ file }) => file)
   const suites = allFiles.filter((file) => !ran.includes(file)).map(suiteOf)
-  const hasThreads = process.env.THOROUGH === '1' || process.env.THREAD === '1'
   const counts = [
     ...['quick', 'slow', 'thorough'].map((name) => [`${name} files`, suites.filter((suite) => suite === name).length]),
     ['thorough tests', sumOf(results, 'thoroughTests')],
     ['other tests', sumOf(results, 'unstartedTests')],
     ['full-size campaigns', sumOf(results, 'smallerCampaigns')],
-    ['files in thread mode', hasThreads ? 0 : ran.filter(savesThreads).length],
+    ['files in the other thread mode', ran.filter(swapsThreadMode).length],
   ].filter(([, count]) => count > 0)
   console.log(`LEFT OUT: ${counts.map(([name, count]) => `${name}: ${count}`).join(', ') || 'nothing'}`)
 }

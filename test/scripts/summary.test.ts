@@ -58,7 +58,9 @@ describe('the summary', () => {
     const [, quick, slow, thorough, rest] =
       /^LEFT OUT: quick files: (\d+), slow files: (\d+), thorough files: (\d+), (.*)/m.exec(stdout)!
     expect(Number(quick) + Number(slow) + Number(thorough)).to.equal(files.length)
-    expect(rest).to.equal('thorough tests: 3, other tests: 1, full-size campaigns: 1, files in thread mode: 1')
+    expect(rest).to.equal(
+      'thorough tests: 3, other tests: 1, full-size campaigns: 1, files in the other thread mode: 1',
+    )
     expect(stdout).to.include('size 1').and.not.include('installing')
     expect(ending).to.deep.equal(['1 passed, 0 failed', 0])
   })

@@ -5,6 +5,7 @@ import { InvalidArgumentError, type MemberOptions, type Node, openNode } from '.
 import { tcp } from '../../../src/transport/tcp.js'
 import { until } from '../../support/conditions.js'
 import { freePorts, withTempDirectory } from '../../support/directories.js'
+import { usualThreadMode } from '../../support/thread-mode.js'
 
 /** What an operator does needs no timeout: on a slow machine, too, whoever campaigns here was told to. */
 const tuning = { electionTimeoutMs: 3000, heartbeatIntervalMs: 100 }
@@ -32,6 +33,7 @@ async function withNodes(count: number, run: (site: Site) => Promise<void>): Pro
           transport: tcp({ listen: addresses.get(id)! }),
           requestTimeoutMs: 30_000,
           tuning,
+          ...usualThreadMode,
           ...options,
         })
         nodes.set(id, node)

@@ -34,7 +34,8 @@ describe('failover', () => {
       own.onPeerState = (handler) => [handlers.set(address, handler), subscribe(handler)]
       return transports.set(address, own).get(address)!
     }
-    cluster = await TestCluster.open(3, { bootstrap: { groups: 1 }, node: { tuning }, transport })
+    // The replaced methods exist only in this thread.
+    cluster = await TestCluster.open(3, { bootstrap: { groups: 1 }, node: { tuning, thread: false }, transport })
     await cluster.nodes.get('n1')!.kv.put('key', '')
     await until(() => performance.now() - lastPromiseMs > tuning.electionTimeoutMs, 'all promises have expired')
     const leader = await cluster.waitForLeader(1)

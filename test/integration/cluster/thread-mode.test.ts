@@ -1,0 +1,21 @@
+/** Checks the mode of this directory's tests, which would also pass if their members silently lost their threads. */
+import { expect } from 'chai'
+import { withCluster } from '../../support/cluster.js'
+import { withSite } from '../../support/site.js'
+
+const { THREAD, THOROUGH } = process.env
+const thread = THREAD ? THREAD === '1' : THOROUGH !== '1'
+
+describe(`the cluster tests run with thread: ${thread}`, () => {
+  it('in a TestCluster', () =>
+    withCluster(1, async ({ nodes }) => {
+      await nodes.get('n1')!.kv.put('key', 'value')
+      expect(nodes.get('n1')!.status()).to.include({ thread })
+    }))
+
+  it('in a Site', () =>
+    withSite(async (site) => {
+      const [node] = await site.bootstrap('a')
+      expect(node!.status()).to.include({ thread })
+    }))
+})
