@@ -131,7 +131,7 @@ describe('the parts of the release check', () => {
     const variants = [
       ...files.filter((file) => suiteOf(file) === 'thorough'),
       ...filesUsing(/\bsized[(<]/),
-      ...filesUsing(/\busualThreadMode\b/).filter((file) => !file.startsWith('test/integration/cluster/')),
+      ...filesUsing(/\busualThreadMode\b/),
     ]
     expect(variants.filter((file) => timesSelected(file, 'a test') !== 1)).to.deep.equal([])
   })
@@ -150,7 +150,7 @@ describe('the parts of the release check', () => {
   })
 
   it('leave out the files without a variant, and the unmarked tests of the others', () => {
-    for (const name of ['raft/log', 'spark/recipes', 'integration/cluster/membership'])
+    for (const name of ['raft/log', 'spark/recipes', 'integration/cluster/upgrade'])
       expect(timesSelected(`test/${name}.test.ts`, 'a test'), name).to.equal(0)
   })
 

@@ -2,9 +2,10 @@
 import { expect } from 'chai'
 import { withCluster } from '../../support/cluster.js'
 import { withSite } from '../../support/site.js'
+import { sized } from '../../support/thorough.js'
 
-const { THREAD, THOROUGH } = process.env
-const thread = THREAD ? THREAD === '1' : THOROUGH !== '1'
+const { THREAD } = process.env
+const thread = THREAD ? THREAD === '1' : sized(true, false)
 
 describe(`the cluster tests run with thread: ${thread}`, () => {
   it('in a TestCluster', () =>
