@@ -10,14 +10,14 @@
  */
 import { CorruptionError, RefusedError, UnavailableError } from '../../src/base/errors.js'
 import type { Node } from '../../src/node/node.js'
-import { load, openNode } from '../../src/node/open-node.js'
+import { loadForSimulation, openNode } from '../../src/node/open-node.js'
 import type { Address } from '../../src/transport/transport.js'
 import { type DatabaseFile, type DiskModel, SimulatedDisk } from './disk/disk.js'
 import type { SimulatedNetwork } from './network.js'
 import { SimulatedProcess, type World } from './world.js'
 
 // Loading takes real time, so it must not happen during a run.
-await Promise.all([load.checks(), load.client(), load.member()])
+await loadForSimulation()
 
 export type NodeState = 'down' | 'opening' | 'up' | 'closing'
 

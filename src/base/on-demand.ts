@@ -7,15 +7,22 @@
 import { messageOf, QuorateError } from './errors.js'
 import { cannotLoad } from './package-files.js'
 
-/** Wraps an `import()`. Once the module is loaded, a call takes no real time, which simulations rely on. */
+/** The imports that are in progress. Simulated time stands still until they have ended. */
+export const pendingImports = new Set<Promise<unknown>>()
+
+/** Wraps an `import()`. Callers continue in the order of their calls, and without I/O once the module is loaded. */
 export function onDemand<Module>(load: () => Promise<Module>): () => Promise<Module> {
-  let loaded: Module | undefined
-  return async () => {
-    try {
-      loaded ??= await load()
-      return loaded
-    } catch (cause) {
-      throw new QuorateError('NOT_INSTALLED', cannotLoad(messageOf(cause)), false, { cause })
-    }
+  let loading: Promise<Module> | undefined
+  return () => {
+    if (loading !== undefined) return loading
+    const started = load()
+      .catch((cause) => {
+        loading = undefined
+        throw new QuorateError('NOT_INSTALLED', cannotLoad(messageOf(cause)), false, { cause })
+      })
+      .finally(() => pendingImports.delete(started))
+    pendingImports.add(started)
+    loading = started
+    return started
   }
 }

@@ -16,13 +16,15 @@ import type { Node } from './node.js'
 import type { MemberOptions, NodeOptions } from './options.js'
 import { checkPermissionModel } from './permission-model.js'
 
-/** @internal A simulation calls these before it starts, because loading takes real time. */
-export const load = {
+const load = {
   checks: onDemand(() => import('./check-node-values.js')),
   client: onDemand(() => import('./assemble-client.js')),
   member: onDemand(() => import('./assemble-member.js')),
   threaded: onDemand(() => import('./thread/assemble-threaded.js')),
 }
+
+/** @internal Loads all that a simulated node may need, so that the order of two opens does not depend on the disk. */
+export const loadForSimulation = () => Promise.all([load.checks(), load.client(), load.member()])
 
 /**
  * Opens an embedded node. What it does depends on the data directory and the options:
@@ -53,6 +55,7 @@ export async function openNode(rawOptions: NodeOptions): Promise<Node> {
     rawOptions?.role === 'client'
       ? takeOptions(optionTable.client, rawOptions)
       : withAbsoluteBackupPath(takeOptions(optionTable.member, rawOptions))
+  if (options.runtime !== undefined) await loadForSimulation()
   const { checkNodeValues } = await load.checks()
   checkNodeValues(options)
   if (options.role !== 'client') return openMember(options)

@@ -9,6 +9,8 @@
  *    Simulated code must not wait for real I/O or timers: the driver would find nothing scheduled and report that it is
  *    stuck.
  */
+
+import { pendingImports } from '../base/on-demand.js'
 import { afterTick, type Cancel, type Runtime } from '../base/runtime.js'
 import { isYielding } from '../base/yielding.js'
 import { SeededRandom } from './seeded-random.js'
@@ -181,8 +183,13 @@ export class SimulatedRuntime implements Runtime {
       )
     this.#driving = true
     try {
-      await drainMicrotasks()
-      while (shouldContinue()) {
+      for (;;) {
+        await drainMicrotasks()
+        if (pendingImports.size > 0) {
+          await Promise.allSettled(pendingImports)
+          continue
+        }
+        if (!shouldContinue()) return
         const event = this.#pop()
         this.#nowMs = event.timeMs
         this.#eventsRun++
@@ -190,7 +197,6 @@ export class SimulatedRuntime implements Runtime {
         const { task } = event
         event.task = null
         task?.()
-        await drainMicrotasks()
       }
     } finally {
       this.#driving = false
