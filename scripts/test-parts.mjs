@@ -70,7 +70,7 @@ export function selectPart(files, part) {
   if (part in environmentParts) return [{ file: environmentsTest, grep: environmentParts[part] }]
   return files.flatMap((file) => {
     const switches = switchesOf(file)
-    const isLarger = suiteOf(file) === 'thorough' || switches.has('sized') || switches.has('isThorough')
+    const isLarger = suiteOf(file) === 'thorough' || switches.has('sized')
     const hasMarkedTests = switches.has('thorough') || switches.has('thoroughIt')
     if (file === environmentsTest || partOf(file, !isLarger && !hasMarkedTests) !== part) return []
     if (isLarger || swapsThreadMode(file)) return [{ file }]

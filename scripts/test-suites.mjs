@@ -46,6 +46,9 @@ const slow = [
   'base/options/odd-values',
   'engine/digest/digest-service',
   'command/large-records',
+  'status/health',
+  'command/check',
+  'integration/transactions/interrupted',
   'command/backup',
   'command/ownership',
   'transport/tcp/slow-link',
@@ -99,6 +102,8 @@ const slow = [
   'testing/history',
   'lock/invariants',
   'sim/core/simulation',
+  'raft/storm',
+  'cluster/check/background-checks',
 ]
 
 /** The longest files of the quick suite. They start first, so that no lane is left working alone at the end. */
