@@ -8,6 +8,7 @@
  *    directory for each, and the task outputs of detached jobs.
  */
 import { existsSync } from 'node:fs'
+import { inBackground } from '../base/background.js'
 import { ClosedError, InvalidArgumentError } from '../base/errors.js'
 import { onDemand } from '../base/on-demand.js'
 import { describe } from '../base/options/messages.js'
@@ -109,7 +110,7 @@ export class JobRunner {
       )
     const jobId = Buffer.from(this.#settings.runtime.randomBytes(16)).toString('hex')
     const job = this.#jobs.launch(jobId, checked, { hasRemoteCaller: false })
-    void job.ended.then(holdStream(checked.input))
+    inBackground(job.ended.then(holdStream(checked.input)))
     return createHandle(jobId, job) as JobHandle<Output>
   }
 

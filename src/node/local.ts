@@ -1,6 +1,7 @@
 /** `openLocal` loads the storage engine, and opens a LocalStore on it. */
 import { onDemand } from '../base/on-demand.js'
 import { optionTable, takeOptions } from '../base/options/options.js'
+import { withAbsoluteLocation } from './absolute-paths.js'
 import type { LocalStore } from './local-store.js'
 import type { LocalOptions } from './options.js'
 import { checkPermissionModel } from './permission-model.js'
@@ -24,7 +25,7 @@ const loadStore = onDemand(() => import('./local-store.js'))
  * await store.close()
  */
 export async function openLocal(rawOptions: LocalOptions): Promise<LocalStore> {
-  const options = takeOptions(optionTable.local, rawOptions)
+  const options = withAbsoluteLocation(takeOptions(optionTable.local, rawOptions))
   checkPermissionModel()
   return (await loadStore()).openLocalStore(options)
 }

@@ -3,8 +3,9 @@ import { Stream, type Writable } from 'node:stream'
 import type { BackupSummary, RestoreInput } from '../backup/restore.js'
 import type { SalvageOptions, SalvageSummary } from '../backup/salvage/salvage.js'
 import { onDemand } from '../base/on-demand.js'
-import { noOptions } from '../base/options/options.js'
+import { noOptions, optionTable, takeOptions } from '../base/options/options.js'
 import type { FolderInspection, FolderOptions, Recovery, RecoveryOptions } from '../cluster/recovery.js'
+import { absolute, withAbsoluteLocation } from './absolute-paths.js'
 
 const loadRestore = onDemand(() => import('../backup/restore.js'))
 const loadSalvage = onDemand(() => import('../backup/salvage/salvage.js'))
@@ -25,7 +26,8 @@ function deferError(stream: unknown): void {
  */
 export async function verifyBackup(input: RestoreInput): Promise<BackupSummary> {
   deferError(input)
-  return (await loadRestore()).verifyBackup(input)
+  const source = absolute(input)
+  return (await loadRestore()).verifyBackup(source)
 }
 
 /**
@@ -49,7 +51,8 @@ export async function salvageLocal(
   options: SalvageOptions = noOptions,
 ): Promise<SalvageSummary> {
   deferError(writable)
-  return (await loadSalvage()).salvageLocal(location, writable, options)
+  const path = absolute(location)
+  return (await loadSalvage()).salvageLocal(path, writable, options)
 }
 
 /**
@@ -60,7 +63,8 @@ export async function salvageLocal(
  * const { findings } = await checkLocal('./local-data', { onFinding: ({ message }) => console.error(message) })
  */
 export async function checkLocal(location: string, options: SalvageOptions = noOptions): Promise<SalvageSummary> {
-  return (await loadSalvage()).checkLocal(location, options)
+  const path = absolute(location)
+  return (await loadSalvage()).checkLocal(path, options)
 }
 
 /**
@@ -74,7 +78,8 @@ export async function checkLocal(location: string, options: SalvageOptions = noO
  * const { groups, missing } = await inspectFolder({ location: './node-data' })
  */
 export async function inspectFolder(options: FolderOptions): Promise<FolderInspection> {
-  return (await loadRecovery()).inspectFolder(options)
+  const checked = withAbsoluteLocation(takeOptions(optionTable.directory, options))
+  return (await loadRecovery()).inspectFolder(checked)
 }
 
 /**
@@ -91,5 +96,6 @@ export async function inspectFolder(options: FolderOptions): Promise<FolderInspe
  * const { newClusterId } = await recoverFromQuorumLoss({ location: './node-data' })
  */
 export async function recoverFromQuorumLoss(options: RecoveryOptions): Promise<Recovery> {
-  return (await loadRecovery()).recoverFromQuorumLoss(options)
+  const checked = withAbsoluteLocation(takeOptions(optionTable.recovery, options))
+  return (await loadRecovery()).recoverFromQuorumLoss(checked)
 }

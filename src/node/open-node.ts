@@ -12,6 +12,7 @@ import { optionTable, takeOptions } from '../base/options/options.js'
 import { systemRuntime } from '../base/runtime.js'
 import { ModuleTransport } from '../transport/module.js'
 import { isPortable, transportsInUse } from '../transport/portable.js'
+import { withAbsoluteLocation } from './absolute-paths.js'
 import type { Node } from './node.js'
 import type { MemberOptions, NodeOptions } from './options.js'
 import { checkPermissionModel } from './permission-model.js'
@@ -54,7 +55,7 @@ export async function openNode(rawOptions: NodeOptions): Promise<Node> {
   const options =
     rawOptions?.role === 'client'
       ? takeOptions(optionTable.client, rawOptions)
-      : withAbsoluteBackupPath(takeOptions(optionTable.member, rawOptions))
+      : withAbsoluteBackupPath(withAbsoluteLocation(takeOptions(optionTable.member, rawOptions)))
   if (options.runtime !== undefined) await loadForSimulation()
   const { checkNodeValues } = await load.checks()
   checkNodeValues(options)

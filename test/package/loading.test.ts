@@ -129,6 +129,20 @@ describe('the bundle', function () {
     expect(output).to.equal('true\ntrue')
   })
 
+  it('resolves a relative path before the code is loaded', async () => {
+    const output = await outputOf(`${imports}
+      const elsewhere = (call) => {
+        process.chdir('node_modules')
+        return call.finally(() => process.chdir('..'))
+      }
+      await (await ${openMember}).close()
+      await (await elsewhere(quorate.openLocal({ location: 'local' }))).close()
+      console.log((await elsewhere(quorate.checkLocal('local'))).isComplete)
+      console.log((await elsewhere(quorate.inspectFolder({ location: 'data' }))).missing)`)
+    expect(output).to.equal('true\n[]')
+    expect(readdirSync(project)).to.include('local')
+  })
+
   it('keeps serving and backing up after a deployment has removed its files, and explains why a job fails', async () => {
     const installed = join(project, 'node_modules/quorate')
     rmSync(installed)

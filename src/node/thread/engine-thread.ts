@@ -7,7 +7,6 @@
 
 import { getDefaultResultOrder } from 'node:dns'
 import { getDefaultAutoSelectFamily } from 'node:net'
-import { resolve } from 'node:path'
 import { MessageChannel, receiveMessageOnPort, type Worker } from 'node:worker_threads'
 import { notify } from '../../base/background.js'
 import { ClosedError, messageOf, QuorateError } from '../../base/errors.js'
@@ -152,14 +151,12 @@ export class EngineThread {
 
 function engineOptionsOf(options: MemberOptions): EngineOptions {
   const { transport: _, logger, runtime, openDatabase, onUpgrade, jobs, locks, ...plain } = options
-  const { location, bootstrap } = plain
+  const { bootstrap } = plain
   // Structured cloning would drop the inherited fields of a node, and fail on its methods.
   const nodes =
     typeof bootstrap === 'object' && bootstrap.nodes?.map((node) => ({ id: node?.id, address: node?.address }))
   return {
     ...plain,
-    // The application may change its working directory before the thread has started.
-    location: location && resolve(location),
     ...(nodes && { bootstrap: { ...(bootstrap as object), nodes } }),
   }
 }

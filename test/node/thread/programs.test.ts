@@ -113,6 +113,7 @@ describe('a program with a member on its own thread', () => {
         import { transportFromModule } from '${source}index.js'
         const threadId = new Int32Array(new SharedArrayBuffer(4))
         const opening = open({ transport: transportFromModule('${pathToFileURL(join(directory, 'dying.mjs'))}', { threadId }) })
+        await new Promise((resolve) => process.once('worker', resolve))
         while (threadId[0] === 0 || existsSync('/proc/self/task/' + threadId[0])) Atomics.wait(threadId, 0, threadId[0], 10)
         console.log(await opening.catch((error) => error.code))`
       expect(await runText(directory, program)).to.equal('THREAD_FAILED')
