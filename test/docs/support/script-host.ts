@@ -8,8 +8,8 @@
  */
 import { createInterface } from 'node:readline'
 import { pathToFileURL } from 'node:url'
-import { openNode } from '../../../src/index.js'
-import { tcp } from '../../../src/transport/tcp.js'
+import { openNode } from 'quorate'
+import { tcp } from 'quorate/transport/tcp'
 
 export interface HostRequest {
   /** A module to import. If it exports `close`, that is called at the end of the page. */

@@ -7,12 +7,12 @@
  */
 import { createWriteStream, mkdirSync, writeFileSync } from 'node:fs'
 import { resolve } from 'node:path'
+import { type LocalStore, type Node, openLocal, openNode, type Transaction, toKv } from 'quorate'
+import { fromItems, JobRunner, openOutput } from 'quorate/mapreduce'
+import { Queue } from 'quorate/queue'
+import { History, recordHistory, SimulatedRuntime } from 'quorate/testing'
+import { MemoryNetwork } from 'quorate/transport/memory'
 import { systemRuntime } from '../../../src/base/runtime.js'
-import { type LocalStore, type Node, openLocal, openNode, type Transaction, toKv } from '../../../src/index.js'
-import { fromItems, JobRunner, openOutput } from '../../../src/mapreduce/index.js'
-import { Queue } from '../../../src/queue/index.js'
-import { History, recordHistory, SimulatedRuntime } from '../../../src/testing/index.js'
-import { MemoryNetwork } from '../../../src/transport/memory.js'
 import { Messenger } from '../../../src/transport/rpc/messenger.js'
 
 export interface User {

@@ -332,6 +332,12 @@ describe('the place of a data folder', () => {
           'closed',
           'closed/data',
         ].map((path) => join(base, path))
+        // These calls also load the code, which the unprivileged user may be unable to read.
+        for (const location of ['', 'a\0b', undefined, 5]) {
+          const error = await failureOf(open(location as string))
+          expect(error, `${location}`).to.be.instanceOf(QuorateError)
+          expect((error as QuorateError).code, `${location}`).to.equal('INVALID_ARGUMENT')
+        }
         for (const location of locations) {
           const error = await failureOf(asNobody(() => open(location)))
           expect(error, location).to.be.instanceOf(QuorateError)
@@ -343,11 +349,6 @@ describe('the place of a data folder', () => {
           expect((error as QuorateError).code, location).to.equal('OPEN_FAILED')
           expect((error as QuorateError).message).to.include(location)
           expect((error as QuorateError).cause, location).to.be.instanceOf(Error)
-        }
-        for (const location of ['', 'a\0b', undefined, 5]) {
-          const error = await failureOf(open(location as string))
-          expect(error, `${location}`).to.be.instanceOf(QuorateError)
-          expect((error as QuorateError).code, `${location}`).to.equal('INVALID_ARGUMENT')
         }
       }))
 
@@ -376,15 +377,12 @@ describe('the place of a data folder', () => {
     }))
 })
 
-/**
- * Calls a function without root privileges, because root ignores permissions. Privileges are dropped only during the
- * synchronous part of the call, which is when the permissions are checked.
- */
-function asNobody<T>(run: () => T): T {
+/** Calls a function without root privileges, because root ignores permissions. */
+async function asNobody<T>(run: () => Promise<T>): Promise<T> {
   if (process.geteuid?.() !== 0) return run()
   process.seteuid!(65_534)
   try {
-    return run()
+    return await run()
   } finally {
     process.seteuid!(0)
   }
