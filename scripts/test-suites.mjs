@@ -39,6 +39,26 @@ const slow = [
   'command/jobs',
   'command/command',
   'command/serve',
+  'integration/store/kv-suite',
+  'integration/cluster/recovery',
+  'backup/restore-from',
+  'integration/transactions/calls',
+  'transport/tcp/cluster-security',
+  'examples/shop',
+  'mapreduce/output/ownership',
+  'integration/cluster/timers',
+  'cluster/bootstrap/bootstrap.test',
+  'plugins/plugins',
+  'node/event-loop',
+  'integration/views/indexes',
+  'engine/storage/leveldb/checkpoint.test',
+  'command/lock',
+  'queue/cluster',
+  'integration/store/snapshot',
+  'backup/restore.test',
+  'labs/3-raft-snapshots',
+  'labs/3-raft-persistence',
+  'cluster/check/requested-checks',
   'command/transfer',
   'mapreduce/engine',
   'engine/storage/directory/upgrade',
@@ -107,15 +127,7 @@ const slow = [
 ]
 
 /** The longest files of the quick suite. They start first, so that no lane is left working alone at the end. */
-const long = [
-  'integration/store/kv-suite',
-  'node/cluster',
-  'integration/cluster/',
-  'command/lock',
-  'processes/',
-  'labs/5-hazards',
-  'sim/core/',
-]
+const long = ['node/cluster', 'integration/cluster/', 'processes/', 'labs/5-hazards', 'sim/core/']
 
 /** Files that use simulated time and no sockets. They are limited by the processor, and have no real deadlines. */
 const simulated = [
