@@ -106,6 +106,17 @@ const slow = [
   'transport/rpc/storm',
   'unheld-promises',
   'examples/service',
+  'node/cluster',
+  'integration/store/transactions',
+  'integration/store/consistency',
+  'command/filter-parts',
+  'command/aggregate',
+  'spark/command',
+  'examples/websocket',
+  'cluster/majority-check',
+  'node/background-failures',
+  'bench/cost',
+  'transport/suite',
   'integration/cluster/check',
   'backup/salvage',
   'engine/storage/directory/set-aside',
@@ -127,7 +138,7 @@ const slow = [
 ]
 
 /** The longest files of the quick suite. They start first, so that no lane is left working alone at the end. */
-const long = ['node/cluster', 'integration/cluster/', 'processes/', 'labs/5-hazards', 'sim/core/']
+const long = ['integration/cluster/', 'processes/', 'labs/5-hazards', 'sim/core/']
 
 /** Files that use simulated time and no sockets. They are limited by the processor, and have no real deadlines. */
 const simulated = [
