@@ -9,13 +9,15 @@ import { isListed, isSimulated, suiteOf } from './test-suites.mjs'
 
 const environmentsTest = 'test/docs/environments.test.ts'
 const containers = 'needs=(?:docker|kubernetes|systemd) '
+const testCommands = 'docs/internals/(?:simulator|testing|writing-the-manual).md'
 const benchmarks = '(?:bench/README|docs/sizing).md'
 
 /** The manual's environments are a single file that takes too long for one part, so its tests are divided by title. */
 const environmentParts = {
   recipes: `^(?!.*(?:${containers}|needs=clone ))`,
   containers,
-  clone: `needs=clone (?!${benchmarks})`,
+  clone: `needs=clone (?!${benchmarks}|${testCommands})`,
+  'test-commands': `needs=clone ${testCommands}`,
   benchmarks: `needs=clone ${benchmarks}`,
 }
 
