@@ -7,6 +7,7 @@ import { createServer } from 'node:http'
 import { type AddressInfo, connect } from 'node:net'
 import { join } from 'node:path'
 import { Writable } from 'node:stream'
+import { inspect } from 'node:util'
 import { expect } from 'chai'
 import { Seams } from '../../sim/nodes/seams.js'
 import { backgroundWarningCode, notify } from '../../src/base/background.js'
@@ -109,7 +110,9 @@ describe('a callback of the application that fails', () => {
   it('causes a warning, whatever it throws', () =>
     withWarnings(backgroundWarningCode, async (warnings) => {
       notify(() => {
-        throw Object.defineProperty(new Error(), 'message', { get: () => Object.create(null).toString() })
+        const fail = () => Object.create(null).toString()
+        // The `inspect` of Node.js 26 tolerates a message that throws, so it needs another reason to fail.
+        throw Object.defineProperties(new Error(), { message: { get: fail }, [inspect.custom]: { value: fail } })
       })
       await until(() => warnings.length === 1)
       expect(warnings[0]).to.include('an unprintable value')
