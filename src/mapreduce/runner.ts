@@ -49,6 +49,7 @@ export class JobRunner {
   readonly #settings: RunnerSettings
   readonly #jobs: RunningJobs
   #roles: Promise<JobRoles> | undefined
+  /** Set later than `#jobs.isClosed`, because a job that `close` cancels may still need the roles to start. */
   #isStopped = false
 
   /**

@@ -67,7 +67,7 @@ export async function openNode(rawOptions: NodeOptions): Promise<Node> {
 async function openMember(options: MemberOptions): Promise<Node> {
   checkPermissionModel()
   const threaded = usesThread(options) ? await load.threaded() : undefined
-  // The messenger of the calling thread refuses a transport that is in use.
+  // Another node may have taken the transport meanwhile. The messenger of the calling thread then refuses it.
   const opened = transportsInUse.has(options.transport) ? undefined : await threaded?.openOnThread(options)
   if (typeof opened === 'object') return opened
   const { openInCallingThread } = await load.member()
