@@ -143,7 +143,7 @@ async function write(directory: string, kind: string, isKilled: boolean): Promis
  */
 async function interruptMoves({ kv, cluster }: Node): Promise<FixtureContent['moves']> {
   const { Replica } = await load('engine/replica.js')
-  const { isMoveEntry, MoveAction, readMoveEntry } = await load('engine/kv/move-entry.js')
+  const { isMoveEntry, MoveAction, readMoveEntry } = await load('kv/move-entry.js')
   const lastActions = new Map<number, number>()
   const stopped = new Set<number>()
   const { propose } = Replica.prototype

@@ -33,7 +33,7 @@ const allExcept = (list) => (/** @type {string} */ file) => !isListed(list, file
  */
 const rules = [
   [
-    /^src\/(?:raft|engine|shard|cluster|snapshot|backup|transport|node)\//,
+    /^src\/(?:raft|kv|engine|shard|cluster|snapshot|backup|transport|node)\//,
     allExcept([...jobs, 'spark/', 'status/page', 'status/prometheus', 'docs/run-examples']),
   ],
   [/^src\/mapreduce\/(?:coordinator|record|worker)\//, only([...product, ...jobs])],

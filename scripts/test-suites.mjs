@@ -97,7 +97,7 @@ const slow = [
   'integration/store/watch',
   'mapreduce/plan/plans',
   'engine/machine/page-reader',
-  'engine/kv/codec/transaction',
+  'kv/codec/transaction',
   'mapreduce/task/chain',
   'cluster/balance/shard-mover',
   'processes/bad-input',

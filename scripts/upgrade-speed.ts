@@ -11,8 +11,8 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { monitorEventLoopDelay } from 'node:perf_hooks'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { shardOf } from '../src/engine/kv/sharding.js'
 import { openLocal } from '../src/index.js'
+import { shardOf } from '../src/kv/sharding.js'
 import { withLevel } from '../test/support/legacy-records.js'
 
 const shards = 64

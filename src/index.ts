@@ -32,11 +32,6 @@ export type {
   RecoveryOptions,
 } from './cluster/recovery.js'
 export type { GroupStatus } from './engine/group-status.js'
-export type * from './engine/kv/kv.js'
-export type { Limits, WriteLimits } from './engine/kv/limits.js'
-export type * from './engine/kv/store.js'
-export type * from './engine/kv/transaction.js'
-export type * from './engine/kv/view.js'
 export type { SetAsideData } from './engine/storage/directory/set-aside.js'
 export type { OnUpgrade, UpgradeProgress } from './engine/storage/directory/upgrade-progress.js'
 export type {
@@ -53,6 +48,11 @@ export type {
   Pace,
 } from './engine/storage/leveldb/database.js'
 export type { EngineTuning } from './engine/tuning.js'
+export type * from './kv/kv.js'
+export type { Limits, WriteLimits } from './kv/limits.js'
+export type * from './kv/store.js'
+export type * from './kv/transaction.js'
+export type * from './kv/view.js'
 export type * from './lock/index.js'
 export { createLocks, LockLostError, LockNotHeldError, LockTimeoutError } from './lock/index.js'
 export type * from './mapreduce/index.js'

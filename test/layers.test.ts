@@ -28,7 +28,7 @@ describe('the shape of the source', () => {
   it('has source files to look at', () => {
     expect(sources.map(({ path }) => path)).to.include.members([
       'base/errors.ts',
-      'engine/kv/kv.ts',
+      'kv/kv.ts',
       'raft/types.ts',
       'transport/transport.ts',
     ])
@@ -73,7 +73,7 @@ describe('the shape of the source', () => {
 
 describe('the checker of the shape bites', () => {
   const imports: [string, string, boolean][] = [
-    ['lock/mutex.ts', `import type { KV } from '../engine/kv/kv.js'`, true],
+    ['lock/mutex.ts', `import type { KV } from '../kv/kv.js'`, true],
     ['lock/mutex.ts', `import { ClosedError } from '../base/errors.js'`, true],
     ['lock/mutex.ts', `import { Host } from '../engine/host.js'`, false],
     ['lock/mutex.ts', `import type { Host } from '../engine/host.js'`, false],
@@ -99,7 +99,7 @@ describe('the checker of the shape bites', () => {
     ['engine/host.ts', `import { router } from '../shard/router.js'`, false],
     ['engine/host.ts', `import { KvMachine } from './machine/kv-machine.js'`, true],
     ['engine/machine/kv-machine.ts', `import { Host } from '../host.js'`, false],
-    ['engine/storage/leveldb/database.ts', `import { commit } from '../../kv/codec/command.js'`, false],
+    ['engine/storage/leveldb/database.ts', `import { commit } from '../../../kv/codec/command.js'`, false],
     ['shard/client/scan.ts', `import { Membership } from '../../cluster/membership.js'`, false],
     ['engine/host.ts', `import { openNode } from '../node.js'`, false],
     ['node/node.ts', `import { network } from '../testing/index.js'`, false],

@@ -7,9 +7,9 @@
  * 2. No fault starts or ends after `stop`. The healing phase undoes those that are still active.
  */
 import { RefusedError } from '../../src/base/errors.js'
-import { metaGroup } from '../../src/engine/kv/codec/command.js'
-import { shardOf } from '../../src/engine/kv/sharding.js'
 import type { Replica } from '../../src/engine/replica.js'
+import { metaGroup } from '../../src/kv/codec/command.js'
+import { shardOf } from '../../src/kv/sharding.js'
 import type { ClusterMap } from '../../src/shard/map/cluster-map.js'
 import type { NodeInvariants } from './checks/checker.js'
 import type { StateDamage } from './checks/state-damage.js'

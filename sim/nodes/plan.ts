@@ -7,7 +7,7 @@
  *
  * Invariant: a plan is a function of its seed alone, and a run is a function of its plan alone.
  */
-import type { ReadConsistency } from '../../src/engine/kv/kv.js'
+import type { ReadConsistency } from '../../src/kv/kv.js'
 import { SeededRandom } from '../../src/testing/seeded-random.js'
 import type { DiskModel } from './disk/disk.js'
 import { counters, countersFrom, keysOfTag, keysPerTag, tags } from './keys.js'

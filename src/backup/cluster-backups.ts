@@ -2,7 +2,7 @@
 import type { Writable } from 'node:stream'
 import { OverloadedError } from '../base/errors.js'
 import { pause } from '../base/pacer.js'
-import { encodeRestoreEntry, RestoreAction, RestoreOutcome } from '../engine/kv/codec/restore-entry.js'
+import { encodeRestoreEntry, RestoreAction, RestoreOutcome } from '../kv/codec/restore-entry.js'
 import { LeaderMethod } from '../shard/leader-messages.js'
 import { type LeaderResult, Leaders } from '../shard/leaders.js'
 import { type BackupOptions, type BackupProgress, writeBackup } from './backup.js'

@@ -31,8 +31,8 @@ import {
   RestoreOutcome,
   type RestoreStep,
   type ShardEntry,
-} from '../engine/kv/codec/restore-entry.js'
-import { shardOf } from '../engine/kv/sharding.js'
+} from '../kv/codec/restore-entry.js'
+import { shardOf } from '../kv/sharding.js'
 import { type BackupOptions, type BackupProgress, signalOf } from './backup.js'
 import type { BackupEnd, BackupHead } from './format.js'
 import { BackupReader, type RestoreInput } from './input.js'

@@ -4,11 +4,11 @@
  */
 import { Reader } from '../base/codec.js'
 import { CorruptionError } from '../base/errors.js'
-import { readSavedEntry } from '../engine/kv/codec/saved-entry.js'
 import type { DatabaseReader } from '../engine/storage/leveldb/database.js'
 import { areaPrefix, readCurrentArea } from '../engine/storage/state/state-area.js'
 import { SizeRecord, sizeKey } from '../engine/storage/state/state-layout.js'
 import { readRecord } from '../engine/storage/state/stored-record.js'
+import { readSavedEntry } from '../kv/codec/saved-entry.js'
 import type { SnapshotRecord } from '../snapshot/messages.js'
 import { isRevision } from './backup.js'
 

@@ -1,5 +1,5 @@
 /** The flags of `quorate serve`, with their help texts. serve-settings.ts reads them. */
-import { defaultLimits } from '../engine/kv/limits.js'
+import { defaultLimits } from '../kv/limits.js'
 import { taskHeapHelp } from './task-heap.js'
 
 const limit = (what: string, defaultValue: number) => `${what}, the same on all nodes; default: ${defaultValue}`

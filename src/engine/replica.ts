@@ -12,6 +12,7 @@
 import { CorruptionError } from '../base/errors.js'
 import { type MemberId, nodeOf } from '../base/node-id.js'
 import type { Runtime } from '../base/runtime.js'
+import type { CommandResult } from '../kv/codec/command.js'
 import { votersOf } from '../raft/quorum.js'
 import {
   type Assent,
@@ -29,7 +30,6 @@ import type { SnapshotCapture } from '../snapshot/sender.js'
 import { Compaction, type CompactionLimits, type LogRetention } from './compaction.js'
 import type { CorruptState } from './integrity/corrupt-state.js'
 import type { StateVerifier, VerificationDepth } from './integrity/state-verifier.js'
-import type { CommandResult } from './kv/codec/command.js'
 import type { KvMachine } from './machine/kv-machine.js'
 import { LogClock } from './machine/log-clock.js'
 import type { ValueRecord } from './machine/records/value-record.js'

@@ -1,9 +1,9 @@
 /** Writes an abstract-level batch to the store: atomically, with its conditions, or split into one part per tag. */
 import { toLatin1 } from '../base/bytes.js'
 import { ConditionFailedError, InvalidArgumentError } from '../base/errors.js'
-import type { ExtendedKV } from '../engine/kv/extended-kv.js'
-import type { BatchOperation, Compare, FenceOptions, KeyValue, KV } from '../engine/kv/kv.js'
-import { tagOf } from '../engine/kv/sharding.js'
+import type { ExtendedKV } from '../kv/extended-kv.js'
+import type { BatchOperation, Compare, FenceOptions, KeyValue, KV } from '../kv/kv.js'
+import { tagOf } from '../kv/sharding.js'
 
 /** One operation of a batch, with a condition that must hold for the whole batch to be applied. */
 export interface Write {

@@ -11,7 +11,7 @@
 import { AbstractIterator, type AbstractIteratorOptions } from 'abstract-level'
 import { inBackground } from '../base/background.js'
 import { asBuffer } from '../base/bytes.js'
-import type { KeyValue, ReadOptions, ScanOptions } from '../engine/kv/kv.js'
+import type { KeyValue, ReadOptions, ScanOptions } from '../kv/kv.js'
 import { toLevelError } from './errors.js'
 
 /** The methods that abstract-level requires of an iterator but does not declare in its types. */

@@ -13,7 +13,7 @@ import type {
   AbstractPutOptions,
   AbstractValueIteratorOptions,
 } from 'abstract-level'
-import type { Fence, FenceOptions, PutOptions, ReadOptions, WriteOptions } from '../engine/kv/kv.js'
+import type { Fence, FenceOptions, PutOptions, ReadOptions, WriteOptions } from '../kv/kv.js'
 
 /** The options of `new QuorateLevel()`. */
 export interface QuorateLevelOptions<K, V> extends AbstractDatabaseOptions<K, V> {

@@ -31,8 +31,8 @@ import {
   type ShapeOf,
 } from '../base/options/options.js'
 import { rememberOptions } from '../base/options/refusals.js'
-import type { Fence, FenceOptions, KV, PutOptions, ReadOptions, WaitOptions, WriteOptions } from '../engine/kv/kv.js'
-import { opensTag, tagOf } from '../engine/kv/sharding.js'
+import type { Fence, FenceOptions, KV, PutOptions, ReadOptions, WaitOptions, WriteOptions } from '../kv/kv.js'
+import { opensTag, tagOf } from '../kv/sharding.js'
 import { splitByTag, type Write, writeAcrossShards, writeAtomically } from './batch.js'
 import { toLevelError } from './errors.js'
 import { type EncodedRange, LevelIterator, rangeWithin } from './iterator.js'

@@ -8,7 +8,7 @@
 import { type AbstractLevel, AbstractSublevel } from 'abstract-level'
 import { optionTable, pickOptions } from '../base/options/options.js'
 import { rememberedOptions, rememberOptions } from '../base/options/refusals.js'
-import type { PutOptions } from '../engine/kv/kv.js'
+import type { PutOptions } from '../kv/kv.js'
 import { checkedRange } from './range-options.js'
 
 export type AnyLevel = AbstractLevel<Buffer | Uint8Array | string, unknown, unknown>

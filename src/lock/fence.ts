@@ -8,7 +8,7 @@ import { ConditionFailedError, InvalidArgumentError } from '../base/errors.js'
 import { describe } from '../base/options/messages.js'
 import { store } from '../base/options/option-kinds.js'
 import { checkArgument, checkOptions, noOptions, optionTable } from '../base/options/options.js'
-import type { KV, WaitOptions } from '../engine/kv/kv.js'
+import type { KV, WaitOptions } from '../kv/kv.js'
 
 /** Checks fencing tokens on behalf of a resource that cannot check them itself. Create one with `createFence`. */
 export interface TokenFence {

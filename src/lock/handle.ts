@@ -10,17 +10,8 @@ import { InvalidArgumentError } from '../base/errors.js'
 import { selfCheckingSignal } from '../base/held-time.js'
 import { checkOptions, noOptions, optionTable } from '../base/options/options.js'
 import { yieldInLoops } from '../base/yielding.js'
-import type {
-  DeleteResult,
-  Fence,
-  KeyLike,
-  KV,
-  PutOptions,
-  ValueLike,
-  WriteOptions,
-  WriteResult,
-} from '../engine/kv/kv.js'
-import { hasTag } from '../engine/kv/sharding.js'
+import type { DeleteResult, Fence, KeyLike, KV, PutOptions, ValueLike, WriteOptions, WriteResult } from '../kv/kv.js'
+import { hasTag } from '../kv/sharding.js'
 import { LockLostError, type LockLostReason, LockNotHeldError } from './errors.js'
 import type { EmitEvent, Session, SessionHandle } from './session.js'
 import type { LockHandle, ReleaseResult } from './types.js'

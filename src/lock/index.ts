@@ -3,7 +3,7 @@
 export type { ErrorCode } from '../base/error-codes.js'
 export type { QuorateError, QuorateErrorOptions } from '../base/errors.js'
 export type { Cancel, Runtime } from '../base/runtime.js'
-export type * from '../engine/kv/kv.js'
+export type * from '../kv/kv.js'
 export { LockLostError, type LockLostReason, LockNotHeldError, LockTimeoutError } from './errors.js'
 export { createFence, type TokenFence } from './fence.js'
 export { createLocks } from './locks.js'

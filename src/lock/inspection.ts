@@ -1,7 +1,7 @@
 /** Operator access to locks: reads holders and waiters from the queue entries. Only `releaseByToken` writes. */
 
 import { retry } from '../base/retry.js'
-import type { WaitOptions } from '../engine/kv/kv.js'
+import type { WaitOptions } from '../kv/kv.js'
 import type { LockContext } from './acquisition.js'
 import { blockerOf, decodeRecord, parseEntry, type QueueEntry, type QueueKind, queuePrefix } from './queue-entries.js'
 import { readEntries } from './shared-reads.js'

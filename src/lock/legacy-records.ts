@@ -9,7 +9,7 @@
  *    this build.
  */
 import { Decoder } from '@msgpack/msgpack'
-import type { KeyValue, KV } from '../engine/kv/kv.js'
+import type { KeyValue, KV } from '../kv/kv.js'
 
 const guardPrefix = 'quorate/guard/'
 const decoder = new Decoder()

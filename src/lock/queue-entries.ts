@@ -16,8 +16,8 @@
  *    tokens.
  * 4. All ids have the same length, so a key that has the same prefix but belongs to another lock is longer.
  */
-import type { KeyValue, KV } from '../engine/kv/kv.js'
-import { formatTag, hasTag } from '../engine/kv/sharding.js'
+import type { KeyValue, KV } from '../kv/kv.js'
+import { formatTag, hasTag } from '../kv/sharding.js'
 
 /**
  * The purpose of a queue. A lock has one queue, `lock`, whose first entry holds it. A semaphore has two: `door` is the

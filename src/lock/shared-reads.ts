@@ -4,7 +4,7 @@
  *
  * Invariant: the scan that serves a call starts after that call, so it includes everything that was written before.
  */
-import type { KV, ScanOptions } from '../engine/kv/kv.js'
+import type { KV, ScanOptions } from '../kv/kv.js'
 import { parseEntry, type QueueEntry } from './queue-entries.js'
 import { ignore } from './waiting.js'
 

@@ -8,7 +8,7 @@ import type {
   WaitOptions,
   WriteOptions,
   WriteResult,
-} from '../engine/kv/kv.js'
+} from '../kv/kv.js'
 import type { LockLostError } from './errors.js'
 import type { LockMode } from './queue-entries.js'
 

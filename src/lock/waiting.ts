@@ -3,7 +3,7 @@
 import { pause } from '../base/pacer.js'
 import type { RetryOptions } from '../base/retry.js'
 import type { Runtime } from '../base/runtime.js'
-import type { KV, Watch, WatchOptions } from '../engine/kv/kv.js'
+import type { KV, Watch, WatchOptions } from '../kv/kv.js'
 
 const firstRetryDelayMs = 50
 const maxRetryDelayMs = 1000

@@ -4,7 +4,7 @@ export type { ErrorCode } from '../base/error-codes.js'
 export type { QuorateError, QuorateErrorOptions } from '../base/errors.js'
 export type { PartialOptions } from '../base/options/option-kinds.js'
 export type { Cancel, Runtime } from '../base/runtime.js'
-export type * from '../engine/kv/kv.js'
+export type * from '../kv/kv.js'
 export type {
   Channel,
   MessageHandler,

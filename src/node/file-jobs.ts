@@ -5,7 +5,7 @@
  */
 import { InvalidArgumentError } from '../base/errors.js'
 import { keepProcessAlive } from '../base/runtime.js'
-import type { KV } from '../engine/kv/kv.js'
+import type { KV } from '../kv/kv.js'
 import { JobRunner } from '../mapreduce/runner.js'
 import type { JobRunnerOptions } from '../mapreduce/runner-options.js'
 import { localNodeId, noMessenger } from './no-peers.js'

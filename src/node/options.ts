@@ -2,10 +2,10 @@
 
 import type { PartialOptions } from '../base/options/option-kinds.js'
 import type { Runtime } from '../base/runtime.js'
-import type { Limits } from '../engine/kv/limits.js'
 import type { OnUpgrade } from '../engine/storage/directory/upgrade-progress.js'
 import type { OpenDatabase } from '../engine/storage/leveldb/database.js'
 import type { EngineTuning } from '../engine/tuning.js'
+import type { Limits } from '../kv/limits.js'
 import type { LocksOptions } from '../lock/index.js'
 import type { BootstrapOptions } from '../shard/map/cluster-map.js'
 import type { Logger } from '../status/notices.js'

@@ -8,9 +8,9 @@ import { number, store, string } from '../base/options/option-kinds.js'
 import { checkArgument } from '../base/options/options.js'
 import { retry } from '../base/retry.js'
 import { systemRuntime } from '../base/runtime.js'
-import type { KV } from '../engine/kv/kv.js'
+import type { KV } from '../kv/kv.js'
 
-export type * from '../engine/kv/kv.js'
+export type * from '../kv/kv.js'
 
 /** The interface that node-cron 4 expects of a `runCoordinator`. */
 export interface RunCoordinator {

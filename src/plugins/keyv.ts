@@ -9,15 +9,15 @@ import { fullStore, number, records, string, strings } from '../base/options/opt
 import { checkArgument } from '../base/options/options.js'
 import { systemRuntime } from '../base/runtime.js'
 import { yieldInLoops } from '../base/yielding.js'
-import type { Store } from '../engine/kv/store.js'
-import type { View } from '../engine/kv/view.js'
+import type { Store } from '../kv/store.js'
+import type { View } from '../kv/view.js'
 import { storeTtlMs } from './expiry.js'
 import { KeyvNamespaces, prefixOf } from './keyv-namespaces.js'
 
-export type * from '../engine/kv/kv.js'
-export type * from '../engine/kv/store.js'
-export type * from '../engine/kv/transaction.js'
-export type * from '../engine/kv/view.js'
+export type * from '../kv/kv.js'
+export type * from '../kv/store.js'
+export type * from '../kv/transaction.js'
+export type * from '../kv/view.js'
 
 /** How many keys of one call are in flight at once, so that a long list does not overload the store. */
 const maxKeysInFlight = 1000

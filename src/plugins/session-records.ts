@@ -14,7 +14,7 @@ import { record as isRecord } from '../base/options/option-kinds.js'
 import { checkArgument } from '../base/options/options.js'
 import { parseDateMs, systemRuntime } from '../base/runtime.js'
 import { yieldInLoops } from '../base/yielding.js'
-import type { View } from '../engine/kv/view.js'
+import type { View } from '../kv/view.js'
 import { storeTtlMs } from './expiry.js'
 
 /** The part of a session that the store reads. */

@@ -5,13 +5,13 @@
 import { fullStore, callback as isFunction, string } from '../base/options/option-kinds.js'
 import { checkArgument } from '../base/options/options.js'
 import { queueMicrotask } from '../base/runtime.js'
-import type { Store } from '../engine/kv/store.js'
+import type { Store } from '../kv/store.js'
 import { type SessionRecord, SessionRecords } from './session-records.js'
 
-export type * from '../engine/kv/kv.js'
-export type * from '../engine/kv/store.js'
-export type * from '../engine/kv/transaction.js'
-export type * from '../engine/kv/view.js'
+export type * from '../kv/kv.js'
+export type * from '../kv/store.js'
+export type * from '../kv/transaction.js'
+export type * from '../kv/view.js'
 export type { SessionRecord } from './session-records.js'
 
 /** The part of the express-session module that `sessionStore` needs. */

@@ -8,7 +8,7 @@
  */
 import { OverloadedError } from '../base/errors.js'
 import type { Runtime } from '../base/runtime.js'
-import { type Partition, partitionsOf } from '../engine/kv/partitions.js'
+import { type Partition, partitionsOf } from '../kv/partitions.js'
 import type { QueueRecords } from './records.js'
 import { waitAtMost } from './waiting.js'
 

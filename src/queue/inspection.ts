@@ -9,9 +9,9 @@ import { fullStore } from '../base/options/option-kinds.js'
 import { checkArgument, checkOptions, noOptions, optionTable } from '../base/options/options.js'
 import { retry } from '../base/retry.js'
 import { type Runtime, systemRuntime } from '../base/runtime.js'
-import type { WaitOptions } from '../engine/kv/kv.js'
-import { partitionOf } from '../engine/kv/partitions.js'
-import type { Store } from '../engine/kv/store.js'
+import type { WaitOptions } from '../kv/kv.js'
+import { partitionOf } from '../kv/partitions.js'
+import type { Store } from '../kv/store.js'
 import { describeJob, jobError } from './errors.js'
 import {
   type CompletedStatus,

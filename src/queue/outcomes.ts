@@ -2,7 +2,7 @@
 import { messageOf } from '../base/errors.js'
 import type { ResolvedOptions } from '../base/options/option-kinds.js'
 import type { Runtime } from '../base/runtime.js'
-import type { BatchOperation } from '../engine/kv/kv.js'
+import type { BatchOperation } from '../kv/kv.js'
 import type { Failure } from './errors.js'
 import { type CompletedStatus, type JobKey, type JobRecord, maxJobBytes, type QueueRecords } from './records.js'
 import type { QueueOptions } from './types.js'

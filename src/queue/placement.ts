@@ -5,7 +5,7 @@
  */
 import { inBackground } from '../base/background.js'
 import type { Runtime } from '../base/runtime.js'
-import { type Partition, partitionOf } from '../engine/kv/partitions.js'
+import { type Partition, partitionOf } from '../kv/partitions.js'
 import type { QueueRecords } from './records.js'
 
 const maxStallMs = 1000

@@ -20,10 +20,10 @@
 import { InvalidArgumentError } from '../base/errors.js'
 import { describe } from '../base/options/messages.js'
 import type { Runtime } from '../base/runtime.js'
-import type { BatchOperation, PutOperation, ReadOptions } from '../engine/kv/kv.js'
-import { formatTag, hasTag, tagOfString } from '../engine/kv/sharding.js'
-import type { Store } from '../engine/kv/store.js'
-import type { View, ViewEntry } from '../engine/kv/view.js'
+import type { BatchOperation, PutOperation, ReadOptions } from '../kv/kv.js'
+import { formatTag, hasTag, tagOfString } from '../kv/sharding.js'
+import type { Store } from '../kv/store.js'
+import type { View, ViewEntry } from '../kv/view.js'
 
 /** The options that make a job a tracked one. */
 export interface Tracking {

@@ -1,7 +1,7 @@
 /** Reads the jobs of one partition that a worker may start: those that are due and unclaimed, most urgent first. */
 
-import type { KeyValue } from '../engine/kv/kv.js'
-import type { Partition } from '../engine/kv/partitions.js'
+import type { KeyValue } from '../kv/kv.js'
+import type { Partition } from '../kv/partitions.js'
 import type { JobKey, JobRecord, QueueRecords } from './records.js'
 
 /** A job that was due and unclaimed when the worker saw it. */

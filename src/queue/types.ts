@@ -1,7 +1,7 @@
 /** The public types of `quorate/queue`: options, jobs, and what a job handler receives. */
 import type { Runtime } from '../base/runtime.js'
-import type { Fence, FenceOptions, WaitOptions } from '../engine/kv/kv.js'
-import type { Transaction } from '../engine/kv/transaction.js'
+import type { Fence, FenceOptions, WaitOptions } from '../kv/kv.js'
+import type { Transaction } from '../kv/transaction.js'
 
 /** The options of `new Queue()`. */
 export interface QueueOptions {

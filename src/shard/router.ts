@@ -9,9 +9,9 @@
  */
 
 import type { NodeId } from '../base/node-id.js'
-import { metaGroup, metaShard } from '../engine/kv/codec/command.js'
-import type { ShardOwner, ShardOwners } from '../engine/kv/codec/kv-protocol.js'
 import type { Ownership } from '../engine/service/kv-service.js'
+import { metaGroup, metaShard } from '../kv/codec/command.js'
+import type { ShardOwner, ShardOwners } from '../kv/codec/kv-protocol.js'
 import type { Address } from '../transport/transport.js'
 import {
   type ClusterMap,

@@ -1,5 +1,5 @@
 /** What a node offers its status handler beyond the public interface. Only types. */
-import type { Store } from '../engine/kv/store.js'
+import type { Store } from '../kv/store.js'
 import type { LockMetrics } from '../lock/lock-metrics.js'
 import type { OperationMetrics } from '../shard/client/operation-metrics.js'
 import type { MeasuredStatus } from './node-status.js'

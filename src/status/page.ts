@@ -4,7 +4,7 @@
  * Invariant: all data from the cluster (ids, addresses, names, labels, errors) appears as text. It always passes
  * through the `html` template tag, which escapes interpolated values.
  */
-import { metaGroup } from '../engine/kv/codec/command.js'
+import { metaGroup } from '../kv/codec/command.js'
 import type { LockInspection } from '../lock/index.js'
 import { formatTime } from './certificates.js'
 import { type ClusterStatus, describeNode } from './cluster-status.js'

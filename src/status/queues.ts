@@ -9,7 +9,7 @@
 import { messageOf } from '../base/errors.js'
 import { systemRuntime as runtime } from '../base/runtime.js'
 import { linkSignals } from '../base/signals.js'
-import type { Store } from '../engine/kv/store.js'
+import type { Store } from '../kv/store.js'
 import { listQueues } from '../queue/inspection.js'
 import type { QueueSummary } from '../queue/types.js'
 

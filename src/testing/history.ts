@@ -17,7 +17,7 @@
 import { isBytes } from '../base/bytes.js'
 import { ConditionFailedError, InvalidArgumentError, OverloadedError, UnavailableError } from '../base/errors.js'
 import { type Runtime, systemRuntime } from '../base/runtime.js'
-import { getOrPut, keysOf, update, valuesOf } from '../engine/kv/calls/kv-conveniences.js'
+import { getOrPut, keysOf, update, valuesOf } from '../kv/calls/kv-conveniences.js'
 import type {
   BatchOperation,
   DeleteResult,
@@ -35,7 +35,7 @@ import type {
   ValueLike,
   WriteOptions,
   WriteResult,
-} from '../engine/kv/kv.js'
+} from '../kv/kv.js'
 
 /**
  * The outcome of an operation:

@@ -37,7 +37,7 @@ import {
   leasesOf,
   listOf,
   transactionOf,
-} from '../engine/kv/calls/kv-arguments.js'
+} from '../kv/calls/kv-arguments.js'
 import {
   type ConvenienceOptions,
   getOrPut,
@@ -45,19 +45,19 @@ import {
   stepOptions,
   update,
   valuesOf,
-} from '../engine/kv/calls/kv-conveniences.js'
-import { LeaseHandle, type LeaseHandleOptions } from '../engine/kv/calls/lease-handle.js'
-import { rangeOf } from '../engine/kv/calls/ranges.js'
-import { clear, touch, updateMany } from '../engine/kv/calls/store-calls.js'
-import { LeaseAction } from '../engine/kv/codec/command.js'
-import type { WantedLifetime } from '../engine/kv/codec/expiry.js'
-import type { HistoryEvent } from '../engine/kv/codec/watch-protocol.js'
+} from '../kv/calls/kv-conveniences.js'
+import { LeaseHandle, type LeaseHandleOptions } from '../kv/calls/lease-handle.js'
+import { rangeOf } from '../kv/calls/ranges.js'
+import { clear, touch, updateMany } from '../kv/calls/store-calls.js'
+import { LeaseAction } from '../kv/codec/command.js'
+import type { WantedLifetime } from '../kv/codec/expiry.js'
+import type { HistoryEvent } from '../kv/codec/watch-protocol.js'
 import {
   HistoryMissingError,
   type WatchPage,
   type WatchRequest,
   type WatchSection,
-} from '../engine/kv/codec/watch-protocol.js'
+} from '../kv/codec/watch-protocol.js'
 import type {
   BatchOperation,
   BatchResult,
@@ -82,13 +82,13 @@ import type {
   WatchOptions,
   WriteOptions,
   WriteResult,
-} from '../engine/kv/kv.js'
-import { defaultLimits, type WriteLimits } from '../engine/kv/limits.js'
-import { shardOf } from '../engine/kv/sharding.js'
-import type { ClearOptions, ManyUpdater, Store } from '../engine/kv/store.js'
-import type { TransactionFunction, TransactionOptions } from '../engine/kv/transaction.js'
-import { runTransaction } from '../engine/kv/transactions/run-transaction.js'
-import { type ValueCodec, View } from '../engine/kv/view.js'
+} from '../kv/kv.js'
+import { defaultLimits, type WriteLimits } from '../kv/limits.js'
+import { shardOf } from '../kv/sharding.js'
+import type { ClearOptions, ManyUpdater, Store } from '../kv/store.js'
+import type { TransactionFunction, TransactionOptions } from '../kv/transaction.js'
+import { runTransaction } from '../kv/transactions/run-transaction.js'
+import { type ValueCodec, View } from '../kv/view.js'
 import { checkSignal } from '../shard/client/operations.js'
 import { copyScanOptions } from '../shard/client/scan.js'
 import { keyRange, WatchStream } from '../shard/client/watch.js'

@@ -11,9 +11,9 @@
  *    share an expiry are deleted in one step. The store has no clock, so its owner decides when that happens.
  */
 import { ConditionFailedError, InvalidArgumentError } from '../base/errors.js'
-import type { WantedLifetime } from '../engine/kv/codec/expiry.js'
-import { type KeyCondition, maxResultBytes, StepKind, type Transaction } from '../engine/kv/codec/transaction.js'
-import type { DeleteResult, KeyValue, TxnOperationResult, TxnResult, WriteResult } from '../engine/kv/kv.js'
+import type { WantedLifetime } from '../kv/codec/expiry.js'
+import { type KeyCondition, maxResultBytes, StepKind, type Transaction } from '../kv/codec/transaction.js'
+import type { DeleteResult, KeyValue, TxnOperationResult, TxnResult, WriteResult } from '../kv/kv.js'
 
 /** Allows a write only while `key` still has this revision. */
 export interface ModelFence {

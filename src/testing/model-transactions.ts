@@ -7,12 +7,12 @@
 import { fromLatin1 } from '../base/bytes.js'
 import { pause } from '../base/pacer.js'
 import type { Runtime } from '../base/runtime.js'
-import type { LeaseHandle } from '../engine/kv/calls/lease-handle.js'
-import type { WantedLifetime } from '../engine/kv/codec/expiry.js'
-import { StepKind } from '../engine/kv/codec/transaction.js'
-import { contains, keepExpiry, type TextRange } from '../engine/kv/footprint.js'
-import type { KV, WaitOptions } from '../engine/kv/kv.js'
-import type { AttemptFootprint, Conflict, Coordinator, Remaining } from '../engine/kv/transactions/backend.js'
+import type { LeaseHandle } from '../kv/calls/lease-handle.js'
+import type { WantedLifetime } from '../kv/codec/expiry.js'
+import { StepKind } from '../kv/codec/transaction.js'
+import { contains, keepExpiry, type TextRange } from '../kv/footprint.js'
+import type { KV, WaitOptions } from '../kv/kv.js'
+import type { AttemptFootprint, Conflict, Coordinator, Remaining } from '../kv/transactions/backend.js'
 import { type ModelLifetime, type ModelStore, modelKey } from './model-store.js'
 
 const maxBackoffMs = 200

@@ -12,7 +12,7 @@
  * The tests inspect the replicas' state directly.
  */
 import { expect } from 'chai'
-import type { KV } from '../../src/engine/kv/kv.js'
+import type { KV } from '../../src/kv/kv.js'
 import type { ClusterLab } from './support/cluster-lab.js'
 import { scenario } from './support/cluster-scenario.js'
 

@@ -1,8 +1,8 @@
 /** Tests that the lock records of the first 0.1.0 builds expire after their TTL, once any lock has been requested. */
 import { encode } from '@msgpack/msgpack'
 import { expect } from 'chai'
-import type { KV } from '../../src/engine/kv/kv.js'
 import { openLocal } from '../../src/index.js'
+import type { KV } from '../../src/kv/kv.js'
 import { withTempDirectory } from '../support/directories.js'
 import { rejection, World } from './support/world.js'
 

@@ -1,6 +1,6 @@
 /** Tests which attempts count against a job when workers die, stall or close, and what an idle queue costs. */
 import { expect } from 'chai'
-import { listPartitions } from '../../src/engine/kv/partitions.js'
+import { listPartitions } from '../../src/kv/partitions.js'
 import { type Job, type JobScope, Queue, type QueueOptions, type ScanOptions } from '../../src/queue/index.js'
 import { failureOf } from '../support/conditions.js'
 import { all, type Simulation, simulate } from './support/simulation.js'

@@ -48,7 +48,7 @@ export async function makeNextRelease(directory: string, writesFrom = protocol.l
     await writeFile(path, text)
   }
   await change('base/protocol.js', [[`latest: ${protocol.latest}`, `latest: ${protocol.latest + 1}`]])
-  await change('engine/kv/codec/command.js', [
+  await change('kv/codec/command.js', [
     ['version > batchVersion', 'version > 9'],
     ['version !== batchVersion', 'version < batchVersion'],
   ])

@@ -11,7 +11,7 @@ import { readdirSync } from 'node:fs'
 import { join, posix } from 'node:path'
 import ts from 'typescript'
 
-/** A source file, with its path relative to `src/` (`engine/kv/kv.ts`). */
+/** A source file, with its path relative to `src/` (`kv/kv.ts`). */
 export interface SourceFile {
   readonly path: string
   readonly text: string
@@ -31,6 +31,7 @@ const belowNode = [
   'transport',
   'raft',
   'snapshot',
+  'kv',
   'engine',
   'backup',
   'shard',
@@ -52,29 +53,29 @@ const layerRules: Readonly<Record<string, LayerRule>> = {
     sources: ['base', 'transport', 'raft'],
     packages: ['node:', 'classic-level', '@msgpack/msgpack', 'p-queue'],
   },
-  'engine/kv': { sources: ['base', 'raft'], packages: ['node:', 'fdb-tuple'] },
+  kv: { sources: ['base', 'raft'], packages: ['node:', 'fdb-tuple'] },
   'engine/storage': {
     sources: ['base', 'raft', 'snapshot'],
     packages: ['node:', 'classic-level', 'abstract-level', 'fs-native-extensions'],
   },
-  'engine/machine': { sources: ['base', 'raft', 'engine/kv', 'engine/storage'], packages: ['node:'] },
-  engine: { sources: ['base', 'transport', 'raft', 'snapshot', 'engine'], packages: ['node:', 'p-queue'] },
-  backup: { sources: ['base', 'transport', 'raft', 'snapshot', 'engine', 'shard'], packages: ['node:'] },
+  'engine/machine': { sources: ['base', 'raft', 'kv', 'engine/storage'], packages: ['node:'] },
+  engine: { sources: ['base', 'transport', 'raft', 'snapshot', 'kv', 'engine'], packages: ['node:', 'p-queue'] },
+  backup: { sources: ['base', 'transport', 'raft', 'snapshot', 'kv', 'engine', 'shard'], packages: ['node:'] },
   'shard/client': {
-    sources: ['base', 'transport', 'raft', 'engine', 'shard/router.ts'],
+    sources: ['base', 'transport', 'raft', 'kv', 'engine', 'shard/router.ts'],
     packages: ['node:', '@msgpack/msgpack'],
   },
   cluster: {
-    sources: ['base', 'transport', 'raft', 'engine', 'shard', 'backup'],
+    sources: ['base', 'transport', 'raft', 'kv', 'engine', 'shard', 'backup'],
     packages: ['node:', '@msgpack/msgpack'],
   },
-  shard: { sources: ['base', 'transport', 'raft', 'engine'], packages: ['node:', '@msgpack/msgpack'] },
+  shard: { sources: ['base', 'transport', 'raft', 'kv', 'engine'], packages: ['node:', '@msgpack/msgpack'] },
   lock: {
-    sources: ['base', 'engine/kv/kv.ts', 'engine/kv/sharding.ts'],
+    sources: ['base', 'kv/kv.ts', 'kv/sharding.ts'],
     packages: ['node:events', '@msgpack/msgpack'],
   },
   mapreduce: {
-    sources: ['base', 'engine/kv/kv.ts', 'engine/kv/reserved-keys.ts', 'transport', 'lock'],
+    sources: ['base', 'kv/kv.ts', 'kv/reserved-keys.ts', 'transport', 'lock'],
     packages: [
       'node:',
       '@msgpack/msgpack',
@@ -91,34 +92,39 @@ const layerRules: Readonly<Record<string, LayerRule>> = {
     ],
   },
   status: {
-    sources: ['base', 'raft', 'snapshot', 'engine', 'shard', 'cluster', 'lock', 'mapreduce', 'queue', 'transport'],
+    sources: [
+      'base',
+      'raft',
+      'snapshot',
+      'kv',
+      'engine',
+      'shard',
+      'cluster',
+      'lock',
+      'mapreduce',
+      'queue',
+      'transport',
+    ],
     packages: ['node:'],
   },
   level: {
-    sources: ['base', 'engine/kv/kv.ts', 'engine/kv/extended-kv.ts', 'engine/kv/sharding.ts'],
+    sources: ['base', 'kv/kv.ts', 'kv/extended-kv.ts', 'kv/sharding.ts'],
     packages: ['abstract-level'],
   },
   queue: {
     sources: [
       'base',
-      'engine/kv/kv.ts',
-      'engine/kv/partitions.ts',
-      'engine/kv/sharding.ts',
-      'engine/kv/store.ts',
-      'engine/kv/transaction.ts',
-      'engine/kv/view.ts',
+      'kv/kv.ts',
+      'kv/partitions.ts',
+      'kv/sharding.ts',
+      'kv/store.ts',
+      'kv/transaction.ts',
+      'kv/view.ts',
     ],
     packages: ['node:'],
   },
   plugins: {
-    sources: [
-      'base',
-      'engine/kv/kv.ts',
-      'engine/kv/store.ts',
-      'engine/kv/transaction.ts',
-      'engine/kv/view.ts',
-      'engine/kv/codec/expiry.ts',
-    ],
+    sources: ['base', 'kv/kv.ts', 'kv/store.ts', 'kv/transaction.ts', 'kv/view.ts', 'kv/codec/expiry.ts'],
     packages: ['node:'],
   },
   testing: { sources: belowNode, packages: ['node:', '@msgpack/msgpack'] },

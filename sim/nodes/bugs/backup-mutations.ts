@@ -1,14 +1,14 @@
 /** Injected bugs in backups. Each makes a complete backup show a state that never existed, which violates B1 or B2. */
 import { GroupSnapshot } from '../../../src/backup/group-snapshot.js'
+import { Barriers } from '../../../src/engine/machine/barriers.js'
+import { Replica } from '../../../src/engine/replica.js'
 import {
   BarrierAction,
   encodeBarrierEntry,
   isBarrierEntry,
   readBarrierEntry,
-} from '../../../src/engine/kv/codec/barrier-entry.js'
-import { CommandStatus } from '../../../src/engine/kv/codec/command.js'
-import { Barriers } from '../../../src/engine/machine/barriers.js'
-import { Replica } from '../../../src/engine/replica.js'
+} from '../../../src/kv/codec/barrier-entry.js'
+import { CommandStatus } from '../../../src/kv/codec/command.js'
 import { EntryKind } from '../../../src/raft/types.js'
 import { Leaders } from '../../../src/shard/leaders.js'
 import type { NodeMutation } from './mutations.js'

@@ -4,7 +4,6 @@
  */
 
 import { OutcomeUnknownError, UnavailableError } from '../../../src/base/errors.js'
-import { CommandStatus } from '../../../src/engine/kv/codec/command.js'
 import { ExpiryIndex } from '../../../src/engine/machine/expiry-index.js'
 import { KeySpans } from '../../../src/engine/machine/key-spans.js'
 import { KvMachine } from '../../../src/engine/machine/kv-machine.js'
@@ -17,6 +16,7 @@ import { Values } from '../../../src/engine/machine/values.js'
 import { History } from '../../../src/engine/machine/watch/history.js'
 import { Replica } from '../../../src/engine/replica.js'
 import { StateStore } from '../../../src/engine/storage/state/state-store.js'
+import { CommandStatus } from '../../../src/kv/codec/command.js'
 import { GroupRoute } from '../../../src/shard/client/group-route.js'
 import { OperationSender } from '../../../src/shard/client/operation-sender.js'
 import { WatchGroup } from '../../../src/shard/client/watch-group.js'

@@ -2,7 +2,7 @@
  * Injected bugs in locks. They give a lock two holders, or make it impossible to acquire. Each violates one of L1 to
  * L6.
  */
-import type { KeyLike, KeyValue } from '../../../src/engine/kv/kv.js'
+import type { KeyLike, KeyValue } from '../../../src/kv/kv.js'
 import { HeldLock } from '../../../src/lock/handle.js'
 import { Session } from '../../../src/lock/session.js'
 import { KvClient } from '../../../src/shard/client/kv-client.js'

@@ -3,8 +3,6 @@
  * data, applies a write twice, or gives a shard two owners.
  */
 
-import { CommandStatus } from '../../../src/engine/kv/codec/command.js'
-import { MoveAction, type MovedRecord, readMoveEntry } from '../../../src/engine/kv/codec/move-entry.js'
 import { KvMachine } from '../../../src/engine/machine/kv-machine.js'
 import { Moves } from '../../../src/engine/machine/moves.js'
 import { RecordType } from '../../../src/engine/machine/records/records.js'
@@ -12,6 +10,8 @@ import { OwnershipPhase, type ShardOwnership } from '../../../src/engine/machine
 import { ShardStates } from '../../../src/engine/machine/shard-states.js'
 import { History } from '../../../src/engine/machine/watch/history.js'
 import { ChangedKeys } from '../../../src/engine/storage/state/changed-keys.js'
+import { CommandStatus } from '../../../src/kv/codec/command.js'
+import { MoveAction, type MovedRecord, readMoveEntry } from '../../../src/kv/codec/move-entry.js'
 import { ClientSession } from '../../../src/shard/client/client-session.js'
 import { LeaderMethod } from '../../../src/shard/leader-messages.js'
 import { Leaders } from '../../../src/shard/leaders.js'

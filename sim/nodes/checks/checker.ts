@@ -23,9 +23,9 @@
 
 import { crc32 } from 'node:zlib'
 import { type MemberId, nodeOf } from '../../../src/base/node-id.js'
-import { type CommandResult, metaGroup, metaShard } from '../../../src/engine/kv/codec/command.js'
 import type { Replica } from '../../../src/engine/replica.js'
 import type { GroupWork, LoadedLog, LogBase } from '../../../src/engine/storage/log/log-store.js'
+import { type CommandResult, metaGroup, metaShard } from '../../../src/kv/codec/command.js'
 import { hasQuorum } from '../../../src/raft/quorum.js'
 import type { Configuration, Consensus, HardState, LogReset, Message, PersistWork } from '../../../src/raft/types.js'
 import type { ClusterMap } from '../../../src/shard/map/cluster-map.js'

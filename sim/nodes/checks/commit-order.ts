@@ -9,7 +9,7 @@
  * real time.
  */
 import { toLatin1 } from '../../../src/base/bytes.js'
-import type { KeyWrite } from '../../../src/engine/kv/footprint.js'
+import type { KeyWrite } from '../../../src/kv/footprint.js'
 import type { Operation } from '../../../src/testing/history.js'
 import type { World } from '../world.js'
 import type { Effect, LogPosition } from './reference.js'

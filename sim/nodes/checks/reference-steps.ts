@@ -8,7 +8,7 @@
  * 3. Keys are ASCII, so their Latin-1 names in a step equal the reference machine's keys.
  */
 import { toLatin1 } from '../../../src/base/bytes.js'
-import { CommandStatus } from '../../../src/engine/kv/codec/command.js'
+import { CommandStatus } from '../../../src/kv/codec/command.js'
 import {
   type CommitStep,
   type PrepareStep,
@@ -16,8 +16,8 @@ import {
   StepAction,
   StepMark,
   StepOutcome,
-} from '../../../src/engine/kv/codec/commit-step.js'
-import type { Access, Footprint, KeyWrite } from '../../../src/engine/kv/footprint.js'
+} from '../../../src/kv/codec/commit-step.js'
+import type { Access, Footprint, KeyWrite } from '../../../src/kv/footprint.js'
 import type { CommitOrder } from './commit-order.js'
 import type { Effect, KnownResponse } from './reference.js'
 

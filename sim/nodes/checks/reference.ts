@@ -20,7 +20,8 @@
  */
 
 import { toLatin1 } from '../../../src/base/bytes.js'
-import { isBarrierEntry, readBarrierEntry } from '../../../src/engine/kv/codec/barrier-entry.js'
+import { MoveRefusal } from '../../../src/engine/machine/moves.js'
+import { isBarrierEntry, readBarrierEntry } from '../../../src/kv/codec/barrier-entry.js'
 import {
   type Command,
   type CommandResult,
@@ -31,23 +32,22 @@ import {
   metaGroup,
   readBatch,
   readLeaseAction,
-} from '../../../src/engine/kv/codec/command.js'
-import type { WantedLifetime } from '../../../src/engine/kv/codec/expiry.js'
-import { ExpiryKind, isExpiryEntry, readExpiryEntry } from '../../../src/engine/kv/codec/expiry-entry.js'
-import { decodeInteger } from '../../../src/engine/kv/codec/integer.js'
-import type { ShardOwner } from '../../../src/engine/kv/codec/kv-protocol.js'
-import { isMoveEntry, MoveAction, type MoveEntry, readMoveEntry } from '../../../src/engine/kv/codec/move-entry.js'
-import { isRetentionEntry, readRetentionEntry } from '../../../src/engine/kv/codec/retention-entry.js'
+} from '../../../src/kv/codec/command.js'
+import type { WantedLifetime } from '../../../src/kv/codec/expiry.js'
+import { ExpiryKind, isExpiryEntry, readExpiryEntry } from '../../../src/kv/codec/expiry-entry.js'
+import { decodeInteger } from '../../../src/kv/codec/integer.js'
+import type { ShardOwner } from '../../../src/kv/codec/kv-protocol.js'
+import { isMoveEntry, MoveAction, type MoveEntry, readMoveEntry } from '../../../src/kv/codec/move-entry.js'
+import { isRetentionEntry, readRetentionEntry } from '../../../src/kv/codec/retention-entry.js'
 import {
   type KeyCondition,
   readStepResults,
   readTransaction,
   StepKind,
   type Transaction,
-} from '../../../src/engine/kv/codec/transaction.js'
-import { accessOf, type KeyWrite, keepExpiry } from '../../../src/engine/kv/footprint.js'
-import { shardOf } from '../../../src/engine/kv/sharding.js'
-import { MoveRefusal } from '../../../src/engine/machine/moves.js'
+} from '../../../src/kv/codec/transaction.js'
+import { accessOf, type KeyWrite, keepExpiry } from '../../../src/kv/footprint.js'
+import { shardOf } from '../../../src/kv/sharding.js'
 import type { CommitOrder } from './commit-order.js'
 import { type KnownWrite, stateAt } from './known-order.js'
 import { contendedKey, ReferenceSteps } from './reference-steps.js'

@@ -3,7 +3,7 @@
  *
  * Invariant: after `stop`, every lease ends: it is revoked if its process lives, and expires otherwise.
  */
-import type { KV, Lease, LifetimeOptions } from '../../../src/engine/kv/kv.js'
+import type { KV, Lease, LifetimeOptions } from '../../../src/kv/kv.js'
 import type { PlannedOperation } from '../plan.js'
 import type { SimulatedProcess } from '../world.js'
 

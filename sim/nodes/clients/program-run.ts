@@ -5,8 +5,8 @@
  * Invariant: it checks nothing itself, because a run that is going to be repeated may see a state that never existed.
  */
 import { toLatin1 } from '../../../src/base/bytes.js'
-import type { KeyValue, LifetimeOptions } from '../../../src/engine/kv/kv.js'
-import type { Transaction } from '../../../src/engine/kv/transaction.js'
+import type { KeyValue, LifetimeOptions } from '../../../src/kv/kv.js'
+import type { Transaction } from '../../../src/kv/transaction.js'
 import type { MicroOperation } from '../../serializability/history.js'
 import type { StoreState } from '../checks/commit-order.js'
 import { listPrefix, type ProgramStep } from '../transaction-plan.js'

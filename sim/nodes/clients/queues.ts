@@ -18,7 +18,7 @@ import {
 } from '../../../src/base/errors.js'
 import { pause } from '../../../src/base/pacer.js'
 import type { Runtime } from '../../../src/base/runtime.js'
-import type { Store } from '../../../src/engine/kv/store.js'
+import type { Store } from '../../../src/kv/store.js'
 import { UnrecoverableError } from '../../../src/queue/errors.js'
 import { Queue } from '../../../src/queue/queue.js'
 import { storedIdOf } from '../../../src/queue/records.js'

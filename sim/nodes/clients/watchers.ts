@@ -12,8 +12,8 @@
  */
 import { toLatin1 } from '../../../src/base/bytes.js'
 import { ClosedError, CompactedError } from '../../../src/base/errors.js'
-import type { KV, WatchEvent, WatchOptions } from '../../../src/engine/kv/kv.js'
-import { shardOf } from '../../../src/engine/kv/sharding.js'
+import type { KV, WatchEvent, WatchOptions } from '../../../src/kv/kv.js'
+import { shardOf } from '../../../src/kv/sharding.js'
 import { checkIssuer, decodeCursor } from '../../../src/shard/client/watch-cursor.js'
 import type { NodeInvariants } from '../checks/checker.js'
 import type { KnownWrite } from '../checks/known-order.js'

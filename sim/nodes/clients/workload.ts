@@ -14,9 +14,9 @@ import {
   OverloadedError,
   UnavailableError,
 } from '../../../src/base/errors.js'
-import type { LeaseHandle } from '../../../src/engine/kv/calls/lease-handle.js'
-import type { BatchOperation, KV, LifetimeOptions, TxnOperation } from '../../../src/engine/kv/kv.js'
-import { shardOf } from '../../../src/engine/kv/sharding.js'
+import type { LeaseHandle } from '../../../src/kv/calls/lease-handle.js'
+import type { BatchOperation, KV, LifetimeOptions, TxnOperation } from '../../../src/kv/kv.js'
+import { shardOf } from '../../../src/kv/sharding.js'
 import { JoinedError } from '../../../src/shard/client/operations.js'
 import { type History, recordHistory } from '../../../src/testing/history.js'
 import { keyName } from '../keys.js'

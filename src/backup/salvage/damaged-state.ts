@@ -6,7 +6,6 @@
  */
 import { fromLatin1 } from '../../base/bytes.js'
 import { RefusedError } from '../../base/errors.js'
-import { shardOfLatin1 } from '../../engine/kv/sharding.js'
 import { localGroup } from '../../engine/local/local-engine.js'
 import { decodeIdentity, defaultShards, UnknownVersionError } from '../../engine/local/local-identity.js'
 import { localVersion } from '../../engine/storage/directory/format-version.js'
@@ -18,6 +17,7 @@ import { afterLinks, linkPrefix } from '../../engine/storage/state/flush-chain.j
 import { areaPrefix, pointerKey } from '../../engine/storage/state/state-area.js'
 import { isIndexKey, recordPrefixLength, shardOfRecord } from '../../engine/storage/state/state-layout.js'
 import { checksumBytes, isIntact } from '../../engine/storage/state/stored-record.js'
+import { shardOfLatin1 } from '../../kv/sharding.js'
 import { maxShards } from '../../shard/map/map-checks.js'
 import type { Findings } from './findings.js'
 

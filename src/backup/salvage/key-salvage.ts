@@ -10,8 +10,6 @@
  */
 import { fromLatin1 } from '../../base/bytes.js'
 import { Reader } from '../../base/codec.js'
-import type { SavedEntry } from '../../engine/kv/codec/saved-entry.js'
-import { shardOfLatin1 } from '../../engine/kv/sharding.js'
 import { RecordType, restoreKey, shardPrefix, timeKey } from '../../engine/machine/records/records.js'
 import { RestorePhase, RestoreRecord } from '../../engine/machine/records/restore-record.js'
 import { ShardRecord } from '../../engine/machine/records/shard-record.js'
@@ -25,6 +23,8 @@ import {
   valuePrefix,
   valuesEnd,
 } from '../../engine/storage/state/state-layout.js'
+import type { SavedEntry } from '../../kv/codec/saved-entry.js'
+import { shardOfLatin1 } from '../../kv/sharding.js'
 import type { DamagedState, StateCursor, StateFound } from './damaged-state.js'
 import type { Findings, UnnamedKeys } from './findings.js'
 

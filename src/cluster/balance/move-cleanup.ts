@@ -3,10 +3,10 @@
  * records of a shard that another group owns now. Any leader of the group can do both, from the group's log alone.
  */
 
-import { metaGroup } from '../../engine/kv/codec/command.js'
-import { MoveAction } from '../../engine/kv/codec/move-entry.js'
 import type { ShardOwnership } from '../../engine/machine/records/shard-ownership.js'
 import type { Replica } from '../../engine/replica.js'
+import { metaGroup } from '../../kv/codec/command.js'
+import { MoveAction } from '../../kv/codec/move-entry.js'
 import type { MoveContext } from './move-steps.js'
 
 /** Deleting a key takes about as long as copying this many bytes. */

@@ -11,12 +11,12 @@
 
 import { CorruptionError } from '../../base/errors.js'
 import { pause } from '../../base/pacer.js'
-import { MoveAction, type MovedRecord, movedBytes } from '../../engine/kv/codec/move-entry.js'
 import { MoveRefusal } from '../../engine/machine/moves.js'
 import { RecordType, shardPrefix } from '../../engine/machine/records/records.js'
 import { initialOwnership } from '../../engine/machine/records/shard-ownership.js'
 import type { Replica } from '../../engine/replica.js'
 import type { ChangedKeys } from '../../engine/storage/state/changed-keys.js'
+import { MoveAction, type MovedRecord, movedBytes } from '../../kv/codec/move-entry.js'
 import { assignmentOf } from '../../shard/map/cluster-map.js'
 import { minPartBytes } from './move-pacer.js'
 import type { MoveReport } from './move-report.js'

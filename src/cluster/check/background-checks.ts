@@ -13,7 +13,7 @@ import { ClosedError } from '../../base/errors.js'
 import { type LinkedSignal, linkSignals } from '../../base/signals.js'
 import { digestProtocolVersion } from '../../engine/digest/messages.js'
 import type { Host } from '../../engine/host.js'
-import { metaGroup } from '../../engine/kv/codec/command.js'
+import { metaGroup } from '../../kv/codec/command.js'
 import { ControlLoop } from '../balance/control-loop.js'
 import { TaskFailures, type TaskFailuresOptions } from '../balance/task-failures.js'
 import {

@@ -9,7 +9,7 @@
 import { ConditionFailedError } from '../../base/errors.js'
 import { isTransient } from '../../base/retry.js'
 import type { Runtime } from '../../base/runtime.js'
-import type { ReadOptions } from '../../engine/kv/kv.js'
+import type { ReadOptions } from '../../kv/kv.js'
 import type { KvClient } from '../../shard/client/kv-client.js'
 import type { Router } from '../../shard/router.js'
 import { type CheckRecord, checkRecordKey, decodeCheckRecord, encodeCheckRecord } from './check-record.js'

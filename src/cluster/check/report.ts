@@ -1,6 +1,6 @@
 /** The public types of replica checks: the options and the report of `cluster.check`, and what the status shows. */
 import type { NodeId } from '../../base/node-id.js'
-import type { WaitOptions } from '../../engine/kv/kv.js'
+import type { WaitOptions } from '../../kv/kv.js'
 
 /** The options of `cluster.check`. By default there is no timeout. */
 export interface CheckOptions extends WaitOptions {

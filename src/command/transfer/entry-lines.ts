@@ -7,8 +7,8 @@
 
 import { toLatin1 } from '../../base/bytes.js'
 import { InvalidArgumentError, messageOf } from '../../base/errors.js'
-import { maxTtlMs } from '../../engine/kv/codec/expiry.js'
-import { defaultLimits } from '../../engine/kv/limits.js'
+import { maxTtlMs } from '../../kv/codec/expiry.js'
+import { defaultLimits } from '../../kv/limits.js'
 import { arrayStart, skipSpace } from '../../mapreduce/formats/json-scan.js'
 import { heapExcess, measureJson, safeBytes } from '../../mapreduce/formats/record-size.js'
 import { toJson } from '../data.js'

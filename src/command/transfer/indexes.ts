@@ -9,9 +9,9 @@ import { randomUUID } from 'node:crypto'
 import { asBuffer, prefixEnd, toLatin1 } from '../../base/bytes.js'
 import { RefusedError } from '../../base/errors.js'
 import { printableKey } from '../../base/printable.js'
-import type { KeyValue, KV, WaitOptions } from '../../engine/kv/kv.js'
-import { indexPrefix } from '../../engine/kv/reserved-keys.js'
-import { emptyCatalog, liveRecords, parseCatalog } from '../../engine/kv/views/catalog.js'
+import type { KeyValue, KV, WaitOptions } from '../../kv/kv.js'
+import { indexPrefix } from '../../kv/reserved-keys.js'
+import { emptyCatalog, liveRecords, parseCatalog } from '../../kv/views/catalog.js'
 
 const root = Buffer.from(indexPrefix)
 const catalogKeyOf = (view: Uint8Array) => Buffer.concat([root, view, Buffer.of(0)])

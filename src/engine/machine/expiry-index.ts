@@ -10,8 +10,8 @@
  * 4. This class never expires anything on its own. Only a log entry (expiry-entry.ts) or a client's command does.
  */
 
-import type { StoredExpiry } from '../kv/codec/expiry.js'
-import { ExpiryKind } from '../kv/codec/expiry-entry.js'
+import type { StoredExpiry } from '../../kv/codec/expiry.js'
+import { ExpiryKind } from '../../kv/codec/expiry-entry.js'
 import type { KeyedRecord } from '../storage/state/record-table.js'
 import type { StateStore } from '../storage/state/state-store.js'
 import { deadline, LeaseRecord } from './records/lease-record.js'

@@ -19,7 +19,7 @@
 import { toLatin1 } from '../../base/bytes.js'
 import { Writer } from '../../base/codec.js'
 import { CorruptionError } from '../../base/errors.js'
-import { isBarrierEntry, readBarrierEntry } from '../kv/codec/barrier-entry.js'
+import { isBarrierEntry, readBarrierEntry } from '../../kv/codec/barrier-entry.js'
 import {
   type CommandInBatch,
   type CommandResult,
@@ -29,16 +29,16 @@ import {
   lockedVersion,
   readBatch,
   readLeaseAction,
-} from '../kv/codec/command.js'
-import type { StoredExpiry, WantedLifetime } from '../kv/codec/expiry.js'
-import { maxLeaseKeys } from '../kv/codec/expiry.js'
-import { ExpiryKind, isExpired, isExpiryEntry, readExpiryEntry } from '../kv/codec/expiry-entry.js'
-import { decodeInteger, formatInteger, isInteger, parseInteger } from '../kv/codec/integer.js'
-import { isMoveEntry, type MovedRecord, type MovedShard, readMoveEntry } from '../kv/codec/move-entry.js'
-import { isRestoreEntry, readRestoreEntry } from '../kv/codec/restore-entry.js'
-import { isRetentionEntry, readRetentionEntry } from '../kv/codec/retention-entry.js'
-import { maxResultBytes, readTransaction, runTransaction, type WrittenValue } from '../kv/codec/transaction.js'
-import { accessOf, type KeyWrite, keepExpiry } from '../kv/footprint.js'
+} from '../../kv/codec/command.js'
+import type { StoredExpiry, WantedLifetime } from '../../kv/codec/expiry.js'
+import { maxLeaseKeys } from '../../kv/codec/expiry.js'
+import { ExpiryKind, isExpired, isExpiryEntry, readExpiryEntry } from '../../kv/codec/expiry-entry.js'
+import { decodeInteger, formatInteger, isInteger, parseInteger } from '../../kv/codec/integer.js'
+import { isMoveEntry, type MovedRecord, type MovedShard, readMoveEntry } from '../../kv/codec/move-entry.js'
+import { isRestoreEntry, readRestoreEntry } from '../../kv/codec/restore-entry.js'
+import { isRetentionEntry, readRetentionEntry } from '../../kv/codec/retention-entry.js'
+import { maxResultBytes, readTransaction, runTransaction, type WrittenValue } from '../../kv/codec/transaction.js'
+import { accessOf, type KeyWrite, keepExpiry } from '../../kv/footprint.js'
 import type { ChangedKeys } from '../storage/state/changed-keys.js'
 import type { KeyedRecord, Slot, StateRecord } from '../storage/state/record-table.js'
 import { isIndexKey, recordPrefixLength, type ShardSize, valueKeyOf } from '../storage/state/state-layout.js'

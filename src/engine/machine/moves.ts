@@ -24,9 +24,9 @@
  */
 
 import { CorruptionError } from '../../base/errors.js'
-import { type CommandResult, CommandStatus } from '../kv/codec/command.js'
-import { MoveAction, type MovedRecord, type MovedShard, type MoveEntry } from '../kv/codec/move-entry.js'
-import { shardOfLatin1 } from '../kv/sharding.js'
+import { type CommandResult, CommandStatus } from '../../kv/codec/command.js'
+import { MoveAction, type MovedRecord, type MovedShard, type MoveEntry } from '../../kv/codec/move-entry.js'
+import { shardOfLatin1 } from '../../kv/sharding.js'
 import type { StateStore } from '../storage/state/state-store.js'
 import type { ExpiryIndex } from './expiry-index.js'
 import { decodeRecord, RecordType, shardKeyPrefix } from './records/records.js'

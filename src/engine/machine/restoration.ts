@@ -9,8 +9,8 @@
  */
 
 import { toLatin1 } from '../../base/bytes.js'
-import { type CommandResult, CommandStatus } from '../kv/codec/command.js'
-import { RestoreAction, type RestoreEntry, RestoreOutcome, type ShardEntry } from '../kv/codec/restore-entry.js'
+import { type CommandResult, CommandStatus } from '../../kv/codec/command.js'
+import { RestoreAction, type RestoreEntry, RestoreOutcome, type ShardEntry } from '../../kv/codec/restore-entry.js'
 import type { StateStore } from '../storage/state/state-store.js'
 import type { ExpiryIndex } from './expiry-index.js'
 import { restoreKey } from './records/records.js'

@@ -15,8 +15,8 @@
  *    can therefore be executed again.
  * 4. An idle record expires only at a log time that is a full TTL after its last request.
  */
-import { type BatchHead, type CommandInBatch, type CommandResult, CommandStatus } from '../kv/codec/command.js'
-import { isExpired } from '../kv/codec/expiry-entry.js'
+import { type BatchHead, type CommandInBatch, type CommandResult, CommandStatus } from '../../kv/codec/command.js'
+import { isExpired } from '../../kv/codec/expiry-entry.js'
 import type { Slot } from '../storage/state/record-table.js'
 import type { StateStore } from '../storage/state/state-store.js'
 import { RecordType, shardPrefix } from './records/records.js'

@@ -11,11 +11,11 @@
  * 4. Every wait and the memory of all claims are limited.
  */
 import type { Cancel, Runtime } from '../../base/runtime.js'
-import { type Claim, Claims } from '../kv/calls/claims.js'
-import type { CommandInBatch } from '../kv/codec/command.js'
-import { actionOf, partsOf, readStep, StepAction, StepMark } from '../kv/codec/commit-step.js'
-import { type ClaimRequest, type ClaimResponse, ClaimStatus, claimPollMs } from '../kv/codec/transaction-protocol.js'
-import type { Access, Ticket } from '../kv/footprint.js'
+import { type Claim, Claims } from '../../kv/calls/claims.js'
+import type { CommandInBatch } from '../../kv/codec/command.js'
+import { actionOf, partsOf, readStep, StepAction, StepMark } from '../../kv/codec/commit-step.js'
+import { type ClaimRequest, type ClaimResponse, ClaimStatus, claimPollMs } from '../../kv/codec/transaction-protocol.js'
+import type { Access, Ticket } from '../../kv/footprint.js'
 import type { Lock } from '../machine/transactions/key-locks.js'
 import { readOrReport } from './corrupt-replica.js'
 import type { ServedReplica } from './served-replica.js'

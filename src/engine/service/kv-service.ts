@@ -25,8 +25,6 @@ import { CorruptionError } from '../../base/errors.js'
 import { RecentSleep } from '../../base/held-time.js'
 import { transactionProtocolVersion } from '../../base/protocol.js'
 import type { Runtime } from '../../base/runtime.js'
-import type { Assent } from '../../raft/types.js'
-import { Channel, type MessengerFace, type Sender } from '../../transport/rpc/messenger-types.js'
 import {
   type CommandInBatch,
   CommandStatus,
@@ -35,8 +33,8 @@ import {
   metaGroup,
   metaShard,
   stampEntry,
-} from '../kv/codec/command.js'
-import type { Refusal } from '../kv/codec/kv-protocol.js'
+} from '../../kv/codec/command.js'
+import type { Refusal } from '../../kv/codec/kv-protocol.js'
 import {
   Consistency,
   encodePartIndexes,
@@ -54,9 +52,11 @@ import {
   type ShardOwners,
   writeOwners,
   writeResults,
-} from '../kv/codec/kv-protocol.js'
-import { encodeClaimResponse, encodeVerdict, readClaim, readValidation } from '../kv/codec/transaction-protocol.js'
-import type { Limits } from '../kv/limits.js'
+} from '../../kv/codec/kv-protocol.js'
+import { encodeClaimResponse, encodeVerdict, readClaim, readValidation } from '../../kv/codec/transaction-protocol.js'
+import type { Limits } from '../../kv/limits.js'
+import type { Assent } from '../../raft/types.js'
+import { Channel, type MessengerFace, type Sender } from '../../transport/rpc/messenger-types.js'
 import type { Page } from '../machine/page-content.js'
 import type { UnfinishedRead } from '../machine/page-reader.js'
 import { currentOwner, OwnershipPhase, servedShards } from '../machine/records/shard-ownership.js'

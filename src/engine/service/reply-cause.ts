@@ -5,7 +5,7 @@
 
 import { type Reader, Writer } from '../../base/codec.js'
 import { CorruptionError } from '../../base/errors.js'
-import { encodePartIndexes } from '../kv/codec/kv-protocol.js'
+import { encodePartIndexes } from '../../kv/codec/kv-protocol.js'
 
 export const ReplyCause = {
   restoring: 1,

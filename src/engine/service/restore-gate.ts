@@ -4,7 +4,7 @@
  * Invariant: in a cluster that was bootstrapped from a backup, a data group serves nothing before its restore has
  * ended. The first cluster map says so already, so there is no moment at which the empty group serves.
  */
-import { metaGroup } from '../kv/codec/command.js'
+import { metaGroup } from '../../kv/codec/command.js'
 import type { ServedReplica } from './served-replica.js'
 
 /** The restore with which a cluster starts, as its map records it. */

@@ -5,9 +5,9 @@
  */
 
 import type { CorruptionError } from '../../base/errors.js'
+import type { CommandResult } from '../../kv/codec/command.js'
+import type { Refusal } from '../../kv/codec/kv-protocol.js'
 import type { Assent, LeadershipEvidence } from '../../raft/types.js'
-import type { CommandResult } from '../kv/codec/command.js'
-import type { Refusal } from '../kv/codec/kv-protocol.js'
 import type { KvMachine } from '../machine/kv-machine.js'
 
 export type WriteReply = (results: readonly CommandResult[] | null, refusal: Refusal | null) => void

@@ -14,16 +14,16 @@ import { warnOfFailure } from '../../base/background.js'
 import { Reader } from '../../base/codec.js'
 import { CorruptionError } from '../../base/errors.js'
 import type { Runtime } from '../../base/runtime.js'
-import type { Refusal } from '../kv/codec/kv-protocol.js'
-import { ReplyStatus } from '../kv/codec/kv-protocol.js'
-import { encodeRetentionEntry } from '../kv/codec/retention-entry.js'
+import type { Refusal } from '../../kv/codec/kv-protocol.js'
+import { ReplyStatus } from '../../kv/codec/kv-protocol.js'
+import { encodeRetentionEntry } from '../../kv/codec/retention-entry.js'
 import {
   encodeOldest,
   encodeWatchPage,
   readWatchRequest,
   type WatchRequest,
   type WatchSection,
-} from '../kv/codec/watch-protocol.js'
+} from '../../kv/codec/watch-protocol.js'
 import { type WatchList, WatchLists } from '../machine/watch/watch-lists.js'
 import { isServing, readOrReport, replyCorrupt } from './corrupt-replica.js'
 import type { ServedReplica } from './served-replica.js'

@@ -9,7 +9,7 @@ import { describe } from '../../base/options/messages.js'
 import { iterable } from '../../base/options/option-kinds.js'
 import { checkArgument, noOptions, optionTable, takeOptions } from '../../base/options/options.js'
 import { rememberOptions } from '../../base/options/refusals.js'
-import type { KeyLike } from '../../engine/kv/kv.js'
+import type { KeyLike } from '../../kv/kv.js'
 import type { JobName, NeededParams, ParamsOf } from './registered-jobs.js'
 
 /** An item for `fromItems`. A plain string or byte array gets its index in the list as its key. */

@@ -12,7 +12,7 @@ import {
   withDefaults,
 } from '../../base/options/options.js'
 import { rememberedOptions } from '../../base/options/refusals.js'
-import type { KeyLike } from '../../engine/kv/kv.js'
+import type { KeyLike } from '../../kv/kv.js'
 import { checkValue } from '../util/value-check.js'
 import { valueToBytes } from '../util/value-codec.js'
 import type { FromJobOptions, JobInput } from './input.js'

@@ -5,7 +5,7 @@ import { toBytes } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
 import { noOptions, optionTable, takeOptions } from '../../base/options/options.js'
 import { rememberOptions } from '../../base/options/refusals.js'
-import type { KeyLike } from '../../engine/kv/kv.js'
+import type { KeyLike } from '../../kv/kv.js'
 import type { JobKey } from './job.js'
 
 /** An output to a directory, created by `toFolder`. */

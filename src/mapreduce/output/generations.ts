@@ -9,7 +9,7 @@
 
 import { prefixEnd, toBytes, toLatin1 } from '../../base/bytes.js'
 import { printableKey } from '../../base/printable.js'
-import type { KeyLike, KV } from '../../engine/kv/kv.js'
+import type { KeyLike, KV } from '../../kv/kv.js'
 import { OutputExistsError } from '../api/errors.js'
 import { manifestKey, readManifest } from './manifest.js'
 

@@ -6,7 +6,7 @@
  */
 import { toBytes } from '../../base/bytes.js'
 import { ConditionFailedError, OutcomeUnknownError, UnavailableError } from '../../base/errors.js'
-import type { KeyLike, KV, ReadOptions } from '../../engine/kv/kv.js'
+import type { KeyLike, KV, ReadOptions } from '../../kv/kv.js'
 import { choice, fields, integer, Message, optional, text } from '../util/schema.js'
 
 const generationPattern = /^[0-9a-f]{32}$/

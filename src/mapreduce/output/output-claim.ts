@@ -14,7 +14,7 @@
 import { pause } from '../../base/pacer.js'
 import { isTransient, retry } from '../../base/retry.js'
 import type { Runtime } from '../../base/runtime.js'
-import type { KeyLike, KV } from '../../engine/kv/kv.js'
+import type { KeyLike, KV } from '../../kv/kv.js'
 import { OutputExistsError } from '../api/errors.js'
 import { storeRetry } from '../util/store-retry.js'
 import { deleteGeneration } from './generations.js'

@@ -12,7 +12,7 @@
 import { pause } from '../../base/pacer.js'
 import { isTransient } from '../../base/retry.js'
 import { systemRuntime } from '../../base/runtime.js'
-import type { KeyValue, ReadPosition, ScanOptions } from '../../engine/kv/kv.js'
+import type { KeyValue, ReadPosition, ScanOptions } from '../../kv/kv.js'
 import type { Scanner } from './placement.js'
 
 /** A replica that is behind usually catches up with the next heartbeat, so it is retried briefly. */

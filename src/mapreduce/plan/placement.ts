@@ -4,7 +4,7 @@
  * Invariant: no result depends on the reported holders of a shard. A scan finds its shard wherever it is.
  */
 import { InvalidArgumentError } from '../../base/errors.js'
-import type { KeyValue, KV, ScanOptions } from '../../engine/kv/kv.js'
+import type { KeyValue, KV, ScanOptions } from '../../kv/kv.js'
 
 /** Describes where the store keeps its keys. It is consulted repeatedly, because shards move. */
 export interface Placement {

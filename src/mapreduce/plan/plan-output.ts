@@ -7,7 +7,7 @@
 import { toBytes } from '../../base/bytes.js'
 import { CorruptionError, InvalidArgumentError } from '../../base/errors.js'
 import { retry } from '../../base/retry.js'
-import type { KeyLike, KV } from '../../engine/kv/kv.js'
+import type { KeyLike, KV } from '../../kv/kv.js'
 import { generationPrefix } from '../output/generations.js'
 import { type Committed, outputReplaced, readManifest } from '../output/manifest.js'
 import { storeRetry } from '../util/store-retry.js'

@@ -7,7 +7,7 @@
  *    on another node is known to wait for them, they are stored only if they are small.
  */
 import { InvalidArgumentError, messageOf, QuorateError, UnavailableError } from '../../base/errors.js'
-import type { KeyValue, KV } from '../../engine/kv/kv.js'
+import type { KeyValue, KV } from '../../kv/kv.js'
 import { JobCancelledError, JobFailedError, OutputExistsError, TaskError } from '../api/errors.js'
 import type { JobResult } from '../api/job-result.js'
 import type { ArrayResult } from '../api/output.js'

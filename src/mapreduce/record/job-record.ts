@@ -18,8 +18,8 @@
 import { messageOf } from '../../base/errors.js'
 import { isTransient, retry } from '../../base/retry.js'
 import type { Runtime } from '../../base/runtime.js'
-import type { Compare, KeyValue, KV, TxnOperation } from '../../engine/kv/kv.js'
-import { jobRecordPrefix as prefix } from '../../engine/kv/reserved-keys.js'
+import type { Compare, KeyValue, KV, TxnOperation } from '../../kv/kv.js'
+import { jobRecordPrefix as prefix } from '../../kv/reserved-keys.js'
 import {
   type JobSpec,
   type JournalEntry,

@@ -8,7 +8,7 @@
  */
 import type { Runtime } from '../../base/runtime.js'
 import { sharedController } from '../../base/signals.js'
-import type { KV } from '../../engine/kv/kv.js'
+import type { KV } from '../../kv/kv.js'
 import { type OrphanedJob, readRecord, recordedJobs } from './job-record.js'
 
 export interface TakeoversOptions {

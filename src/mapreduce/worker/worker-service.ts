@@ -14,7 +14,7 @@ import { ClosedError, CorruptionError, InvalidArgumentError, OverloadedError, Qu
 import { pause } from '../../base/pacer.js'
 import { retry } from '../../base/retry.js'
 import { sharedController } from '../../base/signals.js'
-import type { KeyLike } from '../../engine/kv/kv.js'
+import type { KeyLike } from '../../kv/kv.js'
 import type { Sender } from '../../transport/rpc/messenger.js'
 import { builtInJobs } from '../api/built-in-jobs.js'
 import { limits } from '../api/limits.js'

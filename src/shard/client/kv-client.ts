@@ -13,6 +13,7 @@ import type { NodeId } from '../../base/node-id.js'
 import { checkOptions, noOptions, optionTable } from '../../base/options/options.js'
 import { whenAborted } from '../../base/signals.js'
 import { yieldInLoops } from '../../base/yielding.js'
+import type { TransactionRecovery } from '../../engine/service/expiry.js'
 import {
   batchOf,
   checkCount,
@@ -26,7 +27,7 @@ import {
   type ShardTransaction,
   transactionOf,
   valueBytes,
-} from '../../engine/kv/calls/kv-arguments.js'
+} from '../../kv/calls/kv-arguments.js'
 import {
   type AwaitWithin,
   type ConvenienceOptions,
@@ -36,24 +37,18 @@ import {
   update,
   valuesOf,
   withCopiedFence,
-} from '../../engine/kv/calls/kv-conveniences.js'
-import { LeaseHandle, type LeaseHandleOptions } from '../../engine/kv/calls/lease-handle.js'
-import { rangeOf } from '../../engine/kv/calls/ranges.js'
-import { clear, touch, updateMany } from '../../engine/kv/calls/store-calls.js'
-import { Turns } from '../../engine/kv/calls/turns.js'
-import { CommandType, encodeLeaseAction, metaShard } from '../../engine/kv/codec/command.js'
-import type { WantedLifetime } from '../../engine/kv/codec/expiry.js'
-import { encodeInteger } from '../../engine/kv/codec/integer.js'
-import { Consistency, type ReadResult, type ScanPage, type ScanRequest } from '../../engine/kv/codec/kv-protocol.js'
-import type { KeyRange } from '../../engine/kv/codec/range-index.js'
-import {
-  encodeTransaction,
-  readStepResults,
-  type Step,
-  StepKind,
-  type StepResult,
-} from '../../engine/kv/codec/transaction.js'
-import type { WatchPage, WatchRequest } from '../../engine/kv/codec/watch-protocol.js'
+} from '../../kv/calls/kv-conveniences.js'
+import { LeaseHandle, type LeaseHandleOptions } from '../../kv/calls/lease-handle.js'
+import { rangeOf } from '../../kv/calls/ranges.js'
+import { clear, touch, updateMany } from '../../kv/calls/store-calls.js'
+import { Turns } from '../../kv/calls/turns.js'
+import { CommandType, encodeLeaseAction, metaShard } from '../../kv/codec/command.js'
+import type { WantedLifetime } from '../../kv/codec/expiry.js'
+import { encodeInteger } from '../../kv/codec/integer.js'
+import { Consistency, type ReadResult, type ScanPage, type ScanRequest } from '../../kv/codec/kv-protocol.js'
+import type { KeyRange } from '../../kv/codec/range-index.js'
+import { encodeTransaction, readStepResults, type Step, StepKind, type StepResult } from '../../kv/codec/transaction.js'
+import type { WatchPage, WatchRequest } from '../../kv/codec/watch-protocol.js'
 import type {
   BatchOperation,
   BatchResult,
@@ -78,15 +73,14 @@ import type {
   WatchOptions,
   WriteOptions,
   WriteResult,
-} from '../../engine/kv/kv.js'
-import type { Limits } from '../../engine/kv/limits.js'
-import { listPartitions, type Partition, type Partitioned } from '../../engine/kv/partitions.js'
-import { shardOf, shardOfRange } from '../../engine/kv/sharding.js'
-import type { ClearOptions, ManyUpdater, Store } from '../../engine/kv/store.js'
-import type { TransactionFunction, TransactionOptions } from '../../engine/kv/transaction.js'
-import { runTransaction } from '../../engine/kv/transactions/run-transaction.js'
-import { type ValueCodec, View } from '../../engine/kv/view.js'
-import type { TransactionRecovery } from '../../engine/service/expiry.js'
+} from '../../kv/kv.js'
+import type { Limits } from '../../kv/limits.js'
+import { listPartitions, type Partition, type Partitioned } from '../../kv/partitions.js'
+import { shardOf, shardOfRange } from '../../kv/sharding.js'
+import type { ClearOptions, ManyUpdater, Store } from '../../kv/store.js'
+import type { TransactionFunction, TransactionOptions } from '../../kv/transaction.js'
+import { runTransaction } from '../../kv/transactions/run-transaction.js'
+import { type ValueCodec, View } from '../../kv/view.js'
 import type { OperationMetrics } from './operation-metrics.js'
 import { OperationSender, type SenderOptions } from './operation-sender.js'
 import {

@@ -5,21 +5,21 @@
 
 import { InvalidArgumentError, LeaseLostError, OutcomeUnknownError, UnavailableError } from '../../base/errors.js'
 import { whenAborted } from '../../base/signals.js'
-import { conditionError, fenceError, notANumberError, outOfRangeError } from '../../engine/kv/calls/write-errors.js'
+import { conditionError, fenceError, notANumberError, outOfRangeError } from '../../kv/calls/write-errors.js'
 import {
   type Command,
   type CommandFence,
   type CommandResult,
   CommandStatus,
   CommandType,
-} from '../../engine/kv/codec/command.js'
-import { actionOf, StepAction } from '../../engine/kv/codec/commit-step.js'
-import { maxLeaseKeys, type WantedLifetime } from '../../engine/kv/codec/expiry.js'
-import type { Consistency, ReadKey, ReadResult, ScanPage, ScanRequest } from '../../engine/kv/codec/kv-protocol.js'
-import { maxResultBytes, readTransaction, StepKind } from '../../engine/kv/codec/transaction.js'
-import type { ClaimResponse } from '../../engine/kv/codec/transaction-protocol.js'
-import type { WatchPage, WatchRequest } from '../../engine/kv/codec/watch-protocol.js'
-import type { ReadOptions, WaitOptions } from '../../engine/kv/kv.js'
+} from '../../kv/codec/command.js'
+import { actionOf, StepAction } from '../../kv/codec/commit-step.js'
+import { maxLeaseKeys, type WantedLifetime } from '../../kv/codec/expiry.js'
+import type { Consistency, ReadKey, ReadResult, ScanPage, ScanRequest } from '../../kv/codec/kv-protocol.js'
+import { maxResultBytes, readTransaction, StepKind } from '../../kv/codec/transaction.js'
+import type { ClaimResponse } from '../../kv/codec/transaction-protocol.js'
+import type { WatchPage, WatchRequest } from '../../kv/codec/watch-protocol.js'
+import type { ReadOptions, WaitOptions } from '../../kv/kv.js'
 
 const ignore = () => {}
 

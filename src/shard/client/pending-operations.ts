@@ -11,7 +11,7 @@ import { ClosedError, CorruptionError, OutcomeUnknownError, OverloadedError } fr
 import { IdMap } from '../../base/id-map.js'
 import { checkTimeout } from '../../base/options/options.js'
 import type { Runtime } from '../../base/runtime.js'
-import type { WaitOptions } from '../../engine/kv/kv.js'
+import type { WaitOptions } from '../../kv/kv.js'
 import type { Router } from '../router.js'
 import type { ClientSession } from './client-session.js'
 import type { OperationMetrics } from './operation-metrics.js'

@@ -8,9 +8,9 @@ import {
   readTimeLeft,
   writeReadKeys,
   writeScanRequest,
-} from '../../engine/kv/codec/kv-protocol.js'
-import { readClaimResponse, readVerdict } from '../../engine/kv/codec/transaction-protocol.js'
-import { readWatchPage, writeWatchRequest } from '../../engine/kv/codec/watch-protocol.js'
+} from '../../kv/codec/kv-protocol.js'
+import { readClaimResponse, readVerdict } from '../../kv/codec/transaction-protocol.js'
+import { readWatchPage, writeWatchRequest } from '../../kv/codec/watch-protocol.js'
 import type {
   Operation,
   ReadOperation,

@@ -11,7 +11,8 @@ import { asBuffer } from '../../base/bytes.js'
 import type { Reader } from '../../base/codec.js'
 import { CorruptionError, OverloadedError, QuorateError, RefusedError } from '../../base/errors.js'
 import { queueMicrotask, type Runtime } from '../../base/runtime.js'
-import { type CommandResult, CommandStatus, lockedVersion } from '../../engine/kv/codec/command.js'
+import { describeCause, ReplyCause, readUnreadable } from '../../engine/service/reply-cause.js'
+import { type CommandResult, CommandStatus, lockedVersion } from '../../kv/codec/command.js'
 import {
   ReplyStatus,
   RequestKind,
@@ -20,10 +21,9 @@ import {
   readResults,
   type ShardOwner,
   type ShardOwners,
-} from '../../engine/kv/codec/kv-protocol.js'
-import { HistoryMissingError, readOldest } from '../../engine/kv/codec/watch-protocol.js'
-import type { ReadPosition } from '../../engine/kv/kv.js'
-import { describeCause, ReplyCause, readUnreadable } from '../../engine/service/reply-cause.js'
+} from '../../kv/codec/kv-protocol.js'
+import { HistoryMissingError, readOldest } from '../../kv/codec/watch-protocol.js'
+import type { ReadPosition } from '../../kv/kv.js'
 import type { Router } from '../router.js'
 import { type Attempt, type Attempts, isLongPoll } from './attempts.js'
 import type { ClientSession } from './client-session.js'

@@ -7,14 +7,14 @@
 
 import { Reader, Writer } from '../../base/codec.js'
 import type { NodeId } from '../../base/node-id.js'
+import type { KvService } from '../../engine/service/kv-service.js'
 import {
   Consistency,
   type ReplyStatus,
   type RequestHead,
   RequestKind,
   writeRequestHead,
-} from '../../engine/kv/codec/kv-protocol.js'
-import type { KvService } from '../../engine/service/kv-service.js'
+} from '../../kv/codec/kv-protocol.js'
 import { Channel, type MessengerFace } from '../../transport/rpc/messenger-types.js'
 import type { Address } from '../../transport/transport.js'
 import type { Router } from '../router.js'

@@ -3,10 +3,10 @@
  *
  * Invariant: the operation has never been sent, so no group has seen its old shard.
  */
-import { crossShard } from '../../engine/kv/calls/kv-arguments.js'
-import { CommandType, metaShard } from '../../engine/kv/codec/command.js'
-import { readTransaction, type Transaction } from '../../engine/kv/codec/transaction.js'
-import { shardOf } from '../../engine/kv/sharding.js'
+import { crossShard } from '../../kv/calls/kv-arguments.js'
+import { CommandType, metaShard } from '../../kv/codec/command.js'
+import { readTransaction, type Transaction } from '../../kv/codec/transaction.js'
+import { shardOf } from '../../kv/sharding.js'
 import { JoinedError, type Operation, shardOfOperation } from './operations.js'
 
 /**

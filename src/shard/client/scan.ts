@@ -9,12 +9,12 @@
  */
 import { commonLength } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
-import { copy } from '../../engine/kv/calls/kv-conveniences.js'
-import { keyAfter, limitOf, rangeOf } from '../../engine/kv/calls/ranges.js'
-import { type ScanEntry, ScanForm, type ScanPage, type ScanRequest } from '../../engine/kv/codec/kv-protocol.js'
-import type { KeyRange } from '../../engine/kv/codec/range-index.js'
-import type { KeyValue, ScanOptions } from '../../engine/kv/kv.js'
-import type { Limits } from '../../engine/kv/limits.js'
+import { copy } from '../../kv/calls/kv-conveniences.js'
+import { keyAfter, limitOf, rangeOf } from '../../kv/calls/ranges.js'
+import { type ScanEntry, ScanForm, type ScanPage, type ScanRequest } from '../../kv/codec/kv-protocol.js'
+import type { KeyRange } from '../../kv/codec/range-index.js'
+import type { KeyValue, ScanOptions } from '../../kv/kv.js'
+import type { Limits } from '../../kv/limits.js'
 import { JoinedError, ShardsMovedError } from './operations.js'
 
 const firstPageEntries = 128

@@ -16,7 +16,7 @@ import {
   HistoryMissingError,
   type OldestPosition,
   type WatchPage,
-} from '../../engine/kv/codec/watch-protocol.js'
+} from '../../kv/codec/watch-protocol.js'
 import { ShardsMovedError } from './operations.js'
 import type { Positions } from './watch-cursor.js'
 import type { PollRequest, WatchGroupHost, WatchSubscriber } from './watch-types.js'

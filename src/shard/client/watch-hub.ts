@@ -11,9 +11,9 @@
 import { toLatin1 } from '../../base/bytes.js'
 import { OverloadedError, type RefusedError } from '../../base/errors.js'
 import type { Runtime } from '../../base/runtime.js'
-import { type KeyRange, RangeIndex } from '../../engine/kv/codec/range-index.js'
-import type { WatchPage, WatchRequest } from '../../engine/kv/codec/watch-protocol.js'
-import { shardOfRange } from '../../engine/kv/sharding.js'
+import { type KeyRange, RangeIndex } from '../../kv/codec/range-index.js'
+import type { WatchPage, WatchRequest } from '../../kv/codec/watch-protocol.js'
+import { shardOfRange } from '../../kv/sharding.js'
 import { WatchGroup } from './watch-group.js'
 import type { PollRequest, WatchGroupHost, WatchSubscriber } from './watch-types.js'
 

@@ -22,8 +22,8 @@
 import type { NodeId } from '../../base/node-id.js'
 import { firstProtocolVersion } from '../../base/protocol.js'
 import type { Timers } from '../../base/timers.js'
-import { metaGroup } from '../../engine/kv/codec/command.js'
 import type { InitialRestore } from '../../engine/service/restore-gate.js'
+import { metaGroup } from '../../kv/codec/command.js'
 import type { Address } from '../../transport/transport.js'
 
 /** A member of a cluster. */

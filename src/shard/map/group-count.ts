@@ -3,7 +3,7 @@
  * bootstrap, plus or minus the groups that an operator has added or removed.
  */
 
-import { metaGroup } from '../../engine/kv/codec/command.js'
+import { metaGroup } from '../../kv/codec/command.js'
 import type { ClusterMap } from './cluster-map.js'
 import { maxGroups } from './map-checks.js'
 

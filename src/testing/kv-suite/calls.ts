@@ -1,7 +1,7 @@
 /** The KV suite's tests of argument validation, abort signals, timeouts and concurrent clients. */
 import assert from 'node:assert/strict'
 import { ConditionFailedError, InvalidArgumentError, OutcomeUnknownError, UnavailableError } from '../../base/errors.js'
-import type { KV } from '../../engine/kv/kv.js'
+import type { KV } from '../../kv/kv.js'
 import { History, recordHistory } from '../history.js'
 import { assertLinearizable } from '../history-checker.js'
 import { SeededRandom } from '../seeded-random.js'

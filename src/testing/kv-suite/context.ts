@@ -4,7 +4,7 @@
  */
 import assert from 'node:assert/strict'
 import { ConditionFailedError, InvalidArgumentError } from '../../base/errors.js'
-import type { KeyValue, KV, ScanOptions } from '../../engine/kv/kv.js'
+import type { KeyValue, KV, ScanOptions } from '../../kv/kv.js'
 
 /** What the suite needs from an implementation. */
 export interface KvFixture {

@@ -4,7 +4,7 @@
  */
 import assert from 'node:assert/strict'
 import { InvalidArgumentError, LeaseLostError } from '../../base/errors.js'
-import type { KV, WatchEvent } from '../../engine/kv/kv.js'
+import type { KV, WatchEvent } from '../../kv/kv.js'
 import {
   assertConditionFailed,
   assertEntry,

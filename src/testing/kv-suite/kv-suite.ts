@@ -1,5 +1,5 @@
 /**
- * The conformance suite for the KV interface (`src/engine/kv/kv.ts`), which tests everything that locks, MapReduce and
+ * The conformance suite for the KV interface (`src/kv/kv.ts`), which tests everything that locks, MapReduce and
  * applications rely on. It needs only a test runner's `describe` and `it`, so it works with mocha, jest, vitest and
  * node:test.
  *
@@ -7,7 +7,7 @@
  * 2. No test sleeps for a fixed time.
  * 3. Results are compared byte by byte, so an implementation may return any subclass of Uint8Array.
  */
-import type { ScanOptions } from '../../engine/kv/kv.js'
+import type { ScanOptions } from '../../kv/kv.js'
 import { declareCalls } from './calls.js'
 import { bytes, collect, encoder, join, type KvFixture, type KvManifest, type TestContext, text } from './context.js'
 import { declareConveniences } from './conveniences.js'

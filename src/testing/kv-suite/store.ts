@@ -1,6 +1,6 @@
 /** The KV suite's tests of the methods that Store adds to KV: `view`, `updateMany`, `touch` and `clear`. */
 import assert from 'node:assert/strict'
-import type { Store } from '../../engine/kv/store.js'
+import type { Store } from '../../kv/store.js'
 import {
   assertEntry,
   assertInvalid,

@@ -1,7 +1,7 @@
 /** The KV suite's tests of watches: ordering, exactly-once delivery, resuming, bookmarks and compaction. */
 import assert from 'node:assert/strict'
 import { CompactedError, ConditionFailedError, InvalidArgumentError } from '../../base/errors.js'
-import type { KV, Watch, WatchDelete, WatchEvent, WatchPut } from '../../engine/kv/kv.js'
+import type { KV, Watch, WatchDelete, WatchEvent, WatchPut } from '../../kv/kv.js'
 import { SeededRandom } from '../seeded-random.js'
 import { bytes, failure, hex, type KvManifest, type Registrar, type TestContext, text } from './context.js'
 

@@ -1,6 +1,7 @@
 /** Tests when keys and leases expire, and which records the state keeps for them. The clock is advanced manually. */
 import { expect } from 'chai'
 import { CorruptionError } from '../../../src/base/errors.js'
+import { RecordType } from '../../../src/engine/machine/records/records.js'
 import {
   CommandStatus,
   CommandType,
@@ -9,13 +10,12 @@ import {
   LeaseAction,
   metaShard,
   stampEntry,
-} from '../../../src/engine/kv/codec/command.js'
-import { leaseIdBytes, maxLeaseKeys } from '../../../src/engine/kv/codec/expiry.js'
-import { ExpiryKind, encodeExpiryEntry, readExpiryEntry } from '../../../src/engine/kv/codec/expiry-entry.js'
-import { encodeTransaction, type Step, StepKind } from '../../../src/engine/kv/codec/transaction.js'
-import { defaultLimits } from '../../../src/engine/kv/limits.js'
-import { shardOf } from '../../../src/engine/kv/sharding.js'
-import { RecordType } from '../../../src/engine/machine/records/records.js'
+} from '../../../src/kv/codec/command.js'
+import { leaseIdBytes, maxLeaseKeys } from '../../../src/kv/codec/expiry.js'
+import { ExpiryKind, encodeExpiryEntry, readExpiryEntry } from '../../../src/kv/codec/expiry-entry.js'
+import { encodeTransaction, type Step, StepKind } from '../../../src/kv/codec/transaction.js'
+import { defaultLimits } from '../../../src/kv/limits.js'
+import { shardOf } from '../../../src/kv/sharding.js'
 import { until } from '../../support/conditions.js'
 import { testShards } from '../support/engine-fixture.js'
 import { encodeCommands, type PartialCommand } from '../support/machine-fixture.js'

@@ -4,6 +4,11 @@ import { expect } from 'chai'
 import { Writer } from '../../../src/base/codec.js'
 import { CorruptionError } from '../../../src/base/errors.js'
 import { systemRuntime } from '../../../src/base/runtime.js'
+import { KvMachine } from '../../../src/engine/machine/kv-machine.js'
+import { decodeRecord, RecordType } from '../../../src/engine/machine/records/records.js'
+import type { Database } from '../../../src/engine/storage/leveldb/database.js'
+import { openLevel } from '../../../src/engine/storage/leveldb/open-level.js'
+import { StateStore } from '../../../src/engine/storage/state/state-store.js'
 import {
   type Command,
   CommandStatus,
@@ -12,14 +17,9 @@ import {
   readBatch,
   writeBatchHeader,
   writeCommand,
-} from '../../../src/engine/kv/codec/command.js'
-import { defaultLimits } from '../../../src/engine/kv/limits.js'
-import { shardOf } from '../../../src/engine/kv/sharding.js'
-import { KvMachine } from '../../../src/engine/machine/kv-machine.js'
-import { decodeRecord, RecordType } from '../../../src/engine/machine/records/records.js'
-import type { Database } from '../../../src/engine/storage/leveldb/database.js'
-import { openLevel } from '../../../src/engine/storage/leveldb/open-level.js'
-import { StateStore } from '../../../src/engine/storage/state/state-store.js'
+} from '../../../src/kv/codec/command.js'
+import { defaultLimits } from '../../../src/kv/limits.js'
+import { shardOf } from '../../../src/kv/sharding.js'
 import { withTempDirectory } from '../../support/directories.js'
 import { stateOwner } from '../support/state-owner.js'
 

@@ -1,13 +1,8 @@
 /** Tests the steps of a shard move on two state machines. Each step may be repeated or arrive late. */
 import { expect } from 'chai'
-import { CommandStatus, CommandType } from '../../../src/engine/kv/codec/command.js'
-import {
-  encodeMoveEntry,
-  MoveAction,
-  type MovedRecord,
-  type MoveStep,
-} from '../../../src/engine/kv/codec/move-entry.js'
 import { OwnershipPhase } from '../../../src/engine/machine/records/shard-ownership.js'
+import { CommandStatus, CommandType } from '../../../src/kv/codec/command.js'
+import { encodeMoveEntry, MoveAction, type MovedRecord, type MoveStep } from '../../../src/kv/codec/move-entry.js'
 import { encodeCommands, type MachineFixture, shardOfKey, withMachine } from '../support/machine-fixture.js'
 
 const key = 'k'

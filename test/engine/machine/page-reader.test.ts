@@ -2,10 +2,10 @@
 
 import { expect } from 'chai'
 import { toLatin1 } from '../../../src/base/bytes.js'
-import { CommandType } from '../../../src/engine/kv/codec/command.js'
-import { ScanForm, type ScanRequest } from '../../../src/engine/kv/codec/kv-protocol.js'
 import type { Page } from '../../../src/engine/machine/page-content.js'
 import type { Database } from '../../../src/engine/storage/leveldb/database.js'
+import { CommandType } from '../../../src/kv/codec/command.js'
+import { ScanForm, type ScanRequest } from '../../../src/kv/codec/kv-protocol.js'
 import { SeededRandom } from '../../../src/testing/seeded-random.js'
 import { until } from '../../support/conditions.js'
 import { memoryDatabases } from '../../support/memory-database.js'

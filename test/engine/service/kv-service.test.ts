@@ -5,7 +5,11 @@ import { expect } from 'chai'
 import { Reader, Writer } from '../../../src/base/codec.js'
 import { CorruptionError } from '../../../src/base/errors.js'
 import { systemRuntime } from '../../../src/base/runtime.js'
-import { CommandType, writeBatchHeader, writeCommand } from '../../../src/engine/kv/codec/command.js'
+import { KvService, type Ownership } from '../../../src/engine/service/kv-service.js'
+import type { ReadReply, ServedReplica } from '../../../src/engine/service/served-replica.js'
+import { openLevel } from '../../../src/engine/storage/leveldb/open-level.js'
+import { defaultTuning, type EngineTuning, shareLimits } from '../../../src/engine/tuning.js'
+import { CommandType, writeBatchHeader, writeCommand } from '../../../src/kv/codec/command.js'
 import {
   Consistency,
   ReplyStatus,
@@ -18,13 +22,9 @@ import {
   writeReadKeys,
   writeRequestHead,
   writeScanRequest,
-} from '../../../src/engine/kv/codec/kv-protocol.js'
-import { defaultLimits } from '../../../src/engine/kv/limits.js'
-import { shardOf } from '../../../src/engine/kv/sharding.js'
-import { KvService, type Ownership } from '../../../src/engine/service/kv-service.js'
-import type { ReadReply, ServedReplica } from '../../../src/engine/service/served-replica.js'
-import { openLevel } from '../../../src/engine/storage/leveldb/open-level.js'
-import { defaultTuning, type EngineTuning, shareLimits } from '../../../src/engine/tuning.js'
+} from '../../../src/kv/codec/kv-protocol.js'
+import { defaultLimits } from '../../../src/kv/limits.js'
+import { shardOf } from '../../../src/kv/sharding.js'
 import type { LeadershipEvidence } from '../../../src/raft/types.js'
 import { SimulatedRuntime } from '../../../src/testing/simulated-runtime.js'
 import { Channel, type MessengerFace } from '../../../src/transport/rpc/messenger.js'

@@ -1,9 +1,9 @@
 /** Tests when a leader hands an overdue transaction to the recovery. */
 import { expect } from 'chai'
-import { BarrierAction, barrierIdBytes, encodeBarrierEntry } from '../../../src/engine/kv/codec/barrier-entry.js'
-import { recoveryDelayMs, StepAction, transactionIdBytes } from '../../../src/engine/kv/codec/commit-step.js'
 import { Contention } from '../../../src/engine/service/contention.js'
 import { ExpiryService } from '../../../src/engine/service/expiry.js'
+import { BarrierAction, barrierIdBytes, encodeBarrierEntry } from '../../../src/kv/codec/barrier-entry.js'
+import { recoveryDelayMs, StepAction, transactionIdBytes } from '../../../src/kv/codec/commit-step.js'
 import { withTime } from '../support/time-fixture.js'
 
 describe('the recovery of transactions', () => {

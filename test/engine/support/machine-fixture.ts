@@ -2,19 +2,14 @@
 import { join } from 'node:path'
 import { Writer } from '../../../src/base/codec.js'
 import { systemRuntime } from '../../../src/base/runtime.js'
-import {
-  type Command,
-  type CommandResult,
-  writeBatchHeader,
-  writeCommand,
-} from '../../../src/engine/kv/codec/command.js'
-import { encodeRetentionEntry } from '../../../src/engine/kv/codec/retention-entry.js'
-import { shardOf } from '../../../src/engine/kv/sharding.js'
 import { KvMachine, type KvMachineOptions } from '../../../src/engine/machine/kv-machine.js'
 import { decodeRecord, RecordType, shardPrefix } from '../../../src/engine/machine/records/records.js'
 import type { Database } from '../../../src/engine/storage/leveldb/database.js'
 import { openLevel } from '../../../src/engine/storage/leveldb/open-level.js'
 import { StateStore } from '../../../src/engine/storage/state/state-store.js'
+import { type Command, type CommandResult, writeBatchHeader, writeCommand } from '../../../src/kv/codec/command.js'
+import { encodeRetentionEntry } from '../../../src/kv/codec/retention-entry.js'
+import { shardOf } from '../../../src/kv/sharding.js'
 import { withTempDirectory } from '../../support/directories.js'
 import { stateOwner } from './state-owner.js'
 

@@ -5,17 +5,6 @@
 import { join } from 'node:path'
 import { Writer } from '../../../src/base/codec.js'
 import { type Cancel, type Runtime, systemRuntime } from '../../../src/base/runtime.js'
-import {
-  type CommandResult,
-  CommandType,
-  encodeLeaseAction,
-  type LeaseAction,
-  stampEntry,
-  writeBatchHeader,
-  writeCommand,
-} from '../../../src/engine/kv/codec/command.js'
-import type { WantedLifetime } from '../../../src/engine/kv/codec/expiry.js'
-import { shardOf } from '../../../src/engine/kv/sharding.js'
 import { KvMachine } from '../../../src/engine/machine/kv-machine.js'
 import { LogClock } from '../../../src/engine/machine/log-clock.js'
 import { decodeRecord } from '../../../src/engine/machine/records/records.js'
@@ -24,6 +13,17 @@ import type { ServedReplica, WriteReply } from '../../../src/engine/service/serv
 import type { Database } from '../../../src/engine/storage/leveldb/database.js'
 import { openLevel } from '../../../src/engine/storage/leveldb/open-level.js'
 import { StateStore } from '../../../src/engine/storage/state/state-store.js'
+import {
+  type CommandResult,
+  CommandType,
+  encodeLeaseAction,
+  type LeaseAction,
+  stampEntry,
+  writeBatchHeader,
+  writeCommand,
+} from '../../../src/kv/codec/command.js'
+import type { WantedLifetime } from '../../../src/kv/codec/expiry.js'
+import { shardOf } from '../../../src/kv/sharding.js'
 import { until } from '../../support/conditions.js'
 import { withTempDirectory } from '../../support/directories.js'
 import { testShards } from './engine-fixture.js'

@@ -3,8 +3,8 @@
  * only the shards and groups of its own `bootstrap` options, which may differ from the cluster's.
  */
 import { expect } from 'chai'
-import { shardOf } from '../../../src/engine/kv/sharding.js'
 import { type BootstrapOptions, fromKv, type Node, toArray, type Watch } from '../../../src/index.js'
+import { shardOf } from '../../../src/kv/sharding.js'
 import { Queue } from '../../../src/queue/index.js'
 import { failureOf } from '../../support/conditions.js'
 import { withSite } from '../../support/site.js'

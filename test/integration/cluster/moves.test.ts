@@ -4,8 +4,8 @@
  */
 import { Writable } from 'node:stream'
 import { expect } from 'chai'
-import { shardOf } from '../../../src/engine/kv/sharding.js'
 import { InvalidArgumentError, type Node, openNode, type WatchEvent } from '../../../src/index.js'
+import { shardOf } from '../../../src/kv/sharding.js'
 import { MemoryNetwork } from '../../../src/transport/memory.js'
 import { TestCluster, withCluster } from '../../support/cluster.js'
 import { failureOf, until } from '../../support/conditions.js'

@@ -6,10 +6,10 @@ import { join } from 'node:path'
 import { PassThrough, Readable } from 'node:stream'
 import { buffer } from 'node:stream/consumers'
 import { expect } from 'chai'
-import { shardOf } from '../../../src/engine/kv/sharding.js'
 import { openLevel } from '../../../src/engine/storage/leveldb/open-level.js'
 import { verifyFiles } from '../../../src/engine/storage/leveldb/verify-files.js'
 import { CorruptionError, type MemberOptions, type Node, openLocal } from '../../../src/index.js'
+import { shardOf } from '../../../src/kv/sharding.js'
 import { MemoryNetwork } from '../../../src/transport/memory.js'
 import {
   flipBitInRecords,

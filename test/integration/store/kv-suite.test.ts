@@ -2,9 +2,10 @@
  * Runs the shared key-value test suite against a real cluster of three nodes over TCP, whose engines have threads of
  * their own, and against one over a network in memory, whose engines run in the calling thread.
  */
-import { maxResultBytes } from '../../../src/engine/kv/codec/transaction.js'
-import { defaultLimits } from '../../../src/engine/kv/limits.js'
+
 import type { Node } from '../../../src/index.js'
+import { maxResultBytes } from '../../../src/kv/codec/transaction.js'
+import { defaultLimits } from '../../../src/kv/limits.js'
 import { kvSuite } from '../../../src/testing/kv-suite/kv-suite.js'
 import { MemoryNetwork } from '../../../src/transport/memory.js'
 import { TestCluster } from '../../support/cluster.js'

@@ -3,7 +3,7 @@
  * simulated world with lost frames, partitions and power losses.
  */
 import { expect } from 'chai'
-import type { KeyValue, KV } from '../../../src/engine/kv/kv.js'
+import type { KeyValue, KV } from '../../../src/kv/kv.js'
 import { History, recordHistory } from '../../../src/testing/history.js'
 import { assertLinearizable } from '../../../src/testing/history-checker.js'
 import type { ClusterLab } from '../../labs/support/cluster-lab.js'

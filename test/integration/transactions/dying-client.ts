@@ -1,8 +1,8 @@
 /** A client process that writes some keys in one transaction, and kills itself right before it sends a given step. */
 
 import { Seams } from '../../../sim/nodes/seams.js'
-import { StepAction } from '../../../src/engine/kv/codec/commit-step.js'
 import { openNode } from '../../../src/index.js'
+import { StepAction } from '../../../src/kv/codec/commit-step.js'
 import { TransactionRequests } from '../../../src/shard/client/transactions/requests.js'
 import { tcp } from '../../../src/transport/tcp.js'
 

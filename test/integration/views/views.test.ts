@@ -1,8 +1,8 @@
 /** Tests views within transactions, views with keys of several parts, and paging. */
 import { expect } from 'chai'
 import { systemRuntime } from '../../../src/base/runtime.js'
-import { encodeParts } from '../../../src/engine/kv/views/key-parts.js'
 import type { Page, PageOptions, TransactionView, View } from '../../../src/index.js'
+import { encodeParts } from '../../../src/kv/views/key-parts.js'
 import { QuorateLevel } from '../../../src/level/index.js'
 import { ModelKV } from '../../../src/testing/index.js'
 import { fc } from '../../support/fast-check.js'

@@ -10,7 +10,7 @@
  */
 
 import { expect } from 'chai'
-import type { KV } from '../../../src/engine/kv/kv.js'
+import type { KV } from '../../../src/kv/kv.js'
 import { History, recordHistory } from '../../../src/testing/history.js'
 import { assertLinearizable } from '../../../src/testing/history-checker.js'
 import { sized } from '../../support/thorough.js'

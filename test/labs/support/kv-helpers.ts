@@ -9,7 +9,7 @@
 import { expect } from 'chai'
 import { ConditionFailedError, OutcomeUnknownError, UnavailableError } from '../../../src/base/errors.js'
 import type { Runtime } from '../../../src/base/runtime.js'
-import type { KV, WaitOptions } from '../../../src/engine/kv/kv.js'
+import type { KV, WaitOptions } from '../../../src/kv/kv.js'
 import { History, recordHistory } from '../../../src/testing/history.js'
 import { assertLinearizable } from '../../../src/testing/history-checker.js'
 

@@ -4,7 +4,7 @@
  */
 import { expect } from 'chai'
 import { ConditionFailedError } from '../../../src/base/errors.js'
-import type { KV } from '../../../src/engine/kv/kv.js'
+import type { KV } from '../../../src/kv/kv.js'
 import { History } from '../../../src/testing/history.js'
 import { SeededRandom } from '../../../src/testing/seeded-random.js'
 import {

@@ -4,7 +4,7 @@
  * again, always by conditional puts.
  */
 import { expect } from 'chai'
-import type { KV } from '../../../src/engine/kv/kv.js'
+import type { KV } from '../../../src/kv/kv.js'
 import { createLocks, type Locks } from '../../../src/lock/index.js'
 import { History, recordHistory } from '../../../src/testing/history.js'
 import { type Lab, putAt, read, sleep, withClients } from './kv-helpers.js'

@@ -4,8 +4,8 @@
  */
 import { join } from 'node:path'
 import { expect } from 'chai'
-import { defaultLimits } from '../../../src/engine/kv/limits.js'
 import { fromKv, type LocalStore, openLocal, toArray } from '../../../src/index.js'
+import { defaultLimits } from '../../../src/kv/limits.js'
 import { createLocks } from '../../../src/lock/index.js'
 import { kvSuite } from '../../../src/testing/kv-suite/kv-suite.js'
 import { withTempDirectory } from '../../support/directories.js'

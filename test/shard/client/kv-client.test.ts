@@ -9,13 +9,13 @@ import {
   QuorateError,
   UnavailableError,
 } from '../../../src/base/errors.js'
-import { CommandStatus } from '../../../src/engine/kv/codec/command.js'
-import { Consistency, encodeScanPage, ReplyStatus, RequestKind } from '../../../src/engine/kv/codec/kv-protocol.js'
-import { encodeWatchPage } from '../../../src/engine/kv/codec/watch-protocol.js'
-import type { WaitOptions } from '../../../src/engine/kv/kv.js'
-import { defaultLimits } from '../../../src/engine/kv/limits.js'
-import { shardOf } from '../../../src/engine/kv/sharding.js'
 import type { KvService } from '../../../src/engine/service/kv-service.js'
+import { CommandStatus } from '../../../src/kv/codec/command.js'
+import { Consistency, encodeScanPage, ReplyStatus, RequestKind } from '../../../src/kv/codec/kv-protocol.js'
+import { encodeWatchPage } from '../../../src/kv/codec/watch-protocol.js'
+import type { WaitOptions } from '../../../src/kv/kv.js'
+import { defaultLimits } from '../../../src/kv/limits.js'
+import { shardOf } from '../../../src/kv/sharding.js'
 import { Router } from '../../../src/shard/router.js'
 import { ClientFixture, keyIn, type ReceivedRequest, router, trackPromise } from '../support/client-fixture.js'
 

@@ -2,10 +2,10 @@
 
 import { expect } from 'chai'
 import { InvalidArgumentError } from '../../../src/base/errors.js'
-import { rangeOf } from '../../../src/engine/kv/calls/ranges.js'
-import { ScanForm, type ScanPage, type ScanRequest } from '../../../src/engine/kv/codec/kv-protocol.js'
-import type { ScanOptions } from '../../../src/engine/kv/kv.js'
-import { defaultLimits } from '../../../src/engine/kv/limits.js'
+import { rangeOf } from '../../../src/kv/calls/ranges.js'
+import { ScanForm, type ScanPage, type ScanRequest } from '../../../src/kv/codec/kv-protocol.js'
+import type { ScanOptions } from '../../../src/kv/kv.js'
+import { defaultLimits } from '../../../src/kv/limits.js'
 import { countGroups, type ScanSource, scanGroups } from '../../../src/shard/client/scan.js'
 import { fc } from '../../support/fast-check.js'
 

@@ -4,13 +4,9 @@
  */
 import { expect } from 'chai'
 import { CompactedError, InvalidArgumentError, OverloadedError, UnavailableError } from '../../../src/base/errors.js'
-import { rangeOf } from '../../../src/engine/kv/calls/ranges.js'
-import {
-  HistoryMissingError,
-  type WatchRequest,
-  type WatchSection,
-} from '../../../src/engine/kv/codec/watch-protocol.js'
-import type { WatchEvent, WatchOptions } from '../../../src/engine/kv/kv.js'
+import { rangeOf } from '../../../src/kv/calls/ranges.js'
+import { HistoryMissingError, type WatchRequest, type WatchSection } from '../../../src/kv/codec/watch-protocol.js'
+import type { WatchEvent, WatchOptions } from '../../../src/kv/kv.js'
 import { WatchStream } from '../../../src/shard/client/watch.js'
 import { checkIssuer, decodeCursor, encodeCursor } from '../../../src/shard/client/watch-cursor.js'
 import { maxWatches, WatchHub } from '../../../src/shard/client/watch-hub.js'

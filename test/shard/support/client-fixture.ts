@@ -1,12 +1,7 @@
 /** A KvClient in simulated time. The test plays the cluster: it inspects each request and scripts the reply. */
 
 import { Reader, Writer } from '../../../src/base/codec.js'
-import {
-  type CommandBatch,
-  type CommandResult,
-  CommandStatus,
-  readBatch,
-} from '../../../src/engine/kv/codec/command.js'
+import { type CommandBatch, type CommandResult, CommandStatus, readBatch } from '../../../src/kv/codec/command.js'
 import {
   type Consistency,
   type ReadKey,
@@ -19,9 +14,9 @@ import {
   type ScanRequest,
   writeReadResult,
   writeResults,
-} from '../../../src/engine/kv/codec/kv-protocol.js'
-import { defaultLimits } from '../../../src/engine/kv/limits.js'
-import { shardOf } from '../../../src/engine/kv/sharding.js'
+} from '../../../src/kv/codec/kv-protocol.js'
+import { defaultLimits } from '../../../src/kv/limits.js'
+import { shardOf } from '../../../src/kv/sharding.js'
 import type { Assent } from '../../../src/raft/types.js'
 import { KvClient, type KvClientOptions } from '../../../src/shard/client/kv-client.js'
 import { DirectChannel, type DirectChannelOptions } from '../../../src/shard/client/request-channel.js'

@@ -12,7 +12,7 @@ import { SimulatedNode } from '../../../sim/nodes/simulated-node.js'
 import { type InjectBug, runNodeSimulation } from '../../../sim/nodes/simulation.js'
 import { World } from '../../../sim/nodes/world.js'
 import { OutcomeUnknownError } from '../../../src/base/errors.js'
-import { LeaseHandle } from '../../../src/engine/kv/calls/lease-handle.js'
+import { LeaseHandle } from '../../../src/kv/calls/lease-handle.js'
 import { KvClient } from '../../../src/shard/client/kv-client.js'
 import { firstSeed as seed, seedRange } from '../../support/seed.js'
 

@@ -14,7 +14,7 @@
 import { toLatin1 } from '../../../base/bytes.js'
 import { Reader, Writer } from '../../../base/codec.js'
 import { CorruptionError } from '../../../base/errors.js'
-import type { HistoryEvent } from '../../kv/codec/watch-protocol.js'
+import type { HistoryEvent } from '../../../kv/codec/watch-protocol.js'
 import type { StateRecord } from '../../storage/state/record-table.js'
 import type { ValueRecord } from './value-record.js'
 

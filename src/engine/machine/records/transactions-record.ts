@@ -11,8 +11,8 @@ import {
   readNumbers,
   writeFootprint,
   writeNumbers,
-} from '../../kv/codec/commit-step.js'
-import type { Footprint } from '../../kv/footprint.js'
+} from '../../../kv/codec/commit-step.js'
+import type { Footprint } from '../../../kv/footprint.js'
 import type { StateRecord } from '../../storage/state/record-table.js'
 
 /** The part of a transaction that a shard has voted for. It locks its keys and ranges until it is resolved. */

@@ -8,9 +8,9 @@
  * 3. Waiters are called only by `wake`, never while an entry is being applied.
  */
 import { toLatin1 } from '../../../base/bytes.js'
-import { type CommandInBatch, CommandType, LeaseAction, readLeaseAction } from '../../kv/codec/command.js'
-import { readTransaction, StepKind } from '../../kv/codec/transaction.js'
-import { type Access, AccessTable, accessOf, contains, type TextRange } from '../../kv/footprint.js'
+import { type CommandInBatch, CommandType, LeaseAction, readLeaseAction } from '../../../kv/codec/command.js'
+import { readTransaction, StepKind } from '../../../kv/codec/transaction.js'
+import { type Access, AccessTable, accessOf, contains, type TextRange } from '../../../kv/footprint.js'
 import type { StateStore } from '../../storage/state/state-store.js'
 import type { ExpiryIndex } from '../expiry-index.js'
 import { RecordType, shardPrefix } from '../records/records.js'

@@ -10,7 +10,7 @@
  * 4. A commit record is deleted only by a `forget`, which is sent when all parts have been resolved.
  */
 import { fromLatin1 } from '../../../base/bytes.js'
-import { type CommandResult, CommandStatus } from '../../kv/codec/command.js'
+import { type CommandResult, CommandStatus } from '../../../kv/codec/command.js'
 import {
   type CommitStep,
   type PrepareStep,
@@ -19,9 +19,9 @@ import {
   StepAction,
   StepMark,
   StepOutcome,
-} from '../../kv/codec/commit-step.js'
-import type { Validation } from '../../kv/codec/transaction-protocol.js'
-import { contains, type Footprint, type KeyRead, type KeyWrite } from '../../kv/footprint.js'
+} from '../../../kv/codec/commit-step.js'
+import type { Validation } from '../../../kv/codec/transaction-protocol.js'
+import { contains, type Footprint, type KeyRead, type KeyWrite } from '../../../kv/footprint.js'
 import type { StateStore } from '../../storage/state/state-store.js'
 import { RecordType, shardPrefix } from '../records/records.js'
 import { bytesOf, TransactionsRecord } from '../records/transactions-record.js'

@@ -13,9 +13,9 @@
  *    cover. That poll is ended after the response, so that the next poll can include the watch.
  */
 import type { Cancel, Runtime } from '../../../base/runtime.js'
-import type { Refusal } from '../../kv/codec/kv-protocol.js'
-import type { RangeIndex } from '../../kv/codec/range-index.js'
-import type { HistoryEvent, OldestPosition, WatchRequest, WatchSection } from '../../kv/codec/watch-protocol.js'
+import type { Refusal } from '../../../kv/codec/kv-protocol.js'
+import type { RangeIndex } from '../../../kv/codec/range-index.js'
+import type { HistoryEvent, OldestPosition, WatchRequest, WatchSection } from '../../../kv/codec/watch-protocol.js'
 import type { History } from './history.js'
 import type { WatchList } from './watch-lists.js'
 

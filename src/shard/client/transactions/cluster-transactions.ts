@@ -8,11 +8,11 @@ import { RefusedError, UnavailableError } from '../../../base/errors.js'
 import { pause } from '../../../base/pacer.js'
 import { firstProtocolVersion, transactionProtocolVersion } from '../../../base/protocol.js'
 import type { Runtime } from '../../../base/runtime.js'
-import type { AwaitWithin } from '../../../engine/kv/calls/kv-conveniences.js'
-import { Consistency } from '../../../engine/kv/codec/kv-protocol.js'
-import type { KeyValue, ReadPosition, ScanOptions } from '../../../engine/kv/kv.js'
-import type { Limits } from '../../../engine/kv/limits.js'
-import { shardOf } from '../../../engine/kv/sharding.js'
+import type { AwaitWithin } from '../../../kv/calls/kv-conveniences.js'
+import { Consistency } from '../../../kv/codec/kv-protocol.js'
+import type { KeyValue, ReadPosition, ScanOptions } from '../../../kv/kv.js'
+import type { Limits } from '../../../kv/limits.js'
+import { shardOf } from '../../../kv/sharding.js'
 import type {
   AttemptFootprint,
   Committed,
@@ -21,7 +21,7 @@ import type {
   PagePosition,
   Remaining,
   TransactionBackend,
-} from '../../../engine/kv/transactions/backend.js'
+} from '../../../kv/transactions/backend.js'
 import type { Router } from '../../router.js'
 import type { OperationSender } from '../operation-sender.js'
 import { ReadOperation, ScanOperation, withReason } from '../operations.js'

@@ -1,18 +1,18 @@
 /** TransactionRequests sends the single requests of transactions: commit steps, validations and claims. */
 import { fromLatin1, toLatin1 } from '../../../base/bytes.js'
-import { CommandType } from '../../../engine/kv/codec/command.js'
-import { encodeStep, type Step, type StepOutcome } from '../../../engine/kv/codec/commit-step.js'
-import { Consistency } from '../../../engine/kv/codec/kv-protocol.js'
+import { CommandType } from '../../../kv/codec/command.js'
+import { encodeStep, type Step, type StepOutcome } from '../../../kv/codec/commit-step.js'
+import { Consistency } from '../../../kv/codec/kv-protocol.js'
 import {
   type ClaimRequest,
   type ClaimResponse,
   encodeClaim,
   encodeValidation,
   type Validation,
-} from '../../../engine/kv/codec/transaction-protocol.js'
-import type { TextRange } from '../../../engine/kv/footprint.js'
-import type { WaitOptions } from '../../../engine/kv/kv.js'
-import { shardOfLatin1, shardOfRange } from '../../../engine/kv/sharding.js'
+} from '../../../kv/codec/transaction-protocol.js'
+import type { TextRange } from '../../../kv/footprint.js'
+import type { WaitOptions } from '../../../kv/kv.js'
+import { shardOfLatin1, shardOfRange } from '../../../kv/sharding.js'
 import type { Router } from '../../router.js'
 import type { OperationSender } from '../operation-sender.js'
 import { ClaimOperation, ValidateOperation, WriteOperation } from '../operations.js'

@@ -13,8 +13,8 @@ import { toLatin1 } from '../../../base/bytes.js'
 import { OutcomeUnknownError, UnavailableError } from '../../../base/errors.js'
 import { pause } from '../../../base/pacer.js'
 import type { Runtime } from '../../../base/runtime.js'
-import type { AwaitWithin } from '../../../engine/kv/calls/kv-conveniences.js'
-import type { LeaseHandle } from '../../../engine/kv/calls/lease-handle.js'
+import type { AwaitWithin } from '../../../kv/calls/kv-conveniences.js'
+import type { LeaseHandle } from '../../../kv/calls/lease-handle.js'
 import {
   maxRecoveryDelayMs,
   recoveryDelayMs,
@@ -22,9 +22,9 @@ import {
   StepAction,
   StepOutcome,
   transactionIdBytes,
-} from '../../../engine/kv/codec/commit-step.js'
-import type { KeyRead, KeyWrite, TextRange, Ticket } from '../../../engine/kv/footprint.js'
-import type { AttemptFootprint, Committed, Conflict, Remaining } from '../../../engine/kv/transactions/backend.js'
+} from '../../../kv/codec/commit-step.js'
+import type { KeyRead, KeyWrite, TextRange, Ticket } from '../../../kv/footprint.js'
+import type { AttemptFootprint, Committed, Conflict, Remaining } from '../../../kv/transactions/backend.js'
 import { leaseFullError, leaseLostError } from '../operations.js'
 import { getOrCreate, type StepResult, type TransactionRequests } from './requests.js'
 import type { Resolver } from './resolver.js'

@@ -1,8 +1,8 @@
 /** Checks a session's stored results against a model, for any request order and any advance of the low-water mark. */
 import { expect } from 'chai'
 import { Reader, Writer } from '../../../../src/base/codec.js'
-import { type CommandResult, CommandStatus } from '../../../../src/engine/kv/codec/command.js'
 import { SessionRecord } from '../../../../src/engine/machine/records/session-record.js'
+import { type CommandResult, CommandStatus } from '../../../../src/kv/codec/command.js'
 import { SeededRandom } from '../../../../src/testing/seeded-random.js'
 import { newSeed } from '../../../support/seed.js'
 

@@ -1,0 +1,113 @@
+/**
+ * Claims order the calls that contend for the same keys, so that they run one after another and none starves. A leader
+ * keeps claims for transactions, and a client keeps them for its own `update` calls.
+ *
+ * Invariants:
+ * 1. A claim is granted when no conflicting claim with an earlier ticket is left. Tickets are totally ordered, so
+ *    claims never wait for each other in a cycle.
+ * 2. Claims affect only the order of attempts, never their results, so they may expire or be lost at any time.
+ */
+import type { Cancel, Runtime } from '../../base/runtime.js'
+import { type Access, AccessTable, type Ticket } from '../footprint.js'
+
+function isEarlier(one: Ticket, other: Ticket): boolean {
+  return one.number < other.number || (one.number === other.number && one.owner < other.owner)
+}
+
+export class Claims {
+  readonly #runtime: Pick<Runtime, 'schedule'>
+  readonly #table = new AccessTable<Claim>()
+  #size = 0
+
+  constructor(runtime: Pick<Runtime, 'schedule'>) {
+    this.#runtime = runtime
+  }
+
+  get size(): number {
+    return this.#size
+  }
+
+  /** Adds a claim. `onEnd` is called when it has been released or has expired. */
+  add(ticket: Ticket, access: Access, onEnd?: () => void): Claim {
+    const claim: Claim = new Claim(ticket, access, {
+      runtime: this.#runtime,
+      findEarlier: () => this.findEarlier(access, ticket)?.holder,
+      onEnd: () => {
+        this.#table.remove(claim)
+        this.#size--
+        onEnd?.()
+      },
+    })
+    this.#table.add(claim)
+    this.#size++
+    return claim
+  }
+
+  /** Returns a claim that holds back a call with this ticket. A call without a ticket comes after all claims. */
+  findEarlier(access: Access, ticket: Ticket | null): { holder: Claim; name: string } | undefined {
+    if (this.#size === 0) return undefined
+    return this.#table.findConflict(access, (other) => ticket === null || isEarlier(other.ticket, ticket))
+  }
+}
+
+interface ClaimOptions {
+  readonly runtime: Pick<Runtime, 'schedule'>
+  readonly findEarlier: () => Claim | undefined
+  readonly onEnd: () => void
+}
+
+export class Claim implements Access {
+  readonly ticket: Ticket
+  readonly reads: Access['reads']
+  readonly writes: Access['writes']
+  readonly ranges: Access['ranges']
+  readonly #options: ClaimOptions
+  /** The claims that wait for this one. Each waits for only one other, so a release wakes few of them. */
+  readonly #followers: Claim[] = []
+  #onGranted: (() => void) | null = null
+  #isFollowing = false
+  #cancelExpiry: Cancel | null = null
+  #hasEnded = false
+
+  constructor(ticket: Ticket, { reads, writes, ranges }: Access, options: ClaimOptions) {
+    this.ticket = ticket
+    this.reads = reads
+    this.writes = writes
+    this.ranges = ranges
+    this.#options = options
+  }
+
+  get hasEnded(): boolean {
+    return this.#hasEnded
+  }
+
+  /** Calls `onGranted` when the claim is granted, possibly at once. It replaces the callback of an earlier call. */
+  whenGranted(onGranted: () => void): void {
+    this.#onGranted = onGranted
+    if (!this.#isFollowing) this.#advance()
+  }
+
+  #advance(): void {
+    if (this.#hasEnded) return
+    const earlier = this.#options.findEarlier()
+    this.#isFollowing = earlier !== undefined
+    if (earlier !== undefined) earlier.#followers.push(this)
+    else this.#onGranted?.()
+  }
+
+  /** Releases the claim after a time, unless this is called again before. */
+  expireAfter(delayMs: number): void {
+    if (this.#hasEnded) return
+    this.#cancelExpiry?.()
+    this.#cancelExpiry = this.#options.runtime.schedule(delayMs, () => this.release())
+  }
+
+  /** Idempotent. */
+  release(): void {
+    if (this.#hasEnded) return
+    this.#hasEnded = true
+    this.#cancelExpiry?.()
+    this.#options.onEnd()
+    for (const follower of this.#followers.splice(0)) follower.#advance()
+  }
+}

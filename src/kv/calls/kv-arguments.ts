@@ -1,0 +1,290 @@
+/**
+ * Converts the arguments of KV calls to bytes, copies them, and checks them against the limits before anything is sent.
+ *
+ * Invariants:
+ * 1. Arguments that pass these checks also pass `checkBatch` on a node with the same limits.
+ * 2. The results share no memory with the caller.
+ */
+import { isBytes, toBytes } from '../../base/bytes.js'
+import { InvalidArgumentError } from '../../base/errors.js'
+import { describe } from '../../base/options/messages.js'
+import { record } from '../../base/options/option-kinds.js'
+import {
+  checkArgument,
+  checkCondition,
+  checkOperation,
+  checkPart,
+  noOptions,
+  partTable,
+} from '../../base/options/options.js'
+import type { CommandFence } from '../codec/command.js'
+import { maxTtlMs, type WantedLifetime } from '../codec/expiry.js'
+import { isInteger } from '../codec/integer.js'
+import { type KeyCondition, type Step, StepKind, type Transaction } from '../codec/transaction.js'
+import type {
+  BatchOperation,
+  Compare,
+  Fence,
+  FenceOptions,
+  KeyLike,
+  LifetimeOptions,
+  PutOperation,
+  TxnOperation,
+  TxnRequest,
+  ValueLike,
+} from '../kv.js'
+import type { WriteLimits } from '../limits.js'
+import { shardOf } from '../sharding.js'
+import { LeaseHandle } from './lease-handle.js'
+
+/** Copies the bytes of a key, value or range bound. The caller may reuse its buffer while a retry still needs them. */
+export function copyBytes(input: KeyLike | ValueLike, what: string): Buffer {
+  if (typeof input !== 'string') {
+    if (isBytes(input)) return Buffer.from(toBytes(input))
+    throw new InvalidArgumentError(`Expected ${what} of type string or Uint8Array, got ${describe(input)}`)
+  }
+  // A lone surrogate has no UTF-8 encoding, so different strings would map to the same bytes.
+  if (!input.isWellFormed())
+    throw new InvalidArgumentError(
+      `Expected ${what} of well-formed Unicode, got a string with half of a surrogate pair`,
+    )
+  return Buffer.from(input)
+}
+
+export function keyBytes(key: KeyLike, { maxKeyBytes }: WriteLimits): Uint8Array {
+  const bytes = copyBytes(key, 'a key')
+  if (bytes.length === 0) throw new InvalidArgumentError('The key is empty', 'EMPTY_KEY')
+  if (bytes.length > maxKeyBytes)
+    throw new InvalidArgumentError(`The key has ${bytes.length} bytes, the limit is ${maxKeyBytes}`, 'KEY_TOO_LARGE')
+  return bytes
+}
+
+export function valueBytes(value: ValueLike, { maxValueBytes }: WriteLimits): Uint8Array {
+  const bytes = copyBytes(value, 'a value')
+  if (bytes.length > maxValueBytes) {
+    throw new InvalidArgumentError(
+      `The value has ${bytes.length} bytes, the limit is ${maxValueBytes}`,
+      'VALUE_TOO_LARGE',
+    )
+  }
+  return bytes
+}
+
+export function checkCount(name: string, value: number | undefined): void {
+  if (value !== undefined && (!Number.isSafeInteger(value) || value < 0)) {
+    throw new InvalidArgumentError(`Expected \`${name}\` to be an integer of at least 0, got ${describe(value)}`)
+  }
+}
+
+/** Validates `ttlMs` and `lease`, and returns the expiry that they request. */
+export function expiryOf({ ttlMs, lease }: LifetimeOptions): WantedLifetime {
+  if (ttlMs !== undefined && lease !== undefined)
+    throw new InvalidArgumentError(
+      'Expected `ttlMs` or `lease`, got both: a key either has a TTL or is attached to a lease',
+    )
+  if (
+    ttlMs !== undefined &&
+    !(typeof ttlMs === 'number' && ttlMs >= 0 && (ttlMs <= maxTtlMs || ttlMs === Number.POSITIVE_INFINITY))
+  )
+    throw new InvalidArgumentError(
+      `Expected \`ttlMs\` to be a number from 0 to ${maxTtlMs}, or Infinity, got ${describe(ttlMs)}`,
+    )
+  if (lease !== undefined && !(lease instanceof LeaseHandle))
+    throw new InvalidArgumentError('Expected `lease` to be a lease returned by `kv.lease()`')
+  if (lease !== undefined) return lease.id
+  // Log time has whole milliseconds. Round up, because a key must never expire early.
+  return ttlMs === undefined || ttlMs === Number.POSITIVE_INFINITY ? undefined : Math.max(Math.ceil(ttlMs), 1)
+}
+
+/** A put without `ttlMs` and `lease` takes those of its batch or transaction. */
+export function expirySourceOf(operation: Partial<PutOperation>, defaults: LifetimeOptions): LifetimeOptions {
+  const { put, ttlMs, lease } = operation
+  return put !== undefined && ttlMs === undefined && lease === undefined ? defaults : operation
+}
+
+/** Returns the distinct leases that the writes are attached to. `expiryOf` must have validated them already. */
+export function leasesOf(
+  written: readonly object[],
+  owner: object,
+  defaults: LifetimeOptions = noOptions,
+): LeaseHandle[] {
+  const leases = new Set<LeaseHandle>()
+  for (const write of written) {
+    const { lease } = expirySourceOf(write, defaults)
+    if (lease !== undefined) leases.add(lease as LeaseHandle)
+  }
+  for (const lease of leases)
+    if (lease.owner !== owner)
+      throw new InvalidArgumentError('Expected a lease created by this `KV`, got a lease of another `KV`')
+  return [...leases]
+}
+
+/** Validates the amount that `increment` adds. */
+export function incrementBy(by: number | bigint): bigint {
+  const isValid = typeof by === 'bigint' ? isInteger(by) : Number.isSafeInteger(by)
+  if (!isValid)
+    throw new InvalidArgumentError(
+      `Expected \`by\` to be an integer of at most 64 bits (a bigint beyond 2^53-1), got ${describe(by)}`,
+    )
+  return BigInt(by)
+}
+
+/** Validates and copies the fence of a write to `shard`. */
+export function fenceOf(
+  fence: Fence | undefined,
+  shard: number,
+  shards: number,
+  limits: WriteLimits,
+): CommandFence | undefined {
+  if (fence === undefined) return undefined
+  checkArgument('fence', fence, record)
+  const key = keyBytes(fence.key, limits)
+  if (fence.revision === undefined) throw new InvalidArgumentError('Expected the fence to have a `revision`')
+  checkCount('fence.revision', fence.revision)
+  if (shardOf(key, shards) !== shard)
+    throw crossShard('The key of the fence is in a different shard than the keys that are written')
+  return { key, revision: fence.revision }
+}
+
+export function crossShard(what: string): InvalidArgumentError {
+  return new InvalidArgumentError(
+    `${what}; use \`kv.transaction()\`, which takes any keys, or give the keys a common tag in braces, like {order 7}/lines`,
+    'CROSS_SHARD',
+  )
+}
+
+/** A transaction with the shard that it runs in. */
+export interface ShardTransaction {
+  readonly shard: number
+  readonly transaction: Transaction
+}
+
+/** Validates the request of a `txn` call and converts it to a transaction. */
+export function transactionOf(
+  request: TxnRequest,
+  shards: number,
+  limits: WriteLimits,
+  defaults: LifetimeOptions = noOptions,
+): ShardTransaction {
+  checkPart(partTable.request, request, 'a transaction')
+  const { if: compares = [], then = [], else: otherwise = [] } = request
+  const all = [...listOf(compares, 'if'), ...listOf(then, 'then'), ...listOf(otherwise, 'else')]
+  checkSize(all.length, limits)
+  const transaction: Transaction = {
+    wantsResults: true,
+    compares: compares.map((compare) => conditionOf(compare, limits)),
+    branches: [
+      then.map((operation) => stepOf(operation, limits, defaults)),
+      otherwise.map((operation) => stepOf(operation, limits, defaults)),
+    ],
+  }
+  return { shard: shardOfTransaction(transaction, shards, limits), transaction }
+}
+
+/** Validates a transaction that will be sent later, and throws the error that `txn` would throw. */
+export function checkTxn(
+  request: TxnRequest,
+  { fence }: FenceOptions,
+  owner: object,
+  shards: number,
+  limits: WriteLimits,
+): void {
+  const { shard } = transactionOf(request, shards, limits)
+  leasesOf([...(request.then ?? []), ...(request.else ?? [])], owner)
+  fenceOf(fence, shard, shards, limits)
+}
+
+/** Validates the operations of a `batch` call and converts them to a transaction. */
+export function batchOf(
+  operations: readonly BatchOperation[],
+  shards: number,
+  limits: WriteLimits,
+  defaults: LifetimeOptions = noOptions,
+): ShardTransaction {
+  checkSize(operations.length, limits)
+  const steps = operations.map((operation) => {
+    const step = stepOf(operation, limits, defaults)
+    if (step.kind === StepKind.get)
+      throw new InvalidArgumentError('A batch cannot contain a `get`; use `txn` to read and write together')
+    return step
+  })
+  const transaction: Transaction = { wantsResults: false, compares: [], branches: [steps, []] }
+  return { shard: shardOfTransaction(transaction, shards, limits), transaction }
+}
+
+export function listOf<Part>(list: readonly Part[], name: string): readonly Part[] {
+  if (!Array.isArray(list)) throw new InvalidArgumentError(`Expected \`${name}\` to be an array, got ${describe(list)}`)
+  // `map` would skip the holes of a sparse array, so that no later check sees them.
+  if (list.includes(undefined)) throw new InvalidArgumentError(`Expected \`${name}\` to contain no undefined item`)
+  return list
+}
+
+function checkSize(count: number, { maxBatchOperations }: WriteLimits): void {
+  if (count === 0)
+    throw new InvalidArgumentError('The transaction is empty: expected at least one condition or operation')
+  if (count <= maxBatchOperations) return
+  throw new InvalidArgumentError(
+    `There are ${count} conditions and operations, the limit is ${maxBatchOperations}`,
+    'TOO_MANY_OPERATIONS',
+  )
+}
+
+function conditionOf(compare: Compare, limits: WriteLimits): KeyCondition {
+  checkCondition(compare)
+  const { version, revision, value, absent: isAbsent } = compare
+  const key = keyBytes(compare.key, limits)
+  checkCount('version', version)
+  checkCount('revision', revision)
+  if (isAbsent !== undefined && typeof isAbsent !== 'boolean')
+    throw new InvalidArgumentError(`Expected \`absent\` to be true or false, got ${describe(isAbsent)}`)
+  if (version === undefined && revision === undefined && value === undefined && isAbsent === undefined) {
+    throw new InvalidArgumentError('A condition has only a key: expected `version`, `revision`, `value` or `absent`')
+  }
+  return { key, version, revision, value: value === undefined ? undefined : valueBytes(value, limits), isAbsent }
+}
+
+function stepOf(operation: TxnOperation, limits: WriteLimits, defaults: LifetimeOptions): Step {
+  checkOperation(operation)
+  const {
+    get,
+    put,
+    delete: remove,
+    value,
+  } = operation as { get?: KeyLike; put?: KeyLike; delete?: KeyLike; value?: ValueLike }
+  if ([get, put, remove].filter((key) => key !== undefined).length !== 1) {
+    throw new InvalidArgumentError(
+      'Expected an operation to have exactly one of `get`, `put` or `delete`, with the key as its value',
+    )
+  }
+  const expiry = expiryOf(expirySourceOf(operation as Partial<PutOperation>, defaults))
+  if (put !== undefined)
+    return {
+      kind: StepKind.put,
+      key: keyBytes(put, limits),
+      value: valueBytes(value as ValueLike, limits),
+      lifetime: expiry,
+    }
+  if (value !== undefined || expiry !== undefined)
+    throw new InvalidArgumentError('Only a `put` operation can have `value`, `ttlMs` or `lease`')
+  if (get !== undefined) return { kind: StepKind.get, key: keyBytes(get, limits), value: null, lifetime: expiry }
+  return { kind: StepKind.delete, key: keyBytes(remove as KeyLike, limits), value: null, lifetime: expiry }
+}
+
+/** Returns the shard of a transaction. Throws if its keys span several shards or it exceeds `maxBatchBytes`. */
+function shardOfTransaction(
+  { compares, branches }: Transaction,
+  shards: number,
+  { maxBatchBytes }: WriteLimits,
+): number {
+  const parts = [...compares, ...branches[0], ...branches[1]]
+  const bytes = parts.reduce((sum, { key, value }) => sum + key.length + (value?.length ?? 0), 0)
+  if (bytes > maxBatchBytes)
+    throw new InvalidArgumentError(
+      `The keys and values have ${bytes} bytes, the limit is ${maxBatchBytes}`,
+      'BATCH_TOO_LARGE',
+    )
+  const shard = shardOf(parts[0]!.key, shards)
+  if (parts.some(({ key }) => shardOf(key, shards) !== shard))
+    throw crossShard('The keys are in several shards, but this call is atomic only within one shard')
+  return shard
+}

@@ -1,0 +1,213 @@
+/**
+ * The KV calls that are composed from other KV calls. Every implementation of KV uses these functions.
+ *
+ * Invariant: each call is exactly as atomic as the transaction that it ends with. Whatever it read earlier becomes a
+ * condition of that transaction.
+ */
+import { isBytes, toBytes } from '../../base/bytes.js'
+import { InvalidArgumentError, UnavailableError } from '../../base/errors.js'
+import { callback } from '../../base/options/option-kinds.js'
+import { checkArgument, checkOptions, optionTable } from '../../base/options/options.js'
+import type { Runtime } from '../../base/runtime.js'
+import type {
+  BatchOperation,
+  Compare,
+  FenceOptions,
+  KeyLike,
+  KeyValue,
+  KV,
+  LifetimeOptions,
+  TxnOperationResult,
+  TxnRequest,
+  Updater,
+  ValueLike,
+  ValueSource,
+  WaitOptions,
+  WriteResult,
+} from '../kv.js'
+import type { Turn, Turns } from './turns.js'
+
+/** What the composed calls need from a KV implementation. */
+export interface ConvenienceOptions {
+  readonly kv: Pick<KV, 'get' | 'txn'>
+  readonly runtime: Pick<Runtime, 'nowMs'>
+  /** The implementation's default timeout for the whole call. If it is absent, each step has its own timeout. */
+  readonly requestTimeoutMs?: number
+  /**
+   * Throws the validation error that `txn` would throw. An invalid call thus fails before anything is sent, regardless
+   * of the key's current value.
+   */
+  readonly check?: (request: TxnRequest, options: FenceOptions) => void
+  readonly awaitWithin?: AwaitWithin
+  /** The queue of contending updates. Without it, they retry at once. */
+  readonly turns?: Turns | undefined
+}
+
+/**
+ * Waits for a promise until the call times out or is aborted, or the store closes. `what` completes the sentence "The
+ * deadline passed before".
+ */
+export type AwaitWithin = <Result>(
+  promise: PromiseLike<Result>,
+  next: () => WaitOptions,
+  what: string,
+) => Promise<Result>
+
+/** Returns a function that yields the options for each step of a call, so that all steps share one deadline. */
+export function stepOptions<Options extends WaitOptions>(
+  { runtime, requestTimeoutMs }: Pick<ConvenienceOptions, 'runtime' | 'requestTimeoutMs'>,
+  options: Options,
+): () => Options {
+  const { timeoutMs = requestTimeoutMs } = options
+  if (timeoutMs === undefined) return () => options
+  const deadlineMs = runtime.nowMs() + timeoutMs
+  let isFirst = true
+  return () => {
+    const remainingMs = deadlineMs - runtime.nowMs()
+    // The first step gets the original options, so that it reports an invalid timeout.
+    if (isFirst) {
+      isFirst = false
+      return options
+    }
+    if (remainingMs <= 0)
+      throw new UnavailableError('The deadline passed before all steps of the call were sent', 'TIMEOUT')
+    return { ...options, timeoutMs: remainingMs }
+  }
+}
+
+/** Copies the key of the fence, because the caller may reuse its buffer. */
+export function withCopiedFence<Options extends FenceOptions>(options: Options): Options {
+  return options.fence == null ? options : { ...options, fence: { ...options.fence, key: copy(options.fence.key) } }
+}
+
+/** Resolves to the result of a caller's function, waiting within the call's deadline if the result is a promise. */
+export async function resultOf<Result>(
+  { awaitWithin }: Pick<ConvenienceOptions, 'awaitWithin'>,
+  result: Result | PromiseLike<Result>,
+  next: () => WaitOptions,
+): Promise<Result> {
+  const isPending = typeof (result as PromiseLike<Result> | null | undefined)?.then === 'function'
+  if (awaitWithin === undefined || !isPending) return result
+  return awaitWithin(result as PromiseLike<Result>, next, 'the callback returned a value')
+}
+
+/** The outcome of a compare-and-set: its result, or the current state if another caller wrote first. */
+export type Attempted<State, Result> = { readonly done: Result } | { readonly current: State }
+
+/** Repeats a compare-and-set of some keys until it succeeds. Calls that contend for a key take turns (turns.ts). */
+export async function repeatInTurns<State, Result>(
+  { turns, awaitWithin }: ConvenienceOptions,
+  keys: readonly KeyLike[],
+  next: () => WaitOptions,
+  read: () => Promise<State>,
+  attempt: (current: State) => Promise<Attempted<State, Result>>,
+): Promise<Result> {
+  let turn: Turn | undefined = turns?.isContended(keys) ? turns.join(keys) : undefined
+  try {
+    for (let lost: { readonly current: State } | undefined; ; turn ??= turns?.join(keys)) {
+      const waiting = turn?.wait()
+      if (waiting) await (awaitWithin?.(waiting, next, 'the earlier updates of the key had finished') ?? waiting)
+      const outcome = await attempt(waiting || lost === undefined ? await read() : lost.current)
+      if ('done' in outcome) return outcome.done
+      lost = outcome
+    }
+  } finally {
+    turn?.end()
+  }
+}
+
+/** Implements `KV.getOrPut`. */
+export async function getOrPut(
+  context: ConvenienceOptions,
+  key: KeyLike,
+  value: ValueSource,
+  callOptions: FenceOptions & LifetimeOptions,
+): Promise<KeyValue & { readonly created: boolean }> {
+  const { ttlMs, lease, ...options } = checkOptions(optionTable.getOrPut, callOptions, key)
+  const { kv } = context
+  const next = stepOptions(context, withCopiedFence(options))
+  // Copy the arguments, because the caller may reuse its buffers while this call waits.
+  const keyCopy = copy(key)
+  const source = typeof value === 'function' ? value : copy(value)
+  context.check?.(
+    { then: [{ put: keyCopy, value: typeof source === 'function' ? '' : source, ttlMs, lease }] },
+    options,
+  )
+  const found = await kv.get(keyCopy, next())
+  if (found !== undefined) return { ...found, created: false }
+  const content = toBytes(typeof source === 'function' ? copy(await resultOf(context, source(), next)) : source)
+  for (;;) {
+    const attempt = await tryWrite(
+      kv,
+      { key: keyCopy, absent: true },
+      { put: keyCopy, value: content, ttlMs, lease },
+      next,
+    )
+    if ('done' in attempt) return { ...entryOf(keyCopy, content, attempt.done as WriteResult), created: true }
+    // If the key has been deleted again, the next attempt creates it.
+    if (attempt.current !== undefined) return { ...attempt.current, created: false }
+  }
+}
+
+/** Implements `KV.update`. */
+export async function update(
+  context: ConvenienceOptions,
+  key: KeyLike,
+  change: Updater,
+  callOptions: FenceOptions & LifetimeOptions,
+): Promise<KeyValue | undefined> {
+  const { ttlMs, lease, ...options } = checkOptions(optionTable.change, callOptions, key)
+  checkArgument('change', change, callback)
+  const { kv } = context
+  const next = stepOptions(context, withCopiedFence(options))
+  const keyCopy = copy(key)
+  context.check?.({ then: [{ put: keyCopy, value: '', ttlMs, lease }] }, options)
+  const read = () => kv.get(keyCopy, next())
+  return repeatInTurns<KeyValue | undefined, KeyValue | undefined>(context, [keyCopy], next, read, async (current) => {
+    const newValue = await resultOf(context, change(current), next)
+    if (newValue === undefined || (newValue === null && current === undefined)) return { done: current }
+    const content = newValue === null ? null : toBytes(copy(newValue))
+    const operation = content === null ? { delete: keyCopy } : { put: keyCopy, value: content, ttlMs, lease }
+    const attempt = await tryWrite(kv, { key: keyCopy, revision: current?.revision ?? 0 }, operation, next)
+    if (!('done' in attempt)) return attempt
+    return { done: content === null ? undefined : entryOf(keyCopy, content, attempt.done as WriteResult) }
+  })
+}
+
+/** Writes a key if the condition holds. Otherwise it returns the key's current entry. */
+async function tryWrite(
+  kv: ConvenienceOptions['kv'],
+  condition: Compare,
+  operation: BatchOperation,
+  next: () => FenceOptions,
+): Promise<Attempted<KeyValue | undefined, TxnOperationResult>> {
+  const { key } = condition
+  try {
+    const { succeeded, results } = await kv.txn({ if: [condition], then: [operation], else: [{ get: key }] }, next())
+    return succeeded ? { done: results[0] } : { current: results[0] as KeyValue | undefined }
+  } catch (error) {
+    if (!(error instanceof InvalidArgumentError && error.code === 'RESULT_TOO_LARGE')) throw error
+    // The condition did not hold, and the current value is larger than a transaction may return.
+    return { current: await kv.get(key, next()) }
+  }
+}
+
+/** Implements `KV.keys`. */
+export async function* keysOf(entries: AsyncIterable<KeyValue>): AsyncGenerator<Uint8Array, void, void> {
+  for await (const { key } of entries) yield key
+}
+
+/** Implements `KV.values`. */
+export async function* valuesOf(entries: AsyncIterable<KeyValue>): AsyncGenerator<Uint8Array, void, void> {
+  for await (const { value } of entries) yield value
+}
+
+/** Copies bytes, so that the caller cannot change them any more. Any other input is returned unchanged. */
+export function copy<Input extends ValueLike | undefined>(input: Input): Input {
+  return isBytes(input) ? (Buffer.from(toBytes(input)) as Uint8Array as Input) : input
+}
+
+/** Builds the entry that a put has written. */
+export function entryOf(key: KeyLike, value: Uint8Array, { version, revision }: WriteResult): KeyValue {
+  return { key: toBytes(key), value, version, revision }
+}

@@ -1,0 +1,35 @@
+/** Validates the range and the limits of a scan, and converts its bounds to one half-open range. */
+import { prefixEnd } from '../../base/bytes.js'
+import { InvalidArgumentError } from '../../base/errors.js'
+import type { KeyRange } from '../codec/range-index.js'
+import type { KeyLike, ScanOptions } from '../kv.js'
+import { copyBytes } from './kv-arguments.js'
+
+/** Combines the bounds of a scan into one half-open range. Throws InvalidArgumentError. */
+export function rangeOf(options: Pick<ScanOptions, 'prefix' | 'gt' | 'gte' | 'lt' | 'lte'>): KeyRange {
+  const { prefix, gt, gte, lt, lte } = options
+  let from = prefix === undefined ? noKey : bound(prefix)
+  let to = prefixEnd(from) ?? null
+  if (gte !== undefined) from = greater(from, bound(gte))
+  if (gt !== undefined) from = greater(from, keyAfter(bound(gt)))
+  if (lt !== undefined) to = smaller(to, bound(lt))
+  if (lte !== undefined) to = smaller(to, keyAfter(bound(lte)))
+  return { gte: from, lt: to }
+}
+
+const noKey: Buffer = Buffer.alloc(0)
+const greater = (one: Buffer, other: Buffer): Buffer => (one.compare(other) > 0 ? one : other)
+const smaller = (one: Buffer | null, other: Buffer): Buffer => (one !== null && one.compare(other) < 0 ? one : other)
+const bound = (key: KeyLike): Buffer => copyBytes(key, 'a bound')
+
+/** Returns the smallest key that is greater than this one. */
+export function keyAfter(key: Uint8Array): Buffer {
+  return Buffer.concat([key, Buffer.from([0])])
+}
+
+/** Returns the maximum number of entries of a scan. Throws InvalidArgumentError. */
+export function limitOf({ limit = Number.POSITIVE_INFINITY }: Pick<ScanOptions, 'limit'>): number {
+  if (!(typeof limit === 'number' && limit >= 0))
+    throw new InvalidArgumentError(`Expected \`limit\` to be a number of at least 0, got ${limit}`)
+  return Math.floor(limit)
+}

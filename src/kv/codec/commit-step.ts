@@ -1,0 +1,271 @@
+/**
+ * The encoding of the steps with which a transaction over any keys commits (docs/internals/transactions.md). A step is
+ * the value of a command, so it is routed, retried and deduplicated like any write. The format is in
+ * docs/internals/log-entries.md.
+ *
+ * Invariant: a step that `readStep` accepts can be applied to any state.
+ */
+import { toLatin1 } from '../../base/bytes.js'
+import { Reader, Writer } from '../../base/codec.js'
+import { CorruptionError } from '../../base/errors.js'
+import {
+  type Footprint,
+  type KeyRead,
+  type KeyWrite,
+  keepExpiry,
+  maxRanges,
+  type TextRange,
+  type Ticket,
+} from '../footprint.js'
+import { readExpiry, writeExpiry } from './expiry.js'
+
+/** The length of an attempt's id, and of the owner of a ticket. Both are random, and only their client knows them. */
+export const transactionIdBytes = 16
+/** How long a prepared part, and a commit record, are left to their client before a leader finishes the transaction. */
+export const recoveryDelayMs = 1000
+/** A client whose commits are slow may ask for a delay of up to this. */
+export const maxRecoveryDelayMs = 8000
+
+export const StepAction = { prepare: 1, commit: 2, resolve: 3, inquire: 4, forget: 5 } as const
+
+/**
+ * What the leader knew about a step when it proposed it. It is the step's first byte. The state machine acts on it only
+ * after deduplication, because an earlier copy of the step may have succeeded.
+ */
+export const StepMark = {
+  none: 0,
+  /** A call with an earlier ticket has claimed one of the keys. */
+  claimed: 1,
+  /** The step names a shard that the group never had. */
+  foreign: 2,
+} as const
+
+/** The outcome of a step. It is returned in the `version` of a result with the status `ok`. */
+export const StepOutcome = {
+  /** For a commit, `revision` is the home's. For an inquiry, it means that the transaction has committed. */
+  done: 0,
+  /** A key has changed, is locked or is claimed. The body is the key, if it is known. */
+  conflict: 1,
+  /** The home has another generation, which is in `revision`. For an inquiry, the transaction will never commit. */
+  aborted: 2,
+  /** One of a commit's shards is in another group. */
+  moved: 3,
+  /** The shard holds as many prepared parts or commit records as it may. */
+  full: 4,
+  leaseLost: 5,
+  leaseFull: 6,
+} as const
+export type StepOutcome = (typeof StepOutcome)[keyof typeof StepOutcome]
+
+/** Checks the footprint in the command's shard, and locks it. */
+export interface PrepareStep {
+  readonly action: typeof StepAction.prepare
+  readonly id: string
+  readonly ticket: Ticket | null
+  /** The shard whose log decides the transaction, and its generation as the client knows it. */
+  readonly home: number
+  readonly generation: number
+  readonly recoveryDelayMs: number
+  readonly footprint: Footprint
+}
+
+export interface ShardFootprint {
+  readonly shard: number
+  readonly footprint: Footprint
+}
+
+/** Decides the transaction in its home, the command's shard, and applies its parts in the home's group. */
+export interface CommitStep {
+  readonly action: typeof StepAction.commit
+  readonly ticket: Ticket | null
+  /** Null if nothing was prepared. `shards` are those whose prepared parts have writes. */
+  readonly prepared: { readonly id: string; readonly generation: number; readonly shards: readonly number[] } | null
+  readonly parts: readonly ShardFootprint[]
+}
+
+export type Step =
+  | PrepareStep
+  | CommitStep
+  /** Applies or discards a prepared part, and unlocks it. */
+  | { readonly action: typeof StepAction.resolve; readonly id: string; readonly isCommitted: boolean }
+  /** Asks the home for the decision, and aborts the transaction if there is none. */
+  | { readonly action: typeof StepAction.inquire; readonly id: string; readonly generation: number }
+  /** Deletes the commit records of transactions whose parts have all been resolved. */
+  | { readonly action: typeof StepAction.forget; readonly ids: readonly string[] }
+
+export function encodeStep(step: Step): Uint8Array {
+  const writer = new Writer(128).u8(StepMark.none).u8(step.action)
+  switch (step.action) {
+    case StepAction.prepare:
+      writeTicket(writer.latin1(step.id), step.ticket)
+      writeFootprint(writer.varint(step.home).varint(step.generation).varint(step.recoveryDelayMs), step.footprint)
+      break
+    case StepAction.commit:
+      writeTicket(writer, step.ticket)
+      writer.u8(step.prepared === null ? 0 : 1)
+      if (step.prepared !== null)
+        writeNumbers(writer.latin1(step.prepared.id).varint(step.prepared.generation), step.prepared.shards)
+      writer.varint(step.parts.length)
+      for (const { shard, footprint } of step.parts) writeFootprint(writer.varint(shard), footprint)
+      break
+    case StepAction.resolve:
+      writer.latin1(step.id).u8(step.isCommitted ? 1 : 0)
+      break
+    case StepAction.inquire:
+      writer.latin1(step.id).varint(step.generation)
+      break
+    default:
+      writeIds(writer, step.ids)
+  }
+  return writer.view()
+}
+
+/** Returns the action of an encoded step. */
+export function actionOf(step: Uint8Array): number | undefined {
+  return step[1]
+}
+
+/** Decodes a step. Its values are views of `bytes`. Throws CorruptionError `MALFORMED`. */
+export function readStep(bytes: Uint8Array): Step {
+  const reader = new Reader(bytes)
+  if (reader.u8() > StepMark.foreign) throw malformed(`Unknown mark ${bytes[0]} of a commit step`)
+  const step = readAction(reader, reader.u8())
+  reader.end()
+  return step
+}
+
+function readAction(reader: Reader, action: number): Step {
+  switch (action) {
+    case StepAction.prepare: {
+      const [id, ticket, home, generation] = [readId(reader), readTicket(reader), reader.varint(), reader.varint()]
+      const delayMs = reader.varint()
+      if (delayMs > maxRecoveryDelayMs) throw malformed(`A recovery delay of ${delayMs} ms is too long`)
+      return { action, id, ticket, home, generation, recoveryDelayMs: delayMs, footprint: readFootprint(reader) }
+    }
+    case StepAction.commit: {
+      const ticket = readTicket(reader)
+      const prepared = readFlag(reader)
+        ? { id: readId(reader), generation: reader.varint(), shards: readNumbers(reader) }
+        : null
+      const parts = readList(reader, 4, () => ({ shard: reader.varint(), footprint: readFootprint(reader) }))
+      return { action, ticket, prepared, parts }
+    }
+    case StepAction.resolve:
+      return { action, id: readId(reader), isCommitted: readFlag(reader) }
+    case StepAction.inquire:
+      return { action, id: readId(reader), generation: reader.varint() }
+    case StepAction.forget:
+      return { action, ids: readIds(reader) }
+    default:
+      throw malformed(`Unknown commit step ${action}`)
+  }
+}
+
+/** Returns the keys and ranges that a step names, by shard. `shard` is that of its command. */
+export function partsOf(step: Step, shard: number): readonly ShardFootprint[] {
+  if (step.action === StepAction.commit) return step.parts
+  return step.action === StepAction.prepare ? [{ shard, footprint: step.footprint }] : []
+}
+
+const WriteKind = { delete: 0, put: 1, putExpiring: 2, putKeepingExpiry: 3 } as const
+
+export function writeFootprint(writer: Writer, { reads, writes, ranges }: Footprint): void {
+  writer.varint(reads.length)
+  for (const { name, revision } of reads) writeName(writer, name).varint(revision)
+  writer.varint(writes.length)
+  for (const { name, value, expiry } of writes) {
+    writeName(writer, name)
+    if (value === null) writer.u8(WriteKind.delete)
+    else if (expiry === undefined) writer.u8(WriteKind.put).bytes(value)
+    else if (expiry === keepExpiry) writer.u8(WriteKind.putKeepingExpiry).bytes(value)
+    else writeExpiry(writer.u8(WriteKind.putExpiring).bytes(value), expiry)
+  }
+  writer.varint(ranges.length)
+  for (const range of ranges) writeRange(writer, range)
+}
+
+export function readFootprint(reader: Reader): Footprint {
+  const reads = readList(reader, 2, (): KeyRead => ({ name: readName(reader), revision: reader.varint() }))
+  const writes = readList(reader, 2, () => readWrite(reader))
+  return { reads, writes, ranges: readRanges(reader, () => readRange(reader)) }
+}
+
+function readWrite(reader: Reader): KeyWrite {
+  const name = readName(reader)
+  const kind = reader.u8()
+  if (kind > WriteKind.putKeepingExpiry) throw malformed(`Unknown write ${kind} in a transaction`)
+  const value = kind === WriteKind.delete ? null : reader.bytes()
+  if (kind === WriteKind.putExpiring) return { name, value, expiry: readExpiry(reader) }
+  return { name, value, expiry: kind === WriteKind.putKeepingExpiry ? keepExpiry : undefined }
+}
+
+/** An empty upper bound stands for none, because a range that ends there would be empty. */
+export function writeRange(writer: Writer, { gte, lt }: TextRange): Writer {
+  return writeName(writeName(writer, gte), lt ?? '')
+}
+
+export function readRange(reader: Reader): TextRange {
+  return { gte: readName(reader), lt: readName(reader) || null }
+}
+
+export function readRanges<Range>(reader: Reader, readItem: () => Range): Range[] {
+  const ranges = readList(reader, 2, readItem)
+  if (ranges.length > maxRanges) throw malformed(`A transaction has ${ranges.length} ranges, the limit is ${maxRanges}`)
+  return ranges
+}
+
+export function writeTicket(writer: Writer, ticket: Ticket | null): Writer {
+  return ticket === null ? writer.varint(0) : writer.varint(ticket.number).latin1(ticket.owner)
+}
+
+export function readTicket(reader: Reader): Ticket | null {
+  const number = reader.varint()
+  return number === 0 ? null : { number, owner: readId(reader) }
+}
+
+export function writeName(writer: Writer, name: string): Writer {
+  return writer.varint(name.length).latin1(name)
+}
+
+export function readName(reader: Reader): string {
+  return toLatin1(reader.bytes())
+}
+
+export function readId(reader: Reader): string {
+  return toLatin1(reader.raw(transactionIdBytes))
+}
+
+export function writeIds(writer: Writer, ids: readonly string[]): Writer {
+  return writer.varint(ids.length).latin1(ids.join(''))
+}
+
+export function readIds(reader: Reader): string[] {
+  return readList(reader, transactionIdBytes, () => readId(reader))
+}
+
+export function writeNumbers(writer: Writer, numbers: readonly number[]): Writer {
+  writer.varint(numbers.length)
+  for (const number of numbers) writer.varint(number)
+  return writer
+}
+
+export function readNumbers(reader: Reader): number[] {
+  return readList(reader, 1, () => reader.varint())
+}
+
+export function readFlag(reader: Reader): boolean {
+  const flag = reader.u8()
+  if (flag > 1) throw malformed(`Expected a flag of 0 or 1, got ${flag}`)
+  return flag === 1
+}
+
+/** Reads a count, and then that many items of at least `minBytes` each. */
+export function readList<Item>(reader: Reader, minBytes: number, readItem: () => Item): Item[] {
+  const items: Item[] = []
+  for (let left = reader.count(minBytes); left > 0; left--) items.push(readItem())
+  return items
+}
+
+function malformed(message: string): CorruptionError {
+  return new CorruptionError(message, 'MALFORMED')
+}

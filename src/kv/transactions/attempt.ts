@@ -1,0 +1,460 @@
+/**
+ * Attempt is what one run of a transaction's function reads and writes through. It buffers the writes, overlays them on
+ * the reads, and records what was read so that it can be validated.
+ *
+ * Invariants:
+ * 1. Every stored key or range that influences a result is in the footprint before the function sees that result.
+ * 2. A key is fetched at most once, so repeated reads of it agree.
+ * 3. The footprint stays within the limits, so no node can refuse it as too large.
+ * 4. A function that returns before its reads have ended commits nothing, because its writes may be incomplete.
+ * 5. A function cannot go on reading for ever from a state that never existed.
+ */
+
+import { fromLatin1, toLatin1 } from '../../base/bytes.js'
+import { ClosedError, InvalidArgumentError } from '../../base/errors.js'
+import { describe } from '../../base/options/messages.js'
+import { checkOptions, noOptions, optionTable } from '../../base/options/options.js'
+import { yielding } from '../../base/yielding.js'
+import { expiryOf, incrementBy, keyBytes, leasesOf, listOf, valueBytes } from '../calls/kv-arguments.js'
+import { keysOf } from '../calls/kv-conveniences.js'
+import { limitOf, rangeOf } from '../calls/ranges.js'
+import { fenceError, notANumberError, outOfRangeError } from '../calls/write-errors.js'
+import type { CommandFence } from '../codec/command.js'
+import { formatInteger, isInteger, parseInteger } from '../codec/integer.js'
+import { contains, keepExpiry, maxRanges, type TextRange } from '../footprint.js'
+import type { KeyLike, KeyValue, LifetimeOptions, ReadPosition, ScanOptions, ValueLike } from '../kv.js'
+import type { WriteLimits } from '../limits.js'
+import type { Transaction, Transactional, TransactionScanOptions } from '../transaction.js'
+import type {
+  AttemptFootprint,
+  BufferedWrite,
+  Conflict,
+  Coordinator,
+  ObservedKey,
+  PagePosition,
+  Remaining,
+  TransactionBackend,
+} from './backend.js'
+import { PendingCalls } from './pending-calls.js'
+
+/** A range that grows as its scan proceeds. It is empty at first. */
+interface ScannedRange {
+  gte: string
+  lt: string | null
+  readonly pages: PagePosition[]
+}
+
+const noValue = Buffer.alloc(0)
+/** A function is suspected of looping when it has made this many reads, and this many for each key that it uses. */
+const minLoopReads = 100
+const minLoopReadsPerKey = 4
+
+export class Attempt implements Transaction {
+  /** The revision of the first written key's shard, once the attempt has committed. */
+  revision = 0
+  /** The conflict that has ended the attempt while its function was running. */
+  conflict: Conflict | null = null
+  readonly #backend: TransactionBackend
+  readonly #coordinator: Coordinator
+  readonly #remaining: Remaining
+  readonly #isReadOnly: boolean
+  readonly #stored = new Map<string, Promise<KeyValue | undefined>>()
+  readonly #reads: ObservedKey[] = []
+  readonly #ranges: ScannedRange[] = []
+  readonly #writes = new Map<string, BufferedWrite>()
+  readonly #pending = new PendingCalls()
+  /** The work that starts when the function has returned and the included work has finished. */
+  readonly #deferred: (() => Promise<void>)[] = []
+  #bytes = 0
+  #readCalls = 0
+  #validateAtCalls = minLoopReads
+  #hasReturned = false
+  #hasEnded = false
+
+  constructor(backend: TransactionBackend, coordinator: Coordinator, remaining: Remaining, isReadOnly: boolean) {
+    this.#backend = backend
+    this.#coordinator = coordinator
+    this.#remaining = remaining
+    this.#isReadOnly = isReadOnly
+  }
+
+  /** Returns the attempt behind a transaction. Throws InvalidArgumentError unless it is a transaction of `store`. */
+  static of(transaction: Transaction, store: object): Attempt {
+    if (!(transaction instanceof Attempt))
+      throw new InvalidArgumentError(`Expected the \`tx\` of \`kv.transaction()\`, got ${describe(transaction)}`)
+    if (transaction.#backend.owner !== store)
+      throw new InvalidArgumentError('The transaction belongs to another store: use the same `kv` for both')
+    return transaction
+  }
+
+  get limits(): WriteLimits {
+    return this.#backend.limits
+  }
+
+  get(key: KeyLike): Promise<KeyValue | undefined> {
+    return this.#read(() => this.#get(this.#nameOf(key)))
+  }
+
+  getMany(keys: readonly KeyLike[]): Promise<(KeyValue | undefined)[]> {
+    return this.#read(() => this.getManyForWrite(keys))
+  }
+
+  /** Like `getMany`, for included work, which may go on after the function has returned. */
+  getManyForWrite(keys: readonly KeyLike[]): Promise<(KeyValue | undefined)[]> {
+    const names = listOf(keys, 'keys').map((key) => this.#nameOf(key))
+    return Promise.all(names.map((name) => this.#get(name)))
+  }
+
+  /** Runs a read that the function must await. */
+  async #read<Result>(read: () => Promise<Result>): Promise<Result> {
+    this.#pending.beginRead()
+    try {
+      return await yielding(this.#unlessLooping(read))
+    } finally {
+      this.#pending.endRead()
+    }
+  }
+
+  /**
+   * Values from different points in time can lead a correct function into an endless loop, such as an old and a new
+   * link that form a ring. A loop over new keys or ranges ends at a limit. One that repeats its reads is validated
+   * each time that their number has doubled.
+   */
+  async #unlessLooping<Result>(read: () => Promise<Result>): Promise<Result> {
+    const result = await read()
+    if (++this.#readCalls < minLoopReadsPerKey * this.#operations || this.#hasReturned) return result
+    this.#remaining()
+    if (this.#readCalls < this.#validateAtCalls) return result
+    this.#validateAtCalls = 2 * this.#readCalls
+    this.conflict = (await this.validate(this.#footprint())) ?? this.conflict
+    this.#checkOpen()
+    return result
+  }
+
+  /** A single read is linearizable by itself, and needs no validation. */
+  validate(footprint: AttemptFootprint): Promise<Conflict | null> | null {
+    return footprint.ranges.length === 0 && footprint.reads.length <= 1 ? null : this.#coordinator.validate(footprint)
+  }
+
+  async #get(name: string): Promise<KeyValue | undefined> {
+    const write = this.#writes.get(name)
+    if (write !== undefined) return bufferedEntry(write)
+    const entry = await this.stored(name)
+    // Copy the entry, because the function may modify it and read the key again.
+    return (
+      entry && {
+        key: fromLatin1(name),
+        value: Buffer.from(entry.value),
+        version: entry.version,
+        revision: entry.revision,
+      }
+    )
+  }
+
+  /** Reads a key as the store has it, ignoring the attempt's own writes. `name` is the key as a Latin-1 string. */
+  stored(name: string): Promise<KeyValue | undefined> {
+    let entry = this.#stored.get(name)
+    if (entry === undefined) {
+      this.#reserve(1, name.length)
+      entry = this.#fetch(name)
+      this.#stored.set(name, entry)
+    }
+    return entry
+  }
+
+  /** Whether the attempt has fetched a key, or is fetching it. `name` is the key as a Latin-1 string. */
+  hasRead(name: string): boolean {
+    return this.#stored.has(name)
+  }
+
+  /** Returns the attempt's last write of a key, if there is one. `name` is the key as a Latin-1 string. */
+  written(name: string): BufferedWrite | undefined {
+    return this.#writes.get(name)
+  }
+
+  /** Resolves to whether the store has a key with this prefix, ignoring the attempt's own writes. */
+  async hasStored(prefix: KeyLike): Promise<boolean> {
+    for await (const _ of this.#scan({ ...this.#plan({ prefix, limit: 1, keysOnly: true }), ignoresWrites: true }))
+      return true
+    return false
+  }
+
+  /** Throws ConditionFailedError `FENCED` unless the fence holds in the store, whatever the attempt has written. */
+  async checkFence(fence: CommandFence): Promise<void> {
+    const { version = 0, revision = 0 } = (await this.stored(this.#nameOf(fence.key))) ?? {}
+    if (revision !== fence.revision) throw fenceError(fence.revision, { version, revision })
+  }
+
+  async #fetch(name: string): Promise<KeyValue | undefined> {
+    let position: ReadPosition | undefined
+    const entry = await this.#coordinator.read(fromLatin1(name), (reported) => {
+      position = reported
+    })
+    this.#reads.push({ name, revision: entry?.revision ?? 0, group: position!.group, index: position!.index })
+    return entry
+  }
+
+  scan(options: TransactionScanOptions = noOptions): AsyncIterable<KeyValue> {
+    return this.#scan(this.#plan(options))
+  }
+
+  keys(options: TransactionScanOptions = noOptions): AsyncIterable<Uint8Array> {
+    return keysOf(this.#scan({ ...this.#plan(options), keysOnly: true }))
+  }
+
+  count(options: TransactionScanOptions = noOptions): Promise<number> {
+    return this.#read(() => this.#count(this.#plan(options)))
+  }
+
+  async #count(plan: ScanPlan): Promise<number> {
+    if (plan.limit === Number.POSITIVE_INFINITY && this.#writesIn(plan).length === 0) {
+      const scanned = this.#addRange(plan)
+      const count = await this.#coordinator.count(storeOptionsOf(plan, plan.limit), (page) => scanned.pages.push(page))
+      scanned.lt = plan.lt
+      return count
+    }
+    let count = 0
+    for await (const _ of this.#scan({ ...plan, keysOnly: true })) count++
+    return count
+  }
+
+  #plan(rawOptions: TransactionScanOptions): ScanPlan {
+    this.#checkOpen()
+    const options = checkOptions(optionTable.transactionScan, rawOptions)
+    const { reverse = false, keysOnly = false, pageEntries } = options
+    const { gte, lt } = rangeOf(options)
+    return { gte: toLatin1(gte), lt: lt && toLatin1(lt), reverse, keysOnly, pageEntries, limit: limitOf(options) }
+  }
+
+  async *#scan(plan: ScanPlan): AsyncGenerator<KeyValue, void, void> {
+    if (plan.limit === 0) return this.#read(async () => {})
+    const scanned = this.#addRange(plan)
+    let remaining = plan.limit
+    this.#pending.beginRead()
+    try {
+      for await (const [name, entry] of this.#merged(plan, scanned)) {
+        this.#checkOpen()
+        scanned.gte = plan.reverse ? name : plan.gte
+        scanned.lt = plan.reverse ? plan.lt : `${name}\0`
+        // The function may take one entry, and never ask for the next.
+        this.#pending.endRead()
+        try {
+          yield entry
+        } finally {
+          this.#pending.beginRead()
+        }
+        if (--remaining === 0) return
+      }
+    } finally {
+      this.#pending.endRead()
+    }
+    scanned.gte = plan.gte
+    scanned.lt = plan.lt
+  }
+
+  /** Yields the stored entries of a range merged with the attempt's writes, each with its key as a string. */
+  async *#merged(plan: ScanPlan, { pages }: ScannedRange): AsyncGenerator<[string, KeyValue], void, void> {
+    const isBefore = (one: string, other: string) => (plan.reverse ? one > other : one < other)
+    // The next write is at the end.
+    const writes = plan.ignoresWrites ? [] : this.#writesIn(plan)
+    writes.sort((one, other) => (isBefore(one.name, other.name) ? 1 : -1))
+    const options = storeOptionsOf(plan, plan.limit + writes.length)
+    for await (const entry of this.#coordinator.scan(options, (page) => pages.push(page))) {
+      const name = toLatin1(entry.key)
+      let isOverwritten = false
+      while (writes.length > 0 && !isBefore(name, writes.at(-1)!.name)) {
+        const write = writes.pop()!
+        isOverwritten = write.name === name
+        if (write.value !== null) yield [write.name, bufferedEntry(write, plan.keysOnly)!]
+      }
+      if (!isOverwritten) yield [name, entry]
+    }
+    for (const write of writes.reverse())
+      if (write.value !== null) yield [write.name, bufferedEntry(write, plan.keysOnly)!]
+  }
+
+  #writesIn(range: TextRange): BufferedWrite[] {
+    return [...this.#writes.values()].filter(({ name }) => contains(range, name))
+  }
+
+  #addRange({ gte, lt }: TextRange): ScannedRange {
+    const { maxKeyBytes } = this.#backend.limits
+    if (this.#ranges.length === maxRanges)
+      throw new InvalidArgumentError(
+        `A transaction can scan or count at most ${maxRanges} ranges`,
+        'TOO_MANY_OPERATIONS',
+      )
+    if (Math.max(gte.length, lt?.length ?? 0) > maxKeyBytes + 1)
+      throw new InvalidArgumentError(`A bound of a range is longer than a key, ${maxKeyBytes} bytes`, 'KEY_TOO_LARGE')
+    this.#reserve(1, 0)
+    const scanned: ScannedRange = { gte, lt: gte, pages: [] }
+    this.#ranges.push(scanned)
+    return scanned
+  }
+
+  put(key: KeyLike, value: ValueLike, rawOptions: LifetimeOptions = noOptions): void {
+    const options = checkOptions(optionTable.transactionPut, rawOptions, key)
+    const name = this.#nameOf(key)
+    this.#write({ name, value: valueBytes(value, this.#backend.limits), ...this.#expiryOf(options) })
+  }
+
+  delete(key: KeyLike): void {
+    this.#write({ name: this.#nameOf(key), value: null, expiry: undefined, lease: undefined })
+  }
+
+  increment(
+    key: KeyLike,
+    by: number | bigint = 1,
+    options: LifetimeOptions = noOptions,
+  ): Promise<{ readonly value: bigint }> {
+    return this.include(this.#unlessLooping(() => this.#increment(key, by, options)))
+  }
+
+  async #increment(key: KeyLike, by: number | bigint, rawOptions: LifetimeOptions): Promise<{ value: bigint }> {
+    const requested = this.#expiryOf(checkOptions(optionTable.transactionPut, rawOptions, key))
+    const name = this.#nameOf(key)
+    const amount = incrementBy(by)
+    const stored = this.#writes.has(name) ? undefined : await this.stored(name)
+    // Another increment may have written the key in the meantime.
+    const written = this.#writes.get(name)
+    const before = written === undefined ? stored : bufferedEntry(written)
+    const { version = 0, revision = 0 } = before ?? {}
+    const current = before === undefined ? 0n : parseInteger(before.value)
+    if (current === null) throw notANumberError({ version, revision })
+    const value = current + amount
+    if (!isInteger(value)) throw outOfRangeError({ version, revision })
+    const { expiry, lease } = before === undefined ? requested : (written ?? unchangedExpiry)
+    this.#write({ name, value: formatInteger(value), expiry, lease })
+    return { value }
+  }
+
+  view<Within>(view: Transactional<Within>): Within {
+    if (typeof view?.within !== 'function')
+      throw new InvalidArgumentError(`Expected a view created by \`kv.view()\`, got ${describe(view)}`)
+    return view.within(this)
+  }
+
+  #expiryOf(options: LifetimeOptions): Pick<BufferedWrite, 'expiry' | 'lease'> {
+    const expiry = expiryOf(options)
+    return { expiry, lease: options.lease && leasesOf([options], this.#backend.owner)[0] }
+  }
+
+  #write(write: BufferedWrite): void {
+    if (this.#isReadOnly)
+      throw new InvalidArgumentError('The transaction has `readOnly: true`, so it cannot write', 'READ_ONLY')
+    const before = this.#writes.get(write.name)
+    this.#reserve(before === undefined ? 1 : 0, bytesOf(write) - (before === undefined ? 0 : bytesOf(before)))
+    this.#writes.set(write.name, write)
+  }
+
+  #nameOf(key: KeyLike): string {
+    this.#checkOpen()
+    return toLatin1(keyBytes(key, this.#backend.limits))
+  }
+
+  get #operations(): number {
+    return this.#stored.size + this.#ranges.length + this.#writes.size
+  }
+
+  /** Accounts for an addition to the footprint, or throws if it would exceed a limit. */
+  #reserve(operations: number, bytes: number): void {
+    this.#checkOpen()
+    const { maxBatchOperations, maxBatchBytes } = this.#backend.limits
+    if (this.#operations + operations > maxBatchOperations)
+      throw new InvalidArgumentError(
+        `The transaction has more than ${maxBatchOperations} reads, scans and writes: split it, or raise \`maxBatchOperations\``,
+        'TOO_MANY_OPERATIONS',
+      )
+    if (this.#bytes + bytes > maxBatchBytes)
+      throw new InvalidArgumentError(
+        `The keys and written values of the transaction exceed ${maxBatchBytes} bytes: split it, or raise \`maxBatchBytes\``,
+        'BATCH_TOO_LARGE',
+      )
+    this.#bytes += bytes
+  }
+
+  #checkOpen(): void {
+    if (this.conflict !== null)
+      throw new ClosedError(
+        'This run of the transaction has a conflict: let the error pass, and the function runs again',
+      )
+    if (this.#hasEnded) throw endedError()
+  }
+
+  /** Throws ClosedError once the deferred work has started, which would not see a later write. */
+  checkRunning(): void {
+    if (this.#hasReturned || this.#hasEnded) throw endedError()
+  }
+
+  /** Runs work after the function has returned, and before the commit. If the work fails, so does the transaction. */
+  defer(work: () => Promise<void>): void {
+    this.checkRunning()
+    this.#deferred.push(work)
+  }
+
+  /**
+   * Makes the commit wait for work that will write. If the work fails, so does the transaction: the function may not
+   * have awaited it, and must not commit without its writes.
+   */
+  include<Result>(work: Promise<Result>): Promise<Result> {
+    const result = yielding(work)
+    this.#pending.addWrite(result)
+    return result
+  }
+
+  /** Waits for the calls that the function has left behind, and then runs the deferred work. */
+  async finish(): Promise<void> {
+    const hasLeftReads = await this.#pending.settle(this.#backend.runtime)
+    // The code that awaited those reads may have thrown, or may now be waiting for something else before it writes.
+    if (hasLeftReads && this.#writes.size > 0)
+      throw new InvalidArgumentError(
+        'The function of the transaction returned before its reads had ended, so nothing was written: await every read, for example with `for...of` or `Promise.all` instead of `forEach`',
+        'READ_NOT_AWAITED',
+      )
+    this.#hasReturned = true
+    for (const work of this.#deferred) await work()
+  }
+
+  /** Refuses further calls, and returns what was read and written so far. */
+  end(): AttemptFootprint {
+    this.#hasEnded = true
+    return this.#footprint()
+  }
+
+  #footprint(): AttemptFootprint {
+    const ranges = this.#ranges.filter(({ gte, lt }) => lt === null || gte < lt)
+    return {
+      reads: [...this.#reads],
+      writes: [...this.#writes.values()],
+      ranges: ranges.map(({ gte, lt, pages }) => ({ gte, lt, pages: [...pages] })),
+    }
+  }
+}
+
+interface ScanPlan extends TextRange {
+  readonly reverse: boolean
+  readonly keysOnly: boolean
+  readonly limit: number
+  readonly pageEntries: number | undefined
+  readonly ignoresWrites?: true
+}
+
+const unchangedExpiry = { expiry: keepExpiry, lease: undefined } as const
+
+function endedError(): ClosedError {
+  return new ClosedError('The transaction has ended: await every call on `tx` before its function returns')
+}
+
+function storeOptionsOf({ gte, lt, reverse, keysOnly, pageEntries }: ScanPlan, limit: number): ScanOptions {
+  return { gte: fromLatin1(gte), lt: lt === null ? undefined : fromLatin1(lt), reverse, keysOnly, pageEntries, limit }
+}
+
+/** Returns a buffered write as the attempt's own reads see it, or undefined for a delete. */
+export function bufferedEntry({ name, value }: BufferedWrite, keysOnly = false): KeyValue | undefined {
+  if (value === null) return undefined
+  return { key: fromLatin1(name), value: keysOnly ? noValue : Buffer.from(value), version: 0, revision: 0 }
+}
+
+function bytesOf({ name, value }: BufferedWrite): number {
+  return name.length + (value?.length ?? 0)
+}

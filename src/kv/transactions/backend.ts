@@ -1,0 +1,72 @@
+/** What `runTransaction` needs from a store: reads that say where they were served, and a way to commit. Only types. */
+import type { Runtime } from '../../base/runtime.js'
+import type { AwaitWithin } from '../calls/kv-conveniences.js'
+import type { LeaseHandle } from '../calls/lease-handle.js'
+import type { Footprint, KeyRead, KeyWrite, TextRange } from '../footprint.js'
+import type { KeyValue, ReadPosition, ScanOptions, WaitOptions } from '../kv.js'
+import type { WriteLimits } from '../limits.js'
+
+/** Returns the signal and the remaining time of a call. Throws UnavailableError `TIMEOUT` if no time remains. */
+export type Remaining = () => WaitOptions
+
+/** A key that was read, and the log position that the result reflects. */
+export interface ObservedKey extends KeyRead, ReadPosition {}
+
+/** The log position that a page of a scan reflects, and the shards that it covers. */
+export interface PagePosition extends ReadPosition {
+  readonly shards: readonly number[]
+}
+
+/** The part of a range that was iterated, and the positions of its pages. */
+export interface ObservedRange extends TextRange {
+  readonly pages: readonly PagePosition[]
+}
+
+export interface BufferedWrite extends KeyWrite {
+  /** The lease whose id is the write's expiry. */
+  readonly lease: LeaseHandle | undefined
+}
+
+/** Everything that one attempt has read and written. Its writes are in the order of their keys' first writes. */
+export interface AttemptFootprint extends Footprint {
+  readonly reads: readonly ObservedKey[]
+  readonly writes: readonly BufferedWrite[]
+  readonly ranges: readonly ObservedRange[]
+}
+
+/** The attempt had no effect, and must be repeated. `name` is the contended key, if it is known. */
+export interface Conflict {
+  readonly name: string | undefined
+}
+
+/** `revision` is that of the first written key's shard, after the commit. */
+export interface Committed {
+  readonly revision: number
+}
+
+/** The store's side of one `transaction` call, across all its attempts. */
+export interface Coordinator {
+  /** Resolves when the store can run transactions. It is null if the store can do so now. */
+  readonly ready: Promise<void> | null
+  /** Calls `onPosition` before it resolves. */
+  read(key: Uint8Array, onPosition: (position: ReadPosition) => void): Promise<KeyValue | undefined>
+  scan(options: ScanOptions, onPage: (position: PagePosition) => void): AsyncIterable<KeyValue>
+  count(options: ScanOptions, onPage: (position: PagePosition) => void): Promise<number>
+  /** Resolves to null if all that was read is still current, and so was the state at one point in time. */
+  validate(footprint: AttemptFootprint): Promise<Conflict | null>
+  commit(footprint: AttemptFootprint): Promise<Conflict | Committed>
+  /** Waits after a conflict until another attempt is promising. `attemptMs` is how long the last one took. */
+  awaitTurn(footprint: AttemptFootprint, attemptMs: number): Promise<void>
+  /** Called once, when the call ends for any reason. */
+  end(): void
+}
+
+export interface TransactionBackend {
+  /** The store, which must also be the owner of every lease in a write. */
+  readonly owner: object
+  readonly runtime: Pick<Runtime, 'nowMs' | 'defer'>
+  readonly limits: WriteLimits
+  readonly requestTimeoutMs: number
+  readonly awaitWithin?: AwaitWithin
+  begin(remaining: Remaining): Coordinator
+}

@@ -1,0 +1,111 @@
+/**
+ * Implements `Store.transaction`: runs the function, commits or validates its attempt, and repeats after a conflict.
+ *
+ * Invariants:
+ * 1. Writes are committed only together with the reads of the same run of the function.
+ * 2. Neither a result nor an exception of the function reaches the caller unless its reads were consistent.
+ * 3. The function runs again only if the last attempt certainly had no effect.
+ */
+import { fromLatin1 } from '../../base/bytes.js'
+import { InvalidArgumentError, UnavailableError } from '../../base/errors.js'
+import { describe } from '../../base/options/messages.js'
+import { callback } from '../../base/options/option-kinds.js'
+import { checkArgument, checkOptions, optionTable } from '../../base/options/options.js'
+import { fenceOf } from '../calls/kv-arguments.js'
+import { resultOf } from '../calls/kv-conveniences.js'
+import type { CommandFence } from '../codec/command.js'
+import type { TransactionFunction, TransactionOptions } from '../transaction.js'
+import { Attempt } from './attempt.js'
+import type { Conflict, Remaining, TransactionBackend } from './backend.js'
+
+type Outcome<Result> = { readonly result: Result } | { readonly error: unknown }
+
+/** A timer may fire a little before the clock reaches its time. */
+const timerSlackMs = 2
+/** A read notices its deadline up to 20 ms late. Its error names the group that did not respond, so it is awaited. */
+const readSlackMs = 50
+
+export async function runTransaction<Result>(
+  backend: TransactionBackend,
+  run: TransactionFunction<Result>,
+  rawOptions: TransactionOptions,
+): Promise<Result> {
+  const options = checkOptions(optionTable.runTransaction, rawOptions)
+  checkArgument('run', run, callback)
+  const { runtime } = backend
+  const { readOnly = false, signal, timeoutMs = backend.requestTimeoutMs } = options
+  if (!(timeoutMs >= 0))
+    throw new InvalidArgumentError(`Expected \`timeoutMs\` to be a number of at least 0, got ${describe(timeoutMs)}`)
+  // With a single shard, the fence may be any key.
+  const fence = fenceOf(options.fence, 0, 1, backend.limits)
+  const deadlineMs = runtime.nowMs() + timeoutMs
+  const remaining: Remaining = () => {
+    if (signal?.aborted) throw signal.reason
+    const remainingMs = deadlineMs - runtime.nowMs()
+    if (remainingMs <= 0) throw new UnavailableError('The deadline passed before the transaction committed', 'TIMEOUT')
+    return { signal, timeoutMs: remainingMs }
+  }
+  const remainingForFunction = () => ({ signal, timeoutMs: remaining().timeoutMs! + readSlackMs })
+  const coordinator = backend.begin(remaining)
+  const conflicts = { count: 0, name: undefined as string | undefined }
+  let outcome: Outcome<Result>
+  try {
+    if (coordinator.ready !== null) await coordinator.ready
+    for (;;) {
+      remaining()
+      const startMs = runtime.nowMs()
+      const attempt = new Attempt(backend, coordinator, remaining, readOnly)
+      try {
+        outcome = { result: await resultOf(backend, runAttempt(attempt, run, fence), remainingForFunction) }
+      } catch (error) {
+        outcome = { error }
+      }
+      const footprint = attempt.end()
+      // If the call has ended, the function's error says best what it was waiting for.
+      if ('error' in outcome && isTimeout(outcome.error) && runtime.nowMs() >= deadlineMs - timerSlackMs)
+        throw outcome.error
+      remaining()
+      const mustCommit = 'result' in outcome && footprint.writes.length > 0
+      const verdict =
+        attempt.conflict ?? (await (mustCommit ? coordinator.commit(footprint) : attempt.validate(footprint)))
+      if (verdict === null) break
+      if ('revision' in verdict) {
+        attempt.revision = verdict.revision
+        break
+      }
+      conflicts.count++
+      conflicts.name = verdict.name ?? conflicts.name
+      await coordinator.awaitTurn(footprint, runtime.nowMs() - startMs)
+    }
+  } catch (error) {
+    throw conflicts.count > 0 && isTimeout(error) && !signal?.aborted ? conflictError(conflicts, error) : error
+  } finally {
+    coordinator.end()
+  }
+  if ('error' in outcome) throw outcome.error
+  return outcome.result
+}
+
+async function runAttempt<Result>(
+  attempt: Attempt,
+  run: TransactionFunction<Result>,
+  fence: CommandFence | undefined,
+): Promise<Result> {
+  if (fence !== undefined) await attempt.checkFence(fence)
+  const result = await run(attempt)
+  await attempt.finish()
+  return result
+}
+
+function isTimeout(error: unknown): error is UnavailableError {
+  return error instanceof UnavailableError && error.code === 'TIMEOUT'
+}
+
+function conflictError({ count, name }: Conflict & { count: number }, cause: UnavailableError): UnavailableError {
+  const key = name === undefined ? '' : ` over the key ${JSON.stringify(fromLatin1(name).toString())}`
+  return new UnavailableError(
+    `The transaction had ${count === 1 ? 'a conflict' : `${count} conflicts`}${key}, and nothing was written. ${cause.message}`,
+    'CONFLICT',
+    { cause },
+  )
+}

@@ -1,0 +1,458 @@
+/**
+ * View gives typed access to the keys with a prefix: keys are strings or arrays of parts, and values pass through a
+ * codec. Its parts are in views/.
+ *
+ * Invariants:
+ * 1. A view without indexes only translates keys and values. Every call that the store has too delegates to that call,
+ *    and has the same guarantees and cost.
+ * 2. A view with indexes sends every write through `IndexedWrites`.
+ * 3. A view is immutable. Declaring something returns a new view.
+ */
+import { isBytes } from '../base/bytes.js'
+import { InvalidArgumentError } from '../base/errors.js'
+import { describe } from '../base/options/messages.js'
+import { callback, list, record, string } from '../base/options/option-kinds.js'
+import { checkArgument, checkOptions, checkSelectors, noOptions, optionTable } from '../base/options/options.js'
+import { yieldInLoops } from '../base/yielding.js'
+import type { ExtendedKV } from './extended-kv.js'
+import type {
+  BatchOperation,
+  DecodingWatch,
+  DeleteResult,
+  FenceOptions,
+  KeyValue,
+  KV,
+  LifetimeOptions,
+  PutOptions,
+  ReadOptions,
+  ScanOptions,
+  WaitOptions,
+  WatchEvent,
+  WatchOptions,
+  WriteOptions,
+  WriteResult,
+} from './kv.js'
+import type { Transaction, TransactionOptions } from './transaction.js'
+import { Attempt } from './transactions/attempt.js'
+import { ViewFormat } from './views/format.js'
+import { buildIndexes, dropIndex } from './views/index-build.js'
+import { lookupsOf } from './views/index-lookup.js'
+import { type IndexDeclaration, IndexSet } from './views/index-set.js'
+import { IndexedWrites, type ViewWrites } from './views/indexed-writes.js'
+import { readViewPage } from './views/paging.js'
+import { AttemptView } from './views/transaction-view.js'
+import type {
+  BuildIndexesOptions,
+  KeyPart,
+  KeyParts,
+  Page,
+  PageOptions,
+  TransactionView,
+  ValueCodec,
+  ViewChanges,
+  ViewClearOptions,
+  ViewEntry,
+  ViewEvent,
+  ViewIndexes,
+  ViewOperation,
+  ViewScanOptions,
+  ViewWatch,
+  ViewWatchOptions,
+} from './views/types.js'
+
+export type * from './views/types.js'
+
+type ViewPut<Value, Key> = { readonly put: Key; readonly value: Value } & LifetimeOptions
+
+/**
+ * A typed view of the keys with a prefix, created by `kv.view()`.
+ *
+ * Keys are arbitrary strings, or arrays of parts after `withKeyParts`. If the prefix contains a tag (`'{order 7}/'`),
+ * all keys of the view are in one shard.
+ *
+ * A value that cannot be encoded is rejected with InvalidArgumentError `INVALID_ARGUMENT`. A stored value that cannot
+ * be decoded is reported as InvalidArgumentError `UNREADABLE_VALUE`.
+ *
+ * If the view declares indexes, each write is a transaction that also updates them. It can then reject with
+ * UniqueIndexError, with RefusedError `INDEX_MISMATCH` if the store has an index that the view does not declare, and
+ * with the errors of `kv.transaction()`.
+ */
+export class View<Value, Key = string, Indexes = unknown> {
+  /** The prefix that all keys of the view have in the store. */
+  readonly prefix: string
+  /**
+   * The declared indexes, by name.
+   *
+   * @example
+   * const user = await users.indexes.email.get('ada@example.org')
+   */
+  readonly indexes: ViewIndexes<ViewEntry<Value, Key>, Indexes>
+  readonly #kv: ExtendedKV
+  readonly #format: ViewFormat<Value, Key>
+  readonly #set: IndexSet | undefined
+  readonly #writes: ViewWrites
+
+  /** @internal */
+  constructor(
+    kv: ExtendedKV,
+    prefix: string,
+    values: 'json' | 'text' | ValueCodec<Value> = 'json',
+    hasParts = false,
+    declared: readonly IndexDeclaration[] = [],
+  ) {
+    this.#kv = kv
+    this.#format = new ViewFormat(prefix, values, hasParts)
+    this.#set = declared.length === 0 ? undefined : new IndexSet(kv, this.#format, declared)
+    this.#writes = this.#set === undefined ? kv : new IndexedWrites(this.#set)
+    this.prefix = prefix
+    this.indexes = lookupsOf(this.#set) as typeof this.indexes
+  }
+
+  /**
+   * Returns a view of the same prefix whose keys are arrays of parts. They sort by the value of each part in turn.
+   * Parts never form a tag, even if they contain braces. Do not mix such keys with string keys under one prefix.
+   *
+   * @example
+   * const orders = kv.view<{ total: number }>('orders/').withKeyParts<[user: string, placed: Date, number: number]>()
+   * await orders.put(['ada', new Date(), 42], { total: 30 })
+   */
+  withKeyParts<Parts extends KeyParts>(): View<Value, Readonly<Parts>, Indexes> {
+    return new View(this.#kv, this.prefix, this.#format.values, true, this.#set?.declared)
+  }
+
+  /**
+   * Returns a view that also maintains a secondary index. `indexKeyOf` receives a value as it would be read back, and
+   * returns its index key: one part, an array of parts, or undefined or null to leave the value out. It must depend
+   * only on the value. If you change what it returns, give the index a new name.
+   *
+   * If the view already has data, call `buildIndexes`. Throws InvalidArgumentError if the name is empty or taken, or if
+   * the view's prefix overlaps `quorate/index/`.
+   *
+   * @example
+   * const users = kv.view<{ city: string; age: number }>('users/').withIndex('city', (user) => [user.city, user.age])
+   * await users.buildIndexes()
+   * const adults = await users.indexes.city.count({ prefix: ['London'], gte: ['London', 18] })
+   */
+  withIndex<Name extends string, IndexKey extends KeyPart | KeyParts>(
+    name: Name,
+    indexKeyOf: (value: Value) => IndexKey | null | undefined,
+  ): View<Value, Key, Indexes & Record<Name, { readonly secondary: IndexKey }>> {
+    return this.#withIndex({ name, isUnique: false, indexKeyOf })
+  }
+
+  /**
+   * Like `withIndex`, but a write that would give two keys the same index key rejects with UniqueIndexError. On a view
+   * that already has data, this holds once `buildIndexes` has resolved.
+   *
+   * @example
+   * const users = kv.view<{ email: string }>('users/').withUniqueIndex('email', (user) => user.email.toLowerCase())
+   * await users.buildIndexes()
+   * const user = await users.indexes.email.get('ada@example.org')
+   */
+  withUniqueIndex<Name extends string, IndexKey extends KeyPart | KeyParts>(
+    name: Name,
+    indexKeyOf: (value: Value) => IndexKey | null | undefined,
+  ): View<Value, Key, Indexes & Record<Name, { readonly unique: IndexKey }>> {
+    return this.#withIndex({ name, isUnique: true, indexKeyOf })
+  }
+
+  #withIndex<Declared>(index: IndexDeclaration): View<Value, Key, Declared> {
+    const { values, hasParts } = this.#format
+    return new View(this.#kv, this.prefix, values, hasParts, [...(this.#set?.declared ?? []), index])
+  }
+
+  /**
+   * Builds the declared indexes that are not ready, while writes go on. If all are ready, it costs one read. It can be
+   * repeated after a failure, and several processes can call it at once. From its start, writes through views that
+   * declare other indexes but not the new ones are refused.
+   *
+   * @throws UniqueIndexError if the data violates a unique index.
+   * @throws InvalidArgumentError if a value cannot be indexed.
+   * @throws RefusedError `INDEX_MISMATCH` if the store has an index that the view does not declare.
+   * @throws UnavailableError `INDEX_NOT_READY` if an index is dropped in the meantime.
+   *
+   * @example
+   * await users.buildIndexes()
+   */
+  async buildIndexes(rawOptions: BuildIndexesOptions = noOptions): Promise<void> {
+    const options = checkOptions(optionTable.buildIndexes, rawOptions)
+    if (this.#set === undefined)
+      throw new InvalidArgumentError(
+        'The view declares no index: call `buildIndexes` on the view that `withIndex` or `withUniqueIndex` returns',
+      )
+    return buildIndexes(this.#set, options)
+  }
+
+  /**
+   * Deletes an index from the store, and resolves to whether it existed. The view need not declare it. Writes go on,
+   * and lookups in it reject with UnavailableError `INDEX_NOT_READY`. After a failure, call it again. `timeoutMs`
+   * applies to each step separately.
+   *
+   * @example
+   * await users.dropIndex('city')
+   */
+  async dropIndex(name: string, options: WaitOptions = noOptions): Promise<boolean> {
+    checkArgument('name', name, string)
+    const set = this.#set ?? new IndexSet(this.#kv, this.#format, [])
+    return dropIndex(set, name, checkOptions(optionTable.dropIndex, options))
+  }
+
+  /**
+   * Like `kv.transaction`. `run` receives this view within the transaction, and the transaction itself for other keys.
+   *
+   * @example
+   * await kv.view<number>('accounts/').transaction(async (accounts) => {
+   *   if ((await accounts.increment('ada', -10)).value < 0n) throw new Error('Insufficient funds')
+   *   await accounts.increment('bob', 10)
+   * })
+   */
+  async transaction<Result>(
+    run: (view: TransactionView<Value, Key, Indexes>, tx: Transaction) => Result | PromiseLike<Result>,
+    options?: TransactionOptions,
+  ): Promise<Result> {
+    checkArgument('run', run, callback)
+    return this.#kv.transaction((tx) => run(this.within(tx), tx), options)
+  }
+
+  /**
+   * Returns this view within a transaction, as `tx.view(view)` does. Throws InvalidArgumentError if the transaction
+   * belongs to another store.
+   *
+   * @example
+   * await kv.transaction((tx) => users.within(tx).delete('bob'))
+   */
+  within(transaction: Transaction): TransactionView<Value, Key, Indexes> {
+    return new AttemptView(Attempt.of(transaction, this.#kv), this.#format, this.#set)
+  }
+
+  /**
+   * Returns the full store key for a key of this view, for use in `txn`, fences and leases. A write that names this key
+   * directly bypasses the view's indexes.
+   */
+  keyOf(key: Key): Key extends string ? string : Uint8Array {
+    return this.#format.keyOf(key) as Key extends string ? string : Uint8Array
+  }
+
+  /**
+   * Encodes a value as the view would store it, for use in `txn` and `batch` of the store.
+   *
+   * @example
+   * const orders = kv.view<{ total: number }>('{shop}/orders/')
+   * await kv.batch([{ put: orders.keyOf('7'), value: orders.encode({ total: 30 }) }, { delete: '{shop}/drafts/7' }])
+   */
+  encode(value: Value): Uint8Array {
+    return this.#format.encode(value)
+  }
+
+  /** Converts an entry of the store, such as the result of a get in `txn`, to an entry of this view. */
+  decode(entry: KeyValue): ViewEntry<Value, Key> {
+    if (!isBytes(entry?.key) || !isBytes(entry.value))
+      throw new InvalidArgumentError(`Expected an entry of the store, got ${describe(entry)}`)
+    return this.#format.decode(entry)
+  }
+
+  #scanOptions(options: ViewScanOptions<Key>): ScanOptions {
+    const shape = this.#format.hasParts ? optionTable.partsScan : optionTable.viewScan
+    return this.#format.withPrefix(checkOptions(shape, options))
+  }
+
+  /** Like `kv.get`: resolves to the key's decoded entry, or to undefined if it is absent. */
+  async get(key: Key, options?: ReadOptions): Promise<ViewEntry<Value, Key> | undefined> {
+    return this.#format.decodeFound(await this.#kv.get(this.#format.keyOf(key), options))
+  }
+
+  /** Like `kv.getMany`: reads several keys, and resolves to their entries in the same order. */
+  async getMany(keys: readonly Key[], options?: ReadOptions): Promise<(ViewEntry<Value, Key> | undefined)[]> {
+    const entries = await this.#kv.getMany(this.#format.keysOf(keys), options)
+    return entries.map((entry) => this.#format.decodeFound(entry))
+  }
+
+  /** Like `kv.put`: encodes the value and writes it. */
+  async put(key: Key, value: Value, options?: PutOptions): Promise<WriteResult> {
+    return this.#writes.put(this.#format.keyOf(key), this.encode(value), options)
+  }
+
+  /** Like `kv.delete`: deletes a key of the view. */
+  async delete(key: Key, options?: WriteOptions): Promise<DeleteResult> {
+    return this.#writes.delete(this.#format.keyOf(key), options)
+  }
+
+  /** Like `kv.getOrPut`. If `value` is a function, it is called to compute the value. */
+  async getOrPut(
+    key: Key,
+    value: Value | (() => Value | Promise<Value>),
+    options?: FenceOptions & LifetimeOptions,
+  ): Promise<ViewEntry<Value, Key> & { readonly created: boolean }> {
+    const source =
+      typeof value === 'function'
+        ? async () => this.encode(await (value as () => Value | Promise<Value>)())
+        : this.encode(value)
+    const entry = await this.#writes.getOrPut(this.#format.keyOf(key), source, options)
+    return { ...this.#format.decode(entry), created: entry.created }
+  }
+
+  /**
+   * Like `kv.update`. `change` returns the new value, null to delete the key, or undefined to leave it unchanged.
+   *
+   * @example
+   * await users.update('ada', (user) => user && { ...user.value, age: user.value.age + 1 })
+   */
+  async update(
+    key: Key,
+    change: (
+      current: ViewEntry<Value, Key> | undefined,
+    ) => Value | null | undefined | Promise<Value | null | undefined>,
+    options?: FenceOptions & LifetimeOptions,
+  ): Promise<ViewEntry<Value, Key> | undefined> {
+    checkArgument('change', change, callback)
+    const changed = async (current: KeyValue | undefined) =>
+      this.#encodeChange(await change(this.#format.decodeFound(current)))
+    return this.#format.decodeFound(await this.#writes.update(this.#format.keyOf(key), changed, options))
+  }
+
+  /**
+   * Like `kv.updateMany`: atomically updates several keys of one shard.
+   *
+   * @example
+   * const balances = kv.view<number>('{bank}/')
+   * await balances.updateMany(['ada', 'bob'], ([ada, bob]) => [(ada?.value ?? 0) - 10, (bob?.value ?? 0) + 10])
+   */
+  async updateMany(
+    keys: readonly Key[],
+    change: (
+      current: readonly (ViewEntry<Value, Key> | undefined)[],
+    ) => ViewChanges<Value> | Promise<ViewChanges<Value>>,
+    options?: FenceOptions & LifetimeOptions,
+  ): Promise<(ViewEntry<Value, Key> | undefined)[]> {
+    checkArgument('keys', keys, list)
+    checkArgument('change', change, callback)
+    const changed = async (current: readonly (KeyValue | undefined)[]) => {
+      const values = await change(current.map((entry) => this.#format.decodeFound(entry)))
+      checkArgument('the result of change', values, list)
+      return values.map((value) => this.#encodeChange(value))
+    }
+    const own = keys.map((key) => this.#format.keyOf(key))
+    return (await this.#writes.updateMany(own, changed, options)).map((entry) => this.#format.decodeFound(entry))
+  }
+
+  #encodeChange(value: Value | null | undefined): Uint8Array | null | undefined {
+    return value == null ? (value as null | undefined) : this.encode(value)
+  }
+
+  /** Like `kv.batch`: atomically writes several keys of one shard. */
+  async batch(
+    operations: readonly ViewOperation<Value, Key>[],
+    options?: FenceOptions & LifetimeOptions,
+  ): ReturnType<KV['batch']> {
+    checkArgument('operations', operations, list)
+    const own = operations.map((operation): BatchOperation => {
+      checkArgument('operation', operation, record)
+      const { put, delete: deleted, value, ttlMs, lease } = operation as Partial<ViewPut<Value, Key> & { delete: Key }>
+      if (put !== undefined)
+        return { ...operation, put: this.#format.keyOf(put), value: this.encode(value as Value), ttlMs, lease }
+      // The store reports an operation that is neither a put nor a delete.
+      return deleted === undefined
+        ? (operation as BatchOperation)
+        : { ...operation, delete: this.#format.keyOf(deleted) }
+    })
+    return this.#writes.batch(own, options)
+  }
+
+  /**
+   * Like `kv.increment`, for a view whose values are integers. JSON encodes an integer in the same way as the store.
+   */
+  async increment(
+    key: Key,
+    by?: number | bigint,
+    options?: PutOptions,
+  ): Promise<WriteResult & { readonly value: bigint }> {
+    return this.#writes.increment(this.#format.keyOf(key), by, options)
+  }
+
+  /** Like `kv.touch`: replaces a key's expiry, and resolves to whether the key existed. */
+  async touch(key: Key, options?: FenceOptions & LifetimeOptions): Promise<boolean> {
+    return this.#writes.touch(this.#format.keyOf(key), options)
+  }
+
+  /** Like `kv.ttlMs`: resolves to a key's remaining time to live in milliseconds. */
+  async ttlMs(key: Key, options?: ReadOptions): Promise<number | undefined> {
+    return this.#kv.ttlMs(this.#format.keyOf(key), options)
+  }
+
+  /** Like `kv.scan`: iterates over the decoded entries of the view, or of a range within it. */
+  async *scan(options: ViewScanOptions<Key> = {}): AsyncGenerator<ViewEntry<Value, Key>, void, void> {
+    for await (const entry of this.#kv.scan(this.#scanOptions(options))) yield this.#format.decode(entry)
+  }
+
+  /** Like `kv.keys`: iterates over the keys, without the view's prefix. */
+  async *keys(options: ViewScanOptions<Key> = {}): AsyncGenerator<Key, void, void> {
+    for await (const key of this.#kv.keys(this.#scanOptions(options))) yield this.#format.relativeKey(key)
+  }
+
+  /** Like `kv.values`: iterates over the decoded values. */
+  async *values(options: ViewScanOptions<Key> = {}): AsyncGenerator<Value, void, void> {
+    for await (const { value } of this.scan(options)) yield value
+  }
+
+  /** Like `kv.count`: counts the keys of the view, or of a range within it. */
+  async count(options: ViewScanOptions<Key> = {}): Promise<number> {
+    return this.#kv.count(this.#scanOptions(options))
+  }
+
+  /**
+   * Reads one page of the view, or of a range within it. Rejects with InvalidArgumentError `BAD_CURSOR` if the cursor
+   * is corrupt, or belongs to another view or order. A cursor never leads outside the range of the call.
+   *
+   * @example
+   * const first = await users.page({ limit: 1 })
+   * const second = await users.page({ limit: 1, cursor: first.next })
+   * console.log(first.entries[0]?.key, second.entries[0]?.key) // ada bob
+   */
+  async page(options: PageOptions<Key> & ReadOptions = noOptions): Promise<Page<ViewEntry<Value, Key>>> {
+    return readViewPage(this.#kv, this.#format, checkOptions(optionTable.page, options))
+  }
+
+  /**
+   * Deletes all keys of the view, or of a range within it, and resolves to the number deleted. It is not atomic. A
+   * prefix, bound or limit that is present but undefined rejects with InvalidArgumentError.
+   */
+  async clear(options: ViewClearOptions<Key> = {}): Promise<number> {
+    const range = this.#format.withPrefix(
+      checkOptions(this.#format.hasParts ? optionTable.partsClear : optionTable.clear, options),
+    )
+    checkSelectors(options)
+    return this.#writes.clear(range)
+  }
+
+  /** Like `kv.watch`: watches the whole view, one key, or a range within the view. */
+  watch(watchOptions: ViewWatchOptions<Key> = {}): ViewWatch<Value, Key> {
+    const shape = this.#format.hasParts ? optionTable.partsWatch : optionTable.watch
+    const { key, ...options } = checkOptions(shape, watchOptions)
+    const watch = this.#kv.watch(
+      key === undefined
+        ? this.#format.withPrefix(options)
+        : { ...(options as WatchOptions), key: this.#format.keyOf(key) },
+    )
+    const events = () => this.#eventsOf(watch as DecodingWatch)
+    return {
+      ready: watch.ready,
+      get cursor() {
+        return watch.cursor
+      },
+      close: () => watch.close(),
+      [Symbol.asyncIterator]: events,
+      [Symbol.asyncDispose]: () => watch.close(),
+    }
+  }
+
+  async *#eventsOf(watch: DecodingWatch): AsyncGenerator<ViewEvent<Value, Key>, void, void> {
+    const decode = (event: WatchEvent): ViewEvent<Value, Key> => {
+      if (event.type === 'bookmark') return event
+      if (event.type === 'delete') return { ...event, key: this.#format.relativeKey(event.key) }
+      return { ...this.#format.decode(event), type: 'put', isLast: event.isLast }
+    }
+    for await (const event of { [Symbol.asyncIterator]: () => watch.decoded(decode) }) yield event
+  }
+}
+
+yieldInLoops(View.prototype)

@@ -1,0 +1,134 @@
+/**
+ * ViewFormat translates the keys, ranges and values of a view to those of the store, and back.
+ *
+ * Invariant: every key and range that it returns lies within the view's prefix.
+ */
+import { asBuffer, fromLatin1, isBytes, toBytes, toLatin1 } from '../../base/bytes.js'
+import { InvalidArgumentError, messageOf } from '../../base/errors.js'
+import { describe } from '../../base/options/messages.js'
+import { bytes, codec, string } from '../../base/options/option-kinds.js'
+import { checkArgument } from '../../base/options/options.js'
+import { copyBytes } from '../calls/kv-arguments.js'
+import type { KeyLike, KeyValue, ScanOptions } from '../kv.js'
+import { type Bounds, decodeParts, encodeParts, rangeOfParts } from './key-parts.js'
+import type { ValueCodec, ViewEntry } from './types.js'
+
+type StoreBounds = Pick<ScanOptions, keyof Bounds>
+
+const json: ValueCodec<unknown> = {
+  encode(value) {
+    const encoded = JSON.stringify(value) as string | undefined
+    if (encoded === undefined) throw new TypeError(`JSON cannot represent a value of type ${typeof value}`)
+    return encoded
+  },
+  decode: (bytes) => JSON.parse(asBuffer(bytes).toString()),
+}
+
+const plainText: ValueCodec<string> = {
+  encode(value) {
+    if (typeof value !== 'string') throw new TypeError(`expected a string, got a value of type ${typeof value}`)
+    return value
+  },
+  decode: (bytes) => asBuffer(bytes).toString(),
+}
+
+export class ViewFormat<Value, Key> {
+  readonly prefix: string
+  readonly values: ValueCodec<Value>
+  /** Whether keys are arrays of parts. Otherwise they are strings. */
+  readonly hasParts: boolean
+  #encodedPrefix: string | undefined
+
+  constructor(prefix: string, values: 'json' | 'text' | ValueCodec<Value>, hasParts: boolean) {
+    checkArgument('prefix', prefix, string)
+    checkArgument('values', values, codec)
+    this.prefix = prefix
+    this.values = (values === 'json' ? json : values === 'text' ? plainText : values) as ValueCodec<Value>
+    this.hasParts = hasParts
+  }
+
+  /** The bytes of the prefix as a Latin-1 string. */
+  get encodedPrefix(): string {
+    this.#encodedPrefix ??= toLatin1(copyBytes(this.prefix, 'a prefix'))
+    return this.#encodedPrefix
+  }
+
+  keyOf(key: unknown): KeyLike {
+    if (!this.hasParts) {
+      checkArgument('key', key, string)
+      return this.prefix + key
+    }
+    if (!Array.isArray(key) || key.length === 0)
+      throw new InvalidArgumentError(`Expected \`key\` to be an array of at least one part, got ${describe(key)}`)
+    return fromLatin1(this.encodedPrefix + encodeParts(key))
+  }
+
+  /** Anything but an array is passed on for the store to report. */
+  keysOf(keys: readonly Key[]): readonly KeyLike[] {
+    return Array.isArray(keys) ? keys.map((key) => this.keyOf(key)) : (keys as readonly KeyLike[])
+  }
+
+  /** Replaces the range in `options`, which must have been checked, with that of the store. */
+  withPrefix<Options extends Bounds>(options: Options): Omit<Options, keyof Bounds> & StoreBounds {
+    if (this.hasParts) {
+      const range = rangeOfParts(options)
+      const [gte, lt] = [range.gte, range.lt].map((bound) => fromLatin1(this.encodedPrefix + bound))
+      const { prefix: _prefix, gt: _gt, lte: _lte, ...others } = options
+      return { ...others, gte, lt } as Omit<Options, keyof Bounds> & StoreBounds
+    }
+    const bounds: Record<string, KeyLike> = { prefix: this.keyOf(options.prefix ?? '') }
+    for (const name of ['gt', 'gte', 'lt', 'lte'] as const)
+      if (options[name] !== undefined) bounds[name] = this.keyOf(options[name])
+    return { ...options, ...bounds } as Omit<Options, keyof Bounds> & StoreBounds
+  }
+
+  relativeKey(key: Uint8Array): Key {
+    if (!this.hasParts) return asBuffer(key).toString().slice(this.prefix.length) as Key
+    const parts = decodeParts(toLatin1(key).slice(this.encodedPrefix.length))
+    if (parts !== undefined) return parts as Key
+    throw new InvalidArgumentError(
+      `The key ${JSON.stringify(asBuffer(key).toString())} has the prefix of this view, but is not a key of several parts`,
+      'UNREADABLE_VALUE',
+    )
+  }
+
+  /** Formats a key of the store for an error message. */
+  describeKey(key: Uint8Array): string {
+    if (!this.hasParts) return JSON.stringify(asBuffer(key).toString())
+    return `${describeParts(this.relativeKey(key))} in ${JSON.stringify(this.prefix)}`
+  }
+
+  encode(value: Value): Uint8Array {
+    try {
+      const encoded = this.values.encode(value)
+      checkArgument('the result of encode', encoded, bytes)
+      return toBytes(encoded)
+    } catch (cause) {
+      throw new InvalidArgumentError(`The value cannot be encoded: ${messageOf(cause)}`, 'INVALID_ARGUMENT', { cause })
+    }
+  }
+
+  decode({ key, value, version, revision }: KeyValue): ViewEntry<Value, Key> {
+    return { key: this.relativeKey(key), value: this.decodeValue(key, value), version, revision }
+  }
+
+  decodeFound(entry: KeyValue | undefined): ViewEntry<Value, Key> | undefined {
+    return entry && this.decode(entry)
+  }
+
+  decodeValue(key: Uint8Array, value: Uint8Array): Value {
+    try {
+      return this.values.decode(value)
+    } catch (cause) {
+      const message = `The value of ${this.describeKey(key)} cannot be decoded by this view`
+      throw new InvalidArgumentError(`${message}: ${messageOf(cause)}`, 'UNREADABLE_VALUE', { cause })
+    }
+  }
+}
+
+/** Formats a key part, or an array of them, for an error message. */
+export function describeParts(parts: unknown): string {
+  if (Array.isArray(parts)) return `[${parts.map(describeParts).join(', ')}]`
+  if (isBytes(parts)) return `0x${asBuffer(parts).toString('hex')}`
+  return typeof parts === 'object' || typeof parts === 'string' ? JSON.stringify(parts) : String(parts)
+}

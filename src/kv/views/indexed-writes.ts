@@ -1,0 +1,241 @@
+/**
+ * IndexedWrites implements the store's write calls for a view with indexes. Each call is one transaction, which also
+ * updates the indexes.
+ *
+ * Invariants:
+ * 1. Each call has the options, conditions, results and errors of the store's call of the same name.
+ * 2. The view's keys share a shard and are written before any entry, so the transaction's revision is theirs.
+ */
+
+import { toLatin1 } from '../../base/bytes.js'
+import { InvalidArgumentError } from '../../base/errors.js'
+import { checkOptions, noOptions, optionTable } from '../../base/options/options.js'
+import {
+  batchOf,
+  checkCount,
+  copyBytes,
+  expiryOf,
+  expirySourceOf,
+  fenceOf,
+  incrementBy,
+  leasesOf,
+  listOf,
+} from '../calls/kv-arguments.js'
+import { copy, entryOf } from '../calls/kv-conveniences.js'
+import { checkDistinct, clear } from '../calls/store-calls.js'
+import { conditionError } from '../calls/write-errors.js'
+import type { ClearOptions, ExtendedKV, ManyUpdater } from '../extended-kv.js'
+import type {
+  BatchOperation,
+  BatchResult,
+  DeleteResult,
+  FenceOptions,
+  KeyLike,
+  KeyValue,
+  LifetimeOptions,
+  PutOperation,
+  PutOptions,
+  Updater,
+  ValueLike,
+  ValueSource,
+  WriteOptions,
+  WriteResult,
+} from '../kv.js'
+import { tagOf } from '../sharding.js'
+import { Attempt } from '../transactions/attempt.js'
+import { prepareCatalog, track } from './index-maintenance.js'
+import type { IndexSet } from './index-set.js'
+
+export type ViewWrites = Pick<
+  ExtendedKV,
+  'put' | 'delete' | 'increment' | 'batch' | 'getOrPut' | 'update' | 'updateMany' | 'touch' | 'clear'
+>
+
+type Entries = (KeyValue | undefined)[]
+type ChangeOptions = FenceOptions & LifetimeOptions
+/** It must await `check`, which tests the fence and the conditions, if it writes. */
+type Body<Result> = (attempt: Attempt, current: Entries, check: () => Promise<void>) => Promise<Result>
+
+export class IndexedWrites implements ViewWrites {
+  readonly #kv: ExtendedKV
+  readonly #set: IndexSet
+
+  constructor(set: IndexSet) {
+    this.#kv = set.kv
+    this.#set = set
+  }
+
+  async put(key: KeyLike, value: ValueLike, rawOptions: PutOptions = noOptions): Promise<WriteResult> {
+    const { ttlMs, lease, ...options } = checkOptions(optionTable.put, rawOptions, key)
+    const content = copy(value)
+    return this.#run([key], { ...options, ttlMs, lease }, async (attempt, [current], check) => {
+      attempt.put(key, content, { ttlMs, lease })
+      await check()
+      return { version: nextVersion(current) }
+    })
+  }
+
+  async delete(key: KeyLike, rawOptions: WriteOptions = noOptions): Promise<DeleteResult> {
+    return this.#run([key], checkOptions(optionTable.write, rawOptions, key), async (attempt, [current], check) => {
+      attempt.delete(key)
+      await check()
+      return { deleted: current !== undefined }
+    })
+  }
+
+  async increment(
+    key: KeyLike,
+    by: number | bigint = 1,
+    rawOptions: PutOptions = noOptions,
+  ): Promise<WriteResult & { readonly value: bigint }> {
+    const { ttlMs, lease, ...options } = checkOptions(optionTable.increment, rawOptions, key)
+    const amount = incrementBy(by)
+    return this.#run([key], { ...options, ttlMs, lease }, async (attempt, [current], check) => {
+      await check()
+      return { version: nextVersion(current), ...(await attempt.increment(key, amount, { ttlMs, lease })) }
+    })
+  }
+
+  async batch(operations: readonly BatchOperation[], rawOptions: ChangeOptions = noOptions): Promise<BatchResult> {
+    const { ttlMs, lease, ...options } = checkOptions(optionTable.transaction, rawOptions, operations)
+    if (listOf(operations, 'operations').length === 0) return { revision: 0 }
+    // With a single shard and no limits, this validates only the form of the operations.
+    const [steps] = batchOf(operations, 1, noLimits, { ttlMs, lease }).transaction.branches
+    const expiries = operations
+      .map((operation) => expirySourceOf(operation as PutOperation, { ttlMs, lease }))
+      .map((source) => ({ ttlMs: source.ttlMs, lease: source.lease }))
+    const keys = steps.map(({ key }) => key)
+    return this.#run(keys, options, async (attempt, _current, check) => {
+      for (const [at, { key, value }] of steps.entries()) {
+        if (value === null) attempt.delete(key)
+        else attempt.put(key, value, expiries[at])
+      }
+      await check()
+      return {}
+    })
+  }
+
+  async getOrPut(
+    key: KeyLike,
+    value: ValueSource,
+    rawOptions: ChangeOptions = noOptions,
+  ): Promise<KeyValue & { readonly created: boolean }> {
+    const options = checkOptions(optionTable.getOrPut, rawOptions, key)
+    let content: ValueLike | Promise<ValueLike> | undefined = typeof value === 'function' ? undefined : copy(value)
+    let created = false
+    const [entry] = await this.#change([key], options, async ([current]) => {
+      created = current === undefined
+      if (!created) return [undefined]
+      content ??= Promise.resolve((value as () => ValueLike | Promise<ValueLike>)()).then(copy)
+      return [await content]
+    })
+    return { ...entry!, created }
+  }
+
+  async update(key: KeyLike, change: Updater, rawOptions: ChangeOptions = noOptions): Promise<KeyValue | undefined> {
+    const [entry] = await this.#change([key], checkOptions(optionTable.change, rawOptions, key), async ([current]) => {
+      const value = await change(current)
+      return [value === null && current === undefined ? undefined : value]
+    })
+    return entry
+  }
+
+  async updateMany(
+    keys: readonly KeyLike[],
+    change: ManyUpdater,
+    options: ChangeOptions = noOptions,
+  ): Promise<Entries> {
+    // The store reports an empty list.
+    if (listOf(keys, 'keys').length === 0) return this.#kv.updateMany(keys, change, options)
+    checkDistinct(keys)
+    return this.#change(keys, checkOptions(optionTable.change, options, keys), change, true)
+  }
+
+  async touch(key: KeyLike, options: ChangeOptions = noOptions): Promise<boolean> {
+    return (await this.update(key, (current) => current?.value, options)) !== undefined
+  }
+
+  clear(options: ClearOptions): Promise<number> {
+    return clear({ keys: (range) => this.#kv.keys(range), delete: (key, each) => this.delete(key, each) }, options)
+  }
+
+  /** The store's `updateMany` tests the fence already when it reads, and its other calls only if they write. */
+  async #change(
+    keys: readonly KeyLike[],
+    options: ChangeOptions,
+    change: ManyUpdater,
+    fencesReads = false,
+  ): Promise<Entries> {
+    const { ttlMs, lease } = options
+    const { current, values, revision } = await this.#run(keys, options, async (attempt, current, check) => {
+      if (fencesReads) await check()
+      const changes = await change(current)
+      if (changes.length !== keys.length)
+        throw new InvalidArgumentError(`Expected \`change\` to return ${keys.length} values, got ${changes.length}`)
+      const values = changes.map((value) => (value == null ? value : copyBytes(value, 'a value')))
+      for (const [at, value] of values.entries()) {
+        if (value === null) attempt.delete(keys[at]!)
+        else if (value !== undefined) attempt.put(keys[at]!, value, { ttlMs, lease })
+      }
+      if (values.some((value) => value !== undefined)) await check()
+      return { current, values }
+    })
+    return current.map((entry, at) => {
+      const value = values[at]
+      if (value == null) return value === null ? undefined : entry
+      return entryOf(keys[at]!, value, { version: nextVersion(entry), revision })
+    })
+  }
+
+  /** Runs the transaction of a call whose options have been checked, and adds the revision to its result. */
+  async #run<Result extends object>(
+    keys: readonly KeyLike[],
+    options: PutOptions,
+    body: Body<Result>,
+  ): Promise<Result & { readonly revision: number }> {
+    const { signal, timeoutMs, ifVersion, ifRevision } = options
+    checkCount('ifVersion', ifVersion)
+    checkCount('ifRevision', ifRevision)
+    expiryOf(options)
+    leasesOf([options], this.#kv)
+    const fence = fenceOf(options.fence, 0, 1, noLimits)
+    await this.#checkOneShard(fence === undefined ? keys : [...keys, fence.key], { signal, timeoutMs })
+    const [result, committed] = await this.#kv.transaction(
+      async (tx) => {
+        const attempt = Attempt.of(tx, this.#kv)
+        await prepareCatalog(this.#set)
+        // The catalog is needed later, and fetching it now saves a round trip.
+        const [, ...current] = await attempt.getMany([this.#set.catalogKey, ...keys])
+        const { version = 0, revision = 0 } = current[0] ?? {}
+        const check = async () => {
+          if (fence !== undefined) await attempt.checkFence(fence)
+          if ((ifVersion ?? version) !== version || (ifRevision ?? revision) !== revision)
+            throw conditionError(options, { version, revision })
+        }
+        for (const key of keys) track(attempt, this.#set, key)
+        return [await body(attempt, current, check), attempt] as const
+      },
+      { signal, timeoutMs },
+    )
+    return { ...result, revision: committed.revision }
+  }
+
+  /** Keys with different tags may still share a shard. Only the store knows, and it refuses before it sends anything. */
+  async #checkOneShard(keys: readonly KeyLike[], options: FenceOptions): Promise<void> {
+    if (keys.length === 1) return
+    const byTag = new Map(keys.map((key) => copyBytes(key, 'a key')).map((key) => [toLatin1(tagOf(key) ?? key), key]))
+    if (byTag.size > 1) await this.#kv.txn({ if: [...byTag.values()].map((key) => ({ key, absent: true })) }, options)
+  }
+}
+
+/** The attempt applies the store's limits. */
+const noLimits = {
+  maxKeyBytes: Number.POSITIVE_INFINITY,
+  maxValueBytes: Number.POSITIVE_INFINITY,
+  maxBatchOperations: Number.POSITIVE_INFINITY,
+  maxBatchBytes: Number.POSITIVE_INFINITY,
+}
+
+function nextVersion(entry: KeyValue | undefined): number {
+  return (entry?.version ?? 0) + 1
+}

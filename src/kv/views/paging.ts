@@ -1,0 +1,109 @@
+/**
+ * Divides a range into pages. A cursor names a gap between two positions and the side of the gap to read, so it stays
+ * valid whatever is written or deleted. Its bytes are a checksum, the side, and the first position above the gap.
+ *
+ * Invariant: a cursor only narrows the range of its call, so a forged cursor reveals nothing outside that range.
+ */
+import { fnv1aOfLatin1, fromLatin1, toLatin1 } from '../../base/bytes.js'
+import { InvalidArgumentError } from '../../base/errors.js'
+import { describe } from '../../base/options/messages.js'
+import { rangeOf } from '../calls/ranges.js'
+import type { TextRange } from '../footprint.js'
+import type { KeyValue, ScanOptions } from '../kv.js'
+import type { ViewFormat } from './format.js'
+import type { Bounds } from './key-parts.js'
+import type { Page, PageOptions, ViewEntry } from './types.js'
+
+/** An entry with its position: the Latin-1 string by which it is sorted. */
+export type Positioned = readonly [position: string, entry: KeyValue]
+
+export interface PositionScan extends TextRange {
+  readonly reverse: boolean
+  readonly limit: number
+}
+
+/** What is paged. */
+export interface Listing extends TextRange {
+  /** Identifies the view or index, whose cursors no other one accepts. */
+  readonly scope: string
+  /** The prefix of all positions, which cursors omit. */
+  readonly base: string
+  scan(options: PositionScan): AsyncIterable<Positioned>
+}
+
+type Selection = Pick<PageOptions, 'limit' | 'cursor' | 'reverse'>
+
+interface Cursor {
+  readonly isDescending: boolean
+  readonly gap: string
+}
+
+const defaultLimit = 100
+
+/** Reads a page of a view. `options` must have been checked. What remains of them is passed to `source.scan`. */
+export function readViewPage<Value, Key>(
+  source: { scan(options: ScanOptions): AsyncIterable<KeyValue> },
+  format: ViewFormat<Value, Key>,
+  options: Selection & Bounds,
+): Promise<Page<ViewEntry<Value, Key>>> {
+  const { cursor: _, ...scanOptions } = format.withPrefix(options)
+  const range = rangeOf(scanOptions)
+  const listing: Listing = {
+    ...{ scope: format.encodedPrefix, base: format.encodedPrefix },
+    ...{ gte: toLatin1(range.gte), lt: range.lt && toLatin1(range.lt) },
+    async *scan({ gte, lt, reverse, limit }) {
+      const bounds = { gte: fromLatin1(gte), lt: lt === null ? undefined : fromLatin1(lt) }
+      for await (const entry of source.scan({ ...scanOptions, ...bounds, reverse, limit }))
+        yield [toLatin1(entry.key), entry]
+    },
+  }
+  return readPage(listing, format, options)
+}
+
+export async function readPage<Value, Key>(
+  listing: Listing,
+  format: ViewFormat<Value, Key>,
+  { limit = defaultLimit, cursor: text, reverse = false }: Selection,
+): Promise<Page<ViewEntry<Value, Key>>> {
+  if (!Number.isSafeInteger(limit) || limit < 1)
+    throw new InvalidArgumentError(`Expected \`limit\` to be an integer of at least 1, got ${describe(limit)}`)
+  const scope = `${reverse ? '-' : '+'}${listing.scope}`
+  const cursor = text ? decodeCursor(scope, text) : undefined
+  const isDescending = cursor?.isDescending ?? reverse
+  let { gte, lt } = listing
+  if (cursor !== undefined) {
+    const gap = listing.base + cursor.gap
+    if (!isDescending && gap > gte) gte = gap
+    if (isDescending && (lt === null || gap < lt)) lt = gap
+  }
+  // One more entry shows whether there is another page.
+  const found: Positioned[] = []
+  if (lt === null || gte < lt)
+    for await (const hit of listing.scan({ gte, lt, reverse: isDescending, limit: limit + 1 })) found.push(hit)
+  const last = found.length > limit ? found[limit - 1]![0].slice(listing.base.length) : undefined
+  const onward =
+    last === undefined ? undefined : encodeCursor(scope, { isDescending, gap: isDescending ? last : `${last}\0` })
+  const back = cursor && encodeCursor(scope, { isDescending: !isDescending, gap: cursor.gap })
+  const entries = found.slice(0, limit).map(([, entry]) => format.decode(entry))
+  return isDescending === reverse
+    ? { entries, next: onward, previous: back }
+    : { entries: entries.reverse(), next: back, previous: onward }
+}
+
+function encodeCursor(scope: string, { isDescending, gap }: Cursor): string {
+  const body = (isDescending ? '<' : '>') + gap
+  const checked = `${scope}\0${body}`
+  const bytes = fromLatin1(`\0\0\0\0${body}`)
+  bytes.writeUInt32BE(fnv1aOfLatin1(checked, 0, checked.length))
+  return bytes.toString('base64url')
+}
+
+function decodeCursor(scope: string, text: string): Cursor {
+  const bytes = toLatin1(Buffer.from(text, 'base64url'))
+  const cursor = { isDescending: bytes[4] === '<', gap: bytes.slice(5) }
+  if (encodeCursor(scope, cursor) === text) return cursor
+  throw new InvalidArgumentError(
+    'The cursor is corrupt, or belongs to another view, index or order: pass the `next` or `previous` of a page, with the same `reverse`',
+    'BAD_CURSOR',
+  )
+}

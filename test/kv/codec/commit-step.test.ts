@@ -1,0 +1,196 @@
+/** The formats of transactions survive a round trip, and their decoders refuse everything else with a typed error. */
+import { expect } from 'chai'
+import { Reader, Writer } from '../../../src/base/codec.js'
+import { CorruptionError } from '../../../src/base/errors.js'
+import { TransactionsRecord } from '../../../src/engine/machine/records/transactions-record.js'
+import { CommandType, checkBatch, writeBatchHeader, writeCommand } from '../../../src/kv/codec/command.js'
+import { encodeStep, readStep, type Step, StepAction } from '../../../src/kv/codec/commit-step.js'
+import { encodeClaim, encodeValidation, readClaim, readValidation } from '../../../src/kv/codec/transaction-protocol.js'
+import { type Footprint, keepExpiry } from '../../../src/kv/footprint.js'
+import { shardOfLatin1 } from '../../../src/kv/sharding.js'
+import { fc } from '../../support/fast-check.js'
+
+const plain = { noNullPrototype: true }
+const bytes = (minLength: number, maxLength: number) =>
+  fc.uint8Array({ minLength, maxLength }).map((array) => Buffer.from(array))
+const text = (minLength: number, maxLength: number) =>
+  bytes(minLength, maxLength).map((buffer) => buffer.toString('latin1'))
+const list = <Item>(item: fc.Arbitrary<Item>) => fc.array(item, { maxLength: 3 })
+const [id, name, number] = [text(16, 16), text(1, 5), fc.maxSafeNat()]
+const ticket = fc.record({ number: fc.integer({ min: 1 }), owner: id }, plain)
+const range = { gte: text(0, 5), lt: fc.option(name) }
+const expiry = fc.oneof(fc.constantFrom(undefined, keepExpiry), fc.integer({ min: 1 }), bytes(16, 16))
+const write = fc.oneof(
+  fc.record({ name, value: bytes(0, 9), expiry }, plain),
+  name.map((name) => ({ name, value: null, expiry: undefined })),
+)
+const parts = {
+  reads: list(fc.record({ name, revision: number }, plain)),
+  writes: list(write),
+  ranges: list(fc.record(range, plain)),
+}
+const footprint = fc.record(parts, plain) as fc.Arbitrary<Footprint>
+const action = <Name extends keyof typeof StepAction>(which: Name) => fc.constant(StepAction[which])
+
+const step: fc.Arbitrary<Step> = fc.oneof(
+  fc.record(
+    {
+      action: action('prepare'),
+      id,
+      ticket: fc.option(ticket),
+      home: number,
+      generation: number,
+      recoveryDelayMs: fc.nat(8000),
+      footprint,
+    },
+    plain,
+  ),
+  fc.record(
+    {
+      action: action('commit'),
+      ticket: fc.option(ticket),
+      prepared: fc.option(fc.record({ id, generation: number, shards: list(number) }, plain)),
+      parts: list(fc.record({ shard: number, footprint }, plain)),
+    },
+    plain,
+  ),
+  fc.record({ action: action('resolve'), id, isCommitted: fc.boolean() }, plain),
+  fc.record({ action: action('inquire'), id, generation: number }, plain),
+  fc.record({ action: action('forget'), ids: list(id) }, plain),
+)
+
+function describeFormat<Value>(
+  title: string,
+  values: fc.Arbitrary<Value>,
+  encode: (value: Value) => Uint8Array,
+  decode: (bytes: Uint8Array) => Value,
+) {
+  describe(title, () => {
+    it('is decoded to what was encoded', () => {
+      fc.assert(fc.property(values, (value) => void expect(decode(encode(value))).to.deep.equal(value)))
+    })
+
+    it('is refused if it is truncated, and refused or decoded if a byte is changed', () => {
+      const property = fc.property(values, fc.nat(), fc.nat(255), (value, position, byte) => {
+        const encoded = Buffer.from(encode(value))
+        expect(() => decode(encoded.subarray(0, position % encoded.length))).to.throw(CorruptionError)
+        encoded[position % encoded.length] = byte
+        try {
+          decode(encoded)
+        } catch (error) {
+          expect(error).to.be.instanceOf(CorruptionError)
+        }
+      })
+      fc.assert(property, { numRuns: 400 })
+    })
+  })
+}
+
+describeFormat('a commit step', step, encodeStep, readStep)
+
+describeFormat(
+  'a validation',
+  fc.record(
+    {
+      shards: list(number),
+      id: fc.option(id),
+      reads: list(fc.record({ name, revision: number, index: number }, plain)),
+      ranges: list(fc.record({ ...range, index: number }, plain)),
+    },
+    plain,
+  ) as fc.Arbitrary<ReturnType<typeof readValidation>>,
+  encodeValidation,
+  readValidation,
+)
+
+const names = list(fc.record({ name }, plain))
+describeFormat(
+  'a claim',
+  fc.record(
+    {
+      shards: list(number),
+      ticket,
+      attempt: number,
+      holdMs: fc.nat(5000),
+      reads: names,
+      writes: names,
+      ranges: parts.ranges,
+    },
+    plain,
+  ) as fc.Arbitrary<ReturnType<typeof readClaim>>,
+  encodeClaim,
+  readClaim,
+)
+
+describeFormat(
+  "a shard's record of transactions",
+  fc.record(
+    {
+      generation: number,
+      parts: fc.uniqueArray(fc.record({ id, dueMs: number, home: number, generation: number, ...parts }, plain), {
+        maxLength: 2,
+        selector: (part) => part.id,
+      }),
+      commits: fc.uniqueArray(fc.record({ id, dueMs: number, shards: list(number) }, plain), {
+        maxLength: 2,
+        selector: (commit) => commit.id,
+      }),
+    },
+    plain,
+  ) as fc.Arbitrary<ReturnType<typeof contentOf>>,
+  ({ generation, parts, commits }) => {
+    const record = Object.assign(new TransactionsRecord(), { generation })
+    for (const part of parts) record.addPart(part)
+    for (const commit of commits) record.commits.set(commit.id, commit)
+    const writer = new Writer()
+    record.copy().encode(writer)
+    return writer.finish()
+  },
+  (encoded) => contentOf(TransactionsRecord.decode(new Reader(encoded))),
+)
+
+function contentOf({ generation, parts, commits }: TransactionsRecord) {
+  return { generation, parts: [...parts.values()], commits: [...commits.values()] }
+}
+
+describe('the check of a commit step before it is proposed', () => {
+  const limits = { maxKeyBytes: 8, maxValueBytes: 10, maxBatchOperations: 3, maxBatchBytes: 20 }
+  const shard = shardOfLatin1('{a}', 0, 4)
+  const check =
+    (changes: Partial<Footprint>, home = 0) =>
+    () => {
+      const footprint = { reads: [], writes: [], ranges: [], ...changes }
+      const value = encodeStep({
+        action: StepAction.prepare,
+        id: 'x'.repeat(16),
+        ticket: null,
+        home,
+        generation: 0,
+        recoveryDelayMs: 0,
+        footprint,
+      })
+      const writer = new Writer()
+      const unconditional = { ifVersion: undefined, ifRevision: undefined, fence: undefined, lifetime: undefined }
+      writeBatchHeader(writer, { session: new Uint8Array(8), sessionStart: 1, lowWater: 1 }, 1)
+      writeCommand(
+        writer,
+        { type: CommandType.step, sequence: 1, shard, key: new Uint8Array(0), value, ...unconditional },
+        1,
+      )
+      checkBatch(writer.finish(), 4, limits)
+    }
+  const reads = (...names: string[]) => ({ reads: names.map((name) => ({ name, revision: 0 })) })
+  const writes = (...sizes: number[]) => ({
+    writes: sizes.map((size) => ({ name: '{a}', value: Buffer.alloc(size), expiry: undefined })),
+  })
+
+  it('accepts a step at the limits, and refuses one beyond them or outside its shard', () => {
+    expect(check({ ...reads('{a}'), ...writes(10, 1) })).to.not.throw()
+    expect(check({ ...reads('{a}'), ...writes(10, 2) })).to.throw(/exceeds the limits/)
+    expect(check(reads('{a}1', '{a}2', '{a}3', '{a}4'))).to.throw(/exceeds the limits/)
+    expect(check(writes(11))).to.throw(/value of 11 bytes/)
+    for (const key of ['', '{b}', '{a}456789']) expect(check(reads(key))).to.throw(/not valid in shard/)
+    expect(check({ ranges: [{ gte: '', lt: '0123456789' }] })).to.throw(/bound of a range/)
+    expect(check({}, 4)).to.throw(/does not exist/)
+  })
+})
