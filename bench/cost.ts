@@ -55,8 +55,17 @@ const idleSeconds = 10
 /** A round trip and an fsync each take 0.5 ms on average. */
 const disk = { syncMeanUs: 500, writeMeanUs: 50, readMeanUs: 20, rotateBytes: 1 << 22, compactMeanUs: secondUs }
 const healthyNetwork = {
-  ...{ delayMinUs: 200, delayMeanUs: 50, inOrder: true, peerStates: true, crossesLives: false, maxLinkBytes: 1 << 26 },
-  ...{ lossRate: 0, repeatRate: 0, heldRate: 0, heldMaxUs: 0, flipRate: 0 },
+  delayMinUs: 200,
+  delayMeanUs: 50,
+  inOrder: true,
+  peerStates: true,
+  crossesLives: false,
+  maxLinkBytes: 1 << 26,
+  lossRate: 0,
+  repeatRate: 0,
+  heldRate: 0,
+  heldMaxUs: 0,
+  flipRate: 0,
 }
 
 /** A cluster with the default options, except that it has one group for each node. */

@@ -108,7 +108,12 @@ async function measureValues(workspace: Workspace, directory: string, valueBytes
   const client = await forkLoad(workspace, 'client', { system: 'quorate-client', seeds: cluster.addresses })
   const put = (durationMs: number) =>
     client.call<CellResult>('measure', {
-      ...{ operation: 'put', callers: 64, warmUpMs: 0, durationMs, keys: 1000, valueBytes },
+      operation: 'put',
+      callers: 64,
+      warmUpMs: 0,
+      durationMs,
+      keys: 1000,
+      valueBytes,
     } satisfies CellOptions)
   // When load begins, the leaders co-locate on one node. That also starts new terms, which must not be counted.
   await put(3000)

@@ -62,7 +62,9 @@ export function makeReport(measurements: readonly Measurement[]): Report {
   const rows = grouped(measurements).map((cells): Row => {
     const { system, op, callers } = cells[0]!
     return {
-      ...{ system, op, callers },
+      system,
+      op,
+      callers,
       opsPerSecond: Math.round(median(cells.map(({ opsPerSecond }) => opsPerSecond))),
       p50Ms: round(median(cells.map(({ p50Ms }) => p50Ms)), 3),
       p99Ms: round(median(cells.map(({ p99Ms }) => p99Ms)), 3),

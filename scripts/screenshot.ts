@@ -24,7 +24,11 @@ const nodes = ['a', 'b', 'c'].map((id, at) => ({ id, address: addresses[at]! }))
 const [a, b, c] = await Promise.all(
   nodes.map(({ id, address }) =>
     openNode({
-      ...{ id, location: join(directory, id), bootstrap: { nodes }, jobs, workers: 1 },
+      id,
+      location: join(directory, id),
+      bootstrap: { nodes },
+      jobs,
+      workers: 1,
       transport: tcp({ listen: address }),
     }),
   ),

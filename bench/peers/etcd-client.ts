@@ -7,11 +7,30 @@ import { GrpcConnection } from '../grpc-connection.js'
 
 /** Field tags of the messages, `(number << 3) | wireType`; see etcd's `rpc.proto` and `kv.proto`. */
 const tag = {
-  ...{ putKey: 0x0a, putValue: 0x12, rangeKey: 0x0a, rangeEnd: 0x12, rangeLimit: 0x18 },
-  ...{ rangeResponseKeyValue: 0x12, keyValueKey: 0x0a, keyValueValue: 0x2a },
-  ...{ txnCompare: 0x0a, txnSuccess: 0x12, txnFailure: 0x1a, txnResponse: 0x1a, opRange: 0x0a, opPut: 0x12 },
-  ...{ compareTarget: 0x10, compareKey: 0x1a, compareModRevision: 0x30, keyValueModRevision: 0x18 },
-  ...{ leaseTtl: 0x08, leaseId: 0x10, lockName: 0x0a, lockLease: 0x10, lockResponseKey: 0x12, unlockKey: 0x0a },
+  putKey: 0x0a,
+  putValue: 0x12,
+  rangeKey: 0x0a,
+  rangeEnd: 0x12,
+  rangeLimit: 0x18,
+  rangeResponseKeyValue: 0x12,
+  keyValueKey: 0x0a,
+  keyValueValue: 0x2a,
+  txnCompare: 0x0a,
+  txnSuccess: 0x12,
+  txnFailure: 0x1a,
+  txnResponse: 0x1a,
+  opRange: 0x0a,
+  opPut: 0x12,
+  compareTarget: 0x10,
+  compareKey: 0x1a,
+  compareModRevision: 0x30,
+  keyValueModRevision: 0x18,
+  leaseTtl: 0x08,
+  leaseId: 0x10,
+  lockName: 0x0a,
+  lockLease: 0x10,
+  lockResponseKey: 0x12,
+  unlockKey: 0x0a,
 } as const
 /** The target of a comparison that tests a key's last revision. */
 const modTarget = 2

@@ -113,8 +113,17 @@ export function openShop(kv: Store) {
   }
 
   return {
-    ...{ users, balances, products, orders, shipments },
-    ...{ register, restock, transfer, placeOrder, ordersOf, startShipping },
+    users,
+    balances,
+    products,
+    orders,
+    shipments,
+    register,
+    restock,
+    transfer,
+    placeOrder,
+    ordersOf,
+    startShipping,
   }
 }
 

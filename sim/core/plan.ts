@@ -167,7 +167,11 @@ export function generateFailovers(seed: number): SimulationPlan {
   const electionTimeoutUs = plan.host.limits.electionTimeoutMs * 1000
   return withWaivers({
     ...plan,
-    ...{ replicas: random.pick([3, 3, 5]), spares: 0, membershipEveryUs: 0, clients: 2, burst: 1 },
+    replicas: random.pick([3, 3, 5]),
+    spares: 0,
+    membershipEveryUs: 0,
+    clients: 2,
+    burst: 1,
     host: { ...plan.host, cycleDelayUs: 0, applyDelayUs: 0, crashAtChange: 0 },
     disk: { writeMeanUs: 50, readMeanUs: 50 },
     network: { ...plan.network, delayMeanUs: electionTimeoutUs / 200, lossRate: random.pick([0, 0.05]) },

@@ -361,7 +361,9 @@ function withoutCopies(plan: NodePlan): NodePlan {
   const copying: readonly NodeFaultKind[] = ['join', 'remove', 'replace', 'flip-state']
   return {
     ...plan,
-    ...{ backups: [], moves: [], groupChanges: [] },
+    backups: [],
+    moves: [],
+    groupChanges: [],
     // Any fault that restarts a spare node makes it join, and a cluster that has grown moves shards by itself.
     spareNodes: 0,
     tuning: { ...plan.tuning, compactLogBytes: 67108864, compactLogEntries: 1000000 },

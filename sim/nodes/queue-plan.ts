@@ -128,8 +128,11 @@ export function generateQueue(shape: TransactionShape, mix: QueueMix): QueuePlan
     cancelAfterMs: random.chance(mix.cancelShare) ? upTo(random.pick([0.1, 5])) : null,
   }))
   const options = {
-    ...{ maxAttempts: mix.maxAttempts, maxJobs: mix.maxJobs, keepFailedMs: keepMs },
-    ...{ leaseMs: mix.lease * electionTimeoutMs, retryAfterMs: electionTimeoutMs / 2 },
+    maxAttempts: mix.maxAttempts,
+    maxJobs: mix.maxJobs,
+    keepFailedMs: keepMs,
+    leaseMs: mix.lease * electionTimeoutMs,
+    retryAfterMs: electionTimeoutMs / 2,
   }
   return { queue: { options, clockSkewMs: random.pick([0, 10, 1000]), workers }, jobs }
 }

@@ -109,7 +109,10 @@ export function generateTransactions(shape: TransactionShape, mix: TransactionMi
   const generateFault = (): PlannedTransaction['fault'] => {
     const kind = random.pick(['crash-at-operation', 'kill', 'kill', 'pause', 'isolate'] as const)
     return {
-      ...{ kind, node: 0, group: 0, amount: random.integer(1, 4) },
+      kind,
+      node: 0,
+      group: 0,
+      amount: random.integer(1, 4),
       step: random.pick(['prepare', 'commit', 'resolve'] as const),
       atUs: kind === 'crash-at-operation' ? 0 : random.exponential(random.pick([0, 100, 2000])),
       durationUs: 1 + random.exponential(kind === 'pause' || kind === 'isolate' ? longStallUs : electionTimeoutUs),
@@ -122,7 +125,9 @@ export function generateTransactions(shape: TransactionShape, mix: TransactionMi
     const impatience = random.chance(mix.impatientShare) ? random.pick(['deadline', 'abort']) : null
     const patienceMs = 1 + random.between(0, electionTimeoutMs * random.pick([0.1, 0.5, 4]))
     return {
-      ...{ atUs, kind, client: random.integer(0, clients.length - 1) },
+      atUs,
+      kind,
+      client: random.integer(0, clients.length - 1),
       steps: generateProgram(random, kind, mix, shape.keys, generation),
       lifetime: {
         kind: random.pick(mix.lifetimes),
@@ -148,7 +153,9 @@ function generateProgram(
   const keysWith = (prefix: string) => random.shuffle(Array.from({ length: mix.keys }, (_, at) => `${prefix}${at}`))
   const get = (...keys: string[]): ProgramStep => ({ kind: 'get', keys })
   const range = (prefix: string, kind: 'scan' | 'count' = 'scan', limit: number | null = null): ProgramStep => ({
-    ...{ kind, prefix, limit },
+    kind,
+    prefix,
+    limit,
     reverse: random.chance(0.3),
     pageEntries: random.pick([1, 2, 100]),
   })

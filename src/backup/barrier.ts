@@ -117,7 +117,11 @@ async function placeBarriers(
       dataGroups.map(async (group) => {
         const entry = encodeBarrierEntry(action, id)
         const { isDone, index } = await leaders.request({
-          ...{ group, method: LeaderMethod.propose, entry, timeoutMs: barrierTimeoutMs, signal: proposalSignal },
+          group,
+          method: LeaderMethod.propose,
+          entry,
+          timeoutMs: barrierTimeoutMs,
+          signal: proposalSignal,
         })
         if (!isDone)
           throw new UnavailableError(

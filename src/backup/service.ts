@@ -80,7 +80,13 @@ export class BackupService {
     this.#options = options
     const { messenger, runtime, chunkBytes } = options
     this.#sender = new SnapshotSender({
-      ...{ messenger, runtime, chunkBytes, idleMs, maxSessionMs, maxSessions, methods: BackupMethod },
+      messenger,
+      runtime,
+      chunkBytes,
+      idleMs,
+      maxSessionMs,
+      maxSessions,
+      methods: BackupMethod,
       capture: (group, index, peer) => this.#capture(`${peer} ${group}`, index),
     })
     messenger.handle(LeaderMethod.hold, ({ nodeId }, request) => this.#hold(nodeId, decodeLeaderRequest(request).group))
@@ -187,7 +193,9 @@ export class BackupService {
       snapshot.finish()
       const { configuration, term } = replica.core
       const { read, ready } = verifiedReads({
-        ...{ replica, runtime, verified },
+        replica,
+        runtime,
+        verified,
         isAllowed: () => isFit(replica, false),
         read: (after, maxBytes) => snapshot.read(after, maxBytes),
       })

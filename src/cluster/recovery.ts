@@ -190,8 +190,13 @@ async function load(
   { group, initialMembers }: ReplicaRecord,
 ): Promise<LoadedLog | null> {
   const store = new StateStore({
-    ...{ database: directory.state, group, runtime, decode: decodeRecord },
-    ...{ cacheBytes: () => 0, flushBytes: 1, flushAfterMs: 1 },
+    database: directory.state,
+    group,
+    runtime,
+    decode: decodeRecord,
+    cacheBytes: () => 0,
+    flushBytes: 1,
+    flushAfterMs: 1,
     // Nothing is written, so the callbacks do nothing.
     owner: { durableIndex: 0, bufferedBytes: 0, beforeFlush() {}, onFlushed() {}, onFailure() {} },
   })

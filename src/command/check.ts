@@ -70,7 +70,8 @@ async function checkLocalStore(location: string, cliOptions: CliOptions, print: 
   const { checkLocal } = await import('../backup/salvage/salvage.js')
   const summary = await interruptible('signal', (signal) =>
     checkLocal(location, {
-      ...{ ...timeout, signal },
+      ...timeout,
+      signal,
       onProgress: ({ entries }) => showProgress(countOf(entries, 'key')),
       onFinding: (finding) => {
         showProgress('')

@@ -106,7 +106,9 @@ export function settingsOf(flags: CliOptions, environment: NodeJS.ProcessEnv, is
   checkNodeId(id)
   const jobs = jobsOf(read)
   const node = {
-    ...{ id, location: read.text('data') ?? join('data', id), jobs },
+    id,
+    location: read.text('data') ?? join('data', id),
+    jobs,
     ...entryOf(read, id, nodes),
     limits: defined({
       maxKeyBytes: read.integer('max-key-bytes'),

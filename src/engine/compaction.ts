@@ -137,7 +137,11 @@ export class Compaction {
     this.#lastChecked = hasChanged ? { bytes: table.bytes, lastIndex, flushedIndex } : lastChecked
     if (!hasChanged) return null
     const { compactTo, flush } = decideCompaction({
-      ...{ table, baseIndex, lastIndex, flushedIndex, limits },
+      table,
+      baseIndex,
+      lastIndex,
+      flushedIndex,
+      limits,
       neededAfter: this.#neededAfter(),
       heldAfter: snapshots.heldAfter(group),
       snapshotBytes: snapshots.sentBytes(group),

@@ -96,7 +96,11 @@ export class Engine {
     this.#log = log
     this.addresses = addresses
     this.host = new Host({
-      ...{ runtime, messenger, log, addresses, timers },
+      runtime,
+      messenger,
+      log,
+      addresses,
+      timers,
       onFailure: (error, replica) => {
         if (replica !== null && this.repairs.recover(replica, error)) return
         if (replica === null || !(error instanceof CorruptionError) || error.code === 'WRONG_PROTOCOL')
@@ -145,13 +149,22 @@ export class Engine {
     })
     const { host, snapshots, incarnations } = this
     const verifier = new StateVerifier({
-      ...{ directory, runtime },
+      directory,
+      runtime,
       pauseMsAfter: (workMs) => this.load.pauseMsAfter(workMs),
       onCorruptFiles: (files) => this.repairs.declareCorruptFiles(files),
     })
     this.#verifier = verifier
     const repairs = new Repairs({
-      ...{ nodeId, directory, runtime, messenger, host, snapshots, incarnations, verifier, onFailure },
+      nodeId,
+      directory,
+      runtime,
+      messenger,
+      host,
+      snapshots,
+      incarnations,
+      verifier,
+      onFailure,
       addressOf: (node) => addresses.of(node),
       onFound: (group, error) => {
         this.corruptionCounts.found++
@@ -165,7 +178,16 @@ export class Engine {
     })
     this.repairs = repairs
     this.#loader = new ReplicaLoader({
-      ...{ nodeId, runtime, log, directory, limits: tuning, timers, host, snapshots, repairs, verifier },
+      nodeId,
+      runtime,
+      log,
+      directory,
+      limits: tuning,
+      timers,
+      host,
+      snapshots,
+      repairs,
+      verifier,
       onFailure: onStorageFailure,
     })
   }

@@ -82,7 +82,10 @@ export class Host implements ReplicaHost {
     this.#options = options
     const { runtime, messenger, addresses, timers } = options
     this.#raftMessenger = new RaftMessenger({
-      ...{ runtime, messenger, addresses, timers },
+      runtime,
+      messenger,
+      addresses,
+      timers,
       replicaOf: (group) => this.replica(group),
       onMessage: (replica, message, nowMs) => this.#deliver(replica, message, nowMs),
       onSilent: (node) => this.peerLost(node),
@@ -92,8 +95,17 @@ export class Host implements ReplicaHost {
 
   add(replica: Replica): void {
     this.#hosted.set(replica.group, {
-      ...{ replica, waiting: [], releasedByWrite: [], waitingSequence: 0, writingSequence: 0, dirty: false },
-      ...{ lastRole: 'follower', lastTerm: -1, lastLeader: null, electedTerm: -1, elections: 0 },
+      replica,
+      waiting: [],
+      releasedByWrite: [],
+      waitingSequence: 0,
+      writingSequence: 0,
+      dirty: false,
+      lastRole: 'follower',
+      lastTerm: -1,
+      lastLeader: null,
+      electedTerm: -1,
+      elections: 0,
     })
     this.wake(replica)
   }

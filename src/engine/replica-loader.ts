@@ -70,9 +70,14 @@ export class ReplicaLoader {
     const limits = shareLimits(this.#options.limits, this.#stores.size + 1)
     const owner = new ReplicaStateOwner(host, onFailure)
     const store = new StateStore({
-      ...{ database: directory.state, group, runtime, owner, decode: decodeRecord },
+      database: directory.state,
+      group,
+      runtime,
+      owner,
+      decode: decodeRecord,
       isReadOnly: repairs.states.get(group)?.applyLimit === 0,
-      ...{ flushBytes: limits.flushBytes, flushAfterMs: limits.flushAfterMs },
+      flushBytes: limits.flushBytes,
+      flushAfterMs: limits.flushAfterMs,
       cacheBytes: () => limits.recordCacheBytes / Math.max(1, this.#stores.size),
       pace: () => this.#flushPacer.consume(1),
     })
@@ -103,8 +108,20 @@ export class ReplicaLoader {
     })
     const compaction = { maxBytes: limits.compactLogBytes, maxEntries: limits.compactLogEntries }
     owner.replica = new Replica({
-      ...{ group, member, incarnation, core, store, machine, log, compaction },
-      ...{ timers, runtime, host, snapshots, repairs, verifier },
+      group,
+      member,
+      incarnation,
+      core,
+      store,
+      machine,
+      log,
+      compaction,
+      timers,
+      runtime,
+      host,
+      snapshots,
+      repairs,
+      verifier,
     })
     try {
       owner.replica.loadMetadata()

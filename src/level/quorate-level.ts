@@ -335,7 +335,8 @@ export class QuorateLevel<KDefault = string, VDefault = string> extends Abstract
         reverse,
         keysOnly: true,
         ...(limit < 0 ? {} : { limit }),
-        ...{ signal, timeoutMs },
+        signal,
+        timeoutMs,
       }
       let keys: Uint8Array[] = []
       const remove = async () => {

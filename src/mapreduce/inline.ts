@@ -123,8 +123,15 @@ export async function runInline(options: InlineOptions, signal: AbortSignal): Pr
       const { bytes, next } = await readSplit(split, options, signal)
       const stage = stages[stageOf(split)]!
       const task = {
-        ...{ ...common, ...stage, records, splitPoints, skipBadRecords, partitions: stage.parts.length },
-        ...{ taskId: `map-${map}`, fileName: `map-${stats.attempts}`, memoryBytes: options.taskMemoryBytes },
+        ...common,
+        ...stage,
+        records,
+        splitPoints,
+        skipBadRecords,
+        partitions: stage.parts.length,
+        taskId: `map-${map}`,
+        fileName: `map-${stats.attempts}`,
+        memoryBytes: options.taskMemoryBytes,
       }
       const run = (): Promise<MapTaskResult> => {
         if (split.kind !== 'part') return runMapTask({ ...task, split: bytes })

@@ -87,7 +87,12 @@ export class JobDispatcher {
     const { kv, placement, runtime, nodeDirectory } = this.#settings
     const directory = coordinatorDirectory(nodeDirectory, jobId)
     return {
-      ...{ jobId, job, kv, placement, directory, runtime },
+      jobId,
+      job,
+      kv,
+      placement,
+      directory,
+      runtime,
       makeSink: (keys: () => 'text' | 'bytes') => createSink(this.#settings, { jobId, job, directory, keys, record }),
       emit: (event: JobEvent) => events.emit(event),
     }
@@ -107,7 +112,12 @@ export class JobDispatcher {
     const record = run.record ?? (spec && JobRecord.begin(this.#recordOptions(jobId), spec, onMoved))
     const coordinator = new Coordinator({
       ...this.#engineOptions(run),
-      ...{ messenger, peers, timing, record, hasRemoteCaller, previousCoordinator },
+      messenger,
+      peers,
+      timing,
+      record,
+      hasRemoteCaller,
+      previousCoordinator,
       linkLocalOutput: (name, path) => this.#service.linkOutput(jobId, name, path),
     })
     const running = this.#jobs.get(jobId)
@@ -155,7 +165,12 @@ export class JobDispatcher {
   ): Promise<JobResult> {
     const { kv, messenger, runtime, peers, timing } = this.#settings
     const options = {
-      ...{ kv, messenger, runtime, peers, jobId, heartbeatMs: timing.heartbeatMs },
+      kv,
+      messenger,
+      runtime,
+      peers,
+      jobId,
+      heartbeatMs: timing.heartbeatMs,
       // This is generous because all nodes may be restarting.
       orphanTimeoutMs: timing.coordinatorTimeoutMs * 4,
       emit: (event: JobEvent): void => events.emit(event),

@@ -50,7 +50,9 @@ export function serveJobRequests(
     const next = events.taskEventsAfter(known, maxEventsPerReply)
     return eventsReply.encode({
       hasEnded: events.isOver && next.count === events.taskEventCount,
-      ...{ seen: events.changes, progress: events.progress, received: next.count },
+      seen: events.changes,
+      progress: events.progress,
+      received: next.count,
       events: next.events.map((event) => ({ ...event, kind: event.type }) as Wire<typeof event>),
     })
   })

@@ -46,7 +46,10 @@ export async function openClient(options: ClientOptions): Promise<Node> {
   const notices = new Notices(runtime, publishTo(options.logger))
   notices.nodeId = nodeId
   const messenger = new Messenger({
-    ...{ transport, runtime, clusterId: new Uint8Array(8), nodeId },
+    transport,
+    runtime,
+    clusterId: new Uint8Array(8),
+    nodeId,
     role: 'client',
     onRefused: (refusal) => {
       // A `not-open` refusal is transient: one of the two nodes does not know its cluster id yet.
@@ -101,7 +104,12 @@ export async function openClient(options: ClientOptions): Promise<Node> {
     const shared = { id: nodeId, runtime, router, messenger }
     const opened = assembleNode(
       {
-        ...{ ...shared, client, keeper, checkState, closers, tasks },
+        ...shared,
+        client,
+        keeper,
+        checkState,
+        closers,
+        tasks,
         createHealth: (runningJobs) =>
           new NodeHealth({ ...shared, transport, notices, member: null, runningJobs, thread: false }),
       },

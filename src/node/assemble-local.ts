@@ -70,7 +70,9 @@ export function assembleLocal(options: LocalOptions, engine: LocalEngine): Local
       ...clientSettings(options),
       // No request can be lost, so no attempt is ever repeated.
       attemptTimeoutMs: Number.POSITIVE_INFINITY,
-      ...{ runtime, router, limits },
+      runtime,
+      router,
+      limits,
       channel: new DirectChannel({ messenger: noMessenger, router, local: { nodeId, service } }),
     })
     clients.push(client)

@@ -34,7 +34,10 @@ export async function openInCallingThread(options: MemberOptions, warning?: stri
     const shared = { id: identity.nodeId, runtime, router, messenger }
     const opened = assembleNode(
       {
-        ...{ ...shared, client, keeper, checkState },
+        ...shared,
+        client,
+        keeper,
+        checkState,
         closers: [member.close, releaseProcess],
         tasks: taskSettings(options, directory.location),
         createHealth: (runningJobs) =>

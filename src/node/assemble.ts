@@ -58,7 +58,9 @@ export function assembleNode(base: NodeBase, options: CommonOptions): Node {
   const lastBackup = new LastBackup({ runtime, client, onWarning })
   const cluster = new Administration({ ...administration, checks, lastBackup })
   const monitor: Monitor = {
-    ...{ kv: client, operations: client.metrics, locks: locks.metrics },
+    kv: client,
+    operations: client.metrics,
+    locks: locks.metrics,
     status: async () => health.measuredStatus(),
     lastBackupAtMs: () => lastBackup.read(),
   }

@@ -26,7 +26,10 @@ export function openFileJobs(
   options: Pick<JobRunnerOptions, 'jobs' | 'temporaryFolder' | 'workers' | 'taskHeapBytes'>,
 ): FileJobs {
   const runner = new JobRunner({
-    ...{ ...options, messenger: noMessenger, kv: emptyStore, nodeId: localNodeId },
+    ...options,
+    messenger: noMessenger,
+    kv: emptyStore,
+    nodeId: localNodeId,
     peers: () => [{ id: localNodeId, address: localNodeId }],
   })
   const releaseProcess = keepProcessAlive()

@@ -78,7 +78,10 @@ export class NodeHealth implements Health {
     this.#options = options
     const { id, runtime, router, messenger, transport, notices, member } = options
     this.#remoteGroups = new RemoteGroups({
-      ...{ nodeId: id, runtime, messenger, router },
+      nodeId: id,
+      runtime,
+      messenger,
+      router,
       isLocal: (group) => member?.engine.host.replica(group)?.stopped === false,
       hasJoined: () => member === null || member.membership.state === 'member',
     })

@@ -126,7 +126,11 @@ export async function openMember(options: MemberOptions, environment: MemberEnvi
   let controllers: readonly Controller[] = []
   notices.nodeId = id ?? ''
   const member = await openComponents(options, {
-    ...{ ...environment, location, runtime, id, seeds: options.seeds ?? [] },
+    ...environment,
+    location,
+    runtime,
+    id,
+    seeds: options.seeds ?? [],
     bootstrap: bootstrap === true ? {} : bootstrap || undefined,
     tuning: tuningOf(options.tuning),
     configuredTimers: options.tuning ?? {},
@@ -194,7 +198,13 @@ async function openComponents(options: MemberOptions, settings: MemberSettings):
     const router = new Router(map)
     const timers = new ClusterTimers(router, ownTimers)
     const engine = await Engine.open({
-      ...{ nodeId, runtime, messenger, tuning, timers, onFailure, onStatus },
+      nodeId,
+      runtime,
+      messenger,
+      tuning,
+      timers,
+      onFailure,
+      onStatus,
       directory,
       addressOf: (node) => router.addressOf(node),
       initialRestore: () => router.restore,
@@ -219,7 +229,11 @@ function createMessenger(
 ): Messenger {
   onNodeId(nodeId)
   const messenger: Messenger = new Messenger({
-    ...{ transport, runtime, clusterId: unknownCluster, nodeId, openMethods: ['describe', 'found', 'agree'] },
+    transport,
+    runtime,
+    clusterId: unknownCluster,
+    nodeId,
+    openMethods: ['describe', 'found', 'agree'],
     isStarting: true,
     clientMethods: ['describe', 'introduce', statusMethod, groupHealthMethod],
     onRefused: (refusal) => {
@@ -245,7 +259,12 @@ function startMember(resources: Resources, options: MemberOptions, settings: Mem
   const ownAddress = createOwnAddress(resources, settings)
   const bootstrapper = new Bootstrapper({ ...settings, ...resources, ownAddress })
   const service = new KvService({
-    ...{ host, messenger, ownership, limits, runtime, historyKeepMs },
+    host,
+    messenger,
+    ownership,
+    limits,
+    runtime,
+    historyKeepMs,
     isCorrupt: (group) => engine.isCorrupt(group),
   })
   const backups = new BackupService({ messenger, engine, ownership: router, runtime, chunkBytes })
@@ -253,7 +272,10 @@ function startMember(resources: Resources, options: MemberOptions, settings: Mem
   const channel = new DirectChannel({ messenger, router, local: { nodeId, service } })
   const client = new KvClient({
     ...clientSettings(options),
-    ...{ runtime, channel, router, limits },
+    runtime,
+    channel,
+    router,
+    limits,
     onMapStale: () => keeper.refreshSoon(),
     isPaused: directory.pendingAdmission()?.kind === 'founding',
     whyWaiting: settings.whyWaiting,
@@ -261,7 +283,12 @@ function startMember(resources: Resources, options: MemberOptions, settings: Mem
   const transactions = { contention: service.contention, recovery: client.recovery }
   const expiry = new ExpiryService({ runtime, source: host, ownership, sessionTtlMs, transactions })
   const keeper: MapKeeper = new MapKeeper({
-    ...{ runtime, messenger, router, client, refreshIntervalMs, onFailure },
+    runtime,
+    messenger,
+    router,
+    client,
+    refreshIntervalMs,
+    onFailure,
     hints: [...(bootstrap?.nodes ?? []).flatMap(({ id, address }) => (id === nodeId ? [] : [address])), ...seeds],
     self: () => ({ nodeId, directoryId: bootstrapper.identity.directoryId, address: ownAddress.address }),
     local: () => host.replica(metaGroup)?.readLocal(mapKey),
@@ -329,7 +356,12 @@ function createControllers(
 ): Controller[] {
   const { nodeId } = identity
   const shared = {
-    ...{ runtime, messenger, router, ownership: router.ownership, host: engine.host, intervalMs: refreshIntervalMs },
+    runtime,
+    messenger,
+    router,
+    ownership: router.ownership,
+    host: engine.host,
+    intervalMs: refreshIntervalMs,
     onWarning,
     refreshMap: () => keeper.latest({ timeoutMs: mapTimeoutMs }),
     changeMap: (change: (map: ClusterMap) => ClusterMap | null, signal: AbortSignal) =>

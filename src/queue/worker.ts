@@ -73,7 +73,11 @@ export class QueueWorker implements AsyncDisposable {
     this.#concurrency = concurrency
     this.#isolation = isolationOf(runtime)
     this.#finder = new JobFinder({
-      ...{ records, runtime, concurrency, signal: closing, onChange: this.#dispatch },
+      records,
+      runtime,
+      concurrency,
+      signal: closing,
+      onChange: this.#dispatch,
       isHeld: (key) => this.#tasks.has(key),
       onError: (error) => this.#handleError(error),
     })

@@ -62,8 +62,11 @@ export class Attempt {
     this.#planOptions = planOptionsOf(options.settings)
     this.#hadoopFiles = new HadoopFiles(options.channel)
     this.#pool = new ProcessPool({
-      ...{ workers: 1, runtime: systemRuntime, entry: process.argv[1]! },
-      ...{ taskHeapBytes: options.settings.taskHeapBytes, taskMemoryBytes: defaultTaskMemoryBytes },
+      workers: 1,
+      runtime: systemRuntime,
+      entry: process.argv[1]!,
+      taskHeapBytes: options.settings.taskHeapBytes,
+      taskMemoryBytes: defaultTaskMemoryBytes,
     })
   }
 
@@ -144,8 +147,12 @@ export class Attempt {
       const split = new FilesSplit(pieces)
       const options = {
         ...this.#taskOptions(`map-${planned.index}${splits.length > 1 ? `-${at}` : ''}`, directory),
-        ...{ split: await split.read(0, split.length), records, partitions: reducers, skipBadRecords },
-        ...{ memoryBytes: defaultTaskMemoryBytes, splitPoints: phase === 'sample' ? [] : splitPoints },
+        split: await split.read(0, split.length),
+        records,
+        partitions: reducers,
+        skipBadRecords,
+        memoryBytes: defaultTaskMemoryBytes,
+        splitPoints: phase === 'sample' ? [] : splitPoints,
       }
       const countsLines = pieces.every(({ start }) => start <= maxCountedBytes)
       const { result } = await this.#runTask('mapped', { kind: 'map', job, options }, countsLines ? split : undefined)
@@ -154,8 +161,12 @@ export class Attempt {
         if ('path' in segment.data) await rm(segment.data.path)
       }
       await this.#report({
-        ...{ split: planned.index, inputBytes: split.length, records: result.records, pairs: result.pairs },
-        ...{ ...totalsOf(result), sample: result.sample ?? [] },
+        split: planned.index,
+        inputBytes: split.length,
+        records: result.records,
+        pairs: result.pairs,
+        ...totalsOf(result),
+        sample: result.sample ?? [],
       })
     }
     await rm(directory, { recursive: true })

@@ -23,10 +23,17 @@ export async function bundleJob(job: URL, path: string): Promise<void> {
   const esbuild = findEsbuild(job)
   try {
     await esbuild.build({
-      ...{ stdin: { contents, resolveDir: dirname(module) }, outfile: path, bundle: true, logLevel: 'silent' },
-      ...{ platform: 'node', format: 'esm', target: 'node20.19', keepNames: true },
+      stdin: { contents, resolveDir: dirname(module) },
+      outfile: path,
+      bundle: true,
+      logLevel: 'silent',
+      platform: 'node',
+      format: 'esm',
+      target: 'node20.19',
+      keepNames: true,
       // By default, esbuild may choose the `module` build of a package, which Node.js never loads.
-      ...{ conditions: [], mainFields: ['main'] },
+      conditions: [],
+      mainFields: ['main'],
       alias: { 'quorate/mapreduce': fileURLToPath(moduleUrl('mapreduce/index')) },
       // A bundled module needs no transpiler.
       external: ['jiti'],

@@ -30,8 +30,12 @@ async function runAttempt(): Promise<void> {
   try {
     const directory = mkdtempSync(join(`${parent}`, 'quorate-task-'))
     const attempt = new Attempt({
-      ...{ channel, directory, settings: bytesToValue(settings!) as StageSettings },
-      ...{ host: `${host}`, partition: Number(`${partition}`), attempt: Number(`${number}`) },
+      channel,
+      directory,
+      settings: bytesToValue(settings!) as StageSettings,
+      host: `${host}`,
+      partition: Number(`${partition}`),
+      attempt: Number(`${number}`),
     })
     cleanUp = async () => {
       await attempt.close()

@@ -67,7 +67,8 @@ export class HadoopFiles implements FileSystem {
     return Array.from({ length: fields.length / statusFields }, (_, index) => {
       const [name, kind, size, modifiedMs] = fields.slice(index * statusFields, (index + 1) * statusFields)
       return {
-        ...{ name: name!, size: Number(size) },
+        name: name!,
+        size: Number(size),
         // An object store may list a file with milliseconds, but reports a single file in an HTTP header, without them.
         mtimeMs: Math.floor(Number(modifiedMs) / 1000) * 1000,
         // NaN equals no other inode, so a larger file that has replaced this one is not mistaken for it.

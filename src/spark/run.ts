@@ -155,8 +155,15 @@ async function runJob({ job, jobId, driver, stats, progress, directory, url, sig
     for (const path of isLocalOutput ? [`file://${partsDirectory}`] : [temporary, partsDirectory])
       await channel.request('create-temporary', [path])
     const settings = {
-      ...{ job: { url: url.href, name: job.job, params: job.params }, records, reading, fileCount: files.length },
-      ...{ splitBytes, reducers, skipBadRecords, format: sink.format, partsDirectory },
+      job: { url: url.href, name: job.job, params: job.params },
+      records,
+      reading,
+      fileCount: files.length,
+      splitBytes,
+      reducers,
+      skipBadRecords,
+      format: sink.format,
+      partsDirectory,
       taskHeapBytes: options.taskHeapBytes ?? defaultTaskHeapBytes,
     }
     const stages = new Stages(driver, settings, stats, progress.start.bind(progress))

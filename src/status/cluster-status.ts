@@ -149,12 +149,18 @@ export async function statusOfCluster(source: ClusterStatusSource, options: Wait
       : entry,
   )
   const groups = map.groups.map(({ id, members }) => ({
-    ...{ group: id, members, shards: router.shardsOf(id).length },
+    group: id,
+    members,
+    shards: router.shardsOf(id).length,
     ...healthOfGroup(id, members, nodes),
   }))
   const checks = mergeChecks(nodes.flatMap(({ status }) => status?.checks ?? []))
   return {
-    ...{ clusterId: map.clusterId, nodes, groups, moves: movesOf(map), replication: replicationOf(map) },
+    clusterId: map.clusterId,
+    nodes,
+    groups,
+    moves: movesOf(map),
+    replication: replicationOf(map),
     ...(checks && { checks }),
     ...findingsOfCluster(map, nodes, groups, checks, ownStatus),
   }

@@ -105,11 +105,13 @@ export function statusHandler(node: StatusSource, options: StatusHandlerOptions 
   const ownStatus = async () => node.monitor?.status() ?? node.status()
   const routes: Readonly<Record<string, (base: string) => Promise<Reply>>> = {
     '': async (base) => ({
-      ...{ code: 200, type: 'text/html; charset=utf-8' },
+      code: 200,
+      type: 'text/html; charset=utf-8',
       body: toPage(await content(), base, systemRuntime.wallClockMs()),
     }),
     '/json': async () => ({
-      ...{ code: 200, type: 'application/json' },
+      code: 200,
+      type: 'application/json',
       body: JSON.stringify(await content(), (_name, value) => (typeof value === 'bigint' ? `${value}` : value), 2),
     }),
     '/metrics': async () => ({ code: 200, type: metricsType, body: await metricsOf(node, queues) }),

@@ -385,7 +385,9 @@ export class ModelKV implements Store {
   transaction<Result>(run: TransactionFunction<Result>, options: TransactionOptions = {}): Promise<Result> {
     const { runtime, requestTimeoutMs } = this.#options
     const model: ModelTransactionOptions = {
-      ...{ kv: this, store: this.store, runtime },
+      kv: this,
+      store: this.store,
+      runtime,
       call: (kind, wait, execute) => this.#call(kind, wait, execute),
       resolveExpiry: (requested) => this.#resolveExpiry(requested),
     }

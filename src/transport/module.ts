@@ -53,7 +53,9 @@ export class ModuleTransport implements Transport {
     this.#url = url
     this.#options = options
     markPortable(this, {
-      ...{ prototype: ModuleTransport.prototype, members, canCopy: () => true },
+      prototype: ModuleTransport.prototype,
+      members,
+      canCopy: () => true,
       attach: (copy) => {
         this.#copy = copy
         this.#adapter = this.#loading = undefined

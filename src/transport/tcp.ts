@@ -85,7 +85,8 @@ export class TcpTransport implements Transport {
     this.#plainOptions = plainOptions(checked)
     const { counters } = this
     markPortable(this, {
-      ...{ prototype: TcpTransport.prototype, members },
+      prototype: TcpTransport.prototype,
+      members,
       canCopy: () =>
         checked.runtime === undefined &&
         this.#endpoint.state === 'closed' &&

@@ -100,11 +100,22 @@ describe('changes of a cluster whose answers are lost', () => {
     const router = new Router(decodeClusterMap(stored.value))
     const messenger = { address: 'client:1', handle: () => {} } as unknown as MessengerFace
     const keeper = new MapKeeper({
-      ...{ runtime, messenger, router, client, hints: [], self: null, refreshIntervalMs: 1000 },
-      ...{ local: () => undefined, store: async () => {} },
+      runtime,
+      messenger,
+      router,
+      client,
+      hints: [],
+      self: null,
+      refreshIntervalMs: 1000,
+      local: () => undefined,
+      store: async () => {},
     })
     return new Administration({
-      ...{ runtime, messenger, router, keeper, requestTimeoutMs },
+      runtime,
+      messenger,
+      router,
+      keeper,
+      requestTimeoutMs,
       checks: { check: () => Promise.reject(new Error('These tests check no replicas')) },
       lastBackup: { record: () => Promise.reject(new Error('These tests take no backups')) },
       whyWaiting: () => undefined,

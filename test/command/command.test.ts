@@ -56,7 +56,9 @@ describe('npx quorate', function () {
       })
 
       expect(await ask('put', 'users/ada', '{"n":1}', '--if-version', '0')).to.deep.equal({
-        ...{ code: 0, out: 'version 1\n', error: '' },
+        code: 0,
+        out: 'version 1\n',
+        error: '',
       })
       const [again, read, json, none] = await Promise.all([
         ask('put', 'users/ada', 'x', '--if-version', '0'),

@@ -42,8 +42,12 @@ function nodeWith(member: string) {
 }
 
 const heartbeat = (to: string, term: number): Message => ({
-  ...{ type: 'heartbeat', from: 'a', to, term },
-  ...{ commitIndex: 9, round: 1 },
+  type: 'heartbeat',
+  from: 'a',
+  to,
+  term,
+  commitIndex: 9,
+  round: 1,
 })
 
 describe('the addressee of Raft messages', () => {

@@ -160,7 +160,10 @@ describe('hazards between core, host and state machine', () => {
         expect(other.stopped).to.equal(false)
         const message = {
           ...({ type: 'append-request', from: 'a', to: 'b', term: 1, previousIndex: 0, previousTerm: 0 } as const),
-          ...{ entries: [putEntry(1, 1, 'k', 'v')], commitIndex: 1, session: 1, sequence: 1 },
+          entries: [putEntry(1, 1, 'k', 'v')],
+          commitIndex: 1,
+          session: 1,
+          sequence: 1,
         }
         const writer = new Writer().varint(2).varint(0).varint(0)
         encodeMessage(writer, message)
@@ -198,12 +201,10 @@ describe('hazards between core, host and state machine', () => {
         const writer = new Writer().varint(group).varint(0).varint(0)
         encodeMessage(writer, {
           ...({ type: 'append-request', from: 'a', to: 'b', term: 1, previousIndex: 0, previousTerm: 0 } as const),
-          ...{
-            entries: [putEntry(1, 1, 'k', `of ${group}`), putEntry(2, 1, 'l', 'v')],
-            commitIndex: 2,
-            session: 1,
-            sequence: 1,
-          },
+          entries: [putEntry(1, 1, 'k', `of ${group}`), putEntry(2, 1, 'l', 'v')],
+          commitIndex: 2,
+          session: 1,
+          sequence: 1,
         })
         fixture.messenger.deliver(Channel.raft, 'a', writer.finish())
       }

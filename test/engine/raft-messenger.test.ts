@@ -41,8 +41,13 @@ function fixture() {
     heartbeat: () => send({ type: 'heartbeat', ...from, commitIndex: 0, round: 1 }),
     append: (index: number) =>
       send({
-        ...{ type: 'append-request', ...from, previousIndex: index - 1, previousTerm: 1, commitIndex: 0 },
-        ...{ session: 1, sequence: index },
+        type: 'append-request',
+        ...from,
+        previousIndex: index - 1,
+        previousTerm: 1,
+        commitIndex: 0,
+        session: 1,
+        sequence: index,
         entries: [{ term: 1, index, kind: EntryKind.command, data: Buffer.alloc(entryBytes) }],
       }),
     stop: () => {

@@ -47,8 +47,11 @@ describe('the shop of the examples', function () {
       const running = new Map<number, ChildProcess>()
       const start = async (at: number, shippers: number) => {
         const env = {
-          ...{ NODES: ids.map((id, each) => `${id}=${addresses[each]}`).join(), NODE_ID: ids[at] },
-          ...{ DATA: join(directory, ids[at]!), PORT: addresses[at + 3]!.split(':')[1], SHIPPERS: `${shippers}` },
+          NODES: ids.map((id, each) => `${id}=${addresses[each]}`).join(),
+          NODE_ID: ids[at],
+          DATA: join(directory, ids[at]!),
+          PORT: addresses[at + 3]!.split(':')[1],
+          SHIPPERS: `${shippers}`,
         }
         const child = spawn(process.execPath, [program], { env, stdio: ['ignore', 'pipe', 'inherit'] })
         running.set(at, child)

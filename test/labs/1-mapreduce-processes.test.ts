@@ -31,14 +31,12 @@ describe('lab 1: MapReduce on real processes', () => {
 
   function run(gates: readonly string[]): { job: JobHandle; events: JobEvent[] } {
     const job = cluster.runner.run({
-      ...{
-        job: 'steered',
-        input: fromItems(items),
-        output: toFolder(output),
-        params: { folder: directory, gates },
-        splitBytes: 1,
-        reducers: 4,
-      },
+      job: 'steered',
+      input: fromItems(items),
+      output: toFolder(output),
+      params: { folder: directory, gates },
+      splitBytes: 1,
+      reducers: 4,
       backoff: { initialMs: 10 },
     })
     const events: JobEvent[] = []

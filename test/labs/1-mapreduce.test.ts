@@ -125,15 +125,14 @@ describe('lab 1: MapReduce', () => {
   it('§3.6: tasks that hang are given to a second node, and whichever is first counts', async () => {
     const directory = await start({ nodes: 2, workers: 2 })
     const job = cluster.first.runner.run({
-      ...{
-        job: 'steered',
-        input: fromItems(['a b', 'b c', 'c d']),
-        output: toArray<string, number>(),
-        splitBytes: 1,
-        reducers: 2,
-      },
+      job: 'steered',
+      input: fromItems(['a b', 'b c', 'c d']),
+      output: toArray<string, number>(),
+      splitBytes: 1,
+      reducers: 2,
       // Only the first attempts block, and they are never released.
-      ...{ params: { folder: directory, gates: ['map-1-1', 'reduce-0-1'] }, backupAfterMs: 50 },
+      params: { folder: directory, gates: ['map-1-1', 'reduce-0-1'] },
+      backupAfterMs: 50,
     })
     const { events, error } = await watch(job)
     expect(error).to.equal(undefined)
@@ -179,16 +178,17 @@ describe('lab 1: MapReduce', () => {
     const documents = makeDocuments(3, 8, 2000, { plain: true })
     const output = join(cluster.directory, 'out')
     const faults = {
-      ...{
-        'map-0-1': 'exit',
-        'map-1-1': 'hang',
-        'map-2-1': 'throw',
-        'map-3-1': 'exit',
-        'map-3-2': 'exit',
-        'map-3-3': 'hang',
-        'map-4-1': 'reject',
-      },
-      ...{ 'reduce-0-1': 'exit', 'reduce-1-1': 'hang', 'reduce-1-2': 'exit', 'reduce-2-1': 'throw' },
+      'map-0-1': 'exit',
+      'map-1-1': 'hang',
+      'map-2-1': 'throw',
+      'map-3-1': 'exit',
+      'map-3-2': 'exit',
+      'map-3-3': 'hang',
+      'map-4-1': 'reject',
+      'reduce-0-1': 'exit',
+      'reduce-1-1': 'hang',
+      'reduce-1-2': 'exit',
+      'reduce-2-1': 'throw',
     } as const
     const job = cluster.first.runner.run({
       job: 'steered',

@@ -50,9 +50,14 @@ function onRealStore(clients: number, scenario: (lab: MemoryLab) => Promise<unkn
       const router = new Router(map)
       const channel = new DirectChannel({ messenger: new ManualMessenger(), router, local: { nodeId, service } })
       return new KvClient({
-        ...{ runtime, limits, channel, router },
-        ...{ requestTimeoutMs: 60_000, attemptTimeoutMs: Number.POSITIVE_INFINITY },
-        ...{ maxWaitingOperations: 10, maxWaitingBytes: 64 * 1024 * 1024 },
+        runtime,
+        limits,
+        channel,
+        router,
+        requestTimeoutMs: 60_000,
+        attemptTimeoutMs: Number.POSITIVE_INFINITY,
+        maxWaitingOperations: 10,
+        maxWaitingBytes: 64 * 1024 * 1024,
       })
     }
     try {

@@ -141,14 +141,24 @@ describe('the values of a job', () => {
     way = ways[0]!,
   ) {
     const { segments } = await runMapTask({
-      ...{ params: null, taskId: 'map-0', attempt: 1, directory: cluster.directory, fileName: `map-${files++}` },
-      ...{ keepBytes: 1e6, records: 'whole', partitions: 1, compress: false, ...way },
+      params: null,
+      taskId: 'map-0',
+      attempt: 1,
+      directory: cluster.directory,
+      fileName: `map-${files++}`,
+      keepBytes: 1e6,
+      records: 'whole',
+      partitions: 1,
+      compress: false,
+      ...way,
       job: { name: 'test', map: (_record, { emit }) => emitAll(emit), reduce: () => {}, ...job },
       split: entryHeader(Buffer.from('record'), 0, 0),
     })
     const runs = segments.map(async ({ data, index }) => ({
       bytes: 'bytes' in data ? data.bytes : await readFile(data.path),
-      ...{ length: index.lengths[0]!, checksum: index.checksums[0]!, hasOrigins: way.byShards },
+      length: index.lengths[0]!,
+      checksum: index.checksums[0]!,
+      hasOrigins: way.byShards,
     }))
     const groups = new MergedGroups(await Promise.all(runs))
     const values: unknown[][] = []

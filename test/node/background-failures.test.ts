@@ -94,8 +94,14 @@ describe('an I/O error in background work', () => {
       seams.replace(TaskOutputs, 'clear', () => () => Promise.reject(ioError()))
       const coordinator = { nodeId: 'a', address: 'a:1' }
       const job = new WorkerJob({
-        ...{ id: 'job', coordinator, session: 1, outputPrefix: undefined, isDetached: false },
-        ...{ nowMs: 0, directory: 'unused', budget: undefined as never },
+        id: 'job',
+        coordinator,
+        session: 1,
+        outputPrefix: undefined,
+        isDetached: false,
+        nowMs: 0,
+        directory: 'unused',
+        budget: undefined as never,
       })
       job.acceptMessage(coordinator, 2, 0)
       job.start({ kind: 'map', taskId: 0, attempt: 1 }, new Uint8Array(0), () => Promise.reject(new Error('it ran')))
@@ -126,7 +132,8 @@ describe('a callback of the application that fails', () => {
           throw new Error('onRefused')
         }
         const node = await site.open('a', {
-          ...{ bootstrap: true, logger: { info: reject, warn: reject, error: reject } },
+          bootstrap: true,
+          logger: { info: reject, warn: reject, error: reject },
           transport: tcp({ listen: site.address('a'), onRefused }),
         })
         await node.kv.put('key', 'value')

@@ -100,8 +100,12 @@ describe('the jobs that a program registers', () => {
       [`${root}program.ts`, program],
     ])
     const options = {
-      ...{ module: ts.ModuleKind.NodeNext, target: ts.ScriptTarget.ES2023, types: ['node'] },
-      ...{ strict: true, skipLibCheck: true, noEmit: true },
+      module: ts.ModuleKind.NodeNext,
+      target: ts.ScriptTarget.ES2023,
+      types: ['node'],
+      strict: true,
+      skipLibCheck: true,
+      noEmit: true,
     }
     const host = ts.createCompilerHost(options)
     const { fileExists, getSourceFile, readFile } = host

@@ -23,7 +23,10 @@ interface Visit extends session.SessionData {
 function application(node: Node) {
   const middleware = session({
     store: sessionStore(session, node.kv),
-    ...{ secret: 'of the test', resave: false, saveUninitialized: false, cookie: { maxAge: 60_000 } },
+    secret: 'of the test',
+    resave: false,
+    saveUninitialized: false,
+    cookie: { maxAge: 60_000 },
   })
   const answer = (request: IncomingMessage & { session: session.Session & Visit }, response: ServerResponse) => {
     const end = (error?: unknown) =>
@@ -187,7 +190,9 @@ describe('plugins', () => {
     const skipped: string[] = []
     const tasks = [one!, other!].map((node) => {
       const task = createTask('* * * * * *', () => {}, {
-        ...{ name: 'report', distributed: true, runCoordinator: cronCoordinator(node.kv) },
+        name: 'report',
+        distributed: true,
+        runCoordinator: cronCoordinator(node.kv),
       })
       const note = (list: string[]) => (context: TaskContext) => void list.push(context.date.toISOString())
       task.on('execution:finished', note(ran))

@@ -165,18 +165,16 @@ for (const [name, security] of [
         ...fields,
       }) as Message
     const append = (fields: Partial<Extract<Message, { type: 'append-request' }>>): Message => ({
-      ...{
-        type: 'append-request',
-        from: 'n2',
-        to: 'n1',
-        term: 1,
-        previousIndex: 0,
-        previousTerm: 0,
-        entries: [],
-        commitIndex: 0,
-        session: 1,
-        sequence: 1,
-      },
+      type: 'append-request',
+      from: 'n2',
+      to: 'n1',
+      term: 1,
+      previousIndex: 0,
+      previousTerm: 0,
+      entries: [],
+      commitIndex: 0,
+      session: 1,
+      sequence: 1,
       ...fields,
     })
 

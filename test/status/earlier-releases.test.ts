@@ -59,8 +59,11 @@ describe('the status of a cluster with nodes of an earlier release', () => {
       [{ a: unknown, b: unknown, c: Uint8Array.of(1, 2) }, [1]],
     ] as const) {
       const groups = new RemoteGroups({
-        ...{ nodeId: 'client', runtime: systemRuntime, router: new Router(map) },
-        ...{ isLocal: () => false, hasJoined: () => true },
+        nodeId: 'client',
+        runtime: systemRuntime,
+        router: new Router(map),
+        isLocal: () => false,
+        hasJoined: () => true,
         messenger: messengerOf((id) => responses[id as keyof typeof responses]),
       })
       await until(() => groups.isKnown)

@@ -77,8 +77,11 @@ describe('the status of a cluster', () => {
     })
     const list = await first.locks.list()
     const source = {
-      ...{ id: first.id, status: () => first.status(), monitor: { ...first.monitor, kv: local.kv } },
-      ...{ clusterStatus: async () => status, locks: { list: async () => list } },
+      id: first.id,
+      status: () => first.status(),
+      monitor: { ...first.monitor, kv: local.kv },
+      clusterStatus: async () => status,
+      locks: { list: async () => list },
     }
     await withServer(statusHandler(source), async (url) => {
       const { title, text, nodes, groups, locks, foreign, width, requested, ...usage } = await renderInBrowser(url)

@@ -74,7 +74,11 @@ export class TestCluster {
     const location = join(this.directory, id)
     const transport = this.network?.transport(address) ?? tcp({ listen: address })
     const node = await openNode({
-      ...{ id, location, bootstrap: this.bootstrap, transport, requestTimeoutMs },
+      id,
+      location,
+      bootstrap: this.bootstrap,
+      transport,
+      requestTimeoutMs,
       ...usualThreadMode,
       ...options,
     })

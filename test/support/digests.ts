@@ -33,8 +33,12 @@ export class DigestCaller {
     return collectDigests(
       { messenger: this.messenger, runtime: this.#runtime, router },
       {
-        ...{ group, nodes: [...this.#addresses.keys()], checkId: `check ${++this.#checks}` },
-        ...{ isUrgent: () => true, signal: new AbortController().signal, ...request },
+        group,
+        nodes: [...this.#addresses.keys()],
+        checkId: `check ${++this.#checks}`,
+        isUrgent: () => true,
+        signal: new AbortController().signal,
+        ...request,
       },
     )
   }

@@ -15,8 +15,10 @@ type Level = ClassicLevel<Uint8Array, Uint8Array>
 export async function withLevel<T>(location: string, run: (level: Level) => Promise<T>): Promise<T> {
   // This is the smallest table size that LevelDB allows.
   const level: Level = new ClassicLevel(location, {
-    ...{ keyEncoding: 'buffer', valueEncoding: 'buffer' },
-    ...{ maxFileSize: 1024 * 1024, writeBufferSize: 64 * 1024 * 1024 },
+    keyEncoding: 'buffer',
+    valueEncoding: 'buffer',
+    maxFileSize: 1024 * 1024,
+    writeBufferSize: 64 * 1024 * 1024,
   })
   await level.open()
   try {

@@ -20,8 +20,11 @@ kvSuite({
   create: async () => {
     const store = await openMemory()
     return {
-      ...{ kv: store.kv, another: async () => store.connect().kv, ...defaultLimits },
-      ...{ cutOff: () => store.disconnect(), reconnect: () => store.reconnect() },
+      kv: store.kv,
+      another: async () => store.connect().kv,
+      ...defaultLimits,
+      cutOff: () => store.disconnect(),
+      reconnect: () => store.reconnect(),
       run: async (test) => {
         let isDone = false
         const done = test().finally(() => {

@@ -117,8 +117,14 @@ export class CommitOrder {
   historyRecords(): Operation[] {
     return this.#decisions.flatMap(({ atUs, effects }) =>
       effects.map(({ key, value, version, revision }) => ({
-        ...{ client: 'transactions', call: atUs / 1000, ret: atUs / 1000, result: 'ok' as const },
-        ...{ key, value, version, revision },
+        client: 'transactions',
+        call: atUs / 1000,
+        ret: atUs / 1000,
+        result: 'ok' as const,
+        key,
+        value,
+        version,
+        revision,
         ...(value === null ? { op: 'delete' as const, deleted: true } : { op: 'put' as const }),
       })),
     )

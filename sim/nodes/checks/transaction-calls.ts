@@ -51,8 +51,13 @@ export class TransactionLedger {
 
   begin(caller: string, startUs = this.#environment.world.nowUs): Call {
     const call: Call = {
-      ...{ name: `${caller} at ${startUs} µs`, startUs, startPosition: this.#environment.commitOrder.now },
-      ...{ run: null, hasCommitted: false, endUs: startUs, outcome: 'unknown' },
+      name: `${caller} at ${startUs} µs`,
+      startUs,
+      startPosition: this.#environment.commitOrder.now,
+      run: null,
+      hasCommitted: false,
+      endUs: startUs,
+      outcome: 'unknown',
     }
     this.#calls.push(call)
     return call
@@ -111,7 +116,10 @@ export class TransactionLedger {
   /** Checks X4 at the end of a run. */
   checkLists(): void {
     const history = this.#calls.map(({ name, startUs, endUs, outcome, run }) => ({
-      ...{ process: name, start: startUs, end: endUs, outcome },
+      process: name,
+      start: startUs,
+      end: endUs,
+      outcome,
       operations: run?.listOperations ?? [],
     }))
     const [anomaly] = checkSerializability(history)

@@ -118,7 +118,12 @@ export class NodeQueues {
     if (process === null || node === null) return
     process.complete(0, () => {
       const application = this.#applications.get(process) ?? {
-        ...{ home, process, kv: node.kv, running: new Map(), workers: new Set<() => void>(), producers: 0 },
+        home,
+        process,
+        kv: node.kv,
+        running: new Map(),
+        workers: new Set<() => void>(),
+        producers: 0,
         queue: new Queue<number, string>(node.kv, queueName, { ...this.#plan.options, runtime: this.#runtimeOf(home) }),
       }
       this.#applications.set(process, application)

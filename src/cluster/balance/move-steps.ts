@@ -70,7 +70,11 @@ export class MoveSteps {
     const entry = encodeMoveEntry(shard, epoch, step)
     const signal = this.#signal
     const { isDone, index } = await this.#leaders.request({
-      ...{ group, method: LeaderMethod.move, entry, timeoutMs, signal },
+      group,
+      method: LeaderMethod.move,
+      entry,
+      timeoutMs,
+      signal,
     })
     return isDone ? null : index
   }
@@ -80,7 +84,11 @@ export class MoveSteps {
     const entry = new Writer(8).varint(shard).finish()
     const signal = this.#signal
     const { version } = await this.#leaders.request({
-      ...{ group, method: LeaderMethod.inspect, entry, timeoutMs: stepTimeoutMs, signal },
+      group,
+      method: LeaderMethod.inspect,
+      entry,
+      timeoutMs: stepTimeoutMs,
+      signal,
     })
     return version
   }

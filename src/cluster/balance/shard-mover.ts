@@ -84,7 +84,11 @@ export class ShardMover {
     this.#loop = new ControlLoop(runtime, intervalMs, () => this.#reconcile())
     const { signal } = this.#loop
     this.#context = {
-      ...{ runtime, messenger, router, refreshMap, signal },
+      runtime,
+      messenger,
+      router,
+      refreshMap,
+      signal,
       steps: new MoveSteps(options, signal),
       pacer: new MovePacer(runtime, options.load, signal),
       onUnresponsive: (group) => this.#avoidedUntilMs.set(group, runtime.nowMs() + avoidedMs),

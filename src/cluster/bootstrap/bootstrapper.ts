@@ -159,7 +159,11 @@ export class Bootstrapper {
       this.#options
     const { nodeId } = this.#identity
     const protocol = new BootstrapProtocol({
-      ...{ runtime, messenger, listId, nodeId, directoryId },
+      runtime,
+      messenger,
+      listId,
+      nodeId,
+      directoryId,
       bindings: this.#bindings,
       backupId: router.map.restore?.backupId,
       initialMembers: router.map.nodes,

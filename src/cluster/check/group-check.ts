@@ -110,7 +110,11 @@ async function compare(options: LeadersOptions, request: GroupCheckRequest): Pro
   // If no replica is running, the nodes in the map can still say that theirs are corrupt.
   const voters = (latestOf(views)?.voters ?? (options.router.membersOf(group) as readonly string[])).toSorted()
   const digests = await collectDigests(options, {
-    ...{ group, checkId, signal, nodes: voters.map(nodeOf), isUrgent: () => !isBackground },
+    group,
+    checkId,
+    signal,
+    nodes: voters.map(nodeOf),
+    isUrgent: () => !isBackground,
     onProgress: ({ fraction }) => onProgress('comparing', fraction),
   })
   const replicas = judge(voters, digests.replicas)

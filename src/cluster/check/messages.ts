@@ -97,14 +97,16 @@ export function decodeView(bytes: Uint8Array): ReplicaView | null {
   if (bytes.length === 0) return null
   const reader = new Reader(bytes)
   return {
-    ...{ member: reader.text(), loadId: reader.text(), term: reader.varint(), commitIndex: reader.varint() },
-    ...{
-      isCorrupt: reader.u8() === 1,
-      isLeader: reader.u8() === 1,
-      knowsLeader: reader.u8() === 1,
-      isChanging: reader.u8() === 1,
-    },
-    ...{ voters: readMembers(reader), learners: readMembers(reader) },
+    member: reader.text(),
+    loadId: reader.text(),
+    term: reader.varint(),
+    commitIndex: reader.varint(),
+    isCorrupt: reader.u8() === 1,
+    isLeader: reader.u8() === 1,
+    knowsLeader: reader.u8() === 1,
+    isChanging: reader.u8() === 1,
+    voters: readMembers(reader),
+    learners: readMembers(reader),
   }
 }
 
@@ -165,9 +167,13 @@ export function decodeAnnouncement(bytes: Uint8Array): Announcement {
 
 function readProgress(reader: Reader, id: string): RunningCheck {
   return {
-    ...{ id, node: reader.text(), isBackground: reader.u8() === 1 },
+    id,
+    node: reader.text(),
+    isBackground: reader.u8() === 1,
     phase: reader.u8() === 1 ? 'rebuilding' : 'comparing',
-    ...{ group: reader.varint(), doneGroups: reader.varint(), totalGroups: reader.varint() },
+    group: reader.varint(),
+    doneGroups: reader.varint(),
+    totalGroups: reader.varint(),
     fraction: reader.varint() / fractionScale,
   }
 }

@@ -196,7 +196,11 @@ async function runWithSpark(
   const { runOnSpark } = await import('../../spark/run.js')
   const progress = new Progress(process.stderr)
   return runOnSpark(options, {
-    ...{ url: found.url!, submitOptions, directory, signal, logPath: cliOptions['spark-log'] },
+    url: found.url!,
+    submitOptions,
+    directory,
+    signal,
+    logPath: cliOptions['spark-log'],
     taskHeapBytes: parseTaskHeap(cliOptions['task-heap']),
     onProgress: (step) => progress.show(step),
   }).finally(() => progress.erase())

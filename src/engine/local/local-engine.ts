@@ -155,8 +155,11 @@ export class LocalEngine implements ReplicaSource {
     checkShards(location, found, requested)
     const { openDatabase, onUpgrade } = this.#options
     await migrateState({
-      ...{ database: this.#database, name: localDatabaseName, location: join(location, localDatabaseName) },
-      ...{ isOnDisk: openDatabase === undefined, onUpgrade },
+      database: this.#database,
+      name: localDatabaseName,
+      location: join(location, localDatabaseName),
+      isOnDisk: openDatabase === undefined,
+      onUpgrade,
     })
     await this.#store.open()
     await this.#chain.verify()

@@ -147,7 +147,12 @@ export class KvMachine {
     const serves = (shard: number) => this.serves(shard)
     this.locks = new KeyLocks({ store, expiries, serves })
     this.transactions = new Transactions({
-      ...{ store, values, serves, revisionOf, locks: this.locks, recentWrites: this.recentWrites },
+      store,
+      values,
+      serves,
+      revisionOf,
+      locks: this.locks,
+      recentWrites: this.recentWrites,
       timeIn: (shard) => this.#timeIn(this.#shards.get(shard)),
       leaseRefusal: (shard, writes) => this.#writesLeaseRefusal(this.#shards.get(shard), writes),
       write: (shard, writes) => this.#writeAll(this.#shards.get(shard), writes),

@@ -49,8 +49,10 @@ export function readViewPage<Value, Key>(
   const { cursor: _, ...scanOptions } = format.withPrefix(options)
   const range = rangeOf(scanOptions)
   const listing: Listing = {
-    ...{ scope: format.encodedPrefix, base: format.encodedPrefix },
-    ...{ gte: toLatin1(range.gte), lt: range.lt && toLatin1(range.lt) },
+    scope: format.encodedPrefix,
+    base: format.encodedPrefix,
+    gte: toLatin1(range.gte),
+    lt: range.lt && toLatin1(range.lt),
     async *scan({ gte, lt, reverse, limit }) {
       const bounds = { gte: fromLatin1(gte), lt: lt === null ? undefined : fromLatin1(lt) }
       for await (const entry of source.scan({ ...scanOptions, ...bounds, reverse, limit }))

@@ -74,8 +74,12 @@ export class PartCollector {
     }
     progress.countOnce(task, outcome)
     options.record?.append({
-      ...{ kind: 'reduced', taskId: task.id, attempt: attempt.number, nodeId: attempt.nodeId },
-      ...{ outcome, elapsedMs: progress.elapsedMs },
+      kind: 'reduced',
+      taskId: task.id,
+      attempt: attempt.number,
+      nodeId: attempt.nodeId,
+      outcome,
+      elapsedMs: progress.elapsedMs,
     })
     progress.taskFinished(table, task)
     progress.emitProgress(table, 'reduce')

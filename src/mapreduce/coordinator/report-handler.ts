@@ -159,8 +159,13 @@ export class ReportHandler {
       fail(error)
     }
     record?.append({
-      ...{ kind: 'mapped', taskId: task.id, attempt: task.output?.attempt ?? 1, nodeId: task.output?.nodeId ?? '' },
-      ...{ outcome: { ...outcome, segments: [] }, remainder: remainder.map(toRange), elapsedMs: progress.elapsedMs },
+      kind: 'mapped',
+      taskId: task.id,
+      attempt: task.output?.attempt ?? 1,
+      nodeId: task.output?.nodeId ?? '',
+      outcome: { ...outcome, segments: [] },
+      remainder: remainder.map(toRange),
+      elapsedMs: progress.elapsedMs,
     })
     // The new splits extend the plan, so they are written without waiting for the next renewal.
     if (remainder.length > 0) record?.flushSoon()

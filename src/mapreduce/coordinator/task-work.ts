@@ -36,7 +36,13 @@ export function requestFor(state: JobState, task: Task, { session, number: attem
   const { jobId, job } = state
   const { job: name, params } = jobOfTask(job, task)
   return {
-    ...{ jobId, session, taskId: task.id, attempt, job: name, params, timeoutMs: job.taskTimeoutMs },
+    jobId,
+    session,
+    taskId: task.id,
+    attempt,
+    job: name,
+    params,
+    timeoutMs: job.taskTimeoutMs,
     outputPrefix: outputPrefixOf(job),
     work: workOf(state, task),
     settings: job.compress || job.detached || job.skipBadRecords > 0 ? job : undefined,

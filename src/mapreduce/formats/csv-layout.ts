@@ -52,8 +52,12 @@ export function detectHeader(head: Buffer, options: CsvOptions, isVersion1 = fal
   const declared = /^"?sep=(.)"?(?:\r\n|\r|\n)/i.exec(head.toString('latin1', 0, 16))
   let start = headerLine === undefined ? (declared?.[0].length ?? 0) : startOfLine(head, headerLine)
   const rules = {
-    ...{ separator: options.separator ?? declared?.[1], quote: quote ?? '"', escape: options.escape ?? '"', comment },
-    ...{ guessesQuote: quote === undefined, guessesEscape: options.escape === undefined },
+    separator: options.separator ?? declared?.[1],
+    quote: quote ?? '"',
+    escape: options.escape ?? '"',
+    comment,
+    guessesQuote: quote === undefined,
+    guessesEscape: options.escape === undefined,
   }
   const sample = (): Buffer => head.subarray(start, start + sampleBytes)
   // A header that the caller points to may look like a comment.

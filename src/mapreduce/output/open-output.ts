@@ -107,7 +107,10 @@ export class OutputReader<Value = unknown> {
     for await (const { key, value } of this.#kv.scan({
       ...rest,
       prefix: withBase(prefix ?? ''),
-      ...{ gt: withBase(gt), gte: withBase(gte), lt: withBase(lt), lte: withBase(lte) },
+      gt: withBase(gt),
+      gte: withBase(gte),
+      lt: withBase(lt),
+      lte: withBase(lte),
     })) {
       const pairKey = key.subarray(base.length)
       yield [keys === 'text' ? Buffer.from(pairKey).toString('utf8') : pairKey, bytesToValue(value) as Value]

@@ -200,8 +200,11 @@ export const eventsRequest = new Message('events', fields({ jobId, seen: integer
 export const eventsReply = new Message(
   'events reply',
   fields({
-    ...{ hasEnded: flag, seen: integer(), progress: optional(progress) },
-    ...{ received: integer(), events: list(taskEvent, maxEventsPerReply) },
+    hasEnded: flag,
+    seen: integer(),
+    progress: optional(progress),
+    received: integer(),
+    events: list(taskEvent, maxEventsPerReply),
   }),
   2_000_000,
 )

@@ -183,8 +183,13 @@ const counters = list(fields({ name: text(1000), sum: finite }), limits.maxCount
 
 const causeText = text(causeLimits.textLength)
 const cause = fields({
-  ...{ parent: integer(-1, causeLimits.count), isMember: flag, message: causeText, name: trailing(causeText) },
-  ...{ code: trailing(causeText), stack: trailing(text(causeLimits.stackLength)), json: trailing(causeText) },
+  parent: integer(-1, causeLimits.count),
+  isMember: flag,
+  message: causeText,
+  name: trailing(causeText),
+  code: trailing(causeText),
+  stack: trailing(text(causeLimits.stackLength)),
+  json: trailing(causeText),
 })
 
 export const outcome = variants({

@@ -21,8 +21,14 @@ const history = fields({
   replacedJobs: optional(list(jobName, limits.maxStages + 1)),
   failures: list(
     fields({
-      ...{ kind: choice('map', 'reduce'), taskId, attempt, nodeId, code: text(100), durationMs: finite },
-      ...{ message: text(maxTextLength), at: optional(text(maxTextLength)) },
+      kind: choice('map', 'reduce'),
+      taskId,
+      attempt,
+      nodeId,
+      code: text(100),
+      durationMs: finite,
+      message: text(maxTextLength),
+      at: optional(text(maxTextLength)),
     }),
     maxFailures,
   ),
@@ -36,8 +42,11 @@ export type JobHistory = Shaped<typeof history>
 export const historyMessage = new Message('job history', history, 2000)
 
 export const emptyHistory: JobHistory = {
-  ...{ replacedJobs: undefined, failures: [] },
-  ...{ releasedEpoch: 0, deaths: 0, stalledAt: '' },
+  replacedJobs: undefined,
+  failures: [],
+  releasedEpoch: 0,
+  deaths: 0,
+  stalledAt: '',
 }
 
 export function withFailure(

@@ -133,7 +133,10 @@ export class JobRecord {
       const { entries } = journalMessage.decode(value)
       // The age of the piece is unknown, so it is rewritten soon.
       record.#pieces.push({
-        ...{ name, entries: [...entries], bytes: value, isDirty: false },
+        name,
+        entries: [...entries],
+        bytes: value,
+        isDirty: false,
         writtenMs: Number.NEGATIVE_INFINITY,
       })
     }

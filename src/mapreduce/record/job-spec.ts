@@ -16,7 +16,10 @@ import type { JobSpec } from '../protocol/record-messages.js'
 export function specOf({ input, output, engine: _engine, signal: _signal, ...job }: CheckedOptions): JobSpec {
   return {
     ...job,
-    ...{ format: 1, epoch: 1, host: hostName, cwd: process.cwd() },
+    format: 1,
+    epoch: 1,
+    host: hostName,
+    cwd: process.cwd(),
     input: inputOf(input),
     output:
       output.kind === 'folder'

@@ -89,8 +89,12 @@ function recordOf(value: unknown, parent: number, isMember: boolean): CauseRecor
   const message = (isText ? messageOf(value) : inspect(value, { breakLength: Infinity })).slice(0, textLength)
   if (!isError(value)) return { parent, isMember, message, json: jsonOf(value) }
   return {
-    ...{ parent, isMember, message, name: textOf(value, 'name')?.slice(0, textLength) ?? 'Error' },
-    ...{ code: textOf(value, 'code')?.slice(0, textLength), stack: textOf(value, 'stack')?.slice(0, stackLength) },
+    parent,
+    isMember,
+    message,
+    name: textOf(value, 'name')?.slice(0, textLength) ?? 'Error',
+    code: textOf(value, 'code')?.slice(0, textLength),
+    stack: textOf(value, 'stack')?.slice(0, stackLength),
   }
 }
 

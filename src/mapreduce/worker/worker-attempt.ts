@@ -90,7 +90,10 @@ export class WorkerAttempt {
     signal.throwIfAborted()
     await job.outputs.storeMap(name, segments)
     return {
-      ...{ kind: 'mapped', ...result, next: this.#next, counters: toList(counters) },
+      kind: 'mapped',
+      ...result,
+      next: this.#next,
+      counters: toList(counters),
       segments: segments.map(({ index }) => index),
       inputBytes: work.input.kind === 'split' ? work.input.length : this.#scannedBytes,
       shuffledBytes: work.before && bytesOf(work.before.runs),
@@ -101,7 +104,12 @@ export class WorkerAttempt {
     const { jobs, request, taskMemoryBytes: memoryBytes } = this.#options
     const job = referenceTo(jobs, request)
     const options = {
-      ...{ ...this.#taskOptions, records, partitions, splitPoints, memoryBytes, byShards: 'shard' in input },
+      ...this.#taskOptions,
+      records,
+      partitions,
+      splitPoints,
+      memoryBytes,
+      byShards: 'shard' in input,
       skipBadRecords: request.settings?.skipBadRecords ?? 0,
     }
     if (before !== undefined) {
@@ -167,7 +175,12 @@ export class WorkerAttempt {
     // Addresses come from this node's own list of peers, and never from a message.
     const addresses = new Map(peers().map(({ id, address }) => [id, address]))
     return fetchRuns(this.#options, {
-      ...{ jobId: job.id, part, runs, outputs: job.outputs, memoryBytes, fileName: attemptKey(name) },
+      jobId: job.id,
+      part,
+      runs,
+      outputs: job.outputs,
+      memoryBytes,
+      fileName: attemptKey(name),
       addresses: nodes.map((id) => addresses.get(id)),
       localNode: nodes.indexOf(nodeId),
     })

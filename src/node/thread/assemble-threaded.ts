@@ -84,7 +84,11 @@ function assemble(thread: EngineThread, { address, location, snapshot }: Opened,
   onRoutes(snapshot.routes)
   const onRefused = (refusal: Refusal) => emitSafely(() => node.emit('refused', refusal))
   const client: KvClient = new KvClient({
-    ...{ ...clientSettings(options), runtime, router, limits: limitsOf(options.limits), isPaused: isBootstrapping },
+    ...clientSettings(options),
+    runtime,
+    router,
+    limits: limitsOf(options.limits),
+    isPaused: isBootstrapping,
     channel: channelProxy(thread, id, (refusal) => {
       link.offer('reportRefusal', refusal)
       onRefused(refusal)
@@ -99,7 +103,12 @@ function assemble(thread: EngineThread, { address, location, snapshot }: Opened,
   const ownChecks = new CheckState({ runtime, router, client, readLocal: () => undefined, onNotice: () => {} })
   const node: Node = assembleNode(
     {
-      ...{ id, runtime, router, messenger, client, tasks: taskSettings(options, location) },
+      id,
+      runtime,
+      router,
+      messenger,
+      client,
+      tasks: taskSettings(options, location),
       keeper: mapEditorProxy(link),
       checkState: checkStateProxy(link, ownChecks),
       createHealth: (runningJobs) => {

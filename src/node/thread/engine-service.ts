@@ -56,7 +56,8 @@ export class EngineService {
     const member = await openMember(
       { ...options, onUpgrade: (progress) => link.offer('upgradeProgress', progress) },
       {
-        ...{ notices, logCalls },
+        notices,
+        logCalls,
         onFailure: (error, corruptGroup) => this.#fail(error, corruptGroup),
         onStatus: (status) => this.#trackDrops(link.offer('status', status)),
         onRefused: (refusal) => this.#trackDrops(link.offer('refused', refusal)),
@@ -65,8 +66,15 @@ export class EngineService {
     )
     const { identity, router, messenger, directory, client } = member
     const health = new NodeHealth({
-      ...{ id: identity.nodeId, runtime: systemRuntime, router, messenger, notices, member },
-      ...{ transport: options.transport, runningJobs: () => this.#jobs, thread: true },
+      id: identity.nodeId,
+      runtime: systemRuntime,
+      router,
+      messenger,
+      notices,
+      member,
+      transport: options.transport,
+      runningJobs: () => this.#jobs,
+      thread: true,
     })
     this.#health = health
     this.#serveClient(member)

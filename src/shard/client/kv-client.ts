@@ -130,7 +130,10 @@ export class KvClient implements Store, Partitioned {
     router.onMove(() => this.#watches.reassign())
     this.#turns = new Turns(runtime)
     this.#transactions = new ClusterTransactions({
-      ...{ ...options, owner: this, sender: this.#sender, awaitWithin: this.#awaitWithin },
+      ...options,
+      owner: this,
+      sender: this.#sender,
+      awaitWithin: this.#awaitWithin,
       shardsByGroup: (range, shards) => this.#shardsByGroup(range, shards),
     })
   }

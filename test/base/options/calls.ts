@@ -267,7 +267,10 @@ export const calls: readonly Call[] = [
   method('output.scan', (f) => f.output, table.output, [{}]),
   plain('new JobRunner', JobRunner, table.jobRunner, (f) => [
     {
-      ...{ kv: f.kv, nodeId: 'a', peers: () => [], temporaryFolder: join(f.root, 'temporary') },
+      kv: f.kv,
+      nodeId: 'a',
+      peers: () => [],
+      temporaryFolder: join(f.root, 'temporary'),
       messenger: { address: 'a', request: nothing, handle: nothing },
     },
   ]),

@@ -14,7 +14,10 @@ async function openFixture(local: Partial<LocalOptions>) {
   const store = await openLocal({ location: join(root, 'store'), workers: 0, ...local })
   const network = new MemoryNetwork()
   const node = await openNode({
-    ...{ location: join(root, 'node'), id: 'a', transport: network.transport('a'), workers: 0 },
+    location: join(root, 'node'),
+    id: 'a',
+    transport: network.transport('a'),
+    workers: 0,
     bootstrap: { groups: 1 },
   })
   const { kv } = store

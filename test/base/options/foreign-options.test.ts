@@ -22,15 +22,19 @@ const values: Readonly<Record<string, unknown>> = {
       .toReversed()
       .flatMap((shape) => Object.entries(shape).map(([name, kind]) => [name, valuesOf(kind).valid ?? {}])),
   ),
-  ...{ keys: ['ada'], values: 'json', limit: 0, fence: guard, guard, onLost: () => {}, seed: 'address' },
-  ...{
-    keyEncoding: 'utf8',
-    valueEncoding: 'utf8',
-    format: 'json',
-    createIfMissing: false,
-    retryAfterMs: 7,
-    bootstrap: { shards: 7 },
-  },
+  keys: ['ada'],
+  values: 'json',
+  limit: 0,
+  fence: guard,
+  guard,
+  onLost: () => {},
+  seed: 'address',
+  keyEncoding: 'utf8',
+  valueEncoding: 'utf8',
+  format: 'json',
+  createIfMissing: false,
+  retryAfterMs: 7,
+  bootstrap: { shards: 7 },
 }
 
 /** These refusals hold for one of the two values of `overwrite`. */
@@ -166,10 +170,10 @@ describe('the options of other calls', () => {
     const parts = [
       { output: toArray({ reducers: 1 } as object) },
       { input: fromFiles('file', { skipBadRecords: 5 } as object) },
-      { input: fromJob({ job: 'word-count', input: fromKv({ prefix: 'r', ...{ params: 1 } }) }) },
+      { input: fromJob({ job: 'word-count', input: fromKv({ prefix: 'r', params: 1 }) }) },
     ]
     for (const part of parts) expect(() => store.mapReduce({ ...job, ...part })).to.throw('pass it to mapReduce()')
-    expect(() => store.mapReduce({ ...job, output: { ...toKv({ prefix: 'a' }), ...{ ttlMs: 1 } } })).to.throw('`ttlMs`')
+    expect(() => store.mapReduce({ ...job, output: { ...toKv({ prefix: 'a' }), ttlMs: 1 } })).to.throw('`ttlMs`')
 
     const shared = { reducers: 2, overwrite: true, timeoutMs: 60_000 }
     const { stats } = await store.mapReduce({ ...job, ...shared, output: toFolder('shared', shared) }).result()
@@ -210,7 +214,7 @@ describe('the options of other calls', () => {
     const { kv } = fixture()
     const config = { location: 'shared node', listen: '127.0.0.1:0', secret: 'x'.repeat(32), shards: 4, workers: 0 }
     await (await openNode({ ...config, transport: tcp(config), bootstrap: { shards: 4 } })).close()
-    await (await openLocal({ ...{ id: 'a', bootstrap: true, logger: console }, location: 'shared store' })).close()
+    await (await openLocal({ id: 'a', bootstrap: true, logger: console, location: 'shared store' })).close()
 
     const lockOptions = { prefix: 'own/', session: { ttlMs: 5000 }, timeoutMs: 5000 }
     const locks = createLocks(kv, lockOptions)

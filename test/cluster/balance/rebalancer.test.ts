@@ -28,8 +28,13 @@ function leader(map: ClusterMap, nodeId = 'a') {
     }))
   const replica = { group: 1, stopped: false, isCurrent: true, core: { progress } }
   new Rebalancer({
-    ...{ runtime, router, ownership: router.ownership, intervalMs: 10_000 },
-    ...{ messenger: { handle: () => {} } as never, host: { replicas: [replica as never] }, incarnations: {} as never },
+    runtime,
+    router,
+    ownership: router.ownership,
+    intervalMs: 10_000,
+    messenger: { handle: () => {} } as never,
+    host: { replicas: [replica as never] },
+    incarnations: {} as never,
     self: () => ({ nodeId, directoryId: 0 }),
     refreshMap: async () => {},
     changeMap: async (change) => router.update(decodeClusterMap(encodeClusterMap(change(router.map) ?? router.map))),

@@ -59,13 +59,11 @@ class World {
     const own = directory
     if (own.role === 'waiting') own.listId = listId
     const messenger = new Messenger({
-      ...{
-        transport: this.network.transport(id),
-        runtime,
-        clusterId: unknownCluster,
-        nodeId: id,
-        openMethods: ['found', 'agree'],
-      },
+      transport: this.network.transport(id),
+      runtime,
+      clusterId: unknownCluster,
+      nodeId: id,
+      openMethods: ['found', 'agree'],
     })
     const ending = new AbortController()
     let isDeciding = false
@@ -95,16 +93,14 @@ class World {
       onListMismatch: () => {},
     })
     const asker: BootstrapProtocol = new BootstrapProtocol({
-      ...{
-        runtime,
-        messenger,
-        bindings,
-        listId: own.listId,
-        nodeId: id,
-        directoryId: own.incarnation,
-        signal: ending.signal,
-        onRefused: () => {},
-      },
+      runtime,
+      messenger,
+      bindings,
+      listId: own.listId,
+      nodeId: id,
+      directoryId: own.incarnation,
+      signal: ending.signal,
+      onRefused: () => {},
       initialMembers: this.ids.map((each) => ({ id: each, address: each })),
     })
     this.servers.set(id, bindings)

@@ -62,7 +62,10 @@ export class SimulatedCluster {
     process.wallClockMs = () => wallClockMs() + this.clockOffsetMs
     const log = (level: string) => (line: string) => this.lines.push(`${level} ${line.replace('quorate node ', '')}`)
     const node = await openNode({
-      ...{ id, location: `/simulated/${id}`, runtime: process, transport: this.network.transport(id) },
+      id,
+      location: `/simulated/${id}`,
+      runtime: process,
+      transport: this.network.transport(id),
       logger: { info: log('info'), warn: log('warn'), error: log('error') },
       openDatabase: async (location, databaseOptions) => {
         const database = await this.#databases(location, databaseOptions)

@@ -59,7 +59,11 @@ class SimulatedCluster {
       return { ...database, copy }
     }
     const node = await openNode({
-      ...{ id, location: `/simulated/${id}`, openDatabase, runtime: this.runtime, workers: 0 },
+      id,
+      location: `/simulated/${id}`,
+      openDatabase,
+      runtime: this.runtime,
+      workers: 0,
       transport: this.network.transport(id),
       bootstrap: { nodes: ids.map((each) => ({ id: each, address: each })), groups: this.#groups, shards: 8 },
       tuning: { flushAfterMs: [30, 700, 15_000][ids.indexOf(id)]!, compactLogEntries: 100 },

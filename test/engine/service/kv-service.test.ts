@@ -142,7 +142,12 @@ describe('KvService', () => {
       const confirmations: ReadReply[] = []
       const read = async () => ({ entries: [], count: replica.appliedIndex, last: Buffer.from('k'), more: false })
       const replica = {
-        ...{ group: 1, stopped: false, isLeader: true, isCurrent: true, appliedIndex: 5, leaderNode: '' },
+        group: 1,
+        stopped: false,
+        isLeader: true,
+        isCurrent: true,
+        appliedIndex: 5,
+        leaderNode: '',
         machine: { ...idle, pages: { read } },
         awaitReadable: (reply: ReadReply) => confirmations.push(reply),
       }

@@ -16,8 +16,11 @@ describe('the recovery of transactions', () => {
         recoverCommit: (_: number, { id }: { id: string }) => recovered.push(id),
       }
       const service = new ExpiryService({
-        ...{ runtime: clock, source: { replicas: [replica] }, ownership: { shardsOf: () => [0] } },
-        ...{ sessionTtlMs: 60_000, transactions: { contention: new Contention(clock), recovery } },
+        runtime: clock,
+        source: { replicas: [replica] },
+        ownership: { shardsOf: () => [0] },
+        sessionTtlMs: 60_000,
+        transactions: { contention: new Contention(clock), recovery },
       })
       const barrier = (action: BarrierAction) => encodeBarrierEntry(action, new Uint8Array(barrierIdBytes))
       const prepared = { id: 'x'.repeat(transactionIdBytes), generation: 0, shards: [1] }

@@ -54,8 +54,14 @@ export class DigestedReplica {
 
   async #load(): Promise<void> {
     this.store = new StateStore({
-      ...{ database: this.database, group, runtime, decode: decodeRecord, cacheBytes: () => 1_000_000 },
-      ...{ flushBytes: 1_000_000_000, flushAfterMs: 1_000_000, owner: stateOwner(() => this.machine.saveShards()) },
+      database: this.database,
+      group,
+      runtime,
+      decode: decodeRecord,
+      cacheBytes: () => 1_000_000,
+      flushBytes: 1_000_000_000,
+      flushAfterMs: 1_000_000,
+      owner: stateOwner(() => this.machine.saveShards()),
     })
     await this.store.open()
     this.machine = new KvMachine(this.store, { historyBytes: 2000, historyJoinBytes: 200 })

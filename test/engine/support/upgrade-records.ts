@@ -93,7 +93,9 @@ export function valuesOf(state: Records): { group: string; shard: string; key: s
   return [...state]
     .filter(([key]) => key.charCodeAt(4) === 1)
     .map(([key, record]) => ({
-      ...{ group: key.slice(0, 2), shard: key.slice(2, 4), key: key.slice(5) },
+      group: key.slice(0, 2),
+      shard: key.slice(2, 4),
+      key: key.slice(5),
       value: readValueFields(record).value,
     }))
 }

@@ -108,9 +108,22 @@ describe('calls on a node that is rejoining with an empty data directory', () =>
         )
         const other = await join()
         expect(Object.fromEntries(await results)).to.deep.equal({
-          ...{ get: keys, ttl: true, scan: keys, scanOne: [keys[7]], count: keys.length, put: keys.length },
-          ...{ fenced: 2n, txn: true, leasedPut: 1, leasedBatch: true, lock: 'held', leader: 'led' },
-          ...{ added: true, worked: 'hello', resumed: keys, job: keys.length },
+          get: keys,
+          ttl: true,
+          scan: keys,
+          scanOne: [keys[7]],
+          count: keys.length,
+          put: keys.length,
+          fenced: 2n,
+          txn: true,
+          leasedPut: 1,
+          leasedBatch: true,
+          lock: 'held',
+          leader: 'led',
+          added: true,
+          worked: 'hello',
+          resumed: keys,
+          job: keys.length,
           explain: shardOf(Buffer.from(keys[1]!), layout.shards),
         })
         await worker.close()

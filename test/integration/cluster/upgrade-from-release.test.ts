@@ -92,7 +92,9 @@ class MixedCluster {
 
   async start(id: string, build: Build): Promise<void> {
     const node = await build.openNode({
-      ...{ id, location: join(this.#directory, id), tuning },
+      id,
+      location: join(this.#directory, id),
+      tuning,
       // The replaced methods exist only in this thread.
       ...(build === currentBuild && { thread: false }),
       transport: build.tcp({ listen: this.#members[ids.indexOf(id)]!.address }),

@@ -177,8 +177,14 @@ describe('the keeper of copies', () => {
 
   function keeperIn(directory: string, request: JobMessenger['request']) {
     const job = new WorkerJob({
-      ...{ id: 'a'.repeat(32), coordinator: { nodeId: 'first', address: 'first' }, session: 1, nowMs: 0 },
-      ...{ directory, budget: new MemoryBudget(0), outputPrefix: undefined, isDetached: true },
+      id: 'a'.repeat(32),
+      coordinator: { nodeId: 'first', address: 'first' },
+      session: 1,
+      nowMs: 0,
+      directory,
+      budget: new MemoryBudget(0),
+      outputPrefix: undefined,
+      isDetached: true,
     })
     const context = { messenger: { request } as JobMessenger, runtime: systemRuntime }
     return { job, copy: (taskId: number) => job.copy(heldOf(taskId), context) }

@@ -21,7 +21,13 @@ import { withTempDirectory } from '../../support/directories.js'
 
 const jobId = '0123456789abcdef0123456789abcdef'
 const planned = (elapsedMs: number): JournalEntry => ({
-  ...{ kind: 'planned', digest: undefined, latest: [], ranges: [], splits: 0, isLasting: true, elapsedMs },
+  kind: 'planned',
+  digest: undefined,
+  latest: [],
+  ranges: [],
+  splits: 0,
+  isLasting: true,
+  elapsedMs,
 })
 
 describe('the record of a job', () => {
@@ -34,7 +40,12 @@ describe('the record of a job', () => {
     const store = new ModelStore()
     const kv = (): ModelKV => new ModelKV({ runtime: systemRuntime, store })
     const options = (nodeId: string): RecordOptions => ({
-      ...{ kv: kv(), runtime: systemRuntime, timing: { claimMs, keepMs: 60_000 }, jobId, nodeId, address: nodeId },
+      kv: kv(),
+      runtime: systemRuntime,
+      timing: { claimMs, keepMs: 60_000 },
+      jobId,
+      nodeId,
+      address: nodeId,
     })
     return { kv: kv(), options }
   }

@@ -70,8 +70,11 @@ describe('a job that the previous release began', () => {
         const nodes = await Promise.all(
           members.map(({ id, address }, at) =>
             builds[at]!.openNode({
-              ...{ id, location: join(directory, id), workers: at === worker ? 1 : 0 },
-              ...{ transport: builds[at]!.tcp({ listen: address }), bootstrap: { nodes: members, groups: 1 } },
+              id,
+              location: join(directory, id),
+              workers: at === worker ? 1 : 0,
+              transport: builds[at]!.tcp({ listen: address }),
+              bootstrap: { nodes: members, groups: 1 },
             }),
           ),
         )
@@ -111,8 +114,12 @@ describe('a job that the previous release began', () => {
           workers: 1,
         })
         const job = store.mapReduce({
-          ...{ job: 'count-by', params: { column: 'town' }, input: old.fromFiles(['towns.csv']) },
-          ...{ output: old.toFolder('out', { format: 'tsv' }), splitBytes: 50, detached: true },
+          job: 'count-by',
+          params: { column: 'town' },
+          input: old.fromFiles(['towns.csv']),
+          output: old.toFolder('out', { format: 'tsv' }),
+          splitBytes: 50,
+          detached: true,
         })
         job.result().catch(() => {})
         await writeFile(join(state, 'job'), `${job.jobId} ${createHash('sha256').digest('hex')}`)

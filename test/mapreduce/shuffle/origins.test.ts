@@ -30,8 +30,12 @@ describe('origins', () => {
     const record = fc.record({ origin, shard: fc.nat(6), emitted: fc.array(fc.constantFrom(...keys)) })
     const records = fc.uniqueArray(record, { selector: ({ origin }) => origin, maxLength: 40, size: 'max' })
     const variants = fc.record({
-      ...{ compress: fc.boolean(), isCombined: fc.boolean(), isSorted: fc.boolean() },
-      ...{ memoryBytes: fc.constantFrom(400, 2 ** 20), fanIn: fc.constantFrom(4, 128), read: fc.constantFrom(2, 1000) },
+      compress: fc.boolean(),
+      isCombined: fc.boolean(),
+      isSorted: fc.boolean(),
+      memoryBytes: fc.constantFrom(400, 2 ** 20),
+      fanIn: fc.constantFrom(4, 128),
+      read: fc.constantFrom(2, 1000),
     })
     const property = fc.asyncProperty(records, variants, (generated, variant) =>
       withTempDirectory(async (directory) => {

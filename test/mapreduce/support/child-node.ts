@@ -21,7 +21,12 @@ const messenger = new Messenger({
 })
 await messenger.open()
 const runner = new JobRunner({
-  ...{ messenger, nodeId: id, jobs, temporaryFolder, workers: 1, timing: fastTiming },
+  messenger,
+  nodeId: id,
+  jobs,
+  temporaryFolder,
+  workers: 1,
+  timing: fastTiming,
   kv: new ModelKV({ runtime: systemRuntime }),
   peers: () => peers,
 })

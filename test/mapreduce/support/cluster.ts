@@ -105,7 +105,13 @@ export class RunnerCluster {
     const kv = new ModelKV({ runtime: systemRuntime, store: this.store, requestTimeoutMs: 20_000 })
     const directory = join(this.directory, `temporary-${number}`)
     const runner = new JobRunner({
-      ...{ messenger, kv, nodeId: id, jobs, temporaryFolder: directory, workers, timing: fastTiming },
+      messenger,
+      kv,
+      nodeId: id,
+      jobs,
+      temporaryFolder: directory,
+      workers,
+      timing: fastTiming,
       peers: () => this.nodes.map((node) => ({ id: node.id, address: node.messenger.address })),
       ...options?.(number),
     })

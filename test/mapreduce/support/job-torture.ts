@@ -97,7 +97,11 @@ export async function runJobTorture({ seed, kills, log }: JobTortureOptions): Pr
       const output = join(cluster.directory, `out-${ran}`)
       const directory = join(cluster.directory, `steering-${ran}`)
       const sent: SentJob = {
-        ...{ job, params: { folder: directory, waitMs }, reducers: 4, splitBytes: 4000, compress: ran % 2 === 1 },
+        job,
+        params: { folder: directory, waitMs },
+        reducers: 4,
+        splitBytes: 4000,
+        compress: ran % 2 === 1,
         before: job === 'by-count' ? 'steered' : undefined,
         detached: random.chance(0.5),
         input: kind === 'folder' ? { files: input } : { kv: 'doc/' },

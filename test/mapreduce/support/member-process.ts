@@ -179,7 +179,12 @@ async function main({ id, location, listen, nodes, workers }: MemberOptions): Pr
   // The parent has exited, so this process is no longer needed.
   process.on('disconnect', () => process.exit())
   const node = await openNode({
-    ...{ id, location, transport: tcp({ listen }), jobs, workers, tuning: quickTimers },
+    id,
+    location,
+    transport: tcp({ listen }),
+    jobs,
+    workers,
+    tuning: quickTimers,
     bootstrap: { nodes, groups: 2, replicas: Math.min(nodes.length, 3) },
   })
   await node.ready()

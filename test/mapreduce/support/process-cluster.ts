@@ -39,14 +39,12 @@ export class ProcessCluster {
     this.directory = directory
     this.#messenger = messenger
     this.runner = new JobRunner({
-      ...{
-        messenger,
-        nodeId: 'coordinator',
-        jobs,
-        temporaryFolder: join(directory, 'coordinator'),
-        workers: 0,
-        timing: fastTiming,
-      },
+      messenger,
+      nodeId: 'coordinator',
+      jobs,
+      temporaryFolder: join(directory, 'coordinator'),
+      workers: 0,
+      timing: fastTiming,
       kv: new ModelKV({ runtime: systemRuntime }),
       peers: () => this.#peers(),
     })

@@ -21,8 +21,13 @@ describe('a task that fails', () => {
 
   const start = (how: Action, at: string, options: Partial<JobOptions> = {}) =>
     cluster.first.runner.run({
-      ...{ job: 'crashing', input: fromFiles(file), output: toArray(), params: { how, at } },
-      ...{ reducers: 1, maxAttempts: 1, ...options },
+      job: 'crashing',
+      input: fromFiles(file),
+      output: toArray(),
+      params: { how, at },
+      reducers: 1,
+      maxAttempts: 1,
+      ...options,
     })
   const fail = (...given: Parameters<typeof start>) => failureOf(start(...given).result()) as Promise<JobFailedError>
 

@@ -45,9 +45,17 @@ describe('the time limit of a task', () => {
       kind: 'map',
       job: { url: pathToFileURL(join(directory, 'job.mjs')).href, name: 'blocking', params: valueToBytes(null) },
       options: {
-        ...{ taskId: 'map-0', attempt: 1, directory, fileName: 'map', keepBytes: 1000, memoryBytes: 2 ** 20 },
+        taskId: 'map-0',
+        attempt: 1,
+        directory,
+        fileName: 'map',
+        keepBytes: 1000,
+        memoryBytes: 2 ** 20,
         split: entryHeader(Buffer.from('record'), 0, 0),
-        ...{ records: 'whole', partitions: 1, skipBadRecords: 0, compress: false },
+        records: 'whole',
+        partitions: 1,
+        skipBadRecords: 0,
+        compress: false,
       },
     }
     const response = pool.run(async () => task, { timeoutMs, signal: new AbortController().signal })

@@ -18,7 +18,10 @@ describe('an engine whose application does not read its messages', () => {
       const unread: Batch[] = []
       let isHung = true
       const inEngine: ApplicationLink = new Link({
-        ...{ side: 'engine', answers: port1, memory, maxQueuedBytes: 4096 },
+        side: 'engine',
+        answers: port1,
+        memory,
+        maxQueuedBytes: 4096,
         port: { postMessage: (batch) => (isHung ? unread.push(batch) : inApplication.receive(batch)) },
       })
       const port = { postMessage: (batch: Batch) => inEngine.receive(batch) }

@@ -106,11 +106,20 @@ export async function installTool(tool: string, directory: string, isForeign = f
   const registry = (await run(['npm', 'config', 'get', 'registry'], directory)).trim()
   return {
     PATH: join(directory, 'node_modules', '.bin') + delimiter + process.env.PATH,
-    ...{ XDG_CACHE_HOME: directory, XDG_DATA_HOME: directory, XDG_STATE_HOME: directory },
-    ...{ pnpm_config_registry: registry, pnpm_config_update_notifier: 'false' },
-    ...{ YARN_NPM_REGISTRY_SERVER: registry, YARN_GLOBAL_FOLDER: join(directory, 'yarn'), YARN_ENABLE_TELEMETRY: '0' },
-    ...{ BUN_CONFIG_REGISTRY: registry, BUN_INSTALL_CACHE_DIR: join(directory, 'bun'), DO_NOT_TRACK: '1' },
-    ...{ NPM_CONFIG_REGISTRY: registry, DENO_DIR: join(directory, 'deno'), DENO_NO_UPDATE_CHECK: '1' },
+    XDG_CACHE_HOME: directory,
+    XDG_DATA_HOME: directory,
+    XDG_STATE_HOME: directory,
+    pnpm_config_registry: registry,
+    pnpm_config_update_notifier: 'false',
+    YARN_NPM_REGISTRY_SERVER: registry,
+    YARN_GLOBAL_FOLDER: join(directory, 'yarn'),
+    YARN_ENABLE_TELEMETRY: '0',
+    BUN_CONFIG_REGISTRY: registry,
+    BUN_INSTALL_CACHE_DIR: join(directory, 'bun'),
+    DO_NOT_TRACK: '1',
+    NPM_CONFIG_REGISTRY: registry,
+    DENO_DIR: join(directory, 'deno'),
+    DENO_NO_UPDATE_CHECK: '1',
     NO_COLOR: '1',
   }
 }

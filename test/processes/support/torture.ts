@@ -189,7 +189,12 @@ export async function runTorture(options: TortureOptions): Promise<TortureSummar
         try {
           await load.progress(1)
           const context: FaultContext = {
-            ...{ cluster, load, operator: clients[0], checks, coldKeys, damages },
+            cluster,
+            load,
+            operator: clients[0],
+            checks,
+            coldKeys,
+            damages,
             random: new SeededRandom(seed, `round ${done}`),
             recordStall: (how, ms) => {
               if (backups === null && moves === null && !isChecked) heldUp[how].push(ms)

@@ -103,7 +103,10 @@ describe('ClusterMap', () => {
     const meta = [0, ['a']]
     const good = [id, 5, 8, 3, nodes, [meta, [1, ['a', 'b']]]]
     expect(decodeClusterMap(encode(good))).to.deep.equal({
-      ...{ clusterId: id, epoch: 5, shards: 8, replicas: 3 },
+      clusterId: id,
+      epoch: 5,
+      shards: 8,
+      replicas: 3,
       nodes: [
         { id: 'a', address: 'address of a', directoryId: 0 } satisfies MapNode,
         { id: 'b', address: 'address of b', directoryId: 7 } satisfies MapNode,
@@ -297,7 +300,8 @@ describe('ClusterMap', () => {
     const [node] = moved.nodes
     expect(node).to.deep.equal({
       ...({ id: 'n1', address: 'elsewhere', directoryId: 0, maxProtocolVersion: 2 } satisfies MapNode),
-      ...{ isDrained: true, unknownFields: ['later'] },
+      isDrained: true,
+      unknownFields: ['later'],
     })
     expect(moved.groups).to.deep.equal(drained.groups)
     const back = withUndrained(moved, 'n1')!

@@ -58,7 +58,9 @@ describe('tcp: secrets from files', () => {
     const server = await open('a', { listen, secret: `${secret}\n` })
     let hint: string | null = null
     const socket = connect({
-      ...{ ...options, host: '127.0.0.1', port: Number(server.transport.address.split(':')[1]) },
+      ...options,
+      host: '127.0.0.1',
+      port: Number(server.transport.address.split(':')[1]),
       checkServerIdentity: () => undefined,
       pskCallback: (offered) => {
         hint = offered

@@ -48,7 +48,11 @@ describe('tcp: who is let in', () => {
       onRefused: (kind, _, detail) => refusals.push(`${kind}: ${detail}`),
     })
     const messenger = new Messenger({
-      ...{ transport, runtime: systemRuntime, clusterId, nodeId, clientMethods: ['open'] },
+      transport,
+      runtime: systemRuntime,
+      clusterId,
+      nodeId,
+      clientMethods: ['open'],
       onRefused: ({ kind, detail }) => refusals.push(`${kind}: ${detail}`),
     })
     closing.push(() => messenger.close())

@@ -25,8 +25,18 @@ import { ValueRecord } from './value-record.js'
  * `restore` and `time` are stored in shard ffff, next to the applied index.
  */
 export const RecordType = {
-  ...{ shard: 0, value: indexType, session: 2, history: 3, lease: 4, deadline: 5, transactions: 6, size: sizeType },
-  ...{ barrier: 0x63, ownership: 0x70, restore: 0x72, time: 0x74 },
+  shard: 0,
+  value: indexType,
+  session: 2,
+  history: 3,
+  lease: 4,
+  deadline: 5,
+  transactions: 6,
+  size: sizeType,
+  barrier: 0x63,
+  ownership: 0x70,
+  restore: 0x72,
+  time: 0x74,
 } as const
 
 /** The key of the state's log time. */

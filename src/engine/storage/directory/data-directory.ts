@@ -140,7 +140,12 @@ export class DataDirectory {
       if (identity !== undefined) checkIdentity(location, identity, { nodeId })
       if ((await checkStateIdentity(location, log, state)) === 'intact' && identity !== undefined)
         await migrateState({
-          ...{ database: state, name: 'state', location: join(location, 'state'), isOnDisk, log, onUpgrade },
+          database: state,
+          name: 'state',
+          location: join(location, 'state'),
+          isOnDisk,
+          log,
+          onUpgrade,
           logIdentity,
         })
       if (usesMigrationBuffer) {

@@ -46,8 +46,10 @@ export class MigrationSource {
   static async open(location: string): Promise<MigrationSource> {
     await checkBeforeOpen(location)
     const level: Level = new ClassicLevel(location, {
-      ...{ keyEncoding: 'buffer', valueEncoding: 'buffer' },
-      ...{ cacheSize: cacheBytes, writeBufferSize: writeBufferBytes },
+      keyEncoding: 'buffer',
+      valueEncoding: 'buffer',
+      cacheSize: cacheBytes,
+      writeBufferSize: writeBufferBytes,
     })
     try {
       await level.open()

@@ -122,7 +122,10 @@ export class LogScan {
       if (log !== null) logs.set(group, log)
     }
     return {
-      ...{ logs, marks, losses: this.#losses, lastNumber: this.#lastNumber },
+      logs,
+      marks,
+      losses: this.#losses,
+      lastNumber: this.#lastNumber,
       newest: newest?.segment ?? null,
       end: this.#isNewestDamaged ? null : end,
     }

@@ -96,7 +96,9 @@ async function simulate(seed: number, counts: Record<string, number>): Promise<v
     'node',
     { syncMeanUs: 100, writeMeanUs: 20, readMeanUs: 50, rotateBytes: 1000, compactMeanUs: 500, segmentBytes },
     {
-      ...{ onDurable: () => {}, onOverlap: () => {}, count },
+      onDurable: () => {},
+      onOverlap: () => {},
+      count,
       onOperation: () => {
         if (--operationsLeft !== 0) return
         if (random.chance(0.2)) disk.failNext = 'disk-full'
