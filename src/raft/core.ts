@@ -11,6 +11,7 @@
  *    The log store compacts only entries that are applied and durable.
  */
 import type { MemberId } from '../base/node-id.js'
+import { ConfigurationChanges } from './configuration-changes.js'
 import { Election } from './election.js'
 import { Following } from './following.js'
 import { Inbox } from './inbox.js'
@@ -20,7 +21,6 @@ import type { Progress } from './leader/progress.js'
 import { Reads } from './leader/reads.js'
 import { Replication } from './leader/replication.js'
 import { entryBytes } from './log.js'
-import { Membership } from './membership.js'
 import { ReplicaState, type Transitions } from './state.js'
 import { Transfer } from './transfer.js'
 import {
@@ -56,7 +56,7 @@ export class RaftCore implements Consensus {
   readonly #reads: Reads
   readonly #replication: Replication
   readonly #following: Following
-  readonly #membership: Membership
+  readonly #configurationChanges: ConfigurationChanges
   readonly #transfer: Transfer
   readonly #inbox: Inbox
 
@@ -78,7 +78,7 @@ export class RaftCore implements Consensus {
     this.#following = new Following(this.#state, this.#election, transitions)
     this.#transfer = new Transfer(this.#state, this.#replication, this.#election, transitions)
     const core = this
-    this.#membership = new Membership(this.#state, {
+    this.#configurationChanges = new ConfigurationChanges(this.#state, {
       appendOwn: (kind, data) => this.#appendOwn(kind, data),
       resign: () => this.#transfer.resign(),
       get ownTermCommitted() {
@@ -197,7 +197,7 @@ export class RaftCore implements Consensus {
     this.#dispatch(input)
     // The leader reacts to a new commit index, or to a follower that has caught up, once here for every kind of input.
     if (this.#state.role !== 'leader') return
-    if (commitIndex !== this.#state.commitIndex) this.#membership.committed()
+    if (commitIndex !== this.#state.commitIndex) this.#configurationChanges.committed()
     this.#transfer.proceed()
   }
 
@@ -226,7 +226,7 @@ export class RaftCore implements Consensus {
         this.#replication.onFetched(input.peer, input.entries)
         break
       case 'configure':
-        this.#membership.configure(input.id, input.voters, input.learners)
+        this.#configurationChanges.configure(input.id, input.voters, input.learners)
         break
       case 'transfer':
         this.#transfer.begin(input.id, input.to)
@@ -411,7 +411,7 @@ export class RaftCore implements Consensus {
     this.#replication.stop()
     this.#commit.stopLeading()
     this.#reads.rejectAll()
-    this.#membership.stopLeading()
+    this.#configurationChanges.stopLeading()
     this.#transfer.stopLeading()
     this.#election.restartTimer()
   }

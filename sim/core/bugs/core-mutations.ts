@@ -66,7 +66,7 @@ export const coreMutations: readonly Mutation[] = [
     },
   ),
   patched('second-change-before-first', 'A second change of members begins before the first is committed (D5.39)', {
-    file: 'membership',
+    file: 'configuration-changes',
     find: 'configurations.currentIndex <= commitIndex && configurations.current.votersOutgoing.length === 0 && this.#leader.ownTermCommitted',
     replace: 'configurations.current.votersOutgoing.length === 0 && this.#leader.ownTermCommitted',
   }),
@@ -74,23 +74,23 @@ export const coreMutations: readonly Mutation[] = [
     'change-before-own-commit',
     'A change of members begins before the leader has committed in its term (D5.39)',
     {
-      file: 'membership',
+      file: 'configuration-changes',
       find: 'configurations.current.votersOutgoing.length === 0 && this.#leader.ownTermCommitted',
       replace: 'configurations.current.votersOutgoing.length === 0',
     },
   ),
   patched('no-joint-configuration', 'The voters are replaced in one step (D5.39)', {
-    file: 'membership',
+    file: 'configuration-changes',
     find: 'isSameVoters ? target :',
     replace: 'true ? target :',
   }),
   patched('joint-left-by-nobody-else', 'Only the leader who entered a joint configuration leaves it (D5.41)', {
-    file: 'membership',
+    file: 'configuration-changes',
     find: 'if (current.votersOutgoing.length > 0) {',
     replace: 'if (current.votersOutgoing.length > 0) { if (this.#requestId === null) return;',
   }),
   patched('joint-left-before-commit', 'The joint configuration is left before it is committed (D5.39)', {
-    file: 'membership',
+    file: 'configuration-changes',
     find: 'if (configurations.currentIndex > commitIndex || !this.#leader.ownTermCommitted)',
     replace: 'if (!this.#leader.ownTermCommitted)',
   }),

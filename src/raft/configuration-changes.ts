@@ -32,7 +32,7 @@ export interface MembershipLeader {
   resign(): void
 }
 
-export class Membership {
+export class ConfigurationChanges {
   readonly #state: ReplicaState
   readonly #leader: MembershipLeader
   /** The id of the request in progress, whose configuration is already in the log. */
