@@ -170,6 +170,7 @@ describe('the options of other calls', () => {
     const parts = [
       { output: toArray({ reducers: 1 } as object) },
       { input: fromFiles('file', { skipBadRecords: 5 } as object) },
+      // @ts-expect-error: The option is misplaced on purpose.
       { input: fromJob({ job: 'word-count', input: fromKv({ prefix: 'r', params: 1 }) }) },
     ]
     for (const part of parts) expect(() => store.mapReduce({ ...job, ...part })).to.throw('pass it to mapReduce()')
@@ -214,6 +215,7 @@ describe('the options of other calls', () => {
     const { kv } = fixture()
     const config = { location: 'shared node', listen: '127.0.0.1:0', secret: 'x'.repeat(32), shards: 4, workers: 0 }
     await (await openNode({ ...config, transport: tcp(config), bootstrap: { shards: 4 } })).close()
+    // @ts-expect-error: The option is unknown on purpose.
     await (await openLocal({ id: 'a', bootstrap: true, logger: console, location: 'shared store' })).close()
 
     const lockOptions = { prefix: 'own/', session: { ttlMs: 5000 }, timeoutMs: 5000 }
