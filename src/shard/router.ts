@@ -4,7 +4,7 @@
  *
  * Invariants:
  * 1. It only advances to later maps of its own cluster.
- * 2. Of two claims to own a shard, the one with the higher epoch wins.
+ * 2. Of two owners that are reported for a shard, the one with the higher epoch wins.
  * 3. A node is not reached at an address that another node has advertised since.
  */
 
@@ -12,6 +12,7 @@ import type { NodeId } from '../base/node-id.js'
 import type { Ownership } from '../engine/service/kv-service.js'
 import { metaGroup, metaShard } from '../kv/codec/command.js'
 import type { ShardOwner, ShardOwners } from '../kv/codec/kv-protocol.js'
+import type { NodeContext } from '../transport/rpc/node-context.js'
 import type { Address } from '../transport/transport.js'
 import {
   type ClusterMap,
@@ -20,6 +21,11 @@ import {
   type MapNode,
   protocolVersionOf,
 } from './map/cluster-map.js'
+
+/** The context of the components that know the cluster map. */
+export interface ClusterContext extends NodeContext {
+  readonly router: Router
+}
 
 /** What a router has learned about addresses beyond its map, as plain data. The fields of `Router` explain each part. */
 export interface AddressBook {
