@@ -6,7 +6,7 @@
  *    unsynced writes could lose a range in the middle.
  * 2. A data directory is opened only for the node and cluster that it belongs to.
  * 3. A replica with a corrupt log does not participate in its group, even after a restart, until it is replaced. One
- *    with a corrupt state participates, and is rebuilt in place (repair/repairs.ts). The node's other replicas keep
+ *    with a corrupt state participates, and is rebuilt in place (corruption/repairs.ts). The node's other replicas keep
  *    running.
  */
 
@@ -16,19 +16,20 @@ import type { Runtime } from '../base/runtime.js'
 import type { MessengerFace } from '../transport/rpc/messenger.js'
 import type { Address } from '../transport/transport.js'
 import { CallerLoad } from './caller-load.js'
+import type { ReplicaFailure } from './corruption/corrupt-state.js'
+import { Repairs } from './corruption/repairs.js'
+import { StateVerifier } from './corruption/state-verifier.js'
 import { type GroupStatus, statusOf } from './group-status.js'
 import { Host } from './host.js'
 import { Incarnations } from './incarnations.js'
-import { StateVerifier } from './integrity/state-verifier.js'
 import { NodeAddresses } from './node-addresses.js'
-import { Repairs } from './repair/repairs.js'
 import type { Replica } from './replica.js'
 import { ReplicaLoader } from './replica-loader.js'
 import { type InitialRestore, isRestoring } from './service/restore-gate.js'
 import { Snapshots } from './snapshots.js'
 import type { DataDirectory } from './storage/directory/data-directory.js'
 import type { ReplicaRecord } from './storage/directory/identity.js'
-import { CorruptFileError } from './storage/leveldb/corruption.js'
+import { CorruptFileError } from './storage/leveldb/database.js'
 import type { LogStore } from './storage/log/log-store.js'
 import { deleteState } from './storage/state/state-area.js'
 import { StateCheckpoints } from './storage/state/state-checkpoints.js'
@@ -52,18 +53,6 @@ export interface EngineOptions {
   /** Receives a sentence about each step that was taken against corruption, for the node's log. */
   readonly onRepair?: (text: string) => void
   readonly initialRestore?: () => InitialRestore | undefined
-}
-
-/**
- * A replica that was found corrupt. At the stage `catching-up`, it is fetching a snapshot, or its replacement exists
- * but is not a voter yet.
- */
-export interface ReplicaFailure {
-  readonly group: number
-  readonly error: CorruptionError
-  readonly stage: 'corrupt' | 'catching-up'
-  /** Present if no other replica has a sound state, so that this one serves what it can still read. */
-  readonly isLastCopy?: true
 }
 
 export class Engine {

@@ -6,7 +6,7 @@
  * 1. Committed entries are applied exactly once, in index order. A write gets its reply after its entry is applied.
  * 2. Entries are applied in time slices of a few milliseconds, and applying pauses while the state store is congested.
  * 3. If applying an entry fails, nothing more is flushed, because the state in memory may hold half of the entry.
- * 4. A replica whose state is corrupt still takes part in consensus (repair/repairs.ts).
+ * 4. A replica whose state is corrupt still takes part in consensus (corruption/repairs.ts).
  */
 
 import { CorruptionError } from '../base/errors.js'
@@ -28,14 +28,12 @@ import {
 import type { SnapshotManifest, SnapshotRecord } from '../snapshot/messages.js'
 import type { SnapshotCapture } from '../snapshot/sender.js'
 import { Compaction, type CompactionLimits, type LogRetention } from './compaction.js'
-import type { CorruptState } from './integrity/corrupt-state.js'
-import type { StateVerifier, VerificationDepth } from './integrity/state-verifier.js'
 import type { KvMachine } from './machine/kv-machine.js'
 import { LogClock } from './machine/log-clock.js'
 import type { ValueRecord } from './machine/records/value-record.js'
 import { type ChangeOutcome, PendingRequests } from './pending-requests.js'
 import { isServing, readOrReport } from './service/corrupt-replica.js'
-import type { ReadReply, ServedReplica, WriteReply } from './service/served-replica.js'
+import type { Corruption, ReadReply, ServedReplica, WriteReply } from './service/served-replica.js'
 import type { DatabaseReader } from './storage/leveldb/database.js'
 import type { LogBase, LogStore } from './storage/log/log-store.js'
 import { encodeOrigin } from './storage/log/open-log.js'
@@ -60,11 +58,28 @@ export interface ReplicaSnapshots extends LogRetention {
   offered(replica: Replica, request: InstallRequest): void
 }
 
+export interface ReplicaCorruption extends Corruption {
+  /** The index of the last entry that may be applied. */
+  readonly applyLimit: number
+}
+
 /** What a replica needs from the node's handling of corrupt states. */
 export interface ReplicaRepairs {
   /** The corrupt states, by group. */
-  readonly states: ReadonlyMap<number, CorruptState>
+  readonly states: ReadonlyMap<number, ReplicaCorruption>
   report(replica: Replica, error: CorruptionError): void
+}
+
+/**
+ * `files` verifies the blocks of the tables that hold the state. `keys` also counts the keys of each shard, and
+ * `records` also reads every record.
+ */
+export type VerificationDepth = 'files' | 'keys' | 'records'
+
+/** What a replica needs from the node's `StateVerifier`. */
+export interface ReplicaVerifier {
+  verify(replica: Replica, depth: VerificationDepth, maxAgeMs?: number): Promise<void>
+  verifyShard(replica: Replica, shard: number): Promise<void>
 }
 
 export interface ReplicaOptions {
@@ -82,7 +97,7 @@ export interface ReplicaOptions {
   readonly host: ReplicaHost
   readonly snapshots: ReplicaSnapshots
   readonly repairs: ReplicaRepairs
-  readonly verifier: StateVerifier
+  readonly verifier: ReplicaVerifier
 }
 
 export class Replica implements ServedReplica {
@@ -100,7 +115,7 @@ export class Replica implements ServedReplica {
   #isStaging = false
   #stopped = false
   /** A backup may still read a checkpoint of this state after the group's next state has replaced it. */
-  #corruptionAtStop: CorruptState | null = null
+  #corruptionAtStop: ReplicaCorruption | null = null
 
   constructor(options: ReplicaOptions) {
     this.group = options.group
@@ -130,7 +145,7 @@ export class Replica implements ServedReplica {
     return this.isLeader && this.core.termAt(this.appliedIndex) === this.core.term && this.#isStateUsable
   }
 
-  get corruption(): CorruptState | null {
+  get corruption(): ReplicaCorruption | null {
     return this.#stopped ? this.#corruptionAtStop : (this.#options.repairs.states.get(this.group) ?? null)
   }
 

@@ -1,8 +1,8 @@
 /** Asks the replicas of a running cluster for their digests, as the coordinator of a check does. */
 import { expect } from 'chai'
 import { type Runtime, systemRuntime } from '../../src/base/runtime.js'
-import { collectDigests, type GroupDigestRequest, type GroupDigests } from '../../src/cluster/replica-digests.js'
-import { digestProtocolVersion, type StateDigest } from '../../src/engine/digest/messages.js'
+import { collectDigests, type GroupDigestRequest, type GroupDigests } from '../../src/cluster/check/replica-digests.js'
+import { digestProtocolVersion, type StateDigest } from '../../src/engine/corruption/digest-messages.js'
 import type { Node } from '../../src/index.js'
 import { Messenger } from '../../src/transport/rpc/messenger.js'
 import type { Transport } from '../../src/transport/transport.js'

@@ -15,7 +15,7 @@ import { RestorePhase, RestoreRecord } from '../../engine/machine/records/restor
 import { ShardRecord } from '../../engine/machine/records/shard-record.js'
 import { TimeRecord } from '../../engine/machine/records/time-record.js'
 import { readValueFields, type ValueFields } from '../../engine/machine/records/value-record.js'
-import { succeeds } from '../../engine/storage/leveldb/salvage/damaged-table.js'
+import { succeeds } from '../../engine/storage/leveldb/corruption/damaged-table.js'
 import {
   recordPrefixLength,
   SizeRecord,

@@ -11,7 +11,7 @@
 import { inBackground } from '../../base/background.js'
 import { ClosedError } from '../../base/errors.js'
 import { type LinkedSignal, linkSignals } from '../../base/signals.js'
-import { digestProtocolVersion } from '../../engine/digest/messages.js'
+import { digestProtocolVersion } from '../../engine/corruption/digest-messages.js'
 import type { Host } from '../../engine/host.js'
 import { metaGroup } from '../../kv/codec/command.js'
 import { ControlLoop } from '../balance/control-loop.js'

@@ -9,7 +9,6 @@
 import { type MemberId, type NodeId, nodeOf } from '../../base/node-id.js'
 import { pause } from '../../base/pacer.js'
 import type { LeadersOptions } from '../../shard/leaders.js'
-import { collectDigests } from '../replica-digests.js'
 import {
   askNode,
   checkRequestTimeoutMs,
@@ -20,6 +19,7 @@ import {
   type Views,
 } from './group-views.js'
 import { blocked, busy, CheckMethod, decodeObstacle, type Obstacle, type Verdict, writeVerdict } from './messages.js'
+import { collectDigests } from './replica-digests.js'
 import type { CheckProgress, GroupCheck, ReplicaCheck, ReplicaDifference } from './report.js'
 import { describeDifference, differenceOf, judge, votersIn } from './verdict.js'
 

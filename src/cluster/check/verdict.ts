@@ -7,7 +7,7 @@
  * 3. A missing digest is never evidence of corruption.
  */
 import { incarnationOf, type MemberId, type NodeId, nodeOf } from '../../base/node-id.js'
-import { groupRecords, type ReplicaDigest } from '../../engine/digest/messages.js'
+import { groupRecords, type ReplicaDigest } from '../../engine/corruption/digest-messages.js'
 import type { CheckOutcome, CheckSummary, GroupCheck, ReplicaCheck, ReplicaDifference } from './report.js'
 
 type Digest = Extract<ReplicaDigest, { outcome: 'digest' }>

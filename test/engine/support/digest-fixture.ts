@@ -2,8 +2,8 @@
 
 import { fromLatin1, toLatin1 } from '../../../src/base/bytes.js'
 import { systemRuntime } from '../../../src/base/runtime.js'
-import type { StateDigest } from '../../../src/engine/digest/messages.js'
-import { digestState, type StateDigestOptions } from '../../../src/engine/digest/state-digest.js'
+import type { StateDigest } from '../../../src/engine/corruption/digest-messages.js'
+import { digestState, type StateDigestOptions } from '../../../src/engine/corruption/state-digest.js'
 import { readDeadline } from '../../../src/engine/machine/expiry-index.js'
 import { KvMachine } from '../../../src/engine/machine/kv-machine.js'
 import { decodeRecord } from '../../../src/engine/machine/records/records.js'

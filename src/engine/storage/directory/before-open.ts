@@ -10,8 +10,8 @@ import { rm, stat, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { CorruptionError } from '../../../base/errors.js'
 import { systemRuntime } from '../../../base/runtime.js'
-import { disableCorruptBlocks } from '../leveldb/before-open.js'
-import { verifyFiles } from '../leveldb/verify-files.js'
+import { disableCorruptBlocks } from '../leveldb/corruption/before-open.js'
+import { verifyFiles } from '../leveldb/corruption/verify-files.js'
 
 /** An empty file, which LevelDB ignores. It exists from the opening of the directory until it is closed. */
 const runningFile = join('state', 'running')

@@ -11,7 +11,7 @@
  * 3. The copy yields to the event loop after each page.
  */
 import { ClassicLevel } from 'classic-level'
-import { checkBeforeOpen } from '../leveldb/before-open.js'
+import { checkBeforeOpen } from '../leveldb/corruption/before-open.js'
 import type { DatabaseIterator } from '../leveldb/database.js'
 import { openLevel, toReadError } from '../leveldb/open-level.js'
 import { identityKey } from './format-version.js'

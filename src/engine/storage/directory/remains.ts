@@ -1,7 +1,7 @@
 /** Reads what a node still knows about itself and its cluster from a data directory whose databases do not open. */
 import { join } from 'node:path'
 import { fromLatin1, toLatin1 } from '../../../base/bytes.js'
-import { salvageKeys } from '../leveldb/salvage-keys.js'
+import { salvageKeys } from '../leveldb/corruption/salvage-keys.js'
 import { areaPrefix } from '../state/state-area.js'
 import { valuePrefix } from '../state/state-layout.js'
 import { checksumBytes } from '../state/stored-record.js'

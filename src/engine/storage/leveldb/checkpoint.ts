@@ -17,10 +17,10 @@ import { join } from 'node:path'
 import { pipeline } from 'node:stream/promises'
 import { CorruptionError } from '../../../base/errors.js'
 import { type CheckpointDisk, copyDatabaseFiles, type PauseWrites } from './checkpoint-files.js'
+import { checkFirstLog, inDatabase, scanLog } from './corruption/verify-files.js'
 import { createPrivateDirectory } from './directories.js'
 import { isMissing, logName, logsAmong, tableName } from './file-names.js'
 import { Manifest, openManifest, writeManifest } from './manifest.js'
-import { checkFirstLog, inDatabase, scanLog } from './verify-files.js'
 
 /** Log files are copied in chunks of this size. */
 const logChunkBytes = 1024 * 1024

@@ -10,6 +10,8 @@
  *    open deadlocks.
  * 4. An iterator sees every write that had completed when `iterate` was called, and no write that was requested later.
  */
+
+import { CorruptionError } from '../../../base/errors.js'
 import type { PauseWrites } from './checkpoint-files.js'
 
 /** A set of puts and deletes that is written atomically. */
@@ -157,3 +159,11 @@ export function keyAfter(key: Uint8Array): Buffer {
  * the simulator supplies its own implementation.
  */
 export type OpenDatabase = (location: string, options: DatabaseOptions) => Promise<Database>
+
+/**
+ * LevelDB cannot read one of its files. Unlike a record with a wrong checksum, this can affect every group: after a
+ * compaction has failed on the file, LevelDB refuses all writes.
+ */
+export class CorruptFileError extends CorruptionError {
+  override name = 'CorruptionError'
+}

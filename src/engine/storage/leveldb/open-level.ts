@@ -5,16 +5,16 @@
 import { statfs } from 'node:fs/promises'
 import { ClassicLevel } from 'classic-level'
 import { CorruptionError, isError, messageOf, QuorateError, RefusedError } from '../../../base/errors.js'
-import { checkBeforeOpen } from './before-open.js'
 import { createCheckpoint, removeCheckpoint } from './checkpoint.js'
-import { CorruptFileError } from './corruption.js'
+import { checkBeforeOpen } from './corruption/before-open.js'
+import { verifyFiles } from './corruption/verify-files.js'
 import type { DatabaseOptions, OpenDatabase, UnlockedDatabase } from './database.js'
+import { CorruptFileError } from './database.js'
 import { createPrivateDirectory, syncWithAncestors } from './directories.js'
 import { withFullSync } from './full-sync.js'
 import { absorbJournal } from './legacy-journal.js'
 import { iterateLevel } from './level-iterator.js'
 import { withReadWriteLock } from './locked-database.js'
-import { verifyFiles } from './verify-files.js'
 
 /** Four times the default, so that the 1,000 tables that LevelDB keeps open and mapped hold 8 GiB. */
 const maxTableBytes = 8 * 1024 * 1024

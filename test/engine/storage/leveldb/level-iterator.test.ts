@@ -1,8 +1,8 @@
 /** Tests reading the pages of a real LevelDB, and thereby what level-iterator.ts assumes of classic-level. */
 import { join } from 'node:path'
 import { expect } from 'chai'
-import { CorruptFileError } from '../../../../src/engine/storage/leveldb/corruption.js'
 import type { Database, DatabaseRange } from '../../../../src/engine/storage/leveldb/database.js'
+import { CorruptFileError } from '../../../../src/engine/storage/leveldb/database.js'
 import { openLevel } from '../../../../src/engine/storage/leveldb/open-level.js'
 import { RecordBatch } from '../../../../src/engine/storage/state/stored-record.js'
 import { SeededRandom } from '../../../../src/testing/seeded-random.js'

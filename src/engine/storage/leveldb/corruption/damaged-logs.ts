@@ -13,8 +13,8 @@ import { Reader } from '../../../../base/codec.js'
 import { checksumOf } from '../checksum.js'
 import { blockBytes, headerBytes, salvageRecords } from '../record-format.js'
 import { readTolerantly, succeeds } from './damaged-table.js'
+import { checkOrRepair } from './flipped-bit.js'
 import { compare, type SalvageContext, type Version } from './items.js'
-import { checkOrRepair } from './repair.js'
 
 /** Batches whose keys are unknown. They had sequence numbers below `before`. */
 export interface LostWrites {

@@ -50,3 +50,15 @@ export class CorruptState implements Corruption {
     return !this.isStuck && this.damage !== Damage.divergent
   }
 }
+
+/**
+ * A replica that was found corrupt. At the stage `catching-up`, it is fetching a snapshot, or its replacement exists
+ * but is not a voter yet.
+ */
+export interface ReplicaFailure {
+  readonly group: number
+  readonly error: CorruptionError
+  readonly stage: 'corrupt' | 'catching-up'
+  /** Present if no other replica has a sound state, so that this one serves what it can still read. */
+  readonly isLastCopy?: true
+}

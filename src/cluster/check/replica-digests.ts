@@ -1,16 +1,16 @@
 /**
  * Collects the digests of a group's replicas at one log index (docs/internals/replica-checks.md). It takes all replicas
- * through the steps of src/engine/digest together, and chooses the index from their responses.
+ * through the steps of src/engine/corruption together, and chooses the index from their responses.
  *
  * Invariants:
  * 1. All digests in a result belong to its index, which is at least what any of those replicas had applied at the call.
  * 2. A replica that fails or does not respond gets the outcome `none`, and the others continue without it.
  */
-import { ClosedError, messageOf, RefusedError, UnavailableError } from '../base/errors.js'
-import type { NodeId } from '../base/node-id.js'
-import { retry } from '../base/retry.js'
-import type { Runtime } from '../base/runtime.js'
-import { linkSignals } from '../base/signals.js'
+import { ClosedError, messageOf, RefusedError, UnavailableError } from '../../base/errors.js'
+import type { NodeId } from '../../base/node-id.js'
+import { retry } from '../../base/retry.js'
+import type { Runtime } from '../../base/runtime.js'
+import { linkSignals } from '../../base/signals.js'
 import {
   type DigestProgress,
   type DigestResponse,
@@ -21,9 +21,9 @@ import {
   digestProtocolVersion,
   encodeDigestRequest,
   type ReplicaDigest,
-} from '../engine/digest/messages.js'
-import type { Router } from '../shard/router.js'
-import type { RequestMessenger } from '../transport/rpc/messenger.js'
+} from '../../engine/corruption/digest-messages.js'
+import type { Router } from '../../shard/router.js'
+import type { RequestMessenger } from '../../transport/rpc/messenger.js'
 
 /** A round of requests takes about the sum of these two at most, which must be well below `jobIdleMs`. */
 const requestTimeoutMs = 3000

@@ -9,12 +9,12 @@
  */
 import { type FileHandle, open, readdir, stat } from 'node:fs/promises'
 import { join } from 'node:path'
-import { CorruptionError } from '../../../base/errors.js'
-import type { CorruptFile, DatabaseRange, Pace } from './database.js'
-import { isMissing, logName, logsAmong, tableName } from './file-names.js'
-import { type Manifest, readManifest, type TableDescription } from './manifest.js'
-import { RecordReader } from './record-format.js'
-import { readChunk, TableFile } from './table-file.js'
+import { CorruptionError } from '../../../../base/errors.js'
+import type { CorruptFile, DatabaseRange, Pace } from '../database.js'
+import { isMissing, logName, logsAmong, tableName } from '../file-names.js'
+import { type Manifest, readManifest, type TableDescription } from '../manifest.js'
+import { RecordReader } from '../record-format.js'
+import { readChunk, TableFile } from '../table-file.js'
 
 type Range = Pick<DatabaseRange, 'gte' | 'lt'>
 

@@ -14,9 +14,10 @@ import type { NodeId } from '../../base/node-id.js'
 import { Pacer, pause } from '../../base/pacer.js'
 import type { Cancel, Runtime } from '../../base/runtime.js'
 import type { MessengerFace } from '../../transport/rpc/messenger.js'
-import type { HeldState } from '../snapshots.js'
+import type { CallerLoad } from '../caller-load.js'
+import type { HeldState, Snapshots } from '../snapshots.js'
+import type { ReplicaFailure } from './corrupt-state.js'
 import { type DigestEnvironment, DigestJob } from './digest-job.js'
-import { FileVerification, type FileVerificationOptions } from './file-verification.js'
 import {
   type DigestRequest,
   type DigestResponse,
@@ -25,7 +26,8 @@ import {
   decodeDigestRequest,
   digestMethod,
   encodeDigestResponse,
-} from './messages.js'
+} from './digest-messages.js'
+import { FileVerification, type FileVerificationOptions } from './file-verification.js'
 
 /** The rate of all background digests of a node together. */
 export const backgroundBytesPerSecond = 4 * 1024 * 1024
@@ -35,6 +37,11 @@ const maxJobs = 16
 const maxCheckpoints = 2
 
 export interface DigestServiceOptions extends FileVerificationOptions {
+  readonly engine: FileVerificationOptions['engine'] & {
+    readonly snapshots: Snapshots
+    readonly load: CallerLoad
+    failedReplicas(): ReplicaFailure[]
+  }
   readonly nodeId: NodeId
   readonly messenger: MessengerFace
   readonly ownership: { readonly shards: number }

@@ -11,14 +11,17 @@ import {
 } from 'node:fs'
 import { join } from 'node:path'
 import { expect } from 'chai'
-import { CorruptionError } from '../../../../src/base/errors.js'
-import { checkBeforeOpen, disableCorruptBlocks } from '../../../../src/engine/storage/leveldb/before-open.js'
-import type { Database, DatabaseReader } from '../../../../src/engine/storage/leveldb/database.js'
-import { openLevel } from '../../../../src/engine/storage/leveldb/open-level.js'
-import { SeededRandom } from '../../../../src/testing/seeded-random.js'
-import { failureOf } from '../../../support/conditions.js'
-import { withTempDirectory } from '../../../support/directories.js'
-import { newSeed } from '../../../support/seed.js'
+import { CorruptionError } from '../../../../../src/base/errors.js'
+import {
+  checkBeforeOpen,
+  disableCorruptBlocks,
+} from '../../../../../src/engine/storage/leveldb/corruption/before-open.js'
+import type { Database, DatabaseReader } from '../../../../../src/engine/storage/leveldb/database.js'
+import { openLevel } from '../../../../../src/engine/storage/leveldb/open-level.js'
+import { SeededRandom } from '../../../../../src/testing/seeded-random.js'
+import { failureOf } from '../../../../support/conditions.js'
+import { withTempDirectory } from '../../../../support/directories.js'
+import { newSeed } from '../../../../support/seed.js'
 
 const open = (location: string) => openLevel(location, { cacheBytes: 1 << 20, writeBufferBytes: 1 << 24 })
 const keyOf = (number: number) => Buffer.from(`key ${String(number).padStart(4, '0')}`)

@@ -28,7 +28,7 @@ import {
   valuePrefix,
 } from '../storage/state/state-layout.js'
 import type { FoundRecord } from '../storage/state/state-scan.js'
-import { digestBytes, type ShardDigest, type StateDigest } from './messages.js'
+import { digestBytes, type ShardDigest, type StateDigest } from './digest-messages.js'
 
 /** A page ends at either limit. Verifying and hashing it takes one or two milliseconds. */
 const pageRecords = 256

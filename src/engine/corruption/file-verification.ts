@@ -8,16 +8,17 @@
  * the time its digest is requested.
  */
 import type { CorruptionError } from '../../base/errors.js'
-import type { Engine } from '../engine.js'
-import { affects, errorOfFile } from '../integrity/state-verifier.js'
+import type { Host } from '../host.js'
 import type { DataDirectory } from '../storage/directory/data-directory.js'
 import type { Pace } from '../storage/leveldb/database.js'
+import type { Repairs } from './repairs.js'
+import { affects, errorOfFile } from './state-verifier.js'
 
 /** The number of recent checks whose findings are remembered. */
 const maxChecks = 8
 
 export interface FileVerificationOptions {
-  readonly engine: Engine
+  readonly engine: { readonly host: Host; readonly repairs: Repairs }
   readonly directory: DataDirectory
   /** Receives a sentence about damage that has not made any replica corrupt, for the node's log. */
   readonly onWarning: (text: string) => void

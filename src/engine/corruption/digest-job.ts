@@ -17,8 +17,8 @@ import { sharedController, whenAborted } from '../../base/signals.js'
 import { ReplayedState } from '../replayed-state.js'
 import type { Replica } from '../replica.js'
 import type { HeldState } from '../snapshots.js'
+import { type DigestRequest, type DigestResponse, type DigestResult, DigestStep } from './digest-messages.js'
 import type { FileVerification } from './file-verification.js'
-import { type DigestRequest, type DigestResponse, type DigestResult, DigestStep } from './messages.js'
 import { digestState, pageBytes } from './state-digest.js'
 
 /** How long a replica may take to apply and flush an index that another replica has reached, or to get a checkpoint. */

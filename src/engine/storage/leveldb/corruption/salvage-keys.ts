@@ -6,10 +6,10 @@
  */
 import { open, readdir, readFile } from 'node:fs/promises'
 import { join } from 'node:path'
-import { toLatin1 } from '../../../base/bytes.js'
-import { Reader } from '../../../base/codec.js'
-import { salvageRecords } from './record-format.js'
-import { entriesOf, TableFile, userKeyOf } from './table-file.js'
+import { toLatin1 } from '../../../../base/bytes.js'
+import { Reader } from '../../../../base/codec.js'
+import { salvageRecords } from '../record-format.js'
+import { entriesOf, TableFile, userKeyOf } from '../table-file.js'
 
 /** `value` is undefined for a deletion. */
 type OnEntry = (key: Uint8Array, sequence: number, value: Uint8Array | undefined) => void

@@ -2,15 +2,15 @@
 import { expect } from 'chai'
 import { Seams } from '../../../sim/nodes/seams.js'
 import { CorruptionError, RefusedError } from '../../../src/base/errors.js'
-import { checkCanCompare, type GroupDigests } from '../../../src/cluster/replica-digests.js'
-import { backgroundBytesPerSecond, jobIdleMs } from '../../../src/engine/digest/digest-service.js'
+import { checkCanCompare, type GroupDigests } from '../../../src/cluster/check/replica-digests.js'
 import {
   type DigestResponse,
   DigestStep,
   decodeDigestResponse,
   digestMethod,
   encodeDigestRequest,
-} from '../../../src/engine/digest/messages.js'
+} from '../../../src/engine/corruption/digest-messages.js'
+import { backgroundBytesPerSecond, jobIdleMs } from '../../../src/engine/corruption/digest-service.js'
 import { type MemberOptions, type Node, openNode } from '../../../src/index.js'
 import { JobRunner } from '../../../src/mapreduce/index.js'
 import { SimulatedRuntime } from '../../../src/testing/simulated-runtime.js'

@@ -10,25 +10,10 @@ import { ClosedError, CorruptionError } from '../../base/errors.js'
 import { pause } from '../../base/pacer.js'
 import type { Runtime } from '../../base/runtime.js'
 import { sharedController } from '../../base/signals.js'
-import type { ShardCensus } from '../machine/shard-census.js'
-import { CorruptFileError } from '../storage/leveldb/corruption.js'
-import { type CorruptFile, type Database, keyAfter, readPage } from '../storage/leveldb/database.js'
+import type { Replica, VerificationDepth } from '../replica.js'
+import { type CorruptFile, CorruptFileError, type Database, keyAfter, readPage } from '../storage/leveldb/database.js'
 import { valuePrefix } from '../storage/state/state-layout.js'
 import { verified } from '../storage/state/stored-record.js'
-
-/**
- * `files` verifies the blocks of the tables that hold the state. `keys` also counts the keys of each shard, and
- * `records` also reads every record.
- */
-export type VerificationDepth = 'files' | 'keys' | 'records'
-
-export interface VerifiedReplica {
-  /** The prefix of the state's keys in the database. */
-  readonly statePrefix: string
-  readonly stopped: boolean
-  readonly machine: { readonly census: ShardCensus }
-  reportCorruption(error: CorruptionError): void
-}
 
 export interface StateVerifierOptions {
   readonly directory: { readonly state: Database }
@@ -50,9 +35,9 @@ export class StateVerifier {
   readonly #options: StateVerifierOptions
   readonly #closing = sharedController()
   readonly #verifications = {
-    files: new WeakMap<VerifiedReplica, Verification>(),
-    keys: new WeakMap<VerifiedReplica, Verification>(),
-    records: new WeakMap<VerifiedReplica, Verification>(),
+    files: new WeakMap<Replica, Verification>(),
+    keys: new WeakMap<Replica, Verification>(),
+    records: new WeakMap<Replica, Verification>(),
   }
   #last: Promise<unknown> = Promise.resolve()
 
@@ -61,13 +46,13 @@ export class StateVerifier {
   }
 
   /** Whether a verification has succeeded within `maxAgeMs`. */
-  isVerified(replica: VerifiedReplica, depth: VerificationDepth, maxAgeMs: number): boolean {
+  isVerified(replica: Replica, depth: VerificationDepth, maxAgeMs: number): boolean {
     const known = this.#verifications[depth].get(replica)
     return known !== undefined && this.#options.runtime.nowMs() - known.succeededAtMs < maxAgeMs
   }
 
   /** Rejects with CorruptionError, which it has reported, if the state is damaged. A success counts for `maxAgeMs`. */
-  verify(replica: VerifiedReplica, depth: VerificationDepth, maxAgeMs = 0): Promise<void> {
+  verify(replica: Replica, depth: VerificationDepth, maxAgeMs = 0): Promise<void> {
     if (this.isVerified(replica, depth, maxAgeMs)) return Promise.resolve()
     const known = this.#verifications[depth].get(replica) ?? { pending: null, succeededAtMs: Number.NEGATIVE_INFINITY }
     this.#verifications[depth].set(replica, known)
@@ -89,12 +74,12 @@ export class StateVerifier {
   }
 
   /** Counts the keys of one shard, without waiting for other verifications. The caller reports a CorruptionError. */
-  verifyShard(replica: VerifiedReplica, shard: number): Promise<void> {
+  verifyShard(replica: Replica, shard: number): Promise<void> {
     return replica.machine.census.verify(shard, { readsValues: false, pace: this.#paceOf(replica) })
   }
 
   /** Returns a function to await between two steps. It rejects when the replica has stopped. */
-  #paceOf(replica: VerifiedReplica): () => Promise<void> {
+  #paceOf(replica: Replica): () => Promise<void> {
     const { runtime, pauseMsAfter } = this.#options
     const { signal } = this.#closing
     let resumedMs = runtime.nowMs()
@@ -107,7 +92,7 @@ export class StateVerifier {
     }
   }
 
-  async #run(replica: VerifiedReplica, depth: VerificationDepth): Promise<void> {
+  async #run(replica: Replica, depth: VerificationDepth): Promise<void> {
     const { directory, onCorruptFiles } = this.#options
     const pace = this.#paceOf(replica)
     await pace()
@@ -139,7 +124,7 @@ export class StateVerifier {
 }
 
 /** Whether the damaged part of a file may hold records of a replica's state. */
-export function affects({ keys }: CorruptFile, { statePrefix }: VerifiedReplica): boolean {
+export function affects({ keys }: CorruptFile, { statePrefix }: Replica): boolean {
   return keys !== null && toLatin1(keys.first) < endOf(statePrefix) && toLatin1(keys.last) >= statePrefix
 }
 

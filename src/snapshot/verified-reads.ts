@@ -6,14 +6,13 @@
  *    not time out on a large state.
  * 2. Corruption is reported to the replica, and no page is returned once its state may no longer be used.
  */
-import { CorruptionError, UnavailableError } from '../../base/errors.js'
-import type { Runtime } from '../../base/runtime.js'
-import { SnapshotErrorCode } from '../../snapshot/messages.js'
-import type { SnapshotCapture } from '../../snapshot/sender.js'
-import type { ServedReplica } from '../service/served-replica.js'
+import { CorruptionError, UnavailableError } from '../base/errors.js'
+import type { Runtime } from '../base/runtime.js'
+import { SnapshotErrorCode } from './messages.js'
+import type { SnapshotCapture } from './sender.js'
 
 export interface VerifiedReadsOptions {
-  readonly replica: Pick<ServedReplica, 'group' | 'reportCorruption'>
+  readonly replica: { readonly group: number; reportCorruption(error: CorruptionError): void }
   readonly runtime: Runtime
   /** Rejects with CorruptionError if the state is damaged. */
   readonly verified: Promise<void>

@@ -15,6 +15,7 @@ import { CorruptionError } from '../../../../base/errors.js'
 import { extendCrc, maskCrc } from '../checksum.js'
 import { isMissing } from '../file-names.js'
 import { type BlockHandle, entriesOf, footerBytes, trailerBytes, unpackBlock, userKeyOf } from '../table-file.js'
+import { checkOrRepair } from './flipped-bit.js'
 import {
   afterAllKeys,
   compare,
@@ -25,7 +26,6 @@ import {
   type SalvageContext,
   type Version,
 } from './items.js'
-import { checkOrRepair } from './repair.js'
 
 /** A data block. Its position is at or after its last entry, and before the first entry of the next block. */
 interface Block extends BlockHandle, Position {}

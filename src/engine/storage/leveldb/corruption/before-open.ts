@@ -9,12 +9,12 @@
  */
 import { open, readdir, readFile, stat } from 'node:fs/promises'
 import { join } from 'node:path'
-import { CorruptionError } from '../../../base/errors.js'
-import { syncFile } from '../../../base/files.js'
-import { logName, logsAmong, tableName } from './file-names.js'
-import { readManifest } from './manifest.js'
-import { salvageRecords } from './record-format.js'
-import { type BlockHandle, TableFile } from './table-file.js'
+import { CorruptionError } from '../../../../base/errors.js'
+import { syncFile } from '../../../../base/files.js'
+import { logName, logsAmong, tableName } from '../file-names.js'
+import { readManifest } from '../manifest.js'
+import { salvageRecords } from '../record-format.js'
+import { type BlockHandle, TableFile } from '../table-file.js'
 import { checkFirstLog, inDatabase, scanLog } from './verify-files.js'
 
 /** Added to a block's compression type, so that LevelDB rejects the block without interpreting it. */
