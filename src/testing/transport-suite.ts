@@ -202,7 +202,7 @@ export function transportSuite(options: TransportSuiteOptions): void {
   }
 
   options.describe(`transport suite: ${options.name}`, () => {
-    test('has an address of its own once open, and a frame limit of at least 1024 bytes', async ({ listener }) => {
+    test('has a unique address once open, and a frame limit of at least 1024 bytes', async ({ listener }) => {
       const one = await listener()
       const other = await listener()
       assert.notEqual(one.address, '')
@@ -237,14 +237,14 @@ export function transportSuite(options: TransportSuiteOptions): void {
       await sendAll('frames of all sizes', [{ from: one, to: other, frames }])
     })
 
-    test('delivers each of many frames of one turn', async ({ listener }) => {
+    test('delivers all of many frames that are sent in one tick', async ({ listener }) => {
       const one = await listener()
       const other = await listener()
       const frames = Array.from({ length: options.manifest.lossless ? 5000 : 500 }, (_, number) => numbered(number, 50))
       await sendAll('all frames', [{ from: one, to: other, frames }])
     })
 
-    test('says from where a frame came: a frame sent there reaches the sender', async ({ listener }) => {
+    test('reports a source address at which the sender can be reached', async ({ listener }) => {
       const endpoints = [await listener(), await listener(), await listener()]
       for (const endpoint of endpoints) {
         endpoint.onFrame = (from, frame) => {
@@ -261,7 +261,7 @@ export function transportSuite(options: TransportSuiteOptions): void {
           if (frame[0] === 2) assert.equal(frame[1], number, 'A response went to the wrong endpoint')
     })
 
-    test('does not write to a frame after it was delivered', async ({ listener }) => {
+    test('does not modify a frame after delivering it', async ({ listener }) => {
       const one = await listener()
       const other = await listener()
       const kept: { frame: Uint8Array; digest: string }[] = []
@@ -279,7 +279,7 @@ export function transportSuite(options: TransportSuiteOptions): void {
       for (const { frame, digest: before } of kept) assert.equal(digest(frame), before)
     })
 
-    test('drops a frame over the limit without a throw, and carries the next', async ({ listener }) => {
+    test('drops an oversized frame without throwing, and delivers the next one', async ({ listener }) => {
       const one = await listener()
       const other = await listener()
       one.send(other, new Uint8Array(one.transport.maxFrameBytes + 1))
@@ -289,7 +289,7 @@ export function transportSuite(options: TransportSuiteOptions): void {
       assert.ok(other.received.every(({ frame }) => frame.length === 10))
     })
 
-    test('never throws from send: before open, after close, to nobody, to nonsense', async ({
+    test('send never throws: before open, after close, or to an unused or invalid address', async ({
       fixture,
       make,
       listener,
@@ -318,7 +318,7 @@ export function transportSuite(options: TransportSuiteOptions): void {
       early.send(peer, pattern(30, 4))
     })
 
-    test('keeps a bounded number of bytes for a peer that does not take them', async ({ fixture, listener }) => {
+    test('limits the bytes that it queues for a peer that is not reading', async ({ fixture, listener }) => {
       const one = await listener()
       const other = await listener()
       const frameBytes = Math.min(one.transport.maxFrameBytes, 256 * 1024)
@@ -345,7 +345,7 @@ export function transportSuite(options: TransportSuiteOptions): void {
       )
     })
 
-    test('reaches a peer that was restarted at its address, and only its present life', async ({ listener }) => {
+    test('reaches only the new instance of a peer that restarted at the same address', async ({ listener }) => {
       const one = await listener()
       const first = await listener()
       one.send(first, pattern(10, 1))
@@ -380,7 +380,7 @@ export function transportSuite(options: TransportSuiteOptions): void {
       )
     })
 
-    test('two ends that dial each other in the same turn both arrive, once', async ({ listener }) => {
+    test('delivers frames both ways when two endpoints dial each other in the same tick', async ({ listener }) => {
       const one = await listener()
       const other = await listener()
       const frames = Array.from({ length: 100 }, (_, number) => numbered(number, 40))
@@ -390,7 +390,7 @@ export function transportSuite(options: TransportSuiteOptions): void {
       ])
     })
 
-    test('goes on after the frame handler threw', async ({ listener }) => {
+    test('keeps delivering after the frame handler throws', async ({ listener }) => {
       const one = await listener()
       const good = await listener()
       const other = await listener()
@@ -408,7 +408,7 @@ export function transportSuite(options: TransportSuiteOptions): void {
       )
     })
 
-    test('close is idempotent, stops delivery, and leaves nothing behind', async ({ listener }) => {
+    test('close is idempotent, stops delivery, and releases all handles', async ({ listener }) => {
       const handlesBefore = liveHandles()
       const endpoints = [await listener(), await listener(), await listener()]
       for (const from of endpoints) for (const to of endpoints) from.send(to, pattern(100, 1))
@@ -440,9 +440,7 @@ export function transportSuite(options: TransportSuiteOptions): void {
       }
     })
 
-    test('can be opened again after it was closed, and nothing of before comes out; or refuses for good', async ({
-      listener,
-    }) => {
+    test('either reopens after close without delivering old frames, or refuses permanently', async ({ listener }) => {
       const one = await listener()
       const other = await listener()
       const absent = await listener()
@@ -470,7 +468,7 @@ export function transportSuite(options: TransportSuiteOptions): void {
       )
     })
 
-    test('can be opened again after its address was in use; or refuses for good', async ({
+    test('either opens once its address is no longer in use, or refuses permanently', async ({
       fixture,
       make,
       listener,
@@ -488,7 +486,7 @@ export function transportSuite(options: TransportSuiteOptions): void {
       )
     })
 
-    test('is what its manifest says', async ({ fixture, listener }) => {
+    test('has exactly the capabilities that its manifest declares', async ({ fixture, listener }) => {
       const one = await listener()
       assert.equal(one.transport.onPeerState !== undefined, options.manifest.peerStates, 'peerStates')
       assert.equal(fixture.dialOnly !== undefined, options.manifest.dialOnly, 'dialOnly')
@@ -499,7 +497,7 @@ export function transportSuite(options: TransportSuiteOptions): void {
   })
 
   function peerStateTests(): void {
-    test('tells of peers: connected, then lost when the peer closes', async ({ listener }) => {
+    test('reports a peer as connected, and as lost when the peer closes', async ({ listener }) => {
       const one = await listener()
       const other = await listener()
       one.send(other, pattern(10, 1))
@@ -518,7 +516,7 @@ export function transportSuite(options: TransportSuiteOptions): void {
       )
     })
 
-    test('tells that a peer is not there', async ({ fixture, listener }) => {
+    test('reports an unreachable peer as lost', async ({ fixture, listener }) => {
       const one = await listener()
       one.transport.send(fixture.nowhere, pattern(10, 1))
       await until('the peer is reported as lost', () =>
@@ -528,7 +526,7 @@ export function transportSuite(options: TransportSuiteOptions): void {
   }
 
   function dialOnlyTests(): void {
-    test('ends without an address of their own are answered, each its own', async ({ fixture, make, listener }) => {
+    test('routes each response to the right dial-only endpoint', async ({ fixture, make, listener }) => {
       const dialOnly = (): Endpoint => make(fixture.dialOnly?.() as Transport)
       const server = await listener()
       server.onFrame = (from, frame) => server.transport.send(from, Uint8Array.of(100, ...frame))

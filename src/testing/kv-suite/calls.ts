@@ -19,14 +19,14 @@ import {
 
 export function declareCalls({ describe, test }: Registrar, manifest: KvManifest): void {
   describe('arguments', () => {
-    test('an empty key is refused everywhere', async ({ kv }) => {
+    test('every method rejects an empty key', async ({ kv }) => {
       await assertInvalid(kv.get(''), 'EMPTY_KEY')
       await assertInvalid(kv.getMany(['a', new Uint8Array(0)]), 'EMPTY_KEY')
       await assertInvalid(kv.put('', 'v'), 'EMPTY_KEY')
       await assertInvalid(kv.delete(''), 'EMPTY_KEY')
     })
 
-    test('keys and values may be as large as the limits, and no larger', async ({
+    test('accepts keys and values at the size limits, and rejects larger ones', async ({
       kv,
       key,
       maxKeyBytes,
@@ -52,7 +52,7 @@ export function declareCalls({ describe, test }: Registrar, manifest: KvManifest
       await assertInvalid(kv.put(text(key('é'.repeat(capacity + 1))), 'v'), 'KEY_TOO_LARGE')
     })
 
-    test('what is neither text nor bytes is refused', async ({ kv, key }) => {
+    test('rejects keys and values that are neither strings nor bytes', async ({ kv, key }) => {
       for (const invalid of [undefined, null, 1, {}, [1, 2]] as never[]) {
         await assertInvalid(kv.get(invalid))
         await assertInvalid(kv.delete(invalid))
@@ -62,7 +62,7 @@ export function declareCalls({ describe, test }: Registrar, manifest: KvManifest
       assert.equal(await kv.get(key('k')), undefined)
     })
 
-    test('half of a surrogate pair is refused: two texts must not become one key', async ({ kv }) => {
+    test('rejects unpaired surrogates, which would map two strings to one key', async ({ kv }) => {
       for (const half of ['\ud800', 'a\udfff', '\udfff\ud800']) {
         await assertInvalid(kv.get(half))
         await assertInvalid(kv.put(half, 'v'))
@@ -71,7 +71,7 @@ export function declareCalls({ describe, test }: Registrar, manifest: KvManifest
       }
     })
 
-    test('a buffer may be used again as soon as a call has returned', async ({ kv, key, scan }) => {
+    test('the caller may reuse a buffer as soon as a call returns', async ({ kv, key, scan }) => {
       const own = Buffer.from(key('a'))
       const value = Buffer.from('before')
       const put = kv.put(own, value)
@@ -103,7 +103,7 @@ export function declareCalls({ describe, test }: Registrar, manifest: KvManifest
       assert.equal((await scan()).length, 4)
     })
 
-    test('conditions, limits and deadlines that are no numbers from 0 on are refused', async ({ kv, key }) => {
+    test('rejects invalid conditions, limits, timeouts and signals', async ({ kv, key }) => {
       for (const invalid of [-1, 1.5, Number.NaN, Number.POSITIVE_INFINITY, 2 ** 53]) {
         await assertInvalid(kv.put(key('k'), 'v', { ifVersion: invalid }))
         await assertInvalid(kv.put(key('k'), 'v', { ifRevision: invalid }))
@@ -127,7 +127,7 @@ export function declareCalls({ describe, test }: Registrar, manifest: KvManifest
   })
 
   describe('signals and deadlines', () => {
-    test('an aborted signal ends a call with its reason, and nothing is done', async ({ kv, key }) => {
+    test('a call with an aborted signal rejects with the reason and has no effect', async ({ kv, key }) => {
       const reason = new Error('no longer wanted')
       const signal = AbortSignal.abort(reason)
       assert.equal(await failure(kv.get(key('k'), { signal })), reason)
@@ -138,7 +138,7 @@ export function declareCalls({ describe, test }: Registrar, manifest: KvManifest
       assert.equal(await kv.get(key('k')), undefined)
     })
 
-    test('an aborted signal ends a scan in the midst of a page', async ({ kv, key }) => {
+    test('an abort ends a scan in the middle of a page', async ({ kv, key }) => {
       for (const name of ['a', 'b', 'c']) await kv.put(key(name), name)
       const controller = new AbortController()
       const reason = new Error('enough')
@@ -153,7 +153,7 @@ export function declareCalls({ describe, test }: Registrar, manifest: KvManifest
       assert.equal(count, 1)
     })
 
-    test('a signal that is never aborted is left without listeners', async ({ kv, key }) => {
+    test('leaves no listeners on a signal that is never aborted', async ({ kv, key }) => {
       let listeners = 0
       const { signal } = new AbortController()
       const add = signal.addEventListener.bind(signal)
@@ -173,7 +173,7 @@ export function declareCalls({ describe, test }: Registrar, manifest: KvManifest
     })
 
     if (manifest.cut) {
-      test('hazard c6: cut off, reads end with TIMEOUT, and writes with a certain or an unknown outcome, never a wrong one', async (context) => {
+      test('hazard c6: in a partition, reads time out, and writes never report a wrong outcome', async (context) => {
         const { kv, key } = context
         await kv.put(key('k'), 'before')
         context.cutOff()
@@ -190,7 +190,7 @@ export function declareCalls({ describe, test }: Registrar, manifest: KvManifest
         assertEntry(await kv.get(key('k')), 'after', after.version)
       })
 
-      test('cut off, an abort ends the wait: a read with the reason, a write with it or in doubt', async (context) => {
+      test('in a partition, aborted calls reject with the reason, or writes with an unknown outcome', async (context) => {
         const { kv, key } = context
         await kv.put(key('k'), 'before')
         context.cutOff()
@@ -207,7 +207,7 @@ export function declareCalls({ describe, test }: Registrar, manifest: KvManifest
         context.reconnect()
       })
 
-      test('hazard c1: what waits through a cut is done once it is over, once', async (context) => {
+      test('hazard c1: writes that wait during a partition are applied exactly once after it heals', async (context) => {
         const { kv, key } = context
         context.cutOff()
         const writes = Array.from({ length: 10 }, (_, number) => kv.put(key(`k${number}`), 'v', { timeoutMs: 60_000 }))
@@ -221,7 +221,7 @@ export function declareCalls({ describe, test }: Registrar, manifest: KvManifest
 
   if (manifest.manyClients) {
     describe('several clients', () => {
-      test('hazard R15: a read sees every write that was acknowledged before, whichever client made it', async (context) => {
+      test('hazard R15: a read sees every acknowledged write of any client', async (context) => {
         const other = await context.another()
         for (let round = 1; round <= 50; round++) {
           const [writer, reader] = round % 2 === 0 ? [context.kv, other] : [other, context.kv]
@@ -230,7 +230,7 @@ export function declareCalls({ describe, test }: Registrar, manifest: KvManifest
         }
       })
 
-      test('counting by conditional writes loses no count', async (context) => {
+      test('a counter built on conditional writes loses no increments', async (context) => {
         const other = await context.another()
         const count = async (kv: KV) => {
           for (let done = 0; done < 20; ) {
@@ -248,7 +248,7 @@ export function declareCalls({ describe, test }: Registrar, manifest: KvManifest
         assertEntry(await context.kv.get(context.key('count')), '60', 60)
       })
 
-      test('hazard K1: what they see is linearizable', async (context) => {
+      test('hazard K1: the history of concurrent clients is linearizable', async (context) => {
         const other = await context.another()
         const history = new History()
         const seed = 20

@@ -22,7 +22,7 @@ async function assertIncrementFails(promise: Promise<unknown>, code: string, ver
 
 export function declareConveniences({ describe, test }: Registrar, manifest: KvManifest): void {
   describe('increment', () => {
-    test('counts from 0, up and down, in decimal text', async ({ kv, key }) => {
+    test('counts up and down from 0, and stores a decimal string', async ({ kv, key }) => {
       assert.equal((await kv.increment(key('k'))).value, 1n)
       const { value, version, revision } = await kv.increment(key('k'), 41)
       assert.deepEqual([value, version], [42n, 2])
@@ -37,7 +37,7 @@ export function declareConveniences({ describe, test }: Registrar, manifest: KvM
       )
     })
 
-    test('works on what a put wrote, to the ends of 64 bits and no further', async ({ kv, key }) => {
+    test('increments a value from a put, within the range of 64 bits', async ({ kv, key }) => {
       const greatest = 2n ** 63n - 1n
       await kv.put(key('k'), `${greatest - 1n}`)
       assert.equal((await kv.increment(key('k'))).value, greatest)
@@ -49,7 +49,7 @@ export function declareConveniences({ describe, test }: Registrar, manifest: KvM
       assert.equal((await kv.increment(key('k'), greatest)).value, -1n)
     })
 
-    test('a value that is no number is left as it is', async ({ kv, key }) => {
+    test('rejects a stored value that is not a number, and leaves it unchanged', async ({ kv, key }) => {
       const invalid = [
         '',
         ' 1',
@@ -75,14 +75,14 @@ export function declareConveniences({ describe, test }: Registrar, manifest: KvM
       }
     })
 
-    test('takes the conditions of a put', async ({ kv, key }) => {
+    test('accepts the same conditions as a put', async ({ kv, key }) => {
       const { revision } = await kv.increment(key('k'), 5, { ifVersion: 0 })
       await assertConditionFailed(kv.increment(key('k'), 5, { ifVersion: 0 }), 1, revision)
       await assertConditionFailed(kv.increment(key('k'), 5, { ifRevision: revision + 1 }), 1, revision)
       assert.equal((await kv.increment(key('k'), 5, { ifRevision: revision })).value, 10n)
     })
 
-    test('what is no whole number of 64 bits is refused', async ({ kv, key }) => {
+    test('rejects an amount that is not a 64-bit integer', async ({ kv, key }) => {
       for (const by of [
         1.5,
         Number.NaN,
@@ -99,7 +99,7 @@ export function declareConveniences({ describe, test }: Registrar, manifest: KvM
       assert.equal(await kv.get(key('k')), undefined)
     })
 
-    test('of many at once each counts once', async (context) => {
+    test('applies each of many concurrent increments exactly once', async (context) => {
       const other = manifest.manyClients ? await context.another() : context.kv
       const each = Array.from({ length: 100 }, (_, number) =>
         (number % 2 === 0 ? context.kv : other).increment(context.key('k'), 3),
@@ -114,7 +114,7 @@ export function declareConveniences({ describe, test }: Registrar, manifest: KvM
   })
 
   describe('getOrPut', () => {
-    test('creates what is absent, and leaves what is there', async ({ kv, key }) => {
+    test('creates an absent key, and leaves an existing key unchanged', async ({ kv, key }) => {
       const created = await kv.getOrPut(key('k'), 'first')
       assert.equal(created.created, true)
       assertEntry(created, 'first', 1)
@@ -125,11 +125,7 @@ export function declareConveniences({ describe, test }: Registrar, manifest: KvM
       assert.equal(assertEntry(found, 'first', 1).revision, created.revision)
     })
 
-    test('arguments that a write would refuse are refused whether the key is there or not', async ({
-      kv,
-      key,
-      maxValueBytes,
-    }) => {
+    test('rejects invalid write arguments whether or not the key exists', async ({ kv, key, maxValueBytes }) => {
       await kv.put(key('k'), 'there')
       for (const name of ['k', 'absent']) {
         await assertInvalid(kv.getOrPut(key(name), new Uint8Array(maxValueBytes + 1)), 'VALUE_TOO_LARGE')
@@ -156,7 +152,7 @@ export function declareConveniences({ describe, test }: Registrar, manifest: KvM
       assert.equal(await kv.get(key('never')), undefined)
     })
 
-    test('of many at once one creates, and all see what it wrote', async (context) => {
+    test('one of many concurrent calls creates the key, and all return its value', async (context) => {
       const other = manifest.manyClients ? await context.another() : context.kv
       const all = await Promise.all(
         Array.from({ length: 20 }, (_, number) =>
@@ -168,7 +164,11 @@ export function declareConveniences({ describe, test }: Registrar, manifest: KvM
       for (const entry of all) assertEntry(entry, winners[0]!.value, 1)
     })
 
-    test('shares no memory with its caller, and refuses what a put refuses', async ({ kv, key, maxValueBytes }) => {
+    test('shares no memory with its caller, and validates its arguments like a put', async ({
+      kv,
+      key,
+      maxValueBytes,
+    }) => {
       const ownKey = key('k')
       const value = new Uint8Array([1, 2, 3])
       const put = kv.getOrPut(ownKey, value)
@@ -184,7 +184,7 @@ export function declareConveniences({ describe, test }: Registrar, manifest: KvM
   })
 
   describe('update', () => {
-    test('writes what the function makes of what is there; null deletes, undefined leaves', async ({ kv, key }) => {
+    test('writes the result of the updater: null deletes the key, and undefined keeps it', async ({ kv, key }) => {
       const seen: (string | undefined)[] = []
       const change = (result: string | null | undefined) =>
         kv.update(key('k'), (current) => {
@@ -204,7 +204,7 @@ export function declareConveniences({ describe, test }: Registrar, manifest: KvM
       assertEntry(await kv.update(key('k'), async () => 'again'), 'again', 1)
     })
 
-    test('a function that throws leaves the key as it is', async ({ kv, key }) => {
+    test('leaves the key unchanged if the updater throws', async ({ kv, key }) => {
       await kv.put(key('k'), 'v')
       const failed = new Error('cannot')
       const error = await failure(
@@ -217,7 +217,7 @@ export function declareConveniences({ describe, test }: Registrar, manifest: KvM
       assertEntry(await kv.get(key('k')), 'v', 1)
     })
 
-    test('a key that was written meanwhile is looked at again: deleted and made again too', async ({ kv, key }) => {
+    test('calls the updater again if the key was deleted or recreated in the meantime', async ({ kv, key }) => {
       await kv.put(key('k'), 'v')
       let calls = 0
       const result = await kv.update(key('k'), async (current) => {
@@ -233,7 +233,7 @@ export function declareConveniences({ describe, test }: Registrar, manifest: KvM
       assertEntry(result, 'absent 3', 1)
     })
 
-    test('a fence is that of the call, though its buffer is used again', async ({ kv, key }) => {
+    test('keeps the original fence if the caller reuses the buffer of its key', async ({ kv, key }) => {
       await kv.put(key('{f}claim'), 'by somebody else')
       const buffer = Buffer.from(key('{f}claim'))
       const calls = [
@@ -246,7 +246,7 @@ export function declareConveniences({ describe, test }: Registrar, manifest: KvM
       assert.equal(await kv.get(key('{f}result')), undefined)
     })
 
-    test('of many at once none is lost', async (context) => {
+    test('loses none of many concurrent updates', async (context) => {
       const other = manifest.manyClients ? await context.another() : context.kv
       await Promise.all(
         Array.from({ length: 12 }, (_, number) =>
@@ -267,7 +267,7 @@ export function declareConveniences({ describe, test }: Registrar, manifest: KvM
   })
 
   describe('count, keys and values', () => {
-    test('count is what a scan would give', async ({ kv, key, scan }) => {
+    test('count equals the number of entries that a scan returns', async ({ kv, key, scan }) => {
       assert.equal(await kv.count({ prefix: key('') }), 0)
       const names = Array.from({ length: 300 }, (_, number) => `k${String(number).padStart(3, '0')}`)
       await Promise.all(names.map((each) => kv.put(key(each), each)))
@@ -289,7 +289,7 @@ export function declareConveniences({ describe, test }: Registrar, manifest: KvM
       assert(await failure(kv.count({ signal: AbortSignal.abort(new Error('no longer wanted')) })))
     })
 
-    test('keys or values alone, in the order of the keys', async ({ kv, key }) => {
+    test('returns only the keys or only the values, in key order', async ({ kv, key }) => {
       for (const name of ['b', 'a', 'c']) await kv.put(key(name), `value of ${name}`)
       const all = async (items: AsyncIterable<Uint8Array>) => {
         const found: string[] = []
@@ -302,7 +302,7 @@ export function declareConveniences({ describe, test }: Registrar, manifest: KvM
       await assertInvalid(all(kv.keys({ limit: -1 })))
     })
 
-    test('keysOnly leaves the values out', async ({ kv, key, maxValueBytes }) => {
+    test('keysOnly omits the values', async ({ kv, key, maxValueBytes }) => {
       const { revision } = await kv.put(key('a'), new Uint8Array(Math.min(maxValueBytes, 10_000)))
       await kv.put(key('b'), 'x')
       const entries = await collect(kv.scan({ prefix: key(''), keysOnly: true }))

@@ -42,7 +42,7 @@ async function deletesOf(
 
 export function declareExpiry({ describe, test }: Registrar, manifest: KvManifest): void {
   describe('time to live', () => {
-    test('a key goes by itself, as if it was deleted; one beside it stays', async ({ kv, colocated, key }) => {
+    test('deletes a key when it expires, and keeps other keys', async ({ kv, colocated, key }) => {
       const { revision } = await kv.put(colocated('x'), 'before')
       const [deleted] = await deletesOf(kv, colocated(''), 1, () =>
         Promise.all([
@@ -58,7 +58,7 @@ export function declareExpiry({ describe, test }: Registrar, manifest: KvManifes
       assert.equal((await kv.put(colocated('a'), 'again')).version, 1)
     })
 
-    test('each put decides anew how long a key lasts; an increment leaves it as it is', async ({ kv, colocated }) => {
+    test('a put replaces the TTL of a key, and an increment keeps it', async ({ kv, colocated }) => {
       const deleted = await deletesOf(kv, colocated(''), 2, async () => {
         await kv.put(colocated('kept'), '1', { ttlMs: 300 })
         await kv.put(colocated('kept'), '2')
@@ -71,7 +71,7 @@ export function declareExpiry({ describe, test }: Registrar, manifest: KvManifes
       assertEntry(await kv.get(colocated('kept')), '2', 2)
     })
 
-    test('an increment gives it to a key that it creates, and to no other', async ({ kv, colocated }) => {
+    test('an increment sets a TTL or lease only on a key that it creates', async ({ kv, colocated }) => {
       const lease = kv.lease({ ttlMs: longMs })
       await kv.increment(colocated('a'), 1, { ttlMs: longMs })
       await kv.increment(colocated('b'), 1, { lease })
@@ -85,7 +85,7 @@ export function declareExpiry({ describe, test }: Registrar, manifest: KvManifes
       assertEntry(await kv.get(colocated('a')), '2', 2)
     })
 
-    test('ttlMs tells how long a key still lasts', async ({ kv, colocated }) => {
+    test('ttlMs returns the remaining TTL of a key', async ({ kv, colocated }) => {
       assert.equal(await kv.ttlMs(colocated('absent')), undefined)
       await kv.put(colocated('a'), '1')
       assert.equal(await kv.ttlMs(colocated('a')), Number.POSITIVE_INFINITY)
@@ -102,7 +102,7 @@ export function declareExpiry({ describe, test }: Registrar, manifest: KvManifes
       assert.equal(await kv.ttlMs(colocated('a')), undefined)
     })
 
-    test('transactions, batches, getOrPut and update give it to what they write', async ({ kv, colocated }) => {
+    test('txn, batch, getOrPut and update set a TTL on the keys that they write', async ({ kv, colocated }) => {
       const deleted = await deletesOf(kv, colocated(''), 4, async () => {
         const { succeeded } = await kv.txn({
           if: [{ key: colocated('t'), absent: true }],
@@ -120,7 +120,7 @@ export function declareExpiry({ describe, test }: Registrar, manifest: KvManifes
       assertEntry(await kv.get(colocated('stays')), '', 1)
     })
 
-    test('takes what a timer takes, and what ttlMs tells', async ({ kv, colocated }) => {
+    test('accepts a TTL that is fractional, zero or infinite', async ({ kv, colocated }) => {
       await kv.put(colocated('whole'), '', { ttlMs: longMs / 7 })
       assert((await kv.ttlMs(colocated('whole')))! <= Math.ceil(longMs / 7))
       await kv.put(colocated('for ever'), '', { ttlMs: Number.POSITIVE_INFINITY })
@@ -132,7 +132,7 @@ export function declareExpiry({ describe, test }: Registrar, manifest: KvManifes
       assert.deepEqual(deleted.map(({ name }) => name).sort(), [' 0', ' 1'])
     })
 
-    test('refuses times that cannot be, and both at once', async ({ kv, key }) => {
+    test('rejects an invalid TTL, and a TTL together with a lease', async ({ kv, key }) => {
       for (const ttlMs of [-1, Number.NaN, Number.NEGATIVE_INFINITY, 2 ** 53, '5' as unknown as number])
         await assertInvalid(kv.put(key('x'), '', { ttlMs }))
       await assertInvalid(kv.put(key('x'), '', { ttlMs: 5, lease: kv.lease({ ttlMs: longMs }) }))
@@ -142,7 +142,7 @@ export function declareExpiry({ describe, test }: Registrar, manifest: KvManifes
   })
 
   describe('lease', () => {
-    test('holds keys anywhere for as long as it is renewed, and takes them along when it is revoked, those of a shard in one step', async (context) => {
+    test('keeps its keys while it is renewed, and deletes them atomically per shard when revoked', async (context) => {
       const { kv, key, colocated } = context
       const lease = kv.lease({ ttlMs: 1000 })
       const others = ['p', 'q', 'r'].map((name) => key(name))
@@ -163,7 +163,7 @@ export function declareExpiry({ describe, test }: Registrar, manifest: KvManifes
       await lease.revoke()
     })
 
-    test('lets go of keys that are written without it', async ({ kv, colocated }) => {
+    test('detaches a key that is rewritten without the lease', async ({ kv, colocated }) => {
       const lease = kv.lease({ ttlMs: longMs })
       await kv.batch([
         { put: colocated('a'), value: '1', lease },
@@ -179,7 +179,10 @@ export function declareExpiry({ describe, test }: Registrar, manifest: KvManifes
       assert.equal(await kv.get(colocated('c')), undefined)
     })
 
-    test('that was revoked takes no more keys, and a condition that fails leaves none', async ({ kv, colocated }) => {
+    test('accepts no keys once it is revoked, and leaves none behind after a failed condition', async ({
+      kv,
+      colocated,
+    }) => {
       const lease = kv.lease({ ttlMs: longMs })
       const { revision } = await kv.put(colocated('a'), '1', { lease })
       await assertConditionFailed(kv.put(colocated('a'), '2', { lease, ifVersion: 7 }), 1, revision)
@@ -188,7 +191,7 @@ export function declareExpiry({ describe, test }: Registrar, manifest: KvManifes
       assert.equal(await kv.get(colocated('a')), undefined)
     })
 
-    test('refuses leases of others, and times that cannot be', async ({ kv, key }) => {
+    test('rejects an invalid TTL, and an object that is not a lease', async ({ kv, key }) => {
       for (const ttlMs of [0, 99, 1.5, Number.NaN, 2 ** 53])
         assert.throws(() => kv.lease({ ttlMs }), InvalidArgumentError)
       assert.throws(() => kv.lease(undefined as never), InvalidArgumentError)
@@ -196,13 +199,13 @@ export function declareExpiry({ describe, test }: Registrar, manifest: KvManifes
     })
 
     if (manifest.manyClients) {
-      test('is of the client that took it', async ({ kv, key, another }) => {
+      test('cannot be used by another client', async ({ kv, key, another }) => {
         await assertInvalid((await another()).put(key('x'), '', { lease: kv.lease({ ttlMs: longMs }) }))
       })
     }
 
     if (manifest.cut) {
-      test('a revocation that failed can be repeated', async ({ kv, colocated, cutOff, reconnect }) => {
+      test('a failed revocation can be retried', async ({ kv, colocated, cutOff, reconnect }) => {
         const lease = kv.lease({ ttlMs: longMs })
         await kv.put(colocated('a'), 'x', { lease })
         await assertInvalid(lease.revoke({ timeoutMs: -1 }))
@@ -216,7 +219,7 @@ export function declareExpiry({ describe, test }: Registrar, manifest: KvManifes
     }
 
     if (manifest.manyClients && manifest.cut) {
-      test('ends when its holder is cut off, who is told no later', async (context: TestContext) => {
+      test('expires if its holder is partitioned, and has aborted its signal by then', async (context: TestContext) => {
         const { kv, colocated, cutOff, reconnect } = context
         const other = await context.another()
         const lease = kv.lease({ ttlMs: 1000 })

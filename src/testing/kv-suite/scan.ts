@@ -8,7 +8,7 @@ export function declareScans({ describe, test }: Registrar): void {
       for (const letter of ['d', 'b', 'a', 'e', 'c']) await kv.put(key(letter), letter.toUpperCase())
     }
 
-    test('gives all entries in key order, with value, version and revision', async (context) => {
+    test('returns all entries in key order, with value, version and revision', async (context) => {
       await letters(context)
       const { revision } = await context.kv.put(context.key('c'), 'C2')
       assert.deepEqual(await context.scan(), ['a', 'b', 'c', 'd', 'e'])
@@ -16,7 +16,7 @@ export function declareScans({ describe, test }: Registrar): void {
       assert.equal(assertEntry(entry, 'C2', 2).revision, revision)
     })
 
-    test('takes every kind of bound, on keys and between them', async (context) => {
+    test('supports every kind of bound, at keys and between them', async (context) => {
       await letters(context)
       const { scan, key } = context
       assert.deepEqual(await scan({ gt: key('b') }), ['c', 'd', 'e'])
@@ -33,7 +33,7 @@ export function declareScans({ describe, test }: Registrar): void {
       assert.deepEqual(await scan({ prefix: key('c'), gt: key('c') }), [])
     })
 
-    test('goes backwards, and stops at the limit', async (context) => {
+    test('scans in reverse, and stops at the limit', async (context) => {
       await letters(context)
       const { scan, key } = context
       assert.deepEqual(await scan({ reverse: true }), ['e', 'd', 'c', 'b', 'a'])
@@ -45,7 +45,7 @@ export function declareScans({ describe, test }: Registrar): void {
       assert.deepEqual(await scan({ limit: 1, gt: key('c') }), ['d'])
     })
 
-    test('the order is that of the bytes: not of UTF-16 units, nor of any language', async ({ kv, key, scan }) => {
+    test('orders keys by their bytes, not by UTF-16 code units or by locale', async ({ kv, key, scan }) => {
       const names = ['', '\0', 'B', 'a', 'aa', 'b', 'ä', '\uff5e', '🦊'].map((each) => `x${each}`)
       for (const each of [...names].reverse()) await kv.put(key(each), '')
       assert.deepEqual(await scan(), names)
@@ -60,7 +60,7 @@ export function declareScans({ describe, test }: Registrar): void {
       )
     })
 
-    test('a prefix that ends in 0xff has an end', async ({ kv, key }) => {
+    test('stays within a prefix that ends in 0xff', async ({ kv, key }) => {
       const names = [[0xfe], [0xff], [0xff, 0], [0xff, 0xff], [0xff, 0xff, 1]].map((each) => new Uint8Array(each))
       for (const each of names) await kv.put(key(each), '')
       const found = await collect(kv.scan({ prefix: key(new Uint8Array([0xff, 0xff])) }))
@@ -71,7 +71,7 @@ export function declareScans({ describe, test }: Registrar): void {
       assert.equal((await collect(kv.scan({ prefix: new Uint8Array([0xff, 0xff, 0xff, 0xff]) }))).length, 0)
     })
 
-    test('goes on over many pages, forwards and backwards, each key once', async ({ kv, key, scan }) => {
+    test('returns each key once across many pages, in both directions', async ({ kv, key, scan }) => {
       const names = Array.from({ length: 2500 }, (_, number) => `k${String(number).padStart(5, '0')}`)
       await Promise.all(names.map((each) => kv.put(key(each), each)))
       assert.deepEqual(await scan(), names)
@@ -79,14 +79,14 @@ export function declareScans({ describe, test }: Registrar): void {
       assert.deepEqual(await scan({ gte: key('k01000'), limit: 1200 }), names.slice(1000, 2200))
     })
 
-    test('leaves out what was deleted', async (context) => {
+    test('omits deleted keys', async (context) => {
       await letters(context)
       await context.kv.delete(context.key('b'))
       await context.kv.delete(context.key('d'))
       assert.deepEqual(await context.scan(), ['a', 'c', 'e'])
     })
 
-    test('may be left early', async (context) => {
+    test('lets the caller stop iterating early', async (context) => {
       await letters(context)
       const seen: string[] = []
       for await (const entry of context.kv.scan({ prefix: context.key('') })) {
@@ -97,7 +97,7 @@ export function declareScans({ describe, test }: Registrar): void {
       assert.deepEqual(await context.scan(), ['a', 'b', 'c', 'd', 'e'])
     })
 
-    test('sees what was written before it began, and, of keys ahead, what is written while it is consumed or not', async (context) => {
+    test('sees all earlier writes, and may or may not see a concurrent write', async (context) => {
       await letters(context)
       const seen: string[] = []
       for await (const entry of context.kv.scan({ prefix: context.key('') })) {

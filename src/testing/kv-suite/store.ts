@@ -29,7 +29,7 @@ export function declareStore({ describe, test }: Registrar, manifest: KvManifest
   const storeOf = ({ kv }: TestContext) => kv as Store
 
   describe('updateMany', () => {
-    test('writes several keys of one shard, given what they hold', async (context) => {
+    test('updates several keys of one shard from their current values', async (context) => {
       const { colocated } = context
       const kv = storeOf(context)
       await kv.batch([
@@ -56,7 +56,7 @@ export function declareStore({ describe, test }: Registrar, manifest: KvManifest
       assert.equal(found[0]!.revision, found[3]!.revision)
     })
 
-    test('sees all anew when one was written meanwhile, and loses nothing', async (context) => {
+    test('gives each concurrent updater a consistent state, and loses no update', async (context) => {
       const kv = storeOf(context)
       const keys = [context.colocated('a'), context.colocated('b')]
       await kv.batch(keys.map((key) => ({ put: key, value: '100' })))
@@ -76,7 +76,7 @@ export function declareStore({ describe, test }: Registrar, manifest: KvManifest
       assertEntry(await kv.get(keys[1]!), '108', 9)
     })
 
-    test('refuses what it cannot do, and writes nothing', async (context) => {
+    test('rejects invalid arguments and updater results, and writes nothing', async (context) => {
       const { key, colocated } = context
       const kv = storeOf(context)
       await assertInvalid(kv.updateMany([colocated('a'), colocated('b')], () => ['1']))
@@ -95,7 +95,7 @@ export function declareStore({ describe, test }: Registrar, manifest: KvManifest
   })
 
   describe('touch', () => {
-    test('gives a key a new time and leaves its value', async (context) => {
+    test('replaces the TTL of a key and keeps its value', async (context) => {
       const { colocated } = context
       const kv = storeOf(context)
       assert.equal(await kv.touch(colocated('a'), { ttlMs: longMs }), false)
@@ -110,7 +110,7 @@ export function declareStore({ describe, test }: Registrar, manifest: KvManifest
   })
 
   describe('clear', () => {
-    test('deletes a range and nothing beside it', async (context) => {
+    test('deletes only the keys in the range', async (context) => {
       const { key, scan } = context
       const kv = storeOf(context)
       const names = Array.from({ length: 1100 }, (_, number) => `x${number}`)
@@ -129,7 +129,7 @@ export function declareStore({ describe, test }: Registrar, manifest: KvManifest
       assert.deepEqual(await context.scan(), ['b'])
     })
 
-    test('deletes nothing without a bound, or with one that is undefined', async (context) => {
+    test('rejects a missing or undefined bound, and deletes nothing', async (context) => {
       const kv = storeOf(context)
       await kv.put(context.key('a'), '')
       for (const options of [undefined, {}, { prefix: undefined }]) await assertInvalid(kv.clear(options as never))
@@ -140,7 +140,7 @@ export function declareStore({ describe, test }: Registrar, manifest: KvManifest
   describe('view', () => {
     const viewOf = (context: TestContext) => storeOf(context).view<User>(text(context.key('')))
 
-    test('has values as JSON, and keys without the prefix', async (context) => {
+    test('stores values as JSON, and returns keys without the prefix', async (context) => {
       const users = viewOf(context)
       const ada = { name: 'Ada «é» \u2028', visits: 1 }
       const { version, revision } = await users.put('ada', ada)
@@ -165,7 +165,7 @@ export function declareStore({ describe, test }: Registrar, manifest: KvManifest
       assert.deepEqual(await all(users.keys()), ['ada'])
     })
 
-    test('has ranges of its own, and never goes beyond them', async (context) => {
+    test('confines scans, counts and clears to its prefix', async (context) => {
       const kv = storeOf(context)
       const numbers = kv.view<number>(text(context.key('n/')))
       await Promise.all([kv.put(context.key('m'), 'not JSON'), kv.put(context.key('n0'), 'not JSON')])
@@ -188,7 +188,7 @@ export function declareStore({ describe, test }: Registrar, manifest: KvManifest
       assert.deepEqual(await context.scan(), ['m', 'n0'])
     })
 
-    test('writes several keys at once, and deletes nothing for what is no range', async (context) => {
+    test('supports batch and updateMany, and refuses to clear an invalid range', async (context) => {
       const numbers = storeOf(context).view<number>(text(context.colocated('n/')))
       await numbers.batch(['a', 'b', 'c', 'd'].map((put, value) => ({ put, value })))
       await numbers.batch([{ delete: 'd' }])
@@ -201,7 +201,7 @@ export function declareStore({ describe, test }: Registrar, manifest: KvManifest
       assert.deepEqual(await all(numbers.values()), [3, 2])
     })
 
-    test('takes part in transactions, and tells its writes', async (context) => {
+    test('encodes keys and values for a batch of the store, and decodes watch events', async (context) => {
       const kv = storeOf(context)
       const users = kv.view<User>(text(context.colocated('u/')))
       const notes = kv.view(text(context.colocated('n/')), 'text')
@@ -225,7 +225,7 @@ export function declareStore({ describe, test }: Registrar, manifest: KvManifest
       assert.equal((await notes.get('1'))?.value, 'new')
     })
 
-    test('says which value it cannot write or read, and takes a codec', async (context) => {
+    test('rejects values that it cannot encode or decode, and accepts a custom codec', async (context) => {
       const kv = storeOf(context)
       const prefix = text(context.key(''))
       const json = kv.view(prefix)

@@ -31,10 +31,7 @@ const oddValues: readonly (string | Uint8Array)[] = [
 
 export function declareTransactions({ describe, test }: Registrar, manifest: KvManifest): void {
   describe('txn', () => {
-    test('does `then` when all conditions hold, with one revision for all that it writes', async ({
-      kv,
-      colocated,
-    }) => {
+    test('runs `then` if all conditions hold, with one revision for all writes', async ({ kv, colocated }) => {
       const { revision: before } = await kv.put(colocated('a'), '1')
       await kv.put(colocated('gone'), 'x')
       const { succeeded, revision, results } = await kv.txn({
@@ -69,7 +66,7 @@ export function declareTransactions({ describe, test }: Registrar, manifest: KvM
       assert.equal(await kv.get(colocated('gone')), undefined)
     })
 
-    test('does `else` when one condition does not hold, and nothing of `then`', async ({ kv, colocated }) => {
+    test('runs only `else` if a condition fails', async ({ kv, colocated }) => {
       await kv.put(colocated('a'), '1')
       const { succeeded, results } = await kv.txn({
         if: [
@@ -88,7 +85,7 @@ export function declareTransactions({ describe, test }: Registrar, manifest: KvM
       assertEntry(await kv.get(colocated('c')), 'else', 1)
     })
 
-    test('conditions that fail without an `else` change nothing and are no error; neither is a transaction that only reads', async ({
+    test('resolves without changes if it only reads, or if a condition fails without `else`', async ({
       kv,
       colocated,
     }) => {
@@ -110,7 +107,7 @@ export function declareTransactions({ describe, test }: Registrar, manifest: KvM
       assertEntry(await kv.get(colocated('a')), '1', 1)
     })
 
-    test('every kind of condition, holding and not', async ({ kv, colocated }) => {
+    test('evaluates every kind of condition, both true and false', async ({ kv, colocated }) => {
       await kv.put(colocated('k'), 'old')
       const { version, revision } = await kv.put(colocated('k'), 'now')
       const k = colocated('k')
@@ -159,7 +156,7 @@ export function declareTransactions({ describe, test }: Registrar, manifest: KvM
       for (const compare of failing) assert.equal((await kv.txn({ if: [...holding, compare] })).succeeded, false)
     })
 
-    test('operations are done in order, and each sees what those before it did', async ({ kv, colocated }) => {
+    test('runs operations in order, and each sees the effects of earlier ones', async ({ kv, colocated }) => {
       await kv.put(colocated('a'), 'old')
       const { results, revision } = await kv.txn({
         then: [
@@ -185,7 +182,7 @@ export function declareTransactions({ describe, test }: Registrar, manifest: KvM
       assert.equal(assertEntry(await kv.get(colocated('a')), 'recreated', 1).revision, revision)
     })
 
-    test('keys and values are bytes, whatever they look like', async ({ kv, colocated }) => {
+    test('accepts arbitrary bytes as keys and values', async ({ kv, colocated }) => {
       for (const [number, odd] of oddValues.entries()) {
         const key = colocated(new Uint8Array([number, ...bytes(odd)]))
         const { results } = await kv.txn({
@@ -212,7 +209,7 @@ export function declareTransactions({ describe, test }: Registrar, manifest: KvM
       assertEntry(await kv.get(colocated('k')), 'value', 2)
     })
 
-    test('what is no transaction is refused, and nothing is done', async ({ kv, colocated, key }) => {
+    test('rejects a malformed transaction, and writes nothing', async ({ kv, colocated, key }) => {
       const invalid = [
         {},
         { then: [] },
@@ -238,7 +235,7 @@ export function declareTransactions({ describe, test }: Registrar, manifest: KvM
       assert.equal(await kv.get(colocated('b')), undefined)
     })
 
-    test('an aborted signal ends it with its reason, and nothing is done', async ({ kv, colocated }) => {
+    test('rejects with the reason of an aborted signal, and writes nothing', async ({ kv, colocated }) => {
       const reason = new Error('no longer wanted')
       const signal = AbortSignal.abort(reason)
       assert.equal(await failure(kv.txn({ then: [{ put: colocated('k'), value: '' }] }, { signal })), reason)
@@ -246,7 +243,7 @@ export function declareTransactions({ describe, test }: Registrar, manifest: KvM
       assert.equal(await kv.get(colocated('k')), undefined)
     })
 
-    test('a transfer keeps the sum, however many run at once, and no reader sees half of one', async (context) => {
+    test('concurrent transfers preserve the total, and no reader sees a partial transfer', async (context) => {
       const { kv, colocated } = context
       const other = manifest.manyClients ? await context.another() : kv
       const names = ['a', 'b', 'c']
@@ -288,7 +285,7 @@ export function declareTransactions({ describe, test }: Registrar, manifest: KvM
   })
 
   describe('batch', () => {
-    test('writes all with one revision, in order', async ({ kv, colocated }) => {
+    test('applies all operations in order, with one revision', async ({ kv, colocated }) => {
       await kv.put(colocated('gone'), 'x')
       const { revision } = await kv.batch([
         { put: colocated('a'), value: '1' },
@@ -305,7 +302,7 @@ export function declareTransactions({ describe, test }: Registrar, manifest: KvM
       assert.equal((await kv.put(colocated('c'), '')).revision > revision, true)
     })
 
-    test('one wrong operation refuses the whole', async ({ kv, colocated, maxValueBytes }) => {
+    test('rejects the whole batch if one operation is invalid', async ({ kv, colocated, maxValueBytes }) => {
       const good: BatchOperation = { put: colocated('a'), value: '1' }
       await assertInvalid(
         kv.batch([good, { put: colocated('b'), value: new Uint8Array(maxValueBytes + 1) }]),
@@ -319,7 +316,7 @@ export function declareTransactions({ describe, test }: Registrar, manifest: KvM
       assert.equal(await kv.get(colocated('a')), undefined)
     })
 
-    test('of batches at once each is whole', async ({ kv, colocated }) => {
+    test('applies each of many concurrent batches atomically', async ({ kv, colocated }) => {
       const names = ['a', 'b', 'c', 'd']
       const writers = Array.from({ length: 20 }, (_, number) =>
         kv.batch(names.map((name) => ({ put: colocated(name), value: `${number}` }))),
@@ -336,8 +333,8 @@ export function declareTransactions({ describe, test }: Registrar, manifest: KvM
     })
   })
 
-  describe('limits of transactions', () => {
-    test('as many conditions and operations as the limit, and no more', async ({
+  describe('transaction limits', () => {
+    test('enforces the exact limit on the number of conditions and operations', async ({
       kv,
       colocated,
       maxBatchOperations,
@@ -358,7 +355,7 @@ export function declareTransactions({ describe, test }: Registrar, manifest: KvM
       await assertInvalid(kv.txn({ if: compares, then: gets(part), else: gets(rest + 1) }), 'TOO_MANY_OPERATIONS')
     })
 
-    test('as many bytes of keys and values as the limit, and no more', async ({
+    test('enforces the exact limit on the total size of keys and values', async ({
       kv,
       colocated,
       maxValueBytes,
@@ -381,7 +378,7 @@ export function declareTransactions({ describe, test }: Registrar, manifest: KvM
       assert.equal((await kv.get(colocated('k0000')))?.version, 1)
     })
 
-    test('gets that find more than an answer may hold are refused, and what else the transaction wanted is not done', async (context) => {
+    test('rejects a transaction whose results are too large, and applies none of its writes', async (context) => {
       const { kv, colocated, maxValueBytes, maxBatchOperations, maxResultBytes } = context
       if (maxResultBytes === undefined || maxBatchOperations === undefined) return
       const value = new Uint8Array(Math.min(maxValueBytes, Math.floor(maxResultBytes / 3)))
@@ -404,7 +401,7 @@ export function declareTransactions({ describe, test }: Registrar, manifest: KvM
     })
 
     if (manifest.crossShard !== true) {
-      test('keys of several shards are refused at the call', async ({ kv, key, colocated }) => {
+      test('rejects keys that span several shards', async ({ kv, key, colocated }) => {
         const keys = Array.from({ length: 40 }, (_, number) => key(`k${number}`))
         await assertInvalid(kv.batch(keys.map((each) => ({ put: each, value: '' }))), 'CROSS_SHARD')
         await assertInvalid(kv.txn({ if: keys.map((each) => ({ key: each, absent: true })) }), 'CROSS_SHARD')
@@ -423,10 +420,7 @@ export function declareTransactions({ describe, test }: Registrar, manifest: KvM
   })
 
   describe('fences', () => {
-    test('a write is done only while the last write of the key of its fence has the revision named', async ({
-      kv,
-      colocated,
-    }) => {
+    test('a write succeeds only while the fence key has the given revision', async ({ kv, colocated }) => {
       const { revision: first } = await kv.put(colocated('owner'), 'me')
       const mine = { fence: { key: colocated('owner'), revision: first } }
       await kv.put(colocated('k'), '1', mine)
@@ -453,7 +447,7 @@ export function declareTransactions({ describe, test }: Registrar, manifest: KvM
       await kv.put(colocated('k'), 'free', { fence: { key: colocated('owner'), revision: 0 } })
     })
 
-    test('a fence goes before conditions, and may be on the key itself', async ({ kv, colocated }) => {
+    test('a fence is checked before conditions, and may name the written key', async ({ kv, colocated }) => {
       const { revision } = await kv.put(colocated('k'), '1')
       await assertFenced(
         kv.put(colocated('k'), 'x', { fence: { key: colocated('k'), revision: revision + 1 }, ifVersion: 7 }),
@@ -466,7 +460,7 @@ export function declareTransactions({ describe, test }: Registrar, manifest: KvM
       assert.equal((await kv.put(colocated('k'), '2', { fence, ifVersion: 1 })).version, 2)
     })
 
-    test('a fence that is none is refused', async ({ kv, colocated }) => {
+    test('rejects a malformed fence', async ({ kv, colocated }) => {
       for (const fence of [
         {},
         { key: colocated('a') },

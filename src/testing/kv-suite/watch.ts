@@ -63,7 +63,7 @@ export function declareWatches({ describe, test }: Registrar, manifest: KvManife
   }
 
   describe('watch', () => {
-    test('tells what is written to a key, with value, version and revision, and what is deleted', async (context) => {
+    test('emits puts, with value, version and revision, and deletes', async (context) => {
       const { kv, key } = context
       await kv.put(key('k'), 'before')
       const watch = await openWatch(context, { key: key('k') })
@@ -88,7 +88,7 @@ export function declareWatches({ describe, test }: Registrar, manifest: KvManife
       await watch.close()
     })
 
-    test('a watch of a key sees no other key, not even one that begins like it', async (context) => {
+    test('a watch of one key ignores other keys, even those that it is a prefix of', async (context) => {
       const { kv, key } = context
       const watch = await openWatch(context, { key: key('{s}k') })
       for (const other of ['{s}', '{s}j', '{s}k\0', '{s}kk', '{s}l']) await kv.put(key(other), other)
@@ -97,7 +97,7 @@ export function declareWatches({ describe, test }: Registrar, manifest: KvManife
       await watch.close()
     })
 
-    test('tells every write of a range exactly once, over all shards, those of a key in order', async (context) => {
+    test('emits every write in a range exactly once across shards, in order for each key', async (context) => {
       const { kv, key } = context
       const watch = await openWatch(context)
       const names = Array.from({ length: 60 }, (_, number) => `k${number}`)
@@ -117,7 +117,7 @@ export function declareWatches({ describe, test }: Registrar, manifest: KvManife
       await watch.close()
     })
 
-    test('takes every kind of bound', async (context) => {
+    test('supports every kind of bound', async (context) => {
       const { kv, key } = context
       const ranges = [
         [{ gte: key('b'), lt: key('d') }, ['b', 'c', 'cc']],
@@ -137,7 +137,7 @@ export function declareWatches({ describe, test }: Registrar, manifest: KvManife
       }
     })
 
-    test('keys and values are bytes: text of any kind, zero bytes, and what is no text', async ({ kv, key }) => {
+    test('preserves Unicode, zero bytes and binary data in keys and values', async ({ kv, key }) => {
       const names = ['ä', '🦊', 'a\0b', new Uint8Array([0]), new Uint8Array([0xff, 0xfe]), new Uint8Array([0xc3, 0x28])]
       const watch = kv.watch({ prefix: key('') })
       await watch.ready
@@ -148,7 +148,7 @@ export function declareWatches({ describe, test }: Registrar, manifest: KvManife
       await watch.close()
     })
 
-    test('what changes nothing is no event: a delete of an absent key, a write whose condition fails', async (context) => {
+    test('emits no event for a delete of an absent key, or for a write whose condition fails', async (context) => {
       const { kv, key } = context
       await kv.put(key('{s}k'), 'v')
       const watch = await openWatch(context)
@@ -164,7 +164,7 @@ export function declareWatches({ describe, test }: Registrar, manifest: KvManife
       await watch.close()
     })
 
-    test('goes on from the cursor after any event, without gap or repeat', async (context) => {
+    test('resumes from the cursor of any event, without gaps or duplicates', async (context) => {
       const { kv, key } = context
       const first = await openWatch(context)
       const start = first.cursor
@@ -189,7 +189,7 @@ export function declareWatches({ describe, test }: Registrar, manifest: KvManife
       }
     })
 
-    test('a cursor serves any range within its own', async (context) => {
+    test('accepts a cursor for any subrange of its original range', async (context) => {
       const { kv, key } = context
       const all = await openWatch(context)
       const { cursor } = all
@@ -206,7 +206,7 @@ export function declareWatches({ describe, test }: Registrar, manifest: KvManife
       await rest.close()
     })
 
-    test('bookmarks say how far it is, though nothing in the range was written', async (context) => {
+    test('bookmarks advance the cursor although nothing in the range is written', async (context) => {
       const { kv, key } = context
       const watch = kv.watch({ key: key('{s}k'), bookmarks: true })
       await watch.ready
@@ -225,7 +225,7 @@ export function declareWatches({ describe, test }: Registrar, manifest: KvManife
       await resumed.close()
     })
 
-    test('a copy made by a scan and a watch that began before it misses nothing', async (context) => {
+    test('a copy built from a scan and a watch that started before it misses no write', async (context) => {
       const { kv, key } = context
       const random = new SeededRandom(7, 'copy')
       const copy = new Map<string, { value: string; revision: number }>()
@@ -259,7 +259,7 @@ export function declareWatches({ describe, test }: Registrar, manifest: KvManife
       assert.deepEqual(new Map([...copy].sort()), new Map([...present].sort()))
     })
 
-    test('a consumer may be slow: large values come in pages, nothing is left out', async (context) => {
+    test('delivers every large value to a slow consumer', async (context) => {
       const { kv, key, maxValueBytes } = context
       const watch = await openWatch(context)
       const size = Math.min(maxValueBytes, manifest.boundedHistory === true ? 2000 : 100_000)
@@ -278,7 +278,7 @@ export function declareWatches({ describe, test }: Registrar, manifest: KvManife
       await watch.close()
     })
 
-    test('watches do not disturb each other, and many may watch one key', async (context) => {
+    test('watches are independent, and many may watch the same key', async (context) => {
       const { kv, key } = context
       const watches = await Promise.all(
         Array.from({ length: 20 }, (_, number) => openWatch(context, { key: key(number % 2 === 0 ? 'even' : 'odd') })),
@@ -293,7 +293,7 @@ export function declareWatches({ describe, test }: Registrar, manifest: KvManife
       for (const watch of watches) await watch.close()
     })
 
-    test('ends by `close`, by leaving the loop, and by its signal with its reason', async (context) => {
+    test('ends on `close` or `break`, and rejects with the reason when its signal aborts', async (context) => {
       const { kv, key } = context
       const closed = await openWatch(context)
       const waiting = closed[Symbol.asyncIterator]().next()
@@ -321,7 +321,7 @@ export function declareWatches({ describe, test }: Registrar, manifest: KvManife
       assert.equal(await failure(late[Symbol.asyncIterator]().next()), reason)
     })
 
-    test('what makes no sense is refused at the call', async (context) => {
+    test('throws synchronously for invalid options and cursors', async (context) => {
       const { kv, key, maxKeyBytes } = context
       const watch = await openWatch(context)
       const { cursor } = watch
@@ -352,7 +352,7 @@ export function declareWatches({ describe, test }: Registrar, manifest: KvManife
       await good.close()
     })
 
-    test('the events of a transaction come together, and no cursor is between them', async (context) => {
+    test('emits the events of a transaction together, with no cursor between them', async (context) => {
       const { kv, key } = context
       const watch = await openWatch(context)
       await kv.put(key('{s}c'), '0')
@@ -382,7 +382,7 @@ export function declareWatches({ describe, test }: Registrar, manifest: KvManife
       await again.close()
     })
 
-    test('each key that a transaction changes gives one event, whatever happened to it in between', async (context) => {
+    test('emits one event per key for the net change of a transaction', async (context) => {
       const { kv, key } = context
       await kv.put(key('{s}gone'), 'v')
       const watch = await openWatch(context)
@@ -417,7 +417,7 @@ export function declareWatches({ describe, test }: Registrar, manifest: KvManife
     })
 
     if (manifest.boundedHistory) {
-      test('a cursor from before the history is told so, with the oldest cursor that there is', async (context) => {
+      test('fails with COMPACTED and the oldest available cursor if its cursor is too old', async (context) => {
         const { kv, key, maxValueBytes } = context
         const watch = await openWatch(context, { key: key('{s}k') })
         const { cursor } = watch
@@ -448,7 +448,7 @@ export function declareWatches({ describe, test }: Registrar, manifest: KvManife
     }
 
     if (manifest.manyClients && manifest.cut) {
-      test('what is written while it is cut off is told afterwards', async (context) => {
+      test('emits the writes made during a partition after it reconnects', async (context) => {
         const { kv, key } = context
         const other = await context.another()
         const watch = await openWatch(context)

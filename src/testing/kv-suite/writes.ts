@@ -8,7 +8,7 @@ export function declareWrites({ describe, test }: Registrar): void {
       assert.equal(await kv.get(key('k')), undefined)
     })
 
-    test('a put can be read, with the version and revision that it returned', async ({ kv, key }) => {
+    test('a get returns the value, version and revision of the last put', async ({ kv, key }) => {
       const written = await kv.put(key('k'), 'v')
       assert.equal(written.version, 1)
       const entry = assertEntry(await kv.get(key('k')), 'v', 1)
@@ -16,10 +16,7 @@ export function declareWrites({ describe, test }: Registrar): void {
       assert.equal(hex(entry.key), hex(key('k')))
     })
 
-    test('hazard K2: the version counts the writes since the key was created, equal values included', async ({
-      kv,
-      key,
-    }) => {
+    test('hazard K2: the version counts all writes since creation, even of equal values', async ({ kv, key }) => {
       for (let version = 1; version <= 5; version++) assert.equal((await kv.put(key('k'), 'same')).version, version)
       assertEntry(await kv.get(key('k')), 'same', 5)
       await kv.delete(key('k'))
@@ -27,7 +24,7 @@ export function declareWrites({ describe, test }: Registrar): void {
       assert.equal((await kv.put(key('k'), 'again')).version, 1)
     })
 
-    test('the revision rises with each write of a key, over deletion and creation', async ({ kv, key }) => {
+    test('the revision increases with each write, even if the key is deleted and recreated', async ({ kv, key }) => {
       const revisions: number[] = []
       for (let round = 0; round < 4; round++) {
         revisions.push(
@@ -41,7 +38,7 @@ export function declareWrites({ describe, test }: Registrar): void {
         assert(revisions[index]! > revisions[index - 1]!, `Expected increasing revisions, got ${revisions}`)
     })
 
-    test('a delete says whether the key was there; of an absent key it changes nothing', async ({ kv, key }) => {
+    test('a delete reports whether the key existed, and changes nothing if it did not', async ({ kv, key }) => {
       await kv.put(key('k'), 'v')
       const first = await kv.delete(key('k'))
       assert.equal(first.deleted, true)
@@ -50,7 +47,7 @@ export function declareWrites({ describe, test }: Registrar): void {
       assert.equal(second.revision, first.revision)
     })
 
-    test('strings are UTF-8, and bytes stay as they are', async ({ kv, key }) => {
+    test('encodes strings as UTF-8, and stores bytes unchanged', async ({ kv, key }) => {
       const values = [
         new Uint8Array(0),
         new Uint8Array([0]),
@@ -66,7 +63,7 @@ export function declareWrites({ describe, test }: Registrar): void {
       assertEntry(await kv.get(encoder.encode(name)), encoder.encode('größe'), 1)
     })
 
-    test('keys differ when their bytes do', async ({ kv, key }) => {
+    test('keys with different bytes are distinct', async ({ kv, key }) => {
       const names = [
         'e\u0301',
         '\u00e9',
@@ -95,7 +92,7 @@ export function declareWrites({ describe, test }: Registrar): void {
       assertEntry(await kv.get(key('k')), new Uint8Array([1, 2, 3]), 1)
     })
 
-    test('50 puts at once count 50 versions, each with a revision of its own', async ({ kv, key }) => {
+    test('50 concurrent puts produce 50 versions with distinct revisions', async ({ kv, key }) => {
       const results = await Promise.all(Array.from({ length: 50 }, (_, number) => kv.put(key('k'), `${number}`)))
       const byVersion = results.sort((left, right) => left.version - right.version)
       assert.deepEqual(
@@ -107,16 +104,13 @@ export function declareWrites({ describe, test }: Registrar): void {
   })
 
   describe('conditions', () => {
-    test('ifVersion 0 creates, once', async ({ kv, key }) => {
+    test('ifVersion 0 creates a key only if it is absent', async ({ kv, key }) => {
       const { revision } = await kv.put(key('k'), 'first', { ifVersion: 0 })
       await assertConditionFailed(kv.put(key('k'), 'second', { ifVersion: 0 }), 1, revision)
       assertEntry(await kv.get(key('k')), 'first', 1)
     })
 
-    test('ifVersion writes only upon that version; what fails changes nothing, and says what is there', async ({
-      kv,
-      key,
-    }) => {
+    test('a put with the wrong ifVersion changes nothing, and reports the current version', async ({ kv, key }) => {
       await kv.put(key('k'), 'a')
       const { version, revision } = await kv.put(key('k'), 'b', { ifVersion: 1 })
       assert.equal(version, 2)
@@ -127,7 +121,7 @@ export function declareWrites({ describe, test }: Registrar): void {
       assert.equal(await kv.get(key('absent')), undefined)
     })
 
-    test('ifRevision tells a key from its earlier life, which ifVersion does not', async ({ kv, key }) => {
+    test('ifRevision detects that a key was recreated, but ifVersion does not', async ({ kv, key }) => {
       const before = await kv.put(key('k'), 'original', { ifRevision: 0 })
       await kv.delete(key('k'))
       const after = await kv.put(key('k'), 'recreated')
@@ -144,7 +138,7 @@ export function declareWrites({ describe, test }: Registrar): void {
       assert.equal((await kv.put(key('k'), 'b', { ifVersion: 1, ifRevision: revision })).version, 2)
     })
 
-    test('a delete takes the same conditions', async ({ kv, key }) => {
+    test('a delete accepts the same conditions', async ({ kv, key }) => {
       const { revision } = await kv.put(key('k'), 'a')
       await assertConditionFailed(kv.delete(key('k'), { ifVersion: 2 }), 1, revision)
       await assertConditionFailed(kv.delete(key('k'), { ifRevision: revision + 1 }), 1, revision)
@@ -155,7 +149,7 @@ export function declareWrites({ describe, test }: Registrar): void {
       assert.equal((await kv.delete(key('k'), { ifVersion: 0 })).deleted, false)
     })
 
-    test('of many writes upon one version exactly one succeeds', async ({ kv, key }) => {
+    test('exactly one of many writes with the same ifVersion succeeds', async ({ kv, key }) => {
       for (let version = 0; version < 5; version++) {
         const results = await Promise.allSettled(
           Array.from({ length: 20 }, (_, number) => kv.put(key('k'), `${number}`, { ifVersion: version })),
@@ -168,7 +162,7 @@ export function declareWrites({ describe, test }: Registrar): void {
   })
 
   describe('getMany', () => {
-    test('gives the keys in the order asked, absent ones and repeats included', async ({ kv, key }) => {
+    test('returns results in request order, including absent and duplicate keys', async ({ kv, key }) => {
       await kv.put(key('a'), '1')
       await kv.put(key('b'), '2')
       const found = await kv.getMany([key('b'), key('none'), key('a'), key('b')])
