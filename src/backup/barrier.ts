@@ -30,7 +30,8 @@ import { isTransient } from '../base/retry.js'
 import { linkSignals } from '../base/signals.js'
 import { BarrierAction, barrierIdBytes, encodeBarrierEntry } from '../kv/codec/barrier-entry.js'
 import { LeaderMethod } from '../shard/leader-messages.js'
-import { Leaders, type LeadersOptions } from '../shard/leaders.js'
+import { Leaders } from '../shard/leaders.js'
+import type { ClusterContext } from '../shard/router.js'
 import { RestoreInProgressError } from './backup.js'
 import { RemoteSnapshot } from './remote-snapshot.js'
 
@@ -50,7 +51,7 @@ interface GroupBarrier {
   readonly index: number
 }
 
-export interface ClusterSnapshotOptions extends LeadersOptions {
+export interface ClusterSnapshotOptions extends ClusterContext {
   /** Ensures that the router has the latest cluster map. */
   readonly refreshMap: (signal: AbortSignal) => Promise<unknown>
 }

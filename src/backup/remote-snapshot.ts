@@ -9,7 +9,7 @@ import { CorruptionError, QuorateError, UnavailableError } from '../base/errors.
 import type { NodeId } from '../base/node-id.js'
 import { pause } from '../base/pacer.js'
 import { isTransient } from '../base/retry.js'
-import type { LeadersOptions } from '../shard/leaders.js'
+import type { ClusterContext } from '../shard/router.js'
 import {
   decodeChunk,
   decodeManifest,
@@ -29,7 +29,7 @@ import {
   type UnfinishedTransactions,
 } from './messages.js'
 
-export interface RemoteSnapshotOptions extends LeadersOptions {
+export interface RemoteSnapshotOptions extends ClusterContext {
   readonly group: number
   readonly node: NodeId
   readonly index: number

@@ -12,7 +12,7 @@
 import { inBackground } from '../base/background.js'
 import { CorruptionError, messageOf, RefusedError, UnavailableError } from '../base/errors.js'
 import { pause } from '../base/pacer.js'
-import type { Cancel, Runtime } from '../base/runtime.js'
+import type { Cancel } from '../base/runtime.js'
 import type { Engine } from '../engine/engine.js'
 import { hasShard } from '../engine/machine/moves.js'
 import { isFit } from '../engine/service/corrupt-replica.js'
@@ -24,10 +24,10 @@ import { CommandStatus, metaGroup, stampEntry } from '../kv/codec/command.js'
 import { isRestoreEntry, RestoreAction, RestoreOutcome, readRestoreEntry } from '../kv/codec/restore-entry.js'
 import { shardOf } from '../kv/sharding.js'
 import { decodeLeaderRequest, encodeLeaderResponse, LeaderMethod } from '../shard/leader-messages.js'
+import type { ClusterContext } from '../shard/router.js'
 import { SnapshotErrorCode } from '../snapshot/messages.js'
 import { type SnapshotCapture, SnapshotSender } from '../snapshot/sender.js'
 import { verifiedReads } from '../snapshot/verified-reads.js'
-import type { MessengerFace } from '../transport/rpc/messenger.js'
 import { GroupSnapshot } from './group-snapshot.js'
 import { BackupMethod, decodeSettleRequest, encodeUnfinished, settleMethod } from './messages.js'
 
@@ -48,11 +48,8 @@ const catchUpPollMs = 5
  */
 const verificationWaitMs = 2000
 
-export interface BackupServiceOptions {
-  readonly messenger: MessengerFace
+export interface BackupServiceOptions extends ClusterContext {
   readonly engine: Pick<Engine, 'host' | 'snapshots'>
-  readonly ownership: Ownership
-  readonly runtime: Runtime
   readonly chunkBytes: number
 }
 
@@ -98,7 +95,7 @@ export class BackupService {
     const { engine, runtime } = this.#options
     const replica = engine.host.replica(group)
     if (replica?.isCurrent !== true) return encodeLeaderResponse({ isLeader: false, leader: replica?.leaderNode ?? '' })
-    if (isRestoring(replica, this.#options.ownership.restore))
+    if (isRestoring(replica, this.#options.router.restore))
       return encodeLeaderResponse({ isLeader: true, isDone: false, version: 0, index: 0 })
     const state = await engine.snapshots.hold(group).catch((cause: unknown) => {
       // The disk may be full, for example. The error is transient: space may be freed, or another node may become the
@@ -139,14 +136,14 @@ export class BackupService {
   }
 
   #propose(request: Uint8Array): Promise<Uint8Array> {
-    const { engine, ownership } = this.#options
+    const { engine, router } = this.#options
     const { group, entry } = decodeLeaderRequest(request)
-    checkEntry(entry, group, ownership)
+    checkEntry(entry, group, router)
     const replica = engine.host.replica(group)
     // Only a leader that has applied its log knows which shards its group owns.
     if (replica?.isCurrent !== true)
       return Promise.resolve(encodeLeaderResponse({ isLeader: false, leader: replica?.leaderNode ?? '' }))
-    if (shardsOf(entry).some((shard) => !hasShard(replica, shard, ownership)))
+    if (shardsOf(entry).some((shard) => !hasShard(replica, shard, router)))
       return Promise.resolve(
         encodeLeaderResponse({ isLeader: true, isDone: false, version: RestoreOutcome.moved, index: 0 }),
       )
@@ -173,7 +170,7 @@ export class BackupService {
     try {
       const snapshot = await this.#snapshotAt(state, index)
       if (this.#holds.get(name)?.state !== state) throw notHeld()
-      const { shards } = this.#options.ownership
+      const { shards } = this.#options.router
       if (committed !== null) snapshot.settle(shards, new Set(committed))
       return encodeUnfinished(snapshot.unfinished(shards))
     } catch (error) {
@@ -184,11 +181,11 @@ export class BackupService {
   async #capture(name: string, index: number): Promise<SnapshotCapture> {
     const state = this.#take(name)
     if (state === undefined) throw notHeld()
-    const { runtime, ownership } = this.#options
+    const { runtime, router } = this.#options
     const { replica, verified, heldAtMs, close } = state
     try {
       const snapshot = await this.#snapshotAt(state, index)
-      if (snapshot.unfinished(ownership.shards).prepared.length > 0)
+      if (snapshot.unfinished(router.shards).prepared.length > 0)
         throw snapshotUnavailable('Transactions are in progress, and only a release that has them can back them up')
       snapshot.finish()
       const { configuration, term } = replica.core

@@ -23,7 +23,6 @@ import { number, string } from '../base/options/option-kinds.js'
 import { checkArgument, checkOptions, checkTimeout, noOptions, optionTable } from '../base/options/options.js'
 import { pause } from '../base/pacer.js'
 import { isTransient } from '../base/retry.js'
-import type { Runtime } from '../base/runtime.js'
 import { linkSignals } from '../base/signals.js'
 import { yieldInLoops } from '../base/yielding.js'
 import { OwnershipPhase } from '../engine/machine/records/shard-ownership.js'
@@ -38,10 +37,9 @@ import { Leaders } from '../shard/leaders.js'
 import { assignmentOf, assignmentsOf, type ClusterMap, type ClusterNode } from '../shard/map/cluster-map.js'
 import { withDrained, withoutNode, withUndrained } from '../shard/map/node-changes.js'
 import { withTargets } from '../shard/map/shard-changes.js'
-import type { Router } from '../shard/router.js'
-import type { RequestMessenger } from '../transport/rpc/messenger.js'
-import type { Address } from '../transport/transport.js'
-import { requestLoadReports } from './balance/load-report.js'
+import type { ClusterContext } from '../shard/router.js'
+import { askNodes } from '../transport/rpc/node-context.js'
+import { loadQuery } from './balance/load-report.js'
 import { copyingStage, type MoveReport, mergeReports, reportsMethod } from './balance/move-report.js'
 import { afterNodeLeft, groupOfRequest, withClosing, withExtraGroup } from './balance/rebalance-plan.js'
 import type { CheckOptions, CheckReport } from './check/report.js'
@@ -51,10 +49,7 @@ import { requestTransfer } from './leadership-transfer.js'
 import { checkMajorities, type Departure } from './majority-check.js'
 import type { MapEditor } from './map-keeper.js'
 
-export interface AdministrationOptions {
-  readonly runtime: Runtime
-  readonly messenger: RequestMessenger
-  readonly router: Router
+export interface AdministrationOptions extends ClusterContext {
   readonly keeper: MapEditor
   readonly checks: Pick<RequestedChecks, 'check'>
   readonly lastBackup: Pick<LastBackup, 'record'>
@@ -124,7 +119,6 @@ const movePauseMs = 10
 const maxMovePauseMs = 500
 const moveTimeoutMs = 600_000
 const maxRequestIdLength = 64
-const emptyPayload = new Uint8Array(0)
 
 /**
  * Cluster administration, available as `node.cluster` on members and clients. Unless a method says otherwise,
@@ -418,14 +412,12 @@ export class Administration {
 
   /** Asks nodes for the shards of the groups that they lead. A node that does not respond is skipped. */
   async #sizesOn(nodes: readonly NodeId[], options: { timeoutMs: number; signal?: AbortSignal }) {
-    const { messenger, router } = this.#options
     const sizes = new Map<number, Pick<ShardInfo, 'group' | 'keys' | 'bytes'>>()
-    const ask = async (address: Address | undefined) => {
-      const reports = address && (await requestLoadReports(messenger, address, options).catch(ignoreTransient))
-      for (const [group, , shards] of reports || [])
+    for (const outcome of await askNodes(this.#options, nodes, { ...loadQuery, ...options })) {
+      if (outcome.failure !== undefined) ignoreTransient(outcome.error)
+      for (const [group, , shards] of outcome.response ?? [])
         for (const [shard, , bytes, keys] of shards) if (keys !== undefined) sizes.set(shard, { group, keys, bytes })
     }
-    await Promise.all(nodes.map((node) => ask(router.addressOf(node))))
     return sizes
   }
 
@@ -439,20 +431,20 @@ export class Administration {
    * console.log((await node.cluster.moves()).filter((move) => move.shard === shard && move.outcome === 'moved'))
    */
   async moves(options: WaitOptions = noOptions): Promise<readonly MoveReport[]> {
-    const { messenger, router, keeper } = this.#options
+    const { router, keeper } = this.#options
     const { signal, timeoutMs = attemptTimeoutMs } = checkOptions(optionTable.wait, options)
     checkTimeout('timeoutMs', timeoutMs)
     const waitOptions = { timeoutMs, ...(signal && { signal }) }
-    const [, ...lists] = await Promise.all([
+    const [, outcomes] = await Promise.all([
       // If the meta group has no quorum, this node's own copy of the map is used.
       keeper.latest(waitOptions).catch(ignoreTransient),
-      ...router.map.nodes.map(async ({ id, address }) => {
-        const response = messenger.request(router.addressOf(id) ?? address, reportsMethod, emptyPayload, waitOptions)
-        return (await response.then(decode, () => [])) as MoveReport[]
-      }),
+      askNodes(this.#options, router.currentNodes(), { ...waitOptions, method: reportsMethod, decode }),
     ])
     signal?.throwIfAborted()
-    return mergeReports(router.map, lists.flat())
+    return mergeReports(
+      router.map,
+      outcomes.flatMap(({ response = [] }) => response as MoveReport[]),
+    )
   }
 
   /**

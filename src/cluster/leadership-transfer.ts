@@ -12,7 +12,7 @@ import type { Runtime } from '../base/runtime.js'
 import type { Host } from '../engine/host.js'
 import type { Replica } from '../engine/replica.js'
 import { withReason } from '../shard/client/operations.js'
-import type { Router } from '../shard/router.js'
+import type { ClusterContext } from '../shard/router.js'
 import type { RequestMessenger } from '../transport/rpc/messenger.js'
 
 const transferMethod = 'transfer-leadership'
@@ -21,10 +21,7 @@ const attemptTimeoutMs = 1000
 const pauseMs = 50
 const busyPauseMs = 5
 
-export interface TransferOptions {
-  readonly runtime: Runtime
-  readonly messenger: RequestMessenger
-  readonly router: Router
+export interface TransferOptions extends ClusterContext {
   /** Explains what the node itself is waiting for; the text is added to a timeout error. */
   readonly whyWaiting: () => string | undefined
 }

@@ -12,12 +12,13 @@ import { RefusedError, UnavailableError } from '../base/errors.js'
 import type { NodeId } from '../base/node-id.js'
 import { pause } from '../base/pacer.js'
 import { linkSignals } from '../base/signals.js'
-import type { GroupStatus } from '../engine/group-status.js'
-import type { LeadersOptions } from '../shard/leaders.js'
 import type { ClusterMap } from '../shard/map/cluster-map.js'
+import type { ClusterContext } from '../shard/router.js'
+import { askNode, permittedResponse } from '../transport/rpc/node-context.js'
 import type { MapKeeper } from './map-keeper.js'
+import { type PeerStatus, statusQuery } from './peer-status.js'
 
-export interface MajorityCheckOptions extends LeadersOptions {
+export interface MajorityCheckOptions extends ClusterContext {
   readonly keeper: Pick<MapKeeper, 'latest'>
 }
 
@@ -29,18 +30,6 @@ export interface Departure {
   readonly after: ClusterMap
 }
 
-/** The part of a node's response to `status` that the check uses. */
-export interface NodeHealth {
-  readonly id: NodeId
-  readonly isClosed?: true
-  readonly failure: string | null
-  readonly failureScope?: 'node' | 'replica'
-  readonly groups: readonly Pick<
-    GroupStatus,
-    'group' | 'role' | 'term' | 'leader' | 'voters' | 'silent' | 'isStopped'
-  >[]
-}
-
 /** A group that would have no majority, and its nodes that are unreachable. */
 export interface GroupAtRisk {
   readonly group: number
@@ -50,7 +39,6 @@ export interface GroupAtRisk {
 const pollTimeoutMs = 1000
 const pollPauseMs = 100
 const maxListedGroups = 5
-const emptyPayload = new Uint8Array(0)
 
 /**
  * Throws RefusedError `QUORUM_AT_RISK` unless all affected groups are found safe within `timeoutMs`. The nodes are
@@ -66,12 +54,15 @@ export async function checkMajorities(
   const { runtime, router, keeper } = options
   const isOutdated = ({ epoch, nodes }: ClusterMap) =>
     epoch > departure.before.epoch && idsOf(nodes) !== idsOf(departure.before.nodes)
-  const responses = new Map<NodeId, NodeHealth>()
+  const responses = new Map<NodeId, PeerStatus>()
   const polling = linkSignals([signal], { runtime, timeoutMs, reason: () => null })
+  const query = { ...statusQuery, timeoutMs: pollTimeoutMs, signal: polling.signal }
   const poll = async (id: NodeId, address: string) => {
     while (!polling.signal.aborted) {
-      const health = await requestHealth(options, id, address, polling.signal)
-      if (polling.signal.aborted) return
+      const target = { id, address: router.addressOf(id) ?? address }
+      const outcome = await askNode(options, target, query).catch(() => null)
+      if (outcome === null || polling.signal.aborted) return
+      const health = permittedResponse(outcome)
       if (health === undefined) responses.delete(id)
       else responses.set(id, health)
       // Only a leader knows a group's voters for certain.
@@ -96,29 +87,8 @@ function idsOf(nodes: ClusterMap['nodes']): string {
   return nodes.map(({ id }) => id).join()
 }
 
-/** Resolves to undefined if the node does not respond. Rejects if this client is not allowed to ask. */
-async function requestHealth(
-  { messenger, router }: LeadersOptions,
-  id: NodeId,
-  address: string,
-  signal: AbortSignal,
-): Promise<NodeHealth | undefined> {
-  try {
-    const reply = await messenger.request(router.addressOf(id) ?? address, 'status', emptyPayload, {
-      timeoutMs: pollTimeoutMs,
-      signal,
-    })
-    const health = JSON.parse(Buffer.from(reply).toString()) as NodeHealth
-    // Another node may have taken over the address.
-    return health.id === id ? health : undefined
-  } catch (error) {
-    if (error instanceof RefusedError && error.code === 'NOT_ALLOWED') throw error
-    return undefined
-  }
-}
-
 /** Returns the started groups that the departing node belongs to, each with what the responses say about it. */
-function affectedGroups({ nodeId, before }: Departure, responses: ReadonlyMap<NodeId, NodeHealth>) {
+function affectedGroups({ nodeId, before }: Departure, responses: ReadonlyMap<NodeId, PeerStatus>) {
   const replicas = [...responses.values()].flatMap(({ groups }) => groups).sort((one, other) => other.term - one.term)
   return before.groups.flatMap(({ id: group, members, beginsOn }) => {
     const views = replicas.filter((each) => each.group === group && each.voters.length > 0)
@@ -130,7 +100,7 @@ function affectedGroups({ nodeId, before }: Departure, responses: ReadonlyMap<No
 }
 
 /** Returns the groups that lack a reachable majority, either for the departure or after it. */
-export function groupsAtRisk(departure: Departure, responses: ReadonlyMap<NodeId, NodeHealth>): GroupAtRisk[] {
+export function groupsAtRisk(departure: Departure, responses: ReadonlyMap<NodeId, PeerStatus>): GroupAtRisk[] {
   const { before, after } = departure
   return affectedGroups(departure, responses).flatMap(({ group, voters, leader, isLed }) => {
     const isReachable = (id: NodeId): boolean => {

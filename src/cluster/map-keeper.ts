@@ -17,13 +17,12 @@ import { inBackground, warnOfFailure } from '../base/background.js'
 import { ClosedError, ConditionFailedError, QuorateError } from '../base/errors.js'
 import { pause } from '../base/pacer.js'
 import { isTransient } from '../base/retry.js'
-import type { Cancel, Runtime } from '../base/runtime.js'
+import type { Cancel } from '../base/runtime.js'
 import type { ValueRecord } from '../engine/machine/records/value-record.js'
 import type { KvClient } from '../shard/client/kv-client.js'
 import type { ClusterMap } from '../shard/map/cluster-map.js'
 import { decodeClusterMap, encodeClusterMap } from '../shard/map/map-codec.js'
-import type { Router } from '../shard/router.js'
-import type { MessengerFace } from '../transport/rpc/messenger.js'
+import type { ClusterContext } from '../shard/router.js'
 import type { Address } from '../transport/transport.js'
 import { isSameAddress } from './bootstrap/advertised-address.js'
 import { decodeIntroduction, encodeIntroduction, type Introduction } from './bootstrap/introduction.js'
@@ -37,10 +36,7 @@ export interface NodeAdvertisement {
   readonly address: Address
 }
 
-export interface MapKeeperOptions {
-  readonly runtime: Runtime
-  readonly messenger: MessengerFace
-  readonly router: Router
+export interface MapKeeperOptions extends ClusterContext {
   readonly client: KvClient
   /** Addresses to poll in addition to those in the map: the seeds and the bootstrap list. */
   readonly hints: readonly Address[]

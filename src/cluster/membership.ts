@@ -13,21 +13,16 @@ import { ClosedError, UnavailableError } from '../base/errors.js'
 import type { PartialOptions } from '../base/options/option-kinds.js'
 import { pause } from '../base/pacer.js'
 import { checkMemberVersion, protocol } from '../base/protocol.js'
-import type { Runtime } from '../base/runtime.js'
 import type { Timers } from '../base/timers.js'
-import type { Engine } from '../engine/engine.js'
-import type { DataDirectory } from '../engine/storage/directory/data-directory.js'
 import type { KvClient } from '../shard/client/kv-client.js'
 import { encodeClusterMap } from '../shard/map/map-codec.js'
 import { withNode, withTimedNode } from '../shard/map/node-changes.js'
-import type { Router } from '../shard/router.js'
-import type { Messenger } from '../transport/rpc/messenger.js'
 import type { Bootstrapper } from './bootstrap/bootstrapper.js'
 import type { OwnAddress } from './bootstrap/own-address.js'
 import { checkDescribeRequest } from './bootstrap/seeds.js'
 import { removedError } from './bootstrap/startup.js'
-import type { ClusterTimers } from './cluster-timers.js'
 import type { MapKeeper } from './map-keeper.js'
+import type { MemberContext } from './member-context.js'
 
 /** A control loop that runs while the node is in its cluster. */
 export interface Controller {
@@ -37,13 +32,7 @@ export interface Controller {
   close(): void
 }
 
-export interface MembershipOptions {
-  readonly runtime: Runtime
-  readonly directory: DataDirectory
-  readonly messenger: Messenger
-  readonly engine: Pick<Engine, 'host'>
-  readonly router: Router
-  readonly timers: ClusterTimers
+export interface MembershipOptions extends MemberContext {
   /** The timers that the node's options specify. */
   readonly configuredTimers: PartialOptions<Timers>
   readonly client: KvClient
@@ -53,9 +42,6 @@ export interface MembershipOptions {
   readonly controllers: readonly Controller[]
   /** Whether the data directory was empty at startup. */
   readonly isNew: boolean
-  readonly onFailure: (error: unknown) => void
-  /** Passes a warning to the node's logger and status. */
-  readonly onWarning?: (text: string) => void
 }
 
 /**
@@ -235,10 +221,10 @@ export class Membership {
   }
 
   #warnOfUnfinishedRemoval(groups: readonly number[]): void {
-    const { bootstrapper, onWarning } = this.#options
+    const { bootstrapper, onNotice } = this.#options
     const which = `${groups.length === 1 ? 'group' : 'groups'} ${groups.join(', ')}`
     const text = `gave up waiting for its removal from ${which} after ${leaveTimeoutMs} ms, and is closing. A group that still counts on this node may lose its majority: start any nodes that are down, and check the status of the cluster`
-    onWarning?.(text)
+    onNotice('warn', text)
     process.emitWarning(`quorate: node ${bootstrapper.identity.nodeId} ${text}`, { code: 'QUORATE_REMOVAL' })
   }
 

@@ -81,6 +81,7 @@ export async function openClient(options: ClientOptions): Promise<Node> {
     closers.unshift(() => client.close())
     const noLocalState = { self: null, local: () => undefined, store: async () => {} }
     const keeper = new MapKeeper({
+      nodeId,
       runtime,
       messenger,
       router,
@@ -101,7 +102,7 @@ export async function openClient(options: ClientOptions): Promise<Node> {
       readLocal: () => undefined,
       onNotice: (level, text) => notices.report(level, text),
     })
-    const shared = { id: nodeId, runtime, router, messenger }
+    const shared = { nodeId, runtime, router, messenger }
     const opened = assembleNode(
       {
         ...shared,

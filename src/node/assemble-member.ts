@@ -31,7 +31,7 @@ export async function openInCallingThread(options: MemberOptions, warning?: stri
       whyWaiting: () => node?.whyWaiting(),
     })
     const { identity, router, messenger, client, keeper, checkState, directory } = member
-    const shared = { id: identity.nodeId, runtime, router, messenger }
+    const shared = { nodeId: identity.nodeId, runtime, router, messenger }
     const opened = assembleNode(
       {
         ...shared,

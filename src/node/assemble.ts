@@ -39,7 +39,7 @@ export interface NodeBase extends Omit<NodeParts, 'locks' | 'runner' | 'cluster'
 
 /** Adds locks, jobs and administration to the key-value layer. */
 export function assembleNode(base: NodeBase, options: CommonOptions): Node {
-  const { id: nodeId, runtime, router, messenger, client, keeper, closers } = base
+  const { nodeId, runtime, router, messenger, client, closers } = base
   const { location, ...tasks } = base.tasks
   const locks = createNodeLocks(client, { ...options.locks, runtime })
   closers.unshift(() => locks.close())
@@ -50,8 +50,8 @@ export function assembleNode(base: NodeBase, options: CommonOptions): Node {
   const { requestTimeoutMs = defaultRequestTimeoutMs } = options
   const health = base.createHealth(() => runner.running())
   const whyWaiting = () => health.whyWaiting()
-  const administration = { runtime, messenger, router, keeper, requestTimeoutMs, whyWaiting }
-  const checks = new RequestedChecks({ ...administration, nodeId, state: base.checkState })
+  const administration = { ...base, requestTimeoutMs, whyWaiting }
+  const checks = new RequestedChecks({ ...administration, state: base.checkState })
   closers.unshift(() => checks.close())
   const onWarning = (text: string) =>
     publishTo(options.logger)({ nodeId, level: 'warn', text, atMs: runtime.wallClockMs() })

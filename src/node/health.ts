@@ -6,40 +6,30 @@
  * 2. A failure of the node is permanent. The failure of a corrupt replica ends when the replica is replaced.
  */
 import { messageOf } from '../base/errors.js'
-import type { Cancel, Runtime } from '../base/runtime.js'
+import type { Cancel } from '../base/runtime.js'
 import { onlyTimers } from '../base/timers.js'
 import type { Bootstrapper } from '../cluster/bootstrap/bootstrapper.js'
 import type { CheckState } from '../cluster/check/check-state.js'
-import type { ClusterTimers } from '../cluster/cluster-timers.js'
+import type { MemberContext } from '../cluster/member-context.js'
 import type { Membership } from '../cluster/membership.js'
-import type { Engine } from '../engine/engine.js'
-import type { DataDirectory } from '../engine/storage/directory/data-directory.js'
 import type { JobStatus } from '../mapreduce/index.js'
-import type { Router } from '../shard/router.js'
+import type { ClusterContext } from '../shard/router.js'
 import { certificateProblems, certificatesOf, logCertificates } from '../status/certificates.js'
 import { describeRestore, findingsOf, type NodeFacts, replicationOf } from '../status/findings.js'
 import { MemberMeter } from '../status/member-metrics.js'
 import type { MeasuredStatus, NodeStatus } from '../status/node-status.js'
 import type { Notices } from '../status/notices.js'
 import { RemoteGroups, serveGroupHealth } from '../status/remote-groups.js'
-import type { MessengerFace } from '../transport/rpc/messenger.js'
 import type { Transport } from '../transport/transport.js'
 
 /** The components that only a member has. */
-export interface MemberParts {
-  readonly directory: DataDirectory
-  readonly engine: Engine
+export interface MemberParts extends MemberContext {
   readonly checkState: CheckState
-  readonly timers: ClusterTimers
   readonly bootstrapper: Bootstrapper
   readonly membership: Membership
 }
 
-export interface NodeHealthOptions {
-  readonly id: string
-  readonly runtime: Runtime
-  readonly router: Router
-  readonly messenger: MessengerFace
+export interface NodeHealthOptions extends ClusterContext {
   readonly transport: Transport
   readonly notices: Notices
   /** Null for a client. */
@@ -76,18 +66,14 @@ export class NodeHealth implements Health {
 
   constructor(options: NodeHealthOptions) {
     this.#options = options
-    const { id, runtime, router, messenger, transport, notices, member } = options
+    const { runtime, transport, notices, member } = options
     this.#remoteGroups = new RemoteGroups({
-      nodeId: id,
-      runtime,
-      messenger,
-      router,
-      isLocal: (group) => member?.engine.host.replica(group)?.stopped === false,
+      ...options,
+      isLocal: (group) => member?.host.replica(group)?.stopped === false,
       hasJoined: () => member === null || member.membership.state === 'member',
     })
-    this.#meter =
-      member && new MemberMeter({ runtime, router, host: member.engine.host, location: member.directory.location })
-    if (member !== null) serveGroupHealth(messenger, member.engine)
+    this.#meter = member && new MemberMeter(member)
+    if (member !== null) serveGroupHealth(member)
     this.#stopLogging = logCertificates(transport, runtime, notices)
   }
 
@@ -115,7 +101,7 @@ export class NodeHealth implements Health {
   }
 
   facts(): NodeFacts {
-    const { id, runtime, router, transport, notices, member, runningJobs, thread } = this.#options
+    const { nodeId: id, runtime, router, transport, notices, member, runningJobs, thread } = this.#options
     const { map } = router
     const groups = (member?.engine.status() ?? []).map((status) => ({ ...status, wanted: map.replicas }))
     const waitingFor = member?.bootstrapper.waitingFor ?? []
@@ -143,7 +129,7 @@ export class NodeHealth implements Health {
       jobs: runningJobs(),
       troubles: notices.warningsAndErrors,
       thread,
-      logWrites: member?.engine.host.logWrites ?? 0,
+      logWrites: member?.host.logWrites ?? 0,
     }
   }
 
@@ -170,10 +156,10 @@ export class NodeHealth implements Health {
   }
 
   #cutOff(): Pick<NodeFacts, 'isCutOff' | 'unreachable'> {
-    const { id: ownId, router, notices } = this.#options
+    const { nodeId, router, notices } = this.#options
     const unreachable = []
     for (const { id } of router.map.nodes) {
-      if (id === ownId) continue
+      if (id === nodeId) continue
       const reason = notices.disconnectReason(id)
       if (reason === undefined) return {}
       unreachable.push({ id, reason })
@@ -182,9 +168,11 @@ export class NodeHealth implements Health {
   }
 
   #failures(): Pick<NodeFacts, 'failure' | 'failureScope' | 'failedReplicas'> {
-    const { id, router, member } = this.#options
+    const { nodeId, router, member } = this.#options
     // Nobody replaces a replica whose group has moved to other nodes, and nobody needs it.
-    const failed = (member?.engine.failedReplicas() ?? []).filter(({ group }) => router.membersOf(group).includes(id))
+    const failed = (member?.engine.failedReplicas() ?? []).filter(({ group }) =>
+      router.membersOf(group).includes(nodeId),
+    )
     const failedReplicas = failed.map(({ error, ...replica }) => ({ ...replica, reason: error.message }))
     if (this.failure !== null) return { failure: this.failure, failureScope: 'node', failedReplicas }
     const corrupt = failed.find(({ stage }) => stage === 'corrupt')

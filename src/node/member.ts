@@ -18,7 +18,6 @@ import { type Timers, timersOf } from '../base/timers.js'
 import { Rebalancer } from '../cluster/balance/rebalancer.js'
 import { Reconciler } from '../cluster/balance/reconciler.js'
 import { ShardMover } from '../cluster/balance/shard-mover.js'
-import { chooseAddress } from '../cluster/bootstrap/advertised-address.js'
 import { Bootstrapper } from '../cluster/bootstrap/bootstrapper.js'
 import { InitialRestorer } from '../cluster/bootstrap/initial-restore.js'
 import { OwnAddress } from '../cluster/bootstrap/own-address.js'
@@ -29,13 +28,14 @@ import { RepairService } from '../cluster/check/repair-service.js'
 import { ClusterTimers } from '../cluster/cluster-timers.js'
 import { serveTransfers, transferAllLeadership } from '../cluster/leadership-transfer.js'
 import { MapKeeper, mapKey } from '../cluster/map-keeper.js'
+import type { BalanceContext, MemberContext } from '../cluster/member-context.js'
 import { type Controller, Membership } from '../cluster/membership.js'
+import { statusMethod } from '../cluster/peer-status.js'
 import { DigestService } from '../engine/corruption/digest-service.js'
 import { Engine } from '../engine/engine.js'
 import type { GroupStatus } from '../engine/group-status.js'
 import { ExpiryService } from '../engine/service/expiry.js'
 import { KvService } from '../engine/service/kv-service.js'
-import type { DataDirectory } from '../engine/storage/directory/data-directory.js'
 import type { Identity } from '../engine/storage/directory/identity.js'
 import type { FileCalls } from '../engine/storage/log/file-calls.js'
 import { defaultTuning, type EngineTuning } from '../engine/tuning.js'
@@ -43,10 +43,9 @@ import { metaGroup } from '../kv/codec/command.js'
 import { type Limits, limitsOf } from '../kv/limits.js'
 import { KvClient } from '../shard/client/kv-client.js'
 import { DirectChannel } from '../shard/client/request-channel.js'
-import { type ClusterMap, protocolVersionOf } from '../shard/map/cluster-map.js'
+import { protocolVersionOf } from '../shard/map/cluster-map.js'
 import { checkInitialMembers, checkNodeId } from '../shard/map/map-checks.js'
 import { Router } from '../shard/router.js'
-import { statusMethod } from '../status/cluster-status.js'
 import type { Notice, Notices } from '../status/notices.js'
 import { groupHealthMethod } from '../status/remote-groups.js'
 import { Messenger, type Refusal } from '../transport/rpc/messenger.js'
@@ -96,12 +95,7 @@ interface MemberSettings extends StartupSettings, MemberEnvironment {
 }
 
 /** The components that have to be opened asynchronously, and what was read from the data directory. */
-interface Resources {
-  readonly directory: DataDirectory
-  readonly messenger: Messenger
-  readonly engine: Engine
-  readonly router: Router
-  readonly timers: ClusterTimers
+interface Resources extends MemberContext {
   readonly identity: Identity
   /** Whether the data directory was empty. */
   readonly isNew: boolean
@@ -173,7 +167,7 @@ function tuningOf(overrides: PartialOptions<EngineTuning> | undefined): EngineTu
 
 /** Opens the resources in order and starts the member on them. If a step fails, it closes what it has opened. */
 async function openComponents(options: MemberOptions, settings: MemberSettings): Promise<Member> {
-  const { id, bootstrap, runtime, tuning, onFailure, onStatus } = settings
+  const { id, bootstrap, runtime, tuning, onFailure, onNotice, onStatus } = settings
   if (id !== undefined) checkNodeId(id)
   if (bootstrap?.nodes !== undefined) checkInitialMembers(bootstrap.nodes)
   const ownTimers = timersOf(settings.configuredTimers)
@@ -197,23 +191,20 @@ async function openComponents(options: MemberOptions, settings: MemberSettings):
       messenger.setClusterId(Buffer.from(identity.clusterId, 'hex'))
     const router = new Router(map)
     const timers = new ClusterTimers(router, ownTimers)
+    const context = { nodeId, runtime, messenger, router, directory, timers, onFailure, onNotice }
     const engine = await Engine.open({
-      nodeId,
-      runtime,
-      messenger,
+      ...context,
       tuning,
-      timers,
-      onFailure,
       onStatus,
-      directory,
       addressOf: (node) => router.addressOf(node),
       initialRestore: () => router.restore,
-      onRepair: (text) => settings.onNotice('info', text),
+      onRepair: (text) => onNotice('info', text),
     })
     closers.unshift(() => engine.close())
     if (!plan.needsNetwork) await messenger.open()
     const isNew = plan.stored === undefined
-    return startMember({ directory, messenger, engine, router, timers, identity, isNew }, options, settings)
+    const resources = { ...context, engine, host: engine.host, ownership: router.ownership, identity, isNew }
+    return startMember(resources, options, settings)
   } catch (error) {
     // The reason why opening failed matters more than any failure during cleanup.
     await closeInOrder(closers).catch(() => {})
@@ -249,26 +240,17 @@ function createMessenger(
 }
 
 /** Synchronously builds the remaining components, registers their request handlers, and starts the membership. */
-function startMember(resources: Resources, options: MemberOptions, settings: MemberSettings): Member {
-  const { directory, messenger, engine, router, timers, identity } = resources
-  const { runtime, bootstrap, seeds, limits, tuning, onFailure } = settings
+function startMember(context: Resources, options: MemberOptions, settings: MemberSettings): Member {
+  const { nodeId, runtime, directory, messenger, engine, host, router, timers } = context
+  const { bootstrap, seeds, limits, tuning, configuredTimers } = settings
   const { historyKeepMs, sessionTtlMs, snapshotChunkBytes: chunkBytes } = tuning
-  const { nodeId } = identity
-  const { host } = engine
-  const { ownership } = router
-  const ownAddress = createOwnAddress(resources, settings)
-  const bootstrapper = new Bootstrapper({ ...settings, ...resources, ownAddress })
-  const service = new KvService({
-    host,
-    messenger,
-    ownership,
-    limits,
-    runtime,
-    historyKeepMs,
-    isCorrupt: (group) => engine.isCorrupt(group),
-  })
-  const backups = new BackupService({ messenger, engine, ownership: router, runtime, chunkBytes })
-  const digests = new DigestService({ ...settings, ...resources, nodeId, ownership })
+  const initialMembers = bootstrap?.nodes ?? []
+  const ownAddress = new OwnAddress(context, initialMembers.find(({ id }) => id === nodeId)?.address, context.isNew)
+  const bootstrapper = new Bootstrapper({ ...settings, ...context, ownAddress })
+  const directoryId = () => bootstrapper.identity.directoryId
+  const service = new KvService({ ...context, limits, historyKeepMs, isCorrupt: (group) => engine.isCorrupt(group) })
+  const backups = new BackupService({ ...context, chunkBytes })
+  const digests = new DigestService({ ...settings, ...context })
   const channel = new DirectChannel({ messenger, router, local: { nodeId, service } })
   const client = new KvClient({
     ...clientSettings(options),
@@ -281,36 +263,28 @@ function startMember(resources: Resources, options: MemberOptions, settings: Mem
     whyWaiting: settings.whyWaiting,
   })
   const transactions = { contention: service.contention, recovery: client.recovery }
-  const expiry = new ExpiryService({ runtime, source: host, ownership, sessionTtlMs, transactions })
+  const expiry = new ExpiryService({ ...context, source: host, sessionTtlMs, transactions })
+  const readLocal = (key: Uint8Array) => host.replica(metaGroup)?.readLocal(key)
   const keeper: MapKeeper = new MapKeeper({
-    runtime,
-    messenger,
-    router,
+    ...context,
     client,
     refreshIntervalMs,
-    onFailure,
-    hints: [...(bootstrap?.nodes ?? []).flatMap(({ id, address }) => (id === nodeId ? [] : [address])), ...seeds],
-    self: () => ({ nodeId, directoryId: bootstrapper.identity.directoryId, address: ownAddress.address }),
-    local: () => host.replica(metaGroup)?.readLocal(mapKey),
+    hints: [...initialMembers.flatMap(({ id, address }) => (id === nodeId ? [] : [address])), ...seeds],
+    self: () => ({ nodeId, directoryId: directoryId(), address: ownAddress.address }),
+    local: () => readLocal(mapKey),
     store: (encoded) => directory.storeMap(encoded),
   })
-  const checkState = new CheckState({
-    ...settings,
-    router,
-    client,
-    readLocal: (key) => host.replica(metaGroup)?.readLocal(key),
-  })
-  const checks = { ...settings, messenger, router, nodeId, state: checkState }
-  new RepairService({ ...checks, engine })
+  const checkState = new CheckState({ ...context, client, readLocal })
+  new RepairService(context)
   const controllers = [
-    ...createControllers(resources, settings, keeper, bootstrapper),
-    new BackgroundChecks({ ...checks, host, intervalMs: options.checkIntervalMs }),
-    new InitialRestorer({ ...settings, messenger, router, host, keeper }),
+    ...createControllers(context, keeper, directoryId),
+    new BackgroundChecks({ ...context, state: checkState, intervalMs: options.checkIntervalMs }),
+    new InitialRestorer({ ...context, bootstrap, keeper }),
   ]
   serveTransfers(messenger, host)
   const membership = new Membership({
-    ...settings,
-    ...resources,
+    ...context,
+    configuredTimers,
     client,
     keeper,
     ownAddress,
@@ -335,47 +309,22 @@ function startMember(resources: Resources, options: MemberOptions, settings: Mem
       () => directory.close(),
     ])
   }
-  return { ...resources, channel, client, keeper, checkState, bootstrapper, membership, controllers, close }
-}
-
-function createOwnAddress(resources: Resources, { bootstrap }: MemberSettings): OwnAddress {
-  const { directory, messenger, router, identity, isNew } = resources
-  const listed = bootstrap?.nodes?.find(({ id }) => id === identity.nodeId)?.address
-  const mapped =
-    isNew || directory.pendingAdmission()?.kind === 'founding' ? undefined : router.node(identity.nodeId)?.address
-  const advertised = chooseAddress({ listed, transport: messenger.address }, directory.advertisedAddress(), mapped)
-  return new OwnAddress({ choice: advertised, directory, messenger, map: () => router.map })
+  return { ...context, channel, client, keeper, checkState, bootstrapper, membership, controllers, close }
 }
 
 /** Creates the control loops that bring replicas, shards and groups into line with the cluster map. */
-function createControllers(
-  { messenger, engine, router, timers, identity }: Resources,
-  { runtime, onWarning }: MemberSettings,
-  keeper: MapKeeper,
-  bootstrapper: Bootstrapper,
-): Controller[] {
-  const { nodeId } = identity
-  const shared = {
-    runtime,
-    messenger,
-    router,
-    ownership: router.ownership,
-    host: engine.host,
+function createControllers(member: MemberContext, keeper: MapKeeper, directoryId: () => number): Controller[] {
+  const context: BalanceContext = {
+    ...member,
+    directoryId,
     intervalMs: refreshIntervalMs,
-    onWarning,
     refreshMap: () => keeper.latest({ timeoutMs: mapTimeoutMs }),
-    changeMap: (change: (map: ClusterMap) => ClusterMap | null, signal: AbortSignal) =>
-      keeper.change(change, { signal }),
+    changeMap: (change, signal) => keeper.change(change, { signal }),
   }
   return [
-    new Reconciler({ ...shared, incarnations: engine.incarnations, nodeId, timers }),
-    new ShardMover({ ...shared, load: engine.load }),
-    new Rebalancer({
-      ...shared,
-      // The next step is usually another node's, which would otherwise learn of it only from its next poll.
-      changeMap: (change, signal) => keeper.changeAndAnnounce(change, { signal }),
-      incarnations: engine.incarnations,
-      self: () => ({ nodeId, directoryId: bootstrapper.identity.directoryId }),
-    }),
+    new Reconciler(context),
+    new ShardMover(context),
+    // The next step is usually another node's, which would otherwise learn of it only from its next poll.
+    new Rebalancer({ ...context, changeMap: (change, signal) => keeper.changeAndAnnounce(change, { signal }) }),
   ]
 }

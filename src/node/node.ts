@@ -9,7 +9,6 @@ import { EventEmitter } from 'node:events'
 import { ClosedError, UnavailableError } from '../base/errors.js'
 import { checkOptions, checkTimeout, noOptions, optionTable } from '../base/options/options.js'
 import { pause } from '../base/pacer.js'
-import type { Runtime } from '../base/runtime.js'
 import { yieldInLoops } from '../base/yielding.js'
 import type { Administration } from '../cluster/administration.js'
 import type { GroupStatus } from '../engine/group-status.js'
@@ -18,12 +17,12 @@ import type { Store } from '../kv/store.js'
 import type { Locks, NamedLock } from '../lock/index.js'
 import type { JobHandle, JobName, JobOptions, JobOutput, JobRunner, NeededParams } from '../mapreduce/index.js'
 import type { KvClient } from '../shard/client/kv-client.js'
-import type { Router } from '../shard/router.js'
+import type { ClusterContext } from '../shard/router.js'
 import { type ClusterStatus, statusOfCluster } from '../status/cluster-status.js'
 import { notReadyReasons } from '../status/findings.js'
 import type { Monitor } from '../status/monitor.js'
 import type { NodeStatus } from '../status/node-status.js'
-import type { Refusal, RequestMessenger } from '../transport/rpc/messenger.js'
+import type { Refusal } from '../transport/rpc/messenger.js'
 import type { Health } from './health.js'
 import { type Closer, closeInOrder, emitSafely, keepAlive } from './lifecycle.js'
 
@@ -48,11 +47,7 @@ export interface NodeEvents {
 }
 
 /** The assembled components that a `Node` delegates to. */
-export interface NodeParts {
-  readonly id: string
-  readonly runtime: Runtime
-  readonly router: Router
-  readonly messenger: RequestMessenger
+export interface NodeParts extends ClusterContext {
   readonly client: KvClient
   readonly locks: Locks
   readonly runner: JobRunner
@@ -80,7 +75,7 @@ export class Node extends EventEmitter<NodeEvents> {
   constructor(parts: NodeParts) {
     super()
     this.#parts = parts
-    this.id = parts.id
+    this.id = parts.nodeId
     this.kv = parts.client
     this.locks = parts.locks
     this.cluster = parts.cluster
@@ -150,8 +145,7 @@ export class Node extends EventEmitter<NodeEvents> {
    * const { problems } = await node.clusterStatus()
    */
   async clusterStatus(options: WaitOptions = noOptions): Promise<ClusterStatus> {
-    const { messenger, router, id } = this.#parts
-    const source = { messenger, router, nodeId: id, own: () => this.monitor.status() }
+    const source = { ...this.#parts, own: () => this.monitor.status() }
     return statusOfCluster(source, checkOptions(optionTable.wait, options))
   }
 

@@ -11,18 +11,10 @@ import { UnavailableError } from '../base/errors.js'
 import type { NodeId } from '../base/node-id.js'
 import { pause } from '../base/pacer.js'
 import { isTransient } from '../base/retry.js'
-import type { Runtime } from '../base/runtime.js'
 import { linkSignals } from '../base/signals.js'
-import type { RequestMessenger } from '../transport/rpc/messenger.js'
 import type { Address } from '../transport/transport.js'
 import { decodeLeaderResponse, encodeLeaderRequest, type LeaderMethod, type LeaderResponse } from './leader-messages.js'
-import type { Router } from './router.js'
-
-export interface LeadersOptions {
-  readonly messenger: RequestMessenger
-  readonly runtime: Runtime
-  readonly router: Router
-}
+import type { ClusterContext } from './router.js'
 
 export interface LeaderRequest {
   readonly group: number
@@ -44,12 +36,12 @@ const maxResponseMs = 10_000
 const pauseMs = 10
 
 export class Leaders {
-  readonly #options: LeadersOptions
+  readonly #context: ClusterContext
   /** By group: its last known leader. */
   readonly #lastLeaders = new Map<number, NodeId>()
 
-  constructor(options: LeadersOptions) {
-    this.#options = options
+  constructor(context: ClusterContext) {
+    this.#context = context
   }
 
   /** Resolves to the leader's response. Rejects with UnavailableError `TIMEOUT`, or with the leader's error. */
@@ -67,7 +59,7 @@ export class Leaders {
   }
 
   async #send({ group, method, entry = new Uint8Array(0), timeoutMs, signal }: LeaderRequest): Promise<LeaderResult> {
-    const { messenger, runtime, router } = this.#options
+    const { messenger, runtime, router } = this.#context
     const payload = encodeLeaderRequest(group, entry)
     const deadlineMs = runtime.nowMs() + timeoutMs
     const attemptTimeoutMs = Math.min(timeoutMs * attemptShare, maxAttemptMs)

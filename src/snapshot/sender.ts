@@ -17,7 +17,7 @@ import { OverloadedError, UnavailableError } from '../base/errors.js'
 import { pause } from '../base/pacer.js'
 import type { Cancel, Runtime } from '../base/runtime.js'
 import type { Configuration } from '../raft/types.js'
-import type { MessengerFace, Sender } from '../transport/rpc/messenger.js'
+import type { RequestMessenger, Sender } from '../transport/rpc/messenger.js'
 import {
   decodeChunkRequest,
   decodeOpen,
@@ -49,7 +49,7 @@ export interface SnapshotCapture {
 }
 
 export interface SnapshotSenderOptions {
-  readonly messenger: MessengerFace
+  readonly messenger: RequestMessenger
   readonly runtime: Runtime
   /**
    * Captures a group's state at `minIndex` or later for a peer. Rejects with a retryable error if this node has none.

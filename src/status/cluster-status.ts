@@ -6,14 +6,16 @@
  * 2. A node that refuses the caller for lack of permission is never reported as unresponsive.
  * 3. Whatever the cluster map shows is taken from the map, because nodes of 0.1.0 do not report it.
  */
-import { messageOf, QuorateError, RefusedError } from '../base/errors.js'
+import { messageOf, RefusedError } from '../base/errors.js'
 import type { NodeId } from '../base/node-id.js'
 import { checkTimeout } from '../base/options/options.js'
 import type { CheckStatus } from '../cluster/check/report.js'
+import { statusMethod, statusQuery } from '../cluster/peer-status.js'
 import type { WaitOptions } from '../kv/kv.js'
 import type { ClusterMap } from '../shard/map/cluster-map.js'
-import type { Router } from '../shard/router.js'
+import type { ClusterContext } from '../shard/router.js'
 import type { RequestMessenger } from '../transport/rpc/messenger.js'
+import { askNode } from '../transport/rpc/node-context.js'
 import { certificateProblems, certificateWarnings } from './certificates.js'
 import { checkProblems, mergeChecks, setAsideWarnings } from './corruption.js'
 import {
@@ -26,7 +28,6 @@ import {
 } from './findings.js'
 import type { DrainState, MeasuredStatus, NodeStatus, Replication } from './node-status.js'
 
-export const statusMethod = 'status'
 const defaultTimeoutMs = 2000
 const earlierRelease = 'it runs an earlier release'
 
@@ -100,10 +101,7 @@ export interface ClusterStatus {
   readonly checks?: CheckStatus
 }
 
-export interface ClusterStatusSource {
-  readonly messenger: RequestMessenger
-  readonly router: Router
-  readonly nodeId: NodeId
+export interface ClusterStatusSource extends ClusterContext {
   /** Returns the status of this node. */
   readonly own: () => MeasuredStatus | Promise<MeasuredStatus>
 }
@@ -167,21 +165,15 @@ export async function statusOfCluster(source: ClusterStatusSource, options: Wait
 }
 
 async function queryNode(
-  { messenger }: ClusterStatusSource,
+  source: ClusterStatusSource,
   { id, address }: Pick<NodeEntry, 'id' | 'address'>,
   { timeoutMs = defaultTimeoutMs, signal }: WaitOptions,
 ): Promise<NodeEntry> {
-  try {
-    const response = await messenger.request(address, statusMethod, new Uint8Array(0), { timeoutMs, signal })
-    const status = JSON.parse(Buffer.from(response).toString()) as NodeReport
-    if (status.id === id) return { id, address, status }
-    return { id, address, status: null, silence: `its address ${address} is used by node ${status.id}` }
-  } catch (error) {
-    if (signal?.aborted) throw signal.reason
-    const code = error instanceof QuorateError ? error.code : undefined
-    const silence = code === 'UNKNOWN_METHOD' ? earlierRelease : messageOf(error)
-    return { id, address, status: null, silence, ...(code === 'NOT_ALLOWED' && { isForbidden: true }) }
-  }
+  const outcome = await askNode(source, { id, address }, { ...statusQuery, timeoutMs, signal })
+  // The fields beyond those of PeerStatus are only displayed.
+  if (outcome.failure === undefined) return { id, address, status: outcome.response as NodeReport }
+  const silence = outcome.failure === 'unsupported' ? earlierRelease : messageOf(outcome.error)
+  return { id, address, status: null, silence, ...(outcome.failure === 'forbidden' && { isForbidden: true }) }
 }
 
 /** A node that does not respond is drained once no leader counts it as a voter. */

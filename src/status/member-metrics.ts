@@ -8,12 +8,10 @@
 import { statfsSync } from 'node:fs'
 import type { Durations } from '../base/histogram.js'
 import { type NodeId, nodeOf } from '../base/node-id.js'
-import type { Runtime } from '../base/runtime.js'
-import type { Host } from '../engine/host.js'
+import type { MemberContext } from '../cluster/member-context.js'
 import { servedShards } from '../engine/machine/records/shard-ownership.js'
 import type { Replica } from '../engine/replica.js'
 import { readOrReport } from '../engine/service/corrupt-replica.js'
-import type { Router } from '../shard/router.js'
 
 /** The measurements of one replica. Counters start at 0 when the replica starts. */
 export interface GroupMetrics {
@@ -57,14 +55,6 @@ export interface MemberMetrics {
   readonly disk?: { readonly freeBytes: number; readonly totalBytes: number }
 }
 
-export interface MemberMeterOptions {
-  readonly runtime: Runtime
-  readonly router: Router
-  readonly host: Host
-  /** The data directory. */
-  readonly location: string
-}
-
 /** The operation counters of the replicas, in total and by shard. */
 interface Reading {
   readonly atMs: number
@@ -76,19 +66,19 @@ const maxBusiestShards = 10
 const minRateIntervalMs = 4000
 
 export class MemberMeter {
-  readonly #options: MemberMeterOptions
+  readonly #context: MemberContext
   /** Rates are measured from `#baseline`. `#nextBaseline` takes its place once it is old enough. */
   #baseline: Reading
   #nextBaseline: Reading
 
-  constructor(options: MemberMeterOptions) {
-    this.#options = options
-    this.#baseline = { atMs: options.runtime.nowMs(), replicas: new WeakMap() }
+  constructor(context: MemberContext) {
+    this.#context = context
+    this.#baseline = { atMs: context.runtime.nowMs(), replicas: new WeakMap() }
     this.#nextBaseline = this.#baseline
   }
 
   read(): MemberMetrics {
-    const { runtime, host, location } = this.#options
+    const { runtime, host, directory } = this.#context
     const reading: Reading = { atMs: runtime.nowMs(), replicas: new WeakMap() }
     if (reading.atMs - this.#nextBaseline.atMs >= minRateIntervalMs) {
       this.#baseline = this.#nextBaseline
@@ -124,7 +114,7 @@ export class MemberMeter {
       busiestShards: busiestOf(shardRates),
       rateIntervalMs,
       fsyncs: host.logWriteDurations.read(),
-      ...diskOf(location),
+      ...diskOf(directory.location),
     }
   }
 
@@ -132,7 +122,7 @@ export class MemberMeter {
   #loadsOf(replica: Replica) {
     if (!replica.isServing) return null
     const { group, machine } = replica
-    const initial = this.#options.router.ownership.shardsOf(group)
+    const initial = this.#context.router.ownership.shardsOf(group)
     return readOrReport(replica, () =>
       servedShards(machine, initial).map((shard) => ({ shard, ...machine.loadOf(shard) })),
     )

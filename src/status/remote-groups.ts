@@ -10,12 +10,11 @@
  */
 import { inBackground } from '../base/background.js'
 import { Reader, Writer } from '../base/codec.js'
-import { QuorateError } from '../base/errors.js'
 import type { NodeId } from '../base/node-id.js'
-import type { Cancel, Runtime } from '../base/runtime.js'
-import type { Engine } from '../engine/engine.js'
-import type { Router } from '../shard/router.js'
-import type { MessengerFace } from '../transport/rpc/messenger.js'
+import type { Cancel } from '../base/runtime.js'
+import type { MemberContext } from '../cluster/member-context.js'
+import type { ClusterContext } from '../shard/router.js'
+import { askNode } from '../transport/rpc/node-context.js'
 
 export const groupHealthMethod = 'group-health'
 
@@ -25,13 +24,9 @@ const GroupHealth = { leaderless: 0, serving: 1, restoring: 2 } as const
 const pollIntervalMs = 1000
 /** The interval while a group is not serving, so that the node becomes ready soon after the group does. */
 const recheckIntervalMs = 250
-const requestTimeoutMs = 1000
+const healthQuery = { method: groupHealthMethod, timeoutMs: 1000, decode: decodeHealth }
 
-export interface RemoteGroupsOptions {
-  readonly nodeId: NodeId
-  readonly runtime: Runtime
-  readonly messenger: MessengerFace
-  readonly router: Router
+export interface RemoteGroupsOptions extends ClusterContext {
   /** Whether this node has a running replica of the group. */
   readonly isLocal: (group: number) => boolean
   /** Whether this node is in its cluster, so that other nodes accept its requests. */
@@ -42,7 +37,7 @@ export interface RemoteGroupsOptions {
 type Response = ReadonlyMap<number, number> | 'unsupported'
 
 /** Responds to polls with the health of the groups whose replicas on this node know a leader. */
-export function serveGroupHealth(messenger: MessengerFace, engine: Engine): void {
+export function serveGroupHealth({ messenger, engine }: MemberContext): void {
   messenger.handle(groupHealthMethod, () => {
     const writer = new Writer(64)
     const restoring = new Set(engine.restoringGroups())
@@ -51,6 +46,13 @@ export function serveGroupHealth(messenger: MessengerFace, engine: Engine): void
         writer.varint(group).u8(restoring.has(group) ? GroupHealth.restoring : GroupHealth.serving)
     return writer.finish()
   })
+}
+
+function decodeHealth(reply: Uint8Array): Map<number, number> {
+  const reader = new Reader(reply)
+  const groups = new Map<number, number>()
+  while (reader.remaining > 0) groups.set(reader.varint(), reader.u8())
+  return groups
 }
 
 export class RemoteGroups {
@@ -136,19 +138,10 @@ export class RemoteGroups {
 
   /** Resolves to no groups if the node does not respond. */
   async #ask(node: NodeId): Promise<Response> {
-    const { messenger, router } = this.#options
-    const groups = new Map<number, number>()
-    const address = router.addressOf(node)
-    if (address === undefined || this.#isClosed) return groups
-    try {
-      const options = { timeoutMs: requestTimeoutMs }
-      const reader = new Reader(await messenger.request(address, groupHealthMethod, new Uint8Array(0), options))
-      while (reader.remaining > 0) groups.set(reader.varint(), reader.u8())
-    } catch (error) {
-      // A node of 0.1.0 refuses a restricted client before it looks the method up.
-      if (error instanceof QuorateError && ['UNKNOWN_METHOD', 'NOT_ALLOWED'].includes(error.code)) return 'unsupported'
-    }
-    return groups
+    if (this.#isClosed) return new Map()
+    const { response, failure } = await askNode(this.#options, node, healthQuery)
+    // A node of 0.1.0 refuses a restricted client before it looks the method up.
+    return response ?? (failure === 'silent' ? new Map() : 'unsupported')
   }
 
   close(): void {

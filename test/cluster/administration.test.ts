@@ -100,6 +100,7 @@ describe('changes of a cluster whose answers are lost', () => {
     const router = new Router(decodeClusterMap(stored.value))
     const messenger = { address: 'client:1', handle: () => {} } as unknown as MessengerFace
     const keeper = new MapKeeper({
+      nodeId: 'client',
       runtime,
       messenger,
       router,
@@ -111,6 +112,7 @@ describe('changes of a cluster whose answers are lost', () => {
       store: async () => {},
     })
     return new Administration({
+      nodeId: 'client',
       runtime,
       messenger,
       router,

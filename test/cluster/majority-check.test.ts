@@ -1,7 +1,8 @@
 /** Tests that no removal or drain stops a group because other nodes are down, on complete nodes in simulated time. */
 import { expect } from 'chai'
 import { RefusedError } from '../../src/base/errors.js'
-import { groupsAtRisk, type NodeHealth } from '../../src/cluster/majority-check.js'
+import { groupsAtRisk } from '../../src/cluster/majority-check.js'
+import type { PeerStatus } from '../../src/cluster/peer-status.js'
 import { makeClusterMap } from '../../src/shard/map/initial-map.js'
 import { withoutNode } from '../../src/shard/map/node-changes.js'
 import { inProcess } from '../labs/support/cluster-lab.js'
@@ -150,8 +151,9 @@ describe('the groups that a removal puts at risk', () => {
   }
 
   /** Removes a node while only these nodes respond, and returns `group: unreachable nodes` for each group at risk. */
-  function risks(nodeId: string, replacement: string, up: Record<string, Partial<NodeHealth>>): string[] {
-    const responses = new Map(Object.entries(up).map(([id, more]) => [id, { id, failure: null, groups: [], ...more }]))
+  function risks(nodeId: string, replacement: string, up: Record<string, Partial<PeerStatus>>): string[] {
+    const healthy = { state: 'member', problems: [], failure: null, groups: [] }
+    const responses = new Map(Object.entries(up).map(([id, more]) => [id, { id, ...healthy, ...more }]))
     const departure = { action: 'remove', nodeId, before, after: withoutNode(before, nodeId, replacement)! } as const
     return groupsAtRisk(departure, responses).map(({ group, unreachable }) => `${group}: ${unreachable}`)
   }

@@ -45,7 +45,16 @@ describe('MapKeeper', () => {
     messenger = { address: 'client:1', request } as unknown as MessengerFace
     const client = {} as KvClient
     const nothing = { self: null, local: () => undefined, store: async () => {} }
-    keeper = new MapKeeper({ runtime, messenger, router, client, hints: seeds, refreshIntervalMs, ...nothing })
+    keeper = new MapKeeper({
+      nodeId: 'client',
+      runtime,
+      messenger,
+      router,
+      client,
+      hints: seeds,
+      refreshIntervalMs,
+      ...nothing,
+    })
   })
 
   afterEach(() => keeper.close())

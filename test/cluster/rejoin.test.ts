@@ -1,6 +1,7 @@
 /** Tests which groups can do without a node, given the statuses of the other nodes. */
 import { expect } from 'chai'
-import { groupsWithoutMajority, type PeerStatus } from '../../src/cluster/bootstrap/rejoin.js'
+import { groupsWithoutMajority } from '../../src/cluster/bootstrap/rejoin.js'
+import type { PeerStatus } from '../../src/cluster/peer-status.js'
 import { makeClusterMap } from '../../src/shard/map/initial-map.js'
 
 type Replica = PeerStatus['groups'][number]
@@ -12,7 +13,14 @@ const map = makeClusterMap({ nodes: voters.map((id) => ({ id, address: id })), g
 function status(id: string, replica: Partial<Replica> | null = {}, node: Partial<PeerStatus> = {}): PeerStatus {
   const role = id === 'b' ? 'leader' : 'follower'
   const meta: Replica = { group: 0, role, term: 2, leader: 'b', voters, learners: [], silent: [], receiving: null }
-  return { id, state: 'member', groups: replica ? [meta, { ...meta, group: 1, ...replica }] : [meta], ...node }
+  return {
+    id,
+    state: 'member',
+    problems: [],
+    failure: null,
+    groups: replica ? [meta, { ...meta, group: 1, ...replica }] : [meta],
+    ...node,
+  }
 }
 
 describe('the groups that need a node with a corrupt directory', () => {

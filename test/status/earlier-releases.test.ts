@@ -33,7 +33,7 @@ function reportOf(id: string): Uint8Array {
 
 function statusWith(respond: (address: string) => Uint8Array | Error, router = new Router(map)) {
   const own = () => ({ role: 'client' }) as NodeStatus
-  return statusOfCluster({ messenger: messengerOf(respond), router, nodeId: 'client', own }, {})
+  return statusOfCluster({ messenger: messengerOf(respond), router, nodeId: 'client', runtime: systemRuntime, own }, {})
 }
 
 describe('the status of a cluster with nodes of an earlier release', () => {
@@ -70,5 +70,26 @@ describe('the status of a cluster with nodes of an earlier release', () => {
       groups.close()
       expect([groups.leaderless, groups.restoring]).to.deep.equal([[], restoring])
     }
+  })
+})
+
+describe('the status of a cluster with an invalid response', () => {
+  const valid = JSON.parse(Buffer.from(reportOf('c')).toString())
+  const responses = {
+    'is not JSON': '{',
+    'is null': 'null',
+    'has no groups': JSON.stringify({ ...valid, groups: undefined }),
+    'has a number among its problems': JSON.stringify({ ...valid, problems: [1] }),
+    'has a group without voters': JSON.stringify({ ...valid, groups: [{ ...valid.groups[0], voters: null }] }),
+  }
+  for (const [fault, text] of Object.entries(responses))
+    it(`reports a node whose response ${fault} as not responding`, async () => {
+      const { problems } = await statusWith((id) => (id === 'c' ? Buffer.from(text) : reportOf(id)))
+      expect(problems).to.deep.equal(['node c does not respond: The response is not the status of a node'])
+    })
+
+  it('names the node that has taken over an address', async () => {
+    const { problems } = await statusWith((id) => reportOf(id === 'c' ? 'b' : id))
+    expect(problems).to.deep.equal(['node c does not respond: its address c is used by node b'])
   })
 })

@@ -4,6 +4,7 @@ import { type Runtime, systemRuntime } from '../../src/base/runtime.js'
 import { collectDigests, type GroupDigestRequest, type GroupDigests } from '../../src/cluster/check/replica-digests.js'
 import { digestProtocolVersion, type StateDigest } from '../../src/engine/corruption/digest-messages.js'
 import type { Node } from '../../src/index.js'
+import type { Router } from '../../src/shard/router.js'
 import { Messenger } from '../../src/transport/rpc/messenger.js'
 import type { Transport } from '../../src/transport/transport.js'
 
@@ -31,7 +32,7 @@ export class DigestCaller {
   collect(group: number, request: Partial<GroupDigestRequest> = {}): Promise<GroupDigests> {
     const router = { addressOf: (id: string) => this.#addresses.get(id), protocolVersion: digestProtocolVersion }
     return collectDigests(
-      { messenger: this.messenger, runtime: this.#runtime, router },
+      { nodeId: this.messenger.nodeId, messenger: this.messenger, runtime: this.#runtime, router: router as Router },
       {
         group,
         nodes: [...this.#addresses.keys()],

@@ -4,19 +4,14 @@
  */
 import { decode, encode } from '@msgpack/msgpack'
 import type { NodeId } from '../../base/node-id.js'
-import type { Runtime } from '../../base/runtime.js'
-import type { Host } from '../../engine/host.js'
 import { servedShards } from '../../engine/machine/records/shard-ownership.js'
-import type { Ownership } from '../../engine/service/kv-service.js'
-import type { Router } from '../../shard/router.js'
-import type { RequestMessenger } from '../../transport/rpc/messenger.js'
-import type { Address } from '../../transport/transport.js'
+import { askNodes, type Query } from '../../transport/rpc/node-context.js'
+import type { MemberContext } from '../member-context.js'
 import { hasDesiredMembers } from './placement.js'
 import type { ShardLoad } from './rebalance-plan.js'
 
 const method = 'survey-groups'
 const timeoutMs = 2000
-const emptyPayload = new Uint8Array(0)
 
 /** Nodes of 0.1.0 report no keys, and only an estimate of the bytes. */
 type ShardReport = readonly [shard: number, operations: number, bytes: number, keys?: number]
@@ -24,21 +19,7 @@ type ShardReport = readonly [shard: number, operations: number, bytes: number, k
 type GroupReport = readonly [group: number, isSettled: boolean, shards: readonly ShardReport[]]
 
 /** Asks a node for the reports of the groups that it leads. */
-export async function requestLoadReports(
-  messenger: RequestMessenger,
-  address: Address,
-  options: { readonly timeoutMs: number; readonly signal?: AbortSignal },
-): Promise<readonly GroupReport[]> {
-  return decode(await messenger.request(address, method, emptyPayload, options)) as GroupReport[]
-}
-
-export interface LoadReporterOptions {
-  readonly runtime: Runtime
-  readonly messenger: RequestMessenger
-  readonly router: Router
-  readonly ownership: Ownership
-  readonly host: Pick<Host, 'replicas'>
-}
+export const loadQuery: Query<readonly GroupReport[]> = { method, decode: (reply) => decode(reply) as GroupReport[] }
 
 /** A reading of a shard's operation counter, with the node and group that counted. */
 interface CounterReading {
@@ -55,17 +36,17 @@ export interface LoadReport {
 }
 
 export class LoadReporter {
-  readonly #options: LoadReporterOptions
+  readonly #context: MemberContext
   /** By shard: the previous reading. */
   #readings = new Map<number, CounterReading>()
 
-  constructor(options: LoadReporterOptions) {
-    this.#options = options
-    options.messenger.handle(method, async () => encode(this.#report()))
+  constructor(context: MemberContext) {
+    this.#context = context
+    context.messenger.handle(method, async () => encode(this.#report()))
   }
 
   #report(): GroupReport[] {
-    const { host, router, ownership } = this.#options
+    const { host, router, ownership } = this.#context
     const led = host.replicas.filter(({ stopped, isCurrent }) => !stopped && isCurrent)
     return led.map(({ group, core, machine }): GroupReport => {
       const shards = servedShards(machine, ownership.shardsOf(group)).map((shard) => {
@@ -81,21 +62,16 @@ export class LoadReporter {
    * members.
    */
   async collect(): Promise<LoadReport | null> {
-    const { messenger, router, runtime } = this.#options
-    const { nodes, groups } = router.map
-    const responses = await Promise.all(
-      nodes.map(async ({ id, address }) => {
-        const response = requestLoadReports(messenger, router.addressOf(id) ?? address, { timeoutMs })
-        return { node: id, reports: await response.catch(() => null) }
-      }),
-    )
+    const { router, runtime } = this.#context
+    const { groups } = router.map
+    const responses = await askNodes(this.#context, router.currentNodes(), { ...loadQuery, timeoutMs })
     const atMs = runtime.nowMs()
     const settled = new Set<number>()
     const readings = new Map<number, CounterReading>()
     const loads = new Map<number, ShardLoad>()
     let isMeasured = true
-    for (const { node, reports } of responses)
-      for (const [group, isSettled, shards] of reports ?? []) {
+    for (const { node, response } of responses)
+      for (const [group, isSettled, shards] of response ?? []) {
         if (isSettled) settled.add(group)
         for (const [shard, operations, bytes] of shards) {
           const reading = { source: `${node} ${group}`, operations, atMs }
@@ -106,7 +82,7 @@ export class LoadReporter {
         }
       }
     this.#readings = readings
-    const present = new Set(responses.flatMap(({ node, reports }) => (reports === null ? [] : [node])))
+    const present = new Set(responses.flatMap(({ node, failure }) => (failure === undefined ? [node] : [])))
     return groups.every(({ id }) => settled.has(id)) ? { loads: isMeasured ? loads : null, present } : null
   }
 }

@@ -5,22 +5,16 @@
 
 import { Reader } from '../../base/codec.js'
 import { CorruptionError } from '../../base/errors.js'
-import type { Host } from '../../engine/host.js'
 import { checkMoveStep, hasShard, MoveRefusal } from '../../engine/machine/moves.js'
 import { initialOwnership } from '../../engine/machine/records/shard-ownership.js'
-import type { Ownership } from '../../engine/service/kv-service.js'
 import { CommandStatus, metaGroup } from '../../kv/codec/command.js'
 import { readMoveEntry } from '../../kv/codec/move-entry.js'
 import { decodeLeaderRequest, encodeLeaderResponse, LeaderMethod } from '../../shard/leader-messages.js'
-import type { MessengerFace } from '../../transport/rpc/messenger.js'
+import type { BalanceContext } from '../member-context.js'
 import { copyingStage } from './move-report.js'
 import { proposeStep } from './move-steps.js'
 
-export interface MoveServiceOptions {
-  readonly messenger: MessengerFace
-  readonly ownership: Ownership
-  readonly host: Pick<Host, 'replica'>
-  readonly refreshMap: () => Promise<unknown>
+export interface MoveServiceOptions extends BalanceContext {
   /** Requests a reconcile pass of the mover. */
   readonly wake: () => void
   /** Whether the mover is working on this shard of this group. */

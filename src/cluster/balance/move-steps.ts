@@ -6,26 +6,16 @@
 
 import { Writer } from '../../base/codec.js'
 import { QuorateError, UnavailableError } from '../../base/errors.js'
-import type { Runtime } from '../../base/runtime.js'
 import type { Replica } from '../../engine/replica.js'
 import { type CommandResult, CommandStatus, stampEntry } from '../../kv/codec/command.js'
 import { encodeMoveEntry, type MoveStep } from '../../kv/codec/move-entry.js'
 import { LeaderMethod } from '../../shard/leader-messages.js'
 import { Leaders } from '../../shard/leaders.js'
-import type { Router } from '../../shard/router.js'
-import type { MessengerFace } from '../../transport/rpc/messenger.js'
+import type { BalanceContext } from '../member-context.js'
 import type { MovePacer } from './move-pacer.js'
 
-export interface MoveStepsOptions {
-  readonly runtime: Runtime
-  readonly messenger: MessengerFace
-  readonly router: Router
-  /** Brings the router's map up to date. Rejects with a QuorateError if the latest map cannot be read now. */
-  readonly refreshMap: () => Promise<unknown>
-}
-
 /** What the parts of the shard mover share. */
-export interface MoveContext extends MoveStepsOptions {
+export interface MoveContext extends BalanceContext {
   readonly steps: MoveSteps
   readonly pacer: MovePacer
   /** Aborts when the mover is closed. */
@@ -47,8 +37,8 @@ export class MoveSteps {
   readonly #leaders: Leaders
   readonly #signal: AbortSignal
 
-  constructor(options: MoveStepsOptions, signal: AbortSignal) {
-    this.#leaders = new Leaders(options)
+  constructor(context: BalanceContext, signal: AbortSignal) {
+    this.#leaders = new Leaders(context)
     this.#signal = signal
   }
 

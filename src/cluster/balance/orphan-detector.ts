@@ -6,22 +6,10 @@
  */
 
 import { inBackground } from '../../base/background.js'
-import { QuorateError } from '../../base/errors.js'
-import type { NodeId } from '../../base/node-id.js'
-import type { Runtime } from '../../base/runtime.js'
-import type { Timers } from '../../base/timers.js'
 import type { Replica } from '../../engine/replica.js'
-import type { Router } from '../../shard/router.js'
-import type { MessengerFace } from '../../transport/rpc/messenger.js'
+import { askNode } from '../../transport/rpc/node-context.js'
+import type { MemberContext } from '../member-context.js'
 import { encodeMember, MembershipResponse, replicaRequestTimeoutMs } from './replica-service.js'
-
-export interface OrphanDetectorOptions {
-  readonly nodeId: NodeId
-  readonly runtime: Runtime
-  readonly messenger: MessengerFace
-  readonly router: Router
-  readonly timers: Timers
-}
 
 /** A local replica that has no leader. */
 interface Orphan {
@@ -41,13 +29,13 @@ const unwantedAfterTimeouts = 2
 const unwantedRetryMs = 250
 
 export class OrphanDetector {
-  readonly #options: OrphanDetectorOptions
+  readonly #context: MemberContext
   readonly #onRemoved: (replica: Replica) => void
   readonly #orphans = new Map<number, Orphan>()
 
   /** `onRemoved` is called when a leader has confirmed that a replica is no longer a member of its group. */
-  constructor(options: OrphanDetectorOptions, onRemoved: (replica: Replica) => void) {
-    this.#options = options
+  constructor(context: MemberContext, onRemoved: (replica: Replica) => void) {
+    this.#context = context
     this.#onRemoved = onRemoved
   }
 
@@ -57,12 +45,12 @@ export class OrphanDetector {
   }
 
   #isWantedHere({ group }: Replica): boolean {
-    return this.#options.router.membersOf(group).includes(this.#options.nodeId)
+    return this.#context.router.membersOf(group).includes(this.#context.nodeId)
   }
 
   /** Checks a replica that is not a leader, and queries its membership if it has had no leader for too long. */
   check(replica: Replica): void {
-    const { runtime, timers } = this.#options
+    const { runtime, timers } = this.#context
     const nowMs = runtime.nowMs()
     let orphan = this.#orphans.get(replica.group)
     if (replica.core.leader !== null) {
@@ -79,21 +67,20 @@ export class OrphanDetector {
   }
 
   async #queryMembership(orphan: Orphan): Promise<void> {
-    const { messenger, router, nodeId, runtime } = this.#options
+    const { router, nodeId, runtime } = this.#context
     const { replica } = orphan
     const nodes = router.membersOf(replica.group).filter((node) => node !== nodeId)
-    const address = router.addressOf(nodes[orphan.nextNode++ % Math.max(1, nodes.length)] ?? '')
+    const node = nodes[orphan.nextNode++ % Math.max(1, nodes.length)]
     orphan.nextQueryAtMs = runtime.nowMs() + (this.#isWantedHere(replica) ? replicaRequestTimeoutMs : unwantedRetryMs)
-    if (address === undefined) return
-    try {
-      const reply = await messenger.request(address, 'is-member', encodeMember(replica.group, replica.member), {
-        timeoutMs: replicaRequestTimeoutMs,
-      })
-      if (reply[0] === MembershipResponse.no) this.#onRemoved(replica)
-      // The responder leads the group, and will contact this member by itself.
-      if (reply[0] === MembershipResponse.yes) orphan.nextQueryAtMs = runtime.nowMs() + 10 * replicaRequestTimeoutMs
-    } catch (error) {
-      if (!(error instanceof QuorateError)) throw error
-    }
+    if (node === undefined) return
+    const { response } = await askNode(this.#context, node, {
+      method: 'is-member',
+      payload: encodeMember(replica.group, replica.member),
+      decode: (reply) => reply[0],
+      timeoutMs: replicaRequestTimeoutMs,
+    })
+    if (response === MembershipResponse.no) this.#onRemoved(replica)
+    // The responder leads the group, and will contact this member by itself.
+    if (response === MembershipResponse.yes) orphan.nextQueryAtMs = runtime.nowMs() + 10 * replicaRequestTimeoutMs
   }
 }

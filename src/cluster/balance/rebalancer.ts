@@ -20,17 +20,12 @@
  */
 
 import { type NodeId, nodeOf } from '../../base/node-id.js'
-import type { Runtime } from '../../base/runtime.js'
-import type { Host } from '../../engine/host.js'
-import type { Incarnations } from '../../engine/incarnations.js'
 import type { Replica } from '../../engine/replica.js'
-import type { Ownership } from '../../engine/service/kv-service.js'
 import { CommandStatus, metaGroup, stampEntry } from '../../kv/codec/command.js'
 import { encodeMoveEntry, MoveAction } from '../../kv/codec/move-entry.js'
 import type { ClusterGroup, ClusterMap } from '../../shard/map/cluster-map.js'
 import { withMemberReplaced, withReturned } from '../../shard/map/node-changes.js'
-import type { Router } from '../../shard/router.js'
-import type { MessengerFace } from '../../transport/rpc/messenger.js'
+import type { BalanceContext } from '../member-context.js'
 import { ControlLoop } from './control-loop.js'
 import { LoadReporter } from './load-report.js'
 import {
@@ -46,21 +41,7 @@ import {
   withoutUnstarted,
   withStrayShardsReassigned,
 } from './rebalance-plan.js'
-import { TaskFailures, type TaskFailuresOptions } from './task-failures.js'
-
-export interface RebalancerOptions extends TaskFailuresOptions {
-  readonly runtime: Runtime
-  readonly messenger: MessengerFace
-  readonly router: Router
-  readonly ownership: Ownership
-  readonly host: Pick<Host, 'replicas'>
-  readonly incarnations: Incarnations
-  /** Returns this node's id and directory id. */
-  readonly self: () => { readonly nodeId: NodeId; readonly directoryId: number }
-  readonly refreshMap: () => Promise<unknown>
-  readonly changeMap: (change: (map: ClusterMap) => ClusterMap | null, signal: AbortSignal) => Promise<unknown>
-  readonly intervalMs: number
-}
+import { TaskFailures } from './task-failures.js'
 
 /** A member that has been silent for this long is replaced. */
 const deadAfterMs = 15 * 60_000
@@ -83,7 +64,7 @@ const nextMemberAfterMs = 100
 const nextMemberBackoff = 1.25
 
 export class Rebalancer {
-  readonly #options: RebalancerOptions
+  readonly #context: BalanceContext
   readonly #loop: ControlLoop
   readonly #failures: TaskFailures
   /** The names of the tasks in flight. */
@@ -102,12 +83,12 @@ export class Rebalancer {
   /** The epoch of the last map in which the replicas were found to be uneven. */
   #unevenEpoch = 0
 
-  constructor(options: RebalancerOptions) {
-    this.#options = options
-    this.#failures = new TaskFailures('rebalancing', options)
-    this.#loop = new ControlLoop(options.runtime, options.intervalMs, () => this.#reconcile())
-    this.#loadReporter = new LoadReporter(options)
-    options.router.onUpdate(() => this.wake())
+  constructor(context: BalanceContext) {
+    this.#context = context
+    this.#failures = new TaskFailures('rebalancing', context)
+    this.#loop = new ControlLoop(context.runtime, context.intervalMs, () => this.#reconcile())
+    this.#loadReporter = new LoadReporter(context)
+    context.router.onUpdate(() => this.wake())
   }
 
   start(): void {
@@ -120,9 +101,9 @@ export class Rebalancer {
   }
 
   #reconcile(): void {
-    const { router, host, incarnations, self } = this.#options
+    const { router, host, engine, nodeId } = this.#context
     const { map } = router
-    const { nodeId, directoryId } = self()
+    const directoryId = this.#context.directoryId()
     this.#heldSincePrevious = this.#heldSince
     this.#heldSince = new Map()
     if (router.node(nodeId)?.isAbsent) this.#change('back', (latest) => withReturned(latest, nodeId))
@@ -130,7 +111,7 @@ export class Rebalancer {
       if (
         beginsOn?.node === nodeId &&
         beginsOn.directoryId === directoryId &&
-        incarnations.incarnationOf(id) === undefined
+        engine.incarnations.incarnationOf(id) === undefined
       )
         this.#runOnce(`begin ${id}`, () => this.#startGroup(id))
     const isStarting = ({ beginsOn, members }: ClusterGroup) => beginsOn !== undefined && members.includes(nodeId)
@@ -154,7 +135,7 @@ export class Rebalancer {
     // This iterates over the desired members, because a node that was already down when it was chosen is not a Raft
     // peer.
     for (const node of wanted.members) {
-      if (node === this.#options.self().nodeId || activeNodes.includes(node)) continue
+      if (node === this.#context.nodeId || activeNodes.includes(node)) continue
       if (this.#hasHeldFor(`silent ${group} ${node}`, deadAfterMs))
         this.#change(`replace ${group}`, (latest) => withMemberReplaced(latest, group, node))
     }
@@ -171,7 +152,7 @@ export class Rebalancer {
   }
 
   #rebalance(map: ClusterMap): void {
-    const nowMs = this.#options.runtime.nowMs()
+    const nowMs = this.#context.runtime.nowMs()
     const unstarted = map.groups.filter(({ beginsOn }) => beginsOn !== undefined)
     const late = unstarted.filter(({ id }) => this.#hasHeldFor(`unbegun ${id}`, startTimeoutMs))
     for (const { beginsOn } of late) this.#avoided.set(beginsOn!.node, nowMs + avoidedMs)
@@ -217,7 +198,7 @@ export class Rebalancer {
    * previous load report to measure the load.
    */
   async #evenOut(isMeasured: boolean): Promise<void> {
-    const { refreshMap, router, changeMap } = this.#options
+    const { refreshMap, router, changeMap } = this.#context
     await refreshMap()
     const { map } = router
     if (map.moved?.some(({ target }) => target !== 0)) return
@@ -231,7 +212,7 @@ export class Rebalancer {
 
   /** Records that a condition holds, and returns whether it has held in every pass for `durationMs`. */
   #hasHeldFor(name: string, durationMs: number): boolean {
-    const nowMs = this.#options.runtime.nowMs()
+    const nowMs = this.#context.runtime.nowMs()
     const sinceMs = this.#heldSincePrevious.get(name) ?? nowMs
     this.#heldSince.set(name, sinceMs)
     const remainingMs = sinceMs + durationMs - nowMs
@@ -253,29 +234,29 @@ export class Rebalancer {
   }
 
   #change(name: string, change: (map: ClusterMap) => ClusterMap | null): void {
-    this.#runOnce(name, () => this.#options.changeMap(change, this.#loop.signal))
+    this.#runOnce(name, () => this.#context.changeMap(change, this.#loop.signal))
   }
 
   async #startGroup(group: number): Promise<void> {
-    const { router, incarnations, refreshMap, self } = this.#options
+    const { router, engine, refreshMap, nodeId } = this.#context
     // A stale map may name a group that this node started, and gave up, long ago.
     await refreshMap()
-    const { nodeId, directoryId } = self()
+    const directoryId = this.#context.directoryId()
     const { beginsOn } = router.map.groups.find(({ id }) => id === group) ?? {}
     if (beginsOn?.node === nodeId && beginsOn.directoryId === directoryId)
-      await incarnations.bootstrapGroup(group, nodeId)
+      await engine.incarnations.bootstrapGroup(group, nodeId)
   }
 
   /** Destroys the replica of a group that is no longer in the map. */
   async #destroyReplica({ group, incarnation }: Replica): Promise<void> {
-    const { router, incarnations, refreshMap } = this.#options
+    const { router, engine, refreshMap } = this.#context
     await refreshMap()
-    if (!router.map.groups.some(({ id }) => id === group)) await incarnations.destroy(group, incarnation)
+    if (!router.map.groups.some(({ id }) => id === group)) await engine.incarnations.destroy(group, incarnation)
   }
 
   /** Commits to the group's log that it has no shards and will accept none, and then removes the group from the map. */
   async #closeGroup(replica: Replica): Promise<void> {
-    const { ownership, changeMap } = this.#options
+    const { ownership, changeMap } = this.#context
     const { group } = replica
     const shards = ownership.shardsOf(group)
     const entry = encodeMoveEntry(0, 0, { action: MoveAction.close, shards })

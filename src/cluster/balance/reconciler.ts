@@ -18,35 +18,19 @@
  *    stays true.
  */
 
+import { inBackground } from '../../base/background.js'
 import { Reader, Writer } from '../../base/codec.js'
 import { incarnationOf, type MemberId, memberId, type NodeId, nodeOf } from '../../base/node-id.js'
-import type { Cancel, Runtime } from '../../base/runtime.js'
-import type { Timers } from '../../base/timers.js'
-import type { Host } from '../../engine/host.js'
-import type { Incarnations } from '../../engine/incarnations.js'
+import type { Cancel } from '../../base/runtime.js'
 import type { Replica } from '../../engine/replica.js'
 import type { Configuration, PeerProgress } from '../../raft/types.js'
-import type { Router } from '../../shard/router.js'
-import type { MessengerFace } from '../../transport/rpc/messenger.js'
+import { notifyNode } from '../../transport/rpc/node-context.js'
+import type { BalanceContext } from '../member-context.js'
 import { LeaderColocation } from './leader-colocation.js'
 import { OrphanDetector } from './orphan-detector.js'
 import { CatchUp, hasDesiredMembers, nextMembers } from './placement.js'
 import { encodeMember, replicaRequestTimeoutMs, serveReplicaRequests } from './replica-service.js'
-import { TaskFailures, type TaskFailuresOptions } from './task-failures.js'
-
-export interface ReconcilerOptions extends TaskFailuresOptions {
-  readonly nodeId: NodeId
-  readonly runtime: Runtime
-  readonly messenger: MessengerFace
-  readonly router: Router
-  readonly host: Host
-  readonly incarnations: Incarnations
-  /** Brings the router's map up to date. Rejects with a QuorateError if the latest map cannot be read now. */
-  readonly refreshMap: () => Promise<unknown>
-  readonly timers: Timers
-  /** The interval between reconcile passes while no group needs a change. */
-  readonly intervalMs: number
-}
+import { TaskFailures } from './task-failures.js'
 
 /** A leader's working state for a group that needs attention. It is discarded when the leadership ends. */
 interface GroupState {
@@ -72,7 +56,7 @@ const retryAfterResponseMs = 1000
 const transferRetryMs = 2000
 
 export class Reconciler {
-  readonly #options: ReconcilerOptions
+  readonly #context: BalanceContext
   readonly #groupStates = new Map<number, GroupState>()
   readonly #orphans: OrphanDetector
   readonly #failures: TaskFailures
@@ -84,14 +68,14 @@ export class Reconciler {
   #lastPassMs = Number.NEGATIVE_INFINITY
   #closed = false
 
-  constructor(options: ReconcilerOptions) {
-    this.#options = options
-    this.#failures = new TaskFailures('changing the members of a group', options)
-    this.#orphans = new OrphanDetector(options, (replica) => {
+  constructor(context: BalanceContext) {
+    this.#context = context
+    this.#failures = new TaskFailures('changing the members of a group', context)
+    this.#orphans = new OrphanDetector(context, (replica) => {
       if (!this.#closed) this.#destroyLocal(replica.group, replica.incarnation)
     })
-    serveReplicaRequests(options)
-    options.router.onUpdate(() => this.wake())
+    serveReplicaRequests(context)
+    context.router.onUpdate(() => this.wake())
   }
 
   start(): void {
@@ -100,12 +84,12 @@ export class Reconciler {
 
   /** Requests a reconcile pass soon, because something has changed. */
   wake(): void {
-    this.#schedule(Math.max(0, this.#lastPassMs + minIntervalMs - this.#options.runtime.nowMs()))
+    this.#schedule(Math.max(0, this.#lastPassMs + minIntervalMs - this.#context.runtime.nowMs()))
   }
 
   #schedule(delayMs: number): void {
     if (this.#closed) return
-    const { runtime } = this.#options
+    const { runtime } = this.#context
     const atMs = runtime.nowMs() + delayMs
     if (this.#cancelTimer !== null && this.#nextPassMs <= atMs) return
     this.#cancelTimer?.()
@@ -117,7 +101,7 @@ export class Reconciler {
   }
 
   #reconcile(): void {
-    const { host, router, runtime, intervalMs } = this.#options
+    const { host, router, runtime, intervalMs } = this.#context
     this.#lastPassMs = runtime.nowMs()
     let isBusy = false
     const { replicas } = host
@@ -127,7 +111,7 @@ export class Reconciler {
       if (replica.core.role !== 'leader') {
         this.#groupStates.delete(replica.group)
         this.#orphans.check(replica)
-        if (!router.membersOf(replica.group).includes(this.#options.nodeId)) isBusy = true
+        if (!router.membersOf(replica.group).includes(this.#context.nodeId)) isBusy = true
         continue
       }
       this.#orphans.forget(replica.group)
@@ -135,7 +119,7 @@ export class Reconciler {
       const isHealthy =
         hasDesiredMembers(replica.core.configuration, wanted) &&
         replica.core.progress().every(({ isActive }) => isActive)
-      if (!wanted.includes(this.#options.nodeId)) this.#transferLeadership(replica, wanted)
+      if (!wanted.includes(this.#context.nodeId)) this.#transferLeadership(replica, wanted)
       else if (isHealthy && !replica.core.wasHandedOver) this.#colocate(replica, wanted)
       if (isHealthy) this.#groupStates.delete(replica.group)
       else if (this.#reconcileGroup(this.#stateOf(replica), wanted)) isBusy = true
@@ -145,9 +129,9 @@ export class Reconciler {
 
   #colocate(replica: Replica, wanted: readonly NodeId[]): void {
     const preferred = this.#colocation.preferredLeader(replica.group, wanted)
-    if (preferred === undefined || preferred === this.#options.nodeId) return
+    if (preferred === undefined || preferred === this.#context.nodeId) return
     // A new leader would have to start the copies of leaving shards again.
-    if (this.#options.router.map.moved?.some(({ group, target }) => group === replica.group && target !== 0)) return
+    if (this.#context.router.map.moved?.some(({ group, target }) => group === replica.group && target !== 0)) return
     this.#transferLeadership(replica, [preferred])
   }
 
@@ -157,7 +141,7 @@ export class Reconciler {
    */
   #transferLeadership(replica: Replica, wanted: readonly NodeId[]): void {
     const { core } = replica
-    const nowMs = this.#options.runtime.nowMs()
+    const nowMs = this.#context.runtime.nowMs()
     // A group accepts neither writes nor configuration changes during a transfer, so a failed one is not retried at
     // once.
     if (nowMs < (this.#nextTransferAtMs.get(replica.group) ?? 0)) return
@@ -203,7 +187,7 @@ export class Reconciler {
    */
   #reconcileGroup(groupState: GroupState, wanted: readonly NodeId[]): boolean {
     const { core } = groupState.replica
-    if (groupState.checkedEpoch !== this.#options.router.map.epoch) {
+    if (groupState.checkedEpoch !== this.#context.router.map.epoch) {
       void this.#checkMap(groupState)
       return false
     }
@@ -231,8 +215,8 @@ export class Reconciler {
     if (groupState.isChecking) return
     groupState.isChecking = true
     try {
-      await this.#options.refreshMap()
-      groupState.checkedEpoch = this.#options.router.map.epoch
+      await this.#context.refreshMap()
+      groupState.checkedEpoch = this.#context.router.map.epoch
       this.wake()
     } catch (error) {
       // The meta group is unavailable. The next pass tries again.
@@ -247,7 +231,7 @@ export class Reconciler {
    * and creates one if it has none.
    */
   #prepareReplicas(groupState: GroupState, wanted: readonly NodeId[]): void {
-    const { nodeId, runtime } = this.#options
+    const { nodeId, runtime } = this.#context
     const { core, member: own } = groupState.replica
     const { voters, learners } = core.configuration
     const progress = new Map(core.progress().map((each) => [each.peer, each]))
@@ -266,7 +250,7 @@ export class Reconciler {
   }
 
   async #prepareReplica(groupState: GroupState, node: NodeId): Promise<void> {
-    const { messenger, router, runtime } = this.#options
+    const { messenger, router, runtime } = this.#context
     const address = router.addressOf(node)
     if (address === undefined) return
     groupState.nextRequestAtMs.set(node, Number.POSITIVE_INFINITY)
@@ -289,7 +273,7 @@ export class Reconciler {
   }
 
   #watchLearners(groupState: GroupState): void {
-    const { runtime, timers } = this.#options
+    const { runtime, timers } = this.#context
     const { core } = groupState.replica
     const nowMs = runtime.nowMs()
     const { learners } = core.configuration
@@ -326,18 +310,14 @@ export class Reconciler {
    * Notifies a removed member. The request may be lost, because a replica without a leader checks its own membership.
    */
   #notifyRemoved(group: number, member: MemberId): void {
-    const { messenger, router, nodeId } = this.#options
-    if (nodeOf(member) === nodeId) return this.#destroyLocal(group, incarnationOf(member))
-    const address = router.addressOf(nodeOf(member))
-    if (address === undefined) return
-    messenger
-      .request(address, 'destroy-replica', encodeMember(group, member), { timeoutMs: replicaRequestTimeoutMs })
-      .catch(() => {})
+    if (nodeOf(member) === this.#context.nodeId) return this.#destroyLocal(group, incarnationOf(member))
+    const request = encodeMember(group, member)
+    inBackground(notifyNode(this.#context, nodeOf(member), 'destroy-replica', request, replicaRequestTimeoutMs))
   }
 
   /** Destroys a local replica that is no longer a member. The engine reports any disk failure that occurs meanwhile. */
   #destroyLocal(group: number, incarnation: number): void {
-    this.#options.incarnations.destroy(group, incarnation).catch(() => {})
+    this.#context.engine.incarnations.destroy(group, incarnation).catch(() => {})
   }
 
   /** Starts no further work. */

@@ -7,21 +7,11 @@
  */
 
 import { Reader, Writer } from '../../base/codec.js'
-import { InvalidArgumentError, UnavailableError } from '../../base/errors.js'
-import { incarnationOf, type MemberId, type NodeId, nodeOf } from '../../base/node-id.js'
-import type { Host } from '../../engine/host.js'
-import type { Incarnations } from '../../engine/incarnations.js'
+import { InvalidArgumentError } from '../../base/errors.js'
+import { incarnationOf, type MemberId, nodeOf } from '../../base/node-id.js'
 import type { Configuration } from '../../raft/types.js'
-import type { MessengerFace } from '../../transport/rpc/messenger.js'
-
-export interface ReplicaServiceOptions {
-  readonly nodeId: NodeId
-  readonly messenger: MessengerFace
-  readonly host: Host
-  readonly incarnations: Incarnations
-  /** Brings the router's map up to date. Rejects with a QuorateError if the latest map cannot be read now. */
-  readonly refreshMap: () => Promise<unknown>
-}
+import { checkAddressee } from '../../transport/rpc/node-context.js'
+import type { BalanceContext } from '../member-context.js'
 
 export const MembershipResponse = { no: 0, yes: 1, unknown: 2 } as const
 
@@ -29,30 +19,29 @@ export const MembershipResponse = { no: 0, yes: 1, unknown: 2 } as const
 export const replicaRequestTimeoutMs = 1000
 
 /** Registers the handlers of the three requests. */
-export function serveReplicaRequests(options: ReplicaServiceOptions): void {
-  const { messenger } = options
-  messenger.handle('prepare-replica', (_from, request) => prepareReplica(options, request))
-  messenger.handle('destroy-replica', (_from, request) => destroyReplica(options, request))
-  messenger.handle('is-member', (_from, request) => checkMembership(options, request))
+export function serveReplicaRequests(context: BalanceContext): void {
+  const { messenger } = context
+  messenger.handle('prepare-replica', (_from, request) => prepareReplica(context, request))
+  messenger.handle('destroy-replica', (_from, request) => destroyReplica(context, request))
+  messenger.handle('is-member', (_from, request) => checkMembership(context, request))
 }
 
-async function prepareReplica(options: ReplicaServiceOptions, request: Uint8Array): Promise<Uint8Array> {
+async function prepareReplica(context: BalanceContext, request: Uint8Array): Promise<Uint8Array> {
   const reader = new Reader(request)
   const group = reader.varint()
   const node = reader.text()
   reader.end()
   if (group > 0xfffe) throw new InvalidArgumentError(`Group id ${group} is out of range`)
-  if (node !== options.nodeId)
-    throw new UnavailableError(`The request reached the wrong node: this is node ${options.nodeId}, not ${node}`)
-  const incarnation = await options.incarnations.prepare(group)
+  checkAddressee(context, node)
+  const incarnation = await context.engine.incarnations.prepare(group)
   return new Writer(4).u32(incarnation).finish()
 }
 
-async function destroyReplica(options: ReplicaServiceOptions, request: Uint8Array): Promise<Uint8Array> {
+async function destroyReplica(context: BalanceContext, request: Uint8Array): Promise<Uint8Array> {
   const { group, member } = decodeMember(request)
-  const { nodeId, incarnations, refreshMap } = options
+  const { nodeId, engine, refreshMap } = context
   if (nodeOf(member) === nodeId) {
-    await incarnations.destroy(group, incarnationOf(member))
+    await engine.incarnations.destroy(group, incarnationOf(member))
     // The whole node may have been removed. Refreshing the map makes its status show that as soon as possible.
     refreshMap().catch(() => {})
   }
@@ -60,9 +49,9 @@ async function destroyReplica(options: ReplicaServiceOptions, request: Uint8Arra
 }
 
 /** Reports whether a member belongs to a group. Only the group's leader can tell. */
-async function checkMembership(options: ReplicaServiceOptions, request: Uint8Array): Promise<Uint8Array> {
+async function checkMembership(context: BalanceContext, request: Uint8Array): Promise<Uint8Array> {
   const { group, member } = decodeMember(request)
-  const replica = options.host.replica(group)
+  const replica = context.host.replica(group)
   const isReadable =
     replica !== undefined &&
     (await new Promise<boolean>((resolve) => replica.awaitReadable((refusal) => resolve(refusal === null))))

@@ -12,20 +12,15 @@
  */
 
 import { encode } from '@msgpack/msgpack'
-import type { Runtime } from '../../base/runtime.js'
-import type { CallerLoad } from '../../engine/caller-load.js'
-import type { Host } from '../../engine/host.js'
 import { hasShard, isRelinquished } from '../../engine/machine/moves.js'
 import type { ShardOwnership } from '../../engine/machine/records/shard-ownership.js'
 import { OwnershipPhase } from '../../engine/machine/records/shard-ownership.js'
 import type { Replica } from '../../engine/replica.js'
-import type { Ownership } from '../../engine/service/kv-service.js'
 import { metaGroup } from '../../kv/codec/command.js'
 import { MoveAction } from '../../kv/codec/move-entry.js'
 import { assignmentOf, type ClusterMap, type MapShard } from '../../shard/map/cluster-map.js'
 import { withOwners } from '../../shard/map/shard-changes.js'
-import type { Router } from '../../shard/router.js'
-import type { MessengerFace } from '../../transport/rpc/messenger.js'
+import type { BalanceContext } from '../member-context.js'
 import { ControlLoop } from './control-loop.js'
 import { purgeShard, resolveFrozenShard } from './move-cleanup.js'
 import { MovePacer } from './move-pacer.js'
@@ -33,21 +28,7 @@ import { type MoveReport, recordReport, reportsMethod } from './move-report.js'
 import { serveMoves } from './move-service.js'
 import { MoveAborted, MoveSteps } from './move-steps.js'
 import { moveShard, type ShardMoveContext } from './shard-move.js'
-import { isExpected, TaskFailures, type TaskFailuresOptions } from './task-failures.js'
-
-export interface ShardMoverOptions extends TaskFailuresOptions {
-  readonly runtime: Runtime
-  readonly messenger: MessengerFace
-  readonly router: Router
-  readonly ownership: Ownership
-  readonly host: Pick<Host, 'replica' | 'replicas'>
-  readonly load: CallerLoad
-  /** Brings the router's map up to date. Rejects with a QuorateError if the latest map cannot be read now. */
-  readonly refreshMap: () => Promise<unknown>
-  readonly changeMap: (change: (map: ClusterMap) => ClusterMap | null, signal: AbortSignal) => Promise<unknown>
-  /** The interval between reconcile passes when nothing wakes the loop. */
-  readonly intervalMs: number
-}
+import { isExpected, TaskFailures } from './task-failures.js'
 
 /** How long moves to other groups take priority after a group did not respond to the announcement of a shard. */
 const avoidedMs = 5000
@@ -59,9 +40,9 @@ const retryDelayMs = 50
 const shardsPerPauseMs = 8
 
 export class ShardMover {
-  readonly #options: ShardMoverOptions
+  readonly #context: BalanceContext
   readonly #loop: ControlLoop
-  readonly #context: ShardMoveContext
+  readonly #moveContext: ShardMoveContext
   readonly #failures: TaskFailures
   /** The groups that a shard is leaving. */
   readonly #sources = new Set<number>()
@@ -77,24 +58,21 @@ export class ShardMover {
   /** The most recent moves that this node drove, oldest first. */
   readonly #reports: MoveReport[] = []
 
-  constructor(options: ShardMoverOptions) {
-    this.#options = options
-    this.#failures = new TaskFailures('moving a shard', options)
-    const { runtime, messenger, router, refreshMap, intervalMs } = options
+  constructor(context: BalanceContext) {
+    this.#context = context
+    this.#failures = new TaskFailures('moving a shard', context)
+    const { runtime, messenger, router, intervalMs } = context
     this.#loop = new ControlLoop(runtime, intervalMs, () => this.#reconcile())
     const { signal } = this.#loop
-    this.#context = {
-      runtime,
-      messenger,
-      router,
-      refreshMap,
+    this.#moveContext = {
+      ...context,
       signal,
-      steps: new MoveSteps(options, signal),
-      pacer: new MovePacer(runtime, options.load, signal),
+      steps: new MoveSteps(context, signal),
+      pacer: new MovePacer(runtime, context.engine.load, signal),
       onUnresponsive: (group) => this.#avoidedUntilMs.set(group, runtime.nowMs() + avoidedMs),
       onEnded: (report) => recordReport(this.#reports, report),
     }
-    serveMoves({ ...options, wake: () => this.wake(), isBusy: (group, shard) => this.#busy.has(`${group} ${shard}`) })
+    serveMoves({ ...context, wake: () => this.wake(), isBusy: (group, shard) => this.#busy.has(`${group} ${shard}`) })
     messenger.handle(reportsMethod, async () => encode(this.#reports))
     router.onUpdate(() => this.wake())
   }
@@ -109,7 +87,7 @@ export class ShardMover {
   }
 
   #reconcile(): void {
-    const { host, router } = this.#options
+    const { host, router } = this.#context
     const targets = (router.map.moved ?? []).filter(({ target }) => target !== 0)
     const led = host.replicas.filter(({ stopped, isCurrent, group }) => !stopped && isCurrent && group !== metaGroup)
     for (const replica of led)
@@ -124,7 +102,7 @@ export class ShardMover {
   /** Chooses the next shard to leave a group, in round-robin order. */
   #nextShard(replica: Replica, targets: readonly MapShard[]): number | undefined {
     const { group } = replica
-    const nowMs = this.#options.runtime.nowMs()
+    const nowMs = this.#context.runtime.nowMs()
     const wanted = targets.filter(
       ({ shard, target }) => target !== group && this.#serves(replica, shard) && !this.#busy.has(`${group} ${shard}`),
     )
@@ -135,27 +113,27 @@ export class ShardMover {
   }
 
   #serves(replica: Replica, shard: number): boolean {
-    return hasShard(replica, shard, this.#options.ownership)
+    return hasShard(replica, shard, this.#context.ownership)
   }
 
   #reconcileShard(replica: Replica, shard: number, ownership: ShardOwnership): void {
     if (ownership.phase === OwnershipPhase.leaving)
-      this.#runOnce(replica, shard, () => resolveFrozenShard(this.#context, replica, shard, ownership))
+      this.#runOnce(replica, shard, () => resolveFrozenShard(this.#moveContext, replica, shard, ownership))
     else if (isRelinquished(ownership) && !ownership.isClean)
-      this.#runOnce(replica, shard, () => purgeShard(this.#context, replica, shard, ownership))
+      this.#runOnce(replica, shard, () => purgeShard(this.#moveContext, replica, shard, ownership))
     const name = `${replica.group} ${shard}`
     if (ownership.phase !== OwnershipPhase.arriving) {
       this.#arrivals.delete(name)
       return
     }
     const { epoch, parts, group } = ownership
-    const { runtime } = this.#options
+    const { runtime } = this.#context
     const known = this.#arrivals.get(name)
     if (known?.epoch !== epoch || known.parts !== parts)
       this.#arrivals.set(name, { epoch, parts, sinceMs: runtime.nowMs() })
     else if (runtime.nowMs() - known.sinceMs > arrivalTimeoutMs)
       this.#runOnce(replica, shard, async () => {
-        await this.#context.steps.commit(replica, shard, epoch, { action: MoveAction.refuse, group })
+        await this.#moveContext.steps.commit(replica, shard, epoch, { action: MoveAction.refuse, group })
       })
   }
 
@@ -175,7 +153,7 @@ export class ShardMover {
       )
       .then((delayMs) => {
         this.#busy.delete(name)
-        this.#options.runtime.schedule(delayMs, () => this.wake())
+        this.#context.runtime.schedule(delayMs, () => this.wake())
       })
   }
 
@@ -184,12 +162,12 @@ export class ShardMover {
     // Reads also fail when the node closes under them.
     if (error instanceof MoveAborted || isExpected(error) || this.#loop.signal.aborted) return retryDelayMs
     this.#failures.report(error)
-    return this.#options.intervalMs
+    return this.#context.intervalMs
   }
 
   /** Records in the map the shards that the groups led by this node have acquired. */
   #reportOwners(): void {
-    const { host, router, runtime, changeMap } = this.#options
+    const { host, router, runtime, changeMap } = this.#context
     if (this.#isReporting) return
     const known = new Map((router.map.moved ?? []).map((each) => [each.shard, each.epoch]))
     const acquired = new Map<number, [number, number][]>()
@@ -221,7 +199,7 @@ export class ShardMover {
 
   #startMove(replica: Replica, shard: number): void {
     const { group } = replica
-    const { refreshMap, router } = this.#options
+    const { refreshMap, router } = this.#context
     this.#sources.add(group)
     this.#lastShard.set(group, shard)
     this.#runOnce(replica, shard, async () => {
@@ -230,7 +208,7 @@ export class ShardMover {
         await refreshMap()
         const { target } = assignmentOf(router.map, shard)
         if (target !== 0 && target !== group && this.#serves(replica, shard))
-          await moveShard(this.#context, replica, shard, target)
+          await moveShard(this.#moveContext, replica, shard, target)
       } finally {
         this.#sources.delete(group)
       }

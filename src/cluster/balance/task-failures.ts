@@ -7,13 +7,7 @@
 
 import { warnOfFailure } from '../../base/background.js'
 import { CorruptionError, messageOf, QuorateError } from '../../base/errors.js'
-import type { Runtime } from '../../base/runtime.js'
-
-export interface TaskFailuresOptions {
-  readonly runtime: Runtime
-  /** Passes a warning to the node's logger and status. */
-  readonly onWarning?: (text: string) => void
-}
+import type { MemberContext } from '../member-context.js'
 
 const repeatAfterMs = 60_000
 
@@ -24,21 +18,21 @@ export function isExpected(error: unknown): boolean {
 
 export class TaskFailures {
   readonly #activity: string
-  readonly #options: TaskFailuresOptions
+  readonly #context: MemberContext
   #quietUntilMs = Number.NEGATIVE_INFINITY
 
   /** `activity` is the subject of the warning, such as "moving a shard". */
-  constructor(activity: string, options: TaskFailuresOptions) {
+  constructor(activity: string, context: MemberContext) {
     this.#activity = activity
-    this.#options = options
+    this.#context = context
   }
 
   /** Reports an error, unless it is expected. */
   report(error: unknown): void {
-    const { runtime, onWarning } = this.#options
+    const { runtime, onNotice } = this.#context
     if (isExpected(error) || runtime.nowMs() < this.#quietUntilMs) return
     this.#quietUntilMs = runtime.nowMs() + repeatAfterMs
     warnOfFailure(error)
-    onWarning?.(`${this.#activity} failed and will be retried: ${messageOf(error)}`)
+    onNotice('warn', `${this.#activity} failed and will be retried: ${messageOf(error)}`)
   }
 }

@@ -7,16 +7,13 @@
  */
 
 import { checkMemberVersion } from '../../base/protocol.js'
-import type { Engine } from '../../engine/engine.js'
 import type { BootstrapRecord } from '../../engine/storage/directory/bootstrap-records.js'
-import type { DataDirectory } from '../../engine/storage/directory/data-directory.js'
 import type { Identity, PendingAdmission } from '../../engine/storage/directory/identity.js'
 import { protocolVersionOf } from '../../shard/map/cluster-map.js'
 import { hasInitialLayout } from '../../shard/map/initial-map.js'
 import { decodeClusterMap, encodeClusterMap } from '../../shard/map/map-codec.js'
-import type { Router } from '../../shard/router.js'
-import type { Messenger, Refusal } from '../../transport/rpc/messenger.js'
-import type { ClusterTimers } from '../cluster-timers.js'
+import type { Refusal } from '../../transport/rpc/messenger.js'
+import type { MemberContext } from '../member-context.js'
 import { Bindings } from './bindings.js'
 import { type AwaitedFounder, BootstrapProtocol } from './bootstrap.js'
 import type { BootstrapRequest } from './bootstrap-messages.js'
@@ -24,12 +21,7 @@ import { restoreListId, withRestore } from './initial-restore.js'
 import type { OwnAddress } from './own-address.js'
 import { checkIdNotInUse, initialReplicas, type StartupSettings } from './startup.js'
 
-export interface BootstrapperOptions extends Pick<StartupSettings, 'runtime' | 'bootstrap' | 'seeds'> {
-  readonly directory: DataDirectory
-  readonly messenger: Messenger
-  readonly engine: Engine
-  readonly router: Router
-  readonly timers: ClusterTimers
+export interface BootstrapperOptions extends MemberContext, Pick<StartupSettings, 'bootstrap' | 'seeds'> {
   readonly ownAddress: OwnAddress
   /** The identity that the data directory holds at startup. */
   readonly identity: Identity

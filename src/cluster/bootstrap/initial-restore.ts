@@ -16,9 +16,8 @@ import { messageOf, RefusedError } from '../../base/errors.js'
 import { pause } from '../../base/pacer.js'
 import { isTransient } from '../../base/retry.js'
 import { sharedController } from '../../base/signals.js'
-import type { Host } from '../../engine/host.js'
-import type { LeadersOptions } from '../../shard/leaders.js'
 import type { BootstrapOptions, ClusterMap } from '../../shard/map/cluster-map.js'
+import type { MemberContext } from '../member-context.js'
 
 /** Nodes of 0.1.0 would serve an empty group, so the cluster refuses them from its first map on. */
 const restoreProtocolVersion = 2
@@ -52,15 +51,12 @@ export function checkBootstrappedFromBackup({ clusterId, restore }: ClusterMap):
     )
 }
 
-export interface InitialRestorerOptions extends LeadersOptions {
+export interface InitialRestorerOptions extends MemberContext {
   readonly bootstrap: BootstrapOptions | undefined
-  readonly host: Pick<Host, 'replicas'>
   readonly keeper: {
     latest(options: { readonly signal: AbortSignal }): Promise<ClusterMap>
     changeAndAnnounce(change: (map: ClusterMap) => ClusterMap | null, options: { signal: AbortSignal }): Promise<void>
   }
-  readonly onNotice: (level: 'info' | 'warn', text: string) => void
-  readonly onFailure: (error: unknown) => void
 }
 
 /** Runs on every member, because a member without the file may be the only one that sees the restore end. */

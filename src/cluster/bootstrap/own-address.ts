@@ -1,34 +1,22 @@
-/**
- * OwnAddress holds the address that a node advertises, and stores it in the data directory.
- *
- * Invariant: an address from a possibly stale list is advertised only after a probe has shown that it leads to this
- * node (advertised-address.ts).
- */
-import type { DataDirectory } from '../../engine/storage/directory/data-directory.js'
-import type { ClusterMap } from '../../shard/map/cluster-map.js'
-import type { MessengerFace } from '../../transport/rpc/messenger.js'
 import { OwnAddressError } from '../../transport/rpc/requests.js'
 import type { Address } from '../../transport/transport.js'
-import { type AddressChoice, asUnverified } from './advertised-address.js'
+import type { MemberContext } from '../member-context.js'
+import { type AddressChoice, asUnverified, chooseAddress } from './advertised-address.js'
 import { anonymousIntroduction } from './introduction.js'
-
-export interface OwnAddressOptions {
-  readonly choice: AddressChoice
-  readonly directory: DataDirectory
-  readonly messenger: MessengerFace
-  readonly map: () => ClusterMap
-}
 
 /** The timeout of the probe that tests whether an address leads to this node. */
 const probeTimeoutMs = 1000
 
 export class OwnAddress {
-  readonly #options: OwnAddressOptions
+  readonly #context: MemberContext
   #choice: AddressChoice
 
-  constructor(options: OwnAddressOptions) {
-    this.#options = options
-    this.#choice = options.choice
+  /** `listed` is the node's address in the list of initial members, and `isNew` says that its directory was empty. */
+  constructor(context: MemberContext, listed: Address | undefined, isNew: boolean) {
+    this.#context = context
+    const { nodeId, directory, messenger, router } = context
+    const mapped = isNew || directory.pendingAdmission()?.kind === 'founding' ? undefined : router.node(nodeId)?.address
+    this.#choice = chooseAddress({ listed, transport: messenger.address }, directory.advertisedAddress(), mapped)
   }
 
   get address(): Address {
@@ -57,10 +45,10 @@ export class OwnAddress {
 
   /** Adopts the listed address if a request that is sent there arrives at this node. */
   async probeListed(): Promise<void> {
-    const { messenger, map } = this.#options
+    const { messenger, router } = this.#context
     const { listed } = this.#choice
     try {
-      await messenger.request(listed, 'introduce', anonymousIntroduction(map()), { timeoutMs: probeTimeoutMs })
+      await messenger.request(listed, 'introduce', anonymousIntroduction(router.map), { timeoutMs: probeTimeoutMs })
     } catch (error) {
       if (error instanceof OwnAddressError) this.#choice = { ...this.#choice, address: listed }
     }
@@ -68,7 +56,7 @@ export class OwnAddress {
 
   /** Stores the address and its sources in the data directory, if they have changed. */
   async persist(): Promise<void> {
-    const { directory } = this.#options
+    const { directory } = this.#context
     const { listed, transport, address } = this.#choice
     const last = directory.advertisedAddress()
     if (last?.listed === listed && last.transport === transport && last.address === address) return

@@ -13,7 +13,6 @@ import type { NodeId } from '../../base/node-id.js'
 import { pause } from '../../base/pacer.js'
 import { checkMemberVersion } from '../../base/protocol.js'
 import type { Runtime } from '../../base/runtime.js'
-import type { GroupStatus } from '../../engine/group-status.js'
 import type { Identity } from '../../engine/storage/directory/identity.js'
 import type { Rejoin } from '../../engine/storage/directory/set-aside.js'
 import { metaGroup } from '../../kv/codec/command.js'
@@ -21,6 +20,7 @@ import { type ClusterMap, protocolVersionOf } from '../../shard/map/cluster-map.
 import { decodeClusterMap, encodeClusterMap } from '../../shard/map/map-codec.js'
 import type { Messenger } from '../../transport/rpc/messenger.js'
 import type { Address } from '../../transport/transport.js'
+import { decodeStatus, type PeerStatus, statusMethod } from '../peer-status.js'
 import { isSameAddress } from './advertised-address.js'
 import { describeSeed } from './seeds.js'
 import { checkIdNotInUse, randomDirectoryId } from './startup.js'
@@ -34,19 +34,6 @@ export interface RejoinOptions {
   /** Addresses at which nodes of the cluster may be found. */
   readonly addresses: readonly Address[]
   readonly timeoutMs: number
-}
-
-/** The part of a node's response to `status` that the decision uses. */
-export interface PeerStatus {
-  readonly id: NodeId
-  readonly state: string
-  readonly isClosed?: true
-  readonly failureScope?: 'node' | 'replica'
-  readonly failedReplicas?: readonly { readonly group: number }[]
-  readonly groups: readonly Pick<
-    GroupStatus,
-    'group' | 'role' | 'term' | 'leader' | 'voters' | 'learners' | 'silent' | 'receiving' | 'isStopped'
-  >[]
 }
 
 const statusTimeoutMs = 500
@@ -110,10 +97,9 @@ async function latestMap(messenger: Messenger, addresses: ReadonlySet<Address>):
 
 /** Asks at every known address, because a node may be reachable at another one than the map has. */
 async function requestStatuses(messenger: Messenger, map: ClusterMap, addresses: ReadonlySet<Address>) {
-  const requests = [...addresses].map(async (address) => {
-    const reply = await messenger.request(address, 'status', new Uint8Array(0), { timeoutMs: statusTimeoutMs })
-    return JSON.parse(Buffer.from(reply).toString()) as PeerStatus
-  })
+  const requests = [...addresses].map((address) =>
+    messenger.request(address, statusMethod, new Uint8Array(0), { timeoutMs: statusTimeoutMs }).then(decodeStatus),
+  )
   return fulfilled(await Promise.allSettled(requests)).filter(({ id }) => map.nodes.some((node) => node.id === id))
 }
 

@@ -12,10 +12,10 @@ import { inBackground } from '../../base/background.js'
 import { ClosedError } from '../../base/errors.js'
 import { type LinkedSignal, linkSignals } from '../../base/signals.js'
 import { digestProtocolVersion } from '../../engine/corruption/digest-messages.js'
-import type { Host } from '../../engine/host.js'
 import { metaGroup } from '../../kv/codec/command.js'
 import { ControlLoop } from '../balance/control-loop.js'
-import { TaskFailures, type TaskFailuresOptions } from '../balance/task-failures.js'
+import { TaskFailures } from '../balance/task-failures.js'
+import type { MemberContext } from '../member-context.js'
 import {
   type CheckRecord,
   duePass,
@@ -25,14 +25,13 @@ import {
   withFinding,
   withGroupDone,
 } from './check-record.js'
-import { announceTimeoutMs, CheckRun, type CoordinatorOptions, checkableGroups } from './check-run.js'
+import { announceTimeoutMs, CheckRun, checkableGroups } from './check-run.js'
 import type { CheckState } from './check-state.js'
 import type { GroupResult } from './group-check.js'
 import { CheckMethod, decodeAnnouncement } from './messages.js'
 
-export interface BackgroundChecksOptions extends CoordinatorOptions, TaskFailuresOptions {
+export interface BackgroundChecksOptions extends MemberContext {
   readonly state: CheckState
-  readonly host: Host
   /** The option `checkIntervalMs`. */
   readonly intervalMs: number | undefined
 }

@@ -7,17 +7,16 @@
 import { inBackground, notify } from '../../base/background.js'
 import type { NodeId } from '../../base/node-id.js'
 import type { Cancel } from '../../base/runtime.js'
-import type { LeadersOptions } from '../../shard/leaders.js'
 import type { ClusterMap } from '../../shard/map/cluster-map.js'
+import type { ClusterContext } from '../../shard/router.js'
+import { notifyNode } from '../../transport/rpc/node-context.js'
 import { announceIntervalMs, type CheckState } from './check-state.js'
 import { checkGroup, type GroupResult } from './group-check.js'
-import { askNode } from './group-views.js'
 import { CheckMethod, type CheckNotice, encodeAnnouncement } from './messages.js'
 import type { CheckOutcome, CheckProgress, CheckSummary, RunningCheck } from './report.js'
 import { describeFindings, describeSummary } from './verdict.js'
 
-export interface CoordinatorOptions extends LeadersOptions {
-  readonly nodeId: NodeId
+export interface CoordinatorOptions extends ClusterContext {
   readonly state: Pick<CheckState, 'hear' | 'change'>
 }
 
@@ -118,7 +117,7 @@ export class CheckRun {
     const announcement = { checkId: this.#checkId, progress: this.#progress, notice }
     state.hear(announcement)
     const request = encodeAnnouncement(announcement)
-    const send = (id: NodeId) => askNode(this.#options, id, CheckMethod.announce, request, undefined, announceTimeoutMs)
+    const send = (id: NodeId) => notifyNode(this.#options, id, CheckMethod.announce, request, announceTimeoutMs)
     await Promise.all(router.map.nodes.flatMap(({ id }) => (id === nodeId ? [] : [send(id)])))
   }
 }

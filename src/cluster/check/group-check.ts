@@ -8,16 +8,9 @@
  */
 import { type MemberId, type NodeId, nodeOf } from '../../base/node-id.js'
 import { pause } from '../../base/pacer.js'
-import type { LeadersOptions } from '../../shard/leaders.js'
-import {
-  askNode,
-  checkRequestTimeoutMs,
-  isSameMembers,
-  latestOf,
-  requestViews,
-  surveyGroup,
-  type Views,
-} from './group-views.js'
+import type { ClusterContext } from '../../shard/router.js'
+import { askNode, permittedResponse } from '../../transport/rpc/node-context.js'
+import { checkRequestTimeoutMs, isSameMembers, latestOf, requestViews, surveyGroup, type Views } from './group-views.js'
 import { blocked, busy, CheckMethod, decodeObstacle, type Obstacle, type Verdict, writeVerdict } from './messages.js'
 import { collectDigests } from './replica-digests.js'
 import type { CheckProgress, GroupCheck, ReplicaCheck, ReplicaDifference } from './report.js'
@@ -71,19 +64,19 @@ const maxRebuildMs = 3600_000
 /** The voters have changed before the rebuild could start, so the verdict may have lost its majority. */
 const outdated = Symbol('outdated')
 
-export async function checkGroup(options: LeadersOptions, request: GroupCheckRequest): Promise<GroupResult> {
+export async function checkGroup(context: ClusterContext, request: GroupCheckRequest): Promise<GroupResult> {
   const { group, repair, signal } = request
   const findings: Findings = { rebuilt: new Map(), warnings: new Set() }
   for (let rebuilds = 0, repeats = 0; ; ) {
-    const comparison = await compare(options, request)
+    const comparison = await compare(context, request)
     const { replicas, warnings } = comparison
     for (const warning of warnings) findings.warnings.add(warning)
     // A corrupt replica is being rebuilt already, so an odd one has to wait for it.
     const target = replicas.find(({ state }) => state === 'corrupt') ?? replicas.find(({ state }) => state === 'odd')
     if (target === undefined) {
-      if (repeats++ === maxRepeats || !(await mayCompleteNow(options, request, comparison)))
+      if (repeats++ === maxRepeats || !(await mayCompleteNow(context, request, comparison)))
         return resultOf(group, comparison, findings, null)
-      await pause(options.runtime, repeatPauseMs * (1 + options.runtime.random()), signal)
+      await pause(context.runtime, repeatPauseMs * (1 + context.runtime.random()), signal)
       continue
     }
     const obstacle = !repair
@@ -92,24 +85,24 @@ export async function checkGroup(options: LeadersOptions, request: GroupCheckReq
         ? 'the group has no other replica'
         : rebuilds++ === maxRebuilds
           ? `${maxRebuilds} attempts did not make the replicas equal`
-          : await rebuild(options, request, comparison, target)
+          : await rebuild(context, request, comparison, target)
     if (obstacle === outdated) continue
     if (obstacle !== null) return resultOf(group, comparison, findings, obstacle)
     for (const replica of replicas)
       if (replica === target || replica.state === 'corrupt')
         findings.rebuilt.set(replica.node, { ...replica, isRebuilt: true })
-    await awaitRejoin(options, request, target.node)
+    await awaitRejoin(context, request, target.node)
   }
 }
 
-async function compare(options: LeadersOptions, request: GroupCheckRequest): Promise<Comparison> {
+async function compare(context: ClusterContext, request: GroupCheckRequest): Promise<Comparison> {
   const { group, checkId, isBackground, signal, onProgress } = request
   onProgress('comparing', 0)
-  const atMs = options.runtime.wallClockMs()
-  const views = await surveyGroup(options, group, signal)
+  const atMs = context.runtime.wallClockMs()
+  const views = await surveyGroup(context, group, signal)
   // If no replica is running, the nodes in the map can still say that theirs are corrupt.
-  const voters = (latestOf(views)?.voters ?? (options.router.membersOf(group) as readonly string[])).toSorted()
-  const digests = await collectDigests(options, {
+  const voters = (latestOf(views)?.voters ?? (context.router.membersOf(group) as readonly string[])).toSorted()
+  const digests = await collectDigests(context, {
     group,
     checkId,
     signal,
@@ -127,23 +120,23 @@ async function compare(options: LeadersOptions, request: GroupCheckRequest): Pro
 
 /** Whether some voters were not compared, although all voters are running now. */
 async function mayCompleteNow(
-  options: LeadersOptions,
+  context: ClusterContext,
   { group, signal }: GroupCheckRequest,
   { replicas }: Comparison,
 ): Promise<boolean> {
   if (!replicas.some(({ state }) => state === 'unavailable')) return false
-  const views = await surveyGroup(options, group, signal)
+  const views = await surveyGroup(context, group, signal)
   return latestOf(views)?.voters.every((voter) => Boolean(views.get(nodeOf(voter)))) ?? false
 }
 
 /** Resolves to null once the replica has been replaced, or to the reason why it has not been. */
 async function rebuild(
-  options: LeadersOptions,
+  context: ClusterContext,
   { group, signal, onProgress }: GroupCheckRequest,
   { index, views, voters, replicas }: Comparison,
   target: ReplicaCheck,
 ): Promise<string | null | typeof outdated> {
-  const { runtime } = options
+  const { runtime } = context
   const odd = voters.find((voter) => nodeOf(voter) === target.node)!
   const agreeing = target.state === 'odd' ? votersIn('equal', voters, replicas) : []
   const verdict = { group, index: index ?? 0, odd, loadId: views.get(target.node)?.loadId ?? '', agreeing }
@@ -151,7 +144,7 @@ async function rebuild(
   let advancedMs = startedMs
   onProgress('rebuilding', 1)
   for (;;) {
-    const obstacle = await advanceRebuild(options, verdict, voters, signal)
+    const obstacle = await advanceRebuild(context, verdict, voters, signal)
     if (obstacle === null || obstacle === outdated) return obstacle
     const nowMs = runtime.nowMs()
     if (obstacle.isBusy) advancedMs = nowMs
@@ -161,10 +154,10 @@ async function rebuild(
 }
 
 /** Gives a rebuilt replica time to hear from its leader, so that the cluster looks healthy when the check returns. */
-async function awaitRejoin(options: LeadersOptions, { group, signal }: GroupCheckRequest, node: NodeId): Promise<void> {
-  const { runtime } = options
+async function awaitRejoin(context: ClusterContext, { group, signal }: GroupCheckRequest, node: NodeId): Promise<void> {
+  const { runtime } = context
   for (const endMs = runtime.nowMs() + maxBlockedMs; runtime.nowMs() < endMs; ) {
-    if ((await requestViews(options, group, [node], signal)).get(node)?.knowsLeader !== false) return
+    if ((await requestViews(context, group, [node], signal)).get(node)?.knowsLeader !== false) return
     await pause(runtime, minPollMs, signal)
   }
 }
@@ -174,13 +167,13 @@ async function awaitRejoin(options: LeadersOptions, { group, signal }: GroupChec
  * because a corrupt replica starts its own rebuild.
  */
 async function advanceRebuild(
-  options: LeadersOptions,
+  context: ClusterContext,
   verdict: Verdict,
   voters: readonly MemberId[],
   signal: AbortSignal,
 ): Promise<Obstacle | null | typeof outdated> {
   const { group, odd, loadId, agreeing } = verdict
-  const views = await surveyGroup(options, group, signal)
+  const views = await surveyGroup(context, group, signal)
   const latest = latestOf(views)
   const view = views.get(nodeOf(odd))
   if (latest?.voters.includes(odd) === false)
@@ -195,11 +188,13 @@ async function advanceRebuild(
     return hasSource ? busy('the rebuild is still running') : blocked('no healthy replica responds')
   }
   if (!isSameMembers(latest.voters, voters)) return outdated
-  const request = writeVerdict(verdict).finish()
+  const payload = writeVerdict(verdict).finish()
   // The leader itself waits for two requests.
   const timeoutMs = 3 * checkRequestTimeoutMs
-  const reply = await askNode(options, nodeOf(latest.member), CheckMethod.repair, request, signal, timeoutMs)
-  return reply === undefined ? blocked('the leader does not respond') : decodeObstacle(reply)
+  const query = { method: CheckMethod.repair, payload, decode: decodeObstacle, timeoutMs, signal }
+  return (
+    permittedResponse(await askNode(context, nodeOf(latest.member), query)) ?? blocked('the leader does not respond')
+  )
 }
 
 /** `obstacle` says why a corrupt or odd replica was not rebuilt. */

@@ -1,7 +1,6 @@
-/** Asks nodes what their replicas know of a group. A replica answers from memory, so an idle group stays quiesced. */
-import { QuorateError } from '../../base/errors.js'
 import { type MemberId, type NodeId, nodeOf } from '../../base/node-id.js'
-import type { LeadersOptions } from '../../shard/leaders.js'
+import type { ClusterContext } from '../../shard/router.js'
+import { askNodes, permittedResponse } from '../../transport/rpc/node-context.js'
 import { CheckMethod, decodeView, encodeGroup, type ReplicaView } from './messages.js'
 
 /** By responding node: the view of its replica, or null if it runs none. */
@@ -13,50 +12,34 @@ export function isSameMembers(one: readonly MemberId[], other: readonly MemberId
   return one.length === other.length && one.every((member) => other.includes(member))
 }
 
-/** Sends one request to a node. Resolves to undefined if the node does not respond, or cannot serve it. */
-export async function askNode(
-  { messenger, router }: LeadersOptions,
-  node: NodeId,
-  method: string,
-  payload: Uint8Array,
-  signal: AbortSignal | undefined,
-  timeoutMs = checkRequestTimeoutMs,
-): Promise<Uint8Array | undefined> {
-  const address = router.addressOf(node)
-  if (address === undefined) return undefined
-  try {
-    return await messenger.request(address, method, payload, { timeoutMs, signal })
-  } catch (error) {
-    signal?.throwIfAborted()
-    if (!(error instanceof QuorateError) || error.code === 'NOT_ALLOWED') throw error
-    return undefined
-  }
-}
-
 export async function requestViews(
-  options: LeadersOptions,
+  context: ClusterContext,
   group: number,
   nodes: readonly NodeId[],
   signal: AbortSignal | undefined,
 ): Promise<Views> {
-  const replies = await Promise.all(
-    nodes.map((node) => askNode(options, node, CheckMethod.view, encodeGroup(group), signal)),
-  )
+  const outcomes = await askNodes(context, nodes, {
+    method: CheckMethod.view,
+    payload: encodeGroup(group),
+    decode: decodeView,
+    responderOf: (view) => (view === null ? undefined : nodeOf(view.member)),
+    timeoutMs: checkRequestTimeoutMs,
+    signal,
+  })
   const views = new Map<NodeId, ReplicaView | null>()
-  for (const [at, reply] of replies.entries()) {
-    const view = reply && decodeView(reply)
-    // Another node may have taken over the address.
-    if (view === null || (view !== undefined && nodeOf(view.member) === nodes[at])) views.set(nodes[at]!, view)
+  for (const outcome of outcomes) {
+    const view = permittedResponse(outcome)
+    if (view !== undefined) views.set(outcome.node, view)
   }
   return views
 }
 
 /** Asks the nodes that should hold a group, and then the other voters that they name. */
-export async function surveyGroup(options: LeadersOptions, group: number, signal: AbortSignal): Promise<Views> {
-  const members = options.router.membersOf(group)
-  const views = await requestViews(options, group, members, signal)
+export async function surveyGroup(context: ClusterContext, group: number, signal: AbortSignal): Promise<Views> {
+  const members = context.router.membersOf(group)
+  const views = await requestViews(context, group, members, signal)
   const others = (latestOf(views)?.voters ?? []).map(nodeOf).filter((node) => !members.includes(node))
-  return new Map([...views, ...(await requestViews(options, group, others, signal))])
+  return new Map([...views, ...(await requestViews(context, group, others, signal))])
 }
 
 /** Returns the most recent view: that of the leader, if it has responded. */

@@ -11,10 +11,10 @@
  */
 import { Reader } from '../../base/codec.js'
 import { incarnationOf, nodeOf } from '../../base/node-id.js'
-import type { Engine } from '../../engine/engine.js'
 import type { Replica } from '../../engine/replica.js'
-import type { LeadersOptions } from '../../shard/leaders.js'
-import { askNode, isSameMembers, requestViews, type Views } from './group-views.js'
+import { notifyNode } from '../../transport/rpc/node-context.js'
+import type { MemberContext } from '../member-context.js'
+import { checkRequestTimeoutMs, isSameMembers, requestViews, type Views } from './group-views.js'
 import {
   blocked,
   busy,
@@ -31,21 +31,17 @@ import {
 } from './messages.js'
 import { isMajority } from './verdict.js'
 
-export interface RepairServiceOptions extends LeadersOptions {
-  readonly engine: Engine
-}
-
 const leaderChanged = blocked('the leader of the group is changing')
 
 export class RepairService {
-  readonly #options: RepairServiceOptions
+  readonly #context: MemberContext
   /** The last order that each local replica has sent as a leader. */
   readonly #orders = new WeakMap<Replica, DiscardOrder>()
   readonly #loadIds = new WeakMap<Replica, string>()
 
-  constructor(options: RepairServiceOptions) {
-    this.#options = options
-    const { messenger } = options
+  constructor(context: MemberContext) {
+    this.#context = context
+    const { messenger } = context
     messenger.handle(CheckMethod.view, (_from, request) => {
       const replica = this.#running(new Reader(request).varint())
       return encodeView(replica === undefined ? null : this.#viewOf(replica))
@@ -60,7 +56,7 @@ export class RepairService {
   }
 
   #running(group: number): Replica | undefined {
-    const replica = this.#options.engine.host.replica(group)
+    const replica = this.#context.engine.host.replica(group)
     return replica?.stopped === false ? replica : undefined
   }
 
@@ -69,11 +65,11 @@ export class RepairService {
     const { voters, learners, votersOutgoing } = core.configuration
     const { term, commitIndex } = core
     const isChanging = votersOutgoing.length > 0 || core.configurationAt(commitIndex)?.votersOutgoing.length !== 0
-    const loadId = this.#loadIds.get(replica) ?? Buffer.from(this.#options.runtime.randomBytes(8)).toString('hex')
+    const loadId = this.#loadIds.get(replica) ?? Buffer.from(this.#context.runtime.randomBytes(8)).toString('hex')
     this.#loadIds.set(replica, loadId)
     const raft = { term, isLeader, knowsLeader: core.leader !== null, commitIndex, voters, isChanging, learners }
     // Replacing the database rebuilds every replica, even one that has no record in the corrupt file.
-    const isCorrupt = corruption !== null || this.#options.engine.repairs.isReplacingDatabase
+    const isCorrupt = corruption !== null || this.#context.engine.repairs.isReplacingDatabase
     return { member, loadId, isCorrupt, ...raft }
   }
 
@@ -84,7 +80,7 @@ export class RepairService {
     if (!replica?.isLeader) return leaderChanged
     const { term, voters, learners } = this.#viewOf(replica)
     const earlier = this.#orders.get(replica)
-    const views = await requestViews(this.#options, group, [...voters, ...learners].map(nodeOf), undefined)
+    const views = await requestViews(this.#context, group, [...voters, ...learners].map(nodeOf), undefined)
     const own = this.#viewOf(replica)
     if (replica.stopped || !own.isLeader || own.term !== term || !isSameMembers(own.voters, voters))
       return leaderChanged
@@ -106,7 +102,7 @@ export class RepairService {
       (views.get(nodeOf(earlier.odd))?.loadId ?? earlier.loadId) === earlier.loadId
     const order = { ...(isPending ? earlier : verdict), agreeing: healthy, term, voters }
     this.#orders.set(replica, order)
-    await askNode(this.#options, nodeOf(order.odd), CheckMethod.discard, encodeOrder(order), undefined)
+    await notifyNode(this.#context, nodeOf(order.odd), CheckMethod.discard, encodeOrder(order), checkRequestTimeoutMs)
     return blocked(`the rebuild on node ${nodeOf(order.odd)} has not been confirmed`)
   }
 
@@ -118,7 +114,7 @@ export class RepairService {
     if (own.term !== term || own.isChanging || !isSameMembers(own.voters, voters)) return
     const sources = agreeing.map(nodeOf)
     const reason = `At log index ${index}, its data differs from that of the majority (${sources.join(', ')})`
-    await this.#options.engine.repairs.declareDivergent(group, incarnationOf(odd), reason, sources)
+    await this.#context.engine.repairs.declareDivergent(group, incarnationOf(odd), reason, sources)
   }
 }
 

@@ -6,10 +6,9 @@
  * 1. All digests in a result belong to its index, which is at least what any of those replicas had applied at the call.
  * 2. A replica that fails or does not respond gets the outcome `none`, and the others continue without it.
  */
-import { ClosedError, messageOf, RefusedError, UnavailableError } from '../../base/errors.js'
+import { ClosedError, messageOf, RefusedError } from '../../base/errors.js'
 import type { NodeId } from '../../base/node-id.js'
 import { retry } from '../../base/retry.js'
-import type { Runtime } from '../../base/runtime.js'
 import { linkSignals } from '../../base/signals.js'
 import {
   type DigestProgress,
@@ -22,19 +21,13 @@ import {
   encodeDigestRequest,
   type ReplicaDigest,
 } from '../../engine/corruption/digest-messages.js'
-import type { Router } from '../../shard/router.js'
-import type { RequestMessenger } from '../../transport/rpc/messenger.js'
+import type { ClusterContext } from '../../shard/router.js'
+import { requireAddress } from '../../transport/rpc/node-context.js'
 
 /** A round of requests takes about the sum of these two at most, which must be well below `jobIdleMs`. */
 const requestTimeoutMs = 3000
 const retryTimeoutMs = 4000
 const retryDelayMs = 200
-
-export interface DigestCollectorOptions {
-  readonly messenger: RequestMessenger
-  readonly runtime: Runtime
-  readonly router: Pick<Router, 'addressOf' | 'protocolVersion'>
-}
 
 export interface GroupDigestRequest {
   readonly group: number
@@ -69,13 +62,10 @@ export function checkCanCompare(protocolVersion: number): void {
  * Rejects only with the signal's reason, with ClosedError, or with RefusedError `WRONG_PROTOCOL` or `NOT_ALLOWED`.
  * Every other failure is the outcome of one replica.
  */
-export async function collectDigests(
-  options: DigestCollectorOptions,
-  request: GroupDigestRequest,
-): Promise<GroupDigests> {
-  checkCanCompare(options.router.protocolVersion)
+export async function collectDigests(context: ClusterContext, request: GroupDigestRequest): Promise<GroupDigests> {
+  checkCanCompare(context.router.protocolVersion)
   const linked = linkSignals([request.signal])
-  const collection = new Collection(options, { ...request, signal: linked.signal })
+  const collection = new Collection(context, { ...request, signal: linked.signal })
   try {
     const appliedIndex = await collection.runStep(DigestStep.verify, 0)
     const index = await collection.runStep(DigestStep.hold, appliedIndex)
@@ -88,16 +78,16 @@ export async function collectDigests(
 }
 
 class Collection {
-  readonly #options: DigestCollectorOptions
+  readonly #context: ClusterContext
   readonly #request: GroupDigestRequest
   readonly #id: string
   readonly #results = new Map<NodeId, DigestResult>()
   #progress: DigestProgress = { fraction: 0, bytes: 0 }
 
-  constructor(options: DigestCollectorOptions, request: GroupDigestRequest) {
-    this.#options = options
+  constructor(context: ClusterContext, request: GroupDigestRequest) {
+    this.#context = context
     this.#request = request
-    this.#id = Buffer.from(options.runtime.randomBytes(8)).toString('hex')
+    this.#id = Buffer.from(context.runtime.randomBytes(8)).toString('hex')
   }
 
   /**
@@ -128,7 +118,7 @@ class Collection {
   }
 
   async #ask(node: NodeId, step: DigestStep, index: number): Promise<DigestResponse> {
-    const { runtime } = this.#options
+    const { runtime } = this.#context
     const { signal } = this.#request
     try {
       const retries = { runtime, signal, idempotent: true, delayMs: retryDelayMs, timeoutMs: retryTimeoutMs }
@@ -141,10 +131,9 @@ class Collection {
   }
 
   async #send(node: NodeId, step: DigestStep, index: number, signal?: AbortSignal): Promise<Uint8Array> {
-    const { messenger, router } = this.#options
+    const { messenger } = this.#context
     const { group, checkId, isUrgent } = this.#request
-    const address = router.addressOf(node)
-    if (address === undefined) throw new UnavailableError(`Node ${node} is not in the cluster map`)
+    const address = requireAddress(this.#context, node)
     const payload = encodeDigestRequest({ node, step, group, index, isUrgent: isUrgent(), id: this.#id, checkId })
     return messenger.request(address, digestMethod, payload, { timeoutMs: requestTimeoutMs, signal })
   }

@@ -103,7 +103,7 @@ function assemble(thread: EngineThread, { address, location, snapshot }: Opened,
   const ownChecks = new CheckState({ runtime, router, client, readLocal: () => undefined, onNotice: () => {} })
   const node: Node = assembleNode(
     {
-      id,
+      nodeId: id,
       runtime,
       router,
       messenger,

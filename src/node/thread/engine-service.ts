@@ -64,12 +64,9 @@ export class EngineService {
         whyWaiting: () => this.#health?.whyWaiting(),
       },
     )
-    const { identity, router, messenger, directory, client } = member
+    const { router, messenger, directory, client } = member
     const health = new NodeHealth({
-      id: identity.nodeId,
-      runtime: systemRuntime,
-      router,
-      messenger,
+      ...member,
       notices,
       member,
       transport: options.transport,

@@ -45,7 +45,8 @@ const emptyPayload = new Uint8Array(0)
 /** Returns a node's address. Throws UnavailableError if it is unknown. */
 export function requireAddress({ router }: Pick<NodeContext, 'router'>, node: NodeId): Address {
   const address = router.addressOf(node)
-  if (address === undefined) throw new UnavailableError(`The address of node ${node} is unknown`)
+  if (address === undefined)
+    throw new UnavailableError(`Node ${node} is not in the cluster map, or has lost its address`)
   return address
 }
 
@@ -82,6 +83,17 @@ export function askNodes<Response>(
   query: Query<Response>,
 ): Promise<QueryOutcome<Response>[]> {
   return Promise.all(targets.map((target) => askNode(context, target, query)))
+}
+
+/** Sends a request that may be lost. Resolves when the node has handled it or has failed to, and never rejects. */
+export async function notifyNode(
+  context: NodeContext,
+  node: NodeId,
+  method: string,
+  payload: Uint8Array,
+  timeoutMs: number,
+): Promise<void> {
+  await askNode(context, node, { method, payload, timeoutMs, decode: () => null })
 }
 
 /** Returns the response, if any. Throws a refusal of this client, which says nothing about the node's health. */

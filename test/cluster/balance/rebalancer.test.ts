@@ -5,6 +5,7 @@ import { InvalidArgumentError } from '../../../src/base/errors.js'
 import { pause } from '../../../src/base/pacer.js'
 import { withEvenReplicas, withGroups } from '../../../src/cluster/balance/rebalance-plan.js'
 import { Rebalancer } from '../../../src/cluster/balance/rebalancer.js'
+import type { BalanceContext } from '../../../src/cluster/member-context.js'
 import type { ClusterMap } from '../../../src/shard/map/cluster-map.js'
 import { makeClusterMap } from '../../../src/shard/map/initial-map.js'
 import { decodeClusterMap, encodeClusterMap } from '../../../src/shard/map/map-codec.js'
@@ -27,18 +28,19 @@ function leader(map: ClusterMap, nodeId = 'a') {
       isActive: !silent.has(peer),
     }))
   const replica = { group: 1, stopped: false, isCurrent: true, core: { progress } }
-  new Rebalancer({
+  const context: Partial<BalanceContext> = {
     runtime,
     router,
     ownership: router.ownership,
     intervalMs: 10_000,
     messenger: { handle: () => {} } as never,
-    host: { replicas: [replica as never] },
-    incarnations: {} as never,
-    self: () => ({ nodeId, directoryId: 0 }),
+    host: { replicas: [replica] } as never,
+    nodeId,
+    directoryId: () => 0,
     refreshMap: async () => {},
     changeMap: async (change) => router.update(decodeClusterMap(encodeClusterMap(change(router.map) ?? router.map))),
-  }).start()
+  }
+  new Rebalancer(context as BalanceContext).start()
   const pass = (minutes: number) => world.settle(pause(runtime, minutes * 60_000), 1e12, 'time')
   return { router, silent, replica, pass, members: () => router.membersOf(1).join('') }
 }

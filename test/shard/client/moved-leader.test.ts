@@ -27,7 +27,15 @@ describe('a leader that has moved', () => {
     }
     const messenger = { address: 'client:1', request } as unknown as MessengerFace
     const nothing = { hints: [], self: null, local: () => undefined, store: async () => {} }
-    const keeper = new MapKeeper({ runtime, messenger, router, client, refreshIntervalMs, ...nothing })
+    const keeper = new MapKeeper({
+      nodeId: 'client',
+      runtime,
+      messenger,
+      router,
+      client,
+      refreshIntervalMs,
+      ...nothing,
+    })
 
     const put = trackPromise(client.put(keyIn(1), 'value'))
     const startMs = runtime.nowMs()

@@ -1,0 +1,33 @@
+/** MemberContext is what the services and control loops of a member share. src/node/member.ts builds it. */
+import type { Engine } from '../engine/engine.js'
+import type { Host } from '../engine/host.js'
+import type { Ownership } from '../engine/service/kv-service.js'
+import type { DataDirectory } from '../engine/storage/directory/data-directory.js'
+import type { ClusterMap } from '../shard/map/cluster-map.js'
+import type { ClusterContext } from '../shard/router.js'
+import type { Messenger } from '../transport/rpc/messenger.js'
+import type { ClusterTimers } from './cluster-timers.js'
+
+export interface MemberContext extends ClusterContext {
+  readonly messenger: Messenger
+  readonly directory: DataDirectory
+  readonly engine: Engine
+  readonly host: Host
+  readonly ownership: Ownership
+  readonly timers: ClusterTimers
+  /** Passes a message to the node's logger and status. */
+  readonly onNotice: (level: 'info' | 'warn' | 'error', text: string) => void
+  /** Reports an error after which the node cannot serve. */
+  readonly onFailure: (error: unknown) => void
+}
+
+/** The context of the control loops that bring replicas, shards and groups into line with the cluster map. */
+export interface BalanceContext extends MemberContext {
+  /** Returns the id of this node's data directory, which may change until the node has joined. */
+  readonly directoryId: () => number
+  /** Brings the router's map up to date. Rejects with a QuorateError if the latest map cannot be read now. */
+  readonly refreshMap: () => Promise<unknown>
+  readonly changeMap: (change: (map: ClusterMap) => ClusterMap | null, signal: AbortSignal) => Promise<unknown>
+  /** The interval between reconcile passes when nothing wakes a loop. */
+  readonly intervalMs: number
+}
