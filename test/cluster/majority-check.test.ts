@@ -173,14 +173,32 @@ describe('the groups that a removal puts at risk', () => {
   })
 
   it('count a corrupt replica as unreachable, but not the other replicas of its node', () => {
-    const view = { group: 1, role: 'follower' as const, term: 2, leader: null, voters: [], silent: [] }
+    const view = {
+      group: 1,
+      role: 'follower' as const,
+      term: 2,
+      leader: null,
+      voters: [],
+      silent: [],
+      learners: [],
+      receiving: null,
+    }
     const c = { failure: 'corrupt', failureScope: 'replica' as const, groups: [{ ...view, isStopped: true as const }] }
     expect(risks('a', 'd', { a: {}, c, d: {} })).to.deep.equal([])
     expect(risks('d', 'a', { a: {}, c, d: {} })).to.deep.equal(['1: c,e'])
   })
 
   it('follow the actual voters while they differ from the map', () => {
-    const view = { group: 1, role: 'follower' as const, term: 2, leader: null, voters: ['a', 'b', 'c'], silent: [] }
+    const view = {
+      group: 1,
+      role: 'follower' as const,
+      term: 2,
+      leader: null,
+      voters: ['a', 'b', 'c'],
+      silent: [],
+      learners: [],
+      receiving: null,
+    }
     expect(risks('c', 'a', { c: { groups: [view] }, d: {}, e: {} })).to.include('1: a,b')
   })
 })

@@ -1,3 +1,9 @@
+/**
+ * OwnAddress holds the address that a node advertises, and stores it in the data directory.
+ *
+ * Invariant: an address from a possibly stale list is advertised only after a probe has shown that it leads to this
+ * node (advertised-address.ts).
+ */
 import { OwnAddressError } from '../../transport/rpc/requests.js'
 import type { Address } from '../../transport/transport.js'
 import type { MemberContext } from '../member-context.js'

@@ -1,3 +1,4 @@
+/** Asks nodes what their replicas know of a group. A replica answers from memory, so an idle group stays quiesced. */
 import { type MemberId, type NodeId, nodeOf } from '../../base/node-id.js'
 import type { ClusterContext } from '../../shard/router.js'
 import { askNodes, permittedResponse } from '../../transport/rpc/node-context.js'
