@@ -67,7 +67,7 @@ export async function openDataDirectory(
 async function setAside(location: string, corruption: CorruptionError, settings: OpenDirectorySettings): Promise<void> {
   const { id, runtime, bootstrap, seeds, openTimeoutMs: timeoutMs } = settings
   const refusal = (reason: string) => extend(corruption, `The node has not set its data aside, because ${reason}`)
-  const remains = await readRemains(location, metaGroup, mapKey)
+  const remains = await readRemains(runtime, location, metaGroup, mapKey)
   const previous = remains.identity
   if (previous !== undefined) checkIdentity(location, previous, { nodeId: id })
   const nodeId = previous?.nodeId ?? id

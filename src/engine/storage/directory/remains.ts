@@ -1,7 +1,10 @@
 /** Reads what a node still knows about itself and its cluster from a data directory whose databases do not open. */
 import { join } from 'node:path'
 import { fromLatin1, toLatin1 } from '../../../base/bytes.js'
-import { salvageKeys } from '../leveldb/corruption/salvage-keys.js'
+import { pause } from '../../../base/pacer.js'
+import type { Runtime } from '../../../base/runtime.js'
+import { DamagedDatabase } from '../leveldb/corruption/damaged-database.js'
+import type { SalvageContext } from '../leveldb/corruption/items.js'
 import { areaPrefix } from '../state/state-area.js'
 import { valuePrefix } from '../state/state-layout.js'
 import { checksumBytes } from '../state/stored-record.js'
@@ -18,11 +21,35 @@ export interface Remains {
 }
 
 /** Throws CorruptionError if a later release wrote the directory. */
-export async function readRemains(location: string, group: number, key: Uint8Array): Promise<Remains> {
-  const [logIdentity, map] = await salvageKeys(join(location, 'log'), [identityKey, storedMapKey])
+export async function readRemains(
+  runtime: Runtime,
+  location: string,
+  group: number,
+  key: Uint8Array,
+): Promise<Remains> {
+  const [logIdentity, map] = await salvageKeys(runtime, join(location, 'log'), [identityKey, storedMapKey])
   const valueKeys = [0, 1].map((area) => fromLatin1(areaPrefix(group, area) + valuePrefix + toLatin1(key)))
-  const [stateIdentity, ...values] = await salvageKeys(join(location, 'state'), [identityKey, ...valueKeys])
+  const [stateIdentity, ...values] = await salvageKeys(runtime, join(location, 'state'), [identityKey, ...valueKeys])
   const [ofLog, ofState] = [logIdentity, stateIdentity].map((bytes) => bytes && decodeIdentity(bytes))
   const records = values.flatMap((stored) => (stored === undefined ? [] : [stored.subarray(0, -checksumBytes)]))
   return { identity: ofLog ?? ofState, map, records }
+}
+
+/** Trusts only the bytes that match LevelDB's checksums, so that a value was certainly written under its key. */
+const checksumsOnly: SalvageContext = { isIntact: () => false, onDamage: () => {}, onDisorder: () => {} }
+
+/** Returns the latest readable value of each key, or undefined if there is none. It never rejects. */
+async function salvageKeys(
+  runtime: Runtime,
+  location: string,
+  keys: readonly Uint8Array[],
+): Promise<(Uint8Array | undefined)[]> {
+  const database = await DamagedDatabase.open(location, checksumsOnly, () => pause(runtime, 0)).catch(() => undefined)
+  return keys.map((key) => {
+    try {
+      return database?.get(toLatin1(key)).value ?? undefined
+    } catch {
+      return undefined
+    }
+  })
 }
