@@ -12,7 +12,7 @@ import { expect } from 'chai'
 import { Seams } from '../../sim/nodes/seams.js'
 import { backgroundWarningCode, notify } from '../../src/base/background.js'
 import { Incarnations } from '../../src/engine/incarnations.js'
-import { KvMachine } from '../../src/engine/machine/kv-machine.js'
+import { ShardExport } from '../../src/engine/machine/shard-export.js'
 import { fromItems, toFolder } from '../../src/mapreduce/index.js'
 import { TaskOutputs } from '../../src/mapreduce/worker/task-outputs.js'
 import { WorkerJob } from '../../src/mapreduce/worker/worker-job.js'
@@ -47,10 +47,10 @@ describe('an I/O error in background work', () => {
         const kv = await lab.createClient()
         const values = await lab.putAll(kv)
         let failures = 0
-        lab.seams.replace(KvMachine, method, (read) => {
-          return function (this: KvMachine, ...parameters: [number]) {
+        lab.seams.replace(ShardExport, method, (read) => {
+          return function (this: ShardExport, ...parameters: [number]) {
             if (failures++ < 3) throw ioError()
-            return (read as KvMachine['keys']).apply(this, parameters)
+            return (read as ShardExport['keys']).apply(this, parameters)
           } as never
         })
         await cluster.moveShard(0, 2, { timeoutMs: 30_000 })

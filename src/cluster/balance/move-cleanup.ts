@@ -70,7 +70,7 @@ export async function purgeShard(
   const { steps, pacer } = context
   let keys: string[] = []
   let bytes = 0
-  for await (const key of replica.machine.keys(shard)) {
+  for await (const key of replica.machine.exports.keys(shard)) {
     keys.push(key)
     bytes += key.length + purgeCostBytes
     if (bytes < pacer.partBytes(replica.group)) continue

@@ -51,7 +51,7 @@ export async function moveShard(context: ShardMoveContext, replica: Replica, sha
   const startedMs = runtime.nowMs()
   const ownership = machine.ownershipOf(shard) ?? initialOwnership
   const epoch = await steps.commit(replica, shard, ownership.epoch, { action: MoveAction.offer, group: to })
-  const changed = machine.trackShard(shard)
+  const changed = machine.exports.track(shard)
   let bytes = 0
   let heldMs = 0
   let isDone = false
@@ -77,9 +77,11 @@ export async function moveShard(context: ShardMoveContext, replica: Replica, sha
     const frozenMs = runtime.nowMs()
     await steps.commit(replica, shard, epoch, { action: MoveAction.freeze, group: to })
     // The shard cannot change from here on, so what is read now is complete.
-    const state = machine.exportShard(shard)
+    const state = machine.exports.metadata(shard)
     if (changed.isInvalidated || !replica.isServing) throw new MoveAborted()
-    const remaining = [...new Set([...last, ...machine.takeChanges(changed)])].map((key) => machine.movedRecord(key))
+    const remaining = [...new Set([...last, ...machine.exports.takeChanges(changed)])].map((key) =>
+      machine.exports.movedRecord(key),
+    )
     const [final = [], ...before] = batchesOf(remaining, lastPartBytes).reverse()
     for (const records of before) await send(records)
     const refusal = await steps.request(to, shard, epoch, { action: MoveAction.install, part, records: final, state })
@@ -103,7 +105,7 @@ export async function moveShard(context: ShardMoveContext, replica: Replica, sha
     if (error instanceof CorruptionError && error.code === 'CORRUPTION') replica.reportCorruption(error)
     throw error
   } finally {
-    machine.untrackShard(changed)
+    machine.exports.untrack(changed)
     machine.moves.delays.delete(shard)
     const outcome = isDone ? 'moved' : 'given-up'
     const durationMs = runtime.nowMs() - startedMs
@@ -153,7 +155,7 @@ async function copyRecords(
     sending.catch(() => {})
   }
   for await (const { key, record } of unchangedRecords(machine, shard, changed)) {
-    const moved = machine.movedRecord(key, record)
+    const moved = machine.exports.movedRecord(key, record)
     records.push(moved)
     bytes += movedBytes(moved)
     if (bytes < pacer.partBytes(to)) continue
@@ -178,12 +180,12 @@ async function sendChanges(
   let before = Number.POSITIVE_INFINITY
   for (;;) {
     const startedMs = runtime.nowMs()
-    const keys = machine.takeChanges(changed)
+    const keys = machine.exports.takeChanges(changed)
     let records: MovedRecord[] = []
     let bytes = 0
     let all = 0
     for (const key of keys) {
-      const moved = machine.movedRecord(key)
+      const moved = machine.exports.movedRecord(key)
       records.push(moved)
       bytes += movedBytes(moved)
       if (bytes < ((delays.get(shard) ?? 0) < largePartDelayMs ? minPartBytes : lastPartBytes)) continue
@@ -213,12 +215,15 @@ async function sendChanges(
  * records would never end while records are being appended.
  */
 async function* unchangedRecords(machine: Replica['machine'], shard: number, changed: ChangedKeys) {
-  for await (const each of machine.records(shard)) {
+  for await (const each of machine.exports.records(shard)) {
     if (!changed.keys.has(each.key)) yield each
-    else if (each.key.startsWith(shardPrefix(shard, RecordType.history)) && machine.movedRecord(each.key)[1] !== null) {
+    else if (
+      each.key.startsWith(shardPrefix(shard, RecordType.history)) &&
+      machine.exports.movedRecord(each.key)[1] !== null
+    ) {
       // This history block is new rather than trimmed. The history grows only at its end, and with every write, so the
       // remaining blocks are skipped without being read.
-      for await (const later of machine.records(shard, RecordType.history + 1))
+      for await (const later of machine.exports.records(shard, RecordType.history + 1))
         if (!changed.keys.has(later.key)) yield later
       return
     }

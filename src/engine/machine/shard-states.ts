@@ -1,18 +1,21 @@
 /**
- * ShardStates holds the metadata of a group's shards. It changes with every write, so it is kept in memory and saved to
- * the state store at each flush.
+ * ShardStates holds the metadata of a group's shards, and its log time. They change with every write, so they are kept
+ * in memory and saved to the state store at each flush.
  *
  * Invariants:
  * 1. A shard's revision never decreases.
  * 2. A shard's expiry watermark never decreases.
  * 3. No metadata is written for a shard that the group does not serve.
+ * 4. Log time is the highest timestamp of the applied entries, and never decreases. Each shard has its own time, which
+ *    advances with log time (moves.ts).
  */
 
 import type { StateRecord } from '../storage/state/record-table.js'
 import type { StateStore } from '../storage/state/state-store.js'
-import { ownershipKey, RecordType, shardPrefix } from './records/records.js'
+import { ownershipKey, RecordType, shardPrefix, timeKey } from './records/records.js'
 import { OwnershipRecord, type ShardOwnership } from './records/shard-ownership.js'
 import { ShardRecord } from './records/shard-record.js'
+import { TimeRecord } from './records/time-record.js'
 
 export interface ShardState {
   readonly shard: number
@@ -38,9 +41,30 @@ export class ShardStates {
   readonly #shards = new Map<number, ShardState>()
   /** Null until it has been read from the store. */
   #ownerships: ReadonlyMap<number, ShardOwnership> | null = null
+  /** Negative until it has been read from the store. */
+  #timeMs = -1
+  #savedTimeMs = -1
 
   constructor(store: StateStore) {
     this.#store = store
+  }
+
+  /** Log time: the highest timestamp of the applied entries. */
+  get timeMs(): number {
+    if (this.#timeMs < 0)
+      this.#timeMs = this.#savedTimeMs = (this.#store.get(timeKey) as TimeRecord | undefined)?.timeMs ?? 0
+    return this.#timeMs
+  }
+
+  /** Advances log time to an entry's timestamp, if that is later, and returns it. */
+  advance(stampMs: number): number {
+    if (stampMs > this.timeMs) this.#timeMs = stampMs
+    return this.#timeMs
+  }
+
+  /** Returns a shard's own time, as of the last `advance`. */
+  timeIn(shard: ShardState): number {
+    return this.#timeMs + offsetOf(shard)
   }
 
   get(shard: number): ShardState {
@@ -119,6 +143,7 @@ export class ShardStates {
   invalidate(): void {
     this.#shards.clear()
     this.#ownerships = null
+    this.#timeMs = this.#savedTimeMs = -1
   }
 
   /** Writes the changed metadata to the store. */
@@ -131,6 +156,9 @@ export class ShardStates {
         new ShardRecord(state.revision, state.expiryWatermark, state.forgottenMs, state.historyUntilMs),
       )
     }
+    if (this.#savedTimeMs === this.#timeMs) return
+    this.#savedTimeMs = this.#timeMs
+    this.#store.set(timeKey, new TimeRecord(this.#timeMs))
   }
 }
 

@@ -31,7 +31,8 @@ const write = (fixture: MachineFixture, sequence: number, value: string) =>
 
 async function recordsOf({ machine }: MachineFixture): Promise<MovedRecord[]> {
   const records: MovedRecord[] = []
-  for await (const each of machine.records(shard)) records.push(machine.movedRecord(each.key, each.record))
+  for await (const each of machine.exports.records(shard))
+    records.push(machine.exports.movedRecord(each.key, each.record))
   return records
 }
 
@@ -54,7 +55,7 @@ describe('the steps of a move', () => {
       take('source', epoch, { action: MoveAction.freeze, group: destination })
       expect(write(machines.source, 2, 'lost').status).to.equal(CommandStatus.moved)
       await machines.source.machine.history.load()
-      const state = machines.source.machine.exportShard(shard)
+      const state = machines.source.machine.exports.metadata(shard)
       take('destination', epoch, { action: MoveAction.install, part: 1, records: [], state })
       take('source', epoch, { action: MoveAction.release })
       // A duplicate of a request from the other group gets the same result, and new requests continue from there.
@@ -75,7 +76,7 @@ describe('the steps of a move', () => {
       apply(machines.destination, epoch, { action: MoveAction.arrive, group: source })
       apply(machines.source, epoch, { action: MoveAction.freeze, group: destination })
       await machines.source.machine.history.load()
-      const state = machines.source.machine.exportShard(shard)
+      const state = machines.source.machine.exports.metadata(shard)
       apply(machines.destination, epoch, { action: MoveAction.refuse, group: source })
       const install: MoveStep = { action: MoveAction.install, part: 0, records: [], state }
       expect(apply(machines.destination, epoch, install).status).to.equal(CommandStatus.conditionFailed)
@@ -110,7 +111,7 @@ describe('the steps of a move', () => {
         }
         if (isLoaded) await follower.machine.history.load()
         await leader.machine.history.load()
-        const state = leader.machine.exportShard(shard)
+        const state = leader.machine.exports.metadata(shard)
         const records = await recordsOf(leader)
         apply(follower, 0, { action: MoveAction.offer, group: destination })
         apply(follower, 2, { action: MoveAction.freeze, group: destination })
@@ -133,15 +134,15 @@ describe('the steps of a move', () => {
       const { machine } = machines.source
       write(machines.source, 1, 'first')
       const epoch = apply(machines.source, 0, { action: MoveAction.offer, group: destination }).version
-      const changed = machine.trackShard(shard)
+      const changed = machine.exports.track(shard)
       apply(machines.destination, epoch, { action: MoveAction.arrive, group: source })
       const copied = await recordsOf(machines.source)
       apply(machines.destination, epoch, { action: MoveAction.fill, part: 0, records: copied })
       expect(write(machines.source, 2, 'second')).to.include({ status: CommandStatus.ok, version: 2 })
       apply(machines.source, epoch, { action: MoveAction.freeze, group: destination })
       await machine.history.load()
-      const state = machine.exportShard(shard)
-      const records = machine.takeChanges(changed).map((each) => machine.movedRecord(each))
+      const state = machine.exports.metadata(shard)
+      const records = machine.exports.takeChanges(changed).map((each) => machine.exports.movedRecord(each))
       apply(machines.destination, epoch, { action: MoveAction.install, part: 1, records, state })
       // The response was lost, and the client retries at the new group.
       expect(write(machines.destination, 2, 'second')).to.include({ status: CommandStatus.ok, version: 2 })

@@ -287,7 +287,8 @@ export class RandomLog {
     if (phase === OwnershipPhase.leaving) {
       if (random.chance(0.2)) return encodeMoveEntry(shard, epoch, { action: MoveAction.resume })
       const records: MovedRecord[] = []
-      for await (const { key, record } of machine.records(shard)) records.push(machine.movedRecord(key, record))
+      for await (const { key, record } of machine.exports.records(shard))
+        records.push(machine.exports.movedRecord(key, record))
       // The other group has its own history.
       this.#exported.set(
         shard,
@@ -306,7 +307,7 @@ export class RandomLog {
     }
     if (isClean) return encodeMoveEntry(shard, epoch + 2, { action: MoveAction.arrive, group: 2 })
     const keys: string[] = []
-    for await (const key of machine.keys(shard)) keys.push(key)
+    for await (const key of machine.exports.keys(shard)) keys.push(key)
     const step =
       keys.length === 0 ? { action: MoveAction.purged } : { action: MoveAction.purge, keys: keys.slice(0, 9) }
     return encodeMoveEntry(shard, epoch, step)

@@ -1,0 +1,172 @@
+/**
+ * Commands executes the commands of a batch, after their session has found that they are not duplicates.
+ *
+ * Invariants:
+ * 1. A shard's revision increases by one for each command that changes the shard, however many keys it writes. It never
+ *    decreases, even on deletes.
+ * 2. A key's version is 1 on creation, and increases by one with each write.
+ * 3. Commands are atomic. The total size of result bodies is limited per batch and per session. A command beyond that
+ *    limit is not executed on any replica, and its client retries it.
+ */
+
+import { toLatin1 } from '../../base/bytes.js'
+import {
+  type CommandInBatch,
+  type CommandResult,
+  CommandStatus,
+  CommandType,
+  LeaseAction,
+  lockedVersion,
+  readLeaseAction,
+} from '../../kv/codec/command.js'
+import { decodeInteger, formatInteger, isInteger, parseInteger } from '../../kv/codec/integer.js'
+import { maxResultBytes, readTransaction, runTransaction } from '../../kv/codec/transaction.js'
+import type { ExpiryIndex } from './expiry-index.js'
+import type { KeyWriter } from './key-writer.js'
+import type { SessionRecord } from './records/session-record.js'
+import { maxTextBytes, ValueRecord } from './records/value-record.js'
+import type { Restoration } from './restoration.js'
+import { retryResult } from './sessions.js'
+import { incrementRevision, type ShardState, type ShardStates } from './shard-states.js'
+import type { KeyLocks } from './transactions/key-locks.js'
+import type { Transactions } from './transactions/transactions.js'
+import type { Values } from './values.js'
+
+/**
+ * The limit for the result bodies of one batch, and for those that a session's record retains. A single body of the
+ * maximum size is always allowed.
+ */
+const maxBodyBytes = 2 * maxResultBytes
+const lockedResult: CommandResult = { status: CommandStatus.again, version: lockedVersion, revision: 0 }
+const absentKey = { version: 0, revision: 0 }
+
+interface MachineParts {
+  readonly expiries: ExpiryIndex
+  readonly locks: KeyLocks
+  readonly restoration: Restoration
+  readonly transactions: Transactions
+}
+
+export class Commands {
+  readonly #shards: ShardStates
+  readonly #values: Values
+  readonly #writer: KeyWriter
+  readonly #machine: MachineParts
+  /** The total size of the result bodies in the batch that is being applied. */
+  #bodyBytes = 0
+
+  constructor(shards: ShardStates, values: Values, writer: KeyWriter, machine: MachineParts) {
+    this.#shards = shards
+    this.#values = values
+    this.#writer = writer
+    this.#machine = machine
+  }
+
+  beginBatch(): void {
+    this.#bodyBytes = 0
+  }
+
+  readonly execute = (command: CommandInBatch, shard: ShardState, session: SessionRecord): CommandResult => {
+    const result = this.#execute(command, shard, session)
+    if (result.body !== undefined) this.#bodyBytes += result.body.length
+    return result
+  }
+
+  #execute(command: CommandInBatch, shard: ShardState, session: SessionRecord): CommandResult {
+    const { type, fence } = command
+    if (this.#machine.restoration.isOpen) return retryResult
+    if (type === CommandType.step) return this.#machine.transactions.apply(shard.shard, command.value!)
+    if (this.#machine.locks.findForCommand(command) !== undefined) return lockedResult
+    if (fence !== undefined) {
+      const { version, revision } = this.#values.get(toLatin1(fence.key)) ?? absentKey
+      if (revision !== fence.revision) return { status: CommandStatus.fenced, version, revision }
+    }
+    if (type === CommandType.transaction) return this.#transact(shard, command, session)
+    if (type === CommandType.lease) return this.#executeLeaseCommand(shard, command)
+    const slot = this.#values.slot(command.keyText)
+    const before = slot.record as ValueRecord | null
+    const version = before?.version ?? 0
+    const revision = before?.revision ?? 0
+    if (
+      (command.ifVersion !== undefined && command.ifVersion !== version) ||
+      (command.ifRevision !== undefined && command.ifRevision !== revision)
+    ) {
+      return { status: CommandStatus.conditionFailed, version, revision }
+    }
+    switch (type) {
+      case CommandType.put: {
+        const { lifetime: expiry } = command
+        const refusal = this.#writer.attachRefusal(shard, command, before)
+        if (refusal !== null) return refusal
+        const nextRevision = incrementRevision(shard)
+        const value = command.valueBytes <= maxTextBytes ? command.valueText : command.value!
+        this.#writer.write(
+          shard,
+          slot,
+          new ValueRecord(version + 1, nextRevision, value, this.#writer.resolveExpiry(shard, expiry)),
+          nextRevision,
+        )
+        return { status: CommandStatus.ok, version: version + 1, revision: nextRevision }
+      }
+      case CommandType.delete:
+        if (before === null) return { status: CommandStatus.absent, version: 0, revision: shard.revision }
+        return this.#writer.delete(shard, slot)
+      case CommandType.increment: {
+        const current = before === null ? 0n : parseInteger(before.value)
+        if (current === null) return { status: CommandStatus.notANumber, version, revision }
+        const sum = current + decodeInteger(command.value!)
+        if (!isInteger(sum)) return { status: CommandStatus.outOfRange, version, revision }
+        const refusal = before === null ? this.#writer.attachRefusal(shard, command, before) : null
+        if (refusal !== null) return refusal
+        const body = formatInteger(sum)
+        const expiry = before === null ? this.#writer.resolveExpiry(shard, command.lifetime) : before.expiry
+        const nextRevision = incrementRevision(shard)
+        this.#writer.write(shard, slot, new ValueRecord(version + 1, nextRevision, body, expiry), nextRevision)
+        return { status: CommandStatus.ok, version: version + 1, revision: nextRevision, body }
+      }
+      default:
+        return type satisfies never
+    }
+  }
+
+  #transact(shard: ShardState, { value }: CommandInBatch, session: SessionRecord): CommandResult {
+    const read = (key: string) => this.#values.get(key)
+    const outcome = runTransaction(readTransaction(value!), { revision: shard.revision, read })
+    if (outcome === null) return { status: CommandStatus.tooLarge, version: 0, revision: 0 }
+    const { writes, body } = outcome
+    const bytes = body?.length ?? 0
+    if (this.#bodyBytes > 0 && this.#bodyBytes + bytes > maxBodyBytes) return retryResult
+    if (writes.size === 0) return { status: CommandStatus.ok, version: 0, revision: shard.revision, body }
+    if (session.bodyBytes > 0 && session.bodyBytes + bytes > maxBodyBytes) return retryResult
+    const refusal = this.#writer.transactionLeaseRefusal(shard, writes)
+    if (refusal !== null) return refusal
+    const revision = incrementRevision(shard)
+    for (const [key, stored] of writes) {
+      const record =
+        stored &&
+        new ValueRecord(stored.version, revision, stored.value, this.#writer.resolveExpiry(shard, stored.lifetime))
+      this.#writer.write(shard, this.#values.slot(key), record, revision)
+    }
+    return { status: CommandStatus.ok, version: 0, revision, body }
+  }
+
+  #executeLeaseCommand(shard: ShardState, command: CommandInBatch): CommandResult {
+    const { action, ttlMs } = readLeaseAction(command.value!)
+    const id = toLatin1(command.key)
+    const done: CommandResult = { status: CommandStatus.ok, version: 0, revision: shard.revision }
+    const lost: CommandResult = { ...done, status: CommandStatus.leaseLost }
+    switch (action) {
+      case LeaseAction.grant:
+        this.#machine.expiries.grant(shard.shard, id, ttlMs, this.#shards.timeIn(shard))
+        return done
+      case LeaseAction.renew:
+        return this.#machine.expiries.renew(shard.shard, id, this.#shards.timeIn(shard)) ? done : lost
+      case LeaseAction.revoke: {
+        const lease = this.#machine.expiries.lease(shard.shard, id)
+        return lease === undefined ? lost : this.#writer.endLease(shard, id, lease)
+      }
+      default:
+        return action satisfies never
+    }
+  }
+}
