@@ -9,7 +9,7 @@ const notInherited = new RegExp(
     '-(?:e|p|pe|i|c)',
     '--(?:eval|print|input-type|interactive|check|run|entry-url|build-snapshot.*|snapshot-blob)',
     '--(?:experimental-)?(?:test|watch)(?:-.*)?',
-    // These claim a port, or write a file or a report for a crash that the node handles.
+    // These bind a port, or write a file or a report for a crash that the node handles.
     '--(?:inspect|debug|report|heapsnapshot)(?:-.*)?',
     '--abort-on-uncaught-exception',
     // The variables of these files are in the environment already.

@@ -242,7 +242,7 @@ async function recover(directory: DataDirectory, runtime: Runtime, acceptLostGro
   })
   for (const record of recreated) await resetLostGroup(directory, log, map, record)
   // The directory must belong to the new cluster before it can lead any group alone (invariant 1).
-  await directory.claim({ ...identity, clusterId: newClusterId, directoryId }, encodeClusterMap(nextMap), recreated)
+  await directory.assign({ ...identity, clusterId: newClusterId, directoryId }, encodeClusterMap(nextMap), recreated)
   await log.write(
     intact.map(
       ({ record: { group, incarnation: replicaIncarnation }, loaded: { hardState, terms, lastIndex, base } }) => {
@@ -265,7 +265,7 @@ async function recover(directory: DataDirectory, runtime: Runtime, acceptLostGro
 }
 
 /**
- * Resets the log and state of a lost group. The new replica takes effect when the directory is claimed with its record.
+ * Resets the log and state of a lost group. The new replica takes effect when `directory.assign` stores its record.
  */
 async function resetLostGroup(
   directory: DataDirectory,

@@ -234,7 +234,7 @@ export class Host implements ReplicaHost {
     for (const message of output.sendNow) this.#raftMessenger.send(replica, message)
     if (output.persist !== null) {
       this.#nextWrite.add(replica.group, output.persist)
-      // Drop acknowledgements of entries that were truncated before being written: they would claim entries that were
+      // Drop acknowledgements of entries that were truncated before being written: they would cover entries that were
       // never on disk.
       if (output.persist.truncateFrom !== null)
         hosted.waiting = hosted.waiting.filter(({ term }) => term === replica.core.term)

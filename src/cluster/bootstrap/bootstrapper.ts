@@ -186,7 +186,7 @@ export class Bootstrapper {
       const map = { ...router.map, clusterId }
       const records = initialReplicas(map, nodeId)
       const identity = { ...this.#identity, clusterId }
-      await directory.claim(identity, encodeClusterMap(map), records, null, {
+      await directory.assign(identity, encodeClusterMap(map), records, null, {
         listId,
         map: encodeClusterMap({ ...map, clusterId: listId }),
       })
@@ -205,7 +205,7 @@ export class Bootstrapper {
       messenger.setClusterId(Buffer.from(map.clusterId, 'hex'))
       await checkIdNotInUse(map, messenger)
       this.#identity = { ...this.#identity, clusterId: map.clusterId, directoryId }
-      await directory.claim(this.#identity, outcome.map, [], { kind: 'joining', directoryId })
+      await directory.assign(this.#identity, outcome.map, [], { kind: 'joining', directoryId })
       router.replace(map)
       timers.adopt(map)
     }

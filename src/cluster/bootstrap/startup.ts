@@ -203,7 +203,7 @@ async function initializeForBootstrap(
       directoryId: randomDirectoryId(runtime),
       listId: initialMap.clusterId,
     }
-    await directory.claim(identity, encodeClusterMap(initialMap), [], pending)
+    await directory.assign(identity, encodeClusterMap(initialMap), [], pending)
     return { identity, map: initialMap }
   }
   // No peer can distinguish this directory from an earlier, lost one, whose cluster other nodes may have joined. A
@@ -216,7 +216,7 @@ async function initializeForBootstrap(
     originId: isListed ? initialMap.clusterId : clusterId,
     directoryId: 0,
   }
-  await directory.claim(identity, encodeClusterMap(map), initialReplicas(map, nodeId))
+  await directory.assign(identity, encodeClusterMap(map), initialReplicas(map, nodeId))
   return { identity, map }
 }
 
@@ -240,7 +240,7 @@ async function initializeForJoin(
   await checkIdNotInUse(map, messenger)
   const directoryId = randomDirectoryId(runtime)
   const identity: Identity = { nodeId, clusterId: map.clusterId, originId: map.clusterId, directoryId }
-  await directory.claim(identity, encodeClusterMap(map), [], { kind: 'joining', directoryId })
+  await directory.assign(identity, encodeClusterMap(map), [], { kind: 'joining', directoryId })
   return { identity, map }
 }
 

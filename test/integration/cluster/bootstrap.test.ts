@@ -227,8 +227,8 @@ describe('a founders’ list', () => {
           initialMembers: members.map(String),
           isPendingDeletion: false,
         }))
-        if (id === 'b') await directory.claim(identity, encodeClusterMap(map), replicas)
-        else await directory.claim(identity, encodeClusterMap(map), [], { kind: 'founding', directoryId: 5 + at })
+        if (id === 'b') await directory.assign(identity, encodeClusterMap(map), replicas)
+        else await directory.assign(identity, encodeClusterMap(map), [], { kind: 'founding', directoryId: 5 + at })
         if (id === 'b') for (const [other, founder] of ids.entries()) await directory.bind(founder, 5 + other)
         await directory.close()
       }

@@ -240,7 +240,7 @@ export class DataDirectory {
    * Assigns the directory to a node, and stores its initial cluster map and replicas. `admission` is what the node must
    * wait for before it participates. `bootstrap` is set for an initial member that participates from now on.
    */
-  async claim(
+  async assign(
     identity: Identity,
     map: Uint8Array,
     replicas: readonly ReplicaRecord[],

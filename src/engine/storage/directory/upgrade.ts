@@ -73,7 +73,7 @@ export async function upgradeDirectory(
   for (const name of present) neededBytes.set(name, await estimateCopyBytes(join(location, name)))
   const outdated = new Map<DatabaseName, MigrationSource>()
   try {
-    let isClaimed = false
+    let isAssigned = false
     let isCurrent = false
     for (const name of present) {
       const source = await openSource(join(location, name), neededBytes.get(name)!)
@@ -83,7 +83,7 @@ export async function upgradeDirectory(
         if (isCurrent && error instanceof CorruptionError) return null
         throw error
       })
-      if (name === databases[0]) [isClaimed, isCurrent] = [!!identity, !!identity && !currentIdentity(identity)]
+      if (name === databases[0]) [isAssigned, isCurrent] = [!!identity, !!identity && !currentIdentity(identity)]
       // A database without an identity may still have records, if its node was killed right after it first started.
       if (identity === undefined ? !isCurrent && (await source.first()) : identity && upgradeIdentity(identity)) {
         if (identity) checkIdentity?.(identity)
@@ -96,10 +96,10 @@ export async function upgradeDirectory(
     for (const [name, source] of outdated) {
       const directory = join(location, name)
       const reportsProgress = (await source.identity()) !== undefined
-      const isCopyClaimed = await copyDatabase(directory, source, name === 'log', (doneBytes, totalBytes) => {
+      const isCopyAssigned = await copyDatabase(directory, source, name === 'log', (doneBytes, totalBytes) => {
         if (reportsProgress) reportProgress(onUpgrade, { database: name, doneBytes, totalBytes })
       })
-      if (name === databases[0]) isClaimed = isCopyClaimed
+      if (name === databases[0]) isAssigned = isCopyAssigned
       await putGuard(location, guard)
       outdated.delete(name)
       await source.close()
@@ -108,9 +108,9 @@ export async function upgradeDirectory(
       await finishOrRollBack(directory)
       await removeGuard(guard)
     }
-    // An unclaimed directory is not marked, because 0.1.0-preview may still claim it. If writing the marker fails,
+    // An unassigned directory is not marked, because 0.1.0-preview may still assign it. If writing the marker fails,
     // the next open merely repeats the check.
-    if (isClaimed) await markUpToDate(location, databases).catch(() => {})
+    if (isAssigned) await markUpToDate(location, databases).catch(() => {})
   } finally {
     for (const source of outdated.values()) await source.close().catch(() => {})
   }

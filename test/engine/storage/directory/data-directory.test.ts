@@ -36,7 +36,7 @@ describe('DataFolder', () => {
       const failures: unknown[] = []
       directory.onFailure = (error) => failures.push(error)
       const writes: (() => Promise<void>)[] = [
-        () => directory.claim(identity, map, [record]),
+        () => directory.assign(identity, map, [record]),
         () => directory.markAdmitted(),
         () => directory.bind('b', 7),
         () => directory.storeMap(map),
@@ -73,7 +73,7 @@ describe('DataFolder', () => {
     withTempDirectory(async (location) => {
       const open = () => DataDirectory.open(location, undefined, 1024 * 1024)
       const first = await open()
-      await first.claim(identity, map, [record])
+      await first.assign(identity, map, [record])
       await first.close()
       // On the first open the directory has no marker yet, so the upgrade check reads it.
       for (const name of ['state', 'log', 'state']) {

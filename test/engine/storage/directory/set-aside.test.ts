@@ -33,7 +33,7 @@ async function withOpen(location: string, run: (directory: DataDirectory) => unk
 /** The state gets one table, with the identity in its first block and `key` in the second. */
 const create = (location: string) =>
   withOpen(location, async (directory) => {
-    await directory.claim(identity, Buffer.from('old map'), [record])
+    await directory.assign(identity, Buffer.from('old map'), [record])
     const batch = directory.state.batch()
     batch.put(Buffer.from('first'), Buffer.from(value).reverse())
     batch.put(key, value)
