@@ -59,8 +59,8 @@ async function refusalOf(bytes: Uint8Array, random = new SeededRandom(1, 'pieces
   )
 }
 
-describe('the file of a backup', () => {
-  it('gives back what was written, however the bytes come', async () => {
+describe('the backup file format', () => {
+  it('round-trips entries, however the stream is split into chunks', async () => {
     const random = new SeededRandom(newSeed(), 'entries')
     for (const count of [0, 1, 40]) {
       const entries = Array.from({ length: count }, (_, number) => drawEntry(random, number))
@@ -71,7 +71,7 @@ describe('the file of a backup', () => {
     }
   })
 
-  it('is refused when anything in it was changed, cut, left out, repeated or added', async () => {
+  it('is rejected if any bytes are changed, truncated, removed, repeated or appended', async () => {
     const seed = newSeed()
     const random = new SeededRandom(seed, 'damage')
     const whole = encode(
@@ -96,7 +96,7 @@ describe('the file of a backup', () => {
     }
   })
 
-  it('is refused whatever its blocks say, also with the right checksums', async () => {
+  it('is rejected if its blocks contain random bytes with valid checksums', async () => {
     const seed = newSeed()
     const random = new SeededRandom(seed, 'content')
     for (let round = 0; round < 400; round++) {
@@ -111,7 +111,7 @@ describe('the file of a backup', () => {
     }
   })
 
-  it('says what is wrong, and holds no more than has come', async () => {
+  it('reports a missing header, a truncation, a newer version and an oversized block', async () => {
     const whole = encode([], 1)
     expect(`${await refusalOf(Buffer.from('{"some":"json"}'))}`).to.contain('does not begin with a backup header')
     expect(`${await refusalOf(whole.subarray(0, -1))}`).to.contain('ends early')

@@ -64,7 +64,7 @@ describe('restoreFrom', () => {
       await Promise.all(restarted.map((node) => node.ready()))
     })
 
-  it('serves nobody while the file is unavailable, and accepts only that backup', async () => {
+  it('serves no calls while the file is unavailable, and accepts only that backup', async () => {
     const copy = join(directory, 'copy')
     await copyFile(file, copy)
     const holder = await start('n3', file)

@@ -48,7 +48,7 @@ function beforeStep(lab: ShardLab, act: (action: number, group: number) => unkno
 }
 
 describe('a restore', () => {
-  scenario('that was interrupted is done again after the cluster has grown', {}, async (lab) => {
+  scenario('can be repeated after an interruption, although a group was added since', {}, async (lab) => {
     const cluster = await lab.controller()
     expect(await failureOf(cluster.restore(file, { onProgress: interrupt }))).to.equal(interruption)
     await cluster.addGroup()
@@ -57,7 +57,7 @@ describe('a restore', () => {
     await checkRestored(lab)
   })
 
-  scenario('follows shards that move while it begins', {}, async (lab) => {
+  scenario('follows shards that move while it starts', {}, async (lab) => {
     const cluster = await lab.controller()
     let grown: Promise<void> | undefined
     beforeStep(lab, () => (grown ??= cluster.addGroup().then(() => lab.balanced(2))))
@@ -65,7 +65,7 @@ describe('a restore', () => {
     await checkRestored(lab)
   })
 
-  scenario('that has ended in one group, which has handed shards on since, is ended in the other', {}, async (lab) => {
+  scenario('finishes in the remaining group after a finished group has given shards away', {}, async (lab) => {
     const cluster = await lab.controller()
     await cluster.addGroup()
     await lab.balanced(2)
@@ -111,7 +111,7 @@ describe('a restore', () => {
     await checkRestored(lab)
   })
 
-  scenario('ends in its time when its stream brings nothing, and closes that', {}, async (lab) => {
+  scenario('times out on a stalled stream, and destroys the stream', {}, async (lab) => {
     const cluster = await lab.controller()
     const stream = new PassThrough()
     const failure = failureOf(cluster.restore(() => stream, { timeoutMs: 100 }))
@@ -119,7 +119,7 @@ describe('a restore', () => {
     expect(stream.destroyed).to.equal(true)
   })
 
-  it('closes the stream of what is no backup', async () => {
+  it('destroys a stream that does not contain a backup', async () => {
     const stream = new Readable({ read: () => stream.push('something else\n') })
     expect(await failureOf(verifyBackup(() => stream))).to.include({ code: 'BAD_BACKUP' })
     expect(stream.destroyed).to.equal(true)
@@ -127,13 +127,13 @@ describe('a restore', () => {
 })
 
 describe('a backup', () => {
-  scenario('is not taken of a cluster that is half restored', {}, async (lab) => {
+  scenario('is refused while a cluster is partly restored', {}, async (lab) => {
     const cluster = await lab.controller()
     await failureOf(cluster.restore(file, { onProgress: interrupt }))
     expect(String(await failureOf(cluster.backup(nowhere())))).to.include('being restored')
   })
 
-  it('nor of such a local store', () =>
+  it('is refused while a local store is partly restored', () =>
     withTempDirectory(async (location) => {
       const store = await openLocal({ location })
       try {
@@ -146,7 +146,7 @@ describe('a backup', () => {
       }
     }))
 
-  scenario('refuses a destination that is no stream, and an invalid timeout', {}, async (lab) => {
+  scenario('refuses a destination that is not a stream, and an invalid timeout', {}, async (lab) => {
     const cluster = await lab.controller()
     const invalid = { code: 'INVALID_ARGUMENT' }
     for (const path of [null, './backup', 5]) expect(await failureOf(cluster.backup(path as never))).to.include(invalid)
@@ -156,7 +156,7 @@ describe('a backup', () => {
     }
   })
 
-  it('of many groups makes Node.js warn of no leak', async () => {
+  it('causes no listener leak warning with many groups', async () => {
     const warnings: string[] = []
     const note = ({ name }: Error) => warnings.push(name)
     process.on('warning', note)
@@ -168,7 +168,7 @@ describe('a backup', () => {
     expect(warnings).to.not.include('MaxListenersExceededWarning')
   })
 
-  scenario('does not read through what it leaves out: a portion must come in its time', {}, async (lab) => {
+  scenario('skips the records that it omits without reading them all', {}, async (lab) => {
     const [cluster, kv] = [await lab.controller(), await lab.createClient()]
     // Each has a second record, in the index of deadlines.
     await Promise.all(Array.from({ length: 500 }, (_, at) => kv.put(`{tag}${at}`, '', { ttlMs: 3_600_000 })))
@@ -186,7 +186,7 @@ describe('a backup', () => {
   })
 
   for (const delayMs of [120, 450])
-    scenario(`is taken where each commit takes ${delayMs} ms`, {}, async (lab) => {
+    scenario(`succeeds when each commit takes ${delayMs} ms`, {}, async (lab) => {
       const cluster = await lab.controller()
       await cluster.restore(file)
       lab.delayCommits(delayMs)

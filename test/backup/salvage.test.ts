@@ -202,7 +202,7 @@ describe('salvageLocal', () => {
       ])
     }, 3))
 
-  it('notices through the index and the size records what no checksum shows', () =>
+  it('uses the index and the size records to detect losses that no checksum reveals', () =>
     withStore(async ({ location, model, reset }) => {
       const [key] = [...model.keys()] as [string]
       const shard = shardOf(Buffer.from(key), shards)
@@ -227,7 +227,7 @@ describe('salvageLocal', () => {
       expect(renamed.entries.has(`${key}?`)).to.equal(false)
     }, 3))
 
-  it('doubts the keys that are older than a lost flush, before and after LevelDB has dropped it', () =>
+  it('flags keys older than a lost flush as suspect, before and after LevelDB has dropped it', () =>
     withTempDirectory(async (location) => {
       const store = await openLocal({ location, shards })
       for (const key of ['overwritten', 'deleted', 'untouched']) await store.kv.put(key, 'old')
@@ -250,7 +250,7 @@ describe('salvageLocal', () => {
       }
     }))
 
-  it('takes a log that ends inside a record for a crash, but not a corrupt last record', () =>
+  it('treats a log that ends inside a record as a crash, but not a corrupt last record', () =>
     withTempDirectory(async (location) => {
       const store = await openLocal({ location })
       await store.kv.put('key', 'old')

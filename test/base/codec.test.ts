@@ -43,7 +43,7 @@ function check(property: fc.IRawProperty<unknown>, numRuns: number): void {
 }
 
 describe('Writer and Reader', () => {
-  it('what is written is read again, in any order of fields and from any starting size', () => {
+  it('round-trip any sequence of fields, with any initial buffer size', () => {
     check(
       fc.property(fc.array(field, { maxLength: 30 }), fc.nat({ max: 40 }), (fields, initialBytes) => {
         const writer = new Writer(initialBytes)
@@ -57,7 +57,7 @@ describe('Writer and Reader', () => {
     )
   })
 
-  it('hazard E1.4, E1.11: every cut is found, and every trailing byte', () => {
+  it('hazard E1.4, E1.11: detect every truncation and a trailing byte', () => {
     check(
       fc.property(fc.array(field, { minLength: 1, maxLength: 6 }), (fields) => {
         const writer = new Writer()
@@ -78,7 +78,7 @@ describe('Writer and Reader', () => {
     )
   })
 
-  it('hazard E1.8, E1.17: random bytes give a value in range or CorruptionError, and what is read has one form only', () => {
+  it('hazard E1.8, E1.17: decode random bytes only if they are canonical, or throw CorruptionError', () => {
     check(
       fc.property(
         fc.uint8Array({ maxLength: 40 }),
@@ -109,7 +109,7 @@ describe('Writer and Reader', () => {
     )
   })
 
-  it('refuses integers over the limit, in more bytes than needed, and text that is not UTF-8', () => {
+  it('reject integers that are too large or overlong, and invalid UTF-8', () => {
     const hex = (text: string) => new Reader(Buffer.from(text, 'hex'))
     expect(hex('ffffffffffffff0f').varint()).to.equal(Number.MAX_SAFE_INTEGER)
     for (const wrong of ['ffffffffffffff10', 'ffffffffffffff7f', 'ffffffffffffffff01', '8000', 'ff8000', '']) {
@@ -122,12 +122,12 @@ describe('Writer and Reader', () => {
     expect(hex('03010203').count(1)).to.equal(3)
   })
 
-  it('text keeps a byte order mark: it is a character like others', () => {
+  it('preserve a byte order mark in a string', () => {
     const text = '\ufeffabc\u0000\u{1f600}'
     expect(new Reader(new Writer().text(text).view()).text()).to.equal(text)
   })
 
-  it('what was handed over is not written to again', () => {
+  it('do not modify a buffer that `finish` has returned', () => {
     const writer = new Writer(4)
     const first = writer.text('first').finish()
     writer.text('other')
@@ -138,7 +138,7 @@ describe('Writer and Reader', () => {
     expect(Buffer.from(patched).toString('hex')).to.equal('deadbeef07')
   })
 
-  it('reads a range of a larger buffer and nothing beside it', () => {
+  it('read only the given range of a larger buffer', () => {
     const buffer = Buffer.from('aabb02ccddee', 'hex')
     const reader = new Reader(buffer, 2, 5)
     expect(Buffer.from(reader.bytes()).toString('hex')).to.equal('ccdd')

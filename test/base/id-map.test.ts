@@ -11,7 +11,7 @@ const id = fc.oneof(
 )
 
 describe('IdMap', () => {
-  it('does what a Map does', () => {
+  it('behaves like a Map', () => {
     const steps = fc.array(fc.tuple(fc.boolean(), id), { maxLength: 400 })
     const holds = (taken: [boolean, number][]) => {
       const map = new IdMap<string>()
@@ -36,7 +36,7 @@ describe('IdMap', () => {
     fc.assert(fc.property(steps, holds), { numRuns: 300 })
   })
 
-  it('is small again after a burst', () => {
+  it('shrinks after a burst', () => {
     const map = new IdMap<number>()
     for (let id = 0; id < 100_000; id++) map.set(id, id)
     const before = oldBytes({ collected: true })
@@ -45,7 +45,7 @@ describe('IdMap', () => {
     expect(before - oldBytes({ collected: true })).to.be.greaterThan(3_000_000)
   })
 
-  it('keeps nothing of what ran through it, as a Map does once its table is old', () => {
+  it('does not promote removed entries to the old generation, unlike a Map', () => {
     /** The bytes that each entry adds to the old generation. */
     const cost = (entries: number, set: (id: number, value: object) => void, take: (id: number) => void): number =>
       oldBytesAddedBy(() => {

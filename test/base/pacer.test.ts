@@ -5,7 +5,7 @@ import { SimulatedRuntime } from '../../src/testing/simulated-runtime.js'
 import { newSeed } from '../support/seed.js'
 
 describe('Pacer', () => {
-  it('lets all who ask go on one after the other, an interval apart, and makes up for no rest', async () => {
+  it('releases callers in order, one interval apart, with no burst after an idle period', async () => {
     const runtime = new SimulatedRuntime({ seed: newSeed() })
     const pacer = new Pacer(runtime, 1000 / 3)
     const startMs = runtime.nowMs()

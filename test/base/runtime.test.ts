@@ -3,7 +3,7 @@ import { expect } from 'chai'
 import { systemRuntime } from '../../src/base/runtime.js'
 
 describe('systemRuntime', () => {
-  it('runs nothing before its time, also what is months away: longer than a timer of Node.js can wait', async () => {
+  it('runs no task early, even if its delay exceeds the maximum of a Node.js timer', async () => {
     const ran: string[] = []
     const cancels = [2 ** 31, 2 ** 40, Number.POSITIVE_INFINITY].map((delayMs) =>
       systemRuntime.schedule(delayMs, () => ran.push(`${delayMs} ms`)),

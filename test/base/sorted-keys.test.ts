@@ -5,7 +5,7 @@ import { SeededRandom } from '../../src/testing/seeded-random.js'
 import { newSeed } from '../support/seed.js'
 
 describe('SortedBag', () => {
-  it('gives any range in order, however many were added between two readings', () => {
+  it('returns any range in order, however many items were added between reads', () => {
     const seed = newSeed()
     const random = new SeededRandom(seed)
     const bag = new SortedBag<string>((key) => key)

@@ -38,27 +38,27 @@ function leaderOf(
   return replica as unknown as Replica
 }
 
-describe('handing over before a node closes', () => {
-  it('hazard m12: one that was removed hands over too: the entry that says so may be in no log but its own', async () => {
+describe('leadership transfer before a node closes', () => {
+  it('hazard m12: includes a removed leader, whose log may be the only one that records the removal', async () => {
     const outcomes: ChangeOutcome[] = [null]
     await transferAllLeadership({ replicas: [leaderOf(['a'], outcomes)] }, new SimulatedRuntime({ seed: 1 }), 1000)
     expect(outcomes).to.have.lengthOf(0)
   })
 
-  it('nobody is asked when there is nobody else', async () => {
+  it('is skipped if the group has no other voter', async () => {
     const outcomes: ChangeOutcome[] = [null]
     await transferAllLeadership({ replicas: [leaderOf(['b'], outcomes)] }, new SimulatedRuntime({ seed: 1 }), 1000)
     expect(outcomes).to.have.lengthOf(1)
   })
 
-  it('all groups with the same members go to the same node, whoever is the furthest in each', async () => {
+  it('picks one target for all groups with the same members, whichever follower is furthest ahead', async () => {
     const asked: (string | null)[] = []
     const replicas = ['a', 'c', 'a'].map((furthest) => leaderOf(['a', 'b', 'c'], [null], furthest, asked))
     await transferAllLeadership({ replicas }, new SimulatedRuntime({ seed: 1 }), 1000)
     expect(asked).to.deep.equal(['a', 'a', 'a'])
   })
 
-  it('waits for a handover that is under way, and tries again when it came to nothing', async () => {
+  it('is retried while another transfer is in progress', async () => {
     const runtime = new SimulatedRuntime({ seed: 1 })
     const outcomes: ChangeOutcome[] = ['busy', 'busy', null]
     await runtime.settle(() => transferAllLeadership({ replicas: [leaderOf(['a', 'b'], outcomes)] }, runtime, 1000))
@@ -66,7 +66,7 @@ describe('handing over before a node closes', () => {
   })
 })
 
-describe('changes of a cluster whose answers are lost', () => {
+describe('cluster changes whose responses are lost', () => {
   const requestTimeoutMs = 1000
   const nodes = ['a', 'b', 'c', 'd'].map((id) => ({ id, address: `${id}:1` }))
   let runtime: SimulatedRuntime
@@ -127,7 +127,7 @@ describe('changes of a cluster whose answers are lost', () => {
   const map = () => decodeClusterMap(stored.value)
   const groups = () => map().groups.map(({ id }) => id)
 
-  it('a group that is asked for again by its request is one, on whatever node, and long after it is gone', async () => {
+  it('addGroup adds one group per request id, on any node and even after that group was removed', async () => {
     const requestId = 'one more for December'
     losses = ['silence']
     expect(await runtime.settle(() => failureOf(openNode().addGroup({ requestId })))).to.be.instanceOf(UnavailableError)
@@ -139,14 +139,14 @@ describe('changes of a cluster whose answers are lost', () => {
     expect(groups()).to.deep.equal([0, 1, 2, 4])
   })
 
-  it('a call that asks again by itself adds one group, and each call without a request of its own another', async () => {
+  it('addGroup without a request id adds one group per call, despite internal retries', async () => {
     losses = ['unknown', 'unknown']
     expect(await runtime.settle(() => openNode().addGroup())).to.equal(3)
     expect(await runtime.settle(() => openNode().addGroup())).to.equal(4)
     expect(groups()).to.deep.equal([0, 1, 2, 3, 4])
   })
 
-  it('all other changes may be repeated, too, once they are done', async () => {
+  it('all other changes are idempotent', async () => {
     // The stubbed peers are unreachable.
     const force = { force: true }
     for (const change of [

@@ -41,7 +41,7 @@ async function addServer(lab: ShardLab): Promise<number> {
   return server!
 }
 
-describe('a node that is to leave while another one is down', () => {
+describe('a node that is leaving while another one is down', () => {
   scenario('is neither removed, replaced nor drained until the other one is back', {}, async (lab) => {
     const cluster = await lab.controller()
     // The groups become idle, so that their leaders do not notice the crash by themselves.
@@ -74,7 +74,7 @@ describe('a node that is to leave while another one is down', () => {
     },
   )
 
-  scenario('is removed if a running node takes its place, but not if that node is down too', {}, async (lab) => {
+  scenario('is removed if a running node replaces it, but not if that node is down too', {}, async (lab) => {
     const cluster = await lab.controller()
     const spare = await addServer(lab)
     lab.crash(spare)
@@ -93,7 +93,7 @@ describe('a node that is to leave while another one is down', () => {
     await expectRefusal(cluster.remove('n2'), 'node n3 is unreachable')
   })
 
-  scenario('is removed by force, and says so when it gives up waiting for its groups', {}, (lab) =>
+  scenario('is removed by force, and reports when it stops waiting for its groups', {}, (lab) =>
     withWarnings('QUORATE_REMOVAL', async (warnings) => {
       const { node, cluster } = serverOf(lab, 1)
       lab.crash(2)

@@ -59,7 +59,7 @@ describe('MapKeeper', () => {
 
   afterEach(() => keeper.close())
 
-  it('hazard n16: where most addresses lead nowhere, the one that answers is found with the next refresh', async () => {
+  it('hazard n16: finds the only responsive address among dead ones by the next refresh', async () => {
     keeper.start()
     answering = { address: 'b:1', epoch: 2 }
     await runtime.advance(2 * longestPauseMs)
@@ -89,7 +89,7 @@ describe('MapKeeper', () => {
     expect(await caughtUp).to.deep.equal([2, true])
   })
 
-  it('while nobody answers, each address is asked once in each interval', async () => {
+  it('polls each address once per interval while none responds', async () => {
     keeper.start()
     await runtime.advance(0)
     const addresses = new Set(asked)

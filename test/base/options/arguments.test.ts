@@ -45,7 +45,7 @@ async function outcomeOf(run: () => unknown): Promise<string> {
   }
 }
 
-describe('wrong arguments', () => {
+describe('invalid arguments', () => {
   it('are refused by every call of an open store', () =>
     withTempDirectory(async (location) => {
       const store = await openLocal({ location })

@@ -28,7 +28,7 @@ async function withFakes<Result>(
 }
 
 describe('fake timers', () => {
-  it('stop neither a node nor its client, its locks and its jobs, on threads too', () =>
+  it('do not block a threaded node, its client, its locks or its jobs', () =>
     withTempDirectory(async (location) => {
       const jobs = { 'word-count': new URL('../../../examples/jobs/word-count.js', import.meta.url) }
       const transport = tcp({ listen: '127.0.0.1:0' })

@@ -101,7 +101,7 @@ describe('the options of other calls', () => {
     })
   }
 
-  it('are refused, with the right place named, where ignoring them would lose or expose data', async () => {
+  it('are refused, with the remedy named, where ignoring them would lose or expose data', async () => {
     const refusals: [call: string, options: object, place: string][] = [
       ['view.clear', { keys: ['ada'] }, '`delete`'],
       ['view.clear', { keys: undefined }, '`delete`'],
@@ -153,7 +153,7 @@ describe('the options of other calls', () => {
     }
   })
 
-  it('are refused in an operation, where they would be taken for its own', async () => {
+  it('are refused in an operation, where they would be mistaken for its own', async () => {
     const { kv } = fixture()
     const extras = [{ ifVersion: 1 }, { version: 1 }, { fence: guard }, { overwrite: false }, { prefix: 'users/' }]
     for (const extra of extras) {

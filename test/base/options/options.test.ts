@@ -17,13 +17,13 @@ describe('options', () => {
     if (shape === undefined || isLevelCall(call)) continue
     const failureWith = (change: (options: object) => unknown) => failureOf(() => runWith(call, fixture(), change))
 
-    it(`${name} refuses a name that no call has, whatever it stands beside`, async () => {
+    it(`${name} rejects an unknown option among valid ones`, async () => {
       const error = await failureWith((options) => ({ ...options, neverHeardOf: 1 }))
       expect(error, String(error)).to.be.instanceOf(InvalidArgumentError)
       expect(error!.message).to.include('`neverHeardOf`')
     })
 
-    it(`${name} takes each of its options, and refuses it with a value of another type`, async () => {
+    it(`${name} accepts each of its options, and rejects values of the wrong type`, async () => {
       for (const [option, kind] of Object.entries(shape)) {
         const { valid, invalid } = valuesOf(kind)
         const taken = await failureWith((options) => ({ [option]: valid, ...options }))
@@ -46,7 +46,7 @@ describe('options', () => {
       }
     })
 
-    it(`${name} refuses what is no object`, async () => {
+    it(`${name} rejects options that are not an object`, async () => {
       for (const invalid of [null, 'text', 7, [], () => {}]) {
         const error = await failureWith(() => invalid)
         expect(error, `${invalid}: ${error}`).to.be.instanceOf(InvalidArgumentError)
@@ -54,7 +54,7 @@ describe('options', () => {
     })
   }
 
-  it('names the option that was probably meant', async () => {
+  it('suggests the option that was probably meant', async () => {
     const messageOf = async (run: () => unknown) => (await failureOf(run))?.message
     const { kv } = fixture()
     expect(await messageOf(() => kv.put('key', 'value', { ttl: 1000 } as object))).to.include('did you mean `ttlMs`')
@@ -72,7 +72,7 @@ describe('options', () => {
     for (const [input, names, meant] of cases) expect(likelyName(input, names), input).to.equal(meant)
   })
 
-  it('does not take a collection or a signal for empty options', async () => {
+  it('does not mistake a collection or a signal for empty options', async () => {
     const { kv, view } = fixture()
     for (const invalid of [new Set(['r1']), new Map(), Buffer.from('r'), Promise.resolve({}), AbortSignal.abort()]) {
       expect(await failureOf(() => view.clear(invalid as object))).to.be.instanceOf(InvalidArgumentError)
@@ -82,7 +82,7 @@ describe('options', () => {
     expect(await view.count({ prefix: 'r' })).to.equal(3)
   })
 
-  it('lets one object be shared by several calls, and takes undefined for left out', async () => {
+  it('lets several calls share one object, and treats undefined as omitted', async () => {
     const shared = {
       timeoutMs: 5000,
       consistency: 'lease',
@@ -98,7 +98,7 @@ describe('options', () => {
     await locks.lock('shared').run((scope) => kv.get('shared', scope), shared)
   })
 
-  it('reads options as a caller’s code does: inherited, computed, frozen, without a prototype', async () => {
+  it('reads inherited options and getters, and objects that are frozen or have no prototype', async () => {
     const { kv } = fixture()
     const { version } = await kv.put('form 1', 'value')
     class Computed {
@@ -125,7 +125,7 @@ describe('options', () => {
     expect(limited).to.have.length(1)
   })
 
-  it('does not mistake data for options: entries in operations, conditions and fences', async () => {
+  it('accepts the extra fields of an entry in operations, conditions and fences', async () => {
     const { kv } = fixture()
     await kv.put('{data}a', 'value')
     const entry = (await kv.get('{data}a'))!
@@ -145,7 +145,7 @@ describe('options', () => {
     ).to.be.instanceOf(InvalidArgumentError)
   })
 
-  it('does not compile where an option is missing in the table', () => {
+  it('fails to compile if an option is missing from the table', () => {
     const { ttlMs: _, ...incomplete } = optionTable.put
     // @ts-expect-error: ttlMs is missing
     checkOptions<PutOptions>(incomplete, {})

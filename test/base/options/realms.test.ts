@@ -10,8 +10,8 @@ import { withTempDirectory } from '../../support/directories.js'
 const realm = createContext({})
 const foreign = <T>(code: string): T => runInContext(code, realm) as T
 
-describe('another realm', () => {
-  it('makes bytes that are keys, values and bounds', () =>
+describe('values from another realm', () => {
+  it('byte arrays work as keys, values and bounds', () =>
     withTempDirectory(async (location) => {
       const store = await openLocal({ location })
       const { kv } = store
@@ -34,7 +34,7 @@ describe('another realm', () => {
       await store.close()
     }))
 
-  it('makes URLs of jobs, and items of their input', () =>
+  it('URLs work as job modules, and byte arrays as job input', () =>
     withTempDirectory(async (location) => {
       const url = Object.create(null, {
         href: { value: new URL('../../../examples/jobs/word-count.js', import.meta.url).href },
@@ -49,7 +49,7 @@ describe('another realm', () => {
       await store.close()
     }))
 
-  it('may have a copy of this package, whose errors are of the same classes', async () => {
+  it('errors from another copy of the package pass `instanceof` checks', async () => {
     const copy = (await import(
       `${new URL('../../../src/base/errors.js', import.meta.url).href}?copy`
     )) as typeof import('../../../src/base/errors.js')

@@ -22,14 +22,14 @@ function placesOf(
   return leaders.map((_, at) => gathering.preferredLeader(at + 1, membersOf(at + 1)))
 }
 
-describe('gathering', () => {
-  it('is where most leaders are, else at the first of those nodes; every node comes to the same', () => {
+describe('leader co-location', () => {
+  it('targets the node with the most leaders, and breaks ties by node id', () => {
     expect(placesOf(['b', 'c', 'b'], 1000)).to.deep.equal(['b', 'b', 'b'])
     expect(placesOf(['c', 'b', 'a'], 1000)).to.deep.equal(['a', 'a', 'a'])
     expect(placesOf(['c#12', null, 'c#12'], 1000), 'lives of nodes').to.deep.equal(['c', 'c', 'c'])
   })
 
-  it('is nowhere for idle groups', () => {
+  it('has no target for idle groups', () => {
     expect(placesOf(['b', 'c', 'b'], 5)).to.deep.equal([undefined, undefined, undefined])
   })
 
@@ -38,7 +38,7 @@ describe('gathering', () => {
     expect(placesOf(['a', 'a', 'd', 'b', 'd'], 1000, membersOf)).to.deep.equal(['a', 'a', 'd', 'd', 'd'])
   })
 
-  it('brings the leaders of three busy groups to one node; what was handed over by hand stays there', async function () {
+  it('moves the leaders of busy groups to one node, but respects a manual transfer', async function () {
     this.timeout(600_000)
     const cluster = await TestCluster.open(3)
     let isWriting = true

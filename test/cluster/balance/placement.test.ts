@@ -24,7 +24,7 @@ function next(...of: Parameters<typeof facts>): string {
 }
 
 describe('placement', () => {
-  it('1 node grows to 3: each comes as a learner and votes when it has caught up (hazard D5.43)', () => {
+  it('grows from 1 node to 3, promoting each learner once it has caught up (hazard D5.43)', () => {
     expect(next('a', '', 'a')).to.equal('nothing')
     expect(next('a', '', 'a b c')).to.equal('nothing')
     expect(next('a', '', 'a b c', 'b#1')).to.equal('a / b#1')
@@ -35,26 +35,26 @@ describe('placement', () => {
     expect(next('a', 'b#1+!', 'a b', 'b#1')).to.equal('nothing')
   })
 
-  it('hazard m7: one is replaced in one change, when the other is ready; until then it stays', () => {
+  it('hazard m7: keeps a member until its replacement is ready, then swaps them in one change', () => {
     expect(next('a b c', '', 'a b d', 'd#1')).to.equal('a b c / d#1')
     expect(next('a b c', 'd#1', 'a b d', 'd#1')).to.equal('nothing')
     expect(next('a b c', 'd#1+', 'a b d', 'd#1')).to.equal('a b d#1 /')
     expect(next('a b c!', 'd#1+', 'a b d', 'd#1')).to.equal('a b d#1 /')
   })
 
-  it('hazards p5, D5.45: a new life of a node takes the place of the old one', () => {
+  it('hazards p5, D5.45: replaces the old incarnation of a node with the new one', () => {
     expect(next('a b c!', '', 'a b c', 'c#1')).to.equal('a b c / c#1')
     expect(next('a b c!', 'c#1+', 'a b c', 'c#1')).to.equal('a b c#1 /')
     // Wiped again before it was ready.
     expect(next('a b c!', 'c#1!', 'a b c', 'c#2')).to.equal('a b c / c#2')
   })
 
-  it('hazard D5.46: who is ready goes ahead of who is not', () => {
+  it('hazard D5.46: promotes a learner that is ready without waiting for the others', () => {
     expect(next('a b c', 'd#1+ e#1', 'a d e', 'd#1 e#1')).to.equal('a b d#1 / e#1')
     expect(next('a b! c', 'd#1+', 'a d e', 'd#1')).to.equal('a c d#1 /')
   })
 
-  it('hazard m1: nobody is removed when those who stay could not go on', () => {
+  it('hazard m1: removes no voter if the remaining voters would lack a live majority', () => {
     expect(next('a b! c', '', 'a b')).to.equal('nothing')
     expect(next('a b c', '', 'a b')).to.equal('a b /')
     expect(next('a b! c! d e', '', 'a b c')).to.equal('nothing')
@@ -62,12 +62,12 @@ describe('placement', () => {
     expect(next('a b! c', 'x', 'a b', 'b')).to.equal('a b c /')
   })
 
-  it('hazard m4: a leader that is not wanted is removed like any other', () => {
+  it('hazard m4: removes an unwanted leader like any other member', () => {
     expect(next('a', 'b#1', 'b', 'b#1')).to.equal('nothing')
     expect(next('a', 'b#1+', 'b', 'b#1')).to.equal('b#1 /')
   })
 
-  it('whatever the facts: a majority of the next voters lives, each of them voted before or has caught up, and steps lead to what is wanted', () => {
+  it('always keeps a live majority, adds voters only from learners, and reaches the desired members', () => {
     const nodes = ['a', 'b', 'c', 'd', 'e', 'f']
     const arbitrary = fc.record({
       voters: fc.subarray(nodes, { minLength: 1 }),

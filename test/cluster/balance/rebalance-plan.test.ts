@@ -83,8 +83,8 @@ function placesOf(map: ClusterMap): number[] {
     .map(({ id }) => map.groups.filter(({ members }) => members.includes(id)).length)
 }
 
-describe('the plan by which a cluster grows', () => {
-  it('one node, three, six, thirty: as many groups a node as at first, and nothing for a fourth', () => {
+describe('the plan for scaling out', () => {
+  it('keeps the initial ratio of groups to nodes, rounded down, from 1 to 30 nodes', () => {
     let map = founded(1)
     const counts: number[] = []
     for (let nodes = 1; nodes <= 30; nodes++) {
@@ -97,7 +97,7 @@ describe('the plan by which a cluster grows', () => {
     expect([1, 3, 4, 5, 6, 30].map((nodes) => counts[nodes - 1])).to.deep.equal([2, 2, 2, 3, 4, 20])
   })
 
-  it('a cluster of an earlier version grows as one of this version, also when it had nodes more than founders', () => {
+  it('scales a map of an earlier release in the same way, even if nodes joined after bootstrap', () => {
     const map = joined(founded(3), 3)
     const { initialSize: founding, ...old } = map
     expect(founding).to.deep.equal({ groups: 2, nodes: 3 })
@@ -105,7 +105,7 @@ describe('the plan by which a cluster grows', () => {
     expect(grown(old)).to.deep.equal(grown(map))
   })
 
-  it('S8: groups that come and go leave all with equally many shards, but for one, and move no more than that takes', () => {
+  it('S8: keeps shard counts within one of each other with minimal moves as groups are added and removed', () => {
     const change = fc.constantFrom('add', 'add', 'remove', 'node', 'drain')
     fc.assert(
       fc.property(
@@ -148,7 +148,7 @@ describe('the plan by which a cluster grows', () => {
     )
   })
 
-  it('what was done by hand counts until the nodes ask for the same', () => {
+  it('keeps a manual change of the group count until the node count calls for the same number', () => {
     const three = founded(3)
     const more = settled(withOneMore(three))
     expect([wantedGroups(more), wantedGroups(joined(more, 1)), wantedGroups(joined(more, 3))]).to.deep.equal([3, 3, 4])
@@ -161,7 +161,7 @@ describe('the plan by which a cluster grows', () => {
     expect(back).to.not.have.property('extraGroups')
   })
 
-  it('a group that is to begin gets no shard, and is begun by another node when the first one does not', () => {
+  it('assigns no shards to a group that has not started, and can pick another node to start it', () => {
     const map = joined(founded(3), 3)
     const planned = withGroups(map, 1)
     const { id, beginsOn } = planned.groups.at(-1)!
@@ -177,7 +177,7 @@ describe('the plan by which a cluster grows', () => {
     expect(decodeClusterMap(encodeClusterMap(without))).to.deep.equal(without)
   })
 
-  it('a shard that comes to a group after that was to close goes on; who has closed is heard no more', () => {
+  it('reassigns a shard that arrives at a closing group, and ignores reports from a closed group', () => {
     const moving = withTargets(founded(3), [[0, 2]])!
     const closing = withClosing(moving, 2)!
     expect(withStrayShardsReassigned(closing)).to.equal(null)
@@ -192,7 +192,7 @@ describe('the plan by which a cluster grows', () => {
     expect(settled(withOneMore(gone)).groups.map(({ id }) => id)).to.deep.equal([0, 1, 3])
   })
 
-  it('groups close by themselves only when there are twice as many as needed, and never those of the founding', () => {
+  it('closes groups only if there are twice as many as needed, and keeps the initial ones', () => {
     let map = grown(joined(founded(3), 9))
     expect(map.groups.length - 1).to.equal(8)
     const leave = (count: number) => {
@@ -213,7 +213,7 @@ describe('the plan by which a cluster grows', () => {
     expect(withFewerGroups(founded(1))).to.equal(null)
   })
 
-  it('the members of groups spread to nodes that have joined, one at a time; founders keep what they were dealt', () => {
+  it('moves replicas to new nodes one at a time, and leaves the bootstrap placement alone', () => {
     for (const nodes of [1, 2, 3, 5, 7])
       expect(withEvenReplicas(founded(nodes), everybody(founded(nodes)))).to.equal(null)
     for (const [founders, more] of [
@@ -245,8 +245,8 @@ describe('the plan by which a cluster grows', () => {
   })
 })
 
-describe('the plan by which a drained node is taken back', () => {
-  it('gets its part again, one place at a time, founder or not, and nobody else is moved for it', () => {
+describe('the plan for undraining a node', () => {
+  it('restores the share of an initial or later member, and moves no replicas to other nodes', () => {
     for (const [founders, more, id] of [
       [3, 0, 'n1'],
       [4, 0, 'n1'],
@@ -282,7 +282,7 @@ describe('the plan by which a drained node is taken back', () => {
   })
 })
 
-describe('the plan by which load is spread', () => {
+describe('the plan for balancing load', () => {
   const six = grown(joined(founded(3), 3))
   const idle: ShardLoad = { operationsPerSecond: 0, bytes: 0 }
   const loadsOf = (map: ClusterMap, load: (shard: number, group: number) => Partial<ShardLoad>) =>
@@ -306,7 +306,7 @@ describe('the plan by which load is spread', () => {
     return { map, moves }
   }
 
-  it('never moves anything where all nodes have a part of everything, whatever the load', () => {
+  it('moves nothing if every node has a replica of every group', () => {
     for (const nodes of [1, 2, 3])
       expect(
         withLoadBalanced(
@@ -316,7 +316,7 @@ describe('the plan by which load is spread', () => {
       ).to.equal(null)
   })
 
-  it('leaves a cluster alone that is idle, or even', () => {
+  it('moves nothing if the cluster is idle or balanced', () => {
     expect(
       withLoadBalanced(
         six,
@@ -331,7 +331,7 @@ describe('the plan by which load is spread', () => {
     ).to.equal(null)
   })
 
-  it('takes shards from the node with the most work, and with the most bytes', () => {
+  it('moves shards away from the node with the most operations or the most bytes', () => {
     for (const kind of ['operationsPerSecond', 'bytes'] as const) {
       const loads = loadsOf(six, (_, group) => ({ [kind]: (group <= 2 ? 9 : 1) * 2 ** 28 }))
       const before = Math.max(...burdens(six, loads, kind))
@@ -344,7 +344,7 @@ describe('the plan by which load is spread', () => {
     }
   })
 
-  it('a hot shard stays where it is, and the others leave it', () => {
+  it('keeps a hot shard in place, and moves other shards away from it', () => {
     const loads = loadsOf(six, (shard) => ({ operationsPerSecond: shard === 0 ? 50_000 : 1000 }))
     const { map } = relieve(six, loads)
     expect(wantedPlaces(map)[0]).to.equal(wantedPlaces(six)[0])
@@ -355,7 +355,7 @@ describe('the plan by which load is spread', () => {
     expect(beside.length).to.be.below(map.shards / 2)
   })
 
-  it('comes to an end for any load, and never makes the busiest node busier', () => {
+  it('terminates for any load, and never increases the highest load of a node', () => {
     fc.assert(
       fc.property(fc.array(fc.nat({ max: 5000 }), { minLength: 64, maxLength: 64 }), (paces) => {
         const loads = loadsOf(six, (shard) => ({ operationsPerSecond: paces[shard]! }))
@@ -370,7 +370,7 @@ describe('the plan by which load is spread', () => {
 })
 
 describe('a map of 4,096 shards', () => {
-  it('grows from 2 groups to 100 and back, and is as long as it must be', () => {
+  it('grows from 2 groups to 100 and back, and encodes to less than 64 KiB', () => {
     let map = grown(joined(founded(3, 2, 4096), 147))
     expect(map.groups.length - 1).to.equal(100)
     expect(spread(sizes(map))).to.be.at.most(1)
@@ -383,7 +383,7 @@ describe('a map of 4,096 shards', () => {
   })
 })
 
-describe('the controllers of the labs', () => {
+describe('the shard controller tests of the labs', () => {
   const join = (map: ClusterMap) => settled(withOneMore(map))
   const leave = (map: ClusterMap, ...ids: number[]) => settled(ids.reduce((next, id) => withClosing(next, id)!, map))
   /** No shard goes from one group to another when both are there before and after. */
@@ -397,7 +397,7 @@ describe('the controllers of the labs', () => {
     })
   }
 
-  it('shardcfg TestBasic: two join and leave, and no shard is ever without a group', () => {
+  it('shardcfg TestBasic: every shard has a group while two groups join and two leave', () => {
     const one = founded(3, 1, 12)
     const two = join(one)
     const three = join(two)
@@ -408,7 +408,7 @@ describe('the controllers of the labs', () => {
     expect(last.groups.map(({ id }) => id)).to.deep.equal([0, 3])
   })
 
-  it('TestBasic: a shard that is moved by hand stays; each change counts; joins and leaves move no more than they must', () => {
+  it('TestBasic: manual moves persist and raise the epoch, and joins and leaves move the fewest shards', () => {
     let map = join(founded(3, 1, 10))
     for (let shard = 0; shard < 10; shard++) {
       const before = map
@@ -429,14 +429,14 @@ describe('the controllers of the labs', () => {
     }
   })
 
-  it('TestMinimalAgain: of ten shards a third group gets three, and four at most move', () => {
+  it('TestMinimalAgain: at most four of ten shards move when a third group joins or one leaves', () => {
     const two = join(founded(3, 1, 10))
     const three = join(two)
     expect(countMoved(two, three)).to.be.at.most(4)
     expect(countMoved(three, leave(three, 1))).to.be.at.most(4)
   })
 
-  it('TestMulti: several come and go at once, on whatever node that is decided', () => {
+  it('TestMulti: several groups join and leave at once, and the plan is deterministic', () => {
     const one = founded(3, 1, 10)
     const four = settled(withGroups(one, 3))
     expect(sizes(four).sort()).to.deep.equal([2, 2, 3, 3])
@@ -448,8 +448,8 @@ describe('the controllers of the labs', () => {
   })
 })
 
-describe('a node that leaves before it has begun its group', () => {
-  it('leaves no group without shards that has begun beside it', () => {
+describe('a node that leaves before it has started its group', () => {
+  it('does not leave another new group without shards', () => {
     const map = withGroupStarted(withGroups(joined(founded(3), 3), 2), 3)!
     const { node } = map.groups.find(({ id }) => id === 4)!.beginsOn!
     for (const next of [withoutNode(map, node, null), withDrained(map, node)]) {

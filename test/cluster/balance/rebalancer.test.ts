@@ -45,8 +45,8 @@ function leader(map: ClusterMap, nodeId = 'a') {
   return { router, silent, replica, pass, members: () => router.membersOf(1).join('') }
 }
 
-describe('a member that is silent', () => {
-  it('is replaced after 15 minutes, and so is a successor that never answers', async () => {
+describe('an unresponsive member', () => {
+  it('is replaced after 15 minutes, and so is a replacement that never responds', async () => {
     const { silent, pass, members } = leader(founded('abcde'))
     silent.add('c').add('d')
     await pass(14)
@@ -57,7 +57,7 @@ describe('a member that is silent', () => {
     expect(members()).to.equal('abe')
   })
 
-  it('is not replaced for two restarts between which another node has led', async () => {
+  it('is not replaced for two short outages between which another node was leader', async () => {
     const { silent, pass, members, replica } = leader(founded('abcd'))
     silent.add('c')
     await pass(1)
@@ -68,13 +68,13 @@ describe('a member that is silent', () => {
     expect(members()).to.equal('abc')
   })
 
-  it('gets no new places once it was replaced, though it has the fewest', () => {
+  it('gets no new replicas after it was replaced, although it has the fewest', () => {
     const map = withoutC(founded('abcde'))
     for (const next of [withGroups(map, 2), withDrained(map, 'a')!, withoutNode(map, 'a', null)!])
       expect(next.groups.flatMap(({ members }) => members)).to.not.include('c')
   })
 
-  it('gets its part again when it is back, founder or not', async () => {
+  it('gets replicas again when it returns, even as an initial member', async () => {
     const { router, pass, replica } = leader(withoutC(founded('abcd')), 'c')
     replica.isCurrent = false
     await pass(1)
@@ -83,7 +83,7 @@ describe('a member that is silent', () => {
 })
 
 describe('a drained node', () => {
-  it('takes the places of no node that is removed', () => {
+  it('cannot take over the replicas of a removed node', () => {
     expect(() => withoutNode(withDrained(founded('ab'), 'b')!, 'a', null)).to.throw(InvalidArgumentError)
     expect(() => withoutNode(withDrained(founded('abcd'), 'd')!, 'a', 'd')).to.throw(InvalidArgumentError)
   })

@@ -38,8 +38,8 @@ function between(
 
 const lost = () => Promise.reject(new UnavailableError('lost'))
 
-describe('a move', () => {
-  scenario('ends while a large value is written more often than it can be sent', {}, async (lab) => {
+describe('a shard move', () => {
+  scenario('finishes although a large value is rewritten faster than it can be sent', {}, async (lab) => {
     const cluster = await withGroups(lab, 2)
     const kv = await lab.createClient()
     lab.delayCommits(100, isMoveEntry)
@@ -52,7 +52,7 @@ describe('a move', () => {
     await writing
   })
 
-  scenario('ends while keys are appended faster than they can be sent', {}, async (lab) => {
+  scenario('finishes although keys are appended faster than they can be sent', {}, async (lab) => {
     const cluster = await withGroups(lab, 2)
     const kv = await lab.createClient()
     let count = 0
@@ -69,13 +69,13 @@ describe('a move', () => {
     expect(await kv.count()).to.equal(count)
   })
 
-  scenario('ends where each commit takes 300 ms', {}, async (lab) => {
+  scenario('finishes when each commit takes 300 ms', {}, async (lab) => {
     const cluster = await withGroups(lab, 2)
     lab.delayCommits(300)
     await cluster.moveShard(0, 2, waiting)
   })
 
-  scenario('is given up when the shard is to stay after all', {}, async (lab) => {
+  scenario('is abandoned if the shard is reassigned to its source', {}, async (lab) => {
     const cluster = await withGroups(lab, 2)
     between(lab, async ({ action }, send) => {
       if (action === MoveAction.arrive) await cluster.moveShard(0, 1)
@@ -86,7 +86,7 @@ describe('a move', () => {
     expect(await cluster.explain(key)).to.include({ group: 1, stage: 'serving' })
   })
 
-  scenario('is tried again when the group serves the shard again before its leader has heard that', {}, async (lab) => {
+  scenario('is retried if the source resumes the shard before its leader sees that commit', {}, async (lab) => {
     const cluster = await withGroups(lab, 2)
     let installs = 0
     between(lab, ({ action }, send) => (action === MoveAction.install && installs++ === 0 ? lost() : send()))
@@ -95,7 +95,7 @@ describe('a move', () => {
     await cluster.moveShard(0, 2, waiting)
   })
 
-  scenario('whose end the source has missed ends there, whatever has become of the shard since', {}, async (lab) => {
+  scenario('finishes at a source that missed its outcome, although the shard has moved on', {}, async (lab) => {
     const cluster = await withGroups(lab, 3)
     let isCutOff = true
     let isRefused = false
@@ -247,7 +247,7 @@ describe('the size of a shard', () => {
 })
 
 describe('a scan', () => {
-  scenario('goes on when a group has closed between two of its pages', {}, async (lab) => {
+  scenario('continues if a group closes between two pages', {}, async (lab) => {
     await withGroups(lab, 2)
     const kv = await lab.createClient()
     await lab.putAll(kv)

@@ -187,8 +187,8 @@ class World {
   }
 }
 
-describe('founding', () => {
-  it('agrees on an id of the list and the first founder’s number; all wiped, it is another cluster', async () => {
+describe('bootstrap', () => {
+  it('derives the cluster id from the list and the first member, and a new id after all are wiped', async () => {
     const world = new World(1, 3)
     const ids: (string | null)[] = []
     for (let round = 0; round < 2; round++) {
@@ -204,7 +204,7 @@ describe('founding', () => {
     await world.end()
   })
 
-  it('a founder of an earlier version that takes part already decides, whoever it is', async () => {
+  it('adopts the cluster id of an active member of an earlier release', async () => {
     const world = new World(2, 3)
     world.folders.set('n2', { incarnation: 7, bindings: new Map(), listId: 'list', clusterId: 'list', role: 'founder' })
     for (const id of world.ids) await world.start(id)
@@ -213,7 +213,7 @@ describe('founding', () => {
     await world.end()
   })
 
-  it('a founder that was removed is waited for no more, the first one neither', async () => {
+  it('stops waiting for an initial member that was removed, even the first one', async () => {
     for (const gone of ['n1', 'n2']) {
       const world = new World(4, 3)
       const late = 'n3'
@@ -238,7 +238,7 @@ describe('founding', () => {
     }
   })
 
-  it('those with different lists wait until they have the same', async () => {
+  it('waits until all members have the same list', async () => {
     const world = new World(3, 3)
     for (const id of world.ids) await world.start(id, id === 'n3' ? 'other' : 'list')
     await world.runtime.advance(5000)
@@ -342,7 +342,7 @@ describe('founding', () => {
     expect(lateMembers).to.be.greaterThan(0)
   })
 
-  it('hazards p5, D5.45: never two clusters, and no founder that votes twice, whoever restarts and loses its folder when', async () => {
+  it('hazards p5, D5.45: restarts and lost directories never create two clusters or let a member vote twice', async () => {
     const seed = newSeed()
     const faults = {
       maxDelayMs: 5,

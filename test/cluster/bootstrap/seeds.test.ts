@@ -5,8 +5,8 @@ import { systemRuntime } from '../../../src/base/runtime.js'
 import { describeCluster } from '../../../src/cluster/bootstrap/seeds.js'
 import type { MessengerFace } from '../../../src/transport/rpc/messenger.js'
 
-describe('asking seeds', () => {
-  it('says why it was refused, also when there was silence afterwards', async () => {
+describe('contacting seeds', () => {
+  it('reports the reason for a refusal, even if later requests time out', async () => {
     let asked = 0
     const request = async () => {
       throw asked++ === 0
@@ -20,7 +20,7 @@ describe('asking seeds', () => {
     expect(asked).to.be.greaterThan(1)
   })
 
-  it('names its own address when there is only silence: the answers may not find their way back', async () => {
+  it('reports its own address if no seed responds, because responses may not reach it', async () => {
     const request = () => Promise.reject(new UnavailableError('no reply', 'TIMEOUT'))
     const messenger = { request, address: 'advertised' } as unknown as MessengerFace
     let looks = 0

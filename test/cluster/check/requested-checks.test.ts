@@ -77,7 +77,7 @@ describe('cluster.check', () => {
     ))
 
   for (const role of ['leader', 'follower'])
-    it(`rebuilds an odd ${role}, and says so in the status, the log and the metrics`, () =>
+    it(`rebuilds a divergent ${role}, and reports it in the status, the log and the metrics`, () =>
       withSimulatedCluster('abc', async (cluster) => {
         await cluster.node('a').cluster.transfer(1, role === 'leader' ? 'b' : 'a')
         await cluster.alter('b', 'key', 'X')
@@ -188,7 +188,7 @@ describe('cluster.check', () => {
       expect(cluster.node('a').status().checks!.differences).to.eql([])
     }))
 
-  it('rebuilds the odd one of five while another is down', () =>
+  it('rebuilds one divergent replica of five while another is down', () =>
     withSimulatedCluster('abcde', async (cluster) => {
       await cluster.alter('d', 'key', 'X')
       await cluster.stop('e')
@@ -197,7 +197,7 @@ describe('cluster.check', () => {
       expect(report.outcome).to.equal('incomplete')
     }))
 
-  it('rebuilds two odd replicas one at a time, and once each, under four concurrent checks', () =>
+  it('rebuilds two divergent replicas one at a time, and once each, under four concurrent checks', () =>
     withSimulatedCluster('abcde', async (cluster) => {
       await cluster.node('a').cluster.transfer(1, 'e')
       for (const id of 'de') await cluster.alter(id, 'key', 'X')
