@@ -24,8 +24,8 @@ const sources: SourceFile[] = listSources(join(root, 'src')).map((path) => ({
   text: readFileSync(join(root, 'src', path), 'utf8'),
 }))
 
-describe('the shape of the source', () => {
-  it('has source files to look at', () => {
+describe('the structure of the source', () => {
+  it('has source files to check', () => {
     expect(sources.map(({ path }) => path)).to.include.members([
       'base/errors.ts',
       'kv/kv.ts',
@@ -42,11 +42,11 @@ describe('the shape of the source', () => {
     expect(cycleViolations(sources)).to.deep.equal([])
   })
 
-  it('keeps the core free of clock, chance, asynchrony and I/O', () => {
+  it('keeps the core free of clocks, randomness, asynchrony and I/O', () => {
     expect(sources.filter(({ path }) => path.startsWith('raft/')).flatMap(purityViolations)).to.deep.equal([])
   })
 
-  it('has one door to the clock and the event loop', () => {
+  it('uses the clock and the event loop only through the runtime', () => {
     const others = sources.filter(({ path }) => path !== 'base/runtime.ts' && !path.startsWith('testing/'))
     expect(others.flatMap(clockViolations)).to.deep.equal([])
   })
@@ -62,16 +62,16 @@ describe('the shape of the source', () => {
     expect(users.map(({ path }) => path)).to.deep.equal(['base/package-files.ts'])
   })
 
-  it('opens every file with a comment of what it owns', () => {
+  it('opens every file with a header comment', () => {
     expect(sources.flatMap(openingViolations)).to.deep.equal([])
   })
 
-  it('keeps index.ts a list of re-exports', () => {
+  it('has only re-exports in index.ts', () => {
     expect(sources.filter(({ path }) => path === 'index.ts').flatMap(entryPointViolations)).to.deep.equal([])
   })
 })
 
-describe('the checker of the shape bites', () => {
+describe('the structure checker', () => {
   const imports: [string, string, boolean][] = [
     ['lock/mutex.ts', `import type { KV } from '../kv/kv.js'`, true],
     ['lock/mutex.ts', `import { ClosedError } from '../base/errors.js'`, true],
@@ -109,7 +109,7 @@ describe('the checker of the shape bites', () => {
     ['gadgets/new.ts', '', false],
   ]
   for (const [path, text, allowed] of imports) {
-    it(`${allowed ? 'accepts' : 'refuses'} ${text.replaceAll('\n', '; ') || 'a folder that is no layer'} in ${path}`, () => {
+    it(`${allowed ? 'accepts' : 'refuses'} ${text.replaceAll('\n', '; ') || 'a directory that is not a layer'} in ${path}`, () => {
       expect(importViolations({ path, text }).length === 0).to.equal(allowed)
     })
   }
@@ -136,17 +136,17 @@ describe('the checker of the shape bites', () => {
     'const all = { Date }',
   ]
   for (const text of impure) {
-    it(`finds what is impure in: ${text}`, () => {
+    it(`detects impure code in: ${text}`, () => {
       expect(purityViolations({ path: 'raft/sample.ts', text })).to.not.deep.equal([])
     })
   }
 
-  it('leaves members and comments with such names alone', () => {
+  it('ignores forbidden names in properties and comments', () => {
     const text = `// No Promise, Date or await here.\nexport interface A { process: number }\nexport const f = (a: A) => a.process + Math.max(1, 2)`
     expect(purityViolations({ path: 'raft/sample.ts', text })).to.deep.equal([])
   })
 
-  it('finds what goes by the door to the clock', () => {
+  it('detects clocks and timers that bypass the runtime', () => {
     const violations = (text: string) => clockViolations({ path: 'shard/sample.ts', text })
     for (const text of [
       'setTimeout(() => {}, 1)',

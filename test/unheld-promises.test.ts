@@ -48,7 +48,7 @@ export class Sample {
   }
 }`
 
-describe('promises that nobody holds', () => {
+describe('floating promises', () => {
   // The conformance suites are tests: a rejection in them should fail the test.
   const paths = listSources(join(root, 'src'))
     .filter((path) => !path.startsWith('testing/kv-suite/'))
@@ -68,7 +68,7 @@ describe('promises that nobody holds', () => {
     expect(unheldPromises(program, files)).to.deep.equal([])
   })
 
-  it('are found in each of their forms', () => {
+  it('are detected in each of their forms', () => {
     const found = unheldPromises(program, [program.getSourceFile(samplePath)!])
     const marked = sample.split('\n').flatMap((line, at) => (line.endsWith('//') ? [at + 1] : []))
     expect(found.map((line) => Number(/:(\d+): /.exec(line)![1]))).to.deep.equal(marked)

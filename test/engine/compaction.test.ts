@@ -52,7 +52,7 @@ function decide(
 }
 
 describe('decideCompaction', () => {
-  it('cuts a log that is over a limit, of bytes or of entries, to half of it', () => {
+  it('compacts a log that exceeds its byte or entry limit to half of that limit', () => {
     expect(decide(0, 100, { maxBytes: 1000 })).to.equal(null)
     expect(decide(0, 101, { maxBytes: 1000 })).to.equal(51)
     expect(decide(500, 601, { maxBytes: 1000 })).to.equal(551)
@@ -60,13 +60,13 @@ describe('decideCompaction', () => {
     expect(decide(0, 101, { maxEntries: 100 })).to.equal(51)
   })
 
-  it('hazard m8: never goes beyond what the state holds durably, and has that moved on first', () => {
+  it('hazard m8: never compacts beyond the flushed index, and requests a flush if that is too low', () => {
     expect(decide(0, 101, { maxBytes: 1000, flushedIndex: 30 })).to.equal(30)
     expect(decide(0, 101, { maxBytes: 1000, flushedIndex: 5 })).to.equal('flush')
     expect(decide(0, 101, { maxBytes: 1000, flushedIndex: 0 })).to.equal('flush')
   })
 
-  it('hazard D6.48, m11: keeps what followers, and receivers of a snapshot, still need, up to twice the limit and no more', () => {
+  it('hazard D6.48, m11: keeps entries that followers need, up to twice the limit or the snapshot size', () => {
     expect(decide(0, 101, { maxBytes: 1000, neededAfter: 20 })).to.equal(20)
     expect(decide(0, 101, { maxBytes: 1000, neededAfter: 90 })).to.equal(51)
     expect(decide(0, 250, { maxBytes: 1000, neededAfter: 20 })).to.equal(50)
@@ -79,7 +79,7 @@ describe('decideCompaction', () => {
     expect(decide(0, 250, { maxBytes: 1000, snapshotBytes: 1e6 })).to.equal(200)
   })
 
-  it('does not cut for little', () => {
+  it('skips a compaction that would free little', () => {
     expect(decide(0, 101, { maxBytes: 1000, neededAfter: 5 })).to.equal(null)
     expect(decide(0, 101, { maxBytes: 1000, neededAfter: 13 })).to.equal(13)
     expect(decide(0, 101, { maxEntries: 100, neededAfter: 5 })).to.equal(null)
@@ -90,7 +90,7 @@ describe('decideCompaction', () => {
 describe('compaction of a group', () => {
   const small = { compactLogBytes: 2000, flushBytes: 100_000, flushAfterMs: 600_000 }
 
-  it('happens while the group goes on, and the group goes on after a restart', () =>
+  it('runs while the group keeps working, and the group still works after a restart', () =>
     withTempDirectory(async (directory) => {
       const fixture = new EngineFixture(directory)
       await fixture.open(small)
@@ -144,8 +144,8 @@ describe('compaction of a group', () => {
     }))
 })
 
-describe('a damaged log', () => {
-  it('hazard d5, d6, D1.1: stops its group alone, for good; the others of the node go on', () =>
+describe('a corrupt log', () => {
+  it('hazard d5, d6, D1.1: permanently stops its own group, but not the other groups of the node', () =>
     withTempDirectory(async (directory) => {
       const fixture = new EngineFixture(directory)
       const groups = [

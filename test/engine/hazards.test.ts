@@ -54,7 +54,7 @@ function readOf(key: string): Uint8Array {
 }
 
 describe('hazards between core, host and state machine', () => {
-  it('hazard D1.8: one fsync serves all that waited for it, and what changes nothing on disk costs none', () =>
+  it('hazard D1.8: waiting writes share one fsync, and inputs that change nothing on disk need none', () =>
     withEngine(['b'], async (fixture) => {
       await until(() => fixture.status.role === 'leader' && fixture.status.commitIndex > 0)
       const service = serviceOf(fixture)
@@ -69,7 +69,7 @@ describe('hazards between core, host and state machine', () => {
       expect(fixture.engine.host.logWrites).to.equal(written)
     }))
 
-  it('hazard D3.30: a state machine that stands still holds up neither heartbeats nor appends', () =>
+  it('hazard D3.30: a stalled state machine blocks neither heartbeats nor appends', () =>
     withEngine(['a', 'b', 'c'], async (fixture) => {
       fixture.stateGate.close()
       // More than the overlay may hold while a flush hangs: applying stops.
@@ -95,7 +95,7 @@ describe('hazards between core, host and state machine', () => {
       expect(storedValue(fixture, 'last')).to.equal('v')
     }))
 
-  it('hazard D4.38: a restarted replica serves no read before it has applied what a leader confirms', () =>
+  it('hazard D4.38: a restarted replica serves no read until it has applied the committed entries', () =>
     withEngine(['b'], async (fixture) => {
       await until(() => fixture.status.role === 'leader' && fixture.status.commitIndex > 0)
       expect(await ask(serviceOf(fixture), RequestKind.write, putBatch(1, 'k', 'new'))).to.equal(ReplyStatus.done)
@@ -112,7 +112,7 @@ describe('hazards between core, host and state machine', () => {
       expect([status, value]).to.deep.equal([ReplyStatus.done, 'new'])
     }))
 
-  it('hazard D6.51: a write whose place a snapshot covers is answered, and holds up none that follows it', () =>
+  it('hazard D6.51: a write whose index a snapshot covers is settled, and blocks no later write', () =>
     withEngine(['b'], async (fixture) => {
       await until(() => fixture.status.role === 'leader' && fixture.status.commitIndex > 0)
       const replica = fixture.engine.host.replica(1)!
@@ -136,7 +136,7 @@ describe('hazards between core, host and state machine', () => {
       expect(storedValue(fixture, 'k')).to.equal('later')
     }))
 
-  it('hazard D7.58: an entry that cannot be applied stops its group loudly, answers who waits, and leaves the other groups alone', () =>
+  it('hazard D7.58: an entry that cannot be applied is reported, fails waiting reads, and stops only its group', () =>
     withTempDirectory(async (directory) => {
       const fixture = new EngineFixture(directory)
       await fixture.open({}, [
@@ -174,7 +174,7 @@ describe('hazards between core, host and state machine', () => {
       }
     }))
 
-  it('hazard D8.62: messages for a group that is not here, no longer here, or here in another life, are dropped', () =>
+  it('hazard D8.62: messages for an unknown group or another incarnation are dropped', () =>
     withEngine(['a', 'b', 'c'], async (fixture) => {
       const message = { type: 'heartbeat', from: 'a', to: 'b', term: 9, commitIndex: 0, round: 1 } as const
       for (const [group, senderLife, receiverLife] of [
@@ -192,7 +192,7 @@ describe('hazards between core, host and state machine', () => {
       await until(() => fixture.status.term === 9)
     }))
 
-  it('hazard D8.61: removing one group from the shared stores takes nothing of another', () =>
+  it('hazard D8.61: removing a group from the shared stores leaves the other groups intact', () =>
     withTempDirectory(async (directory) => {
       const fixture = new EngineFixture(directory)
       const groups = [1, 2, 3].map((id) => ({ id, members: ['a', 'b', 'c'] }))
@@ -226,7 +226,7 @@ describe('hazards between core, host and state machine', () => {
       }
     }))
 
-  it('hazard D8.62: a replica that is prepared while the one before it is being destroyed keeps its log', () =>
+  it('hazard D8.62: a replica that is prepared while its predecessor is being destroyed keeps running', () =>
     withTempDirectory(async (directory) => {
       const fixture = new EngineFixture(directory)
       const groups = [1, 2].map((id) => ({ id, members: ['a', 'b', 'c'] }))

@@ -48,7 +48,7 @@ const run = (first: number, last: number, term: number) =>
   Array.from({ length: last - first + 1 }, (_, at) => putEntry(first + at, term, `k${first + at}`, `term ${term}`))
 
 describe('Host', () => {
-  it('hazard D1.6, D2.12: entries that are cut while they wait for the disk leave nothing behind: the log opens again', () =>
+  it('hazard D1.6, D2.12: reopens the correct log after entries were truncated while waiting for the disk', () =>
     withEngine(async (fixture) => {
       // What waits behind the write in flight, and where the next leader cuts: before all of it, in its midst, and
       // twice.
@@ -106,7 +106,7 @@ describe('Host', () => {
       }
     }))
 
-  it('hazard D2.16: after a restart a replica never applies stale entries of its log that a write under way replaces, and goes on', () =>
+  it('hazard D2.16: after a restart, never applies stale entries that a write in flight replaces', () =>
     withEngine(async (fixture) => {
       fixture.append('a', 1, [0, 0], run(1, 5, 1))
       await until(() => fixture.status.durableIndex === 5)
@@ -128,7 +128,7 @@ describe('Host', () => {
       ])
     }))
 
-  it('hazard D7.56: a write that comes while leadership is handed over is answered with who leads then, not with an error that has its client search', () =>
+  it('hazard D7.56: holds a write during a leadership transfer, then redirects it to the new leader', () =>
     withEngine(async (fixture) => {
       fixture.append('a', 1, [0, 0], run(1, 1, 1), 1)
       await until(() => fixture.status.durableIndex === 1)
@@ -152,7 +152,7 @@ describe('Host', () => {
       expect(await outcome).to.equal('lost')
     }))
 
-  it('a node that is in no map any more is answered where it was heard', () =>
+  it('responds to a node that is no longer in the map at its last source address', () =>
     withEngine(async (fixture) => {
       fixture.known = ['b', 'c']
       fixture.append('a', 1, [0, 0], run(1, 1, 1), 1)

@@ -15,8 +15,8 @@ const records: ReplicaRecord[] = Array.from({ length: 20 }, (_, at) => ({
   isPendingDeletion: false,
 }))
 
-describe('Lives', () => {
-  it('starts the replicas of a founder side by side: all their logs go to the disk at once, and none takes part before', () =>
+describe('Incarnations', () => {
+  it('batches the log creation of the initial replicas, and starts none before its log is durable', () =>
     withTempDirectory(async (directory) => {
       const fixture = new EngineFixture(directory)
       await fixture.open()
@@ -45,7 +45,7 @@ describe('Lives', () => {
       }
     }))
 
-  it('waits for all replicas when one cannot be started: the folder is closed then', () =>
+  it('waits for all starting replicas before it reports that one has failed', () =>
     withTempDirectory(async (directory) => {
       const data = await DataDirectory.open(directory, undefined, 1024 * 1024)
       const working = new Set<number>()

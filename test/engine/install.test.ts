@@ -131,7 +131,7 @@ describe('a snapshot installed into a replica', () => {
     ],
   ]
   for (const [name, fill, lastIndex, lastInstalled] of logs) {
-    it(`hazard m8, D6.47, D6.52, D1.7, p1: over ${name}: a crash at any write of it leaves the old state and log, or the new ones, and the group goes on`, () =>
+    it(`hazard m8, D6.47, D6.52, D1.7, p1: over ${name}: a crash at any write recovers to the old or the new state and log`, () =>
       withTempDirectory(async (directory) => {
         const snapshot = await takeSnapshot(join(directory, 'source'), 60)
         let installs = 0
@@ -181,7 +181,7 @@ describe('a snapshot installed into a replica', () => {
       }))
   }
 
-  it('hazard m9, D6.47: an older one that arrives after a newer one changes nothing; a newer one after that is taken', () =>
+  it('hazard m9, D6.47: is ignored if it is older than the last one, and installed if it is newer', () =>
     withTempDirectory(async (directory) => {
       const [older, newer, newest] = [
         await takeSnapshot(join(directory, '40'), 40),
@@ -210,7 +210,7 @@ describe('a snapshot installed into a replica', () => {
       }
     }))
 
-  it('K3, hazard c1: what was completed before it is not done again after it', () =>
+  it('K3, hazard c1: still deduplicates the writes that it covers', () =>
     withTempDirectory(async (directory) => {
       const snapshot = await takeSnapshot(join(directory, 'source'), 60)
       const fixture = new EngineFixture(join(directory, 'b'), members)
@@ -232,7 +232,7 @@ describe('a snapshot installed into a replica', () => {
       }
     }))
 
-  it('hazard D6.51: who waits for an index that it covers gets an answer, once, and the group goes on', () =>
+  it('hazard D6.51: settles each proposal that it covers exactly once, and the group continues', () =>
     withTempDirectory(async (directory) => {
       const snapshot = await takeSnapshot(join(directory, 'source'), 60)
       const fixture = new EngineFixture(join(directory, 'b'), members)

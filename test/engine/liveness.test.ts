@@ -17,7 +17,7 @@ function fixture() {
 }
 
 describe('Liveness', () => {
-  it('hazard D8.60: beats each interval for a node with resting groups, tells its silence once, and again after it was heard', async () => {
+  it('hazard D8.60: sends keepalives to a node with quiesced groups, and reports each silence once', async () => {
     const { runtime, liveness, beats, silent } = fixture()
     liveness.recordQuiesced('b')
     await runtime.advance(220)
@@ -35,7 +35,7 @@ describe('Liveness', () => {
     liveness.stop()
   })
 
-  it('watches nobody when no group rests, and forgets a node when its groups rest no longer', async () => {
+  it('monitors a node only while it has quiesced groups', async () => {
     const { runtime, liveness, beats, silent } = fixture()
     liveness.recordContact('b', runtime.nowMs())
     await runtime.advance(1000)

@@ -57,8 +57,8 @@ function fixture() {
   }
 }
 
-describe('RaftMail', () => {
-  it('heartbeats go past entries that wait; these leave in later turns, each once and in their order', async () => {
+describe('RaftMessenger', () => {
+  it('sends heartbeats ahead of queued entries, which follow in later ticks, once each and in order', async () => {
     const { runtime, heard, flush, heartbeat, append, stop } = fixture()
     for (let index = 1; index <= 6; index++) append(index)
     heartbeat()
@@ -77,7 +77,7 @@ describe('RaftMail', () => {
     stop()
   })
 
-  it('what waits of a replica that has stopped is not sent', async () => {
+  it('drops the queued messages of a stopped replica', async () => {
     const { runtime, heard, replica, flush, append, stop } = fixture()
     for (let index = 1; index <= 4; index++) append(index)
     flush()

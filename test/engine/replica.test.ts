@@ -7,7 +7,7 @@ import { EntryKind, type Output } from '../../src/raft/types.js'
 const nothing = { fetch: [], accepted: [], reads: [], configured: [], transferred: [], rejected: [], install: null }
 
 describe('Replica', () => {
-  it('answers each read as soon as its own index is applied, also one that was confirmed after a read of a later index', () => {
+  it('serves each read as soon as its index is applied, even if reads are confirmed out of order', () => {
     const core = {
       role: 'leader',
       commitIndex: 5,

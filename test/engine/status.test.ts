@@ -5,7 +5,7 @@ import type { Replica } from '../../src/engine/replica.js'
 import type { Configuration } from '../../src/raft/types.js'
 
 describe('the status of a group', () => {
-  it('counts a node as live only when all of its lives that vote are heard', () => {
+  it('counts a node as live only if all its voting incarnations respond', () => {
     const heard = new Set(['a', 'b#7', 'c'])
     expect(countLive(['a', 'b', 'c'], heard)).to.equal(2)
     // b lost its disk, and takes the place of what it was: the group still needs a majority of a, the old b and c.
@@ -13,7 +13,7 @@ describe('the status of a group', () => {
     expect(countLive(['a', 'b#7', 'c'], heard)).to.equal(3)
   })
 
-  it('counts a new voter only when the end of its change is committed', () => {
+  it('counts a new voter only once the final configuration is committed', () => {
     const learning = { voters: ['b', 'c'], learners: ['a'], votersOutgoing: [] }
     const joint = { voters: ['a', 'b', 'c'], learners: [], votersOutgoing: ['b', 'c'] }
     const done = { ...joint, votersOutgoing: [] }

@@ -8,7 +8,7 @@ import { failureOf } from '../support/conditions.js'
 import { withTempDirectory } from '../support/directories.js'
 
 describe('limits', () => {
-  it('are completed by the defaults, and refused where they are none', () => {
+  it('fall back to the defaults, and are refused if they are invalid', () => {
     expect(limitsOf()).to.deep.equal(defaultLimits)
     expect(limitsOf({ maxKeyBytes: 10 })).to.deep.equal({ ...defaultLimits, maxKeyBytes: 10 })
     expect(limitsOf({ maxKeyBytes: undefined } as object)).to.deep.equal(defaultLimits)
@@ -19,7 +19,7 @@ describe('limits', () => {
     expect(() => limitsOf({ maxValuesBytes: 5 } as object)).to.throw(InvalidArgumentError)
   })
 
-  it('a time that is none is refused when a node or store is opened', async () => {
+  it('an invalid request timeout is refused when a node or store is opened', async () => {
     for (const requestTimeoutMs of [Number.NaN, -1, '5' as unknown as number]) {
       expect(await failureOf(openLocal({ location: 'never made', requestTimeoutMs }))).to.be.instanceOf(
         InvalidArgumentError,
@@ -32,7 +32,7 @@ describe('limits', () => {
     }
   })
 
-  it('hazard q2: whatever `put` may write, `update` and `getOrPut` can change and find, many at once as well', () =>
+  it('hazard q2: `update` and `getOrPut` handle the largest values that `put` accepts, even concurrently', () =>
     withTempDirectory(async (location) => {
       const maxValueBytes = 6 * 1024 * 1024
       expect(await failureOf(openLocal({ location, limits: { maxKeyBytes: 0 } }))).to.be.instanceOf(

@@ -10,7 +10,7 @@ import { newSeed } from '../support/seed.js'
 const text = (bytes: Uint8Array | undefined) => bytes && Buffer.from(bytes).toString('latin1')
 
 describe('sharding', () => {
-  it('takes the first tag that is not empty and closed', () => {
+  it('uses the first non-empty tag that has a closing brace', () => {
     for (const [key, tag] of [
       ['{a}b', 'a'],
       ['x{a}{b}', 'a'],
@@ -26,7 +26,7 @@ describe('sharding', () => {
     expect(shardOfTag(Buffer.from('{a'), 64)).to.equal(undefined)
   })
 
-  it('knows what the keys of a range begin with', () => {
+  it('computes the common prefix of the keys in a range', () => {
     for (const [gte, lt, beginning] of [
       ['{a}', '{a~', '{a}'],
       ['{a}k\0', '{a~', '{a}'],
@@ -44,7 +44,7 @@ describe('sharding', () => {
     }
   })
 
-  it('never leaves out the shard of a key of the range', () => {
+  it('never omits the shard of a key in the range', () => {
     const seed = newSeed()
     const random = new SeededRandom(seed, 'sharding')
     const some = () =>

@@ -193,7 +193,7 @@ describe('digests of simulated nodes', () => {
       cluster.network.heal()
     }))
 
-  it('leave out a replica that is down, behind, or without room for a checkpoint', () =>
+  it('omit a replica that is down, behind, or without capacity for a checkpoint', () =>
     withCluster(async (cluster) => {
       const { caller, network } = cluster
       cluster.fullDisks.add('c')
@@ -209,7 +209,7 @@ describe('digests of simulated nodes', () => {
       expect(replicas.map(reasonOf).join()).to.match(/no running replica of group 7,.*not in the cluster map/)
     }))
 
-  it('are not given by a replica that restarted, or skipped the index with a snapshot', () =>
+  it('are not returned by a replica that restarted, or skipped the index with a snapshot', () =>
     withCluster(async (cluster) => {
       const { network, runtime } = cluster
       const index = await cluster.hold('c', 'one')

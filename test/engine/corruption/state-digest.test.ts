@@ -93,7 +93,7 @@ describe('the digest of a state', () => {
     await Promise.all(replicas.map((replica) => replica.close()))
   })
 
-  describe('of a damaged replica', () => {
+  describe('of a corrupt replica', () => {
     let replica: DigestedReplica
     let intact: StateDigest
     let records: StoredRecords

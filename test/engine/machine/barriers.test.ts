@@ -17,8 +17,8 @@ function cut(fixture: MachineFixture, action: BarrierAction, id: number): boolea
   return fixture.apply(encodeBarrierEntry(action, Buffer.alloc(8, id)))[0]!.status === CommandStatus.ok
 }
 
-describe('a cut through a log', () => {
-  it('holds answers until it ends, over a restart too', () =>
+describe('a backup barrier', () => {
+  it('survives a restart, and holds responses until it ends', () =>
     withMachine(async (fixture) => {
       expect(cut(fixture, BarrierAction.begin, 1)).to.equal(true)
       await fixture.restart()
@@ -31,7 +31,7 @@ describe('a cut through a log', () => {
       expect([responses, barriers.isOpen]).to.deep.equal([[false], false])
     }))
 
-  it('counts only when it was open until its end; each step may come again', () =>
+  it('succeeds only if it stayed open until its end, and its steps are idempotent', () =>
     withMachine((fixture) => {
       for (const action of [BarrierAction.begin, BarrierAction.begin, BarrierAction.end, BarrierAction.end])
         expect(cut(fixture, action, 1)).to.equal(true)
@@ -42,7 +42,7 @@ describe('a cut through a log', () => {
       expect(cut(fixture, BarrierAction.end, 2), 'it was given up before').to.equal(false)
     }))
 
-  it('tells who waits when the replica stops', () =>
+  it('fails the held responses when the replica stops', () =>
     withMachine((fixture) => {
       cut(fixture, BarrierAction.begin, 1)
       const responses: boolean[] = []
@@ -68,7 +68,7 @@ describe('a restore', () => {
   const write = (fixture: MachineFixture, sequence: number) =>
     fixture.apply(encodeCommands(1, 1, [{ type: CommandType.put, sequence, shard, key, value: Buffer.from('w') }]))[0]!
 
-  it('keeps versions and revisions; writes wait, and go on above all revisions', () =>
+  it('keeps versions and revisions, and defers writes, which then get higher revisions', () =>
     withMachine(async (fixture) => {
       step(fixture, begin)
       step(fixture, put)
@@ -83,7 +83,7 @@ describe('a restore', () => {
       expect(fixture.read('k')).to.equal('w v6 r1001')
     }))
 
-  it('begins only where nothing was written, and can be called off as long as nothing has come', () =>
+  it('starts only in a group without writes, and can be cancelled before any data arrives', () =>
     withMachine((fixture) => {
       step(fixture, begin)
       expect(step(fixture, begin, 2).status, 'another backup').to.equal(CommandStatus.conditionFailed)

@@ -54,8 +54,8 @@ function expireKey(fixture: TimeFixture, key: string, expiresAtMs: number, stamp
   fixture.applyEntry(entry)
 }
 
-describe('lifetimes', () => {
-  it('hazard L4: a key ends when the log says that its time is over; it is looked for within half a second', () =>
+describe('key expiry', () => {
+  it('hazard L4: expires a key by log time, and scans for it within 600 ms of its deadline', () =>
     withTime(async (fixture) => {
       fixture.apply(
         1,
@@ -89,7 +89,7 @@ describe('lifetimes', () => {
       expect(endedBy(fixture)).to.deep.equal(['a'])
     }))
 
-  it('hazard L4: what was written again meanwhile stays, and nothing ends at a stamp before its time', () =>
+  it("hazard L4: keeps a key that was rewritten, or whose deadline the entry's timestamp has not passed", () =>
     withTime(async (fixture) => {
       fixture.apply(1, { stampMs: 1000 }, { key: 'a', value: 'x', sequence: 1, expiry: 5000 })
       expireKey(fixture, 'a', 6000, 6000)
@@ -101,7 +101,7 @@ describe('lifetimes', () => {
       expect(fixture.read('a')).to.equal(undefined)
     }))
 
-  it('hazards p10, D9.63: neither a stalled loop nor another leader makes time pass', () =>
+  it("hazards p10, D9.63: counts no time during an event loop stall or another node's leadership", () =>
     withTime(async (fixture) => {
       fixture.apply(1, {}, { key: 'a', value: 'x', sequence: 1, expiry: 60_000 })
       for (let at = 0; at < 10; at++) {
@@ -121,7 +121,7 @@ describe('lifetimes', () => {
       await fixture.advanceUntil(() => fixture.read('a') === undefined)
     }))
 
-  it('a key ends in a group that nobody writes and that has another leader every few seconds: the log is told the time', () =>
+  it('expires a key in an idle group with frequent elections, because leaders log the time', () =>
     withTime(async (fixture) => {
       fixture.apply(
         1,
@@ -141,7 +141,7 @@ describe('lifetimes', () => {
       expect(fixture.proposed.length - told).to.be.at.most(11)
     }))
 
-  it('a lease ends with all its keys at one revision; renewed it does not; over a restart it is the same', () =>
+  it('keeps a renewed lease, and after a restart expires all its keys in one revision', () =>
     withTime(async (fixture) => {
       const shard = shardOf(Buffer.from('{t}'), testShards)
       fixture.apply(1, {}, { key: '{t}', sequence: 1, expiry: lease, lease: grant(10_000) })
@@ -173,7 +173,7 @@ describe('lifetimes', () => {
       expect(await endings(fixture), 'nothing stays behind').to.equal(0)
     }))
 
-  it('what no longer ends is in no index, and in no lease', () =>
+  it('removes a key from the index and from its lease once it has no expiry', () =>
     withTime(async (fixture) => {
       fixture.apply(1, {}, { key: '{t}', sequence: 1, expiry: lease, lease: grant(10_000) })
       const put = (key: string, sequence: number, expiry?: number | Uint8Array) =>
@@ -190,7 +190,7 @@ describe('lifetimes', () => {
       expect(fixture.read('{t}1')).to.equal('x')
     }))
 
-  it('a thousand keys end in entries of bounded size, the first to end first', () =>
+  it('expires a thousand keys in entries of bounded size, in deadline order', () =>
     withTime(async (fixture) => {
       for (let at = 0; at < 1000; at++)
         fixture.apply(
@@ -209,7 +209,7 @@ describe('lifetimes', () => {
       expect(await endings(fixture)).to.equal(0)
     }))
 
-  it('hazard E1.30: a lease takes a bounded number of keys', () =>
+  it('hazard E1.30: limits the number of keys of a lease', () =>
     withTime(async (fixture) => {
       fixture.apply(1, {}, { key: '{t}', sequence: 1, expiry: lease, lease: grant(10_000) })
       for (let at = 0; at < maxLeaseKeys; at++)
@@ -253,7 +253,7 @@ describe('lifetimes', () => {
       ).to.deep.equal([leaseFull])
     }))
 
-  it('costs nothing while nothing ends: no entry, and no search', () =>
+  it('neither rescans nor proposes an expiry while no key is due', () =>
     withTime(async (fixture) => {
       fixture.apply(
         1,
@@ -293,7 +293,7 @@ describe('checkBatch on leases', () => {
       .to.throw(CorruptionError)
       .and.have.property('code', 'MALFORMED')
 
-  it('hazards E1.27, E1.30: takes what is whole alone', () => {
+  it('hazards E1.27, E1.30: accepts only well-formed lease commands and TTLs', () => {
     expect(checkBatch(encode({}), testShards, defaultLimits).commands).to.have.length(1)
     refuse({ shard: testShards }, 'a shard that there is not')
     refuse({ shard: metaShard }, 'the meta shard')

@@ -7,7 +7,7 @@ import { newSeed } from '../../support/seed.js'
 const keyOf = (number: number) => `k${String(number).padStart(4, '0')}`
 
 describe('KeySpans', () => {
-  it('lists exactly the keys of the part that it claims to know, while spans join, overflow and lose keys', () => {
+  it('lists exactly the keys of the range that it covers, while spans merge, overflow and lose keys', () => {
     const seed = newSeed()
     const random = new SeededRandom(seed)
     const spans = new KeySpans()
@@ -43,7 +43,7 @@ describe('KeySpans', () => {
     expect(hits).to.be.above(1000)
   })
 
-  it('forgets spans that nobody uses, and keeps one that was used', () => {
+  it('evicts unused spans, and keeps one that was used', () => {
     const spans = new KeySpans()
     const rangeOf = (number: number) => ({ gte: `${keyOf(number)}/`, lt: `${keyOf(number)}0` })
     for (let number = 0; number < 5000; number++) {

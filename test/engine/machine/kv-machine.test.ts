@@ -134,7 +134,7 @@ async function records(database: Database): Promise<[Uint8Array, Uint8Array][]> 
 const { ok, absent, conditionFailed, stale } = CommandStatus
 
 describe('KvMachine', () => {
-  it('K2: versions count writes since creation, revisions never go back, deletes included, over a restart', () =>
+  it('K2: versions count writes since creation, and revisions never decrease across deletes and restarts', () =>
     withMachine(async (fixture) => {
       expect(fixture.apply(1, 1, { key: 'a', value: 'x', sequence: 1 })).to.deep.equal([[ok, 1, 1]])
       expect(fixture.apply(1, 2, { key: 'a', value: 'y', sequence: 2 })).to.deep.equal([[ok, 2, 2]])
@@ -145,7 +145,7 @@ describe('KvMachine', () => {
       expect(fixture.read('a')).to.equal('z v1 r4')
     }))
 
-  it('K4: a condition that does not hold changes nothing and tells what is there', () =>
+  it('K4: a failed condition changes nothing, and reports the current state of the key', () =>
     withMachine(async (fixture) => {
       fixture.apply(1, 1, { key: 'a', value: 'x', sequence: 1 })
       expect(fixture.apply(1, 1, { key: 'a', value: 'y', sequence: 2, ifVersion: 0 })).to.deep.equal([
@@ -164,7 +164,7 @@ describe('KvMachine', () => {
       ])
     }))
 
-  it('K3, hazard c1: a repeat gets the first answer and changes nothing, over a restart and in another batch', () =>
+  it('K3, hazard c1: a duplicate gets the original result and has no effect, across batches and restarts', () =>
     withMachine(async (fixture) => {
       fixture.apply(1, 1, { key: 'a', value: 'x', sequence: 1 }, { key: 'a', value: 'y', sequence: 2, ifVersion: 1 })
       fixture.apply(2, 1, { key: 'a', value: 'other', sequence: 1 })
@@ -183,7 +183,7 @@ describe('KvMachine', () => {
       expect(fixture.read('a')).to.equal('other v3 r3')
     }))
 
-  it('hazard c2: an old copy below the low-water mark is refused, not applied', () =>
+  it('hazard c2: a late duplicate below the low-water mark is refused', () =>
     withMachine(async (fixture) => {
       fixture.apply(1, 1, { key: 'a', value: 'x', sequence: 1 })
       fixture.apply(1, 2, { key: 'a', value: 'y', sequence: 2 })
@@ -242,7 +242,7 @@ describe('KvMachine', () => {
 describe('checkBatch', () => {
   const good = encodeBatch(1, 1, [{ key: 'a', value: 'x', sequence: 1 }])
 
-  it('hazard E1.10, E1.27: refuses what the state machine could not apply, at every cut and for every wrong field', () => {
+  it('hazard E1.10, E1.27: rejects a batch that is truncated anywhere or has an invalid field', () => {
     expect(checkBatch(good, shards, defaultLimits).commands).to.have.length(1)
     for (let length = 0; length < good.length; length++) {
       expect(() => checkBatch(good.subarray(0, length), shards, defaultLimits), `${length} bytes`).to.throw(
@@ -258,7 +258,7 @@ describe('checkBatch', () => {
     )
   })
 
-  it('hazard q2: keys and values at their limit pass, one byte more does not', () => {
+  it('hazard q2: accepts keys and values at their limits, and rejects one more byte', () => {
     const limits = { ...defaultLimits, maxKeyBytes: 10, maxValueBytes: 20 }
     const check = (key: number, value: number) => () =>
       checkBatch(encodeBatch(1, 1, [{ key: 'k'.repeat(key), value: 'v'.repeat(value), sequence: 1 }]), shards, limits)
@@ -267,7 +267,7 @@ describe('checkBatch', () => {
     expect(check(10, 21)).to.throw(CorruptionError, 'value')
   })
 
-  it('a tag in braces decides the shard', () => {
+  it('derives the shard from a tag in braces', () => {
     const place = (key: string) => shardOf(Buffer.from(key), 4096)
     expect(place('{user1}.name')).to.equal(place('{user1}.mail')).and.to.equal(place('user1'))
     expect(place('{}a')).not.to.equal(place('{}b'))

@@ -5,7 +5,7 @@ import { SeededRandom } from '../../../src/testing/seeded-random.js'
 import { newSeed } from '../../support/seed.js'
 
 describe('LogClock', () => {
-  it('begins where the state machine stands, and goes on with the monotonic clock', () => {
+  it('starts at the time of the state machine, and advances with the monotonic clock', () => {
     const clock = new LogClock()
     expect(clock.read(1, 5000, 77)).to.equal(5000)
     expect(clock.read(1, 5000, 78.5)).to.equal(5001)
@@ -13,7 +13,7 @@ describe('LogClock', () => {
     expect(clock.read(1, 5001, 1000)).to.equal(5923)
   })
 
-  it('hazard L4: a new term begins anew: what passed while others led is not counted', () => {
+  it('hazard L4: restarts in a new term, without counting the time under other leaders', () => {
     const clock = new LogClock()
     clock.read(1, 0, 0)
     expect(clock.read(1, 0, 900)).to.equal(900)
@@ -21,14 +21,14 @@ describe('LogClock', () => {
     expect(clock.read(3, 400, 1301)).to.equal(401)
   })
 
-  it('hazard p10, t4, t5: a stalled loop counts for a bounded time', () => {
+  it('hazard p10, t4, t5: counts only a bounded part of an event loop stall', () => {
     const clock = new LogClock()
     clock.read(1, 0, 0)
     expect(clock.read(1, 0, 60_000)).to.equal(maxGapMs)
     expect(clock.read(1, 0, 60_010)).to.equal(maxGapMs + 10)
   })
 
-  it('hazard t1: a clock that jumps back counts for nothing, and time never goes back', () => {
+  it('hazard t1: ignores a clock that jumps backwards, and never decreases', () => {
     const clock = new LogClock()
     clock.read(1, 0, 10_000)
     expect(clock.read(1, 0, 10_500)).to.equal(500)
@@ -36,14 +36,14 @@ describe('LogClock', () => {
     expect(clock.read(1, 0, 103)).to.equal(600)
   })
 
-  it('follows the state machine when that is ahead', () => {
+  it('catches up if the time of the state machine is ahead', () => {
     const clock = new LogClock()
     clock.read(2, 100, 0)
     expect(clock.read(2, 700, 10), 'entries of its predecessors that it had not applied yet').to.equal(700)
     expect(clock.read(2, 700, 20)).to.equal(710)
   })
 
-  it('hazards L4, D9.63, t1, p6: whatever leaders come and go, no more log time passes between two entries than real time', () => {
+  it('hazards L4, D9.63, t1, p6: never advances faster than real time, across any changes of leader', () => {
     const first = newSeed()
     for (let seed = first; seed < first + 200; seed++) {
       const random = new SeededRandom(seed, 'log clock')

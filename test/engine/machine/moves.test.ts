@@ -37,7 +37,7 @@ async function recordsOf({ machine }: MachineFixture): Promise<MovedRecord[]> {
 }
 
 describe('the steps of a move', () => {
-  it('hazard s8: each is done once however often it comes, and says the same; a late one of an earlier move is refused', () =>
+  it('hazard s8: each step is idempotent, and a late duplicate has no effect', () =>
     withTwo(async (machines) => {
       write(machines.source, 1, 'first')
       const done: (Step & { readonly told: unknown })[] = []
@@ -69,7 +69,7 @@ describe('the steps of a move', () => {
       }
     }))
 
-  it('a shard that was refused stays, and its rest is not taken any more', () =>
+  it('a refused shard stays at its source, and a late install is rejected', () =>
     withTwo(async (machines) => {
       write(machines.source, 1, 'first')
       const epoch = apply(machines.source, 0, { action: MoveAction.offer, group: destination }).version
@@ -89,7 +89,7 @@ describe('the steps of a move', () => {
       expect(machines.destination.machine.serves(shard)).to.equal(false)
     }))
 
-  it('what was to end while a shard was frozen is searched for again when it stays', () =>
+  it('a frozen shard is scanned for expired keys again when it resumes', () =>
     withMachine(async (fixture) => {
       const { expiries } = fixture.machine
       const epoch = apply(fixture, 0, { action: MoveAction.offer, group: destination }).version
@@ -102,7 +102,7 @@ describe('the steps of a move', () => {
     }))
 
   for (const isLoaded of [true, false])
-    it(`a replica whose history has other blocks than its leader's gets all of it back (loaded: ${isLoaded})`, () =>
+    it(`a returning shard keeps its history on a replica whose blocks differed (loaded: ${isLoaded})`, () =>
       withTwo(async ({ source: leader, destination: follower }) => {
         for (const each of [leader, follower]) each.retainHistory([shard])
         for (const sequence of [1, 2]) {
@@ -129,7 +129,7 @@ describe('the steps of a move', () => {
         expect(await follower.historyBlocks(shard)).to.equal(1)
       }))
 
-  it('hazard s9: what is changed while it is copied is sent again, completion records that change in place too', () =>
+  it('hazard s9: records that change during the copy are sent again, including deduplication records', () =>
     withTwo(async (machines) => {
       const { machine } = machines.source
       write(machines.source, 1, 'first')

@@ -89,7 +89,7 @@ class PageBench {
 }
 
 describe('PageReader', () => {
-  it('a page is the state at the moment of the call, whatever is written meanwhile; pages follow one another without gap or repeat', async () => {
+  it('returns each page as of its call despite concurrent writes, with no gaps or duplicates between pages', async () => {
     const seed = newSeed()
     const random = new SeededRandom(seed)
     const bench = await PageBench.open()
@@ -203,7 +203,7 @@ describe('PageReader', () => {
     await bench.fixture.store.close()
   })
 
-  it('hazard q2: a request for nothing gets one entry, the newest', async () => {
+  it('hazard q2: returns one entry, with its latest value, if the page limits are zero', async () => {
     const bench = await PageBench.open()
     for (const value of ['old', 'new']) {
       bench.write('k', value)
@@ -217,7 +217,7 @@ describe('PageReader', () => {
     await bench.fixture.store.close()
   })
 
-  it('reads little more than it gives: also while keys are deleted', async () => {
+  it('reads little more than it returns, even while keys are deleted', async () => {
     const bench = await PageBench.open()
     const keys = Array.from({ length: 200 }, (_, number) => `k${String(number).padStart(3, '0')}`)
     for (const key of keys) bench.write(key, 'x'.repeat(1000))
@@ -265,7 +265,7 @@ describe('PageReader', () => {
     await bench.fixture.store.close()
   })
 
-  it('a list over all shards that is asked for again is read without iterators, and shows what came and went', async () => {
+  it('serves a repeated scan of all shards without iterators, and reflects puts and deletes', async () => {
     const bench = await PageBench.open()
     for (let number = 100; number < 400; number++) bench.write(`k${number}`, 'x')
     await bench.flush()
@@ -284,7 +284,7 @@ describe('PageReader', () => {
     await bench.fixture.store.close()
   })
 
-  it('short ranges of one shard, each another one, are read without an iterator as soon as it is known what is there', async () => {
+  it('serves different short ranges of a shard without an iterator once its keys are cached', async () => {
     const bench = await PageBench.open()
     const shard = shardOfKey('{queues}')
     const rangeOf = (name: string) => ({ gte: Buffer.from(`{queues}${name}/`), lt: Buffer.from(`{queues}${name}0`) })
@@ -311,7 +311,7 @@ describe('PageReader', () => {
     await bench.fixture.store.close()
   })
 
-  it('what is known of a shard ends where it ends: ranges of any length, while keys come and go', async () => {
+  it('returns exact ranges within and beyond the cached spans while keys are put and deleted', async () => {
     const seed = newSeed()
     const random = new SeededRandom(seed)
     const bench = await PageBench.open()

@@ -5,7 +5,7 @@ import { RecentWrites } from '../../../src/engine/machine/transactions/recent-wr
 const any = () => true
 
 describe('RecentWrites', () => {
-  it('finds only writes after the index, and gives no answer for the time before it began', () => {
+  it('finds only writes after the index, and has no result for the time before it started', () => {
     const recent = new RecentWrites()
     expect(recent.find(5, any)).to.equal('')
     recent.track(5, 0)
@@ -14,7 +14,7 @@ describe('RecentWrites', () => {
     expect([4, 5, 6].map((index) => recent.find(index, any))).to.deep.equal(['', 'a', null])
   })
 
-  it('gives no answer for writes that it has dropped to limit its memory', () => {
+  it('has no result for writes that it has dropped to limit its memory', () => {
     const recent = new RecentWrites()
     recent.track(0, 0)
     const nameOf = (index: number) => `${index}`.padEnd(4096)

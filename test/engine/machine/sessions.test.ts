@@ -38,7 +38,7 @@ function expire(
 }
 
 describe('sessions', () => {
-  it('2 TestMemPutManyClientsReliable: 100,000 clients that each wrote once leave at most 200 bytes each, and nothing after their sessions', function () {
+  it('2 TestMemPutManyClientsReliable: 100,000 clients that wrote once leave at most 200 bytes each, and none after expiry', function () {
     this.timeout(240_000)
     return withTime(async (fixture) => {
       const clients = 100_000
@@ -80,7 +80,7 @@ describe('sessions', () => {
     })
   })
 
-  it('K3, hazard c2: what comes late from a session that was forgotten is refused, also under a record made since, and over a restart', () =>
+  it('K3, hazard c2: a late request of an expired session is refused, even with a new record or after a restart', () =>
     withTime(async (fixture) => {
       expect(statuses(fixture.apply(1, { sessionStart: 10 }, { key: 'a', value: 'x', sequence: 5 }))).to.deep.equal([
         ok,
@@ -109,7 +109,7 @@ describe('sessions', () => {
       expect(fixture.read('a')).to.equal('y')
     }))
 
-  it('K3: the horizon covers every birth that was answered in a record, not only the one that it was made for', () =>
+  it('K3: the expiry watermark covers every session start that a record has served, not only the first', () =>
     withTime(async (fixture) => {
       fixture.apply(1, { sessionStart: 10 }, { key: 'a', value: 'x', sequence: 1 })
       // In the meantime, another shard has made the client pick a later session start.
@@ -123,7 +123,7 @@ describe('sessions', () => {
       ).to.deep.equal([ok])
     }))
 
-  it('a session that is there is not held back by the horizon that others have raised', () =>
+  it('a live session is unaffected by an expiry watermark that other sessions have raised', () =>
     withTime(async (fixture) => {
       fixture.apply(1, { sessionStart: 10 }, { key: 'a', value: 'x', sequence: 1 })
       fixture.apply(2, { sessionStart: 50 }, { key: 'a', value: 'y', sequence: 1 })
@@ -147,7 +147,7 @@ describe('sessions', () => {
       expect(touchedMs).to.be.below(fixture.machine.timeMs - 10 * minuteMs)
     }))
 
-  it('hazard L4: a write that is ahead in the log wins over the expiry that a leader has proposed; and none before its time', () =>
+  it('hazard L4: a session does not expire early, or if a write precedes the expiry entry in the log', () =>
     withTime(async (fixture) => {
       fixture.apply(1, { sessionStart: 10, stampMs: 1000 }, { key: 'a', value: 'x', sequence: 1 })
       expire(fixture, 1, 'a', 1000, 5000, 6000)
@@ -166,7 +166,7 @@ describe('sessions', () => {
       ).to.deep.equal([expired])
     }))
 
-  it('costs nothing while nothing happens: no entry, and no search once there is nobody left', () =>
+  it('expiry stops scanning and proposing once no sessions are left', () =>
     withTime(async (fixture) => {
       fixture.apply(1, { sessionStart: 10 }, { key: 'a', value: 'x', sequence: 1 })
       let searches = 0
@@ -185,7 +185,7 @@ describe('sessions', () => {
       expect(fixture.proposed).to.have.length(1)
     }))
 
-  it('hazard p10: a stalled loop does not let sessions grow old', () =>
+  it('hazard p10: an event loop stall does not age sessions', () =>
     withTime(async (fixture) => {
       fixture.apply(1, { sessionStart: 10 }, { key: 'a', value: 'x', sequence: 1 })
       for (let at = 0; at < 20; at++) {

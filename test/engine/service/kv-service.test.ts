@@ -194,7 +194,7 @@ describe('KvService', () => {
     })
   })
 
-  it('answers a read of more than a reply may hold in part, in the order asked', () =>
+  it('returns a partial result, in request order, for a read that exceeds the response limit', () =>
     withService(async (fixture) => {
       const keys = Array.from({ length: 9 }, (_, at) => `k${at}`)
       for (const key of keys) await fixture.put(key, key.repeat(500_000))
@@ -210,7 +210,7 @@ describe('KvService', () => {
       expect(body.length).to.be.at.most(5 * 1024 * 1024)
     }))
 
-  it('hazard q1, R19: what waits on a node is bounded in bytes over all its groups, refused beyond that as overloaded, and let in again afterwards', () =>
+  it('hazard q1, R19: refuses requests as overloaded while too many bytes are in flight, then recovers', () =>
     withService(async (fixture) => {
       const { engine, messenger } = fixture.engine
       fixture.service = new KvService({
@@ -234,7 +234,7 @@ describe('KvService', () => {
       )
     }))
 
-  it('hazard q1: a node with many groups holds no more in memory than one with eight', () => {
+  it('hazard q1: divides the memory limits among the groups of a node that has more than eight', () => {
     for (const name of ['maxInflightBytes', 'maxTailBytes', 'maxUncommittedBytes', 'flushBytes'] as const) {
       expect(shareLimits(defaultTuning, 1)[name]).to.equal(defaultTuning[name])
       expect(shareLimits(defaultTuning, 8)[name]).to.equal(defaultTuning[name])
@@ -245,7 +245,7 @@ describe('KvService', () => {
     )
   })
 
-  it('hazard E1.10: refuses a read of a shard that there is not', () =>
+  it('hazard E1.10: refuses a read of a shard that does not exist', () =>
     withService(async (fixture) => {
       await fixture.put('k', 'v')
       const { shard, key } = place('k')
@@ -254,7 +254,7 @@ describe('KvService', () => {
       }
     }))
 
-  it('hazard D7: a state database that cannot be written stops the group, and no more is taken into memory', () =>
+  it('hazard D7: stops the group and refuses requests if the state database cannot be written', () =>
     withService(
       async (fixture) => {
         const failure = new Error('disk full')
@@ -269,7 +269,7 @@ describe('KvService', () => {
       { flushAfterMs: 1 },
     ))
 
-  it('hazard D9: damage that a read meets in the state database is reported, and the only replica refuses the writes that it could not apply', () =>
+  it('hazard D9: reports corruption that a read finds, and the only replica refuses writes that it cannot apply', () =>
     withTempDirectory(async (directory) => {
       for (const how of ['read', 'scan'] as const) {
         const fixture = new ServiceFixture(`${directory}/${how}`)
@@ -323,7 +323,7 @@ describe('KvService', () => {
       }
     }))
 
-  it('K6, hazard D9: a page of a scan is one point in time, whatever is applied and flushed while it is read', () =>
+  it('K6, hazard D9: reads each page of a scan at one point in time, despite concurrent writes and flushes', () =>
     withService(
       async (fixture) => {
         const keys = Array.from({ length: 30 }, (_, at) => `k${String(at).padStart(2, '0')}`)
@@ -369,7 +369,7 @@ describe('KvService', () => {
       { flushBytes: 4000, flushAfterMs: 1 },
     ))
 
-  it('a log that fails at the very end fails the close, and nothing goes on after it', () =>
+  it('rejects the close if the last log write fails, and leaves no timers', () =>
     withTempDirectory(async (directory) => {
       const fixture = new ServiceFixture(directory)
       await fixture.open({ flushAfterMs: 40 })
@@ -388,7 +388,7 @@ describe('KvService', () => {
     }))
 })
 
-it('a linearizable read brings the assent of the member that asks to the replica, under the name of the node that sent it', () => {
+it('passes the assent of a linearizable read to the replica, attributed to the node that sent it', () => {
   const seen: (LeadershipEvidence | undefined)[] = []
   const awaitReadable = (reply: ReadReply, evidence?: LeadershipEvidence) => {
     seen.push(evidence)
@@ -425,7 +425,7 @@ it('a linearizable read brings the assent of the member that asks to the replica
   expect(() => readRequestHead(new Reader(writer.finish()), 'b'), 'writes have none').to.throw(CorruptionError)
 })
 
-describe('a read that others have to confirm', () => {
+describe('a read that needs confirmation by a quorum', () => {
   const { shard, key } = place('k')
   const request = new Writer()
   writeReadKeys(request, [{ shard, key }])
@@ -468,11 +468,11 @@ describe('a read that others have to confirm', () => {
     return found
   }
 
-  it('was looked up meanwhile, and that is its answer when the state was new enough', async () => {
+  it('returns the value that was read during the confirmation if the state was recent enough', async () => {
     expect(await valueAt(1)).to.deep.equal(['old', 1])
   })
 
-  it('D4.33: is looked up again when it was not', async () => {
+  it('D4.33: is read again if the state was too old', async () => {
     expect(await valueAt(2)).to.deep.equal(['new', 2])
   })
 })

@@ -134,8 +134,8 @@ function serviceOptions() {
 
 const shard = shardOf(Buffer.from('k'), testShards)
 
-describe('watches at a group', () => {
-  it('«now» is answered with where each shard is; a later poll waits, and is answered with what is written', () =>
+describe('the watch service', () => {
+  it('returns the current position of a shard, and holds a later poll until a write arrives', () =>
     withFixture(async (fixture) => {
       await fixture.put('k', 'before')
       const now = await fixture.watch(everything([{ shard, after: null }]))
@@ -153,7 +153,7 @@ describe('watches at a group', () => {
       ).to.deep.equal([[2, ['k=after']]])
     }))
 
-  it('a position ahead of the shard is told to be none of its, once that is certain', () =>
+  it('refuses a position ahead of the shard as compacted, with the available range', () =>
     withFixture(async (fixture) => {
       await fixture.watch(everything([{ shard, after: null }]))
       await fixture.put('k', 'v')
@@ -162,7 +162,7 @@ describe('watches at a group', () => {
       expect(readOldest(new Reader(body))).to.deep.equal([{ shard, after: 0, latest: 1 }])
     }))
 
-  it('what breaks the protocol is refused, and nothing waits for it', () =>
+  it('refuses malformed requests, and keeps no poll for them', () =>
     withFixture(async (fixture) => {
       const good = everything([{ shard, after: 0 }])
       const bad = [
@@ -189,7 +189,7 @@ describe('watches at a group', () => {
       expect(fixture.machine.watches.size).to.equal(0)
     }))
 
-  it('what a node does not have of a client’s list it says at once, and takes in any order', () =>
+  it("reports how much of a client's range list it has, and accepts overlapping parts", () =>
     withFixture(async (fixture) => {
       const list = ++clients
       const range = (key: string) => ({ gte: Buffer.from(key), lt: Buffer.from(`${key}\0`) })
@@ -208,7 +208,7 @@ describe('watches at a group', () => {
       expect(await ask(3, 1, ['b', 'k'])).to.deep.equal([3, 1, 1])
     }))
 
-  it('those that wait are bounded in number; an answer makes room', () =>
+  it('limits the number of waiting polls, and frees capacity when it responds', () =>
     withFixture(async (fixture) => {
       const waiting = [1, 2].map(() => fixture.watch(everything([{ shard, after: 0 }])))
       await until(() => fixture.machine.watches.size === 2)
@@ -219,7 +219,7 @@ describe('watches at a group', () => {
       expect((await next).status).to.equal(ReplyStatus.done)
     }, 2))
 
-  it('a shard has a history from its first watch on, which keeps it before it answers; polls keep it on, and one entry serves all who wait for it', () =>
+  it("starts a shard's history before it serves the first watch, and extends it with one entry for all polls", () =>
     withMachine(async (fixture) => {
       const { machine } = fixture
       const day = 24 * 3600_000
@@ -305,7 +305,7 @@ describe('watches at a group', () => {
       expect(page.sections[0]!.events.map(({ value }) => `${Buffer.from(value!)}`)).to.deep.equal(['seen'])
     }))
 
-  it('many first watches wait for one entry, whatever their shards', () =>
+  it('starts the histories of many shards with one log entry', () =>
     withMachine(async (fixture) => {
       const proposed: { readonly data: Uint8Array; readonly reply: WriteReply }[] = []
       const propose = (data: Uint8Array, reply: WriteReply) => {
@@ -332,7 +332,7 @@ describe('watches at a group', () => {
       expect(proposed).to.have.length(1)
     }))
 
-  it('all are answered when the replica stops, and no timer is left', () =>
+  it('responds to all waiting polls when the replica stops', () =>
     withFixture(async (fixture) => {
       const waiting = [1, 2, 3].map(() => fixture.watch(everything([{ shard, after: 0 }])))
       await until(() => fixture.machine.watches.size === 3)
@@ -342,7 +342,7 @@ describe('watches at a group', () => {
       expect((await fixture.watch(everything([{ shard, after: 0 }]))).status).to.equal(ReplyStatus.wrongGroup)
     }))
 
-  it('a history that is damaged stops the replica, and whoever asked goes elsewhere', () =>
+  it('reports a corrupt history to the replica, and responds with `stopped`', () =>
     withHistory(async (fixture) => {
       const failures: unknown[] = []
       const { machine, store } = fixture
@@ -367,7 +367,7 @@ describe('watches at a group', () => {
       expect(failures[0]).to.be.instanceOf(CorruptionError)
     }))
 
-  it('a leader that cannot reach a majority begins no watch, and ends those that wait when it learns that it is deposed', () =>
+  it('starts no watch without a quorum, and redirects waiting polls when the leader is deposed', () =>
     withHistory(async ({ machine }) => {
       const reads: ReadReply[] = []
       let isLeader = true

@@ -12,8 +12,8 @@ const blocks = (one: Access, other: Access) =>
       other.ranges.some((range) => contains(range, name)),
   )
 
-describe('Claims', () => {
-  it('grants exactly the claims that no earlier one conflicts with, whatever the order of arrivals and releases', () => {
+describe('Reservations', () => {
+  it('grants exactly the reservations that no earlier one conflicts with, in any order of arrivals and releases', () => {
     const key = fc.constantFrom(...'abcde')
     const keys = fc.array(key, { maxLength: 2 })
     const range = fc.record({ gte: key, lt: fc.option(key) })
@@ -53,7 +53,7 @@ describe('Claims', () => {
     fc.assert(property, { numRuns: 500 })
   })
 
-  it('releases a claim when its latest expiry has passed', async () => {
+  it('releases a reservation when its latest expiry has passed', async () => {
     const runtime = new SimulatedRuntime({ seed: 1 })
     const claims = new Claims(runtime)
     const [first, second] = [1, 2].map((number) => claims.add({ number, owner: '' }, accessOf([], ['key'])))

@@ -66,7 +66,7 @@ function describeFormat<Value>(
   decode: (bytes: Uint8Array) => Value,
 ) {
   describe(title, () => {
-    it('is decoded to what was encoded', () => {
+    it('round-trips through its encoding', () => {
       fc.assert(fc.property(values, (value) => void expect(decode(encode(value))).to.deep.equal(value)))
     })
 

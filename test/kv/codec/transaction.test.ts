@@ -151,7 +151,7 @@ function told(transaction: Transaction, result: CommandResult) {
 }
 
 describe('transactions in the state machine', () => {
-  it('do and answer what the model does, over any sequence of them', () =>
+  it('match the effects and results of the model for any sequence', () =>
     withMachine((fixture) => {
       const model = new ModelStore()
       let sequence = 0
@@ -197,7 +197,7 @@ describe('transactions in the state machine', () => {
       )
     }))
 
-  it('raise the revision once, whatever they write, and not at all when they change nothing', () =>
+  it('increment the revision once if they write, and not at all if they change nothing', () =>
     withMachine((fixture) => {
       expect(transact(fixture, 1, 1, txn([put('a', '1'), put('b', '1'), put('a', '2')], [], [], false))).to.deep.equal({
         status: ok,
@@ -216,7 +216,7 @@ describe('transactions in the state machine', () => {
       ])
     }))
 
-  it('K3: a repeat of one that wrote gets the first answer with its results, over a restart, and writes nothing', () =>
+  it('K3: return the original results for a duplicate and write nothing, even after a restart', () =>
     withMachine(async (fixture) => {
       transact(fixture, 1, 1, txn([put('a', 'old')]))
       const swap = txn([get('a'), put('a', 'new'), remove('b')])
@@ -233,7 +233,7 @@ describe('transactions in the state machine', () => {
       expect(fixture.read('{t}a')).to.equal('other v3 r3')
     }))
 
-  it('K3: one that changed nothing keeps no answer, and a late copy of it does nothing: it is to be asked again under another sequence', () =>
+  it('K3: store no result if they change nothing, so a duplicate must be retried with a new sequence number', () =>
     withMachine(async (fixture) => {
       transact(fixture, 1, 1, txn([put('large', 'x'.repeat(100_000))]))
       const create = txn([put('a', 'created')], [get('large'), get('a')], [compare('a', { isAbsent: false })])
@@ -250,7 +250,7 @@ describe('transactions in the state machine', () => {
       expect(fixture.read('{t}a')).to.equal('created v2 r3')
     }))
 
-  it('what sessions keep of answers is bounded: beyond that a transaction is done by nobody and asked again', () =>
+  it('are deferred without effect once their session stores too many bytes of results', () =>
     withMachine(async (fixture) => {
       const value = Buffer.alloc(1024 * 1024, 'v')
       transact(fixture, 9, 1, txn([put('large', value)]))
@@ -271,7 +271,7 @@ describe('transactions in the state machine', () => {
       expect(await fixture.storedBytes()).to.be.lessThan(3 * value.length)
     }))
 
-  it('the answers of one log entry are bounded, those of mere reads too', () =>
+  it('have a limit on the size of the results per log entry, even if they only read', () =>
     withMachine((fixture) => {
       transact(fixture, 9, 1, txn([put('large', Buffer.alloc(1024 * 1024, 'v'))]))
       const commands = Array.from({ length: 10 }, (_, at) => transactionCommand(at + 1, txn([get('large')])))
@@ -281,7 +281,7 @@ describe('transactions in the state machine', () => {
       expect(transact(fixture, 1, 11, txn([get('large')])).status).to.equal(ok)
     }))
 
-  it('one whose gets find too much is refused whole, and stays refused', () =>
+  it('are refused entirely if their results are too large, and so are their duplicates', () =>
     withMachine((fixture) => {
       transact(fixture, 9, 1, txn([put('half', Buffer.alloc(maxResultBytes / 2 - 100, 'v'))]))
       expect(transact(fixture, 1, 1, txn([get('half'), get('half')])).status).to.equal(ok)
@@ -295,7 +295,7 @@ describe('transactions in the state machine', () => {
       expect(transact(fixture, 1, 3, { ...large, wantsResults: false })).to.include({ status: ok, body: undefined })
     }))
 
-  it('100,000 sessions that each did one transaction leave at most 200 bytes each', () => {
+  it('leave at most 200 bytes for each of 100,000 sessions that ran one', () => {
     return withMachine(async (fixture) => {
       transact(fixture, 9, 1, txn([put('large', 'x'.repeat(10_000))]))
       const update = encodeTransaction(txn([put('k', 'v')], [get('large')], [compare('k', { isAbsent: true })]))
@@ -311,7 +311,7 @@ describe('transactions in the state machine', () => {
 })
 
 describe('increments in the state machine', () => {
-  it('K3: count once over repeats and a restart', () =>
+  it('K3: are applied once despite duplicates and a restart', () =>
     withMachine(async (fixture) => {
       for (let sequence = 1; sequence <= 20; sequence++) {
         const command = encodeCommands(1, Math.max(1, sequence - 2), [incrementCommand(sequence, 'n', 3n)])
@@ -323,7 +323,7 @@ describe('increments in the state machine', () => {
       expect(fixture.read('{t}n')).to.equal('60 v20 r20')
     }))
 
-  it('refuse what is no number and what would be none, without effect', () =>
+  it('refuse a non-numeric value and an overflow, without effect', () =>
     withMachine((fixture) => {
       transact(fixture, 9, 1, txn([put('text', 'x'), put('most', '9223372036854775807')]))
       expect(increment(fixture, 1, 'text', 1n)).to.deep.equal([notANumber, undefined])
@@ -338,7 +338,7 @@ describe('increments in the state machine', () => {
       })
     }))
 
-  it('numbers have one text each, and come back from it', () => {
+  it('round-trip integers, and parse only their canonical form', () => {
     for (const number of [0n, 1n, -1n, 10n, -10n, 2n ** 53n, 2n ** 63n - 1n, -(2n ** 63n)]) {
       expect(parseInteger(formatInteger(number))).to.equal(number)
       expect(decodeInteger(encodeInteger(number))).to.equal(number)
@@ -365,7 +365,7 @@ describe('increments in the state machine', () => {
 })
 
 describe('fences in the state machine', () => {
-  it('hold for every kind of command, are looked at when it is applied, and are part of the first answer', () =>
+  it('guard every kind of command, are checked when it is applied, and are part of its stored result', () =>
     withMachine((fixture) => {
       transact(fixture, 9, 1, txn([put('owner', 'me')]))
       const fence = { key: keyOf('owner'), revision: 1 }
@@ -420,7 +420,7 @@ describe('checkBatch on transactions', () => {
       .to.throw(CorruptionError)
       .and.have.property('code', 'MALFORMED')
 
-  it('takes what is whole, and gives it back as it was', () => {
+  it('accepts a well-formed transaction, and decodes it unchanged', () => {
     const { commands } = checkBatch(encode(whole, { fence }), machineShards, defaultLimits)
     expect(commands[0]).to.deep.include({ type: CommandType.transaction, sequence: 1, shard })
     expect(readTransaction(commands[0]!.value!)).to.deep.equal(whole)
@@ -434,7 +434,7 @@ describe('checkBatch on transactions', () => {
     )
   })
 
-  it('hazard E1.10, E1.27: refuses it at every cut', () => {
+  it('hazard E1.10, E1.27: rejects a transaction that is truncated anywhere', () => {
     const data = encode(whole, { fence })
     for (let length = 0; length < data.length; length++) refuse(data.subarray(0, length), `${length} bytes`)
     refuse(Buffer.concat([data, Buffer.from([0])]), 'a byte too many')
@@ -451,7 +451,7 @@ describe('checkBatch on transactions', () => {
     )
   })
 
-  it('hazard E1.27: whatever bytes it lets through the machine applies', () =>
+  it('hazard E1.27: accepts only bytes that the state machine can apply', () =>
     withMachine(async (fixture) => {
       let passed = 0
       let sequence = 1
@@ -475,7 +475,7 @@ describe('checkBatch on transactions', () => {
       expect(passed).to.be.greaterThan(100)
     }))
 
-  it('refuses fields that say nothing or too much', () => {
+  it('rejects empty, contradictory and unknown fields', () => {
     const withBody = (...body: number[]) =>
       encodeCommands(1, 1, [{ ...transactionCommand(1, whole), value: Buffer.from(body) }])
     refuse(withBody(2, 0, 0, 0), 'an unknown flag')
@@ -499,7 +499,7 @@ describe('checkBatch on transactions', () => {
     }
   })
 
-  it('hazard q2: keys, values, counts and bytes at their limits pass, one more does not; keys of other shards never', () => {
+  it('hazard q2: enforces the exact limits on keys, values, counts and bytes, and rejects keys of other shards', () => {
     const limits = { ...defaultLimits, maxKeyBytes: 10, maxValueBytes: 20, maxBatchOperations: 4, maxBatchBytes: 60 }
     const passes = (transaction: Transaction, extra: object = {}) =>
       checkBatch(encode(transaction, extra), machineShards, limits)

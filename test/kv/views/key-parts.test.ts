@@ -33,7 +33,7 @@ function compare(one: readonly KeyPart[], other: readonly KeyPart[]): number {
   return Math.sign(one.length - other.length)
 }
 
-describe('keys of several parts', () => {
+describe('composite keys', () => {
   it('sort by their parts, are read back unchanged, and never contain a tag', () => {
     const property = fc.property(similarKeys(2), ([one, other]) => {
       const [left, right] = [encodeParts(one), encodeParts(other)]
@@ -68,7 +68,7 @@ describe('keys of several parts', () => {
       expect(() => encodeParts(['a', part])).to.throw(InvalidArgumentError, 'key part')
   })
 
-  it('are not read from other bytes', () => {
+  it('are not decoded from malformed bytes', () => {
     for (const other of ['', 'text', '\x02open', '\x00', '\x02{\x00', '\x05\x00', '\x21\x01'])
       expect(decodeParts(other), other).to.equal(undefined)
   })

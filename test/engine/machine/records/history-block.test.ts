@@ -58,7 +58,7 @@ function restored(block: HistoryBlock): HistoryBlock {
 }
 
 describe('HistoryBlock', () => {
-  it('gives back what was added after any revision, also joined with the block that follows, stored and read again', () => {
+  it('returns the events after any revision, including after a merge and after encoding', () => {
     fc.assert(
       fc.property(history(7), fc.integer({ min: 1, max: 79 }), fc.nat(90), (events, cut, offset) => {
         const after = 6 + offset
@@ -83,7 +83,7 @@ describe('HistoryBlock', () => {
     )
   })
 
-  it('does not join over a gap', () => {
+  it('does not merge blocks across a gap', () => {
     const event = (revision: number) => packed([{ revision, key: 'k', value: 'v' }])
     expect(() => event(3).followedBy(event(5))).to.throw(CorruptionError)
     expect(() => event(3).followedBy(event(3))).to.throw(CorruptionError)

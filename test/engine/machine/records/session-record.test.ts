@@ -14,7 +14,7 @@ const copyOf = (record: SessionRecord) => {
 
 describe('SessionRecord', () => {
   const seed = newSeed()
-  it(`finds each answer from the mark on, in place, copied, and after a restart (seed ${seed})`, () => {
+  it(`finds each result from the low-water mark on, after trimming, copying and encoding (seed ${seed})`, () => {
     const random = new SeededRandom(seed, 'session')
     for (let run = 0; run < 30; run++) {
       let record = new SessionRecord(5, 1)

@@ -87,7 +87,7 @@ async function flush(fixture: MachineFixture): Promise<void> {
 }
 
 describe('History', () => {
-  it('holds every write in order, over flushes and restarts at any moment, and is the same however it was cut', async () => {
+  it('keeps every write in order across random flushes and restarts', async () => {
     const seed = newSeed()
     const random = new SeededRandom(seed, 'history')
     try {
@@ -135,7 +135,7 @@ describe('History', () => {
     }
   })
 
-  it('is bounded: the shard that has most gives first, and what is left has no gap, before and after a restart', () =>
+  it('trims the largest shard first when it is full, and leaves no gaps, across restarts', () =>
     withHistory(
       async (fixture) => {
         const quiet = shardOfKey('quiet')
@@ -165,7 +165,7 @@ describe('History', () => {
       { historyBytes: 10_000, historyJoinBytes: 1000 },
     ))
 
-  it('keeps few records of a shard that is written a little at each flush', () =>
+  it('merges the blocks of a shard that has few writes per flush', () =>
     withHistory(async (fixture) => {
       for (let round = 0; round < 100; round++) {
         put(fixture, 'k', `${round}`)
@@ -177,7 +177,7 @@ describe('History', () => {
       expect(read(fixture, shardOfKey('k'), 0)).to.have.length(100)
     }))
 
-  it('what a version without history has written in between is a gap that no reader crosses', () =>
+  it('starts after any writes made by a release that kept no history', () =>
     withHistory(async (fixture) => {
       const shard = shardOfKey('k')
       put(fixture, 'k', 'with')
@@ -195,7 +195,7 @@ describe('History', () => {
     }))
 
   for (const restarts of [false, true]) {
-    it(`ends with the first write after its time, and leaves nothing behind${restarts ? ', over a restart' : ''}; the next one begins anew`, () =>
+    it(`is deleted by the first write after it expires${restarts ? ', across a restart' : ''}, and can start again`, () =>
       withMachine(async (fixture) => {
         const shard = shardOfKey('k')
         const stored = () => fixture.historyBlocks(shard)
@@ -265,7 +265,7 @@ describe('WatchPolls', () => {
     return result
   }
 
-  it('answers at once with what there is, else in the turn that applies it, and only those whose range it is', () =>
+  it('returns existing events immediately, and wakes only the polls whose range is written', () =>
     withHistory((fixture) => {
       const shard = shardOfKey('{s}')
       const { watches } = fixture.machine
@@ -291,7 +291,7 @@ describe('WatchPolls', () => {
       ])
     }))
 
-  it('a write costs nothing where nobody waits, and looks at nobody who waits for another key', () =>
+  it('does no work for a write to an unwatched shard, and wakes no poll of another key', () =>
     withHistory((fixture) => {
       const shard = shardOfKey('{s}')
       const { history, watches } = fixture.machine
@@ -309,7 +309,7 @@ describe('WatchPolls', () => {
       expect(history.hasWoken).to.equal(false)
     }))
 
-  it('a wait that is over says how far it is, and the next poll goes on from there', async () => {
+  it('returns the current position when a poll times out', async () => {
     const runtime = new SimulatedRuntime({ seed: 1 })
     await withHistory(async (fixture) => {
       const shard = shardOfKey('{s}')
@@ -326,7 +326,7 @@ describe('WatchPolls', () => {
     })
   })
 
-  it('a page ends at the border of a transaction, and the next one begins there', () =>
+  it('splits pages only between transactions', () =>
     withHistory((fixture) => {
       const shard = shardOfKey('{s}')
       for (let round = 0; round < 20; round++) batch(fixture, 's', ['a', 'b', 'c'], 'x'.repeat(round * 10))
@@ -347,7 +347,7 @@ describe('WatchPolls', () => {
       expect(seen).to.deep.equal(read(fixture, shard, 0))
     }))
 
-  it('much that is of no interest is passed in parts, and a busy shard does not hide the others', () =>
+  it('skips irrelevant history in bounded steps, so that a busy shard does not starve the others', () =>
     withHistory((fixture) => {
       const busy = shardOfKey('busy')
       const quiet = shardOfKey('quiet')
@@ -380,7 +380,7 @@ describe('WatchPolls', () => {
       expect(second.events).to.deep.equal(['1 quiet=here v1'])
     }))
 
-  it('a client has one poll: the next one ends it, and so does the question where a new watch begins, after its answer', () =>
+  it('keeps one poll per client, which ends with its next poll or after a request for the current position', () =>
     withHistory((fixture) => {
       const shard = shardOfKey('k')
       const { watches } = fixture.machine
@@ -399,7 +399,7 @@ describe('WatchPolls', () => {
       watches.end('stopped')
     }))
 
-  it('«now» is answered at once, with the position of every shard', () =>
+  it('responds immediately to a request for the current position of every shard', () =>
     withHistory((fixture) => {
       put(fixture, 'k', 'v')
       const positions = Array.from({ length: machineShards }, (_, shard) => ({ shard, after: null }))
@@ -410,7 +410,7 @@ describe('WatchPolls', () => {
       )
     }))
 
-  it('positions that the history does not reach are told, with the oldest that it does', () =>
+  it('reports positions outside the history, with the oldest available one', () =>
     withHistory(
       async (fixture) => {
         const shard = shardOfKey('k')
@@ -440,7 +440,7 @@ describe('WatchPolls', () => {
       { historyBytes: 4000, historyJoinBytes: 500 },
     ))
 
-  it('a flush that lets go of what is not told yet is a gap for those who wait: they are sent back to ask from where they are', () =>
+  it('returns waiting polls at their old position if a flush discards their undelivered events', () =>
     withHistory(
       async (fixture) => {
         const [shard, other] = [shardOfKey('k'), shardOfKey('{s}')]
@@ -474,7 +474,7 @@ describe('WatchPolls', () => {
       { historyBytes: 0 },
     ))
 
-  it('a block that is missing is told, not passed over', () =>
+  it('throws CorruptionError for a missing block instead of skipping it', () =>
     withHistory(async (fixture) => {
       const shard = shardOfKey('k')
       put(fixture, 'k', 'v')

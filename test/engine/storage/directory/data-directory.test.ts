@@ -14,8 +14,8 @@ const identity: Identity = { nodeId: 'a', clusterId: '0123456789abcdef', originI
 const record: ReplicaRecord = { group: 1, incarnation: 0, initialMembers: ['a'], isPendingDeletion: false }
 const map = Buffer.from('a map')
 
-describe('DataFolder', () => {
-  it('hazard d12, D7: every write that fails is told, since what is on disk is unknown from then on; a sound one is synced and is not', () =>
+describe('DataDirectory', () => {
+  it('hazard d12, D7: syncs every write, and reports each failed one as STORAGE_FAILED', () =>
     withTempDirectory(async (location) => {
       let failure: Error | null = null
       const synced: boolean[] = []
@@ -58,7 +58,7 @@ describe('DataFolder', () => {
       }
     }))
 
-  it('completes the writes in flight when it closes; a later one is refused, and is no failure of the disk', () =>
+  it('completes the writes in flight when it closes, and refuses later ones without reporting a disk failure', () =>
     withTempDirectory(async (location) => {
       const directory = await DataDirectory.open(location, openLevel, 1024 * 1024)
       const failures: unknown[] = []
@@ -69,7 +69,7 @@ describe('DataFolder', () => {
       expect(failures).to.deep.equal([])
     }))
 
-  it('a database that has lost its file CURRENT is refused, and keeps its tables', () =>
+  it('refuses a database without its CURRENT file, and keeps its tables', () =>
     withTempDirectory(async (location) => {
       const open = () => DataDirectory.open(location, undefined, 1024 * 1024)
       const first = await open()
@@ -88,7 +88,7 @@ describe('DataFolder', () => {
       }
     }))
 
-  it('removes the copies that a crash left, and not those of the application', () =>
+  it("removes checkpoints left by a crash, but not the application's files", () =>
     withTempDirectory(async (location) => {
       const directory = await DataDirectory.open(location, undefined, 1024 * 1024)
       await directory.close()

@@ -52,8 +52,8 @@ async function filesOf(directory: string): Promise<string[]> {
   return entries.filter((entry) => entry.isFile()).map((entry) => join(entry.parentPath, entry.name))
 }
 
-describe('the owner of a data folder', () => {
-  it('is one, however the folder is called: by other spellings and through links, in this process and in others', () =>
+describe('the lock on a data directory', () => {
+  it('is exclusive across path spellings and symbolic links, in this process and in others', () =>
     withTempDirectory(async (base) => {
       const location = join(base, 'data')
       const store = await openLocal({ location })
@@ -80,7 +80,7 @@ describe('the owner of a data folder', () => {
       })
     }))
 
-  it('stays it while its process reads, copies and inspects the folder, and tries to open it again in any way', () =>
+  it('is kept while its process reads, copies, inspects or tries to reopen the directory', () =>
     withTempDirectory(async (base) => {
       const location = join(base, 'data')
       const node = await openAlone(location)
@@ -111,7 +111,7 @@ describe('the owner of a data folder', () => {
       await again.close()
     }))
 
-  it('may be a thread; and is gone with it', () =>
+  it('can be held by a worker thread, and is released when the thread exits', () =>
     withTempDirectory(async (location) => {
       await withOpener(Opener.thread(), async (thread) => {
         expect(await thread.open(location)).to.equal('open')
@@ -126,7 +126,7 @@ describe('the owner of a data folder', () => {
       expect(await outcomeOf(openLocal({ location }))).to.equal('open')
     }))
 
-  it('is one, though the package is loaded twice', () =>
+  it('is exclusive even if the package is loaded twice', () =>
     withTempDirectory(async (location) => {
       const source = dirname(fileURLToPath(import.meta.resolve('../../../../src/index.js')))
       const copy = `${source}-${process.pid}`
@@ -147,7 +147,7 @@ describe('the owner of a data folder', () => {
       }
     }))
 
-  it('is gone at once with its process, which SIGKILL ended', () =>
+  it('is released immediately when its process is killed with SIGKILL', () =>
     withTempDirectory(async (location) => {
       for (let round = 0; round < 10; round++)
         await withOpener(Opener.process(), async (owner) => {
@@ -157,7 +157,7 @@ describe('the owner of a data folder', () => {
       expect(await outcomeOf(openLocal({ location }))).to.equal('open')
     }))
 
-  it('is exactly one of two processes that ask at the same moment, a hundred times over', () =>
+  it('goes to exactly one of two racing processes, in each of 100 rounds', () =>
     withTempDirectory(async (base) => {
       const seed = newSeed()
       const random = new SeededRandom(seed, 'same moment')
@@ -180,7 +180,7 @@ describe('the owner of a data folder', () => {
       )
     }))
 
-  it('keeps a folder that is renamed: under its new name nobody else gets it before the owner is closed', () =>
+  it('follows a renamed directory until its owner closes', () =>
     withTempDirectory(async (base) => {
       const location = join(base, 'data')
       const moved = join(base, 'moved')
@@ -195,7 +195,7 @@ describe('the owner of a data folder', () => {
       await again.close()
     }))
 
-  it('has the folder that is there, when another one was put in its place while it was being opened', () =>
+  it('covers the new directory if the old one is replaced during the open', () =>
     withTempDirectory(async (base) => {
       const location = join(base, 'data')
       let tries = 0
@@ -214,14 +214,14 @@ describe('the owner of a data folder', () => {
       expect(await outcomeOf(openBare(location))).to.equal('open')
     }))
 
-  it('leaves the content of the file `owner` alone', () =>
+  it('leaves the content of the `owner` file unchanged', () =>
     withTempDirectory(async (location) => {
       await writeFile(join(location, 'owner'), 'content')
       expect(await outcomeOf(openLocal({ location }))).to.equal('open')
       expect(await readFile(join(location, 'owner'), 'utf8')).to.equal('content')
     }))
 
-  it('is one, also for a container that shares the folder', function () {
+  it('excludes a container that shares the directory', function () {
     if (!Opener.canIsolate()) notRun(this, '`unshare` cannot create namespaces here')
     return withTempDirectory(async (location) => {
       const store = await openLocal({ location })
@@ -235,8 +235,8 @@ describe('the owner of a data folder', () => {
   })
 })
 
-describe('a data folder on a machine that lacks the binary for its locks', () => {
-  it('is locked by the program `flock`, whatever happens to its files, until it is closed or its process is gone', function () {
+describe('a data directory on a machine without the native lock addon', () => {
+  it('is locked with the `flock` program until it is closed or its process exits, even if it is copied', function () {
     if (process.platform !== 'linux') notRun(this, 'only Linux has the program `flock`')
     return withTempDirectory(async (base) => {
       const location = join(base, 'data')
@@ -253,7 +253,7 @@ describe('a data folder on a machine that lacks the binary for its locks', () =>
     })
   })
 
-  it('and that program too, has one owner in its thread, and is refused to nobody else', () =>
+  it('is locked only within its own thread if `flock` is missing too', () =>
     withTempDirectory(async (location) => {
       const directory = await openBare(location, undefined, lockMethods.table)
       expect(await outcomeOf(openBare(`${location}/`, undefined, lockMethods.table))).to.equal('FOLDER_IN_USE')
@@ -263,7 +263,7 @@ describe('a data folder on a machine that lacks the binary for its locks', () =>
     }))
 })
 
-describe('the place of a data folder', () => {
+describe('the location of a data directory', () => {
   for (const [name, open] of Object.entries({
     openLocal: (location: string, jobs: Record<string, URL>) => openLocal({ location, jobs, workers: 1 }),
     openNode: (location: string, jobs: Record<string, URL>) =>
@@ -275,7 +275,7 @@ describe('the place of a data folder', () => {
         transport: new MemoryNetwork({ seed: 1 }).transport('a'),
       }),
   }))
-    it(`is where it was when it was opened, wherever the process goes afterwards: ${name}`, () =>
+    it(`is unaffected by a later change of the working directory: ${name}`, () =>
       withTempDirectory(async (base) => {
         const start = process.cwd()
         const elsewhere = join(base, 'elsewhere')
@@ -312,7 +312,7 @@ describe('the place of a data folder', () => {
   }
 
   for (const [name, open] of Object.entries(openers))
-    it(`is named, with the cause, when it cannot be made, read or written: ${name}`, () =>
+    it(`appears in the error, with the cause, if it cannot be created, read or written: ${name}`, () =>
       withTempDirectory(async (base) => {
         // An unprivileged user must be able to reach this directory.
         await chmod(base, 0o755)
@@ -352,7 +352,7 @@ describe('the place of a data folder', () => {
         }
       }))
 
-  it('is free again, at once, after an opening that failed halfway', () =>
+  it('is released immediately after an open that failed halfway', () =>
     withTempDirectory(async (location) => {
       await writeFile(join(location, 'state'), 'a file in the way')
       const error = await failureOf(openAlone(location))
@@ -365,7 +365,7 @@ describe('the place of a data folder', () => {
       expect(await outcomeOf(openAlone(location))).to.equal('open')
     }))
 
-  it('is nowhere on the disk when the databases are the caller’s own', () =>
+  it('is not created on disk if the caller supplies the databases', () =>
     withTempDirectory(async (base) => {
       const location = join(base, 'simulated')
       const openDatabase = () => Promise.reject(new Error('not asked for'))

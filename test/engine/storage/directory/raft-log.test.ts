@@ -155,7 +155,7 @@ describe('the migration of the Raft log', () => {
       await store.close()
     })
 
-  it('deletes the journal of a killed release after replaying it, and refuses a directory that has lost it', () =>
+  it('deletes the write-ahead log of a killed release after replaying it, and refuses a directory without it', () =>
     withTempDirectory(async (directory) => {
       for (const name of ['intact', 'lost']) await unpackRelease('single-killed', join(directory, name))
       const open = (name: string) => DataDirectory.open(join(directory, name, 'a'), undefined, 1024 * 1024)
@@ -169,7 +169,7 @@ describe('the migration of the Raft log', () => {
 })
 
 describe('the Raft log with a custom openDatabase', () => {
-  it('migrates and lives in the database, without a directory on disk', () =>
+  it('migrates and is stored in the database, without a directory on disk', () =>
     withTempDirectory(async (directory) => {
       const location = join(directory, 'absent')
       const openDatabase = memoryDatabases()

@@ -329,7 +329,7 @@ describe('the copy of a directory of 5accc0d on a full disk', () => {
       await withReplaced('statfs', silentStatfs, () => checkOpens('local-killed', directory, content))
     }))
 
-  it('leaves the directory as it was when a write fails on the way', () =>
+  it('leaves the directory unchanged if a write fails midway', () =>
     withTempDirectory(async (directory) => {
       const content = await unpackRelease('single-killed', directory)
       const location = join(directory, 'a')
@@ -345,7 +345,7 @@ describe('the copy of a directory of 5accc0d on a full disk', () => {
       await checkOpens('single-killed', directory, content)
     }))
 
-  it('leaves the directory as it was when the disk fills up on the way', function () {
+  it('leaves the directory unchanged if the disk fills up midway', function () {
     return withSmallDisk(this, async (disk) => {
       const content = await unpackRelease('local-closed', disk.location)
       await addValues(disk.location, 1, 10, 8 * mebibyte)

@@ -222,7 +222,7 @@ for (const commit of releases) {
   })
 }
 
-describe('what only release a44f664 stores', () => {
+describe('data that only release a44f664 stores', () => {
   it('restores its backup', () =>
     checkBackup(fixturePath('a44f664', 'cluster.backup'), contentOf('cluster-closed', 'a44f664')))
 
@@ -259,7 +259,7 @@ describe('what only release a44f664 stores', () => {
 
 describe('the copy of a data directory of release 5accc0d', () => {
   for (const name of ['cluster-killed', 'local-killed'] as const) {
-    it(`changes no record but the identity: ${name}`, () =>
+    it(`changes only the identity record: ${name}`, () =>
       withTempDirectory(async (directory) => {
         await unpackRelease(name, join(directory, 'old'))
         await unpackRelease(name, join(directory, 'new'))
@@ -289,7 +289,7 @@ describe('the copy of a data directory of release 5accc0d', () => {
     })
   const getSync = (database: string, key: Uint8Array) => withLevel(database, async (level) => level.getSync(key))
 
-  it('takes the latest record where LevelDB gives an old one', () =>
+  it('copies the latest version of a record for which LevelDB returns a stale one', () =>
     withTempDirectory(async (directory) => {
       const content = await unpackRelease('local-closed', directory)
       const database = join(directory, 'local')
@@ -303,7 +303,7 @@ describe('the copy of a data directory of release 5accc0d', () => {
       await withStores('local-closed', directory, ignore, (store) => checkContent(store, content))
     }))
 
-  it('takes no record where LevelDB gives one that was deleted', () =>
+  it('omits a deleted record that LevelDB still returns', () =>
     withTempDirectory(async (directory) => {
       const content = await unpackRelease('local-closed', directory)
       const database = join(directory, 'local')
@@ -319,7 +319,7 @@ describe('the copy of a data directory of release 5accc0d', () => {
       })
     }))
 
-  it('takes in the journal of a log whose place in it LevelDB gives wrong', () =>
+  it('replays the write-ahead log although LevelDB returns a stale position for it', () =>
     withTempDirectory(async (directory) => {
       const content = await unpackRelease('single-killed', directory)
       const database = join(directory, 'a', 'log')
@@ -331,7 +331,7 @@ describe('the copy of a data directory of release 5accc0d', () => {
       await withStores('single-killed', directory, ignore, (store) => checkContent(store, content))
     }))
 
-  it('leaves alone what is none of its own: a folder of the other kind, and a file that stands in the way', () =>
+  it('refuses a directory of the other kind or with a conflicting file, and changes neither', () =>
     withTempDirectory(async (directory) => {
       await unpackRelease('local-closed', join(directory, 'store'))
       const transport = new MemoryNetwork().transport('a')
@@ -345,7 +345,7 @@ describe('the copy of a data directory of release 5accc0d', () => {
       expect(readFileSync(join(directory, 'store', 'log'), 'utf8')).to.equal('what an application has to tell')
     }))
 
-  it('upgrades a database behind a link, and an old copy that takes the place of an upgraded one', () =>
+  it('upgrades a database behind a symbolic link, and an old copy that replaces an upgraded one', () =>
     withTempDirectory(async (directory) => {
       const content = await unpackRelease('local-killed', join(directory, 'store'))
       await unpackRelease('local-killed', join(directory, 'backup'))
@@ -365,7 +365,7 @@ describe('the copy of a data directory of release 5accc0d', () => {
       }
     }))
 
-  it('looks once at a folder that this release made, and copies nothing', () =>
+  it('checks a directory of this release once, and copies nothing', () =>
     withTempDirectory(async (location) => {
       const marks: boolean[] = []
       for (let round = 0; round < 3; round++) {
@@ -379,7 +379,7 @@ describe('the copy of a data directory of release 5accc0d', () => {
     }))
 
   for (const commit of releases) {
-    it(`migrates a folder of ${commit} without copying it where the caller opens the databases`, () =>
+    it(`migrates a directory of ${commit} without copying it if the caller opens the databases`, () =>
       withTempDirectory(async (directory) => {
         const content = await unpackRelease('local-killed', directory, commit)
         const reports: UpgradeProgress[] = []

@@ -72,8 +72,8 @@ class MemoryDisk implements CheckpointDisk {
   }
 }
 
-describe('copying a database in parts', () => {
-  it('gives what was written when writes were held, whatever is compacted meanwhile', async () => {
+describe('copying a database incrementally', () => {
+  it('captures the state at the time of the write pause, despite concurrent compactions', async () => {
     const seed = newSeed()
     const random = new SeededRandom(seed)
     for (let run = 0; run < 200; run++) {
@@ -90,7 +90,7 @@ describe('copying a database in parts', () => {
     }
   })
 
-  it('gives up when the database never stays as it is', async () => {
+  it('fails with UnavailableError if compactions keep removing its tables', async () => {
     // Compact every table between listing and linking. With random compactions, one would occasionally survive.
     let table = 0
     const disk: CheckpointDisk = {

@@ -106,7 +106,7 @@ function differences(found: Map<string, number>, expected: Map<string, number>):
   return [...new Set([...found.keys(), ...expected.keys()])].filter((key) => found.get(key) !== expected.get(key))
 }
 
-describe('frozen copies', () => {
+describe('checkpoints', () => {
   const copyUnderLoad = (copies: number, options: Partial<CheckpointOptions> = {}) =>
     withTempDirectory(async (directory) => {
       const seed = newSeed()
@@ -138,14 +138,14 @@ describe('frozen copies', () => {
       }
     })
 
-  it('are exact while the database is written to and compacts, and leave it whole', () => copyUnderLoad(15))
+  it('are exact despite concurrent writes and compactions, and leave the database intact', () => copyUnderLoad(15))
 
-  it('copy the tables where there are no hard links', () =>
+  it('copy the tables if hard links are unavailable', () =>
     copyUnderLoad(5, {
       linkFile: () => Promise.reject(Object.assign(new Error('operation not permitted'), { code: 'EPERM' })),
     }))
 
-  it('are not compacted by their LevelDB, also when that is due', () =>
+  it('are not compacted by LevelDB, even if a compaction is due', () =>
     withTempDirectory(async (directory) => {
       const [from, to] = [join(directory, 'live'), join(directory, 'copy')]
       // On every open, LevelDB converts the log file to a table. The checkpoint gets a fourth table in level 0, which
@@ -169,7 +169,7 @@ describe('frozen copies', () => {
       }
     }))
 
-  it('take the place of what a crash left, and go without a trace', () =>
+  it('replace the leftovers of a crash, and can be removed completely', () =>
     withTempDirectory(async (directory) => {
       const [from, to] = [join(directory, 'live'), join(directory, 'copy')]
       await mkdir(join(to, '000007.ldb'), { recursive: true })

@@ -51,8 +51,8 @@ function readWhole(bytes: Buffer): Manifest {
   return manifest
 }
 
-describe('MANIFEST of LevelDB', () => {
-  it('says when it is read what was written, in pieces of any size', () => {
+describe('the LevelDB MANIFEST parser', () => {
+  it('reads back the written content in chunks of any size', () => {
     const seed = newSeed()
     const random = new SeededRandom(seed)
     for (let run = 0; run < 30; run++) {
@@ -68,7 +68,7 @@ describe('MANIFEST of LevelDB', () => {
     }
   })
 
-  it('leaves a record that is cut for the next time', () => {
+  it('defers an incomplete record to the next read', () => {
     const records = [
       new Writer().varint(2).varint(5).finish(),
       new Writer().varint(2).varint(9).varint(4).varint(70_000).finish(),
@@ -83,7 +83,7 @@ describe('MANIFEST of LevelDB', () => {
     }
   })
 
-  it('follows tables that move to another level and go', () => {
+  it('tracks tables that move to another level or are deleted', () => {
     const moved = tableField(9, Buffer.alloc(8))
     const records = [
       fromLatin1(tableField(8, Buffer.alloc(8))),
@@ -109,7 +109,7 @@ describe('MANIFEST of LevelDB', () => {
       expect(() => readWhole(Buffer.concat([...writeRecords([record])]))).to.throw(CorruptionError)
     })
 
-  it('makes of any bytes what they say, or a CorruptionError', () => {
+  it('either parses arbitrary bytes or throws CorruptionError', () => {
     const seed = newSeed()
     const random = new SeededRandom(seed)
     let refused = 0

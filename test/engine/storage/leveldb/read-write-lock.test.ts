@@ -11,8 +11,8 @@ import { newSeed } from '../../../support/seed.js'
 /** Lets the callbacks of settled promises run. */
 const settle = () => new Promise((resolve) => setImmediate(resolve))
 
-describe('Turns', () => {
-  it('never lets reads and writes overlap, and a write begins after all reads that were asked for before it', async () => {
+describe('ReadWriteLock', () => {
+  it('never overlaps reads and writes, and starts a write after all reads requested before it', async () => {
     const seed = newSeed()
     const random = new SeededRandom(seed)
     const lock = new ReadWriteLock()
@@ -40,7 +40,7 @@ describe('Turns', () => {
     }
   })
 
-  it('keeps nobody out: neither reads that follow one another, nor writes', async () => {
+  it('starves neither readers nor writers', async () => {
     for (const [many, one] of [
       ['read', 'write'],
       ['write', 'read'],

@@ -48,7 +48,7 @@ function oneFile(log: LogFixture): void {
   log.segmentBytes = 8 * 1024 * 1024
 }
 
-describe('a damaged Raft log', () => {
+describe('a corrupt Raft log', () => {
   for (const ending of ['crash', 'close'] as const)
     it(`hazard d5, d6, D6: after a ${ending}, a flipped bit anywhere in a write makes only its groups corrupt`, () => {
       const run = async (log: LogFixture) => {
@@ -76,7 +76,7 @@ describe('a damaged Raft log', () => {
       return withLog(groups, run, oneFile)
     })
 
-  it('hazard d6: a write that a restart has relied on is no longer taken for torn', () =>
+  it('hazard d6: a write that a restart has relied on is no longer treated as torn', () =>
     withLog(groups, async (log) => {
       await append(log, 1, 1)
       await log.crash()
@@ -88,7 +88,7 @@ describe('a damaged Raft log', () => {
       expect(await log.corruptGroups()).to.have.length(1)
     }))
 
-  it('hazard d6, d8: marks every group that may have been in consecutive lost writes, for good', () => {
+  it('hazard d6, d8: permanently marks every group that may have been in consecutive lost writes', () => {
     const run = async (log: LogFixture) => {
       await append(log, 1, 3)
       await log.store.write([{ group: 2, work: work([], { hardState: { term: 4, vote: 'a' } }) }])
@@ -150,7 +150,7 @@ describe('a damaged Raft log', () => {
       expect(await log.corruptGroups()).to.deep.equal([])
     }))
 
-  it('hazard d9: loses nothing, then or later, if only unused blocks were cut off the newest file', () => {
+  it('hazard d9: loses nothing, then or later, if only unused blocks were truncated from the newest file', () => {
     const run = async (log: LogFixture) => {
       await log.store.close()
       const { path, end } = log.frames().at(-1)!
@@ -163,7 +163,7 @@ describe('a damaged Raft log', () => {
     return withLog(groups, run, oneFile)
   })
 
-  it('hazard d8, d20: detects an old copy of the newest file, and is not troubled by an old anchor', () => {
+  it('hazard d8, d20: detects an old copy of the newest file, and tolerates an old anchor', () => {
     const run = async (log: LogFixture) => {
       await log.reopen()
       const [{ anchor }, path] = [log, log.paths[0]!]
@@ -258,7 +258,7 @@ describe('a damaged Raft log', () => {
     return withLog(groups, run, tearCopy)
   })
 
-  it('hazard d7: takes neither a frame inside a value nor a misdirected frame for the end of the log', () => {
+  it('hazard d7: mistakes neither a frame inside a value nor a misdirected frame for the end of the log', () => {
     const run = async (log: LogFixture) => {
       await append(log, 1, 2)
       await log.store.write([{ group: 1, work: work([], { hardState: { term: 9, vote: 'c' } }) }])

@@ -66,7 +66,7 @@ async function churn({ store }: LogFixture, ofGroup: number, count: number, keep
 }
 
 describe('LogStore', () => {
-  it('returns after a restart what was written: terms, last index, hard state and entries, group by group', () =>
+  it('restores the terms, last index, hard state and entries of each group after a restart', () =>
     withLog([group, other], async (log) => {
       await log.store.write([
         { group, work: work([entry(1, 1), entry(2, 1)], { hardState: { term: 1, vote: 'b' } }) },

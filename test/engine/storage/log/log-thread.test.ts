@@ -31,7 +31,7 @@ describe('the thread of the log', () => {
       expect(await failureOf(file.write(bytes, 0))).to.be.instanceOf(ClosedError)
     }))
 
-  it('rejects with the error of the system, and goes on', () =>
+  it('rejects with the system error, and keeps working', () =>
     withTempDirectory(async (directory) => {
       const files = diskFiles(directory, thread)
       const [error] = await Promise.all([failureOf(files.open(1)), files.create(2, blockBytes)])

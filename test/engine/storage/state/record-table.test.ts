@@ -27,7 +27,7 @@ const textOf = (record: StateRecord | null | undefined) => (record instanceof Te
 
 describe('RecordTable', () => {
   const modelSeed = newSeed()
-  it(`equals a model over random changes, freezes, thaws and look-ups, and never loses what the database does not have (seed ${modelSeed})`, () => {
+  it(`matches a model under random operations, and never evicts an unflushed record (seed ${modelSeed})`, () => {
     const random = new SeededRandom(modelSeed)
     const below = (bound: number) => Math.floor(random.next() * bound)
     const table = new RecordTable(() => 2000)
@@ -87,7 +87,7 @@ describe('RecordTable', () => {
     }
   })
 
-  it('stays within its bound of what the database has, and keeps what is asked for again and again', () => {
+  it('keeps flushed records within its size limit, and retains frequently read ones', () => {
     const table = new RecordTable(() => 20_000)
     let missed = 0
     const look = (key: string) => {
@@ -106,7 +106,7 @@ describe('RecordTable', () => {
     expect(held).to.be.within(50, 100)
   })
 
-  it('does not change what is frozen when a record is replaced', () => {
+  it('leaves the frozen records unchanged when a record is replaced', () => {
     const table = new RecordTable(() => 0)
     table.set('a', new TestRecord('1'))
     const [slot] = table.freeze()
@@ -118,7 +118,7 @@ describe('RecordTable', () => {
     expect(textOf(get(table, 'a'))).to.equal('2')
   })
 
-  it('lets go of what is seldom read as soon as the database has it, and of nothing newer', () => {
+  it('evicts a rarely read record once it is flushed, but not a newer version of it', () => {
     const table = new RecordTable(() => 1_000_000)
     const rarelyRead = (text: string) => Object.assign(new TestRecord(text), { isRarelyRead: true })
     table.set('a', rarelyRead('old'))

@@ -71,8 +71,8 @@ function withCheckpoints(run: (fixture: CheckpointsFixture) => Promise<void>): P
   })
 }
 
-describe('StateCopies', () => {
-  it('one copy serves all who can use it, and stays as it is; who needs a later state gets a new one', () =>
+describe('StateCheckpoints', () => {
+  it('shares one immutable checkpoint, and creates another for a caller that needs a later state', () =>
     withCheckpoints(async (fixture) => {
       const uses = await Promise.all([fixture.use(), fixture.use()])
       await fixture.put('2')
@@ -88,7 +88,7 @@ describe('StateCopies', () => {
       for (const { release } of later) release()
     }))
 
-  it('a copy that nobody uses stays for a while, and is removed then', () =>
+  it('removes an unused checkpoint after a delay', () =>
     withCheckpoints(async (fixture) => {
       const first = await fixture.use()
       first.release()
@@ -105,7 +105,7 @@ describe('StateCopies', () => {
       third.release()
     }))
 
-  it('refuses more copies than it may have, until one is let go of', () =>
+  it('refuses checkpoints beyond its limit until one is released', () =>
     withCheckpoints(async (fixture) => {
       const uses = []
       for (const value of ['1', '2', '3']) {
@@ -119,7 +119,7 @@ describe('StateCopies', () => {
       expect((await fixture.use('4')).value()).to.equal('4')
     }))
 
-  it('after `retire` nobody gets a copy that was begun before it', () =>
+  it('never returns a checkpoint that was started before `retire`', () =>
     withCheckpoints(async (fixture) => {
       const [before] = await Promise.all([fixture.use(), fixture.checkpoints.retire()])
       await fixture.put('2')
@@ -128,7 +128,7 @@ describe('StateCopies', () => {
       await fixture.untilFolders('1')
     }))
 
-  it('a copy that fails is told to who wanted it, and the next one is made anew', () =>
+  it('reports a failed checkpoint to its caller, and creates a new one for the next', () =>
     withCheckpoints(async (fixture) => {
       const { copy } = fixture.database
       fixture.database.copy = () => Promise.reject(new Error('no room'))
@@ -137,7 +137,7 @@ describe('StateCopies', () => {
       expect((await fixture.use()).value()).to.equal('1')
     }))
 
-  it('closing removes all copies, and no other is made', () =>
+  it('removes all checkpoints when it closes, and creates no more', () =>
     withCheckpoints(async (fixture) => {
       await fixture.use()
       await fixture.checkpoints.close()
@@ -145,7 +145,7 @@ describe('StateCopies', () => {
       expect((await fixture.use().catch((error) => error)).code).to.equal('UNAVAILABLE')
     }))
 
-  it('copies that nobody reads any more keep nobody from a later one', () =>
+  it('removes unused checkpoints so that they do not block a newer one', () =>
     withCheckpoints(async (fixture) => {
       for (const value of ['1', '2', '3', '4']) {
         await fixture.put(value)
@@ -155,7 +155,7 @@ describe('StateCopies', () => {
       await fixture.untilFolders('3')
     }))
 
-  it('a copy that cannot be opened does not stay on the disk', () =>
+  it('deletes a checkpoint that cannot be opened', () =>
     withCheckpoints(async (fixture) => {
       const { open } = ClassicLevel.prototype
       ClassicLevel.prototype.open = () => Promise.reject(new Error('no room'))

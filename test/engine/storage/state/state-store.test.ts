@@ -93,7 +93,7 @@ async function visitAll(store: StateStore, gte: string, lt: string, reverse = fa
 }
 
 describe('StateStore', () => {
-  it('equals a model at any moment: gets and scans over both overlays and the database, over restarts', () =>
+  it('matches a model for gets and scans of both overlays and the database, across restarts', () =>
     withDatabase(async (database) => {
       const seed = newSeed()
       const random = new SeededRandom(seed, 'state')
@@ -133,7 +133,7 @@ describe('StateStore', () => {
       await store.close()
     }))
 
-  it('a range read sees the moment of its call, and a flush that is due waits for it', () =>
+  it('a range read sees the state as of its call, and a flush that is due waits for it', () =>
     withDatabase(async (database) => {
       const store = makeStore(database)
       await store.open()
@@ -151,7 +151,7 @@ describe('StateStore', () => {
       expect(store.flushedIndex).to.equal(2)
     }))
 
-  it('a range read that waited for a flush still sees the moment of its call', () =>
+  it('a range read that waited for a flush still sees the state as of its call', () =>
     withDatabase(async (database) => {
       let onWrite = () => {}
       const observed: Database = {
@@ -196,7 +196,7 @@ describe('StateStore', () => {
       ])
     }))
 
-  it('hazard D1.7, p8: what was not flushed is not counted as applied, and applied index and data are one', () =>
+  it('hazard D1.7, p8: reopens with the data and the applied index of its last flush', () =>
     withDatabase(async (database) => {
       const store = makeStore(database, 1_000_000)
       await store.open()
@@ -211,7 +211,7 @@ describe('StateStore', () => {
       expect((again.get('a') as TextRecord).text).to.equal('1')
     }))
 
-  it('hazard d1, d3, D1.10: every write to the state database is synced, so that no power loss can take one from the middle', () =>
+  it('hazard d1, d3, D1.10: syncs every write, so that a power loss cannot leave a gap', () =>
     withDatabase(async (database) => {
       const syncs: boolean[] = []
       const observed: Database = {
@@ -245,7 +245,7 @@ describe('StateStore', () => {
       expect(syncs).to.not.include(false)
     }))
 
-  it('hazard p8, D1.7, D1.9: a crash at any write of flushes leaves the state at exactly its applied index', () =>
+  it('hazard p8, D1.7, D1.9: a crash at any write of a flush leaves the state at exactly its applied index', () =>
     withDatabase(async (database) => {
       for (let writesLeft = 0; writesLeft <= 6; writesLeft++) {
         const failures: unknown[] = []
@@ -269,7 +269,7 @@ describe('StateStore', () => {
       }
     }))
 
-  it('puts a flush together at the pace it is told, until it is closed', () =>
+  it('paces the assembly of a flush until it is closed', () =>
     withDatabase(async (database) => {
       let go = () => {}
       let asked = 0
@@ -294,7 +294,7 @@ describe('StateStore', () => {
       expect([asked, store.flushedIndex]).to.deep.equal([2, 1])
     }))
 
-  it('hurries with a flush while more comes in than goes out', () =>
+  it('stops pacing a flush when new writes pile up', () =>
     withDatabase(async (database) => {
       let asked = 0
       const pace = () => {
@@ -312,7 +312,7 @@ describe('StateStore', () => {
       await store.close()
     }))
 
-  it('hazard D1.7: never flushes what the log does not hold durably, and asks the host to wait instead', () =>
+  it('hazard D1.7: never flushes beyond the durable log, and makes the host wait instead', () =>
     withDatabase(async (database) => {
       let durable = 0
       const store = makeStore(database, 1, () => durable)
@@ -334,7 +334,7 @@ describe('StateStore', () => {
     }))
 
   describe('with a snapshot', () => {
-    it('is captured as it was flushed last, in pages of any size', () =>
+    it('captures the last flushed state, in pages of any size', () =>
       withDatabase(async (database) => {
         const store = makeStore(database, 1_000_000)
         await store.open()
@@ -348,7 +348,7 @@ describe('StateStore', () => {
         await store.close()
       }))
 
-    it('hazard m8, D6.52: is invisible until it is installed, then replaces all at once, and its old state is removed', () =>
+    it('hazard m8, D6.52: hides it until the install, then switches atomically and removes the old state', () =>
       withDatabase(async (database) => {
         const source = makeStore(database, 1_000_000, undefined, undefined, group + 1)
         await source.open()
@@ -380,7 +380,7 @@ describe('StateStore', () => {
         await source.close()
       }))
 
-    it('hazard m9, D6.47: never moves back: a snapshot that the state has overtaken is removed', () =>
+    it('hazard m9, D6.47: discards a snapshot that the state has overtaken', () =>
       withDatabase(async (database) => {
         const store = makeStore(database)
         await store.open()
@@ -395,7 +395,7 @@ describe('StateStore', () => {
         await store.close()
       }))
 
-    it('refuses to install what is not whole: a staged state without its applied index', () =>
+    it('refuses to install a staged state that lacks its applied index', () =>
       withDatabase(async (database) => {
         const store = makeStore(database)
         await store.open()
@@ -413,7 +413,7 @@ describe('StateStore', () => {
         await store.close()
       }))
 
-    it('hazard m8, p1, p2: a crash at any write of an install leaves the old state or the new one, whole, and nothing else after the next start', () =>
+    it('hazard m8, p1, p2: a crash at any write of an install leaves the old or the new state, and no leftovers', () =>
       withTempDirectory(async (directory) => {
         for (let writesLeft = 0, finished = false; !finished; writesLeft++) {
           const database = await openLevel(join(directory, `${writesLeft}`), {
@@ -462,7 +462,7 @@ describe('StateStore', () => {
         }
       }))
 
-    it('hazard m9, D6.47: takes two snapshots in succession, and applies between them', () =>
+    it('hazard m9, D6.47: installs two snapshots in succession, and applies entries between them', () =>
       withDatabase(async (database) => {
         const source = makeStore(database, 1_000_000, undefined, undefined, group + 1)
         await source.open()

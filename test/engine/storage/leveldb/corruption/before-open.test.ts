@@ -97,7 +97,7 @@ describe('a LevelDB that is opened', () => {
         .that.matches(/its log file \d+.log is missing/)
     }))
 
-  it('is not refused for what a power failure leaves of its last write', () =>
+  it('is not refused if a power failure has torn its last write', () =>
     withDatabase(writeLog, async (fresh) => {
       const faults: ((log: string) => void)[] = [
         (log) => truncateSync(log, 103),
