@@ -20,8 +20,8 @@ const vote = (fields: { from?: string; term: number; lastIndex?: number; lastTer
   }) as const
 
 describe('raft election', () => {
-  describe('the timer (§5.2)', () => {
-    it('ends when a follower heard nobody for a time drawn from [T, 2T)', () => {
+  describe('the election timer (§5.2)', () => {
+    it('fires after a random time in [T, 2T) without contact from a leader', () => {
       for (const random of [0, 0.25, 0.999]) {
         const solo = new Solo({ raft: { random: () => random }, hardState: { term: 1, vote: null } })
         expect(solo.core.role).to.equal('follower')
@@ -33,7 +33,7 @@ describe('raft election', () => {
       }
     })
 
-    it('waits for nobody in term 0: the voters of a new group take turns, a heartbeat apart', () => {
+    it('fires early in term 0, staggered by one heartbeat interval per voter', () => {
       const firstTicks = ['n1', 'n2', 'n3'].map((id) => new Solo({ raft: { id } }).core.nextTickMs)
       expect(firstTicks).to.deep.equal([2.5, 12.5, 22.5])
       expect(new Solo({ voters: ['n2', 'n3'], learners: ['n1'] }).core.nextTickMs).to.equal(150)
@@ -41,13 +41,13 @@ describe('raft election', () => {
       expect(new Solo({ voters: many, raft: { id: 'm39' } }).core.nextTickMs).to.equal(100)
     })
 
-    it('is the same after a restart, once what may have been promised before it is over', () => {
+    it('is also staggered after a restart, once any earlier promise not to vote has expired', () => {
       const hardState = { term: 1, vote: null }
       const firstTicks = ['n1', 'n2', 'n3'].map((id) => new Solo({ raft: { id }, hardState }).core.nextTickMs)
       expect(firstTicks).to.deep.equal([112.5, 122.5, 102.5])
     })
 
-    it('ends later after each campaign in vain, up to four election timeouts, until one was won', () => {
+    it('backs off after each failed campaign, up to four election timeouts, and resets after a win', () => {
       const solo = new Solo()
       const passUntil = (isOver: () => boolean) => {
         while (!isOver()) solo.tick(solo.core.nextTickMs - solo.nowMs)
@@ -74,7 +74,7 @@ describe('raft election', () => {
       expect(failCampaign()).to.equal(150)
     })
 
-    it('hazard D3.29: draws the time anew for every wait', () => {
+    it('hazard D3.29: picks a new random timeout for every wait', () => {
       const draws = [0.1, 0.9, 0.3, 0.6, 0.2]
       const solo = new Solo({ raft: { random: () => draws.shift() ?? 0.5 } })
       const first = solo.core.nextTickMs
@@ -84,7 +84,7 @@ describe('raft election', () => {
       expect(new Set([first, second, solo.core.nextTickMs]).size).to.equal(3)
     })
 
-    it('starts again on each append and heartbeat of the leader', () => {
+    it('restarts on each append and heartbeat from the leader', () => {
       const solo = new Solo()
       for (let round = 0; round < 20; round++) {
         if (round % 2 === 0) solo.tick(90).heartbeat({ from: 'n2', term: 1 })
@@ -94,7 +94,7 @@ describe('raft election', () => {
       expect(solo.core.leader).to.equal('n2')
     })
 
-    it('does not start again on messages of an earlier term', () => {
+    it('does not restart on messages from an earlier term', () => {
       const solo = new Solo({ hardState: { term: 5, vote: null } })
       const deadlineMs = solo.core.nextTickMs
       solo.tick(50).heartbeat({ from: 'n2', term: 4 }).append({ from: 'n2', term: 4 })
@@ -102,7 +102,7 @@ describe('raft election', () => {
       expect(solo.core.leader).to.equal(null)
     })
 
-    it('hazard D3.24: granting a pre-vote and refusing a vote leave it alone; granting a vote restarts it', () => {
+    it('hazard D3.24: restarts on a granted vote, but not on a granted pre-vote or a refused vote', () => {
       const solo = new Solo({ terms: [1, 1] })
       const deadlineMs = solo.core.nextTickMs
       solo.tick(100).message(preVote({ term: 2, lastIndex: 2, lastTerm: 1 }))
@@ -116,7 +116,7 @@ describe('raft election', () => {
       expect(solo.core.nextTickMs).to.be.above(deadlineMs)
     })
 
-    it('never goes back in time', () => {
+    it('ignores a clock that moves backwards', () => {
       const solo = new Solo()
       solo.tick(50)
       solo.core.step({ type: 'tick', nowMs: 10 })
@@ -126,7 +126,7 @@ describe('raft election', () => {
   })
 
   describe('pre-vote (thesis §9.6)', () => {
-    it('changes no term and no vote, here or there, until a quorum agrees', () => {
+    it('changes no term or vote on any replica until a quorum agrees', () => {
       const solo = new Solo({ hardState: { term: 3, vote: 'n3' } })
       const requests = solo.timeout()
       expect(requests.map(({ type, to, term }) => [type, to, term])).to.deep.equal([
@@ -142,7 +142,7 @@ describe('raft election', () => {
       expect(voter.outputs.every(({ persist }) => persist === null)).to.equal(true)
     })
 
-    it('a cut-off replica does not raise its term, and disturbs nobody when it returns', () => {
+    it('keeps a partitioned replica from raising its term and disrupting the group when it returns', () => {
       const cluster = new Cluster({ voters: 3 })
       const leader = cluster.elect()
       const { term } = leader.core
@@ -158,7 +158,7 @@ describe('raft election', () => {
       expect(lonely.core.leader).to.equal(leader.id)
     })
 
-    it('is asked again each heartbeat interval of whoever has not granted', () => {
+    it('is requested again every heartbeat interval from voters that have not granted it', () => {
       const solo = new Solo({ voters: ['n1', 'n2', 'n3', 'n4', 'n5'] })
       const requests = only(solo.timeout(), 'pre-vote-request')
       solo.vote(requests[0]!)
@@ -170,7 +170,7 @@ describe('raft election', () => {
       expect(solo.core.role).to.equal('candidate')
     })
 
-    it('is refused to a log that is behind, with the term that the candidate has to learn', () => {
+    it('is refused to a candidate whose log is behind, with the current term', () => {
       const solo = new Solo({ terms: [1, 2, 2], hardState: { term: 5, vote: null } }).tick(100)
       solo.message(preVote({ term: 6, lastIndex: 9, lastTerm: 1 }))
       solo.message(preVote({ term: 6, lastIndex: 2, lastTerm: 2 }))
@@ -187,7 +187,7 @@ describe('raft election', () => {
       ])
     })
 
-    it('hazard D3.23: a refusal brings a candidate to the later term, so that long logs of low terms and short logs of high terms cannot block each other', () => {
+    it("hazard D3.23: a refusal updates the candidate's term, so that a long log with a low term can still win", () => {
       const cluster = new Cluster({
         voters: 3,
         initial: {
@@ -203,7 +203,7 @@ describe('raft election', () => {
   })
 
   describe('votes (§5.2, §5.4.1)', () => {
-    it('one a term, first come first served, and the same answer when asked again', () => {
+    it('go to the first candidate of a term, and a repeated request gets the same response', () => {
       const solo = new Solo()
       solo
         .message(vote({ term: 1, from: 'n2' }))
@@ -216,7 +216,7 @@ describe('raft election', () => {
       ])
     })
 
-    it('hazard D1.1: remembers its vote over a restart', () => {
+    it('hazard D1.1: survive a restart', () => {
       const solo = new Solo({ hardState: { term: 4, vote: 'n3' } })
       solo.message(vote({ term: 4, from: 'n2' })).message(vote({ term: 4, from: 'n3' }))
       expect(only(solo.settle(), 'vote-reply').map(({ to, granted }) => [to, granted])).to.deep.equal([
@@ -234,7 +234,7 @@ describe('raft election', () => {
       ['nothing', 0, 0, false],
     ]
     for (const [what, lastIndex, lastTerm, granted] of logs) {
-      it(`${granted ? 'go' : 'do not go'} to a log with ${what} (§5.4.1)`, () => {
+      it(`are ${granted ? 'granted' : 'refused'} to a candidate whose log has ${what} (§5.4.1)`, () => {
         const solo = new Solo({ terms: [1, 2, 2] }).tick(100)
         solo.message(vote({ term: 9, lastIndex, lastTerm }))
         expect(only(solo.settle(), 'vote-reply')[0]).to.include({ granted, term: 9 })
@@ -242,19 +242,19 @@ describe('raft election', () => {
       })
     }
 
-    it('of an earlier term are refused with the present one', () => {
+    it('are refused for an earlier term, with the current term in the response', () => {
       const solo = new Solo({ hardState: { term: 5, vote: null } })
       solo.message(vote({ term: 4 }))
       expect(only(solo.settle(), 'vote-reply')[0]).to.include({ granted: false, term: 5 })
     })
 
-    it('do not go to a second candidate of a term that has a leader', () => {
+    it('are refused in a term that already has a leader', () => {
       const solo = new Solo()
       solo.heartbeat({ from: 'n3', term: 1 }).message(vote({ term: 1, from: 'n2' }))
       expect(only(solo.settle(), 'vote-reply')[0]).to.include({ granted: false })
     })
 
-    it('hazard D1.1 D1.2: nothing of a vote, a candidacy or a later term is said before it is durable', () => {
+    it('hazard D1.1 D1.2: no message reveals a vote, a candidacy or a new term before it is durable', () => {
       const voter = new Solo()
       voter.message(vote({ term: 3 }))
       const output = voter.drain()
@@ -283,7 +283,7 @@ describe('raft election', () => {
       expect(only(follower.drain().sendNow, 'heartbeat-reply')).to.have.length(1)
     })
 
-    it('what waits for the disk in an earlier term is dropped when the term rises', () => {
+    it('are dropped unsent if the term increases while they wait for the disk', () => {
       const solo = new Solo()
       solo.message(vote({ term: 1, from: 'n2' })).message(vote({ term: 2, from: 'n3' }))
       const output = solo.drain()
@@ -293,7 +293,7 @@ describe('raft election', () => {
   })
 
   describe('winning and losing (§5.2)', () => {
-    it('a quorum makes a leader, which sends at once to all', () => {
+    it('a candidate with a quorum becomes leader, and immediately contacts all followers', () => {
       const solo = new Solo({ learners: ['n9'] })
       const sent = solo.lead()
       expect(solo.core.role).to.equal('leader')
@@ -325,7 +325,7 @@ describe('raft election', () => {
       expect(solo.core.role).to.equal('leader')
     })
 
-    it('hazard D3.27: a learner votes when it is asked: it may have been promoted without knowing', () => {
+    it('hazard D3.27: a learner votes on request, because it may have been promoted without knowing', () => {
       const learner = new Solo({ voters: ['n2', 'n3'], learners: ['n1'] })
       learner.message(preVote({ term: 1 })).message(vote({ term: 1 }))
       expect(learner.settle()).to.have.length(2)
@@ -334,7 +334,7 @@ describe('raft election', () => {
       )
     })
 
-    it('a split vote ends in a new campaign, in the next term, after another drawn time', () => {
+    it('a split vote leads to a campaign in the next term, after a new random timeout', () => {
       const solo = new Solo()
       for (const request of solo.timeout()) solo.vote(request)
       for (const request of only(solo.settle(), 'vote-request')) solo.vote(request, false)
@@ -346,7 +346,7 @@ describe('raft election', () => {
       expect(solo.core.term).to.equal(2)
     })
 
-    it('a candidate steps back for a leader of its term, and for any later term', () => {
+    it('a candidate steps down for a leader of its term, and for any later term', () => {
       const make = () => {
         const solo = new Solo()
         for (const request of solo.timeout()) solo.vote(request)
@@ -360,7 +360,7 @@ describe('raft election', () => {
       expect(refused.core).to.include({ role: 'follower', leader: null, term: 7 })
     })
 
-    it('whoever grants a vote while asking for pre-votes gives up its own campaign', () => {
+    it('a pre-candidate that grants a vote abandons its own campaign', () => {
       const solo = new Solo({ hardState: { term: 3, vote: null } })
       const requests = solo.timeout()
       solo.message(vote({ term: 3, from: 'n2' }))
@@ -368,7 +368,7 @@ describe('raft election', () => {
       expect(solo.core).to.include({ role: 'follower', term: 3 })
     })
 
-    it('a repeated request for a vote is answered, and changes nothing else', () => {
+    it('a duplicate vote request gets a response, and has no other effect', () => {
       const solo = new Solo({ raft: { random: new SeededRandom(8).next } })
       solo.message(vote({ term: 1 })).heartbeat({ from: 'n2', term: 1 })
       solo.settle()
@@ -381,7 +381,7 @@ describe('raft election', () => {
       expect(solo.core.role).to.equal('pre-candidate')
     })
 
-    it('hazard D3.28: late and repeated replies change nothing for whoever has won or moved on', () => {
+    it('hazard D3.28: late and duplicate replies have no effect once the campaign is over', () => {
       const solo = new Solo()
       const questions = solo.timeout()
       for (const request of questions) solo.vote(request)
@@ -395,7 +395,7 @@ describe('raft election', () => {
       expect(solo.core.lastIndex, 'one no-op').to.equal(1)
     })
 
-    it('a reply counts only in the campaign that it answers', () => {
+    it('a reply counts only for the campaign that requested it', () => {
       const solo = new Solo()
       const old = solo.timeout()
       while (solo.core.nextTickMs < 400 && solo.outputs.length < 40) {
@@ -407,7 +407,7 @@ describe('raft election', () => {
       expect(solo.core.role, 'pre-votes of an earlier campaign').to.equal('pre-candidate')
     })
 
-    it('hazard D1.4: a group of one elects itself at once, once its vote is durable, and commits once its entry is', () => {
+    it('hazard D1.4: a single voter leads as soon as its vote is durable, and commits once its entry is', () => {
       const solo = new Solo({ voters: ['n1'], learners: ['n9'] })
       expect(solo.core.nextTickMs).to.equal(0)
       solo.tick(0)
@@ -423,7 +423,7 @@ describe('raft election', () => {
   })
 
   describe('a live leader', () => {
-    it('is stood by: (pre-)votes are ignored, terms included, until it was silent for T', () => {
+    it('has followers that ignore vote and pre-vote requests, and their terms, until it is silent for T', () => {
       const solo = new Solo()
       solo.heartbeat({ from: 'n3', term: 1 })
       solo.settle()
@@ -437,7 +437,7 @@ describe('raft election', () => {
       expect(only(solo.settle(), 'vote-reply')[0]).to.include({ granted: true, term: 5 })
     })
 
-    it('hazard D3.24: is not stood by against itself: when it asks, it leads no more', () => {
+    it('hazard D3.24: is granted a pre-vote itself, because the request shows that it has stepped down', () => {
       const solo = new Solo()
       solo.heartbeat({ from: 'n2', term: 1 })
       solo.settle()
@@ -445,7 +445,7 @@ describe('raft election', () => {
       expect(only(solo.settle(), 'pre-vote-reply')[0]).to.include({ granted: true })
     })
 
-    it('ignores candidates itself', () => {
+    it('ignores candidates', () => {
       const solo = new Solo().leadAndReplicate()
       solo
         .message(preVote({ term: 5, lastIndex: 9, lastTerm: 1 }))
@@ -453,7 +453,7 @@ describe('raft election', () => {
       expect(solo.core).to.include({ role: 'leader', term: 1 })
     })
 
-    it('hazard D3.23: is forgotten by whoever starts to campaign, which then helps others', () => {
+    it('hazard D3.23: is forgotten by a follower that starts a campaign, which then grants pre-votes', () => {
       const solo = new Solo()
       solo.heartbeat({ from: 'n3', term: 1 })
       solo.timeout()
@@ -462,7 +462,7 @@ describe('raft election', () => {
       expect(only(solo.settle(), 'pre-vote-reply')[0]).to.include({ granted: true })
     })
 
-    it('hazard D3.26: is not deposed by a node that is no member, whatever its term', () => {
+    it('hazard D3.26: is not deposed by a non-member with any term', () => {
       const solo = new Solo().leadAndReplicate()
       solo.message({
         type: 'append-reply',
@@ -482,7 +482,7 @@ describe('raft election', () => {
       expect(solo.core).to.include({ role: 'leader', term: 1 })
     })
 
-    it('of an earlier term is told of the later one, so that a replica with a higher term does not stay alone', () => {
+    it('is informed of a later term, so that a replica with that term is not left isolated', () => {
       const solo = new Solo({ hardState: { term: 5, vote: null } })
       solo.heartbeat({ from: 'n2', term: 3, round: 4 }).append({ from: 'n2', term: 3, session: 2, sequence: 8 })
       const sent = solo.settle()
@@ -493,7 +493,7 @@ describe('raft election', () => {
       expect(leader.core).to.include({ role: 'follower', term: 5, leader: null })
     })
 
-    it('a group whose one replica has a higher term finds a common one', () => {
+    it('converges on a common term with a replica whose term is higher', () => {
       const cluster = new Cluster({ voters: 3, initial: { n3: { hardState: { term: 40, vote: null }, entries: [] } } })
       cluster.filter = ({ from, to }) => from !== 'n3' && to !== 'n3'
       cluster.elect('n1')
@@ -506,7 +506,7 @@ describe('raft election', () => {
   })
 
   describe('check-quorum', () => {
-    it('a leader that no quorum answers for an election timeout steps down, in its term', () => {
+    it('a leader steps down, in the same term, if no quorum responds for an election timeout', () => {
       const solo = new Solo({ voters: ['n1', 'n2', 'n3', 'n4', 'n5'] }).leadAndReplicate()
       for (let passed = 0; passed < 300; passed += 10) {
         solo.tick(10).replyToHeartbeat('n2').replyToHeartbeat('n3')
@@ -519,7 +519,7 @@ describe('raft election', () => {
       expect(solo.core).to.include({ role: 'follower', term: 1, leader: null })
     })
 
-    it('counts each follower by its own time, not answers at large, and no learners', () => {
+    it('counts each responding voter once, and ignores learners', () => {
       const solo = new Solo({ voters: ['n1', 'n2', 'n3', 'n4', 'n5'], learners: ['n8', 'n9'] }).leadAndReplicate()
       for (let passed = 0; passed < 130; passed += 10) {
         solo.tick(10)
@@ -528,7 +528,7 @@ describe('raft election', () => {
       expect(solo.core.role).to.equal('follower')
     })
 
-    it('hazard D3.25: a leader that reaches one bridge only gives way to one that the majority can elect', () => {
+    it('hazard D3.25: a leader that reaches only one bridge node yields to one that the majority can elect', () => {
       const cluster = new Cluster({ voters: 5, seed: 3 })
       const old = cluster.elect('n1')
       // n1 can reach only n2, while all other replicas can reach each other.
@@ -540,7 +540,7 @@ describe('raft election', () => {
       )
     })
 
-    it('hazard D3.25: a star around one follower finds its leader', () => {
+    it('hazard D3.25: a star topology around one follower elects a leader', () => {
       const cluster = new Cluster({ voters: 5, seed: 4 })
       cluster.elect('n1')
       cluster.filter = ({ from, to }) => from === 'n2' || to === 'n2'
@@ -550,7 +550,7 @@ describe('raft election', () => {
       expect(cluster.core('n2')).to.include({ role: 'leader', term })
     })
 
-    it('survives a follower that hears nothing but is heard (one-way cut)', () => {
+    it('tolerates a follower that can send but not receive (one-way partition)', () => {
       const cluster = new Cluster({ voters: 3, seed: 5 })
       const leader = cluster.elect('n1')
       const { term } = leader.core
@@ -560,7 +560,7 @@ describe('raft election', () => {
       expect(leader.core.term).to.equal(term)
     })
 
-    it('hazard D3.31: a leader whose disk hangs gives way, and does not campaign meanwhile', () => {
+    it('hazard D3.31: a leader whose disk hangs steps down, and does not campaign while it hangs', () => {
       const cluster = new Cluster({ voters: 3 })
       cluster.elect('n1')
       cluster.get('n1').disk.hangUntilUs = Number.POSITIVE_INFINITY
@@ -578,7 +578,7 @@ describe('raft election', () => {
       expect(preVotes(), 'a hung replica campaigns').to.equal(before)
     })
 
-    it('a follower whose disk hangs does not heap up answers, and answers again when the disk does', () => {
+    it('a follower whose disk hangs accumulates no replies, and responds again when the disk recovers', () => {
       const follower = new Solo()
       let waiting = 0
       const beat = () => {
@@ -596,7 +596,7 @@ describe('raft election', () => {
       expect(only(beat().sendAfterPersist, 'append-reply')[0]).to.include({ accepted: true, matchIndex: 2 })
     })
 
-    it('a leader alone never steps down, whatever its disk does', () => {
+    it('a single voter never steps down, even if its disk hangs', () => {
       const solo = new Solo({ voters: ['n1'] })
       solo.tick(0).settle()
       solo.propose('slow')
@@ -606,8 +606,8 @@ describe('raft election', () => {
     })
   })
 
-  describe('a host that stood still (hazard p10)', () => {
-    it('hazard p10: a follower looks at what lies unread before it campaigns, and puts that off once', () => {
+  describe('a stalled host (hazard p10)', () => {
+    it('hazard p10: a follower postpones its campaign once, to process unread messages', () => {
       const solo = new Solo()
       solo.heartbeat({ from: 'n2', term: 1 })
       solo.settle()
@@ -621,7 +621,7 @@ describe('raft election', () => {
       expect(solo.core.role, 'late again').to.equal('pre-candidate')
     })
 
-    it('hazard p10: silence while it stood still does not end a leader, but silence afterwards does', () => {
+    it('hazard p10: a leader steps down for silence after the stall, but not for silence during it', () => {
       const stood = new Solo().leadAndReplicate()
       stood.read(1)
       stood.settle()
@@ -639,7 +639,7 @@ describe('raft election', () => {
       expect(cutOff.core.role, 'an election timeout without an answer').to.equal('follower')
     })
 
-    it('hazard p10: a disk whose writes nobody could tell of meanwhile does not count as hung', () => {
+    it('hazard p10: a disk write that spans the stall does not count as hung', () => {
       const solo = new Solo().leadAndReplicate()
       solo.propose('one')
       solo.drain()
@@ -649,7 +649,7 @@ describe('raft election', () => {
       expect(solo.core.role, 'now it hangs').to.equal('follower')
     })
 
-    it('hazard p6 p10: a whole group that was paused goes on under its leader', () => {
+    it('hazard p6 p10: a group keeps its leader after all replicas were paused', () => {
       for (let seed = 1; seed <= 10; seed++) {
         const cluster = new Cluster({ voters: 3, seed })
         const leader = cluster.elect()
@@ -663,7 +663,7 @@ describe('raft election', () => {
     })
   })
 
-  it('heals lost messages of a campaign within a heartbeat interval', () => {
+  it('resends the lost messages of a campaign within a heartbeat interval', () => {
     for (let seed = 1; seed <= 20; seed++) {
       const cluster = new Cluster({ voters: 3, seed })
       let lost = 0
@@ -672,7 +672,7 @@ describe('raft election', () => {
     }
   })
 
-  it('3A ReElection3A: leaders come and go with their connections', () => {
+  it('3A ReElection3A: elects new leaders as replicas disconnect and reconnect', () => {
     const cluster = new Cluster({ voters: 3, seed: 6 })
     const first = cluster.elect()
     cluster.isolate(first.id)
@@ -690,7 +690,7 @@ describe('raft election', () => {
     )
   })
 
-  it('3A ManyElections3A: of seven, any four make a leader', () => {
+  it('3A ManyElections3A: any four of seven replicas elect a leader', () => {
     const cluster = new Cluster({ voters: 7, seed: 7 })
     cluster.elect()
     for (let round = 0; round < 9; round++) {

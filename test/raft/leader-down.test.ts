@@ -19,7 +19,7 @@ function grantsPreVote(solo: Solo): boolean {
 }
 
 describe('a follower whose leader is reported down', () => {
-  it('campaigns within a heartbeat interval, in turn with the others, and supports them, if its promise was waived', () => {
+  it('starts a staggered campaign within a heartbeat interval, and supports others, if its promise was waived', () => {
     const [first, second] = [2, 3].map((term) => report(follower({ isWaived: true, term }), true))
     expect([first!.core.nextTickMs, second!.core.nextTickMs]).to.deep.equal([1000.75, 1005.75])
     expect(grantsPreVote(report(second!, false))).to.equal(true)
@@ -76,7 +76,7 @@ describe('a leader', () => {
     return { isServed: reads.length > 0, heartbeat: only(sendNow, 'heartbeat')[0] }
   }
 
-  it('waives nothing unless all members understand that', () => {
+  it('waives no promise unless all members support waivers', () => {
     expect(beat(new Solo({ raft: { mayWaivePromise: () => false } }).leadAndReplicate())).to.not.have.property(
       'isWaived',
     )

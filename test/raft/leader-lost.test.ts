@@ -21,7 +21,7 @@ function lose(solo: Solo, peer: string): Solo {
 }
 
 describe('a follower whose connection to the leader broke', () => {
-  it('asks for pre-votes when what it promised to the leader is over, drawn from half a heartbeat interval, and not before', () => {
+  it('requests pre-votes only after its promise expires, with a jitter of half a heartbeat interval', () => {
     for (const draw of [0, 0.5, 0.999]) {
       const solo = lose(follower(draw).tick(20), 'n2')
       // In term 1, n3 campaigns first, and n1 one interval later.
@@ -39,7 +39,7 @@ describe('a follower whose connection to the leader broke', () => {
     }
   })
 
-  it('takes turns with the others, in an order that changes with the term', () => {
+  it('staggers its campaign with the other voters, in an order that rotates with the term', () => {
     const rankOf = (id: string, term: number): number => {
       const solo = new Solo({ raft: { id, random: () => 0 }, voters: ['n1', 'n2', 'n3', 'n4', 'n5'] })
       solo.tick(1000).message({ type: 'heartbeat', from: 'n3', to: id, term, commitIndex: 0, round: 0 })
@@ -51,7 +51,7 @@ describe('a follower whose connection to the leader broke', () => {
     expect(turns(5)).to.deep.equal([1, 2, 3, 0])
   })
 
-  it('hazard D4.36: stands by the leader as long as before: its lease holds, whatever the network says', () => {
+  it('hazard D4.36: keeps its promise not to vote for the full time, so that the lease stays valid', () => {
     const solo = lose(follower(0.5).tick(20), 'n2')
     const ask = (sequence: number) =>
       solo
@@ -74,13 +74,13 @@ describe('a follower whose connection to the leader broke', () => {
     expect(solo.core.term).to.equal(2)
   })
 
-  it('waits as usual again when it hears the leader', () => {
+  it('returns to the normal timeout when it hears from the leader', () => {
     const solo = lose(follower(0.5).tick(20), 'n2')
     solo.heartbeat({ from: 'n2', term: 1 }).settle()
     expect(solo.core.nextTickMs).to.equal(1020 + 1.5 * electionTimeoutMs)
   })
 
-  it('draws once, however often it is told', () => {
+  it('keeps its campaign time if the loss is reported repeatedly', () => {
     let draws = 0
     const solo = new Solo({ raft: { random: () => 1 / ++draws } })
     solo.tick(1000).heartbeat({ from: 'n2', term: 1 }).settle()
@@ -90,7 +90,7 @@ describe('a follower whose connection to the leader broke', () => {
     expect(solo.core.nextTickMs).to.equal(atMs)
   })
 
-  it('does nothing of the kind for others than its leader, nor as a candidate', () => {
+  it('does not campaign early if the lost peer is not its leader, or if it is a candidate', () => {
     const solo = follower(0.5)
     const atMs = solo.core.nextTickMs
     lose(solo, 'n3')
@@ -102,7 +102,7 @@ describe('a follower whose connection to the leader broke', () => {
     expect(solo.core.nextTickMs).to.equal(nextMs)
   })
 
-  it('does nothing of the kind as a learner', () => {
+  it('does not campaign early if it is a learner', () => {
     const solo = new Solo({ voters: ['n2'], learners: ['n1'] })
     solo.tick(1000).heartbeat({ from: 'n2', term: 1 }).settle()
     const atMs = solo.core.nextTickMs
@@ -142,7 +142,7 @@ describe('two candidates in one term', () => {
     ['the greater id, but a shorter log', 'n2', 0, true],
   ] as const
   for (const [what, other, lastIndex, retries] of cases)
-    it(`${retries ? 'tries the next term soon, with a pre-vote,' : 'waits as always'} when the other has ${what}`, () => {
+    it(`one ${retries ? 'starts an early pre-vote for the next term' : 'waits as usual'} if the other has ${what}`, () => {
       const solo = candidate(other)
       expect(rival(solo, other, lastIndex)).to.deep.include({
         type: 'vote-reply',

@@ -17,7 +17,7 @@ const command: fc.Arbitrary<Command> = fc.oneof(
 )
 
 describe('raft log', () => {
-  it('hazard D2.16: equals a plain array under random appends, truncations and evictions', () => {
+  it('hazard D2.16: matches a plain array under random appends, truncations and evictions', () => {
     fc.assert(
       fc.property(
         fc.array(command, { minLength: 1, maxLength: 120 }),
@@ -86,7 +86,7 @@ describe('raft log', () => {
     )
   })
 
-  it('hands out entries up to a size, and always one', () => {
+  it('returns entries up to a size limit, but at least one', () => {
     const log = emptyLog()
     for (const entry of logOf([1, 1, 1, 1])) log.append(entry)
     const size = entryBytes(log.entries(1, 1, 1)[0]!)
@@ -96,7 +96,7 @@ describe('raft log', () => {
     expect(log.entries(5, 9, 100)).to.deep.equal([])
   })
 
-  it('knows all terms after a restart, and no entries', () => {
+  it('has all terms but no entries in memory after a restart', () => {
     const entries = logOf([1, 1, 2, 4, 4])
     const log = new RaftLog({ terms: entriesAsRuns(entries), lastIndex: 5, snapshotIndex: 0, snapshotTerm: 0 })
     expect([0, 1, 2, 3, 4, 5, 6].map((index) => log.termAt(index))).to.deep.equal([0, 1, 1, 2, 4, 4, undefined])
@@ -133,7 +133,7 @@ describe('raft log', () => {
     expect(one.firstIndexOfRun(3)).to.equal(2)
   })
 
-  it('refuses terms that no log can have', () => {
+  it('rejects an invalid sequence of terms', () => {
     const make =
       (terms: { term: number; firstIndex: number }[], lastIndex = 5, snapshotIndex = 0, snapshotTerm = 0) =>
       () =>

@@ -29,8 +29,8 @@ function settled(cluster: Cluster, expected: Configuration): void {
 }
 
 describe('raft membership', () => {
-  describe('a change of learners alone', () => {
-    it('is one entry, in force on append, done when committed', () => {
+  describe('a change of learners only', () => {
+    it('is one entry, which takes effect when appended and completes when committed', () => {
       const cluster = led({ joiners: 1 })
       const before = cluster.core('n1').lastIndex
       const request = cluster.configure('n1', ['n1', 'n2', 'n3'], ['n4'])
@@ -41,7 +41,7 @@ describe('raft membership', () => {
       settled(cluster, plain(['n1', 'n2', 'n3'], ['n4']))
     })
 
-    it('hazard D4.35 D5.43: a learner counts in no quorum, of entries, reads or leases', () => {
+    it('hazard D4.35 D5.43: a learner counts towards no quorum for entries, reads or leases', () => {
       const cluster = led({ voters: 3, learners: 2 })
       cluster.until(
         () =>
@@ -65,7 +65,7 @@ describe('raft membership', () => {
       cluster.until(() => cluster.core('n1').role === 'follower', 'check-quorum, in spite of the learners')
     })
 
-    it('hazard D3.26: a learner never campaigns, and votes when asked', () => {
+    it('hazard D3.26: a learner never campaigns, but votes on request', () => {
       const solo = new Solo({ voters: ['n2', 'n3'], learners: ['n1'] })
       solo.tick(10_000)
       expect(solo.core.role).to.equal('follower')
@@ -97,7 +97,7 @@ describe('raft membership', () => {
       ['demotes the leader', 3, ['n2', 'n3'], ['n1'], 0],
     ]
     for (const [what, voters, target, learners, joiners] of changes) {
-      it(`${what}: joint first, then left, and writes go on`, () => {
+      it(`${what}: enters and leaves a joint configuration while writes continue`, () => {
         const cluster = led({ voters, joiners })
         const outgoing = [...cluster.core('n1').configuration.voters]
         cluster.propose('n1', 'before')
@@ -117,7 +117,7 @@ describe('raft membership', () => {
       })
     }
 
-    it('hazard D2.15: while it is joint, neither majority alone commits', () => {
+    it('hazard D2.15: commits nothing with only one majority of the joint configuration', () => {
       const cluster = led({ joiners: 3 })
       // The new voters will receive the joint entry, but the leader is the only old voter that has it.
       cluster.partition(['n1', 'n4', 'n5', 'n6'], ['n2', 'n3'])
@@ -134,7 +134,7 @@ describe('raft membership', () => {
       cluster.until(() => cluster.core('n4').configuration.votersOutgoing.length === 0, 'with both it does')
     })
 
-    it('hazard D5.43: is not counted done while the new majority cannot be reached, and is undone by a leader of the old one', () => {
+    it('hazard D5.43: stays incomplete without the new majority, and is undone by a leader of the old one', () => {
       const cluster = led({ joiners: 2 })
       cluster.partition(['n1'], ['n2', 'n3'])
       const request = cluster.configure('n1', ['n1', 'n4', 'n5'])
@@ -147,8 +147,8 @@ describe('raft membership', () => {
     })
   })
 
-  describe('one at a time', () => {
-    it('hazard D5.39: none before an entry of the own term is committed, none while another is under way', () => {
+  describe('one change at a time', () => {
+    it('hazard D5.39: refuses a change until an entry of the current term commits, and during another change', () => {
       const solo = new Solo()
       solo.lead()
       const ask = (id: number, voters: string[], learners: string[] = []) => {
@@ -183,7 +183,7 @@ describe('raft membership', () => {
   })
 
   describe('leaving the joint configuration', () => {
-    it('hazard D5.41: is done by the next leader, when the one who entered it is gone', () => {
+    it('hazard D5.41: is completed by the next leader if the leader that entered it fails', () => {
       const cluster = led({ joiners: 1 })
       // The joint entry reaches every replica, but n1 receives no acknowledgement.
       const before = cluster.core('n1').lastIndex
@@ -244,8 +244,8 @@ describe('raft membership', () => {
     })
   })
 
-  describe('who is removed', () => {
-    it('hazard D5.44: a leader that is removed counts itself not, hands over, and leads no more', () => {
+  describe('removed members', () => {
+    it('hazard D5.44: a removed leader does not count itself, transfers leadership and steps down', () => {
       const cluster = led({ voters: 3 })
       const term = cluster.core('n1').term
       cluster.configure('n1', ['n2', 'n3'])
@@ -258,7 +258,7 @@ describe('raft membership', () => {
       expect(cluster.leader!.core.term, 'and is left alone').to.equal(term + 1)
     })
 
-    it('hazard D5.44: counts the new majority, not itself, for the last configuration', () => {
+    it('hazard D5.44: a removed leader commits the final configuration with the new majority only', () => {
       const cluster = led({ voters: 3 })
       cluster.configure('n1', ['n2', 'n3'])
       cluster.until(() => cluster.core('n1').configuration.votersOutgoing.length === 0, 'it left the joint one')
@@ -269,7 +269,7 @@ describe('raft membership', () => {
       expect(cluster.core('n1').commitIndex, 'n1 and n2 are no majority of n2 and n3').to.be.below(index)
     })
 
-    it('hazard D3.26: a member that was removed and does not know it disturbs nobody', () => {
+    it('hazard D3.26: a member that is unaware of its removal does not disrupt the group', () => {
       const cluster = led({ voters: 4 })
       cluster.isolate('n4')
       const request = cluster.configure('n1', ['n1', 'n2', 'n3'])
@@ -281,7 +281,7 @@ describe('raft membership', () => {
       expect([cluster.core('n1').term, cluster.core('n1').role]).to.deep.equal([term, 'leader'])
     })
 
-    it('hazard D5.40 D5.46: a member that is dead is replaced by one that lives', () => {
+    it('hazard D5.40 D5.46: a dead member can be replaced by a live one', () => {
       const cluster = led({ voters: 3, joiners: 1 })
       cluster.get('n3').crash()
       const learner = cluster.configure('n1', ['n1', 'n2', 'n3'], ['n4'])
@@ -294,14 +294,14 @@ describe('raft membership', () => {
     })
   })
 
-  it('hazard D7.53: what a change counts as uncommitted is given back', () => {
+  it('hazard D7.53: a completed change leaves no uncommitted bytes', () => {
     const cluster = led({ joiners: 1 })
     const request = cluster.configure('n1', ['n1', 'n2', 'n3', 'n4'])
     cluster.until(() => cluster.results.get(request) === 'done', 'done')
     expect(cluster.core('n1').uncommittedBytes).to.equal(0)
   })
 
-  it('a replica that knows of no members waits for a leader, and believes what it appends', () => {
+  it('a replica without a configuration waits for a leader, and accepts its entries', () => {
     const solo = new Solo({ voters: [] })
     solo.tick(10_000)
     expect([solo.core.role, solo.core.nextTickMs > 10_000]).to.deep.equal(['follower', true])

@@ -120,7 +120,7 @@ function plain(value: unknown): unknown {
 }
 
 describe('raft message codec', () => {
-  it('brings every message back as it was, one after the other', () => {
+  it('round-trips any sequence of messages', () => {
     fc.assert(
       fc.property(fc.array(message, { minLength: 1, maxLength: 4 }), (messages) => {
         const writer = new Writer()
@@ -133,7 +133,7 @@ describe('raft message codec', () => {
     )
   })
 
-  it('hazard E1.8: takes random bytes for a message or refuses them as malformed, and a message has one form', () => {
+  it('hazard E1.8: decodes random bytes only if they are a canonical message, and otherwise rejects them', () => {
     fc.assert(
       fc.property(fc.uint8Array({ maxLength: 60 }), fc.integer({ min: 0, max: 11 }), (bytes, type) => {
         const buffer = new Uint8Array([type, ...bytes])
@@ -150,7 +150,7 @@ describe('raft message codec', () => {
     )
   })
 
-  it('refuses every cut of a message, and every flipped bit ends in a message or a refusal', () => {
+  it('rejects every truncated message, and decodes or rejects one with any flipped bit', () => {
     fc.assert(
       fc.property(message, fc.nat(), fc.nat(7), (value, position, bit) => {
         const bytes = encode(value)
@@ -168,7 +168,7 @@ describe('raft message codec', () => {
     )
   })
 
-  it('brings entries back, with no data copied', () => {
+  it('round-trips entries without copying their data', () => {
     fc.assert(
       fc.property(entries, (list) => {
         const writer = new Writer()
@@ -183,7 +183,7 @@ describe('raft message codec', () => {
     )
   })
 
-  it('writes the terms of many entries once', () => {
+  it('encodes a term that many entries share only once', () => {
     const list: Entry[] = Array.from({ length: 1000 }, (_, position) => ({
       term: 7,
       index: position + 1,
@@ -200,7 +200,7 @@ describe('raft message codec', () => {
     .record({ voters: ids, learners: ids, votersOutgoing: ids })
     .map((lists) => ({ ...lists, learners: lists.learners.filter((id) => !lists.voters.includes(id)) }))
 
-  it('brings configurations back, without voters too', () => {
+  it('round-trips configurations, even without voters', () => {
     fc.assert(
       fc.property(
         configuration,
@@ -209,7 +209,7 @@ describe('raft message codec', () => {
     )
   })
 
-  it('takes random and cut bytes for a configuration or refuses them, and a configuration has one form', () => {
+  it('decodes random or truncated bytes only if they are a canonical configuration', () => {
     fc.assert(
       fc.property(configuration, fc.uint8Array({ maxLength: 20 }), fc.nat(), (value, noise, position) => {
         const bytes = Buffer.from(encodeConfiguration(value))

@@ -27,7 +27,7 @@ const numbersOfVoters = fc
   .map((numbers) => new Map(ids.map((id, at) => [id, numbers[at]!])))
 
 describe('raft quorum', () => {
-  it('hazard D2.15: equals the naive definition for 0 to 7 voters', () => {
+  it('hazard D2.15: matches the naive definition for 0 to 7 voters', () => {
     fc.assert(
       fc.property(fc.integer({ min: 0, max: 7 }), numbersOfVoters, (count, numbers) => {
         const voters = ids.slice(0, count)
@@ -67,7 +67,7 @@ describe('raft quorum', () => {
     )
   })
 
-  it('counts no learner and no stranger, and knows no quorum without voters', () => {
+  it('ignores learners and non-members, and is never reached without voters', () => {
     expect(
       hasQuorum({ voters: ['a', 'b', 'c'], learners: ['d', 'e'], votersOutgoing: [] }, (id) =>
         ['a', 'd', 'e', 'x'].includes(id),
@@ -76,7 +76,7 @@ describe('raft quorum', () => {
     expect(hasQuorum({ voters: [], learners: ['a'], votersOutgoing: [] }, () => true)).to.equal(false)
   })
 
-  it('counts a node that is listed twice once', () => {
+  it('counts a duplicated node only once', () => {
     const configuration = normalizeConfiguration({
       voters: ['a', 'a', 'b', 'c'],
       learners: ['d', 'd'],

@@ -29,7 +29,7 @@ function leftBehind(count: number, compactTo: number, options: Partial<ClusterOp
 
 describe('raft snapshots', () => {
   describe('compaction', () => {
-    it('moves the first index on, keeps the term before it, and forgets what lies below', () => {
+    it('advances the first index, keeps the preceding term, and discards earlier entries', () => {
       const cluster = leftBehind(20, 10)
       const { core } = cluster.get('n1')
       expect(core.firstIndex).to.equal(11)
@@ -43,13 +43,13 @@ describe('raft snapshots', () => {
       expect(core.firstIndex, 'an older report says nothing new').to.equal(11)
     })
 
-    it('hazard D2.18: is refused for what is not applied, and the one that only the commit index covers', () => {
+    it('hazard D2.18: is refused for an entry that has not been applied', () => {
       const cluster = new Cluster({ voters: 3, host: { applyDelayUs: Number.POSITIVE_INFINITY } })
       cluster.elect('n1')
       expect(() => cluster.core('n1').step({ type: 'compacted', index: 1 })).to.throw(InvariantError)
     })
 
-    it('hazard D2.20: a log that starts right after its snapshot, and holds nothing more, follows and votes', () => {
+    it('hazard D2.20: a replica with an empty log after its snapshot still follows and votes', () => {
       const cluster = leftBehind(5, 6)
       cluster.heal()
       cluster.until(() => cluster.get('n3').appliedIndex === 6, 'n3 installs')
@@ -64,8 +64,8 @@ describe('raft snapshots', () => {
     })
   })
 
-  describe('a follower whose next entry is compacted away', () => {
-    it('hazard D2.18: is offered a snapshot, installs it, and goes on from there', () => {
+  describe('a follower whose next entry has been compacted', () => {
+    it('hazard D2.18: is offered a snapshot, installs it, and resumes replication', () => {
       const cluster = leftBehind(20, 15)
       cluster.heal()
       cluster.until(() => cluster.get('n3').appliedIndex === 21, 'n3 caught up')
@@ -78,7 +78,7 @@ describe('raft snapshots', () => {
       expect(cluster.core('n1').status().malformedMessages).to.equal(0)
     })
 
-    it('hazard D6.49: is offered it again each heartbeat interval while the leader idles, and nothing else is sent to it but heartbeats', () => {
+    it('hazard D6.49: gets a new offer from an idle leader every heartbeat interval, and otherwise only heartbeats', () => {
       const cluster = leftBehind(20, 15, { host: { snapshotUs: Number.POSITIVE_INFINITY } })
       cluster.heal()
       cluster.until(() => cluster.installs.length > 0, 'an offer')
@@ -92,7 +92,7 @@ describe('raft snapshots', () => {
       expect(cluster.leader?.id, 'a heartbeat is answered all the while').to.equal('n1')
     })
 
-    it('hazard D6.50: says at once when it has installed, and again when it is offered what it holds', () => {
+    it('hazard D6.50: acknowledges an install immediately, and again if the offer is repeated', () => {
       const cluster = leftBehind(20, 15, { host: { snapshotUs: Number.POSITIVE_INFINITY } })
       cluster.heal()
       cluster.until(() => cluster.installs.length > 0, 'an offer')
@@ -114,7 +114,7 @@ describe('raft snapshots', () => {
       expect(cluster.installs).to.deep.equal([])
     })
 
-    it('hazard D6.48: gets the rest of the log although more was compacted while it installed', () => {
+    it('hazard D6.48: catches up although the log was compacted further during its install', () => {
       const cluster = leftBehind(20, 10, { host: { snapshotUs: Number.POSITIVE_INFINITY } })
       cluster.heal()
       cluster.until(() => cluster.installs.length > 0, 'an offer')
@@ -124,7 +124,7 @@ describe('raft snapshots', () => {
       expect(cluster.get('n3').commands).to.deep.equal(cluster.get('n1').commands)
     })
 
-    it('hazard D5.41: learns the configuration with the snapshot', () => {
+    it('hazard D5.41: learns the configuration from the snapshot', () => {
       const cluster = new Cluster({ voters: 3, joiners: 1 })
       cluster.elect('n1')
       for (let number = 0; number < 10; number++) cluster.propose('n1', `${number}`)
@@ -141,8 +141,8 @@ describe('raft snapshots', () => {
     })
   })
 
-  describe('restored', () => {
-    it('hazard D6.47: keeps the entries that follow on the same entry, and drops those that follow on another', () => {
+  describe('restoring a snapshot', () => {
+    it('hazard D6.47: keeps later entries if the log matches the snapshot, and drops them otherwise', () => {
       const same = new Solo({ terms: [1, 1, 2, 2] })
       same.core.step({ type: 'restored', index: 3, term: 2, configuration: three })
       const kept = same.drain().persist!
@@ -159,7 +159,7 @@ describe('raft snapshots', () => {
       expect(other.core.term, 'what is committed in a term was written in it').to.equal(2)
     })
 
-    it('hazard D6.47: never moves a replica back', () => {
+    it('hazard D6.47: never moves a replica backwards', () => {
       const solo = new Solo({ terms: [1, 1, 1], raft: { commitIndex: 3 } })
       expect(() => solo.core.step({ type: 'restored', index: 2, term: 1, configuration: three })).to.throw(
         InvariantError,
@@ -167,7 +167,7 @@ describe('raft snapshots', () => {
       expect(solo.core.dirty).to.equal(false)
     })
 
-    it('hazard D3.26: who learns from it that it was removed campaigns no more, and pre-votes that are still granted begin nothing', () => {
+    it('hazard D3.26: stops the campaigns of a replica that it removes, even if pre-votes are still granted', () => {
       const without = { voters: ['n2', 'n3'], learners: ['n1'], votersOutgoing: [] }
       const removed = new Solo({ terms: [1, 1] })
       const questions = removed.timeout()
@@ -193,7 +193,7 @@ describe('raft snapshots', () => {
       expect(stays.core.role, 'whoever is still a voter goes on').to.equal('candidate')
     })
 
-    it('hazard D3.26: nor who held its removal in its log, and learns that it was committed', () => {
+    it('hazard D3.26: stops the campaigns of a replica whose logged removal it shows to be committed', () => {
       const solo = new Solo({ terms: [1, 1] })
       const removal = encodeConfiguration({ voters: ['n2', 'n3'], learners: [], votersOutgoing: [] })
       solo.append({
@@ -214,7 +214,7 @@ describe('raft snapshots', () => {
       expect(solo.core.role).to.equal('follower')
     })
 
-    it('hazard D6.47: a leader whose log it contradicts was deposed: it leads no more, and appends nothing twice in its term', () => {
+    it('hazard D6.47: deposes a leader whose log conflicts with it, so that no index is reused in that term', () => {
       const solo = new Solo({ terms: [1, 1, 1, 1], hardState: { term: 3, vote: null } })
       solo.lead()
       const sent = { term: solo.core.term, index: solo.core.lastIndex }
@@ -236,7 +236,7 @@ describe('raft snapshots', () => {
       expect([agreed.core.role, agreed.core.lastIndex], 'one that agrees with it leads on').to.deep.equal(['leader', 5])
     })
 
-    it('hazard D1.6: a write of the log that was replaced makes nothing of the new one durable, however late it completes', () => {
+    it('hazard D1.6: a late write of the replaced log makes no entry of the new log durable', () => {
       const solo = new Solo({ terms: [1] })
       const entry = (index: number): Entry => ({ index, term: 1, kind: EntryKind.command, data: new Uint8Array(4) })
       solo.append({ from: 'n2', term: 1, previousIndex: 1, previousTerm: 1, entries: [entry(2), entry(3)] })
@@ -253,7 +253,7 @@ describe('raft snapshots', () => {
       expect(solo.core.status().durableIndex).to.equal(10)
     })
 
-    it('waits for the disk before the leader is told', () => {
+    it('waits for the disk before it notifies the leader', () => {
       const solo = new Solo({ terms: [1], hardState: { term: 3, vote: null } })
       solo.message({
         type: 'snapshot-offer',
@@ -279,7 +279,7 @@ describe('raft snapshots', () => {
       })
     })
 
-    it('a leader whose log contradicts what was installed is not followed over it, and nothing is thrown', () => {
+    it('ignores a later append that conflicts with the snapshot, without throwing', () => {
       // n2 leads term 3 and does not know that a later leader has replaced its entries 3 and 4.
       const solo = new Solo({ terms: [1, 1], hardState: { term: 3, vote: null } })
       solo.heartbeat({ from: 'n2', term: 3 })
@@ -293,7 +293,7 @@ describe('raft snapshots', () => {
     })
   })
 
-  it('an offer of an earlier term is answered with the present one, and echoes nothing', () => {
+  it('an offer from an earlier term gets a reply with the current term that echoes none of its fields', () => {
     const solo = new Solo({ hardState: { term: 5, vote: null } })
     solo.message({
       type: 'snapshot-offer',
@@ -310,7 +310,7 @@ describe('raft snapshots', () => {
     expect(solo.outputs.every(({ install }) => install === null)).to.equal(true)
   })
 
-  it('hazard D2.17 D2.18: entries that were read from a log that was compacted meanwhile are not sent', () => {
+  it('hazard D2.17 D2.18: entries that were compacted while they were being read are not sent', () => {
     const solo = new Solo({ terms: [1, 1, 1, 1, 1, 1], raft: { commitIndex: 6, maxTailBytes: 0 } })
     const probe = only(solo.lead(), 'append-request', 'n2')[0]!
     solo.reject(probe, 0, 4)
@@ -332,7 +332,7 @@ describe('raft snapshots', () => {
     expect(solo.core.progressOf('n2')).to.include({ state: 'snapshot' })
   })
 
-  it('a snapshot of a term that was never entered here is started from, and its term entered: a crash came before the write that would have', () => {
+  it('a replica adopts the term of its snapshot on startup if a crash left an older term on disk', () => {
     const solo = new Solo({
       hardState: { term: 2, vote: 'n3' },
       raft: {
@@ -347,7 +347,7 @@ describe('raft snapshots', () => {
     expect(solo.drain().persist).to.deep.include({ hardState: { term: 4, vote: null } })
   })
 
-  it('hazard D2.21: a rejection of before the offer does not disturb it', () => {
+  it('hazard D2.21: a rejection that predates an offer does not affect the offer', () => {
     const solo = new Solo({ terms: [1, 1, 1, 1, 1, 1], raft: { commitIndex: 6 } })
     const sent = solo.lead()
     const probe = only(sent, 'append-request', 'n2')[0]!
@@ -361,7 +361,7 @@ describe('raft snapshots', () => {
     expect(solo.core.progressOf('n2')).to.include({ state: 'replicate', matchIndex: 5 })
   })
 
-  describe('works that are merged before they are written', () => {
+  describe('merged log writes', () => {
     const entry = (index: number, term: number): Entry => ({
       index,
       term,
@@ -378,7 +378,7 @@ describe('raft snapshots', () => {
     })
     const reset = (index: number, keepsLater: boolean) => ({ index, term: 2, configuration: three, keepsLater })
 
-    it('keep what follows a reset, and drop what it replaces', () => {
+    it('keep the entries after a reset, and drop those that it replaces', () => {
       const before = work({ truncateFrom: 4, entries: [entry(4, 2), entry(5, 2), entry(6, 2)] })
       expect(mergeWork(before, work({ sequence: 2, reset: reset(5, true), entries: [entry(7, 2)] }))).to.deep.equal(
         work({ sequence: 2, reset: reset(5, false), entries: [entry(6, 2), entry(7, 2)] }),

@@ -6,8 +6,8 @@
 import { expect } from 'chai'
 import { only, Solo } from './support/solo.js'
 
-describe('answers across leaderships', () => {
-  it('hazard D2.21: a refusal of an append of an earlier term names no session and no sequence', () => {
+describe('replies to an earlier leadership', () => {
+  it('hazard D2.21: the rejection of an append from an earlier term has no session or sequence number', () => {
     const follower = new Solo({ terms: [1], hardState: { term: 1, vote: null } })
     follower.heartbeat({ from: 'n2', term: 3 })
     follower.settle()
@@ -28,7 +28,7 @@ describe('answers across leaderships', () => {
     ])
   })
 
-  it('hazard D2.21: such a refusal does not pass for the answer to what is under way', () => {
+  it('hazard D2.21: a stale rejection is not mistaken for the reply to an append in flight', () => {
     const leader = new Solo()
     leader.leadAndReplicate()
     leader.propose('lost on the way')
@@ -48,7 +48,7 @@ describe('answers across leaderships', () => {
     ])
   })
 
-  it('hazard D4.34: an answer to a heartbeat of an earlier term confirms no round of reads', () => {
+  it('hazard D4.34: a reply to a heartbeat from an earlier term confirms no reads', () => {
     const follower = new Solo({ hardState: { term: 1, vote: null } })
     follower.heartbeat({ from: 'n2', term: 3, round: 2 })
     expect(only(follower.settle(), 'heartbeat-reply').map(({ term, round }) => [term, round])).to.deep.equal([[3, 2]])

@@ -5,8 +5,8 @@
 import { seedRange } from '../support/seed.js'
 import { storm } from './support/storm.js'
 
-describe('raft in a storm', () => {
-  it('keeps every safety rule and heals, over 200 seeds', () => {
+describe('raft under random faults', () => {
+  it('preserves every safety invariant and recovers, for 200 seeds', () => {
     for (const seed of seedRange(200)) {
       try {
         storm(seed)

@@ -10,8 +10,8 @@ function led(options: Partial<ClusterOptions> = {}): Cluster {
   return cluster
 }
 
-describe('raft transfer', () => {
-  it('hands over to the one who was named, in a few round trips, one term on', () => {
+describe('raft leadership transfer', () => {
+  it('makes the target the leader of the next term within a few round trips', () => {
     const cluster = led()
     const { term } = cluster.core('n1')
     const request = cluster.transfer('n1', 'n3')
@@ -21,7 +21,7 @@ describe('raft transfer', () => {
     expect(only(cluster.sent, 'pre-vote-request').filter((message) => message.term === term + 1)).to.deep.equal([])
   })
 
-  it('without a name to the voter whose log is the furthest', () => {
+  it('picks the most up-to-date voter if no target is given', () => {
     const cluster = led({ voters: 4, learners: 1 })
     cluster.isolate('n2', 'n4')
     cluster.propose('n1', 'n3 alone has it')
@@ -30,7 +30,7 @@ describe('raft transfer', () => {
     expect(only(cluster.sent, 'timeout-now').map(({ to }) => to)).to.deep.equal(['n3'])
   })
 
-  it('hazard D7.56: waits until the other holds all, and takes no proposals meanwhile', () => {
+  it('hazard D7.56: waits for the target to catch up, and accepts no proposals in the meantime', () => {
     const cluster = led()
     cluster.isolate('n3')
     cluster.propose('n1', 'n3 lacks it')
@@ -46,7 +46,7 @@ describe('raft transfer', () => {
     expect(cluster.get('n3').commands).to.deep.equal(['n3 lacks it'])
   })
 
-  it('hazard D7.56: ends when the other does not take over in time, and proposals are taken again', () => {
+  it('hazard D7.56: times out if the target does not take over, and accepts proposals again', () => {
     const cluster = led()
     cluster.isolate('n3')
     const request = cluster.transfer('n1', 'n3')
@@ -57,7 +57,7 @@ describe('raft transfer', () => {
     expect(cluster.leader?.id).to.equal('n1')
   })
 
-  it('asks again when the message was lost', () => {
+  it('resends a lost timeout-now message', () => {
     const cluster = led()
     let lost = 0
     cluster.filter = ({ type }) => type !== 'timeout-now' || lost++ > 1
@@ -66,7 +66,7 @@ describe('raft transfer', () => {
     expect(lost).to.be.above(1)
   })
 
-  it('refuses what cannot be, and a second one', () => {
+  it('is refused for an invalid target, on a follower, and during another transfer', () => {
     const cluster = led({ learners: 1 })
     const cases: [string | null, string][] = [
       ['n1', 'invalid'],
@@ -83,7 +83,7 @@ describe('raft transfer', () => {
     expect(alone.results.get(alone.transfer('n1', null))).to.equal('invalid')
   })
 
-  it('says `lost` when another one takes over', () => {
+  it('reports `lost` if a replica other than the target takes over', () => {
     const cluster = led()
     cluster.filter = ({ type }) => type !== 'timeout-now'
     const request = cluster.transfer('n1', 'n2')
@@ -96,7 +96,7 @@ describe('raft transfer', () => {
     const ask = (solo: Solo, fields: { from?: string; term?: number } = {}) =>
       solo.message({ type: 'timeout-now', from: 'n2', to: 'n1', term: solo.core.term, ...fields }).settle()
 
-    it('is obeyed by a voter that follows its sender: at once, without a pre-vote, with requests that say why', () => {
+    it('from the leader makes a voter campaign immediately, with the transfer flag and no pre-vote', () => {
       const solo = new Solo({ hardState: { term: 3, vote: null } })
       solo.heartbeat({ from: 'n2', term: 3 })
       const requests = only(ask(solo), 'vote-request')
@@ -106,7 +106,7 @@ describe('raft transfer', () => {
       ])
     })
 
-    it('hazard D3.26: is not obeyed by one that was removed, a learner, one that knows no leader or another one, or a later term', () => {
+    it('hazard D3.26: is ignored by non-voters, and by replicas with no leader, another leader or a later term', () => {
       const removed = new Solo({ voters: ['n2', 'n3'], hardState: { term: 3, vote: null } })
       removed.heartbeat({ from: 'n2', term: 3 })
       const learner = new Solo({ voters: ['n2', 'n3'], learners: ['n1'], hardState: { term: 3, vote: null } })
@@ -124,14 +124,14 @@ describe('raft transfer', () => {
       expect([later.core.role, later.core.term]).to.deep.equal(['follower', 5])
     })
 
-    it('hazard D3.28: to a leader changes nothing', () => {
+    it('hazard D3.28: has no effect on a leader', () => {
       const leader = new Solo().leadAndReplicate()
       ask(leader)
       expect(leader.core.role).to.equal('leader')
       expect(leader.core.status().malformedMessages).to.equal(1)
     })
 
-    it('hazard D3.31: is not obeyed while the disk hangs', () => {
+    it('hazard D3.31: is ignored while the disk hangs', () => {
       const solo = new Solo({ hardState: { term: 3, vote: null } })
       solo.heartbeat({ from: 'n2', term: 4 })
       solo.drain()
@@ -141,7 +141,7 @@ describe('raft transfer', () => {
     })
   })
 
-  it('a vote for a transfer does not wait for the leader to fall silent; any other does (thesis §4.2.3)', () => {
+  it('only a vote for a transfer is granted while the leader is still active (thesis §4.2.3)', () => {
     for (const transfer of [true, false]) {
       const solo = new Solo({ hardState: { term: 3, vote: null } })
       solo.tick(100).heartbeat({ from: 'n2', term: 3 })

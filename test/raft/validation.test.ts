@@ -103,7 +103,7 @@ describe('raft validation', () => {
     })
   }
 
-  it('takes the good ones that these were made from', () => {
+  it('accepts the valid messages from which the invalid ones were derived', () => {
     const solo = new Solo({ terms: [1, 1] })
     solo.message(append)
     expect(solo.core.status()).to.include({ malformedMessages: 0, term: 3, lastIndex: 4 })
@@ -154,7 +154,7 @@ describe('raft validation', () => {
     { weight: 1, arbitrary: fc.constant('win' as const) },
   )
 
-  it('hazard E1.24: whatever is sent, in whatever role, the core keeps its own rules and throws for nothing but a contradiction of what is committed or acknowledged', () => {
+  it('hazard E1.24: keeps its invariants for any message and role, and throws only on a conflict with committed or acknowledged entries', () => {
     fc.assert(
       fc.property(fc.array(anyAct, { minLength: 1, maxLength: 60 }), (acts) => {
         const solo = new Solo({ terms: [1, 1, 2] })

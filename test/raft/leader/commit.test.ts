@@ -6,7 +6,7 @@ import { logOf } from '../support/entries.js'
 import { only, Solo } from '../support/solo.js'
 
 describe('raft commit', () => {
-  it('follows the quorum of each size, the leader included only when durable (§5.3)', () => {
+  it('requires a quorum at every group size, and counts the leader only once its write is durable (§5.3)', () => {
     for (const size of [2, 3, 4, 5, 6, 7]) {
       const voters = Array.from({ length: size }, (_, position) => `n${position + 1}`)
       const leader = new Solo({ voters, learners: ['l1', 'l2', 'l3'] }).leadAndReplicate()
@@ -24,7 +24,7 @@ describe('raft commit', () => {
     }
   })
 
-  it('hazard D2.14: figure 8: an entry of an earlier term on a quorum is not committed by counting', () => {
+  it('hazard D2.14: figure 8: an entry of an earlier term is not committed by counting replicas', () => {
     const leader = new Solo({
       voters: ['n1', 'n2', 'n3', 'n4', 'n5'],
       terms: [1, 2],
@@ -38,7 +38,7 @@ describe('raft commit', () => {
     expect(leader.core.commitIndex, 'and committed with an entry of the leader itself').to.equal(3)
   })
 
-  it('hazard D2.14: figure 8, played out: the overwritten entry was never committed', () => {
+  it('hazard D2.14: figure 8 in a cluster: the overwritten entry was never committed', () => {
     const entries = (terms: number[]) => ({ hardState: { term: 3, vote: null }, entries: logOf(terms) })
     const cluster = new Cluster({
       voters: 5,
@@ -67,7 +67,7 @@ describe('raft commit', () => {
     expect(cluster.up.map(({ log }) => log[1]!.term)).to.deep.equal([3, 3, 3, 3, 3])
   })
 
-  it('a new leader commits all that its predecessor left, with its no-op (§8)', () => {
+  it("a new leader commits its predecessor's entries with its no-op (§8)", () => {
     const cluster = new Cluster({ voters: 3 })
     cluster.elect('n1')
     cluster.filter = ({ type }) => type !== 'append-reply' && type !== 'heartbeat'
@@ -79,7 +79,7 @@ describe('raft commit', () => {
     expect(cluster.get('n2').commands).to.deep.equal(['left behind'])
   })
 
-  it('hazard D7.53: counts uncommitted bytes exactly, and admits any one proposal when there are none', () => {
+  it('hazard D7.53: counts uncommitted bytes exactly, and admits a proposal of any size if there are none', () => {
     const size = entryBytes({ term: 1, index: 1, kind: 1, data: new Uint8Array(10) })
     const leader = new Solo({ raft: { maxUncommittedBytes: 3 * size } }).leadAndReplicate()
     expect(leader.core.uncommittedBytes).to.equal(0)
@@ -102,7 +102,7 @@ describe('raft commit', () => {
     expect(leader.core.uncommittedBytes).to.equal(0)
   })
 
-  it('hazard D7.53: a leader is not held responsible for what earlier leaders left uncommitted', () => {
+  it('hazard D7.53: entries of earlier leaders do not distort the count of uncommitted bytes', () => {
     const leader = new Solo({ terms: Array.from({ length: 50 }, () => 1), raft: { maxUncommittedBytes: 200 } })
     const requests = only(leader.lead(), 'append-request')
     leader.accept(requests[0]!, 51)
@@ -111,7 +111,7 @@ describe('raft commit', () => {
     expect(leader.core.uncommittedBytes).to.equal(0)
   })
 
-  it('hazard D7.54: never goes back, and skips nothing, however it is learnt', () => {
+  it('hazard D7.54: the highest commit index never decreases during partitions, and all replicas converge', () => {
     const cluster = new Cluster({ voters: 3, seed: 11 })
     cluster.elect()
     let before = 0
@@ -132,7 +132,7 @@ describe('raft commit', () => {
     expect(new Set(cluster.up.map(({ appliedIndex, stateHash }) => `${appliedIndex}:${stateHash}`)).size).to.equal(1)
   })
 
-  it('3B BasicAgree3B: a command is committed on all, not before it is proposed', () => {
+  it('3B BasicAgree3B: a command commits on all replicas, and only after it is proposed', () => {
     const cluster = new Cluster({ voters: 3 })
     cluster.elect('n1')
     for (const [position, command] of ['a', 'b', 'c'].entries()) {
@@ -181,7 +181,7 @@ describe('raft commit', () => {
     expect(cluster.up.every(({ commands }) => commands.every((command) => command.startsWith('kept')))).to.equal(true)
   })
 
-  it('3C Persist13C: what was committed is there after all restart', () => {
+  it('3C Persist13C: committed entries survive a restart of all replicas', () => {
     const cluster = new Cluster({ voters: 3, seed: 13 })
     for (let round = 0; round < 5; round++) {
       const leader = cluster.elect()

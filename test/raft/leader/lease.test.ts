@@ -16,7 +16,7 @@ function beat(leader: Solo): number {
 }
 
 describe('raft lease', () => {
-  it('holds for three quarters of an election timeout from when a quorum was asked', () => {
+  it('lasts three quarters of an election timeout from the heartbeat that a quorum acknowledged', () => {
     const leader = new Solo().leadAndReplicate()
     const round = beat(leader)
     leader.tick(9)
@@ -28,7 +28,7 @@ describe('raft lease', () => {
     expect(isConfirmed(leader, 3), '75 ms after').to.equal(false)
   })
 
-  it('hazard D4.36: is measured from when the round was sent, not from the answer', () => {
+  it('hazard D4.36: is measured from the sending of the heartbeat, not from the reply', () => {
     const leader = new Solo().leadAndReplicate()
     const round = beat(leader)
     leader.tick(70)
@@ -38,14 +38,14 @@ describe('raft lease', () => {
     expect(isConfirmed(leader, 2), 'the answer came 6 ms ago').to.equal(false)
   })
 
-  it('hazard D4.33: not before an entry of the own term is committed', () => {
+  it('hazard D4.33: is not valid until an entry of the current term is committed', () => {
     const leader = new Solo()
     leader.lead()
     leader.replyToHeartbeat('n2', beat(leader))
     expect(isConfirmed(leader, 1)).to.equal(false)
   })
 
-  it('hazard D4.35: learners, strangers and one of two majorities do not make it', () => {
+  it('hazard D4.35: is not granted by learners, non-members or only one majority of a joint configuration', () => {
     const leader = new Solo({ voters: ['n1', 'n2', 'n3', 'n4', 'n5'], learners: ['l1', 'l2'] }).leadAndReplicate()
     const round = beat(leader)
     for (const from of ['l1', 'l2', 'n9', 'n2', 'n2']) leader.replyToHeartbeat(from, round)
@@ -56,7 +56,7 @@ describe('raft lease', () => {
     expect(isConfirmed(leader, 3), 'no majority of the incoming voters').to.equal(false)
   })
 
-  it('an answer to an earlier leadership, or to a round that nobody sent, is none', () => {
+  it('is not granted by a reply to an earlier leadership, or to a round that was never sent', () => {
     const leader = new Solo().leadAndReplicate()
     const round = beat(leader)
     leader.replyToHeartbeat('n2', round + 5)
@@ -65,14 +65,14 @@ describe('raft lease', () => {
     expect(isConfirmed(leader, 2)).to.equal(false)
   })
 
-  it('hazard D4.36: a loop that stood still finds it over', () => {
+  it('hazard D4.36: expires during an event loop stall', () => {
     const leader = new Solo().leadAndReplicate()
     leader.replyToHeartbeat('n2', beat(leader))
     leader.nowMs += 5000
     expect(isConfirmed(leader, 1)).to.equal(false)
   })
 
-  it('hazard D4.36: is void from when another was told to campaign, also when the transfer failed', () => {
+  it('hazard D4.36: is void once timeout-now has been sent, even if the transfer fails', () => {
     const leader = new Solo().leadAndReplicate()
     leader.replyToHeartbeat('n2', beat(leader))
     expect(isConfirmed(leader, 1)).to.equal(true)
@@ -87,7 +87,7 @@ describe('raft lease', () => {
     expect(isConfirmed(leader, 3), 'the message may still be under way').to.equal(false)
   })
 
-  it('hazard D5.44: a leader that removed itself has none: who is alone after it asks nobody when it starts again', () => {
+  it('hazard D5.44: is void once the leader has removed itself, as a sole successor needs no votes', () => {
     const leader = new Solo({ voters: ['n1', 'n2'] }).leadAndReplicate()
     leader.core.step({ type: 'configure', id: 1, voters: ['n2'], learners: [] })
     for (
@@ -105,7 +105,7 @@ describe('raft lease', () => {
     expect(isConfirmed(leader, 2)).to.equal(false)
   })
 
-  it('a leader that is alone has it always', () => {
+  it('is always valid for a single voter', () => {
     const leader = new Solo({ voters: ['n1'] })
     leader.tick(1).settle()
     expect(leader.core.role).to.equal('leader')
@@ -113,7 +113,7 @@ describe('raft lease', () => {
     expect(isConfirmed(leader, 1)).to.equal(true)
   })
 
-  it('on others and without it a read is as any read', () => {
+  it('a lease read acts as a normal read on a follower, or on a leader without a lease', () => {
     const follower = new Solo()
     follower.core.step({ type: 'read', id: 1, lease: true })
     expect(follower.drain().rejected).to.deep.equal([{ id: 1, reason: 'not-leader' }])
@@ -124,12 +124,12 @@ describe('raft lease', () => {
     expect(leader.drain().reads.map(({ id }) => id)).to.deep.equal([1])
   })
 
-  describe('what followers promise: no vote against a leader within an election timeout of hearing it', () => {
+  describe("a follower's promise not to vote within an election timeout of hearing from its leader", () => {
     const preVote = { type: 'pre-vote-request', to: 'n1', lastIndex: 9, lastTerm: 3, sequence: 1 } as const
     const vote = { ...preVote, type: 'vote-request', transfer: false } as const
     const votes = (solo: Solo) => solo.settle().filter(({ type }) => type.endsWith('vote-reply')).length
 
-    it('nor right after a restart, when one may have been heard before it', () => {
+    it('holds right after a restart, because the follower may have heard from a leader before it', () => {
       const solo = new Solo({ hardState: { term: 3, vote: null } })
       solo
         .tick(99)
@@ -147,7 +147,7 @@ describe('raft lease', () => {
       expect(votes(fresh), 'there was no leader before term 1').to.equal(1)
     })
 
-    it('nor in a later term that it heard of otherwise', () => {
+    it('holds after the follower learns of a later term from another message', () => {
       const solo = new Solo({ hardState: { term: 3, vote: null } })
       solo.tick(120).heartbeat({ from: 'n2', term: 3 })
       solo.message({ type: 'heartbeat-reply', from: 'n3', to: 'n1', term: 6, round: 0 })
@@ -164,7 +164,7 @@ describe('raft lease', () => {
       expect(votes(solo)).to.equal(1)
     })
 
-    it('but the leader itself may ask: it is none any more', () => {
+    it('does not apply to a vote request from the leader itself', () => {
       const solo = new Solo({ hardState: { term: 3, vote: null } })
       solo.tick(120).heartbeat({ from: 'n2', term: 3 })
       solo.message({ ...vote, from: 'n2', term: 4 })
@@ -172,7 +172,7 @@ describe('raft lease', () => {
     })
   })
 
-  it('serves reads in a cluster without a message', () => {
+  it('serves reads in a cluster without sending messages', () => {
     const cluster = new Cluster({ voters: 3 })
     cluster.elect('n1')
     cluster.advance(30)

@@ -31,8 +31,8 @@ function beatsWithin(leader: Solo, durationMs: number, reply = true): number[] {
   return times
 }
 
-describe('raft rest', () => {
-  it('hazard D8.60: an idle leader sends a fourteenth of the heartbeats, and says so', () => {
+describe('raft quiescence', () => {
+  it('hazard D8.60: an idle leader sends every fourteenth heartbeat, and marks it as quiesced', () => {
     const leader = quiesced()
     const times = beatsWithin(leader, 1000)
     expect(times).to.have.length(7)
@@ -47,7 +47,7 @@ describe('raft rest', () => {
     }
   })
 
-  it('a proposal, or a read, ends the rest at once: appends and heartbeats come as ever', () => {
+  it('ends immediately on a proposal or a read, and normal appends and heartbeats resume', () => {
     for (const [wake, messages] of [
       [(leader: Solo) => leader.core.step({ type: 'propose', id: 1, data: Buffer.from('x') }), 2],
       [(leader: Solo) => leader.core.step({ type: 'read', id: 1 }), 1],
@@ -64,7 +64,7 @@ describe('raft rest', () => {
     }
   })
 
-  it('a read that brings the assent of its member, which costs no message, ends it too', () => {
+  it('also ends on a read with an assent, which needs no messages', () => {
     const leader = quiesced().read(1, { from: 'n2', term: 1 })
     const { reads, sendNow } = leader.drain()
     expect([reads.length, sendNow]).to.deep.equal([1, []])
@@ -72,13 +72,13 @@ describe('raft rest', () => {
     expect(beatsWithin(leader, 30)).to.have.length(3)
   })
 
-  it('does not rest while a follower that is heard lacks something', () => {
+  it('does not start while a responsive follower is behind', () => {
     const leader = new Solo(options)
     leader.lead()
     expect(beatsWithin(leader, 200)).to.have.length(20)
   })
 
-  it('hazard D3.25: still steps down when no quorum answers, in bounded time', () => {
+  it('hazard D3.25: a quiesced leader still steps down in bounded time if no quorum responds', () => {
     const leader = quiesced()
     let silentMs = 0
     for (; leader.core.role === 'leader' && silentMs < 1000; silentMs++) leader.tick(1).drain()
@@ -87,7 +87,7 @@ describe('raft rest', () => {
     expect(silentMs).to.be.at.most(100 + 3 * 140)
   })
 
-  it('hazard D3.25: a follower waits longer after a resting heartbeat, and stands by the leader until the next one is due; any other sign of the leader, or of its end, shortens that', () => {
+  it("hazard D3.25: extends a follower's timeout and promise, until a normal heartbeat or a lost connection", () => {
     const follower = new Solo({ raft: { random: () => 0 } })
     follower.tick(1000)
     follower

@@ -5,7 +5,7 @@ import { Cluster } from '../support/cluster.js'
 import { only, Solo } from '../support/solo.js'
 
 describe('raft reads', () => {
-  it('get the commit index once a quorum has answered a heartbeat sent after them', () => {
+  it('get the commit index once a quorum has acknowledged a heartbeat sent after them', () => {
     const leader = new Solo().leadAndReplicate()
     leader.read(1).read(2)
     const beats = only(leader.drain().sendNow, 'heartbeat')
@@ -21,7 +21,7 @@ describe('raft reads', () => {
     ])
   })
 
-  it('hazard D4.34: an answer to an earlier round confirms no later read, repeated or delayed', () => {
+  it('hazard D4.34: are not confirmed by a duplicate or delayed reply to an earlier round', () => {
     const leader = new Solo().leadAndReplicate()
     leader.read(1)
     const first = only(leader.drain().sendNow, 'heartbeat')[0]!.round
@@ -36,7 +36,7 @@ describe('raft reads', () => {
     expect(leader.drain().reads).to.have.length(1)
   })
 
-  it('hazard D4.34: a read that comes after the round was sent needs a round of its own', () => {
+  it('hazard D4.34: need a new round if they arrive after the current one was sent', () => {
     const leader = new Solo().leadAndReplicate()
     leader.read(1)
     const { round } = only(leader.drain().sendNow, 'heartbeat')[0]!
@@ -45,7 +45,7 @@ describe('raft reads', () => {
     expect(leader.drain().reads.map(({ id }) => id)).to.deep.equal([1])
   })
 
-  it('a later round confirms the earlier ones, each with its own index', () => {
+  it('are confirmed by a later round, each with its own index', () => {
     const leader = new Solo().leadAndReplicate()
     leader.read(1)
     leader.drain()
@@ -61,7 +61,7 @@ describe('raft reads', () => {
     ])
   })
 
-  it('hazard D4.33: wait until an entry of the leader itself is committed', () => {
+  it('hazard D4.33: wait until an entry of the current term is committed', () => {
     const leader = new Solo({ terms: [1, 1] })
     const [request] = only(leader.lead(), 'append-request')
     leader.read(1)
@@ -76,7 +76,7 @@ describe('raft reads', () => {
     expect(leader.drain().reads).to.deep.equal([{ id: 1, index: 3 }])
   })
 
-  it('hazard D4.37: those that wait for that too long are rejected', () => {
+  it('hazard D4.37: are rejected if no entry of the current term commits in time', () => {
     const leader = new Solo()
     leader.lead()
     leader.read(1)
@@ -86,7 +86,7 @@ describe('raft reads', () => {
     expect(leader.drain().rejected).to.deep.equal([{ id: 1, reason: 'overloaded' }])
   })
 
-  it('hazard D4.37: those whose heartbeats get no answer are rejected, though appends are answered', () => {
+  it('hazard D4.37: are rejected if heartbeats get no replies, even though appends do', () => {
     const leader = new Solo().leadAndReplicate()
     leader.read(1)
     leader.settle()
@@ -106,7 +106,7 @@ describe('raft reads', () => {
     expect(leader.drain().reads).to.deep.equal([{ id: 3, index: leader.core.commitIndex }])
   })
 
-  it('hazard D4.35: neither learners nor strangers nor the same follower twice confirm', () => {
+  it('hazard D4.35: are not confirmed by learners, non-members or duplicate replies', () => {
     const leader = new Solo({ voters: ['n1', 'n2', 'n3', 'n4', 'n5'], learners: ['l1', 'l2'] }).leadAndReplicate()
     leader.read(1)
     const beats = only(leader.drain().sendNow, 'heartbeat')
@@ -118,7 +118,7 @@ describe('raft reads', () => {
     expect(leader.drain().reads).to.have.length(1)
   })
 
-  it('hazard D4.37: end with leadership, whatever they wait for', () => {
+  it('hazard D4.37: are rejected when the leader steps down, whatever they are waiting for', () => {
     const confirming = new Solo().leadAndReplicate()
     confirming.read(1)
     confirming.drain()
@@ -136,7 +136,7 @@ describe('raft reads', () => {
     expect(follower.drain().rejected).to.deep.equal([{ id: 3, reason: 'not-leader' }])
   })
 
-  it('hazard D4.34: answers to an earlier leadership do not confirm reads of a later one', () => {
+  it('hazard D4.34: are not confirmed by replies to an earlier leadership', () => {
     const leader = new Solo().leadAndReplicate()
     leader.read(1)
     const { round, term } = only(leader.drain().sendNow, 'heartbeat')[0]!
@@ -151,17 +151,17 @@ describe('raft reads', () => {
     expect(leader.drain().reads).to.deep.equal([])
   })
 
-  describe('with the assent of the member that asks', () => {
+  describe('with the assent of the requesting member', () => {
     const n2 = { from: 'n2', term: 1 }
     const answered = (leader: Solo) => leader.drain().reads.map(({ id }) => id)
 
-    it('get the commit index at once in a group of three, and nobody else is asked', () => {
+    it('get the commit index immediately in a group of three, without a heartbeat round', () => {
       const leader = new Solo().leadAndReplicate()
       const output = leader.read(1, n2).drain()
       expect([output.reads, output.sendNow]).to.deep.equal([[{ id: 1, index: 1 }], []])
     })
 
-    it('hazard D4.34: one that knows another term, later or earlier, says nothing', () => {
+    it('hazard D4.34: ignore an assent from an earlier or later term', () => {
       const leader = new Solo({ terms: [1, 2] }).leadAndReplicate()
       const { term } = leader.core
       for (const other of [term - 1, term + 1]) leader.read(other, { from: 'n2', term: other })
@@ -169,13 +169,13 @@ describe('raft reads', () => {
       expect(answered(leader.read(9, { from: 'n2', term }))).to.deep.equal([9])
     })
 
-    it('hazard D4.35: learners, strangers, earlier lives and the leader itself do not count', () => {
+    it('hazard D4.35: ignore the assent of learners, non-members, old incarnations and the leader itself', () => {
       const leader = new Solo({ learners: ['l1'] }).leadAndReplicate()
       for (const from of ['l1', 'n9', 'n2#7', 'n1']) leader.read(1, { from, term: 1 })
       expect(answered(leader)).to.deep.equal([])
     })
 
-    it('hazard D4.35: two of five are no majority, nor are they one of two majorities', () => {
+    it('hazard D4.35: still need a round with five voters or in a joint configuration', () => {
       expect(
         answered(new Solo({ voters: ['n1', 'n2', 'n3', 'n4', 'n5'] }).leadAndReplicate().read(1, n2)),
       ).to.deep.equal([])
@@ -184,18 +184,18 @@ describe('raft reads', () => {
       expect(answered(leader.read(1, n2))).to.deep.equal([])
     })
 
-    it('hazard D4.33: wait all the same until an entry of the leader itself is committed', () => {
+    it('hazard D4.33: still wait until an entry of the current term is committed', () => {
       const leader = new Solo()
       leader.lead()
       expect(answered(leader.read(1, n2))).to.deep.equal([])
     })
 
-    it('are refused where nobody leads', () => {
+    it('are refused by a replica that is not the leader', () => {
       expect(new Solo().read(1, n2).drain().rejected).to.deep.equal([{ id: 1, reason: 'not-leader' }])
     })
   })
 
-  it('are given at once where there is nobody to ask, but not before the first entry is committed', () => {
+  it('are confirmed immediately by a single voter, once its first entry is committed', () => {
     const solo = new Solo({ voters: ['n1'], learners: ['n2'] })
     solo.tick(0).drain()
     solo.persist()
@@ -207,7 +207,7 @@ describe('raft reads', () => {
     expect(output.sendNow).to.deep.equal([])
   })
 
-  it('hazard p10: a stall of the host between a read and its drain is no wait of the read: it gets its round, and the time for an answer', () => {
+  it('hazard p10: do not time out because the host stalled before their round was sent', () => {
     const leader = new Solo().leadAndReplicate()
     leader.read(1)
     for (let passedMs = 0; passedMs < 150; passedMs += 50) leader.tick(50).replyToHeartbeat('n2', 0)
@@ -219,7 +219,7 @@ describe('raft reads', () => {
     expect(leader.drain().reads).to.deep.equal([{ id: 1, index: 1 }])
   })
 
-  it('a lost answer costs a tenth of a heartbeat interval: then everybody is asked, and whoever answered is asked first from then on', () => {
+  it('go to all followers after a tenth of a heartbeat interval, and then prefer the one that replied', () => {
     const leader = new Solo().leadAndReplicate()
     leader.read(1)
     const [first] = only(leader.drain().sendNow, 'heartbeat')
@@ -239,7 +239,7 @@ describe('raft reads', () => {
     expect(only(leader.drain().sendNow, 'heartbeat')).to.deep.equal([])
   })
 
-  it('when that is lost too a heartbeat asks again', () => {
+  it('are confirmed by the next regular heartbeat if their round is lost', () => {
     const leader = new Solo().leadAndReplicate()
     leader.read(1)
     const { round } = only(leader.drain().sendNow, 'heartbeat')[0]!
@@ -249,7 +249,7 @@ describe('raft reads', () => {
     expect(leader.drain().reads).to.have.length(1)
   })
 
-  it('hazard D4.37: no more wait than may, and room returns', () => {
+  it('hazard D4.37: are rejected as overloaded while too many wait, and accepted again afterwards', () => {
     const leader = new Solo().leadAndReplicate()
     for (let id = 0; id <= maxWaitingReads; id++) leader.read(id)
     const output = leader.drain()
@@ -266,7 +266,7 @@ describe('raft reads', () => {
     expect(leader.drain().rejected).to.have.length(10)
   })
 
-  it('hazard D4.36: a leader that was cut off and paused gives no index for a read, and a new one knows all writes', () => {
+  it('hazard D4.36: get no index from a partitioned and paused leader, and see all writes on the new one', () => {
     const cluster = new Cluster({ voters: 3 })
     cluster.elect('n1')
     cluster.isolate('n1')

@@ -20,7 +20,7 @@ const hundred = 'x'.repeat(68)
 
 describe('raft replication', () => {
   describe('a follower (§5.3)', () => {
-    it('appends what follows on what it has, and acknowledges it when it is durable', () => {
+    it('appends entries that continue its log, and acknowledges them once they are durable', () => {
       const follower = new Solo()
       follower.append({ from: 'n2', term: 1, entries: logOf([1, 1]), session: 3, sequence: 9 })
       const output = follower.drain()
@@ -43,7 +43,7 @@ describe('raft replication', () => {
       ])
     })
 
-    it('refuses what does not follow, with the term and first index of its conflict', () => {
+    it('rejects a mismatched append, with the term and first index of the conflict', () => {
       const follower = new Solo({ terms: [1, 1, 4, 4, 4] })
       const refusal = (fields: Partial<AppendRequest>) => {
         follower.append({ from: 'n2', term: 7, ...fields })
@@ -65,7 +65,7 @@ describe('raft replication', () => {
       expect(persist?.entries.map(({ index, term }) => [index, term])).to.deep.equal([[3, 3]])
     })
 
-    it('hazard D2.11: an old, repeated or shorter append drops nothing', () => {
+    it('hazard D2.11: truncates nothing for a stale, duplicate or shorter append', () => {
       const follower = new Solo()
       const first = { from: 'n2', term: 2, entries: logOf([1, 1]), sequence: 1 } as const
       const second = {
@@ -93,7 +93,7 @@ describe('raft replication', () => {
       }
     })
 
-    it('hazard D1.5: no answer overtakes a write under way, not even to a repeated or empty append', () => {
+    it('hazard D1.5: sends no reply ahead of a write in flight, even to a duplicate or empty append', () => {
       const follower = new Solo()
       const request = { from: 'n2', term: 1, entries: logOf([1, 1, 1]) } as const
       follower.append(request)
@@ -105,7 +105,7 @@ describe('raft replication', () => {
       expect(follower.core.status().durableIndex).to.equal(0)
     })
 
-    it('hazard D2.13: commits no further than the request at hand reaches', () => {
+    it('hazard D2.13: commits no further than the last entry of the current request', () => {
       const follower = new Solo({ terms: [1, 1, 1, 1] })
       follower.append({
         from: 'n2',
@@ -124,7 +124,7 @@ describe('raft replication', () => {
       expect(follower.core.commitIndex, 'a refused request commits nothing').to.equal(3)
     })
 
-    it('hazard D5.45, d20: a heartbeat commits what the log holds; one that names more is proof that what was acknowledged is lost, and ends the replica', () => {
+    it('hazard D5.45, d20: commits on a heartbeat, but stops if it shows that acknowledged entries were lost', () => {
       const follower = new Solo({ terms: [1, 1, 1] })
       follower.heartbeat({ from: 'n2', term: 1, commitIndex: 2 })
       expect(follower.core.commitIndex).to.equal(2)
@@ -146,7 +146,7 @@ describe('raft replication', () => {
       expect(termsOf(follower)).to.deep.equal([1, 1, 1])
     })
 
-    it('hazard D1.3: hard state, truncation and entries of all inputs of a drain are one write', () => {
+    it('hazard D1.3: combines the hard state, truncation and entries of one drain in one write', () => {
       const follower = new Solo({ terms: [1, 1, 1, 1] })
       follower.append({ from: 'n2', term: 2, previousIndex: 2, previousTerm: 1, entries: logOf([2, 2], 3) })
       follower.append({ from: 'n3', term: 3, previousIndex: 1, previousTerm: 1, entries: logOf([3], 2) })
@@ -164,7 +164,7 @@ describe('raft replication', () => {
       ).to.deep.equal([['n3', 4]])
     })
 
-    it('answers requests of different sessions apart', () => {
+    it('replies separately to requests of different sessions', () => {
       const follower = new Solo({ terms: [1, 1] })
       follower.append({ from: 'n2', term: 2, previousIndex: 1, previousTerm: 1, session: 1, sequence: 4 })
       follower.append({ from: 'n2', term: 2, previousIndex: 2, previousTerm: 1, session: 2, sequence: 5 })
@@ -182,7 +182,7 @@ describe('raft replication', () => {
       ])
     })
 
-    it('truncating what was never handed out writes no truncation', () => {
+    it('writes no truncation for entries that were never passed to the host', () => {
       const follower = new Solo({ terms: [1] })
       follower.append({ from: 'n2', term: 2, previousIndex: 1, previousTerm: 1, entries: logOf([2, 2], 2) })
       follower.append({ from: 'n3', term: 3, previousIndex: 1, previousTerm: 1, entries: logOf([3], 2) })
@@ -191,7 +191,7 @@ describe('raft replication', () => {
       expect(persist?.entries.map(({ index, term }) => [index, term])).to.deep.equal([[2, 3]])
     })
 
-    it('hazard D3.32: hears no second leader in a term', () => {
+    it('hazard D3.32: accepts no second leader in a term', () => {
       const follower = new Solo()
       follower.append({ from: 'n2', term: 1, entries: logOf([1]) })
       follower
@@ -206,7 +206,7 @@ describe('raft replication', () => {
   })
 
   describe('durability', () => {
-    it('hazard D1.6: a write that completes after its entries were replaced makes nothing durable but what is left of them', () => {
+    it('hazard D1.6: a write that completes after a truncation makes only its surviving entries durable', () => {
       const follower = new Solo()
       follower.append({ from: 'n2', term: 1, entries: logOf([1, 1, 1, 1]) })
       const first = follower.drain().persist!
@@ -218,7 +218,7 @@ describe('raft replication', () => {
       expect(follower.core.status().durableIndex).to.equal(4)
     })
 
-    it('hazard D1.6: the same, when the replacement waits for its drain, and when it is replaced again', () => {
+    it('hazard D1.6: a late write does not cover replacements that are not yet drained, or replaced again', () => {
       const follower = new Solo()
       follower.append({ from: 'n2', term: 1, entries: logOf([1, 1, 1, 1]) })
       const first = follower.drain().persist!
@@ -238,7 +238,7 @@ describe('raft replication', () => {
       expect(() => follower.core.step({ type: 'persisted', sequence: third.sequence + 1 })).to.throw(InvariantError)
     })
 
-    it('hazard D1.4: the leader counts itself only by its own acknowledgement, and may commit on the word of others before', () => {
+    it('hazard D1.4: the leader counts itself only once durable, but may commit earlier through its followers', () => {
       const leader = new Solo().leadAndReplicate()
       leader.propose('a')
       const output = leader.drain()
@@ -261,7 +261,7 @@ describe('raft replication', () => {
       expect(leader.core.status().durableIndex).to.equal(2)
     })
 
-    it('keeps what is not durable in memory, and what is not applied, however small the tail may be', () => {
+    it('keeps entries in memory until they are durable and applied, however low the tail limit is', () => {
       const solo = new Solo({ voters: ['n1'], raft: { maxTailBytes: 100 } })
       solo.tick(0).settle()
       for (let count = 0; count < 10; count++) solo.propose('a')
@@ -278,7 +278,7 @@ describe('raft replication', () => {
       expect(() => solo.core.step({ type: 'applied', index: 12 })).to.throw(InvariantError)
     })
 
-    it('a state machine that hangs does not fill the memory', () => {
+    it('bounds its memory while the state machine hangs', () => {
       const cluster = new Cluster({
         voters: 3,
         host: { applyDelayUs: Number.POSITIVE_INFINITY },
@@ -293,7 +293,7 @@ describe('raft replication', () => {
       for (const { core } of cluster.up) expect(core.tailBytes).to.be.at.most(4000)
     })
 
-    it('keeps what it committed on the word of others and applied, while its own disk still writes it', () => {
+    it('keeps committed and applied entries in memory while its own write is in flight', () => {
       const leader = new Solo({ raft: { maxTailBytes: 0 } }).leadAndReplicate()
       leader.core.step({ type: 'applied', index: 1 })
       leader.propose('a')
@@ -304,7 +304,7 @@ describe('raft replication', () => {
       expect(leader.core.entries(2, 2, 1000)).to.have.length(0)
     })
 
-    it('hazard D5.45: refuses to start with state that its log does not hold', () => {
+    it('hazard D5.45: refuses to start if the state is ahead of the log', () => {
       expect(() => new Solo({ terms: [1, 1], raft: { commitIndex: 3 } })).to.throw('applied up to 3')
       expect(() => new Solo({ terms: [1, 4], hardState: { term: 3, vote: null } })).to.throw('The log contains term 4')
       expect(() => new Solo({ raft: { heartbeatIntervalMs: 80 } })).to.throw('twice')
@@ -331,14 +331,14 @@ describe('raft replication', () => {
       expect(only(leader.drain().sendNow, 'append-request')[0]).to.include({ commitIndex: 4 })
     })
 
-    it('refuses proposals when it does not lead', () => {
+    it('refuses proposals if it is not the leader', () => {
       const follower = new Solo()
       const id = follower.propose('a')
       expect(follower.drain().rejected).to.deep.equal([{ id, reason: 'not-leader' }])
       expect(follower.core.lastIndex).to.equal(0)
     })
 
-    it('sends heartbeats by the clock, with what each follower is known to hold', () => {
+    it("sends periodic heartbeats, with a commit index capped at each follower's match index", () => {
       const leader = new Solo()
       const [request] = only(leader.lead(), 'append-request', 'n2')
       leader.accept(request!, 1)
@@ -353,7 +353,7 @@ describe('raft replication', () => {
       expect(leader.core.nextTickMs).to.equal(leader.nowMs + 1)
     })
 
-    it('holds back what exceeds the window in bytes, and goes on as it drains', () => {
+    it('holds back entries that exceed the byte window, and resumes as it drains', () => {
       const leader = new Solo({ raft: { maxInflightBytes: 1000, maxAppendBytes: 400 } }).leadAndReplicate()
       for (let count = 0; count < 30; count++) leader.propose(hundred)
       const requests = only(leader.drain().sendNow, 'append-request', 'n2')
@@ -373,7 +373,7 @@ describe('raft replication', () => {
       ])
     })
 
-    it('sends an entry that exceeds every limit alone', () => {
+    it('sends an entry that exceeds every limit in an append of its own', () => {
       const leader = new Solo({ raft: { maxInflightBytes: 100, maxAppendBytes: 50 } }).leadAndReplicate()
       for (const text of [hundred.repeat(9), hundred, 'a']) leader.propose(text)
       const [request, ...others] = only(leader.settle(), 'append-request', 'n2')
@@ -383,7 +383,7 @@ describe('raft replication', () => {
       expect(only(leader.settle(), 'append-request', 'n2').map(({ entries }) => entries.length)).to.deep.equal([1])
     })
 
-    it('hazard D2.22: a match index never reaches the next index, whatever is answered and when', () => {
+    it('hazard D2.22: keeps the match index below the next index for any sequence of replies', () => {
       const leader = new Solo().leadAndReplicate()
       for (const text of ['a', 'b', 'c']) {
         leader.propose(text)
@@ -406,7 +406,7 @@ describe('raft replication', () => {
       }
     })
 
-    it('ignores acknowledgements of what it never had or sent', () => {
+    it('ignores acknowledgements of entries that it never had or sent', () => {
       const leader = new Solo().leadAndReplicate()
       const progress = leader.core.progressOf('n2')!
       leader.accept({ to: 'n2', session: progress.session, sequence: 1 }, 99)
@@ -417,7 +417,7 @@ describe('raft replication', () => {
       expect(leader.core.commitIndex).to.equal(1)
     })
 
-    it('hazard D2.19: 100 000 divergent entries of few terms converge in as many round trips as there are terms', () => {
+    it('hazard D2.19: repairs 100,000 divergent entries in one round trip per term', () => {
       const common = 1000
       const followerTerms = [
         ...Array.from({ length: common }, () => 1),
@@ -466,7 +466,7 @@ describe('raft replication', () => {
       ['nothing at all', []],
     ]
     for (const [what, terms] of paperLogs) {
-      it(`brings the log of figure 7 in line: ${what}`, () => {
+      it(`repairs the follower log of figure 7: ${what}`, () => {
         const leaderTerms = [1, 1, 1, 4, 4, 5, 5, 6, 6, 6]
         const cluster = new Cluster({
           voters: 3,
@@ -490,8 +490,8 @@ describe('raft replication', () => {
     }
   })
 
-  describe('losses', () => {
-    it('hazard D2.21: a refusal that comes late does not move anything back', () => {
+  describe('message loss', () => {
+    it("hazard D2.21: a late rejection does not rewind the follower's progress", () => {
       const leader = new Solo().leadAndReplicate()
       leader.propose('a')
       leader.propose('b')
@@ -505,7 +505,7 @@ describe('raft replication', () => {
       expect(leader.settle()).to.deep.equal([])
     })
 
-    it('hazard D2.21: an acceptance that comes after a step back still counts', () => {
+    it('hazard D2.21: an acknowledgement that arrives after a rewind still counts', () => {
       const leader = new Solo().leadAndReplicate()
       leader.propose('a')
       const [first] = only(leader.settle(), 'append-request', 'n2')
@@ -518,7 +518,7 @@ describe('raft replication', () => {
       expect(leader.core.commitIndex).to.equal(2)
     })
 
-    it('a refusal of one of many under way steps back once, to what the follower lacks', () => {
+    it('a rejection among many appends in flight rewinds once, to the first missing entry', () => {
       const leader = new Solo({ raft: { maxAppendBytes: 100 } }).leadAndReplicate()
       const requests: AppendRequest[] = []
       for (let count = 0; count < 5; count++) {
@@ -535,7 +535,7 @@ describe('raft replication', () => {
       ])
     })
 
-    it('hazard D7.55: the last append lost, and nothing after it: asked about within two heartbeat intervals, by one empty message', () => {
+    it('hazard D7.55: a lost final append is detected by one empty probe within two heartbeat intervals', () => {
       const leader = new Solo().leadAndReplicate()
       leader.propose('lost')
       leader.settle()
@@ -548,7 +548,7 @@ describe('raft replication', () => {
       expect(resent!.entries.map(({ index }) => index)).to.deep.equal([2])
     })
 
-    it('hazard D7.55: a follower that is only slow is asked, and nothing is sent to it twice', () => {
+    it('hazard D7.55: a slow follower is probed, and receives no entry twice', () => {
       const leader = new Solo({ raft: { maxInflightBytes: 300, maxAppendBytes: 100 } }).leadAndReplicate()
       for (let count = 0; count < 10; count++) leader.propose(hundred)
       const first = only(leader.settle(), 'append-request', 'n2')
@@ -567,7 +567,7 @@ describe('raft replication', () => {
       ])
     })
 
-    it('a dead follower gets its window once, then one small message a heartbeat', () => {
+    it('a dead follower gets one window of entries, then one small message per heartbeat', () => {
       const leader = new Solo({ raft: { maxInflightBytes: 400, maxAppendBytes: 100 } }).leadAndReplicate()
       const toDead: AppendRequest[] = []
       for (let beat = 0; beat < 50; beat++) {
@@ -586,7 +586,7 @@ describe('raft replication', () => {
       expect(leader.core.commitIndex).to.be.above(100)
     })
 
-    it('a follower that was never heard of gets entries once, then one empty message a heartbeat', () => {
+    it('a follower that has never responded gets entries once, then one empty message per heartbeat', () => {
       const leader = new Solo()
       const first = only(leader.lead(), 'append-request', 'n2')
       expect(first.map(({ entries }) => entries.length)).to.deep.equal([1])
@@ -604,7 +604,7 @@ describe('raft replication', () => {
       ).to.deep.equal([1])
     })
 
-    it('hazard D5.45: a follower that contradicts what it acknowledged sets no pace', () => {
+    it('hazard D5.45: a follower that rejects entries it has acknowledged causes no tight retry loop', () => {
       const leader = new Solo().leadAndReplicate()
       let answered = 0
       for (let beat = 0; beat < 9; beat++) {
@@ -621,7 +621,7 @@ describe('raft replication', () => {
       expect(leader.core.progressOf('n2')!.matchIndex).to.equal(1)
     })
 
-    it('a hint of the transport makes the next heartbeat ask, and sends nothing itself', () => {
+    it('an unreachable report sends nothing itself, but triggers a probe with the next heartbeat', () => {
       const leader = new Solo().leadAndReplicate()
       leader.tick(10).settle()
       leader.tick(5)
@@ -635,7 +635,7 @@ describe('raft replication', () => {
       expect(only(asked, 'append-request', 'n3')).to.have.length(0)
     })
 
-    it('hazard D7.55: whatever single message is lost, the group catches up within four heartbeat intervals', () => {
+    it('hazard D7.55: the group catches up within four heartbeat intervals after any single lost message', () => {
       const run = (lose: number) => {
         const cluster = new Cluster({ voters: 3, raft: { maxAppendBytes: 100, maxInflightBytes: 400 } })
         cluster.elect('n1')
@@ -656,7 +656,7 @@ describe('raft replication', () => {
       for (let lose = 0; lose < messages; lose++) run(lose)
     })
 
-    it('hazard D7.53: windows and counters are back at zero after every kind of reset', () => {
+    it('hazard D7.53: windows and counters return to zero after every kind of reset', () => {
       const cluster = new Cluster({
         voters: 3,
         seed: 9,
@@ -696,7 +696,7 @@ describe('raft replication', () => {
       return { leader, entries: leader.entries }
     }
 
-    it('are asked for once, by range and size, and sent as they come', () => {
+    it('are requested once, by range and size, and sent when they arrive', () => {
       const { leader, entries } = leadOverDisk()
       const probe = leader.drain()
       expect(probe.fetch, 'the logs agree nowhere yet').to.deep.equal([])
@@ -718,7 +718,7 @@ describe('raft replication', () => {
       expect(output.fetch).to.deep.equal([{ peer: 'n2', firstIndex: 5, lastIndex: 20, maxBytes: 150 }])
     })
 
-    it('hazard D2.16 D2.17: are dropped unless they are consecutive, of this log, and still wanted', () => {
+    it('hazard D2.16 D2.17: are dropped unless they are consecutive, match the log, and are still needed', () => {
       const { leader, entries } = leadOverDisk()
       leader.accept(only(leader.settle(), 'append-request', 'n2')[0]!, 0)
       const isSent = () => only(leader.settle(), 'append-request', 'n2').length > 0
@@ -761,7 +761,7 @@ describe('raft replication', () => {
       expect(only(leader.settle(), 'append-request')).to.deep.equal([])
     })
 
-    it('are asked for again when no answer comes for an election timeout', () => {
+    it('are requested again after an election timeout without a response', () => {
       const { leader } = leadOverDisk()
       leader.accept(only(leader.settle(), 'append-request', 'n2')[0]!, 0)
       let fetches = leader.drain().fetch.length
@@ -772,7 +772,7 @@ describe('raft replication', () => {
       expect(fetches).to.equal(2)
     })
 
-    it('hazard D2.18: below a snapshot nothing is sent but heartbeats, until snapshots are', () => {
+    it('hazard D2.18: a follower that needs compacted entries gets heartbeats, but no appends', () => {
       const leader = new Solo({
         terms: [1, 1, 1, 1, 1, 1],
         raft: { snapshotIndex: 4, snapshotTerm: 1, commitIndex: 4 },
@@ -787,7 +787,7 @@ describe('raft replication', () => {
       expect(leader.core.dirty).to.equal(false)
     })
 
-    it('hazard D2.20: a follower whose log begins with a snapshot takes what overlaps it', () => {
+    it('hazard D2.20: a follower accepts an append that overlaps its snapshot', () => {
       const follower = new Solo({
         terms: [1, 1, 1, 1, 1, 1],
         raft: { snapshotIndex: 4, snapshotTerm: 1, commitIndex: 4 },
@@ -801,7 +801,7 @@ describe('raft replication', () => {
       expect(only(follower.settle(), 'append-reply')[0]).to.include({ accepted: true, matchIndex: 4 })
     })
 
-    it('a follower far behind catches up from the log store while commands go on', () => {
+    it('a lagging follower catches up from the log store while proposals continue', () => {
       const cluster = new Cluster({ voters: 3, raft: { maxTailBytes: 500 } })
       cluster.elect('n1')
       cluster.isolate('n3')

@@ -18,14 +18,14 @@ function fill(window: SendWindow, bytesPerMs: number, rounds = 30): number {
   return tookMs
 }
 
-describe('the window of a follower', () => {
-  it('is as wide as it may be where entries are answered soon', () => {
+describe('the send window of a follower', () => {
+  it('has its maximum size while entries are acknowledged quickly', () => {
     const window = new SendWindow(maxBytes, electionTimeoutMs)
     fill(window, 100_000)
     expect(window.bytes).to.equal(maxBytes)
   })
 
-  it('holds what a thin link takes in a part of an election timeout, and opens again when the link does', () => {
+  it('shrinks to what a slow link carries in a fraction of an election timeout, and grows when it recovers', () => {
     const window = new SendWindow(maxBytes, electionTimeoutMs)
     expect(fill(window, 2000)).to.be.at.most(electionTimeoutMs / 2)
     expect(window.bytes, 'the link is kept busy').to.be.at.least((2000 * electionTimeoutMs) / 8)
@@ -33,7 +33,7 @@ describe('the window of a follower', () => {
     expect(window.bytes).to.equal(maxBytes)
   })
 
-  it('learns nothing from entries that were given up, nor from time in which this host stood still', () => {
+  it('ignores abandoned entries, and time during which the host was stalled', () => {
     const window = new SendWindow(maxBytes, electionTimeoutMs)
     window.sent(1, maxBytes, 0)
     window.clear()
