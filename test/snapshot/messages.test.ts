@@ -34,7 +34,7 @@ function plain(found: readonly SnapshotRecord[]): string[] {
 }
 
 describe('snapshot messages', () => {
-  it('come back as they were', () => {
+  it('round-trip through their encoding', () => {
     expect(decodeManifest(encodeManifest(manifest))).to.deep.equal(manifest)
     expect(decodeOpen(encodeOpen(3, 2 ** 33))).to.deep.equal({ group: 3, minIndex: 2 ** 33 })
     expect(decodeChunkRequest(encodeChunkRequest(0xffffffff, 12))).to.deep.equal({ session: 0xffffffff, sequence: 12 })
@@ -53,7 +53,7 @@ describe('snapshot messages', () => {
     })
   })
 
-  it('hazard d5, n5: a chunk with any byte damaged, or cut anywhere, is refused', () => {
+  it('hazard d5, n5: a chunk that is corrupt or truncated at any byte is refused', () => {
     const before = initialTotals(manifest)
     const { bytes } = encodeChunk(manifest.session, 0, records, before, true)
     const refused = (damaged: Uint8Array) =>
@@ -66,7 +66,7 @@ describe('snapshot messages', () => {
     }
   })
 
-  it('hazard D6.50: a chunk of another session, of another place, or after other chunks is refused', () => {
+  it('hazard D6.50: a chunk with the wrong session, position or preceding chunks is refused', () => {
     const before = initialTotals(manifest)
     const { bytes, totals } = encodeChunk(manifest.session, 1, records, before, false)
     expect(() => decodeChunk(bytes, manifest.session + 1, 1, before)).to.throw(CorruptionError)

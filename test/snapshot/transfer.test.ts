@@ -162,8 +162,8 @@ function texts(records: readonly SnapshotRecord[]): string[] {
   return records.map(([key, value]) => `${Buffer.from(key)}=${Buffer.from(value)}`)
 }
 
-describe('a snapshot on its way', () => {
-  it('R13: arrives whole, as it was captured, and is installed once; its session ends', () =>
+describe('a snapshot transfer', () => {
+  it('R13: delivers the captured state intact, installs it once, and ends its session', () =>
     withTransfers(async (transfers) => {
       const { source, sender } = await transfers.sender('a')
       await transfers.start()
@@ -198,7 +198,7 @@ describe('a snapshot on its way', () => {
       expect(sender.sentBytes(group)).to.equal(0)
     }))
 
-  it('keeps within its rate, and holds two chunks at a time at most', () =>
+  it('stays within its rate limit, and holds at most two chunks at a time', () =>
     withTransfers(async (transfers) => {
       const { source } = await transfers.sender('a')
       await transfers.start({ maxBytesPerSecond: 4000 })
@@ -218,7 +218,7 @@ describe('a snapshot on its way', () => {
       expect(runtime.nowMs() - startMs).to.be.greaterThan((bytes / 4000) * 1000)
     }))
 
-  it('hazard D6.50, n1: goes on where it was after a lost connection, at the cost of one chunk', () =>
+  it('hazard D6.50, n1: resumes after a lost connection, at the cost of one chunk', () =>
     withTransfers(async (transfers) => {
       const { source } = await transfers.sender('a')
       await transfers.start({ maxBytesPerSecond: 10_000 })
@@ -242,7 +242,7 @@ describe('a snapshot on its way', () => {
       expect(reads).to.be.lessThan(chunks)
     }))
 
-  it('hazard n1, n2: arrives over a network that loses and repeats frames', () =>
+  it('hazard n1, n2: completes on a network that drops and duplicates frames', () =>
     withTransfers(async (transfers) => {
       const { source } = await transfers.sender('a')
       await transfers.start({ giveUpMs: 60_000, repeatMs: 100 })
@@ -254,7 +254,7 @@ describe('a snapshot on its way', () => {
       expect(texts(transfers.target.installed[0]!.records)).to.deep.equal(texts(source.records))
     }))
 
-  it('goes on pulling from the node that holds it, whoever leads and offers meanwhile', () =>
+  it('keeps pulling from the same sender despite offers from new leaders', () =>
     withTransfers(async (transfers) => {
       const { source } = await transfers.sender('a')
       const other = await transfers.sender('b')
@@ -267,7 +267,7 @@ describe('a snapshot on its way', () => {
       expect([source.captures, other.source.captures]).to.deep.equal([1, 0])
     }))
 
-  it('hazard D6.48: begins again with what the present leader offers when the node that held it is gone', () =>
+  it("hazard D6.48: restarts with the current leader's offer if the sender is gone", () =>
     withTransfers(async (transfers) => {
       const { source } = await transfers.sender('a')
       const other = await transfers.sender('b')
@@ -289,7 +289,7 @@ describe('a snapshot on its way', () => {
       transfers.world.network.heal()
     }))
 
-  it('begins again at once when the snapshot is gone from the node that held it', () =>
+  it('restarts immediately if the sender no longer has the snapshot', () =>
     withTransfers(async (transfers) => {
       const { source, sender } = await transfers.sender('a')
       await transfers.start({ maxBytesPerSecond: 10_000 })
@@ -307,7 +307,7 @@ describe('a snapshot on its way', () => {
       expect(source.captures).to.equal(2)
     }))
 
-  it('hazard D6.47: ends when the state has got what it needs in another way', () =>
+  it('hazard D6.47: ends if the replica has caught up in another way', () =>
     withTransfers(async (transfers) => {
       await transfers.sender('a')
       await transfers.start({ maxBytesPerSecond: 10_000 })
@@ -319,7 +319,7 @@ describe('a snapshot on its way', () => {
       expect(transfers.target.discarded).to.equal(1)
     }))
 
-  it('asks again when the node offered from does not reach what is wanted', () =>
+  it('retries until the sender has reached the required index', () =>
     withTransfers(async (transfers) => {
       const { source } = await transfers.sender('a')
       await transfers.start()
@@ -335,7 +335,7 @@ describe('a snapshot on its way', () => {
       )
     }))
 
-  it('after a cancel nothing is staged or installed any more', () =>
+  it('stages and installs nothing after it is cancelled', () =>
     withTransfers(async (transfers) => {
       await transfers.sender('a')
       await transfers.start({ maxBytesPerSecond: 10_000 })
@@ -347,7 +347,7 @@ describe('a snapshot on its way', () => {
       expect([transfers.target.staged, transfers.target.installed, transfers.retries]).to.deep.equal([[], [], []])
     }))
 
-  it('hazard d11: a target that cannot store ends it and is reported, not tried again by itself', () =>
+  it('hazard d11: reports a storage failure of the receiver, and ends without retrying', () =>
     withTransfers(async (transfers) => {
       await transfers.sender('a')
       await transfers.start()
@@ -360,7 +360,7 @@ describe('a snapshot on its way', () => {
 })
 
 describe('SnapshotSender', () => {
-  it('hazard R19: bounds its sessions in number; a peer that opens another gives up the one before', () =>
+  it("hazard R19: limits the number of sessions, and replaces a peer's session when it opens another", () =>
     withTransfers(async (transfers) => {
       const { source, sender } = await transfers.sender('a', { maxSessions: 2 })
       await transfers.start()
@@ -378,7 +378,7 @@ describe('SnapshotSender', () => {
       expect(sender.sessions).to.equal(0)
     }))
 
-  it('hazard D6.48: ends idle sessions and old ones, and with them their captures', () =>
+  it('hazard D6.48: expires idle and old sessions, and releases their captures', () =>
     withTransfers(async (transfers) => {
       const { source, sender } = await transfers.sender('a', { idleMs: 1000, maxSessionMs: 5000 })
       await transfers.start()
@@ -406,7 +406,7 @@ describe('SnapshotSender', () => {
       expect([failure.code, source.open]).to.deep.equal(['SNAPSHOT_GONE', 0])
     }))
 
-  it('gives the last chunk again unchanged, and no other one', () =>
+  it('resends the last chunk unchanged, and refuses chunks out of sequence', () =>
     withTransfers(async (transfers) => {
       // The first page is empty, as it is while a state is being verified. A second read would return records.
       const source = new Source()

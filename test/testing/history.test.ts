@@ -139,7 +139,7 @@ const anomalies: Record<string, (operations: Operation[], random: SeededRandom) 
 }
 
 describe('history checker', () => {
-  it('accepts what one store could have done', () => {
+  it('accepts a linearizable history', () => {
     accepts(put(0, 'a', 1), get(2, 'a', 1), put(4, 'b', 2), get(6, 'b', 2))
     accepts(
       { op: 'get', call: 0 },
@@ -157,7 +157,7 @@ describe('history checker', () => {
     accepts(put(0, 'a', 1), put(2, 'b', 2, { ret: 10 }), get(3, 'a', 1), get(5, 'b', 2))
   })
 
-  it('takes an answer and a call at the same time for concurrent', () => {
+  it('treats a response and a call with the same timestamp as concurrent', () => {
     accepts(put(0, 'a', 1), put(2, 'b', 2, { ret: 5 }), get(5, 'a', 1))
     refuses(put(0, 'a', 1), put(2, 'b', 2, { ret: 5 }), get(5.001, 'a', 1))
   })
@@ -184,13 +184,13 @@ describe('history checker', () => {
     refuses(put(0, 'a', 1), put(2, 'b', 2, { ret: 10 }), put(2, 'c', 2, { ret: 10 }), get(12, 'b', 2), get(14, 'c', 2))
   })
 
-  it('hazard K5: refuses a value from nowhere, and the wrong version with the right value', () => {
+  it('hazard K5: refuses a value that was never written, and the right value with the wrong version', () => {
     refuses(put(0, 'a', 1), get(2, 'z', 1))
     refuses(put(0, 'a', 1), get(2, 'a', 3))
     refuses(put(0, 'a', 1), get(2, null, 1))
   })
 
-  it('hazard K4: a failed condition must have failed, and tells the version', () => {
+  it('hazard K4: checks that a failed condition was false, and that it reports the actual version', () => {
     accepts(put(0, 'a', 1), put(2, 'b', 1, { ifVersion: 7, result: 'condition-failed' }))
     refuses(put(0, 'a', 1), put(2, 'b', 1, { ifVersion: 1, result: 'condition-failed' }))
     refuses(put(0, 'a', 1), put(2, 'b', 4, { ifVersion: 7, result: 'condition-failed' }))
@@ -201,7 +201,7 @@ describe('history checker', () => {
     refuses(put(0, 'a', 1), put(2, 'b', 0, { result: 'failed', version: null }), get(4, 'b', 2))
   })
 
-  it('a write of unknown outcome may take effect, late, or never, but once and not before its call', () => {
+  it('lets a write with an unknown outcome take effect at most once, at any time after its call', () => {
     accepts(unknownPut(0, 'a'), get(2, null, 0), get(4, 'a', 1))
     accepts(unknownPut(0, 'a'), get(2, null, 0), put(4, 'b', 1))
     accepts(unknownPut(0, 'a'), put(4, 'b', 2), get(6, 'b', 2))
@@ -226,7 +226,7 @@ describe('history checker', () => {
     )
   })
 
-  it('revisions rise, and agree between writes, reads and conditions', () => {
+  it('checks that revisions increase, and agree between writes, reads and conditions', () => {
     accepts(
       put(0, 'a', 1, { revision: 5 }),
       get(2, 'a', 1, { revision: 5 }),
@@ -251,7 +251,7 @@ describe('history checker', () => {
     refuses(put(0, 'a', 1, { revision: 5 }), unknownPut(2, 'b'), get(4, 'b', 2, { revision: 4 }))
   })
 
-  it('takes keys apart, and says which one is wrong, what was possible and what was going on', () => {
+  it('checks each key separately, and reports the failing key, its possible states and its operations', () => {
     const good = history(put(0, 'a', 1), get(2, 'a', 1))
     const bad = history(put(0, 'a', 1), put(1.5, 'b', 2, { ret: 9 }), get(2, 'a', 1), get(4, 'z', 1)).map(
       (operation) => ({
@@ -267,7 +267,7 @@ describe('history checker', () => {
     assertLinearizable(good)
   })
 
-  it('running out of its budget is a failure', () => {
+  it('fails if it exhausts its search budget', () => {
     const lines: Line[] = []
     for (let number = 0; number < 24; number++) lines.push(unknownPut(number / 100, `u${number}`))
     for (let number = 0; number < 24; number++) lines.push(get(1000 + number, `u${number}`, 30 + number))
@@ -275,7 +275,7 @@ describe('history checker', () => {
     expect(result).to.include({ ok: false, reason: 'out-of-budget' })
   })
 
-  it('many writes of unknown outcome that nobody reads cost little', () => {
+  it('needs little work for many unobserved writes with unknown outcomes', () => {
     const lines: Line[] = []
     for (let number = 0; number < 200; number++) lines.push(unknownPut(number / 1000, `u${number}`))
     lines.push(put(10, 'a', 101), get(12, 'a', 101), put(14, 'b', 150), get(16, 'b', 150))
@@ -284,7 +284,7 @@ describe('history checker', () => {
     refuses(...lines, put(18, 'c', 250))
   })
 
-  it('agrees with trying out every order, on 20000 small random histories', () => {
+  it('agrees with a brute-force search on 20,000 small random histories', () => {
     const random = new SeededRandom(1, 'small histories')
     let linearizable = 0
     for (let round = 0; round < 20_000; round++) {
@@ -300,7 +300,7 @@ describe('history checker', () => {
     expect(linearizable).to.be.within(2000, 18_000)
   })
 
-  it('a long history of many keys (`npm run history -- --measure` says how long it takes)', () => {
+  it('accepts 200,000 operations on 1,000 keys, and finds one stale read among them', () => {
     const size = { operations: 200_000, keys: 1000 }
     const operations = randomHistory(size)
     expect(checkHistory(operations)).to.include({ ok: true, ...size })
@@ -311,7 +311,7 @@ describe('history checker', () => {
   })
 
   for (const [name, plant] of Object.entries(anomalies)) {
-    it(`finds a planted ${name} among two thousand operations, also after a way through JSON lines`, () => {
+    it(`finds an injected ${name} among 2,000 operations, also after a round trip through JSON lines`, () => {
       for (let seed = 1; seed <= 20; seed++) {
         const random = new SeededRandom(seed, name)
         // A lost write can be detected reliably only if no outcome is unknown.
@@ -364,7 +364,7 @@ describe('recordHistory', () => {
     return log
   }
 
-  it('what clients see of a right store under faults is linearizable, unknown outcomes and all', async () => {
+  it('records a linearizable history of a correct store under faults, including unknown outcomes', async () => {
     const results = new Set<string>()
     for (let seed = 1; seed <= 30; seed++) {
       const log = await run(seed)
@@ -387,7 +387,7 @@ describe('recordHistory', () => {
     }
   })
 
-  it('what they see of a store that goes wrong once is not', async () => {
+  it('records a non-linearizable history of a store that misbehaves once', async () => {
     for (const [name, corrupt] of Object.entries<(store: ModelStore, runtime: SimulatedRuntime) => void>({
       'stale read': (store, runtime) => {
         const read = store.read.bind(store)
@@ -448,7 +448,7 @@ describe('recordHistory', () => {
     expect(checkHistory(read).ok).to.equal(true)
   })
 
-  it('keeps keys and values apart that are not text, look like hexadecimal, or are long', async () => {
+  it('distinguishes keys and values that are binary, resemble hexadecimal, or are long', async () => {
     const runtime = new SimulatedRuntime({ seed: 1 })
     const log = new History({ runtime })
     const kv = recordHistory(new ModelKV({ runtime }), log, 'c')
@@ -485,7 +485,7 @@ describe('recordHistory', () => {
     }
   })
 
-  it('an operation of a client that died is of unknown outcome', async () => {
+  it('records an unknown outcome for an operation whose client died', async () => {
     const runtime = new SimulatedRuntime({ seed: 1 })
     const process = runtime.process('c')
     const log = new History({ runtime })

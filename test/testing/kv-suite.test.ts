@@ -62,7 +62,7 @@ kvSuite({
   create: () => simulated(new ModelStore({ keptWrites })),
 })
 
-describe('the KV suite bites', () => {
+describe('the KV suite', () => {
   class WithoutDeletedRevisions extends ModelStore {
     override remove(...call: Parameters<ModelStore['remove']>) {
       const result = super.remove(...call)
@@ -198,7 +198,7 @@ describe('the KV suite bites', () => {
     DeletesWithoutCondition,
     AppliesTwice,
   ]) {
-    it(`on a store that ${Broken.name}`, async () => {
+    it(`detects the faulty store ${Broken.name}`, async () => {
       const failed: string[] = []
       const tests: (() => Promise<void>)[] = []
       kvSuite({

@@ -39,7 +39,7 @@ kvSuite({
 })
 
 describe('openMemory', () => {
-  it('expires a key at its exact time, and not by itself', async () => {
+  it('expires a key exactly when its clock is advanced to the deadline', async () => {
     const store = await openMemory()
     const startMs = store.now()
     await store.kv.put('session', 'ada', { ttlMs: 2 })
@@ -51,7 +51,7 @@ describe('openMemory', () => {
     expect(store.now() - startMs).to.equal(2)
   })
 
-  it('finishes contending transactions, updates and locks without time', async () => {
+  it('finishes contending transactions, updates and locks without advancing the clock', async () => {
     const store = await openMemory()
     const connections = Array.from({ length: 10 }, () => store.connect())
     await Promise.all(
@@ -68,7 +68,7 @@ describe('openMemory', () => {
     expect(counts.map((entry) => entry?.value)).to.deep.equal([10, 10, 10])
   })
 
-  it('keeps a lock through a long step, and passes it on when its holder is cut off', async () => {
+  it('keeps a lock through a long step, and passes it on when its holder is partitioned', async () => {
     const store = await openMemory({ locks: { ttlMs: 3000 } })
     const handle = await store.locks.acquire('{report}')
     let next: bigint | undefined
@@ -87,7 +87,7 @@ describe('openMemory', () => {
     await store.close()
   })
 
-  it('runs a backlog of queue jobs without time, and delays and retries by its clock', async () => {
+  it('runs a backlog of queue jobs without advancing the clock, and uses the clock for delays and retries', async () => {
     const store = await openMemory()
     const queue = new Queue<number>(store.kv, 'jobs', { keepResultMs: 60_000 })
     const ids = await Promise.all(Array.from({ length: 300 }, (_, number) => queue.add(number)))
@@ -124,7 +124,7 @@ describe('openMemory', () => {
     expect(await result).to.equal(dueMs)
   })
 
-  it('lets an idle worker find a job that was added while it was cut off', async () => {
+  it('lets an idle worker find a job that was added while it was partitioned', async () => {
     const store = await openMemory()
     let runs = 0
     await using _worker = new Queue(store.kv, 'jobs').work(() => runs++)
@@ -137,7 +137,7 @@ describe('openMemory', () => {
     expect(runs).to.equal(1)
   })
 
-  it('lets an idle worker take over a retry whose worker was cut off', async () => {
+  it('lets an idle worker take over a retry whose worker was partitioned', async () => {
     const store = await openMemory()
     const attempts: number[] = []
     for (const connection of [store.connect(), store.connect()])
@@ -204,7 +204,7 @@ describe('openMemory', () => {
     await loop
   })
 
-  it('ends calls and watches when it closes, even while it is cut off', async () => {
+  it('ends calls and watches when it closes, even during a partition', async () => {
     const store = await openMemory()
     const other = store.connect()
     await other.locks.acquire('released')

@@ -30,7 +30,7 @@ describe('ModelKV', () => {
     expect(setUp({ faults: { maximumDelayMs: undefined } }).kv.faults).to.deep.equal(setUp().kv.faults)
   })
 
-  it('retries a lost request and a lost reply, and takes effect once', async () => {
+  it('retries after a lost request or reply, and applies the write once', async () => {
     for (const seed of seedRange(50)) {
       const { runtime, writes, kv } = setUp({ faults: { requestLost: 0.4, replyLost: 0.4, maximumDelayMs: 30 } }, seed)
       for (let round = 0; round < 5; round++) {
@@ -42,7 +42,7 @@ describe('ModelKV', () => {
     }
   })
 
-  it('hazard c1: a lost reply is OutcomeUnknown at the deadline, and the write is there', async () => {
+  it('hazard c1: reports an unknown outcome at the deadline if the reply to an applied write is lost', async () => {
     const { runtime, kv } = setUp({ faults: { replyLost: 1 } })
     expect(await runtime.settle(failure(kv.put('k', 'v', { timeoutMs: 250 })))).to.be.instanceOf(OutcomeUnknownError)
     expect(runtime.nowMs()).to.equal(250)
@@ -50,7 +50,7 @@ describe('ModelKV', () => {
     expect((await runtime.settle(kv.get('k')))?.version).to.equal(1)
   })
 
-  it('hazard c2: a request may take effect after its caller has given up', async () => {
+  it('hazard c2: a request may take effect after its caller has stopped waiting', async () => {
     const { runtime, kv, store } = setUp({ faults: { minimumDelayMs: 500, maximumDelayMs: 500 } })
     expect(await runtime.settle(failure(kv.put('k', 'v', { timeoutMs: 100 })))).to.be.instanceOf(OutcomeUnknownError)
     expect(store.revision).to.equal(0)
@@ -58,7 +58,7 @@ describe('ModelKV', () => {
     expect(store.revision).to.equal(1)
   })
 
-  it('hazard c6: an abort under way leaves a write in doubt and a read with its reason; before the send nothing is in doubt', async () => {
+  it('hazard c6: an abort gives a write in flight an unknown outcome, but not a read or an unsent write', async () => {
     const { runtime, kv, store } = setUp({ faults: { minimumDelayMs: 50, maximumDelayMs: 50 } })
     const controller = new AbortController()
     const write = failure(kv.put('k', 'v', { signal: controller.signal }))
@@ -77,14 +77,14 @@ describe('ModelKV', () => {
     expect(store.revision).to.equal(1)
   })
 
-  it('a refused write was certainly not done', async () => {
+  it('a refused write has no effect', async () => {
     const { runtime, kv, store } = setUp({ faults: { refused: 1 } })
     expect(await runtime.settle(failure(kv.put('k', 'v')))).to.be.instanceOf(UnavailableError)
     await runtime.advance(10_000)
     expect(store.revision).to.equal(0)
   })
 
-  it('a cut client waits for its deadline; another client of the same store does not', async () => {
+  it('a partitioned client waits until its deadline, while other clients are unaffected', async () => {
     const { runtime, kv, store } = setUp()
     const other = new ModelKV({ runtime, store })
     kv.cut = 'both'
@@ -97,7 +97,7 @@ describe('ModelKV', () => {
     expect((await runtime.settle(pending))?.version).to.equal(1)
   })
 
-  it('a paused client gets its answer when it resumes', async () => {
+  it('a paused client gets its response when it resumes', async () => {
     const runtime = new SimulatedRuntime({ seed: 1 })
     const process = runtime.process('client')
     const kv = new ModelKV({ runtime: process, network: runtime })
@@ -125,14 +125,14 @@ describe('ModelKV', () => {
     expect((await runtime.settle(kv.get('k')))?.value).to.deep.equal(new Uint8Array([1, 2, 3]))
   })
 
-  it('a failed condition carries what the key has now', async () => {
+  it('a failed condition reports the current state of the key', async () => {
     const { runtime, kv } = setUp()
     await runtime.settle(kv.put('k', 'v'))
     const error = await runtime.settle(failure(kv.put('k', 'w', { ifVersion: 0 })))
     expect(error).to.be.instanceOf(ConditionFailedError).that.includes({ actualVersion: 1, actualRevision: 1 })
   })
 
-  it('the same seed runs the same way', async () => {
+  it('is deterministic for a given seed', async () => {
     const run = async () => {
       const { runtime, kv } = setUp({ faults: { requestLost: 0.3, replyLost: 0.3, maximumDelayMs: 20 } }, 11)
       for (let round = 0; round < 20; round++) await runtime.settle(kv.put(`k${round % 3}`, 'v'))

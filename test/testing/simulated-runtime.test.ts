@@ -4,7 +4,7 @@ import { SeededRandom } from '../../src/testing/seeded-random.js'
 import { SimulatedRuntime } from '../../src/testing/simulated-runtime.js'
 
 describe('SimulatedRuntime', () => {
-  it('runs events in the order of their time, then of their scheduling', async () => {
+  it('runs events in time order, and in scheduling order at equal times', async () => {
     const runtime = new SimulatedRuntime({ seed: 1 })
     const seen: string[] = []
     runtime.schedule(20, () => seen.push(`c ${runtime.nowMs()}`))
@@ -28,7 +28,7 @@ describe('SimulatedRuntime', () => {
     expect(times).to.deep.equal([...times].sort((left, right) => left - right))
   })
 
-  it('cancelled events never run, hold nothing, and leave the order of the others alone', async () => {
+  it('neither runs nor retains cancelled events, and keeps the order of the others', async () => {
     const runtime = new SimulatedRuntime({ seed: 8 })
     const times: number[] = []
     for (let count = 0; count < 5000; count++) {
@@ -76,7 +76,7 @@ describe('SimulatedRuntime', () => {
       .that.matches(/event limit/)
   })
 
-  it('gives the same trace for the same seed and another for another', async () => {
+  it('produces the same trace for the same seed, and a different one for another seed', async () => {
     const run = async (seed: number) => {
       const runtime = new SimulatedRuntime({ seed })
       const step = (left: number) => {
@@ -90,7 +90,7 @@ describe('SimulatedRuntime', () => {
     expect(await run(5)).not.to.equal(await run(6))
   })
 
-  it('hazard t5: a paused process runs nothing, then all that became due at once, in order', async () => {
+  it('hazard t5: a paused process runs nothing, and runs all overdue events in order when it resumes', async () => {
     const runtime = new SimulatedRuntime({ seed: 1 })
     const process = runtime.process('p')
     const seen: string[] = []
@@ -106,7 +106,7 @@ describe('SimulatedRuntime', () => {
     expect(seen).to.deep.equal(['first at 50', 'second at 50'])
   })
 
-  it('hazard t7: a process with a fast clock sees its timers on its own time', async () => {
+  it('hazard t7: the timers of a process with a fast clock follow that clock', async () => {
     const runtime = new SimulatedRuntime({ seed: 1 })
     const process = runtime.process('fast', { clockRate: 2 })
     let firedMs = 0
@@ -119,7 +119,7 @@ describe('SimulatedRuntime', () => {
 })
 
 describe('SeededRandom', () => {
-  it('repeats by seed and name, and differs by either', () => {
+  it('repeats its sequence for the same seed and name, and changes it if either differs', () => {
     const draw = (seed: number, name: string) => {
       const random = new SeededRandom(seed, name)
       return Array.from({ length: 4 }, () => random.uint32())
@@ -129,7 +129,7 @@ describe('SeededRandom', () => {
     expect(draw(1, 'network')).not.to.deep.equal(draw(1, 'clients'))
   })
 
-  it('is uniform enough', () => {
+  it('is approximately uniform', () => {
     const random = new SeededRandom(42)
     const buckets = new Array<number>(16).fill(0)
     for (let count = 0; count < 16_000; count++) buckets[random.integer(0, 15)]!++

@@ -12,7 +12,7 @@ import { clusterId, ignoreRejection, pattern, World } from './support/simulated-
 const nothing = new Uint8Array(0)
 
 describe('labrpc on the memory network', () => {
-  it('TestBasic: two handlers answer', async () => {
+  it('TestBasic: two handlers respond', async () => {
     const world = new World()
     const [client, server] = [await world.node('client'), await world.node('server')]
     server.messenger.handle('Handler2', (_, payload) => Buffer.from(`handler2-${Buffer.from(payload)}`))
@@ -25,7 +25,7 @@ describe('labrpc on the memory network', () => {
     ).to.equal('9100')
   })
 
-  it('TestDisconnect: a call fails while the end is cut off, and works once it is back', async () => {
+  it('TestDisconnect: a call fails while the endpoint is disconnected, and succeeds after it reconnects', async () => {
     const world = new World()
     const [client, server] = [await world.node('client'), await world.node('server')]
     let calls = 0
@@ -55,7 +55,7 @@ describe('labrpc on the memory network', () => {
     expect(world.network.counters.delivered).to.equal(34)
   })
 
-  it('TestBytes: bytes are counted, and a call costs less than 64 of its own each way', async () => {
+  it('TestBytes: bytes are counted, and a call has less than 64 bytes of overhead each way', async () => {
     const world = new World()
     const [client, server] = [await world.node('client'), await world.node('server')]
     server.messenger.handle('Handler6', (_, payload) => Buffer.from(String(payload.length)))
@@ -89,7 +89,7 @@ describe('labrpc on the memory network', () => {
     expect(server.messenger.counters.requestsHandled).to.equal(200)
   })
 
-  it('TestUnreliable: of 300 single calls some but not all succeed', async () => {
+  it('TestUnreliable: some but not all of 300 calls succeed without retries', async () => {
     const world = new World(7, { faults: networkPresets.unreliable })
     const server = await world.node('server')
     server.messenger.handle('Handler2', (_, payload) => payload)
@@ -111,7 +111,7 @@ describe('labrpc on the memory network', () => {
     expect(server.messenger.counters.requestsHandled).to.be.above(succeeded)
   })
 
-  it('TestConcurrentOne: 20 concurrent calls of one end are each delivered once', async () => {
+  it('TestConcurrentOne: 20 concurrent calls from one endpoint are each delivered once', async () => {
     const world = new World()
     const [client, server] = [await world.node('client'), await world.node('server')]
     const seen: string[] = []
@@ -131,7 +131,7 @@ describe('labrpc on the memory network', () => {
     expect(seen).to.have.length(20)
   })
 
-  it('TestRegression1: 20 calls stuck in a cut do not delay a later one, and are not delivered after it', async () => {
+  it('TestRegression1: 20 calls stuck in a partition neither delay a later call nor arrive after it', async () => {
     const world = new World()
     const [client, server] = [await world.node('client'), await world.node('server')]
     server.messenger.handle('Handler2', () => nothing)
@@ -149,7 +149,7 @@ describe('labrpc on the memory network', () => {
     expect(server.messenger.counters.requestsHandled).to.equal(1)
   })
 
-  it('TestKilled: a call to a handler that hangs is pending until the server is killed, and fails at once then', async () => {
+  it('TestKilled: a call to a hanging handler fails as soon as the server is killed', async () => {
     const world = new World()
     const [client, server] = [await world.node('client'), await world.node('server')]
     server.messenger.handle('Handler3', () => new Promise(() => {}))
@@ -165,7 +165,7 @@ describe('labrpc on the memory network', () => {
     expect(settled).to.equal(true)
   })
 
-  it('TestLongDelayRace: changing the delays while calls are under way is safe', async () => {
+  it('TestLongDelayRace: changing the delays while calls are in flight is safe', async () => {
     const world = new World(3)
     const [client, server] = [await world.node('client'), await world.node('server')]
     server.messenger.handle('Handler2', (_, payload) => payload)
@@ -211,7 +211,7 @@ describe('MemoryNetwork', () => {
     expect(received).to.deep.equal({ a: [], b: ['a:x'], c: ['a:x'] })
   })
 
-  it('the same seed does the same, another seed something else', async () => {
+  it('behaves the same for the same seed, and differently for another seed', async () => {
     const run = async (seed: number): Promise<string> => {
       const runtime = new SimulatedRuntime({ seed: 1 })
       const network = new MemoryNetwork({
@@ -228,7 +228,7 @@ describe('MemoryNetwork', () => {
     expect(await run(5)).to.not.equal(await run(6))
   })
 
-  it('drops, repeats and holds back at about the rates asked for, and counts them', async () => {
+  it('drops, duplicates and delays frames at about the configured rates, and counts them', async () => {
     const runtime = new SimulatedRuntime({ seed: 1 })
     const network = new MemoryNetwork({
       runtime,
@@ -255,7 +255,7 @@ describe('MemoryNetwork', () => {
     expect(early).to.equal(delivered - heldBack)
   })
 
-  it('without faults keeps the order; with a range of delays does not', async () => {
+  it('preserves the order without faults, and reorders frames with variable delays', async () => {
     const runtime = new SimulatedRuntime({ seed: 1 })
     const network = new MemoryNetwork({ runtime })
     const { received, transports } = await ends(network, 'a', 'b')
@@ -274,7 +274,7 @@ describe('MemoryNetwork', () => {
     expect([...received['b']!].sort()).to.deep.equal([...numbers].sort())
   })
 
-  it('cuts one way or both, also what is under way; isolates; partitions; heals', async () => {
+  it('blocks links one way or both, including frames in flight, and can isolate, partition and heal', async () => {
     const runtime = new SimulatedRuntime({ seed: 1 })
     const network = new MemoryNetwork({ runtime, faults: { minDelayMs: 5, maxDelayMs: 5 } })
     const { received, transports } = await ends(network, 'a', 'b', 'c')
@@ -312,7 +312,7 @@ describe('MemoryNetwork', () => {
     expect(received['b']).to.not.include('a:under way')
   })
 
-  it('a crashed end is silent at once, and a later life at its address gets nothing that was meant for it', async () => {
+  it('silences a crashed endpoint immediately, and delivers none of its frames to a successor at its address', async () => {
     const runtime = new SimulatedRuntime({ seed: 1 })
     const network = new MemoryNetwork({ runtime, faults: { minDelayMs: 5, maxDelayMs: 5 } })
     const { received, transports } = await ends(network, 'a', 'b')
@@ -329,7 +329,7 @@ describe('MemoryNetwork', () => {
     expect(network.counters.unreachable).to.equal(1)
   })
 
-  it('hazard p6: what comes for a paused process waits for it', async () => {
+  it('hazard p6: holds the frames for a paused process until it resumes', async () => {
     const runtime = new SimulatedRuntime({ seed: 1 })
     const network = new MemoryNetwork({ runtime })
     const paused = runtime.process('paused')
@@ -356,7 +356,7 @@ describe('MemoryNetwork', () => {
     await requester.close()
   })
 
-  it('copies frames: ends share no bytes', async () => {
+  it('copies frames, so that endpoints share no memory', async () => {
     const runtime = new SimulatedRuntime({ seed: 1 })
     const network = new MemoryNetwork({ runtime })
     const { received, transports } = await ends(network, 'a', 'b')
@@ -367,7 +367,7 @@ describe('MemoryNetwork', () => {
     expect(received['b']).to.deep.equal(['a:true'])
   })
 
-  it('bounds what is under way to an end, and refuses addresses that cannot be', async () => {
+  it('limits the data in flight to an endpoint, and rejects invalid addresses', async () => {
     const runtime = new SimulatedRuntime({ seed: 1 })
     const network = new MemoryNetwork({ runtime, maxQueueBytes: 1000, faults: { minDelayMs: 10, maxDelayMs: 10 } })
     const { received, transports } = await ends(network, 'a', 'b')

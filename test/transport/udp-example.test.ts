@@ -17,7 +17,7 @@ async function importExample(): Promise<{ UdpTransport: new (listen: string) => 
 }
 
 describe('the UDP example', () => {
-  it('carries messages of any size once a Messenger is above it', async () => {
+  it('carries messages of any size under a Messenger', async () => {
     const { UdpTransport } = await importExample()
     const nodes = [0, 1].map(
       (number) =>

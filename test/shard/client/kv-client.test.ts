@@ -23,7 +23,7 @@ const key1 = keyIn(1)
 const key2 = keyIn(2)
 
 describe('KvClient', () => {
-  it('sends what a turn produced as one request a group and kind, and settles each by its own answer', async () => {
+  it('batches the calls of a tick into one request per group and kind, and settles each with its own result', async () => {
     const fixture = new ClientFixture()
     const puts = [key1, keyIn(1, 1), key2].map((key) => trackPromise(fixture.client.put(key, 'v')))
     const get = trackPromise(fixture.client.get(key1))
@@ -48,7 +48,7 @@ describe('KvClient', () => {
     fixture.client.close()
   })
 
-  it('half of the reads that wait leave before their turn ends, a few do not, and writes wait for one another', async () => {
+  it('sends a large batch of reads before the tick ends, but not a small one or a batch of writes', async () => {
     const fixture = new ClientFixture()
     const asked = () => fixture.messenger.sent.length
     for (let count = 0; count < 31; count++) trackPromise(fixture.client.get(key1))
@@ -62,7 +62,7 @@ describe('KvClient', () => {
     fixture.client.close()
   })
 
-  it('on a node with a replica reads bring what that one says when they leave; writes and stale reads do not', async () => {
+  it("attaches the local replica's assent to reads when they are sent, but not to writes or stale reads", async () => {
     const assent = { from: 'd#7', term: 4 }
     const service = { assent: (group: number) => (group === 1 ? { ...assent } : undefined), timeMs: () => undefined }
     const fixture = new ClientFixture({ local: { nodeId: 'd', service: service as unknown as KvService } })
@@ -80,7 +80,7 @@ describe('KvClient', () => {
     fixture.client.close()
   })
 
-  it('K3, hazard E1.23: a reply to an earlier life of this node at the same address is nobody’s answer', async () => {
+  it('K3, hazard E1.23: ignores a reply to an earlier instance of this node at the same address', async () => {
     const first = new ClientFixture({ seed: 1 })
     trackPromise(first.client.put(key1, 'old'))
     const old = await first.request()
@@ -95,7 +95,7 @@ describe('KvClient', () => {
     expect(put.state).to.equal('resolved')
   })
 
-  it('asks again for the rest when a reply holds a part of the keys', async () => {
+  it('requests the remaining keys after a partial reply', async () => {
     const fixture = new ClientFixture()
     const reads = trackPromise(fixture.client.getMany([key1, keyIn(1, 1), keyIn(1, 2)]))
     const value = (text: string) => ({ version: 1, revision: 1, value: Buffer.from(text) })
@@ -112,7 +112,7 @@ describe('KvClient', () => {
     fixture.client.close()
   })
 
-  it('K3: a write keeps its request id over refusals, lost leaders and silence, and the low-water mark waits for it', async () => {
+  it("K3: keeps a write's request id across refusals, leader changes and timeouts, and holds the low-water mark", async () => {
     const fixture = new ClientFixture()
     const put = trackPromise(fixture.client.put(key1, 'v'))
     let request = await fixture.request()
@@ -147,7 +147,7 @@ describe('KvClient', () => {
     fixture.client.close()
   })
 
-  it('K3: what had no effect and has no answer is asked again as a new request; answers to the old one are nobody’s from then on', async () => {
+  it('K3: resends a write under a new sequence number after `again`, and ignores replies to the old one', async () => {
     const fixture = new ClientFixture()
     const again = { status: CommandStatus.again, version: 0, revision: 0 }
     const txn = trackPromise(
@@ -181,7 +181,7 @@ describe('KvClient', () => {
     fixture.client.close()
   })
 
-  it('hazard c6: an abort, the deadline and the end find what was asked again, too', async () => {
+  it('hazard c6: an abort, a deadline and `close` also end a write that was resent after `again`', async () => {
     const fixture = new ClientFixture()
     const again = { status: CommandStatus.again, version: 0, revision: 0 }
     const begin = async (options: WaitOptions = {}) => {
@@ -205,7 +205,7 @@ describe('KvClient', () => {
     expect(closed.error).to.be.instanceOf(OutcomeUnknownError)
   })
 
-  it('repeats the rest, under the same request ids, when a reply holds a part of the answers', async () => {
+  it('resends the remaining writes under the same request ids after a partial reply', async () => {
     const fixture = new ClientFixture()
     const writes = [0, 1, 2].map((number) => trackPromise(fixture.client.increment(keyIn(1, number))))
     const all = await fixture.request()
@@ -221,7 +221,7 @@ describe('KvClient', () => {
     fixture.client.close()
   })
 
-  it('asks once for each, when a reply holds a part of the answers and one of those is to be asked again', async () => {
+  it('resends each write once if a partial reply contains the status `again`', async () => {
     const fixture = new ClientFixture()
     const writes = [0, 1].map((number) => trackPromise(fixture.client.put(keyIn(1, number), 'v')))
     const all = await fixture.request()
@@ -236,7 +236,7 @@ describe('KvClient', () => {
     fixture.client.close()
   })
 
-  it('tells what a group says of a transaction, a fence and a number, each by its own error', async () => {
+  it('maps the failures of transactions, fences and increments to their specific errors', async () => {
     const fixture = new ClientFixture()
     const cases = [
       [CommandStatus.fenced, ConditionFailedError, 'FENCED'],
@@ -257,7 +257,7 @@ describe('KvClient', () => {
     fixture.client.close()
   })
 
-  it('refuses at the call what is over a limit, in several shards or no transaction, and sends nothing', async () => {
+  it('rejects oversized, cross-shard and malformed transactions without sending anything', async () => {
     const fixture = new ClientFixture({
       limits: { ...defaultLimits, maxKeyBytes: 20, maxValueBytes: 10, maxBatchOperations: 3, maxBatchBytes: 40 },
     })
@@ -289,7 +289,7 @@ describe('KvClient', () => {
     client.close()
   })
 
-  it('settles once: repeated answers, and answers of the wrong size, change nothing', async () => {
+  it('settles a call once, and ignores duplicate replies and replies of the wrong size', async () => {
     const fixture = new ClientFixture()
     const put = trackPromise(fixture.client.put(key1, 'v'))
     const request = await fixture.request()
@@ -305,7 +305,7 @@ describe('KvClient', () => {
     fixture.client.close()
   })
 
-  it('a late answer counts, unless it says that nothing was done; and who was too impatient waits longer', async () => {
+  it('accepts a late reply unless it is `stale`, and lengthens the request timeout afterwards', async () => {
     const fixture = new ClientFixture()
     const first = trackPromise(fixture.client.put(key1, 'v'))
     const slow = await fixture.request()
@@ -353,7 +353,7 @@ describe('KvClient', () => {
     fixture.client.close()
   })
 
-  it('K3: what a shard refuses for its birth goes out under a later one, when nothing was forgotten since it was sent first', async () => {
+  it('K3: resends a refused write with a later session start if no session has expired since it was first sent', async () => {
     const fixture = new ClientFixture()
     fixture.timeMs = 5000
     const put = trackPromise(fixture.client.put(key1, 'v'))
@@ -378,7 +378,7 @@ describe('KvClient', () => {
     fixture.client.close()
   })
 
-  it('a function of the caller that never answers is waited for until the deadline, the signal or the end', async () => {
+  it('waits for a callback that never settles only until the deadline, an abort or `close`', async () => {
     const fixture = new ClientFixture()
     const never = () => new Promise<string>(() => {})
     const controller = new AbortController()
@@ -400,7 +400,7 @@ describe('KvClient', () => {
     expect(calls[2]!.error).to.be.instanceOf(ClosedError)
   })
 
-  it('a count has a deadline for each page, however many there are', async () => {
+  it('applies the deadline of a count to each page separately', async () => {
     const fixture = new ClientFixture()
     const count = trackPromise(fixture.client.count({ timeoutMs: 100 }))
     for (let pages = 0; pages < 6; pages++) {
@@ -418,7 +418,7 @@ describe('KvClient', () => {
     fixture.client.close()
   })
 
-  it('what was sent and can have changed nothing has no unknown outcome', async () => {
+  it('never reports an unknown outcome for a read-only transaction', async () => {
     const fixture = new ClientFixture()
     const reads = trackPromise(
       fixture.client.txn({ if: [{ key: key1, absent: true }], then: [{ get: key1 }] }, { timeoutMs: 50 }),
@@ -435,7 +435,7 @@ describe('KvClient', () => {
     fixture.client.close()
   })
 
-  it('a put whose lease was not known yet when the client is closed says so', async () => {
+  it('rejects a put with ClosedError if the client closes before its lease is granted', async () => {
     const fixture = new ClientFixture()
     const put = trackPromise(fixture.client.put(key1, 'v', { lease: fixture.client.lease({ ttlMs: 10_000 }) }))
     await fixture.request()
@@ -444,7 +444,7 @@ describe('KvClient', () => {
     expect(put.error).to.be.instanceOf(ClosedError)
   })
 
-  it('K4: what may have been done before it was forgotten is unknown', async () => {
+  it('K4: reports an unknown outcome for a write that may have been applied before its session expired', async () => {
     const fixture = new ClientFixture({ requestTimeoutMs: 1e9 })
     fixture.timeMs = 5000
     const put = trackPromise(fixture.client.put(key1, 'v'))
@@ -459,7 +459,7 @@ describe('KvClient', () => {
     fixture.client.close()
   })
 
-  it('K4: so is what may have been done before its shard came to another group, whose time begins later', async () => {
+  it('K4: reports an unknown outcome if the session of a sent write has expired after a shard move', async () => {
     const own = new Router(router.map)
     const fixture = new ClientFixture({ requestTimeoutMs: 1e9, router: own })
     const put = trackPromise(fixture.client.put(key1, 'v'))
@@ -519,7 +519,7 @@ describe('KvClient', () => {
     })
   })
 
-  it('K3: a write keeps the birth under which it was sent first; a request holds writes of one birth', async () => {
+  it('K3: keeps the original session start of a write, and batches only writes with the same one', async () => {
     const fixture = new ClientFixture()
     const old = trackPromise(fixture.client.put(key1, 'old'))
     const first = await fixture.request()
@@ -543,7 +543,7 @@ describe('KvClient', () => {
     fixture.client.close()
   })
 
-  it('asks a group for its time before the first write, and again after a long silence, else never', async () => {
+  it("requests a group's log time only before the first write and after a long idle period", async () => {
     const fixture = new ClientFixture({ sessionTtlMs: 40_000 })
     const asked = async (key: string) => {
       const before = fixture.timeRequests
@@ -563,7 +563,7 @@ describe('KvClient', () => {
     fixture.client.close()
   })
 
-  it('hazard c6: at the deadline or the signal a write that was sent is unknown, one that was not and a read are not done', async () => {
+  it('hazard c6: on a timeout or abort, only a write that was sent has an unknown outcome', async () => {
     const fixture = new ClientFixture()
     const sent = trackPromise(fixture.client.put(key1, 'v', { timeoutMs: 100 }))
     const read = trackPromise(fixture.client.get(key1, { timeoutMs: 100 }))
@@ -586,7 +586,7 @@ describe('KvClient', () => {
     fixture.client.close()
   })
 
-  it('follows a hint at once, but never goes round in circles without a pause', async () => {
+  it('follows a leader hint immediately, but pauses if the hints form a cycle', async () => {
     const fixture = new ClientFixture()
     trackPromise(fixture.client.put(key1, 'v'))
     let request = await fixture.request()
@@ -604,7 +604,7 @@ describe('KvClient', () => {
     fixture.client.close()
   })
 
-  it('a leader that is found is not left because of answers to earlier requests', async () => {
+  it('keeps a known leader despite replies to earlier requests', async () => {
     const fixture = new ClientFixture()
     const puts: { state: string }[] = []
     const requests = []
@@ -622,7 +622,7 @@ describe('KvClient', () => {
     fixture.client.close()
   })
 
-  it('hazard E1.10: an answer that it does not understand is no reason to ask again in a tight loop', async () => {
+  it('hazard E1.10: does not retry in a tight loop after a malformed reply', async () => {
     const fixture = new ClientFixture()
     const put = trackPromise(fixture.client.put(key1, 'v'))
     let request = await fixture.request()
@@ -643,7 +643,7 @@ describe('KvClient', () => {
     fixture.client.close()
   })
 
-  it('the mark of one group does not wait for the writes of another', async () => {
+  it('advances the low-water mark of each group independently', async () => {
     const fixture = new ClientFixture()
     trackPromise(fixture.client.put(key1, 'stuck'))
     await fixture.request()
@@ -656,7 +656,7 @@ describe('KvClient', () => {
     fixture.client.close()
   })
 
-  it('bounds what waits, refuses what cannot be, and leaves nothing waiting when it is closed', async () => {
+  it('limits waiting calls, rejects invalid ones, and settles all of them when it closes', async () => {
     const fixture = new ClientFixture({ maxWaitingOperations: 3 })
     const { client } = fixture
     const waiting = [
@@ -683,7 +683,7 @@ describe('KvClient', () => {
     expect(await fixture.requests(60_000)).to.have.length(0)
   })
 
-  it('of a `getMany` that finds the queue full in its midst nothing is left that fails unheard', async () => {
+  it('leaves no unhandled rejection if the queue fills up during a `getMany`', async () => {
     const fixture = new ClientFixture({ maxWaitingOperations: 3 })
     const unheard: unknown[] = []
     const onRejection = (error: unknown) => unheard.push(error)
@@ -703,7 +703,7 @@ describe('KvClient', () => {
     }
   })
 
-  it('a request that the group calls malformed fails its callers at once', async () => {
+  it('fails the calls of a request immediately if the group reports it as malformed', async () => {
     const fixture = new ClientFixture()
     const put = trackPromise(fixture.client.put(key1, 'v'))
     fixture.refuse(await fixture.request(), ReplyStatus.malformed, 'too long')
@@ -725,7 +725,7 @@ describe('KvClient', () => {
     fixture.client.close()
   })
 
-  it('asks elsewhere at once when a connection is lost', async () => {
+  it('tries another node immediately when a connection is lost', async () => {
     const fixture = new ClientFixture()
     const put = trackPromise(fixture.client.put(key1, 'v'))
     const request = await fixture.request()
@@ -738,7 +738,7 @@ describe('KvClient', () => {
     fixture.client.close()
   })
 
-  it('hazard q1: large values are sent as fast as they are taken, not all at once', async () => {
+  it('hazard q1: sends large values only as fast as the group accepts them', async () => {
     const fixture = new ClientFixture({ maxWaitingBytes: 1024 * 1024 * 1024 })
     const puts = Array.from({ length: 30 }, (_, at) =>
       trackPromise(fixture.client.put(keyIn(1, at % 3), Buffer.alloc(1024 * 1024, at))),
@@ -762,7 +762,7 @@ describe('KvClient', () => {
     fixture.client.close()
   })
 
-  it('hazard q1: what is slow is not asked again at the same pace for ever: repeats would keep it slow', async () => {
+  it('hazard q1: backs off when it resends a slow request, so that duplicates do not add to the load', async () => {
     const fixture = new ClientFixture()
     const put = trackPromise(fixture.client.put(key1, 'v', { timeoutMs: 60_000 }))
     const requests = await fixture.requests(31_000)

@@ -12,7 +12,7 @@ import { ClientFixture, keyIn, router as known, trackPromise } from '../support/
 const refreshIntervalMs = 60_000
 
 describe('a leader that has moved', () => {
-  it('is found as soon as it cannot be reached, and the map is not asked for in a tight loop', async () => {
+  it('is found once its old address is unreachable, without polling the map in a tight loop', async () => {
     const router = new Router(known.map)
     const fixture = new ClientFixture({ router, onMapStale: () => keeper.refreshSoon() })
     const { runtime, client } = fixture

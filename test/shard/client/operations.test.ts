@@ -4,7 +4,7 @@ import { expect } from 'chai'
 import { listenForAbort } from '../../../src/shard/client/operations.js'
 
 describe('watching a signal', () => {
-  it('tells every operation that shares it, by one listener, which goes with the last of them', () => {
+  it('notifies all operations through one listener, which is removed with the last of them', () => {
     const controller = new AbortController()
     const { signal } = controller
     const told: number[] = []
@@ -19,7 +19,7 @@ describe('watching a signal', () => {
     for (const stop of kept) stop()
   })
 
-  it('may stop watching while it is told', () => {
+  it('lets an operation unsubscribe during the notification', () => {
     const controller = new AbortController()
     const told: string[] = []
     const stop = listenForAbort({ signal: controller.signal }, () => {
@@ -31,7 +31,7 @@ describe('watching a signal', () => {
     expect(told).to.deep.equal(['first', 'second'])
   })
 
-  it('needs no signal', () => {
+  it('accepts an undefined signal', () => {
     expect(listenForAbort({}, () => {})).to.equal(null)
   })
 })

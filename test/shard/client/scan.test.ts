@@ -47,7 +47,7 @@ function check(property: fc.IRawProperty<unknown> | fc.IAsyncProperty<unknown>, 
 }
 
 describe('rangeOf', () => {
-  it('holds exactly the keys that every bound allows', () =>
+  it('contains exactly the keys that satisfy every bound', () =>
     check(
       fc.property(range, fc.array(storedKey, { maxLength: 40 }), (options, keys) => {
         const { gte, lt } = rangeOf(options)
@@ -59,7 +59,7 @@ describe('rangeOf', () => {
       3000,
     ))
 
-  it('a prefix of bytes ff has no end, and strings are UTF-8', () => {
+  it('has no upper bound for a prefix of 0xff bytes, and encodes strings as UTF-8', () => {
     expect(rangeOf({ prefix: Buffer.from([0xff, 0xff]) }).lt).to.equal(null)
     expect(hex([rangeOf({ prefix: Buffer.from([0x61, 0xff]) }).lt!])).to.deep.equal(['62'])
     expect(hex([rangeOf({ gte: 'é' }).gte])).to.deep.equal(['c3a9'])
@@ -87,7 +87,7 @@ const sourceOf = (groups: readonly number[], fetch: ScanSource['fetch']): ScanSo
 })
 
 describe('scanGroups', () => {
-  it('gives every key of the range once and in order, over any groups and sizes of pages', () =>
+  it('returns every key in the range once and in order, for any groups and page sizes', () =>
     check(
       fc.asyncProperty(
         range,
@@ -138,7 +138,7 @@ describe('scanGroups', () => {
     expect(await costOf(() => 7)).to.deep.equal({ requests: 11, entries: 100 })
   })
 
-  it('asks for no more than it needs, and for nothing once its reader stops', async () => {
+  it('requests no more than it needs, and nothing after its consumer stops', async () => {
     const requests: ScanRequest[] = []
     const keys = Array.from({ length: 500 }, (_, at) => Buffer.from(`key${String(at).padStart(3, '0')}`))
     const fetch = async (_group: number, request: ScanRequest) => {
@@ -159,7 +159,7 @@ describe('scanGroups', () => {
     expect(stopped[0]).to.be.at.most(128)
   })
 
-  it('refuses a limit that is none, and ends with the error of a page', async () => {
+  it('rejects an invalid limit, and propagates the error of a page', async () => {
     const first = async (options: ScanOptions, failure: Error | null = null) => {
       const source = sourceOf([1, 2], async () => {
         if (failure !== null) throw failure

@@ -105,7 +105,7 @@ async function take(watch: WatchStream, count: number): Promise<string[]> {
 const positionsOf = (cursor: string) => [...decodeCursor(cursor).positions.values()]
 
 describe('WatchStream', () => {
-  it('a group has one poll of a client, whatever is watched; each watch is told what is in its range, from its own beginning on', async () => {
+  it('shares one poll per group, and gives each watch the events in its range from its own start', async () => {
     const groups = new Groups()
     const many = Array.from({ length: 100 }, (_, each) => groups.watch({ prefix: `s0.${each}.` }))
     await groups.beginAll()
@@ -134,7 +134,7 @@ describe('WatchStream', () => {
     expect(next.signal.aborted, 'nobody is left').to.equal(true)
   })
 
-  it('a node is told only what it lacks of the list of ranges; another one gets it from the beginning', async () => {
+  it('sends a node only the ranges that it lacks, and a new node the whole list', async () => {
     const groups = new Groups()
     groups.watch({ prefix: 's0.1' })
     groups.watch({ prefix: 's0.2' })
@@ -152,7 +152,7 @@ describe('WatchStream', () => {
     expect([other.request.from, other.request.ranges.length]).to.deep.equal([0, 2])
   })
 
-  it('a watch that is not consumed is left out when it holds much, and comes back to where it was; others go on', async () => {
+  it('pauses a watch whose buffer is full without blocking others, and resumes it at its position', async () => {
     const groups = new Groups()
     const [slow, quick] = [groups.watch({ prefix: 's0.' }), groups.watch({ prefix: 's2.' })]
     await groups.beginAll()
@@ -172,7 +172,7 @@ describe('WatchStream', () => {
     expect(await take(slow, 2)).to.deep.equal(['s0.6.0', 's0.7.0'])
   })
 
-  it('a bookmark says how far a quiet watch is, once for each place', async () => {
+  it('emits one bookmark for each new position of an idle watch', async () => {
     const groups = new Groups()
     const watch = groups.watch({ prefix: 'other', bookmarks: true })
     await groups.beginAll()
@@ -196,7 +196,7 @@ describe('WatchStream', () => {
     expect(positionsOf(watch.cursor)).to.deep.equal([7, 0, 1, 0])
   })
 
-  it('the groups take turns, a transaction each, and a transaction is never torn apart', async () => {
+  it('alternates between groups after each transaction, and never splits a transaction', async () => {
     const groups = new Groups()
     const watch = groups.watch()
     await groups.beginAll()
@@ -224,7 +224,7 @@ describe('WatchStream', () => {
     expect(positionsOf(watch.cursor), 'after its end').to.deep.equal([3, 2, 0, 1])
   })
 
-  it('a gap is told after the events before it, with a cursor from which all is there; who has not missed anything goes on', async () => {
+  it('reports a gap after the events before it, with the oldest available cursor', async () => {
     const groups = new Groups()
     const watch = groups.watch()
     const other = groups.watch({ prefix: '{0}' })
@@ -242,7 +242,7 @@ describe('WatchStream', () => {
     expect(other.cursor).to.be.a('string')
   })
 
-  it('a cursor ahead of what there is is a gap, also when others of the client stand before it', async () => {
+  it('fails a watch whose cursor is ahead of the shard, while other watches continue', async () => {
     const groups = new Groups()
     const good = groups.watch({ prefix: 's0' })
     await groups.beginAll()
@@ -260,7 +260,7 @@ describe('WatchStream', () => {
     expect(await take(good, 1)).to.deep.equal(['s0.1.0'])
   })
 
-  it('whoever begins after those who have missed something is told what follows', async () => {
+  it('keeps delivering to a later watch when earlier watches hit a gap', async () => {
     for (const isTold of [false, true]) {
       const groups = new Groups()
       const early = groups.watch()
@@ -283,7 +283,7 @@ describe('WatchStream', () => {
     }
   })
 
-  it('refusals that pass are waited out; others end it', async () => {
+  it('retries transient errors, and ends on permanent ones', async () => {
     const groups = new Groups()
     const watch = groups.watch()
     ;(await groups.next(1)).fail(new OverloadedError('later'))
@@ -300,7 +300,7 @@ describe('WatchStream', () => {
     expect(() => watch.cursor).to.throw(UnavailableError)
   })
 
-  it('polls wait longer the longer all goes well', async () => {
+  it('lengthens the wait of its polls while they succeed', async () => {
     const groups = new Groups()
     groups.watch()
     await groups.beginAll()
@@ -318,7 +318,7 @@ describe('WatchStream', () => {
     expect((await groups.next(1)).request.waitMs).to.equal(500)
   })
 
-  it('more watches than a client may have are refused at once', () => {
+  it('immediately refuses watches beyond the limit of a client', () => {
     const { hub } = new Groups()
     const watch = {} as WatchStream
     const range = rangeOf({ prefix: 'k' })
@@ -330,7 +330,7 @@ describe('WatchStream', () => {
 })
 
 describe('watch cursors', () => {
-  it('are read as they were written, and nothing else is taken for one', () => {
+  it('round-trip, and malformed ones are rejected', () => {
     const positions = fc.uniqueArray(fc.tuple(fc.nat(4000), fc.maxSafeNat()), {
       selector: ([shard]) => shard,
       maxLength: 50,
@@ -353,7 +353,7 @@ describe('watch cursors', () => {
     )
   })
 
-  it('without all shards of the range are refused', () => {
+  it('are rejected unless they cover all shards of the range', () => {
     const groups = new Groups()
     const cursor = encodeCursor(clusterId, shards, new Map([[1, 5]]))
     expect(() => groups.watch({ cursor })).to.throw(InvalidArgumentError, 'range')

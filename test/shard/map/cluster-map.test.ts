@@ -34,7 +34,7 @@ const options: fc.Arbitrary<ListedBootstrapOptions> = fc
   .map(({ count, groups, more, replicas }) => ({ nodes: nodesOf(count), groups, shards: groups + more, replicas }))
 
 describe('ClusterMap', () => {
-  it('S1: gives every shard one owner, every group as many different members as asked for or as there are, and survives its encoding', () => {
+  it('S1: gives each shard one owner and each group enough distinct members, and round-trips through its encoding', () => {
     fc.assert(
       fc.property(options, (each) => {
         const map = makeClusterMap(each)
@@ -55,7 +55,7 @@ describe('ClusterMap', () => {
     )
   })
 
-  it('is the same on every node: the order of the nodes and their addresses do not matter, everything else does', () => {
+  it('derives the cluster id from the bootstrap options, ignoring the order and addresses of the nodes', () => {
     const base = { nodes: nodesOf(4) }
     const { clusterId } = makeClusterMap(base)
     expect(makeClusterMap({ nodes: nodesOf(4).reverse() })).to.deep.equal(makeClusterMap(base))
@@ -67,7 +67,7 @@ describe('ClusterMap', () => {
     }
   })
 
-  it('hazard E1.35: refuses options that make no sense', () => {
+  it('hazard E1.35: rejects invalid options', () => {
     const wrong: Partial<BootstrapOptions>[] = [
       { nodes: [] },
       { nodes: nodesOf(257) },
@@ -94,7 +94,7 @@ describe('ClusterMap', () => {
       expect(() => checkNodeId(id), String(id)).to.throw(InvalidArgumentError)
   })
 
-  it('hazard E1.10: refuses encodings that are no map, and maps that cannot be', () => {
+  it('hazard E1.10: rejects malformed encodings and inconsistent maps', () => {
     const id = '0123456789abcdef'
     const nodes = [
       ['a', 'address of a', 0],
@@ -153,7 +153,7 @@ describe('ClusterMap', () => {
     )
   })
 
-  it('a change of nodes keeps every group at its number of replicas, as far as there are nodes, and raises the epoch', () => {
+  it('keeps the replica count of each group if enough nodes remain, and raises the epoch, when nodes change', () => {
     const step = fc.record({
       node: fc.nat({ max: 9 }),
       kind: fc.constantFrom('add', 'remove', 'replace', 'move', 'wipe'),
@@ -213,7 +213,7 @@ describe('ClusterMap', () => {
     expect(withNode(alone, { id: 'n1', address: '127.0.0.1:7001', directoryId: 0 })).to.equal(null)
   })
 
-  it('its level is what all nodes speak, and never falls; this release is refused where it has gone beyond', () => {
+  it('uses the protocol version that all nodes support, never lowers it, and refuses a release below it', () => {
     const founded = makeClusterMap({ nodes: nodesOf(3) })
     expect(protocolVersionOf(founded)).to.equal(1)
     const latest = (id: string, level: number) => ({
@@ -234,7 +234,7 @@ describe('ClusterMap', () => {
       .with.property('code', 'WRONG_PROTOCOL')
   })
 
-  it('keeps what a later release has added to it when it is changed', () => {
+  it('preserves the fields of a later release when it is changed', () => {
     const nodes = [
       ['n1', 'one', 0, 1, null, null, 'of a node'],
       ['n2', 'two', 0],
@@ -287,7 +287,7 @@ describe('ClusterMap', () => {
     ])
   })
 
-  it('a drained node stays so wherever it starts again, until it is taken back', () => {
+  it('keeps a node drained across restarts at any address, until it is undrained', () => {
     const founded = makeClusterMap({ nodes: nodesOf(4) })
     const later = decodeClusterMap(
       encodeClusterMap({
@@ -312,7 +312,7 @@ describe('ClusterMap', () => {
     expect(withDrained(back, 'n1')!.nodes[0]!.isDrained).to.equal(true)
   })
 
-  it('remembers the latest 500 moves, in their order; a shard that stayed where it was has not moved', () => {
+  it('records the latest 500 moves in order, and omits a shard that stayed in its group', () => {
     let map = withTargets(makeClusterMap({ nodes: nodesOf(3), shards: 600 }), [[0, 2]])!
     expect(map).to.not.have.property('moves')
     map = withOwners(map, 1, [[0, 3]], 1000)!
@@ -347,7 +347,7 @@ describe('ClusterMap', () => {
     expect(decodeClusterMap(encodeClusterMap(map))).to.deep.equal(map)
   })
 
-  it('has timers that are never replaced; a map without any takes those of a node, and then knows who may live by others', () => {
+  it('never replaces its timers; without any, it adopts those of a node and tracks the nodes that may differ', () => {
     const timers = { electionTimeoutMs: 300, heartbeatIntervalMs: 60 }
     const others = { electionTimeoutMs: 900, heartbeatIntervalMs: 90 }
     const founded = makeClusterMap({ nodes: nodesOf(2) }, timers)
@@ -383,7 +383,7 @@ describe('ClusterMap', () => {
     expect(timersOf({ electionTimeoutMs: 50 })).to.deep.equal({ electionTimeoutMs: 50, heartbeatIntervalMs: 10 })
   })
 
-  it('a node that was heard elsewhere is asked there, until the map says where it is', () => {
+  it('uses the advertised address of a node until the map has a newer one', () => {
     const map = makeClusterMap({ nodes: nodesOf(2) })
     const router = new Router(map)
     router.recordAdvertised('n2', 'new')
@@ -398,7 +398,7 @@ describe('ClusterMap', () => {
     expect(router.addressOf('n2')).to.equal('newest')
   })
 
-  it('a node that the map has no more is still reached where it was heard last: its groups can let go of it only while they hear it', () => {
+  it('keeps a removed node reachable at its last address, so that its groups can commit the removal', () => {
     const router = new Router(makeClusterMap({ nodes: nodesOf(3) }))
     router.recordAdvertised('n2', '127.0.0.1:9000')
     expect(router.update(withoutNode(router.map, 'n2', null)!)).to.equal(true)

@@ -7,7 +7,7 @@ import { runCampaign, runMutation } from '../../../sim/core/campaign.js'
 
 const seeds = readBugSeeds()
 
-describe('the simulator with a known bug', () => {
+describe('the simulator with an injected bug', () => {
   for (const mutation of mutations) {
     it(`catches ${mutation.name}: ${mutation.description}`, () => {
       const advice = `Record a seed that catches this bug with "npm run sim -- --mutations --record --mutation ${mutation.name}"`
@@ -26,7 +26,7 @@ describe('the simulator with a known bug', () => {
     }
   })
 
-  it('has names that differ', () => {
+  it('has a unique name for each bug', () => {
     expect(new Set(mutations.map(({ name }) => name)).size).to.equal(mutations.length)
   })
 })

@@ -9,7 +9,7 @@ import type { Message } from '../../../src/raft/types.js'
 import { SeededRandom } from '../../../src/testing/seeded-random.js'
 
 describe('EventQueue', () => {
-  it('runs by time, and by order of scheduling within a time', () => {
+  it('runs tasks in time order, and in scheduling order at equal times', () => {
     const queue = new EventQueue()
     const random = new SeededRandom(7, 'queue')
     const ran: [number, number][] = []
@@ -24,7 +24,7 @@ describe('EventQueue', () => {
     expect(queue.nowUs).to.equal(100)
   })
 
-  it('runs what a task schedules, and stops at the limit', () => {
+  it('runs tasks that other tasks schedule, and stops at the limit', () => {
     const queue = new EventQueue()
     let count = 0
     const again = (): void => {
@@ -55,7 +55,7 @@ describe('SimulatedLogDisk', () => {
     return { queue, disk }
   }
 
-  it('keeps all or nothing of the write in flight at a crash, and always what was reported', () => {
+  it('keeps every acknowledged write after a crash, and all or none of the write in flight', () => {
     const outcomes = new Set<string>()
     for (let seed = 0; seed < 40; seed++) {
       const { queue, disk } = make(seed)
@@ -94,7 +94,7 @@ describe('SimulatedLogDisk', () => {
     expect([...outcomes].sort()).to.deep.equal(['1 2 1', '2 3 2'])
   })
 
-  it('hangs until told, and fails when told', () => {
+  it('hangs and fails on demand', () => {
     const { queue, disk } = make(1)
     let outcome = ''
     disk.hangUntilUs = 1_000_000
@@ -144,7 +144,7 @@ describe('SimulatedNetwork', () => {
   const rounds = (messages: readonly Message[]): number[] =>
     messages.map((message) => (message.type === 'heartbeat' ? message.round : -1))
 
-  it('delivers equal messages that are other objects, in order where the link keeps it', () => {
+  it('delivers copies of messages, in order on an ordered link', () => {
     const { queue, arrived, send } = make({ inOrder: true, delayMeanUs: 5000 })
     for (let round = 1; round <= 100; round++) send(round)
     queue.runFor(10_000_000)
@@ -152,7 +152,7 @@ describe('SimulatedNetwork', () => {
     expect(arrived[0]).to.deep.equal({ type: 'heartbeat', from: 'a', to: 'b', term: 1, commitIndex: 0, round: 1 })
   })
 
-  it('reorders, loses and repeats at its rates', () => {
+  it('reorders, drops and duplicates messages at the configured rates', () => {
     const { queue, arrived, faults, send } = make({
       delayMeanUs: 5000,
       lossRate: 0.2,
@@ -170,7 +170,7 @@ describe('SimulatedNetwork', () => {
     )
   })
 
-  it('cuts one way, counts overlapping cuts, filters by type, holds back', () => {
+  it('supports one-way and overlapping partitions, filters by type, and holds messages back', () => {
     const { queue, network, arrived, send } = make({})
     const first = network.disconnect('a', 'b')
     const second = network.disconnect('a', 'b')

@@ -7,7 +7,7 @@ import { faultKinds, generatePlan } from '../../../sim/core/plan.js'
 import { defaultParts, runSimulation } from '../../../sim/core/simulation.js'
 
 describe('the simulator', () => {
-  it('finds no violation in 150 seeds, in which every kind of fault happens', () => {
+  it('finds no violation in 150 seeds that cover every kind of fault', () => {
     const summary = runCampaign({ firstSeed: 1, seeds: 150 })
     expect(summary.violations, JSON.stringify(summary.violations, null, 2)).to.deep.equal([])
     const own = [
@@ -37,7 +37,7 @@ describe('the simulator', () => {
     expect(summary.operations['readsConfirmed']).to.be.greaterThan(1000)
   })
 
-  it('gives the same trace for the same seed, and another for another', () => {
+  it('produces the same trace for the same seed, and a different one for another seed', () => {
     for (let seed = 1; seed <= 20; seed++) {
       const first = runSimulation({ seed })
       const second = runSimulation({ seed })
@@ -46,7 +46,7 @@ describe('the simulator', () => {
     }
   })
 
-  it('writes the same run as lines', () => {
+  it('prints a trace without changing the run', () => {
     const lines: string[] = []
     const quiet = runSimulation({ seed: 3 })
     const traced = runSimulation({ seed: 3, onLine: (line) => lines.push(line) })
@@ -55,7 +55,7 @@ describe('the simulator', () => {
     expect(lines.every((line) => /^ *\d+\.\d{6} {2}\S/.test(line) && !line.includes('\n'))).to.equal(true)
   })
 
-  it('reports what a core throws as a violation', () => {
+  it('reports an exception from a core as a violation', () => {
     const result = runSimulation({
       seed: 1,
       parts: {
@@ -75,7 +75,7 @@ describe('the simulator', () => {
     expect(result.violation?.message).to.include('planted')
   })
 
-  it('notices a cluster that does not heal', () => {
+  it('detects a cluster that does not recover', () => {
     const result = runSimulation({
       seed: 1,
       plan: { ...generatePlan(1), faults: [], clients: 1 },

@@ -32,7 +32,7 @@ function makeDisk(seed: number) {
 }
 
 describe('SimulatedDisk', () => {
-  it('copies a database as it is at one moment, step by step, while it is written to and compacts', async () => {
+  it('copies a database incrementally at one point in time, despite concurrent writes and compactions', async () => {
     const seed = newSeed()
     const random = new SeededRandom(seed)
     const { world, disk, counts, process } = makeDisk(seed)
@@ -89,7 +89,7 @@ describe('SimulatedDisk', () => {
     expect(counts.overlaps, `seed ${seed}`).to.equal(0)
   })
 
-  it('finds out who reads a database while it is written to, whichever began first', async () => {
+  it('detects a read that overlaps a write, whichever started first', async () => {
     const { world, disk, counts, process } = makeDisk(1)
     const database = disk.file('state').open(process)
     const write = () => database.batch().write(sync)

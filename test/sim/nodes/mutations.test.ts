@@ -14,7 +14,7 @@ import { runNodeSimulation } from '../../../sim/nodes/simulation.js'
 
 const seeds = readBugSeeds()
 
-describe('the node simulator with a known bug', function () {
+describe('the node simulator with an injected bug', function () {
   this.timeout(600_000)
   for (const mutation of nodeMutations) {
     it(`catches ${mutation.name}: ${mutation.description}`, async () => {
@@ -36,13 +36,13 @@ describe('the node simulator with a known bug', function () {
     expect(Object.keys(reached).filter((state) => /^transaction-error|-unknown$/.test(state))).to.deep.equal([])
   })
 
-  it('has names that differ, also from those of the core', () => {
+  it('has a unique name for each bug, across both simulators', () => {
     const names = [...nodeMutations, ...mutations].map(({ name }) => name)
     expect(new Set(names).size).to.equal(names.length)
     expect(Object.keys(seeds)).to.have.members(names)
   })
 
-  it('shrinks a failing plan to a smaller one that fails by the same invariant, and runs the same from JSON', async () => {
+  it('shrinks a failing plan to one that violates the same invariant, and replays it from JSON', async () => {
     const { inject, plan: name } = nodeMutations.find(({ name }) => name === 'completion-records-not-read')!
     for (let seed = 1; ; seed++) {
       const { violation, plan } = await runNodeSimulation({ seed, plan: directedPlan(name, seed), inject })

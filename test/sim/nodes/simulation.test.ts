@@ -9,13 +9,13 @@ import { generateNodePlan } from '../../../sim/nodes/plan.js'
 import { runNodeSimulation } from '../../../sim/nodes/simulation.js'
 import { sized } from '../../support/thorough.js'
 
-describe('the simulator of whole nodes', function () {
+describe('the node simulator', function () {
   // Runs must not overlap. A run that continued after its test timed out would interfere with the next one, because
   // both patch the same classes.
   // Other test files have priority, so the campaign may take as long as the whole suite.
   this.timeout(3_600_000)
 
-  it('finds no violation in a range of seeds, and reaches what it is there for', async () => {
+  it('finds no violation in a range of seeds that covers the expected faults and states', async () => {
     const { violations, faults, reached } = await runNodeCampaign({
       firstSeed: 1,
       // The smaller campaign just reaches every state below, so a change to the engine may require more seeds.
@@ -66,7 +66,7 @@ describe('the simulator of whole nodes', function () {
       expect(reached[state] ?? 0, state).to.be.greaterThan(0)
   })
 
-  it('does the same twice with one seed, and something else with another', async () => {
+  it('produces the same run for the same seed, and a different one for another seed', async () => {
     for (const seed of sized([3, 12], [3, 12, 25])) {
       const lines: string[][] = [[], []]
       const results = []
@@ -79,7 +79,7 @@ describe('the simulator of whole nodes', function () {
     expect(one.traceHash).to.not.equal(other.traceHash)
   })
 
-  it('runs a plan that was saved as it runs the seed', async () => {
+  it('replays a saved plan exactly like its seed', async () => {
     const plan = JSON.parse(JSON.stringify(generateNodePlan(8)))
     expect((await runNodeSimulation({ seed: 8, plan })).traceHash).to.equal(
       (await runNodeSimulation({ seed: 8 })).traceHash,

@@ -82,7 +82,7 @@ describe('Messenger: bulk lane', () => {
     for (const { frame } of [...a.transport.sent, ...b.transport.sent]) expect(frame.length).to.be.at.most(10_000)
   })
 
-  it('lets no control message wait: it leaves in a frame of its own, before the bulk of its turn, and a turn holds little bulk', async () => {
+  it('sends a control message in its own frame, ahead of the bulk chunks of the same tick', async () => {
     const world = new World()
     const [a, b] = await echoes(world)
     const large = a.messenger.request('b', 'echo', pattern(20_000_000), { lane: 'bulk' })
@@ -114,7 +114,7 @@ describe('Messenger: bulk lane', () => {
     expect(controlDelivered).to.equal(controlSent)
   })
 
-  it('adds at most 256 KiB and a chunk to a turn, and stops at its window when nothing is acknowledged', async () => {
+  it('sends at most 256 KiB plus one chunk per tick, and stops at its window without acknowledgements', async () => {
     const world = new World()
     const [a] = await echoes(world)
     world.network.cut('b', 'a', { oneWay: true })
@@ -127,7 +127,7 @@ describe('Messenger: bulk lane', () => {
     await world.close()
   })
 
-  it('several messages share the lane: a small one does not wait until a large one is through', async () => {
+  it('interleaves messages, so that a small one does not wait for a large one', async () => {
     const world = new World(1, { faults: { minDelayMs: 1, maxDelayMs: 1 } })
     const [a] = await echoes(world)
     const order: string[] = []
@@ -143,7 +143,7 @@ describe('Messenger: bulk lane', () => {
     repeating: { repeatProbability: 0.5, maxDelayMs: 20 },
     'losing half': { dropProbability: 0.5, maxDelayMs: 5 },
   }))
-    it(`delivers whole on a network that is ${name}, each message once per stream`, async () => {
+    it(`delivers each message intact, once per stream, on a network that is ${name}`, async () => {
       for (const seed of seedRange(5)) {
         const world = new World(seed, { faults, maxFrameBytes: 20_000, peerStates: false })
         const [a, b] = [await world.node('a'), await world.node('b')]
@@ -161,7 +161,7 @@ describe('Messenger: bulk lane', () => {
       }
     })
 
-  it('goes on after a cut, and after the receiver was started anew in the middle', async () => {
+  it('resumes after a partition, and after the receiver restarts in the middle of a message', async () => {
     const world = new World(1, { faults: { minDelayMs: 1, maxDelayMs: 1 } })
     const [a, b] = [await world.node('a'), await world.node('b')]
     let got = 0
@@ -185,7 +185,7 @@ describe('Messenger: bulk lane', () => {
     expect(a.messenger.counters.chunksResent).to.be.above(0)
   })
 
-  it('gives up when nothing is heard for long, and lets go of the message', async () => {
+  it('abandons and releases a message after a long time without a response', async () => {
     const world = new World(1, { peerStates: false })
     const a = await world.node('a', { maxMessageBytes: 1_000_000, maxBulkQueueBytes: 1_500_000 })
     a.messenger.send('silence', Channel.raft, pattern(1_000_000, 1).subarray(0, 999_999))
@@ -200,7 +200,7 @@ describe('Messenger: bulk lane', () => {
     expect(a.messenger.counters.bulkAbandoned).to.equal(1)
   })
 
-  it('bounds what waits in the lane', async () => {
+  it('limits the size of its queue', async () => {
     const world = new World(1, { peerStates: false })
     const a = await world.node('a', { maxMessageBytes: 1_000_000, maxBulkQueueBytes: 1_500_000 })
     const first = ignoreRejection(
@@ -220,7 +220,7 @@ describe('Messenger: bulk lane', () => {
     ).to.equal('TIMEOUT')
   })
 
-  it('hazard E1.2, E1.11: chunks that claim too much, contradict or cannot be are refused before anything is kept', async () => {
+  it('hazard E1.2, E1.11: rejects oversized, inconsistent and invalid chunks before it buffers anything', async () => {
     const world = new World()
     const b = await world.node('b')
     let delivered = 0
@@ -287,7 +287,7 @@ describe('Messenger: bulk lane', () => {
     expect(delivered).to.equal(64)
   })
 
-  it('hazard E1.25: incomplete messages of all peers together are bounded, and what is dropped makes room', async () => {
+  it('hazard E1.25: limits incomplete messages across all peers, and frees the capacity of dropped ones', async () => {
     const world = new World()
     // The limits are 150 kB per peer and 300 kB in total.
     const b = await world.node('b', {
@@ -310,7 +310,7 @@ describe('Messenger: bulk lane', () => {
     }
   })
 
-  it('joins the chunks of any message in any order, repeated or not', async () => {
+  it('reassembles any message from chunks in any order, with or without duplicates', async () => {
     const world = new World()
     const b = await world.node('b')
     const got: Buffer[] = []

@@ -84,7 +84,7 @@ describe('Deadlines', () => {
     expect(scheduled).to.be.below(20)
   })
 
-  it('never expires what waits for ever, nor anything after clear', async () => {
+  it('never expires an entry with an infinite timeout, or any entry after clear', async () => {
     const runtime = new SimulatedRuntime({ seed: 1 })
     const deadlines = new Deadlines(runtime)
     const entries = [new Recorded(runtime, 10), new Recorded(runtime, 10)] as const
@@ -95,7 +95,7 @@ describe('Deadlines', () => {
     expect(entries.map((entry) => entry.expiredMs)).to.deep.equal([-1, -1])
   })
 
-  it('an entry that is added again while it expires expires again later', async () => {
+  it('reschedules an entry that is added again from its expiry callback', async () => {
     const runtime = new SimulatedRuntime({ seed: 1 })
     const deadlines = new Deadlines(runtime)
     let times = 0

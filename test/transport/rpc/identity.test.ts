@@ -15,7 +15,7 @@ import { clusterId, otherClusterId, pattern, sameBytes, unknownClusterId, World 
 const nothing = new Uint8Array(0)
 
 describe('Messenger: clusters', () => {
-  it('hazard E1.21: another cluster is refused, told, and not answered again', async () => {
+  it('hazard E1.21: a node of another cluster gets a refusal, and no further responses', async () => {
     const world = new World()
     const [a, b] = [await world.node('a'), await world.node('b', { clusterId: otherClusterId })]
     let delivered = 0
@@ -37,7 +37,7 @@ describe('Messenger: clusters', () => {
     expect([a.transport.sent.length, b.transport.sent.length]).to.deep.equal([1, 1])
   })
 
-  it('a refusal is told rarely, however much comes', async () => {
+  it('refusals are rate-limited', async () => {
     const world = new World()
     const [a, b] = [await world.node('a'), await world.node('b', { clusterId: otherClusterId })]
     for (let round = 0; round < 1000; round++) {
@@ -48,7 +48,7 @@ describe('Messenger: clusters', () => {
     expect(b.transport.sent.length).to.be.within(5, 15)
   })
 
-  it('hazard E1.21: a node that says it is this node is refused', async () => {
+  it("hazard E1.21: a peer that uses this node's id is refused", async () => {
     const world = new World()
     const [a, b] = [await world.node('a', { nodeId: 'same' }), await world.node('b', { nodeId: 'same' })]
     b.messenger.handle('echo', (_, payload) => payload)
@@ -59,7 +59,7 @@ describe('Messenger: clusters', () => {
     await world.runtime.settle(a.messenger.request('a', 'echo', nothing))
   })
 
-  it('hazard E1.22: two ends with one node id each get their own replies', async () => {
+  it('hazard E1.22: two endpoints with the same node id each get their own replies', async () => {
     const world = new World()
     const b = await world.node('b')
     b.messenger.handle('who', async (from) => Buffer.from(from.address))
@@ -74,7 +74,7 @@ describe('Messenger: clusters', () => {
     expect(replies.map(String)).to.deep.equal(Array.from({ length: 50 }, (_, number) => (number % 2 === 0 ? 'x' : 'y')))
   })
 
-  it('a node that has no cluster yet says so to whoever takes it for a member: what was sent there is lost', async () => {
+  it('a node without a cluster refuses messages for members, and the sender reports it as lost', async () => {
     const world = new World()
     const [client, founder] = [
       await world.node('client'),
@@ -104,7 +104,7 @@ describe('Messenger: clusters', () => {
     expect([fast.messenger.counters.notOpen, fast.refusals]).to.deep.equal([1, []])
   })
 
-  it('a node that knows no cluster can ask open methods, large replies included, and nothing else', async () => {
+  it('a node without a cluster can call only open methods, including those with large replies', async () => {
     const world = new World(1, { maxFrameBytes: 10_000 })
     const member = await world.node('member', { openMethods: ['describe'] })
     const stranger = await world.node('stranger', { clusterId: unknownClusterId })
@@ -140,7 +140,7 @@ describe('Messenger: clusters', () => {
     ).to.equal('TIMEOUT')
   })
 
-  it('once it has learned the cluster id it is a full peer', async () => {
+  it('a node becomes a full peer once it learns the cluster id', async () => {
     const world = new World()
     const member = await world.node('member', { openMethods: ['describe'] })
     const stranger = await world.node('stranger', { clusterId: unknownClusterId })
@@ -157,7 +157,7 @@ describe('Messenger: clusters', () => {
     expect(delivered).to.equal(2)
   })
 
-  it('two nodes that know no cluster can ask each other open methods', async () => {
+  it("two nodes without a cluster can call each other's open methods", async () => {
     const world = new World()
     const options = { clusterId: unknownClusterId, openMethods: ['describe'] }
     const [a, b] = [await world.node('a', options), await world.node('b', options)]
@@ -199,7 +199,7 @@ describe('Messenger: bad frames', () => {
     return builder.seal()
   }
 
-  it('hazard E1.9: every single flipped bit is noticed', async () => {
+  it('hazard E1.9: every single flipped bit is detected', async () => {
     const { world, node, attacker, delivered, stillServes } = await attacked(1)
     const valid = validFrame()
     for (let bit = 0; bit < valid.length * 8; bit++) {
@@ -218,7 +218,7 @@ describe('Messenger: bad frames', () => {
     expect(delivered).to.have.length(1)
   })
 
-  it('hazard E1.4: every frame cut short is refused', async () => {
+  it('hazard E1.4: every truncated frame is refused', async () => {
     const { world, node, attacker, delivered, stillServes } = await attacked(1)
     const valid = validFrame()
     for (let length = 1; length < valid.length; length++) attacker.send('node', valid.subarray(0, length))
@@ -229,7 +229,7 @@ describe('Messenger: bad frames', () => {
     await stillServes()
   })
 
-  it('hazard E1.10: another protocol version is refused by name', async () => {
+  it('hazard E1.10: another protocol version is refused with a specific reason', async () => {
     const { world, node, attacker } = await attacked(1)
     const frame = validFrame()
     frame[2] = frameVersion + 1
@@ -238,7 +238,7 @@ describe('Messenger: bad frames', () => {
     expect(node.refusals[0]?.kind).to.equal('wrong-protocol')
   })
 
-  it('hazard E1.7, E1.17: a section with bytes too many, too few, or integers out of range touches nothing', async () => {
+  it('hazard E1.7, E1.17: a section with extra bytes, missing bytes or out-of-range integers has no effect', async () => {
     const { world, node, attacker, delivered, stillServes } = await attacked(1)
     const bodies: [channel: number, body: Buffer][] = [
       [SystemChannel.request, Buffer.alloc(0)],
@@ -268,7 +268,7 @@ describe('Messenger: bad frames', () => {
     await stillServes()
   })
 
-  it('hazard E1.13: a frame of a hundred thousand sections costs no hundred thousand reports', async () => {
+  it('hazard E1.13: a frame with 100,000 bad sections causes a bounded number of reports', async () => {
     const { world, node, attacker, stillServes } = await attacked(1)
     const builder = new FrameBuilder(encodeHeader(clusterId, 'node-attacker'), 1_000_000)
     for (let number = 0; number < 100_000; number++) builder.begin(200, 0)
@@ -279,7 +279,7 @@ describe('Messenger: bad frames', () => {
     await stillServes()
   })
 
-  it('hazard E1.14: method names are looked up in a Map: none is found on a prototype', async () => {
+  it('hazard E1.14: method names never resolve to properties of a prototype', async () => {
     const { world, stillServes } = await attacked(1)
     const requester = await world.node('asking')
     for (const method of ['__proto__', 'constructor', 'prototype', 'toString', 'then', 'hasOwnProperty'])
@@ -289,7 +289,7 @@ describe('Messenger: bad frames', () => {
     await stillServes()
   })
 
-  it('hazard E1.8: bytes of chance, bare or within a sound frame, never get through nor throw', async () => {
+  it('hazard E1.8: random bytes, alone or inside a valid frame, are never delivered and never throw', async () => {
     const { world, node, attacker, delivered, stillServes } = await attacked(1)
     let round = 0
     await fc.assert(
@@ -317,7 +317,7 @@ describe('Messenger: bad frames', () => {
     await stillServes()
   })
 
-  it('hazard p9: hooks that throw stop nothing', async () => {
+  it('hazard p9: a hook that throws does not stop the messenger', async () => {
     const warnings: string[] = []
     const noteWarning = (warning: Error): void => void warnings.push(warning.message)
     process.on('warning', noteWarning)
@@ -395,7 +395,7 @@ describe('Messenger: one node under several addresses', () => {
     await entry.open((from, frame) => inner.transport.receive(from, frame))
   }
 
-  it('answers, refusals and messages in chunks find who asked, from whatever address they come', async () => {
+  it('replies, refusals and chunked messages reach the requester from any source address', async () => {
     const world = new World(1, { maxFrameBytes: 10_000 })
     const [a, b] = [await world.node('a'), await world.node('b')]
     const stranger = await world.node('stranger', { clusterId: otherClusterId })
@@ -415,7 +415,7 @@ describe('Messenger: one node under several addresses', () => {
     expect(world.runtime.nowMs()).to.be.below(1000)
   })
 
-  it('a node that reaches itself by another address is told so at once, and takes itself for nobody else', async () => {
+  it('a request to an alias of the node itself fails immediately, and is not reported as a duplicate id', async () => {
     const world = new World()
     const a = await world.node('a')
     await aliased(world, 'alias of a', 'a')

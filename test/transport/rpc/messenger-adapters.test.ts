@@ -36,7 +36,7 @@ for (const { name, make } of pairs()) {
       await Promise.all(nodes.map((node) => node.close()))
     })
 
-    it('delivers one-way messages, several of a turn in one frame', async () => {
+    it('delivers one-way messages, and batches those of one tick in one frame', async () => {
       const [one, other] = nodes as [Messenger, Messenger]
       const got: string[] = []
       const all = new Promise<void>((resolve) => {
@@ -52,7 +52,7 @@ for (const { name, make } of pairs()) {
       expect(one.counters.framesSent).to.equal(1)
     })
 
-    it('answers requests of every size, both ways and to itself', async () => {
+    it('responds to requests of every size, in both directions and to itself', async () => {
       const [one, other, third] = nodes as [Messenger, Messenger, Messenger]
       for (const node of nodes) node.handle('echo', async (_, payload) => payload)
       for (const size of [0, 1, 100, 70_000, 1_100_000, 5_000_000]) {
@@ -69,7 +69,7 @@ for (const { name, make } of pairs()) {
       }
     })
 
-    it('carries errors over', async () => {
+    it('propagates errors to the caller', async () => {
       const [one, other] = nodes as [Messenger, Messenger]
       other.handle('fail', () => {
         throw new OverloadedError('too much')

@@ -18,7 +18,7 @@ import { clusterId, ignoreRejection, pattern, sameBytes, World } from '../suppor
 const nothing = new Uint8Array(0)
 
 describe('Messenger: one-way messages', () => {
-  it('sends all that a turn queues for a peer in one frame, and one frame to each peer', async () => {
+  it('sends the messages of one tick in one frame per peer', async () => {
     const world = new World()
     const [a, b, c] = [await world.node('a'), await world.node('b'), await world.node('c')]
     const got: string[] = []
@@ -36,7 +36,7 @@ describe('Messenger: one-way messages', () => {
     expect(got[499]).to.equal('node-a@a message 499')
   })
 
-  it("keeps the order of a peer's messages on a network that does", async () => {
+  it("preserves the order of a peer's messages on an ordered network", async () => {
     const world = new World()
     const [a, b] = [await world.node('a'), await world.node('b')]
     const got: number[] = []
@@ -50,7 +50,7 @@ describe('Messenger: one-way messages', () => {
     expect(got).to.deep.equal(Array.from({ length: 300 }, (_, number) => number))
   })
 
-  it('flush sends at once, and the end of the turn only what came after it', async () => {
+  it('flush sends immediately, and the end of the tick sends only later messages', async () => {
     const world = new World()
     const [a] = [await world.node('a'), await world.node('b')]
     a.messenger.send('b', Channel.raft, Buffer.from('one'))
@@ -63,7 +63,7 @@ describe('Messenger: one-way messages', () => {
     expect(a.transport.sent).to.have.length(2)
   })
 
-  it('makes no frame larger than the transport carries, and as few as fit', async () => {
+  it('uses as few frames as the frame limit of the transport allows', async () => {
     const world = new World(1, { maxFrameBytes: 2048 })
     const [a, b] = [await world.node('a'), await world.node('b')]
     let bytes = 0
@@ -91,7 +91,7 @@ describe('Messenger: one-way messages', () => {
     expect(got.map((body) => sameBytes(body, pattern(body.length, 5)))).to.deep.equal([true, true])
   })
 
-  it('bodies are views that stay as they are', async () => {
+  it('delivers bodies as views that are never overwritten', async () => {
     const world = new World()
     const [a, b] = [await world.node('a'), await world.node('b')]
     const kept: Uint8Array[] = []
@@ -104,7 +104,7 @@ describe('Messenger: one-way messages', () => {
     expect(kept.every((body, number) => sameBytes(body, pattern(90, number)))).to.equal(true)
   })
 
-  it('delivers to itself in a later turn, without the transport, even when flushed', async () => {
+  it('delivers to itself in a later tick, without the transport, even when flushed', async () => {
     const world = new World()
     const a = await world.node('a')
     const got: string[] = []
@@ -117,7 +117,7 @@ describe('Messenger: one-way messages', () => {
     expect(a.transport.sent).to.have.length(0)
   })
 
-  it('bounds what a turn may queue for the node itself', async () => {
+  it('limits the messages that a node queues for itself in one tick', async () => {
     const world = new World()
     const a = await world.node('a')
     let bytes = 0
@@ -144,7 +144,7 @@ describe('Messenger: one-way messages', () => {
     await a.messenger.close()
   })
 
-  it('a handler that throws CorruptionError counts as malformed, any other error as a bug of the handler; the rest of the frame is delivered', async () => {
+  it("counts a handler's CorruptionError as malformed input and other errors as bugs, and delivers the remaining messages", async () => {
     const world = new World()
     const [a, b] = [await world.node('a'), await world.node('b')]
     let delivered = 0
@@ -176,7 +176,7 @@ describe('Messenger: one-way messages', () => {
 })
 
 describe('Messenger: request and reply', () => {
-  it('answers, sync and async, to others and to itself', async () => {
+  it('supports synchronous and asynchronous handlers, for peers and for itself', async () => {
     const world = new World()
     const [a, b] = [await world.node('a'), await world.node('b')]
     for (const node of [a, b]) {
@@ -192,7 +192,7 @@ describe('Messenger: request and reply', () => {
     }
   })
 
-  it('many at once: each gets its own reply, all of a turn in one frame each way', async () => {
+  it('matches concurrent requests to their replies, with one frame per tick in each direction', async () => {
     const world = new World()
     const [a, b] = [await world.node('a'), await world.node('b')]
     b.messenger.handle('double', (_, payload) => Buffer.from(String(2 * Number(Buffer.from(payload)))))
@@ -208,7 +208,7 @@ describe('Messenger: request and reply', () => {
     expect(b.transport.sent).to.have.length(1)
   })
 
-  it('carries class, code, message and retryable of a QuorateError', async () => {
+  it('propagates the class, code, message and `retryable` of a QuorateError', async () => {
     const world = new World()
     const [a, b] = [await world.node('a'), await world.node('b')]
     const errors: [QuorateError, new (...args: never[]) => QuorateError][] = [
@@ -238,7 +238,7 @@ describe('Messenger: request and reply', () => {
     expect(b.handlerErrors).to.deep.equal([])
   })
 
-  it('gives INTERNAL without a stack for any other error, and reports it at home', async () => {
+  it('returns INTERNAL without a stack for other errors, and reports them locally', async () => {
     const world = new World()
     const [a, b] = [await world.node('a'), await world.node('b')]
     b.messenger.handle('bug', async () => {
@@ -257,7 +257,7 @@ describe('Messenger: request and reply', () => {
     expect(b.transport.sent.some(({ frame }) => frame.includes('messenger.test'))).to.equal(false)
   })
 
-  it('another node that closes is unavailable, not closed: the caller goes to the next', async () => {
+  it('reports a closing peer as unavailable instead of closed, so that the caller tries another', async () => {
     const world = new World()
     const [a, b] = [await world.node('a'), await world.node('b')]
     b.messenger.handle('closing', () => {
@@ -268,7 +268,7 @@ describe('Messenger: request and reply', () => {
     expect(error.retryable).to.equal(true)
   })
 
-  it('refuses what cannot be asked', async () => {
+  it('rejects unknown methods, invalid method names, oversized requests and invalid timeouts', async () => {
     const world = new World()
     const [a, b] = [await world.node('a', { maxMessageBytes: 10_000 }), await world.node('b')]
     expect(await world.failure(a.messenger.request('b', 'nobody-home', nothing))).to.include({ code: 'UNKNOWN_METHOD' })
@@ -286,7 +286,7 @@ describe('Messenger: request and reply', () => {
       )
   })
 
-  it('times out, not early and at most 1/16 late, and tells the handler', async () => {
+  it('times out, never early and at most 1/16 late, and aborts the handler', async () => {
     const world = new World()
     const [a, b] = [await world.node('a'), await world.node('b')]
     const aborted: unknown[] = []
@@ -307,7 +307,7 @@ describe('Messenger: request and reply', () => {
     expect(a.messenger.counters.requestsTimedOut).to.equal(5)
   })
 
-  it("a caller's signal ends the wait with its reason, and tells the handler", async () => {
+  it("rejects with the reason of the caller's signal, and aborts the handler", async () => {
     const world = new World()
     const [a, b] = [await world.node('a'), await world.node('b')]
     let handlerSignal: AbortSignal | null = null
@@ -331,7 +331,7 @@ describe('Messenger: request and reply', () => {
     )
   })
 
-  it('answers OVERLOADED beyond the handlers that may run, and serves again when they are done', async () => {
+  it('responds with OVERLOADED while too many handlers run, and recovers when they finish', async () => {
     const world = new World()
     const [a, b] = [
       await world.node('a'),
@@ -354,7 +354,7 @@ describe('Messenger: request and reply', () => {
     expect(b.messenger.counters.requestsOverloaded).to.equal(5)
   })
 
-  it('leaves handlers for the others when one peer asks for all of them', async () => {
+  it('does not let one peer occupy all handler slots', async () => {
     const world = new World()
     const [a, b, c] = [
       await world.node('a'),
@@ -372,7 +372,7 @@ describe('Messenger: request and reply', () => {
     expect(results.filter(({ status }) => status === 'fulfilled')).to.have.length(10)
   })
 
-  it('bounds the requests that wait', async () => {
+  it('limits the number of pending requests', async () => {
     const world = new World()
     const [a] = [await world.node('a', { maxPendingRequests: 3 }), await world.node('b')]
     const waiting = Array.from({ length: 3 }, () =>
@@ -382,7 +382,7 @@ describe('Messenger: request and reply', () => {
     for (const request of waiting) await world.failure(request)
   })
 
-  it('close rejects what waits and stops what runs', async () => {
+  it('close rejects pending requests and aborts running handlers', async () => {
     const world = new World()
     const [a, b] = [await world.node('a'), await world.node('b')]
     let handlerSignal: AbortSignal | null = null
@@ -401,7 +401,7 @@ describe('Messenger: request and reply', () => {
     expect(await world.failure(a.messenger.request('b', 'x', nothing))).to.be.instanceOf(ClosedError)
   })
 
-  it("fails at once, retryable, when the transport loses the peer; the peer's handlers are told", async () => {
+  it("fails immediately with a retryable error when the peer is lost, and aborts that peer's handlers", async () => {
     const world = new World()
     const [a, b] = [await world.node('a'), await world.node('b')]
     let handlerSignal: AbortSignal | null = null
@@ -426,7 +426,7 @@ describe('Messenger: request and reply', () => {
     expect((await world.failure(a.messenger.request('nobody', 'x', nothing))).code).to.equal('UNAVAILABLE')
   })
 
-  it('hazard E1.23: repeated frames run a handler once while it runs, and settle a request once', async () => {
+  it('hazard E1.23: duplicate frames neither restart a running handler nor settle a request twice', async () => {
     const world = new World(1, { faults: { repeatProbability: 1 } })
     const [a, b] = [await world.node('a'), await world.node('b')]
     let runs = 0
@@ -442,7 +442,7 @@ describe('Messenger: request and reply', () => {
     expect(a.messenger.counters.repliesIgnored).to.equal(1)
   })
 
-  it('hazard E1.23: late replies, replies from elsewhere, and replies to an earlier life of the node are ignored', async () => {
+  it('hazard E1.23: ignores replies that are late, from the wrong peer, or for an earlier instance of the node', async () => {
     const world = new World()
     const [a, b] = [await world.node('a'), await world.node('b')]
     b.messenger.handle('slow', async () => {
@@ -477,7 +477,7 @@ describe('Messenger: request and reply', () => {
     expect(a.messenger.counters.repliesIgnored).to.equal(3)
   })
 
-  it('a restarted requester does not get the replies of its earlier life', async () => {
+  it('a restarted requester gets no replies to requests from before its restart', async () => {
     const world = new World()
     const b = await world.node('b')
     b.messenger.handle('slow', async (_, payload) => {
@@ -496,7 +496,7 @@ describe('Messenger: request and reply', () => {
     await first.messenger.close()
   })
 
-  it('forgets peers that nothing is under way with, when they are many', async () => {
+  it('evicts idle peers when there are many', async () => {
     for (const peerStates of [true, false]) {
       const world = new World(1, { peerStates })
       const a = await world.node('a')
@@ -513,7 +513,7 @@ describe('Messenger: request and reply', () => {
     }
   })
 
-  it('leaves no timer behind when all is answered and closed', async () => {
+  it('leaves no timer after all requests have finished and it has closed', async () => {
     const world = new World()
     const [a, b] = [await world.node('a'), await world.node('b')]
     b.messenger.handle('echo', (_, payload) => payload)

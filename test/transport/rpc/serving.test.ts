@@ -7,7 +7,7 @@ import { pattern, World } from '../support/simulated-nodes.js'
 const nothing = new Uint8Array(0)
 
 describe('Messenger: a node that is not serving', () => {
-  it('answers with a transient error until it has started, except for open methods that have a handler', async () => {
+  it('responds with a transient error until it has started, except for open methods that have a handler', async () => {
     const world = new World()
     const a = await world.node('a')
     const b = await world.node('b', { isStarting: true, openMethods: ['open', 'later'] })
@@ -26,7 +26,7 @@ describe('Messenger: a node that is not serving', () => {
     expect(await world.failure(a.messenger.request('b', 'missing', nothing))).to.include({ code: 'UNKNOWN_METHOD' })
   })
 
-  it('answers with a transient error while it closes, also if a running handler fails, and still asks', async () => {
+  it('responds with a transient error while it closes, even if a handler fails, and can still send requests', async () => {
     const world = new World()
     const [a, b] = [await world.node('a'), await world.node('b')]
     a.messenger.handle('echo', () => nothing)
@@ -43,7 +43,7 @@ describe('Messenger: a node that is not serving', () => {
     await world.runtime.settle(b.messenger.request('a', 'echo', nothing))
   })
 
-  it('is taken to be starting if it lacks a method of every release, as an earlier release does at first', async () => {
+  it('is assumed to be starting if it lacks a method that all releases have, as earlier releases do at first', async () => {
     const world = new World()
     const [a] = [await world.node('a'), await world.node('b')]
     const error = await world.failure(a.messenger.request('b', 'move-look', nothing))

@@ -142,8 +142,8 @@ async function storm(seed: number): Promise<Outcome> {
   return { trace: runtime.trace, replied, failed, delivered }
 }
 
-describe('Messenger in a storm', () => {
-  it('keeps its promises with several seeds', async () => {
+describe('Messenger under random faults', () => {
+  it('settles each request once, delivers messages intact and leaks no state, for several seeds', async () => {
     for (const seed of seedRange(6)) {
       const { replied, failed, delivered } = await storm(seed)
       // The run must have had both failures and successes to be meaningful.
@@ -151,7 +151,7 @@ describe('Messenger in a storm', () => {
     }
   })
 
-  it('the same seed blows the same way', async () => {
+  it('is deterministic for a given seed', async () => {
     expect(await storm(99)).to.deep.equal(await storm(99))
   })
 })

@@ -182,7 +182,7 @@ for (const [name, security] of [
         await stillServes()
       })
 
-    it('hazard E1.10: a hello of another version is answered with our own, so that the other side can say why', async () => {
+    it('hazard E1.10: responds to a hello of another version with its own, so that the peer can report it', async () => {
       const { attack } = await attacked()
       const socket = await attack()
       const answer: Buffer[] = []
@@ -193,7 +193,7 @@ for (const [name, security] of [
     })
 
     for (const how of ['FIN', 'RST'] as const)
-      it(`hazard E1.4: a frame cut short by a ${how} is dropped with its connection`, async () => {
+      it(`hazard E1.4: a frame truncated by a ${how} is dropped with its connection`, async () => {
         const { transport, attack, stillServes } = await attacked()
         const socket = await attack()
         const frame = framed(requestFrame(1, pattern(1000)))
@@ -209,7 +209,7 @@ for (const [name, security] of [
         expect(transport.counters.framesReceived).to.equal(received + 1)
       })
 
-    it('hazard E1.5: byte by byte works, but a frame that does not end is closed at its deadline', async () => {
+    it('hazard E1.5: accepts a frame byte by byte, but disconnects if it is incomplete at its deadline', async () => {
       const { transport, attack, stillServes } = await attacked({ frameTimeoutMs: 1500, handshakeTimeoutMs: 10_000 })
       const socket = await attack()
       const got: Buffer[] = []
@@ -229,7 +229,7 @@ for (const [name, security] of [
       await stillServes()
     })
 
-    it('hazard E1.6: hello and frames in one chunk, and cut anywhere, work', async () => {
+    it('hazard E1.6: accepts a hello and frames in one chunk, or split at any byte', async () => {
       const { attack } = await attacked()
       const stream = Buffer.concat([
         hello(),
@@ -253,7 +253,7 @@ for (const [name, security] of [
       }
     })
 
-    it('hazard E1.21: a frame of another cluster is answered by a refusal, and the connection serves on', async () => {
+    it('hazard E1.21: refuses a frame of another cluster, and keeps serving the connection', async () => {
       const { node, attack, stillServes } = await attacked()
       const socket = await attack()
       const got: Buffer[] = []
@@ -267,7 +267,7 @@ for (const [name, security] of [
       await stillServes()
     })
 
-    it('hazard E1.21: who claims the address of another gets nothing of it', async () => {
+    it("hazard E1.21: a peer that advertises another node's address receives none of its frames", async () => {
       const { node, attack, stillServes } = await attacked()
       const victim = tcp({ listen: '127.0.0.1:0', maxFrameBytes, ...security })
       const victimGot: Buffer[] = []
@@ -286,7 +286,7 @@ for (const [name, security] of [
       await stillServes()
     })
 
-    it('hazard E1.22: an anonymous end that comes again takes the place of its earlier connection', async () => {
+    it('hazard E1.22: a dial-only endpoint that reconnects replaces its earlier connection', async () => {
       const { attack, stillServes } = await attacked({ silenceTimeoutMs: 4000 })
       const name = `anonymous-${'a'.repeat(32)}`
       const first = await attack()
@@ -301,7 +301,7 @@ for (const [name, security] of [
       await stillServes()
     })
 
-    it('hazard E1.28: who asks without reading the answers is not read either, and is closed in the end', async () => {
+    it('hazard E1.28: stops reading from a peer that does not read its replies, and eventually disconnects it', async () => {
       const maxQueueBytes = 4 * 1024 * 1024
       const { node, transport, attack, stillServes } = await attacked({
         maxQueueBytes,
@@ -347,7 +347,7 @@ for (const [name, security] of [
       await stillServes()
     })
 
-    it('hazard E1.32: who never says hello, or only half of it, is closed at the deadline', async () => {
+    it('hazard E1.32: closes a connection whose hello is missing or incomplete at the deadline', async () => {
       const { transport, attack, stillServes } = await attacked({ handshakeTimeoutMs: 1000 })
       const before = transport.counters.timeouts
       const silent = await attack()
@@ -358,7 +358,7 @@ for (const [name, security] of [
       await stillServes()
     })
 
-    it('hazard E1.33: many connections without a hello make room for a good one, oldest first', async () => {
+    it('hazard E1.33: evicts connections without a hello, oldest first, to admit a valid one', async () => {
       const { transport, attack, stillServes } = await attacked({
         maxHalfOpenConnections: 8,
         maxConnections: 30,
@@ -380,7 +380,7 @@ for (const [name, security] of [
       expect(String(await late.request(transport.address, 'echo', Buffer.from('late')))).to.equal('late')
     })
 
-    it('hazard E1.33: connections are capped, in all and per host, clients and members apart; who is refused is told why, and those that are open go on', async () => {
+    it('hazard E1.33: caps client and member connections separately, in total and per host, and refuses only new ones, with a reason', async () => {
       for (const options of [{ maxConnections: 10 }, { maxConnectionsPerHost: 10 }]) {
         const refusals: string[] = []
         const { transport, attack, stillServes } = await attacked({
@@ -406,7 +406,7 @@ for (const [name, security] of [
       }
     })
 
-    it('hazard E1.8: chance in any place, cut anywhere, never stops the node', async () => {
+    it('hazard E1.8: random bytes at any position and in any chunks never stop the node', async () => {
       const { node, attack, stillServes, delivered } = await attacked()
       const valid = framed(requestFrame(1, pattern(50)))
       await fc.assert(

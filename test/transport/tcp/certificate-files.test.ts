@@ -110,7 +110,7 @@ describe('tcp: certificate files', () => {
     await expectBothToSay(/"root" is not trusted/, { ...b, ca }, ofA)
   })
 
-  it('that cannot work are refused with the cause, which quotes nothing', () => {
+  it('that are unusable are refused with a cause that does not quote their content', () => {
     const passphrase = '-aes256 -passout pass:word'
     const encrypted = /`tls.key` is encrypted with a passphrase/
     const cases: [Partial<TcpCertificates>, RegExp][] = [
@@ -163,7 +163,7 @@ describe('tcp: certificate files', () => {
     )
   })
 
-  it('of a listed client do not pass for a node', async () => {
+  it('of a listed client are not accepted as those of a node', async () => {
     const caller = await open('a', { listen, tls: a, clients: [{ name: 'b' }] })
     const server = await open('b', { listen, tls: root.issue('client:b') })
     expect(await caller.ask(server)).to.match(/^UNAUTHENTICATED: .*it is not a node/)

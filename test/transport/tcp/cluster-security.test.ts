@@ -31,7 +31,7 @@ async function codeOf(run: () => unknown): Promise<string> {
   }
 }
 
-describe('clients with rights of their own', () => {
+describe('clients with restricted permissions', () => {
   const closing: (() => Promise<unknown>)[] = []
   let node: Node
   let client: (secret: string) => Promise<Node>
@@ -72,7 +72,7 @@ describe('clients with rights of their own', () => {
     for (const close of closing.splice(0).reverse()) await close()
   })
 
-  it('read only: nothing that they do changes anything', async () => {
+  it('read only: no call changes any data', async () => {
     const { kv, locks } = await client(readerSecret)
     const writes: [name: string, write: () => unknown][] = [
       ['put', () => kv.put('{other}/a', 'changed')],
@@ -155,7 +155,7 @@ describe('clients with rights of their own', () => {
       expect(await codeOf(() => messenger.request(address, method, Buffer.alloc(0))), method).to.equal('NOT_ALLOWED')
   })
 
-  it('with a prefix: they see and write nothing else, and what is allowed is done beside what is not', async () => {
+  it('with a prefix: they can access no other keys, and allowed calls succeed alongside refused ones', async () => {
     const { kv } = await client(tenantSecret)
     const inside = '{tenant}/b'
     const allowed: [name: string, run: () => unknown][] = [
@@ -200,7 +200,7 @@ describe('clients with rights of their own', () => {
     expect((await node.kv.get('{tenant}0'))?.version).to.equal(1)
   })
 
-  it('belong to nobody’s administration: no membership, no leadership, no jobs, no map of their own', async () => {
+  it('cannot administer membership, leadership, jobs or the cluster map', async () => {
     for (const secret of [readerSecret, tenantSecret]) {
       const { cluster, kv } = await client(secret)
       expect(await codeOf(() => cluster.remove('a', { timeoutMs: 5000 }))).to.equal('NOT_ALLOWED')
@@ -216,7 +216,7 @@ describe('clients with rights of their own', () => {
     expect(node.cluster.nodes().map(({ id }) => id)).to.deep.equal(['a'])
   })
 
-  it('cannot slip a map of the cluster to a node', async () => {
+  it('cannot inject a cluster map into a node', async () => {
     const { address } = node.cluster.nodes()[0]!
     const clusterId = Buffer.from(node.status().clusterId, 'hex')
     const transport = tcp({ secret: tenantSecret })
@@ -232,8 +232,8 @@ describe('clients with rights of their own', () => {
 })
 
 for (const thread of threadModes)
-  describe(`a cluster at work with thread: ${thread}`, () => {
-    it('gets a secret, and another one, without a write that fails', async () => {
+  describe(`a cluster under load with thread: ${thread}`, () => {
+    it('adopts and then rotates a secret without a failed write', async () => {
       const transports = new Map<string, TcpTransport>()
       const cluster = await TestCluster.open(3, {
         node: { thread },
@@ -281,7 +281,7 @@ for (const thread of threadModes)
       }
     })
 
-    it('ends the watch of a client that has lost its right to those keys, and no other', () =>
+    it('ends only the watch of a client that has lost the permission for its keys', () =>
       withSite(async (site) => {
         const transport = tcp({ listen: '127.0.0.1:0', secret, clients: [{ secret: tenantSecret }] })
         const { kv } = await site.open('a', { transport, thread, bootstrap: { groups: 1 } })

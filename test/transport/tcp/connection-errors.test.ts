@@ -36,7 +36,7 @@ describe('tcp: connection errors with a secret', () => {
     return `127.0.0.1:${(proxy.address() as AddressInfo).port}`
   }
 
-  it('a name with two addresses, at neither of which a node listens', async () => {
+  it('reports ECONNREFUSED for a host name with two addresses that both refuse', async () => {
     const [port] = await freePorts(1)
     const { lookup } = dns
     closing.push(() => Object.assign(dns, { lookup }))
@@ -50,7 +50,7 @@ describe('tcp: connection errors with a secret', () => {
   })
 
   for (const insecureAllowPlain of [false, true])
-    it(`a connection that breaks in the handshake${insecureAllowPlain ? ', with plaintext allowed' : ''}`, async () => {
+    it(`treats a broken handshake as transient${insecureAllowPlain ? ', with plaintext allowed' : ''}`, async () => {
       const server = await open('a', { listen, secret })
       let isBroken = false
       const address = await proxyTo(server, (client, onward, bytes) => {
@@ -64,7 +64,7 @@ describe('tcp: connection errors with a secret', () => {
       expect(server.refusals.filter((refusal) => refusal.startsWith('unauthenticated'))).to.deep.equal([])
     })
 
-  it('bytes that are corrupted in the handshake or in the hello', async () => {
+  it('treats a corrupt handshake or hello as transient, not as an authentication failure', async () => {
     for (const corrupted of [1, 2, 3]) {
       const server = await open('a', { listen, secret })
       let count = 0

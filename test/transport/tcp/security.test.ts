@@ -33,7 +33,7 @@ interface Endpoint {
   readonly delivered: string[]
 }
 
-describe('tcp: who is let in', () => {
+describe('tcp: authentication', () => {
   const closing: (() => Promise<unknown> | unknown)[] = []
   afterEach(async () => {
     for (const close of closing.splice(0).reverse()) await close()
@@ -84,7 +84,7 @@ describe('tcp: who is let in', () => {
   }
 
   describe('a secret', () => {
-    it('that is missing, empty or short is refused, and stands in no message', () => {
+    it('is refused if it is missing, empty or short, and appears in no error message', () => {
       const short = 'short but secret'
       for (const secret of [
         undefined,
@@ -110,7 +110,7 @@ describe('tcp: who is let in', () => {
       )
     })
 
-    it('that stays is not made into a key again, which would hold the event loop', () => {
+    it('skips the key derivation, which blocks the event loop, if it is unchanged', () => {
       const clients = [{ secret: guestSecret }]
       const transport = tcp({ secret: oldSecret, clients })
       const { scryptSync } = crypto
@@ -129,7 +129,7 @@ describe('tcp: who is let in', () => {
       expect(derived).to.deep.equal([newSecret])
     })
 
-    it('encrypts: what is sent cannot be read on the way', async () => {
+    it('encrypts the traffic', async () => {
       const server = await open({ listen, secret: oldSecret })
       const client = await open({ secret: oldSecret }, 'b')
       const seen: Buffer[] = []
@@ -142,7 +142,7 @@ describe('tcp: who is let in', () => {
         expect(Buffer.concat(seen).includes(text), text).to.equal(false)
     })
 
-    it('opens every address, which needs an option called insecure else', () => {
+    it('allows a non-loopback address, which otherwise requires `insecureAllowRemote`', () => {
       const address = '192.0.2.1:1'
       expect(() => tcp({ listen: address }))
         .to.throw(InvalidArgumentError)
@@ -154,7 +154,7 @@ describe('tcp: who is let in', () => {
       expect(() => transport.secure({})).to.throw(/insecureAllowRemote/)
     })
 
-    it('that is another one, or none at all, is refused at once, and both sides say why', async () => {
+    it('is refused immediately if it is wrong or absent, and both sides report the reason', async () => {
       const server = await open({ listen, secret: oldSecret })
       await expectMutualRejection(
         await open({ secret: newSecret }, 'b'),
@@ -178,7 +178,7 @@ describe('tcp: who is let in', () => {
       )
     })
 
-    it('changes while connections are open, without a message lost', async () => {
+    it('can be rotated on open connections without losing a message', async () => {
       const [one, other] = [
         await open({ listen, secret: oldSecret }, 'a'),
         await open({ listen, secret: oldSecret }, 'b'),
@@ -201,7 +201,7 @@ describe('tcp: who is let in', () => {
       expect(await failure(ask(late, one))).to.include({ code: 'UNAUTHENTICATED' })
     })
 
-    it('comes to a cluster that had none: first both are accepted, then only it', async () => {
+    it('can be added to a plaintext cluster, first as optional and then as required', async () => {
       const [one, other] = [await open({ listen }, 'a'), await open({ listen }, 'b')]
       const both = async () => expect([await ask(one, other), await ask(other, one)]).to.deep.equal(['hello', 'hello'])
       await both()
@@ -218,8 +218,8 @@ describe('tcp: who is let in', () => {
     })
   })
 
-  describe('before anybody is known', () => {
-    it('a handshake that never ends is closed at its deadline, however it drips', async () => {
+  describe('before authentication', () => {
+    it('an unfinished handshake is closed at its deadline, even if bytes keep trickling in', async () => {
       const server = await open({ listen, secret: oldSecret, handshakeTimeoutMs: 1000 })
       const [silent, dripping] = [await dial(server), await dial(server)]
       dripping.write(Buffer.from([0x16, 3, 1, 0x3f, 0xff]))
@@ -230,7 +230,7 @@ describe('tcp: who is let in', () => {
       expect(server.transport.counters.timeouts).to.equal(2)
     })
 
-    it('handshakes are bounded, and the newest come first', async () => {
+    it('the number of handshakes is limited, and the newest have priority', async () => {
       const server = await open({ listen, secret: oldSecret, maxHalfOpenConnections: 8 })
       const sockets: Socket[] = []
       for (let count = 0; count < 40; count++) sockets.push(await dial(server))
@@ -239,7 +239,7 @@ describe('tcp: who is let in', () => {
       expect(await ask(await open({ secret: oldSecret }, 'b'), server)).to.equal('hello')
     })
 
-    it('a first message of megabytes is not kept', async () => {
+    it('a first message of several megabytes is not buffered', async () => {
       const server = await open({ listen, secret: oldSecret })
       const socket = await dial(server)
       const closed = gone(socket)
@@ -255,10 +255,10 @@ describe('tcp: who is let in', () => {
     })
   })
 
-  describe('a client with a secret of its own', () => {
+  describe('a client with its own secret', () => {
     const clients = [{ secret: guestSecret, readOnly: true }]
 
-    it('asks what is open to clients, and sends no messages of nodes, whole or in pieces', async () => {
+    it('can call client methods, but cannot send node messages, whole or in chunks', async () => {
       const server = await open({ listen, secret: oldSecret, clients })
       const guest = await open({ secret: guestSecret }, 'a-node')
       expect(await ask(guest, server, 'open')).to.equal('hello')
@@ -272,7 +272,7 @@ describe('tcp: who is let in', () => {
       expect(server.refusals.filter((refusal) => refusal.startsWith('not-allowed'))).to.have.length(4)
     })
 
-    it('is not let in under an address, and cannot play a node', async () => {
+    it('is refused if it listens on an address, and cannot impersonate a node', async () => {
       const server = await open({ listen, secret: oldSecret, clients })
       const guest = await open({ listen, secret: guestSecret }, 'b')
       await expectMutualRejection(
@@ -284,12 +284,12 @@ describe('tcp: who is let in', () => {
       expect(await failure(ask(server, guest))).to.include({ code: 'UNAUTHENTICATED' })
     })
 
-    it('does not get all keys by a prefix that is undefined', () => {
+    it('does not gain access to all keys through an undefined prefix', () => {
       const unset = [{ secret: guestSecret, prefix: undefined }]
       expect(() => tcp({ secret: oldSecret, clients: unset })).to.throw(InvalidArgumentError, /`prefix`.*undefined/)
     })
 
-    it('loses rights while it is connected', async () => {
+    it('can lose permissions while it is connected', async () => {
       const server = await open({ listen, secret: oldSecret, clients })
       const guest = await open({ secret: guestSecret }, 'b')
       expect(await ask(guest, server, 'open')).to.equal('hello')
@@ -312,7 +312,7 @@ describe('tcp: who is let in', () => {
       other?.close()
     })
 
-    it('let nodes in under their own ids alone', async () => {
+    it('admit a node only under its own id', async () => {
       const a = await open({ listen, tls: authority.issue('node:a') }, 'a')
       const b = await open({ listen, tls: authority.issue('node:b') }, 'b')
       expect([await ask(a, b), await ask(b, a)]).to.deep.equal(['hello', 'hello'])
@@ -331,7 +331,7 @@ describe('tcp: who is let in', () => {
       expect(await ask(b, a)).to.equal('hello')
     })
 
-    it('that are expired, of another authority or for something else are refused by both sides', async () => {
+    it('are refused by both sides if they have expired, or have another authority or purpose', async () => {
       const a = await open({ listen, tls: authority.issue('node:a') }, 'a')
       const { ca } = authority.issue('node:x')
       const strangers: [tls: ReturnType<Authority['issue']>, told: RegExp][] = [
@@ -376,7 +376,7 @@ describe('tcp: who is let in', () => {
       expect([listed(), tcp().certificates()]).to.deep.equal([[], []])
     })
 
-    it('are needed: who shows none is refused', async () => {
+    it('are required from every peer', async () => {
       const a = await open({ listen, tls: authority.issue('node:a') }, 'a')
       const [host, port] = a.transport.address.split(':')
       const socket = connectTls({
@@ -393,14 +393,14 @@ describe('tcp: who is let in', () => {
       expect(a.refusals[0]).to.match(/^unauthenticated: its certificate is not accepted/)
     })
 
-    it('give clients the rights that stand beside their names', async () => {
+    it('give clients the permissions that are listed for their names', async () => {
       const a = await open({ listen, tls: authority.issue('node:a'), clients: [{ name: 'reports' }] }, 'a')
       const client = await open({ tls: authority.issue('client:reports') }, 'b')
       expect(await ask(client, a, 'open')).to.equal('hello')
       expect(await failure(ask(client, a))).to.include({ code: 'NOT_ALLOWED' })
     })
 
-    it('on one side and a secret on the other are told in words', async () => {
+    it('produce a clear error on both sides if the peer uses a secret', async () => {
       const a = await open({ listen, tls: authority.issue('node:a') }, 'a')
       const b = await open({ listen, secret: oldSecret }, 'b')
       const words = /one side uses a `secret` and the other uses certificates/
@@ -408,7 +408,7 @@ describe('tcp: who is let in', () => {
       await expectMutualRejection(b, a, words, words)
     })
 
-    it('of nodes let a client administer; a seed with that of another node is named at once', () =>
+    it("let a client with a node certificate administer, and expose a seed that uses another node's", () =>
       withSite(async (site) => {
         const transport = tcp({ listen, handshakeTimeoutMs, tls: authority.issue('node:a') })
         await site.open('a', { transport, bootstrap: true })
@@ -424,7 +424,7 @@ describe('tcp: who is let in', () => {
         expect(error.message).to.include('the certificate is issued to node b, but the sender claims to be a')
       }))
 
-    it('and their authority change while connections are open', async () => {
+    it('can be rotated with their authority while connections are open', async () => {
       const a = await open({ listen, tls: authority.issue('node:a') }, 'a')
       const b = await open({ listen, tls: authority.issue('node:b') }, 'b')
       const both = async () => expect([await ask(a, b), await ask(b, a)]).to.deep.equal(['hello', 'hello'])

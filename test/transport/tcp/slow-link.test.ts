@@ -34,7 +34,7 @@ describe('tcp on a slow link', () => {
   }
 
   for (const listens of [true, false]) {
-    it(`24 MiB that take many times the time of silence arrive, from an end ${listens ? 'with' : 'without'} an address`, async () => {
+    it(`delivers 24 MiB over many silence timeouts, from an endpoint ${listens ? 'with' : 'without'} an address`, async () => {
       const { near, far, proxy } = await ends(listens)
       let received = 0
       await far.open(() => received++)
@@ -47,7 +47,7 @@ describe('tcp on a slow link', () => {
     })
   }
 
-  it('answers of 24 MiB reach an end without an address', async () => {
+  it('delivers 24 MiB of responses to an endpoint without an address', async () => {
     const { near, far, proxy } = await ends(false)
     let received = 0
     await far.open((from) => {
@@ -61,7 +61,7 @@ describe('tcp on a slow link', () => {
     expect({ received, lost: lost() }).to.deep.equal({ received: 24, lost: 0 })
   })
 
-  it('a peer that takes nothing any more is found out in the time of silence, however much waits for it', async () => {
+  it('detects a peer that stops reading within the silence timeout, however much is queued for it', async () => {
     const { near, far, proxy } = await ends(true)
     let received = 0
     await far.open(() => received++)
@@ -83,7 +83,7 @@ describe('tcp on a slow link', () => {
     )
   })
 
-  it('a message in chunks arrives behind 16 MiB of others, and is not sent many times over', async () => {
+  it('delivers a chunked message behind 16 MiB of other data, with few retransmissions', async () => {
     const { near, far, proxy } = await ends(true)
     const [requester, responder] = [near, far].map(
       (transport, number) => new Messenger({ transport, runtime: systemRuntime, clusterId, nodeId: `node-${number}` }),
@@ -109,7 +109,7 @@ describe('tcp on a slow link', () => {
     expect(requester.counters.bytesSent - before).to.be.below((16 + 2 * 12) * megabyte)
   })
 
-  it('a client that writes and reads more than the link carries while it waits for an answer gets it all, and repeats little', () =>
+  it("completes a client's large writes and reads with few retries, although they outlast `attemptTimeoutMs`", () =>
     withTempDirectory(async (location) => {
       const [listen, address] = (await freeAddresses(2)) as [string, string]
       const proxy = new LinkProxy([{ id: 'node', target: listen, address }], 1)

@@ -38,7 +38,7 @@ function pushIn(parser: StreamParser, stream: Buffer, sizes: Iterator<number>): 
 }
 
 describe('StreamParser', () => {
-  it('hazard E1.6: gives the same frames however the stream is cut', () => {
+  it('hazard E1.6: emits the same frames however the stream is split', () => {
     fc.assert(
       fc.property(
         fc.array(fc.oneof(fc.integer({ min: 1, max: maxFrameBytes }), fc.constant('ping' as const)), { maxLength: 30 }),
@@ -63,7 +63,7 @@ describe('StreamParser', () => {
     )
   })
 
-  it('hazard E1.5: one byte at a time works', () => {
+  it('hazard E1.5: accepts one byte at a time', () => {
     const { parser, frames } = collect()
     for (const byte of Buffer.concat([encoded(pattern(300)), encoded(pattern(1)), encoded(pattern(1000))]))
       parser.push(Buffer.from([byte]))
@@ -71,7 +71,7 @@ describe('StreamParser', () => {
     expect(sameBytes(frames[2] as Buffer, pattern(1000))).to.equal(true)
   })
 
-  it('hazard E1.1, E1.2, E1.3: zero, over the limit, and the sign bit are refused, and nothing is taken after', () => {
+  it('hazard E1.1, E1.2, E1.3: rejects a length that is zero, too large or has the sign bit, and all later input', () => {
     for (const length of [0, maxFrameBytes + 1, 0x7fffffff, 0x80000000, 0xffffffff, 0xffffff00, 0xffffff03])
       for (const cut of [1, 2, 3, 4, 100]) {
         const { parser, frames } = collect()
@@ -92,20 +92,20 @@ describe('StreamParser', () => {
       }
   })
 
-  it('takes a frame of exactly the limit', () => {
+  it('accepts a frame of exactly the maximum size', () => {
     const { parser, frames } = collect()
     parser.push(encoded(pattern(maxFrameBytes)))
     expect(frames).to.have.length(1)
   })
 
-  it('gives a frame that lies whole in a chunk as a view of it', () => {
+  it('emits a frame that lies within one chunk without copying it', () => {
     const { parser, frames } = collect()
     const chunk = Buffer.concat([encoded(pattern(10)), encoded(pattern(20))])
     parser.push(chunk)
     expect(frames.map((frame) => frame.buffer === chunk.buffer)).to.deep.equal([true, true])
   })
 
-  it('hazard E1.2: keeps memory by what has come, not by what a length claims', () => {
+  it('hazard E1.2: allocates memory for the bytes received, not for the declared length', () => {
     const limit = 512 * 1024 * 1024
     const parsers: StreamParser[] = []
     const before = process.memoryUsage().arrayBuffers
@@ -119,7 +119,7 @@ describe('StreamParser', () => {
     expect(parsers.every((parser) => parser.partial)).to.equal(true)
   })
 
-  it('copies a large frame a bounded number of times: the work grows with its length, not with its square', () => {
+  it('assembles a large frame with a linear amount of copying', () => {
     const frame = pattern(4 * 1024 * 1024)
     const stream = encoded(frame)
     const real = Buffer.prototype.copy
@@ -149,7 +149,7 @@ describe('StreamParser', () => {
     }
   })
 
-  it('passes on what the frame handler throws, and takes nothing more, not even of the same chunk', () => {
+  it('propagates an error of the frame handler, and parses nothing more, even from the same chunk', () => {
     let seen = 0
     const parser = new StreamParser(maxFrameBytes, {
       onFrame: () => {

@@ -56,13 +56,13 @@ describe('tcp', () => {
     return { child, address: String(address) }
   }
 
-  it('shows the real port after open, or what it advertises', async () => {
+  it('reports its actual port after open, or its advertised address', async () => {
     expect((await end()).address).to.match(/^127\.0\.0\.1:[1-9][0-9]+$/)
     expect((await end({ advertise: 'node-1.example:7001' })).address).to.equal('node-1.example:7001')
     expect(tcp().address).to.match(/^anonymous-[0-9a-f]{32}$/)
   })
 
-  it('refuses to listen beyond loopback unless an option named insecure says so', () => {
+  it('refuses to listen beyond loopback without `insecureAllowRemote`', () => {
     for (const listen of ['0.0.0.0:7001', '[::]:7001', '192.168.1.7:7001', 'example.org:7001'])
       expect(() => tcp({ listen }))
         .to.throw(InvalidArgumentError)
@@ -74,14 +74,14 @@ describe('tcp', () => {
     expect(tcp({ listen: '192.168.1.7:7001', insecureAllowRemote: true }).address).to.equal('192.168.1.7:7001')
   })
 
-  it('refuses options that cannot be', () => {
+  it('rejects invalid options', () => {
     for (const listen of ['', '7001', 'localhost', '127.0.0.1:', '127.0.0.1:70000', '127.0.0.1:-1', 'a b:1'])
       expect(() => tcp({ listen }), listen).to.throw(InvalidArgumentError)
     for (const maxFrameBytes of [0, 1023, 2 ** 31, Number.NaN])
       expect(() => tcp({ maxFrameBytes })).to.throw(InvalidArgumentError)
   })
 
-  it('says why an address cannot be listened on', async () => {
+  it('reports why it cannot listen on an address', async () => {
     const first = await end()
     const error = await tcp({ listen: first.address })
       .open(() => {})
@@ -108,7 +108,7 @@ describe('tcp', () => {
       } else for (const each of [first, second]) expect(each).to.match(/^127\.0\.0\.1:[1-9][0-9]+$/)
     })
 
-  it('begins anew when it is opened again: another free port, another name, another life', async () => {
+  it('gets a new address when it is reopened, and sends and receives again', async () => {
     for (const options of [{ listen: '127.0.0.1:0' }, {}]) {
       const transport = tcp(options)
       closing.push(() => transport.close())
@@ -146,7 +146,7 @@ describe('tcp', () => {
     }
   })
 
-  it('a transport that a node has open is refused to another one, and stays open', async () => {
+  it('refuses a second node on a transport that is in use, and stays open', async () => {
     const { messenger, transport } = await node('first')
     const second = new Messenger({ transport, runtime: systemRuntime, clusterId, nodeId: 'second' })
     const error = await second.open().catch((thrown: unknown) => thrown)
@@ -161,7 +161,7 @@ describe('tcp', () => {
   })
 
   for (const listens of [true, false])
-    it(`all addresses of a peer share one connection, and each is told when it is lost (${listens ? 'with' : 'without'} an address of its own)`, async () => {
+    it(`shares one connection among a peer's addresses, and reports its loss for each (${listens ? 'with' : 'without'} an address of its own)`, async () => {
       const [target, one, other] = (await freeAddresses(3)) as [string, string, string]
       const proxy = new LinkProxy(
         [one, other].map((address, number) => ({ id: `door-${number}`, target, address })),
@@ -195,7 +195,7 @@ describe('tcp', () => {
       await until(() => addresses.every((address) => lost.some((line) => line.startsWith(address))), 'all are told')
     })
 
-  it('writes the first frame of a turn at once, and all others of it together, few or many, small or large', async () => {
+  it('writes the first frame of a tick immediately, and batches the others, whatever their number and size', async () => {
     let bytes = 0
     const other = await end({}, (_, frame) => {
       bytes += frame.length
@@ -217,7 +217,7 @@ describe('tcp', () => {
     }
   })
 
-  it('dials a dead peer with back-off, and gives it up to 100 ms to be noticed once it is back', async () => {
+  it('redials a dead peer with a backoff of at most 100 ms, and reaches it when it returns', async () => {
     const other = await end()
     const { address } = other
     await other.close()
@@ -257,7 +257,7 @@ describe('tcp', () => {
     expect(one.counters.dialsFailed - failed).to.be.at.most(1)
   })
 
-  it('drops what waited for a dial that failed: an old frame is worth nothing later', async () => {
+  it('drops the frames that were queued for a failed dial', async () => {
     const other = await end()
     const { address } = other
     await other.close()
@@ -277,7 +277,7 @@ describe('tcp', () => {
     expect(got).to.not.include(1)
   })
 
-  it('a peer that dials is dialled back without waiting for the back-off', async () => {
+  it('skips the backoff when the peer dials in', async () => {
     // A host that drops connections is redialled after up to a second. A dial from that host shows sooner that it is
     // up.
     const one = await end()
@@ -302,7 +302,7 @@ describe('tcp', () => {
     expect(one.counters.connectionsDialled).to.equal(dialled + 1)
   })
 
-  it('a peer that has dialled is dialled at once, too, when nothing waited for it', async () => {
+  it('resets the backoff when the peer dials in, even if no frames were queued for it', async () => {
     const one = await end()
     const nobody = createServer((socket) => socket.destroy())
     await new Promise<void>((resolve) => nobody.listen(0, '127.0.0.1', resolve))
@@ -324,7 +324,7 @@ describe('tcp', () => {
     expect(one.counters.connectionsDialled).to.equal(dialled + 1)
   })
 
-  it('SIGKILL of a process fails what waits for it at once, and its restart at the same address is found', async () => {
+  it('SIGKILL: fails pending requests immediately, and reaches the restarted peer at the same address', async () => {
     const { messenger } = await node('asking')
     const states: string[] = []
     messenger.onPeerState((_, state) => states.push(state))
@@ -354,7 +354,7 @@ describe('tcp', () => {
     )
   })
 
-  it('SIGSTOP: a peer that gives no sign of life is lost; once it goes on it is found again', async () => {
+  it('SIGSTOP: reports an unresponsive peer as lost, and reconnects when it resumes', async () => {
     const { messenger, transport } = await node('asking', { pingIntervalMs: 100, silenceTimeoutMs: 2000 })
     const { child, address } = await startProcess()
     await messenger.request(address, 'echo', nothing)
@@ -373,7 +373,7 @@ describe('tcp', () => {
     )
   })
 
-  it('asks a silent peer for a sign of life, keeps a connection that gives one and closes one that does not', async () => {
+  it('pings a silent peer, and closes the connection only if it does not respond', async () => {
     const sockets: Socket[] = []
     let pings = 0
     let responder = true
@@ -414,7 +414,7 @@ describe('tcp', () => {
     expect(one.counters.timeouts).to.equal(1)
   })
 
-  it('a peer that is not quorate, or does not answer, is no peer: what waits for it fails, and the rest goes on', async () => {
+  it('fails the requests to a peer that is silent or speaks another protocol, and keeps serving others', async () => {
     const answers: ((socket: Socket) => void)[] = [
       (socket) => socket.write('HTTP/1.1 400 Bad Request\r\n\r\n'),
       (socket) => socket.end(),
@@ -450,7 +450,7 @@ describe('tcp', () => {
     expect(refusals).to.deep.equal(['bad-hello', 'bad-hello', 'wrong-version', 'timeout'])
   })
 
-  it('close sends what was queued before it', async () => {
+  it('close sends the frames that are already queued', async () => {
     const [one, other] = [await node('one'), await node('other')]
     const got: string[] = []
     other.messenger.onMessage(Channel.raft, (_, body) => got.push(String(Buffer.from(body))))
