@@ -226,11 +226,11 @@ describe('raft election', () => {
     })
 
     const logs: [string, number, number, boolean][] = [
-      ['a later last term, though shorter', 1, 3, true],
+      ['a later last term but fewer entries', 1, 3, true],
       ['the same last term and length', 3, 2, true],
-      ['the same last term, longer', 4, 2, true],
-      ['the same last term, shorter', 2, 2, false],
-      ['an earlier last term, though longer', 9, 1, false],
+      ['the same last term and more entries', 4, 2, true],
+      ['the same last term and fewer entries', 2, 2, false],
+      ['an earlier last term but more entries', 9, 1, false],
       ['nothing', 0, 0, false],
     ]
     for (const [what, lastIndex, lastTerm, granted] of logs) {

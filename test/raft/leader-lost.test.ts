@@ -137,8 +137,8 @@ describe('two candidates in one term', () => {
       .settle()
 
   const cases = [
-    ['the lower id, of equal logs', 'n0', 1, true],
-    ['the greater id, of equal logs', 'n2', 1, false],
+    ['the lower id and an equal log', 'n0', 1, true],
+    ['the greater id and an equal log', 'n2', 1, false],
     ['the greater id, but a shorter log', 'n2', 0, true],
   ] as const
   for (const [what, other, lastIndex, retries] of cases)

@@ -87,12 +87,12 @@ describe('raft membership', () => {
 
   describe('a change of voters', () => {
     const changes: [string, number, string[], string[], number][] = [
-      ['adds one', 3, ['n1', 'n2', 'n3', 'n4'], [], 1],
+      ['adds a voter', 3, ['n1', 'n2', 'n3', 'n4'], [], 1],
       ['promotes and demotes at once', 3, ['n1', 'n2', 'n4'], ['n3'], 1],
       ['removes two of four', 4, ['n1', 'n2'], [], 0],
       ['replaces all followers', 3, ['n1', 'n4', 'n5'], [], 2],
-      ['comes down to one', 3, ['n1'], [], 0],
-      ['goes from one to three', 1, ['n1', 'n2', 'n3'], [], 2],
+      ['shrinks to one voter', 3, ['n1'], [], 0],
+      ['grows from one voter to three', 1, ['n1', 'n2', 'n3'], [], 2],
       ['replaces the leader and all others', 3, ['n4', 'n5', 'n6'], [], 3],
       ['demotes the leader', 3, ['n2', 'n3'], ['n1'], 0],
     ]

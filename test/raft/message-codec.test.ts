@@ -232,10 +232,10 @@ describe('raft message codec', () => {
 
   const malformedConfigurations: [string, number[]][] = [
     ['another version', [2, 0, 0, 0]],
-    ['a member that stands twice', [1, 2, 1, 97, 1, 97, 0, 0]],
+    ['a duplicate member', [1, 2, 1, 97, 1, 97, 0, 0]],
     ['a member that is voter and learner', [1, 1, 1, 97, 1, 1, 97, 0]],
-    ['a member without id', [1, 1, 0, 0, 0]],
-    ['bytes behind it', [1, 0, 0, 0, 0]],
+    ['a member without an id', [1, 1, 0, 0, 0]],
+    ['trailing bytes', [1, 0, 0, 0, 0]],
     ['more members than bytes', [1, 0x80, 0x80, 4, 1, 97, 0, 0]],
   ]
   for (const [what, bytes] of malformedConfigurations) {
@@ -249,13 +249,13 @@ describe('raft message codec', () => {
   const malformed: [string, number[]][] = [
     ['an unknown type', [99, 1]],
     ['type 0', [0, 1]],
-    ['a flag that is neither', [2, 1, 2, 0]],
+    ['a flag that is neither 0 nor 1', [2, 1, 2, 0]],
     ['an unknown kind', [5, 1, 0, 0, 0, 1, 1, 1, 1, 1, 9, 1, 0]],
     ['entries from index 0', [5, 1, 0, 0, 0, 1, 1, 1, 0, 1, 1, 1, 0]],
     ['an empty run', [5, 1, 0, 0, 0, 1, 1, 1, 1, 1, 1, 0, 0]],
     ['a run beyond the count', [5, 1, 0, 0, 0, 1, 1, 1, 1, 1, 1, 2, 0]],
     ['a first run of term 0', [5, 1, 0, 0, 0, 1, 1, 1, 1, 0, 1, 1, 0]],
-    ['two runs that are one', [5, 1, 0, 0, 0, 1, 1, 2, 1, 1, 1, 1, 0, 1, 1, 0, 0]],
+    ['two runs that should be merged', [5, 1, 0, 0, 0, 1, 1, 2, 1, 1, 1, 1, 0, 1, 1, 0, 0]],
     ['a count beyond the bytes', [5, 1, 0, 0, 0, 1, 1, 0x80, 0x80, 0x80, 1, 1, 1, 1, 0]],
     ['data beyond the bytes', [5, 1, 0, 0, 0, 1, 1, 1, 1, 1, 1, 1, 5, 0]],
   ]

@@ -32,9 +32,9 @@ const withEntries = (change: (entry: Entry, position: number) => Entry) => ({
 const bad: [string, Message][] = [
   ['a term out of range', { ...append, term: maxCounter + 2 }],
   ['the largest integer as term', { ...append, term: Number.MAX_SAFE_INTEGER }],
-  ['a broken term', { ...append, term: 2.5 }],
+  ['a fractional term', { ...append, term: 2.5 }],
   ['a negative term', { ...append, term: -1 }],
-  ['no number as term', { ...append, term: Number.NaN }],
+  ['a term that is not a number', { ...append, term: Number.NaN }],
   ['an append in term 0', { ...append, term: 0, previousIndex: 0, previousTerm: 0, entries: [] }],
   ['a message for another replica', { ...append, to: 'n3' }],
   ['a request from itself', { ...append, from: 'n1' }],
@@ -44,14 +44,14 @@ const bad: [string, Message][] = [
   ['a negative previous index', { ...append, previousIndex: -2 }],
   ['entries that leave a gap', withEntries((entry) => ({ ...entry, index: entry.index + 1 }))],
   ['entries out of order', { ...append, entries: [...append.entries].reverse() }],
-  ['an entry twice', { ...append, entries: [append.entries[0]!, append.entries[0]!] }],
+  ['a duplicate entry', { ...append, entries: [append.entries[0]!, append.entries[0]!] }],
   ['an entry later than the message', withEntries((entry) => ({ ...entry, term: 4 }))],
-  ['terms that fall', withEntries((entry, position) => ({ ...entry, term: 3 - position }))],
+  ['decreasing terms', withEntries((entry, position) => ({ ...entry, term: 3 - position }))],
   ['terms below the previous one', { ...append, previousTerm: 3 }],
-  ['an entry of no term', withEntries((entry) => ({ ...entry, term: Number.NaN }))],
-  ['an entry of a broken term', withEntries((entry) => ({ ...entry, term: 2.5 }))],
+  ['an entry without a term', withEntries((entry) => ({ ...entry, term: Number.NaN }))],
+  ['an entry with a fractional term', withEntries((entry) => ({ ...entry, term: 2.5 }))],
   ['an entry of an unknown kind', withEntries((entry) => ({ ...entry, kind: 7 as Entry['kind'] }))],
-  ['a broken commit index', { ...append, commitIndex: 1.5 }],
+  ['a fractional commit index', { ...append, commitIndex: 1.5 }],
   ['a negative session', { ...append, session: -1 }],
   [
     'a candidate with a log of the term it campaigns in',
@@ -62,13 +62,13 @@ const bad: [string, Message][] = [
     { type: 'vote-request', from: 'n2', to: 'n1', term: 3, lastIndex: 2, lastTerm: 0, sequence: 1, transfer: false },
   ],
   [
-    'a broken sequence',
+    'an invalid sequence number',
     { type: 'pre-vote-request', from: 'n2', to: 'n1', term: 3, lastIndex: 0, lastTerm: 0, sequence: 0.5 },
   ],
-  ['a broken round', { type: 'heartbeat', from: 'n2', to: 'n1', term: 3, commitIndex: 0, round: -1 }],
+  ['a negative round', { type: 'heartbeat', from: 'n2', to: 'n1', term: 3, commitIndex: 0, round: -1 }],
   ['a heartbeat from itself', { type: 'heartbeat', from: 'n1', to: 'n1', term: 3, commitIndex: 0, round: 1 }],
   ['its own acknowledgement of a later term', { ...reply(), from: 'n1', term: 9 }],
-  ['a type that nobody knows', { type: 'gossip', from: 'n2', to: 'n1', term: 9 } as unknown as Message],
+  ['an unknown type', { type: 'gossip', from: 'n2', to: 'n1', term: 9 } as unknown as Message],
 ]
 
 function reply(): Message {

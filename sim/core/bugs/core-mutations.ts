@@ -39,7 +39,7 @@ export const coreMutations: readonly Mutation[] = [
   ),
   patched(
     'stale-joint-configuration',
-    'The configuration that a restart or a snapshot brings is taken without those that follow it (D5.41)',
+    'A restart or snapshot ignores the configurations that follow the base configuration (D5.41)',
     {
       file: 'configurations',
       find: 'this.#records = records.map(',
@@ -58,7 +58,7 @@ export const coreMutations: readonly Mutation[] = [
   }),
   patched(
     'configuration-survives-snapshot',
-    'The configuration known before stays in force when a snapshot replaces the log (D5.42)',
+    'The old configuration stays in force when a snapshot replaces the log (D5.42)',
     {
       file: 'core',
       find: 'configurations.restored(index, configuration, isKept);',
@@ -84,7 +84,7 @@ export const coreMutations: readonly Mutation[] = [
     find: 'isSameVoters ? target :',
     replace: 'true ? target :',
   }),
-  patched('joint-left-by-nobody-else', 'Only the leader who entered a joint configuration leaves it (D5.41)', {
+  patched('joint-left-by-nobody-else', 'Only the leader that entered a joint configuration leaves it (D5.41)', {
     file: 'configuration-changes',
     find: 'if (current.votersOutgoing.length > 0) {',
     replace: 'if (current.votersOutgoing.length > 0) { if (this.#requestId === null) return;',
@@ -94,20 +94,20 @@ export const coreMutations: readonly Mutation[] = [
     find: 'if (configurations.currentIndex > commitIndex || !this.#leader.ownTermCommitted)',
     replace: 'if (!this.#leader.ownTermCommitted)',
   }),
-  patched('removed-leader-counts-itself', 'A leader that is no voter counts itself (D5.44)', {
+  patched('removed-leader-counts-itself', 'A leader that is not a voter counts itself (D5.44)', {
     file: 'leader/commit',
     find: 'quorumValue(state.configuration, matchIndexOf)',
     replace:
       'quorumValue({ ...state.configuration, voters: [...new Set([...state.configuration.voters, state.id])] }, matchIndexOf)',
   }),
-  patched('non-voter-campaigns', 'Whoever is no voter, or no more, campaigns (D3.26)', {
+  patched('non-voter-campaigns', 'A replica that is not a voter campaigns (D3.26)', {
     file: 'election',
     find: 'if (!state.mayLead || state.isDiskStalled)',
     replace: 'if (state.isDiskStalled)',
   }),
   patched(
     'removed-by-own-entry-gives-up',
-    'A leader whose removal is in its own log alone never campaigns again (D5.40)',
+    'A leader whose removal is only in its own log never campaigns again (D5.40)',
     {
       file: 'election',
       find: 'if (!state.mayLead || state.isDiskStalled)',
@@ -122,7 +122,7 @@ export const coreMutations: readonly Mutation[] = [
   {
     ...patched(
       'campaigns-on-after-removal',
-      'A campaign goes on although a snapshot says that the candidate was removed (D3.26)',
+      'A campaign continues although a snapshot shows that the candidate was removed (D3.26)',
       {
         file: 'core',
         find: `role !== 'follower' && !mayLead`,
@@ -133,14 +133,14 @@ export const coreMutations: readonly Mutation[] = [
   },
   patched(
     'snapshot-keeps-conflicting-log',
-    'What follows a snapshot stays in the log though it follows on another entry (D6.47)',
+    'The entries after a snapshot are kept although the log conflicts with it (D6.47)',
     {
       file: 'log',
       find: 'if (this.termAt(index) === term) {',
       replace: 'if (this.termAt(index) !== undefined) {',
     },
   ),
-  patched('snapshot-drops-log', 'A snapshot drops the entries that follow on it (D6.47)', {
+  patched('snapshot-drops-log', 'A snapshot drops the matching entries that follow it (D6.47)', {
     file: 'log',
     find: 'if (this.termAt(index) === term) {',
     replace: 'if (false) {',
@@ -163,7 +163,7 @@ export const coreMutations: readonly Mutation[] = [
     replace: `case 'snapshot':
                 return false;`,
   }),
-  patched('lease-from-acknowledgement', 'The lease is measured from when a round was answered (D4.36)', {
+  patched('lease-from-acknowledgement', 'The lease is measured from the reply to a round (D4.36)', {
     file: 'leader/replication',
     find: 'return this.#lease.holds(this.#roundOf);',
     replace: `const { configuration, id, nowMs, options } = this.#state;
@@ -191,7 +191,7 @@ export const coreMutations: readonly Mutation[] = [
       replace: 'if (false)',
     }),
   ].map((mutation) => ({ ...mutation, plan: generateFailovers })),
-  patched('lease-kept-in-transfer', 'The lease holds although another was told to campaign (D4.36)', {
+  patched('lease-kept-in-transfer', 'The lease stays valid after timeout-now was sent (D4.36)', {
     file: 'core',
     find: '!this.#transfer.isLeaseInvalid &&',
     replace: '',
@@ -201,15 +201,11 @@ export const coreMutations: readonly Mutation[] = [
     find: `role === 'leader' && this.#commit.ownTermCommitted &&`,
     replace: `role === 'leader' &&`,
   }),
-  patched(
-    'assent-of-any-term',
-    'The assent of the member that asks for a read counts whatever term that one knows (D4.34)',
-    {
-      file: 'leader/reads',
-      find: 'term !== this.#state.term || ',
-      replace: '',
-    },
-  ),
+  patched('assent-of-any-term', 'The assent of a read counts regardless of its term (D4.34)', {
+    file: 'leader/reads',
+    find: 'term !== this.#state.term || ',
+    replace: '',
+  }),
   patched(
     'assent-before-own-commit',
     'With an assent a new leader answers reads before it has committed in its term (D4.33)',
@@ -219,21 +215,17 @@ export const coreMutations: readonly Mutation[] = [
       replace: ')',
     },
   ),
-  patched(
-    'assent-is-enough',
-    'The assent of the member that asks for a read makes a majority in groups of any size (D4.35)',
-    {
-      file: 'leader/reads',
-      find: 'hasQuorum(configuration, (voter) => voter === id || voter === from)',
-      replace: 'true',
-    },
-  ),
-  patched('vote-right-after-restart', 'A restart forgets that a leader was heard, whose lease still holds (D4.36)', {
+  patched('assent-is-enough', 'The assent of a read counts as a majority in a group of any size (D4.35)', {
+    file: 'leader/reads',
+    find: 'hasQuorum(configuration, (voter) => voter === id || voter === from)',
+    replace: 'true',
+  }),
+  patched('vote-right-after-restart', 'A restart forgets the promise to a leader whose lease is still valid (D4.36)', {
     file: 'election',
     find: 'state.term > 0 && !state.isAlone ? state.nowMs : Number.NEGATIVE_INFINITY',
     replace: 'Number.NEGATIVE_INFINITY',
   }),
-  patched('transfer-never-answered', 'A transfer that fails is given up without telling who asked for it (D7.56)', {
+  patched('transfer-never-answered', 'A failed transfer is abandoned without a response to its caller (D7.56)', {
     file: 'transfer',
     find: `this.#end('timeout');`,
     replace: 'this.#handover = null;',

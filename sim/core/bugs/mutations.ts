@@ -426,15 +426,11 @@ class TwoVotesInATerm extends CoreWrapper {
 const outerMutations: readonly Mutation[] = [
   disk('vote-not-persisted', 'The vote is not in the hard state that is written (D1.1, D1.2)', VoteNotStored),
   disk('term-not-persisted', 'The term is never written (D1.2)', TermNotStored),
-  disk(
-    'hard-state-after-entries',
-    'The hard state is written by the write after the one that needs it (D1.3)',
-    HardStateAfterEntries,
-  ),
+  disk('hard-state-after-entries', 'The hard state is stored one write too late (D1.3)', HardStateAfterEntries),
   disk('stale-tail-kept', 'A conflict replaces entries and keeps what followed them (D2.12)', StaleTailKept),
   {
     name: 'repeated-append-truncates',
-    description: 'A repeated or late append cuts entries that do not conflict (D2.11)',
+    description: 'A duplicate or late append truncates entries that do not conflict (D2.11)',
     parts: () => ({
       ...defaultParts,
       createDisk: (id, queue, random, model, observer, configuration) =>
@@ -443,7 +439,11 @@ const outerMutations: readonly Mutation[] = [
         new RepeatedAppendTruncates(id, log, environment, model, clockRate),
     }),
   },
-  host('acknowledge-before-sync', 'What must wait for the disk is sent at once (D1.2, D1.5)', AcknowledgesBeforeSync),
+  host(
+    'acknowledge-before-sync',
+    'Messages that must wait for the disk are sent immediately (D1.2, D1.5)',
+    AcknowledgesBeforeSync,
+  ),
   host(
     'self-acknowledgement-before-sync',
     'The leader counts itself before its own disk is done (D1.4)',
@@ -474,30 +474,22 @@ const outerMutations: readonly Mutation[] = [
   host('snapshot-moves-back', 'A snapshot that is older than the state is installed (D6.47)', InstallsOlderSnapshot),
   host(
     'log-not-reset',
-    'After a crash the log does not reach the snapshot that was installed, and nobody looks (D6.52)',
+    'A restart does not check that the log reaches the installed snapshot (D6.52)',
     ForgetsToResetTheLog,
   ),
-  disk(
-    'reset-keeps-log',
-    'The log store keeps entries that follow on another entry than the snapshot ends with (D6.47)',
-    ResetKeepsTheLog,
-  ),
+  disk('reset-keeps-log', 'The log store keeps entries that conflict with the snapshot (D6.47)', ResetKeepsTheLog),
   core(
     'commit-old-term-by-count',
     'Entries of older terms are committed by counting (D2.14)',
     CommitsOldTermsByCounting,
   ),
-  core('quorum-off-by-one', 'Half of an even number of voters is taken for a majority (D2.15)', CommitsWithHalf),
+  core('quorum-off-by-one', 'Half of an even number of voters counts as a majority (D2.15)', CommitsWithHalf),
   core(
     'follower-commits-blindly',
     'A follower commits up to the leader’s commit index beyond what this append matched (D2.13)',
     FollowerCommitsBlindly,
   ),
-  core(
-    'read-without-quorum',
-    'A leader answers reads without asking whether it still leads (D4.34)',
-    ReadsWithoutQuorum,
-  ),
+  core('read-without-quorum', 'A leader serves reads without confirming its leadership (D4.34)', ReadsWithoutQuorum),
   core(
     'read-before-own-commit',
     'A new leader answers reads before it has committed in its term (D4.33)',
@@ -505,7 +497,7 @@ const outerMutations: readonly Mutation[] = [
   ),
   core(
     'read-round-ignored',
-    'A late heartbeat reply confirms reads that were asked after it was sent (D4.34)',
+    'A late heartbeat reply confirms reads that arrived after it was sent (D4.34)',
     CountsOldReadRounds,
   ),
   core('read-lost-on-step-down', 'Reads that wait are forgotten when leadership is lost (D4.37)', LosesReadsOnStepDown),

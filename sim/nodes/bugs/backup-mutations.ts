@@ -20,7 +20,7 @@ export const backupMutations: readonly NodeMutation[] = [
   {
     name: 'cut-holds-no-answers',
     plan: 'backups',
-    description: 'Answers go out while other groups have no cut yet (B2)',
+    description: 'Responses are sent before the other groups have their barriers (B2)',
     inject: (seams) => {
       seams.replace(Barriers, 'hold', () => {
         return (respond) => respond(false)
@@ -30,7 +30,7 @@ export const backupMutations: readonly NodeMutation[] = [
   {
     name: 'cut-held-by-one-leader-alone',
     plan: 'backups',
-    description: 'A leader that finds an open cut does not hold answers: only the one that began it does (B2)',
+    description: 'Only the leader that opened a barrier holds responses, and its successor does not (B2)',
     inject: (seams) => {
       const begunHere = new WeakSet<Barriers>()
       seams.replace(Replica, 'propose', (propose) => {
@@ -49,7 +49,7 @@ export const backupMutations: readonly NodeMutation[] = [
   {
     name: 'cut-ended-one-by-one',
     plan: 'backups',
-    description: 'A group goes on as soon as it has its own cut, whether the others have theirs or not (B2)',
+    description: 'A group ends its barrier without waiting for the other groups to open theirs (B2)',
     inject: (seams) => {
       seams.replace(Leaders, 'request', (send) => {
         return async function (request) {
@@ -66,7 +66,7 @@ export const backupMutations: readonly NodeMutation[] = [
   {
     name: 'cut-abandoned-and-counted',
     plan: 'backups',
-    description: 'A cut that its leader has given up counts as if it had been open until all had theirs (B2)',
+    description: 'An abandoned barrier counts as if it had stayed open until all groups had theirs (B2)',
     inject: (seams) => {
       seams.replace(Barriers, 'apply', (apply) => {
         return function (entry, index, timeMs) {
@@ -79,7 +79,7 @@ export const backupMutations: readonly NodeMutation[] = [
   {
     name: 'backup-without-log',
     plan: 'backups',
-    description: 'A backup has the copy of a group, and not what its log says from there up to the cut (B1)',
+    description: 'A backup has the checkpoint of a group, but not the log from there to the barrier (B1)',
     inject: (seams) => {
       seams.replace(GroupSnapshot, 'apply', (apply) => {
         return function (entry) {

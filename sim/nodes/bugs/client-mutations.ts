@@ -26,7 +26,7 @@ export const clientMutations: readonly NodeMutation[] = [
   {
     name: 'version-not-raised',
     plan: 'clients',
-    description: 'What is stored has the version before, though the answer names the next one (K2)',
+    description: 'A write stores the old version, although it returns the new one (K2)',
     inject: (seams) => {
       seams.replace(StateStore, 'put', (put) => {
         return function (slot, record) {
@@ -43,7 +43,7 @@ export const clientMutations: readonly NodeMutation[] = [
   {
     name: 'version-used-again',
     plan: 'clients',
-    description: 'A key that was deleted and is written anew goes on where its versions ended (K2)',
+    description: 'A key that is deleted and recreated continues from its old version (K2)',
     inject: (seams) => {
       const versions = new WeakMap<StateStore, Map<string, number>>()
       seams.replace(StateStore, 'put', (put) => {
@@ -65,7 +65,7 @@ export const clientMutations: readonly NodeMutation[] = [
   {
     name: 'retry-under-another-id',
     plan: 'clients',
-    description: 'A write that is sent again gets a request id of its own (K3, D9.64)',
+    description: 'A retried write gets a new request id (K3, D9.64)',
     inject: (seams) => {
       seams.replace(GroupRoute, 'add', (add) => {
         return function (operation) {
@@ -79,7 +79,7 @@ export const clientMutations: readonly NodeMutation[] = [
   {
     name: 'doubt-told-as-failure',
     plan: 'clients',
-    description: 'A write whose deadline passes while it is under way is reported as not done (K4)',
+    description: 'A write that times out in flight is reported as not applied (K4)',
     inject: (seams) => {
       seams.replace(OperationSender, 'send', (send) => {
         return function (operation, options) {
@@ -93,7 +93,7 @@ export const clientMutations: readonly NodeMutation[] = [
   {
     name: 'transaction-half-done',
     plan: 'clients',
-    description: 'Of the writes of a transaction the second is lost (K6)',
+    description: 'The second write of a transaction is lost (K6)',
     inject: (seams) => {
       const last = new WeakMap<Values, { shard: number; revision: number }>()
       seams.replace(Values, 'put', (put) => {
@@ -111,8 +111,7 @@ export const clientMutations: readonly NodeMutation[] = [
   {
     name: 'unchanged-transaction-forgotten',
     plan: 'repeatedTxns',
-    description:
-      'That a transaction which changed nothing is over is not written down: a late copy of it is done after all (K3)',
+    description: 'A transaction that changed nothing is not recorded, so a late duplicate is applied (K3)',
     inject: (seams) => {
       seams.replace(SessionRecord, 'complete', (complete) => {
         return function (sequence, result, sessionStart, timeMs) {
@@ -124,8 +123,7 @@ export const clientMutations: readonly NodeMutation[] = [
   {
     name: 'results-not-kept',
     plan: 'clients',
-    description:
-      'What a transaction found is not kept with its effect: a retry is told that it was done, and not what (K3)',
+    description: 'The results of a transaction are not stored, so a retry succeeds without them (K3)',
     inject: (seams) => {
       seams.replace(SessionRecord, 'complete', (complete) => {
         return function (sequence, { status, version, revision }, sessionStart, timeMs) {
@@ -137,7 +135,7 @@ export const clientMutations: readonly NodeMutation[] = [
   {
     name: 'read-remembered',
     plan: 'clients',
-    description: 'A replica answers every second read of a key with what it answered before (K5)',
+    description: 'A replica returns its previous result for every second read of a key (K5)',
     inject: (seams) => {
       const remembered = new WeakMap<KvMachine, Map<string, ValueRecord | undefined>>()
       seams.replace(KvMachine, 'read', (read) => {
@@ -183,7 +181,7 @@ export const clientMutations: readonly NodeMutation[] = [
   {
     name: 'event-left-out',
     plan: 'clients',
-    description: 'Of the writes of a transaction only the first is in the history that watches are told (W2, W3)',
+    description: 'Only the first write of a transaction enters the watch history (W2, W3)',
     inject: (seams) => {
       const last = new WeakMap<History, Map<number, number>>()
       seams.replace(History, 'record', (record) => {
@@ -200,7 +198,7 @@ export const clientMutations: readonly NodeMutation[] = [
   {
     name: 'event-told-twice',
     plan: 'clients',
-    description: 'A watch goes on with the event that it ended with (W1)',
+    description: 'A resumed watch repeats its last event (W1)',
     inject: (seams) => {
       seams.replace(WatchGroup, 'position', (position) => {
         return function (watch, shard) {
@@ -213,7 +211,7 @@ export const clientMutations: readonly NodeMutation[] = [
   {
     name: 'snapshot-without-history',
     plan: 'snapshots',
-    description: 'A snapshot leaves out the history: whoever leads after it cannot tell watches what they missed (W4)',
+    description: 'A snapshot omits the history, so a later leader cannot deliver missed events (W4)',
     inject: (seams) => {
       seams.replace(Replica, 'stage', (stage) => {
         return function (records) {
@@ -228,7 +226,7 @@ export const clientMutations: readonly NodeMutation[] = [
   {
     name: 'time-of-the-clock',
     plan: 'expiry',
-    description: 'A leader stamps entries with its own clock, which was never that of the leader before (L4, D9.63)',
+    description: 'A leader stamps entries with its own clock instead of continuing the log time (L4, D9.63)',
     inject: (seams) => {
       seams.replace(LogClock, 'read', () => {
         return (_term, machineTimeMs, nowMs) => Math.max(machineTimeMs, Math.floor(nowMs))
@@ -238,7 +236,7 @@ export const clientMutations: readonly NodeMutation[] = [
   {
     name: 'renewal-not-done',
     plan: 'expiry',
-    description: 'A lease is told to be renewed, and ends when it was to end before (L4)',
+    description: 'A renewal is acknowledged, but the lease keeps its old deadline (L4)',
     inject: (seams) => {
       seams.replace(ExpiryIndex, 'renew', () => {
         return function (shard, id) {
@@ -250,7 +248,7 @@ export const clientMutations: readonly NodeMutation[] = [
   {
     name: 'lease-forgets-its-keys',
     plan: 'expiry',
-    description: 'What is stored of a lease is without the keys that go with it (S4)',
+    description: 'A lease is stored without its attached keys (S4)',
     inject: (seams) => {
       seams.replace(LeaseRecord, 'encode', (encode) => {
         return function (writer) {

@@ -109,7 +109,7 @@ export const damageMutations: readonly NodeMutation[] = [
   {
     name: 'sound-replica-rebuilt',
     plan: 'alterations',
-    description: 'A check has a replica of the majority rebuilt instead of the odd one (C1)',
+    description: 'A check rebuilds a replica of the majority instead of the divergent one (C1)',
     inject: (seams) => {
       const loadIds = new Map<string, string>()
       seams.replace(Messenger, 'request', (request) => {

@@ -15,7 +15,7 @@ export const lockMutations: readonly NodeMutation[] = [
   {
     name: 'place-without-lease',
     plan: 'locks',
-    description: 'A place in the queue is written without its lease, and outlasts who died there (L5)',
+    description: 'A lock queue entry is written without its lease, and outlives its dead owner (L5)',
     inject: (seams) => {
       seams.replace(KvClient, 'put', (put) => {
         return function (key, value, { lease, ...options } = {}) {
@@ -27,7 +27,7 @@ export const lockMutations: readonly NodeMutation[] = [
   {
     name: 'waiter-watches-nobody',
     plan: 'locks',
-    description: 'Whoever waits for a lock watches a key that nobody has, and never learns that its turn has come (L5)',
+    description: 'A waiter watches the wrong key, and never learns that the lock is free (L5)',
     inject: (seams) => {
       seams.replace(KvClient, 'watch', (watch) => {
         return function (options) {
@@ -39,7 +39,7 @@ export const lockMutations: readonly NodeMutation[] = [
   {
     name: 'held-whatever-the-session',
     plan: 'lostSessions',
-    description: 'A handle says that it is held until it is released, whether its session is over or not (L1)',
+    description: 'A handle reports that it holds the lock even after its session has expired (L1)',
     inject: (seams) => {
       const released = new WeakSet<HeldLock>()
       seams.replace(HeldLock, 'release', (release) => {
@@ -54,7 +54,7 @@ export const lockMutations: readonly NodeMutation[] = [
   {
     name: 'permit-with-token-of-door',
     plan: 'locks',
-    description: 'The token of a permit is that of the place in which its holder has waited for it (L1)',
+    description: 'A permit gets the token of the queue entry with which its holder waited (L1)',
     inject: (seams) => {
       const revisions = new Map<string, number>()
       seams.replace(Session, 'addEntry', (addEntry) => {
@@ -75,7 +75,7 @@ export const lockMutations: readonly NodeMutation[] = [
   {
     name: 'release-takes-the-next-one-too',
     plan: 'locks',
-    description: 'Whoever gives a lock back deletes the first place of the queue once more: that of the next one (L1)',
+    description: 'A release also deletes the queue entry of the next waiter (L1)',
     inject: (seams) => {
       seams.replace(KvClient, 'delete', (remove) => {
         return async function (key, options) {
@@ -93,7 +93,7 @@ export const lockMutations: readonly NodeMutation[] = [
   {
     name: 'place-kept-by-who-gave-up',
     plan: 'locks',
-    description: 'Whoever no longer waits for a lock leaves its place in the queue, and its lease goes on (L5, L6)',
+    description: 'A waiter that gives up leaves its queue entry behind, with a live lease (L5, L6)',
     inject: (seams) => {
       const held = new Set<string>()
       seams.replace(HeldLock, 'release', (release) => {

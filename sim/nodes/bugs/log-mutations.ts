@@ -43,7 +43,7 @@ export const logMutations: readonly NodeMutation[] = [
   {
     name: 'frame-acknowledged-early',
     plan: 'crashes',
-    description: 'A frame is taken for durable when its write is begun (D1.4, D1.8)',
+    description: 'A frame is treated as durable when its write starts (D1.4, D1.8)',
     inject: (seams) => {
       changedFiles(seams, (files) => {
         let inFlight = Promise.resolve()
@@ -151,7 +151,7 @@ export const logMutations: readonly NodeMutation[] = [
   {
     name: 'log-damage-ignored',
     plan: 'damagedLogs',
-    description: 'Damage in the newest segment is skipped like a torn write (d6, D6)',
+    description: 'Corruption in the newest segment is skipped like a torn write (d6, D6)',
     inject: (seams) => seams.replace(LogScan, 'lose', () => () => {}),
   },
   {

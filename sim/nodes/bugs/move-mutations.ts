@@ -40,19 +40,19 @@ export const moveMutations: readonly NodeMutation[] = [
   {
     name: 'move-without-completion-records',
     plan: 'interruptedMoves',
-    description: 'What clients were answered stays behind: a retry that crosses the move is done again (s9, K3)',
+    description: 'A move omits the deduplication records, so a retry is applied again (s9, K3)',
     inject: (seams) => changedRecords(seams, without(RecordType.session)),
   },
   {
     name: 'move-without-leases',
     plan: 'moves',
-    description: 'Leases stay behind, and keys that last with them are without an end (S4)',
+    description: 'A move omits the leases, so their keys never expire (S4)',
     inject: (seams) => changedRecords(seams, without(RecordType.lease)),
   },
   {
     name: 'move-without-what-was-written-since',
     plan: 'moves',
-    description: 'What was written while the shard was copied is not sent (S3)',
+    description: 'A move omits the writes made during the copy (S3)',
     inject: (seams) => {
       seams.replace(ChangedKeys, 'take', () => {
         return () => new Set()
@@ -62,7 +62,7 @@ export const moveMutations: readonly NodeMutation[] = [
   {
     name: 'source-goes-on-without-asking',
     plan: 'lateSteps',
-    description: 'A leader that finds a frozen shard goes on with it, though the other group may have it (s2, S1)',
+    description: 'A new leader resumes a frozen shard, although the destination may own it (s2, S1)',
     inject: (seams) => {
       seams.replace(Leaders, 'request', (send) => {
         return async function (request) {
@@ -77,7 +77,7 @@ export const moveMutations: readonly NodeMutation[] = [
   {
     name: 'refusal-forgotten',
     plan: 'lateSteps',
-    description: 'A group that has refused a shard takes it all the same when the rest of it comes late (s8, S1)',
+    description: 'A group that has refused a shard still accepts a late install (s8, S1)',
     inject: (seams) => {
       // Only the first refusal of a move is forgotten, or a shard whose sender is gone would be refused forever.
       const forgotten = new WeakSet<ShardOwnership>()
@@ -94,7 +94,7 @@ export const moveMutations: readonly NodeMutation[] = [
   {
     name: 'frozen-shard-is-read',
     plan: 'moves',
-    description: 'The source answers reads after it was frozen: the other group may have gone on (K1)',
+    description: 'The source serves reads of a frozen shard, which the destination may have changed (K1)',
     inject: (seams) => {
       seams.replace(KvMachine, 'ownershipOf', (ownershipOf) => {
         return function (shard) {
@@ -108,7 +108,7 @@ export const moveMutations: readonly NodeMutation[] = [
   {
     name: 'shard-time-of-the-group',
     plan: 'moves',
-    description: "Times to live are taken for the new group's time, which is another (L4)",
+    description: 'The deadlines of a moved shard are compared with the log time of the new group (L4)',
     inject: (seams) => {
       seams.replace(ShardStates, 'setOwnership', (setOwnership) => {
         return function (shard, ownership) {
@@ -120,7 +120,7 @@ export const moveMutations: readonly NodeMutation[] = [
   {
     name: 'revision-begins-anew',
     plan: 'moves',
-    description: 'The new group counts the revisions of a shard from 1: tokens and cursors go back (S4)',
+    description: 'A moved shard restarts its revisions at 1, so tokens and cursors go backwards (S4)',
     inject: (seams) => {
       seams.replace(ShardStates, 'enter', (enter) => {
         return function (shard, stored) {
@@ -132,7 +132,7 @@ export const moveMutations: readonly NodeMutation[] = [
   {
     name: 'history-stays-behind',
     plan: 'watchedMoves',
-    description: 'The history of a shard does not go with it: watches lose what they were not told yet (W4)',
+    description: 'A move omits the history, so watches lose undelivered events (W4)',
     inject: (seams) => {
       seams.replace(History, 'adopt', () => {
         return () => {}
@@ -142,7 +142,7 @@ export const moveMutations: readonly NodeMutation[] = [
   {
     name: 'old-copy-not-deleted',
     plan: 'moves',
-    description: 'What a shard leaves behind is taken for deleted: it is there when the shard comes back (s10, s13)',
+    description: 'The old copy of a shard is not purged, and reappears when the shard returns (s10, s13)',
     inject: (seams) => {
       seams.replace(ShardStates, 'setOwnership', (setOwnership) => {
         return function (shard, ownership) {
@@ -155,7 +155,7 @@ export const moveMutations: readonly NodeMutation[] = [
   {
     name: 'moved-request-begins-anew',
     plan: 'interruptedMoves',
-    description: 'A client asks the new group under another number, though the old one may have done it (s9, K3)',
+    description: 'A client retries at the new group with a new id, although the old one may have applied it (s9, K3)',
     inject: (seams) => {
       seams.replace(ClientSession, 'reassign', (reassign) => {
         return function (write, group) {
@@ -169,7 +169,7 @@ export const moveMutations: readonly NodeMutation[] = [
   {
     name: 'frozen-shard-is-written',
     plan: 'moves',
-    description: 'A write that the log has after the freeze takes effect, and is lost (S1)',
+    description: 'A write that follows the freeze in the log takes effect, and is lost (S1)',
     inject: (seams) => {
       seams.replace(Moves, 'apply', (apply) => {
         return function (entry, timeMs) {

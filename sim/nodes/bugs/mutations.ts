@@ -95,7 +95,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   {
     name: 'host-acknowledges-before-sync',
     plan: 'crashes',
-    description: 'A log write is taken for done when it is begun (D1.4, D1.5)',
+    description: 'A log write is treated as durable when it starts (D1.4, D1.5)',
     inject: (seams) => {
       seams.replace(LogStore, 'write', (write) => {
         return function (works) {
@@ -108,7 +108,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   {
     name: 'host-releases-messages-early',
     plan: 'crashes',
-    description: 'What must wait for the disk is sent at once (D1.2, D1.5)',
+    description: 'Messages that must wait for the disk are sent immediately (D1.2, D1.5)',
     inject: (seams) => {
       seams.replace(RaftCore, 'drain', (drain) => {
         return function () {
@@ -128,7 +128,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   {
     name: 'host-ignores-failed-sync',
     plan: 'failingDisks',
-    description: 'A log write that failed is taken for done (d12, D7)',
+    description: 'A failed log write is treated as durable (d12, D7)',
     inject: (seams) => {
       seams.replace(LogStore, 'write', (write) => {
         return function (works) {
@@ -153,7 +153,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   {
     name: 'flush-ahead-of-log',
     plan: 'crashes',
-    description: 'The state of entries is flushed whose log write is still in flight (D1.7)',
+    description: 'The state of entries is flushed while their log write is still in flight (D1.7)',
     inject: (seams) => {
       seams.replace(RaftCore, 'status', (status) => {
         return function () {
@@ -211,7 +211,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   {
     name: 'completion-records-not-saved',
     plan: 'crashes',
-    description: 'What a request was answered is not flushed with its effect (K3)',
+    description: 'The deduplication record of a request is not flushed with its effect (K3)',
     inject: (seams) =>
       changedBatches(seams, 'state', (batch) => ({
         put: (key, value) => (isSession(key) ? undefined : batch.put(key, value)),
@@ -243,7 +243,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   {
     name: 'read-without-index',
     plan: 'reads',
-    description: 'A leader answers reads from its own state, without asking anybody (D4.33, D4.34)',
+    description: 'A leader serves reads from its own state without contacting a quorum (D4.33, D4.34)',
     inject: (seams) => {
       seams.replace(Replica, 'awaitReadable', () => {
         return (reply) => reply(null)
@@ -253,8 +253,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   {
     name: 'early-answer-not-checked',
     plan: 'reads',
-    description:
-      'What a leader looked up while it asked others is its answer, though its state had not reached the index of the read (D4.33)',
+    description: 'A leader returns a value that it read before its state reached the read index (D4.33)',
     inject: (seams) => {
       seams.replace(Replica, 'awaitReadable', (awaitReadable) => {
         return function (reply, ...rest) {
@@ -284,8 +283,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   {
     name: 'apply-not-deterministic',
     plan: 'crashes',
-    description:
-      'The state machine asks its own memory, not the log: a shard’s revision starts anew with each life (D9.63)',
+    description: 'The revision of a shard is kept only in memory, and is reset by each restart (D9.63)',
     inject: (seams) => {
       seams.replace(KvMachine, 'saveShards', () => {
         return () => {}
@@ -295,7 +293,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   {
     name: 'snapshot-not-of-one-moment',
     plan: 'snapshots',
-    description: 'A snapshot is read from the database as it is by then, not as it was when it was taken (R13)',
+    description: 'A snapshot is read from the live database instead of one point in time (R13)',
     inject: (seams) => {
       seams.replace(SimulatedDatabase, 'copy', (copy) => {
         return async function (location, hold) {
@@ -320,7 +318,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   {
     name: 'snapshot-ends-early',
     plan: 'snapshots',
-    description: 'A page of a snapshot with fewer records than were asked for is taken for the last one (R13)',
+    description: 'A snapshot page with fewer records than requested is treated as the last one (R13)',
     inject: (seams) => {
       seams.replace(Replica, 'capture', (capture) => {
         return function (copy) {
@@ -338,7 +336,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   {
     name: 'copy-lacks-newest-table',
     plan: 'checkpoints',
-    description: 'The copy of a database that a snapshot is read from lacks the newest table (R13)',
+    description: 'The checkpoint for a snapshot lacks the newest table (R13)',
     inject: (seams) => {
       seams.replace(PartsCopy, 'listFiles', (listFiles) => {
         return async function () {
@@ -351,8 +349,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   {
     name: 'copy-misses-log-file',
     plan: 'checkpoints',
-    description:
-      'The copy of a database has only the log file that is being written, not the full one that is about to become a table (R13)',
+    description: 'A checkpoint has the active log file, but not the full one that is about to become a table (R13)',
     inject: (seams) => {
       seams.replace(PartsCopy, 'listFiles', (listFiles) => {
         return async function () {
@@ -365,8 +362,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   {
     name: 'copy-keeps-stale-tables',
     plan: 'checkpoints',
-    description:
-      'The copy of a database has all tables that were linked, also those that compactions replaced before it was whole (R13)',
+    description: 'A checkpoint keeps tables that compactions replaced before it was complete (R13)',
     inject: (seams) => {
       seams.replace(PartsCopy, 'listFiles', (listFiles) => {
         return async function () {
@@ -381,7 +377,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   {
     name: 'reads-while-writing',
     plan: 'scans',
-    description: 'Reads and writes of a LevelDB do not take turns (D4)',
+    description: 'Reads and writes of a LevelDB overlap (D4)',
     inject: (seams) => {
       seams.replace(ReadWriteLock, 'acquire', () => {
         return (side) => {
@@ -395,7 +391,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   {
     name: 'snapshot-without-completions',
     plan: 'snapshots',
-    description: 'A snapshot leaves out what requests were answered (K3, S4)',
+    description: 'A snapshot omits the deduplication records (K3, S4)',
     inject: (seams) => {
       seams.replace(Replica, 'stage', (stage) => {
         return function (records) {
@@ -410,7 +406,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   {
     name: 'half-installed-state-visible',
     plan: 'interruptedSnapshots',
-    description: 'The state is switched when a snapshot begins to be staged, not when it is whole (D6.52)',
+    description: 'The state is switched when the staging of a snapshot starts, not when it ends (D6.52)',
     inject: (seams) => {
       // The snapshots of a simulation are smaller than one batch.
       seams.replace(AreaWriter, 'add', (add) => {
@@ -439,19 +435,19 @@ export const nodeMutations: readonly NodeMutation[] = [
   {
     name: 'log-compacted-beyond-flush',
     plan: 'crashes',
-    description: 'The log is cut by what is applied in memory, not by what the state database holds (D1)',
+    description: 'The log is compacted to the applied index instead of the flushed index (D1)',
     inject: (seams) => seams.replaceGetter(StateStore, 'flushedIndex', (store) => store.appliedIndex),
   },
   {
     name: 'state-not-synced',
     plan: 'crashes',
-    description: 'The state is written without sync, and the log cut by it all the same (D1.10)',
+    description: 'The log is compacted although the state was written without sync (D1.10)',
     inject: (seams) => changedBatches(seams, 'state', (batch) => ({ write: () => batch.write({ sync: false }) })),
   },
   {
     name: 'wiped-founder-votes',
     plan: 'lostDisks',
-    description: 'A founder that lost its folder comes back as who it was (p5, D5.45)',
+    description: 'An initial member that lost its directory returns with its old identity (p5, D5.45)',
     inject: (seams) => {
       seams.replace(Bindings, 'handleFound', (handleFound) => {
         return async function (from, request) {
@@ -465,7 +461,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   {
     name: 'damaged-log-begun-anew',
     plan: 'damagedLogs',
-    description: 'A log that is damaged is begun anew under the same name (d5, D6)',
+    description: 'A corrupt log is replaced by an empty one with the same incarnation (d5, D6)',
     inject: (seams) => {
       seams.replace(LogStore, 'load', (load) => {
         return async function (group) {
@@ -483,7 +479,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   {
     name: 'old-life-believed',
     plan: 'lostDisks',
-    description: 'A replica that is made anew takes the name of the one before it (m6, D5.45)',
+    description: 'A recreated replica reuses the incarnation of its predecessor (m6, D5.45)',
     inject: (seams) => {
       seams.replace(SimulatedProcess, 'randomBytes', (randomBytes) => {
         // Incarnation ids are the only four-byte random values that the engine generates.

@@ -19,7 +19,7 @@ import {
 
 export function declareCalls({ describe, test }: Registrar, manifest: KvManifest): void {
   describe('arguments', () => {
-    test('every method rejects an empty key', async ({ kv }) => {
+    test('get, getMany, put and delete reject an empty key', async ({ kv }) => {
       await assertInvalid(kv.get(''), 'EMPTY_KEY')
       await assertInvalid(kv.getMany(['a', new Uint8Array(0)]), 'EMPTY_KEY')
       await assertInvalid(kv.put('', 'v'), 'EMPTY_KEY')

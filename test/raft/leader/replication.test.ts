@@ -457,13 +457,13 @@ describe('raft replication', () => {
     })
 
     const paperLogs: [string, number[]][] = [
-      ['a: short by one', [1, 1, 1, 4, 4, 5, 5, 6, 6]],
-      ['b: short by many', [1, 1, 1, 4]],
-      ['c: one too many', [1, 1, 1, 4, 4, 5, 5, 6, 6, 6, 6]],
-      ['d: two of a later term', [1, 1, 1, 4, 4, 5, 5, 6, 6, 6, 7, 7]],
+      ['a: one missing entry', [1, 1, 1, 4, 4, 5, 5, 6, 6]],
+      ['b: many missing entries', [1, 1, 1, 4]],
+      ['c: one extra entry', [1, 1, 1, 4, 4, 5, 5, 6, 6, 6, 6]],
+      ['d: two extra entries of a later term', [1, 1, 1, 4, 4, 5, 5, 6, 6, 6, 7, 7]],
       ['e: other entries of a shared term', [1, 1, 1, 4, 4, 4, 4]],
       ['f: other terms', [1, 1, 1, 2, 2, 2, 3, 3, 3, 3, 3]],
-      ['nothing at all', []],
+      ['an empty log', []],
     ]
     for (const [what, terms] of paperLogs) {
       it(`repairs the follower log of figure 7: ${what}`, () => {

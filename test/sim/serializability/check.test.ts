@@ -66,7 +66,11 @@ describe('the serializability checker', () => {
     ['a stale read', 'real-time-cycle', [tx('x+1'), tx('y=', later), tx('x=', last), tx('x=1', last)]],
     ['a read from the future', 'real-time-cycle', [tx('x=1'), tx('x+1', later)]],
     ['an unknown append that vanishes', 'real-time-cycle', [tx('x+1', unknown), tx('x=1'), tx('x=', later)]],
-    ['a bad read of a seen unknown', 'aborted-read', [tx('y+1', failed), tx('y=1 x+1', unknown), tx('x=1')]],
+    [
+      'a bad read by an unknown transaction whose append was observed',
+      'aborted-read',
+      [tx('y+1', failed), tx('y=1 x+1', unknown), tx('x=1')],
+    ],
     ['incompatible orders', 'incompatible-orders', [tx('x+1'), tx('x+2'), tx('x=1,2'), tx('x=2,1')]],
     ['a lost first append', 'lost-element', [tx('x+1 x+2'), tx('x=2')]],
     ['a doubled element', 'doubled-element', [tx('x+1'), tx('x=1,1')]],

@@ -139,9 +139,9 @@ describe('Messenger: bulk lane', () => {
 
   for (const [name, faults] of Object.entries({
     unreliable: networkPresets.unreliable,
-    'long reordering': networkPresets.longReordering,
+    'heavily reordering': networkPresets.longReordering,
     repeating: { repeatProbability: 0.5, maxDelayMs: 20 },
-    'losing half': { dropProbability: 0.5, maxDelayMs: 5 },
+    'losing half of its frames': { dropProbability: 0.5, maxDelayMs: 5 },
   }))
     it(`delivers each message intact, once per stream, on a network that is ${name}`, async () => {
       for (const seed of seedRange(5)) {

@@ -135,7 +135,7 @@ for (const [name, security] of [
         Buffer.concat([hello(), word(0x80000000), pattern(100)]),
         'badLength',
       ],
-      ['hazard E1.8: bytes of chance', pattern(500), 'badHello'],
+      ['hazard E1.8: random bytes', pattern(500), 'badHello'],
       ['hazard E1.8: HTTP', Buffer.from('GET / HTTP/1.1\r\nHost: localhost\r\n\r\n'), 'badHello'],
       [
         'hazard E1.8: a TLS ClientHello',
@@ -155,7 +155,7 @@ for (const [name, security] of [
         'badHello',
       ],
       [
-        'hazard E1.16: a hello whose address is no text',
+        'hazard E1.16: a hello whose address is not a valid string',
         Buffer.from([...Buffer.from('QRTP'), helloVersion, 0, ...Buffer.alloc(8), 3, 65, 0, 66]),
         'badHello',
       ],
@@ -166,9 +166,9 @@ for (const [name, security] of [
         Buffer.concat([hello(), framed(withVersion(200))]),
         'badFrame',
       ],
-      ['hazard E1.8: a frame of chance', Buffer.concat([hello(), framed(pattern(500))]), 'badFrame'],
+      ['hazard E1.8: a random frame', Buffer.concat([hello(), framed(pattern(500))]), 'badFrame'],
       ['hazard E1.8: a frame of one byte', Buffer.concat([hello(), framed(pattern(1))]), 'badFrame'],
-      ['hazard E1.8: a hello in the place of a frame', Buffer.concat([hello(), hello()]), 'badLength'],
+      ['hazard E1.8: a hello instead of a frame', Buffer.concat([hello(), hello()]), 'badLength'],
     ]
     for (const [name, bytes, counter] of rows)
       it(`${name}: closes that connection only`, async () => {

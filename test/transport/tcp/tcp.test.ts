@@ -92,7 +92,7 @@ describe('tcp', () => {
 
   for (const [title, address] of [
     ['a port of their choice', '127.0.0.1:0'],
-    ['one port', ''],
+    ['the same port', ''],
   ] as const)
     it(`two workers of node:cluster that listen on ${title} never share it`, async () => {
       const listen = address || ((await freeAddresses(1))[0] as string)

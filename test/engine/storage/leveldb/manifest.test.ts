@@ -93,9 +93,9 @@ describe('the LevelDB MANIFEST parser', () => {
   })
 
   const corrupt: [string, Uint8Array][] = [
-    ['a field that is not known', new Writer().varint(8).varint(1).finish()],
-    ['a level that there is not', new Writer().varint(6).varint(7).varint(1).finish()],
-    ['a field that ends early', new Writer().varint(7).varint(1).finish()],
+    ['an unknown field', new Writer().varint(8).varint(1).finish()],
+    ['a level that does not exist', new Writer().varint(6).varint(7).varint(1).finish()],
+    ['a truncated field', new Writer().varint(7).varint(1).finish()],
     [
       'a key longer than the record',
       new Writer()
