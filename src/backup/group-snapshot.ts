@@ -22,7 +22,6 @@ import type { StatePage } from '../engine/storage/state/state-capture.js'
 import { isIndexKey, recordPrefixLength, shardOfRecord, valueKeyOf } from '../engine/storage/state/state-layout.js'
 import type { StateStore } from '../engine/storage/state/state-store.js'
 import { type SavedExpiry, writeSavedEntry } from '../kv/codec/saved-entry.js'
-import type { Entry } from '../raft/types.js'
 import { SnapshotErrorCode } from '../snapshot/messages.js'
 import { RestoreInProgressError } from './backup.js'
 import type { UnfinishedTransactions } from './messages.js'
@@ -32,27 +31,18 @@ const maxSkippedRecords = 8
 const internalKeysPrefix = '\xff\xfe'
 
 export class GroupSnapshot {
-  readonly #state: ReplayedState
+  readonly state: ReplayedState
   readonly #store: StateStore
   readonly #machine: KvMachine
 
   private constructor(state: ReplayedState) {
-    this.#state = state
+    this.state = state
     this.#store = state.store
     this.#machine = state.machine
   }
 
   static async open(options: ReplayedStateOptions): Promise<GroupSnapshot> {
     return new GroupSnapshot(await ReplayedState.open(options))
-  }
-
-  get index(): number {
-    return this.#state.index
-  }
-
-  /** Applies the next log entry. */
-  apply(entry: Entry): void {
-    this.#state.apply(entry)
   }
 
   /** Lists the unfinished transactions. `shards` is the store's number of shards. */

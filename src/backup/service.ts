@@ -37,8 +37,6 @@ const holdMs = 30_000
 const idleMs = 600_000
 const maxSessionMs = 7 * 86_400_000
 const maxSessions = 1024
-/** The bytes of log entries that are replayed in one event loop tick. */
-const sliceBytes = 64 * 1024
 /** How long this replica may take to learn that the group has committed the barrier. */
 const catchUpMs = 5000
 const catchUpPollMs = 5
@@ -208,7 +206,7 @@ export class BackupService {
   async #snapshotAt(state: VerifiedState, index: number): Promise<GroupSnapshot> {
     state.snapshot ??= this.#build(state, index)
     const snapshot = await state.snapshot
-    if (snapshot.index !== index)
+    if (snapshot.state.index !== index)
       throw snapshotUnavailable(
         `The checkpoint of group ${state.replica.group} does not lead to the backup barrier at index ${index}`,
       )
@@ -238,13 +236,12 @@ export class BackupService {
         )
       await pause(runtime, catchUpPollMs)
     }
-    while (snapshot.index < index) {
-      const entries = await replica.readCommitted(snapshot.index + 1, index, sliceBytes)
-      if (entries.length === 0)
-        throw snapshotUnavailable(`The log of group ${replica.group} was compacted before the backup could read it`)
-      for (const entry of entries) snapshot.apply(entry)
-      await pause(runtime, 0)
-    }
+    const isReached = await snapshot.state.advanceTo(index, {
+      read: (...range) => replica.readCommitted(...range),
+      pace: () => pause(runtime, 0),
+    })
+    if (!isReached)
+      throw snapshotUnavailable(`The log of group ${replica.group} was compacted before the backup could read it`)
   }
 
   /** Releases all checkpoints and stops reading from them. */

@@ -11,11 +11,10 @@
  */
 
 import { CorruptionError } from '../base/errors.js'
-import type { NodeId } from '../base/node-id.js'
-import type { Runtime } from '../base/runtime.js'
 import type { MessengerFace } from '../transport/rpc/messenger.js'
-import type { Address } from '../transport/transport.js'
+import type { NodeContext } from '../transport/rpc/node-context.js'
 import { CallerLoad } from './caller-load.js'
+import { CorruptLogs } from './corruption/corrupt-logs.js'
 import type { ReplicaFailure } from './corruption/corrupt-state.js'
 import { Repairs } from './corruption/repairs.js'
 import { StateVerifier } from './corruption/state-verifier.js'
@@ -30,23 +29,18 @@ import { Snapshots } from './snapshots.js'
 import type { DataDirectory } from './storage/directory/data-directory.js'
 import type { ReplicaRecord } from './storage/directory/identity.js'
 import { CorruptFileError } from './storage/leveldb/database.js'
-import type { LogStore } from './storage/log/log-store.js'
 import { deleteState } from './storage/state/state-area.js'
 import { StateCheckpoints } from './storage/state/state-checkpoints.js'
 import type { EngineLimits, EngineTimers } from './tuning.js'
 
 /** The pause between two batches of deletions. */
 const deletionPauseMs = 10
-const replacementPollMs = 100
 
-export interface EngineOptions {
-  readonly nodeId: NodeId
-  readonly directory: DataDirectory
-  readonly runtime: Runtime
+export interface EngineOptions extends NodeContext {
   readonly messenger: MessengerFace
+  readonly directory: DataDirectory
   readonly tuning: EngineLimits
   readonly timers: EngineTimers
-  readonly addressOf: (nodeId: NodeId) => Address | undefined
   /** `corruptGroup` is set if only that group's replica has failed, and the group can replace it. */
   readonly onFailure: (error: unknown, corruptGroup?: number) => void
   readonly onStatus: (status: GroupStatus) => void
@@ -67,49 +61,44 @@ export class Engine {
   readonly corruptionCounts = { found: 0, rebuilt: 0, databasesReplaced: 0 }
   readonly #verifier: StateVerifier
   readonly #options: EngineOptions
-  readonly #log: LogStore
+  readonly #corruptLogs: CorruptLogs
   readonly #loader: ReplicaLoader
   /**
    * Replicas that were loaded during `open`. They are added to the host once all are loaded; afterwards this is null.
    */
   #loaded: Replica[] | null = []
-  /** By group: why the log of its last replica failed. The entry is dropped when a new replica has become a voter. */
-  readonly #corruptions = new Map<number, CorruptionError>()
   #closing = false
 
   private constructor(options: EngineOptions) {
     this.#options = options
     const { nodeId, directory, runtime, messenger, tuning, timers, onFailure, onStatus } = options
     const log = directory.raftLog
-    const addresses = new NodeAddresses(options.addressOf)
-    this.#log = log
+    const addresses = new NodeAddresses((node) => options.router.addressOf(node))
+    const pauseMsAfter = (workMs: number) => this.load.pauseMsAfter(workMs)
+    const context = { nodeId, runtime, messenger, router: addresses, directory, log, timers, pauseMsAfter }
     this.addresses = addresses
     this.host = new Host({
-      runtime,
-      messenger,
-      log,
+      ...context,
       addresses,
-      timers,
       onFailure: (error, replica) => {
         if (replica !== null && this.repairs.recover(replica, error)) return
         if (replica === null || !(error instanceof CorruptionError) || error.code === 'WRONG_PROTOCOL')
           return onFailure(error)
-        void this.#markCorrupt(replica.group, error)
+        void this.#corruptLogs.mark(replica.group, error)
         onFailure(error, replica.group)
       },
       onStatus: (replica) => onStatus(this.#statusOf(replica)),
     })
-    log.onCorruption = (group, error) => {
+    const failReplica = (group: number, error: unknown) => {
       const replica = this.host.replica(group)
       if (replica !== undefined) this.host.fail(replica, error)
     }
+    log.onCorruption = failReplica
     this.load = new CallerLoad(runtime, () =>
       this.host.replicas.reduce((sum, { machine }) => sum + machine.operations, 0),
     )
     this.snapshots = new Snapshots({
-      pauseMsAfter: (workMs) => this.load.pauseMsAfter(workMs),
-      messenger,
-      runtime,
+      ...context,
       checkpoints: new StateCheckpoints({
         get database() {
           return directory.state
@@ -117,20 +106,15 @@ export class Engine {
         locationOf: (copy) => directory.checkpointLocation(copy),
         runtime,
       }),
-      addressOf: (node) => addresses.of(node),
       replicaOf: (group) => this.host.replica(group),
       chunkBytes: tuning.snapshotChunkBytes,
       maxBytesPerSecond: tuning.snapshotBytesPerSecond,
-      onFailure: (group, error) => {
-        const replica = this.host.replica(group)
-        if (replica !== undefined) this.host.fail(replica, error)
-      },
+      onFailure: failReplica,
     })
     const onStorageFailure = (error: unknown) =>
       error instanceof CorruptFileError ? this.repairs.declareCorruptDatabase(error) : onFailure(error)
     this.incarnations = new Incarnations({
-      directory,
-      runtime,
+      ...context,
       start: (record) => this.#start(record),
       stop: (group) => this.#stop(group),
       deleteData: (group) => this.#deleteData(group),
@@ -138,52 +122,28 @@ export class Engine {
     })
     const { host, snapshots, incarnations } = this
     const verifier = new StateVerifier({
-      directory,
-      runtime,
-      pauseMsAfter: (workMs) => this.load.pauseMsAfter(workMs),
+      ...context,
       onCorruptFiles: (files) => this.repairs.declareCorruptFiles(files),
     })
     this.#verifier = verifier
-    const repairs = new Repairs({
-      nodeId,
-      directory,
-      runtime,
-      messenger,
-      host,
-      snapshots,
-      incarnations,
-      verifier,
-      onFailure,
-      addressOf: (node) => addresses.of(node),
+    const onRebuilt = (group: number) => {
+      this.corruptionCounts.rebuilt++
+      options.onRepair?.(`the corrupt replica of group ${group} was rebuilt from a healthy one`)
+    }
+    const parts = { ...context, host, snapshots, incarnations, verifier, onFailure, onRebuilt }
+    this.#corruptLogs = new CorruptLogs({ ...parts, onFound: () => this.corruptionCounts.found++ })
+    this.repairs = new Repairs({
+      ...parts,
       onFound: (group, error) => {
         this.corruptionCounts.found++
         onFailure(error, group)
       },
-      onRebuilt: (group) => this.#rebuilt(group),
       onDatabaseReplaced: () => {
         this.corruptionCounts.databasesReplaced++
         options.onRepair?.('set its corrupt state database aside, and is fetching all its groups from other nodes')
       },
     })
-    this.repairs = repairs
-    this.#loader = new ReplicaLoader({
-      nodeId,
-      runtime,
-      log,
-      directory,
-      limits: tuning,
-      timers,
-      host,
-      snapshots,
-      repairs,
-      verifier,
-      onFailure: onStorageFailure,
-    })
-  }
-
-  #rebuilt(group: number): void {
-    this.corruptionCounts.rebuilt++
-    this.#options.onRepair?.(`the corrupt replica of group ${group} was rebuilt from a healthy one`)
+    this.#loader = new ReplicaLoader({ ...parts, repairs: this.repairs, limits: tuning, onFailure: onStorageFailure })
   }
 
   /** Loads every replica from the data directory and starts it. */
@@ -204,43 +164,20 @@ export class Engine {
       replica = await this.#loader.load(record)
     } catch (error) {
       if (!(error instanceof CorruptionError)) throw error
-      await this.#markCorrupt(record.group, error)
+      await this.#corruptLogs.mark(record.group, error)
       this.#options.onFailure(error, record.group)
       return null
     }
     this.snapshots.started()
-    if (this.#corruptions.has(record.group)) this.#watchReplacement(replica)
+    this.#corruptLogs.watch(replica)
     if (this.#loaded === null) this.host.add(replica)
     else this.#loaded.push(replica)
     return replica
   }
 
-  /** Notices when the replacement for a corrupt log has become a voter, even if nobody reads the status. */
-  #watchReplacement(replica: Replica): void {
-    this.#options.runtime.schedule(replacementPollMs, () => {
-      if (replica.stopped) return
-      this.failedReplicas()
-      if (this.#corruptions.has(replica.group)) this.#watchReplacement(replica)
-    })
-  }
-
-  /**
-   * Durably marks a replica as corrupt. It neither votes nor acknowledges, even after a restart, until it is replaced.
-   */
-  async #markCorrupt(group: number, error: CorruptionError): Promise<void> {
-    this.#corruptions.set(group, error)
-    this.corruptionCounts.found++
-    this.incarnations.markCorrupt(group)
-    try {
-      await this.#log.markCorrupt(group, error.message)
-    } catch (cause) {
-      this.#options.onFailure(cause)
-    }
-  }
-
   async #stop(group: number): Promise<void> {
     const replica = this.host.replica(group)
-    if (replica?.stopped === false) this.#corruptions.delete(group)
+    this.#corruptLogs.beforeStop(group)
     if (replica !== undefined) await this.host.remove(replica)
     await this.snapshots.stop(group)
     await this.#loader.close(group)
@@ -249,7 +186,7 @@ export class Engine {
   /** Deletes a group's stored data, in small batches so that requests are not delayed. */
   async #deleteData(group: number): Promise<void> {
     const { directory, runtime } = this.#options
-    await this.#log.remove(group)
+    await directory.raftLog.remove(group)
     await this.repairs.forget(group)
     const pause = () =>
       new Promise<boolean>((resolve) => runtime.schedule(deletionPauseMs, () => resolve(!this.#closing)))
@@ -272,17 +209,9 @@ export class Engine {
 
   /** Returns the replicas that were found corrupt and are not fully replaced yet, sorted by group. */
   failedReplicas(): ReplicaFailure[] {
-    const failures: ReplicaFailure[] = []
-    for (const [group, error] of this.#corruptions) {
-      const replica = this.host.replica(group)
-      if (replica === undefined || replica.stopped) failures.push({ group, error, stage: 'corrupt' })
-      else if (replica.core.configuration.voters.includes(replica.member)) {
-        this.#corruptions.delete(group)
-        this.#rebuilt(group)
-      } else failures.push({ group, error, stage: 'catching-up' })
-    }
+    const failures = this.#corruptLogs.failures()
     for (const [group, { error, isLastCopy }] of this.repairs.states) {
-      if (this.#corruptions.has(group)) continue
+      if (failures.some((failure) => failure.group === group)) continue
       const stage = this.snapshots.receiving(group) === undefined ? 'corrupt' : 'catching-up'
       failures.push({ group, error, stage, ...(isLastCopy && { isLastCopy }) })
     }
@@ -291,7 +220,7 @@ export class Engine {
 
   /** Whether the group's replica on this node has a corrupt log and has not been replaced. */
   isCorrupt(group: number): boolean {
-    return this.#corruptions.has(group) && this.host.replica(group)?.stopped !== false
+    return this.#corruptLogs.has(group)
   }
 
   /** Returns the groups whose running replicas wait for a restore, or are in the middle of one. */
@@ -305,8 +234,7 @@ export class Engine {
   /** Stops the groups and flushes the applied state. The data directory stays open. */
   async close(): Promise<void> {
     this.#closing = true
-    // Every replica is about to stop, which would make the replacements look corrupt.
-    for (const group of this.#corruptions.keys()) if (!this.isCorrupt(group)) this.#corruptions.delete(group)
+    for (const { group } of this.host.replicas) this.#corruptLogs.beforeStop(group)
     this.repairs.close()
     try {
       await this.#verifier.close()

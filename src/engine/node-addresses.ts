@@ -19,7 +19,7 @@ export class NodeAddresses {
     this.#addressInMap = addressInMap
   }
 
-  of(node: NodeId): Address | undefined {
+  addressOf(node: NodeId): Address | undefined {
     return this.#addressInMap(node) ?? this.#departed.get(node)
   }
 

@@ -99,7 +99,7 @@ export class RaftMessenger {
    */
   send(replica: Replica, message: Message): void {
     const node = nodeOf(message.to)
-    const address = this.#options.addresses.of(node)
+    const address = this.#options.addresses.addressOf(node)
     if (address === undefined) return
     let outgoing = this.#outgoing.get(address)
     if (outgoing === undefined) {
@@ -164,7 +164,7 @@ export class RaftMessenger {
   /** Sends an empty bundle as a keepalive to a node that otherwise receives little from this one. */
   #sendKeepalive(node: NodeId): void {
     const { addresses, messenger } = this.#options
-    const address = addresses.of(node)
+    const address = addresses.addressOf(node)
     if (address !== undefined) messenger.send(address, Channel.raft, emptyBody)
     messenger.flush()
   }

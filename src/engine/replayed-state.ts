@@ -20,6 +20,17 @@ export interface ReplayedStateOptions {
   readonly runtime: Runtime
 }
 
+export interface Replay {
+  /** Reads committed entries, like `Replica.readCommitted`. */
+  read(first: number, last: number, maxBytes: number): Promise<readonly Entry[]>
+  /** Yields to the node's callers. It is awaited after each read's entries, and may reject to end the replay. */
+  pace(): Promise<void>
+  /** Whether to yield already before the next entry. */
+  isPaceDue?(): boolean
+}
+
+const readBytes = 64 * 1024
+
 /** The owner of a state that is never flushed. */
 const inertOwner: StateOwner = {
   durableIndex: 0,
@@ -58,6 +69,20 @@ export class ReplayedState {
 
   get index(): number {
     return this.store.appliedIndex
+  }
+
+  /** Applies the log up to a committed index. Resolves to false if the log no longer has the entries. */
+  async advanceTo(index: number, { read, pace, isPaceDue }: Replay): Promise<boolean> {
+    while (this.index < index) {
+      const entries = await read(this.index + 1, index, readBytes)
+      if (entries.length === 0) return false
+      for (const entry of entries) {
+        this.apply(entry)
+        if (isPaceDue?.()) await pace()
+      }
+      await pace()
+    }
+    return true
   }
 
   /** Applies the next log entry. */

@@ -5,11 +5,11 @@
  * replica whose state is unreadable is loaded on its log alone, so that it can vote until its state is rebuilt.
  */
 import { CorruptionError } from '../base/errors.js'
-import { type MemberId, memberId, type NodeId, nodeOf } from '../base/node-id.js'
+import { type MemberId, memberId, nodeOf } from '../base/node-id.js'
 import { Pacer } from '../base/pacer.js'
-import type { Runtime } from '../base/runtime.js'
 import { RaftCore } from '../raft/core.js'
 import { membersOf } from '../raft/quorum.js'
+import type { NodeContext } from '../transport/rpc/node-context.js'
 import type { Repairs } from './corruption/repairs.js'
 import type { StateVerifier } from './corruption/state-verifier.js'
 import type { Host } from './host.js'
@@ -27,9 +27,7 @@ import { type EngineLimits, type EngineTimers, shareLimits } from './tuning.js'
 /** The number of flush portions that are assembled per second, over all groups. Each takes half a millisecond. */
 const flushPortionsPerSecond = 333
 
-export interface ReplicaLoaderOptions {
-  readonly nodeId: NodeId
-  readonly runtime: Runtime
+export interface ReplicaLoaderOptions extends NodeContext {
   readonly log: LogStore
   /** Its state database may be replaced while no replica is loaded. */
   readonly directory: { readonly state: Database }
@@ -66,7 +64,7 @@ export class ReplicaLoader {
   }
 
   async #load({ group, incarnation, initialMembers }: ReplicaRecord): Promise<Replica> {
-    const { nodeId, runtime, log, directory, timers, host, snapshots, repairs, verifier, onFailure } = this.#options
+    const { nodeId, runtime, directory, timers, host, repairs, onFailure } = this.#options
     const limits = shareLimits(this.#options.limits, this.#stores.size + 1)
     const owner = new ReplicaStateOwner(host, onFailure)
     const store = new StateStore({
@@ -107,22 +105,7 @@ export class ReplicaLoader {
       random: () => runtime.random(),
     })
     const compaction = { maxBytes: limits.compactLogBytes, maxEntries: limits.compactLogEntries }
-    owner.replica = new Replica({
-      group,
-      member,
-      incarnation,
-      core,
-      store,
-      machine,
-      log,
-      compaction,
-      timers,
-      runtime,
-      host,
-      snapshots,
-      repairs,
-      verifier,
-    })
+    owner.replica = new Replica({ ...this.#options, group, member, incarnation, core, store, machine, compaction })
     try {
       owner.replica.loadMetadata()
     } catch (error) {

@@ -16,22 +16,17 @@
 
 import { CorruptionError, UnavailableError } from '../base/errors.js'
 import { type NodeId, nodeOf } from '../base/node-id.js'
-import type { Runtime } from '../base/runtime.js'
 import type { InstallRequest } from '../raft/types.js'
 import { SnapshotErrorCode } from '../snapshot/messages.js'
 import { SnapshotReceiver, type SnapshotTarget, type TransferStatus } from '../snapshot/receiver.js'
 import { type SnapshotCapture, SnapshotSender } from '../snapshot/sender.js'
 import { verifiedReads } from '../snapshot/verified-reads.js'
-import type { MessengerFace } from '../transport/rpc/messenger.js'
-import type { Address } from '../transport/transport.js'
+import type { NodeContext } from '../transport/rpc/node-context.js'
 import type { Replica, ReplicaSnapshots } from './replica.js'
 import { captureState } from './storage/state/state-capture.js'
 import type { CheckpointHandle, StateCheckpoints } from './storage/state/state-checkpoints.js'
 
-export interface SnapshotsOptions {
-  readonly messenger: MessengerFace
-  readonly runtime: Runtime
-  readonly addressOf: (nodeId: NodeId) => Address | undefined
+export interface SnapshotsOptions extends NodeContext {
   /** Returns this node's replica of a group, if it has a running one. */
   readonly replicaOf: (group: number) => Replica | undefined
   readonly checkpoints: StateCheckpoints
@@ -73,15 +68,8 @@ export class Snapshots implements ReplicaSnapshots {
 
   constructor(options: SnapshotsOptions) {
     this.#options = options
-    const { messenger, runtime, addressOf, chunkBytes, maxBytesPerSecond, pauseMsAfter, onFailure } = options
-    this.#sender = new SnapshotSender({
-      messenger,
-      runtime,
-      chunkBytes,
-      pauseMsAfter,
-      capture: (group, minIndex, peer) => this.#capture(group, minIndex, peer),
-    })
-    this.#receiver = new SnapshotReceiver({ messenger, runtime, addressOf, maxBytesPerSecond, pauseMsAfter, onFailure })
+    this.#sender = new SnapshotSender({ ...options, capture: (...request) => this.#capture(...request) })
+    this.#receiver = new SnapshotReceiver(options)
   }
 
   /** The number of snapshots that this node is sending. */

@@ -196,7 +196,6 @@ async function openComponents(options: MemberOptions, settings: MemberSettings):
       ...context,
       tuning,
       onStatus,
-      addressOf: (node) => router.addressOf(node),
       initialRestore: () => router.restore,
       onRepair: (text) => onNotice('info', text),
     })

@@ -3,7 +3,7 @@
  *
  * Invariants:
  * 1. Each group has at most one transfer. It keeps pulling from the node that holds the snapshot, even if the leader
- *    changes. A lost connection or response costs one chunk.
+ *    changes.
  * 2. If that node or its snapshot is gone, the transfer ends. The current leader repeats its offer, which starts a new
  *    one.
  * 3. Rate and memory are limited: a transfer holds at most two chunks, at most `maxTransfers` run concurrently, and all
@@ -15,26 +15,12 @@
 
 import PQueue from 'p-queue'
 import { warnOfFailure } from '../base/background.js'
-import { ClosedError, CorruptionError, type QuorateError, UnavailableError } from '../base/errors.js'
+import { ClosedError, CorruptionError, UnavailableError } from '../base/errors.js'
 import type { NodeId } from '../base/node-id.js'
 import { Pacer, pause } from '../base/pacer.js'
-import { isTransient } from '../base/retry.js'
-import type { Runtime } from '../base/runtime.js'
-import type { MessengerFace } from '../transport/rpc/messenger.js'
-import type { Address } from '../transport/transport.js'
-import {
-  decodeChunk,
-  decodeManifest,
-  encodeChunkRequest,
-  encodeOpen,
-  initialTotals,
-  type SnapshotChunk,
-  SnapshotErrorCode,
-  type SnapshotManifest,
-  SnapshotMethod,
-  type SnapshotRecord,
-  type SnapshotTotals,
-} from './messages.js'
+import type { NodeContext } from '../transport/rpc/node-context.js'
+import { ChunkPuller, type PullPolicy } from './chunk-puller.js'
+import { type SnapshotChunk, type SnapshotManifest, SnapshotMethod, type SnapshotRecord } from './messages.js'
 
 /** The destination of a group's snapshot. */
 export interface SnapshotTarget {
@@ -53,10 +39,7 @@ export interface SnapshotTarget {
   discard(): void
 }
 
-export interface SnapshotReceiverOptions {
-  readonly messenger: MessengerFace
-  readonly runtime: Runtime
-  readonly addressOf: (node: NodeId) => Address | undefined
+export interface SnapshotReceiverOptions extends NodeContext {
   /** The rate limit for all of this node's transfers together. */
   readonly maxBytesPerSecond: number
   /** Returns how long to yield to callers after storing a chunk took `workMs`. Default: as long as it took. */
@@ -94,16 +77,12 @@ interface Transfer {
   readonly from: NodeId
   readonly minIndex: number
   readonly controller: AbortController
-  totals: SnapshotTotals | null
-  /** The size of the previous chunk, which counts against the rate limit while the next one is fetched. */
-  unpacedBytes: number
+  readonly puller: ChunkPuller
   hasStoringFailed: boolean
   done: Promise<void>
 }
 
 const maxRepeatMs = 2000
-/** Error codes for which resending the request cannot help. */
-const permanentCodes = new Set<string>([SnapshotErrorCode.gone, SnapshotErrorCode.none])
 
 export class SnapshotReceiver {
   readonly #options: Required<Omit<SnapshotReceiverOptions, 'onRetry'>> & Pick<SnapshotReceiverOptions, 'onRetry'>
@@ -111,6 +90,7 @@ export class SnapshotReceiver {
   readonly #notBeforeMs = new Map<number, number>()
   readonly #queue: PQueue
   readonly #pacer: Pacer
+  readonly #policy: PullPolicy
   #isClosed = false
 
   constructor(options: SnapshotReceiverOptions) {
@@ -122,16 +102,19 @@ export class SnapshotReceiver {
       pauseMsAfter: (workMs) => workMs,
       ...options,
     }
-    this.#queue = new PQueue({ concurrency: this.#options.maxTransfers })
+    const { maxTransfers, repeatMs, giveUpMs } = this.#options
+    const resendMs = (resends: number) => Math.min(repeatMs * 2 ** resends, maxRepeatMs)
+    this.#policy = { methods: SnapshotMethod, resendMs, giveUpMs }
+    this.#queue = new PQueue({ concurrency: maxTransfers })
     this.#pacer = new Pacer(options.runtime, options.maxBytesPerSecond)
   }
 
   /** Returns the progress of a group's running or queued transfer. */
   status(group: number): TransferStatus | undefined {
     const transfer = this.#transfers.get(group)
-    return (
-      transfer && { from: transfer.from, records: transfer.totals?.records ?? 0, bytes: transfer.totals?.bytes ?? 0 }
-    )
+    if (transfer === undefined) return undefined
+    const { records, bytes } = transfer.puller.totals
+    return { from: transfer.from, records, bytes }
   }
 
   /**
@@ -148,8 +131,7 @@ export class SnapshotReceiver {
       from,
       minIndex,
       controller,
-      totals: null,
-      unpacedBytes: 0,
+      puller: new ChunkPuller(this.#options, from, this.#policy),
       hasStoringFailed: false,
       done: Promise.resolve(),
     }
@@ -173,11 +155,8 @@ export class SnapshotReceiver {
   async #run(transfer: Transfer): Promise<void> {
     const { group, controller, target } = transfer
     const { runtime, retryMs, onRetry, onFailure } = this.#options
-    let session: number | null = null
     try {
-      controller.signal.throwIfAborted()
       const manifest = await this.#open(transfer)
-      session = manifest.session
       await this.#pull(transfer, manifest)
       controller.signal.throwIfAborted()
       await this.#store(transfer, () => target.install(manifest))
@@ -192,7 +171,7 @@ export class SnapshotReceiver {
       }
     } finally {
       this.#transfers.delete(group)
-      if (session !== null) this.#closeSession(transfer, session)
+      if (!this.#isClosed) transfer.puller.close()
     }
   }
 
@@ -206,9 +185,8 @@ export class SnapshotReceiver {
     }
   }
 
-  async #open(transfer: Transfer): Promise<SnapshotManifest> {
-    const { group, from, minIndex } = transfer
-    const manifest = await this.#request(transfer, SnapshotMethod.open, encodeOpen(group, minIndex), decodeManifest)
+  async #open({ group, from, minIndex, puller, controller }: Transfer): Promise<SnapshotManifest> {
+    const manifest = await puller.open(group, minIndex, controller.signal)
     if (manifest.group !== group || manifest.index < minIndex)
       throw new UnavailableError(`Node ${from} offered a snapshot of another group, or an older one than requested`)
     return manifest
@@ -219,16 +197,15 @@ export class SnapshotReceiver {
     const { target, controller } = transfer
     const { runtime, pauseMsAfter } = this.#options
     await this.#store(transfer, () => target.begin())
-    transfer.totals = initialTotals(manifest)
-    let next = this.#chunk(transfer, manifest, 0, transfer.totals)
+    let next = this.#chunk(transfer)
     for (;;) {
       const chunk = await next
-      transfer.totals = chunk.totals
+      transfer.puller.consume(chunk)
       // The replica has caught up in another way.
       if (target.appliedIndex >= manifest.index)
         throw new UnavailableError('The state has overtaken the snapshot, which is no longer needed')
       if (!chunk.isLast) {
-        next = this.#chunk(transfer, manifest, chunk.sequence + 1, chunk.totals)
+        next = this.#chunk(transfer)
         // The next iteration awaits this promise. If storing fails first, its rejection must not be unhandled.
         next.catch(() => {})
       }
@@ -241,97 +218,10 @@ export class SnapshotReceiver {
     }
   }
 
-  async #chunk(
-    transfer: Transfer,
-    { session }: SnapshotManifest,
-    sequence: number,
-    before: SnapshotTotals,
-  ): Promise<SnapshotChunk> {
-    const { signal } = transfer.controller
-    const [, chunk] = await Promise.all([
-      this.#pacer.consume(transfer.unpacedBytes, signal),
-      this.#request(transfer, SnapshotMethod.chunk, encodeChunkRequest(session, sequence), (bytes) => {
-        transfer.unpacedBytes = bytes.length
-        return decodeChunk(bytes, session, sequence, before)
-      }),
-    ])
-    if (chunk.isLast) await this.#pacer.consume(transfer.unpacedBytes, signal)
+  /** The previous chunk counts against the rate limit while the next one is fetched. */
+  async #chunk({ puller, controller: { signal } }: Transfer): Promise<SnapshotChunk> {
+    const [, chunk] = await Promise.all([this.#pacer.consume(puller.chunkBytes, signal), puller.fetch(signal)])
+    if (chunk.isLast) await this.#pacer.consume(puller.chunkBytes, signal)
     return chunk
-  }
-
-  /** Resends a request until a valid response arrives, the sender refuses permanently, or `giveUpMs` has passed. */
-  #request<T>(
-    { from, controller }: Transfer,
-    method: string,
-    payload: Uint8Array,
-    decode: (bytes: Uint8Array) => T,
-  ): Promise<T> {
-    const { runtime, messenger, addressOf, repeatMs, giveUpMs } = this.#options
-    const { signal } = controller
-    return new Promise((resolve, reject) => {
-      const startMs = runtime.nowMs()
-      const requests = new AbortController()
-      let cancelTimer = () => {}
-      let isSettled = false
-      let lastError: unknown
-      const settle = (finish: () => void) => {
-        if (isSettled) return
-        isSettled = true
-        cancelTimer()
-        signal.removeEventListener('abort', onAbort)
-        requests.abort()
-        finish()
-      }
-      const onAbort = () => settle(() => reject(signal.reason))
-      const onError = (error: unknown) => {
-        lastError = error
-        const shouldRetry =
-          error instanceof CorruptionError ||
-          (isTransient(error, { idempotent: false }) && !permanentCodes.has((error as QuorateError).code))
-        if (!shouldRetry) settle(() => reject(error))
-      }
-      const onReply = (bytes: Uint8Array) => {
-        if (isSettled) return
-        try {
-          const response = decode(bytes)
-          settle(() => resolve(response))
-        } catch (error) {
-          onError(error)
-        }
-      }
-      const send = (waitMs: number) => {
-        if (runtime.nowMs() - startMs >= giveUpMs) {
-          settle(() =>
-            reject(
-              new UnavailableError(
-                `Node ${from} has stopped sending the snapshot: no valid response for ${giveUpMs} ms`,
-                'UNAVAILABLE',
-                { cause: lastError },
-              ),
-            ),
-          )
-          return
-        }
-        const address = addressOf(from)
-        // An unknown address may become known before the next attempt.
-        if (address !== undefined)
-          messenger
-            .request(address, method, payload, { timeoutMs: giveUpMs, signal: requests.signal })
-            .then(onReply, onError)
-        cancelTimer = runtime.schedule(waitMs, () => send(Math.min(2 * waitMs, maxRepeatMs)))
-      }
-      if (signal.aborted) return onAbort()
-      signal.addEventListener('abort', onAbort, { once: true })
-      send(repeatMs)
-    })
-  }
-
-  #closeSession({ from }: Transfer, session: number): void {
-    const address = this.#options.addressOf(from)
-    if (address === undefined || this.#isClosed) return
-    // This is best effort, because the sender expires idle sessions anyway.
-    this.#options.messenger
-      .request(address, SnapshotMethod.close, encodeChunkRequest(session, 0), { timeoutMs: 1000 })
-      .catch(() => {})
   }
 }

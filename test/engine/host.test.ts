@@ -157,7 +157,7 @@ describe('Host', () => {
       fixture.known = ['b', 'c']
       fixture.append('a', 1, [0, 0], run(1, 1, 1), 1)
       await until(() => sentTo(fixture, 'a').some(({ type }) => type === 'append-reply'))
-      expect(fixture.engine.addresses.of('a')).to.equal('address of a')
-      expect(fixture.engine.addresses.of('nobody')).to.equal(undefined)
+      expect(fixture.engine.addresses.addressOf('a')).to.equal('address of a')
+      expect(fixture.engine.addresses.addressOf('nobody')).to.equal(undefined)
     }))
 })

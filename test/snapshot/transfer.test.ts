@@ -119,7 +119,8 @@ class Transfers {
     this.receiver = new SnapshotReceiver({
       messenger,
       runtime: this.world.runtime,
-      addressOf: (node) => node,
+      nodeId: 'z',
+      router: { addressOf: (node) => node },
       maxBytesPerSecond: 1e9,
       repeatMs: 500,
       giveUpMs: 5000,

@@ -1,6 +1,5 @@
-/** Injected bugs in backups. Each makes a complete backup show a state that never existed, which violates B1 or B2. */
-import { GroupSnapshot } from '../../../src/backup/group-snapshot.js'
 import { Barriers } from '../../../src/engine/machine/barriers.js'
+import { ReplayedState } from '../../../src/engine/replayed-state.js'
 import { Replica } from '../../../src/engine/replica.js'
 import {
   BarrierAction,
@@ -81,7 +80,7 @@ export const backupMutations: readonly NodeMutation[] = [
     plan: 'backups',
     description: 'A backup has the checkpoint of a group, but not the log from there to the barrier (B1)',
     inject: (seams) => {
-      seams.replace(GroupSnapshot, 'apply', (apply) => {
+      seams.replace(ReplayedState, 'apply', (apply) => {
         return function (entry) {
           return apply.call(this, { ...entry, kind: EntryKind.noop })
         }

@@ -27,7 +27,6 @@ const catchUpPollMs = 10
 const checkpointRetryMs = 250
 /** The most bytes of log entries that are applied on top of the checkpoint. Their changes stay in memory. */
 const maxReplayBytes = 32 * 1024 * 1024
-const replayReadBytes = 64 * 1024
 const replaySliceMs = 1
 /** A request waits this long for its step to end, and is then answered with the progress. */
 const responseMs = 500
@@ -166,22 +165,22 @@ export class DigestJob {
     const replica = this.#replica
     if (state.index > index) throw new UnavailableError(`The replica's checkpoint is later than index ${index}`)
     await this.#catchUp(index, () => replica.core.commitIndex)
-    for (let bytes = 0; state.index < index; ) {
-      const entries = await replica.readCommitted(state.index + 1, index, replayReadBytes).catch((cause: unknown) => {
-        // The state is not to blame. The next verification of the files deals with a corrupt entry.
-        throw new UnavailableError(messageOf(cause), 'UNAVAILABLE', { cause })
-      })
-      if (entries.length === 0)
-        throw new UnavailableError(`The replica's log no longer has the entries from index ${state.index + 1} on`)
-      for (const entry of entries) {
-        bytes += entry.data.length
-        if (bytes > maxReplayBytes)
-          throw new UnavailableError(`The replica's checkpoint is too far behind index ${index}`)
-        state.apply(entry)
-        if (runtime.nowMs() - this.#workingSinceMs >= replaySliceMs) await this.#pace(0)
-      }
-      await this.#pace(0)
-    }
+    let bytes = 0
+    const isReached = await state.advanceTo(index, {
+      read: async (...range) => {
+        const entries = await replica.readCommitted(...range).catch((cause: unknown) => {
+          // The state is not to blame. The next verification of the files deals with a corrupt entry.
+          throw new UnavailableError(messageOf(cause), 'UNAVAILABLE', { cause })
+        })
+        for (const { data } of entries) bytes += data.length
+        if (bytes <= maxReplayBytes) return entries
+        throw new UnavailableError(`The replica's checkpoint is too far behind index ${index}`)
+      },
+      pace: () => this.#pace(0),
+      isPaceDue: () => runtime.nowMs() - this.#workingSinceMs >= replaySliceMs,
+    })
+    if (!isReached)
+      throw new UnavailableError(`The replica's log no longer has the entries from index ${state.index + 1} on`)
   }
 
   /** Waits until `reached` returns at least `index`. */

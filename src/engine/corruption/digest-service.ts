@@ -10,10 +10,9 @@
  */
 import { inBackground } from '../../base/background.js'
 import { CorruptionError, messageOf, OverloadedError } from '../../base/errors.js'
-import type { NodeId } from '../../base/node-id.js'
 import { Pacer, pause } from '../../base/pacer.js'
-import type { Cancel, Runtime } from '../../base/runtime.js'
-import type { MessengerFace } from '../../transport/rpc/messenger.js'
+import type { Cancel } from '../../base/runtime.js'
+import type { NodeContext } from '../../transport/rpc/node-context.js'
 import type { CallerLoad } from '../caller-load.js'
 import type { HeldState, Snapshots } from '../snapshots.js'
 import type { ReplicaFailure } from './corrupt-state.js'
@@ -36,16 +35,13 @@ export const jobIdleMs = 20_000
 const maxJobs = 16
 const maxCheckpoints = 2
 
-export interface DigestServiceOptions extends FileVerificationOptions {
+export interface DigestServiceOptions extends FileVerificationOptions, NodeContext {
   readonly engine: FileVerificationOptions['engine'] & {
     readonly snapshots: Snapshots
     readonly load: CallerLoad
     failedReplicas(): ReplicaFailure[]
   }
-  readonly nodeId: NodeId
-  readonly messenger: MessengerFace
   readonly ownership: { readonly shards: number }
-  readonly runtime: Runtime
 }
 
 export class DigestService {

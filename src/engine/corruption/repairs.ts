@@ -15,9 +15,8 @@
 import { inBackground } from '../../base/background.js'
 import { CorruptionError, storageFailure, UnavailableError } from '../../base/errors.js'
 import type { NodeId } from '../../base/node-id.js'
-import type { Cancel, Runtime } from '../../base/runtime.js'
-import type { MessengerFace } from '../../transport/rpc/messenger.js'
-import type { Address } from '../../transport/transport.js'
+import type { Cancel } from '../../base/runtime.js'
+import type { NodeContext } from '../../transport/rpc/node-context.js'
 import type { Host } from '../host.js'
 import type { Incarnations } from '../incarnations.js'
 import type { Replica } from '../replica.js'
@@ -31,12 +30,8 @@ import { DatabaseReplacement } from './database-replacement.js'
 import { type HealthRequest, handOver, nodesWith, StateHealth, StateSurveys, type Survey } from './state-health.js'
 import { affects, errorOfFile, type StateVerifier } from './state-verifier.js'
 
-export interface RepairsOptions {
-  readonly nodeId: NodeId
+export interface RepairsOptions extends NodeContext {
   readonly directory: DataDirectory
-  readonly runtime: Runtime
-  readonly messenger: MessengerFace
-  readonly addressOf: (node: NodeId) => Address | undefined
   readonly host: Host
   readonly snapshots: Snapshots
   readonly incarnations: Incarnations

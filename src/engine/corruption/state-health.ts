@@ -1,10 +1,8 @@
 /** StateSurveys asks the other members of a group what their states are good for, and serves that request. */
 import { Reader, Writer } from '../../base/codec.js'
-import { QuorateError, UnavailableError } from '../../base/errors.js'
 import { type NodeId, nodeOf } from '../../base/node-id.js'
 import { membersOf } from '../../raft/quorum.js'
-import type { MessengerFace } from '../../transport/rpc/messenger.js'
-import type { Address } from '../../transport/transport.js'
+import { askNode, checkAddressee, type NodeContext } from '../../transport/rpc/node-context.js'
 import type { Replica } from '../replica.js'
 
 /** What a member's state is good for. Each level includes the lower ones. */
@@ -31,10 +29,7 @@ export interface HealthRequest {
   readonly wantsPromise: boolean
 }
 
-export interface StateSurveysOptions {
-  readonly nodeId: NodeId
-  readonly messenger: MessengerFace
-  readonly addressOf: (node: NodeId) => Address | undefined
+export interface StateSurveysOptions extends NodeContext {
   readonly healthOf: (request: HealthRequest) => StateHealth
 }
 
@@ -51,12 +46,10 @@ export class StateSurveys {
 
   constructor(options: StateSurveysOptions) {
     this.#options = options
-    const { nodeId, messenger, healthOf } = options
+    const { messenger, healthOf } = options
     messenger.handle(method, (_from, request) => {
       const reader = new Reader(request)
-      const node = reader.text()
-      if (node !== nodeId)
-        throw new UnavailableError(`The request reached the wrong node: this is node ${nodeId}, not ${node}`)
+      checkAddressee(options, reader.text())
       return Uint8Array.of(
         healthOf({ group: reader.varint(), minIndex: reader.varint(), wantsPromise: reader.u8() === 1 }),
       )
@@ -84,16 +77,11 @@ export class StateSurveys {
   }
 
   async #request(node: NodeId, { group, minIndex, wantsPromise }: HealthRequest): Promise<StateHealth | null> {
-    const { messenger, addressOf } = this.#options
-    const address = addressOf(node)
-    if (address === undefined) return null
-    const request = new Writer(96).text(node).varint(group).varint(minIndex).u8(Number(wantsPromise)).finish()
-    try {
-      return new Reader(await messenger.request(address, method, request, { timeoutMs })).u8() as StateHealth
-    } catch (error) {
-      // A node of 0.1.0 never discards its state.
-      return error instanceof QuorateError && error.code === 'UNKNOWN_METHOD' ? StateHealth.kept : null
-    }
+    const payload = new Writer(96).text(node).varint(group).varint(minIndex).u8(Number(wantsPromise)).finish()
+    const decode = (reply: Uint8Array) => new Reader(reply).u8() as StateHealth
+    const { response, failure } = await askNode(this.#options, node, { method, payload, timeoutMs, decode })
+    // A node of 0.1.0 never discards its state.
+    return failure === 'unsupported' ? StateHealth.kept : (response ?? null)
   }
 }
 

@@ -163,7 +163,9 @@ export class EngineFixture {
         messenger: this.messenger,
         tuning: { ...defaultTuning, ...tuning },
         timers: { electionTimeoutMs, heartbeatIntervalMs, isSharedBy: () => true },
-        addressOf: (nodeId) => (this.known?.includes(nodeId) === false ? undefined : `address of ${nodeId}`),
+        router: {
+          addressOf: (nodeId) => (this.known?.includes(nodeId) === false ? undefined : `address of ${nodeId}`),
+        },
         onFailure: (error) => this.failures.push(error),
         onStatus: () => {},
       })
