@@ -14,11 +14,10 @@
 import { storageFailure } from '../base/errors.js'
 import { Histogram } from '../base/histogram.js'
 import { type MemberId, type NodeId, nodeOf } from '../base/node-id.js'
-import type { Runtime } from '../base/runtime.js'
+import type { Cancel, Runtime } from '../base/runtime.js'
 import type { Timers } from '../base/timers.js'
 import type { Message, MessageAfterPersist, Role } from '../raft/types.js'
 import type { MessengerFace } from '../transport/rpc/messenger.js'
-import { Alarm } from './alarm.js'
 import { NextWrite } from './next-write.js'
 import type { NodeAddresses } from './node-addresses.js'
 import { RaftMessenger } from './raft-messenger.js'
@@ -382,5 +381,41 @@ export class Host implements ReplicaHost {
     if (works.length === 0 || this.#failed) return
     await this.#options.log.write(works)
     for (const { group, work } of works) this.replica(group)!.core.step({ type: 'persisted', sequence: work!.sequence })
+  }
+}
+
+/** Alarm serves many deadlines with one timer. It fires at the earliest time that was set since it last fired. */
+class Alarm {
+  readonly #runtime: Runtime
+  readonly #onDue: () => void
+  #cancel: Cancel | null = null
+  #dueMs = Number.POSITIVE_INFINITY
+  #stopped = false
+
+  constructor(runtime: Runtime, onDue: () => void) {
+    this.#runtime = runtime
+    this.#onDue = onDue
+  }
+
+  /** Ensures that the alarm fires no later than `timeMs`. */
+  set(timeMs: number): void {
+    if (this.#stopped || timeMs >= this.#dueMs) return
+    this.#cancel?.()
+    this.#dueMs = timeMs
+    // Defer once more: after an event loop stall, timers fire before the sockets are read, and the unread messages may
+    // come from a leader that is still alive.
+    const onTimer = () => this.#runtime.defer(() => this.#fire())
+    this.#cancel = this.#runtime.schedule(Math.max(0, timeMs - this.#runtime.nowMs()), onTimer)
+  }
+
+  #fire(): void {
+    this.#cancel = null
+    this.#dueMs = Number.POSITIVE_INFINITY
+    if (!this.#stopped) this.#onDue()
+  }
+
+  stop(): void {
+    this.#stopped = true
+    this.#cancel?.()
   }
 }

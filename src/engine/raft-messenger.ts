@@ -9,19 +9,17 @@
  * 3. A message carries the incarnations of its sender and its receiver, and is delivered only to the replica with that
  *    incarnation (hazards p5, n17, D5.45).
  * 4. A message is delivered only on the node for which it is meant, even if another node has taken over that node's
- *    address (addressee.ts).
+ *    address (`addresseeGroup`).
  */
 import { Reader, Writer } from '../base/codec.js'
-import { incarnationOf, type NodeId, nodeOf } from '../base/node-id.js'
+import { incarnationOf, type MemberId, memberId, type NodeId, nodeOf } from '../base/node-id.js'
 import type { Runtime } from '../base/runtime.js'
 import type { Timers } from '../base/timers.js'
 import { decodeMessage, encodeMessage } from '../raft/message-codec.js'
 import type { Message } from '../raft/types.js'
 import { Channel, type MessengerFace, type Sender } from '../transport/rpc/messenger.js'
 import type { Address } from '../transport/transport.js'
-import { addresseeGroup, addresseeOf, writeAddressee } from './addressee.js'
 import { Liveness } from './liveness.js'
-import { MemberNames } from './member-names.js'
 import type { NodeAddresses } from './node-addresses.js'
 import type { Replica } from './replica.js'
 
@@ -182,4 +180,61 @@ export class RaftMessenger {
     this.#stopped = true
     this.#liveness.stop()
   }
+}
+
+/** Incarnation numbers come from the network, so the cache is cleared when it exceeds this size. */
+const maxNames = 10_000
+
+/**
+ * MemberNames interns the member ids of other nodes' replicas, because every message compares them and looks them up.
+ */
+class MemberNames {
+  readonly #names = new Map<NodeId, Map<number, MemberId>>()
+  #count = 0
+
+  of(nodeId: NodeId, incarnation: number): MemberId {
+    if (incarnation === 0) return memberId(nodeId, 0)
+    let byIncarnation = this.#names.get(nodeId)
+    if (byIncarnation === undefined) {
+      byIncarnation = new Map()
+      this.#names.set(nodeId, byIncarnation)
+    }
+    let name = byIncarnation.get(incarnation)
+    if (name === undefined) {
+      if (++this.#count > maxNames) {
+        this.#names.clear()
+        this.#count = 0
+      }
+      name = memberId(nodeId, incarnation)
+      byIncarnation.set(incarnation, name)
+    }
+    return name
+  }
+}
+
+/**
+ * The group of the addressee record, which names the node for which the following messages of a bundle are meant.
+ *
+ * Another node may have taken over an address, and the replicas of all initial members have the same incarnation. A
+ * heartbeat that reached the wrong follower would make it commit entries that it never matched with the leader, and a
+ * vote that reached the wrong candidate would count twice (hazard n18).
+ *
+ * Invariant: the record is a valid message for a group that cannot exist, so a release that does not know it skips it.
+ */
+export const addresseeGroup = 0xffff
+
+const incarnationSeparator = '#'.charCodeAt(0)
+
+/** Returns the 32-bit FNV-1a hash of the id of a member's node. */
+function addresseeOf(member: MemberId): number {
+  let hash = 0x811c9dc5
+  for (let index = 0; index < member.length && member.charCodeAt(index) !== incarnationSeparator; index++)
+    hash = Math.imul(hash ^ member.charCodeAt(index), 0x01000193)
+  return hash >>> 0
+}
+
+/** Writes the record. The hash takes the place of the message's term. */
+function writeAddressee(bundle: Writer, addressee: number): void {
+  bundle.varint(addresseeGroup).varint(0).varint(0)
+  encodeMessage(bundle, { type: 'heartbeat-reply', from: '', to: '', term: addressee, round: 0 })
 }

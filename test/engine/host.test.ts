@@ -4,7 +4,7 @@
  */
 import { expect } from 'chai'
 import { Reader } from '../../src/base/codec.js'
-import { addresseeGroup } from '../../src/engine/addressee.js'
+import { addresseeGroup } from '../../src/engine/raft-messenger.js'
 import { decodeMessage } from '../../src/raft/message-codec.js'
 import type { Message, VoteRequest } from '../../src/raft/types.js'
 import { until } from '../support/conditions.js'

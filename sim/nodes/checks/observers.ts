@@ -5,9 +5,9 @@
 
 import { Reader } from '../../../src/base/codec.js'
 import { memberId } from '../../../src/base/node-id.js'
-import { addresseeGroup } from '../../../src/engine/addressee.js'
 import { Host } from '../../../src/engine/host.js'
 import { KvMachine } from '../../../src/engine/machine/kv-machine.js'
+import { addresseeGroup } from '../../../src/engine/raft-messenger.js'
 import { Replica } from '../../../src/engine/replica.js'
 import { KvService } from '../../../src/engine/service/kv-service.js'
 import { GroupLog, type GroupWork } from '../../../src/engine/storage/log/group-log.js'

@@ -13,16 +13,19 @@
  * 4. Every failure to open the directory is a QuorateError that names it.
  */
 
-import { closeSync, constants, fstatSync, openSync, realpathSync, statSync } from 'node:fs'
+import { closeSync, constants, fstatSync, openSync, readdirSync, readFileSync, realpathSync, statSync } from 'node:fs'
+import { rm, stat, writeFile } from 'node:fs/promises'
 import { join, resolve } from 'node:path'
-import { InvalidArgumentError, messageOf, QuorateError, RefusedError } from '../../../base/errors.js'
+import { CorruptionError, InvalidArgumentError, messageOf, QuorateError, RefusedError } from '../../../base/errors.js'
+import { orUndefined, refuseReservedPath, storeEntries } from '../../../base/owned-paths.js'
+import { systemRuntime } from '../../../base/runtime.js'
 import { removeCheckpoint } from '../leveldb/checkpoint.js'
+import { disableCorruptBlocks } from '../leveldb/corruption/before-open.js'
+import { verifyFiles } from '../leveldb/corruption/verify-files.js'
 import type { OpenDatabase } from '../leveldb/database.js'
 import { createPrivateDirectory } from '../leveldb/directories.js'
 import { openLevel } from '../leveldb/open-level.js'
-import { examineTables, markClosed } from './before-open.js'
 import { type LockFile, lockFile } from './file-lock.js'
-import { refuseForeignFiles } from './foreign-files.js'
 import { finishSettingAside } from './set-aside.js'
 import { type DirectoryKind, directoryKinds, upgradeDirectory } from './upgrade.js'
 import type { OnUpgrade } from './upgrade-progress.js'
@@ -156,4 +159,63 @@ function ownedDirectory(location: string, descriptor: number, unlock: () => void
 export function toOpenError(location: string, cause: unknown): QuorateError {
   if (cause instanceof QuorateError) return cause
   return new QuorateError('OPEN_FAILED', `${location} cannot be opened: ${messageOf(cause)}`, false, { cause })
+}
+
+/**
+ * Keeps a new store from adopting another program's files, such as an application's own `log` directory.
+ *
+ * Invariant: a store starts with nothing in its subdirectories, so it may later replace or delete what it finds there.
+ *
+ * Throws unless `location` is a data directory already, or can become one. It changes nothing.
+ */
+function refuseForeignFiles(location: string): void {
+  const namesIn = (entry: string) => orUndefined(() => readdirSync(join(location, entry))) ?? []
+  // A mounted volume or a checked-out directory is rarely quite empty.
+  const isContent = (name: string) => name !== 'lost+found' && !name.startsWith('.')
+  const used = storeEntries.find((entry) => namesIn(entry).some(isContent))
+  // This is read second, because a process that is creating the store at the same time writes it first.
+  const owner = orUndefined(() => readFileSync(join(location, 'owner'), 'latin1'))
+  if (owner === '' || owner?.startsWith('quorate ')) return
+  // 0.1.0-preview wrote no `owner` file.
+  if (['log', 'local'].flatMap(namesIn).some((name) => /^(?:CURRENT|LOCK|MANIFEST-\d+)$/.test(name))) return
+  refuseReservedPath(location)
+  if (used !== undefined)
+    throw new RefusedError(
+      'WRONG_FOLDER',
+      `${location} is incomplete or not a data directory, and a new store would take over its "${used}": use an empty directory`,
+    )
+}
+
+/** An empty file, which LevelDB ignores. It exists from the opening of the directory until it is closed. */
+const runningFile = join('state', 'running')
+/** A crash this soon after a start may be part of a loop. Supervisors commonly wait up to five minutes to restart. */
+const crashLoopMs = 10 * 60_000
+const metadataRange = { gte: Uint8Array.of(0x00), lt: Uint8Array.of(0x01) }
+
+/**
+ * Examines the tables of a node's databases before LevelDB opens them. Afterwards would be too late, because LevelDB
+ * may start a compaction at once, which aborts the process on some damage and gives other damage a valid checksum.
+ *
+ * Invariants:
+ * 1. A node never starts with corrupt metadata, which has no checksums of its own.
+ * 2. Corrupt tables in the state never prevent the start, because the replicas can be rebuilt.
+ *
+ * Throws CorruptionError if the metadata is corrupt. Call `markClosed` when the directory is closed.
+ */
+async function examineTables(location: string): Promise<void> {
+  const log = join(location, 'log')
+  // Opening the database reports a corrupt MANIFEST, and creates one that does not exist yet.
+  const corrupt = (await verifyFiles(log, undefined, metadataRange)).find(({ keys }) => keys !== null)
+  if (corrupt !== undefined) throw new CorruptionError(`${log} is corrupt: in ${corrupt.file}, ${corrupt.reason}`)
+  const running = join(location, runningFile)
+  const lastStart = await stat(running).catch(() => undefined)
+  const mayBeCrashLoop = lastStart !== undefined && systemRuntime.wallClockMs() - lastStart.mtimeMs < crashLoopMs
+  // Verifying a large state takes long. If a startup probe kills the process meanwhile, the next start is quick.
+  await markClosed(location)
+  await disableCorruptBlocks(join(location, 'state'), mayBeCrashLoop ? 'all' : 'indexes')
+  await writeFile(running, '').catch(() => {})
+}
+
+async function markClosed(location: string): Promise<void> {
+  await rm(join(location, runningFile), { force: true }).catch(() => {})
 }

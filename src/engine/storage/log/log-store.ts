@@ -17,16 +17,16 @@ import type { Entry, PersistWork } from '../../../raft/types.js'
 import type { Pace } from '../leveldb/database.js'
 import type { Anchor } from './anchor.js'
 import { type CleaningOptions, cleanSegment } from './clean-segment.js'
-import { saltBytes } from './frames.js'
+import { findFrames, frameBytes, isIntact, saltBytes } from './frames.js'
 import { addState, GroupLog, type GroupWork, type LoadedLog } from './group-log.js'
 import type { LogEnvironment } from './log-files.js'
+import { blockBytes } from './log-files.js'
 import type { GroupState, LogBase } from './log-records.js'
 import { LogScan, type ScannedLog } from './log-scan.js'
 import type { LogTable, StoredRecord } from './log-table.js'
 import { readEntries } from './read-entries.js'
 import { type Segment, SegmentPool } from './segment-pool.js'
 import { type OpenFrame, SegmentWriter } from './segment-writer.js'
-import { isSegmentIntact } from './verify-segment.js'
 
 export type { GroupWork, LoadedLog } from './group-log.js'
 export type { LogBase } from './log-records.js'
@@ -303,4 +303,42 @@ function splitIntoBatches(works: readonly GroupWork[]): readonly (readonly Group
 
 function continuationWork({ sequence }: PersistWork, entries: readonly Entry[]): PersistWork {
   return { sequence, hardState: null, reset: null, truncateFrom: null, entries }
+}
+
+/** Verifying this many bytes of the smallest frames takes less than a millisecond. */
+const verifiedReadBytes = 128 * 1024
+
+/**
+ * Verifies a segment of a running log against its checksums, to find damage before the next opening would.
+ *
+ * Invariant: only the frames that an opening relies on are examined: all durable frames of the newest segment, and the
+ * frames of an older one up to its last live record.
+ *
+ * Whether all frames that start before `end` are intact. The caller must keep the segment from being reused.
+ */
+async function isSegmentIntact(segment: Segment, end: number, salt: Uint8Array, pace: Pace): Promise<boolean> {
+  let ordinal = 0
+  for (let offset = 0, length = verifiedReadBytes; offset < end; ) {
+    const read = await segment.file.read(offset, length)
+    if (read.length < blockBytes) return false
+    const firstBytes = frameBytes(read)
+    if (firstBytes > read.length) {
+      // The length is not verified yet, so it must not determine the size of a buffer by itself.
+      if (read.length < length || offset + firstBytes > segment.bytes) return false
+      length = Math.ceil(firstBytes / blockBytes) * blockBytes
+      continue
+    }
+    let at = 0
+    while (offset + at < end && at + blockBytes <= read.length && at + frameBytes(read.subarray(at)) <= read.length) {
+      const bytes = read.subarray(at, at + frameBytes(read.subarray(at)))
+      const [frame] = findFrames(bytes, salt)
+      if (frame?.offset !== 0 || frame.ordinal !== ordinal++) return false
+      if (!frame.directory?.records.every((record) => isIntact(bytes, record))) return false
+      at += frame.end
+    }
+    offset += at
+    length = verifiedReadBytes
+    await pace(at)
+  }
+  return true
 }
