@@ -1,7 +1,6 @@
 /** Reads what a node still knows about itself and its cluster from a data directory whose databases do not open. */
 import { join } from 'node:path'
 import { fromLatin1, toLatin1 } from '../../../base/bytes.js'
-import { pause } from '../../../base/pacer.js'
 import type { Runtime } from '../../../base/runtime.js'
 import { DamagedDatabase } from '../leveldb/corruption/damaged-database.js'
 import type { SalvageContext } from '../leveldb/corruption/items.js'
@@ -44,7 +43,8 @@ async function salvageKeys(
   location: string,
   keys: readonly Uint8Array[],
 ): Promise<(Uint8Array | undefined)[]> {
-  const database = await DamagedDatabase.open(location, checksumsOnly, () => pause(runtime, 0)).catch(() => undefined)
+  const nextTick = () => new Promise<void>((resolve) => runtime.defer(resolve))
+  const database = await DamagedDatabase.open(location, checksumsOnly, nextTick).catch(() => undefined)
   return keys.map((key) => {
     try {
       return database?.get(toLatin1(key)).value ?? undefined
