@@ -6,14 +6,12 @@
  */
 import { mkdir, rename, rm, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
-import type { Runtime } from '../base/runtime.js'
 import type { AttemptRecord } from './api/errors.js'
-import type { JobEvent } from './api/events.js'
 import { recordsOf } from './api/job.js'
-import { type CheckedOptions, stagesOf } from './api/job-options.js'
+import { stagesOf } from './api/job-options.js'
 import { type JobResult, StatsCollector } from './api/job-result.js'
 import { limits } from './api/limits.js'
-import type { Sink } from './output/sink.js'
+import type { JobContext } from './coordinator/coordinator-options.js'
 import { failureOf, withPosition } from './plan/input-position.js'
 import { mapsByShard, type StoreWithPlacement } from './plan/placement.js'
 import { planInput } from './plan/plan-input.js'
@@ -27,43 +25,30 @@ import { bytesToValue } from './util/value-codec.js'
 import { scanRange } from './worker/fetch.js'
 import { bytesOf, referenceTo } from './worker/worker-attempt.js'
 
-export interface InlineOptions extends StoreWithPlacement {
-  readonly jobId: string
-  readonly job: CheckedOptions
-  /** The URL of each job's module, by job name. */
-  readonly jobs: Readonly<Record<string, URL>>
-  readonly nodeId: string
-  readonly runtime: Runtime
-  readonly directory: string
-  readonly makeSink: (keys: () => 'text' | 'bytes') => Sink
-  readonly emit: (event: JobEvent) => void
-  readonly taskMemoryBytes: number
-}
-
 /** Runs a job in the calling thread. A task that fails is not retried. */
-export async function runInline(options: InlineOptions, signal: AbortSignal): Promise<JobResult> {
-  const { jobId, job: checked, runtime, emit, directory } = options
+export async function runInline(context: JobContext, signal: AbortSignal): Promise<JobResult> {
+  const { jobId, job: checked, runtime, emit, directory } = context
   const startedMs = runtime.nowMs()
   const stats = new StatsCollector()
   const { warnings } = stats
   const stages = await Promise.all(
     stagesOf(checked).map(async (stage, at) => {
-      const job = await loadJob(referenceTo(options.jobs, stage).url, stage.job)
-      const byShards = at === 0 && checked.input.kind === 'kv' && mapsByShard(options)
+      const job = await loadJob(referenceTo(context.jobs, stage).url, stage.job)
+      const byShards = at === 0 && checked.input.kind === 'kv' && mapsByShard(context)
       const parts = Array.from({ length: stage.reducers }, (): ReduceRun[] => [])
       return { job, params: bytesToValue(stage.params), byShards, parts }
     }),
   )
   const first = stages[0]!
   const last = stages.at(-1)!
-  const sink = options.makeSink(() => last.job.keys ?? 'text')
+  const sink = context.makeSink(last.job.keys ?? 'text')
   let plan: InputPlan | undefined
   let committed = false
   /** Runs one task, and produces the same events and the same error as a cluster would. */
   const attempt = async <T>(taskId: string, run: () => Promise<T>, split?: Split): Promise<T> => {
     signal.throwIfAborted()
     stats.attempts++
-    emit({ type: 'task-started', taskId, attempt: 1, nodeId: options.nodeId })
+    emit({ type: 'task-started', taskId, attempt: 1, nodeId: context.nodeId })
     const taskStartedMs = runtime.nowMs()
     try {
       const result = await run()
@@ -71,7 +56,7 @@ export async function runInline(options: InlineOptions, signal: AbortSignal): Pr
         type: 'task-finished',
         taskId,
         attempt: 1,
-        nodeId: options.nodeId,
+        nodeId: context.nodeId,
         durationMs: runtime.nowMs() - taskStartedMs,
       })
       // Yields to the event loop between tasks, so that the caller's timers and event handlers run.
@@ -81,7 +66,7 @@ export async function runInline(options: InlineOptions, signal: AbortSignal): Pr
       const { code, message, at, stack, causes } = toFailure(error)
       const record: AttemptRecord = {
         attempt: 1,
-        nodeId: options.nodeId,
+        nodeId: context.nodeId,
         code,
         message,
         at,
@@ -93,7 +78,7 @@ export async function runInline(options: InlineOptions, signal: AbortSignal): Pr
         type: 'task-failed',
         taskId,
         attempt: 1,
-        nodeId: options.nodeId,
+        nodeId: context.nodeId,
         code,
         message: withPosition(record),
         willRetryInMs: undefined,
@@ -106,21 +91,18 @@ export async function runInline(options: InlineOptions, signal: AbortSignal): Pr
     const sinkDirectory = await sink.prepare(signal)
     const records = recordsOf(first.job.input, checked.input.kind)
     const { splitBytes, skipBadRecords, compress } = checked
-    plan = await planInput(
-      { ...options, directory },
-      {
-        splitBytes,
-        maxTasks: limits.maxTasks,
-        records,
-        byShards: first.byShards,
-        signal,
-      },
-    )
+    plan = await planInput(context, {
+      splitBytes,
+      maxTasks: limits.maxTasks,
+      records,
+      byShards: first.byShards,
+      signal,
+    })
     emit({ type: 'job-started', jobId, maps: plan.splits.length, reducers: checked.reducers })
     const waiting: Split[] = [...plan.splits]
     const common = { attempt: 1, directory, compress, keepBytes: 1024 * 1024 }
     const mapSplit = async (map: number, split: Split, splitPoints: readonly Uint8Array[] | undefined) => {
-      const { bytes, next } = await readSplit(split, options, signal)
+      const { bytes, next } = await readSplit(split, context, signal)
       const stage = stages[stageOf(split)]!
       const task = {
         ...common,
@@ -131,7 +113,7 @@ export async function runInline(options: InlineOptions, signal: AbortSignal): Pr
         partitions: stage.parts.length,
         taskId: `map-${map}`,
         fileName: `map-${stats.attempts}`,
-        memoryBytes: options.taskMemoryBytes,
+        memoryBytes: context.taskMemoryBytes,
       }
       const run = (): Promise<MapTaskResult> => {
         if (split.kind !== 'part') return runMapTask({ ...task, split: bytes })

@@ -7,21 +7,28 @@
  *    took the job over after that one was gone.
  * 2. A client hands a job over at once if everything that the job needs is in the store.
  */
+
+import { join } from 'node:path'
 import { ClosedError, messageOf } from '../base/errors.js'
 import { type LinkedSignal, linkSignals, whenAborted } from '../base/signals.js'
 import { JobCancelledError } from './api/errors.js'
 import type { JobEvent, JobEvents } from './api/events.js'
 import type { JobResult } from './api/job-result.js'
+import type { RunnerContext } from './api/runner-context.js'
 import { Coordinator } from './coordinator/coordinator.js'
-import { createSink } from './create-sink.js'
+import type { JobContext } from './coordinator/coordinator-options.js'
 import { runInline } from './inline.js'
+import { ArraySink } from './output/array-sink.js'
+import { DirectorySink } from './output/directory-sink.js'
+import { KvSink } from './output/kv-sink.js'
+import type { Sink } from './output/sink.js'
 import { Method } from './protocol/methods.js'
 import type { JobSpec } from './protocol/record-messages.js'
 import { heartbeatRequest } from './protocol/task-messages.js'
 import { JobMovedError, JobRecord, type OrphanedJob, type RecordOptions } from './record/job-record.js'
 import { canRunAnywhere, canRunHere, jobOf, specOf } from './record/job-spec.js'
 import { cancelRemoteJob, followRemoteJob, handOverJob } from './remote-job.js'
-import { otherPeers, type RunnerSettings } from './runner-options.js'
+import { otherPeers } from './runner-options.js'
 import type { JobRun, RunningJobs } from './running-jobs.js'
 import { coordinatorDirectory } from './worker/job-directories.js'
 import type { WorkerService } from './worker/worker-service.js'
@@ -32,12 +39,12 @@ const cancelTimeoutMs = { open: 20_000, closing: 10_000 }
 export class JobDispatcher {
   /** The jobs that this node coordinated until it closed, and must look for when it restarts. */
   readonly released: string[] = []
-  readonly #settings: RunnerSettings
+  readonly #context: RunnerContext
   readonly #jobs: RunningJobs
   readonly #service: WorkerService
 
-  constructor(settings: RunnerSettings, jobs: RunningJobs, service: WorkerService) {
-    this.#settings = settings
+  constructor(context: RunnerContext, jobs: RunningJobs, service: WorkerService) {
+    this.#context = context
     this.#jobs = jobs
     this.#service = service
   }
@@ -63,17 +70,17 @@ export class JobDispatcher {
 
   /** Chooses where the job runs: in this thread, on a node that it is handed over to, or coordinated from here. */
   async execute(run: JobRun, stop: LinkedSignal): Promise<JobResult> {
-    const { messenger, nodeId, peers, jobs, taskMemoryBytes, timing, prepareDirectory } = this.#settings
+    const { peers, prepareDirectory } = this.#context
     const { jobId, job, events, hasRemoteCaller } = run
     if (job.engine === 'inline') {
       await prepareDirectory?.()
-      return runInline({ ...this.#engineOptions(run), jobs, nodeId, taskMemoryBytes }, stop.signal)
+      return runInline(this.#contextOf(run), stop.signal)
     }
-    const others = otherPeers(this.#settings)
+    const others = otherPeers(this.#context)
     const spec = specOf(job)
     const isClient = others.length > 0 && others.length === peers().length
     if (run.record === undefined && isClient && canRunAnywhere(spec)) {
-      const address = await handOverJob(messenger, { jobId, spec }, others, timing.nodeTimeoutMs, stop.signal)
+      const address = await handOverJob(this.#context, { jobId, spec }, others, stop.signal)
       if (address !== undefined) return this.follow(jobId, events, stop, address)
     }
     if (prepareDirectory !== undefined) await prepareDirectory()
@@ -82,20 +89,11 @@ export class JobDispatcher {
     return this.#coordinate(run, needsRecord ? spec : undefined, stop)
   }
 
-  /** The options that the inline engine and the coordinator have in common. */
-  #engineOptions({ jobId, job, events, record }: JobRun) {
-    const { kv, placement, runtime, nodeDirectory } = this.#settings
-    const directory = coordinatorDirectory(nodeDirectory, jobId)
-    return {
-      jobId,
-      job,
-      kv,
-      placement,
-      directory,
-      runtime,
-      makeSink: (keys: () => 'text' | 'bytes') => createSink(this.#settings, { jobId, job, directory, keys, record }),
-      emit: (event: JobEvent) => events.emit(event),
-    }
+  #contextOf(run: JobRun): JobContext {
+    const { jobId, job, events } = run
+    const directory = coordinatorDirectory(this.#context.nodeDirectory, jobId)
+    const makeSink = (keys: 'text' | 'bytes') => createSink(this.#context, run, directory, keys)
+    return { ...this.#context, jobId, job, directory, makeSink, emit: (event) => events.emit(event) }
   }
 
   /**
@@ -103,7 +101,6 @@ export class JobDispatcher {
    * @param spec what to record of a new job; undefined if the job needs no record
    */
   async #coordinate(run: JobRun, spec: JobSpec | undefined, stop: LinkedSignal): Promise<JobResult> {
-    const { messenger, peers, timing } = this.#settings
     const { jobId, hasRemoteCaller, previousCoordinator } = run
     const coordination = linkSignals([stop.signal])
     const onMoved = (): void => coordination.abort(new JobMovedError(jobId))
@@ -111,10 +108,7 @@ export class JobDispatcher {
     if (run.record !== undefined) run.record.onMoved = onMoved
     const record = run.record ?? (spec && JobRecord.begin(this.#recordOptions(jobId), spec, onMoved))
     const coordinator = new Coordinator({
-      ...this.#engineOptions(run),
-      messenger,
-      peers,
-      timing,
+      ...this.#contextOf(run),
       record,
       hasRemoteCaller,
       previousCoordinator,
@@ -140,8 +134,8 @@ export class JobDispatcher {
 
   /** Leaves a job to the other nodes. A heartbeat announces it to those that have not heard of it yet. */
   async #release(jobId: string, record: JobRecord | undefined): Promise<void> {
-    const { messenger, peers, timing } = this.#settings
-    const others = otherPeers(this.#settings)
+    const { messenger, peers, timing } = this.#context
+    const others = otherPeers(this.#context)
     // Only a member of the cluster comes back to look for its jobs. A client does not.
     if (others.length < peers().length) this.released.push(jobId)
     const payload = heartbeatRequest.encode({ jobId, session: 1 })
@@ -151,9 +145,8 @@ export class JobDispatcher {
   }
 
   #recordOptions(jobId: string): RecordOptions {
-    const { kv, runtime, nodeId, messenger, timing } = this.#settings
-    const signal = this.#jobs.closing
-    return { kv, runtime, timing: timing.record, jobId, nodeId, address: messenger.address, signal }
+    const { messenger, timing } = this.#context
+    return { ...this.#context, timing: timing.record, jobId, address: messenger.address, signal: this.#jobs.closing }
   }
 
   /** Waits for the result of a job that another node coordinates. A JobCancelledError on `stop` cancels it there. */
@@ -163,18 +156,7 @@ export class JobDispatcher {
     stop: Pick<LinkedSignal, 'signal' | 'abort'>,
     address?: string,
   ): Promise<JobResult> {
-    const { kv, messenger, runtime, peers, timing } = this.#settings
-    const options = {
-      kv,
-      messenger,
-      runtime,
-      peers,
-      jobId,
-      heartbeatMs: timing.heartbeatMs,
-      // This is generous because all nodes may be restarting.
-      orphanTimeoutMs: timing.coordinatorTimeoutMs * 4,
-      emit: (event: JobEvent): void => events.emit(event),
-    }
+    const options = { ...this.#context, jobId, emit: (event: JobEvent) => events.emit(event) }
     const stopWaiting = this.#whenClosed(() =>
       stop.abort(new ClosedError(`The node is closed: job ${jobId} continues without it`)),
     )
@@ -197,5 +179,22 @@ export class JobDispatcher {
     if (!this.#jobs.isClosed) return whenAborted(this.#jobs.closing, listener)
     listener()
     return () => {}
+  }
+}
+
+/** Creates the sink that receives a job's output. `directory` is the job's temporary directory on this node. */
+function createSink(context: RunnerContext, run: JobRun, directory: string, keys: 'text' | 'bytes'): Sink {
+  const { jobId, record } = run
+  const { job, output } = run.job
+  switch (output.kind) {
+    case 'folder':
+      return new DirectorySink(output, { name: job, id: jobId, directory, epoch: record?.epoch ?? 1 })
+    case 'array':
+      return new ArraySink(output, { directory: join(directory, 'parts'), jobId, keys })
+    case 'kv': {
+      const lock = { ...context, prefix: output.prefix, generation: jobId, job, timing: context.timing.claim }
+      const isContinued = record !== undefined && record.journal.length > 0
+      return new KvSink(output, { lock, directory: join(directory, 'parts'), jobId, keys, isContinued })
+    }
   }
 }

@@ -4,6 +4,7 @@
  */
 import { QuorateError } from '../base/errors.js'
 import { JobCancelledError } from './api/errors.js'
+import type { RunnerContext } from './api/runner-context.js'
 import type { JobDispatcher } from './job-dispatcher.js'
 import { Method, RecordMethod } from './protocol/methods.js'
 import {
@@ -18,11 +19,10 @@ import {
 } from './protocol/record-messages.js'
 import { inputRequest, reportReply, reportRequest, sourceMessage, sourceRequest } from './protocol/task-messages.js'
 import { followWaitMs } from './remote-job.js'
-import type { RunnerSettings } from './runner-options.js'
 import type { RunningJobs } from './running-jobs.js'
 
 export function serveJobRequests(
-  { messenger, runtime }: RunnerSettings,
+  { messenger, runtime }: RunnerContext,
   jobs: RunningJobs,
   dispatcher: JobDispatcher,
 ): void {

@@ -3,12 +3,11 @@
  * are started on this node or taken over by it. JobRunner loads this module, and so most of MapReduce, on demand.
  */
 import { whenAborted } from '../base/signals.js'
+import type { RunnerContext } from './api/runner-context.js'
 import { JobDispatcher } from './job-dispatcher.js'
 import { serveJobRequests } from './job-requests.js'
 import { Takeovers } from './record/takeovers.js'
-import type { RunnerSettings } from './runner-options.js'
 import type { RunningJobs } from './running-jobs.js'
-import { workerDirectory } from './worker/job-directories.js'
 import { clearNodeDirectory, removeNodeDirectory } from './worker/leftovers.js'
 import { WorkerService } from './worker/worker-service.js'
 
@@ -21,31 +20,22 @@ export interface JobRoles {
 }
 
 /** Clears the node's directory, and registers the handlers of both roles. */
-export function startRoles(settings: RunnerSettings, jobs: RunningJobs): JobRoles {
-  const { kv, runtime, timing, nodeDirectory, hasJobs } = settings
-  const leftovers = clearNodeDirectory(nodeDirectory, settings.formerDirectory)
+export function startRoles(context: RunnerContext, jobs: RunningJobs): JobRoles {
+  const { timing, nodeDirectory, hasJobs } = context
+  const leftovers = clearNodeDirectory(nodeDirectory, context.formerDirectory)
   leftovers.catch(() => {})
   const service = new WorkerService({
-    ...settings,
-    directory: workerDirectory(nodeDirectory),
-    coordinatorTimeoutMs: timing.coordinatorTimeoutMs,
-    claimTiming: timing.claim,
+    ...context,
     persisted: leftovers.then(
       ({ persisted }) => persisted,
       () => new Map(),
     ),
-    detachedTimeoutMs: timing.record.keepMs,
     onHeartbeat: (jobId, coordinator) => takeovers.recordHeartbeat(jobId, coordinator),
     onEnd: (jobId) => takeovers.forget(jobId),
     localFilesOf: async (jobId, taskId) => jobs.get(jobId)?.coordinator?.filesOf(taskId, true),
   })
-  const dispatcher = new JobDispatcher(settings, jobs, service)
-  const takeovers: Takeovers = new Takeovers({
-    kv,
-    runtime,
-    silenceMs: timing.nodeTimeoutMs,
-    takeOver: (jobId, orphan, previousCoordinator) => dispatcher.takeOver(jobId, orphan, previousCoordinator),
-  })
+  const dispatcher = new JobDispatcher(context, jobs, service)
+  const takeovers: Takeovers = new Takeovers(context, dispatcher.takeOver.bind(dispatcher))
   // The store is searched for orphaned jobs only if there is a sign that the cluster runs jobs.
   void leftovers.then(
     ({ coordinated, persisted }) => {
@@ -54,7 +44,7 @@ export function startRoles(settings: RunnerSettings, jobs: RunningJobs): JobRole
     },
     () => {},
   )
-  serveJobRequests(settings, jobs, dispatcher)
+  serveJobRequests(context, jobs, dispatcher)
   if (jobs.isClosed) takeovers.close()
   else whenAborted(jobs.closing, () => takeovers.close())
   const close = async () => {

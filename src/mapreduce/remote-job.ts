@@ -8,14 +8,12 @@
 import { InvalidArgumentError, OutcomeUnknownError } from '../base/errors.js'
 import { pause } from '../base/pacer.js'
 import { retry } from '../base/retry.js'
-import type { Runtime } from '../base/runtime.js'
 import { linkSignals } from '../base/signals.js'
-import type { KV } from '../kv/kv.js'
 import { JobFailedError } from './api/errors.js'
 import type { JobEvent } from './api/events.js'
 import type { JobResult } from './api/job-result.js'
+import type { PeerAddress, RunnerContext } from './api/runner-context.js'
 import { RecordMethod } from './protocol/methods.js'
-import type { JobMessenger, PeerAddress } from './protocol/peers.js'
 import {
   cancelRequest,
   eventsReply,
@@ -30,16 +28,8 @@ import { readOutcome } from './record/job-outcome.js'
 import { readRecord } from './record/job-record.js'
 import { storeRetry } from './util/store-retry.js'
 
-export interface FollowOptions {
-  readonly kv: KV
-  readonly messenger: JobMessenger
-  readonly runtime: Runtime
+interface FollowOptions extends RunnerContext {
   readonly jobId: string
-  readonly heartbeatMs: number
-  /** How long the job may be without a coordinator before it fails with `COORDINATOR_LOST`. */
-  readonly orphanTimeoutMs: number
-  /** Returns the nodes that may coordinate the job. */
-  readonly peers: () => readonly PeerAddress[]
   readonly emit: (event: JobEvent) => void
 }
 
@@ -50,17 +40,16 @@ const recordGraceMs = 2000
 
 /** Asks each node in turn to coordinate a job. Resolves to the address of the first that accepts, if any does. */
 export async function handOverJob(
-  messenger: JobMessenger,
+  { messenger, timing }: RunnerContext,
   job: { readonly jobId: string; readonly spec: JobSpec },
   nodes: readonly PeerAddress[],
-  timeoutMs: number,
   signal: AbortSignal,
 ): Promise<string | undefined> {
   const payload = startRequest.encode(job)
   for (const { address } of nodes) {
     try {
       // The signal does not abort the request: a job that the node has accepted must be cancelled on that node.
-      const reply = await messenger.request(address, RecordMethod.start, payload, { timeoutMs })
+      const reply = await messenger.request(address, RecordMethod.start, payload, { timeoutMs: timing.nodeTimeoutMs })
       if (startReply.decode(reply).isAccepted) return address
     } catch {
       // The node is unreachable or overloaded. If it has started the job anyway, only one node gets the job's record.
@@ -80,7 +69,9 @@ export async function followRemoteJob(
   signal: AbortSignal,
   address?: string,
 ): Promise<JobResult> {
-  const { kv, runtime, jobId, heartbeatMs, orphanTimeoutMs } = options
+  const { kv, runtime, jobId, timing } = options
+  // How long the job may be without a coordinator. This is generous because all nodes may be restarting.
+  const orphanTimeoutMs = timing.coordinatorTimeoutMs * 4
   // A caller that has started the job gets its events from the first on, and any other caller only the new ones.
   const position: PollPosition = { seen: 0, received: address === undefined ? undefined : 0 }
   let polledAddress: string | undefined
@@ -102,9 +93,9 @@ export async function followRemoteJob(
     const silentMs = runtime.nowMs() - lastSeenMs
     if (record.owner !== undefined) {
       isKnown = true
-      // The last poll of this node has returned, yet it still holds the claim: it may have restarted and forgotten the
+      // The last poll of this node has returned, yet it still owns the job: it may have restarted and forgotten the
       // job. The pause avoids a busy loop.
-      if (record.owner.address === polledAddress) await pause(runtime, heartbeatMs / 4, signal)
+      if (record.owner.address === polledAddress) await pause(runtime, timing.heartbeatMs / 4, signal)
       await poll(record.owner.address)
       lastSeenMs = runtime.nowMs()
       continue
@@ -135,7 +126,7 @@ export async function followRemoteJob(
         `The node that coordinated the job is gone, and no other node could continue it for ${orphanTimeoutMs} ms: its files are on ${spec?.host}`,
         jobId,
       )
-    await pause(runtime, heartbeatMs / 2, signal)
+    await pause(runtime, timing.heartbeatMs / 2, signal)
   }
 }
 
@@ -152,7 +143,7 @@ async function pollEvents(
   position: PollPosition,
   signal: AbortSignal,
 ): Promise<void> {
-  const { messenger, runtime, jobId, heartbeatMs, emit } = options
+  const { messenger, runtime, jobId, timing, emit } = options
   const request = (method: string, payload: Uint8Array) =>
     messenger.request(address, method, payload, { timeoutMs: followWaitMs * 2, signal })
   const poll = async () => {
@@ -176,7 +167,7 @@ async function pollEvents(
     }
   } catch {
     signal.throwIfAborted()
-    await pause(runtime, heartbeatMs / 2, signal)
+    await pause(runtime, timing.heartbeatMs / 2, signal)
   }
 }
 
@@ -203,7 +194,7 @@ export async function cancelRemoteJob(
   reason: string,
   timeoutMs: number,
 ): Promise<JobResult | undefined> {
-  const { kv, messenger, runtime, jobId, heartbeatMs, peers } = options
+  const { kv, messenger, runtime, jobId, timing, peers } = options
   const payload = cancelRequest.encode({ jobId, reason: reason.slice(0, 10_000) })
   const { signal, release } = linkSignals([], { runtime, timeoutMs, reason: () => undefined })
   const sendCancel = ({ address }: { readonly address: string }): Promise<unknown> =>
@@ -214,13 +205,13 @@ export async function cancelRemoteJob(
       if (record?.end !== undefined) return await readOutcome(kv, jobId, record.end, signal).catch(() => undefined)
       if (record?.owner !== undefined) await sendCancel(record.owner)
       else if (!hasBroadcast) {
-        // A node may be running the job without having written its claim yet.
+        // A node may be running the job without having recorded its ownership yet.
         await Promise.all(peers().map(sendCancel))
         hasBroadcast = true
       } else if (record !== undefined && (record.orphan === undefined || record.orphan.spec.input.kind === 'process'))
         return undefined
       // If another node takes the job over, the next iteration sends the request to that node.
-      await pause(runtime, heartbeatMs / 4)
+      await pause(runtime, timing.heartbeatMs / 4)
     }
   } finally {
     release()

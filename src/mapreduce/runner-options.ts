@@ -11,12 +11,9 @@ import type { MessengerFace } from '../transport/rpc/messenger.js'
 import { builtInJobs } from './api/built-in-jobs.js'
 import { isJobName } from './api/job.js'
 import { minTaskHeapBytes } from './api/limits.js'
-import type { CoordinatorTiming } from './coordinator/coordinator-options.js'
-import type { ClaimTiming } from './output/output-claim.js'
-import type { Placement } from './plan/placement.js'
+import type { PeerAddress, Placement, RunnerContext } from './api/runner-context.js'
+import { defaultJobTiming, type JobTiming } from './api/timing.js'
 import { Loopback } from './protocol/loopback.js'
-import type { PeerAddress } from './protocol/peers.js'
-import type { RecordTiming } from './record/job-record.js'
 import { taskSizes } from './task/task-sizes.js'
 import { nodeDirectoryOf, storeDirectoryOf } from './worker/job-directories.js'
 
@@ -69,56 +66,6 @@ export interface JobRunnerOptions {
   readonly timing?: PartialOptions<JobTiming> | undefined
 }
 
-/** The intervals and timeouts of jobs, in milliseconds. */
-export interface JobTiming extends CoordinatorTiming {
-  /** How long a worker node keeps a job without a message from its coordinator, in milliseconds. Default: 15,000. */
-  readonly coordinatorTimeoutMs: number
-  /** The times to live of the coordinator's claim on a job, and of the job's record in the store. */
-  readonly record?: RecordTiming
-  /** The timing of the claim that marks an unfinished output in the store as belonging to a running job. */
-  readonly claim: ClaimTiming
-}
-
-/**
- * The default timing: a heartbeat every 500 ms. A worker node counts as lost after 3 s and a coordinator after 15 s. A
- * job fails after 30 s without a usable node.
- */
-export const defaultJobTiming: Required<JobTiming> = {
-  heartbeatMs: 500,
-  nodeTimeoutMs: 3000,
-  noWorkersTimeoutMs: 30_000,
-  backupAfterMs: 10_000,
-  coordinatorTimeoutMs: 15_000,
-  record: { claimMs: 4000, keepMs: 600_000 },
-  claim: { renewMs: 4000, expiryMs: 15_000 },
-}
-
-/** The options of a runner after validation, with all defaults applied. */
-export interface RunnerSettings {
-  readonly messenger: Loopback
-  readonly kv: KV
-  readonly placement: Placement | undefined
-  readonly nodeId: string
-  readonly peers: () => readonly PeerAddress[]
-  /** Includes the built-in jobs. */
-  readonly jobs: Readonly<Record<string, URL>>
-  /** Whether the application has registered jobs, and this node runs their tasks. */
-  readonly hasJobs: boolean
-  /** Distinguishes this runner from earlier ones of the same node. */
-  readonly incarnation: string
-  /** This node's own directory for temporary files. */
-  readonly nodeDirectory: string
-  /** The path of that directory up to release 0.2.0. */
-  readonly formerDirectory: string
-  readonly prepareDirectory: (() => Promise<void>) | undefined
-  readonly runtime: Runtime
-  readonly workers: number
-  readonly taskHeapBytes: number
-  readonly taskMemoryBytes: number
-  readonly outputMemoryBytes: number
-  readonly timing: Required<JobTiming>
-}
-
 const mebibyte = 1024 * 1024
 /** The longest TTL that the store accepts. */
 const maxTtlMs = 3650 * 86_400_000
@@ -158,7 +105,10 @@ function checkSize(name: string, bytes: number | undefined, min: number): void {
 }
 
 /** @throws InvalidArgumentError if an option is invalid */
-export function resolveSettings(rawOptions: JobRunnerOptions, location?: string): RunnerSettings {
+export function createContext(
+  rawOptions: JobRunnerOptions,
+  location?: string,
+): RunnerContext & { readonly messenger: Loopback } {
   const options = takeOptions(optionTable.jobRunner, rawOptions)
   const { kv, placement, nodeId, peers, workers, taskHeapBytes = options.threadHeapBytes, taskMemoryBytes } = options
   if (nodeId === '' || !nodeId.isWellFormed())
@@ -202,7 +152,7 @@ export function resolveSettings(rawOptions: JobRunnerOptions, location?: string)
 }
 
 /** The nodes other than this one that may run tasks. */
-export function otherPeers({ peers, nodeId }: RunnerSettings): PeerAddress[] {
+export function otherPeers({ peers, nodeId }: RunnerContext): PeerAddress[] {
   return peers().filter(({ id }) => id !== nodeId)
 }
 

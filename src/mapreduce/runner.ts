@@ -18,9 +18,10 @@ import { JobHandle } from './api/job-handle.js'
 import { checkJob, isOnlyInProcess, type JobOptions, rejectCyclicKeys } from './api/job-options.js'
 import type { JobOutput } from './api/output.js'
 import type { JobName, NeededParams } from './api/registered-jobs.js'
+import type { RunnerContext } from './api/runner-context.js'
 import type { JobRoles } from './job-roles.js'
 import { Method, RecordMethod } from './protocol/methods.js'
-import { type JobRunnerOptions, otherPeers, type RunnerSettings, resolveSettings } from './runner-options.js'
+import { createContext, type JobRunnerOptions, otherPeers } from './runner-options.js'
 import { maxRunningJobs, type ObservedJob, RunningJobs } from './running-jobs.js'
 
 const loadRoles = onDemand(() => import('./job-roles.js'))
@@ -46,7 +47,7 @@ export interface JobStatus {
  * nodes. `openNode` and `openLocal` create one for `mapReduce`. Create your own to run jobs on another `KV`.
  */
 export class JobRunner {
-  readonly #settings: RunnerSettings
+  readonly #context: RunnerContext
   readonly #jobs: RunningJobs
   #roles: Promise<JobRoles> | undefined
   /** Set later than `#jobs.isClosed`, because a job that `close` cancels may still need the roles to start. */
@@ -59,12 +60,12 @@ export class JobRunner {
    * @throws InvalidArgumentError if an option is invalid, with the code `INVALID_JOB` for an entry of `jobs`
    */
   constructor(options: JobRunnerOptions, location?: string) {
-    const settings = resolveSettings(options, location)
-    const { messenger, timing, peers, hasJobs } = settings
-    this.#settings = settings
-    this.#jobs = new RunningJobs(settings, async () => (await this.#start()).dispatcher())
+    const context = createContext(options, location)
+    const { messenger, timing, peers, hasJobs } = context
+    this.#context = context
+    this.#jobs = new RunningJobs(context, async () => (await this.#start()).dispatcher())
     messenger.serve([...Object.values(Method), ...Object.values(RecordMethod)], () => this.#start())
-    if (hasJobs || [settings.nodeDirectory, settings.formerDirectory].some(existsSync)) this.#whenStarted()
+    if (hasJobs || [context.nodeDirectory, context.formerDirectory].some(existsSync)) this.#whenStarted()
     if (hasJobs) {
       options.messenger.onPeerState?.((address, state, lostId) => {
         if (state === 'lost' && peers().some((peer) => peer.id === lostId || peer.address === address))
@@ -75,7 +76,7 @@ export class JobRunner {
 
   async #start(): Promise<JobRoles> {
     if (this.#isStopped && this.#roles === undefined) throw new ClosedError('The node is closed')
-    this.#roles ??= loadRoles().then(({ startRoles }) => startRoles(this.#settings, this.#jobs))
+    this.#roles ??= loadRoles().then(({ startRoles }) => startRoles(this.#context, this.#jobs))
     return this.#roles
   }
 
@@ -109,7 +110,7 @@ export class JobRunner {
       throw new InvalidArgumentError(
         'A job that reads a stream or a list, or runs inline, cannot be detached: read files or keys, and leave `engine` out',
       )
-    const jobId = Buffer.from(this.#settings.runtime.randomBytes(16)).toString('hex')
+    const jobId = Buffer.from(this.#context.runtime.randomBytes(16)).toString('hex')
     const job = this.#jobs.launch(jobId, checked, { hasRemoteCaller: false })
     inBackground(job.ended.then(holdStream(checked.input)))
     return createHandle(jobId, job) as JobHandle<Output>
@@ -133,7 +134,7 @@ export class JobRunner {
     const running = this.#jobs.get(jobId)
     // A job that this node has taken over may move again, so it is followed through its record like a remote one.
     if (running?.isStartedHere) return createHandle(jobId, running)
-    if (running === undefined && otherPeers(this.#settings).length === 0)
+    if (running === undefined && otherPeers(this.#context).length === 0)
       this.#whenStarted(({ takeovers }) => takeovers.checkNow(jobId))
     return createHandle(jobId, this.#jobs.observe(jobId))
   }
@@ -147,7 +148,7 @@ export class JobRunner {
   running(): JobStatus[] {
     return this.#jobs.entries().map(([jobId, { name, startedMs, events }]) => {
       const { phase = 'map', done = 0, total = 0 } = events.progress ?? {}
-      return { jobId, job: name, phase, done, total, elapsedMs: Math.round(this.#settings.runtime.nowMs() - startedMs) }
+      return { jobId, job: name, phase, done, total, elapsedMs: Math.round(this.#context.runtime.nowMs() - startedMs) }
     })
   }
 

@@ -10,9 +10,9 @@ import { JobCancelledError, JobFailedError } from './api/errors.js'
 import { JobEvents } from './api/events.js'
 import type { CheckedOptions } from './api/job-options.js'
 import type { JobResult } from './api/job-result.js'
+import type { RunnerContext } from './api/runner-context.js'
 import type { Coordinator } from './coordinator/coordinator.js'
 import type { JobRecord } from './record/job-record.js'
-import type { RunnerSettings } from './runner-options.js'
 
 export const maxRunningJobs = 64
 
@@ -60,7 +60,7 @@ interface Dispatcher {
 }
 
 export class RunningJobs {
-  readonly #settings: RunnerSettings
+  readonly #context: RunnerContext
   readonly #dispatcher: () => Promise<Dispatcher>
   readonly #jobs = new Map<string, RunningJob>()
   /** The events of the jobs that ended last, because a follower may not have fetched all of them yet. */
@@ -69,8 +69,8 @@ export class RunningJobs {
   readonly #closing = sharedController()
   #isClosed = false
 
-  constructor(settings: RunnerSettings, dispatcher: () => Promise<Dispatcher>) {
-    this.#settings = settings
+  constructor(context: RunnerContext, dispatcher: () => Promise<Dispatcher>) {
+    this.#context = context
     this.#dispatcher = dispatcher
   }
 
@@ -105,7 +105,7 @@ export class RunningJobs {
 
   /** Follows a job through its record, wherever it runs. */
   observe(jobId: string): ObservedJob {
-    const { runtime } = this.#settings
+    const { runtime } = this.#context
     const events = new JobEvents()
     const controller = sharedController()
     const startedMs = runtime.nowMs()
@@ -120,7 +120,7 @@ export class RunningJobs {
   }
 
   launch(jobId: string, job: CheckedOptions, origin: JobOrigin): RunningJob {
-    const { runtime } = this.#settings
+    const { runtime } = this.#context
     const events = new JobEvents()
     const controller = sharedController()
     // The job starts in a later tick, so that a caller who iterates over the handle at once sees every event.
@@ -144,7 +144,7 @@ export class RunningJobs {
 
   /** Runs a job under its time limit and its caller's signal, and emits `job-finished`. */
   async #run(run: JobRun, controller: AbortController): Promise<JobResult> {
-    const { runtime } = this.#settings
+    const { runtime } = this.#context
     const { jobId, events } = run
     const { signal, timeoutMs } = run.job
     const startedMs = runtime.nowMs() - (run.record?.journal.at(-1)?.elapsedMs ?? 0)

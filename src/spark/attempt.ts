@@ -1,5 +1,5 @@
 /**
- * Attempt does the work of one Spark task on an executor. It divides files with the planner, and runs maps and reduces
+ * SparkAttempt does the work of one Spark task on an executor. It divides files with the planner, and runs maps and reduces
  * in a task process, exactly as a node does.
  *
  * Invariants:
@@ -35,7 +35,7 @@ import {
 } from './messages.js'
 import { receiveRuns, sendSegment } from './shuffle.js'
 
-export interface AttemptOptions {
+export interface SparkAttemptOptions {
   readonly channel: Channel
   readonly settings: StageSettings
   /** An empty directory for temporary files. */
@@ -49,14 +49,14 @@ export interface AttemptOptions {
 const maxCountedBytes = 2 ** 30
 const sharing = 'A path must be on a file system that all executors share. Otherwise use a URL, such as hdfs://…'
 
-export class Attempt {
-  readonly #options: AttemptOptions
+export class SparkAttempt {
+  readonly #options: SparkAttemptOptions
   readonly #settings: StageSettings
   readonly #planOptions: PlanOptions
   readonly #hadoopFiles: HadoopFiles
   readonly #pool: ProcessPool
 
-  constructor(options: AttemptOptions) {
+  constructor(options: SparkAttemptOptions) {
     this.#options = options
     this.#settings = options.settings
     this.#planOptions = planOptionsOf(options.settings)

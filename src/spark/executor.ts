@@ -22,14 +22,14 @@ export async function main(url: string, loadJob: () => Promise<unknown>): Promis
 }
 
 async function runAttempt(): Promise<void> {
-  const { Attempt } = await import('./attempt.js')
+  const { SparkAttempt } = await import('./attempt.js')
   const channel = new Channel(process.stdin, new Socket({ fd: 3, readable: false }))
   let cleanUp = async (): Promise<void> => {}
   process.stdin.on('close', () => void cleanUp().finally(() => process.exit()))
   const [settings, parent, host, partition, number] = await channel.request('start')
   try {
     const directory = mkdtempSync(join(`${parent}`, 'quorate-task-'))
-    const attempt = new Attempt({
+    const attempt = new SparkAttempt({
       channel,
       directory,
       settings: bytesToValue(settings!) as StageSettings,

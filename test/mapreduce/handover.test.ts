@@ -10,6 +10,7 @@ import { expect } from 'chai'
 import { InvalidArgumentError, UnavailableError } from '../../src/base/errors.js'
 import { systemRuntime } from '../../src/base/runtime.js'
 import { checkJob } from '../../src/mapreduce/api/job-options.js'
+import { defaultJobTiming } from '../../src/mapreduce/api/timing.js'
 import {
   fromFiles,
   fromItems,
@@ -24,7 +25,6 @@ import { KvSink } from '../../src/mapreduce/output/kv-sink.js'
 import { readManifest } from '../../src/mapreduce/output/manifest.js'
 import { JobRecord, readRecord } from '../../src/mapreduce/record/job-record.js'
 import { canRunHere, specOf } from '../../src/mapreduce/record/job-spec.js'
-import { defaultJobTiming } from '../../src/mapreduce/runner-options.js'
 import { failureOf, until } from '../support/conditions.js'
 import { fastTiming, RunnerCluster, readParts, type TestNode } from './support/cluster.js'
 
@@ -165,14 +165,14 @@ describe('a job in other hands', () => {
   it('that nobody can go on with has its keys removed when its node is back', async () => {
     const { kv } = client
     const timing = { renewMs: 60_000, expiryMs: 50 }
-    const claim = { kv, prefix: 'out/', generation: someId, nodeId: 'back', job: 'a', runtime: systemRuntime, timing }
+    const lock = { kv, prefix: 'out/', generation: someId, nodeId: 'back', job: 'a', runtime: systemRuntime, timing }
     const temporaryFolder = join(cluster.directory, 'back')
     const directory = join(temporaryFolder, 'quorate-jobs/node-back/coordinated', someId, 'parts')
     const sink = new KvSink(toKv({ prefix: 'out/' }), {
-      claim,
+      lock,
       directory,
       jobId: someId,
-      keys: () => 'text',
+      keys: 'text',
     })
     await sink.prepare(new AbortController().signal)
     await kv.put(`out/data/${someId}/key`, 'half done')

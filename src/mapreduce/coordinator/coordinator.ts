@@ -32,14 +32,14 @@ import { JobMovedError, unrecordedWarning } from '../record/job-record.js'
 import type { JobDescription } from '../task/run-task.js'
 import { describeDiskFull } from '../util/disk-full.js'
 import type { CoordinatorOptions } from './coordinator-options.js'
-import { JobOrigins } from './job-origins.js'
+import type { SchedulingContext } from './dispatcher.js'
 import { JobProgress } from './job-progress.js'
 import { OutputCopies } from './output-copies.js'
 import { PartCollector } from './part-collector.js'
 import { PlannedJob } from './planned-job.js'
 import { describePlan, Recovery } from './recovery.js'
 import { hasEnded, ReportHandler, type Verdict } from './report-handler.js'
-import { Scheduler, type SchedulingContext } from './scheduler.js'
+import { Scheduler } from './scheduler.js'
 import type { MapTask } from './task-state.js'
 import { type WorkerNode, WorkerNodes } from './worker-nodes.js'
 
@@ -77,16 +77,7 @@ export class Coordinator {
     const { record } = options
     if (record !== undefined && record.epoch > 1) this.#recovery = new Recovery(options, record)
     this.#progress = new JobProgress(options, this.#recovery?.elapsedMs ?? 0)
-    const origins = new JobOrigins(options)
-    this.#nodes = new WorkerNodes({
-      messenger: options.messenger,
-      runtime: options.runtime,
-      peers: options.peers,
-      jobId: options.jobId,
-      jobs: stagesOf(options.job).map(({ job }) => job),
-      heartbeatMs: options.timing.heartbeatMs,
-      nodeTimeoutMs: options.timing.nodeTimeoutMs,
-      hasSameJobs: (address) => origins.admits(address),
+    this.#nodes = new WorkerNodes(options, {
       onFirstContact: async (node) => this.#recovery?.adopt(node),
       onUsable: (node, description) => this.#onNodeUsable(node, description),
       onLost: (node) => this.#onNodeLost(node),
@@ -140,7 +131,7 @@ export class Coordinator {
       this.#fail = reject
     })
     const description = await Promise.race([described, aborted])
-    const sink = makeSink(() => description.keys)
+    const sink = makeSink(description.keys)
     this.#sink = sink
     // This is awaited even if the job is cancelled, because the rollback removes only what exists by then.
     const sinkDirectory = await sink.prepare(this.#stopped.signal)
@@ -157,7 +148,7 @@ export class Coordinator {
     await Promise.race([allDone, aborted])
     await planned.plan.check?.()
     this.#progress.stats.checkFindings(this.#options.jobId)
-    // The commit needs the claim, and a node that has to finish it needs the complete journal.
+    // The commit needs ownership of the job, and a node that has to finish it needs the complete journal.
     if (job.output.kind !== 'array') await record?.flush().catch(ignoreTransient)
     signal.throwIfAborted()
     const output = await sink.commit(this.#stopped.signal)
@@ -174,7 +165,7 @@ export class Coordinator {
   /** Ends the job without loading it on any node. The sink is opened only to find a commit, or to roll it back. */
   async #giveUp(): Promise<JobResult> {
     const { makeSink, record, jobId } = this.#options
-    const sink = makeSink(() => 'text')
+    const sink = makeSink('text')
     this.#sink = sink
     await sink.prepare(this.#stopped.signal)
     if (sink.committed !== undefined) return this.#resultFromJournal(sink.committed)
@@ -193,11 +184,7 @@ export class Coordinator {
       byShards: mapsByShard(this.#options),
       signal: this.#stopped.signal,
     }
-    const plan = await planInput(
-      { ...this.#options, directory: this.#options.directory },
-      planOptions,
-      this.#recovery?.plan,
-    )
+    const plan = await planInput(this.#options, planOptions, this.#recovery?.plan)
     this.#plan = plan
     signal.throwIfAborted()
     const planned = new PlannedJob(this.#options, {

@@ -6,56 +6,55 @@
  * 2. An attempt is sent to only one node, and is resent until that node accepts it, refuses it or is lost.
  * 3. A task that failed on one node goes to another node, as long as another node has capacity.
  * 4. A map of a shard waits for a node with a replica of the shard, unless no such node works for the job, or another
- *    node has been without local work for `stealAfterMs`.
+ *    node has been without local work for `backupAfterMs`.
  */
 import { OverloadedError, UnavailableError } from '../../base/errors.js'
 import { pause } from '../../base/pacer.js'
-import type { Runtime } from '../../base/runtime.js'
+import { shardOf } from '../plan/splits.js'
 import { Method } from '../protocol/methods.js'
-import type { JobMessenger } from '../protocol/peers.js'
 import { type TaskRequest, taskReply, taskRequest } from '../protocol/task-messages.js'
-import type { Attempt, Task } from './task-state.js'
+import type { CoordinatorOptions } from './coordinator-options.js'
+import type { JobProgress } from './job-progress.js'
+import type { PlannedJob } from './planned-job.js'
+import type { ScheduledAttempt, Task } from './task-state.js'
 import type { WorkerNode, WorkerNodes } from './worker-nodes.js'
 
-export interface DispatcherOptions {
-  readonly messenger: JobMessenger
-  readonly runtime: Runtime
+/** What the components that run the tasks of a planned job share. */
+export interface SchedulingContext {
+  readonly options: CoordinatorOptions
+  readonly planned: PlannedJob
   readonly nodes: WorkerNodes
-  readonly heartbeatMs: number
-  readonly nodeTimeoutMs: number
-  /** Returns the nodes that hold the task's input. The list is empty if the input is equally far from all nodes. */
-  readonly holdersOf: (task: Task) => readonly string[]
-  /** A node that has had no local work for this long takes tasks whose input is on other nodes. 0 disables this. */
-  readonly stealAfterMs: number
-  /** Stops all sending. */
+  readonly progress: JobProgress
+  /** Aborts when the job ends on this node, for any reason. */
   readonly signal: AbortSignal
-  /** Called when the node has accepted the attempt. The attempt's report may arrive first. */
-  readonly onAccepted: (task: Task, attempt: Attempt) => void
-  /** Called when the node has no capacity, so that the attempt did not start. */
-  readonly onRefused: (task: Task, attempt: Attempt) => void
+  /** Fails the job. */
+  readonly fail: (error: unknown) => void
 }
 
 export class Dispatcher {
-  readonly #options: DispatcherOptions
+  readonly #context: SchedulingContext
+  readonly #onRefused: (task: Task, attempt: ScheduledAttempt) => void
   /** Since when each node has been passed over because it does not hold the input, by node id. */
   readonly #idleSinceMs = new Map<string, number>()
 
-  constructor(options: DispatcherOptions) {
-    this.#options = options
+  /** `onRefused` is called when a node has no capacity, so that the attempt did not start. */
+  constructor(context: SchedulingContext, onRefused: (task: Task, attempt: ScheduledAttempt) => void) {
+    this.#context = context
+    this.#onRefused = onRefused
   }
 
   /** The nodes that could accept a task now. */
   available(nowMs: number): WorkerNode[] {
-    return this.#options.nodes.all.filter(
+    return this.#context.nodes.all.filter(
       ({ state, running, workers, notBeforeMs }) => state === 'usable' && running < workers && notBeforeMs <= nowMs,
     )
   }
 
   /** Chooses the least loaded node, and prefers nodes that hold the input and on which the task has not failed. */
   choose(task: Task, nowMs: number, exceptNodeId?: string): WorkerNode | undefined {
-    const { nodes, holdersOf } = this.#options
+    const { nodes } = this.#context
     const failedOn = new Set(task.history.map(({ nodeId }) => nodeId))
-    const holders = holdersOf(task).filter((id) => {
+    const holders = this.#holdersOf(task).filter((id) => {
       const { state, missedRequests } = nodes.get(id) ?? {}
       // The task waits for a holder that is still loading the job, but not for one that does not respond.
       return (
@@ -79,40 +78,48 @@ export class Dispatcher {
     return best
   }
 
+  /** Returns the nodes that hold the task's input. The list is empty if the input is equally far from all nodes. */
+  #holdersOf(task: Task): readonly string[] {
+    const shard = task.kind === 'map' ? shardOf(task.split) : undefined
+    return shard === undefined ? [] : (this.#context.options.placement?.holdersOf(shard) ?? [])
+  }
+
   #maySteal({ id }: WorkerNode, nowMs: number): boolean {
-    const { stealAfterMs } = this.#options
+    const { job, timing } = this.#context.options
+    const stealAfterMs = job.backupAfterMs ?? timing.backupAfterMs
     const sinceMs = this.#idleSinceMs.get(id) ?? nowMs
     this.#idleSinceMs.set(id, sinceMs)
     return stealAfterMs > 0 && nowMs - sinceMs >= stealAfterMs
   }
 
-  async send(task: Task, attempt: Attempt, node: WorkerNode, request: TaskRequest): Promise<void> {
-    const { messenger, runtime, nodes, heartbeatMs, nodeTimeoutMs, signal, onAccepted, onRefused } = this.#options
+  async send(task: Task, attempt: ScheduledAttempt, node: WorkerNode, request: TaskRequest): Promise<void> {
+    const { options, nodes, progress, signal } = this.#context
+    const { messenger, runtime, timing } = options
     const payload = taskRequest.encode(request)
     const isCurrent = (): boolean =>
       !signal.aborted && (task.current === attempt || task.speculative === attempt) && task.state === 'running'
     while (isCurrent()) {
       try {
         const reply = await messenger.request(node.address, Method.task, payload, {
-          timeoutMs: nodeTimeoutMs,
+          timeoutMs: timing.nodeTimeoutMs,
           signal,
         })
         const { incarnation } = taskReply.decode(reply)
         attempt.acknowledgedMs = runtime.nowMs()
         if (!isCurrent()) return
-        onAccepted(task, attempt)
+        progress.taskStarted(task, attempt)
         nodes.recordResponse(node, incarnation)
         return
       } catch (error) {
         if (!isCurrent()) return
         if (error instanceof UnavailableError) {
-          await pause(runtime, heartbeatMs / 4, signal).catch(() => {})
+          await pause(runtime, timing.heartbeatMs / 4, signal).catch(() => {})
           continue
         }
         if (error instanceof OverloadedError) {
           node.running--
-          node.notBeforeMs = runtime.nowMs() + heartbeatMs / 2
-          onRefused(task, attempt)
+          node.notBeforeMs = runtime.nowMs() + timing.heartbeatMs / 2
+          this.#onRefused(task, attempt)
         } else {
           // The node has dropped the job, or has restarted without it. Everything that it held is gone.
           nodes.markLost(node)

@@ -9,7 +9,7 @@ import type { OutputResult } from '../api/output.js'
 import { withPosition } from '../plan/input-position.js'
 import type { Outcome } from '../protocol/task-messages.js'
 import type { CoordinatorOptions } from './coordinator-options.js'
-import { type Attempt, type Task, taskName } from './task-state.js'
+import { type ScheduledAttempt, type Task, taskName } from './task-state.js'
 import type { TaskTable } from './task-table.js'
 
 const noDurations = { done: 0, totalMs: 0 }
@@ -67,7 +67,7 @@ export class JobProgress {
   }
 
   /** Emits `task-started` once for an attempt: on its node's response or on its report, whichever arrives first. */
-  taskStarted(task: Task, attempt: Attempt): void {
+  taskStarted(task: Task, attempt: ScheduledAttempt): void {
     if (attempt.isStarted) return
     attempt.isStarted = true
     this.stats.attempts++
@@ -76,7 +76,7 @@ export class JobProgress {
   }
 
   taskFinished(table: TaskTable, task: Task): void {
-    const { number, nodeId, startedMs } = task.current as Attempt
+    const { number, nodeId, startedMs } = task.current as ScheduledAttempt
     const durationMs = this.#msSince(startedMs)
     const stage = table.stageOf(task)
     const { done, totalMs } = this.#durations[stage] ?? noDurations

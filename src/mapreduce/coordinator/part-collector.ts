@@ -12,8 +12,9 @@ import type { Sink } from '../output/sink.js'
 import type { Outcome } from '../protocol/task-messages.js'
 import { describeDiskFull } from '../util/disk-full.js'
 import { collect } from '../worker/collect.js'
-import type { Scheduler, SchedulingContext } from './scheduler.js'
-import type { Attempt, ReduceTask } from './task-state.js'
+import type { SchedulingContext } from './dispatcher.js'
+import type { Scheduler } from './scheduler.js'
+import type { ReduceTask, ScheduledAttempt } from './task-state.js'
 
 type Reduced = Outcome & { kind: 'reduced' }
 
@@ -37,7 +38,7 @@ export class PartCollector {
   /** Queues the output of the task's current attempt for collection. */
   add(task: ReduceTask, outcome: Reduced): void {
     this.#context.planned.table.reduceCollecting(task)
-    const attempt = task.current as Attempt
+    const attempt = task.current as ScheduledAttempt
     this.#queue.add(() => this.#collect(task, attempt, outcome)).catch((error: unknown) => this.#failOutput(error))
   }
 
@@ -47,7 +48,7 @@ export class PartCollector {
     return this.#queue.onIdle()
   }
 
-  async #collect(task: ReduceTask, attempt: Attempt, outcome: Reduced): Promise<void> {
+  async #collect(task: ReduceTask, attempt: ScheduledAttempt, outcome: Reduced): Promise<void> {
     const { options, planned, progress, signal } = this.#context
     const { table } = planned
     if (task.current !== attempt || signal.aborted) return
@@ -86,7 +87,12 @@ export class PartCollector {
     this.#scheduler.schedule()
   }
 
-  async #download(task: ReduceTask, attempt: Attempt, { length, checksum }: Reduced, path: string): Promise<void> {
+  async #download(
+    task: ReduceTask,
+    attempt: ScheduledAttempt,
+    { length, checksum }: Reduced,
+    path: string,
+  ): Promise<void> {
     const { options, nodes, signal } = this.#context
     const { messenger, runtime, jobId } = options
     const address = nodes.get(attempt.nodeId)?.address

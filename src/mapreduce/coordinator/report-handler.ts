@@ -11,11 +11,12 @@ import { fixedRange, type Split } from '../plan/splits.js'
 import type { Outcome, Report } from '../protocol/task-messages.js'
 import { JobMovedError } from '../record/job-record.js'
 import { copyBytes } from '../util/byte-builder.js'
+import type { SchedulingContext } from './dispatcher.js'
 import type { OutputCopies } from './output-copies.js'
 import type { PartCollector } from './part-collector.js'
 import { toRange } from './recovery.js'
-import type { Scheduler, SchedulingContext } from './scheduler.js'
-import { type Attempt, type MapTask, type ReduceTask, type Task, taskName } from './task-state.js'
+import type { Scheduler } from './scheduler.js'
+import { type MapTask, type ReduceTask, type ScheduledAttempt, type Task, taskName } from './task-state.js'
 import type { TaskTable } from './task-table.js'
 import { jobOfTask } from './task-work.js'
 
@@ -83,7 +84,7 @@ export class ReportHandler {
       if (this.#superseded.delete(`${from.nodeId} ${session} ${kind}-${taskId}-${attempt}`)) freeWorker()
       return 'stale'
     }
-    const current = (task.speculative?.number === attempt ? task.speculative : task.current) as Attempt
+    const current = (task.speculative?.number === attempt ? task.speculative : task.current) as ScheduledAttempt
     // A duplicate, sent because the first response was lost. The output is still needed.
     if (task.state !== 'running' || current.isReported) return 'accepted'
     checkOutcome(task, outcome, jobOfTask(options.job, task).reducers)

@@ -7,29 +7,13 @@
 import { queueMicrotask } from '../../base/runtime.js'
 import type { AttemptRecord } from '../api/errors.js'
 import { failureOf } from '../plan/input-position.js'
-import { shardOf } from '../plan/splits.js'
 import { withFailure } from '../record/job-history.js'
 import type { AttemptName } from '../worker/task-outputs.js'
-import type { CoordinatorOptions } from './coordinator-options.js'
-import { Dispatcher } from './dispatcher.js'
-import type { JobProgress } from './job-progress.js'
-import type { PlannedJob } from './planned-job.js'
-import { type Attempt, type Task, taskName } from './task-state.js'
+import { Dispatcher, type SchedulingContext } from './dispatcher.js'
+import { type ScheduledAttempt, type Task, taskName } from './task-state.js'
 import type { TaskTable } from './task-table.js'
 import { requestFor } from './task-work.js'
-import type { WorkerNode, WorkerNodes } from './worker-nodes.js'
-
-/** What the components that run the tasks of a planned job share. */
-export interface SchedulingContext {
-  readonly options: CoordinatorOptions
-  readonly planned: PlannedJob
-  readonly nodes: WorkerNodes
-  readonly progress: JobProgress
-  /** Aborts when the job ends on this node, for any reason. */
-  readonly signal: AbortSignal
-  /** Fails the job. */
-  readonly fail: (error: unknown) => void
-}
+import type { WorkerNode } from './worker-nodes.js'
 
 type AttemptFailure = Pick<AttemptRecord, 'code' | 'message' | 'at' | 'stack' | 'causes'>
 
@@ -45,30 +29,15 @@ export class Scheduler {
   #isScheduled = false
 
   constructor(context: SchedulingContext, onAllDone: () => void) {
-    const { options, planned, nodes, progress, signal } = context
-    const { table } = planned
+    const { table } = context.planned
     this.#context = context
     this.#table = table
     this.#onAllDone = onAllDone
-    this.#dispatcher = new Dispatcher({
-      messenger: options.messenger,
-      runtime: options.runtime,
-      nodes,
-      heartbeatMs: options.timing.heartbeatMs,
-      nodeTimeoutMs: options.timing.nodeTimeoutMs,
-      holdersOf: (task) => {
-        const shard = task.kind === 'map' ? shardOf(task.split) : undefined
-        return shard === undefined ? [] : (options.placement?.holdersOf(shard) ?? [])
-      },
-      stealAfterMs: options.job.backupAfterMs ?? options.timing.backupAfterMs,
-      signal,
-      onAccepted: (task, attempt) => progress.taskStarted(task, attempt),
-      onRefused: (task, attempt) => {
-        if (task.speculative === attempt) task.speculative = undefined
-        else if (task.speculative !== undefined) table.keepOnly(task, task.speculative)
-        else table.requeue(task, 0)
-        this.schedule()
-      },
+    this.#dispatcher = new Dispatcher(context, (task, attempt) => {
+      if (task.speculative === attempt) task.speculative = undefined
+      else if (task.speculative !== undefined) table.keepOnly(task, task.speculative)
+      else table.requeue(task, 0)
+      this.schedule()
     })
   }
 
@@ -123,7 +92,7 @@ export class Scheduler {
     }
   }
 
-  #send(task: Task, attempt: Attempt, node: WorkerNode): void {
+  #send(task: Task, attempt: ScheduledAttempt, node: WorkerNode): void {
     node.running++
     void this.#dispatcher.send(task, attempt, node, requestFor(this.#context.planned, task, attempt))
   }
@@ -150,10 +119,10 @@ export class Scheduler {
     const table = this.#table
     if (this.#context.signal.aborted) return
     const listed = new Set(attempts.map(({ kind, taskId, attempt }) => `${kind}-${taskId}-${attempt}`))
-    const isMissing = (task: Task, { number, acknowledgedMs = sentMs }: Attempt): boolean =>
+    const isMissing = (task: Task, { number, acknowledgedMs = sentMs }: ScheduledAttempt): boolean =>
       acknowledgedMs < sentMs && !listed.has(`${task.kind}-${task.id}-${number}`)
     for (const task of table.speculatingOn(node.id)) {
-      if (!isMissing(task, task.speculative as Attempt)) continue
+      if (!isMissing(task, task.speculative as ScheduledAttempt)) continue
       node.running--
       task.speculative = undefined
     }
@@ -187,7 +156,7 @@ export class Scheduler {
   }
 
   #attemptRecord(task: Task, { code, message, at, stack, causes }: AttemptFailure): AttemptRecord {
-    const { number, nodeId, startedMs } = task.current as Attempt
+    const { number, nodeId, startedMs } = task.current as ScheduledAttempt
     const durationMs = this.#context.options.runtime.nowMs() - startedMs
     return { attempt: number, nodeId, code, message, at, stack, ...(causes && { causes }), durationMs }
   }

@@ -3,7 +3,7 @@ import type { AttemptRecord } from '../api/errors.js'
 import type { Split } from '../plan/splits.js'
 import type { SegmentIndex } from '../shuffle/map-buffer.js'
 
-export interface Attempt {
+export interface ScheduledAttempt {
   readonly number: number
   readonly nodeId: string
   readonly session: number
@@ -20,9 +20,9 @@ export interface Attempt {
 
 interface TaskBase {
   readonly id: number
-  current: Attempt | undefined
+  current: ScheduledAttempt | undefined
   /** A second attempt on another node, started because the current attempt is slow. */
-  speculative: Attempt | undefined
+  speculative: ScheduledAttempt | undefined
   /** The highest attempt number used so far. */
   attempts: number
   failures: number

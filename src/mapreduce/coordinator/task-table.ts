@@ -6,7 +6,7 @@
  * `storing`, while the sink takes it.
  *
  * Invariants:
- * 1. A task has at most one current attempt and, while that runs, one speculative attempt. Attempt numbers only
+ * 1. A task has at most one current attempt and, while that runs, one speculative attempt. ScheduledAttempt numbers only
  *    increase. The first of the two attempts that succeeds counts, and the other is stale from then on.
  * 2. A report counts only for the current attempt, and only from the node and session that it was assigned to (M7).
  * 3. Reduces run only while every map is done, each with exactly one committed attempt (M4). Likewise, the maps of a
@@ -20,11 +20,11 @@ import { type Split, stageOf } from '../plan/splits.js'
 import type { RunReference } from '../protocol/task-messages.js'
 import type { SegmentIndex } from '../shuffle/map-buffer.js'
 import {
-  type Attempt,
   initialTaskState,
   type MapOutput,
   type MapTask,
   type ReduceTask,
+  type ScheduledAttempt,
   type Task,
   taskName,
 } from './task-state.js'
@@ -136,7 +136,7 @@ export class TaskTable {
     return delayMs
   }
 
-  start(task: Task, nodeId: string, session: number, nowMs: number): Attempt {
+  start(task: Task, nodeId: string, session: number, nowMs: number): ScheduledAttempt {
     if (task.state !== 'waiting') throw new Error(`Expected ${taskName(task)} to be waiting, but it is ${task.state}`)
     this.#dequeue(task)
     task.state = 'running'
@@ -144,7 +144,7 @@ export class TaskTable {
     return task.current
   }
 
-  #newAttempt(task: Task, nodeId: string, session: number, startedMs: number): Attempt {
+  #newAttempt(task: Task, nodeId: string, session: number, startedMs: number): ScheduledAttempt {
     const state = { acknowledgedMs: undefined, isStarted: false, isReported: false }
     return { number: ++task.attempts, nodeId, session, startedMs, ...state }
   }
@@ -165,7 +165,7 @@ export class TaskTable {
     )
   }
 
-  startSpeculative(task: Task, nodeId: string, session: number, nowMs: number): Attempt {
+  startSpeculative(task: Task, nodeId: string, session: number, nowMs: number): ScheduledAttempt {
     this.#requireRunning(task)
     task.speculative = this.#newAttempt(task, nodeId, session, nowMs)
     return task.speculative
@@ -177,7 +177,7 @@ export class TaskTable {
   }
 
   /** Makes `attempt` the task's only attempt. Returns the other one, if any, which is now stale. */
-  keepOnly(task: Task, attempt: Attempt): Attempt | undefined {
+  keepOnly(task: Task, attempt: ScheduledAttempt): ScheduledAttempt | undefined {
     const other = task.speculative === attempt ? task.current : task.speculative
     task.current = attempt
     task.speculative = undefined
@@ -207,7 +207,7 @@ export class TaskTable {
   /** The task whose current or speculative attempt this is. Undefined means that the attempt is stale. */
   current(kind: 'map' | 'reduce', id: number, attempt: number, nodeId: string, session: number): Task | undefined {
     const task = this.find(kind, id)
-    const matches = (candidate: Attempt | undefined): boolean =>
+    const matches = (candidate: ScheduledAttempt | undefined): boolean =>
       candidate?.number === attempt && candidate.nodeId === nodeId && candidate.session === session
     return matches(task?.current) || matches(task?.speculative) ? task : undefined
   }
@@ -300,11 +300,17 @@ export class TaskTable {
   /** Adopts an attempt that a previous coordinator started, and that the node is running or has finished. */
   resume(task: Task, number: number, nodeId: string, session: number, nowMs: number): void {
     this.start(task, nodeId, session, nowMs)
-    task.current = { ...(task.current as Attempt), number, acknowledgedMs: nowMs, isStarted: true, isResumed: true }
+    task.current = {
+      ...(task.current as ScheduledAttempt),
+      number,
+      acknowledgedMs: nowMs,
+      isStarted: true,
+      isResumed: true,
+    }
     task.attempts = Math.max(number, task.attempts - 1)
   }
 
-  #requireRunning(task: Task): Attempt {
+  #requireRunning(task: Task): ScheduledAttempt {
     if (task.state !== 'running' || task.current === undefined)
       throw new Error(`Expected ${taskName(task)} to be running, but it is ${task.state}`)
     return task.current

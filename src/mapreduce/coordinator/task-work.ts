@@ -9,7 +9,7 @@ import type { OutputFormat, RecordKind } from '../api/data-formats.js'
 import type { CheckedOptions, Stage } from '../api/job-options.js'
 import { type Split, shardOf, stageOf } from '../plan/splits.js'
 import type { MapWork, ReduceWork, TaskRequest, TaskWork } from '../protocol/task-messages.js'
-import type { Attempt, MapTask, Task } from './task-state.js'
+import type { MapTask, ScheduledAttempt, Task } from './task-state.js'
 import type { TaskTable } from './task-table.js'
 
 /** The current state of a job, as far as task requests depend on it. */
@@ -32,7 +32,7 @@ export function outputPrefixOf({ output }: CheckedOptions): Uint8Array | undefin
   return output.kind === 'kv' ? toBytes(output.prefix) : undefined
 }
 
-export function requestFor(state: JobState, task: Task, { session, number: attempt }: Attempt): TaskRequest {
+export function requestFor(state: JobState, task: Task, { session, number: attempt }: ScheduledAttempt): TaskRequest {
   const { jobId, job } = state
   const { job: name, params } = jobOfTask(job, task)
   return {

@@ -9,13 +9,14 @@
  * 3. Peers that join while the job runs are used.
  */
 import { QuorateError } from '../../base/errors.js'
-import type { Runtime } from '../../base/runtime.js'
 import { JobFailedError } from '../api/errors.js'
+import { stagesOf } from '../api/job-options.js'
 import { Method } from '../protocol/methods.js'
-import type { JobMessenger, PeerAddress } from '../protocol/peers.js'
 import { describeReply, describeRequest, heartbeatReply, heartbeatRequest } from '../protocol/task-messages.js'
 import type { JobDescription } from '../task/run-task.js'
 import type { AttemptName } from '../worker/task-outputs.js'
+import type { CoordinatorOptions } from './coordinator-options.js'
+import { JobOrigins } from './job-origins.js'
 
 export interface WorkerNode {
   readonly id: string
@@ -36,17 +37,7 @@ export interface WorkerNode {
   loadError: QuorateError | undefined
 }
 
-export interface WorkerNodesOptions {
-  readonly messenger: JobMessenger
-  readonly runtime: Runtime
-  readonly peers: () => readonly PeerAddress[]
-  readonly jobId: string
-  /** The names of the jobs in the chain, in order. A node must have all of them. */
-  readonly jobs: readonly string[]
-  readonly heartbeatMs: number
-  readonly nodeTimeoutMs: number
-  /** Whether the jobs that a node has under these names are the ones that this run uses. */
-  readonly hasSameJobs: (address: string) => Promise<boolean>
+interface NodeListener {
   /** Called and awaited before a node that has the job is used for the first time. */
   readonly onFirstContact: (node: WorkerNode) => Promise<void>
   /** Called when a node becomes usable, for the first time or after it was lost. */
@@ -59,15 +50,19 @@ export interface WorkerNodesOptions {
 const maxMissedHeartbeats = 3
 
 export class WorkerNodes {
-  readonly #options: WorkerNodesOptions
+  readonly #options: CoordinatorOptions
+  readonly #listener: NodeListener
+  readonly #origins: JobOrigins
   readonly #nodes = new Map<string, WorkerNode>()
   readonly #cancels = new Map<string, () => void>()
   #cancelDiscovery: () => void = () => {}
   #closed = false
   #lastUsableMs: number
 
-  constructor(options: WorkerNodesOptions) {
+  constructor(options: CoordinatorOptions, listener: NodeListener) {
     this.#options = options
+    this.#listener = listener
+    this.#origins = new JobOrigins(options)
     this.#lastUsableMs = options.runtime.nowMs()
   }
 
@@ -101,7 +96,7 @@ export class WorkerNodes {
   }
 
   #discover(): void {
-    const { peers, runtime, heartbeatMs } = this.#options
+    const { peers, runtime, timing } = this.#options
     for (const { id, address } of peers()) {
       const known = this.#nodes.get(id)
       if (known?.address === address) continue
@@ -127,16 +122,16 @@ export class WorkerNodes {
       this.#nodes.set(id, node)
       this.#poll(node)
     }
-    this.#cancelDiscovery = runtime.schedule(heartbeatMs * 2, () => this.#discover())
+    this.#cancelDiscovery = runtime.schedule(timing.heartbeatMs * 2, () => this.#discover())
   }
 
   #poll(node: WorkerNode): void {
-    const { runtime, heartbeatMs } = this.#options
+    const { runtime, timing } = this.#options
     const usable = node.state === 'usable'
     void (usable ? this.#heartbeat(node) : this.#describe(node)).finally(() => {
       if (this.#closed || this.#nodes.get(node.id) !== node) return
       // An unsuitable node can get the job only by restarting, so it is polled less often.
-      const delayMs = node.state === 'unsuitable' ? heartbeatMs * 10 : heartbeatMs
+      const delayMs = node.state === 'unsuitable' ? timing.heartbeatMs * 10 : timing.heartbeatMs
       this.#cancels.set(
         node.id,
         runtime.schedule(delayMs, () => this.#poll(node)),
@@ -146,9 +141,11 @@ export class WorkerNodes {
 
   /** Requests the description of the job. A chain has the input of its first job and the output of its last. */
   async #requestDescription({ address }: WorkerNode): Promise<ReturnType<typeof describeReply.decode>> {
-    const { messenger, jobs, nodeTimeoutMs } = this.#options
+    const { messenger, timing } = this.#options
+    // A node must have all jobs of a chain.
+    const jobs = stagesOf(this.#options.job).map(({ job }) => job)
     // The response may have to wait for a task process to load the job.
-    const requestOptions = { timeoutMs: nodeTimeoutMs * 2 }
+    const requestOptions = { timeoutMs: timing.nodeTimeoutMs * 2 }
     const request = async (job: string) =>
       describeReply.decode(
         await messenger.request(address, Method.describe, describeRequest.encode({ job }), requestOptions),
@@ -159,11 +156,11 @@ export class WorkerNodes {
       const { job: next } = await request(name)
       job = job && next && { ...job, keys: next.keys, sorted: next.sorted }
     }
-    return { ...first, job: job && (await this.#options.hasSameJobs(address)) ? job : undefined }
+    return { ...first, job: job && (await this.#origins.admits(address)) ? job : undefined }
   }
 
   async #describe(node: WorkerNode): Promise<void> {
-    const { runtime, onUsable } = this.#options
+    const { runtime } = this.#options
     try {
       const reply = await this.#requestDescription(node)
       if (this.#closed || this.#nodes.get(node.id) !== node) return
@@ -175,12 +172,12 @@ export class WorkerNodes {
         node.state = 'unsuitable'
         return
       }
-      if (node.state === 'pending') await this.#options.onFirstContact(node)
+      if (node.state === 'pending') await this.#listener.onFirstContact(node)
       if (this.#closed || this.#nodes.get(node.id) !== node) return
       node.state = 'usable'
       node.loadError = undefined
       this.#lastUsableMs = runtime.nowMs()
-      onUsable(node, reply.job)
+      this.#listener.onUsable(node, reply.job)
     } catch (error) {
       node.missedRequests++
       // A node that refuses this caller, or cannot load the job's module, is treated like a node without the job.
@@ -195,11 +192,11 @@ export class WorkerNodes {
   }
 
   async #heartbeat(node: WorkerNode): Promise<void> {
-    const { messenger, runtime, jobId, nodeTimeoutMs, heartbeatMs, onAttempts } = this.#options
+    const { messenger, runtime, jobId, timing } = this.#options
     const sentMs = runtime.nowMs()
     const { session } = node
     try {
-      const timeoutMs = Math.min(nodeTimeoutMs / 2, heartbeatMs * 4)
+      const timeoutMs = Math.min(timing.nodeTimeoutMs / 2, timing.heartbeatMs * 4)
       const reply = heartbeatReply.decode(
         await messenger.request(node.address, Method.heartbeat, heartbeatRequest.encode({ jobId, session }), {
           timeoutMs,
@@ -207,12 +204,12 @@ export class WorkerNodes {
       )
       if (this.#closed || node.session !== session) return
       this.recordResponse(node, reply.incarnation)
-      if (node.session === session) onAttempts(node, reply.attempts, sentMs)
+      if (node.session === session) this.#listener.onAttempts(node, reply.attempts, sentMs)
     } catch {
       if (this.#closed || node.session !== session) return
       // Several misses are required. Otherwise a stall of this process, after which all timers fire at once, would look
       // like the death of the other node.
-      if (++node.missedRequests >= maxMissedHeartbeats && runtime.nowMs() - node.lastHeardMs >= nodeTimeoutMs)
+      if (++node.missedRequests >= maxMissedHeartbeats && runtime.nowMs() - node.lastHeardMs >= timing.nodeTimeoutMs)
         this.markLost(node)
     }
   }
@@ -232,7 +229,7 @@ export class WorkerNodes {
     node.state = 'lost'
     node.session++
     node.running = 0
-    this.#options.onLost(node)
+    this.#listener.onLost(node)
   }
 }
 

@@ -16,11 +16,11 @@ export class ArraySink implements Sink {
   readonly #maxBytes: number
   readonly #directory: string
   readonly #jobId: string
-  readonly #keys: () => 'text' | 'bytes'
+  readonly #keys: 'text' | 'bytes'
   readonly #parts: (readonly [JobKey, unknown])[][] = []
   #bytes = 0
 
-  constructor(output: ArrayOutput, options: { directory: string; jobId: string; keys: () => 'text' | 'bytes' }) {
+  constructor(output: ArrayOutput, options: { directory: string; jobId: string; keys: 'text' | 'bytes' }) {
     this.#maxBytes = output.maxBytes
     this.#directory = options.directory
     this.#jobId = options.jobId
@@ -42,7 +42,7 @@ export class ArraySink implements Sink {
       )
     }
     const pairs: [JobKey, unknown][] = []
-    const asText = this.#keys() === 'text'
+    const asText = this.#keys === 'text'
     for await (const { key, value } of readPairs(path))
       pairs.push([asText ? key.toString('utf8') : new Uint8Array(key), bytesToValue(value)])
     this.#parts[part] = pairs

@@ -4,7 +4,7 @@
  *
  * Invariants:
  * 1. A prefix gets its first output only while it holds none of the application's keys.
- * 2. Only the keys of a generation are deleted, and only if the manifest names it neither as visible nor as claimed.
+ * 2. Only the keys of a generation are deleted, and only if the manifest names it neither as visible nor as locked.
  */
 
 import { prefixEnd, toBytes, toLatin1 } from '../../base/bytes.js'
@@ -30,8 +30,8 @@ export async function deleteGeneration(
   signal?: AbortSignal,
 ): Promise<void> {
   // The caller may have been paused since it last read the manifest.
-  const { current, claim } = (await readManifest(kv, prefix, signal)).manifest
-  if (generation === current?.generation || generation === claim?.generation) return
+  const { current, claim: lock } = (await readManifest(kv, prefix, signal)).manifest
+  if (generation === current?.generation || generation === lock?.generation) return
   const keys: Uint8Array[] = []
   const flush = async (): Promise<void> => {
     await Promise.all(keys.splice(0).map((key) => kv.delete(key, { signal })))

@@ -1,9 +1,9 @@
 /**
  * KvSink writes the output to the store. The pairs are written under a generation that no reader uses yet, and one
- * conditional write makes them visible (output-claim.ts).
+ * conditional write makes them visible (output-lock.ts).
  *
  * Invariants:
- * 1. Data is written only while a claim is held, and only from complete, verified parts.
+ * 1. Data is written only while a lock is held, and only from complete, verified parts.
  * 2. The number of writes in flight is limited, and two writes of the same key are never concurrent.
  * 3. The previous generation is removed only after the new one is visible.
  */
@@ -18,7 +18,7 @@ import type { KvOutput, KvResult, PartInfo } from '../api/output.js'
 import { storeRetry } from '../util/store-retry.js'
 import { deleteGeneration, generationPrefix, refuseForeignKeys, sweepGenerations } from './generations.js'
 import { readManifest } from './manifest.js'
-import { type ClaimOptions, OutputClaim } from './output-claim.js'
+import { OutputLock, type OutputLockOptions } from './output-lock.js'
 import { readPairs } from './pair-file.js'
 import type { Sink } from './sink.js'
 
@@ -34,13 +34,13 @@ export function recordedPrefix(directory: string): Promise<Uint8Array | undefine
 export class KvSink implements Sink {
   readonly format = 'pairs'
   readonly #output: KvOutput
-  readonly #claimOptions: ClaimOptions
+  readonly #lockOptions: OutputLockOptions
   readonly #directory: string
-  readonly #keys: () => 'text' | 'bytes'
+  readonly #keys: 'text' | 'bytes'
   readonly #jobId: string
   readonly #writes = new PQueue({ concurrency: maxWritesInFlight })
   readonly #isContinued: boolean
-  #claim: OutputClaim | undefined
+  #lock: OutputLock | undefined
   committed: KvResult | undefined
   #pairs = 0
   #bytes = 0
@@ -48,16 +48,16 @@ export class KvSink implements Sink {
   constructor(
     output: KvOutput,
     options: {
-      claim: ClaimOptions
+      lock: OutputLockOptions
       directory: string
       jobId: string
-      keys: () => 'text' | 'bytes'
-      /** Whether an earlier coordinator of the job has already claimed the prefix. */
+      keys: 'text' | 'bytes'
+      /** Whether an earlier coordinator of the job has already locked the prefix. */
       isContinued?: boolean
     },
   ) {
     this.#output = output
-    this.#claimOptions = options.claim
+    this.#lockOptions = options.lock
     this.#directory = options.directory
     this.#jobId = options.jobId
     this.#keys = options.keys
@@ -65,30 +65,30 @@ export class KvSink implements Sink {
   }
 
   async prepare(signal: AbortSignal): Promise<string> {
-    const { kv, prefix, runtime } = this.#claimOptions
+    const { kv, prefix, runtime } = this.#lockOptions
     if (!this.#isContinued) await retry({ ...storeRetry, runtime, signal }, () => refuseForeignKeys(kv, prefix, signal))
     else if (await this.#findCommitted(signal)) return ''
     // The prefix is recorded first, so that the keys can be found even if all nodes crash.
     await mkdir(this.#directory, { recursive: true })
     await writeFile(join(this.#directory, markerName), toBytes(prefix))
-    this.#claim = await OutputClaim.take(this.#claimOptions, this.#output.overwrite, signal)
+    this.#lock = await OutputLock.take(this.#lockOptions, this.#output.overwrite, signal)
     await this.#sweep(signal)
     return this.#directory
   }
 
   /** Returns whether an earlier coordinator has committed the output. */
   async #findCommitted(signal: AbortSignal): Promise<boolean> {
-    const { kv, prefix, generation, runtime } = this.#claimOptions
+    const { kv, prefix, generation, runtime } = this.#lockOptions
     const { manifest } = await retry({ ...storeRetry, runtime, signal }, () => readManifest(kv, prefix, signal))
-    const { current, claim } = manifest
+    const { current, claim: lock } = manifest
     if (current?.generation === generation) {
       this.committed = { kind: 'kv', generation, fence: current.fence, pairs: current.pairs }
       // That coordinator may have died before it removed the previous generation.
       await this.#sweep(signal)
       return true
     }
-    // Another node considered the job dead and ended its claim, so its pairs have been or will be removed.
-    if (claim?.generation !== generation)
+    // Another node considered the job dead and ended its lock, so its pairs have been or will be removed.
+    if (lock?.generation !== generation)
       throw new JobFailedError(
         'OUTPUT_FAILED',
         'The output was discarded while no node was coordinating the job: run the job again',
@@ -98,7 +98,7 @@ export class KvSink implements Sink {
   }
 
   #sweep(signal: AbortSignal): Promise<void> {
-    const { kv, prefix, runtime } = this.#claimOptions
+    const { kv, prefix, runtime } = this.#lockOptions
     return retry({ ...storeRetry, runtime, signal }, () => sweepGenerations(kv, prefix, signal))
   }
 
@@ -108,20 +108,20 @@ export class KvSink implements Sink {
     return true
   }
 
-  #requireClaim(): OutputClaim {
-    if (this.#claim === undefined)
-      throw new JobFailedError('OUTPUT_FAILED', 'The output prefix has not been claimed', this.#jobId)
-    if (this.#claim.lost !== undefined) throw this.#claim.lost
-    return this.#claim
+  #requireLock(): OutputLock {
+    if (this.#lock === undefined)
+      throw new JobFailedError('OUTPUT_FAILED', 'The output prefix has not been locked', this.#jobId)
+    if (this.#lock.lost !== undefined) throw this.#lock.lost
+    return this.#lock
   }
 
   async accept(_part: number, path: string, info: PartInfo, signal: AbortSignal): Promise<void> {
-    const { prefix, generation } = this.#claimOptions
+    const { prefix, generation } = this.#lockOptions
     const base = generationPrefix(prefix, generation)
     const inFlight = new Map<string, Promise<void>>()
     let failure: unknown
     for await (const pair of readPairs(path)) {
-      this.#requireClaim()
+      this.#requireLock()
       signal.throwIfAborted()
       if (failure !== undefined) break
       const key = Buffer.concat([base, pair.key])
@@ -146,20 +146,20 @@ export class KvSink implements Sink {
 
   /** Writing the same pair twice has no visible effect, so a write with an unknown outcome is retried. */
   async #put(key: Uint8Array, value: Uint8Array, signal: AbortSignal): Promise<void> {
-    const { kv, runtime } = this.#claimOptions
+    const { kv, runtime } = this.#lockOptions
     await retry({ ...storeRetry, runtime, signal }, () => kv.put(key, value, { signal }))
   }
 
   async commit(signal: AbortSignal): Promise<KvResult> {
-    const claim = this.#requireClaim()
-    const { kv, prefix, generation, runtime } = this.#claimOptions
-    const previous = claim.previous?.generation
+    const lock = this.#requireLock()
+    const { kv, prefix, generation, runtime } = this.#lockOptions
+    const previous = lock.previous?.generation
     try {
-      await claim.commit({ pairs: this.#pairs, bytes: this.#bytes, keys: this.#keys() }, signal)
+      await lock.commit({ pairs: this.#pairs, bytes: this.#bytes, keys: this.#keys }, signal)
     } catch (cause) {
       if (!isTransient(cause, { idempotent: true })) throw cause
-      // The store was unavailable for too long, but an attempt may have succeeded. Revoking the claim settles that.
-      const revoked = await claim.revoke(revokeTimeoutMs).catch(() => {
+      // The store was unavailable for too long, but a write may have succeeded. Revoking the lock settles that.
+      const revoked = await lock.revoke(revokeTimeoutMs).catch(() => {
         throw new OutcomeUnknownError(
           'The store is unreachable, so the output may or may not be committed: check with openOutput',
           {
@@ -180,26 +180,26 @@ export class KvSink implements Sink {
     // swept by the next job.
     if (previous !== undefined) {
       const remove = () => deleteGeneration(kv, prefix, previous)
-      // A job that was cancelled during its commit still makes one attempt.
+      // A job that was cancelled during its commit still tries once.
       const removal = signal.aborted
         ? remove()
         : retry({ ...storeRetry, runtime, timeoutMs: revokeTimeoutMs, signal }, remove)
       await removal.catch(() => {})
     }
-    return { kind: 'kv', generation, fence: claim.fence, pairs: this.#pairs }
+    return { kind: 'kv', generation, fence: lock.fence, pairs: this.#pairs }
   }
 
   async leave(): Promise<void> {
     await this.#writes.onIdle()
-    await this.#claim?.leave()
+    await this.#lock?.leave()
   }
 
   async abort(): Promise<string[]> {
-    if (this.#claim === undefined) return []
-    const { kv, prefix, generation, runtime } = this.#claimOptions
+    if (this.#lock === undefined) return []
+    const { kv, prefix, generation, runtime } = this.#lockOptions
     await this.#writes.onIdle()
     try {
-      if (await this.#claim.revoke(revokeTimeoutMs))
+      if (await this.#lock.revoke(revokeTimeoutMs))
         await retry({ ...storeRetry, runtime, timeoutMs: revokeTimeoutMs }, () =>
           deleteGeneration(kv, prefix, generation),
         )

@@ -1,6 +1,6 @@
 /**
  * The manifest of an output in the store. It is a single key, `<prefix>manifest`, which records the generation that is
- * visible and the job that is writing the next one (the claim, see output-claim.ts).
+ * visible and the job that is writing the next one (the lock, see output-lock.ts).
  *
  * Invariant: every write is conditional on the version that was read before, so only one of several writers succeeds.
  */
@@ -26,11 +26,11 @@ const manifestMessage = new Message(
         keys: choice('text', 'bytes'),
       }),
     ),
-    /** The job that is writing the next generation. */
+    /** The output lock, which names the job that is writing the next generation. */
     claim: optional(fields({ generation: text(32, generationPattern), nodeId: text(256), job: text(100) })),
   }),
 )
-/** The record that names the visible generation of an output in the store, and the claim on the next one. */
+/** The record that names the visible generation of an output in the store, and the lock on the next one. */
 export type Manifest = ReturnType<typeof manifestMessage.decode>
 /** Describes a committed generation of an output. */
 export type Committed = NonNullable<Manifest['current']>
@@ -84,7 +84,7 @@ export async function writeManifestIf(
     if (isOurs(latest)) return latest
     if (error instanceof ConditionFailedError || latest.version !== expected.version) return undefined
     // The outcome is unknown and the write is not visible, so it may still be applied. The caller retries with the same
-    // condition, so at most one of the attempts can succeed.
+    // condition, so at most one of the writes can succeed.
     throw error
   }
 }

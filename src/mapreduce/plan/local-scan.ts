@@ -16,7 +16,7 @@ import type { KeyValue, ReadPosition, ScanOptions } from '../../kv/kv.js'
 import type { Scanner } from './placement.js'
 
 /** A replica that is behind usually catches up with the next heartbeat, so it is retried briefly. */
-const maxAttempts = 20
+const maxTries = 20
 const retryDelayMs = 25
 /** A replica that returns no page within this time may be partitioned from its group. */
 const pageTimeoutMs = 2000
@@ -33,7 +33,7 @@ export async function* scanLocalReplicas(
   }
   for await (const _ of kv.scan({ ...range, keysOnly: true, limit: 1, signal, onPosition: recordIndex }));
   let last: Uint8Array | undefined
-  for (let attemptsLeft = requiredIndex.size === 0 ? 0 : maxAttempts; attemptsLeft > 0; attemptsLeft--) {
+  for (let triesLeft = requiredIndex.size === 0 ? 0 : maxTries; triesLeft > 0; triesLeft--) {
     let isBehind = false
     const onPosition = ({ group, index }: ReadPosition): void => {
       isBehind ||= index < (requiredIndex.get(group) ?? Number.POSITIVE_INFINITY)

@@ -1,24 +1,11 @@
 /**
- * Placement tells jobs which nodes hold which shards, so that map tasks can run next to their data.
+ * Scans the store by shard, according to its Placement, so that map tasks can run next to their data.
  *
  * Invariant: no result depends on the reported holders of a shard. A scan finds its shard wherever it is.
  */
 import { InvalidArgumentError } from '../../base/errors.js'
-import type { KeyValue, KV, ScanOptions } from '../../kv/kv.js'
-
-/** Describes where the store keeps its keys. It is consulted repeatedly, because shards move. */
-export interface Placement {
-  /** The number of shards. */
-  readonly shards: number
-  /** Resolves to the protocol version that all nodes support. Default: the latest. */
-  protocolVersion?(signal: AbortSignal): Promise<number>
-  /** Whether at least one node lacks a replica of at least one shard. */
-  isScattered(): boolean
-  /** Returns the ids of the nodes that currently have a replica of the shard. */
-  holdersOf(shard: number): readonly string[]
-  /** Like `KV.scan`, but only over the keys in one shard. */
-  scan(shard: number, options?: ScanOptions): AsyncIterable<KeyValue>
-}
+import type { KV } from '../../kv/kv.js'
+import type { Placement } from '../api/runner-context.js'
 
 export interface StoreWithPlacement {
   readonly kv: KV

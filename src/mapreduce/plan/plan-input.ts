@@ -7,37 +7,35 @@
  */
 import { InvalidArgumentError } from '../../base/errors.js'
 import { jobProtocolVersion } from '../../base/protocol.js'
-import type { Runtime } from '../../base/runtime.js'
 import type { CheckedOptions } from '../api/job-options.js'
-import type { StoreWithPlacement } from './placement.js'
+import type { RunnerContext } from '../api/runner-context.js'
 import { type FileOptions, planFiles, requireUpgrade } from './plan-files.js'
 import { planItems } from './plan-items.js'
 import { planKeys } from './plan-keys.js'
 import { planOutput } from './plan-output.js'
 import type { EarlierPlan, InputPlan, PartSplit, PlanOptions } from './splits.js'
 
-interface PlannedJob extends StoreWithPlacement {
+interface PlanContext extends RunnerContext {
   readonly job: CheckedOptions
-  readonly runtime: Runtime
   /** The job's own directory on this node. */
   readonly directory: string
 }
 
-export async function planInput(planned: PlannedJob, options: PlanOptions, earlier?: EarlierPlan): Promise<InputPlan> {
-  const isVersion1 = earlier === undefined && (await needsVersion1(planned, options))
+export async function planInput(context: PlanContext, options: PlanOptions, earlier?: EarlierPlan): Promise<InputPlan> {
+  const isVersion1 = earlier === undefined && (await needsVersion1(context, options))
   const plan = await planSource(
-    planned,
-    { ...options, isVersion1, skipBadRecords: planned.job.skipBadRecords },
+    context,
+    { ...options, isVersion1, skipBadRecords: context.job.skipBadRecords },
     earlier,
   )
-  const parts = planned.job.before.flatMap(({ reducers }, at) =>
+  const parts = context.job.before.flatMap(({ reducers }, at) =>
     Array.from({ length: reducers }, (_, part): PartSplit => ({ kind: 'part', stage: at + 1, part })),
   )
   return { ...plan, splits: [...plan.splits, ...parts] }
 }
 
 /** Whether the job's tasks may run on nodes of protocol 1. Throws if its output would be impossible there. */
-async function needsVersion1({ job, placement }: PlannedJob, { records, signal }: PlanOptions): Promise<boolean> {
+async function needsVersion1({ job, placement }: PlanContext, { records, signal }: PlanOptions): Promise<boolean> {
   const writesCsv = job.output.kind === 'folder' && job.output.format === 'csv'
   const hasPreambles = job.input.kind === 'files' && (records === 'csv' || records === 'json-file')
   if (job.engine === 'inline' || !(writesCsv || hasPreambles)) return false
@@ -45,8 +43,8 @@ async function needsVersion1({ job, placement }: PlannedJob, { records, signal }
   return writesCsv ? requireUpgrade("`format: 'csv'`") : true
 }
 
-async function planSource(planned: PlannedJob, options: PlanOptions, earlier?: EarlierPlan): Promise<InputPlan> {
-  const { job, kv, placement, runtime, directory } = planned
+async function planSource(context: PlanContext, options: PlanOptions, earlier?: EarlierPlan): Promise<InputPlan> {
+  const { job, kv, placement, runtime, directory } = context
   const { input, output } = job
   switch (input.kind) {
     case 'files': {

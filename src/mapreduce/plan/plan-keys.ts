@@ -19,9 +19,10 @@ import { retry } from '../../base/retry.js'
 import type { Runtime } from '../../base/runtime.js'
 import type { KeyLike, KV } from '../../kv/kv.js'
 import { limits } from '../api/limits.js'
+import type { Placement } from '../api/runner-context.js'
 import { copyBytes } from '../util/byte-builder.js'
 import { storeRetry } from '../util/store-retry.js'
-import { type Placement, type Scanner, scannerOf } from './placement.js'
+import { type Scanner, scannerOf } from './placement.js'
 import { type InputPlan, type KeyRange, type PlanOptions, type RangeSplit, shardOf } from './splits.js'
 
 /** The initial number of ranges: enough for a dozen nodes, with some to spare for load balancing. */

@@ -46,10 +46,10 @@ export async function planOutput(kv: KV, prefix: KeyLike, options: KeyPlanOption
 
 async function committedAt(kv: KV, prefix: KeyLike, signal: AbortSignal): Promise<Committed | undefined> {
   try {
-    const { current, claim } = (await readManifest(kv, prefix, signal)).manifest
-    if (current === undefined && claim !== undefined)
+    const { current, claim: lock } = (await readManifest(kv, prefix, signal)).manifest
+    if (current === undefined && lock !== undefined)
       throw new InvalidArgumentError(
-        `Job ${claim.job} has not finished writing the output at this prefix`,
+        `Job ${lock.job} has not finished writing the output at this prefix`,
         'INPUT_UNREADABLE',
       )
     return current

@@ -7,7 +7,7 @@
  */
 import type { RequestHandler, RequestOptions } from '../../transport/rpc/messenger.js'
 import type { Address } from '../../transport/transport.js'
-import type { JobMessenger } from './peers.js'
+import type { JobMessenger } from '../api/runner-context.js'
 
 export class Loopback implements JobMessenger {
   readonly #messenger: JobMessenger

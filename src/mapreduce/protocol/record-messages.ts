@@ -86,7 +86,7 @@ const spec = fields({
 export type JobSpec = Shaped<typeof spec>
 export const specMessage = new Message('job options', spec, 200_000)
 
-export const ownerMessage = new Message('job claim', fields({ nodeId, address: text(1024), epoch }))
+export const ownerMessage = new Message('job owner', fields({ nodeId, address: text(1024), epoch }))
 
 const range = fields({
   from: bytes(maxKeyBytes),

@@ -1,15 +1,15 @@
 /**
  * JobRecord keeps the state of a running job in the store, so that the job outlives the node that coordinates it.
  *
- *     quorate/job/{id}/claim      the current coordinator; expires when that node is gone
+ *     quorate/job/{id}/claim      the owner key, which names the coordinator; expires when that node is gone
  *     quorate/job/{id}/options    the job's options and its epoch, which counts its coordinators
  *     quorate/job/{id}/journal/n  the plan and the finished tasks, in chronological order
  *     quorate/job/{id}/history    the failed attempts, and the deaths of coordinators (job-history.ts)
  *     quorate/job/{id}/end        the job's result or error
  *
  * Invariants:
- * 1. All keys of a job are in one shard, and every write is conditional on the claim. A coordinator that has lost the
- *    claim writes nothing more.
+ * 1. All keys of a job are in one shard, and every write is conditional on the owner key. A coordinator that has lost
+ *    its ownership writes nothing more.
  * 2. Each coordinator has a higher epoch than all before it. The epoch is the fencing token of the job's output.
  * 3. Every key has a time to live, and is rewritten in time while the job runs, so no key stays forever.
  * 4. At most one write is in flight. Entries that are appended meanwhile go into the next write.
@@ -17,9 +17,10 @@
 
 import { messageOf } from '../../base/errors.js'
 import { isTransient, retry } from '../../base/retry.js'
-import type { Runtime } from '../../base/runtime.js'
 import type { Compare, KeyValue, KV, TxnOperation } from '../../kv/kv.js'
 import { jobRecordPrefix as prefix } from '../../kv/reserved-keys.js'
+import type { StoreContext } from '../api/runner-context.js'
+import type { RecordTiming } from '../api/timing.js'
 import {
   type JobSpec,
   type JournalEntry,
@@ -29,17 +30,6 @@ import {
 } from '../protocol/record-messages.js'
 import { storeRetry } from '../util/store-retry.js'
 import { emptyHistory, historyMessage, type JobHistory, withDeath } from './job-history.js'
-
-/** The times to live of a job's record in the store, and of the coordinator's claim on the job. */
-export interface RecordTiming {
-  /** A coordinator loses its claim on a job if it does not renew it within this many milliseconds. Default: 4,000. */
-  readonly claimMs: number
-  /**
-   * How long the rest of the record is kept without renewal, and how long a result can be fetched, in milliseconds.
-   * Default: 600,000.
-   */
-  readonly keepMs: number
-}
 
 const dayMs = 86_400_000
 /** A detached job waits a week for a node. The eighth day covers keys that were last rewritten a day earlier. */
@@ -71,12 +61,9 @@ interface Piece {
   writtenMs: number
 }
 
-export interface RecordOptions {
-  readonly kv: KV
-  readonly runtime: Runtime
+export interface RecordOptions extends StoreContext {
   readonly timing: RecordTiming
   readonly jobId: string
-  readonly nodeId: string
   readonly address: string
   /** Stops the background retries of an outcome that could not be written because the store was unreachable. */
   readonly signal?: AbortSignal
@@ -95,8 +82,8 @@ export class JobRecord {
   #specWrittenMs = Number.NEGATIVE_INFINITY
   #history = emptyHistory
   #writtenHistory = emptyHistory
-  /** The revision of the claim, or 0 if the claim does not exist yet. */
-  #claimRevision = 0
+  /** The revision of the owner key, or 0 if that key does not exist yet. */
+  #ownerRevision = 0
   #writing: Promise<void> | undefined
   #cancelTimer: () => void = () => {}
   #state: 'held' | 'moved' | 'ended' = 'held'
@@ -123,7 +110,7 @@ export class JobRecord {
    */
   static async takeOver(options: RecordOptions, { spec, specRevision }: OrphanedJob): Promise<JobRecord | undefined> {
     const record = new JobRecord(options, { ...spec, epoch: spec.epoch + 1 })
-    const isTaken = await record.#claim([{ key: record.#key('options'), revision: specRevision }])
+    const isTaken = await record.#writeAsOwner([{ key: record.#key('options'), revision: specRevision }])
     if (!isTaken) return undefined
     const journal = options.kv.scan({ prefix: `${record.#key('journal/')}` })
     for await (const { key, value } of journal) {
@@ -144,7 +131,7 @@ export class JobRecord {
     if (stored !== undefined) record.#history = historyMessage.decode(stored.value)
     if (record.#history.releasedEpoch !== spec.epoch) record.note(withDeath(record.#history, record.journal))
     // The death is in the store before the job gets a chance to kill this node too.
-    if (!(await record.#claim([]))) return undefined
+    if (!(await record.#writeAsOwner([]))) return undefined
     record.#renewLater()
     return record
   }
@@ -175,7 +162,7 @@ export class JobRecord {
     return this.#spec.detached ? detachedKeepMs : this.#options.timing.keepMs
   }
 
-  /** Appends an entry to the journal. It is written with the next renewal of the claim, or by `flush`. */
+  /** Appends an entry to the journal. It is written with the next renewal of the ownership, or by `flush`. */
   append(entry: JournalEntry): void {
     if (this.#state !== 'held') return
     let piece = this.#pieces.at(-1)
@@ -195,7 +182,7 @@ export class JobRecord {
   }
 
   /**
-   * Resolves once all appended entries are in the store, written while this node held the claim.
+   * Resolves once all appended entries are in the store, written while this node owned the job.
    * @throws JobMovedError if another node has taken the job over
    */
   async flush(): Promise<void> {
@@ -223,8 +210,8 @@ export class JobRecord {
     if (this.#state === 'moved') throw new JobMovedError(this.#options.jobId)
     if (this.#state === 'ended') return
     try {
-      const condition: Compare[] = this.#claimRevision === 0 ? [{ key: this.#key('options'), absent: true }] : []
-      while (!(await this.#claim(condition))) {
+      const condition: Compare[] = this.#ownerRevision === 0 ? [{ key: this.#key('options'), absent: true }] : []
+      while (!(await this.#writeAsOwner(condition))) {
         const found = await this.#resolveConflict()
         if (found === 'moved') {
           this.#state = 'moved'
@@ -243,37 +230,38 @@ export class JobRecord {
 
   /**
    * Finds out why a conditional write failed. Resolves to `moved` if another node has the job, or else to the
-   * conditions for the next try. The claim may have expired while this process was stalled or the store was
+   * conditions for the next try. The ownership may have expired while this process was stalled or the store was
    * unreachable. This node may take it again as long as no other node has.
    */
   async #resolveConflict(): Promise<Compare[] | 'moved'> {
     const { kv, nodeId } = this.#options
-    const [claim, spec, end] = await kv.getMany([this.#key('claim'), this.#key('options'), this.#key('end')])
+    const [owner, spec, end] = await kv.getMany([this.#key('claim'), this.#key('options'), this.#key('end')])
     if (end !== undefined) return 'moved'
     if (spec !== undefined && specMessage.decode(spec.value).epoch !== this.epoch) return 'moved'
-    if (claim !== undefined) {
-      if (ownerMessage.decode(claim.value).nodeId !== nodeId) return 'moved'
+    if (owner !== undefined) {
+      if (ownerMessage.decode(owner.value).nodeId !== nodeId) return 'moved'
       // An earlier write succeeded, but its response was lost.
-      this.#claimRevision = claim.revision
+      this.#ownerRevision = owner.revision
       return []
     }
-    this.#claimRevision = 0
+    this.#ownerRevision = 0
     if (spec === undefined) for (const piece of this.#pieces) piece.isDirty = true
     if (spec === undefined) this.#specWrittenMs = Number.NEGATIVE_INFINITY
     return [{ key: this.#key('options'), revision: spec?.revision ?? 0 }]
   }
 
   /**
-   * Takes or renews the claim, and writes everything that is due in the same transaction. False if a condition failed.
+   * Takes or renews the ownership, and writes everything that is due in the same transaction. Resolves to false if a
+   * condition failed.
    */
-  async #claim(conditions: readonly Compare[]): Promise<boolean> {
+  async #writeAsOwner(conditions: readonly Compare[]): Promise<boolean> {
     const { kv, runtime, timing, nodeId, address } = this.#options
     const { claimMs } = timing
     const keepMs = this.#keepMs
     const nowMs = runtime.nowMs()
-    const claimKey = this.#key('claim')
+    const ownerKey = this.#key('claim')
     const then: TxnOperation[] = [
-      { put: claimKey, value: ownerMessage.encode({ nodeId, address, epoch: this.epoch }), ttlMs: claimMs },
+      { put: ownerKey, value: ownerMessage.encode({ nodeId, address, epoch: this.epoch }), ttlMs: claimMs },
     ]
     const isDue = (writtenMs: number): boolean => nowMs - writtenMs > Math.min(keepMs / 2, dayMs)
     const writesSpec = isDue(this.#specWrittenMs)
@@ -290,11 +278,11 @@ export class JobRecord {
       then.push({ put: this.#key(piece.name), value: piece.bytes, ttlMs: keepMs })
       written.push([piece, piece.entries.length])
     }
-    const holdsClaim: Compare =
-      this.#claimRevision === 0 ? { key: claimKey, absent: true } : { key: claimKey, revision: this.#claimRevision }
-    const { succeeded, revision } = await kv.txn({ if: [holdsClaim, ...conditions], then })
+    const isOwner: Compare =
+      this.#ownerRevision === 0 ? { key: ownerKey, absent: true } : { key: ownerKey, revision: this.#ownerRevision }
+    const { succeeded, revision } = await kv.txn({ if: [isOwner, ...conditions], then })
     if (!succeeded) return false
-    this.#claimRevision = revision
+    this.#ownerRevision = revision
     if (writesSpec) this.#specWrittenMs = nowMs
     this.#writtenHistory = history
     for (const [piece, entries] of written) {
@@ -324,16 +312,16 @@ export class JobRecord {
     }
   }
 
-  /** Deletes the claim, so that another node can take the job over at once and does not count a death. */
+  /** Gives up the ownership, so that another node can take the job over at once and does not count a death. */
   async release(): Promise<void> {
     await this.#stopWriting()
     if (this.#state !== 'held') return
     this.#state = 'moved'
-    const claimKey = this.#key('claim')
+    const ownerKey = this.#key('claim')
     const value = historyMessage.encode({ ...this.#history, releasedEpoch: this.epoch })
     await this.#options.kv.txn({
-      if: [{ key: claimKey, revision: this.#claimRevision }],
-      then: [{ delete: claimKey }, { put: this.#key('history'), value, ttlMs: this.#keepMs }],
+      if: [{ key: ownerKey, revision: this.#ownerRevision }],
+      then: [{ delete: ownerKey }, { put: this.#key('history'), value, ttlMs: this.#keepMs }],
     })
   }
 
@@ -354,14 +342,14 @@ export class JobRecord {
     const obsolete = ['claim', 'options', 'history', ...this.#pieces.map(({ name }) => name)] as const
     const then: TxnOperation[] = obsolete.map((name) => ({ delete: this.#key(name) }))
     if (head !== undefined) then.push({ put: this.#key('end'), value: head, ttlMs })
-    const claimKey = this.#key('claim')
-    const { succeeded } = await kv.txn({ if: [{ key: claimKey, revision: this.#claimRevision }], then })
+    const ownerKey = this.#key('claim')
+    const { succeeded } = await kv.txn({ if: [{ key: ownerKey, revision: this.#ownerRevision }], then })
     if (succeeded) return
     if ((await this.#resolveConflict()) === 'moved') {
       this.#state = 'moved'
       throw new JobMovedError(jobId)
     }
-    await kv.txn({ if: [{ key: claimKey, revision: this.#claimRevision }], then })
+    await kv.txn({ if: [{ key: ownerKey, revision: this.#ownerRevision }], then })
   }
 }
 
@@ -383,9 +371,9 @@ export interface RecordedJob {
 
 export async function readRecord(kv: KV, jobId: string, signal?: AbortSignal): Promise<RecordedJob> {
   const keys = (['claim', 'options', 'end'] as const).map((name) => recordKey(jobId, name))
-  const [claim, spec, end] = await kv.getMany(keys, { signal })
+  const [owner, spec, end] = await kv.getMany(keys, { signal })
   return {
-    owner: claim === undefined ? undefined : ownerMessage.decode(claim.value),
+    owner: owner === undefined ? undefined : ownerMessage.decode(owner.value),
     orphan: spec === undefined ? undefined : { spec: specMessage.decode(spec.value), specRevision: spec.revision },
     end,
   }

@@ -1,24 +1,17 @@
 /**
  * Takeovers monitors the coordinators of the jobs that this node knows of, and takes over a job whose coordinator has
- * fallen silent.
+ * been silent for `nodeTimeoutMs`.
  *
  * Invariants:
  * 1. The store is neither read nor written while the coordinators keep sending heartbeats.
- * 2. A job is taken over only after its claim has expired, by exactly one node, and only by a node that can run it.
+ * 2. A job is taken over only after its ownership has expired, by exactly one node, and only by one that can run it.
  */
-import type { Runtime } from '../../base/runtime.js'
 import { sharedController } from '../../base/signals.js'
-import type { KV } from '../../kv/kv.js'
+import type { RunnerContext } from '../api/runner-context.js'
 import { type OrphanedJob, readRecord, recordedJobs } from './job-record.js'
 
-export interface TakeoversOptions {
-  readonly kv: KV
-  readonly runtime: Runtime
-  /** A coordinator that has been silent for this long may be gone. */
-  readonly silenceMs: number
-  /** Tries to take the job over. Resolves to true to stop monitoring the job, and to false to check it again later. */
-  readonly takeOver: (jobId: string, job: OrphanedJob, previousCoordinator: string) => Promise<boolean>
-}
+/** Tries to take the job over. Resolves to true to stop monitoring the job, and to false to check it again later. */
+type TakeOver = (jobId: string, job: OrphanedJob, previousCoordinator: string) => Promise<boolean>
 
 interface MonitoredJob {
   readonly nodeId: string
@@ -29,21 +22,23 @@ interface MonitoredJob {
 const maxJobs = 1000
 
 export class Takeovers {
-  readonly #options: TakeoversOptions
+  readonly #context: RunnerContext
+  readonly #takeOver: TakeOver
   readonly #monitored = new Map<string, MonitoredJob>()
   #cancelCheck: (() => void) | undefined
   #cancelScan: (() => void) | undefined
   #isClosed = false
   readonly #closing = sharedController()
 
-  constructor(options: TakeoversOptions) {
-    this.#options = options
+  constructor(context: RunnerContext, takeOver: TakeOver) {
+    this.#context = context
+    this.#takeOver = takeOver
   }
 
   /** Records a message from a job's coordinator. `nodeId` is empty if the coordinator is unknown. */
   recordHeartbeat(jobId: string, nodeId: string): void {
     if (this.#isClosed) return
-    const nowMs = this.#options.runtime.nowMs()
+    const nowMs = this.#context.runtime.nowMs()
     const known = this.#monitored.get(jobId)
     if (known?.nodeId === nodeId) known.lastHeardMs = nowMs
     else if (known !== undefined || this.#monitored.size < maxJobs)
@@ -58,7 +53,7 @@ export class Takeovers {
    */
   scanForOrphans(delayMs: number): void {
     if (this.#isClosed || this.#cancelScan !== undefined) return
-    const { kv, runtime } = this.#options
+    const { kv, runtime } = this.#context
     this.#cancelScan = runtime.schedule(delayMs, async () => {
       this.#cancelScan = undefined
       try {
@@ -85,11 +80,11 @@ export class Takeovers {
 
   #scheduleCheck(): void {
     if (this.#isClosed || this.#monitored.size === 0) return
-    const { runtime, silenceMs } = this.#options
-    this.#cancelCheck ??= runtime.schedule(silenceMs / 4, () => {
+    const { runtime, timing } = this.#context
+    this.#cancelCheck ??= runtime.schedule(timing.nodeTimeoutMs / 4, () => {
       this.#cancelCheck = undefined
       for (const [jobId, monitored] of this.#monitored)
-        if (!monitored.isChecking && runtime.nowMs() - monitored.lastHeardMs >= silenceMs)
+        if (!monitored.isChecking && runtime.nowMs() - monitored.lastHeardMs >= timing.nodeTimeoutMs)
           void this.#check(jobId, monitored)
       this.#scheduleCheck()
     })
@@ -98,16 +93,16 @@ export class Takeovers {
   async #check(jobId: string, monitored: MonitoredJob): Promise<void> {
     monitored.isChecking = true
     try {
-      const { owner, orphan } = await readRecord(this.#options.kv, jobId)
+      const { owner, orphan } = await readRecord(this.#context.kv, jobId)
       if (this.#isClosed || this.#monitored.get(jobId) !== monitored) return
       // The job has ended, or was never recorded.
       if (orphan === undefined) this.forget(jobId)
       else if (owner === undefined) {
-        if (await this.#options.takeOver(jobId, orphan, monitored.nodeId)) this.forget(jobId)
+        if (await this.#takeOver(jobId, orphan, monitored.nodeId)) this.forget(jobId)
       }
       // The coordinator may be alive and have no work for this node, so the job is checked less often.
       else if (monitored.nodeId === '')
-        monitored.lastHeardMs = this.#options.runtime.nowMs() - this.#options.silenceMs / 2
+        monitored.lastHeardMs = this.#context.runtime.nowMs() - this.#context.timing.nodeTimeoutMs / 2
     } catch {
       // The store is unreachable, or another node was faster. The job will be checked again.
     } finally {

@@ -7,6 +7,7 @@
  * 2. Every error becomes an outcome. If the cause is an unavailable map output, the outcome names that map.
  */
 import { InvalidArgumentError, QuorateError } from '../../base/errors.js'
+import type { RunnerContext } from '../api/runner-context.js'
 import type { SplitFiles } from '../plan/splits.js'
 import { Method } from '../protocol/methods.js'
 import {
@@ -24,7 +25,6 @@ import type { ReduceTaskOptions } from '../task/task.js'
 import { type FetchedRuns, fetchRuns, fetchSplit, LostMapError, scanRange } from './fetch.js'
 import { type AttemptName, attemptKey } from './task-outputs.js'
 import type { WorkerJob } from './worker-job.js'
-import type { WorkerServiceOptions } from './worker-options.js'
 
 const sourceTimeoutMs = 10_000
 /**
@@ -32,7 +32,12 @@ const sourceTimeoutMs = 10_000
  */
 const keepBytes = 1024 * 1024
 
-export interface AttemptOptions extends WorkerServiceOptions {
+export interface WorkerContext extends RunnerContext {
+  /** Returns the files of a split, for a job that this node coordinates. */
+  readonly localFilesOf: (jobId: string, taskId: number) => Promise<SplitFiles | undefined>
+}
+
+interface WorkerAttemptOptions extends WorkerContext {
   readonly pool: ProcessPool
   readonly job: WorkerJob
   readonly name: AttemptName
@@ -55,12 +60,12 @@ export function referenceTo(
 }
 
 export class WorkerAttempt {
-  readonly #options: AttemptOptions
+  readonly #options: WorkerAttemptOptions
   /** For a key range: the number of bytes read, and the next key if the task stopped early. */
   #scannedBytes = 0
   #next: Uint8Array | undefined
 
-  constructor(options: AttemptOptions) {
+  constructor(options: WorkerAttemptOptions) {
     this.#options = options
   }
 

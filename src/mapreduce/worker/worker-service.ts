@@ -18,7 +18,7 @@ import type { KeyLike } from '../../kv/kv.js'
 import type { Sender } from '../../transport/rpc/messenger.js'
 import { builtInJobs } from '../api/built-in-jobs.js'
 import { limits } from '../api/limits.js'
-import { discardDeadOutput } from '../output/output-claim.js'
+import { discardDeadOutput } from '../output/output-lock.js'
 import { Method, RecordMethod } from '../protocol/methods.js'
 import { adoptReply, adoptRequest, type CopyRequest, copyReply, copyRequest } from '../protocol/record-messages.js'
 import {
@@ -43,10 +43,11 @@ import type { JobDescription } from '../task/run-task.js'
 import { copyBytes } from '../util/byte-builder.js'
 import { storeRetry } from '../util/store-retry.js'
 import { valueToBytes } from '../util/value-codec.js'
+import { workerDirectory } from './job-directories.js'
+import type { PersistedJobs } from './leftovers.js'
 import { type AttemptName, MemoryBudget } from './task-outputs.js'
-import { failedOutcome, referenceTo, WorkerAttempt } from './worker-attempt.js'
+import { failedOutcome, referenceTo, WorkerAttempt, type WorkerContext } from './worker-attempt.js'
 import { digestOfWork, WorkerJob } from './worker-job.js'
-import type { WorkerServiceOptions } from './worker-options.js'
 
 const maxJobs = 64
 /** How many ended jobs are remembered with their last session, so that a late message does not start them again. */
@@ -54,6 +55,15 @@ const maxRememberedJobs = 1000
 const reportDelayMs = { first: 100, last: 2000 }
 /** A page of an adopt response carries about this many lengths and checksums. */
 const maxNumbersPerPage = 100_000
+
+interface WorkerServiceOptions extends WorkerContext {
+  /** The attempts that a previous incarnation of this node persisted. Resolves once all other files are removed. */
+  readonly persisted: Promise<PersistedJobs>
+  /** Called for each heartbeat, task or copy that a coordinator sends. */
+  readonly onHeartbeat: (jobId: string, coordinator: string) => void
+  /** Called when the coordinator has ended a job. */
+  readonly onEnd: (jobId: string) => void
+}
 
 export class WorkerService {
   readonly #options: WorkerServiceOptions
@@ -123,7 +133,7 @@ export class WorkerService {
   }
 
   #add(options: Pick<WorkerJob, 'id' | 'coordinator' | 'session' | 'outputPrefix' | 'isDetached'>): WorkerJob {
-    const directory = join(this.#options.directory, options.id)
+    const directory = join(workerDirectory(this.#options.nodeDirectory), options.id)
     const job = new WorkerJob({ ...options, nowMs: this.#options.runtime.nowMs(), directory, budget: this.#budget })
     this.#jobs.set(job.id, job)
     return job
@@ -327,7 +337,8 @@ export class WorkerService {
 
   /** Periodically ends the jobs whose coordinator is gone. */
   #monitorCoordinators(): void {
-    const { runtime, coordinatorTimeoutMs } = this.#options
+    const { runtime } = this.#options
+    const { coordinatorTimeoutMs } = this.#options.timing
     this.#cancelMonitor = runtime.schedule(coordinatorTimeoutMs / 3, () => {
       const nowMs = runtime.nowMs()
       for (const job of this.#jobs.values())
@@ -337,8 +348,8 @@ export class WorkerService {
   }
 
   async #abandon(job: WorkerJob, nowMs: number): Promise<void> {
-    const { kv, detachedTimeoutMs } = this.#options
-    const mayWait = job.isDetached && !job.isAbandoned(nowMs, detachedTimeoutMs)
+    const { kv, timing } = this.#options
+    const mayWait = job.isDetached && !job.isAbandoned(nowMs, timing.record.keepMs)
     if (mayWait && (await isRecorded(kv, job.id, this.#closing.signal))) return
     if (job.outputPrefix !== undefined) this.discardOutput(job.outputPrefix, job.id)
     await this.#end(job.id, new ClosedError(`The coordinator of job ${job.id} has stopped sending heartbeats`))
@@ -346,7 +357,8 @@ export class WorkerService {
 
   /** Deletes the output keys that a dead coordinator wrote, once no node can continue its job. */
   discardOutput(prefix: KeyLike, generation: string): void {
-    const { kv, runtime, claimTiming: timing } = this.#options
+    const { kv, runtime } = this.#options
+    const timing = this.#options.timing.claim
     const { signal } = this.#closing
     const discard = async (): Promise<void> => {
       while (await isRecorded(kv, generation, signal)) await pause(runtime, timing.expiryMs, signal)

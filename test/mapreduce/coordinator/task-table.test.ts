@@ -2,7 +2,7 @@
 
 import { expect } from 'chai'
 import type { AttemptRecord } from '../../../src/mapreduce/api/errors.js'
-import type { Attempt, MapTask, ReduceTask, Task } from '../../../src/mapreduce/coordinator/task-state.js'
+import type { MapTask, ReduceTask, ScheduledAttempt, Task } from '../../../src/mapreduce/coordinator/task-state.js'
 import { TaskTable } from '../../../src/mapreduce/coordinator/task-table.js'
 import type { Split } from '../../../src/mapreduce/plan/splits.js'
 import { SeededRandom } from '../../../src/testing/seeded-random.js'
@@ -156,7 +156,7 @@ describe('TaskTable', () => {
             choices.push(() => {
               const task = pick(waiting)
               if (task.kind === 'reduce') expect(table.maps.every(({ state }) => state === 'done')).to.equal(true)
-              const attempt: Attempt = table.start(task, pick(['a', 'b', 'c']), 1, nowMs)
+              const attempt: ScheduledAttempt = table.start(task, pick(['a', 'b', 'c']), 1, nowMs)
               const name = `${task.kind}-${task.id}`
               expect(attempt.number).to.be.greaterThan(everGiven.get(name) ?? 0)
               everGiven.set(name, attempt.number)

@@ -10,7 +10,7 @@ import { fromItems, openLocal, openOutput, toFolder, toKv } from '../../../src/i
 import type { JobOutput } from '../../../src/mapreduce/api/output.js'
 import { DirectorySink } from '../../../src/mapreduce/output/directory-sink.js'
 import { sweepGenerations } from '../../../src/mapreduce/output/generations.js'
-import { OutputClaim } from '../../../src/mapreduce/output/output-claim.js'
+import { OutputLock } from '../../../src/mapreduce/output/output-lock.js'
 import { HadoopSink } from '../../../src/spark/hadoop-sink.js'
 import { releasedBuild } from '../../support/released-build.js'
 
@@ -153,7 +153,7 @@ describe('what a job may delete', () => {
     await run(toKv({ prefix: 'out/' }))
     const timing = { renewMs: 60_000, expiryMs: 60_000 }
     const options = { kv, prefix: 'out/', generation: id, nodeId: 'b', job: 'other', runtime: systemRuntime, timing }
-    await (await OutputClaim.take(options, true, signal)).leave()
+    await (await OutputLock.take(options, true, signal)).leave()
     await kv.put(`out/data/${id}/key`, '')
     await sweepGenerations(kv, 'out/', signal)
     expect(await kv.count({ prefix: 'out/data/' })).to.equal(2)

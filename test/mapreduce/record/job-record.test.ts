@@ -74,7 +74,7 @@ describe('the record of a job', () => {
     first.append(planned(1))
     await first.flush()
     const orphan = await orphanOf(kv)
-    expect(await JobRecord.takeOver(options('b'), orphan), 'while it is claimed').to.equal(undefined)
+    expect(await JobRecord.takeOver(options('b'), orphan), 'while it has an owner').to.equal(undefined)
     await kv.delete(`quorate/job/{${jobId}}/claim`)
     const next = await Promise.all(['b', 'c', 'd'].map((id) => JobRecord.takeOver(options(id), orphan)))
     const [second, ...others] = next.filter((record) => record !== undefined)
@@ -173,8 +173,8 @@ describe('the output of a job that changes hands', () => {
       const kv = new ModelKV({ runtime: systemRuntime })
       const timing = { renewMs: 60_000, expiryMs: 60_000 }
       const sink = (nodeId: string, isContinued: boolean) => {
-        const claim = { kv, prefix: 'out/', generation: jobId, nodeId, job: 'test', runtime: systemRuntime, timing }
-        const options = { claim, directory: join(directory, nodeId), jobId, keys: () => 'text' as const, isContinued }
+        const lock = { kv, prefix: 'out/', generation: jobId, nodeId, job: 'test', runtime: systemRuntime, timing }
+        const options = { lock, directory: join(directory, nodeId), jobId, keys: 'text' as const, isContinued }
         return new KvSink({ kind: 'kv', prefix: 'out/', overwrite: false }, options)
       }
       const [first, second, third] = [sink('a', false), sink('b', true), sink('c', true)] as const

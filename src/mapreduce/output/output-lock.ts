@@ -1,55 +1,47 @@
 /**
- * A job's exclusive claim on an output prefix in the store. The claim is kept in the manifest (manifest.ts), whose
- * writes are all conditional on the version that was read before.
+ * The output lock gives one job the right to write to a prefix in the store. It is stored in the field `claim` of the
+ * manifest (manifest.ts), whose writes are all conditional on the version that was read before.
  *
- * 1. A job claims the prefix before it writes any data, and writes under its own generation, which no reader uses.
- * 2. While it is alive, it renews the claim with a write that changes only the version.
- * 3. It commits with one write, which makes its generation visible and ends the claim.
+ * 1. A job locks the prefix before it writes any data, and writes under its own generation, which no reader uses.
+ * 2. While it is alive, it renews the lock with a write that changes only the version.
+ * 3. It commits with one write, which makes its generation visible and ends the lock.
  * 4. If the version does not change for `expiryMs` on an observer's own monotonic clock, the job is considered dead.
- *    Its claim may then be taken over or revoked.
+ *    Its lock may then be taken over or revoked.
  *
- * A job that was only slow therefore cannot commit after its claim was taken, because the version has changed. A commit
- * whose response was lost is detected by reading. The revision of the claiming write is the job's fencing token.
+ * A job that was only slow therefore cannot commit after its lock was taken, because the version has changed. A commit
+ * whose response was lost is detected by reading. The revision of the locking write is the job's fencing token.
  */
 import { pause } from '../../base/pacer.js'
 import { isTransient, retry } from '../../base/retry.js'
-import type { Runtime } from '../../base/runtime.js'
 import type { KeyLike, KV } from '../../kv/kv.js'
 import { OutputExistsError } from '../api/errors.js'
+import type { StoreContext } from '../api/runner-context.js'
+import type { ClaimTiming } from '../api/timing.js'
 import { storeRetry } from '../util/store-retry.js'
 import { deleteGeneration } from './generations.js'
 import { type Committed, readManifest, type VersionedManifest, writeManifestIf } from './manifest.js'
 
-/** How often a job renews its claim on an output prefix, and after how long an unrenewed claim expires. */
-export interface ClaimTiming {
-  /** The interval between renewals of the claim, in milliseconds. Default: 4,000. */
-  readonly renewMs: number
-  /** How long a claim lasts without a renewal, in milliseconds. Default: 15,000. */
-  readonly expiryMs: number
-}
-
-export interface ClaimOptions {
-  readonly kv: KV
+export interface OutputLockOptions extends StoreContext {
   readonly prefix: KeyLike
   readonly generation: string
-  readonly nodeId: string
   readonly job: string
-  readonly runtime: Runtime
   readonly timing: ClaimTiming
 }
 
-/** A claim that this job holds, and renews until it commits or gives the claim up. */
-export class OutputClaim {
-  readonly #options: ClaimOptions
+type ObserverOptions = Omit<OutputLockOptions, 'nodeId' | 'job'>
+
+/** A lock that this job holds, and renews until it commits or gives the lock up. */
+export class OutputLock {
+  readonly #options: OutputLockOptions
   #stored: VersionedManifest
-  /** The fencing token, which is greater than that of every earlier claim. */
+  /** The fencing token, which is greater than that of every earlier lock. */
   readonly fence: number
   #lost: Error | undefined
   #renewal: Promise<void> = Promise.resolve()
   #cancelTimer: () => void = () => {}
   #ended = false
 
-  private constructor(options: ClaimOptions, stored: VersionedManifest) {
+  private constructor(options: OutputLockOptions, stored: VersionedManifest) {
     this.#options = options
     this.#stored = stored
     this.fence = stored.revision
@@ -57,24 +49,24 @@ export class OutputClaim {
   }
 
   /**
-   * Claims the prefix.
+   * Locks the prefix.
    * @throws OutputExistsError if an output exists and `overwrite` is false, or if a live job is writing one.
    */
-  static take(options: ClaimOptions, overwrite: boolean, signal: AbortSignal): Promise<OutputClaim> {
+  static take(options: OutputLockOptions, overwrite: boolean, signal: AbortSignal): Promise<OutputLock> {
     const { kv, prefix, generation, nodeId, job, runtime } = options
     return retry({ ...storeRetry, runtime, signal }, async () => {
       for (;;) {
         const stored = await readManifest(kv, prefix, signal)
-        const { current, claim } = stored.manifest
-        // A claim with our generation comes from an earlier attempt or coordinator of this job, and needs no checks.
-        if (claim?.generation !== generation) {
+        const { current, claim: lock } = stored.manifest
+        // A lock with our generation comes from an earlier try or coordinator of this job, and needs no checks.
+        if (lock?.generation !== generation) {
           if (current !== undefined && !overwrite)
             throw new OutputExistsError(
               `This prefix holds an output of job ${current.job}: choose another prefix, or set \`overwrite\``,
             )
-          if (claim !== undefined && !(await claimIsDead(options, stored, signal))) {
+          if (lock !== undefined && !(await isHolderDead(options, stored, signal))) {
             throw new OutputExistsError(
-              `Job ${claim.job} on node ${claim.nodeId} is writing to this prefix: wait for it, or choose another prefix`,
+              `Job ${lock.job} on node ${lock.nodeId} is writing to this prefix: wait for it, or choose another prefix`,
             )
           }
         }
@@ -88,24 +80,24 @@ export class OutputClaim {
           isOurs,
           signal,
         )
-        if (taken !== undefined) return new OutputClaim(options, taken)
+        if (taken !== undefined) return new OutputLock(options, taken)
       }
     })
   }
 
-  /** The output that was visible when the claim was taken. */
+  /** The output that was visible when the lock was taken. */
   get previous(): Committed | undefined {
     return this.#stored.manifest.current
   }
 
-  /** The error to report once another job or node has taken or revoked the claim. */
+  /** The error to report once another job or node has taken or revoked the lock. */
   get lost(): Error | undefined {
     return this.#lost
   }
 
-  /** Whether this node holds the claim. False if another coordinator of the same job has taken it over. */
-  #isOurs({ manifest: { claim } }: VersionedManifest): boolean {
-    return claim?.generation === this.#options.generation && claim.nodeId === this.#options.nodeId
+  /** Whether this node holds the lock. False if another coordinator of the same job has taken it over. */
+  #isOurs({ manifest: { claim: lock } }: VersionedManifest): boolean {
+    return lock?.generation === this.#options.generation && lock.nodeId === this.#options.nodeId
   }
 
   #scheduleRenewal(): void {
@@ -129,7 +121,7 @@ export class OutputClaim {
       if (renewed !== undefined) this.#stored = renewed
       else this.#lose()
     } catch (error) {
-      // After a transient error, the next renewal or the commit finds out whether the claim is still held.
+      // After a transient error, the next renewal or the commit finds out whether the lock is still held.
       if (!isTransient(error, { idempotent: true })) this.#lost = error as Error
     }
   }
@@ -139,7 +131,7 @@ export class OutputClaim {
     this.#ended = true
   }
 
-  /** Stops renewing without revoking, so that another coordinator of the job can take the claim over. */
+  /** Stops renewing without revoking, so that another coordinator of the job can take the lock over. */
   leave(): Promise<void> {
     return this.#endRenewals()
   }
@@ -152,8 +144,8 @@ export class OutputClaim {
 
   /**
    * Makes this job's generation visible. It retries for up to a minute while the store is unavailable.
-   * @throws OutputExistsError if the claim was lost. After the minute it throws the store's error, and only `revoke`
-   * can determine whether an attempt succeeded.
+   * @throws OutputExistsError if the lock was lost. After the minute it throws the store's error, and only `revoke`
+   * can determine whether a write succeeded.
    */
   async commit(summary: { pairs: number; bytes: number; keys: 'text' | 'bytes' }, signal: AbortSignal): Promise<void> {
     await this.#endRenewals()
@@ -185,8 +177,8 @@ export class OutputClaim {
   }
 
   /**
-   * Gives up the claim, so that this job can never commit. Returns false if the job has already committed, or if
-   * another of its coordinators holds the claim.
+   * Gives up the lock, so that this job can never commit. Returns false if the job has already committed, or if
+   * another of its coordinators holds the lock.
    */
   async revoke(timeoutMs: number): Promise<boolean> {
     await this.#endRenewals()
@@ -194,16 +186,16 @@ export class OutputClaim {
     return retry({ ...storeRetry, runtime, timeoutMs }, async () => {
       for (;;) {
         const stored = await readManifest(kv, prefix)
-        const { current, claim } = stored.manifest
+        const { current, claim: lock } = stored.manifest
         if (current?.generation === generation) return false
-        if (claim?.generation === generation && !this.#isOurs(stored)) return false
-        if (!this.#isOurs(stored) || (await revokeClaim(kv, prefix, stored)) !== undefined) return true
+        if (lock?.generation === generation && !this.#isOurs(stored)) return false
+        if (!this.#isOurs(stored) || (await revokeLock(kv, prefix, stored)) !== undefined) return true
       }
     })
   }
 }
 
-async function revokeClaim(kv: KV, prefix: KeyLike, stored: VersionedManifest): Promise<VersionedManifest | undefined> {
+async function revokeLock(kv: KV, prefix: KeyLike, stored: VersionedManifest): Promise<VersionedManifest | undefined> {
   const generation = stored.manifest.claim?.generation
   const manifest = { ...stored.manifest, claim: undefined }
   return writeManifestIf(
@@ -216,9 +208,9 @@ async function revokeClaim(kv: KV, prefix: KeyLike, stored: VersionedManifest): 
   )
 }
 
-/** Watches a claim for longer than a live job would leave it unrenewed, and returns whether it stayed unchanged. */
-async function claimIsDead(
-  options: { kv: KV; prefix: KeyLike; runtime: Runtime; timing: ClaimTiming },
+/** Watches a lock for longer than a live job would leave it unrenewed, and returns whether it stayed unchanged. */
+async function isHolderDead(
+  options: ObserverOptions,
   stored: VersionedManifest,
   signal: AbortSignal,
 ): Promise<boolean> {
@@ -228,17 +220,14 @@ async function claimIsDead(
 }
 
 /**
- * Revokes the claim of a dead coordinator and removes what it wrote. Worker nodes call this when they lose a job's
+ * Revokes the lock of a dead coordinator and removes what it wrote. Worker nodes call this when they lose a job's
  * coordinator. It does nothing if the coordinator is alive or has committed, or if another node was faster.
  */
-export async function discardDeadOutput(
-  options: { kv: KV; prefix: KeyLike; generation: string; runtime: Runtime; timing: ClaimTiming },
-  signal: AbortSignal,
-): Promise<void> {
+export async function discardDeadOutput(options: ObserverOptions, signal: AbortSignal): Promise<void> {
   const { kv, prefix, generation } = options
   const stored = await readManifest(kv, prefix, signal)
   if (stored.manifest.claim?.generation !== generation) return
-  if (!(await claimIsDead(options, stored, signal))) return
-  if ((await revokeClaim(kv, prefix, stored)) === undefined) return
+  if (!(await isHolderDead(options, stored, signal))) return
+  if ((await revokeLock(kv, prefix, stored)) === undefined) return
   await deleteGeneration(kv, prefix, generation, signal)
 }
