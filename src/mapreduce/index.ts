@@ -74,8 +74,13 @@ export {
 export { type ParseNumberOptions, parseNumber } from './api/parse-number.js'
 export type * from './api/registered-jobs.js'
 export type { PeerAddress, Placement } from './api/runner-context.js'
-export type { ClaimTiming, CoordinatorTiming, RecordTiming } from './api/timing.js'
-export { defaultJobTiming, type JobTiming } from './api/timing.js'
+export {
+  type ClaimTiming,
+  type CoordinatorTiming,
+  defaultJobTiming,
+  type JobTiming,
+  type RecordTiming,
+} from './api/timing.js'
 export type { Committed, Manifest } from './output/manifest.js'
 export { OutputReader, type OutputScanOptions, openOutput } from './output/open-output.js'
 export { JobRunner, type JobStatus } from './runner.js'

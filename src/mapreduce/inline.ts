@@ -4,15 +4,16 @@
  *
  * Invariant: if the job's functions depend only on their arguments, the output is byte for byte that of a cluster.
  */
-import { mkdir, rename, rm, writeFile } from 'node:fs/promises'
+import { copyFile, mkdir, rename, rm, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
-import type { AttemptRecord } from './api/errors.js'
 import { recordsOf } from './api/job.js'
 import { stagesOf } from './api/job-options.js'
-import { type JobResult, StatsCollector } from './api/job-result.js'
+import type { JobResult } from './api/job-result.js'
 import { limits } from './api/limits.js'
 import type { JobContext } from './coordinator/coordinator-options.js'
-import { failureOf, withPosition } from './plan/input-position.js'
+import { JobProgress } from './coordinator/job-progress.js'
+import { type TaskId, taskName } from './coordinator/task-state.js'
+import { failureOf } from './plan/input-position.js'
 import { mapsByShard, type StoreWithPlacement } from './plan/placement.js'
 import { planInput } from './plan/plan-input.js'
 import { type InputPlan, type Split, stageOf } from './plan/splits.js'
@@ -20,17 +21,16 @@ import { Sampling } from './shuffle/key-ranges.js'
 import { runChainedTask } from './task/chained-task.js'
 import { toFailure } from './task/failure.js'
 import { loadJob } from './task/run-task.js'
-import { type MapTaskResult, type ReduceRun, runMapTask, runReduceTask } from './task/task.js'
+import { type MapTaskResult, type ReduceRun, runMapTask, runReduceTask, totalsOf } from './task/task.js'
 import { bytesToValue } from './util/value-codec.js'
 import { scanRange } from './worker/fetch.js'
 import { bytesOf, referenceTo } from './worker/worker-attempt.js'
 
 /** Runs a job in the calling thread. A task that fails is not retried. */
 export async function runInline(context: JobContext, signal: AbortSignal): Promise<JobResult> {
-  const { jobId, job: checked, runtime, emit, directory } = context
-  const startedMs = runtime.nowMs()
-  const stats = new StatsCollector()
-  const { warnings } = stats
+  const { jobId, job: checked, nodeId, runtime, emit, directory } = context
+  const progress = new JobProgress(context, 0)
+  const { stats } = progress
   const stages = await Promise.all(
     stagesOf(checked).map(async (stage, at) => {
       const job = await loadJob(referenceTo(context.jobs, stage).url, stage.job)
@@ -45,45 +45,22 @@ export async function runInline(context: JobContext, signal: AbortSignal): Promi
   let plan: InputPlan | undefined
   let committed = false
   /** Runs one task, and produces the same events and the same error as a cluster would. */
-  const attempt = async <T>(taskId: string, run: () => Promise<T>, split?: Split): Promise<T> => {
+  const runAttempt = async <T>(task: TaskId, run: () => Promise<T>, split?: Split): Promise<T> => {
     signal.throwIfAborted()
-    stats.attempts++
-    emit({ type: 'task-started', taskId, attempt: 1, nodeId: context.nodeId })
-    const taskStartedMs = runtime.nowMs()
+    const attempt = { number: 1, nodeId, startedMs: runtime.nowMs(), isStarted: false }
+    progress.taskStarted(task, attempt)
     try {
       const result = await run()
-      emit({
-        type: 'task-finished',
-        taskId,
-        attempt: 1,
-        nodeId: context.nodeId,
-        durationMs: runtime.nowMs() - taskStartedMs,
-      })
+      progress.taskFinished(task, attempt)
       // Yields to the event loop between tasks, so that the caller's timers and event handlers run.
       await new Promise<void>((resolve) => runtime.defer(resolve))
       return result
     } catch (error) {
       const { code, message, at, stack, causes } = toFailure(error)
-      const record: AttemptRecord = {
-        attempt: 1,
-        nodeId: context.nodeId,
-        code,
-        message,
-        at,
-        stack,
-        ...(causes && { causes }),
-        durationMs: runtime.nowMs() - taskStartedMs,
-      }
-      emit({
-        type: 'task-failed',
-        taskId,
-        attempt: 1,
-        nodeId: context.nodeId,
-        code,
-        message: withPosition(record),
-        willRetryInMs: undefined,
-      })
-      throw await failureOf(jobId, taskId, [record], split)
+      const durationMs = runtime.nowMs() - attempt.startedMs
+      const record = { attempt: 1, nodeId, code, message, at, stack, ...(causes && { causes }), durationMs }
+      progress.taskFailed(task, record, undefined)
+      throw await failureOf(jobId, taskName(task), [record], split)
     }
   }
   try {
@@ -112,7 +89,7 @@ export async function runInline(context: JobContext, signal: AbortSignal): Promi
         skipBadRecords,
         partitions: stage.parts.length,
         taskId: `map-${map}`,
-        fileName: `map-${stats.attempts}`,
+        fileName: `map-${stats.totals.attempts}`,
         memoryBytes: context.taskMemoryBytes,
       }
       const run = (): Promise<MapTaskResult> => {
@@ -120,7 +97,7 @@ export async function runInline(context: JobContext, signal: AbortSignal): Promi
         const before = stages[split.stage - 1]!
         return runChainedTask({ ...before, runs: before.parts[split.part]! }, task)
       }
-      return { result: await attempt(task.taskId, run, split), inputBytes: bytes.length, next }
+      return { result: await runAttempt({ kind: 'map', id: map }, run, split), inputBytes: bytes.length, next }
     }
     let maps = 0
     let splitPoints: readonly Uint8Array[] | undefined
@@ -138,57 +115,28 @@ export async function runInline(context: JobContext, signal: AbortSignal): Promi
       if (next !== undefined && split.kind === 'range')
         waiting.unshift(...(await plan.divide({ from: next, to: split.range.to }, split.shard)))
       addRuns(stage.parts, map, result)
-      stats.inputBytes += inputBytes
-      stats.inputRecords += result.records
-      stats.mapPairs += result.pairs
-      stats.spilledBytes += result.spilledBytes
-      stats.count(Object.entries(result.counters).map(([name, sum]) => ({ name, sum })))
+      stats.addMap({ ...totalsOf(result, inputBytes), records: result.records })
       stats.checkSkipped(checked, jobId)
-      emit({
-        type: 'progress',
-        phase: 'map',
-        done: maps,
-        total: maps + waiting.length,
-        bytes: stats.inputBytes,
-        elapsedMs: runtime.nowMs() - startedMs,
-      })
+      progress.emitProgress('map', maps, maps + waiting.length)
     }
-    for (const { parts } of stages.slice(0, -1)) stats.shuffledBytes += bytesOf(parts.flat())
+    for (const { parts } of stages.slice(0, -1)) stats.totals.shuffledBytes += bytesOf(parts.flat())
     for (const [part, runs] of last.parts.entries()) {
-      stats.shuffledBytes += bytesOf(runs)
       const taskId = `reduce-${part}`
-      const result = await attempt(taskId, () =>
+      const result = await runAttempt({ kind: 'reduce', id: part }, () =>
         runReduceTask({ ...common, ...last, taskId, fileName: taskId, runs, output: sink.format }),
       )
       const path = join(sinkDirectory, `collected-${part}`)
       if ('bytes' in result.output) await writeFile(path, result.output.bytes, { flag: 'wx' })
       else await moveFile(result.output.path, path)
       await sink.accept(part, path, { bytes: result.length, pairs: result.pairs, checksum: result.checksum }, signal)
-      stats.outputBytes += result.length
-      stats.outputPairs += result.pairs
-      stats.spilledBytes += result.spilledBytes
-      stats.count(Object.entries(result.counters).map(([name, sum]) => ({ name, sum })))
-      const { shuffledBytes: bytes } = stats
-      emit({
-        type: 'progress',
-        phase: 'reduce',
-        done: part + 1,
-        total: checked.reducers,
-        bytes,
-        elapsedMs: runtime.nowMs() - startedMs,
-      })
+      stats.addReduce(totalsOf(result, bytesOf(runs)), result.length)
+      progress.emitProgress('reduce', part + 1, checked.reducers)
     }
     await plan.check?.()
     stats.checkFindings(jobId)
     const output = await sink.commit(signal)
     committed = true
-    return {
-      jobId,
-      output,
-      counters: { ...stats.counters },
-      stats: stats.finish(maps, checked.reducers, runtime.nowMs() - startedMs),
-      warnings,
-    }
+    return progress.result(output, maps)
   } finally {
     await plan?.close()
     if (!committed) await sink.abort()
@@ -229,7 +177,6 @@ async function moveFile(from: string, to: string): Promise<void> {
     await rename(from, to)
   } catch (error) {
     if ((error as NodeJS.ErrnoException).code !== 'EXDEV') throw error
-    const { copyFile } = await import('node:fs/promises')
     await copyFile(from, to)
     await rm(from)
   }

@@ -4,17 +4,17 @@ import { InvalidArgumentError } from '../base/errors.js'
 import { describe } from '../base/options/messages.js'
 import type { PartialOptions } from '../base/options/option-kinds.js'
 import { optionTable, takeOptions, withDefaults } from '../base/options/options.js'
+import type { Resources } from '../base/resources.js'
 import { availableResources } from '../base/resources.js'
 import { type Runtime, systemRuntime } from '../base/runtime.js'
 import type { KV } from '../kv/kv.js'
 import type { MessengerFace } from '../transport/rpc/messenger.js'
 import { builtInJobs } from './api/built-in-jobs.js'
 import { isJobName } from './api/job.js'
-import { minTaskHeapBytes } from './api/limits.js'
+import { defaultTaskHeapBytes, defaultTaskMemoryBytes, minTaskHeapBytes } from './api/limits.js'
 import type { PeerAddress, Placement, RunnerContext } from './api/runner-context.js'
 import { defaultJobTiming, type JobTiming } from './api/timing.js'
 import { Loopback } from './protocol/loopback.js'
-import { taskSizes } from './task/task-sizes.js'
 import { nodeDirectoryOf, storeDirectoryOf } from './worker/job-directories.js'
 
 /** The options of `new JobRunner()`. */
@@ -160,3 +160,32 @@ export function otherPeers({ peers, nodeId }: RunnerContext): PeerAddress[] {
 function isUrl(value: unknown): value is URL {
   return Object.prototype.toString.call(value) === '[object URL]'
 }
+
+interface TaskSizes {
+  readonly workers: number
+  readonly taskHeapBytes: number
+  readonly taskMemoryBytes: number
+}
+
+/** The memory of a task process besides its heap and its pairs. */
+const overheadBytes = 64 * mebibyte
+
+/**
+ * Chooses the number of task processes and their memory, so that they fit beside the node when their heaps are full. A
+ * size that the application has set is never changed. Tasks become fewer before they become smaller, because a job may
+ * need its heap.
+ */
+export function taskSizes(
+  options: { readonly [Name in keyof TaskSizes]?: number | undefined },
+  { processors, memoryBytes }: Resources,
+): TaskSizes {
+  // A member under load needs up to 600 MiB, and its application needs some more.
+  const budget = memoryBytes - Math.min(768 * mebibyte, (memoryBytes * 3) / 8)
+  const share = (budget - overheadBytes) / (defaultTaskHeapBytes + defaultTaskMemoryBytes)
+  const scaled = (bytes: number) => Math.floor((bytes / mebibyte) * clamp(share, 1 / 8, 1)) * mebibyte
+  const { taskHeapBytes = scaled(defaultTaskHeapBytes), taskMemoryBytes = scaled(defaultTaskMemoryBytes) } = options
+  const fitting = Math.floor(budget / (taskHeapBytes + taskMemoryBytes + overheadBytes))
+  return { workers: options.workers ?? clamp(fitting, 1, processors), taskHeapBytes, taskMemoryBytes }
+}
+
+const clamp = (value: number, min: number, max: number): number => Math.max(min, Math.min(value, max))

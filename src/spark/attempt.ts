@@ -1,6 +1,6 @@
 /**
- * SparkAttempt does the work of one Spark task on an executor. It divides files with the planner, and runs maps and reduces
- * in a task process, exactly as a node does.
+ * SparkAttempt does the work of one Spark task on an executor. It divides files with the planner, and runs maps and
+ * reduces in a task process, exactly as a node does.
  *
  * Invariants:
  * 1. Each attempt of a reduce writes a file of its own. The command chooses the one that Spark has accepted.
@@ -21,6 +21,7 @@ import { FilesSplit, isAsPlanned, type Piece } from '../mapreduce/plan/split-fil
 import type { PlanOptions } from '../mapreduce/plan/splits.js'
 import { ProcessPool } from '../mapreduce/task/process-pool.js'
 import type { Task, TaskResponse } from '../mapreduce/task/run-task.js'
+import { totalsOf } from '../mapreduce/task/task.js'
 import { bytesToValue, valueToBytes } from '../mapreduce/util/value-codec.js'
 import { bytesOf } from '../mapreduce/worker/worker-attempt.js'
 import type { Channel } from './channel.js'
@@ -162,10 +163,8 @@ export class SparkAttempt {
       }
       await this.#report({
         split: planned.index,
-        inputBytes: split.length,
         records: result.records,
-        pairs: result.pairs,
-        ...totalsOf(result),
+        ...totalsOf(result, split.length),
         sample: result.sample ?? [],
       })
     }
@@ -178,7 +177,7 @@ export class SparkAttempt {
     const runs = await receiveRuns(channel, join(directory, 'runs'))
     const options = { ...this.#taskOptions(`reduce-${partition}`, directory), runs, output: format }
     const { result } = await this.#runTask('reduced', { kind: 'reduce', job, options })
-    const { output, length: bytes, pairs, checksum } = result
+    const { output, length: bytes, checksum } = result
     const source = 'path' in output ? output.path : join(directory, 'part')
     if ('bytes' in output) await writeFile(source, output.bytes)
     const path = `${partsDirectory}/${partition}-${randomUUID()}`
@@ -187,7 +186,7 @@ export class SparkAttempt {
     } catch (cause) {
       throw new QuorateError('OUTPUT_FAILED', `The output cannot be written: ${messageOf(cause)}`, false, { cause })
     }
-    return { path, bytes, pairs, checksum, inputBytes: bytesOf(runs), ...totalsOf(result) }
+    return { path, bytes, checksum, ...totalsOf(result, bytesOf(runs)) }
   }
 
   #taskOptions(taskId: string, directory: string) {
@@ -208,8 +207,4 @@ export class SparkAttempt {
     const { failure } = response as Extract<TaskResponse, { kind: 'failed' }>
     throw await failureOf('', task.options.taskId, [{ ...failure, attempt, nodeId: host, durationMs: 0 }], split)
   }
-}
-
-function totalsOf({ spilledBytes, counters }: { spilledBytes: number; counters: Readonly<Record<string, number>> }) {
-  return { spilledBytes, counters: Object.entries(counters).map(([name, sum]) => ({ name, sum })) }
 }

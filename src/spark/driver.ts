@@ -57,10 +57,9 @@ export class Driver {
 
   constructor({ program, submitOptions, directory, log, logPath, onTaskEnd }: DriverOptions) {
     this.#logPath = logPath
-    const application = [
-      ...['--class', 'org.codehaus.janino.SimpleCompiler', 'spark-internal', source('Launcher'), 'Launcher'],
-      ...[join(directory, 'quorate.jar'), ...['Channel', 'HadoopFiles', 'NodeTask', 'Driver'].map(source)],
-    ]
+    const launcher = ['--class', 'org.codehaus.janino.SimpleCompiler', 'spark-internal', source('Launcher'), 'Launcher']
+    const sources = ['Channel', 'HadoopFiles', 'NodeTask', 'Driver'].map(source)
+    const application = [...launcher, join(directory, 'quorate.jar'), ...sources]
     // Node.js does not read from the standard input of a child, so the shell puts a socket in its place.
     const words = ['-c', 'exec "$@" 0<&3 3<&-', 'sh', program, ...submitOptions, ...application]
     this.#child = spawn('/bin/sh', words, { stdio: ['ignore', log.fd, log.fd, 'pipe'], detached: true })

@@ -5,6 +5,7 @@
  */
 import { InvalidArgumentError, messageOf, QuorateError } from '../base/errors.js'
 import type { OutputFormat, RecordKind } from '../mapreduce/api/data-formats.js'
+import type { TaskTotals } from '../mapreduce/api/job-result.js'
 import type { PartInfo } from '../mapreduce/api/output.js'
 import type { FilePiece } from '../mapreduce/formats/preamble.js'
 import type { FileState } from '../mapreduce/plan/file-sources.js'
@@ -50,25 +51,16 @@ export interface PlannedSplit {
   readonly pieces: readonly (PlannedPiece & { readonly file: FileState })[]
 }
 
-interface Report {
-  readonly spilledBytes: number
-  /** Names and sums. */
-  readonly counters: readonly { readonly name: string; readonly sum: number }[]
-}
-
-export interface MapReport extends Report {
+export interface MapReport extends TaskTotals {
   /** The index of the planned split, which becomes several maps if it has a spooled file. */
   readonly split: number
-  readonly inputBytes: number
   readonly records: number
-  readonly pairs: number
   readonly sample: readonly Uint8Array[]
 }
 
-export interface ReduceReport extends Report, PartInfo {
+export interface ReduceReport extends TaskTotals, PartInfo {
   /** The path or URL of the part. */
   readonly path: string
-  readonly inputBytes: number
 }
 
 const failureMark = 'quorate task failed: '

@@ -19,7 +19,7 @@ import { JobFailedError, OutputExistsError } from '../mapreduce/api/errors.js'
 import type { JobInput } from '../mapreduce/api/input.js'
 import { recordsOf } from '../mapreduce/api/job.js'
 import { type CheckedOptions, checkJob, type JobOptions } from '../mapreduce/api/job-options.js'
-import { type JobResult, StatsCollector } from '../mapreduce/api/job-result.js'
+import type { JobResult } from '../mapreduce/api/job-result.js'
 import { defaultTaskHeapBytes } from '../mapreduce/api/limits.js'
 import type { FolderOutput } from '../mapreduce/api/output.js'
 import { DirectorySink } from '../mapreduce/output/directory-sink.js'
@@ -34,8 +34,7 @@ import { originOf } from './hadoop-files.js'
 import { HadoopSink } from './hadoop-sink.js'
 import { listInput } from './input.js'
 import { planOptionsOf } from './messages.js'
-import { type PhaseProgress, TaskProgress } from './progress.js'
-import { Stages } from './stages.js'
+import { type PhaseProgress, Stages, TaskProgress } from './stages.js'
 
 export interface SparkOptions {
   /** The job's module. */
@@ -68,8 +67,7 @@ export async function runOnSpark(unchecked: JobOptions<FolderOutput>, options: S
   await bundleJob(options.url, bundle)
   const logPath = options.logPath ?? join(dirname(directory), `quorate-spark-${jobId}.log`)
   const log = await openLog(logPath)
-  const stats = new StatsCollector()
-  const progress = new TaskProgress(stats, options.onProgress)
+  const progress = new TaskProgress(options.onProgress)
   const driver = new Driver({
     program,
     submitOptions,
@@ -81,11 +79,10 @@ export async function runOnSpark(unchecked: JobOptions<FolderOutput>, options: S
   const stopListening = whenAborted(signal, () => driver.channel.close(signal.reason))
   let keepsLog = options.logPath !== undefined
   try {
-    const { output, maps } = await runJob({ ...options, job, jobId, bundle, driver, stats, progress })
+    const { output, maps } = await runJob({ ...options, job, jobId, bundle, driver, progress })
     // The driver reports its last tasks before it ends.
     await driver.close()
-    const totals = stats.finish(maps, job.reducers, progress.elapsedMs)
-    return { jobId, output, counters: { ...stats.counters }, stats: totals, warnings: stats.warnings }
+    return progress.stats.result(jobId, output, maps, job.reducers, progress.elapsedMs)
   } catch (thrown) {
     const error = thrown instanceof JavaError ? await driver.explain(thrown) : thrown
     if (signal.aborted || error instanceof InvalidArgumentError || error instanceof OutputExistsError) throw error
@@ -123,11 +120,10 @@ interface Run extends SparkOptions {
   readonly jobId: string
   readonly bundle: string
   readonly driver: Driver
-  readonly stats: StatsCollector
   readonly progress: TaskProgress
 }
 
-async function runJob({ job, jobId, driver, stats, progress, directory, url, signal, ...options }: Run) {
+async function runJob({ job, jobId, driver, progress, directory, url, signal, ...options }: Run) {
   const { channel } = driver
   const { paths, encoding, csv, inputFormat } = job.input
   const { splitBytes, reducers, skipBadRecords } = job
@@ -166,12 +162,12 @@ async function runJob({ job, jobId, driver, stats, progress, directory, url, sig
       partsDirectory,
       taskHeapBytes: options.taskHeapBytes ?? defaultTaskHeapBytes,
     }
-    const stages = new Stages(driver, settings, stats, progress.start.bind(progress))
+    const stages = new Stages(driver, settings, progress)
     const splits = await stages.plan(files)
     if (definition.sorted && reducers > 1) await stages.sample(splits)
     const maps = await stages.map(splits)
-    stats.checkSkipped(job, jobId)
-    stats.checkFindings(jobId)
+    progress.stats.checkSkipped(job, jobId)
+    progress.stats.checkFindings(jobId)
     for (const [part, { path, bytes, pairs, checksum }] of (await stages.reduce()).entries())
       await sink.accept(part, path, { bytes, pairs, checksum }, signal)
     signal.throwIfAborted()

@@ -2,7 +2,7 @@
 import { truncate, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect } from 'chai'
-import { isSmallJob } from '../../src/command/jobs/small-job.js'
+import { isSmallJob } from '../../src/command/jobs/run.js'
 import { builtInJobs } from '../../src/mapreduce/api/built-in-jobs.js'
 import { fromFiles } from '../../src/mapreduce/api/input.js'
 import { withTempDirectory } from '../support/directories.js'

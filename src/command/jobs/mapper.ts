@@ -4,9 +4,8 @@
  * Invariant: memory use is bounded by one split plus the pairs that are buffered for combining.
  */
 import { InvalidArgumentError, messageOf } from '../../base/errors.js'
-import { skippedCounter } from '../../mapreduce/api/counters.js'
 import type { RecordKind } from '../../mapreduce/api/data-formats.js'
-import type { AnyJob, InputRecord, JobKey, MapContext } from '../../mapreduce/api/job.js'
+import type { AnyJob, JobKey } from '../../mapreduce/api/job.js'
 import { isJoin } from '../../mapreduce/api/join-mark.js'
 import { faultMessages } from '../../mapreduce/formats/csv.js'
 import { RecordReader, readOptionsOf } from '../../mapreduce/formats/entries.js'
@@ -15,7 +14,7 @@ import { resolvePosition } from '../../mapreduce/plan/input-position.js'
 import type { HeldSplit } from '../../mapreduce/plan/splits.js'
 import { requireCombined } from '../../mapreduce/shuffle/combined-pairs.js'
 import { requireKey } from '../../mapreduce/shuffle/map-buffer.js'
-import { BadRecords } from '../../mapreduce/task/bad-records.js'
+import { RecordLoop } from '../../mapreduce/task/record-loop.js'
 import { quote } from '../../mapreduce/util/raw-text.js'
 import { checkedCopy } from '../../mapreduce/util/value-check.js'
 import { type Filter, failureAt } from './filter.js'
@@ -36,25 +35,20 @@ export interface MapperOptions {
 export class Mapper {
   readonly #options: MapperOptions
   readonly #readOptions: ReadOptions
-  readonly #context: MapContext<JobKey, unknown>
-  readonly #badRecords: BadRecords | undefined
+  readonly #loop: RecordLoop
   readonly #buffered = new Map<string, unknown>()
-  #reader: RecordReader | undefined
   #lastKey: string | undefined
   #hasEmitted = false
 
   constructor(options: MapperOptions) {
-    const { job, filter, skipBadRecords, part } = options
+    const { job, filter, part } = options
     this.#options = options
     this.#readOptions = { ...readOptionsOf(job, filter.context.params), partOffset: part && (part.offset ?? 0) }
-    this.#context = { ...filter.context, emit: (key, value) => this.#emit(key, value) }
-    if (skipBadRecords > 0)
-      this.#badRecords = new BadRecords({
-        maxSkipped: skipBadRecords,
-        count: () => filter.context.counter(skippedCounter).add(1),
-        warn: (text) => filter.warn(this.#withCutAdvice(text)),
-        positionOf: (record) => this.#reader?.positionOf(record),
-      })
+    this.#loop = new RecordLoop({
+      ...options,
+      context: { ...filter.context, emit: (key, value) => this.#emit(key, value) },
+      warn: (text) => filter.warn(this.#withCutAdvice(text)),
+    })
   }
 
   async mapAll(splits: Iterable<HeldSplit>, kind: RecordKind): Promise<void> {
@@ -69,27 +63,17 @@ export class Mapper {
   }
 
   async #mapSplit(split: HeldSplit, kind: RecordKind): Promise<void> {
-    const { job, filter } = this.#options
-    const context = this.#context
-    const badRecords = this.#badRecords
+    const { filter } = this.#options
     const warn = (text: string): void => filter.warn(`${reader.positionOf(undefined)}: ${text}`)
     const reader = new RecordReader(await split.read(0, split.length), kind, warn, this.#readOptions)
-    this.#reader = reader
-    if (badRecords !== undefined) reader.maySkip = (error) => badRecords.skip(undefined, error)
-    let current: InputRecord | undefined
     try {
-      await reader.each((record) => {
-        current = record
-        return badRecords === undefined ? job.map(record, context) : badRecords.map(job, record, context)
-      })
+      this.#lastKey = (await this.#loop.run(reader))?.key ?? this.#lastKey
     } catch (cause) {
-      const isInvalidRecord = cause instanceof InvalidArgumentError && cause.code === 'INVALID_RECORD'
-      const position = (isInvalidRecord ? reader.positionOf(undefined) : undefined) ?? reader.positionOf(current)
+      const position = this.#loop.positionOf(cause)
       const advised = this.#withCutAdvice(messageOf(cause))
       const error = advised === messageOf(cause) ? cause : new InvalidArgumentError(advised, 'INVALID_RECORD')
       throw failureAt(position && (await resolvePosition(position, split)), error, reader.guesses)
     }
-    this.#lastKey = current?.key ?? this.#lastKey
   }
 
   /** In a part, the likely cause of a quote that is not closed is the cut. */

@@ -20,16 +20,18 @@ import {
   stringBytes,
 } from '../../mapreduce/formats/record-size.js'
 import { ValuesOnce } from '../../mapreduce/shuffle/merge.js'
+import { SortedGroups } from '../../mapreduce/shuffle/sorted-values.js'
+import { type Group, groupsOf, reduceGroups } from '../../mapreduce/task/group-loop.js'
 import { lineFormatter } from '../../mapreduce/task/pair-writers.js'
 import { withTableFormat } from '../../mapreduce/task/table-format.js'
 import { compareTextByBytes } from '../../mapreduce/util/key-order.js'
 import { quote } from '../../mapreduce/util/raw-text.js'
 import type { Command } from '../command.js'
 import { integerOption } from '../options.js'
+import { ExternalSort } from './external-sort.js'
 import { Filter, failureAt, filterOptions, withTemporaryDirectory } from './filter.js'
 import { findJob } from './find-job.js'
 import { decodeKey, decodeValue } from './pair-lines.js'
-import { type Group, sortValues } from './sort-values.js'
 import { type LongLine, readLines } from './standard-streams.js'
 
 const formats = ['tsv', 'csv', 'json', 'text'] as const
@@ -88,7 +90,7 @@ export function reduceLines(
   chunks: Chunks,
   maxSkipped = 0,
 ): Promise<void> {
-  const groups = groupsOf(job, filter, chunks, maxSkipped)
+  const groups = readGroups(job, filter, chunks, maxSkipped)
   if (job.sortValues === undefined) return reduceAll(job, filter, format, groups)
   return withTemporaryDirectory((directory) => reduceAll(job, filter, format, sortValues(job, groups, directory)))
 }
@@ -102,17 +104,10 @@ async function reduceAll(job: AnyJob, filter: Filter, format: Format, groups: It
     filter.checkNotFinished()
     write(key, value)
   }
-  for (const [key, values] of groups) {
-    try {
-      const result: unknown = await job.reduce(key, values, { ...context, emit })
-      if (result !== undefined) emit(key, result)
-    } catch (cause) {
-      throw failureAt(`key ${quote(key)}`, cause)
-    }
-  }
+  await reduceGroups(job, groups, { ...context, emit }, (key, cause) => failureAt(`key ${quote(key)}`, cause))
 }
 
-function* groupsOf(job: AnyJob, filter: Filter, chunks: Chunks, maxSkipped: number): Generator<Group> {
+function* readGroups(job: AnyJob, filter: Filter, chunks: Chunks, maxSkipped: number): Generator<Group> {
   const pairs = new SortedPairs(splitLines(chunks), filter, maxSkipped)
   // Sorting the values also sorts the keys again.
   let checksOrder = job.sorted === true && job.sortValues === undefined
@@ -240,4 +235,20 @@ function* splitLines(chunks: Chunks): Generator<Line, undefined> {
       }
   }
   return undefined
+}
+
+/** Sorts the values of each key by the job's `sortValues`, in bounded memory. External engines sort only by key. */
+export function* sortValues(
+  job: AnyJob,
+  groups: Iterable<Group>,
+  directory: string,
+  memoryBytes?: number,
+): Generator<Group> {
+  const sort = new ExternalSort(job, directory, memoryBytes)
+  try {
+    for (const [key, values] of groups) for (const value of values) sort.add(key, value)
+    yield* groupsOf(job, new SortedGroups(sort.groups()))
+  } finally {
+    sort.close()
+  }
 }

@@ -7,7 +7,7 @@
  * 3. `QUORATE_SEEDS` applies only to a job over keys, so that it never sends a job over files to a cluster.
  */
 import { createReadStream } from 'node:fs'
-import { readdir } from 'node:fs/promises'
+import { readdir, stat } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { pipeline } from 'node:stream/promises'
@@ -15,6 +15,7 @@ import { InvalidArgumentError, QuorateError } from '../../base/errors.js'
 import { oneLine, printableLines } from '../../base/printable.js'
 import { unlessAborted } from '../../base/signals.js'
 import type { KV } from '../../kv/kv.js'
+import { builtInJobs } from '../../mapreduce/api/built-in-jobs.js'
 import type { FolderFormat, FolderOutput, JobHandle, JobOptions, JobResult } from '../../mapreduce/index.js'
 import { checkStoreOptions, openClient, openExistingLocal } from '../client.js'
 import type { Command } from '../command.js'
@@ -27,7 +28,6 @@ import { type ClusterJob, findRunJob } from './find-job.js'
 import { inputOf, inputOptions, storeInputOf } from './job-input.js'
 import { Progress } from './progress.js'
 import { ResumedRun } from './resumed-run.js'
-import { isSmallJob } from './small-job.js'
 import { checkPaths, sparkOptions, takeSubmitOptions } from './spark-options.js'
 
 /** Runs jobs: either a local store, or a client of a cluster. */
@@ -267,4 +267,34 @@ function describe({ stats, counters, warnings }: JobResult, out: string): string
     ...warnings.map((warning) => `  ${oneLine(warning)}`),
   ]
   return lines.join('\n')
+}
+
+/** The input, in MiB, that each job reads in about a second. */
+const smallInputs: Readonly<Record<string, number>> = { 'count-by': 64, aggregate: 64, 'word-count': 16, sort: 8 }
+
+/** These flags ask for task processes, or for another place to run the job. */
+const placementFlags = ['workers', 'task-heap', 'resume', 'seeds']
+
+/**
+ * Decides whether `quorate run` runs a job in its own process, because starting task processes would take longer than
+ * they save.
+ *
+ * Invariant: a user's code never runs that way. Neither does `grep`, because its pattern can keep a task from ending.
+ */
+export async function isSmallJob(
+  { url }: ClusterJob,
+  { job, input }: Omit<JobOptions, 'output'>,
+  cliOptions: CliOptions,
+): Promise<boolean> {
+  if (!Object.hasOwn(smallInputs, job) || url?.href !== builtInJobs[job]!.href) return false
+  if (input.kind !== 'files' || input.stream !== undefined) return false
+  if (placementFlags.some((flag) => cliOptions[flag] !== undefined)) return false
+  let bytes = 0
+  for (const path of input.paths) {
+    const stats = await stat(path).catch(() => undefined)
+    // The size of a pattern, a directory or a compressed file is not known yet.
+    if (!stats?.isFile() || !/\.(?:csv|tsv|txt|log|json|jsonl|ndjson)$/i.test(path)) return false
+    bytes += stats.size
+  }
+  return bytes <= smallInputs[job]! * 2 ** 20
 }

@@ -47,22 +47,49 @@ export interface JobResult<Output extends JobOutput = JobOutput> {
   readonly warnings: readonly string[]
 }
 
-/** Adds up the statistics, counters and warnings that attempts report. */
+/** What every successful attempt adds to the statistics of its job. */
+export interface TaskTotals {
+  readonly inputBytes: number
+  readonly pairs: number
+  readonly spilledBytes: number
+  readonly counters: readonly { readonly name: string; readonly sum: number }[]
+}
+
+/** Adds up the statistics, counters and warnings that attempts report, whichever engine runs them. */
 export class StatsCollector {
   readonly counters: Record<string, number> = Object.create(null)
-  inputBytes = 0
-  inputRecords = 0
-  mapPairs = 0
-  shuffledBytes = 0
-  spilledBytes = 0
-  outputBytes = 0
-  outputPairs = 0
-  attempts = 0
-  retried = 0
+  readonly totals = {
+    attempts: 0,
+    retried: 0,
+    inputBytes: 0,
+    inputRecords: 0,
+    mapPairs: 0,
+    shuffledBytes: 0,
+    spilledBytes: 0,
+    outputBytes: 0,
+    outputPairs: 0,
+  }
   readonly warnings: string[] = []
   readonly #findings = new ColumnFindings()
 
-  count(counters: readonly { readonly name: string; readonly sum: number }[]): void {
+  /** Only a map in a chain has `shuffledBytes`, because it first reduces a partition of the previous job. */
+  addMap(map: TaskTotals & { readonly records: number; readonly shuffledBytes?: number | undefined }): void {
+    this.totals.inputBytes += map.inputBytes
+    this.totals.inputRecords += map.records
+    this.totals.mapPairs += map.pairs
+    this.totals.shuffledBytes += map.shuffledBytes ?? 0
+    this.#add(map)
+  }
+
+  addReduce(reduce: TaskTotals, outputBytes: number): void {
+    this.totals.shuffledBytes += reduce.inputBytes
+    this.totals.outputBytes += outputBytes
+    this.totals.outputPairs += reduce.pairs
+    this.#add(reduce)
+  }
+
+  #add({ spilledBytes, counters }: TaskTotals): void {
+    this.totals.spilledBytes += spilledBytes
     for (const { name, sum } of counters) {
       if (this.#findings.add(name)) continue
       if (!name.startsWith(warningPrefix)) this.counters[name] = (this.counters[name] ?? 0) + sum
@@ -85,32 +112,10 @@ export class StatsCollector {
     for (const warning of warnings) addWarning(this.warnings, warning)
   }
 
-  finish(maps: number, reducers: number, elapsedMs: number): JobStats {
-    if (this.inputRecords === 0) addWarning(this.warnings, 'Nothing was read: the input has no records')
-    const {
-      inputBytes,
-      inputRecords,
-      mapPairs,
-      shuffledBytes,
-      spilledBytes,
-      outputBytes,
-      outputPairs,
-      attempts,
-      retried,
-    } = this
-    return {
-      maps,
-      reducers,
-      attempts,
-      retried,
-      inputBytes,
-      inputRecords,
-      mapPairs,
-      shuffledBytes,
-      spilledBytes,
-      outputBytes,
-      outputPairs,
-      elapsedMs,
-    }
+  /** Builds the job's result. It shares `warnings` with this collector, so that cleanup can still add to it. */
+  result(jobId: string, output: JobResult['output'], maps: number, reducers: number, elapsedMs: number): JobResult {
+    const { totals, counters, warnings } = this
+    if (totals.inputRecords === 0) addWarning(warnings, 'Nothing was read: the input has no records')
+    return { jobId, output, counters: { ...counters }, stats: { maps, reducers, ...totals, elapsedMs }, warnings }
   }
 }

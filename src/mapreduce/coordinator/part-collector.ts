@@ -82,8 +82,8 @@ export class PartCollector {
       outcome,
       elapsedMs: progress.elapsedMs,
     })
-    progress.taskFinished(table, task)
-    progress.emitProgress(table, 'reduce')
+    progress.taskFinished(task, task.current!, table.stageOf(task))
+    progress.emitProgress('reduce', table.reducesDone, table.reduces.length)
     this.#scheduler.schedule()
   }
 

@@ -152,7 +152,7 @@ export class ReportHandler {
     const { record, job, jobId } = options
     task.split = fixedRange(task.split, outcome.next)
     this.#table.mapDone(task, outcome.segments, remainder)
-    progress.taskFinished(this.#table, task)
+    progress.taskFinished(task, task.current!, this.#table.stageOf(task))
     progress.countOnce(task, outcome)
     try {
       progress.stats.checkSkipped(job, jobId)
@@ -170,7 +170,7 @@ export class ReportHandler {
     })
     // The new splits extend the plan, so they are written without waiting for the next renewal.
     if (remainder.length > 0) record?.flushSoon()
-    progress.emitProgress(this.#table, 'map')
+    progress.emitProgress('map', this.#table.mapsDone, this.#table.maps.length)
   }
 
   #onFailed(task: Task, outcome: Outcome & { kind: 'failed' }): void {

@@ -140,7 +140,7 @@ export class Scheduler {
     const { options, progress } = this.#context
     const nowMs = options.runtime.nowMs()
     const record = this.#attemptRecord(task, { code, message })
-    progress.stats.retried++
+    progress.stats.totals.retried++
     if (this.#table.lose(task, record, nowMs) === undefined) this.#failJob(task, record)
   }
 

@@ -52,8 +52,9 @@ export interface ReduceTask extends TaskBase {
 }
 
 export type Task = MapTask | ReduceTask
+export type TaskId = Pick<Task, 'kind' | 'id'>
 
-export function taskName(task: Task): string {
+export function taskName(task: TaskId): string {
   return `${task.kind}-${task.id}`
 }
 

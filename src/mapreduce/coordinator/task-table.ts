@@ -6,7 +6,7 @@
  * `storing`, while the sink takes it.
  *
  * Invariants:
- * 1. A task has at most one current attempt and, while that runs, one speculative attempt. ScheduledAttempt numbers only
+ * 1. A task has at most one current attempt and, while that runs, one speculative attempt. Attempt numbers only
  *    increase. The first of the two attempts that succeeds counts, and the other is stale from then on.
  * 2. A report counts only for the current attempt, and only from the node and session that it was assigned to (M7).
  * 3. Reduces run only while every map is done, each with exactly one committed attempt (M4). Likewise, the maps of a

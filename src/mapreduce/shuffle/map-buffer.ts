@@ -18,7 +18,7 @@ import { fnv1a } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
 import type { AnyJob, JobKey } from '../api/job.js'
-import type { ByteBuilder } from '../util/byte-builder.js'
+import { ByteBuilder } from '../util/byte-builder.js'
 import { quote, RawText } from '../util/raw-text.js'
 import { checkedCopy, checkValue, isByteArray, unpairedSurrogate } from '../util/value-check.js'
 import { type BufferedPairs, maxSortedKeyBytes, type RunChooser } from './buffered-pairs.js'
@@ -29,7 +29,6 @@ import { ListedPairs } from './listed-pairs.js'
 import { OriginPairs } from './origin-pairs.js'
 import { hasOrigins } from './origins.js'
 import { decodeSortedKey, plainKeyEnd, requireSortValue, toSortedKey } from './sorted-values.js'
-import { borrowBuilders, returnBuilders } from './spare-builders.js'
 import { warnOfLateEmit } from './stray-work.js'
 
 /** Locates the runs in a segment: run i takes the `lengths[i]` bytes that follow the runs before it. */
@@ -229,4 +228,27 @@ class Runs implements RunChooser {
     }
     return { bytes, index: { lengths, checksums } }
   }
+}
+
+/** Buffers never shrink, so without a limit, skewed tasks could make the run of every part as large as a whole task. */
+const maxSpareBytes = 48 * 1024 * 1024
+
+/**
+ * Passes the buffers of one map task on to the next task of the thread. New buffers for each task would cost a page
+ * fault for every 4 KiB, and several full garbage collections.
+ *
+ * Invariant: spare buffers are held weakly, so a thread that has stopped mapping frees them.
+ */
+let spare: WeakRef<readonly ByteBuilder[]> | undefined
+
+/** Returns empty builders, which belong to the caller until it passes them to `returnBuilders`. */
+function borrowBuilders(count: number): readonly ByteBuilder[] {
+  const builders = spare?.deref() ?? []
+  spare = undefined
+  return Array.from({ length: count }, (_, index) => builders[index] ?? new ByteBuilder())
+}
+
+function returnBuilders(builders: readonly ByteBuilder[]): void {
+  for (const builder of builders) builder.reset()
+  if (builders.reduce((sum, { capacity }) => sum + capacity, 0) <= maxSpareBytes) spare = new WeakRef(builders)
 }

@@ -1,6 +1,6 @@
 /**
  * Runs one map task or one reduce task in the calling thread: that of a task process, or the caller's own with `engine:
- * 'inline'`. Every call of a job's functions starts here.
+ * 'inline'`. The loops over records and keys are in record-loop.ts and group-loop.ts.
  *
  * Invariants:
  * 1. The result of a task depends only on its input, the job and the parameters.
@@ -11,22 +11,22 @@
 import { openSync } from 'node:fs'
 import { join } from 'node:path'
 import { asBuffer, isBytes } from '../../base/bytes.js'
-import { messageOf, QuorateError } from '../../base/errors.js'
+import { messageOf } from '../../base/errors.js'
 import { systemRuntime } from '../../base/runtime.js'
-import { skippedCounter } from '../api/counters.js'
 import type { OutputFormat, RecordKind } from '../api/data-formats.js'
-import type { AnyJob, InputRecord, JobKey, TaskContext } from '../api/job.js'
+import type { AnyJob, JobKey, TaskContext } from '../api/job.js'
+import type { TaskTotals } from '../api/job-result.js'
 import { RecordReader, type RecordSource, readOptionsOf } from '../formats/entries.js'
-import { combineNeighbours } from '../shuffle/combined-values.js'
 import { KeySample } from '../shuffle/key-ranges.js'
 import { MapBuffer, requireKey, type SegmentIndex } from '../shuffle/map-buffer.js'
-import { closeFiles, MergedGroups, reduceFanIn, ValuesOnce } from '../shuffle/merge.js'
+import { closeFiles, MergedGroups, reduceFanIn } from '../shuffle/merge.js'
 import { hasOrigins } from '../shuffle/origins.js'
 import { CorruptRunError, type RunSource } from '../shuffle/run-reader.js'
 import { SortedGroups } from '../shuffle/sorted-values.js'
 import { StrayWork, warnOfLateEmit } from '../shuffle/stray-work.js'
-import { BadRecords } from './bad-records.js'
+import { groupsOf, reduceGroups } from './group-loop.js'
 import { type Emit, lineWriter, pairWriter } from './pair-writers.js'
+import { RecordLoop } from './record-loop.js'
 import { startTable } from './table-format.js'
 import { TaskCounters } from './task-counters.js'
 import { type TaskBytes, TaskOutput, writeFile } from './task-output.js'
@@ -100,6 +100,12 @@ export interface ReduceTaskResult {
   readonly counters: Readonly<Record<string, number>>
 }
 
+/** Returns what a task's result adds to the statistics of its job. */
+export function totalsOf(result: MapTaskResult | ReduceTaskResult, inputBytes: number): TaskTotals {
+  const counters = Object.entries(result.counters).map(([name, sum]) => ({ name, sum }))
+  return { inputBytes, pairs: result.pairs, spilledBytes: result.spilledBytes, counters }
+}
+
 type OutputLocation = Pick<TaskOptions, 'directory' | 'fileName'>
 
 /** The file of a map's segment, or of a reduce's output (segment 0), when it is not kept in memory. */
@@ -165,7 +171,6 @@ export async function runMapTask(options: MapTaskOptions): Promise<MapTaskResult
       outputBytes += segment.bytes.length
     },
   })
-  let current: InputRecord | undefined
   const stray = options.ownsThread ? new StrayWork() : undefined
   const sample = options.splitPoints?.length === 0 ? new KeySample() : undefined
   const emitSample = (key: JobKey): void => {
@@ -177,33 +182,16 @@ export async function runMapTask(options: MapTaskOptions): Promise<MapTaskResult
   const records = isBytes(options.split)
     ? new RecordReader(options.split, options.records, warn, readOptionsOf(job, options.params))
     : options.split(warn)
-  const badRecords =
-    options.skipBadRecords === 0
-      ? undefined
-      : new BadRecords({
-          maxSkipped: options.skipBadRecords,
-          count: () => counters.counter(skippedCounter).add(1),
-          warn: (text) => counters.warn(text),
-          positionOf: (record) => records.positionOf(record),
-        })
-  if (badRecords !== undefined) records.maySkip = (error) => badRecords.skip(undefined, error)
+  const loop = new RecordLoop({ ...options, context, warn: (text) => counters.warn(text) })
   const tracksOrigins = hasOrigins(job, options.byShards)
   try {
-    await records.each((record) => {
-      // This comes before `current` is updated, because an error from it concerns the previous record.
-      if (tracksOrigins) buffer.setOrigin(record.keyBytes)
-      current = record
-      return badRecords === undefined ? job.map(record, context) : badRecords.map(job, record, context)
-    })
-    current = undefined
+    await loop.run(records, tracksOrigins ? (record) => buffer.setOrigin(record.keyBytes) : undefined)
     await yieldToEventLoop()
     buffer.end()
     const warning = await stray?.settle(() => buffer.wasLate)
     if (warning !== undefined) counters.warn(warning)
   } catch (error) {
-    const isUnparsable = error instanceof QuorateError && error.code === 'INVALID_RECORD'
-    const position = (isUnparsable ? records.positionOf(undefined) : undefined) ?? records.positionOf(current)
-    throw new TaskFailure(position ?? 'the end of the split', error, records.guesses)
+    throw new TaskFailure(loop.positionOf(error) ?? 'the end of the split', error, records.guesses)
   }
   const last = segments[segments.length - 1]
   if (last !== undefined && 'bytes' in last.data && last.data.bytes.length > options.keepBytes)
@@ -223,9 +211,7 @@ export async function runReduceTask(options: ReduceTaskOptions): Promise<ReduceT
   const opened: number[] = []
   const files = new Map<string, number>()
   const output = new TaskOutput(outputPath(options, 0), options.keepBytes)
-  let groups = 0
   let merges = 0
-  let currentKey: JobKey | undefined
   const stray = options.ownsThread ? new StrayWork() : undefined
   try {
     const runFormat = { isCompressed: options.compress, hasOrigins: hasOrigins(job, options.byShards) }
@@ -260,45 +246,25 @@ export async function runReduceTask(options: ReduceTaskOptions): Promise<ReduceT
       wasLate = true
     }
     const context = { ...makeContext(options, counters), emit }
-    const bytesAsKeys = job.keys === 'bytes'
     // Values with different sort positions must stay separate, so `sortValues` rules out combining.
     const combine = runFormat.hasOrigins && job.sortValues === undefined ? job.combine : undefined
-    while (merged.next()) {
-      const key: JobKey = bytesAsKeys ? merged.keyAsBytes() : merged.keyAsText()
-      currentKey = key
-      groups++
-      const values = merged.values()
-      const combined =
-        combine &&
-        combineNeighbours(values, (warning, right) => combine(warning, right, isBytes(key) ? asBuffer(key) : key))
-      let result: unknown = job.reduce(key, combined ? new ValuesOnce(combined) : values, context)
-      if (isPromise(result)) result = await result
-      values.end()
-      if (result !== undefined) emit(key, result)
-    }
-    currentKey = undefined
+    const groups = await reduceGroups(job, groupsOf(job, merged, combine), context, failureAtKey)
     await yieldToEventLoop()
     hasEnded = true
     const warning = await stray?.settle(() => wasLate)
     if (warning !== undefined) counters.warn(warning)
     return { ...output.finish(), groups, counters: counters.sums() }
-  } catch (error) {
-    if (currentKey === undefined) throw error
-    throw new TaskFailure(
-      `key ${typeof currentKey === 'string' ? JSON.stringify(currentKey) : Buffer.from(currentKey).toString('hex')}`,
-      error,
-    )
   } finally {
     output.close()
     closeFiles(opened)
   }
 }
 
+function failureAtKey(key: JobKey, cause: unknown): TaskFailure {
+  return new TaskFailure(`key ${typeof key === 'string' ? JSON.stringify(key) : asBuffer(key).toString('hex')}`, cause)
+}
+
 /** Waits for one event loop tick, so that pairs still count that an unawaited promise emits without delay. */
 function yieldToEventLoop(): Promise<void> {
   return new Promise((resolve) => systemRuntime.defer(resolve))
-}
-
-function isPromise(value: unknown): value is PromiseLike<unknown> {
-  return typeof value === 'object' && typeof (value as PromiseLike<unknown> | null)?.then === 'function'
 }

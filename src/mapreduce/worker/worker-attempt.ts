@@ -21,7 +21,7 @@ import {
 import { type Failure, toFailure } from '../task/failure.js'
 import type { ProcessPool } from '../task/process-pool.js'
 import type { JobReference, Task, TaskResponse } from '../task/run-task.js'
-import type { ReduceTaskOptions } from '../task/task.js'
+import { type ReduceTaskOptions, totalsOf } from '../task/task.js'
 import { type FetchedRuns, fetchRuns, fetchSplit, LostMapError, scanRange } from './fetch.js'
 import { type AttemptName, attemptKey } from './task-outputs.js'
 import type { WorkerJob } from './worker-job.js'
@@ -91,16 +91,15 @@ export class WorkerAttempt {
       response = await this.#inProcess(() => this.#prepareMap(work, undefined))
     }
     if (response.kind !== 'mapped') return failureIn(response, work.before)
-    const { segments, counters, ...result } = response.result
+    const { segments, ...result } = response.result
     signal.throwIfAborted()
     await job.outputs.storeMap(name, segments)
     return {
       kind: 'mapped',
       ...result,
       next: this.#next,
-      counters: toList(counters),
       segments: segments.map(({ index }) => index),
-      inputBytes: work.input.kind === 'split' ? work.input.length : this.#scannedBytes,
+      ...totalsOf(response.result, work.input.kind === 'split' ? work.input.length : this.#scannedBytes),
       shuffledBytes: work.before && bytesOf(work.before.runs),
     }
   }
@@ -169,10 +168,10 @@ export class WorkerAttempt {
       return { kind: 'reduce', job: referenceTo(jobs, request), options }
     })
     if (response.kind !== 'reduced') return failureIn(response, work)
-    const { output, counters, ...result } = response.result
+    const { output, ...result } = response.result
     signal.throwIfAborted()
     await job.outputs.storeReduce(name, output, result.length)
-    return { kind: 'reduced', ...result, inputBytes: bytesOf(work.runs), counters: toList(counters) }
+    return { kind: 'reduced', ...result, ...totalsOf(response.result, bytesOf(work.runs)) }
   }
 
   #fetchRuns({ part, runs, nodes }: ReduceWork): Promise<FetchedRuns> {
@@ -230,10 +229,6 @@ function failureIn(response: TaskResponse, reduced: ReduceWork | undefined): Out
     )
   const run = reduced?.runs.find(({ map }) => map === response.failure.corruptMap)
   return failedOutcome(response.failure, run && { map: run.map, attempt: run.attempt, gone: true })
-}
-
-function toList(counters: Readonly<Record<string, number>>): { name: string; sum: number }[] {
-  return Object.entries(counters).map(([name, sum]) => ({ name, sum }))
 }
 
 export function failedOutcome(failure: Failure, lostMap?: { map: number; attempt: number; gone: boolean }): Outcome {

@@ -1,7 +1,7 @@
 /** Tests the secondary sort, which delivers the values of a key in the order of `sortValues`. */
 import { join } from 'node:path'
 import { expect } from 'chai'
-import { sortValues } from '../../../src/command/jobs/sort-values.js'
+import { sortValues } from '../../../src/command/jobs/reduce-filter.js'
 import { fromItems, type JobDefinition, toFolder } from '../../../src/mapreduce/index.js'
 import { MapBuffer, type Segment } from '../../../src/mapreduce/shuffle/map-buffer.js'
 import { MergedGroups } from '../../../src/mapreduce/shuffle/merge.js'

@@ -4,7 +4,7 @@ import { join } from 'node:path'
 import { pathToFileURL } from 'node:url'
 import { expect } from 'chai'
 import { fromFiles, openLocal, toArray } from '../../../src/index.js'
-import { taskSizes } from '../../../src/mapreduce/task/task-sizes.js'
+import { taskSizes } from '../../../src/mapreduce/runner-options.js'
 import { withTempDirectory } from '../../support/directories.js'
 
 const mebibyte = 2 ** 20

@@ -1,0 +1,91 @@
+/**
+ * The loop that calls a job's `reduce` for each key, in a reduce task or in `quorate reduce`.
+ *
+ * Invariant: the next group is read only when `reduce` has finished, because all groups read from the same cursor.
+ */
+import { asBuffer, isBytes } from '../../base/bytes.js'
+import type { AnyJob, JobKey, ReduceContext } from '../api/job.js'
+import { estimateBytes, requireCombined } from '../shuffle/combined-pairs.js'
+import { type MergedGroups, ValuesOnce } from '../shuffle/merge.js'
+import type { SortedGroups } from '../shuffle/sorted-values.js'
+
+export type Group = readonly [key: JobKey, values: Iterable<unknown>]
+
+/** Reduces all groups, and resolves to their number. `failureAt` adds the key to an error. */
+export async function reduceGroups(
+  job: AnyJob,
+  groups: Iterable<Group>,
+  context: ReduceContext<JobKey, unknown>,
+  failureAt: (key: JobKey, cause: unknown) => unknown,
+): Promise<number> {
+  const { emit } = context
+  let count = 0
+  for (const [key, values] of groups) {
+    count++
+    try {
+      let result: unknown = job.reduce(key, values, context)
+      if (isPromise(result)) result = await result
+      if (result !== undefined) emit(key, result)
+    } catch (cause) {
+      throw failureAt(key, cause)
+    }
+  }
+  return count
+}
+
+/** Yields the groups of a merge. With `combine`, adjacent values are combined first. */
+export function* groupsOf(
+  job: AnyJob,
+  merged: MergedGroups | SortedGroups,
+  combine?: AnyJob['combine'],
+): Generator<Group> {
+  const bytesAsKeys = job.keys === 'bytes'
+  while (merged.next()) {
+    const key = bytesAsKeys ? merged.keyAsBytes() : merged.keyAsText()
+    const values = merged.values()
+    yield [key, combine ? new ValuesOnce(combineNeighbours(key, values, combine)) : values]
+    values.end()
+  }
+}
+
+/** The limit is small because `combine` may copy its whole left argument on each call. */
+const maxCombinedBytes = 64 * 1024
+
+/**
+ * Applies `combine` between the merge and `reduce`. A map task for one shard can combine only the values of a single
+ * record, because records of other shards lie between its records. Yet the `reduce` of a job with `combine` may rely on
+ * receiving few values, as in `Math.max(...values)`.
+ *
+ * Invariants:
+ * 1. Only adjacent values are combined, with the earlier one on the left.
+ * 2. Nothing more is combined into a value that has grown large.
+ * 3. Values that contain bytes are never combined. `combine` may expect the Buffer that `map` emitted, and a decoded
+ *    value is not a Buffer.
+ */
+function* combineNeighbours(
+  key: JobKey,
+  values: Iterable<unknown>,
+  combine: NonNullable<AnyJob['combine']>,
+): Generator<unknown> {
+  const combinedKey = isBytes(key) ? asBuffer(key) : key
+  let left: unknown
+  let leftBytes = 0
+  for (const right of values) {
+    const bytes = hasBytes(right) ? maxCombinedBytes : estimateBytes(right)
+    if (leftBytes > 0 && leftBytes + bytes > maxCombinedBytes) {
+      yield left
+      leftBytes = 0
+    }
+    left = leftBytes === 0 ? right : requireCombined(combine(left, right, combinedKey), right)
+    leftBytes += bytes
+  }
+  if (leftBytes > 0) yield left
+}
+
+function hasBytes(value: unknown): boolean {
+  return typeof value === 'object' && value !== null && (isBytes(value) || Object.values(value).some(hasBytes))
+}
+
+function isPromise(value: unknown): value is PromiseLike<unknown> {
+  return typeof value === 'object' && typeof (value as PromiseLike<unknown> | null)?.then === 'function'
+}
