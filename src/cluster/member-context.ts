@@ -1,7 +1,7 @@
 /** MemberContext is what the services and control loops of a member share. src/node/member.ts builds it. */
 import type { Engine } from '../engine/engine.js'
 import type { Host } from '../engine/host.js'
-import type { Ownership } from '../engine/service/kv-service.js'
+import type { Ownership } from '../engine/service/shard-gate.js'
 import type { DataDirectory } from '../engine/storage/directory/data-directory.js'
 import type { ClusterMap } from '../shard/map/cluster-map.js'
 import type { ClusterContext } from '../shard/router.js'

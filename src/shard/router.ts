@@ -9,7 +9,7 @@
  */
 
 import type { NodeId } from '../base/node-id.js'
-import type { Ownership } from '../engine/service/kv-service.js'
+import type { Ownership } from '../engine/service/shard-gate.js'
 import { metaGroup, metaShard } from '../kv/codec/command.js'
 import type { ShardOwner, ShardOwners } from '../kv/codec/kv-protocol.js'
 import type { NodeContext } from '../transport/rpc/node-context.js'

@@ -52,10 +52,10 @@ export async function makeNextRelease(directory: string, writesFrom = protocol.l
     ['version > batchVersion', 'version > 9'],
     ['version !== batchVersion', 'version < batchVersion'],
   ])
-  await change('engine/service/kv-service.js', [
+  await change('engine/service/write-service.js', [
     [
       'stampEntry(payload,',
-      `if (this.#options.ownership.protocolVersion >= ${writesFrom}) { payload[0] = 9; globalThis.${counter}++; }\n        stampEntry(payload,`,
+      `if (this.#context.ownership.protocolVersion >= ${writesFrom}) { payload[0] = 9; globalThis.${counter}++; }\n        stampEntry(payload,`,
     ],
   ])
   const load = (file: string) => import(pathToFileURL(join(directory, 'src', file)).href)

@@ -159,3 +159,11 @@ export class Contention {
     return claim
   }
 }
+
+export function firstLock<Part>(parts: readonly Part[], find: (part: Part) => Lock | undefined): Lock | undefined {
+  for (const part of parts) {
+    const lock = find(part)
+    if (lock !== undefined) return lock
+  }
+  return undefined
+}

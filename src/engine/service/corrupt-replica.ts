@@ -10,10 +10,8 @@ import { partsOf, readStep } from '../../kv/codec/commit-step.js'
 import { ReplyStatus } from '../../kv/codec/kv-protocol.js'
 import { readTransaction } from '../../kv/codec/transaction.js'
 import type { KvMachine } from '../machine/kv-machine.js'
-import { encodeUnreadable, ReplyCause } from './reply-cause.js'
+import { encodeUnreadable, ReplyCause, type ReplyTo } from './replies.js'
 import type { ServedReplica } from './served-replica.js'
-
-type Reply = (status: ReplyStatus, body: Uint8Array) => void
 
 /** Whether a replica runs, and its state may be used to respond to others. */
 export function isServing({ stopped, corruption }: Pick<ServedReplica, 'stopped' | 'corruption'>): boolean {
@@ -29,7 +27,7 @@ export function isFit({ corruption }: ServedReplica, isStaleRead: boolean): bool
  * Replies to a request that had no effect because the state is corrupt. `part` is the position of the one operation in
  * the request that is affected.
  */
-export function replyCorrupt({ corruption }: ServedReplica, reply: Reply, part?: number): void {
+export function replyCorrupt({ corruption }: ServedReplica, reply: ReplyTo, part?: number): void {
   if (corruption?.isLastCopy) reply(ReplyStatus.stopped, encodeUnreadable(corruption.error, part))
   else reply(ReplyStatus.stopped, Uint8Array.of(ReplyCause.corrupt))
 }

@@ -13,8 +13,7 @@
 import { warnOfFailure } from '../../base/background.js'
 import { Reader } from '../../base/codec.js'
 import { CorruptionError } from '../../base/errors.js'
-import type { Runtime } from '../../base/runtime.js'
-import type { Refusal } from '../../kv/codec/kv-protocol.js'
+import type { Refusal, RequestHead } from '../../kv/codec/kv-protocol.js'
 import { ReplyStatus } from '../../kv/codec/kv-protocol.js'
 import { encodeRetentionEntry } from '../../kv/codec/retention-entry.js'
 import {
@@ -26,39 +25,36 @@ import {
 } from '../../kv/codec/watch-protocol.js'
 import { type WatchList, WatchLists } from '../machine/watch/watch-lists.js'
 import { isServing, readOrReport, replyCorrupt } from './corrupt-replica.js'
+import { emptyBody, type ReplyTo, refuse } from './replies.js'
 import type { ServedReplica } from './served-replica.js'
+import type { ServiceContext } from './shard-gate.js'
 
-export interface WatchServiceOptions {
-  readonly runtime: Runtime
-  readonly shards: () => number
-  readonly refuse: (
-    replica: ServedReplica,
-    refusal: Refusal,
-    reply: (status: ReplyStatus, body: Uint8Array) => void,
-  ) => void
-  readonly maxPolls: number
-  /** The maximum total size in bytes of all clients' range lists. */
-  readonly maxListBytes: number
-  /** How long, in log time, a shard keeps recording its history after it was last watched. */
-  readonly historyKeepMs: number
+export interface WatchLimits {
+  /**
+   * The maximum number of watch polls that wait on this node, with one per client and group. Further polls are refused.
+   * Default: 100,000.
+   */
+  readonly maxPolls?: number
+  /** How long, in log time, a shard keeps recording its history after it was last watched. Default: 24 hours. */
+  readonly historyKeepMs?: number
 }
-
-/**
- * Whether this group owns all shards of a poll. If not, the poll is redirected, or `retry` is called when a move has
- * settled.
- */
-type OwnsAll = (positions: WatchRequest['positions'], retry: () => void) => boolean
 
 /** A poll together with its client's range list. */
 interface ListedRequest extends WatchRequest {
   readonly watchList: WatchList
-  readonly ownsAll: OwnsAll
+  readonly head: RequestHead
 }
 
-const emptyBody = new Uint8Array(0)
+/** Enough for a thousand clients that each poll a hundred groups. */
+const defaultMaxPolls = 100_000
+/** The total size of all clients' range lists. It is enough for about 500,000 watched ranges. */
+const maxListBytes = 256 * 1024 * 1024
+const defaultHistoryKeepMs = 24 * 3600_000
 
 export class WatchService {
-  readonly #options: WatchServiceOptions
+  readonly #context: ServiceContext
+  readonly #maxPolls: number
+  readonly #historyKeepMs: number
   readonly #lists: WatchLists
   #polls = 0
   /** For each replica and shard, the retention entry in flight. */
@@ -67,10 +63,12 @@ export class WatchService {
   /** For each replica, the retention entry that is about to be proposed. */
   readonly #next = new WeakMap<ServedReplica, Promise<Refusal | null>>()
 
-  constructor(options: WatchServiceOptions) {
-    this.#options = options
-    const node = Buffer.from(options.runtime.randomBytes(6)).readUIntBE(0, 6)
-    this.#lists = new WatchLists(node, options.maxListBytes)
+  constructor(context: ServiceContext, limits: WatchLimits) {
+    this.#context = context
+    this.#maxPolls = limits.maxPolls ?? defaultMaxPolls
+    this.#historyKeepMs = limits.historyKeepMs ?? defaultHistoryKeepMs
+    const node = Buffer.from(context.runtime.randomBytes(6)).readUIntBE(0, 6)
+    this.#lists = new WatchLists(node, maxListBytes)
   }
 
   /** The number of polls in flight. */
@@ -79,18 +77,13 @@ export class WatchService {
   }
 
   /** Serves one poll. Throws CorruptionError `MALFORMED` if the request is invalid. */
-  poll(
-    replica: ServedReplica,
-    payload: Uint8Array,
-    reply: (status: ReplyStatus, body: Uint8Array) => void,
-    ownsAll: OwnsAll,
-  ): void {
+  poll(replica: ServedReplica, payload: Uint8Array, head: RequestHead, reply: ReplyTo): void {
     const request = readWatchRequest(new Reader(payload))
-    const { shards, maxPolls, runtime } = this.#options
+    const { ownership, gate, runtime } = this.#context
     for (const { shard } of request.positions)
-      if (shard >= shards()) throw new CorruptionError(`there is no shard ${shard}`, 'MALFORMED')
-    if (!ownsAll(request.positions, () => this.poll(replica, payload, reply, ownsAll))) return
-    if (this.#polls >= maxPolls) return reply(ReplyStatus.overloaded, emptyBody)
+      if (shard >= ownership.shards) throw new CorruptionError(`there is no shard ${shard}`, 'MALFORMED')
+    if (!gate.ownsAll(replica, request.positions, head, reply, () => this.poll(replica, payload, head, reply))) return
+    if (this.#polls >= this.#maxPolls) return reply(ReplyStatus.overloaded, emptyBody)
     const watchList = this.#lists.use(request.list, request.from, request.ranges, runtime.nowMs())
     if (watchList === null) return reply(ReplyStatus.overloaded, emptyBody)
     if (watchList.length < request.length) return reply(ReplyStatus.done, this.#encode(watchList, []))
@@ -100,21 +93,17 @@ export class WatchService {
       reply(status, body)
     }
     // The ranges are stored in the list now, so the request need not keep them.
-    this.#whenReadable(replica, { ...request, ranges: [], watchList, ownsAll }, finish)
+    this.#whenReadable(replica, { ...request, ranges: [], watchList, head }, finish)
   }
 
   #encode({ length }: WatchList, sections: readonly WatchSection[]): Uint8Array {
     return encodeWatchPage({ node: this.#lists.node, known: length, sections })
   }
 
-  #whenReadable(
-    replica: ServedReplica,
-    request: ListedRequest,
-    reply: (status: ReplyStatus, body: Uint8Array) => void,
-  ): void {
+  #whenReadable(replica: ServedReplica, request: ListedRequest, reply: ReplyTo): void {
     const ready = (refusal: Refusal | null) => {
       if (refusal === null) this.#serve(replica, request, reply)
-      else this.#options.refuse(replica, refusal, reply)
+      else refuse(replica, refusal, reply)
     }
     const needsConfirmation = readOrReport(replica, () => replica.machine.watches.needsConfirmation(request))
     if (needsConfirmation === null) replyCorrupt(replica, reply)
@@ -122,7 +111,7 @@ export class WatchService {
     else replica.awaitAny(ready)
   }
 
-  #serve(replica: ServedReplica, request: ListedRequest, reply: (status: ReplyStatus, body: Uint8Array) => void): void {
+  #serve(replica: ServedReplica, request: ListedRequest, reply: ReplyTo): void {
     try {
       this.#respond(replica, request, reply)
     } catch (error) {
@@ -131,7 +120,7 @@ export class WatchService {
   }
 
   /** Handles a failure to read the history. The client tries another replica, whose history may be intact. */
-  #fail(replica: ServedReplica, error: unknown, reply: (status: ReplyStatus, body: Uint8Array) => void): void {
+  #fail(replica: ServedReplica, error: unknown, reply: ReplyTo): void {
     if (error instanceof CorruptionError) {
       replica.reportCorruption(error)
       return replyCorrupt(replica, reply)
@@ -140,13 +129,9 @@ export class WatchService {
     throw error
   }
 
-  #respond(
-    replica: ServedReplica,
-    request: ListedRequest,
-    reply: (status: ReplyStatus, body: Uint8Array) => void,
-  ): void {
+  #respond(replica: ServedReplica, request: ListedRequest, reply: ReplyTo): void {
     const { machine } = replica
-    const { refuse, runtime } = this.#options
+    const { gate, runtime } = this.#context
     if (machine.watches.needsLoad(request)) {
       machine.history
         .load()
@@ -163,7 +148,10 @@ export class WatchService {
     }
     if (!isServing(replica)) return refuse(replica, 'stopped', reply)
     if (!replica.isLeader) return refuse(replica, 'not-leader', reply)
-    if (!request.ownsAll(request.positions, () => this.#whenReadable(replica, request, reply))) return
+    if (
+      !gate.ownsAll(replica, request.positions, request.head, reply, () => this.#whenReadable(replica, request, reply))
+    )
+      return
     // Extend the retention first: a client that is told that events are missing must be able to get all later ones.
     const retained = this.#retainHistory(replica, request)
     if (retained !== null) {
@@ -189,11 +177,10 @@ export class WatchService {
    */
   #retainHistory(replica: ServedReplica, { positions }: WatchRequest): Promise<Refusal | null> | null {
     const { machine } = replica
-    const { historyKeepMs } = this.#options
     const timeMs = replica.logTimeMs()
     const due = positions
       .map(({ shard }) => shard)
-      .filter((shard) => machine.historyUntilMs(shard) < timeMs + historyKeepMs / 2)
+      .filter((shard) => machine.historyUntilMs(shard) < timeMs + this.#historyKeepMs / 2)
     if (due.length === 0) return null
     let retaining = this.#retaining.get(replica)
     if (retaining === undefined) {
@@ -212,7 +199,7 @@ export class WatchService {
   #nextEntry(replica: ServedReplica, retaining: Map<number, Promise<Refusal | null>>): Promise<Refusal | null> {
     let next = this.#next.get(replica)
     if (next !== undefined) return next
-    const { runtime, historyKeepMs } = this.#options
+    const { runtime } = this.#context
     next = new Promise((resolve) =>
       runtime.defer(() => {
         this.#next.delete(replica)
@@ -225,7 +212,7 @@ export class WatchService {
         if (!replica.isLeader) return end('not-leader')
         const timeMs = replica.logTimeMs()
         replica.propose(
-          encodeRetentionEntry({ stampMs: timeMs, untilMs: timeMs + historyKeepMs, shards }),
+          encodeRetentionEntry({ stampMs: timeMs, untilMs: timeMs + this.#historyKeepMs, shards }),
           (_results, refusal) => end(refusal),
         )
       }),

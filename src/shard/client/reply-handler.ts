@@ -11,7 +11,7 @@ import { asBuffer } from '../../base/bytes.js'
 import type { Reader } from '../../base/codec.js'
 import { CorruptionError, OverloadedError, QuorateError, RefusedError } from '../../base/errors.js'
 import { queueMicrotask, type Runtime } from '../../base/runtime.js'
-import { describeCause, ReplyCause, readUnreadable } from '../../engine/service/reply-cause.js'
+import { describeCause, ReplyCause, readUnreadable } from '../../engine/service/replies.js'
 import { type CommandResult, CommandStatus, lockedVersion } from '../../kv/codec/command.js'
 import {
   ReplyStatus,

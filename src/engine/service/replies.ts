@@ -1,12 +1,37 @@
+/** The replies that the parts of KvService share, and the causes that a refusal may carry. */
+
+import { type Reader, Writer } from '../../base/codec.js'
+import { CorruptionError } from '../../base/errors.js'
+import type { Refusal } from '../../kv/codec/kv-protocol.js'
+import { encodePartIndexes, ReplyStatus } from '../../kv/codec/kv-protocol.js'
+import type { ServedReplica } from './served-replica.js'
+
+/** Receives one reply. `body` is the payload that follows the status. */
+export type ReplyTo = (status: ReplyStatus, body: Uint8Array) => void
+
+/** A reply ends when it reaches this size. The client requests the remainder of the read or write again. */
+export const maxReplyBytes = 4 * 1024 * 1024
+export const emptyBody = new Uint8Array(0)
+
+export function refuse(replica: ServedReplica, refusal: Refusal, reply: ReplyTo): void {
+  switch (refusal) {
+    case 'not-leader':
+      return reply(ReplyStatus.notLeader, Buffer.from(replica.leaderNode))
+    case 'overloaded':
+      return reply(ReplyStatus.overloaded, emptyBody)
+    case 'lost':
+      return reply(ReplyStatus.lost, emptyBody)
+    case 'stopped':
+      return reply(ReplyStatus.stopped, emptyBody)
+    default:
+      refusal satisfies never
+  }
+}
+
 /**
  * The optional payload of the replies `overloaded`, `stopped` and `wrongGroup`: one byte that says why the node did not
  * serve the request. Clients that do not know it can ignore it, and retry the request.
  */
-
-import { type Reader, Writer } from '../../base/codec.js'
-import { CorruptionError } from '../../base/errors.js'
-import { encodePartIndexes } from '../../kv/codec/kv-protocol.js'
-
 export const ReplyCause = {
   restoring: 1,
   corrupt: 2,

@@ -1,0 +1,163 @@
+/**
+ * ScanService is the part of KvService that reads the pages of scans, a limited number at a time.
+ *
+ * Invariant: unless the scan is stale, a page ends before the first key that a prepared transaction will write.
+ */
+
+import { inBackground } from '../../base/background.js'
+import { fromLatin1, toLatin1 } from '../../base/bytes.js'
+import { Reader } from '../../base/codec.js'
+import { CorruptionError } from '../../base/errors.js'
+import {
+  Consistency,
+  encodeScanPage,
+  ReplyStatus,
+  type RequestHead,
+  readScanRequest,
+  type ScanRequest,
+} from '../../kv/codec/kv-protocol.js'
+import type { Page } from '../machine/page-content.js'
+import type { UnfinishedRead } from '../machine/page-reader.js'
+import { servedShards } from '../machine/records/shard-ownership.js'
+import type { Lock } from '../machine/transactions/key-locks.js'
+import { replyCorrupt } from './corrupt-replica.js'
+import { type ReadService, trackWrites } from './read-service.js'
+import { emptyBody, encodeLocked, maxReplyBytes, type ReplyTo, refuse } from './replies.js'
+import type { ServedReplica } from './served-replica.js'
+import type { ServiceContext } from './shard-gate.js'
+
+/** The number of pages that are read at once. Further scans wait, up to `maxWaitingScans`, and then are refused. */
+const maxScans = 64
+const maxWaitingScans = 4096
+
+/** A page of the state at `appliedIndex`. A failed read resolves to its CorruptionError, or else to null. */
+interface PageRead {
+  readonly appliedIndex: number
+  readonly page: Promise<Page | UnfinishedRead | CorruptionError | null>
+  /** Whether the page ends before a key that is locked. */
+  readonly isTruncated: boolean
+}
+
+export class ScanService {
+  readonly #context: ServiceContext
+  readonly #reads: ReadService
+  #scans = 0
+  readonly #waitingScans: (() => void)[] = []
+  #isStartingScans = false
+
+  constructor(context: ServiceContext, reads: ReadService) {
+    this.#context = context
+    this.#reads = reads
+  }
+
+  scan(replica: ServedReplica, payload: Uint8Array, head: RequestHead, reply: ReplyTo): void {
+    const request = readScanRequest(new Reader(payload))
+    this.#context.gate.checkShards(request.shards ?? [])
+    const { gte, lt, reverse, form, shards } = request
+    const maxEntries = Math.min(request.maxEntries, this.#context.limits.maxPageEntries)
+    const maxBytes = Math.min(request.maxBytes, maxReplyBytes)
+    this.#readPage(replica, { gte, lt, reverse, form, maxEntries, maxBytes, shards }, head, reply)
+  }
+
+  /** `firstIndex` is the applied index at which an earlier part of the request's range was found empty. */
+  #readPage(
+    replica: ServedReplica,
+    request: ScanRequest,
+    head: RequestHead,
+    reply: ReplyTo,
+    firstIndex?: number,
+  ): void {
+    const retry = () => this.#readPage(replica, request, head, reply, firstIndex)
+    if (this.#scans >= maxScans) {
+      if (this.#waitingScans.length < maxWaitingScans) this.#waitingScans.push(retry)
+      else reply(ReplyStatus.overloaded, emptyBody)
+      return
+    }
+    const requested = (request.shards ?? []).map((shard) => ({ shard }))
+    if (!this.#context.gate.ownsAll(replica, requested, head, reply, retry)) return
+    let speculative: PageRead | null = null
+    let isAnswered = false
+    this.#scans++
+    this.#reads.whenReadable(replica, head, (refusal, index = 0) => {
+      isAnswered = true
+      let read: PageRead | null = null
+      if (refusal !== null) refuse(replica, refusal, reply)
+      else if (speculative !== null && speculative.appliedIndex >= index) read = speculative
+      else if (this.#context.gate.ownsAll(replica, requested, head, reply, retry))
+        read = this.#startPage(replica, request, head)
+      if (read === null) return this.#endScan()
+      const { page, isTruncated } = read
+      // A transaction must validate its range from the earliest state that it has seen any of.
+      const appliedIndex =
+        head.consistency === Consistency.tracked ? (firstIndex ?? read.appliedIndex) : read.appliedIndex
+      const replied = page.then((found) => {
+        if (found === null) reply(ReplyStatus.stopped, emptyBody)
+        else if (found instanceof CorruptionError) {
+          replica.reportCorruption(found)
+          replyCorrupt(replica, reply)
+        } else if ('rest' in found) {
+          const rest = request.reverse ? { ...request, lt: found.rest.lt } : { ...request, gte: found.rest.gte }
+          this.#readPage(replica, rest, head, reply, appliedIndex)
+        } else if (!isTruncated) reply(ReplyStatus.done, encodeScanPage(found, appliedIndex))
+        else if (found.count > 0) reply(ReplyStatus.done, encodeScanPage({ ...found, more: true }, appliedIndex))
+        else this.#awaitFirstKey(replica, request, reply, retry)
+        this.#endScan()
+      })
+      inBackground(replied)
+    })
+    // As in `ReadService.read`, the page is read while the followers confirm leadership.
+    if (!isAnswered && replica.isCurrent) speculative = this.#startPage(replica, request, head)
+  }
+
+  /** An empty page would end the scan, so a scan whose first key is locked waits for that lock. */
+  #awaitFirstKey(replica: ServedReplica, request: ScanRequest, reply: ReplyTo, retry: () => void): void {
+    let awaited: Lock | undefined
+    const find = () => {
+      const lock = this.#firstLockIn(replica, request)
+      awaited ??= lock
+      return lock?.holder === awaited?.holder ? lock : undefined
+    }
+    this.#context.contention.awaitUnlocked(replica, find, (isUnlocked) =>
+      isUnlocked ? retry() : reply(ReplyStatus.overloaded, encodeLocked([0])),
+    )
+  }
+
+  #shardsOf({ machine, group }: ServedReplica, request: ScanRequest): readonly number[] {
+    return request.shards ?? servedShards(machine, this.#context.ownership.shardsOf(group))
+  }
+
+  #firstLockIn(replica: ServedReplica, request: ScanRequest): Lock | undefined {
+    const { locks } = replica.machine
+    const shards = this.#shardsOf(replica, request).filter((shard) => locks.hasAny(shard))
+    if (shards.length === 0) return undefined
+    const { gte, lt, reverse } = request
+    return locks.findForScan(shards, { gte: toLatin1(gte), lt: lt && toLatin1(lt) }, reverse)
+  }
+
+  #startPage(replica: ServedReplica, request: ScanRequest, { consistency }: RequestHead): PageRead {
+    const { appliedIndex, machine } = replica
+    if (consistency === Consistency.tracked) trackWrites(replica)
+    let lock: Lock | undefined
+    // This runs synchronously up to the read. It is async so that a corrupt lock record rejects the page too.
+    const read = async () => {
+      lock = consistency === Consistency.stale ? undefined : this.#firstLockIn(replica, request)
+      const unlocked = lock === undefined ? request : endingBefore(request, lock.name)
+      return machine.pages.read(this.#shardsOf(replica, request), this.#context.ownership.shards, unlocked)
+    }
+    const page = read().catch((error: unknown) => (error instanceof CorruptionError ? error : null))
+    return { appliedIndex, page, isTruncated: lock !== undefined }
+  }
+
+  /** Starts waiting scans. A scan that is refused ends during this call, which must not recurse. */
+  #endScan(): void {
+    this.#scans--
+    if (this.#isStartingScans) return
+    this.#isStartingScans = true
+    while (this.#scans < maxScans && this.#waitingScans.length > 0) this.#waitingScans.shift()!()
+    this.#isStartingScans = false
+  }
+}
+
+function endingBefore(request: ScanRequest, name: string): ScanRequest {
+  return request.reverse ? { ...request, gte: fromLatin1(`${name}\0`) } : { ...request, lt: fromLatin1(name) }
+}
