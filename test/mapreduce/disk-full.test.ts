@@ -26,7 +26,7 @@ describe('a job on a full disk', () => {
       return error as JobFailedError | undefined
     })
 
-  it('names the folder of the tasks, or that of the output', function () {
+  it('names the task directory or the output directory in its error', function () {
     return withTempDirectory(async (directory) => {
       const reaper = new Reaper()
       const disk = join(directory, 'disk')

@@ -23,7 +23,7 @@ import { sized } from '../support/thorough.js'
 import { jobs, RunnerCluster, readParts, watch } from './support/cluster.js'
 import { type Document, makeDocuments, runSequentially, toRecords } from './support/sequential.js'
 
-describe('the engine', () => {
+describe('the MapReduce engine', () => {
   let cluster: RunnerCluster
 
   afterEach(async () => {
@@ -42,7 +42,7 @@ describe('the engine', () => {
     return documents.map(({ key, text }) => ({ key: join(directory, key), text }))
   }
 
-  describe('gives the bytes of a sequential run (M2)', () => {
+  describe('produces the same bytes as a sequential run (M2)', () => {
     for (const name of ['word-count', 'concatenate', 'inverted-index', 'byte-keys']) {
       for (const memory of ['much memory', 'hardly any memory']) {
         it(`§4.7: ${name}, with ${memory}, from files, in threads and inline`, async () => {
@@ -94,7 +94,7 @@ describe('the engine', () => {
       }
     })
 
-    it('with packed outputs of maps, which are shorter', async () => {
+    it('with compressed map outputs, which are smaller', async () => {
       const options = () => ({ taskMemoryBytes: 20_000, outputMemoryBytes: 10_000 })
       cluster = await RunnerCluster.start({ nodes: 3, workers: 1, options })
       const documents = await writeAll(makeDocuments(23, 6, 9000))
@@ -113,7 +113,7 @@ describe('the engine', () => {
       expect(await run(true, 'inline')).to.be.lessThan(plainBytes * 0.7)
     })
 
-    it('from nothing', async () => {
+    it('from empty input', async () => {
       cluster = await RunnerCluster.start({ nodes: 1 })
       for (const input of [fromItems([]), fromKv({ prefix: 'none/' })]) {
         for (const engine of ['threads', 'inline'] as const) {
@@ -180,7 +180,7 @@ describe('the engine', () => {
     expect((await readParts(out)).all === `w\t${expected}\n`).to.equal(true)
   })
 
-  it('tells its progress in order, and every event once', async () => {
+  it('reports progress in order, and emits each event once', async () => {
     cluster = await RunnerCluster.start({ nodes: 2, workers: 1 })
     const job = cluster.first.runner.run({
       job: 'word-count',
@@ -205,7 +205,7 @@ describe('the engine', () => {
     expect((await watch(job)).events).to.deep.equal([])
   })
 
-  it('several jobs at a time share the nodes', async () => {
+  it('shares the nodes among concurrent jobs', async () => {
     cluster = await RunnerCluster.start({ nodes: 2, workers: 1 })
     const results = await Promise.all(
       Array.from({ length: 6 }, (_, number) =>
@@ -236,7 +236,7 @@ describe('the engine', () => {
     expect(output.pairs).to.deep.equal([['word', ['a/b']]])
   })
 
-  it('hazard E1.27: refuses options that make no sense, before anything is sent', async () => {
+  it('hazard E1.27: refuses invalid options before it sends anything', async () => {
     cluster = await RunnerCluster.start({ nodes: 0 })
     await cluster.add()
     const good: JobOptions = { job: 'word-count', input: fromItems(['a']), output: toArray() }
@@ -272,7 +272,7 @@ describe('the engine', () => {
     expect(() => toArray({ maxBytes: -1 })).to.throw(InvalidArgumentError)
   })
 
-  it('leaves no folder when it closes', async () => {
+  it('leaves no directory when it closes', async () => {
     cluster = await RunnerCluster.start({ nodes: 1 })
     await cluster.first.runner.run({ job: 'word-count', input: fromItems(['a']), output: toArray() }).result()
     await cluster.first.runner.close()
@@ -280,7 +280,7 @@ describe('the engine', () => {
     expect(await readdir(cluster.first.directory)).to.not.include('quorate-jobs')
   })
 
-  it('removes at its start what an earlier life has left, and nothing else', async () => {
+  it('removes the files of an earlier process at startup, and nothing else', async () => {
     cluster = await RunnerCluster.start({ nodes: 1 })
     const directory = join(cluster.directory, 'temporary-1')
     await mkdir(join(directory, 'quorate-jobs', 'node-node-1', 'tasks'), { recursive: true })
@@ -301,7 +301,7 @@ describe('defineJob', () => {
   const map = (): void => {}
   const reduce = (): void => {}
 
-  it('refuses what is not a job', () => {
+  it('refuses an invalid definition', () => {
     const bad: unknown[] = [
       ...[
         null,
@@ -327,7 +327,7 @@ describe('defineJob', () => {
     }
   })
 
-  it('cannot be changed afterwards', () => {
+  it('returns an immutable job', () => {
     const job = defineJob({ name: 'a', map, reduce })
     expect(() => {
       ;(job as { name: string }).name = 'b'

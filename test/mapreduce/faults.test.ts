@@ -103,7 +103,7 @@ describe('jobs under faults', () => {
   const withoutWorkers = { options: (number: number) => (number === 0 ? { workers: 0 } : {}) }
 
   for (const task of ['map-1', 'reduce-1']) {
-    it(`§3.3, hazard w1: a node that dies in ${task}: its tasks run again elsewhere, the output is the same`, async () => {
+    it(`§3.3, hazard w1: a node dies in ${task}, and its tasks rerun elsewhere with the same output`, async () => {
       await start({ nodes: 4, ...withoutWorkers })
       const job = runOn([task])
       const events = record(job)
@@ -133,7 +133,7 @@ describe('jobs under faults', () => {
   }
 
   for (const task of ['map-1', 'reduce-1']) {
-    it(`M7, hazards w1 w2 w3: a zombie ends ${task} and reports it after it was given to another`, async () => {
+    it(`M7, hazards w1 w2 w3: a zombie worker finishes and reports ${task} after it was reassigned`, async () => {
       await start({ nodes: 3, ...withoutWorkers })
       const job = runOn([task])
       const events = record(job)
@@ -162,7 +162,7 @@ describe('jobs under faults', () => {
     })
   }
 
-  it('M7, hazard w3: answers reports of attempts that count no more, of other nodes and sessions, as stale, and repeated ones as accepted', async () => {
+  it('M7, hazard w3: reports of old attempts, other nodes or other sessions are stale, and duplicates are accepted', async () => {
     await start({ nodes: 3, ...withoutWorkers })
     const job = runOn(['map-1', 'map-3'])
     const events = record(job)
@@ -222,7 +222,7 @@ describe('jobs under faults', () => {
     expect([...(await job.result()).output.pairs].sort()).to.deep.equal(counts)
   })
 
-  it('a node that restarts in the middle, at another address, is used again', async () => {
+  it('a node that restarts at another address during the job is used again', async () => {
     await start({ nodes: 2, ...withoutWorkers })
     const job = runOn(['map-0'])
     const events = record(job)
@@ -239,7 +239,7 @@ describe('jobs under faults', () => {
   })
 
   for (const damage of ['removed', 'changed', 'cut short'] as const) {
-    it(`hazard w5: finished map outputs that were ${damage} on disk: these maps run again`, async () => {
+    it(`hazard w5: maps run again if their finished outputs were ${damage} on disk`, async () => {
       // Nothing is kept in memory.
       await start({ nodes: 3, options: (number) => ({ ...withoutWorkers.options(number), outputMemoryBytes: 0 }) })
       const job = runOn(['map-3'])
@@ -274,7 +274,7 @@ describe('jobs under faults', () => {
     })
   }
 
-  it('M1-M3 over a network that loses, delays, repeats and reorders', async () => {
+  it('M1-M3 hold on a network that loses, delays, duplicates and reorders messages', async () => {
     await start({ nodes: 3, workers: 1 })
     const documents = makeDocuments(11, 12, 3000)
     const reference = (await import((jobs['concatenate'] as URL).href)).default
@@ -301,7 +301,7 @@ describe('jobs under faults', () => {
     await until(async () => (await cluster.leftovers()).length === 0, 'all nodes have cleaned up')
   })
 
-  it('a coordinator that dies: the nodes drop its job, and what it wrote to the store goes', async () => {
+  it('when the coordinator dies, the nodes drop its job and its writes to the store are removed', async () => {
     await start({ nodes: 3, ...withoutWorkers })
     const job = node(0).runner.run({
       ...steered,
@@ -334,7 +334,7 @@ describe('jobs under faults', () => {
     expect(await thrown(openOutput(node(1).kv, 'out/'))).to.have.property('code', 'NO_OUTPUT')
   })
 
-  it('M5: no node at all is a clear error', async () => {
+  it('M5: a job fails with a clear error if no node is available', async () => {
     const timing = { ...fastTiming, noWorkersTimeoutMs: 5000 }
     await start({ nodes: 1, options: (number) => (number === 0 ? { workers: 0, timing } : {}) })
     const job = runOn([])
@@ -347,7 +347,7 @@ describe('jobs under faults', () => {
       .with.property('code', 'NO_WORKERS')
   })
 
-  it('hazard E1.31: nodes without the job are not used; nobody with it is a typed error', async () => {
+  it('hazard E1.31: nodes that lack the job are skipped, and a typed error results if all lack it', async () => {
     const { 'word-count': wordCount } = jobs
     await start({ nodes: 3, options: (number) => (number === 1 ? {} : { jobs: { 'word-count': wordCount as URL } }) })
     const job = runOn([])
@@ -375,7 +375,7 @@ describe('jobs under faults', () => {
   })
 
   for (const name of ['not-a-job', 'broken']) {
-    it(`hazard w6: a module that is ${name} is a typed error with its cause`, async () => {
+    it(`hazard w6: a module that is ${name} causes a typed error with its cause`, async () => {
       await start({ nodes: 2 })
       const error = await thrown(
         node(0)
@@ -387,7 +387,7 @@ describe('jobs under faults', () => {
     })
   }
 
-  it('hazard w6: code that always throws: the first cause, where, and every attempt', async () => {
+  it('hazard w6: code that always throws is reported with the first cause, its location and every attempt', async () => {
     await start({ nodes: 3 })
     const gates = ['map-0', 'map-1', 'map-2-1']
     const watched = watch(runOn([], { params: { folder: directory, gates, faults: { 'map-2': 'throw' } } }))
@@ -412,7 +412,7 @@ describe('jobs under faults', () => {
     expect(events.at(-1)).to.include({ type: 'job-finished', outcome: 'failed' })
   })
 
-  it('hazard w6: code that always hangs: its threads are stopped, the nodes go on', async () => {
+  it('hazard w6: code that always hangs is stopped, and the nodes keep working', async () => {
     await start({ nodes: 2 })
     const job = runOn([], {
       params: { folder: directory, faults: { 'map-0': 'hang' } },
@@ -438,7 +438,7 @@ describe('jobs under faults', () => {
     ['reduce gives a function', 'INVALID_VALUE', /is a function/],
     ['memory', 'WORKER_CRASHED', /memory|heap/i],
   ]
-  it('hazard w6: code that breaks a rule gets an error that says which', async () => {
+  it('hazard w6: code that breaks a rule gets an error that names the rule', async () => {
     await start({ nodes: 1, options: () => ({ threadHeapBytes: 32 * 1024 * 1024 }) })
     for (const [how, code, message] of rules) {
       const job = node(0).runner.run({
@@ -456,9 +456,9 @@ describe('jobs under faults', () => {
     }
   })
 
-  describe('cancelled', () => {
+  describe('cancellation', () => {
     for (const phase of ['map-1', 'reduce-1']) {
-      it(`in ${phase}: everything stops and is removed, everywhere`, async () => {
+      it(`in ${phase} stops all work and cleans up on every node`, async () => {
         await start({ nodes: 3, options: () => ({ outputMemoryBytes: 0 }) })
         const out = join(cluster.directory, 'out')
         const job = node(0).runner.run({
@@ -481,7 +481,7 @@ describe('jobs under faults', () => {
       })
     }
 
-    it('by its signal, before it starts and while it runs, by dispose, by a time limit, by close', async () => {
+    it('works by a signal before or during the job, by disposal, by a timeout and by close', async () => {
       await start({ nodes: 2 })
       const early = AbortSignal.abort('early')
       expect(await thrown(runOn([], { signal: early }).result()))
@@ -522,7 +522,7 @@ describe('jobs under faults', () => {
     })
   })
 
-  it('hazard w7: input from a store that loses and delays', async () => {
+  it('hazard w7: input is read from a store that loses and delays messages', async () => {
     await start({ nodes: 2 })
     for (const [number, text] of items.entries()) await node(0).kv.put(`doc/${number}`, text)
     for (const { kv } of cluster.nodes)
@@ -531,7 +531,7 @@ describe('jobs under faults', () => {
     expect([...output.pairs].sort()).to.deep.equal(counts)
   })
 
-  it('a job whose node is slow to write it into the store is found all the same', async () => {
+  it('another node finds a job whose record has not been written yet', async () => {
     await start({ nodes: 2, options: (number) => (number === 1 ? { workers: 0 } : {}) })
     const { kv } = node(0)
     const write = kv.txn.bind(kv)
@@ -547,7 +547,7 @@ describe('jobs under faults', () => {
     expect((await followed.result()).stats.outputPairs).to.equal(counts.length)
   })
 
-  it('a sample that takes long is taken on a second node as well, though other maps wait for it', async () => {
+  it('a slow sampling task runs speculatively on a second node, although other maps wait for it', async () => {
     await start()
     const params = { folder: directory, gates: ['map-0-1'] }
     const job = { ...steered, job: 'steered-sorted', input: fromItems(items), output: toArray(), params }

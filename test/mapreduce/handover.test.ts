@@ -28,7 +28,7 @@ import { canRunHere, specOf } from '../../src/mapreduce/record/job-spec.js'
 import { failureOf, until } from '../support/conditions.js'
 import { fastTiming, RunnerCluster, readParts, type TestNode } from './support/cluster.js'
 
-describe('a job in other hands', () => {
+describe('job handover', () => {
   const input = fromKv({ prefix: 'doc/' })
   const someId = 'a'.repeat(32)
   let cluster: RunnerCluster
@@ -61,14 +61,14 @@ describe('a job in other hands', () => {
   const linesOf = (count: number, length: number) =>
     Array.from({ length: count }, (_, at) => `${at}`.padStart(length, '0'))
 
-  it('a large array that stays with its node is not given to others in part', async () => {
+  it('a large array result that stays on its node is refused to other nodes, not truncated', async () => {
     await add('other', { workers: 0 })
     const job = member.runner.run({ job: 'sort', input: fromItems(linesOf(3000, 200)), output: toArray(), reducers: 1 })
     await job.result()
     expect(await failureOf(client.runner.job(job.jobId).result())).to.include({ code: 'RESULT_TOO_LARGE' })
   })
 
-  it('a client gets an array of long pairs, also from the only node', async () => {
+  it('a client receives an array of large pairs, even from a single node', async () => {
     const lines = linesOf(30, 50_000)
     await client.kv.put('doc/1', lines.slice(0, 15).join('\n'))
     await client.kv.put('doc/2', lines.slice(15).join('\n'))
@@ -76,7 +76,7 @@ describe('a job in other hands', () => {
     expect(output.pairs.map(([line]) => line).join() === lines.join()).to.equal(true)
   })
 
-  it('a client is told when the store does not take its result', async () => {
+  it('a client gets an error if the store refuses its result', async () => {
     member.kv.put = () => Promise.reject(new InvalidArgumentError('too large', 'VALUE_TOO_LARGE'))
     await open()
     expect(await failureOf(gated(client).result())).to.include({ code: 'RESULT_TOO_LARGE' })
@@ -98,7 +98,7 @@ describe('a job in other hands', () => {
     expect(await failureOf(member.runner.job(job.jobId).result())).to.include({ code: 'JOB_CANCELLED' })
   })
 
-  it('is cancelled before it stands in the store', async () => {
+  it('a job can be cancelled before its record is stored', async () => {
     member.kv.txn = () => Promise.reject(new UnavailableError('away'))
     const job = gated(client)
     await begun()
@@ -106,7 +106,7 @@ describe('a job in other hands', () => {
     expect(member.runner.running()).to.deep.equal([])
   })
 
-  it('a cancel that comes too late does not hide the result', async () => {
+  it('a late cancellation does not hide the result', async () => {
     await open()
     const { jobId } = await gated(client).result()
     const followed = client.runner.job(jobId)
@@ -114,7 +114,7 @@ describe('a job in other hands', () => {
     expect((await followed.result()).stats.outputPairs).to.equal(2)
   })
 
-  it('that is cancelled while the store is away does not come back to life', async () => {
+  it('a job that is cancelled while the store is unavailable is not resumed later', async () => {
     await add('other', { workers: 0 })
     const job = gated(member)
     await begun()
@@ -126,7 +126,7 @@ describe('a job in other hands', () => {
     expect(await failureOf(client.runner.job(job.jobId).result())).to.include({ code: 'JOB_CANCELLED' })
   })
 
-  it('detached: goes on when its node or client is closed, also at once', async () => {
+  it('a detached job continues when its node or client closes, even immediately', async () => {
     const other = await add('other', { workers: 0 })
     const output = join(cluster.directory, 'out')
     const running = gated(other, { detached: true, output: toFolder(output) })
@@ -142,7 +142,7 @@ describe('a job in other hands', () => {
     expect(() => gated(member, { detached: true, input: fromItems([]) })).to.throw('cannot be detached')
   })
 
-  it('is not gone on with where its pipe would be another one', async () => {
+  it('a job that reads a pipe cannot be resumed in another process', async () => {
     const pipe = join(cluster.directory, 'pipe')
     execFileSync('mkfifo', [pipe])
     for (const path of ['/dev/stdin', '/dev/fd/63', pipe]) {
@@ -151,7 +151,7 @@ describe('a job in other hands', () => {
     }
   })
 
-  it('that is there by name goes on after all nodes have died, though they have no jobs of their own', async () => {
+  it('a built-in job is taken over by a restarted node that has no registered jobs', async () => {
     await member.runner.close()
     const spec = specOf(checkJob({ job: 'word-count', input, output: toArray(), reducers: 1 }))
     const options = { kv: client.kv, runtime: systemRuntime, timing: defaultJobTiming.record, jobId: someId }
@@ -162,7 +162,7 @@ describe('a job in other hands', () => {
     await until(async () => (await readRecord(client.kv, someId)).orphan?.spec.epoch !== 1, 'it is taken over')
   })
 
-  it('that nobody can go on with has its keys removed when its node is back', async () => {
+  it('the output keys of a job that cannot be resumed are removed when its node restarts', async () => {
     const { kv } = client
     const timing = { renewMs: 60_000, expiryMs: 50 }
     const lock = { kv, prefix: 'out/', generation: someId, nodeId: 'back', job: 'a', runtime: systemRuntime, timing }
@@ -182,7 +182,7 @@ describe('a job in other hands', () => {
     expect((await readManifest(kv, 'out/')).manifest.claim).to.equal(undefined)
   })
 
-  it('that is cancelled while it claims its output gives that back', async () => {
+  it('a job that is cancelled while it acquires its output lock releases the lock', async () => {
     const put = member.kv.put.bind(member.kv)
     const job = gated(member, { output: toKv({ prefix: 'out/' }) })
     member.kv.put = async (key, value, options) => {

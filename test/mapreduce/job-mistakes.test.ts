@@ -56,7 +56,7 @@ const modules: Readonly<Record<string, string>> = {
   'typed.ts': `map({ text }: { text: string }, { emit }) { emit(Kind.Word + word(text), 1) }, ${count}`,
 }
 
-describe('nothing is wrong in silence', () => {
+describe('mistakes and edge cases in jobs', () => {
   let cluster: RunnerCluster
   let directory: string
 
@@ -94,14 +94,14 @@ describe('nothing is wrong in silence', () => {
         (error: QuorateError) => error,
       )
 
-  it('an emit that nobody awaited fails its job, and no other', async () => {
+  it('an emit from unawaited code fails only its own job', async () => {
     const error = await errorOf('late', fromItems(['a']))
     expect(error.message).to.include('emit was called after the function had returned')
     expect((error.cause as QuorateError).code).to.equal('LATE_EMIT')
     expect(await pairsOf('lines', fromItems(['a']))).to.deep.equal([['a', 1]])
   })
 
-  it('§4.6: bad records are left out, up to a number, with all that they emitted', async () => {
+  it('§4.6: bad records are skipped up to a limit, together with the pairs that they emitted', async () => {
     const items = fromItems(['a', 'half bad', 'b', 'worse bad'])
     for (const engine of ['threads', 'inline'] as const) {
       const { output, counters, warnings } = await start('partly', items, { skipBadRecords: 2, engine }).result()
@@ -123,32 +123,32 @@ describe('nothing is wrong in silence', () => {
     expect(warnings[0]).to.match(/^Skipped .*some\.jsonl:2: "{\\"name\\":": the line is not valid JSON/)
   })
 
-  it('values that are read twice', async () => {
+  it('a reduce that reads its values twice fails', async () => {
     expect((await errorOf('twice', fromItems(['a']))).message).to.match(/^key "a": .*can be read only once/)
   })
 
-  it('a reduce that returns its values as they came', async () => {
+  it('a reduce that returns its values iterator fails with advice', async () => {
     expect((await errorOf('odd', fromItems(['values']))).message).to.include('[...values]')
   })
 
-  it('a reduce that returns the promise of a library', async () => {
+  it('a reduce may return a non-native promise', async () => {
     expect(await pairsOf('odd', fromItems(['later']))).to.deep.equal([['later', 7]])
   })
 
-  it('a sum that is no number, in a file', async () => {
+  it('a NaN in a file output fails with its key and path', async () => {
     const job = start('odd', fromItems(['nan']), { output: toFolder(join(directory, 'nan')) })
     expect(((await failureOf(job.result())) as Error).message).to.include('value.sum of key "nan" is NaN')
   })
 
-  it('a combine that returns nothing', async () => {
+  it('a combine that returns nothing fails', async () => {
     expect((await errorOf('mute', fromItems(['a', 'a']))).message).to.include('combine returned nothing')
   })
 
-  it('a map that yields its pairs', async () => {
+  it('a map that is a generator fails', async () => {
     expect((await errorOf('yielding', fromItems(['a']))).message).to.include('map is a generator')
   })
 
-  it('a list that waits for its next item does not hold up a cancel', async () => {
+  it('an input that waits for its next item does not delay cancellation', async () => {
     async function* items(): AsyncGenerator<string> {
       yield 'a'
       void job.cancel()
@@ -158,23 +158,23 @@ describe('nothing is wrong in silence', () => {
     expect(await failureOf(job.result())).to.include({ code: 'JOB_CANCELLED' })
   })
 
-  it('an output folder that is a link to itself', async () => {
+  it('an output directory that is a link to itself is refused', async () => {
     await symlink('circle', join(directory, 'circle'))
     const job = start('lines', fromItems(['a']), { output: toFolder(join(directory, 'circle')) })
     expect(await failureOf(job.result())).to.include({ code: 'OUTPUT_EXISTS' })
   })
 
-  it('an error names the record, also when the first attempt was lost with its node', async () => {
+  it('an error names the record even if the first attempt was lost with its node', async () => {
     const lost = { attempt: 1, nodeId: 'a', code: 'WORKER_LOST', message: 'no answer', durationMs: 1 }
     const failed = { ...lost, attempt: 2, code: 'USER_ERROR', message: 'too bad', at: 'a.txt:1: "x"' }
     expect((await jobFailureOf('', 'map-0', [lost, failed], undefined)).message).to.match(/^a.txt:1: "x": too bad/)
   })
 
-  it('a report that the coordinator does not understand', async () => {
+  it('a task report that the coordinator refuses fails the job', async () => {
     expect((await errorOf('infinite', fromItems(['a']))).message).to.include('refused its report')
   })
 
-  it('a job that starts while every worker is busy waits for its turn', async () => {
+  it('a job that starts while every worker is busy waits for a free one', async () => {
     const gate = join(directory, 'gate')
     const long = start('gated', fromItems([gate]))
     for await (const { type } of long) if (type === 'task-started') break
@@ -185,12 +185,12 @@ describe('nothing is wrong in silence', () => {
     await Promise.all([long.result(), short.result()])
   })
 
-  it('TypeScript and what is compiled to CommonJS', async () => {
+  it('a job module may be TypeScript, or compiled to CommonJS', async () => {
     expect(await pairsOf('typed', fromItems([' a ']))).to.deep.equal([['word a', 1]])
     expect(await pairsOf('compiled', fromItems(['a']))).to.deep.equal([['a', 1]])
   })
 
-  it('the output of an earlier job as input: its pairs alone', async () => {
+  it('a job that reads the output of an earlier job receives only its pairs', async () => {
     const items = fromItems([
       { key: 'a b', value: 'one\ttwo' },
       { key: 'c', value: 'three' },
@@ -209,7 +209,7 @@ describe('nothing is wrong in silence', () => {
     expect((await errorOf('pairs', fromKv({ prefix: 'first' }))).message).to.include('fromKv({ prefix: "first/" })')
   })
 
-  it('keys with spaces, tabs and line ends can be read back', async () => {
+  it('keys with spaces, tabs and line breaks can be read back', async () => {
     const items = fromItems([{ key: 'a b\tc\\', value: 'one\ntwo' }])
     for (const [format, expected] of [
       ['tsv', 'a b\\tc\\\\\tone\\ntwo\n'],
@@ -223,7 +223,7 @@ describe('nothing is wrong in silence', () => {
     }
   })
 
-  it('pipes, files of /proc, and an interface of readline', async () => {
+  it('the input may be a pipe, a file in /proc or a readline interface', async () => {
     const pipe = join(directory, 'pipe')
     execFileSync('mkfifo', [pipe])
     const writer = spawn('sh', ['-c', 'echo one > "$0"', pipe])
@@ -237,7 +237,7 @@ describe('nothing is wrong in silence', () => {
     expect(await pairsOf('lines', fromItems(bytes))).to.have.length(2)
   })
 
-  it('a pipe without a name, as of `zcat x.gz |` and `<(zcat x.gz)`', () => {
+  it('the input may be an anonymous pipe, as in `zcat x.gz |` and `<(zcat x.gz)`', () => {
     const script = `import { planFiles } from '${new URL('plan/plan-files.js', library).href}'
       const options = { splitBytes: 100, maxTasks: 10, records: 'whole', signal: new AbortController().signal }
       const { splits } = await planFiles(['/dev/stdin'], undefined, options, { directory: process.argv[1] })
@@ -247,7 +247,7 @@ describe('nothing is wrong in silence', () => {
     expect(out.toString()).to.equal('one\n')
   })
 
-  it('links are followed once, hidden files are left out, patterns stand for files', async () => {
+  it('links are followed once, hidden files are skipped, and patterns are expanded', async () => {
     const [data, other] = [join(directory, 'data'), join(directory, 'other')]
     await mkdir(join(data, 'inner'), { recursive: true })
     await mkdir(other)
@@ -274,7 +274,7 @@ describe('nothing is wrong in silence', () => {
     expect((await errorOf('lines', fromFiles(`${data}/*.csv`))).message).to.include('No file matches')
   })
 
-  it('an output folder that is a link', async () => {
+  it('an output directory may be a link, which is preserved', async () => {
     const [disk, out] = [join(directory, 'disk'), join(directory, 'link')]
     await mkdir(disk)
     await symlink(disk, out)
@@ -285,7 +285,7 @@ describe('nothing is wrong in silence', () => {
     }
   })
 
-  it('a job that read nothing says so', async () => {
+  it('a job reports that it read no input', async () => {
     const empty = join(directory, 'empty')
     await mkdir(empty)
     for (const engine of ['threads', 'inline'] as const)
@@ -294,7 +294,7 @@ describe('nothing is wrong in silence', () => {
       ])
   })
 
-  it('an error names the file, the line, the record and the cause, wherever the file was cut', async () => {
+  it('an error names the file, the line, the record and the cause, wherever the file was split', async () => {
     const path = join(directory, 'long.log')
     await writeFile(path, `${'fine\n'.repeat(1000)}a bad line\n${'fine\n'.repeat(10)}`)
     for (const engine of ['threads', 'inline'] as const) {
@@ -308,7 +308,7 @@ describe('nothing is wrong in silence', () => {
     }
   })
 
-  it('a log that grows is read up to the size that it had', async () => {
+  it('a growing log file is read up to its initial size', async () => {
     const path = join(directory, 'growing.log')
     await writeFile(path, 'one\n')
     const { signal } = new AbortController()

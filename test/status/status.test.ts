@@ -134,7 +134,7 @@ describe('a log line', () => {
   })
 })
 
-describe('shards that move', () => {
+describe('shard moves', () => {
   it('are counted by where they come from and go to, and stand on the page', () => {
     const founded = makeClusterMap({ nodes: [{ id: 'a', address: 'a' }], shards: 4, groups: 2 })
     expect(movesOf(founded)).to.deep.equal([])

@@ -28,7 +28,7 @@ describe('addresses', () => {
   const within = (run: (directory: string) => Promise<void>) =>
     withTempDirectory((directory) => run(directory).finally(closeAll))
 
-  it('nodes whose lists, seeds and transports each name them differently are one cluster', () =>
+  it('nodes form one cluster although bootstrap lists, seeds and transports use different addresses', () =>
     within(async (directory) => {
       const ports = await freePorts(4)
       const hosts = ['127.0.0.1', 'localhost', 'LocalHost']
@@ -60,7 +60,7 @@ describe('addresses', () => {
         expect(String((await node.kv.get('key'))?.value)).to.equal('value')
     }))
 
-  it('a founder that is elsewhere than the list says is found, and its real address is in the map', () =>
+  it('an initial member is found at an address other than the listed one, and the map records it', () =>
     within(async (directory) => {
       const ports = await freePorts(4)
       const listed = ['a', 'b', 'c'].map((id, at) => ({ id, address: `127.0.0.1:${ports[at]}` }))
@@ -82,7 +82,7 @@ describe('addresses', () => {
       for (const { id } of listed) expect(String((await client.kv.get(id))?.value)).to.equal('value')
     }))
 
-  it('a client that reaches a node by a mapped port works, though the node calls itself by an address that leads nowhere', () =>
+  it('a client works through a mapped port although the node advertises an unreachable address', () =>
     within(async (directory) => {
       const [listen, advertised] = (await freePorts(2)).map((port) => `127.0.0.1:${port}`) as [string, string]
       const node = await open({
@@ -96,7 +96,7 @@ describe('addresses', () => {
       expect(String((await client.kv.get('key'))?.value)).to.equal('value')
     }))
 
-  it('a call that ends in vain says what it waited for: the group, and each node with its address and what was wrong', async () => {
+  it("a failed call names the group that it waited for, and each node's address and error", async () => {
     const cluster = await TestCluster.open(3, { node: { tuning: quickTimers } })
     try {
       const [first, ...others] = cluster.members
@@ -114,7 +114,7 @@ describe('addresses', () => {
     }
   })
 
-  it('a client for which a node has no room is told so', () =>
+  it('a client gets an explicit error from a node that is at capacity', () =>
     within(async (directory) => {
       const node = await open({
         location: `${directory}/a`,
@@ -149,7 +149,7 @@ describe('addresses', () => {
     expect(router.addressOf('a')).to.equal('b:2')
   })
 
-  it('a router finds a node by every address that it is known by, and tries another one when it is lost', () => {
+  it('a router finds a node at any of its known addresses, and tries another when one fails', () => {
     const router = new Router(makeClusterMap({ nodes: ['a', 'b'].map((id) => ({ id, address: `${id}:1` })) }))
     router.recordAdvertised('a', 'a:2')
     router.recordResponse('a', 'door:1')

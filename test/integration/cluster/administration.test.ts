@@ -87,7 +87,7 @@ function watchElections(nodes: readonly Node[]): string[] {
 }
 
 describe('administration of a cluster', () => {
-  it('hazards m1, m4, m7: a node is replaced under load: each write counts once, the removed one holds nothing and disturbs nobody', () =>
+  it('hazards m1, m4, m7: replacing a node under load applies each write once, and leaves the old node empty and harmless', () =>
     withNodes(3, async (site) => {
       const { nodes } = site
       await site.open('d', { seeds: [site.addresses.get('a')!] })
@@ -124,7 +124,7 @@ describe('administration of a cluster', () => {
       expect(versions.reduce((sum, version) => sum + version, 0)).to.equal(acknowledged)
     }))
 
-  it('removes down to one, and refuses the last; a repeated call changes nothing', () =>
+  it('removes every node but the last, and a repeated removal changes nothing', () =>
     withNodes(3, async (site) => {
       const { nodes } = site
       const one = nodes.get('a')!
@@ -139,7 +139,7 @@ describe('administration of a cluster', () => {
       expect(await one.cluster.remove('a').catch((error: unknown) => error)).to.be.instanceOf(InvalidArgumentError)
     }))
 
-  it('hazard m12, D7.56: hands leadership over on request among writes, and all of it before it closes', () =>
+  it('hazard m12, D7.56: transfers leadership on request during writes, and for all groups before a node closes', () =>
     withNodes(3, async (site) => {
       const { nodes } = site
       const writer = nodes.get('c')!

@@ -23,8 +23,8 @@ import { withSite } from '../../support/site.js'
 const ids = ['a', 'b', 'c']
 const text = (found: { value: Uint8Array } | undefined) => found && Buffer.from(found.value).toString()
 
-describe('a founders’ list', () => {
-  it('counts when the cluster is founded, and never again: nodes with data rejoin whatever it says by now', () =>
+describe('the list of initial members', () => {
+  it('applies only at bootstrap: nodes with data rejoin even if it has changed', () =>
     withSite(async (site) => {
       const [a] = await site.bootstrap(...ids)
       await a!.kv.put('key', '1')
@@ -48,7 +48,7 @@ describe('a founders’ list', () => {
       }
     }))
 
-  it('leads a founder that lost its folder back to the cluster, edited or not; a node that the cluster does not know is refused, and says so', () =>
+  it('lets a wiped initial member rejoin even if it was edited, and an unknown node reports its refusal', () =>
     withSite(async (site) => {
       const [a] = await site.bootstrap(...ids)
       await a!.kv.put('key', '1')
@@ -74,7 +74,7 @@ describe('a founders’ list', () => {
       )
     }))
 
-  it('that was made longer for a new node says to use seeds, and these work with the same folder', () =>
+  it('cannot be extended for a new node, which is advised to use seeds and can keep its directory', () =>
     withSite(async (site) => {
       const [a] = await site.bootstrap('a')
       await a!.kv.put('key', '1')
@@ -86,7 +86,7 @@ describe('a founders’ list', () => {
       expect(text(await b.kv.get('key'))).to.equal('1')
     }))
 
-  it('whose nodes have different secrets founds nothing, and they say why', () =>
+  it('creates no cluster if its nodes have different secrets, and they report why', () =>
     withSite(async (site) => {
       await site.assignAddresses('a', 'b')
       const bootstrap = { nodes: site.list('a', 'b') }
@@ -97,7 +97,7 @@ describe('a founders’ list', () => {
       expect(site.refusals[0]?.detail).to.include('another secret')
     }))
 
-  it('is a cluster for the others before the first founder has loaded its replicas', () =>
+  it('lets the other nodes become members before the first has loaded its replicas', () =>
     withSite(async (site) => {
       await site.assignAddresses(...ids)
       const bootstrap = { nodes: site.list(...ids) }
@@ -132,7 +132,7 @@ describe('a founders’ list', () => {
       await until(() => site.isReplicatedOn(...ids))
     }))
 
-  it('founds another cluster when all begin anew: a cursor of the one before is refused', () =>
+  it('creates a new cluster after all nodes are wiped, which refuses a cursor of the old one', () =>
     withSite(async (site) => {
       const [a] = await site.bootstrap(...ids)
       const watch = a!.kv.watch()
@@ -153,7 +153,7 @@ describe('a founders’ list', () => {
       expect(() => again[0]!.kv.watch({ cursor })).to.throw(InvalidArgumentError)
     }))
 
-  it('can be mended while founders still wait, and the cluster says for whom', () =>
+  it('can be corrected during bootstrap, and the waiting nodes report which members are missing', () =>
     withSite(async (site) => {
       await site.assignAddresses(...ids, 'x')
       const right = { nodes: site.list(...ids) }
@@ -194,7 +194,7 @@ describe('a founders’ list', () => {
       expect(a.status().waitingFor).to.deep.equal([])
     }))
 
-  it('starts without a word when nothing is wrong', () =>
+  it('bootstraps without warnings if nothing is wrong', () =>
     withSite(async (site) => {
       await site.assignAddresses(...ids)
       // `localhost` is the same place.
@@ -212,7 +212,7 @@ describe('a founders’ list', () => {
       expect(site.failures).to.deep.equal([])
     }))
 
-  it('a founder of an earlier version that took part decides for those that come now, also with another list', () =>
+  it('is overridden by a member that has already bootstrapped with an earlier release', () =>
     withSite(async (site) => {
       await site.assignAddresses(...ids)
       const options = { nodes: site.list(...ids) }
@@ -275,7 +275,7 @@ async function proxyTo(target: () => string): Promise<{ address: string; close: 
 }
 
 describe('a node’s address', () => {
-  it('may change under the same list, also of one that lost its folder; the cluster survives the loss of another node then', () =>
+  it('may change under the same list, even for a wiped node, and the cluster then survives a node failure', () =>
     withSite(async (site) => {
       const [a] = await site.bootstrap(...ids)
       const bootstrap = { nodes: site.list(...ids) }
@@ -300,7 +300,7 @@ describe('a node’s address', () => {
       }
     }))
 
-  it('may be one that another member had, while a third was away', () =>
+  it('may be taken over from another member while a third is down', () =>
     withSite(async (site) => {
       const [a] = await site.bootstrap(...ids)
       await a!.kv.put('key', '1')
@@ -323,7 +323,7 @@ describe('a node’s address', () => {
       expect((error as Error).message).to.include('this is node b, not c')
     }))
 
-  it('is what the list says where that is a proxy, over restarts, and when the node moves behind it', () =>
+  it('stays the listed proxy address across restarts, and when the node moves behind the proxy', () =>
     withSite(async (site) => {
       await site.assignAddresses(...ids)
       const proxy = await proxyTo(() => site.address('b'))
@@ -357,7 +357,7 @@ describe('a node’s address', () => {
       }
     }))
 
-  it('may be among its own seeds, by whatever name; alone it leads nowhere, which is said at once', () =>
+  it('may be among its own seeds under any name, but is refused as the only seed of a new node', () =>
     withSite(async (site) => {
       await site.assignAddresses(...ids)
       const seeds = ['c', 'b', 'a'].map((id) => site.address(id).replace('127.0.0.1', 'localhost'))
@@ -375,7 +375,7 @@ describe('a node’s address', () => {
     }))
 })
 
-describe('after an error that says retryable', () => {
+describe('after a retryable error', () => {
   for (const kind of ['tcp', 'memory'] as const) {
     it(`the same call with the same objects can succeed: ${kind}`, () =>
       withTempDirectory(async (directory) => {

@@ -16,8 +16,8 @@ async function leave(site: Site, id: string): Promise<void> {
 
 const leads = (node: Node) => node.status().groups.some(({ role }) => role === 'leader')
 
-describe('a node that leaves', () => {
-  it('from three to one, one after the other, the leader first', () =>
+describe('leaving a cluster', () => {
+  it('shrinks three nodes to one sequentially, starting with the leader', () =>
     withSite(async (site) => {
       await site.bootstrap('a', 'b', 'c')
       await until(() => site.isReplicatedOn('a', 'b', 'c'))
@@ -30,7 +30,7 @@ describe('a node that leaves', () => {
       expect(site.failures).to.deep.equal([])
     }))
 
-  it('from three to one, two at the same time', () =>
+  it('shrinks three nodes to one when two leave concurrently', () =>
     withSite(async (site) => {
       await site.bootstrap('a', 'b', 'c')
       await until(() => site.isReplicatedOn('a', 'b', 'c'))
@@ -40,7 +40,7 @@ describe('a node that leaves', () => {
       expect((await site.nodes.get(staying)!.kv.put('key', '1')).version).to.equal(1)
     }))
 
-  it('from five to three, two at the same time; others take the places of those who go', () =>
+  it('shrinks five nodes to three when two leave concurrently, and replaces their replicas', () =>
     withSite(async (site) => {
       const [a] = await site.bootstrap('a', 'b', 'c', 'd', 'e')
       await Promise.all(Array.from({ length: 50 }, (_, at) => a!.kv.put(`key-${at}`, 'v')))
@@ -52,7 +52,7 @@ describe('a node that leaves', () => {
       await until(() => site.isReplicatedOn('c', 'd', 'e'))
     }))
 
-  it('waits when somebody else has removed it a moment ago, and not at all when nobody has', () =>
+  it('makes close wait for a removal that another node has just requested, and not otherwise', () =>
     withSite(async (site) => {
       const [a, b] = await site.bootstrap('a', 'b')
       await until(() => site.isReplicatedOn('a', 'b'))
@@ -67,8 +67,8 @@ describe('a node that leaves', () => {
     }))
 })
 
-describe('a node that is drained', () => {
-  it('asks others and holds nothing, until it is taken back; both may be said twice', () =>
+describe('a drained node', () => {
+  it('holds no data and serves as a client until it is undrained, and both calls are idempotent', () =>
     withSite(async (site) => {
       const [a, b] = await site.bootstrap('a', 'b', 'c')
       await until(() => site.isReplicatedOn('a', 'b', 'c'))
@@ -83,7 +83,7 @@ describe('a node that is drained', () => {
       expect(site.failures).to.deep.equal([])
     }))
 
-  it('counts again only when its groups can do without another one', () =>
+  it('counts as a replica after undrain only once its groups can survive the loss of another node', () =>
     withSite(async (site) => {
       const [a, , c] = await site.bootstrap('a', 'b', 'c')
       await until(() => site.isReplicatedOn('a', 'b', 'c'))
@@ -100,8 +100,8 @@ describe('a node that is drained', () => {
     }))
 })
 
-describe('the folder of a node that was removed', () => {
-  it('is refused at once when it knows, with what to do; an empty one joins', () =>
+describe('the data directory of a removed node', () => {
+  it('is refused with advice if it has recorded the removal, while an empty directory can join', () =>
     withSite(async (site) => {
       const [a] = await site.bootstrap('a', 'b', 'c')
       const bootstrap = { nodes: site.list('a', 'b', 'c') }
@@ -118,7 +118,7 @@ describe('the folder of a node that was removed', () => {
       expect(a!.status().failure).to.equal(null)
     }))
 
-  it('says so as soon as it learns it, when its node was removed while it was away, or another has taken its name', () =>
+  it('is reported once the node learns that it was removed or replaced while it was down', () =>
     withSite(async (site) => {
       const [a] = await site.bootstrap('a', 'b', 'c')
       await until(() => site.isReplicatedOn('a', 'b', 'c'))
@@ -135,7 +135,7 @@ describe('the folder of a node that was removed', () => {
       expect(await failureOf(site.open('c'))).to.include({ code: 'REMOVED' })
     }))
 
-  it('is not spoken of by a node that is removed while it runs: it was meant to be', () =>
+  it('causes no failure if the node is removed while it runs', () =>
     withSite(async (site) => {
       const [a, , c] = await site.bootstrap('a', 'b', 'c')
       await until(() => site.isReplicatedOn('a', 'b', 'c'))

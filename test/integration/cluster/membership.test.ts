@@ -106,8 +106,8 @@ function isReplicatedOn(nodes: readonly Node[], ids: readonly string[]): boolean
 
 const keys = Array.from({ length: 100 }, (_, at) => `key-${at}`)
 
-describe('nodes that come and go', () => {
-  it('1 node grows to 3, says how well it is replicated, and survives the loss of the first', () =>
+describe('cluster membership', () => {
+  it('a cluster grows from one node to three, reports its replication, and survives the loss of the first', () =>
     withSite(async (site) => {
       const a = await site.open('a', { bootstrap: true })
       await Promise.all(keys.map((key) => a.kv.put(key, 'from a')))
@@ -127,7 +127,7 @@ describe('nodes that come and go', () => {
       await until(() => isReplicatedOn([again, b, c], ['a', 'b', 'c']))
     }))
 
-  it('hazards p5, D5.45: a wiped disk of one of three is a new node: it never counts as the old one, and nothing is lost when another crashes', () =>
+  it('hazards p5, D5.45: a wiped node never counts as its old incarnation, so a crash of another node loses nothing', () =>
     withSite(async (site) => {
       const list = await site.founders('a', 'b', 'c')
       const ids = ['a', 'b', 'c']
@@ -158,7 +158,7 @@ describe('nodes that come and go', () => {
       for (const key of keys) expect((await wiped.kv.get(key))?.version, key).to.equal(2)
     }))
 
-  it('hazards d5, d6: a replica whose log is damaged takes part in nothing, and is replaced by a new one that heals from the others', () =>
+  it('hazards d5, d6: a replica with a corrupt log stops participating, and is rebuilt from the others', () =>
     withSite(async (site) => {
       const ids = ['a', 'b', 'c']
       const list = await site.founders(...ids)
@@ -189,7 +189,7 @@ describe('nodes that come and go', () => {
       for (const [at, name] of keys.entries()) expect((await c.kv.get(name))?.version).to.equal(at === 0 ? 2 : 1)
     }))
 
-  it('hazard p5: founders take part when all have met; one that is wiped before that is not taken for another', () =>
+  it('hazard p5: bootstrap waits for all initial members, and accepts one that was wiped meanwhile', () =>
     withSite(async (site) => {
       const list = await site.founders('a', 'b', 'c')
       const a = await site.open('a', list)
@@ -224,7 +224,7 @@ describe('nodes that come and go', () => {
       expect(b.status()).to.deep.include({ state: 'joining', groups: [] })
     }))
 
-  it('leadership can be handed over before the node has taken part: the call waits for that', () =>
+  it('a leadership transfer that is requested during bootstrap waits for it to finish', () =>
     withSite(async (site) => {
       const list = await site.founders('a', 'b', 'c')
       const a = await site.open('a', list)
@@ -239,7 +239,7 @@ describe('nodes that come and go', () => {
       )
     }))
 
-  it('hazard n16: addresses may change, of one node and of all at once; ids do not', () =>
+  it('hazard n16: nodes keep their ids when one address or all addresses change', () =>
     withSite(async (site) => {
       const ids = ['a', 'b', 'c']
       await Promise.all(ids.map(async (id) => site.open(id, await site.founders(...ids))))
@@ -269,7 +269,7 @@ describe('nodes that come and go', () => {
       }
     }))
 
-  it('an empty folder needs `bootstrap` or `seeds`, not both; an id that lives is not given away', () =>
+  it('an empty directory needs either `bootstrap` or `seeds`, and cannot take the id of a live node', () =>
     withSite(async (site) => {
       const failure = (promise: Promise<unknown>) =>
         promise.then(

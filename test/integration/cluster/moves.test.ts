@@ -43,8 +43,8 @@ async function move(cluster: TestCluster, key: string): Promise<void> {
   await node.cluster.moveShard(shard, other, { timeoutMs: 30_000 })
 }
 
-describe('shards that move', () => {
-  it('with versions, revisions, sessions, times to live, leases, locks and watches, there and back, under load', async () => {
+describe('shard moves', () => {
+  it('preserve versions, revisions, sessions, TTLs, leases, locks and watches, in both directions under load', async () => {
     await withCluster(
       3,
       async (cluster) => {
@@ -93,7 +93,7 @@ describe('shards that move', () => {
     )
   })
 
-  it('scans, counts and backups have every key once while all shards go to and fro', async () => {
+  it('let scans, counts and backups see every key once while all shards move back and forth', async () => {
     await withCluster(
       3,
       async (cluster) => {
@@ -125,7 +125,7 @@ describe('shards that move', () => {
     )
   })
 
-  it('survive a restart of all nodes in their new places, and what is left behind is deleted', async () => {
+  it('survive a restart of all nodes, and the old copies are deleted', async () => {
     await withCluster(
       3,
       async (cluster) => {
@@ -143,7 +143,7 @@ describe('shards that move', () => {
     )
   })
 
-  it('a backup goes into a new cluster whose shards have moved already', async () => {
+  it('in a new cluster do not prevent a restore into it', async () => {
     const keys = Array.from({ length: 50 }, (_, at) => `key ${at}`)
     const pieces: Uint8Array[] = []
     await withCluster(
@@ -178,7 +178,7 @@ describe('shards that move', () => {
     }
   })
 
-  it('hazard E1.27: refuses shards, groups and nodes that there are not, and changes nothing', async () => {
+  it('hazard E1.27: are refused for unknown shards, groups and nodes, and change nothing', async () => {
     await withCluster(
       1,
       async (cluster) => {
@@ -208,7 +208,7 @@ describe('shards that move', () => {
   })
 })
 
-describe('groups that follow the nodes', () => {
+describe('rebalancing', () => {
   it('a new group takes its share of the shards, and hands it back when it is removed', async () => {
     await withCluster(
       3,
@@ -251,7 +251,7 @@ describe('groups that follow the nodes', () => {
     )
   })
 
-  it('a cluster whose folders an earlier release wrote grows from three nodes to six, with all that it had', async () => {
+  it('a cluster with data from an earlier release grows from three nodes to six without loss', async () => {
     await withTempDirectory(async (directory) => {
       const content = await unpackRelease('cluster-closed', directory)
       const network = new MemoryNetwork()

@@ -21,7 +21,7 @@ import { withSite } from '../../support/site.js'
 import { usualThreadMode } from '../../support/thread-mode.js'
 
 describe('recovery from a lost quorum', () => {
-  it('one survivor of three becomes a cluster with all it had, refuses those of the old one, and grows again', () =>
+  it('turns one survivor of three into a cluster that keeps its data, refuses the old members, and grows', () =>
     withTempDirectory(async (directory) => {
       const ids = ['a', 'b', 'c']
       const ports = await freePorts(3)
@@ -106,7 +106,7 @@ describe('recovery from a lost quorum', () => {
       }
     }))
 
-  it('refuses an empty folder, and one that lacks groups, unless that is accepted', () =>
+  it('refuses an empty directory, and one that lacks groups unless their loss is accepted', () =>
     withTempDirectory(async (directory) => {
       expect(await failureOf(recoverFromQuorumLoss({ location: join(directory, 'nothing') }))).to.include({
         code: 'NO_DATA',
@@ -141,7 +141,7 @@ describe('recovery from a lost quorum', () => {
       }
     }))
 
-  it('makes no databases in a folder that has none', () =>
+  it('creates no databases in a directory that has none', () =>
     withTempDirectory(async (directory) => {
       for (const location of [directory, join(directory, 'misspelled')])
         expect(await failureOf(inspectFolder({ location }))).to.include({ code: 'NO_DATA' })
@@ -157,7 +157,7 @@ describe('recovery from a lost quorum', () => {
     },
   }
   for (const [name, lose] of Object.entries(losses))
-    it(`a group whose replica ${name} begins empty, with the shards that it had last`, () =>
+    it(`a group whose replica ${name} restarts empty, with the shards that it last owned`, () =>
       withSite(async (site) => {
         await site.assignAddresses('a')
         const before = await site.open('a', { bootstrap: { groups: 2, shards: 4 } })

@@ -28,7 +28,7 @@ async function withWarnings(run: (warnings: string[]) => Promise<void>): Promise
 }
 
 describe('timers of a cluster', () => {
-  it('are those that its founders were given: a different value later is reported, and not obeyed', () =>
+  it('are fixed at bootstrap, and a different value later is reported and ignored', () =>
     withWarnings((warnings) =>
       withSite(async (site) => {
         const ids = ['a', 'b', 'c']
@@ -54,7 +54,7 @@ describe('timers of a cluster', () => {
       }),
     ))
 
-  it('founders that were given different ones say so, and wait', () =>
+  it('must match among the initial members, which otherwise report the mismatch and wait', () =>
     withSite(async (site) => {
       await site.assignAddresses('a', 'b')
       const bootstrap = { nodes: site.list('a', 'b') }
@@ -63,7 +63,7 @@ describe('timers of a cluster', () => {
       await until(() => /or different options/.test(a.status().waitingFor?.[0]?.reason ?? ''))
     }))
 
-  it('a cluster of release 5accc0d has none: it takes those of a node, and trusts no lease until all live by them', () =>
+  it('are adopted from a node after an upgrade from 5accc0d, and leases are unused until all nodes agree', () =>
     withWarnings((warnings) =>
       withTempDirectory(async (directory) => {
         await unpackRelease('cluster-closed', directory)

@@ -113,8 +113,8 @@ function countUp(client: Node): { readonly counts: readonly number[]; readonly s
 
 const codeOf = (error: unknown) => (error as QuorateError | undefined)?.code
 
-describe('upgrade to a next release', () => {
-  it('one node at a time, under load: nothing is lost, no replica stops, and what is new is written from the last upgrade on', async () => {
+describe('an upgrade to a future release', () => {
+  it('loses nothing and stops no replica under load, and writes new entry types only after the last node', async () => {
     await withMixedCluster(async (cluster, directory) => {
       const next = await makeNextRelease(join(directory, 'next'))
       const client = await cluster.openClient(thisRelease)
@@ -160,7 +160,7 @@ describe('upgrade to a next release', () => {
     })
   })
 
-  it('a node that went back while the others went on says so, is not damaged, and serves again with the next release', async () => {
+  it('a node that is downgraded too late reports it, keeps its data intact, and serves after a new upgrade', async () => {
     await withMixedCluster(async (cluster, directory) => {
       const next = await makeNextRelease(join(directory, 'next'))
       const first = await cluster.restart('n1', next)
@@ -185,7 +185,7 @@ describe('upgrade to a next release', () => {
     })
   })
 
-  it('a release that writes something new too early stops the replicas of those who do not know it, and damages nothing', async () => {
+  it('a release that writes a new entry type too early stops older replicas, and corrupts nothing', async () => {
     await withMixedCluster(async (cluster, directory) => {
       const hasty = await makeNextRelease(join(directory, 'hasty'), 1)
       const node = await cluster.restart('n1', hasty)

@@ -39,7 +39,7 @@ async function run(...words: string[]): Promise<{ code: number; text: string }> 
 }
 
 describe('backups of a cluster', () => {
-  it('under load are moments of what clients saw, and go into clusters and local stores of other shapes', () =>
+  it('capture a point in time under load, and restore into clusters and local stores of other layouts', () =>
     withTempDirectory((directory) =>
       withCluster(
         3,
@@ -88,7 +88,7 @@ describe('backups of a cluster', () => {
       ),
     ))
 
-  it('keep versions, times to live and tokens that rise; keys of leases stay behind', () =>
+  it('preserve versions, TTLs and increasing tokens, and omit keys that are attached to leases', () =>
     withTempDirectory((directory) =>
       withNewCluster(async ({ kv, locks, cluster: administration }) => {
         const file = join(directory, 'backup')
@@ -117,7 +117,7 @@ describe('backups of a cluster', () => {
       }),
     ))
 
-  it('end with the signal, the time limit or the writable, and a damaged one changes nothing', () =>
+  it('stop on an abort, a timeout or a failed stream, and restoring a corrupt one changes nothing', () =>
     withTempDirectory((directory) =>
       withCluster(1, async (cluster) => {
         const { kv, cluster: administration } = cluster.nodes.get('n1')!
@@ -136,7 +136,7 @@ describe('backups of a cluster', () => {
       }),
     ))
 
-  it('wait for a node whose disk has no room for a copy', () => {
+  it('wait for a node that lacks disk space for a checkpoint', () => {
     let attempts = 0
     const openDatabase: OpenDatabase = async (location, options) => {
       const database = await openLevel(location, options)
@@ -170,7 +170,7 @@ describe('backups of a cluster', () => {
     return withTempDirectory(run)
   })
 
-  it('are made, checked and restored by the command, which says in one line what is wrong', () =>
+  it('are created, verified and restored on the command line, which reports errors in one line', () =>
     withTempDirectory((directory) =>
       withCluster(1, async (cluster) => {
         const file = join(directory, 'backup')

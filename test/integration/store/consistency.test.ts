@@ -76,7 +76,7 @@ async function read(
 }
 
 describe('consistency of reads', () => {
-  it('stale: a node that is cut off answers with what it has, and says how far that is; with the others back it catches up', () =>
+  it('stale: a partitioned node returns its local data and position, and catches up after reconnecting', () =>
     withNodes(async ({ network, nodes, leader }) => {
       const leading = await leader()
       await leading.kv.put('k', 'old')
@@ -106,7 +106,7 @@ describe('consistency of reads', () => {
       expect(latest.position.index).to.be.at.least(after.position.index)
     }))
 
-  it('linearizable: a node with a replica brings what makes the leader certain, and the leader asks nobody', () =>
+  it("linearizable: a follower's read request carries the acknowledgement that confirms the leader", () =>
     withNodes(async ({ nodes, leader }) => {
       const leading = await leader()
       await leading.kv.put('k', 'v')
@@ -138,7 +138,7 @@ describe('consistency of reads', () => {
       expect(confirmed).to.deep.equal(followers.map(({ id }) => `${id} true`))
     }))
 
-  it('lease, hazard D4.36: a leader that is cut off never answers with what was overwritten since', () =>
+  it('lease, hazard D4.36: a partitioned leader never returns an overwritten value', () =>
     withNodes(async ({ network, nodes, leader }) => {
       let responses = 0
       for (let round = 0; round < 3; round++) {
@@ -175,7 +175,7 @@ describe('consistency of reads', () => {
       expect(responses, 'a lease holds for a while').to.be.greaterThan(0)
     }, quickTimers))
 
-  it('scans take it too; a wrong word is refused at the call', () =>
+  it('scans accept the option too, and an unknown level is refused at the call', () =>
     withNodes(async ({ nodes, leader }) => {
       const leading = await leader()
       for (const key of ['a', 'b', 'c']) await leading.kv.put(key, key)

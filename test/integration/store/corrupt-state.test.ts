@@ -338,7 +338,7 @@ describe('corrupt records on several replicas', () => {
         await scene.healed('n1', 'n2')
       }))
 
-  it('are repaired when every node has a damaged table, each in another group', () =>
+  it('are repaired when every node has a corrupt table, each in a different group', () =>
     withScene({ groups: 3 }, async (scene) => {
       const [one, two, three] = [0, 1, 2].map((shard) =>
         inTable(numbers.filter((number) => shardOf(Buffer.from(keyOf(number)), 4) === shard)[6]!),
@@ -412,7 +412,7 @@ describe('a corrupt record in the only replica', () => {
     }))
 })
 
-describe('a damaged file of the state database', () => {
+describe('a corrupt file of the state database', () => {
   async function expectCleanFiles(scene: Scene): Promise<void> {
     await scene.healed('n1')
     expect(await verifyFiles(join(scene.location('n1'), 'state'))).to.deep.equal([])

@@ -20,8 +20,8 @@ const keys = ['one', 'two', 'three', 'four', 'five']
 const writers = 10
 const writesEach = 24
 
-describe('a cluster over a bad network', () => {
-  it('K1, K2, K3: every acknowledged put counts exactly once in the key’s version, unknown ones at most once, and reads never go back', () =>
+describe('a cluster on an unreliable network', () => {
+  it('K1, K2, K3: acknowledged puts apply exactly once, uncertain ones at most once, and reads are monotonic', () =>
     withTempDirectory(async (directory) => {
       const seed = newSeed()
       const random = new SeededRandom(seed, 'faults')

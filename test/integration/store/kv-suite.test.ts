@@ -38,7 +38,7 @@ describe('three nodes over TCP', () => {
   })
 })
 
-describe('three nodes over a network in memory', () => {
+describe('three nodes over an in-memory network', () => {
   const network = new MemoryNetwork({ seed: 1 })
   let cluster: TestCluster
   let client: Node

@@ -18,7 +18,7 @@ describe('LevelDB is not read while it is written to', () => {
   })
   afterEach(() => watcher.stop())
 
-  it('by puts, scans, watches, keys that end, compactions of the log, and a node that joins by a snapshot', () =>
+  it('during puts, scans, watches, expiry, log compaction, and a join by snapshot', () =>
     withTempDirectory(async (directory) => {
       const network = new MemoryNetwork()
       const tuning = {

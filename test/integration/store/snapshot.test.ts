@@ -18,7 +18,7 @@ import { until } from '../../support/conditions.js'
 const tuning = { compactLogBytes: 20_000, flushBytes: 8_000, snapshotChunkBytes: 4_000 }
 
 describe('a follower behind the compacted log', () => {
-  it('hazard m10, D6.48: catches up by a snapshot while writes go on, and holds then what the others hold', () =>
+  it('hazard m10, D6.48: catches up by snapshot during writes, and ends with the same data as the others', () =>
     withCluster(
       3,
       async (cluster) => {
@@ -105,8 +105,8 @@ describe('a follower behind the compacted log', () => {
   }
 })
 
-describe('a follower that nobody writes to', () => {
-  it('hazard D6.49: gets its snapshot from a leader that has compacted its log and is idle since', () =>
+describe('a follower in an idle group', () => {
+  it('hazard D6.49: receives a snapshot from a leader that has been idle since it compacted its log', () =>
     withCluster(
       3,
       async (cluster) => {

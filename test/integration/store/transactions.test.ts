@@ -41,7 +41,7 @@ describe('transactions under faults', () => {
   for (const unreliable of [false, true]) {
     const network = unreliable ? 'a network that loses frames' : 'a reliable network'
     scenario(
-      `K3: increments over partitions and losses of power, ${network}: N of them count N`,
+      `K3: each increment applies once despite partitions and power failures, ${network}`,
       { servers: 3, unreliable },
       async (lab) => {
         const sums: bigint[] = []
@@ -64,7 +64,7 @@ describe('transactions under faults', () => {
     )
 
     scenario(
-      `transfers over partitions and losses of power, ${network}: the sum stays, and nobody sees half of one`,
+      `transfers are atomic and preserve the total despite partitions and power failures, ${network}`,
       { servers: 3, unreliable },
       async (lab) => {
         const history = new History({ runtime: lab.runtime })
@@ -104,7 +104,7 @@ describe('transactions under faults', () => {
   }
 
   scenario(
-    'batches and updates of several clients at once: whole, in one order, and linearizable',
+    'concurrent batches and updates of several clients are atomic and linearizable',
     { servers: 3, unreliable: true },
     async (lab) => {
       const history = new History({ runtime: lab.runtime })

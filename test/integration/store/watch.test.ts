@@ -83,7 +83,7 @@ class Log {
 }
 
 describe('watches on a cluster under faults', () => {
-  it('are ordered, unique, atomic, complete, resumable and bookmarked, over lost frames, restarts and changes of leaders', function () {
+  it('are ordered, unique, atomic, complete, resumable and bookmarked despite lost frames, restarts and elections', function () {
     this.timeout(240_000)
     return withTempDirectory(async (directory) => {
       const seed = newSeed()
@@ -226,7 +226,7 @@ describe('watches on a cluster under faults', () => {
     })
   })
 
-  it('resume from before the restart of every node, from what was flushed and from what the log replays', () =>
+  it('resume after a restart of all nodes, from both flushed and replayed history', () =>
     withCluster(
       3,
       async (cluster) => {
@@ -252,7 +252,7 @@ describe('watches on a cluster under faults', () => {
       { tuning: { flushAfterMs: 30 } },
     ))
 
-  it('a follower that got its state as a snapshot serves cursors from before it', () =>
+  it('resume on a follower from a cursor that predates the snapshot that it installed', () =>
     withCluster(
       3,
       async (cluster) => {

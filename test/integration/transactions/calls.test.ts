@@ -423,7 +423,7 @@ describe('transaction', () => {
         })
       }
 
-      it('never lets a plain call wait for a function that has its turn', async () => {
+      it('never makes a plain call wait for a function that holds a reservation', async () => {
         const key = `${p}hot`
         const [hasTurn, proceed] = [gate(), gate()]
         let runs = 0
@@ -440,7 +440,7 @@ describe('transaction', () => {
         expect([runs, text((await kv.get(key))!.value)]).to.deep.equal([3, '3'])
       })
 
-      it('lets other updates go on when the function of one hangs during its turn', async () => {
+      it('lets other updates proceed if a function hangs while it holds a reservation', async () => {
         const key = `${p}hot`
         const [hasTurn, proceed] = [gate(), gate()]
         let runs = 0

@@ -161,7 +161,7 @@ describe('an interrupted transaction', () => {
       expect(await valuesIn(kv)).to.deep.equal([expected, expected])
     })
 
-    it(`is in a backup ${expected === 'old' ? 'not at all' : 'completely'} if that is taken before the ${action}`, async () => {
+    it(`is ${expected === 'old' ? 'absent from' : 'complete in'} a backup that is taken before the ${action}`, async () => {
       const stalled = await stallBefore(action)
       const pipe = new PassThrough()
       const [backup] = await Promise.all([buffer(pipe), client.cluster.backup(pipe)])
@@ -174,7 +174,7 @@ describe('an interrupted transaction', () => {
     })
   }
 
-  it('commits once, without running its function again, if it goes on after it was aborted', async () => {
+  it('commits once, without rerunning its function, if it continues after it was aborted', async () => {
     let runs = 0
     const stalled = await stallBefore('commit', (tx) => [runs++, writeBoth(tx)])
     isRecoveryHeld = false

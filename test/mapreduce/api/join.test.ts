@@ -8,7 +8,7 @@ import { RunnerCluster } from '../support/cluster.js'
 const kinds = ['inner', 'left', 'full'] as const
 
 describe('defineJoin', () => {
-  it('joins each record with all of the other side, and keeps those without one as it is told', async () => {
+  it('pairs each record with all its matches, and keeps unmatched records according to `keep`', async () => {
     const jobs = Object.fromEntries(
       kinds.map((keep) => [`joined-${keep}`, new URL(`../../fixtures/jobs/joined.js?${keep}`, import.meta.url)]),
     )
@@ -38,7 +38,7 @@ describe('defineJoin', () => {
     }
   })
 
-  it('refuses what is no join', () => {
+  it('refuses an invalid definition', () => {
     const good = { name: 'join', left: () => 'a', right: () => 'a', join: () => 1 }
     expect(defineJoin(good).name).to.equal('join')
     for (const wrong of [{ keep: 'outer' }, { left: undefined }, { join: 'a' }, { map: () => {} }])

@@ -19,7 +19,7 @@ import { fastTiming, RunnerCluster, startedTasks, type TestNode } from '../suppo
 
 const records = 100
 
-describe('what a coordinator has finished itself', () => {
+describe("a task output on the coordinator's own node", () => {
   let cluster: RunnerCluster
   let first: TestNode
   /** The tasks that the first coordinator's events have reported. */
@@ -93,7 +93,7 @@ describe('what a coordinator has finished itself', () => {
     )
   }
 
-  it('goes to a node that joins, to another when that is lost, and on from the next coordinator', async () => {
+  it('is copied to a node that joins, and again after the loss of that node or of the coordinator', async () => {
     const { jobId } = start(['reduce-1'])
     await until(() => finished.includes('reduce-0'))
     const second = await add()
@@ -122,7 +122,7 @@ describe('what a coordinator has finished itself', () => {
     return { job, second }
   }
 
-  it('counts only when the copy is there, and that is not lost to a reduce that has asked the dead node', async () => {
+  it('counts as finished only once it is copied, and the copy survives a failed fetch of the original', async () => {
     let wasCounted: boolean | undefined
     let isReducing = false
     const { job, second } = await startOnTwo((second) =>
@@ -141,7 +141,7 @@ describe('what a coordinator has finished itself', () => {
     await expectNothingTwice(second, job.jobId)
   })
 
-  it('counts without a copy when that fails half way, of which nothing stays', async () => {
+  it('counts as finished if copying fails halfway, and the partial copy is removed', async () => {
     let reads = 0
     let left: string[] | undefined
     const { job, second } = await startOnTwo((second) =>
@@ -154,13 +154,13 @@ describe('what a coordinator has finished itself', () => {
     expect(left?.filter((path) => basename(path).startsWith('map-0-'))).to.deep.equal([])
   })
 
-  it('counts without a copy when that does not come', async () => {
+  it('counts as finished if copying never completes', async () => {
     intercept(first, RecordMethod.copy, () => until(() => finished.includes('map-0')))
     const { job, second } = await startOnTwo(() => {})
     await expectNothingTwice(second, job.jobId)
   })
 
-  it('is not copied when its input ends with its process', async () => {
+  it("is not copied if the job's input exists only in the coordinator's process", async () => {
     await add()
     const job = start(['map-0', 'map-1'], { input: fromItems(['a', 'b']), splitBytes: 1, detached: false })
     await Promise.all(['map-0', 'map-1'].map(untilBegun))
@@ -170,7 +170,7 @@ describe('what a coordinator has finished itself', () => {
   })
 })
 
-describe('the keeper of copies', () => {
+describe('a node that stores output copies', () => {
   const sums = { length: 3, checksum: 0, groups: 1, pairs: 1, inputBytes: 1, spilledBytes: 0, counters: [] }
   const heldOf = (taskId: number) =>
     ({ kind: 'reduce', taskId, attempt: 1, input: new Uint8Array(0), outcome: { kind: 'reduced', ...sums } }) as const
@@ -190,7 +190,7 @@ describe('the keeper of copies', () => {
     return { job, copy: (taskId: number) => job.copy(heldOf(taskId), context) }
   }
 
-  it('fetches once however often it is asked, and has that after a restart when the job is detached', () =>
+  it('fetches a copy once despite repeated requests, and persists it for a detached job', () =>
     withTempDirectory(async (directory) => {
       let reads = 0
       const { copy } = keeperIn(directory, async () => Buffer.alloc(3, ++reads))
@@ -198,7 +198,7 @@ describe('the keeper of copies', () => {
       expect((await loadPersistedAttempts(directory)).map(({ taskId }) => taskId)).to.deep.equal([7])
     }))
 
-  it('fetches few at a time, and drops these when the job is taken over', () =>
+  it('limits concurrent fetches, and drops them when the job is taken over', () =>
     withTempDirectory(async (directory) => {
       let reads = 0
       const { job, copy } = keeperIn(directory, async (_to, _method, _payload, options) => {

@@ -28,7 +28,7 @@ function finishMap(table: TaskTable, id: number, nodeId = 'a'): void {
 }
 
 describe('TaskTable', () => {
-  it('§3.1, §3.2: gives out maps, then reduces, each once', () => {
+  it('§3.1, §3.2: assigns maps and then reduces, each once', () => {
     const table = makeTable(2, 2)
     expect(runnable(table)).to.deep.equal(['map-0', 'map-1'])
     finishMap(table, 0)
@@ -56,7 +56,7 @@ describe('TaskTable', () => {
     expect(table.runsOf(1).runs).to.deep.equal([])
   })
 
-  it('what a task left of its range comes right behind it', () => {
+  it("orders the remainder of a task's range directly after that task", () => {
     const table = makeTable(2, 1)
     table.start(map(table, 0), 'a', 1, 0)
     table.mapDone(map(table, 0), [segment], [split, split])
@@ -64,7 +64,7 @@ describe('TaskTable', () => {
     expect(table.runsOf(0).runs.map(({ map: of }) => of)).to.deep.equal([0, 2, 3, 1])
   })
 
-  it('M7, hazard w3: knows stale reports by attempt, node and session', () => {
+  it('M7, hazard w3: recognises stale reports by attempt, node and session', () => {
     const table = makeTable(1, 1)
     const { number } = table.start(map(table, 0), 'a', 3, 0)
     expect(table.current('map', 0, number, 'a', 3)).to.equal(map(table, 0))
@@ -81,7 +81,7 @@ describe('TaskTable', () => {
     expect(table.current('map', 9, number, 'a', 3)).to.equal(undefined)
   })
 
-  it('M5: bounds failures, with waits that grow, and losses by a multiple', () => {
+  it('M5: retries failures with backoff up to a limit, and lost attempts up to a multiple of it', () => {
     const table = makeTable(1, 1, 3)
     const delays: (number | undefined)[] = []
     for (let nowMs = 0; ; nowMs += 10_000) {
@@ -107,7 +107,7 @@ describe('TaskTable', () => {
     expect(losses).to.equal(12)
   })
 
-  it('runs a done map again only while some reduce needs it, and only for its committed attempt', () => {
+  it('reruns a finished map only while a reduce needs it, and only for its committed attempt', () => {
     const table = makeTable(1, 1)
     finishMap(table, 0)
     expect(table.mapLost(0, 2)).to.equal(false)
@@ -122,7 +122,7 @@ describe('TaskTable', () => {
     expect(table.mapLost(0, 2)).to.equal(false)
   })
 
-  it('takes from a lost node what runs there and what is collected from there, but not what is here already', () => {
+  it('lists the attempts and outputs that depend on a node, except results that are already collected', () => {
     const table = makeTable(2, 3)
     finishMap(table, 0, 'a')
     finishMap(table, 1, 'b')
@@ -135,7 +135,7 @@ describe('TaskTable', () => {
     expect(outputs.map(({ id }) => id)).to.deep.equal([0])
   })
 
-  it('keeps its invariants under any order of events, and ends (random)', () => {
+  it('keeps its invariants and terminates under any order of events (random)', () => {
     for (const seed of seedRange(300)) {
       const random = new SeededRandom(seed, 'task-table')
       const pick = <T>(items: readonly T[]): T => items[Math.floor(random.next() * items.length)] as T

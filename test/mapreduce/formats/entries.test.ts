@@ -33,7 +33,7 @@ const plain = ({ key, text, offset, bytes }: InputRecord): unknown => ({
   bytes: Buffer.from(bytes).toString('latin1'),
 })
 
-describe('records of a split', () => {
+describe('the record reader of a split', () => {
   for (const text of [
     '',
     'a',
@@ -47,7 +47,7 @@ describe('records of a split', () => {
     `${'x'.repeat(300_000)}\n${'é'.repeat(200_000)}\nlast`,
     `${'line\n'.repeat(200_000)}`,
   ]) {
-    it(`cuts ${JSON.stringify(text.slice(0, 20))} (${text.length} characters) into lines`, async () => {
+    it(`splits ${JSON.stringify(text.slice(0, 20))} (${text.length} characters) into lines`, async () => {
       const split = makeSplit([
         { key: 'one', offset: 0, content: Buffer.from(text) },
         { key: 'two', offset: 7, content: Buffer.from('end') },
@@ -60,7 +60,7 @@ describe('records of a split', () => {
     })
   }
 
-  it('gives entries whole, with their keys', async () => {
+  it('returns whole entries with their keys', async () => {
     const split = makeSplit([
       { key: 'ключ', offset: 0, content: Buffer.from('a\nb') },
       { key: '', offset: 0, content: Buffer.from('') },
@@ -81,7 +81,7 @@ describe('records of a split', () => {
     expect(second?.offset).to.equal(3)
   })
 
-  it('waits for asynchronous maps, one record after the other', async () => {
+  it('awaits an asynchronous map for each record in turn', async () => {
     let running = 0
     const split = makeSplit([{ key: 'k', offset: 0, content: Buffer.from('a\nb\nc\n') }])
     await new RecordReader(split, 'lines').each(async () => {
@@ -91,7 +91,7 @@ describe('records of a split', () => {
     })
   })
 
-  it('cuts any text as the reference does (random)', async () => {
+  it('splits any text as the reference implementation does (random)', async () => {
     const text = fc
       .array(fc.constantFrom('\n', '\r\n', 'a', 'bc', 'é', '😀', ' ', '\u2028'), { maxLength: 60 })
       .map((parts) => parts.join(''))
@@ -106,7 +106,7 @@ describe('records of a split', () => {
     )
   })
 
-  it('hazard E1.34: refuses splits that are cut short or lie about lengths', async () => {
+  it('hazard E1.34: refuses splits that are truncated or declare wrong lengths', async () => {
     const split = makeSplit([{ key: 'key', offset: 5, content: Buffer.from('content') }])
     for (let length = 1; length < split.length; length++) {
       const error = await read(split.subarray(0, length), 'whole').catch((thrown) => thrown)

@@ -50,7 +50,7 @@ describe('JSON input', () => {
     }
   })
 
-  it('takes several arrays for records, and one array too if the caller says so', async () => {
+  it('treats several arrays as records, and a single array too on request', async () => {
     for (const { values } of await readBothWays(`${pretty([1, 2])}\n${pretty([3])}`, 'json-file'))
       expect(values).to.deep.equal([[1, 2], [3]])
     for (const { values } of await readBothWays('[1,2]\n', 'json-file', { inputFormat: 'jsonl' }))

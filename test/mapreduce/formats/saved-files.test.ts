@@ -34,7 +34,7 @@ const savers: Readonly<Record<string, (text: string) => Uint8Array>> = {
 const { zstdCompressSync } = zlib as { zstdCompressSync?: (text: string) => Uint8Array }
 if (zstdCompressSync !== undefined) (savers as Record<string, unknown>)['by zstd'] = zstdCompressSync
 
-describe('files as people save them', () => {
+describe('reading files as common programs save them', () => {
   let directory: string
   beforeEach(async () => {
     directory = await mkdtemp(join(tmpdir(), 'quorate-saved-'))
@@ -84,7 +84,7 @@ describe('files as people save them', () => {
   ]
   for (const [kind, text, expected] of samples) {
     for (const [way, save] of Object.entries(savers)) {
-      it(`${kind} saved ${way}, whole and cut`, async () => {
+      it(`reads ${kind} saved ${way}, whole and in splits`, async () => {
         expect((await read(save(text), kind)).found).to.deep.equal(expected)
         const divided = await read(save(text), kind, 100)
         expect(divided.found).to.deep.equal(expected)
@@ -114,7 +114,7 @@ describe('files as people save them', () => {
     'the headers of two files': 'name,city\nAnn,Rome\nname,city\nBob,Oslo\nCy,Bonn\n',
     'several line ends': 'name,city\r\nAnn,Rome\nBob,Oslo\r\nCy,Bonn',
   })) {
-    it(`CSV with ${way}`, async () => {
+    it(`reads CSV with ${way}`, async () => {
       expect((await read(Buffer.from(text), 'csv')).found).to.deep.equal(people)
       expect((await read(Buffer.from(text), 'csv', 5)).found).to.deep.equal(people)
     })
@@ -148,13 +148,13 @@ describe('files as people save them', () => {
       ],
     ],
   ] as const) {
-    it(`CSV with ${way}`, async () => {
+    it(`reads CSV with ${way}`, async () => {
       for (const splitBytes of [1000, 1])
         expect((await read(Buffer.from(text), 'csv', splitBytes)).found).to.deep.equal(expected)
     })
   }
 
-  it('says what it has guessed of CSV, once', async () => {
+  it('reports its guesses about a CSV file once', async () => {
     for (const splitBytes of [1000, 1]) {
       const warningsOf = async (text: string) => (await read(Buffer.from(text), 'csv', splitBytes)).warnings.join('\n')
       expect(await warningsOf('People\na,b\n1,2\n3,4\n')).to.match(/^file.* "a,b": .*the rows above it are skipped.*$/)
@@ -170,7 +170,7 @@ describe('files as people save them', () => {
     ['Ann;Rome\nBob;Oslo\nCy;Bonn\n', { columns: ['name', 'city'] }],
     ['Wer,Wo\nAnn,Rome\nBob,Oslo\nCy,Bonn\n', { columns: ['name', 'city'], headerLine: 1 }],
   ] as const) {
-    it(`CSV of which the caller says ${Object.keys(csv).join(' and ')}`, async () => {
+    it(`reads CSV with explicit ${Object.keys(csv).join(' and ')}`, async () => {
       for (const [way, save] of Object.entries(savers))
         for (const splitBytes of [1000, 1])
           expect(await read(save(text), 'csv', splitBytes, { csv }), way).to.deep.include({
@@ -180,7 +180,7 @@ describe('files as people save them', () => {
     })
   }
 
-  it('refuses a layout that cannot be', async () => {
+  it('refuses an invalid CSV layout', async () => {
     for (const options of [{ separator: '::' }, { separator: '"' }, { headerLine: 0 }, { columns: [] }])
       expect(() => fromFiles('a.csv', options)).to.throw(Object.keys(options)[0]!)
     const messageOf = (kind: RecordKind) =>
@@ -189,7 +189,7 @@ describe('files as people save them', () => {
     expect(await messageOf('lines')).to.include("`headerLine` applies only to jobs whose input is 'csv'")
   })
 
-  it('leaves out a row that is too long, where bad records may be', async () => {
+  it('skips a row that is too long if bad records may be skipped', async () => {
     const text = Buffer.from('a,b\n1,2,3\n4,5\n')
     const reader = new RecordReader(Buffer.concat([entryHeader(Buffer.from('file'), 0, text.length), text]), 'csv')
     const found: unknown[] = []
@@ -198,7 +198,7 @@ describe('files as people save them', () => {
     expect(found).to.deep.equal(['file:2: "1,2,3"', { a: '4', b: '5' }])
   })
 
-  it('cuts JSON Lines of arrays, and not one object over many lines', async () => {
+  it('splits JSON Lines of arrays, but not a single object that spans many lines', async () => {
     const arrays = lines.map((line) => [line, 1])
     const divided = await read(Buffer.from(arrays.map((each) => JSON.stringify(each)).join('\n')), 'json-file', 1)
     expect(divided.found).to.deep.equal(arrays)
@@ -208,7 +208,7 @@ describe('files as people save them', () => {
     ])
   })
 
-  it('finds files by a pattern below any folder, under the name that was given, without bookkeeping', async () => {
+  it('expands a pattern in a directory of any name, and omits marker files unless they are requested', async () => {
     const odd = join(directory, '_work', 'Copy (2)')
     await mkdir(odd, { recursive: true })
     for (const name of ['_SUCCESS', 'part-0']) await writeFile(join(odd, name), 'x')
@@ -216,7 +216,7 @@ describe('files as people save them', () => {
     expect(await expandPattern(`${odd}/_*`)).to.deep.equal([join(odd, '_SUCCESS')])
   })
 
-  it('CSV with names that are missing or there twice', async () => {
+  it('reads CSV with missing or duplicate column names', async () => {
     const { found } = await read(Buffer.from('a,a,,b\n1,2,3,4\n5,6,,8\n'), 'csv')
     expect(found).to.deep.equal([
       { a: '1', a_2: '2', column_3: '3', b: '4' },
@@ -224,12 +224,12 @@ describe('files as people save them', () => {
     ])
   })
 
-  it('a JSON file that is one list, on one line or many', async () => {
+  it('reads a JSON file that is one array, on one line or many', async () => {
     for (const text of [JSON.stringify(values), JSON.stringify(values, null, 2)])
       expect((await read(Buffer.from(text), 'json-file', 100)).found).to.deep.equal(values)
   })
 
-  it('an old code page that is named, and one that is not', async () => {
+  it('decodes a legacy code page if it is specified, and otherwise fails or warns', async () => {
     const text = Buffer.from('name,city\nM\xfcller,5 \x80\nAnn,Rome\n', 'latin1')
     const named = await read(text, 'csv', 1000, { encoding: 'windows-1252' })
     expect(named.found).to.deep.equal([
@@ -246,13 +246,13 @@ describe('files as people save them', () => {
     expect(warnings[0]).to.match(/^file:2: .* is not UTF-8/)
   })
 
-  it('a stream, whose pieces end anywhere', async () => {
+  it('reads a stream with arbitrary chunk boundaries', async () => {
     const bytes = zlib.gzipSync(lines.join('\n'))
     const stream = Readable.from(Array.from(bytes, (byte) => Uint8Array.of(byte)))
     expect((await read(bytes, 'lines', 100, { stream })).found).to.deep.equal(lines)
   })
 
-  it('gives whole files as they are, with their text', async () => {
+  it('returns whole files unchanged, with their text', async () => {
     const path = join(directory, 'packed')
     const compressed = zlib.gzipSync('a\nb')
     await writeFile(path, compressed)
@@ -279,7 +279,7 @@ describe('files as people save them', () => {
     ['a tar archive', 'lines', `${'name'.padEnd(257, '\0')}ustar  \0`, /^file:1: .*a tar archive/],
     ['a broken gzip file', 'lines', '\x1f\x8b\x08garbage', /^file:1: .*cannot be decompressed/],
   ] as const) {
-    it(`tells the line and the cause of ${what}`, async () => {
+    it(`reports the line and the cause of ${what}`, async () => {
       const error = await read(Buffer.from(text, 'latin1'), kind).catch((thrown: Error) => thrown)
       expect((error as Error).message).to.match(message)
     })
@@ -293,7 +293,7 @@ describe('files as people save them', () => {
     ])
   })
 
-  it('knows the line of each record', async () => {
+  it('tracks the line number of each record', async () => {
     const { positions } = await read(Buffer.from('\ufeffa,b\r\n1,"x\r\ny"\r\n3,4\r\n'), 'csv')
     expect(positions.map((position) => position.split(': ')[0])).to.deep.equal(['file:2', 'file:4'])
   })

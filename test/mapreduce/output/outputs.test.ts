@@ -31,7 +31,7 @@ const counts = [
   ['two', 2],
 ] as const
 
-describe('outputs', () => {
+describe('job output', () => {
   let cluster: RunnerCluster
   let directory: string
 
@@ -61,7 +61,7 @@ describe('outputs', () => {
       (error: unknown) => error,
     )
 
-  describe('to a folder', () => {
+  describe('to a directory', () => {
     const out = (): string => join(cluster.directory, 'out')
     const siblings = async (): Promise<string[]> =>
       (await readdir(cluster.directory)).filter((name) => name.includes('out'))
@@ -83,7 +83,7 @@ describe('outputs', () => {
       expect(await siblings()).to.deep.equal(['out'])
     })
 
-    it('§4.5, M3: is not there before the job has succeeded, and nothing of it when it fails', async () => {
+    it('§4.5, M3: appears only when the job succeeds, and leaves nothing if it fails', async () => {
       const job = cluster.first.runner.run({ ...steered, input: input(), output: toFolder(out()), params: failing() })
       for await (const event of job)
         if (event.type === 'task-failed') expect(await stat(out()).catch(({ code }) => code)).to.equal('ENOENT')
@@ -91,7 +91,7 @@ describe('outputs', () => {
       expect(await siblings()).to.deep.equal([])
     })
 
-    it('is refused where something is already, and that is not touched', async () => {
+    it('is refused if the path is occupied, and leaves the existing content unchanged', async () => {
       await mkdir(out())
       await writeFile(join(out(), 'mine'), 'precious')
       const job = cluster.first.runner.run({
@@ -114,7 +114,7 @@ describe('outputs', () => {
       ).to.be.instanceOf(OutputExistsError)
     })
 
-    it('M1: of two jobs with one output, the second to end is refused', async () => {
+    it('M1: is refused for the later of two jobs that finish with the same output', async () => {
       const slow = cluster.first.runner.run({ ...steered, input: input(), output: toFolder(out()), params: gated() })
       await gateReached()
       const other = join(cluster.directory, 'steering-2')
@@ -127,7 +127,7 @@ describe('outputs', () => {
       expect(await siblings()).to.deep.equal(['out'])
     })
 
-    it('is gone on with without what was on its way when its coordinator died', async () => {
+    it('discards partly collected files when a new coordinator takes over', async () => {
       const sinkOf = (epoch: number) =>
         new DirectorySink(toFolder(out()), {
           name: 'steered',
@@ -142,7 +142,7 @@ describe('outputs', () => {
       await sink.abort()
     })
 
-    it('takes the place of an earlier one with overwrite, which stays until then and when the job fails', async () => {
+    it('replaces an earlier output with overwrite, but only when the job succeeds', async () => {
       const first = { ...steered, output: toFolder(out(), { overwrite: true }) }
       await cluster.first.runner.run({ ...first, input: fromItems(['old']), params: { folder: directory } }).result()
       const job = cluster.first.runner.run({
@@ -159,7 +159,7 @@ describe('outputs', () => {
   })
 
   describe('to an array', () => {
-    it('gives the pairs, part after part', async () => {
+    it('returns the pairs in the order of the parts', async () => {
       const { output, stats } = await cluster.first.runner
         .run({ ...steered, input: input(), output: toArray(), params: { folder: directory } })
         .result()
@@ -175,7 +175,7 @@ describe('outputs', () => {
       })
     })
 
-    it('fails when there is more than maxBytes', async () => {
+    it('fails if it exceeds maxBytes', async () => {
       const job = cluster.first.runner.run({
         ...steered,
         input: input(),
@@ -243,7 +243,7 @@ describe('outputs', () => {
       expect(await thrown(openOutput(cluster.first.kv, prefix))).to.be.instanceOf(UnavailableError)
     })
 
-    it('takes the place of an earlier generation in one step, with a higher fence, and removes it', async () => {
+    it('replaces an earlier generation atomically, with a higher fence, and removes it', async () => {
       await cluster.first.runner
         .run({ ...steered, input: fromItems(['old']), output: output(), params: { folder: directory } })
         .result()
@@ -266,7 +266,7 @@ describe('outputs', () => {
       expect(await allKeys()).to.have.length(4)
     })
 
-    it('tells a scan whose generation was replaced meanwhile', async () => {
+    it('fails a scan whose generation was replaced meanwhile', async () => {
       await cluster.first.runner
         .run({ ...steered, input: input(), output: output(), params: { folder: directory } })
         .result()
@@ -285,7 +285,7 @@ describe('outputs', () => {
       expect(await openedPairs()).to.deep.equal([['new', 1]])
     })
 
-    it('M1: a second job at the same prefix is refused while the first lives, and gets it when that is dead', async () => {
+    it('M1: refuses a second job at the same prefix until the first has died', async () => {
       const slow = cluster.first.runner.run({ ...steered, input: input(), output: output(), params: gated() })
       await gateReached()
       const second = cluster.nodes[1] as (typeof cluster.nodes)[0]
@@ -315,7 +315,7 @@ describe('outputs', () => {
       expect(await allKeys()).to.have.length(2)
     })
 
-    it('M8: the next job sweeps what a crashed one has left', async () => {
+    it('M8: is cleaned up by the next job after a crash', async () => {
       const dead = 'd'.repeat(32)
       const { kv } = cluster.first
       const unclaimed = await readManifest(kv, prefix)
@@ -355,7 +355,7 @@ describe('outputs', () => {
       })
     })
 
-    it('hazard w7: waits for a store that is away at the commit', async () => {
+    it('hazard w7: waits for a store that is unavailable at the commit', async () => {
       const { kv } = cluster.first
       const { put } = kv
       let isPartitioned = false
@@ -389,7 +389,7 @@ describe('outputs', () => {
       expect((await openOutput(kv, prefix)).generation).to.equal(result.output.generation)
     })
 
-    it('hazard E1.31: keys of the output never name anything but keys', async () => {
+    it('hazard E1.31: treats output keys only as data, whatever they contain', async () => {
       const job = { ...steered, job: 'faulty', input: fromItems(['a']), params: { how: 'path as key' }, reducers: 1 }
       await cluster.first.runner.run({ ...job, output: output() }).result()
       expect(await (await openOutput(cluster.first.kv, prefix)).get('../../etc/passwd')).to.equal(1)
@@ -399,7 +399,7 @@ describe('outputs', () => {
       expect((await readdir(out)).sort()).to.deep.equal(['_SUCCESS', 'part-00000'])
     })
 
-    it('hazard E1.34: refuses a manifest that somebody has written by hand', async () => {
+    it('hazard E1.34: refuses a manually written manifest', async () => {
       await cluster.first.kv.put(manifestKey(prefix), 'not a manifest')
       const error = await thrown(openOutput(cluster.first.kv, prefix))
       expect(error).to.have.property('code', 'MALFORMED')
@@ -409,7 +409,7 @@ describe('outputs', () => {
       expect(refused).to.have.property('code', 'MALFORMED')
     })
 
-    it('opens as what it is', async () => {
+    it('opens as an OutputReader that preserves binary keys', async () => {
       await cluster.first.runner
         .run({ job: 'byte-keys', input: fromItems(['abab']), output: output(), reducers: 2 })
         .result()

@@ -94,7 +94,7 @@ describe('patterns of files', () => {
       expect(await failure(list(pattern)), pattern).to.match(/^INPUT_UNREADABLE: .*not valid UTF-8/)
   })
 
-  it('reports a directory or a file without permission, and tells it from a file that is gone', async () => {
+  it('distinguishes a directory or file without permission from a missing file', async () => {
     await mkdir(join(root, 'private/closed'), { recursive: true })
     await writeFile(join(root, 'private/x'), 'x', { mode: 0 })
     const split = new FilesSplit((await states('private/x')).map((file) => ({ file, start: 0, length: 1 })))

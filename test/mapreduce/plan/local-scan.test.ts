@@ -19,7 +19,7 @@ async function keysOf(kv: KV): Promise<string[]> {
   return keys
 }
 
-describe('scans of maps', () => {
+describe('the scans of map tasks', () => {
   const timeout = new UnavailableError('no answer', 'TIMEOUT')
   const written = Array.from({ length: 9 }, (_, at) => `k${at + 1}`)
 
@@ -56,7 +56,7 @@ describe('scans of maps', () => {
     ['is of a group that was not asked', Array(100).fill({ applied: 99, group: 2 }), undefined],
     ['stays behind', Array(100).fill({ applied: 8 }), undefined],
   ] as const) {
-    it(`have every key once, in order, when the replica ${what}`, async () => {
+    it(`return every key once, in order, when the replica ${what}`, async () => {
       const { kv, requested } = storeOf([...localPages])
       expect(await keysOf(kv)).to.deep.equal(written)
       if (expected !== undefined) expect(requested).to.deep.equal(expected)
@@ -64,7 +64,7 @@ describe('scans of maps', () => {
     })
   }
 
-  it('read from the node itself what it has a replica of, and miss nothing while shards move', () =>
+  it('read from the local replica if there is one, and miss no key while shards move', () =>
     withTempDirectory(async (directory) => {
       const network = new MemoryNetwork({ seed: newSeed() })
       const ids = ['a', 'b', 'c']

@@ -81,7 +81,7 @@ describe('maps over the store, with more nodes than replicas', () => {
     expect(keysOf(await run('reduce', { engine: 'inline' }))).to.deep.equal(keys)
   })
 
-  it('do so with a combine that takes any order, and give what inline gives', async () => {
+  it('run locally with an unordered combine, and match the inline result', async () => {
     const holderOf = await holders()
     const mapped = await run('none')
     expect(mapped.filter(({ key, node }) => node !== holderOf(key))).to.deep.equal([])
@@ -89,7 +89,7 @@ describe('maps over the store, with more nodes than replicas', () => {
     expect(keysOf(await run('none', { engine: 'inline' }))).to.deep.equal(keysOf(mapped))
   })
 
-  it('do so as the first job of a chain', async () => {
+  it('run locally as the first job of a chain', async () => {
     const input = fromJob({ job: 'origins-reduce', input: fromKv({ prefix: 'k/' }), params: { folder: directory } })
     for (const engine of ['threads', 'inline'] as const) {
       const { output } = await first.mapReduce({ job: 'sort', input, engine, output: toArray<string>() }).result()
@@ -97,7 +97,7 @@ describe('maps over the store, with more nodes than replicas', () => {
     }
   })
 
-  it('do so with a combine that needs the order, and keep that', async () => {
+  it('run locally with an ordered combine, and preserve the order', async () => {
     const holderOf = await holders()
     const mapped = await run('combine')
     expect(mapped.map(({ key, node }) => [key, node])).to.deep.equal(keys.map((key) => [key, holderOf(key)]))
@@ -108,7 +108,7 @@ describe('maps over the store, with more nodes than replicas', () => {
     expect(keysOf(await run('reduce', {}, { faults: { 'map-0-1': 'throw' } }))).to.deep.equal(keys)
   })
 
-  it('are taken by nodes that have nothing else to do, when the one with the shard stays busy', async () => {
+  it('run on idle nodes if the node with the shard stays busy', async () => {
     const holderOf = await holders()
     // That node's only thread never returns from its first task.
     const mapped = await run('reduce', { backupAfterMs: 200 }, { gates: ['map-0-1'] })

@@ -74,8 +74,8 @@ function slowItems<Item>(make: (item: number) => Item): { items: Item[]; ticksBe
   return { items: items as unknown as Item[], ticksBefore, stop: () => clearImmediate(immediate) }
 }
 
-describe('long planning', () => {
-  it('lets the event loop turn', async () => {
+describe('planning a large input', () => {
+  it('yields to the event loop', async () => {
     const directory = await mkdtemp(join(tmpdir(), 'quorate-plans-'))
     const { items, ticksBefore, stop } = slowItems(() => 'item')
     const plan = await planItems(items, join(directory, 'job'), options({ splitBytes: 1_000_000 }))
@@ -85,7 +85,7 @@ describe('long planning', () => {
     await rm(directory, { recursive: true })
   })
 
-  it('lets the event loop turn while it takes down the state of many files', async () => {
+  it('yields to the event loop while it fingerprints many files', async () => {
     const { items, ticksBefore, stop } = slowItems((item) => ({ path: `${item}`, size: 1, modifiedMs: 1, inode: item }))
     const { digest } = await fingerprintOf(items)
     stop()
@@ -108,7 +108,7 @@ describe('splits of files', () => {
   const planFiles = (paths: string[], output: string | undefined, planOptions: PlanOptions): Promise<InputPlan> =>
     planFilesIn(paths, output, planOptions, { directory: temporary })
 
-  it('§3.5: cover every line of every file once, in order, large files cut and small ones together', async () => {
+  it('§3.5: cover every line once, in order, dividing large files and grouping small ones', async () => {
     const documents = [
       ...makeDocuments(5, 3, 20_000),
       ...makeDocuments(6, 20, 100).map(({ key, text }) => ({ key: `small-${key}`, text })),
@@ -127,7 +127,7 @@ describe('splits of files', () => {
     }
   })
 
-  it('spread many small files over many splits, in byte order also where a folder has thousands', async () => {
+  it('share many small files in byte order, even if a directory has thousands', async () => {
     const names = Array.from({ length: 4500 }, (_, number) => `${(number * 7919) % 4500}`)
     for (const name of names) await writeFile(join(directory, name), '')
     const plan = await planFiles([directory], undefined, options({ records: 'whole' }))
@@ -137,7 +137,7 @@ describe('splits of files', () => {
     )
   })
 
-  it('never cut a file whose records are whole files, and give empty files too', async () => {
+  it('never divide a file that is read as one record, and include empty files', async () => {
     await writeFile(join(directory, 'large'), 'line\n'.repeat(10_000))
     await writeFile(join(directory, 'empty'), '')
     const plan = await planFiles([directory], undefined, options({ records: 'whole' }))
@@ -147,14 +147,14 @@ describe('splits of files', () => {
     ])
   })
 
-  it('take folders below folders, in byte order of their paths', async () => {
+  it('include nested directories, in byte order of their paths', async () => {
     await mkdir(join(directory, 'b', 'c'), { recursive: true })
     for (const path of ['b/c/1', 'b/2', 'a', 'é']) await writeFile(join(directory, path), path)
     const plan = await planFiles([directory], undefined, options())
     expect((await allRecords(plan)).map((record) => record.split(' ')[1])).to.deep.equal(['a', 'b/2', 'b/c/1', 'é'])
   })
 
-  it('hazard E1.31: links that lead in circles are not followed', async () => {
+  it('hazard E1.31: do not follow cyclic links', async () => {
     await mkdir(join(directory, 'inner'))
     await writeFile(join(directory, 'inner', 'file'), 'text')
     await symlink(directory, join(directory, 'inner', 'up'))
@@ -162,7 +162,7 @@ describe('splits of files', () => {
     expect(await allRecords(plan)).to.have.length(1)
   })
 
-  it('hazard E1.31: an input that lies in the output is refused', async () => {
+  it('hazard E1.31: refuse an input inside the output', async () => {
     const output = join(directory, 'out')
     await mkdir(output)
     await writeFile(join(output, 'part-00000'), 'old')
@@ -176,7 +176,7 @@ describe('splits of files', () => {
     expect((await planFiles([join(directory, 'outer')], output, options())).splits).to.have.length(1)
   })
 
-  it('hazard E1.31: more tasks than allowed are refused', async () => {
+  it('hazard E1.31: refuse to exceed the task limit', async () => {
     await writeFile(join(directory, 'file'), 'line\n'.repeat(100))
     expect(await codeOf(planFiles([directory], undefined, options({ splitBytes: 1, maxTasks: 99 })))).to.equal(
       'TOO_MANY_TASKS',
@@ -186,13 +186,13 @@ describe('splits of files', () => {
     )
   })
 
-  it('tell of an input that is not there', async () => {
+  it('report a missing input', async () => {
     expect(await codeOf(planFiles([join(directory, 'nothing')], undefined, options()))).to.equal('INPUT_UNREADABLE')
     expect(() => fromFiles([])).to.throw(InvalidArgumentError)
     expect(() => fromFiles('')).to.throw(InvalidArgumentError)
   })
 
-  it('tell of an input that changes while the job is running', async () => {
+  it('report an input that changes while the job runs', async () => {
     const path = join(directory, 'file')
     await writeFile(path, 'one line\n')
     const read = async (): Promise<string> => codeOf(allRecords(plan))
@@ -296,7 +296,7 @@ describe('splits of keys', () => {
     })
   }
 
-  it('can be the whole store', async () => {
+  it('can cover the whole store', async () => {
     const kv = await makeKv(['a', 'b\xff', '\xff\xff', '\x00'])
     const found = await keysOf(kv, await planKeys(kv, '', { ...options(), runtime: systemRuntime }))
     expect(found.keys).to.deep.equal(['\x00', 'a', 'b\xff', '\xff\xff'])
@@ -312,7 +312,7 @@ describe('splits of keys', () => {
     for (const [number, { to }] of ranges.slice(0, -1).entries()) expect(ranges[number + 1]?.from).to.deep.equal(to)
   })
 
-  it('know the key behind a prefix, and leave the prefix as it is', () => {
+  it('compute the upper bound of a prefix without modifying the prefix', () => {
     const prefix = Buffer.from('docs/')
     expect(prefixEnd(prefix)).to.deep.equal(Uint8Array.from(Buffer.from('docs0')))
     expect(prefix.toString()).to.equal('docs/')
@@ -321,7 +321,7 @@ describe('splits of keys', () => {
     expect(prefixEnd(Buffer.alloc(0))).to.equal(undefined)
   })
 
-  it('hazard E1.31: prefixes of input and output that overlap are refused', () => {
+  it('hazard E1.31: refuse overlapping input and output prefixes', () => {
     for (const [input, output] of [
       ['doc/', 'doc/'],
       ['doc/', 'doc/out/'],

@@ -125,8 +125,8 @@ const examples: [string, Message<never>, unknown][] = (
   ] as const
 ).map(([name, message, value]) => [name, message as unknown as Message<never>, value])
 
-describe('messages of jobs', () => {
-  it('carry what earlier releases do not know only where it is needed', () => {
+describe('the job protocol', () => {
+  it('encodes fields that earlier releases do not know only if they are set', () => {
     const work = { kind: 'reduce', part: 1, output: 'pairs', nodes: ['node-1'], runs } as const
     const request = { ...base, work, settings: { skipBadRecords: 0, compress: true } }
     expect(protocol.taskRequest.decode(protocol.taskRequest.encode(request))).to.deep.equal(request)
@@ -135,11 +135,11 @@ describe('messages of jobs', () => {
   })
 
   for (const [name, message, value] of examples) {
-    it(`carries a ${name}`, () => {
+    it(`round-trips a ${name}`, () => {
       expect(message.decode(message.encode(value as never))).to.deep.equal(value)
     })
 
-    it(`hazard E1.4 E1.7: refuses a ${name} cut anywhere, or with anything behind it`, () => {
+    it(`hazard E1.4 E1.7: refuses a ${name} that is truncated or has trailing bytes`, () => {
       const bytes = message.encode(value as never)
       for (let length = 0; length < bytes.length; length++)
         expect(() => message.decode(bytes.subarray(0, length))).to.throw(CorruptionError)
@@ -177,7 +177,7 @@ describe('messages of jobs', () => {
     })
   }
 
-  it('hazard E1.8: takes no random bytes for a message and never throws anything else (random)', () => {
+  it('hazard E1.8: refuses random bytes, and throws no other kind of error (random)', () => {
     fc.assert(
       fc.property(fc.uint8Array({ maxLength: 200 }), fc.constantFrom(...examples), (bytes, [, message]) => {
         try {
@@ -190,7 +190,7 @@ describe('messages of jobs', () => {
     )
   })
 
-  it('survives any single byte changed (random)', () => {
+  it('survives a change to any single byte (random)', () => {
     fc.assert(
       fc.property(
         fc.constantFrom(...examples),
@@ -211,7 +211,7 @@ describe('messages of jobs', () => {
   })
 
   for (const id of ['', '..', '../../etc/passwd', jobId.toUpperCase(), `${jobId}0`, `${jobId}\n`]) {
-    it(`hazard E1.31: refuses ${JSON.stringify(id)} as the id of a job: it names a folder`, () => {
+    it(`hazard E1.31: refuses ${JSON.stringify(id)} as a job id, which is used as a directory name`, () => {
       expect(() => protocol.endRequest.decode(protocol.endRequest.encode({ jobId: id }))).to.throw(CorruptionError)
     })
   }
@@ -276,7 +276,7 @@ describe('the scan before decoding', () => {
     })
   }
 
-  it('holds its limits exactly', () => {
+  it('enforces its limits exactly', () => {
     const nested = (depth: number): unknown => (depth === 0 ? 1 : [nested(depth - 1)])
     scanMessagePack(encode(nested(8)), limits)
     expect(() => scanMessagePack(encode(nested(9)), limits)).to.throw(CorruptionError, /deeper/)

@@ -51,14 +51,14 @@ describe('the record of a job', () => {
   }
   const orphanOf = async (kv: ModelKV) => (await readRecord(kv, jobId)).orphan!
 
-  it('has all options that decide what tasks make', () => {
+  it('contains every option that affects the output of tasks', () => {
     const input = { kind: 'kv', prefix: Buffer.from('in/') } as const
     const given = { reducers: 3, splitBytes: 4, maxAttempts: 5, skipBadRecords: 6, backupAfterMs: 7, compress: true }
     const job = checkJob({ job: 'test', input, output: { kind: 'array', maxBytes: 8 }, ...given } as JobOptions)
     expect(jobOf(specMessage.decode(specMessage.encode(specOf(job))))).to.deep.equal(job)
   })
 
-  it('is let go of though a flush waits behind the write that is under way', async () => {
+  it('can be released while a flush is queued behind a write in flight', async () => {
     const { kv, options } = start()
     const record = JobRecord.begin(options('a'), spec(), () => {})
     record.append(planned(1))
@@ -67,7 +67,7 @@ describe('the record of a job', () => {
     expect((await JobRecord.takeOver(options('b'), await orphanOf(kv)))?.journal).to.deep.equal([planned(1)])
   })
 
-  it('is taken over by one node, which finds all that was noted, and the first can do nothing more', async () => {
+  it('is taken over by one node, which reads all recorded progress, and the old owner is fenced', async () => {
     const { kv, options } = start()
     let moved = 0
     const first = JobRecord.begin(options('a'), spec(), () => moved++)
@@ -93,7 +93,7 @@ describe('the record of a job', () => {
     expect(await kv.ttlMs(`${base}/end`)).to.be.below(60_001)
   })
 
-  it('is claimed again after a stall, when nobody has taken it', async () => {
+  it('returns to its owner after a stall if no other node has taken ownership', async () => {
     const { kv, options } = start()
     const record = JobRecord.begin(options('a'), spec(), () => expect.fail('it is still its own'))
     await record.flush()
@@ -105,7 +105,7 @@ describe('the record of a job', () => {
     expect(await kv.count()).to.equal(0)
   })
 
-  it('goes by itself when all nodes are gone', async () => {
+  it('expires if no node owns it', async () => {
     const { kv, options } = start(100)
     const record = JobRecord.begin({ ...options('a'), timing: { claimMs: 100, keepMs: 300 } }, spec(), () => {})
     await record.flush()
@@ -113,7 +113,7 @@ describe('the record of a job', () => {
     await until(async () => (await kv.count()) === 0, 'nothing is left')
   })
 
-  it('that does not fit into the store leaves nothing but its end, and says so', async () => {
+  it("reports an error if it is too large for the store, and stores only the job's outcome", async () => {
     const { kv, options } = start()
     const small = new ModelKV({ runtime: systemRuntime, store: kv.store })
     small.txn = async (request, more) => {
@@ -131,11 +131,11 @@ describe('the record of a job', () => {
   })
 })
 
-describe('the output of a job that changes hands', () => {
+describe('the output of a job that is taken over', () => {
   const info = { bytes: 4, pairs: 1, checksum: 7 }
   const { signal } = new AbortController()
 
-  it('a folder: parts stay, and the first coordinator has nothing to commit', () =>
+  it('in a directory keeps its parts, and the old coordinator cannot commit', () =>
     withTempDirectory(async (directory) => {
       const output = toFolder(join(directory, 'out'))
       const sink = (epoch: number) =>
@@ -155,7 +155,7 @@ describe('the output of a job that changes hands', () => {
       expect((await readdir(directory)).sort()).to.deep.equal(['job-1', 'job-2', 'out'])
     }))
 
-  it('a folder: what an overwrite had put aside comes back', () =>
+  it('in a directory restores the earlier output that an overwrite had moved aside', () =>
     withTempDirectory(async (directory) => {
       const path = join(directory, 'out')
       await mkdir(join(directory, `.out.${jobId}.old`))
@@ -168,7 +168,7 @@ describe('the output of a job that changes hands', () => {
       expect((await readdir(directory)).sort()).to.deep.equal(['job', 'out'])
     }))
 
-  it('keys: the first coordinator can neither commit nor take back', () =>
+  it('in the store can be neither committed nor rolled back by the old coordinator', () =>
     withTempDirectory(async (directory) => {
       const kv = new ModelKV({ runtime: systemRuntime })
       const timing = { renewMs: 60_000, expiryMs: 60_000 }

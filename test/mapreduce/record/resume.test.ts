@@ -45,7 +45,7 @@ async function filesIn(directory: string): Promise<string[]> {
   return entries.filter((entry) => entry.isFile()).map(({ parentPath, name }) => join(parentPath, name))
 }
 
-describe('a detached job of a store without replication', () => {
+describe('a detached job on a local store', () => {
   /** Closes the store while a task is running. `reopen` also checks that nothing is left behind. */
   async function interrupt(directory: string, gate: string, output: JobOutput = toFolder(join(directory, 'out'))) {
     const steered = await prepare(directory, [gate])
@@ -71,7 +71,7 @@ describe('a detached job of a store without replication', () => {
     return { ...steered, reopen, kept: await filesIn(temporaryFolder) }
   }
 
-  it('goes on by itself when the store is opened again, and counts each record once', () =>
+  it('resumes automatically when the store is reopened, and counts each record once', () =>
     withTempDirectory(async (directory) => {
       const { reopen, open, untilBegun, expectTwice } = await interrupt(directory, 'map-2', toKv({ prefix: 'out/' }))
       await open('map-2')
@@ -85,7 +85,7 @@ describe('a detached job of a store without replication', () => {
       await expectTwice('map-2')
     }))
 
-  it('makes again what was cut or changed on disk meanwhile, and nothing else', () =>
+  it('recomputes only the files that were truncated or changed meanwhile', () =>
     withTempDirectory(async (directory) => {
       const { reopen, open, kept, expectTwice } = await interrupt(directory, 'reduce-2')
       const fileOf = (name: RegExp) => kept.find((path) => name.test(path))!
@@ -110,7 +110,7 @@ describe('a detached job of a store without replication', () => {
       })
     }))
 
-  it('waits for a week, unless it is cancelled', () =>
+  it('stays resumable for a week, and can be cancelled', () =>
     withTempDirectory(async (directory) => {
       const { reopen } = await interrupt(directory, 'map-2')
       await reopen(async (store, jobId) => {
@@ -121,8 +121,8 @@ describe('a detached job of a store without replication', () => {
     }))
 })
 
-describe('what a node has kept of a job that has ended without it', () => {
-  it('goes by itself', async () => {
+describe("a node's files for a job that ended in its absence", () => {
+  it('are removed automatically', async () => {
     const timing = { ...fastTiming, coordinatorTimeoutMs: 150 }
     const cluster = await RunnerCluster.start({ nodes: 0, options: () => ({ timing }) })
     try {
@@ -140,7 +140,7 @@ describe('what a node has kept of a job that has ended without it', () => {
 })
 
 describe('quorate run --resume', () => {
-  it('goes on after SIGKILL and after Ctrl-C, for the same command alone, and leaves nothing at its end', () =>
+  it('resumes only the same command after SIGKILL or Ctrl-C, and cleans up when it finishes', () =>
     withTempDirectory(async (cwd) => {
       const { params, open, untilBegun, expectTwice } = await prepare(cwd, ['map-2', 'reduce-1'])
       const start = (reducers = 3) => {

@@ -19,7 +19,7 @@ import {
   untilPlanned,
 } from '../support/takeover-fixture.js'
 
-describe('a job outlives its coordinator', () => {
+describe('coordinator failover', () => {
   let cluster: JobCluster
   let expected: string[]
 
@@ -31,7 +31,7 @@ describe('a job outlives its coordinator', () => {
   after(() => cluster.close())
   afterEach(() => cluster.restartAll())
 
-  it('a client hands its job over, and gets the result though the node dies that had it', async () => {
+  it('a client receives the result although the node that coordinated its job dies', async () => {
     const { sent, started: began, open } = await steered(cluster, 'client', ['reduce-2'], {})
     const options = {
       job: 'steered',
@@ -66,7 +66,7 @@ describe('a job outlives its coordinator', () => {
     expect(events.at(-1)).to.include({ type: 'job-finished', outcome: 'succeeded' })
   })
 
-  it('goes on when all nodes have died and are back, with what they had done if it is detached', async () => {
+  it('a job resumes after all nodes restart, and keeps its finished work if it is detached', async () => {
     const { sent, started: began, open } = await steered(cluster, 'all', ['reduce-2'], {})
     const jobId = await cluster.run('n1', sent)
     await until(async () => (await began()).filter((name) => name.startsWith('reduce')).length === reducers)
@@ -84,7 +84,7 @@ describe('a job outlives its coordinator', () => {
     expect((await readParts(join(cluster.directory, 'all-out'))).parts).to.deep.equal(expected)
   })
 
-  it('is cancelled from any node, and nothing of it is left', async () => {
+  it('a job can be cancelled from any node, and leaves nothing behind', async () => {
     const { sent, started: began } = await steered(cluster, 'cancelled', ['map-0'], {})
     const jobId = await cluster.run('n2', sent)
     await until(async () => (await began()).length > 0, 'a map has begun')

@@ -21,7 +21,7 @@ import {
   untilPlanned,
 } from '../support/takeover-fixture.js'
 
-describe('a job outlives its coordinator', () => {
+describe('coordinator failover', () => {
   let cluster: JobCluster
   let expected: string[]
 
@@ -33,7 +33,7 @@ describe('a job outlives its coordinator', () => {
   after(() => cluster.close())
   afterEach(() => cluster.restartAll())
 
-  it('killed in a job that is sorted, or in a chain: parts keep their ranges, and earlier jobs their work', async () => {
+  it('keeps the key ranges of a sorted job, and the work of earlier jobs in a chain', async () => {
     const { sent, started: began, open } = await steered(cluster, 'sorted', ['reduce-3'], { job: 'steered-sorted' })
     const jobId = await cluster.run('n1', sent)
     // The chain is blocked between its two jobs, while the keys of the second are being sampled.
@@ -56,7 +56,7 @@ describe('a job outlives its coordinator', () => {
     expect(await began()).to.deep.equal(before)
   })
 
-  it('killed while it commits, over an earlier output', async () => {
+  it('completes an interrupted commit that overwrites an earlier output', async () => {
     const committing = await steered(cluster, 'committing', ['reduce-1'], {})
     const output = join(cluster.directory, 'committing-out')
     await mkdir(output)

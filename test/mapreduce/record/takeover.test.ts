@@ -19,7 +19,7 @@ import {
   untilPlanned,
 } from '../support/takeover-fixture.js'
 
-describe('a job outlives its coordinator', () => {
+describe('coordinator failover', () => {
   let cluster: JobCluster
   let expected: string[]
 
@@ -31,7 +31,7 @@ describe('a job outlives its coordinator', () => {
   after(() => cluster.close())
   afterEach(() => cluster.restartAll())
 
-  it('§3.3: killed in the map and in the reduce phase: nothing is done again, and logs may grow', async () => {
+  it('§3.3: repeats no work in the map or reduce phase, even if the input files have grown', async () => {
     const logs = join(cluster.directory, 'logs')
     await cp(join(cluster.directory, 'input'), logs, { recursive: true })
     const mapping = await steered(cluster, 'mapping', ['map-8'], { input: { files: logs } })
@@ -76,7 +76,7 @@ describe('a job outlives its coordinator', () => {
     expect((await readdir(cluster.directory)).filter((name) => name.startsWith('.'))).to.deep.equal([])
   })
 
-  it('killed when it has mapped, too: none of its maps runs again', async () => {
+  it('reruns none of the maps that the killed coordinator ran itself', async () => {
     const gates = [...maps, 'reduce-3']
     const { sent, started: began, open } = await steered(cluster, 'working', gates, {})
     const jobId = await cluster.run('n2', sent)
@@ -91,7 +91,7 @@ describe('a job outlives its coordinator', () => {
     expect((await began()).filter((name) => maps.includes(name))).to.deep.equal(maps)
   })
 
-  it('killed before any other node has heard of it', async () => {
+  it('works if the coordinator is killed before it contacts any other node', async () => {
     const { sent } = await steered(cluster, 'unheard', [], { job: 'slow-to-load' })
     const jobId = await cluster.run('n1', sent)
     const key = `quorate/job/{${jobId}}/options`

@@ -43,23 +43,23 @@ async function run<Value>(
   return { values, warnings: Object.keys(mapped[0]!.counters).join() }
 }
 
-describe('combine behind maps of one shard', () => {
+describe('combine after per-shard maps', () => {
   const concatenate = (left: string, right: string) => left + right
 
-  it('leaves reduce few values, none of them large, in the order of the input', async () => {
+  it('passes a few small values to reduce, in input order', async () => {
     const { values } = await run(40_000, String, concatenate)
     expect(values.join('') === [...Array(40_000).keys()].join('')).to.equal(true)
     expect(values.length).to.be.within(3, 20)
   })
 
-  it('warns when the order costs more than the input has, and only then', async () => {
+  it('warns only if preserving the order takes more bytes than the input', async () => {
     expect((await run(40, () => 'x'.repeat(20_000), concatenate)).warnings).to.include('unordered: true')
     expect((await run(40, String, concatenate)).warnings).to.equal('')
     expect((await run(140_000, () => '', concatenate)).warnings, 'much, but less than the input').to.equal('')
     expect((await run(40, () => 'x'.repeat(20_000), concatenate, { unordered: true })).warnings).to.equal('')
   })
 
-  it('gets no bytes that were a Buffer, and no values of different places', async () => {
+  it('is skipped for values that contain a Buffer or have different sort keys', async () => {
     const { values } = await run(
       4,
       (number) => ({ id: Buffer.of(number) }),
@@ -70,7 +70,7 @@ describe('combine behind maps of one shard', () => {
     expect(sorted.values).to.deep.equal(['3', '2', '1', '0'])
   })
 
-  it('is told of its mistakes, and reduce of its own, as without shards', async () => {
+  it('reports mistakes in combine and reduce as it does without shards', async () => {
     expect(`${await failureOf(run<unknown>(4, String, () => {}))}`).to.include('combine returned nothing')
     const twice = run(4, String, concatenate, { reduce: (_key, values) => [...values, ...values] })
     expect(`${await failureOf(twice)}`).to.include('can be read only once')

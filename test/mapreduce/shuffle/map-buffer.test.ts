@@ -72,7 +72,7 @@ describe('MapBuffer', () => {
     ])
   })
 
-  it('hazard E1.14: takes names of object properties as the keys that they are', () => {
+  it('hazard E1.14: treats names of object properties as ordinary keys', () => {
     const names = ['__proto__', 'constructor', 'prototype', 'toString', 'then', 'hasOwnProperty']
     const segments = fill(
       makeJob({ combine: (left, right) => (left as number) + (right as number) }),
@@ -81,7 +81,7 @@ describe('MapBuffer', () => {
     expect(groupsOf(runsOf(segments, 0))).to.have.deep.members(names.map((name) => [name, [2]]))
   })
 
-  it('keeps the values of a key in the order of the emits, over segments too', () => {
+  it('keeps the values of a key in emit order, even across segments', () => {
     const pairs = Array.from({ length: 5000 }, (_, number) => [`key-${number % 13}`, number] as const)
     const segments = fill(makeJob(), pairs, { memoryBytes: 4096 })
     expect(segments.length).to.be.greaterThan(5)
@@ -90,7 +90,7 @@ describe('MapBuffer', () => {
     }
   })
 
-  it('makes a segment before it takes more memory than allowed', () => {
+  it('spills a segment before it exceeds its memory limit', () => {
     const value = 'v'.repeat(1000)
     const pairs = Array.from({ length: 1000 }, (_, number) => [`key-${number}`, value] as const)
     for (const combine of [undefined, (left: unknown) => left]) {
@@ -100,7 +100,7 @@ describe('MapBuffer', () => {
     }
   })
 
-  it('§4.3: combines many more keys than it has room for at first, in each of its segments', () => {
+  it('§4.3: combines far more keys than its initial capacity, in every segment', () => {
     const names = Array.from(
       { length: 10_000 },
       (_, number) => `${number.toString(36)}-${number % 2 ? 'é' : 'eeeeeee'}`,
@@ -124,7 +124,7 @@ describe('MapBuffer', () => {
     }
   })
 
-  it('§4.1: puts every key into the part of its FNV-1a, or the one that partition chooses', () => {
+  it("§4.1: partitions keys by their FNV-1a hash, or by the job's partition function", () => {
     const keys = Array.from({ length: 100 }, (_, number) => `key-${number}`)
     const pairs = keys.map((key) => [key, key] as const)
     const hashed = fill(makeJob(), pairs, { partitions: 7 })
@@ -155,7 +155,7 @@ describe('MapBuffer', () => {
     expect(groupsOf(runsOf(fill(makeJob(), [['é'.repeat(32_768), 1]]), 0))[0]?.[0]).to.have.length(32_768)
   })
 
-  it('knows of emits after the end, and does not throw where nobody could catch it', () => {
+  it('records an emit after the end instead of throwing an uncatchable error', () => {
     const buffer = new MapBuffer({ job: makeJob(), partitions: 1, memoryBytes: 1000, onSegment: () => {} })
     buffer.end()
     expect(buffer.wasLate).to.equal(false)

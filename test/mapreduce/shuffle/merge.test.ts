@@ -76,7 +76,7 @@ describe('merging runs', () => {
     expect(groupsOf(toFile(makeRuns(lists)))).to.deep.equal(expectedOf(lists))
   })
 
-  it('gives byte values that stay as they are while the window moves on', () => {
+  it('returns byte values that stay intact when the window advances', () => {
     const values = Array.from({ length: 200 }, (_, number) => new Uint8Array(5000).fill(number))
     const [[, found]] = groupsOf(toFile(makeRuns([values.map((value) => ['key', [value]] as const)]))) as [
       [string, unknown[]],
@@ -86,7 +86,7 @@ describe('merging runs', () => {
     )
   })
 
-  it('reads packed runs as they were, and these are shorter', () => {
+  it('reads back compressed runs, which are smaller', () => {
     const noise = Array.from({ length: 30 }, (_, number) => createHash('sha512').update(`${number}`).digest('hex'))
     const lists = [
       ...manyLists.slice(0, 5),
@@ -104,7 +104,7 @@ describe('merging runs', () => {
     expect(groupsOf(merged)).to.deep.equal(expectedOf(manyLists))
   })
 
-  it('hazard E1.34: refuses a packed run that is malformed though its checksum is right', () => {
+  it('hazard E1.34: refuses a malformed compressed run with a valid checksum', () => {
     const whole = makeRuns([[['key', 'x'.repeat(200_000)]]], true)[0] as RunSource
     const bytes = Buffer.from(whole.bytes as Uint8Array)
     const changed = (change: (copy: Buffer) => unknown): Buffer => {
@@ -136,7 +136,7 @@ describe('merging runs', () => {
     expect(readdirSync(directory).length).to.be.greaterThan(75)
   })
 
-  it('passes over values that nobody read', () => {
+  it('skips unread values', () => {
     const merged = new MergedGroups(makeRuns(manyLists))
     const seen: string[] = []
     while (merged.next()) {
@@ -155,7 +155,7 @@ describe('merging runs', () => {
   })
 
   for (const location of ['memory', 'a file']) {
-    it(`hazard w5: tells which map's run is damaged, in ${location}, before any of it is used`, () => {
+    it(`hazard w5: names the map whose run is corrupt, in ${location}, before using any of it`, () => {
       const whole = makeRuns(manyLists.slice(0, 3))
       for (let at = 0; at < (whole[1] as RunSource).length; at += 37) {
         const copies = whole.map((run) => ({ ...run, bytes: Uint8Array.from(run.bytes as Uint8Array) }))
@@ -168,7 +168,7 @@ describe('merging runs', () => {
     })
   }
 
-  it('hazard w5: tells of a file that is shorter than it was', () => {
+  it('hazard w5: reports a truncated file', () => {
     const runs = toFile(makeRuns(manyLists.slice(0, 3)))
     const last = runs[2] as RunSource
     expect(() => groupsOf([...runs.slice(0, 2), { ...last, offset: (last.offset as number) + 10 }]))
@@ -177,7 +177,7 @@ describe('merging runs', () => {
     closeSync(files.pop() as number)
   })
 
-  it('hazard E1.34: refuses a run that lies about its lengths though its checksum is right', () => {
+  it('hazard E1.34: refuses a run with wrong lengths and a valid checksum', () => {
     for (const bytes of [
       [5, 97],
       [1, 97, 0x81],

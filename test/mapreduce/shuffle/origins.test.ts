@@ -20,10 +20,10 @@ function mapShard(job: AnyJob, map: (buffer: MapBuffer) => void, { memoryBytes =
   return runsOf(segments, 0).map((run) => ({ ...run, hasOrigins: true, isCompressed: compress }))
 }
 
-describe('origins', () => {
+describe('the origins of values', () => {
   const combine = (left: unknown, right: unknown) => [left, right].flat()
 
-  it('give the order of the input, however it is sharded, spilled, packed, merged and read (random)', () => {
+  it('preserve input order through sharding, spilling, compression, merging and reading (random)', () => {
     // Some origins are longer than the reader's window.
     const origin = fc.string({ unit: fc.constantFrom('\0', 'a', 'b', 'ÿ', 'c'.repeat(9000)), maxLength: 4 })
     const keys = ['a', 'a\0', 'b']
@@ -80,7 +80,7 @@ describe('origins', () => {
     return fc.assert(property, { seed: newSeed() })
   })
 
-  it('take a few bytes when they begin alike, one for all that combine joins, and count as memory', () => {
+  it('are prefix-compressed, are stored once per combined value, and count towards the memory limit', () => {
     const map = (buffer: MapBuffer) => {
       for (let at = 1000; at < 2000; at++) {
         buffer.setOrigin(Buffer.from(`a/long/prefix/${at}`))
@@ -94,7 +94,7 @@ describe('origins', () => {
     expect(mapShard(job, map, { memoryBytes: 3000 }).length).to.be.within(5, 20)
   })
 
-  it('of a value that was refused do not stay', () => {
+  it('are discarded for a refused value', () => {
     const runs = mapShard(makeJob(), (buffer) => {
       buffer.setOrigin(Buffer.from('record'))
       expect(() => buffer.emit('refused', new Map([[1, 2]]))).to.throw()
@@ -103,7 +103,7 @@ describe('origins', () => {
     expect(groupsOf(runs)).to.deep.equal([['key', [1]]])
   })
 
-  it('are refused when they share more than there was, or are longer than any key', () => {
+  it('are refused if their shared prefix or their length is out of range', () => {
     for (const origin of [Buffer.of(1, 0), Buffer.of(0, 0xff, 0xff, 0x7f)]) {
       const bytes = Buffer.of(1, 97, 1, ...origin, 1, 1)
       const run = { bytes, length: bytes.length, checksum: crc32(bytes), hasOrigins: true }

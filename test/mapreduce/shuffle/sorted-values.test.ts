@@ -35,7 +35,7 @@ function groupsOf(options: Partial<JobDefinition<string, Numbers>>, pairs: reado
 }
 
 describe('sortValues', () => {
-  it('gives them in order with hardly any memory, from threads and inline', async () => {
+  it('sorts values with very little memory, in threads and inline', async () => {
     const cluster = await RunnerCluster.start({ nodes: 2, workers: 1, options: () => ({ taskMemoryBytes: 1000 }) })
     try {
       const seed = newSeed()
@@ -63,7 +63,7 @@ describe('sortValues', () => {
     }
   })
 
-  it('combines only values with the same place, and tells combine their key', () => {
+  it('combines only values with the same sort key, and passes the original key to combine', () => {
     const keys = new Set<string>()
     const combine = (left: Numbers, right: Numbers, key: string): Numbers => {
       keys.add(key)
@@ -82,7 +82,7 @@ describe('sortValues', () => {
     expect([...keys]).to.deep.equal(['a\0'])
   })
 
-  it('groups any pairs by their keys, in the order of the bytes of keys, and of the numbers (random)', () => {
+  it('groups any pairs, with keys in byte order and values in numeric order (random)', () => {
     const key = fc.string({ unit: fc.constantFrom('\0', '\u0001', 'a', 'ÿ'), maxLength: 4 })
     // -0 is excluded because MessagePack encodes it as the integer 0.
     const double = fc.double({ noNaN: true }).map((value) => value + 0)
@@ -105,7 +105,7 @@ describe('sortValues', () => {
     )
   })
 
-  it('puts numbers before text, and refuses what is neither', () => {
+  it('sorts numbers before strings, and refuses other types', () => {
     const ordered = [Number.NEGATIVE_INFINITY, -1, 0, 0.5, Number.POSITIVE_INFINITY, '', 'a', 'ab', '\uffee', '😀']
     const keys = ordered.map((sortValue) => Buffer.from(toSortedKey('key', sortValue)))
     expect([...keys].sort(Buffer.compare)).to.deep.equal(keys)
@@ -117,7 +117,7 @@ describe('sortValues', () => {
         .with.property('code', 'INVALID_KEY')
   })
 
-  it('takes keys as long as any job does, and no longer ones', () => {
+  it('has the same key length limit as any other job', () => {
     const longest = '\0'.repeat(65_536)
     for (const options of [{}, { combine: (left: Numbers) => left }]) {
       expect(groupsOf(options, [[longest, 1]])).to.deep.equal([[longest, [[1]]]])
@@ -125,7 +125,7 @@ describe('sortValues', () => {
     }
   })
 
-  it('gives a key once when reduce stops early, though its values have pushed it out of the window of a file', () =>
+  it('yields a key once if reduce stops early, even after the key has left the read window', () =>
     withTempDirectory(async (directory) => {
       const values = [1, 2, 3].map((sortValue) => [sortValue, 'x'.repeat(300_000)])
       const job = makeJob({ sortValues: (value) => (value as Numbers)[0]! })

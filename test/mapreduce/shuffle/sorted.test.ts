@@ -13,7 +13,7 @@ const inOrder = (lines: readonly string[]): string =>
     .map((line) => `${line}\n`)
     .join('')
 
-describe('a job that is sorted', () => {
+describe('a sorted job', () => {
   let cluster: RunnerCluster
 
   before(async () => {
@@ -21,7 +21,7 @@ describe('a job that is sorted', () => {
   })
   after(() => cluster.close())
 
-  it('has its parts in order, and the same from threads and inline: of even, skewed, equal, few and no keys', async () => {
+  it('produces the same ordered parts in threads and inline, for uniform, skewed, equal, few and no keys', async () => {
     const seed = newSeed()
     const random = new SeededRandom(seed, 'lines')
     const word = () => random.integer(0, 2 ** 31).toString(36)
@@ -53,7 +53,7 @@ describe('a job that is sorted', () => {
     }
   })
 
-  it('takes a fair sample, whatever repeats in what a map emits', () => {
+  it('takes an unbiased sample even if a map emits a repeating pattern', () => {
     const sample = new KeySample()
     for (let at = 0; at < 64_000; at++) sample.add(`${at % 8}`)
     const counts = new Map<string, number>()
@@ -62,7 +62,7 @@ describe('a job that is sorted', () => {
     for (const count of counts.values()) expect(count).to.be.within(60, 200)
   })
 
-  it('cuts between keys, and asks maps from all over the input', () => {
+  it('chooses evenly spaced split points, and samples maps across the whole input', () => {
     const bytes = (text: string) => new TextEncoder().encode(text)
     const splitPoints = splitPointsOf([...'hgfedcba'].map(bytes), 4)
     expect(splitPoints.map(String)).to.deep.equal(['c', 'e', 'g'].map((key) => String(bytes(key))))
@@ -74,7 +74,7 @@ describe('a job that is sorted', () => {
     expect(sampledMaps(8)).to.deep.equal([1, 3, 5, 7])
   })
 
-  it('has no partition of its own', () => {
+  it('cannot have a partition function', () => {
     const job = { name: 'both', sorted: true, map: () => {}, reduce: () => {}, partition: () => 0 }
     expect(() => defineJob(job))
       .to.throw('cannot have a partition')

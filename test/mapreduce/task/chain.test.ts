@@ -32,7 +32,7 @@ describe('a chain of jobs', () => {
     return { job: cluster.first.runner.run({ ...given, output: toArray() }), folder: params.folder }
   }
 
-  it('has one result, in order, with the counters of all: from threads as inline', async () => {
+  it('has one ordered result with the counters of all jobs, in threads and inline', async () => {
     for (const source of [fromItems(texts), fromKv({ prefix: 'text/' })]) {
       const told: unknown[] = []
       for (const engine of ['threads', 'inline'] as const) {
@@ -48,7 +48,7 @@ describe('a chain of jobs', () => {
     expect(await cluster.leftovers()).to.deep.equal([])
   })
 
-  it('hands on values as they are, in their order, however many a key has, on nodes that have all jobs', async () => {
+  it('passes on any number of values per key, unchanged and in order, on nodes that have all its jobs', async () => {
     const long = 'x'.repeat(600_000)
     const values = ['12', 12, new Date(0), Uint8Array.of(65), long, { a: [null] }]
     const shown = ['12', '12', '"1970-01-01T00:00:00.000Z"', 'A', long, '{"a":[null]}']
@@ -57,25 +57,25 @@ describe('a chain of jobs', () => {
     expect(pairs).to.deep.equal(values.map((value, at) => ['all', ['all', shown[at], value]]))
   })
 
-  it('cuts values for a job that reads lines, and keeps the order of a sorted job in the middle', async () => {
+  it('splits values for a job that reads lines, and keeps the order of an intermediate sorted job', async () => {
     const given = fromJob({ job: 'relay', input: fromItems(['']), params: ['f\nb\nd', 'a\ne\nc\nb'] })
     const pairs = await pairsOf('relay', fromJob({ job: 'sort', input: given }))
     expect(pairs.map(([, record]) => (record as string[])[0]).join('')).to.equal('abbcdef')
   })
 
-  it('gives nothing for no input', async () => {
+  it('produces no output for empty input', async () => {
     for (const engine of ['threads', 'inline'] as const)
       expect((await (await rank(fromItems([]), { engine })).job.result()).output.pairs).to.deep.equal([])
   })
 
-  it('names the job and the pair at which it fails, or leaves that out', async () => {
+  it('names the job and the pair at which it fails, or skips that pair', async () => {
     const input = fromJob({ job: 'relay', input: fromItems(['']), params: ['seven', 7] })
     const options = { params: { folder: cluster.directory }, maxAttempts: 1 }
     expect(String(await failureOf(pairsOf('by-count', input, options)))).to.include('by-count: all: "seven": TypeError')
     expect(await pairsOf('by-count', input, { ...options, skipBadRecords: 1 })).to.deep.equal([['000007', 'all']])
   })
 
-  it('is refused when a job is unknown or wrong, or when it is too long', async () => {
+  it('is refused if a job is unknown or invalid, or if the chain is too long', async () => {
     const input = fromItems([''])
     const refusal = async (before: JobInput) => String(await failureOf(pairsOf('relay', before)))
     expect(await refusal(fromJob({ job: 'missing', input }))).to.include('No node has all of the jobs missing, relay')
@@ -86,7 +86,7 @@ describe('a chain of jobs', () => {
     expect(await refusal(fromJob({ job: 'relay', input: long }))).to.include('at most 32 jobs')
   })
 
-  it('maps again for the first job when the second misses what that had made', async () => {
+  it('reruns a map of the first job if its output is missing when the second job needs it', async () => {
     // The job is detached, so that all outputs are in files.
     const { job, folder: directory } = await rank(fromKv({ prefix: 'text/' }), { detached: true }, { gates: ['map-1'] })
     for await (const event of job) if (event.type === 'task-finished' && event.taskId === 'map-0') break
@@ -97,7 +97,7 @@ describe('a chain of jobs', () => {
     expect(stats.retried).to.be.above(0)
   })
 
-  it('§4.9: makes again what a lost node had of each job, and counts it once', async () => {
+  it("§4.9: recomputes a lost node's outputs for each job, and counts them once", async () => {
     const gates = ['reduce-0', 'reduce-1', 'reduce-2']
     const { job, folder: directory } = await rank(fromItems(texts), {}, { gates })
     const watching = watch(job)

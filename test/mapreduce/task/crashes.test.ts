@@ -78,7 +78,7 @@ describe('a task that fails', () => {
     expect(((await fail('value', '1000')).cause as Error).cause).to.deep.equal({ status: 503 })
   })
 
-  it('cuts off a chain of causes that never ends', async () => {
+  it('truncates an endless chain of causes', async () => {
     const { attempts } = await fail('endless', '1000')
     expect(attempts[0]?.causes).to.have.length(8)
     expect(JSON.stringify(attempts).length).to.be.below(60_000)

@@ -6,7 +6,7 @@ import { failureOf, until } from '../../support/conditions.js'
 import { oldBytes } from '../../support/garbage.js'
 
 describe('ProcessPool', () => {
-  it('ends an aborted task only when nothing is prepared for it any more: its folder is removed then', async () => {
+  it('settles an aborted task only after its preparation ends, so that its directory can be removed', async () => {
     const pool = new ProcessPool({ workers: 1, runtime: systemRuntime, taskHeapBytes: 2 ** 25, taskMemoryBytes: 1 })
     const controller = new AbortController()
     const steps: string[] = []
@@ -33,7 +33,7 @@ describe('ProcessPool', () => {
     await pool.close()
   })
 
-  it('keeps nothing of the tasks that it has had', async () => {
+  it('retains no references to finished tasks', async () => {
     const pool = new ProcessPool({ workers: 1, runtime: systemRuntime, taskHeapBytes: 2 ** 25, taskMemoryBytes: 1 })
     const limit = { timeoutMs: 60_000, signal: new AbortController().signal }
     const refused = Promise.reject(new Error('no input'))

@@ -43,7 +43,7 @@ const edges = [
   -0.1,
 ]
 
-describe('values of pairs', () => {
+describe('the value codec', () => {
   for (const value of [
     ...edges,
     Number.NaN,
@@ -65,7 +65,7 @@ describe('values of pairs', () => {
     })
   }
 
-  it('reads back whatever MessagePack carries (random)', () => {
+  it('round-trips any MessagePack value (random)', () => {
     const value = fc
       .jsonValue({ maxDepth: 4 })
       .filter((generated) => !JSON.stringify(generated).includes('"__proto__":'))
@@ -79,18 +79,18 @@ describe('values of pairs', () => {
     )
   })
 
-  it('keeps bytes as bytes, and takes undefined as null', () => {
+  it('preserves bytes, and encodes undefined as null', () => {
     expect(bytesToValue(written(new Uint8Array([1, 2, 3])))).to.deep.equal(new Uint8Array([1, 2, 3]))
     expect(bytesToValue(written(undefined))).to.equal(null)
   })
 
-  it('keeps a leading U+FEFF, also of long text within others', () => {
+  it('preserves a leading U+FEFF, even in long or nested strings', () => {
     for (const text of ['\ufeffa', `\ufeff${'a'.repeat(300)}`])
       expect(bytesToValue(written([text, { text }, text]))).to.deep.equal([text, { text }, text])
     expect(bytesToValue(written(`\ufeff${'a'.repeat(300)}`))).to.have.length(301)
   })
 
-  it('keeps dates, and the fields of an object of a class', () => {
+  it('preserves dates and the fields of class instances', () => {
     expect(bytesToValue(written([new Date(1.7e12)]))).to.deep.equal([new Date(1.7e12)])
     expect(
       bytesToValue(
