@@ -48,7 +48,7 @@ describe('the benchmark report', () => {
 })
 
 describe('the benchmark options', () => {
-  it('has the defaults of its help', () => {
+  it('have the defaults that the help states', () => {
     expect(parseOptions([])).to.deep.include({
       seconds: 5,
       callers: [1, 16, 64, 256],
@@ -68,14 +68,14 @@ describe('the benchmark options', () => {
     ['--rounds', '0'],
     ['--bogus'],
   ]) {
-    it(`refuses ${wrong.join(' ')}`, () => {
+    it(`refuse ${wrong.join(' ')}`, () => {
       expect(() => parseOptions(wrong)).to.throw(Error, wrong[0]!.slice(2))
     })
   }
 })
 
 describe('the closed loop of the benchmark', () => {
-  it('counts what completes after the warm-up and within the time, by so many callers at once', async () => {
+  it('counts the operations that complete in the measured period, at the requested concurrency', async () => {
     let clockMs = 0
     let inFlight = 0
     let maxInFlight = 0
@@ -97,7 +97,7 @@ describe('the closed loop of the benchmark', () => {
     expect(result.maxMs).to.be.at.most(7)
   })
 
-  it('ends with the error of an operation, and with a get that finds nothing', async () => {
+  it('fails if an operation fails, or if a get finds nothing', async () => {
     const failing = { put: () => Promise.reject(new Error('refused')), get: async () => undefined }
     for (const operation of ['put', 'get'] as const) {
       let failure: unknown

@@ -115,7 +115,7 @@ describe('npx quorate', function () {
     }
   })
 
-  it('works on a folder: text is safe for a terminal, and whoever reads may stop early', () =>
+  it('works on a local store, prints terminal-safe text, and tolerates a reader that stops early', () =>
     withTempDirectory(async (directory) => {
       const location = join(directory, 'store')
       const store = await openLocal({ location })
@@ -140,7 +140,7 @@ describe('npx quorate', function () {
       expect(error).to.equal('')
     }))
 
-  it('looks into the folder of a node, and makes one survivor a cluster', () =>
+  it("inspects a node's directory, and recovers a cluster from one survivor", () =>
     withTempDirectory(async (location) => {
       const open = () => openNode({ id: 'a', location, transport: tcp({ listen: '127.0.0.1:0' }), bootstrap: true })
       const node = await open()
@@ -156,7 +156,7 @@ describe('npx quorate', function () {
       await again.close()
     }))
 
-  it('ends with 2 when it is called wrongly, on one line, and makes nothing', () =>
+  it('exits with 2 and a one-line message on a usage error, and creates nothing', () =>
     withTempDirectory(async (directory) => {
       const missing = join(directory, 'missing')
       const wrong: [string[], string][] = [
@@ -183,7 +183,7 @@ describe('npx quorate', function () {
       expect((await quorate('status', '--seeds', '127.0.0.1:1', '--timeout-ms', '1')).code).to.equal(1)
     }))
 
-  it('explains each command with examples of it', async () => {
+  it('shows examples in the help of each command', async () => {
     const { out } = await quorate('--help')
     for (const [name, { summary, examples }] of Object.entries(commands)) {
       expect(out).to.include(`${name} `).and.include(summary)
@@ -193,7 +193,7 @@ describe('npx quorate', function () {
     expect((await quorate('get', '--help')).out).to.include(commands['get']!.examples[0]!)
   })
 
-  it('reaches a cluster that has certificates, and says which file is missing', () =>
+  it('connects to a cluster with certificates, and names a missing file', () =>
     withTempDirectory(async (directory) => {
       const authority = new Authority('commands')
       const [tls, own] = [authority.issue('node:a'), authority.issue('client:operator')]
@@ -213,7 +213,7 @@ describe('npx quorate', function () {
       expect(half.error).to.include('QUORATE_TLS_CA is not set')
     }))
 
-  it('backs up into standard output, a pipe, a link, and a file that its owner alone may read', () =>
+  it('backs up to standard output, a pipe, a link, and a file that only its owner can read', () =>
     withTempDirectory(async (cwd) => {
       const store = await openLocal({ location: join(cwd, 'data') })
       await store.kv.put('key', 'value')
@@ -230,7 +230,7 @@ describe('npx quorate', function () {
       expect(await readdir(cwd)).to.have.members([...backups, 'data', 'link', 'pipe'])
     }))
 
-  it('says its version, and helps with a command', async () => {
+  it('prints its version, and the help of a command', async () => {
     expect((await quorate('--version')).out).to.match(/^\d+\.\d+\.\d+\n$/)
     expect((await quorate('help', 'get')).out).to.match(/^quorate get /)
   })

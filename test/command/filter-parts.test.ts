@@ -99,7 +99,7 @@ describe('quorate map of the parts of a file', () => {
       expect(titled).to.include({ out: 'Rome\t1\n', said: '' })
     }))
 
-  it('gives what run gives for CSV, or says that it may not', () =>
+  it('matches quorate run for CSV, or warns that it may not', () =>
     withTempDirectory(async (directory) => {
       const { seed, random, pick, cut } = generator()
       for (let round = 0; round < 40; round++) {
@@ -138,7 +138,7 @@ describe('quorate map of the parts of a file', () => {
       }
     }))
 
-  it('gives what run gives for JSON, and fails for a value that is cut', () =>
+  it('matches quorate run for JSON, and fails for a truncated value', () =>
     withTempDirectory(async (directory) => {
       const { seed, random, pick, cut } = generator()
       for (let round = 0; round < 30; round++) {

@@ -34,7 +34,7 @@ function quorate(cwd: string, input: string | Buffer, ...words: string[]) {
 }
 
 describe('quorate run', () => {
-  it('runs what is there by name, over files or standard input, and prints the result or puts it into a folder', () =>
+  it('runs a built-in job on files or standard input, and prints the result or writes it to a directory', () =>
     withTempDirectory(async (directory) => {
       await writeFile(join(directory, 'a.txt'), 'the cat, and THE dog\nthe end\n')
       await writeFile(join(directory, 'sales.csv'), 'city,n\nParis,1\nBerlin,2\nParis,3\n')
@@ -49,7 +49,7 @@ describe('quorate run', () => {
       )
     }))
 
-  it('takes the layout of CSV, prints nothing but the result, and ends whatever the job has left open', () =>
+  it('accepts a CSV layout, prints only the result, and exits even if the job leaves handles open', () =>
     withTempDirectory(async (directory) => {
       const job = `import { defineJob } from 'quorate/mapreduce'
         setTimeout(() => process.exit(9), 150_000)
@@ -63,7 +63,7 @@ describe('quorate run', () => {
       expect(done.stderr).to.include('loaded').and.include('"Rome:2:3": the row has 3 cells')
     }))
 
-  it('tells what is wrong with one file, though something is to be said of each', () =>
+  it('shows a warning about one file even if many other files cause a different warning', () =>
     withTempDirectory(async (directory) => {
       for (let name = 0; name < 120; name++) await writeFile(join(directory, `${name}.csv`), 'Title\na,b\nx,1\n')
       await writeFile(join(directory, 'z.csv'), 'a,b\nTotal,1\n')
@@ -78,7 +78,7 @@ describe('quorate run', () => {
     expect(await paramsOf('{"limit":10000000000000000}')).to.deep.equal({ limit: 1e16 })
   })
 
-  it('a wrong call ends with 2 and one line that says why, before anything is read', async () => {
+  it('exits with 2 and a one-line reason on a usage error, before it reads any input', async () => {
     const wrong: [string, string][] = [
       ['nothing a.txt', 'There is no job "nothing": name a module file, or one of word-count'],
       ['grep ( a.txt', 'Invalid regular expression'],
@@ -96,7 +96,7 @@ describe('quorate run', () => {
     }
   })
 
-  it('a signal ends it, and leaves nothing', () =>
+  it('exits on a signal, and leaves no files', () =>
     withTempDirectory(async (directory) => {
       const words = [main, 'run', 'sort', '-', '--temporary', directory]
       const child = spawn(process.execPath, words, { cwd: directory, stdio: ['pipe', 'ignore', 'inherit'] })
@@ -107,7 +107,7 @@ describe('quorate run', () => {
       expect(await readdir(directory)).to.deep.equal([])
     }))
 
-  it('removes what a run has left that was killed, and leaves nothing when its reader has enough', () =>
+  it('removes the files of a killed run, and leaves none if its reader stops early', () =>
     withTempDirectory(async (directory) => {
       const start = (...more: string[]) =>
         spawn(process.execPath, [main, 'run', 'sort', '-', '--temporary', directory, ...more], { cwd: directory })
@@ -122,7 +122,7 @@ describe('quorate run', () => {
       expect(await readdir(directory)).to.deep.equal([])
     }))
 
-  it('runs a job that only the cluster has, keeps the lines of grep in order, and clears up after a killed client', () =>
+  it("runs a job that only the cluster has, keeps grep's lines in order, and cleans up after a killed client", () =>
     withTempDirectory(async (directory) => {
       const address = `127.0.0.1:${(await freePorts(1))[0]}`
       const self = { id: 'a', transport: tcp({ listen: address }), bootstrap: { nodes: [{ id: 'a', address }] } }
@@ -157,7 +157,7 @@ describe('quorate run', () => {
       }
     }))
 
-  it('tells the time that is left by all that a phase has taken', async () => {
+  it('estimates the remaining time from the elapsed time of the current phase', async () => {
     let shown = ''
     const events = new JobEvents()
     const told = events.iterate()
@@ -195,7 +195,7 @@ describe('quorate map and reduce', () => {
         expect(status).to.be.above(0)
       }))
 
-  it('load a job where the package is not installed, and write the bytes of its format as they are', () =>
+  it('load a job where the package is not installed, and write the bytes of its format unchanged', () =>
     withTempDirectory(async (cwd) => {
       const functions = 'reduce: () => 1, format: () => Uint8Array.of(255)'
       await writeFile(join(cwd, 'job.mjs'), moduleOf(functions, 'quorate/mapreduce'))
@@ -203,7 +203,7 @@ describe('quorate map and reduce', () => {
       expect([...stdout], String(stderr)).to.deep.equal([255])
     }))
 
-  it('are the halves of a job: with a sort between them the result is the same, and without one it is refused', () =>
+  it("produce the job's result with a sort between them, and refuse unsorted input", () =>
     withTempDirectory(async (directory) => {
       const text = 'the cat, and THE dog\nthe\tend\n'
       const pairs = quorate(directory, text, 'map', 'word-count').stdout
@@ -229,7 +229,7 @@ describe('quorate map and reduce', () => {
     ['sorted values', fileURLToPath(jobs['visits']!), 'visits'],
     ['keys of bytes', fileURLToPath(jobs['byte-keys']!), 'visits'],
   ] as const)
-    it(`give what run gives for ${what}`, () =>
+    it(`match quorate run for ${what}`, () =>
       withTempDirectory(async (directory) => {
         await writeFile(join(directory, 'join.mjs'), joining)
         await writeFile(join(directory, 'orders.csv'), orders)
@@ -241,7 +241,7 @@ describe('quorate map and reduce', () => {
         expect(quorate(directory, pairs.sort().join(''), 'reduce', job)).to.deep.equal(whole)
       }))
 
-  it('map CSV in the parts that an engine has cut, by the name that it tells', () =>
+  it('map the splits of a CSV file, using the file name and offset that the engine provides', () =>
     withTempDirectory(async (cwd) => {
       await writeFile(join(cwd, 'join.mjs'), joining)
       const mapFrom = (start: number, ...more: string[]) => {
@@ -331,7 +331,7 @@ describe('quorate map and reduce', () => {
       expect(Array.from(sorted, ([key, values]) => [key, [...values]])).to.deep.equal([['a', numbers]])
     }))
 
-  it('carry any key and any value', () => {
+  it('preserve any key and any value', () => {
     const seed = newSeed()
     const random = new SeededRandom(seed, 'pairs')
     const parts = ['\t', '\n', '\r', '\\', 't', 'n', 'ü', '😀', '~', '"', ' ']
@@ -359,7 +359,7 @@ describe('quorate map and reduce', () => {
     }
   })
 
-  it('read lines of any length whole, and write all of them', () =>
+  it('read and write lines of any length completely', () =>
     withTempDirectory(async (directory) => {
       const { openSync, closeSync } = await import('node:fs')
       const path = join(directory, 'lines')

@@ -26,7 +26,7 @@ const greeting = 'trap heard=1 HUP; kill -HUP $PPID; until [ $heard ]; do :; don
 const script = ['sh', '-c', `${greeting}; (echo runs; exec sleep 200); echo done`]
 
 describe('quorate lock', () => {
-  it('runs a program under a lock of a cluster: token, exit code, signals, --try, --wait, and its end with the lock', () =>
+  it('runs a program under a cluster lock (token, exit code, signals, --try, --wait), and stops it on a loss', () =>
     withTempDirectory(async (location) => {
       const transport = tcp({ listen: '127.0.0.1:0' })
       const node = await openNode({ id: 'a', location, transport, bootstrap: true })
@@ -66,7 +66,7 @@ describe('quorate lock', () => {
       }
     }))
 
-  it('runs programs one after the other on a folder', () =>
+  it('runs programs sequentially on a local store', () =>
     withTempDirectory(async (location) => {
       const text = `const { appendFileSync } = require('fs'); const log = ${JSON.stringify(join(location, 'log'))}
         appendFileSync(log, 'a'); setTimeout(() => { appendFileSync(log, 'b'); process.stdout.write(require('fs').readFileSync(log)) }, 50)`
@@ -93,7 +93,7 @@ describe('quorate lock', () => {
     }))
 
   for (const signal of ['SIGINT', 'SIGTERM', 'SIGKILL'] as const)
-    it(`leaves nothing of a script running without the lock after ${signal}`, () =>
+    it(`leaves no process of a script running without the lock after ${signal}`, () =>
       withTempDirectory(async (location) => {
         const child = start('job', '--local', location, '--', ...script)
         await once(child.stdout!, 'data')

@@ -241,7 +241,7 @@ describe('the commands for a cluster', () => {
 })
 
 describe('quorate export', () => {
-  it('leaves nothing that looks complete when it is cut short', () =>
+  it('leaves nothing that looks complete when it is interrupted', () =>
     withTempDirectory(async (directory) => {
       const store = await openLocal({ location: join(directory, 'data') })
       await Promise.all(Array.from({ length: 40 }, (_, at) => store.kv.put(`${at}`, 'v'.repeat(100_000))))

@@ -78,7 +78,7 @@ describe('docs/errors.md', () => {
     expect([...used].filter((code) => !listed.has(code))).to.deep.equal([])
   })
 
-  it('lists none that is gone', () => {
+  it('lists no code that the source has dropped', () => {
     expect([...listed].filter((code) => !used.has(code))).to.deep.equal([])
   })
 
@@ -95,7 +95,7 @@ describe('docs/errors.md', () => {
     expect([...new Set(documented)].sort()).to.deep.equal([...new Set(created)].sort())
   })
 
-  it('would find a new one', () => {
+  it('is checked by a scan that detects a new code', () => {
     expect(codesIn(`throw new RefusedError('NEW_CODE', 'text'); if (code === 'ENOENT') return`)).to.deep.equal([
       'NEW_CODE',
     ])

@@ -16,7 +16,7 @@ function codesIn(text: string): string[] {
   return [...(text.match(plainCodes) ?? []), ...listed]
 }
 
-describe('docs/hazards.md', () => {
+describe('docs/internals/hazards.md', () => {
   const explained = new Set(
     [...readFileSync(join(root, 'docs/internals/hazards.md'), 'utf8').matchAll(/^\| ([A-Za-z]\d[\d.]*) \|/gm)].map(
       ([, code]) => code!,
@@ -34,7 +34,7 @@ describe('docs/hazards.md', () => {
     expect([...missing]).to.deep.equal([])
   })
 
-  it('would find a new one', () => {
+  it('is checked by a scan that detects a new code', () => {
     expect(codesIn(`it('K9, hazards D9.99, n98 and t97: …')`)).to.deep.equal(['K9', 'D9.99', 'D9.99', 'n98', 't97'])
   })
 })

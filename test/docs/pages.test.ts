@@ -67,7 +67,7 @@ function findings(check: (text: string, page: string) => string[], checked = all
 }
 
 describe('the documentation', () => {
-  it('has links that lead somewhere', () => {
+  it('has no broken links', () => {
     expect(findings((text, page) => brokenLinks(page, text))).to.deep.equal([])
     const wrong = '# One two\n[a](#one-two) [b](#three) [c](gone.md) [d](errors.md#gone) [e](errors.md#store)'
     expect(brokenLinks('docs/new.md', wrong)).to.deep.equal(['#three', 'gone.md', 'errors.md#gone'])
@@ -85,7 +85,7 @@ describe('the documentation', () => {
     expect(missingScripts('`npm run build`, `npm run gone`')).to.deep.equal(['gone'])
   })
 
-  it(`has lines of ${maxColumns} columns at most, tables and generated pages apart`, () => {
+  it(`has lines of at most ${maxColumns} columns, except in tables and generated pages`, () => {
     const written = pages.filter((page) => !page.startsWith('docs/reference/'))
     expect(findings(wideLines, written)).to.deep.equal([])
     expect(wideLines(`| ${'a'.repeat(maxColumns)} |\n${'b'.repeat(maxColumns + 1)}`)).to.have.length(1)

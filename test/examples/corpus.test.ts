@@ -9,7 +9,7 @@ import { type Corpus, collectDocumentation, collectPaths } from '../../examples/
 
 const maxDocumentBytes = 512 * 1024
 
-describe('the text of the demo', () => {
+describe("the demo's text corpus", () => {
   let directory: string
 
   beforeEach(() => {
@@ -28,7 +28,7 @@ describe('the text of the demo', () => {
     return Buffer.concat(documents.map(({ value }) => value)).toString()
   }
 
-  it('takes Markdown, licences and declarations of installed packages, and nothing else', async () => {
+  it('includes only the Markdown, licences and declarations of installed packages', async () => {
     for (const name of [
       'one/README.md',
       'one/LICENSE',
@@ -49,7 +49,7 @@ describe('the text of the demo', () => {
     expect([files, skipped]).to.deep.equal([5, []])
   })
 
-  it('cuts a large file after line ends into parts below the limit, and loses no byte', async () => {
+  it('splits a large file at line breaks into parts below the limit, and loses no byte', async () => {
     const text = Array.from({ length: 60_000 }, (_, line) => `line number ${line} of many\n`).join('')
     const path = write('large.txt', text)
     const corpus = await collectPaths([path])
@@ -63,7 +63,7 @@ describe('the text of the demo', () => {
     expect(new Set(corpus.documents.map(({ key }) => key)).size).to.equal(corpus.documents.length)
   })
 
-  it('cuts a file of one long line at blanks, and one without blanks where it must', async () => {
+  it('splits a single long line at spaces, or at the limit if it has none', async () => {
     const words = 'word '.repeat(300_000)
     const corpus = await collectPaths([write('line.txt', words)])
     for (const { value } of corpus.documents) expect(Buffer.from(value).toString()).to.match(/^(?:word )+$/)
@@ -72,7 +72,7 @@ describe('the text of the demo', () => {
     expect(joined(await collectPaths([write('solid.txt', solid)]))).to.equal(solid)
   })
 
-  it('names what it skips, takes a file once, and goes into no node_modules and nothing hidden', async () => {
+  it('names skipped files, includes each file once, and ignores node_modules and hidden paths', async () => {
     const text = write('folder/a.txt', 'some text')
     write('folder/picture', new Uint8Array([137, 80, 0, 1]))
     write('folder/empty', '')
@@ -87,7 +87,7 @@ describe('the text of the demo', () => {
     ])
   })
 
-  it('refuses when there is no text at all', async () => {
+  it('fails if it finds no text', async () => {
     let failure: unknown
     await collectPaths([directory]).catch((error: unknown) => {
       failure = error

@@ -52,10 +52,10 @@ class Process {
   }
 }
 
-describe('the service of the examples', function () {
+describe('the example service', function () {
   this.timeout(180_000)
 
-  it('is restarted one process after the other, and no request fails or counts twice', async () => {
+  it('survives a rolling restart, in which no request fails or counts twice', async () => {
     const workspace = new Workspace('quorate-service')
     const addresses = await freeAddresses(6)
     const ids = ['a', 'b', 'c']
@@ -101,7 +101,7 @@ describe('the service of the examples', function () {
     }
   })
 
-  it('serves on for a while when it is to end, and sends new visitors elsewhere', async () => {
+  it('keeps serving after SIGTERM, while it fails the readiness probe and closes connections', async () => {
     await withTempDirectory(async (directory) => {
       const [address, http] = await freeAddresses(2)
       const port = http!.split(':')[1]!

@@ -37,7 +37,7 @@ async function checkBooks(kv: Store): Promise<Order[]> {
   return orders
 }
 
-describe('the shop of the examples', function () {
+describe('the example shop', function () {
   this.timeout(180_000)
 
   it('keeps money, stock, orders, jobs and indexes in agreement when a process is killed', () =>

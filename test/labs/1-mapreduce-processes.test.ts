@@ -105,7 +105,7 @@ describe('lab 1: MapReduce on real processes', () => {
     expect(result.stats.retried).to.be.at.least(1)
   })
 
-  it('M7, hazards p6 w3: a process that is stopped, replaced in its work, and wakes', async () => {
+  it('M7, hazards p6 w3: a paused process resumes after its work was reassigned', async () => {
     const { job, events } = run(['map-2'])
     await begun('map-2-1')
     const zombie = await nodeOf(events, 'map-2')
@@ -122,7 +122,7 @@ describe('lab 1: MapReduce on real processes', () => {
       await until(async () => (await filesOf(node)).length === 0, `${node.id} has cleaned up`)
   })
 
-  it('a coordinator that is killed: the others drop its job, no output appears', async () => {
+  it('the other nodes drop the job of a killed coordinator, and no output appears', async () => {
     cluster.run('child-0', {
       items: ['a b', 'b c', 'c d', 'd e'],
       output,

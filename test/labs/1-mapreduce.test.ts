@@ -43,7 +43,7 @@ describe('lab 1: MapReduce', () => {
     return documents.map(({ key }) => join(cluster.directory, key))
   }
 
-  it('1 TestWc: three nodes, output = sequential run', async () => {
+  it('1 TestWc: three nodes produce the output of a sequential run', async () => {
     await start({ nodes: 3, workers: 1 })
     const documents = makeDocuments(1, 8, 60_000)
     const output = join(cluster.directory, 'out')
@@ -60,7 +60,7 @@ describe('lab 1: MapReduce', () => {
     expect(stats.attempts).to.equal(8 + reducers)
   })
 
-  it('1 TestIndexer: two nodes, documents of each word sorted', async () => {
+  it('1 TestIndexer: two nodes list the sorted documents of each word', async () => {
     await start({ nodes: 2, workers: 1 })
     const documents = makeDocuments(2, 8, 40_000)
     const output = join(cluster.directory, 'out')
@@ -100,7 +100,7 @@ describe('lab 1: MapReduce', () => {
     for (const [, seen] of output.pairs) expect(seen).to.be.at.least(2)
   })
 
-  it('1 TestJobCount: each map runs exactly once while nobody fails, also with nodes that join', async () => {
+  it('1 TestJobCount: each map runs exactly once if no node fails, even while nodes join', async () => {
     const directory = await start({ nodes: 2, workers: 1 })
     const job = cluster.first.runner.run({
       job: 'markers',
@@ -122,7 +122,7 @@ describe('lab 1: MapReduce', () => {
     expect(events.filter(({ type }) => type === 'task-failed' || type === 'worker-lost')).to.deep.equal([])
   })
 
-  it('§3.6: tasks that hang are given to a second node, and whichever is first counts', async () => {
+  it('§3.6: hanging tasks run speculatively on a second node, and the first result counts', async () => {
     const directory = await start({ nodes: 2, workers: 2 })
     const job = cluster.first.runner.run({
       job: 'steered',

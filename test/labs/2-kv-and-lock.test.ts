@@ -70,10 +70,9 @@ function memoryLab(clients: number): MemoryLab {
 }
 
 describe('lab 2: key/value server', () => {
-  it('2 TestReliablePut: what put and get answer', () => forSeeds('reliable', reliablePut))
-  it('2 TestReliablePut: for every version that a key may have and that a caller may name', () =>
-    forSeeds('reliable', semantics))
-  it('2 TestReliablePut: and on an unreliable network, where every answer is still the first one', () =>
+  it('2 TestReliablePut: put and get return the expected results', () => forSeeds('reliable', reliablePut))
+  it('2 TestReliablePut: every combination of stored and expected version', () => forSeeds('reliable', semantics))
+  it('2 TestReliablePut: retries on an unreliable network return the original result', () =>
     forSeeds('unreliable', reliablePut))
 
   it('2 TestPutConcurrentReliable: the version counts the puts that succeeded', () =>
@@ -91,13 +90,13 @@ describe('lab 2: key/value server', () => {
     await memoryPutManyClients(memoryLab(20_000), 10)
   })
 
-  it('2 TestUnreliableNet: an unknown outcome is found out by trying again', async () => {
+  it('2 TestUnreliableNet: a retry reveals an unknown outcome', async () => {
     const results = await forSeeds('unreliable', (lab) => unreliableNet(lab, 40))
     // Both cases must occur: unknown outcomes that were applied, and ones that were not.
     expect(results.reduce((sum, { done }) => sum + done, 0)).to.be.greaterThan(0)
     expect(results.reduce((sum, { done, unknown }) => sum + unknown - done, 0)).to.be.greaterThan(0)
   })
-  it('2 TestUnreliableNet: without a deadline in reach nothing is in doubt', () =>
+  it('2 TestUnreliableNet: every outcome is known if the deadline is distant', () =>
     forSeeds('unreliable', unreliableNetExactlyOnce))
 })
 
@@ -109,7 +108,7 @@ describe('lab 2: key/value server, 2024', () => {
   it('2 TestUnreliableOneKey2: five clients append to one key', () => forSeeds('unreliable', appendOneKey))
   it('2 TestUnreliableOneKey2: with deadlines short enough for unknown outcomes', () =>
     forSeeds('unreliable', (lab) => appendOneKey(lab, { timeoutMs: 40 })))
-  it('2 TestMemGet2, TestMemPut2, TestMemAppend2: large values that were replaced are let go of', async () => {
+  it('2 TestMemGet2, TestMemPut2, TestMemAppend2: large values are released when they are replaced', async () => {
     await memoryLargeValues(memoryLab(2), 10 * 1024 * 1024, 1.5)
   })
   it('2 TestMemPutMany: many clients put once', async () => {

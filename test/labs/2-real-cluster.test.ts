@@ -46,14 +46,13 @@ async function onCluster<Result>(kind: Lab['network'], scenario: (lab: Lab) => P
 }
 
 describe('lab 2 on a real cluster', () => {
-  it('2 TestReliablePut: what put and get answer', () => onCluster('reliable', reliablePut))
-  it('2 TestReliablePut: for every version that a key may have and that a caller may name', () =>
-    onCluster('reliable', semantics))
-  it('2 TestReliablePut: and on an unreliable network, where every answer is still the first one', () =>
+  it('2 TestReliablePut: put and get return the expected results', () => onCluster('reliable', reliablePut))
+  it('2 TestReliablePut: every combination of stored and expected version', () => onCluster('reliable', semantics))
+  it('2 TestReliablePut: retries on an unreliable network return the original result', () =>
     onCluster('unreliable', reliablePut))
   it('2 TestPutConcurrentReliable: the version counts the puts that succeeded', () =>
     onCluster('reliable', putConcurrent))
-  it('2 TestUnreliableNet: without a deadline in reach nothing is in doubt', () =>
+  it('2 TestUnreliableNet: every outcome is known if the deadline is distant', () =>
     onCluster('unreliable', (lab) => unreliableNetExactlyOnce(lab, 25)))
   it('2 TestBasic2: one client', () => onCluster('reliable', (lab) => genericLoad(lab, 1)))
   it('2 TestConcurrent2: five clients', () => onCluster('reliable', (lab) => genericLoad(lab, 5, { randomKeys: true })))

@@ -39,7 +39,7 @@ describe('lab 3B: agreement', () => {
     lab.check(got <= 2 * sent + 10_000, `${got} bytes for ${2 * sent} of commands on their way`)
   })
 
-  scenario('3B FollowerFailure3B: goes on with one follower, not with none', { servers: 3, seeds: 100 }, (lab) => {
+  scenario('3B FollowerFailure3B: commits with one follower, but not with none', { servers: 3, seeds: 100 }, (lab) => {
     lab.one('101', 3, false)
     const leader1 = lab.checkOneLeader()
     lab.disconnect((leader1 + 1) % 3)
@@ -55,21 +55,25 @@ describe('lab 3B: agreement', () => {
     lab.check(lab.committed(index).servers === 0, 'command 104 committed without a majority')
   })
 
-  scenario('3B LeaderFailure3B: goes on without the leader, not without two', { servers: 3, seeds: 100 }, (lab) => {
-    lab.one('101', 3, false)
-    const leader1 = lab.checkOneLeader()
-    lab.disconnect(leader1)
-    lab.one('102', 2, false)
-    lab.sleep(T)
-    lab.one('103', 2, false)
-    const leader2 = lab.checkOneLeader()
-    lab.disconnect(leader2)
-    for (let server = 0; server < 3; server++) lab.start(server, '104')
-    lab.sleep(2 * T)
-    lab.check(lab.committed(4).servers === 0, 'command 104 committed without a majority')
-  })
+  scenario(
+    '3B LeaderFailure3B: commits after one leader fails, but not after two',
+    { servers: 3, seeds: 100 },
+    (lab) => {
+      lab.one('101', 3, false)
+      const leader1 = lab.checkOneLeader()
+      lab.disconnect(leader1)
+      lab.one('102', 2, false)
+      lab.sleep(T)
+      lab.one('103', 2, false)
+      const leader2 = lab.checkOneLeader()
+      lab.disconnect(leader2)
+      for (let server = 0; server < 3; server++) lab.start(server, '104')
+      lab.sleep(2 * T)
+      lab.check(lab.committed(4).servers === 0, 'command 104 committed without a majority')
+    },
+  )
 
-  scenario('3B FailAgree3B: a follower that was cut off catches up', { servers: 3, seeds: 100 }, (lab) => {
+  scenario('3B FailAgree3B: a disconnected follower catches up', { servers: 3, seeds: 100 }, (lab) => {
     lab.one('101', 3, false)
     const leader = lab.checkOneLeader()
     lab.disconnect((leader + 1) % 3)
@@ -84,7 +88,7 @@ describe('lab 3B: agreement', () => {
     lab.one('107', 3, true)
   })
 
-  scenario('3B FailNoAgree3B: no agreement while three of five are cut off', { servers: 5, seeds: 100 }, (lab) => {
+  scenario('3B FailNoAgree3B: no agreement while three of five are disconnected', { servers: 5, seeds: 100 }, (lab) => {
     lab.one('10', 5, false)
     const leader = lab.checkOneLeader()
     for (let distance = 1; distance <= 3; distance++) lab.disconnect((leader + distance) % 5)
@@ -121,7 +125,7 @@ describe('lab 3B: agreement', () => {
     lab.fail('term changed too often')
   })
 
-  scenario('3B Rejoin3B: a leader that was cut off gives up its entries', { servers: 3, seeds: 100 }, (lab) => {
+  scenario('3B Rejoin3B: a partitioned leader discards its uncommitted entries', { servers: 3, seeds: 100 }, (lab) => {
     lab.one('101', 3, true)
     const leader1 = lab.checkOneLeader()
     lab.disconnect(leader1)

@@ -4,16 +4,20 @@ import { labElectionTimeoutMs } from './support/raft-lab.js'
 import { scenario } from './support/raft-scenario.js'
 
 describe('lab 3A: elections', () => {
-  scenario('3A InitialElection3A: one leader, and terms that stay agreed', { servers: 3, seeds: 100 }, (lab) => {
-    lab.checkOneLeader()
-    lab.sleep(50)
-    const term = lab.checkTerms()
-    lab.check(term >= 1, `term is ${term}, but should be at least 1`)
-    lab.sleep(2 * labElectionTimeoutMs)
-    // The lab only warns if the term changed. Nothing has failed, so this test requires it to stay the same.
-    lab.check(lab.checkTerms() === term, 'the term changed though nothing failed')
-    lab.checkOneLeader()
-  })
+  scenario(
+    '3A InitialElection3A: one leader is elected, and all servers agree on the term',
+    { servers: 3, seeds: 100 },
+    (lab) => {
+      lab.checkOneLeader()
+      lab.sleep(50)
+      const term = lab.checkTerms()
+      lab.check(term >= 1, `term is ${term}, but should be at least 1`)
+      lab.sleep(2 * labElectionTimeoutMs)
+      // The lab only warns if the term changed. Nothing has failed, so this test requires it to stay the same.
+      lab.check(lab.checkTerms() === term, 'the term changed though nothing failed')
+      lab.checkOneLeader()
+    },
+  )
 
   scenario(
     '3A ReElection3A: a new leader after a failure, none without a quorum',
@@ -37,7 +41,7 @@ describe('lab 3A: elections', () => {
     },
   )
 
-  scenario('3A ManyElections3A: nine rounds with three of seven cut off', { servers: 7, seeds: 100 }, (lab) => {
+  scenario('3A ManyElections3A: nine rounds with three of seven disconnected', { servers: 7, seeds: 100 }, (lab) => {
     lab.checkOneLeader()
     for (let round = 0; round < 9; round++) {
       const disconnected = [lab.random.integer(0, 6), lab.random.integer(0, 6), lab.random.integer(0, 6)]

@@ -194,7 +194,7 @@ describe('lab 3C: persistence', () => {
   )
 
   scenario(
-    '3C Figure8Unreliable3C: leaders are cut off, replies come late and out of order',
+    '3C Figure8Unreliable3C: leaders are disconnected, and replies are delayed and reordered',
     { servers: 5, seeds: 20, unreliable: true },
     (lab) => {
       lab.one(fresh(lab), 1, true)

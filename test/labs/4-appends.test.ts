@@ -35,9 +35,7 @@ const appendOne = async (kv: Parameters<typeof append>[0], number: number) => {
 
 describe('lab 4 of 2021 to 2024: without snapshots', () => {
   generic('4A 2024', { name: 'TestBasic4A: one client', clerks: 1 })
-  scenario('4A 2024 TestSpeed4A: a thousand appends one after the other', { servers: 3 }, (lab) =>
-    speed(lab, appendOne),
-  )
+  scenario('4A 2024 TestSpeed4A: a thousand sequential appends', { servers: 3 }, (lab) => speed(lab, appendOne))
   generic('4A 2024', { name: 'TestConcurrent4A: many clients', clerks: 5 })
   generic('4A 2024', { name: 'TestUnreliable4A: many clients', clerks: 5, unreliable: true })
   scenario(
@@ -95,7 +93,7 @@ describe('lab 4 of 2021 to 2024: with snapshots', () => {
     { servers: 3, maxRaftState: 1000 },
     snapshotSize,
   )
-  scenario('4B 2024 TestSpeed4B: a thousand appends one after the other', { servers: 3, maxRaftState: 1000 }, (lab) =>
+  scenario('4B 2024 TestSpeed4B: a thousand sequential appends', { servers: 3, maxRaftState: 1000 }, (lab) =>
     speed(lab, appendOne),
   )
   generic('4B 2024', { name: 'TestSnapshotRecover4B: restarts, one client', clerks: 1, crash: true })

@@ -50,7 +50,7 @@ const increase = async (kv: Parameters<typeof putAt>[0], number: number) => {
 
 describe('lab 4B: replicated key/value service', () => {
   generic('4B', { name: 'Basic4B: one client', clerks: 1 })
-  scenario('4B Speed4B: a thousand puts one after the other', { servers: 3 }, (lab) => speed(lab, increase))
+  scenario('4B Speed4B: a thousand sequential puts', { servers: 3 }, (lab) => speed(lab, increase))
   generic('4B', { name: 'Concurrent4B: many clients', clerks: 5 })
   generic('4B', { name: 'Unreliable4B: many clients', clerks: 5, unreliable: true })
   scenario('4B OnePartition4B: progress in the majority only', { servers: 5, unreliable: true }, onePartition)
@@ -95,9 +95,7 @@ describe('lab 4C: replicated key/value service with snapshots', () => {
     snapshotTransfer,
   )
   scenario('4C SnapshotSize4C: snapshots have a reasonable size', { servers: 3, maxRaftState: 1000 }, snapshotSize)
-  scenario('4C Speed4C: a thousand puts one after the other', { servers: 3, maxRaftState: 1000 }, (lab) =>
-    speed(lab, increase),
-  )
+  scenario('4C Speed4C: a thousand sequential puts', { servers: 3, maxRaftState: 1000 }, (lab) => speed(lab, increase))
   generic('4C', { name: 'SnapshotRecover4C: restarts, one client', clerks: 1, crash: true })
   generic('4C', { name: 'SnapshotRecoverManyClients4C: restarts, many clients', clerks: 20, crash: true })
   generic('4C', { name: 'SnapshotUnreliable4C: many clients', clerks: 5, unreliable: true })

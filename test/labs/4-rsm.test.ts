@@ -83,14 +83,14 @@ describe('lab 4A: replicated state machine', () => {
     }
   })
 
-  scenario('4A Concurrent4A: fifty increments at once, each with an answer of its own', { servers: 3 }, async (lab) => {
+  scenario('4A Concurrent4A: fifty concurrent increments return distinct results', { servers: 3 }, async (lab) => {
     const clerks = await Promise.all(Array.from({ length: 50 }, () => lab.createClient()))
     const results = await Promise.all(clerks.map(increment))
     expect(results.sort((one, other) => one - other)).to.deep.equal(Array.from({ length: 50 }, (_, at) => at + 1))
     await checkCounter(lab, 50, 3)
   })
 
-  scenario('4A LeaderFailure4A: the others go on without the leader', { servers: 3 }, async (lab) => {
+  scenario('4A LeaderFailure4A: the other servers continue without the leader', { servers: 3 }, async (lab) => {
     const clerk = await lab.createClient()
     await increment(clerk)
     await checkCounter(lab, 1, 3)
@@ -104,7 +104,7 @@ describe('lab 4A: replicated state machine', () => {
   })
 
   scenario(
-    '4A LeaderPartition4A: what a leader alone was given never happens once its deadline is over',
+    '4A LeaderPartition4A: abandoned writes to an isolated leader never take effect',
     { servers: 3 },
     async (lab) => {
       const clerk = await lab.createClient()
@@ -140,7 +140,7 @@ describe('lab 4A: replicated state machine', () => {
   )
 
   scenario(
-    '4A LeaderPartition4A: stricter: of a clerk that gets to the others afterwards, each is done exactly once',
+    "4A LeaderPartition4A: a clerk's retries on the majority apply exactly once (stricter than the lab)",
     { servers: 3 },
     async (lab) => {
       const clerk = await lab.createClient()
@@ -158,23 +158,27 @@ describe('lab 4A: replicated state machine', () => {
     },
   )
 
-  scenario('4A RestartReplay4A: all restart, and the state is there again', { servers: 3 }, async (lab) => {
+  scenario('4A RestartReplay4A: the state is restored after all servers restart', { servers: 3 }, async (lab) => {
     await replay(lab)
   })
 
-  scenario('4A Shutdown4A: whoever waits for servers that are gone is told in time', { servers: 3 }, async (lab) => {
+  scenario('4A Shutdown4A: pending calls end in time after the servers shut down', { servers: 3 }, async (lab) => {
     const clerk = await lab.createClient()
     await increment(clerk)
     await shutDownWhileSubmitting(lab, clerk)
   })
 
-  scenario('4A RestartSubmit4A: after a restart, and again with submits under way', { servers: 3 }, async (lab) => {
-    const clerk = await replay(lab)
-    await shutDownWhileSubmitting(lab, clerk)
-    await lab.restartAll()
-    expect(await increment(clerk)).to.equal(102)
-    await checkCounter(lab, 102, 3)
-  })
+  scenario(
+    '4A RestartSubmit4A: submits work after a restart, even one with submits in flight',
+    { servers: 3 },
+    async (lab) => {
+      const clerk = await replay(lab)
+      await shutDownWhileSubmitting(lab, clerk)
+      await lab.restartAll()
+      expect(await increment(clerk)).to.equal(102)
+      await checkCounter(lab, 102, 3)
+    },
+  )
 })
 
 describe('lab 4C: replicated state machine with snapshots', () => {

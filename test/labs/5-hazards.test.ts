@@ -44,31 +44,34 @@ const steps = ['offer', 'arrive', 'fill', 'freeze', 'install', 'release', 'purge
 /** The steps during which a shard changes its owner. */
 const decisive = ['fill', 'freeze', 'install'] as const
 
-describe('hazards of shards that move', () => {
-  scenario('hazards s1, s2, s3 and s14: whoever has just done a step dies, or its whole group', {}, (lab) =>
-    withTwoGroups(lab, async (_, move) => {
-      for (const isComplete of [false, true])
-        for (const step of isComplete ? decisive : steps) {
-          const crashed: number[] = []
-          lab.onStep = ({ action }, server) => {
-            if (action !== MoveAction[step] || crashed.length > 0) return
-            const group = [...lab.groups].find(([, servers]) => servers.includes(server))![1]
-            crashed.push(...(isComplete ? group : [server]))
-            for (const each of crashed) lab.crash(each)
+describe('hazards of shard moves', () => {
+  scenario(
+    'hazards s1, s2, s3 and s14: the server that has just completed a step dies, or its whole group',
+    {},
+    (lab) =>
+      withTwoGroups(lab, async (_, move) => {
+        for (const isComplete of [false, true])
+          for (const step of isComplete ? decisive : steps) {
+            const crashed: number[] = []
+            lab.onStep = ({ action }, server) => {
+              if (action !== MoveAction[step] || crashed.length > 0) return
+              const group = [...lab.groups].find(([, servers]) => servers.includes(server))![1]
+              crashed.push(...(isComplete ? group : [server]))
+              for (const each of crashed) lab.crash(each)
+            }
+            const moved = move()
+            await lab.waitFor(
+              () => `a ${step}`,
+              async () => crashed.length > 0,
+            )
+            await lab.sleep(500)
+            await Promise.all(crashed.map((server) => lab.restart(server)))
+            await moved
           }
-          const moved = move()
-          await lab.waitFor(
-            () => `a ${step}`,
-            async () => crashed.length > 0,
-          )
-          await lab.sleep(500)
-          await Promise.all(crashed.map((server) => lab.restart(server)))
-          await moved
-        }
-    }),
+      }),
   )
 
-  scenario('hazard s4: a shard whose two groups do not reach each other stays, and all others are served', {}, (lab) =>
+  scenario('hazard s4: a shard stays if its two groups are partitioned, and all others are served', {}, (lab) =>
     withTwoGroups(lab, async (kv, move) => {
       const [controllers, ...others] = [...lab.groups.values()]
       lab.partition(others[0]!, others[1]!)
@@ -102,7 +105,7 @@ describe('hazards of shards that move', () => {
     }),
   )
 
-  scenario('hazard s10: a shard that comes back does not find what it was', {}, (lab) =>
+  scenario('hazard s10: a shard that moves back does not see its old data', {}, (lab) =>
     withTwoGroups(lab, async (kv, move) => {
       await kv.put('{big}deleted', 'old')
       await kv.put('{big}changed', 'old')
@@ -116,87 +119,87 @@ describe('hazards of shards that move', () => {
     }),
   )
 
-  scenario('hazard s11: a server gets a snapshot in the midst of a move, and leads', { maxRaftState: 1000 }, (lab) =>
-    withTwoGroups(lab, async (kv, move) => {
-      let away = -1
-      let isStalled = false
-      const [, ...sides] = [...lab.groups.values()]
-      lab.onStep = ({ action }, server) => {
-        // Stall the move until the server has caught up and the log has been compacted. A few milliseconds later, the
-        // shard would already be frozen, and the writes below would wait for it.
-        if (action === MoveAction.fill && !isStalled) {
-          isStalled = true
-          lab.partition(sides[0]!, sides[1]!)
+  scenario(
+    'hazard s11: a server installs a snapshot during a move, and becomes leader',
+    { maxRaftState: 1000 },
+    (lab) =>
+      withTwoGroups(lab, async (kv, move) => {
+        let away = -1
+        let isStalled = false
+        const [, ...sides] = [...lab.groups.values()]
+        lab.onStep = ({ action }, server) => {
+          // Stall the move until the server has caught up and the log has been compacted. A few milliseconds later, the
+          // shard would already be frozen, and the writes below would wait for it.
+          if (action === MoveAction.fill && !isStalled) {
+            isStalled = true
+            lab.partition(sides[0]!, sides[1]!)
+          }
+          if (action !== MoveAction.arrive || away >= 0) return
+          away = [...lab.groups.values()].find((servers) => servers.includes(server))!.find((each) => each !== server)!
+          lab.crash(away)
         }
-        if (action !== MoveAction.arrive || away >= 0) return
-        away = [...lab.groups.values()].find((servers) => servers.includes(server))!.find((each) => each !== server)!
-        lab.crash(away)
-      }
-      const moved = move()
-      await lab.waitFor(
-        () => 'a part',
-        async () => isStalled,
-      )
-      const before = lab.installs
-      for (let round = 0; round < 3; round++) {
-        for (const key of keys) await kv.put(`more of ${key}`, 'to make the log long')
-        await lab.sleep(1000)
-      }
-      await lab.restart(away)
-      await lab.waitFor(
-        () => 'a snapshot',
-        async () => lab.installs > before,
-      )
-      lab.connectAll()
-      const group = await moved
-      for (const server of lab.serversOf(group).filter((each) => each !== away)) {
-        lab.crash(server)
-        for (const key of bigKeys) expect((await kv.get(key))!.value.length).to.equal(20_000 * key.length)
-        await lab.restart(server)
-      }
-    }),
+        const moved = move()
+        await lab.waitFor(
+          () => 'a part',
+          async () => isStalled,
+        )
+        const before = lab.installs
+        for (let round = 0; round < 3; round++) {
+          for (const key of keys) await kv.put(`more of ${key}`, 'to make the log long')
+          await lab.sleep(1000)
+        }
+        await lab.restart(away)
+        await lab.waitFor(
+          () => 'a snapshot',
+          async () => lab.installs > before,
+        )
+        lab.connectAll()
+        const group = await moved
+        for (const server of lab.serversOf(group).filter((each) => each !== away)) {
+          lab.crash(server)
+          for (const key of bigKeys) expect((await kv.get(key))!.value.length).to.equal(20_000 * key.length)
+          await lab.restart(server)
+        }
+      }),
   )
 
   for (const step of ['install', 'freeze'] as const)
-    scenario(
-      `hazard s12: the destination is no more when the source comes back, which died at the ${step}`,
-      {},
-      (lab) =>
-        withTwoGroups(lab, async (kv, move) => {
-          const controller = await lab.controller()
-          const from = await lab.groupOf('big')
-          const to = [...lab.groups.keys()].find((group) => group !== 1 && group !== from)!
-          const others = new Set<number>()
-          for (const key of keys) if ((await lab.groupOf(key)) === to) others.add(shardOfKey(key))
-          let isDown = false
-          lab.onStep = ({ action }) => {
-            if (action !== MoveAction[step] || isDown) return
-            isDown = true
-            lab.shutDown(from)
-          }
-          const moved = move().catch((error: unknown) => error)
-          await lab.waitFor(
-            () => `the ${step}`,
-            async () => isDown,
-          )
-          if (step === 'install') {
-            expect(await moved).to.equal(to)
-            await controller.moveShard(shard, 1)
-          }
-          // Otherwise some shards would wait for the group that is down.
-          for (const other of others) await controller.moveShard(other, 1)
-          await controller.removeGroup(to)
-          await lab.waitFor(
-            () => 'the group to be gone',
-            async () => !(await lab.sizes()).has(to),
-          )
-          if (step === 'freeze') expect(await moved).to.be.instanceOf(UnavailableError)
-          await lab.startAgain(from)
-          await kv.put('{big}last', 'written')
-          // The group can be removed only after it has released all its shards.
-          await controller.removeGroup(from)
-          await lab.balanced(1)
-          expect(text((await kv.get('{big}last'))!.value)).to.equal('written')
-        }),
+    scenario(`hazard s12: the source dies at the ${step}, and restarts after the destination was removed`, {}, (lab) =>
+      withTwoGroups(lab, async (kv, move) => {
+        const controller = await lab.controller()
+        const from = await lab.groupOf('big')
+        const to = [...lab.groups.keys()].find((group) => group !== 1 && group !== from)!
+        const others = new Set<number>()
+        for (const key of keys) if ((await lab.groupOf(key)) === to) others.add(shardOfKey(key))
+        let isDown = false
+        lab.onStep = ({ action }) => {
+          if (action !== MoveAction[step] || isDown) return
+          isDown = true
+          lab.shutDown(from)
+        }
+        const moved = move().catch((error: unknown) => error)
+        await lab.waitFor(
+          () => `the ${step}`,
+          async () => isDown,
+        )
+        if (step === 'install') {
+          expect(await moved).to.equal(to)
+          await controller.moveShard(shard, 1)
+        }
+        // Otherwise some shards would wait for the group that is down.
+        for (const other of others) await controller.moveShard(other, 1)
+        await controller.removeGroup(to)
+        await lab.waitFor(
+          () => 'the group to be gone',
+          async () => !(await lab.sizes()).has(to),
+        )
+        if (step === 'freeze') expect(await moved).to.be.instanceOf(UnavailableError)
+        await lab.startAgain(from)
+        await kv.put('{big}last', 'written')
+        // The group can be removed only after it has released all its shards.
+        await controller.removeGroup(from)
+        await lab.balanced(1)
+        expect(text((await kv.get('{big}last'))!.value)).to.equal('written')
+      }),
     )
 })

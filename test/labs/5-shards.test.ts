@@ -49,12 +49,12 @@ describe('the clerks of lab 5', () => {
   })
 })
 
-describe('lab 5A: groups that come and go', () => {
+describe('lab 5A: groups that join and leave', () => {
   scenario('5A InitQuery5A: the first group has all shards', {}, async (lab) => {
     expect([...(await lab.sizes())]).to.deep.equal([[1, 12]])
   })
 
-  scenario('5A StaticOneShardGroup5A: all keys are there when the leader is not', {}, async (lab) => {
+  scenario('5A StaticOneShardGroup5A: all keys stay available without the leader', {}, async (lab) => {
     const kv = await lab.createClient()
     const values = await lab.putAll(kv)
     await lab.checkAll(kv, values)
@@ -72,21 +72,25 @@ describe('lab 5A: groups that come and go', () => {
     await lab.checkAll(kv, values)
   })
 
-  scenario('5A DeleteBasic5A: what has moved is not kept twice (hazard s13)', { maxRaftState: 10_000 }, async (lab) => {
-    const kv = await lab.createClient()
-    const values = await lab.putAll(kv, 1000)
-    await lab.sleep(flushedAfterMs)
-    const before = lab.stateBytes(0)
-    const group = await lab.join()
-    const total = () => lab.stateBytes(0) + lab.stateBytes(lab.serversOf(group)[0]!)
-    await lab.waitFor(
-      () => `at most ${before + 10_000} bytes, there are ${total()}`,
-      async () => total() <= before + 10_000,
-    )
-    await lab.checkAll(kv, values)
-  })
+  scenario(
+    '5A DeleteBasic5A: the source deletes the shards that have moved (hazard s13)',
+    { maxRaftState: 10_000 },
+    async (lab) => {
+      const kv = await lab.createClient()
+      const values = await lab.putAll(kv, 1000)
+      await lab.sleep(flushedAfterMs)
+      const before = lab.stateBytes(0)
+      const group = await lab.join()
+      const total = () => lab.stateBytes(0) + lab.stateBytes(lab.serversOf(group)[0]!)
+      await lab.waitFor(
+        () => `at most ${before + 10_000} bytes, there are ${total()}`,
+        async () => total() <= before + 10_000,
+      )
+      await lab.checkAll(kv, values)
+    },
+  )
 
-  scenario('5A JoinLeaveBasic5A: the first group leaves, and another one comes in its place', {}, async (lab) => {
+  scenario('5A JoinLeaveBasic5A: the first group leaves, and another replaces it', {}, async (lab) => {
     const kv = await lab.createClient()
     const values = await lab.putAll(kv)
     const group = await lab.join()
@@ -103,7 +107,7 @@ describe('lab 5A: groups that come and go', () => {
 
   for (const unreliable of [false, true])
     scenario(
-      `5A ManyJoinLeave${unreliable ? 'Unreliable' : 'Reliable'}5A: eight groups come and go (hazard s5)`,
+      `5A ManyJoinLeave${unreliable ? 'Unreliable' : 'Reliable'}5A: eight groups join and leave (hazard s5)`,
       { unreliable },
       async (lab) => {
         const kv = await lab.createClient()
@@ -129,7 +133,7 @@ describe('lab 5A: groups that come and go', () => {
     await lab.checkAll(kv, values)
   })
 
-  scenario('5A ProgressShutdown5A: with two of five groups down the others serve', {}, async (lab) => {
+  scenario('5A ProgressShutdown5A: three of five groups keep serving while two are down', {}, async (lab) => {
     const kv = await lab.createClient()
     const values = await lab.putAll(kv)
     const joined: number[] = []
@@ -144,7 +148,7 @@ describe('lab 5A: groups that come and go', () => {
     expect(living.size).to.be.within(30, 45)
   })
 
-  scenario('5A ProgressJoin5A: a move is not felt by other shards of its groups', {}, async (lab) => {
+  scenario('5A ProgressJoin5A: a move does not affect the other shards of its groups', {}, async (lab) => {
     const kv = await lab.createClient()
     const values = await lab.putAll(kv)
     const group = await lab.join()
@@ -177,7 +181,7 @@ describe('lab 5A: groups that come and go', () => {
   for (const clerks of [1, 10])
     for (const unreliable of [false, true])
       scenario(
-        `5A ${clerks === 1 ? 'One' : 'Many'}ConcurrentClerk${unreliable ? 'Unreliable' : 'Reliable'}5A: clerks put while groups come and go (hazard s9)`,
+        `5A ${clerks === 1 ? 'One' : 'Many'}ConcurrentClerk${unreliable ? 'Unreliable' : 'Reliable'}5A: clerks put while groups join and leave (hazard s9)`,
         { unreliable },
         (lab) =>
           withClerks(lab, clerks, 2000, async (isDone) => {
@@ -193,7 +197,7 @@ describe('lab 5A: groups that come and go', () => {
 })
 
 describe('lab 5B: controllers that fail', () => {
-  scenario('5B JoinLeave5B: a change waits for a group that is down, and then is done', {}, async (lab) => {
+  scenario('5B JoinLeave5B: a change waits for a group that is down, and then completes', {}, async (lab) => {
     const kv = await lab.createClient()
     const values = await lab.putAll(kv)
     const group = await lab.join()
@@ -216,7 +220,7 @@ describe('lab 5B: controllers that fail', () => {
     await lab.checkAll(kv, values)
   })
 
-  scenario('5B RecoverCtrler5B: controllers stop in the midst of a change (hazard s1)', {}, async (lab) => {
+  scenario('5B RecoverCtrler5B: controllers stop during a change (hazard s1)', {}, async (lab) => {
     const kv = await lab.createClient()
     const values = await lab.putAll(kv)
     const controller = await lab.controller()
@@ -262,7 +266,7 @@ describe('lab 5C: several controllers', () => {
     )
 
   scenario(
-    '5C PartitionControllerJoin5C: what an old controller began the next one ends (hazard s7)',
+    "5C PartitionControllerJoin5C: a new controller completes its predecessor's change (hazard s7)",
     {},
     async (lab) => {
       const kv = await lab.createClient()
@@ -292,7 +296,7 @@ describe('lab 5C: several controllers', () => {
     ['PartitionRecoveryReliableClerks5C', false, 5],
     ['PartitionRecoveryUnreliableClerks5C', true, 5],
   ] as const)
-    scenario(`5C ${name}: controllers are cut off again and again`, { unreliable }, async (lab) => {
+    scenario(`5C ${name}: controllers are partitioned repeatedly`, { unreliable }, async (lab) => {
       const kv = await lab.createClient()
       const values = await lab.putAll(kv)
       await withClerks(lab, clerks, 3000, async (isDone) => {
@@ -340,7 +344,7 @@ describe('the challenges of the older lab', () => {
   )
 
   scenario(
-    'Challenge2Unaffected and Challenge2Partial: shards of a dead group never come, and hold up no others (hazard s12)',
+    'Challenge2Unaffected and Challenge2Partial: the stalled shards of a dead group delay no others (hazard s12)',
     {},
     async (lab) => {
       const kv = await lab.createClient()
@@ -366,8 +370,8 @@ describe('the challenges of the older lab', () => {
   )
 })
 
-describe('what the labs leave out', () => {
-  scenario('a fourth server gets its part of the groups, and a restart moves nothing', {}, async (lab) => {
+describe('rebalancing beyond the labs', () => {
+  scenario('a fourth server gets its share of the groups, and a restart moves nothing', {}, async (lab) => {
     const kv = await lab.createClient()
     const values = await lab.putAll(kv)
     await (await lab.controller()).addGroup()
@@ -392,7 +396,7 @@ describe('what the labs leave out', () => {
   })
 
   scenario(
-    'a founder that was drained has nothing, also after a restart, and gets its part when it is taken back',
+    'a drained initial member stays empty across a restart, and gets its share when it is undrained',
     {},
     async (lab) => {
       const kv = await lab.createClient()
@@ -428,29 +432,25 @@ describe('what the labs leave out', () => {
     },
   )
 
-  scenario(
-    'a group of which one server alone is there gets no shard, and gets its share when the others come',
-    {},
-    async (lab) => {
-      const kv = await lab.createClient()
-      const values = await lab.putAll(kv)
-      const joined = lab.startServers()
-      await lab.waitFor(
-        () => 'the servers to be in the cluster',
-        async () => joined.every((server) => lab.servers[server]!.node.node?.status().state === 'member'),
-      )
-      for (const server of joined.slice(1)) lab.crash(server)
-      await lab.waitFor(
-        () => 'a second group',
-        async () => (await lab.sizes()).size === 2,
-      )
-      await lab.sleep(20_000)
-      expect((await lab.sizes()).get(1)).to.equal(12)
-      await Promise.all(joined.slice(1).map((server) => lab.restart(server)))
-      await lab.balanced(2)
-      await lab.checkAll(kv, values)
-    },
-  )
+  scenario('a group with only one running server gets no shards until the others start', {}, async (lab) => {
+    const kv = await lab.createClient()
+    const values = await lab.putAll(kv)
+    const joined = lab.startServers()
+    await lab.waitFor(
+      () => 'the servers to be in the cluster',
+      async () => joined.every((server) => lab.servers[server]!.node.node?.status().state === 'member'),
+    )
+    for (const server of joined.slice(1)) lab.crash(server)
+    await lab.waitFor(
+      () => 'a second group',
+      async () => (await lab.sizes()).size === 2,
+    )
+    await lab.sleep(20_000)
+    expect((await lab.sizes()).get(1)).to.equal(12)
+    await Promise.all(joined.slice(1).map((server) => lab.restart(server)))
+    await lab.balanced(2)
+    await lab.checkAll(kv, values)
+  })
 
   scenario('a new group waits for its third member, so that all keys survive the loss of another', {}, async (lab) => {
     const values = await lab.putAll(await lab.createClient())
@@ -468,7 +468,7 @@ describe('what the labs leave out', () => {
     await lab.checkAll(kv, values)
   })
 
-  scenario('shards leave servers that have far more to do than others, until that is no more so', {}, async (lab) => {
+  scenario('shards move off overloaded servers until the load is balanced', {}, async (lab) => {
     const kv = await lab.createClient()
     const values = await lab.putAll(kv)
     await lab.join()

@@ -37,7 +37,7 @@ async function keysOf(kv: ModelKV): Promise<string[]> {
 }
 
 describe('a database of quorate/level', () => {
-  it('keeps all of its keys, those of sublevels too, under its prefix, and touches nothing else', async () => {
+  it('keeps all its keys, including those of sublevels, under its prefix, and touches no others', async () => {
     const kv = model()
     for (const key of ['{a', '{a}', '{b}1', 'z']) await kv.put(key, 'not ours')
     const db = new QuorateLevel(kv, { prefix: '{a}:' })
@@ -54,7 +54,7 @@ describe('a database of quorate/level', () => {
     expect(Buffer.from((await kv.get('z'))!.value).toString(), 'the store stays open').to.equal('not ours')
   })
 
-  it('an iterator that fails in the midst of `nextv` gives out what it has, and goes on behind that', async () => {
+  it('returns the entries read so far if `nextv` fails partway, and continues after them', async () => {
     const kv = model()
     const db = new QuorateLevel(kv, { prefix: '{a}' })
     const names = Array.from({ length: 300 }, (_, at) => `${at}`.padStart(3, '0'))
@@ -94,7 +94,7 @@ describe('a database of quorate/level', () => {
       new QuorateLevel(kv, options)
   })
 
-  it('writes a batch in one shard as one: all of it has one revision, sublevels and chained batches too', async () => {
+  it('writes a single-shard batch atomically at one revision, including sublevels and chained batches', async () => {
     const kv = model()
     const db = new QuorateLevel(kv, { prefix: '{a}' })
     const index = db.sublevel('index')
@@ -112,7 +112,7 @@ describe('a database of quorate/level', () => {
 
   const far = Array.from({ length: 50 }, (_, at) => ({ type: 'put', key: `key ${at}`, value: 'value' }) as const)
 
-  it('refuses a batch over several shards, with nothing written, and splits it when told to', async () => {
+  it('refuses a multi-shard batch without writing, or splits it if configured to', async () => {
     const kv = model()
     const db = new QuorateLevel(kv, { prefix: 'a/', spread: true })
     const error = await failure(db.batch([...far]))
@@ -145,7 +145,7 @@ describe('a database of quorate/level', () => {
     await Promise.all([db.close(), split.close()])
   })
 
-  it('passes the store’s own options on, and has defaults for them', async () => {
+  it("forwards the store's options, and has defaults for them", async () => {
     const kv = model()
     const asked: unknown[] = []
     const { get } = kv
@@ -172,7 +172,7 @@ describe('a database of quorate/level', () => {
     await db.close()
   })
 
-  it('gives errors the codes of abstract-level, with the store’s own as the cause', async () => {
+  it("gives errors the codes of abstract-level, with the store's error as the cause", async () => {
     const kv = new ModelKV({ runtime: systemRuntime, store: new ModelStore(), maxKeyBytes: 20, maxValueBytes: 20 })
     const db = new QuorateLevel<string, string>(kv, { prefix: '{a}' })
     await db.open()
@@ -197,7 +197,7 @@ describe('a database of quorate/level', () => {
     await db.close()
   })
 
-  it('does not open while the store cannot serve, says why, and opens later', async () => {
+  it('fails to open with the cause while the store is unavailable, and opens later', async () => {
     const kv = model()
     kv.cut = 'both'
     const db = new QuorateLevel<string, string>(kv, { timeoutMs: 20 })
@@ -219,7 +219,7 @@ describe('a database of quorate/level', () => {
   })
 
   for (const reverse of [false, true]) {
-    it(`an iterator goes on behind what it gave after an error, without gap or repeat${reverse ? ', backwards' : ''}`, async () => {
+    it(`resumes an iterator after an error without gaps or duplicates${reverse ? ', backwards' : ''}`, async () => {
       const kv = model()
       const db = new QuorateLevel<string, string>(kv, { prefix: '{a}' })
       const keys = Array.from({ length: 3000 }, (_, at) => String(at).padStart(4, '0'))
@@ -247,7 +247,7 @@ describe('a database of quorate/level', () => {
     })
   }
 
-  it('seeks within its range only, and counts towards its limit what it gave before', async () => {
+  it("seeks only within an iterator's range, and counts earlier entries towards its limit", async () => {
     const db = new QuorateLevel<string, string>(model(), { prefix: '{a}' })
     await db.batch(['a', 'b', 'c', 'd', 'e'].map((key) => ({ type: 'put', key, value: key })))
     const iterator = db.keys({ gt: 'a', lte: 'd', limit: 3 })
@@ -267,7 +267,7 @@ describe('a database of quorate/level', () => {
     await db.close()
   })
 
-  it('honours conditions and times to live in a batch, for each operation or for all', async () => {
+  it('honours conditions and TTLs in a batch, per operation or for all', async () => {
     const kv = model()
     const db = new QuorateLevel<string, string>(kv)
     await db.batch([{ type: 'put', key: 'a', value: '1' }], { ttlMs: 60_000 })
@@ -285,7 +285,7 @@ describe('a database of quorate/level', () => {
     expect(await db.getMany(['a', 'b'])).to.deep.equal(['2', '1'])
   })
 
-  it('keeps to conditions when a hook adds operations, of the database or of a sublevel', async () => {
+  it('honours conditions when a hook of the database or a sublevel adds operations', async () => {
     const db = new QuorateLevel<string, string>(model())
     const people = db.sublevel('people') as unknown as typeof db
     const names = db.sublevel('names')
@@ -302,7 +302,7 @@ describe('a database of quorate/level', () => {
     }
   })
 
-  it('takes batches as large as packages write them', async () => {
+  it('accepts batches as large as those that other packages write', async () => {
     const db = new QuorateLevel<string, string>(model())
     const operations = Array.from({ length: 16_000 }, (_, at) => ({ type: 'put', key: `${at}`, value: 'x' }) as const)
     await db.batch([...operations])
@@ -321,7 +321,7 @@ describe('a database of quorate/level', () => {
     expect(await db.getMany(['a', 'b'])).to.deep.equal(['1', '1'])
   })
 
-  it('closes when what is under way is done, and a closed store is told as such', async () => {
+  it('waits for a write in flight before it closes', async () => {
     const kv = model()
     const db = new QuorateLevel<string, string>(kv, { timeoutMs: 5000 })
     await db.open()
@@ -337,7 +337,7 @@ describe('a database of quorate/level', () => {
     await Promise.all([write, closed])
   })
 
-  it('is told of wrong options, and that the store below was closed', () =>
+  it('reports invalid options and a closed underlying store', () =>
     withTempDirectory(async (location) => {
       const store = await openLocal({ location })
       const db = new QuorateLevel<string, string>(store.kv)
@@ -352,7 +352,7 @@ describe('a database of quorate/level', () => {
       await db.close()
     }))
 
-  it('says of itself what is true', () => {
+  it('declares its features in `supports`', () => {
     const { supports } = new QuorateLevel(model())
     expect(supports).to.include({
       implicitSnapshots: false,

@@ -12,7 +12,7 @@ const program = fileURLToPath(new URL('../../scripts/test-level.js', import.meta
 describe('abstract-level’s own suite', function () {
   this.timeout(300_000)
 
-  it('passes on three replicas and four shards in memory, whole', async () => {
+  it('passes completely on three replicas and four shards in memory', async () => {
     const { stdout } = await promisify(execFile)(
       process.execPath,
       [program, '--on', 'memory', '--layout', 'colocated'],

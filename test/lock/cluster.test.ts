@@ -8,7 +8,7 @@ import { threadModes } from '../support/thread-mode.js'
 
 for (const thread of threadModes)
   describe(`locks on a cluster of three nodes with thread: ${thread}`, () => {
-    it('hazard l5: a lock outlives the leader of its group, and passes on with a greater token', () =>
+    it("hazard l5: a lock survives the loss of its group's leader, and the next holder gets a greater token", () =>
       withCluster(
         3,
         async (cluster) => {

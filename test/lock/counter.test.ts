@@ -14,7 +14,7 @@ import { withTempDirectory } from '../support/directories.js'
 const ttlMs = 2000
 const stops = 3
 
-it('a guarded counter on processes that are stopped for longer than their lease never counts twice', () => {
+it('a guarded counter never counts twice when processes are paused for longer than their lease', () => {
   return withTempDirectory(async (location) => {
     const transport = tcp({ listen: '127.0.0.1:0' })
     const node = await openNode({ id: 'a', location, transport, bootstrap: true })

@@ -8,7 +8,7 @@ import { rejection, World } from './support/world.js'
 const name = '{order 7}'
 
 describe('the guard of a lock', () => {
-  it('lets the holder write, over renewals and while others wait, and nobody whose grant is over', async () => {
+  it("accepts the holder's writes across renewals and while others wait, and refuses former holders", async () => {
     const world = new World(1)
     const [a, b] = [world.client('a'), world.client('b')]
     const first = await world.runtime.settle(a.locks.acquire(name))
@@ -31,7 +31,7 @@ describe('the guard of a lock', () => {
     expect(world.keys, 'the state alone is left').to.equal(1)
   })
 
-  it('refuses a holder that was paused and awakes after the lock went to another', async () => {
+  it('refuses a paused holder that resumes after another process has acquired the lock', async () => {
     const world = new World(2)
     const [a, b] = [world.client('a'), world.client('b')]
     const first = await world.runtime.settle(a.locks.acquire(name))
@@ -47,7 +47,7 @@ describe('the guard of a lock', () => {
     expect(second.held).to.equal(true)
   })
 
-  it('on a network that loses messages: the revision of the guard is the token, and each write under it is of one reign', async () => {
+  it('keeps the writes of successive holders apart, in token order, on a lossy network', async () => {
     const seed = newSeed()
     const world = new World(seed)
     const clients = ['a', 'b', 'c'].map((each) => world.client(each, { faults: unreliableFaults }))
@@ -72,7 +72,7 @@ describe('the guard of a lock', () => {
     expect(Buffer.from(writes!.value).toString()).to.equal('30')
   })
 
-  it('is what a callback hands to a write; the bare token is refused, with a word for what to take', async () => {
+  it('can be passed to a write by the callback, while a bare token is refused with advice', async () => {
     const world = new World(4)
     const { locks, kv } = world.client('a')
     const refused = await world.runtime.settle(
@@ -90,7 +90,7 @@ describe('the guard of a lock', () => {
     )
   })
 
-  it('is for names with a tag, and says so', async () => {
+  it('requires a name with a tag, and explains that in its error', async () => {
     const world = new World(3)
     const { locks } = world.client('a')
     for (const untagged of ['l', 'a{b', 'a}b', '{}', 'a{}b']) {

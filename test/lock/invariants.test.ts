@@ -241,7 +241,7 @@ describe('lock invariants L1 to L6 under faults', () => {
     expect(total.staleWritesRefused, 'without the fence these writes would have been accepted').to.be.greaterThan(5)
   })
 
-  it('run the same way twice', async () => {
+  it('are checked by a deterministic simulation', async () => {
     for (const seed of [3, 4]) expect((await runSeed(seed)).trace).to.equal((await runSeed(seed)).trace)
   })
 })

@@ -14,8 +14,8 @@ import { rejection, World } from './support/world.js'
 
 const ttlMs = 3000
 
-describe('a lock that is shared', () => {
-  it('lets readers in together, and a writer alone, in the order in which they came', async () => {
+describe('a read-write lock', () => {
+  it('admits readers together and writers alone, in arrival order', async () => {
     const world = new World(1)
     const inside = new Set<string>()
     const order: string[] = []
@@ -49,7 +49,7 @@ describe('a lock that is shared', () => {
     expect(world.keys).to.equal(0)
   })
 
-  it('tryAcquire joins readers, but not before a writer who waits', async () => {
+  it('lets tryAcquire join readers, but not overtake a waiting writer', async () => {
     const world = new World(2)
     const [a, b, c] = ['a', 'b', 'c'].map((name) => world.client(name, { ttlMs }).locks)
     await world.runtime.settle(async () => {
@@ -94,7 +94,7 @@ describe('a semaphore', () => {
     expect(world.keys).to.equal(0)
   })
 
-  it('gives a dead holder’s permit on, and one whose caller gave up in the midst of it', async () => {
+  it('frees the permit of a dead holder, and of an acquisition that times out', async () => {
     const world = new World(4)
     const [a, b, c] = ['a', 'b', 'c'].map((name) => world.client(name, { ttlMs }))
     const take = (client: typeof a) => client!.locks.semaphore('s', 1).acquire()
@@ -122,7 +122,7 @@ describe('a semaphore', () => {
 })
 
 describe('an election', () => {
-  it('has one leader at a time; observers are told of each, and of none', async () => {
+  it('has one leader at a time, and notifies observers of each leader and each vacancy', async () => {
     const world = new World(5)
     const [a, b, watcher] = ['a', 'b', 'watcher'].map((name) => world.client(name, { ttlMs }))
     const seen: (string | null)[] = []
@@ -158,7 +158,7 @@ describe('an election', () => {
 })
 
 describe('several locks at once', () => {
-  it('are never a deadlock, in whatever order they are named', async () => {
+  it('never deadlock, in whatever order they are named', async () => {
     const world = new World(6)
     const names = ['a', 'b', 'c']
     let inside = 0
@@ -181,7 +181,7 @@ describe('several locks at once', () => {
     expect(world.keys).to.equal(0)
   })
 
-  it('are taken anew when the first was lost during the wait for the second', async () => {
+  it('are acquired again if the first is lost while waiting for the second', async () => {
     const world = new World(7)
     const [a, b] = ['a', 'b'].map((name) => world.client(name, { ttlMs }).locks)
     await world.runtime.settle(async () => {
@@ -196,7 +196,7 @@ describe('several locks at once', () => {
     })
   })
 
-  it('are all had or none, and lost with the first', async () => {
+  it('are acquired all or none, and count as lost if any one is lost', async () => {
     const world = new World(7)
     const [a, b] = ['a', 'b'].map((name) => world.client(name, { ttlMs }))
     const taken = await world.runtime.settle(b!.locks.acquire('b'))
@@ -215,8 +215,8 @@ describe('several locks at once', () => {
   })
 })
 
-describe('what operators see and do', () => {
-  it('who has a lock and who waits, as a list and as it changes; a dead holder by its lease', async () => {
+describe('lock administration', () => {
+  it('lists and watches holders and waiters, and identifies a dead holder by its lease', async () => {
     const world = new World(8)
     const [a, b, c] = ['a', 'b', 'c'].map((name) => world.client(name, { ttlMs }))
     const told: LockInspection[] = []
@@ -245,7 +245,7 @@ describe('what operators see and do', () => {
     expect(await world.runtime.settle(watching)).to.include({ code: 'CLOSED' })
   })
 
-  it('since when somebody waits counts from the queue on, also once it holds, for each kind', async () => {
+  it('reports when a caller joined the queue, even after it acquires, for each kind of lock', async () => {
     const world = new World(13)
     const [a, b] = ['a', 'b'].map((name) => world.client(name, { ttlMs }).locks)
     // Start both sessions before the rest of the test.
@@ -362,7 +362,7 @@ describe('what operators see and do', () => {
     expect(leader.signal.reason).to.include({ why: 'revoked' })
   })
 
-  it('a session that cannot reach the store is suspended first, and lost only then', async () => {
+  it('a session that cannot reach the store is suspended before it is lost', async () => {
     const world = new World(10)
     const { locks, kv } = world.client('a', { ttlMs })
     const events: string[] = []
@@ -387,7 +387,7 @@ describe('what operators see and do', () => {
 })
 
 describe('the session of a process', () => {
-  it('is one for all locks with the same lease, which are lost together and given back one by one', async () => {
+  it('is shared by all locks with the same lease, which are lost together but released individually', async () => {
     const world = new World(14)
     const { locks, process, kv } = world.client('a', { ttlMs })
     const take = async () => [
@@ -417,8 +417,8 @@ describe('the session of a process', () => {
   })
 })
 
-describe('what stays behind', () => {
-  it('a thousand names, each used once by processes that die in all ways, leave nothing after a lease', async () => {
+describe('lock cleanup', () => {
+  it('a thousand locks whose processes die in various ways leave no keys after their leases expire', async () => {
     const world = new World(11)
     for (let number = 0; number < 100; number++) {
       const { locks, process, kv } = world.client(`${number}`, { ttlMs })
@@ -441,7 +441,7 @@ describe('what stays behind', () => {
     expect(world.store.leases.size).to.equal(0)
   })
 
-  it('a session that is no longer used ends by itself, and the next lock begins another', async () => {
+  it('an idle session ends automatically, and the next lock starts a new one', async () => {
     const world = new World(12)
     const { locks, kv } = world.client('a', { ttlMs })
     await world.runtime.settle(locks.lock('l').run(() => {}))
@@ -456,7 +456,7 @@ describe('what stays behind', () => {
 })
 
 describe('createFence', () => {
-  it('refuses a token smaller than the greatest that it has seen, also in another process', async () => {
+  it('refuses a token below the greatest that it has seen, even in another process', async () => {
     const world = new World(13)
     const [a, b] = ['a', 'b'].map((name) => world.client(name, { ttlMs }))
     const handles: LockHandle[] = []
@@ -480,8 +480,8 @@ describe('createFence', () => {
   })
 })
 
-describe('what a holder has', () => {
-  it('a scope that can be spread with its signal, also of a lock without a guard', async () => {
+describe('a lock holder', () => {
+  it('gets a scope that can be spread and keeps its signal, even if the lock has no guard', async () => {
     const world = new World(20)
     const spread = await world.runtime.settle(
       world
@@ -493,7 +493,7 @@ describe('what a holder has', () => {
     expect(spread.signal).to.equal(spread.handle.signal)
   })
 
-  it('writes of its own, which are refused once the lock is given back', async () => {
+  it('has fenced writes, which are refused after the release', async () => {
     const world = new World(21)
     const { locks, kv } = world.client('a')
     await world.runtime.settle(async () => {
@@ -508,7 +508,7 @@ describe('what a holder has', () => {
     })
   })
 
-  it('events for its wait, its grant and its release', async () => {
+  it('gets events for its wait, its grant and its release', async () => {
     const world = new World(22)
     const [a, b] = ['a', 'b'].map((name) => world.client(name).locks)
     const told: string[] = []
@@ -524,7 +524,7 @@ describe('what a holder has', () => {
     expect(told).to.deep.equal(['l behind 1', 'acquired l', 'released l'])
   })
 
-  it('the lock delay to stop in, between the word of its loss and the next holder; a release has no delay', async () => {
+  it('has lockDelayMs to stop between a loss and the next grant, while a release has no delay', async () => {
     const world = new World(23)
     const { runtime } = world
     const lockDelayMs = 20_000

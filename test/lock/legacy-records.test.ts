@@ -15,8 +15,8 @@ async function writeLegacyRecord(kv: KV, name: string): Promise<void> {
   await kv.put(`quorate/guard/quorate/lock/${name}`, '')
 }
 
-describe('records of earlier builds', () => {
-  it('keep their lock for its lease, and are gone then, whoever asks and for how short', async () => {
+describe('legacy lock records', () => {
+  it('hold their lock for one lease and then expire, even if each caller tries only briefly', async () => {
     const world = new World(1)
     const { kv } = world.client('before')
     for (const name of ['l', '{l}', 'another']) await world.runtime.settle(writeLegacyRecord(kv, name))
@@ -33,7 +33,7 @@ describe('records of earlier builds', () => {
     expect(world.keys).to.equal(0)
   })
 
-  it('keep it while a process of such a build renews them', async () => {
+  it('hold their lock while an older process renews them', async () => {
     const world = new World(2)
     const { kv } = world.client('before')
     for (let round = 0; round < 6; round++) {
@@ -47,7 +47,7 @@ describe('records of earlier builds', () => {
     })
   })
 
-  it('are of the dead in a folder that has one owner', () =>
+  it('are discarded in a local store, where their holder must be dead', () =>
     withTempDirectory(async (location) => {
       const before = await openLocal({ location })
       await writeLegacyRecord(before.kv, 'l')

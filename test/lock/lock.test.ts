@@ -19,7 +19,7 @@ const ttlMs = 3000
 
 describe('lock', () => {
   describe('acquire and release', () => {
-    it('grants a free lock, and leaves nothing in the store when it is given back', async () => {
+    it('grants a free lock, and leaves nothing in the store after the release', async () => {
       const world = new World(1)
       const { locks } = world.client('a')
       const handle = await world.runtime.settle(locks.acquire('l'))
@@ -36,7 +36,7 @@ describe('lock', () => {
       expect(await world.runtime.settle(handle.release())).to.deep.equal({ released: true })
     })
 
-    it('keeps a lock far beyond its ttl by renewal, and nobody else gets it', async () => {
+    it('holds a lock exclusively far beyond its TTL by renewing it', async () => {
       const world = new World(2)
       const a = world.client('a', { ttlMs })
       const b = world.client('b', { ttlMs })
@@ -80,7 +80,7 @@ describe('lock', () => {
       })
     })
 
-    it('tryAcquire does not barge in front of those who wait', async () => {
+    it('tryAcquire does not overtake waiters', async () => {
       const world = new World(5)
       const a = world.client('a')
       const b = world.client('b')
@@ -96,7 +96,7 @@ describe('lock', () => {
       })
     })
 
-    it('a process that never saw the holder live takes over from a dead one with its first try, once the lease is over', async () => {
+    it("a new process acquires a dead holder's lock on its first attempt once the lease has expired", async () => {
       const world = new World(6)
       const a = world.client('a', { ttlMs })
       await world.runtime.settle(a.locks.acquire('l'))
@@ -117,7 +117,7 @@ describe('lock', () => {
       expect(await world.runtime.settle(locks.tryAcquire('l'))).to.equal(null)
     })
 
-    it('disposes', async () => {
+    it('releases the lock on disposal', async () => {
       const world = new World(8)
       const { locks } = world.client('a')
       const handle = await world.runtime.settle(locks.acquire('l'))
@@ -155,7 +155,7 @@ describe('lock', () => {
   })
 
   describe('the lease', () => {
-    it('hazard p10: is lost while the holder does not run, and the signal says so when it does again', async () => {
+    it('hazard p10: is lost while the holder is paused, and the signal aborts when it resumes', async () => {
       const world = new World(10)
       const a = world.client('a', { ttlMs })
       const b = world.client('b', { ttlMs })
@@ -174,7 +174,7 @@ describe('lock', () => {
       expect(next.held).to.equal(true)
     })
 
-    it('is lost while the event loop is really blocked: at once, before any timer could run', async () => {
+    it('is seen as lost right after the event loop was blocked, before any timer runs', async () => {
       const kv = new ModelKV({ runtime: systemRuntime })
       const locks = createLocks(kv, { session: { ttlMs: 100 } })
       const handle = await locks.acquire('l')
@@ -188,7 +188,7 @@ describe('lock', () => {
       await locks.close()
     })
 
-    it('hazard l2: is lost when the store cannot be reached, before anybody else can have the lock', async () => {
+    it('hazard l2: is lost when the store is unreachable, before another process can acquire the lock', async () => {
       const world = new World(11)
       const a = world.client('a', { ttlMs })
       const b = world.client('b', { ttlMs })
@@ -224,7 +224,7 @@ describe('lock', () => {
       })
     })
 
-    it('is counted from before what granted or renewed it was sent, not from the answer', async () => {
+    it('is measured from the request that granted or renewed it, not from the response', async () => {
       const world = new World(13)
       const faults = { minimumDelayMs: 150, maximumDelayMs: 150 }
       const lostAtMs = async (name: string, cutAtMs: number) => {
@@ -241,7 +241,7 @@ describe('lock', () => {
       expect(await lostAtMs('after that', 1400)).to.be.within(1000 + ttlMs * 0.9, 1000 + ttlMs * 0.9 + 2)
     })
 
-    it('is not revived by an answer that comes after the loss', async () => {
+    it('is not revived by a response that arrives after the loss', async () => {
       const world = new World(17)
       const a = world.client('a', { ttlMs })
       const handle = await world.runtime.settle(a.locks.acquire('l'))
@@ -253,7 +253,7 @@ describe('lock', () => {
       expect(handle.held).to.equal(false)
     })
 
-    it('hazard D9.64: is not handed out when it was over before the answer came', async () => {
+    it('hazard D9.64: is not granted if it expired before the response arrived', async () => {
       const world = new World(14)
       const a = world.client('a', { ttlMs: 300, faults: { minimumDelayMs: 1, maximumDelayMs: 1 } })
       // The response to the acquiring write waits in a paused process for longer than the lease.
@@ -268,7 +268,7 @@ describe('lock', () => {
       expect(handle.token).to.equal(BigInt(world.record().holder!.token))
     })
 
-    it('is lost when somebody takes the record away', async () => {
+    it('is lost when its record is deleted', async () => {
       const world = new World(15)
       const a = world.client('a', { ttlMs })
       const handle = await world.runtime.settle(a.locks.acquire('l'))
@@ -280,7 +280,7 @@ describe('lock', () => {
   })
 
   describe('release', () => {
-    it('hazard l4: after the loss reports it, and leaves the next holder alone', async () => {
+    it('hazard l4: reports an earlier loss, and does not affect the next holder', async () => {
       const world = new World(20)
       const a = world.client('a', { ttlMs })
       const b = world.client('b', { ttlMs })
@@ -296,7 +296,7 @@ describe('lock', () => {
       expect(BigInt(world.record().holder!.token)).to.equal(next.token)
     })
 
-    it('hazard l3: whose answer was lost is found out by reading', async () => {
+    it('hazard l3: determines its outcome by a read if its response is lost', async () => {
       const world = new World(21)
       const a = world.client('a', { ttlMs })
       const handle = await world.runtime.settle(a.locks.acquire('l'))
@@ -313,7 +313,7 @@ describe('lock', () => {
       expect(world.keys).to.equal(0)
     })
 
-    it('while the store is out of reach ends with the lease, reports the doubt, and tidies up when it can', async () => {
+    it('reports a loss at the end of the lease if the store is unreachable, and cleans up later', async () => {
       const world = new World(22)
       const a = world.client('a', { ttlMs })
       const handle = await world.runtime.settle(a.locks.acquire('l'))
@@ -329,7 +329,7 @@ describe('lock', () => {
   })
 
   describe('waiters', () => {
-    it('hazard l3: an acquire whose answer was lost finds itself by its nonce, and takes the lock once', async () => {
+    it('hazard l3: an acquire whose response was lost finds its entry by nonce, and takes the lock once', async () => {
       const world = new World(30)
       const a = world.client('a', { ttlMs })
       world.onChange = () => {
@@ -345,7 +345,7 @@ describe('lock', () => {
       expect(await world.runtime.settle(handle.release())).to.deep.equal({ released: true })
     })
 
-    it('a lock taken in doubt, lost and taken again is no old acquaintance to a watcher who slept in between', async () => {
+    it("a paused waiter does not mistake a holder's new grant for its earlier, expired one", async () => {
       const world = new World(41)
       const a = world.client('a', { ttlMs })
       const b = world.client('b', { ttlMs })
@@ -374,7 +374,7 @@ describe('lock', () => {
       expect((await world.runtime.settle(watching)).held).to.equal(true)
     })
 
-    it('an aborted acquire whose answer was lost leaves neither holder nor waiter', async () => {
+    it('an aborted acquire whose response was lost leaves neither holder nor waiter', async () => {
       for (const taken of [false, true]) {
         const world = new World(31)
         const a = world.client('a', { ttlMs })
@@ -396,7 +396,7 @@ describe('lock', () => {
       }
     })
 
-    it('an acquiring write that arrives after its caller gave up is taken back', async () => {
+    it('an acquiring write that arrives after its caller gave up is undone', async () => {
       const world = new World(32)
       const a = world.client('a', { ttlMs, faults: { minimumDelayMs: 1, maximumDelayMs: 1 } })
       const b = world.client('b', { ttlMs })
@@ -445,7 +445,7 @@ describe('lock', () => {
       })
     })
 
-    it('a release is taken by the next waiter within two round trips, however long the lock was held, and so is the one after that', async () => {
+    it('each waiter acquires within two round trips of the release, however long the lock was held', async () => {
       const world = new World(340)
       const [a, b, c] = ['a', 'b', 'c'].map((name) =>
         world.client(name, { ttlMs, faults: { minimumDelayMs: 5, maximumDelayMs: 5 } }),
@@ -469,7 +469,7 @@ describe('lock', () => {
       })
     })
 
-    it('on a store without watches, and on one whose watches fail, waiters poll', async () => {
+    it('waiters poll if the store has no watches, or if its watches fail', async () => {
       const failing = {
         ready: Promise.reject(new Error('no watch today')),
         async *[Symbol.asyncIterator]() {
@@ -497,7 +497,7 @@ describe('lock', () => {
       }
     })
 
-    it('a signal that is aborted already takes nothing; a timeout of 0 takes a free lock, and waits for no other', async () => {
+    it('an aborted signal acquires nothing, and a timeout of 0 acquires only a free lock', async () => {
       const world = new World(34)
       const { locks, kv } = world.client('a')
       const reason = new Error('before')
@@ -516,7 +516,7 @@ describe('lock', () => {
       expect(world.record().waiters).to.deep.equal([])
     })
 
-    it('a new process does not count the record of its former self as its own', async () => {
+    it("a restarted process does not treat its predecessor's record as its own", async () => {
       const world = new World(35)
       const before = world.client('same', { ttlMs })
       const old = await world.runtime.settle(before.locks.acquire('l'))
@@ -528,7 +528,7 @@ describe('lock', () => {
       expect(handle.token > old.token).to.equal(true)
     })
 
-    it('100 waiters: each release wakes the one that came first, and the store is not stampeded', async () => {
+    it('each release wakes only the first of 100 waiters, without flooding the store', async () => {
       const world = new World(36)
       const holder = world.client('holder', { ttlMs })
       const order: number[] = []
@@ -562,7 +562,7 @@ describe('lock', () => {
       expect(world.keys).to.equal(0)
     })
 
-    it('100 at the same moment all get it, one after the other', async () => {
+    it('100 simultaneous callers all acquire the lock in sequence', async () => {
       const world = new World(37)
       let inside = 0
       let served = 0
@@ -605,7 +605,7 @@ describe('lock', () => {
       expect(requests() - before, 'for ten who were served, whoever else waits').to.be.at.most(200)
     })
 
-    it('dead waiters are passed over, and their places are cleared', async () => {
+    it('dead waiters are skipped, and their queue entries are removed', async () => {
       const world = new World(39)
       const holder = world.client('holder', { ttlMs })
       const first = await world.runtime.settle(holder.locks.acquire('l'))
@@ -626,7 +626,7 @@ describe('lock', () => {
       expect(world.keys).to.equal(0)
     })
 
-    it('a waiter that was passed over while it was stalled queues again', async () => {
+    it('a waiter that was skipped during a stall queues again', async () => {
       const world = new World(40)
       const a = world.client('a', { ttlMs })
       const b = world.client('b', { ttlMs })
@@ -647,7 +647,7 @@ describe('lock', () => {
   })
 
   describe('run', () => {
-    it('returns the value, with a fence and a signal, and gives the lock back', async () => {
+    it('passes a fence and a signal to the callback, returns its value, and releases the lock', async () => {
       const world = new World(50)
       const { locks } = world.client('a')
       const value = await world.runtime.settle(
@@ -662,7 +662,7 @@ describe('lock', () => {
       expect(world.keys).to.equal(0)
     })
 
-    it('gives the lock back when the callback throws, and hands its error on', async () => {
+    it('releases the lock and rethrows if the callback throws', async () => {
       const world = new World(51)
       const { locks } = world.client('a')
       const planted = new Error('planted')
@@ -677,7 +677,7 @@ describe('lock', () => {
       expect(world.keys).to.equal(0)
     })
 
-    it('overrun work sees the signal; the loss is reported although the callback succeeds, unless told otherwise', async () => {
+    it('aborts the signal on a loss, and by default reports the loss even if the callback succeeds', async () => {
       for (const onLost of ['reject', 'ignore'] as const) {
         const world = new World(52)
         const a = world.client('a', { ttlMs })
@@ -719,7 +719,7 @@ describe('lock', () => {
   })
 
   describe('close', () => {
-    it('gives back what is held, ends the waits, and refuses from then on', async () => {
+    it('releases held locks, ends pending waits, and refuses later calls', async () => {
       const world = new World(60)
       const a = world.client('a', { ttlMs })
       const b = world.client('b', { ttlMs })
@@ -740,7 +740,7 @@ describe('lock', () => {
       })
     })
 
-    it('does not wait for ever when the store is out of reach', async () => {
+    it('does not hang if the store is unreachable', async () => {
       const world = new World(61)
       const { locks, kv } = world.client('a', { ttlMs: 60_000 })
       await world.runtime.settle(locks.acquire('l'))
@@ -752,7 +752,7 @@ describe('lock', () => {
   })
 
   describe('errors', () => {
-    it('acquire waits through an outage; its timeout carries the trouble as its cause', async () => {
+    it("acquire waits through an outage, and its timeout has the store's error as its cause", async () => {
       const world = new World(70)
       const { locks, kv } = world.client('a', { ttlMs })
       kv.cut = 'both'
@@ -767,7 +767,7 @@ describe('lock', () => {
       expect(timeout.cause).to.be.instanceOf(UnavailableError)
     })
 
-    it('tryAcquire says when the store did not answer, and when it does not know the outcome', async () => {
+    it('tryAcquire reports an unavailable store and an unknown outcome', async () => {
       const world = new World(71)
       const { locks, kv } = world.client('a', { ttlMs })
       kv.cut = 'both'
@@ -787,7 +787,7 @@ describe('lock', () => {
       expect(world.record().holder).to.equal(null)
     })
 
-    it('values of others among its keys do not disturb it', async () => {
+    it('unrelated values under the lock prefix are ignored and preserved', async () => {
       const world = new World(72)
       const { locks, kv } = world.client('a')
       const place = `${queuePrefix('quorate/lock/', 'l', 'lock')}${'0'.repeat(32)}x/longer`

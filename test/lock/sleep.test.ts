@@ -39,7 +39,7 @@ const holdings: Record<string, () => Promise<Holding>> = {
 
 for (const [name, hold] of Object.entries(holdings))
   describe(`a ${name} on a machine that sleeps`, () => {
-    it('is lost at the first look after the sleep, however often it was renewed before', async () => {
+    it('is lost at the first check after the sleep, however often it was renewed before', async () => {
       const { runtime, process, signal } = await hold()
       await runtime.advance(10 * ttlMs)
       expect(signal.aborted).to.equal(false)
@@ -50,7 +50,7 @@ for (const [name, hold] of Object.entries(holdings))
       expect(() => signal.throwIfAborted()).to.throw(signal.reason)
     })
 
-    it('tells who only listens soon after the sleep', async () => {
+    it('aborts its signal soon after the sleep, without being polled', async () => {
       const { runtime, process, signal } = await hold()
       let told = false
       signal.addEventListener('abort', () => {
@@ -64,7 +64,7 @@ for (const [name, hold] of Object.entries(holdings))
       expect(told).to.equal(true)
     })
 
-    it('outlives a nap', async () => {
+    it('survives a short sleep', async () => {
       const { runtime, process, signal } = await hold()
       for (let round = 0; round < 20; round++) {
         process.sleep()
@@ -75,7 +75,7 @@ for (const [name, hold] of Object.entries(holdings))
       }
     })
 
-    it('is kept when the wall clock is set back, and a sleep after that is noticed all the same', async () => {
+    it('is kept when the wall clock is set back, and still detects a later sleep', async () => {
       const { runtime, process, signal } = await hold()
       process.setWallClock(-3_600_000)
       expect(signal.aborted).to.equal(false)
@@ -87,14 +87,14 @@ for (const [name, hold] of Object.entries(holdings))
       expect(signal.aborted).to.equal(true)
     })
 
-    it('is given up when the wall clock is set forward, which looks like a sleep', async () => {
+    it('is lost when the wall clock jumps forward, which is indistinguishable from a sleep', async () => {
       const { process, signal } = await hold()
       process.setWallClock(ttlMs)
       expect(signal.aborted).to.equal(true)
     })
   })
 
-it('a process that was stopped by SIGSTOP for longer than a lease finds its lock and its lease lost in its first turn', () =>
+it('a process paused by SIGSTOP beyond its lease sees its lock and lease as lost in its first tick', () =>
   withTempDirectory(async (directory) => {
     const child = fork(fileURLToPath(new URL('./support/lock-process.js', import.meta.url)), [directory], {
       execArgv: [],

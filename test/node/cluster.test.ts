@@ -23,7 +23,7 @@ import { freePorts, withTempDirectory } from '../support/directories.js'
 import { newSeed } from '../support/seed.js'
 
 describe('a cluster of three nodes', () => {
-  it('keeps what is put, on any node and for a client, in key order over all shards', () =>
+  it('serves written keys to every node and a client, in key order across all shards', () =>
     withCluster(3, async (cluster) => {
       const [one, two] = [...cluster.nodes.values()]
       const client = await cluster.openClient()
@@ -50,7 +50,7 @@ describe('a cluster of three nodes', () => {
       }
     }))
 
-  it('goes on without its leaders, and a node that was down catches up and can lead', () =>
+  it('continues after losing its leaders, and a restarted node catches up and can lead', () =>
     withCluster(3, async (cluster) => {
       const client = await cluster.openClient()
       try {
@@ -71,7 +71,7 @@ describe('a cluster of three nodes', () => {
       }
     }))
 
-  it('has everything after all nodes were closed and opened again', () =>
+  it('keeps all data across a restart of all nodes', () =>
     withCluster(3, async (cluster) => {
       const first = cluster.nodes.get('n1')!
       await Promise.all(Array.from({ length: 100 }, (_, at) => first.kv.put(`k${at}`, `${at}`)))
@@ -84,7 +84,7 @@ describe('a cluster of three nodes', () => {
       expect((await kv.put('k7', 'again')).revision).to.be.greaterThan(revision)
     }))
 
-  it('hazard c6: without a majority writes end in OutcomeUnknownError and reads in UnavailableError, at the deadline; never before, never a lie', () =>
+  it('hazard c6: without a majority, fails writes with OutcomeUnknownError and reads with UnavailableError, only at the deadline', () =>
     withCluster(3, async (cluster) => {
       const { kv } = cluster.nodes.get('n1')!
       await kv.put('a', '1')
@@ -106,7 +106,7 @@ describe('a cluster of three nodes', () => {
       expect((await kv.get('a'))?.version).to.be.oneOf([1, 2])
     }))
 
-  it('hazard E1.27: wrong arguments get a typed error at the call, and nothing is written', () =>
+  it('hazard E1.27: refuses invalid arguments at the call with a typed error, and writes nothing', () =>
     withCluster(3, async (cluster) => {
       const { kv } = cluster.nodes.get('n1')!
       const cases: [Promise<unknown>, string][] = [
@@ -136,7 +136,7 @@ describe('a cluster of three nodes', () => {
       ).to.deep.equal(['__proto__', 'then'])
     }))
 
-  it('of many callers that create the same key exactly one succeeds', () =>
+  it('lets exactly one of many callers create the same key', () =>
     withCluster(3, async (cluster) => {
       const nodes = [...cluster.nodes.values()]
       const results = await Promise.all(
@@ -147,7 +147,7 @@ describe('a cluster of three nodes', () => {
         if (error !== undefined) expect(error).to.be.instanceOf(ConditionFailedError).and.include({ actualVersion: 1 })
     }))
 
-  it('a lock excludes over all nodes, and its fence rises with each grant', () =>
+  it('keeps a lock exclusive across all nodes, with a fence that increases with each grant', () =>
     withCluster(
       3,
       async (cluster) => {
@@ -195,7 +195,7 @@ describe('a cluster of three nodes', () => {
       { jobs: { 'word-count': new URL('../../examples/jobs/word-count.js', import.meta.url) }, workers: 1 },
     ))
 
-  it('a closed node refuses work and settles what waited', () =>
+  it('refuses new calls on a closed node, and settles its pending calls', () =>
     withCluster(3, async (cluster) => {
       const node = cluster.nodes.get('n1')!
       await cluster.stop('n2')
@@ -212,7 +212,7 @@ describe('a cluster of three nodes', () => {
 })
 
 describe('bad input to a running node', () => {
-  it('hazard E1.1-E1.8, n5: garbage on the TCP port is refused and the node goes on', () =>
+  it('hazard E1.1-E1.8, n5: garbage on the TCP port is refused, and the node keeps serving', () =>
     withCluster(3, async (cluster) => {
       const { kv } = cluster.nodes.get('n1')!
       await kv.put('a', '1')
@@ -241,7 +241,7 @@ describe('bad input to a running node', () => {
       expect(cluster.nodes.get('n1')!.status().failure).to.equal(null)
     }))
 
-  it('hazard E1.21, n18: a node of another cluster is refused on both sides, and both go on', () =>
+  it('hazard E1.21, n18: nodes of different clusters refuse each other, and both keep serving', () =>
     withCluster(3, async (cluster) => {
       await withTempDirectory(async (directory) => {
         const [port] = await freePorts(1)
@@ -264,7 +264,7 @@ describe('bad input to a running node', () => {
       })
     }))
 
-  it('hazard p4, E1.21: a folder of another node, or in use, is refused, unchanged', () =>
+  it('hazard p4, E1.21: a directory that is in use or belongs to another node is refused and left unchanged', () =>
     withCluster(3, async (cluster) => {
       const open = (options: object) =>
         openNode({ id: 'n2', location: join(cluster.directory, 'n1'), transport: tcp(), ...options })
@@ -285,7 +285,7 @@ describe('bad input to a running node', () => {
       expect((await again.kv.get('a'))?.version).to.equal(1)
     }))
 
-  it('hazard E1.35: a bootstrap that makes no sense is refused, with the reason', async () => {
+  it('hazard E1.35: invalid bootstrap options are refused with the reason', async () => {
     const address = '127.0.0.1:7001'
     const nodes = [{ id: 'a', address }]
     const cases: [object, string][] = [

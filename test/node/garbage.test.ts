@@ -7,7 +7,7 @@ import { oldBytes } from '../support/garbage.js'
 const callers = 64
 const operations = 20_000
 
-describe('Garbage', () => {
+describe('garbage collection', () => {
   let cluster: TestCluster
   before(async () => {
     cluster = await TestCluster.open(3)
@@ -32,7 +32,7 @@ describe('Garbage', () => {
     ['a client', () => cluster.openClient()],
     ['a node', async () => cluster.nodes.get('n1')!],
   ] as const) {
-    it(`what a get of ${place} leaves is gone with the next minor collection`, async () => {
+    it(`frees the allocations of a get on ${place} in the next minor collection`, async () => {
       const node: Node = await open()
       const { signal } = new AbortController()
       for (let number = 0; number < 100; number++) await node.kv.put(`key ${number}`, 'x'.repeat(100))

@@ -48,15 +48,15 @@ async function uncaught(run: () => Promise<void>): Promise<unknown> {
   return found
 }
 
-describe('a cluster of another shape', () => {
-  it('one node, two groups', () => withCluster(1, (cluster) => useAll(cluster.nodes.values())))
+describe('a cluster with another topology', () => {
+  it('works with one node and two groups', () => withCluster(1, (cluster) => useAll(cluster.nodes.values())))
 
-  it('one node, one group, one shard', () =>
+  it('works with one node, one group and one shard', () =>
     withCluster(1, (cluster) => useAll(cluster.nodes.values()), { groups: 1, shards: 1 }))
 
-  it('two nodes', () => withCluster(2, (cluster) => useAll(cluster.nodes.values())))
+  it('works with two nodes', () => withCluster(2, (cluster) => useAll(cluster.nodes.values())))
 
-  it('five nodes with three replicas of each group, some nodes in no group', () =>
+  it('works with five nodes and three replicas per group, where some nodes are in no group', () =>
     withCluster(
       5,
       async (cluster) => {
@@ -66,7 +66,7 @@ describe('a cluster of another shape', () => {
       { groups: 2 },
     ))
 
-  it('reads of many large values at once are answered, in several replies', () =>
+  it('splits a read of many large values into several responses', () =>
     withCluster(1, async (cluster) => {
       const client = await cluster.openClient()
       try {
@@ -83,7 +83,7 @@ describe('a cluster of another shape', () => {
 })
 
 describe('Node', () => {
-  it('hazard p9: a listener that throws ends in an uncaught exception of the application, and the groups serve on', () =>
+  it('hazard p9: a listener that throws causes an uncaught exception, and the groups keep serving', () =>
     withCluster(1, async (cluster) => {
       const node = cluster.nodes.get('n1')!
       const mistake = new Error('a mistake of the application')
@@ -98,7 +98,7 @@ describe('Node', () => {
       expect(node.status().failure).to.equal(null)
     }))
 
-  it('a failed start says why, and leaves the folder free', () =>
+  it('a failed start reports its cause, and unlocks the directory', () =>
     withTempDirectory(async (location) => {
       const [port] = await freePorts(1)
       const address = `127.0.0.1:${port}`
@@ -140,7 +140,7 @@ describe('Node', () => {
       }
     }))
 
-  it('hazard D7: when the log cannot be written, the node says so, acknowledges nothing more, and closes', () =>
+  it('hazard D7: a node that cannot write its log reports it, acknowledges nothing more, and closes', () =>
     withTempDirectory(async (location) => {
       const [port] = await freePorts(1)
       const address = `127.0.0.1:${port}`
@@ -185,7 +185,7 @@ describe('Node', () => {
       }
     }))
 
-  it('an open node keeps its process alive: who waits for it gets an answer', async () => {
+  it('a pending openNode keeps the process alive until it settles', async () => {
     const script = `
       import { openNode } from ${JSON.stringify(new URL('../../src/index.js', import.meta.url).href)}
       import { tcp } from ${JSON.stringify(new URL('../../src/transport/tcp.js', import.meta.url).href)}

@@ -9,8 +9,8 @@ import { failureOf } from '../support/conditions.js'
 import { withTempDirectory } from '../support/directories.js'
 import { withSite } from '../support/site.js'
 
-describe('opening', () => {
-  it('refuses numbers that are none, and roles, before a folder is made', () =>
+describe('opening a node', () => {
+  it('refuses invalid numbers and roles before it creates a directory', () =>
     withSite(async (site) => {
       await site.assignAddresses('a')
       const wrong = [
@@ -29,7 +29,7 @@ describe('opening', () => {
     }))
 
   for (const historyKeepMs of [Number.MAX_SAFE_INTEGER, Number.POSITIVE_INFINITY])
-    it(`takes a history that is kept for ${historyKeepMs} ms`, () =>
+    it(`accepts a historyKeepMs of ${historyKeepMs}`, () =>
       withSite(async (site) => {
         await site.assignAddresses('a')
         const { kv } = await site.open('a', { bootstrap: true, tuning: { historyKeepMs } })
@@ -39,7 +39,7 @@ describe('opening', () => {
         expect(site.failures).to.deep.equal([])
       }))
 
-  it('resolves the temporary folder once, as the data folder', () =>
+  it('resolves the temporary directory once, like the data directory', () =>
     withTempDirectory(async (directory) => {
       const before = process.cwd()
       const elsewhere = join(directory, 'elsewhere')
@@ -55,7 +55,7 @@ describe('opening', () => {
       }
     }))
 
-  it('a client is told when another cluster has taken the place of its own', () =>
+  it('a client reports that its cluster has been replaced by another', () =>
     withSite(async (site) => {
       await site.assignAddresses('a')
       await site.open('a', { bootstrap: true })

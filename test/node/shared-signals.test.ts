@@ -22,8 +22,8 @@ async function warningsOf(run: () => Promise<void>): Promise<string[]> {
   }
 }
 
-describe('signals that many listen to', () => {
-  it('twelve founders, and twelve calls of each kind with one signal, cause no warning', () =>
+describe('signals with many listeners', () => {
+  it('cause no warning with twelve initial members, or twelve calls of each kind on one signal', () =>
     withTempDirectory(async (directory) => {
       const network = new MemoryNetwork()
       const nodes = Array.from({ length: count }, (_, number) => ({ id: `n${number}`, address: `n${number}` }))

@@ -91,7 +91,7 @@ function programOf(dependency: string, program: string): string {
 }
 
 describe('package.json', () => {
-  it('exports and types only what the build makes', () => {
+  it('refers only to exports and types that the build produces', () => {
     const targets = Object.values(manifest.exports).flatMap((to) => (typeof to === 'string' ? to : Object.values(to)))
     const promised = [...targets, manifest.types]
     const typed = targets.filter((path) => path.endsWith('.js'))
@@ -151,11 +151,11 @@ describe('the packed package', function () {
         for (const name of ['data', 'output']) rmSync(join(project, name), { recursive: true, force: true })
       })
 
-      it('brings the command', async () => {
+      it('installs the command', async () => {
         expect(await run([...runCommand, '--help'], directory, environment)).to.contain('backup')
       })
 
-      it('lets every export be imported, with names in it', async () => {
+      it('has entry points that can all be imported and are not empty', async () => {
         const specifiers = Object.keys(manifest.exports)
           .filter((path) => path !== './package.json')
           .map((path) => path.replace(/^\./, manifest.name))
@@ -226,7 +226,7 @@ describe('the packed package', function () {
       expect(existsSync(join(installed, 'dist/examples', program)), program).to.equal(true)
   })
 
-  it('is clean by publint and by attw', async () => {
+  it('passes publint and attw', async () => {
     await run([process.execPath, programOf('publint', 'publint'), 'run', tarball, '--strict'], root)
     await run([process.execPath, programOf('@arethetypeswrong/cli', 'attw'), tarball], root)
   })

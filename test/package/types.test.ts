@@ -128,7 +128,7 @@ describe('the jobs that a program registers', () => {
     expect(rejectedCalls(registered)).to.deep.equal(calls.slice(2))
   })
 
-  it('may be any, with any parameters, when it says nothing of them', () => {
+  it('may have any name and parameters if the program declares no job types', () => {
     expect(rejectedCalls('')).to.deep.equal([])
   })
 })

@@ -89,7 +89,7 @@ describe('plugins', () => {
   })
   after(() => cluster?.close())
 
-  it('Keyv keeps what it is given, by namespace and for a time', async () => {
+  it('Keyv stores values by namespace and with a TTL', async () => {
     const [cache, same] = [one!, other!].map(
       (node) => new Keyv({ store: new KeyvStore(node.kv), namespace: 'pages', throwOnErrors: true }),
     ) as [Keyv, Keyv]
@@ -132,7 +132,7 @@ describe('plugins', () => {
       afterEach: (run: () => unknown) => afterEach(() => runForVitest(run)),
     }
     const store = () => new StoreWithoutTtl(one!.kv)
-    describe('of values, by a clock that goes on whenever somebody looks', () => {
+    describe('for values, with a clock that advances on every read', () => {
       const { now } = Date
       beforeEach(() => {
         let nowMs = now()
@@ -146,10 +146,10 @@ describe('plugins', () => {
       })
       keyvTestSuite(test as never, Keyv, store)
     })
-    describe('of iterators', () => keyvIteratorTests(test as never, Keyv, store))
+    describe('for iterators', () => keyvIteratorTests(test as never, Keyv, store))
   })
 
-  it('sessions are there on every process, and live on when a node is killed', async () => {
+  it('sessions are visible in every process, and survive a killed node', async () => {
     const servers = [one!, other!].map(application)
     await Promise.all(servers.map((server) => new Promise<void>((done) => server.listen(0, '127.0.0.1', done))))
     let cookie = ''
@@ -185,7 +185,7 @@ describe('plugins', () => {
     }
   })
 
-  it('each time of a schedule runs on one process', async () => {
+  it('each occurrence of a schedule runs in one process', async () => {
     const ran: string[] = []
     const skipped: string[] = []
     const tasks = [one!, other!].map((node) => {

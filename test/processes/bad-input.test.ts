@@ -132,7 +132,7 @@ for (const [name, security] of [
       ],
     ]
     for (const [name, kind, bytes] of streams)
-      it(`${name}: is told and closed`, async () => {
+      it(`${name}: is reported, and the connection is closed`, async () => {
         const [host, port] = address().split(':') as [string, string]
         const credentials = credentialsOf(security)
         const socket = credentials?.dial({ host, port: Number(port) }) ?? connect({ host, port: Number(port) })
@@ -254,7 +254,7 @@ for (const [name, security] of [
         expect(after.lastIndex).to.equal(before.lastIndex)
       })
 
-    it('hazard n17, n18: a message for another group or another life of the replica is ignored', async () => {
+    it('hazard n17, n18: a message for another group or another incarnation of the replica is ignored', async () => {
       const before = (await node.status()).groups
       broken.send(address(), Channel.raft, raftBody(vote({ term: 50 }), Buffer.alloc(0), 12345))
       const writer = new Writer().varint(999).varint(0).varint(0)
@@ -265,7 +265,7 @@ for (const [name, security] of [
       expect((await node.status()).groups.map(({ term }) => term)).to.deep.equal(before.map(({ term }) => term))
     })
 
-    it('hazard E1.21: a frame of another cluster is told and refused', async () => {
+    it('hazard E1.21: a frame from another cluster is reported and refused', async () => {
       const foreign = new Messenger({
         transport: tcp(security),
         runtime: systemRuntime,
@@ -282,14 +282,14 @@ for (const [name, security] of [
       }
     })
 
-    it('hazard E1.10: an unknown channel is told, and an unknown method answered by an error', async () => {
+    it('hazard E1.10: an unknown channel is reported, and an unknown method returns an error', async () => {
       broken.send(address(), 99 as Channel, Buffer.from('?'))
       await isRefused('unknown-channel')
       const answer = await broken.request(address(), 'no-such-method', Buffer.alloc(0)).catch((error: unknown) => error)
       expect(answer).to.be.instanceOf(QuorateError)
     })
 
-    it('hazard E1.23: replies to what nobody asked are ignored', async () => {
+    it('hazard E1.23: unsolicited responses are ignored', async () => {
       for (let requestId = 0; requestId < 50; requestId++)
         broken.send(address(), Channel.kvReply, new Writer().varint(requestId).u8(0).varint(1).finish())
       broken.send(address(), Channel.kvReply, Buffer.alloc(0))
@@ -302,7 +302,7 @@ for (const [name, security] of [
         writeRequestHead(writer, { requestId: 1, kind: kind as RequestKind, group })
         return writer.raw(payload).finish()
       }
-      it('hazard E1.10: of an unknown kind are refused', async () => {
+      it('hazard E1.10: a request of an unknown kind is refused', async () => {
         broken.send(address(), Channel.kvRequest, request(77, Buffer.alloc(0)))
         await isRefused('malformed')
       })
@@ -332,7 +332,7 @@ for (const [name, security] of [
         ['hazard E1.8: a scan of chance', RequestKind.scan, () => new SeededRandom(4, 'scan').bytes(100)],
       ]
       for (const [name, kind, payload] of payloads)
-        it(`${name} is answered as malformed`, async () => {
+        it(`${name} is refused as malformed`, async () => {
           const leader = (await cluster.leaders()).get(group)!
           const answered = new Promise<number>((resolve) =>
             broken.onMessage(Channel.kvReply, (_from, body) => resolve(body[1]!)),
@@ -343,7 +343,7 @@ for (const [name, security] of [
         })
     })
 
-    it('hazard E1.14, E1.16, E1.27: keys and values at the edge of what is allowed go through, others are refused at the call', async () => {
+    it('hazard E1.14, E1.16, E1.27: keys and values at the limits are accepted, and others are refused at the call', async () => {
       for (const key of ['__proto__', 'constructor', 'then', '\0', '\ud83d\ude00', 'x'.repeat(4096)]) {
         const { version } = await client.kv.put(key, key)
         expect((await client.kv.get(key))?.version).to.equal(version)
@@ -367,7 +367,7 @@ for (const [name, security] of [
       expect(await client.kv.get('x')).to.equal(undefined)
     })
 
-    it('hazard E1.29: a write whose deadline is over is not proposed', async () => {
+    it('hazard E1.29: a write whose deadline has passed is not proposed', async () => {
       const error = await client.kv.put('late', 'x', { timeoutMs: 0 }).catch((thrown: unknown) => thrown)
       expect(error).to.be.instanceOf(UnavailableError)
       expect(error).to.include({ code: 'TIMEOUT' })
@@ -375,8 +375,8 @@ for (const [name, security] of [
     })
 
     // This runs last, because a flood of refusals is reported only in part.
-    describe('chance', () => {
-      it('hazard E1.8, E1.12, E1.13: 2000 frames of chance on every channel and method stop nothing, and take no memory to speak of', async () => {
+    describe('random input', () => {
+      it('hazard E1.8, E1.12, E1.13: 2000 random frames on every channel and method stop nothing, and use little memory', async () => {
         const seed = newSeed()
         const random = new SeededRandom(seed, 'fuzz')
         const { clusterId } = await node.status()

@@ -48,7 +48,7 @@ async function corrupt(location: string, random: SeededRandom): Promise<string> 
   return `${how} in ${file}`
 }
 
-describe('data folders', () => {
+describe('data directories', () => {
   let cluster: ProcessCluster
   let client: Node
   /** The last acknowledged version of each key. */
@@ -80,7 +80,7 @@ describe('data folders', () => {
   const second = (of: NodeProcess, changes: Partial<NodeProcess['options']>) =>
     new NodeProcess({ ...of.options, ...changes })
 
-  it('a second process on a folder that is in use is refused, and the first serves on; when the first is dead the second may have it', async () => {
+  it('a second process is refused a directory without disturbing its owner, and can open it once that has died', async () => {
     const [first] = cluster.nodes as [NodeProcess]
     const [listen] = (await freeAddresses(1)) as [string]
     const other = second(first, { listen, advertise: first.options.listen })
@@ -98,7 +98,7 @@ describe('data folders', () => {
     }
   })
 
-  it('hazard p4: a node does not start with the disk of another node, and nothing is changed by trying', async () => {
+  it("hazard p4: a node refuses another node's directory, and leaves it unchanged", async () => {
     const [one, other] = cluster.nodes as [NodeProcess, NodeProcess]
     await Promise.all([one.close(), other.close()])
     expect(await refusal(second(one, { location: other.options.location }))).to.equal('WRONG_NODE')
@@ -117,7 +117,7 @@ describe('data folders', () => {
     await nothingIsLost()
   })
 
-  it('hazard p4, d10: halves that do not belong together are refused', async () => {
+  it("hazard p4, d10: a state database with another node's log, or with no log, is refused", async () => {
     const [one, other] = cluster.nodes as [NodeProcess, NodeProcess]
     await Promise.all([one.close(), other.close()])
     const mixed = join(cluster.directory, 'mixed')
@@ -131,7 +131,7 @@ describe('data folders', () => {
     await nothingIsLost()
   })
 
-  it('hazard E1.34, d5, d9, d10: files of a folder that were changed by hand are refused or told as damage, by a code, and nothing else comes of it', async () => {
+  it('hazard E1.34, d5, d9, d10: manually changed files are refused or reported as corrupt, with a code and no other effect', async () => {
     const [node, ...others] = cluster.nodes as [NodeProcess, ...NodeProcess[]]
     // Stop all nodes, so that nothing the corrupted node sends can reach the others.
     await Promise.all([node.close(), ...others.map((other) => other.close())])
@@ -166,7 +166,7 @@ describe('data folders', () => {
     await nothingIsLost()
   })
 
-  it('hazard E1.35: nonsense in the options is refused at the start, with the reason', async () => {
+  it('hazard E1.35: invalid options are refused at startup with the reason', async () => {
     const [node] = cluster.nodes as [NodeProcess]
     const { bootstrap } = node.options
     const nodes = bootstrap!.nodes!
@@ -188,7 +188,7 @@ describe('data folders', () => {
     await nothingIsLost()
   })
 
-  it('hazard d20: one node that is put back to an old copy of its folder is found out by what it acknowledged, takes no part any more, and nothing is lost', async () => {
+  it('hazard d20: a node that is rolled back to an old copy of its directory is detected and excluded, and nothing is lost', async () => {
     const [restored] = cluster.nodes as [NodeProcess]
     const copy = join(cluster.directory, 'copy')
     await restored.close()

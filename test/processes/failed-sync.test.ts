@@ -10,7 +10,7 @@ import { notRun } from '../support/not-run.js'
 import { Reaper } from '../support/reaper.js'
 import { mountThinDisk, type ThinDisk } from './support/thin-disk.js'
 
-describe('hazard d12: what is read after a failed sync is on the disk', () => {
+describe('hazard d12: data that is read after a failed sync is durable', () => {
   let reaper: Reaper
   let disk: ThinDisk
 

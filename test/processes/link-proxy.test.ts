@@ -80,7 +80,7 @@ describe('LinkProxy', () => {
     return socket
   }
 
-  it('passes bytes on unchanged, and knows who dialled', async () => {
+  it('forwards bytes unchanged, and identifies the dialling node', async () => {
     const socket = await dial(addresses[2]!)
     socket.write(frame(100))
     await until(
@@ -96,7 +96,7 @@ describe('LinkProxy', () => {
   })
 
   for (const how of ['fin', 'rst'] as const)
-    it(`cuts in the middle of a frame, by ${how.toUpperCase()}`, async () => {
+    it(`closes a connection in the middle of a frame with ${how.toUpperCase()}`, async () => {
       const socket = await dial(`anonymous-${'1'.repeat(32)}`)
       socket.write(frame(10))
       const firstFrameEnd = hello(`anonymous-${'1'.repeat(32)}`).length + 14
@@ -112,7 +112,7 @@ describe('LinkProxy', () => {
       await until(() => arrived[1]?.bytes.length === firstFrameEnd + 10, 'the next connection is not cut')
     })
 
-  it('delays, throttles and holds back one way, in order, and passes on what was held when it heals', async () => {
+  it('delays, throttles and blocks one direction in order, and delivers the held bytes when it heals', async () => {
     const link = proxy.link('b', 'a')
     link.set({ delayMs: 30, jitterMs: 30 })
     const socket = await dial(addresses[2]!)
@@ -157,7 +157,7 @@ describe('LinkProxy', () => {
     await once(proxySide, 'close')
   })
 
-  it('refuses connections, and takes them again', async () => {
+  it('refuses connections, and later accepts them again', async () => {
     await proxy.refuse('a')
     const [host, port] = addresses[1]!.split(':') as [string, string]
     const refused = connect({ host, port: Number(port) })

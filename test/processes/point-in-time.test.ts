@@ -9,7 +9,7 @@ const operation = (op: 'put' | 'get' | 'delete', key: string, value: string | nu
   return op === 'get' ? done : { ...done, revision: ++revision, ...(op === 'delete' ? { deleted: true } : {}) }
 }
 
-describe('the judge of backups', () => {
+describe('the point-in-time checker for backups', () => {
   const a1 = operation('put', 'a', 'a1', 1, 0)
   const b1 = operation('put', 'b', 'b1', 1, 10)
   const a2 = operation('put', 'a', 'a2', 2, 20)
@@ -21,7 +21,7 @@ describe('the judge of backups', () => {
   const check = (reads: Operation[], startMs: number) => () =>
     assertPointInTime(history, [{ reads: reads.map((read) => ({ ...read, op: 'get' })), startMs, endMs: 100 }])
 
-  it('takes each moment since the backup began', () => {
+  it('accepts any point in time since the backup began', () => {
     for (const reads of [
       [a1, b1],
       [a2, b1],
@@ -31,17 +31,17 @@ describe('the judge of backups', () => {
       check(reads, 5)()
   })
 
-  it('finds that a write is missing which was answered before the backup began', () => {
+  it('detects a missing write that was acknowledged before the backup began', () => {
     expect(check([a2, b1], 35)).to.throw('acknowledged before it began')
     expect(check([a2, absentB], 15)).to.throw('not linearizable at key "b"')
   })
 
-  it('finds that a write is missing which was answered before another one that is there began', () => {
+  it('detects a missing write that was acknowledged before an included write began', () => {
     expect(check([a1, b2], 5)).to.throw('A backup is not a point in time')
     expect(check([absent, b1], 5)).to.throw('not linearizable at key "a"')
   })
 
-  it('finds a value that nobody wrote', () => {
+  it('detects a value that was never written', () => {
     expect(check([{ ...a2, value: 'x' }, b2], 5)).to.throw('not linearizable at key "a"')
   })
 })

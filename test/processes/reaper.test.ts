@@ -24,7 +24,7 @@ function isAlive(pid: number): boolean {
 }
 
 describe('the harness', () => {
-  it('leaves no process, mount or folder when it is killed, not even a stopped process', async function () {
+  it('leaves no process, mount or directory when it is killed, not even a stopped process', async function () {
     if (!existsSync('/proc/self/stat')) notRun(this, 'this system has no /proc')
     const harness = fork(fileURLToPath(new URL('./reaper-program.js', import.meta.url)))
     const [left] = (await once(harness, 'message')) as [Resources]

@@ -15,7 +15,7 @@ import { all, simulate } from './support/simulation.js'
 const leaseMs = 3000
 
 describe('a queue', () => {
-  it('has a job exactly when the data is there, and each is done once by many workers', () =>
+  it('adds a job atomically with other writes, and runs each job once across several workers', () =>
     withTempDirectory(async (location) => {
       await using store = await openLocal({ location })
       const { kv } = store
@@ -44,7 +44,7 @@ describe('a queue', () => {
       expect(await kv.count({ prefix: 'queues/' })).to.equal(0)
     }))
 
-  it('tries again after growing pauses, gives up where somebody can look, and takes up again', () =>
+  it('retries with backoff, dead-letters a job for inspection, and can requeue it', () =>
     simulate(async ({ runtime, kv, until }) => {
       const queue = new Queue<string>(kv, 'work', { maxAttempts: 3, retryAfterMs: 20, runtime })
       const startedMs: number[] = []
@@ -73,7 +73,7 @@ describe('a queue', () => {
       expect(await queue.forget(id)).to.equal(false)
     }))
 
-  it('gives a job to another worker when the first one is killed, and refuses what the first still writes', () =>
+  it('reassigns the job of a killed worker, and fences writes under its old claim', () =>
     withTempDirectory(async (location) => {
       const transport = tcp({ listen: '127.0.0.1:0' })
       const node: Node = await openNode({ id: 'a', location, transport, bootstrap: true })
@@ -103,7 +103,7 @@ describe('a queue', () => {
       }
     }))
 
-  it('is bounded, and refuses what is none of its options', () =>
+  it('enforces its size limit, and refuses invalid options', () =>
     withTempDirectory(async (location) => {
       await using store = await openLocal({ location })
       const queue = new Queue(store.kv, 'work', { maxJobs: 2 })
@@ -125,7 +125,7 @@ describe('a queue', () => {
         expect(await failureOf(queue.add(1, options))).to.include({ code: 'INVALID_ARGUMENT' })
     }))
 
-  it('takes more jobs than its bound while they are done in between', () =>
+  it('accepts more jobs in total than its limit if they complete in between', () =>
     simulate(async ({ runtime, kv, until }) => {
       const queue = new Queue(kv, 'work', { maxJobs: 2, runtime })
       const done: unknown[] = []
@@ -137,7 +137,7 @@ describe('a queue', () => {
       expect(done).to.deep.equal([0, 1, 2, 3, 4])
     }))
 
-  it('does a job though the answer to its claim was lost', () =>
+  it('runs a job although the response to its claim was lost', () =>
     simulate(async ({ runtime, kv, until }) => {
       const queue = new Queue(kv, 'work', { runtime })
       await queue.add('job')
@@ -153,7 +153,7 @@ describe('a queue', () => {
       expect(attempts).to.deep.equal([1])
     }))
 
-  it('tells of what will not pass, and goes on with other jobs', () =>
+  it('reports permanent errors, and continues with other jobs', () =>
     simulate(async ({ runtime, connect, until }) => {
       const kv = connect(runtime, { maxValueBytes: 200 })
       const queue = new Queue(kv, 'work', { maxAttempts: 2, runtime })
@@ -168,7 +168,7 @@ describe('a queue', () => {
       expect([...codes]).to.deep.equal(['UNREADABLE_VALUE', 'VALUE_TOO_LARGE'])
     }))
 
-  it('leaves a job to others when its worker is closed with a limit', () =>
+  it('hands a job to another worker when its worker is closed with a timeout', () =>
     simulate(async ({ runtime, kv, until }) => {
       const queue = new Queue(kv, 'work', { runtime })
       await queue.add('job')
@@ -181,7 +181,7 @@ describe('a queue', () => {
       expect(signals.map(({ aborted }) => aborted)).to.deep.equal([true, false])
     }))
 
-  it('has workers that keep their process alive for a later job, and end with their store', () =>
+  it('has workers that keep the process alive for a delayed job, and stop when the store closes', () =>
     withTempDirectory(async (location) => {
       const program = `import { openLocal } from 'quorate'
         import { Queue } from 'quorate/queue'

@@ -46,7 +46,7 @@ async function untilGone(pids: readonly number[]): Promise<void> {
   await until(() => !pids.some(isAlive), 'the processes end')
 }
 
-describe('the workplace of child processes', () => {
+describe('the workspace for child processes', () => {
   const cases: [string, string, (pid: number) => void, number | null][] = [
     ['closes', 'close', () => {}, 0],
     ['fails without closing', 'throw', () => {}, 1],
@@ -54,7 +54,7 @@ describe('the workplace of child processes', () => {
     ['is terminated', 'wait', (pid) => process.kill(pid, 'SIGTERM'), 143],
   ]
   for (const [what, mode, act, expected] of cases) {
-    it(`leaves no process and no folder when the program ${what}`, async () => {
+    it(`leaves no process or directory when the program ${what}`, async () => {
       const { directory, pids, exitCode } = await runProgram(mode, act)
       expect(exitCode).to.equal(expected)
       expect(pids).to.have.length(2)
@@ -70,7 +70,7 @@ describe('the workplace of child processes', () => {
     rmSync(directory, { recursive: true, force: true })
   })
 
-  it('hands over results, errors and notes', async () => {
+  it('relays results, errors and notes', async () => {
     const { exitCode } = await runProgram('commands', () => {})
     expect(exitCode).to.equal(0)
   })

@@ -48,7 +48,7 @@ async function corruptLog(cluster: TestCluster, id: string): Promise<void> {
 }
 
 describe('health: a corrupt replica', () => {
-  it('is a problem that passes, and ends neither `ready` nor the liveness probe', () => {
+  it('is a transient problem, which neither rejects `ready` nor fails the liveness probe', () => {
     const network = new MemoryNetwork()
     return withReadyCluster(3, { network, bootstrap: { groups: 1 } }, async (cluster, first) => {
       await corruptLog(cluster, 'n3')
@@ -90,7 +90,7 @@ describe('health: a corrupt replica', () => {
 })
 
 describe('health: a failed node', () => {
-  it('ends `ready` and the liveness probe, and no longer claims to lead', async () => {
+  it('rejects `ready`, fails the liveness probe, and no longer reports itself as leader', async () => {
     let isFailing = false
     const openDatabase: typeof openLevel = async (location, options) => {
       const database = await openLevel(location, options)

@@ -61,7 +61,7 @@ describe('the status of a cluster', () => {
   })
   after(() => cluster?.close())
 
-  it('is served as a page that a browser shows, on a phone too and with names as text, and as JSON', async () => {
+  it('is served as JSON and as a page that renders in a browser, fits a phone, and escapes names', async () => {
     const held = await first.locks.acquire(hostile, { label: 'the holder' })
     const waiting = first.locks.acquire(hostile, { label: 'who waits' })
     await until(async () => (await first.locks.inspect(hostile)).waiters.length === 1)

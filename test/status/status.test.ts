@@ -34,7 +34,7 @@ describe('the status of a cluster', () => {
   })
   after(() => cluster?.close())
 
-  it('is served where it is mounted, and only read', () =>
+  it('is served read-only, and only under its mount path', () =>
     withServer(statusHandler(first, { path: '/quorate/' }), async (url) => {
       expect((await textOf(`${url}/quorate`)).text).to.include('href="/quorate/json"')
       expect((await textOf(`${url}/quorate/metrics?x`)).code).to.equal(200)
@@ -48,7 +48,7 @@ describe('the status of a cluster', () => {
     expect(() => statusHandler(Promise.resolve(first) as never)).to.throw('Expected `node` to be a node')
   })
 
-  it('has metrics that Prometheus reads', () =>
+  it('has metrics in the Prometheus format', () =>
     withServer(statusHandler(first), async (url) => {
       let text = ''
       await until(async () => {
@@ -73,14 +73,14 @@ describe('the status of a cluster', () => {
       expect(text).to.include('quorate_node_info{node="n1",state="member"} 1\n')
     }))
 
-  it('§4.8: tells jobs that run, and how far they are', async () => {
+  it('§4.8: lists running jobs with their progress', async () => {
     const job = first.mapReduce({ job: 'steered', input: fromItems(['a']), output: toArray() })
     expect(first.status().jobs.map(({ job }) => job)).to.deep.equal(['steered'])
     await job.cancel()
     expect(first.status().jobs).to.deep.equal([])
   })
 
-  it('says in words who is missing, and probes and log lines say so too', async () => {
+  it('names a missing node, as do the probes and the log', async () => {
     const heard: DiagnosticsMessage[] = []
     const listen = (message: unknown) => heard.push(message as DiagnosticsMessage)
     subscribe('quorate', listen)
@@ -135,7 +135,7 @@ describe('a log line', () => {
 })
 
 describe('shard moves', () => {
-  it('are counted by where they come from and go to, and stand on the page', () => {
+  it('are counted by source and destination, and shown on the status page', () => {
     const founded = makeClusterMap({ nodes: [{ id: 'a', address: 'a' }], shards: 4, groups: 2 })
     expect(movesOf(founded)).to.deep.equal([])
     const [from, to] = [initialGroupOf(founded, 0), initialGroupOf(founded, 1)]
@@ -151,7 +151,7 @@ describe('shard moves', () => {
 })
 
 describe('node.ready', () => {
-  it('says which founder is missing, and is not stopped by a logger that throws', () =>
+  it('names the missing initial member, and tolerates a logger that throws', () =>
     withTempDirectory(async (location) => {
       const network = new MemoryNetwork({ seed: 1 })
       const nodes = ['a', 'b', 'c'].map((id) => ({ id, address: id }))
@@ -175,7 +175,7 @@ describe('node.ready', () => {
 })
 
 describe('a node that is down while another one has its address', () => {
-  it('is not said to answer', async () => {
+  it('is not reported as responding', async () => {
     const network = new MemoryNetwork()
     const cluster = await TestCluster.open(3, { network })
     try {
@@ -190,8 +190,8 @@ describe('a node that is down while another one has its address', () => {
   })
 })
 
-describe('the probe of readiness', () => {
-  it('says no of a closed node, and of a client for as long as it reaches nobody', async () => {
+describe('the readiness probe', () => {
+  it('fails for a closed node, and for a client while it cannot reach any node', async () => {
     const cluster = await TestCluster.open(1)
     try {
       const node = cluster.nodes.get('n1')!

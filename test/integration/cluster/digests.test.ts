@@ -59,7 +59,7 @@ async function untilRebuilt(caller: DigestCaller, group: number): Promise<void> 
 }
 
 describe('digests of real replicas', () => {
-  it('are equal in every group while writes go on, and cover all earlier writes', () =>
+  it('are equal in every group during writes, and cover all earlier writes', () =>
     withCaller(async (cluster, caller) => {
       const { kv } = cluster.nodes.get('n1')!
       await Promise.all(Array.from({ length: 1000 }, (_, at) => kv.put(`key ${at}`, `value ${at}`)))

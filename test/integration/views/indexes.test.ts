@@ -317,7 +317,7 @@ describe('indexes', () => {
     const fill = (view: View<User>, count: number) =>
       Promise.all(Array.from({ length: count }, (_, at) => view.put(`${at}`, { email: `${at}`, city: `${at % 7}` })))
 
-    it('are built and dropped while writes go on', async () => {
+    it('are built and dropped while writes continue', async () => {
       const { kv, other, prefix } = stores
       await fill(kv.view(prefix), 200)
       const [users, others] = [usersOf(kv, prefix), usersOf(other, prefix)]

@@ -167,7 +167,7 @@ describe('a corrupt local store', () => {
     })
   })
 
-  it('takes no backup if a damaged table hides the newest version of a key', () => {
+  it('takes no backup if a corrupt table hides the newest version of a key', () => {
     const key = 'k'.repeat(20)
     const value = Buffer.from(Array.from({ length: 3000 }, (_, at) => (at * at * 31 + (at >> 4) * 7) % 251))
     const damage = async (location: string) => {

@@ -73,7 +73,7 @@ const settled = async (promise: Promise<unknown>): Promise<boolean> => {
 const text = (entry: { value: Uint8Array } | undefined) => entry && Buffer.from(entry.value).toString()
 
 describe('a local store and its disk', () => {
-  it('writes of the same moment share one fsync, and those that come meanwhile the next', () =>
+  it('simultaneous writes share one fsync, and writes that arrive during it share the next', () =>
     withDisk(async ({ kv }, disk) => {
       disk.writes = 0
       await Promise.all(Array.from({ length: 100 }, (_, at) => kv.put(`key-${at}`, 'value')))
@@ -90,7 +90,7 @@ describe('a local store and its disk', () => {
     }))
 
   for (const consistency of ['linearizable', 'lease', 'stale'] as const) {
-    it(`a ${consistency} read shows nothing that is not on the disk yet: it waits for it`, () =>
+    it(`a ${consistency} read waits until the data that it returns is durable`, () =>
       withDisk(async ({ kv }, disk) => {
         await kv.put('key', 'old')
         disk.gate.close()
@@ -112,7 +112,7 @@ describe('a local store and its disk', () => {
       }))
   }
 
-  it('a watch shows nothing that is not on the disk yet, nor does one that begins meanwhile', () =>
+  it('a watch emits only durable writes, even if it starts during a sync', () =>
     withDisk(async ({ kv }, disk) => {
       await kv.put('key', 'first')
       const watches = [kv.watch({ key: 'key' })]
@@ -132,7 +132,7 @@ describe('a local store and its disk', () => {
       for (const watch of watches) watch.close()
     }))
 
-  it('a watch is told all of a burst that is more than the history holds, when it listens', () =>
+  it('an active watch receives a whole burst that exceeds the history limit', () =>
     withTempDirectory(async (location) => {
       const store = await openLocal({ location })
       const { kv } = store
@@ -148,7 +148,7 @@ describe('a local store and its disk', () => {
       await store.close()
     }))
 
-  it('a watch goes on where it was after the store was opened again', () =>
+  it('a watch resumes from its cursor after the store is reopened', () =>
     withTempDirectory(async (location) => {
       const first = await openLocal({ location })
       const watch = first.kv.watch({ prefix: 'a' })
@@ -172,7 +172,7 @@ describe('a local store and its disk', () => {
       await other.close()
     }))
 
-  it('a failed sync is final: what was under way is in doubt, what comes later is refused, each with the reason; a store opened anew serves', () =>
+  it('a failed sync leaves writes in flight uncertain, and refuses later ones with the cause until a reopen', () =>
     withTempDirectory(async (location) => {
       const disk = new Disk()
       const store = await openLocal({ location, openDatabase: disk.open })
@@ -208,7 +208,7 @@ describe('a local store and its disk', () => {
       await again.close()
     }))
 
-  it('after a crash at any write, all that was acknowledged is there, and of the rest a part from its beginning', () =>
+  it('a crash at any write preserves all acknowledged writes and a prefix of the others', () =>
     withTempDirectory(async (directory) => {
       for (let writesLeft = 0; writesLeft < 12; writesLeft++) {
         const location = join(directory, `${writesLeft}`)
@@ -240,7 +240,7 @@ describe('a local store and its disk', () => {
     }))
 
   for (const how of ['get', 'scan'] as const) {
-    it(`damage that a ${how} meets is reported to its caller`, () =>
+    it(`corruption that a ${how} finds is reported to its caller`, () =>
       withTempDirectory(async (location) => {
         let isDamaged = false
         const openDatabase: typeof openLevel = async (path, options) => {
@@ -271,7 +271,7 @@ describe('a local store and its disk', () => {
       }))
   }
 
-  it('what is there after opening it again: values, versions, revisions, and deletes', () =>
+  it('values, versions, revisions and deletions survive a reopen', () =>
     withTempDirectory(async (location) => {
       const first = await openLocal({ location, shards: 1 })
       await first.kv.put('a', '1')
@@ -299,14 +299,14 @@ const codeOf = (promise: Promise<LocalStore | { close(): Promise<void> }>): Prom
     },
   )
 
-describe('the folder of a local store', () => {
-  it('is refused while it is in use, by this process too, and serves on', () =>
+describe('the directory of a local store', () => {
+  it('is refused while in use, even within one process, and the open store keeps serving', () =>
     withDisk(async ({ kv }, _disk, location) => {
       expect(await codeOf(openLocal({ location }))).to.equal('FOLDER_IN_USE')
       await kv.put('key', 'value')
     }))
 
-  it('is not a cluster node’s, nor the other way round, and trying changes nothing', () =>
+  it("is not interchangeable with a cluster node's, and an attempt changes nothing", () =>
     withTempDirectory(async (directory) => {
       const network = new MemoryNetwork({ seed: 1 })
       const ours = join(directory, 'ours')
@@ -329,7 +329,7 @@ describe('the folder of a local store', () => {
       await again.close()
     }))
 
-  it('keeps its number of shards: another one is refused', () =>
+  it('keeps its number of shards, and refuses a different one', () =>
     withTempDirectory(async (location) => {
       await (await openLocal({ location, shards: 8 })).close()
       expect(await codeOf(openLocal({ location, shards: 16 }))).to.equal('WRONG_FOLDER')
@@ -365,7 +365,7 @@ describe('the folder of a local store', () => {
     await handle.close()
   }
 
-  it('a flush that is missing in the middle is found, though LevelDB passes over it without a word', () =>
+  it('is checked for a missing intermediate flush, which LevelDB skips silently', () =>
     withTempDirectory(async (location) => {
       await fill(location, 0, 300)
       const file = await logOf(location)
@@ -385,7 +385,7 @@ describe('the folder of a local store', () => {
       await expectRefusal()
     }))
 
-  it('hazard E1.34: changed by hand anywhere, it is refused by a code, or all of it up to some write is there (but for tables)', async () => {
+  it('hazard E1.34: gives a typed error or a prefix of its writes after a bit flips outside its tables', async () => {
     await withTempDirectory(async (directory) => {
       const whole = join(directory, 'whole')
       await fill(whole, 0, 200)
@@ -437,7 +437,7 @@ describe('the folder of a local store', () => {
     })
   })
 
-  it('refuses a folder in use as a class that says: fix the deployment', () =>
+  it('is refused with a RefusedError while it is in use', () =>
     withDisk(async (_store, _disk, location) => {
       const error = await openLocal({ location }).catch((refusal: unknown) => refusal)
       expect(error).to.be.instanceOf(RefusedError)

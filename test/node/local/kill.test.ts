@@ -11,7 +11,7 @@ import { newSeed } from '../../support/seed.js'
 const program = fileURLToPath(new URL('./writer-program.js', import.meta.url))
 
 describe('a local store in a process that is killed', () => {
-  it('loses nothing that was acknowledged, and opens again, ten times over', () =>
+  it('reopens without losing an acknowledged write, ten times in a row', () =>
     withTempDirectory(async (location) => {
       const seed = newSeed()
       const random = new SeededRandom(seed, 'kill')

@@ -5,7 +5,7 @@ import { expect } from 'chai'
 import { openLocal } from '../../../src/index.js'
 import { withTempDirectory } from '../../support/directories.js'
 
-it('nobody has a lock when a folder is opened, however long the dead holder’s lease was; other leases go on', () =>
+it('opening a local store frees all locks, however long their leases were, and keeps other leases', () =>
   withTempDirectory(async (location) => {
     const before = await openLocal({ location })
     const lease = before.kv.lease({ ttlMs: 3_600_000 })

@@ -56,7 +56,7 @@ async function withStore(run: (store: LocalStore) => Promise<void>): Promise<voi
 }
 
 describe('on a local store', () => {
-  it('locks exclude one another, pass on, and hand out tokens that rise', () =>
+  it('locks are mutually exclusive, and successive holders get increasing tokens', () =>
     withStore(async (store) => {
       const all = [store.locks, createLocks(store.another()), createLocks(store.another())]
       const tokens: bigint[] = []
@@ -82,7 +82,7 @@ describe('on a local store', () => {
     }))
 
   for (const engine of ['inline', 'threads'] as const) {
-    it(`jobs run, ${engine}`, () =>
+    it(`jobs run with engine: ${engine}`, () =>
       withStore(async (store) => {
         await store.kv.put('doc/1', 'one two two')
         await store.kv.put('doc/2', 'two one two')

@@ -11,7 +11,7 @@ import { until } from '../../support/conditions.js'
 import { withTempDirectory } from '../../support/directories.js'
 
 describe('an engine whose application does not read its messages', () => {
-  it('serves on, and later sends the newest map and the number of events that it has dropped', () =>
+  it('keeps serving, and later sends the newest map and the number of dropped events', () =>
     withTempDirectory(async (location) => {
       const memory = new SharedArrayBuffer(linkMemoryBytes)
       const { port1, port2 } = new MessageChannel()

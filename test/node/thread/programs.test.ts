@@ -139,7 +139,7 @@ describe('a program with a member on its own thread', () => {
 })
 
 describe('an application that hangs', () => {
-  it('loses its locks and leases, while its nodes go on serving', async () => {
+  it('loses its locks and leases, while its nodes keep serving', async () => {
     const cluster = await TestCluster.open(3, { node: { thread: true, locks: { session: { ttlMs: 2000 } } } })
     try {
       const nodes = [...cluster.nodes.values()]
