@@ -20,10 +20,12 @@ export async function reduceGroups(
 ): Promise<number> {
   const { emit } = context
   let count = 0
-  for (const [key, values] of groups) {
+  for (const group of groups) {
+    // Array destructuring would run an iterator for each key.
+    const key = group[0]
     count++
     try {
-      let result: unknown = job.reduce(key, values, context)
+      let result: unknown = job.reduce(key, group[1], context)
       if (isPromise(result)) result = await result
       if (result !== undefined) emit(key, result)
     } catch (cause) {
