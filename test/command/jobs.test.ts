@@ -227,7 +227,7 @@ describe('quorate map and reduce', () => {
   for (const [what, job, ...files] of [
     ['a join of CSV files', 'join.mjs', 'orders.csv', 'customers.csv.gz'],
     ['sorted values', fileURLToPath(jobs['visits']!), 'visits'],
-    ['keys of bytes', fileURLToPath(jobs['byte-keys']!), 'visits'],
+    ['binary keys', fileURLToPath(jobs['byte-keys']!), 'visits'],
   ] as const)
     it(`match quorate run for ${what}`, () =>
       withTempDirectory(async (directory) => {

@@ -40,7 +40,7 @@ describe('the commands for a cluster', () => {
   })
   after(() => cluster.close())
 
-  test('queues and failed list jobs, and an export has them without their claims', async (directory) => {
+  test('`queues` and `failed` list jobs, and an export includes the jobs without their claims', async (directory) => {
     const queue = new Queue<string>(node.kv, 'mails\u001b[2J', { maxAttempts: 1 })
     await queue.add('fails', { id: 'first', priority: -2 })
     await queue.add('hangs', { priority: -1 })

@@ -84,7 +84,7 @@ describe('lab 4 of 2021 to 2024: without snapshots', () => {
 
 describe('lab 4 of 2021 to 2024: with snapshots', () => {
   scenario(
-    '4B 2024 TestSnapshotRPC4B: a server that was away gets a snapshot',
+    '4B 2024 TestSnapshotRPC4B: a lagging server receives a snapshot',
     { servers: 3, maxRaftState: 1000 },
     snapshotTransfer,
   )

@@ -90,7 +90,7 @@ describe('lab 4B: replicated key/value service', () => {
 
 describe('lab 4C: replicated key/value service with snapshots', () => {
   scenario(
-    '4C SnapshotRPC4C: a server that was away gets a snapshot',
+    '4C SnapshotRPC4C: a lagging server receives a snapshot',
     { servers: 3, maxRaftState: 1000 },
     snapshotTransfer,
   )

@@ -63,7 +63,7 @@ describe("the older lab's controller", () => {
 
   for (const [name, joins, leaves] of [
     ['TestBasic: ten parallel clerks join two groups each, and one leaves', 2, 1],
-    ['TestMulti: ten parallel clerks join three groups each, and two leave; the next leader says the same', 3, 2],
+    ['TestMulti: ten parallel clerks join three groups each, and two leave; the next leader agrees', 3, 2],
   ] as const)
     scenario(name, { shards: 48 }, async (lab) => {
       const clerk = async (_: unknown, number: number): Promise<number> => {

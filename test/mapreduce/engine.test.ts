@@ -44,9 +44,9 @@ describe('the MapReduce engine', () => {
 
   describe('produces the same bytes as a sequential run (M2)', () => {
     for (const name of ['word-count', 'concatenate', 'inverted-index', 'byte-keys']) {
-      for (const memory of ['much memory', 'hardly any memory']) {
+      for (const memory of ['ample memory', 'very little memory']) {
         it(`§4.7: ${name}, with ${memory}, from files, in threads and inline`, async () => {
-          const bounds = memory === 'much memory' ? {} : { taskMemoryBytes: 3000, outputMemoryBytes: 2000 }
+          const bounds = memory === 'ample memory' ? {} : { taskMemoryBytes: 3000, outputMemoryBytes: 2000 }
           cluster = await RunnerCluster.start({ nodes: 3, workers: 1, options: () => bounds })
           const documents = await writeAll(makeDocuments(21, 6, 9000))
           const job = await reference(name)
@@ -60,7 +60,7 @@ describe('the MapReduce engine', () => {
                 .run({ job: name, input, output: toFolder(out), reducers: 5, splitBytes, engine })
                 .result()
               expect((await readParts(out)).parts, `${engine} ${splitBytes}`).to.deep.equal(expected)
-              if (memory !== 'much memory') expect(stats.spilledBytes).to.be.greaterThan(0)
+              if (memory !== 'ample memory') expect(stats.spilledBytes).to.be.greaterThan(0)
             }
           }
         })

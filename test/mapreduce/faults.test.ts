@@ -238,7 +238,7 @@ describe('jobs under faults', () => {
     expect(events.filter(({ type }) => type === 'worker-lost').length).to.be.at.least(1)
   })
 
-  for (const damage of ['removed', 'changed', 'cut short'] as const) {
+  for (const damage of ['removed', 'changed', 'truncated'] as const) {
     it(`hazard w5: maps run again if their finished outputs were ${damage} on disk`, async () => {
       // Nothing is kept in memory.
       await start({ nodes: 3, options: (number) => ({ ...withoutWorkers.options(number), outputMemoryBytes: 0 }) })

@@ -28,7 +28,7 @@ const largest = 2 ** 53 - 1
 
 for (const [name, security] of [
   ['plain', {}],
-  ['within TLS', { secret: 'a secret of at least 32 characters' }],
+  ['over TLS', { secret: 'a secret of at least 32 characters' }],
 ] as const)
   describe(`bad input to a node process, ${name}`, () => {
     let cluster: ProcessCluster
@@ -115,11 +115,11 @@ for (const [name, security] of [
       ['hazard E1.1: a length of zero', 'bad-length', Buffer.concat([hello, word(0)])],
       ['hazard E1.2: a length of 0xFFFFFFFF', 'bad-length', Buffer.concat([hello, word(0xffffffff)])],
       ['hazard E1.3: a length with the sign bit', 'bad-length', Buffer.concat([hello, word(0x80000000)])],
-      ['hazard E1.8: bytes of chance', 'bad-hello', Buffer.from(new SeededRandom(1, 'bytes').bytes(500))],
+      ['hazard E1.8: random bytes', 'bad-hello', Buffer.from(new SeededRandom(1, 'bytes').bytes(500))],
       ['hazard E1.8: HTTP', 'bad-hello', Buffer.from('GET / HTTP/1.1\r\n\r\n')],
       ['hazard E1.8: a TLS ClientHello', 'bad-hello', Buffer.from([0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3])],
       ['hazard E1.8: Redis', 'bad-hello', Buffer.from('*1\r\n$4\r\nPING\r\n')],
-      ['hazard E1.9: a frame that is none', 'bad-frame', Buffer.concat([hello, word(100), Buffer.alloc(100, 1)])],
+      ['hazard E1.9: an invalid frame', 'bad-frame', Buffer.concat([hello, word(100), Buffer.alloc(100, 1)])],
       [
         'hazard E1.10: another version of the protocol',
         'wrong-version',
@@ -179,15 +179,15 @@ for (const [name, security] of [
     })
 
     const malformedRaft: [name: string, body: () => Uint8Array][] = [
-      ['hazard E1.8: bytes of chance', () => new SeededRandom(2, 'raft').bytes(200)],
-      ['hazard E1.7: bytes behind the message', () => raftBody(vote(), Buffer.from([1]))],
+      ['hazard E1.8: random bytes', () => new SeededRandom(2, 'raft').bytes(200)],
+      ['hazard E1.7: trailing bytes', () => raftBody(vote(), Buffer.from([1]))],
       [
         'hazard E1.10: an unknown type',
         () => new Writer().varint(group).varint(0).varint(0).u8(200).varint(1).finish(),
       ],
       ['hazard E1.10: a message that ends early', () => raftBody(vote()).subarray(0, 6)],
       [
-        'hazard E1.11: entries that claim to be 2^31-1',
+        'hazard E1.11: an entry count of 2^31-1',
         () =>
           new Writer()
             .raw(raftBody(append({})).slice(0, -1))
@@ -213,7 +213,7 @@ for (const [name, security] of [
       ['a term of 2^53-1', () => raftBody(append({ term: largest }))],
       ['a position of 2^53-1', () => raftBody(append({ previousIndex: largest, previousTerm: 1 }))],
       [
-        'entries later than the message',
+        'an entry with a later term than its message',
         () => raftBody(append({ entries: [{ term: 9, index: 1, kind: 1, data: Buffer.alloc(0) }] })),
       ],
       [
@@ -227,7 +227,7 @@ for (const [name, security] of [
       ],
       ['a vote for itself', () => raftBody(vote({ from: 'n1' }))],
       [
-        'a snapshot of nothing',
+        'an empty snapshot offer',
         () =>
           raftBody({
             type: 'snapshot-offer',
@@ -240,7 +240,10 @@ for (const [name, security] of [
             sequence: 1,
           }),
       ],
-      ['an order to campaign by a stranger', () => raftBody({ type: 'timeout-now', from: 'n2', to: 'n1', term: 1 })],
+      [
+        'an order to campaign from a non-member',
+        () => raftBody({ type: 'timeout-now', from: 'n2', to: 'n1', term: 1 }),
+      ],
     ]
     for (const [name, body] of invalid)
       it(`hazard E1.24: ${name} changes nothing`, async () => {
@@ -308,9 +311,9 @@ for (const [name, security] of [
       })
 
       const payloads: [name: string, kind: number, payload: () => Uint8Array][] = [
-        ['hazard E1.8: a write of chance', RequestKind.write, () => new SeededRandom(3, 'write').bytes(300)],
+        ['hazard E1.8: a write of random bytes', RequestKind.write, () => new SeededRandom(3, 'write').bytes(300)],
         [
-          'hazard E1.11: a write that claims 2^31-1 commands',
+          'hazard E1.11: a write that declares 2^31-1 commands',
           RequestKind.write,
           () =>
             new Writer()
@@ -320,7 +323,7 @@ for (const [name, security] of [
               .finish(),
         ],
         [
-          'hazard E1.11: a read that claims 2^31-1 keys',
+          'hazard E1.11: a read that declares 2^31-1 keys',
           RequestKind.read,
           () => new Writer().varint(2 ** 31 - 1).finish(),
         ],
@@ -329,7 +332,7 @@ for (const [name, security] of [
           RequestKind.read,
           () => new Writer().varint(1).varint(largest).bytes(Buffer.from('k')).finish(),
         ],
-        ['hazard E1.8: a scan of chance', RequestKind.scan, () => new SeededRandom(4, 'scan').bytes(100)],
+        ['hazard E1.8: a scan of random bytes', RequestKind.scan, () => new SeededRandom(4, 'scan').bytes(100)],
       ]
       for (const [name, kind, payload] of payloads)
         it(`${name} is refused as malformed`, async () => {

@@ -95,7 +95,7 @@ describe('a job on a standalone Spark cluster', () => {
       }
     }))
 
-  it('says that its master does not answer, which takes Spark a minute', () =>
+  it('reports an unresponsive master, which takes Spark a minute', () =>
     withProject({ 'in.txt': 'a' }, async (project) => {
       const [port] = await freePorts(1)
       const { error } = await project.run(['sort', 'in.txt', ...project.flags(`spark://127.0.0.1:${port}`)])

@@ -149,8 +149,8 @@ describe('recovery from a lost quorum', () => {
     }))
 
   const losses: Record<string, (directory: DataDirectory) => Promise<void>> = {
-    'is damaged': (directory) => directory.raftLog.markCorrupt(2, 'a record is missing'),
-    'was made to join, and has got nothing': async (directory) => {
+    'is corrupt': (directory) => directory.raftLog.markCorrupt(2, 'a record is missing'),
+    'was added but never received data': async (directory) => {
       await directory.raftLog.remove(2)
       await deleteState(directory.state, 2, async () => true)
       await directory.storeReplica({ group: 2, incarnation: 7, initialMembers: [], isPendingDeletion: false })

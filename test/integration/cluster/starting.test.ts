@@ -29,7 +29,7 @@ describe('a node that is starting or closing', () => {
   const seams = new Seams()
   afterEach(() => seams.remove())
 
-  it('answers every method with a transient error, and has every method in between', () =>
+  it('refuses every method with a transient error, and serves all of them while it is open', () =>
     withSite(async (site) => {
       const [a] = await site.bootstrap('a')
       await a!.ready()

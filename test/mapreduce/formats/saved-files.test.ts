@@ -20,14 +20,14 @@ function utf16be(text: string): Buffer {
 
 /** The encodings, line endings and compressions in which every sample is saved. */
 const savers: Readonly<Record<string, (text: string) => Uint8Array>> = {
-  'as it is': (text) => Buffer.from(text),
-  'without a last line end': (text) => Buffer.from(text.replace(/\n$/, '')),
+  'as plain UTF-8': (text) => Buffer.from(text),
+  'without a final line break': (text) => Buffer.from(text.replace(/\n$/, '')),
   'with a byte-order mark': (text) => Buffer.from(`\ufeff${text}`),
   'by Windows, with CRLF': (text) => Buffer.from(text.replaceAll('\n', '\r\n')),
   'with CR alone': (text) => Buffer.from(text.replaceAll('\n', '\r')),
-  'as «Unicode» of Windows (UTF-16)': (text) => Buffer.from(`\ufeff${text.replaceAll('\n', '\r\n')}`, 'utf16le'),
-  'in UTF-16, big end first': utf16be,
-  'in UTF-16 without a mark': (text) => Buffer.from(text, 'utf16le'),
+  'as Windows "Unicode" (UTF-16)': (text) => Buffer.from(`\ufeff${text.replaceAll('\n', '\r\n')}`, 'utf16le'),
+  'in big-endian UTF-16': utf16be,
+  'in UTF-16 without a byte-order mark': (text) => Buffer.from(text, 'utf16le'),
   'by gzip': (text) => zlib.gzipSync(text),
   'by gzip, in UTF-16': (text) => zlib.gzipSync(utf16be(text)),
 }
@@ -100,9 +100,9 @@ describe('reading files as common programs save them', () => {
     { name: 'Cy', city: 'Bonn' },
   ]
   for (const [way, text] of Object.entries({
-    'semicolons, as Excel does in half of the world': 'name;city\nAnn;Rome\nBob;Oslo\nCy;Bonn\n',
+    'semicolons, as Excel writes in many locales': 'name;city\nAnn;Rome\nBob;Oslo\nCy;Bonn\n',
     tabs: 'name\tcity\nAnn\tRome\nBob\tOslo\nCy\tBonn\n',
-    'a first line that tells Excel the separator': 'sep=^\nname^city\nAnn^Rome\nBob^Oslo\nCy^Bonn\n',
+    'a first line that declares the separator for Excel': 'sep=^\nname^city\nAnn^Rome\nBob^Oslo\nCy^Bonn\n',
     'a title above the header': 'People\n\nname,city\nAnn,Rome\nBob,Oslo\nCy,Bonn\n',
     'a title that is padded with empty cells': 'People,\nname,city\nAnn,Rome\nBob,Oslo\nCy,Bonn\n',
     'empty rows': 'name,city\n,\nAnn,Rome\n\nBob,Oslo\nCy,Bonn\n,\n,\n',
@@ -112,7 +112,7 @@ describe('reading files as common programs save them', () => {
     'a title with commas': 'People, towns, and more\n\nname,city\nAnn,Rome\nBob,Oslo\nCy,Bonn\n',
     'comments above the header': '# by Ann, Bob, Cy\nname,city\nAnn,Rome\nBob,Oslo\nCy,Bonn\n',
     'the headers of two files': 'name,city\nAnn,Rome\nname,city\nBob,Oslo\nCy,Bonn\n',
-    'several line ends': 'name,city\r\nAnn,Rome\nBob,Oslo\r\nCy,Bonn',
+    'mixed line endings': 'name,city\r\nAnn,Rome\nBob,Oslo\r\nCy,Bonn',
   })) {
     it(`reads CSV with ${way}`, async () => {
       expect((await read(Buffer.from(text), 'csv')).found).to.deep.equal(people)
@@ -122,7 +122,7 @@ describe('reading files as common programs save them', () => {
 
   for (const [way, text, expected] of [
     [
-      'the nameless index of pandas',
+      'the unnamed index of pandas',
       ',n\n0,5\n1,6\n',
       [
         { column_1: '0', n: '5' },
@@ -272,10 +272,10 @@ describe('reading files as common programs save them', () => {
       'a,b\n1,2\n1,2,3\n4,5\n',
       /^file:3: "1,2,3": the row has 3 cells, but the header has 2/,
     ],
-    ['a quote that does not end', 'csv', 'a,b\n1,2\n1,"2\n3,4\n', /^file:3: "1,\\"2": .*[Qq]uote/],
+    ['an unterminated quote', 'csv', 'a,b\n1,2\n1,"2\n3,4\n', /^file:3: "1,\\"2": .*[Qq]uote/],
     ['a broken line of JSON', 'json-file', '{"a":1}\n{"a":\n', /^file:2: "\{\\"a\\":": the line is not valid JSON/],
     ['a workbook', 'csv', 'PK\x03\x04\x14\x00\xff', /^file:1: .*a workbook: extract it, or save it as CSV/],
-    ['a file of bzip2', 'lines', 'BZh91AY&SY\xff', /^file:1: .*compressed with bzip2/],
+    ['a bzip2 file', 'lines', 'BZh91AY&SY\xff', /^file:1: .*compressed with bzip2/],
     ['a tar archive', 'lines', `${'name'.padEnd(257, '\0')}ustar  \0`, /^file:1: .*a tar archive/],
     ['a broken gzip file', 'lines', '\x1f\x8b\x08garbage', /^file:1: .*cannot be decompressed/],
   ] as const) {

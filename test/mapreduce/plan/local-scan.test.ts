@@ -49,11 +49,11 @@ describe('the scans of map tasks', () => {
   }
 
   for (const [what, localPages, expected] of [
-    ['is at hand', [], ['linearizable', 'stale']],
+    ['is up to date', [], ['linearizable', 'stale']],
     ['is behind at first', [{ applied: 0 }, { applied: 5 }], ['linearizable', 'stale', 'stale', 'stale']],
     ['falls behind', [{ applied: 9 }, { applied: 9 }, { applied: 3 }], ['linearizable', 'stale', 'stale']],
-    ['gives no more', [{ applied: 9 }, { applied: 9, error: timeout }], ['linearizable', 'stale', 'linearizable']],
-    ['is of a group that was not asked', Array(100).fill({ applied: 99, group: 2 }), undefined],
+    ['stops responding', [{ applied: 9 }, { applied: 9, error: timeout }], ['linearizable', 'stale', 'linearizable']],
+    ['belongs to another group', Array(100).fill({ applied: 99, group: 2 }), undefined],
     ['stays behind', Array(100).fill({ applied: 8 }), undefined],
   ] as const) {
     it(`return every key once, in order, when the replica ${what}`, async () => {

@@ -31,7 +31,7 @@ const examples: [string, Message<never>, unknown][] = (
       protocol.describeReply,
       { incarnation: 'abc', workers: 2, job: { input: 'lines', keys: 'text' } },
     ],
-    ['describe reply without', protocol.describeReply, { incarnation: 'abc', workers: 2, job: undefined }],
+    ['describe reply without a job', protocol.describeReply, { incarnation: 'abc', workers: 2, job: undefined }],
     [
       'map of a split',
       protocol.taskRequest,
@@ -260,10 +260,10 @@ describe('the scan before decoding', () => {
   const hostile: [string, number[]][] = [
     ['E1.11 a list of 2^31-1', [0xdd, 0x7f, 0xff, 0xff, 0xff]],
     ['E1.11 a map of 2^31-1', [0xdf, 0x7f, 0xff, 0xff, 0xff]],
-    ['E1.11 a text of 2^31-1', [0xdb, 0x7f, 0xff, 0xff, 0xff]],
+    ['E1.11 a string of 2^31-1', [0xdb, 0x7f, 0xff, 0xff, 0xff]],
     ['E1.11 bytes of 2^31-1', [0xc6, 0x7f, 0xff, 0xff, 0xff]],
-    ['E1.12 a million of nested lists', Array.from({ length: 1_000_000 }, () => 0x91)],
-    ['E1.13 lists that each claim 16 k elements', Array.from({ length: 2000 }, () => [0xdc, 0x40, 0x00]).flat()],
+    ['E1.12 a million nested lists', Array.from({ length: 1_000_000 }, () => 0x91)],
+    ['E1.13 lists that each declare 16 k elements', Array.from({ length: 2000 }, () => [0xdc, 0x40, 0x00]).flat()],
     ['E1.18 an extension', [0xd4, 0x01, 0x00]],
     ['E1.18 a timestamp', [0xd6, 0xff, 0, 0, 0, 0]],
     ['E1.19 the reserved byte', [0xc1]],

@@ -104,7 +104,7 @@ describe('the link between threads', () => {
     expect([await pending, await failureOf(link.call('run', [1]))]).to.have.members([reason, reason])
   })
 
-  it('waits only once for a side that does not answer queries', async () => {
+  it('waits only once for a side that does not respond to queries', async () => {
     const { link, sent, exchange } = connect()
     expect(link.query('answer', 1)).to.equal(undefined)
     expect(link.query('answer', Number.POSITIVE_INFINITY)).to.equal(undefined)
