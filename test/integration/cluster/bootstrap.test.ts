@@ -194,7 +194,7 @@ describe('the list of initial members', () => {
       expect(a.status().waitingFor).to.deep.equal([])
     }))
 
-  it('bootstraps without warnings if nothing is wrong', () =>
+  it('bootstraps and restarts without refusals or failures if it uses host names', () =>
     withSite(async (site) => {
       await site.assignAddresses(...ids)
       // `localhost` is the same place.

@@ -177,7 +177,7 @@ describe('the job protocol', () => {
     })
   }
 
-  it('hazard E1.8: refuses random bytes, and throws no other kind of error (random)', () => {
+  it('hazard E1.8: throws only CorruptionError when it decodes random bytes (random)', () => {
     fc.assert(
       fc.property(fc.uint8Array({ maxLength: 200 }), fc.constantFrom(...examples), (bytes, [, message]) => {
         try {
