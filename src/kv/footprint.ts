@@ -1,6 +1,6 @@
 /**
  * A footprint lists what a transaction reads and writes. `AccessTable` finds the footprints that conflict with another
- * one, and is the basis of both locks and claims. Keys are Latin-1 strings, which sort in byte order.
+ * one, and is the basis of both locks and reservations. Keys are Latin-1 strings, which sort in byte order.
  *
  * Invariant: two accesses conflict if one writes a key that the other reads, writes, or covers with a range.
  */
@@ -40,7 +40,7 @@ export interface Footprint extends Access {
   readonly writes: readonly KeyWrite[]
 }
 
-/** A call's position in the order of claims. The lower number goes first, and the owner breaks ties. */
+/** A call's position in the order of reservations. The lower number goes first, and the owner breaks ties. */
 export interface Ticket {
   readonly number: number
   readonly owner: string

@@ -33,7 +33,7 @@ import type {
   WriteResult,
 } from './kv.js'
 import type { Transaction, TransactionOptions } from './transaction.js'
-import { Attempt } from './transactions/attempt.js'
+import { BufferedTransaction } from './transactions/buffered-transaction.js'
 import { ViewFormat } from './views/format.js'
 import { buildIndexes, dropIndex } from './views/index-build.js'
 import { lookupsOf } from './views/index-lookup.js'
@@ -222,7 +222,7 @@ export class View<Value, Key = string, Indexes = unknown> {
    * await kv.transaction((tx) => users.within(tx).delete('bob'))
    */
   within(transaction: Transaction): TransactionView<Value, Key, Indexes> {
-    return new AttemptView(Attempt.of(transaction, this.#kv), this.#format, this.#set)
+    return new AttemptView(BufferedTransaction.of(transaction, this.#kv), this.#format, this.#set)
   }
 
   /**

@@ -18,8 +18,8 @@ import { Contention } from '../../../src/engine/service/contention.js'
 import { type CommandInBatch, CommandStatus, CommandType } from '../../../src/kv/codec/command.js'
 import { readStep, type Step, StepAction, StepOutcome } from '../../../src/kv/codec/commit-step.js'
 import { isExpiryEntry } from '../../../src/kv/codec/expiry-entry.js'
-import { Attempt } from '../../../src/kv/transactions/attempt.js'
-import { Claimant } from '../../../src/shard/client/transactions/claimant.js'
+import { BufferedTransaction } from '../../../src/kv/transactions/buffered-transaction.js'
+import { Contender } from '../../../src/shard/client/transactions/contender.js'
 import { TransactionRequests } from '../../../src/shard/client/transactions/requests.js'
 import { TwoPhaseCommit } from '../../../src/shard/client/transactions/two-phase-commit.js'
 import type { Seams } from '../seams.js'
@@ -265,7 +265,7 @@ export const transactionMutations: readonly NodeMutation[] = [
     plan: 'scannedTransfers',
     description: 'A range is validated only from its last page on, which misses a write between two pages (X2, X5)',
     inject: (seams) => {
-      seams.replace(Attempt, 'end', (end) => {
+      seams.replace(BufferedTransaction, 'end', (end) => {
         return function () {
           const footprint = end.call(this)
           const ranges = footprint.ranges.map((range) => ({
@@ -366,7 +366,7 @@ export const transactionMutations: readonly NodeMutation[] = [
     plan: 'lists',
     description: 'A call goes to the end of the queue after each conflict, so it can starve (X7)',
     inject: (seams) => {
-      seams.replace(Claimant, 'awaitTurn', (awaitTurn) => {
+      seams.replace(Contender, 'awaitTurn', (awaitTurn) => {
         return function (...parameters) {
           Object.assign(this, { ticket: { ...this.ticket, number: this.ticket.number + 1 } })
           return awaitTurn.apply(this, parameters)

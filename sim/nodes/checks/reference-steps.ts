@@ -95,7 +95,7 @@ export class ReferenceSteps {
 
   apply(index: number, shard: number, encoded: Uint8Array): Applied {
     if (encoded[0] === StepMark.foreign) return applied(StepOutcome.moved)
-    if (encoded[0] === StepMark.claimed) return applied(StepOutcome.conflict)
+    if (encoded[0] === StepMark.reserved) return applied(StepOutcome.conflict)
     // The parts outlive the entry's buffer.
     const step = readStep(Uint8Array.from(encoded))
     const { generation, commits } = this.at(shard)

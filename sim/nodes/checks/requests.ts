@@ -162,7 +162,7 @@ export class RequestLedger {
         // Watches are checked in watchers.ts, because their guarantees span many responses.
         return operation
       case 'validate':
-      case 'claim':
+      case 'reserve':
         return operation
       case 'ttl':
         return this.#trackTtlRead(operation)

@@ -2,11 +2,11 @@
  * Checks two properties of the requests that a transaction sends outside the log. A caller would see their violation
  * only under timings that are too rare to rely on.
  *
- * - X7: A call keeps its ticket for all its claims, which is what keeps it from starving.
+ * - X7: A call keeps its ticket for all its reservations, which is what keeps it from starving.
  * - X8: A validation fails if one of its keys was written since it was read, even if the key is absent again, or if
  *   a prepared part that will write the key holds its lock for the whole request.
  */
-import { Claimant } from '../../../src/shard/client/transactions/claimant.js'
+import { Contender } from '../../../src/shard/client/transactions/contender.js'
 import { TransactionRequests } from '../../../src/shard/client/transactions/requests.js'
 import type { Seams } from '../seams.js'
 import type { NodeInvariants } from './checker.js'
@@ -18,11 +18,11 @@ export function observeTransactionRequests(
 ): void {
   // Each call has its own `remaining` function.
   const tickets = new WeakMap<object, number>()
-  seams.replace(Claimant, 'awaitTurn', (awaitTurn) => {
+  seams.replace(Contender, 'awaitTurn', (awaitTurn) => {
     return function (access, attemptMs, remaining) {
       const { number } = this.ticket
       const first = tickets.get(remaining) ?? number
-      if (first !== number) violation('X7', `A call with ticket ${first} claims with ticket ${number}`)
+      if (first !== number) violation('X7', `A call with ticket ${first} reserves with ticket ${number}`)
       tickets.set(remaining, first)
       return awaitTurn.call(this, access, attemptMs, remaining)
     }

@@ -7,7 +7,7 @@
  *    conditions and fences also reveal information about keys.
  * 2. No restricted client writes the record of a job, whatever its prefix.
  * 3. A transaction without a put or a delete in either branch is a read, although it goes through the log.
- * 4. A read-only client delays no writer: it can neither lock nor claim.
+ * 4. A read-only client delays no writer: it can neither lock nor reserve.
  * 5. A client's prefix also covers the indexes of the views under that prefix.
  */
 
@@ -19,7 +19,7 @@ import { partsOf, readStep, StepAction } from '../../kv/codec/commit-step.js'
 import { type ReadKey, RequestKind, readReadKeys, readScanRequest } from '../../kv/codec/kv-protocol.js'
 import type { KeyRange } from '../../kv/codec/range-index.js'
 import { readTransaction, StepKind } from '../../kv/codec/transaction.js'
-import { readClaim, readValidation } from '../../kv/codec/transaction-protocol.js'
+import { readReservation, readValidation } from '../../kv/codec/transaction-protocol.js'
 import { readWatchRequest } from '../../kv/codec/watch-protocol.js'
 import type { Access } from '../../kv/footprint.js'
 import { indexPrefix, jobRecordPrefix } from '../../kv/reserved-keys.js'
@@ -64,8 +64,8 @@ export function refusedParts({ readOnly, prefix }: Rights, kind: RequestKind, pa
       return isRangeAllowed(readScanRequest(new Reader(payload))) ? [] : [0]
     case RequestKind.validate:
       return isAccessAllowed({ ...readValidation(payload), writes: [] }) ? [] : [0]
-    case RequestKind.claim:
-      return !readOnly && isAccessAllowed(readClaim(payload)) ? [] : [0]
+    case RequestKind.reserve:
+      return !readOnly && isAccessAllowed(readReservation(payload)) ? [] : [0]
     case RequestKind.watch:
       // Ranges that are already in the list were checked against the same prefix when they were added
       // (`withScopedList`).

@@ -277,7 +277,7 @@ export class ExpiryService {
         replica,
         [all],
         () => locks.find([shard], all),
-        (endClaim) => resolve(propose(replica, items).finally(() => endClaim(true))),
+        (endReservation) => resolve(propose(replica, items).finally(() => endReservation(true))),
       ),
     )
   }

@@ -23,7 +23,7 @@ import {
   RequestKind,
   readRequestHead,
 } from '../../kv/codec/kv-protocol.js'
-import { encodeClaimResponse, readClaim } from '../../kv/codec/transaction-protocol.js'
+import { encodeReservationResponse, readReservation } from '../../kv/codec/transaction-protocol.js'
 import type { Limits } from '../../kv/limits.js'
 import type { Assent } from '../../raft/types.js'
 import { Channel, type MessengerFace, type Sender } from '../../transport/rpc/messenger-types.js'
@@ -139,7 +139,7 @@ export class KvService {
       else if (kind === RequestKind.scan) this.#scans.scan(replica, payload, head, finish)
       else if (kind === RequestKind.ttl) this.#reads.readTtl(replica, payload, head, finish)
       else if (kind === RequestKind.validate) this.#reads.validate(replica, payload, head, finish)
-      else if (kind === RequestKind.claim) this.#claim(replica, payload, head, finish)
+      else if (kind === RequestKind.reserve) this.#reserve(replica, payload, head, finish)
       else if (kind === RequestKind.watch) this.#watches.poll(replica, payload, head, finish)
       else if (replica.stopped) finish(ReplyStatus.stopped, emptyBody)
       // A leader that has not applied its log yet reports an old time. A client would wrongly assume that time to be
@@ -167,13 +167,13 @@ export class KvService {
     return replica === undefined || replica.stopped || !replica.isCurrent ? undefined : replica.machine.timeMs
   }
 
-  #claim(replica: ServedReplica, payload: Uint8Array, head: RequestHead, reply: ReplyTo): void {
+  #reserve(replica: ServedReplica, payload: Uint8Array, head: RequestHead, reply: ReplyTo): void {
     if (replica.stopped) return refuse(replica, 'stopped', reply)
-    const request = readClaim(payload)
-    const retry = () => this.#claim(replica, payload, head, reply)
+    const request = readReservation(payload)
+    const retry = () => this.#reserve(replica, payload, head, reply)
     if (!this.#gate.ownsAll(replica, this.#gate.checkShards(request.shards), head, reply, retry)) return
-    this.contention.claim(replica, request, payload.length, (response) =>
-      reply(ReplyStatus.done, encodeClaimResponse(response)),
+    this.contention.reserve(replica, request, payload.length, (response) =>
+      reply(ReplyStatus.done, encodeReservationResponse(response)),
     )
   }
 }

@@ -11,7 +11,7 @@ import { Writer } from '../../base/codec.js'
 import { transactionProtocolVersion } from '../../base/protocol.js'
 import { type CommandInBatch, CommandStatus, CommandType, checkBatch, stampEntry } from '../../kv/codec/command.js'
 import { ReplyStatus, type RequestHead, writeResults } from '../../kv/codec/kv-protocol.js'
-import { type EndClaim, firstLock } from './contention.js'
+import { type EndReservation, firstLock } from './contention.js'
 import { findUnreadable, readOrReport, replyCorrupt } from './corrupt-replica.js'
 import { emptyBody, maxReplyBytes, type ReplyTo, refuse } from './replies.js'
 import type { ServedReplica } from './served-replica.js'
@@ -64,7 +64,7 @@ export class WriteService {
       replica,
       commands.map((command) => locks.accessOf(command)),
       () => firstLock(commands, (command) => locks.findForCommand(command)),
-      (endClaim) => this.#propose(replica, payload, commands, reply, endClaim),
+      (endReservation) => this.#propose(replica, payload, commands, reply, endReservation),
     )
     return true
   }
@@ -74,7 +74,7 @@ export class WriteService {
     payload: Uint8Array,
     commands: readonly CommandInBatch[],
     reply: ReplyTo,
-    endClaim?: EndClaim,
+    endReservation?: EndReservation,
   ): void {
     const { machine, group } = replica
     // The state machine knows the owner of a shard only once the shard has moved.
@@ -83,7 +83,7 @@ export class WriteService {
     for (const command of commands) if (isStep(command)) this.#context.contention.mark(replica, command, hasEverOwned)
     stampEntry(payload, replica.logTimeMs())
     replica.propose(payload, (results, refusal) => {
-      endClaim?.(!results?.some(({ status }) => status === CommandStatus.again))
+      endReservation?.(!results?.some(({ status }) => status === CommandStatus.again))
       if (results === null) return refuse(replica, refusal!, reply)
       const writer = new Writer(results.length * 12 + 16)
       writeResults(writer, { results, timeMs: machine.timeMs }, maxReplyBytes)

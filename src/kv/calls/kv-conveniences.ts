@@ -92,7 +92,7 @@ export async function resultOf<Result>(
 }
 
 /** The outcome of a compare-and-set: its result, or the current state if another caller wrote first. */
-export type Attempted<State, Result> = { readonly done: Result } | { readonly current: State }
+export type WriteOutcome<State, Result> = { readonly done: Result } | { readonly current: State }
 
 /** Repeats a compare-and-set of some keys until it succeeds. Calls that contend for a key take turns (turns.ts). */
 export async function repeatInTurns<State, Result>(
@@ -100,7 +100,7 @@ export async function repeatInTurns<State, Result>(
   keys: readonly KeyLike[],
   next: () => WaitOptions,
   read: () => Promise<State>,
-  attempt: (current: State) => Promise<Attempted<State, Result>>,
+  attempt: (current: State) => Promise<WriteOutcome<State, Result>>,
 ): Promise<Result> {
   let turn: Turn | undefined = turns?.isContended(keys) ? turns.join(keys) : undefined
   try {
@@ -137,15 +137,15 @@ export async function getOrPut(
   if (found !== undefined) return { ...found, created: false }
   const content = toBytes(typeof source === 'function' ? copy(await resultOf(context, source(), next)) : source)
   for (;;) {
-    const attempt = await tryWrite(
+    const outcome = await tryWrite(
       kv,
       { key: keyCopy, absent: true },
       { put: keyCopy, value: content, ttlMs, lease },
       next,
     )
-    if ('done' in attempt) return { ...entryOf(keyCopy, content, attempt.done as WriteResult), created: true }
-    // If the key has been deleted again, the next attempt creates it.
-    if (attempt.current !== undefined) return { ...attempt.current, created: false }
+    if ('done' in outcome) return { ...entryOf(keyCopy, content, outcome.done as WriteResult), created: true }
+    // If the key has been deleted again, the next write creates it.
+    if (outcome.current !== undefined) return { ...outcome.current, created: false }
   }
 }
 
@@ -168,9 +168,9 @@ export async function update(
     if (newValue === undefined || (newValue === null && current === undefined)) return { done: current }
     const content = newValue === null ? null : toBytes(copy(newValue))
     const operation = content === null ? { delete: keyCopy } : { put: keyCopy, value: content, ttlMs, lease }
-    const attempt = await tryWrite(kv, { key: keyCopy, revision: current?.revision ?? 0 }, operation, next)
-    if (!('done' in attempt)) return attempt
-    return { done: content === null ? undefined : entryOf(keyCopy, content, attempt.done as WriteResult) }
+    const outcome = await tryWrite(kv, { key: keyCopy, revision: current?.revision ?? 0 }, operation, next)
+    if (!('done' in outcome)) return outcome
+    return { done: content === null ? undefined : entryOf(keyCopy, content, outcome.done as WriteResult) }
   })
 }
 
@@ -180,7 +180,7 @@ async function tryWrite(
   condition: Compare,
   operation: BatchOperation,
   next: () => FenceOptions,
-): Promise<Attempted<KeyValue | undefined, TxnOperationResult>> {
+): Promise<WriteOutcome<KeyValue | undefined, TxnOperationResult>> {
   const { key } = condition
   try {
     const { succeeded, results } = await kv.txn({ if: [condition], then: [operation], else: [{ get: key }] }, next())

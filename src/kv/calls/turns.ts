@@ -11,31 +11,32 @@ import { toBytes, toLatin1 } from '../../base/bytes.js'
 import type { Runtime } from '../../base/runtime.js'
 import { type Access, accessOf } from '../footprint.js'
 import type { KeyLike } from '../kv.js'
-import { type Claim, Claims } from './claims.js'
+import { type Reservation, Reservations } from './reservations.js'
 
 const maxTurnMs = 1000
 
 export class Turns {
-  readonly #claims: Claims
+  readonly #reservations: Reservations
   #tickets = 0
 
   constructor(runtime: Pick<Runtime, 'schedule'>) {
-    this.#claims = new Claims(runtime)
+    this.#reservations = new Reservations(runtime)
   }
 
   /** Whether calls are queued for one of these keys. */
   isContended(keys: readonly KeyLike[]): boolean {
-    return this.#claims.size > 0 && this.#claims.findEarlier(writesOf(keys), null) !== undefined
+    return this.#reservations.size > 0 && this.#reservations.findEarlier(writesOf(keys), null) !== undefined
   }
 
   /** Joins the queue. The caller must call `end`. */
   join(keys: readonly KeyLike[]): Turn {
     const ticket = { number: ++this.#tickets, owner: '' }
     const access = writesOf(keys)
-    let claim: Claim | undefined
+    let reservation: Reservation | undefined
     const wait = () => {
-      const current = claim === undefined || claim.hasEnded ? this.#claims.add(ticket, access) : claim
-      claim = current
+      const current =
+        reservation === undefined || reservation.hasEnded ? this.#reservations.add(ticket, access) : reservation
+      reservation = current
       let isGranted = false
       const granted = new Promise<void>((resolve) =>
         current.whenGranted(() => {
@@ -46,7 +47,7 @@ export class Turns {
       )
       return isGranted ? null : granted
     }
-    return { wait, end: () => claim?.release() }
+    return { wait, end: () => reservation?.release() }
   }
 }
 

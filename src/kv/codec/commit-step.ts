@@ -34,8 +34,8 @@ export const StepAction = { prepare: 1, commit: 2, resolve: 3, inquire: 4, forge
  */
 export const StepMark = {
   none: 0,
-  /** A call with an earlier ticket has claimed one of the keys. */
-  claimed: 1,
+  /** A call with an earlier ticket has reserved one of the keys. */
+  reserved: 1,
   /** The step names a shard that the group never had. */
   foreign: 2,
 } as const
@@ -44,7 +44,7 @@ export const StepMark = {
 export const StepOutcome = {
   /** For a commit, `revision` is the home's. For an inquiry, it means that the transaction has committed. */
   done: 0,
-  /** A key has changed, is locked or is claimed. The body is the key, if it is known. */
+  /** A key has changed, is locked or is reserved. The body is the key, if it is known. */
   conflict: 1,
   /** The home has another generation, which is in `revision`. For an inquiry, the transaction will never commit. */
   aborted: 2,

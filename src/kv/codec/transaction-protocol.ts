@@ -1,6 +1,6 @@
 /**
- * The requests of a transaction that do not go through the log: the validation of its reads, and the claim with which
- * it queues after a conflict. The formats are in docs/internals/kv-protocol.md.
+ * The requests of a transaction that do not go through the log: the validation of its reads, and the reservation with
+ * which it queues after a conflict. The formats are in docs/internals/kv-protocol.md.
  */
 import { Reader, Writer } from '../../base/codec.js'
 import { CorruptionError } from '../../base/errors.js'
@@ -20,11 +20,13 @@ import {
   writeTicket,
 } from './commit-step.js'
 
-/** How long a leader lets a claim wait before it responds that the client must ask again. */
-export const claimPollMs = 500
-/** How long a granted claim holds back others: twice the duration of the call's last attempt, within these bounds. */
-export const minClaimMs = 1000
-export const maxClaimMs = 5000
+/** How long a leader lets a reservation wait before it responds that the client must ask again. */
+export const reservationPollMs = 500
+/**
+ * How long a granted reservation holds back others: twice the duration of the call's last attempt, within these bounds.
+ */
+export const minReservationMs = 1000
+export const maxReservationMs = 5000
 
 /** Asks whether what a transaction has read in one group is unchanged. `index` is the applied index of each read. */
 export interface Validation {
@@ -68,18 +70,28 @@ export function readVerdict(reader: Reader): string | null {
   return readFlag(reader) ? readName(reader) : null
 }
 
-/** Claims keys and ranges in one group. It replaces an earlier claim with the same ticket and a lower `attempt`. */
-export interface ClaimRequest extends Access {
-  /** The shards of the keys and ranges. A request without shards releases the claim. */
+/**
+ * Reserves keys and ranges in one group. It replaces an earlier reservation with the same ticket and a lower `version`.
+ */
+export interface ReservationRequest extends Access {
+  /** The shards of the keys and ranges. A request without shards releases the reservation. */
   readonly shards: readonly number[]
   readonly ticket: Ticket
-  readonly attempt: number
+  readonly version: number
   readonly holdMs: number
 }
 
-export function encodeClaim({ shards, ticket, attempt, holdMs, reads, writes, ranges }: ClaimRequest): Uint8Array {
+export function encodeReservation({
+  shards,
+  ticket,
+  version,
+  holdMs,
+  reads,
+  writes,
+  ranges,
+}: ReservationRequest): Uint8Array {
   const writer = writeTicket(writeNumbers(new Writer(128), shards), ticket)
-  writer.varint(attempt).varint(holdMs)
+  writer.varint(version).varint(holdMs)
   for (const keys of [reads, writes]) {
     writer.varint(keys.length)
     for (const { name } of keys) writeName(writer, name)
@@ -89,30 +101,30 @@ export function encodeClaim({ shards, ticket, attempt, holdMs, reads, writes, ra
   return writer.view()
 }
 
-export function readClaim(bytes: Uint8Array): ClaimRequest {
+export function readReservation(bytes: Uint8Array): ReservationRequest {
   const reader = new Reader(bytes)
-  const [shards, ticket, attempt, holdMs] = [readNumbers(reader), readTicket(reader), reader.varint(), reader.varint()]
-  if (ticket === null || holdMs > maxClaimMs)
-    throw new CorruptionError(`A claim needs a ticket, and can last at most ${maxClaimMs} ms`, 'MALFORMED')
+  const [shards, ticket, version, holdMs] = [readNumbers(reader), readTicket(reader), reader.varint(), reader.varint()]
+  if (ticket === null || holdMs > maxReservationMs)
+    throw new CorruptionError(`A reservation needs a ticket, and can last at most ${maxReservationMs} ms`, 'MALFORMED')
   const readKeys = () => readList(reader, 1, () => ({ name: readName(reader) }))
   const [reads, writes, ranges] = [readKeys(), readKeys(), readRanges(reader, () => readRange(reader))]
   reader.end()
-  return { shards, ticket, attempt, holdMs, reads, writes, ranges }
+  return { shards, ticket, version, holdMs, reads, writes, ranges }
 }
 
-/** `refused` means that the leader holds too many claims. */
-export const ClaimStatus = { granted: 0, waiting: 1, refused: 2 } as const
+/** `refused` means that the leader holds too many reservations. */
+export const ReservationStatus = { granted: 0, waiting: 1, refused: 2 } as const
 
-export interface ClaimResponse {
+export interface ReservationResponse {
   readonly status: number
   /** The highest ticket number that the leader has seen. */
   readonly highestTicket: number
 }
 
-export function encodeClaimResponse({ status, highestTicket }: ClaimResponse): Uint8Array {
+export function encodeReservationResponse({ status, highestTicket }: ReservationResponse): Uint8Array {
   return new Writer(10).u8(status).varint(highestTicket).view()
 }
 
-export function readClaimResponse(reader: Reader): ClaimResponse {
+export function readReservationResponse(reader: Reader): ReservationResponse {
   return { status: reader.u8(), highestTicket: reader.varint() }
 }

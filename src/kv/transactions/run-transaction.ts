@@ -15,8 +15,8 @@ import { fenceOf } from '../calls/kv-arguments.js'
 import { resultOf } from '../calls/kv-conveniences.js'
 import type { CommandFence } from '../codec/command.js'
 import type { TransactionFunction, TransactionOptions } from '../transaction.js'
-import { Attempt } from './attempt.js'
 import type { Conflict, Remaining, TransactionBackend } from './backend.js'
+import { BufferedTransaction } from './buffered-transaction.js'
 
 type Outcome<Result> = { readonly result: Result } | { readonly error: unknown }
 
@@ -54,7 +54,7 @@ export async function runTransaction<Result>(
     for (;;) {
       remaining()
       const startMs = runtime.nowMs()
-      const attempt = new Attempt(backend, coordinator, remaining, readOnly)
+      const attempt = new BufferedTransaction(backend, coordinator, remaining, readOnly)
       try {
         outcome = { result: await resultOf(backend, runAttempt(attempt, run, fence), remainingForFunction) }
       } catch (error) {
@@ -87,7 +87,7 @@ export async function runTransaction<Result>(
 }
 
 async function runAttempt<Result>(
-  attempt: Attempt,
+  attempt: BufferedTransaction,
   run: TransactionFunction<Result>,
   fence: CommandFence | undefined,
 ): Promise<Result> {

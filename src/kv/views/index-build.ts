@@ -11,14 +11,14 @@ import { fromLatin1, toLatin1 } from '../../base/bytes.js'
 import { QuorateError } from '../../base/errors.js'
 import { noOptions } from '../../base/options/options.js'
 import type { WaitOptions } from '../kv.js'
-import { Attempt } from '../transactions/attempt.js'
+import { BufferedTransaction } from '../transactions/buffered-transaction.js'
 import { type Catalog, emptyCatalog, liveRecords, parseCatalog, withRecords, withState } from './catalog.js'
 import { chunksOf } from './chunks.js'
 import { addEntry, checkSize, type IndexEntry, keyOfEntry, readListedName } from './index-maintenance.js'
 import type { IndexSet, LiveIndex } from './index-set.js'
 import type { BuildIndexesOptions } from './types.js'
 
-type Step = (attempt: Attempt, keys: readonly Uint8Array[]) => Promise<void>
+type Step = (attempt: BufferedTransaction, keys: readonly Uint8Array[]) => Promise<void>
 
 /** Writers of these keys may have to wait for the step, so it is kept short. */
 const keysPerStep = 64
@@ -70,7 +70,7 @@ function changeCatalog(set: IndexSet, wait: WaitOptions, change: (catalog: Catal
 async function inSteps({ kv }: IndexSet, prefix: string | Uint8Array, wait: WaitOptions, step: Step): Promise<void> {
   const run = async (keys: readonly Uint8Array[]): Promise<void> => {
     try {
-      await kv.transaction((tx) => step(Attempt.of(tx, kv), keys), wait)
+      await kv.transaction((tx) => step(BufferedTransaction.of(tx, kv), keys), wait)
     } catch (error) {
       if (keys.length <= 1 || !(error instanceof QuorateError && splitCodes.includes(error.code))) throw error
       await run(keys.slice(0, keys.length >> 1))
@@ -81,7 +81,7 @@ async function inSteps({ kv }: IndexSet, prefix: string | Uint8Array, wait: Wait
 }
 
 async function addMissing(
-  attempt: Attempt,
+  attempt: BufferedTransaction,
   set: IndexSet,
   indexes: readonly LiveIndex[],
   keys: readonly Uint8Array[],
@@ -102,7 +102,7 @@ async function addMissing(
 }
 
 async function deleteLeftovers(
-  attempt: Attempt,
+  attempt: BufferedTransaction,
   set: IndexSet,
   index: LiveIndex,
   keys: readonly Uint8Array[],

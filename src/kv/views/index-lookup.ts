@@ -13,8 +13,8 @@ import { yieldInLoops } from '../../base/yielding.js'
 import { limitOf } from '../calls/ranges.js'
 import { contains } from '../footprint.js'
 import type { KeyValue, ReadOptions, ScanOptions, WaitOptions } from '../kv.js'
-import { Attempt, bufferedEntry } from '../transactions/attempt.js'
 import type { BufferedWrite } from '../transactions/backend.js'
+import { BufferedTransaction, bufferedEntry } from '../transactions/buffered-transaction.js'
 import { emptyCatalog, liveRecords, parseCatalog } from './catalog.js'
 import { chunksOf } from './chunks.js'
 import { trackedWrites } from './index-maintenance.js'
@@ -36,7 +36,7 @@ interface Source {
 const chunkEntries = 100
 
 /** Returns the `indexes` of a view, or of a view within an attempt. */
-export function lookupsOf(set: IndexSet | undefined, attempt?: Attempt): object {
+export function lookupsOf(set: IndexSet | undefined, attempt?: BufferedTransaction): object {
   const lookups = set?.declared.map((index) => [index.name, new IndexLookup(set, index, attempt)])
   return Object.freeze(Object.fromEntries(lookups ?? []))
 }
@@ -44,9 +44,9 @@ export function lookupsOf(set: IndexSet | undefined, attempt?: Attempt): object 
 class IndexLookup implements UniqueViewIndex<Entry, unknown> {
   readonly #set: IndexSet
   readonly #index: IndexDeclaration
-  readonly #attempt: Attempt | undefined
+  readonly #attempt: BufferedTransaction | undefined
 
-  constructor(set: IndexSet, index: IndexDeclaration, attempt: Attempt | undefined) {
+  constructor(set: IndexSet, index: IndexDeclaration, attempt: BufferedTransaction | undefined) {
     this.#set = set
     this.#index = index
     this.#attempt = attempt
@@ -61,10 +61,10 @@ class IndexLookup implements UniqueViewIndex<Entry, unknown> {
     if (this.#attempt !== undefined) return format.decodeFound(await this.#get(this.#attempt, position))
     // Separate reads would miss an index key that moves to another key in between.
     const read = { ...options, readOnly: true }
-    return format.decodeFound(await kv.transaction((tx) => this.#get(Attempt.of(tx, kv), position), read))
+    return format.decodeFound(await kv.transaction((tx) => this.#get(BufferedTransaction.of(tx, kv), position), read))
   }
 
-  async #get(attempt: Attempt, position: string): Promise<KeyValue | undefined> {
+  async #get(attempt: BufferedTransaction, position: string): Promise<KeyValue | undefined> {
     const own = trackedWrites(attempt, this.#set).find((write) => this.#positionOf(write) === position)
     const live = await this.#readyIndex(attempt)
     if (own !== undefined) return bufferedEntry(own)

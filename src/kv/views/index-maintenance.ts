@@ -13,8 +13,8 @@ import { copyBytes } from '../calls/kv-arguments.js'
 import { maxTtlMs } from '../codec/expiry.js'
 import { keepExpiry } from '../footprint.js'
 import type { KeyLike, LifetimeOptions } from '../kv.js'
-import { Attempt } from '../transactions/attempt.js'
 import type { BufferedWrite } from '../transactions/backend.js'
+import { BufferedTransaction } from '../transactions/buffered-transaction.js'
 import { type Catalog, emptyCatalog, parseCatalog, withRecords } from './catalog.js'
 import { describeParts } from './format.js'
 import type { IndexSet, LiveIndex } from './index-set.js'
@@ -31,13 +31,13 @@ const ttlFactor = 1.25
 const ttlMarginMs = 60_000
 
 /** The names that each attempt writes through indexed views, with the indexes of the view that did so last. */
-const tracked = new WeakMap<Attempt, Map<string, IndexSet>>()
+const tracked = new WeakMap<BufferedTransaction, Map<string, IndexSet>>()
 
 /** The result of `prepareCatalog` for each view. */
 const prepared = new WeakMap<IndexSet, Promise<unknown>>()
 
 /** Announces a write through an indexed view. Throws ClosedError if the function of the transaction has returned. */
-export function track(attempt: Attempt, set: IndexSet, key: KeyLike): void {
+export function track(attempt: BufferedTransaction, set: IndexSet, key: KeyLike): void {
   attempt.checkRunning()
   const names = tracked.get(attempt) ?? new Map<string, IndexSet>()
   if (!tracked.has(attempt)) {
@@ -55,13 +55,13 @@ export function track(attempt: Attempt, set: IndexSet, key: KeyLike): void {
 }
 
 /** Returns what the attempt has written so far through any indexed view with the prefix of this one. */
-export function trackedWrites(attempt: Attempt, { format }: IndexSet): BufferedWrite[] {
+export function trackedWrites(attempt: BufferedTransaction, { format }: IndexSet): BufferedWrite[] {
   return [...(tracked.get(attempt) ?? [])].flatMap(([name, set]) =>
     set.format.prefix === format.prefix ? (attempt.written(name) ?? []) : [],
   )
 }
 
-async function maintain(attempt: Attempt, set: IndexSet, writes: readonly BufferedWrite[]): Promise<void> {
+async function maintain(attempt: BufferedTransaction, set: IndexSet, writes: readonly BufferedWrite[]): Promise<void> {
   if (!attempt.hasRead(toLatin1(set.catalogKey))) await prepareCatalog(set)
   const [catalog, stored] = await Promise.all([
     openCatalog(attempt, set),
@@ -98,13 +98,13 @@ export function prepareCatalog(set: IndexSet): Promise<unknown> {
   if (!prepared.has(set))
     prepared.set(
       set,
-      kv.transaction((tx) => openCatalog(Attempt.of(tx, kv), set)).catch(() => {}),
+      kv.transaction((tx) => openCatalog(BufferedTransaction.of(tx, kv), set)).catch(() => {}),
     )
   return prepared.get(set)!
 }
 
 /** Reads the catalog, or creates it. The indexes of an empty view are complete at once, and others need a build. */
-async function openCatalog(attempt: Attempt, set: IndexSet): Promise<Catalog> {
+async function openCatalog(attempt: BufferedTransaction, set: IndexSet): Promise<Catalog> {
   const found = parseCatalog(await attempt.get(set.catalogKey))
   if (found !== undefined) return found
   const catalog = (await attempt.hasStored(set.format.prefix))
@@ -116,7 +116,7 @@ async function openCatalog(attempt: Attempt, set: IndexSet): Promise<Catalog> {
 
 /** Writes an entry. Throws UniqueIndexError if another key holds its position. */
 export async function addEntry(
-  attempt: Attempt,
+  attempt: BufferedTransaction,
   set: IndexSet,
   entry: IndexEntry,
   expiry: LifetimeOptions,
@@ -136,7 +136,11 @@ export async function addEntry(
 }
 
 /** Resolves to the name that is listed at the position of an entry, which may be another key's. */
-export async function readListedName(attempt: Attempt, set: IndexSet, entry: IndexEntry): Promise<string | undefined> {
+export async function readListedName(
+  attempt: BufferedTransaction,
+  set: IndexSet,
+  entry: IndexEntry,
+): Promise<string | undefined> {
   const found = await attempt.get(keyOfEntry(entry))
   return found && set.listedName(found)
 }
@@ -146,7 +150,7 @@ export function keyOfEntry({ index, position }: IndexEntry): Buffer {
 }
 
 /** Returns the entry. Throws InvalidArgumentError `KEY_TOO_LARGE` if the store cannot hold it. */
-export function checkSize<Entry extends IndexEntry>(attempt: Attempt, set: IndexSet, entry: Entry): Entry {
+export function checkSize<Entry extends IndexEntry>(attempt: BufferedTransaction, set: IndexSet, entry: Entry): Entry {
   if (fits(attempt, entry.index, entry.position)) return entry
   throw new InvalidArgumentError(
     `The entry for the key ${set.format.describeKey(fromLatin1(entry.name))} in the ${set.describe(entry.index)} has ${keyOfEntry(entry).length} bytes, the limit is ${attempt.limits.maxKeyBytes}: index a shorter value, such as a hash`,
@@ -154,7 +158,7 @@ export function checkSize<Entry extends IndexEntry>(attempt: Attempt, set: Index
   )
 }
 
-function fits({ limits }: Attempt, { base }: LiveIndex, position: string): boolean {
+function fits({ limits }: BufferedTransaction, { base }: LiveIndex, position: string): boolean {
   return base.length + position.length <= limits.maxKeyBytes
 }
 

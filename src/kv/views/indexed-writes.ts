@@ -42,7 +42,7 @@ import type {
   WriteResult,
 } from '../kv.js'
 import { tagOf } from '../sharding.js'
-import { Attempt } from '../transactions/attempt.js'
+import { BufferedTransaction } from '../transactions/buffered-transaction.js'
 import { prepareCatalog, track } from './index-maintenance.js'
 import type { IndexSet } from './index-set.js'
 
@@ -54,7 +54,7 @@ export type ViewWrites = Pick<
 type Entries = (KeyValue | undefined)[]
 type ChangeOptions = FenceOptions & LifetimeOptions
 /** It must await `check`, which tests the fence and the conditions, if it writes. */
-type Body<Result> = (attempt: Attempt, current: Entries, check: () => Promise<void>) => Promise<Result>
+type Body<Result> = (attempt: BufferedTransaction, current: Entries, check: () => Promise<void>) => Promise<Result>
 
 export class IndexedWrites implements ViewWrites {
   readonly #kv: ExtendedKV
@@ -202,7 +202,7 @@ export class IndexedWrites implements ViewWrites {
     await this.#checkOneShard(fence === undefined ? keys : [...keys, fence.key], { signal, timeoutMs })
     const [result, committed] = await this.#kv.transaction(
       async (tx) => {
-        const attempt = Attempt.of(tx, this.#kv)
+        const attempt = BufferedTransaction.of(tx, this.#kv)
         await prepareCatalog(this.#set)
         // The catalog is needed later, and fetching it now saves a round trip.
         const [, ...current] = await attempt.getMany([this.#set.catalogKey, ...keys])

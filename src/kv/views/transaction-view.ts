@@ -7,7 +7,7 @@ import { checkOptions, noOptions, optionTable } from '../../base/options/options
 import { yieldInLoops } from '../../base/yielding.js'
 import type { KeyLike, LifetimeOptions } from '../kv.js'
 import type { TransactionScanOptions } from '../transaction.js'
-import type { Attempt } from '../transactions/attempt.js'
+import type { BufferedTransaction } from '../transactions/buffered-transaction.js'
 import type { ViewFormat } from './format.js'
 import { lookupsOf } from './index-lookup.js'
 import { track } from './index-maintenance.js'
@@ -17,11 +17,11 @@ import type { Page, PageOptions, TransactionView, TransactionViewScanOptions, Vi
 
 export class AttemptView<Value, Key, Indexes> implements TransactionView<Value, Key, Indexes> {
   readonly indexes: ViewIndexes<ViewEntry<Value, Key>, Indexes, unknown>
-  readonly #attempt: Attempt
+  readonly #attempt: BufferedTransaction
   readonly #format: ViewFormat<Value, Key>
   readonly #set: IndexSet | undefined
 
-  constructor(attempt: Attempt, format: ViewFormat<Value, Key>, set: IndexSet | undefined) {
+  constructor(attempt: BufferedTransaction, format: ViewFormat<Value, Key>, set: IndexSet | undefined) {
     this.#attempt = attempt
     this.#format = format
     this.#set = set

@@ -16,10 +16,9 @@ import type { NodeId } from '../../base/node-id.js'
 import type { Cancel, Runtime } from '../../base/runtime.js'
 import { CommandType } from '../../kv/codec/command.js'
 import { Consistency, RequestKind } from '../../kv/codec/kv-protocol.js'
-import { claimPollMs } from '../../kv/codec/transaction-protocol.js'
+import { reservationPollMs } from '../../kv/codec/transaction-protocol.js'
 import type { WaitOptions } from '../../kv/kv.js'
 import type { Router } from '../router.js'
-import { type Attempt, Attempts } from './attempts.js'
 import { separateWaiting, splitIntoRequests } from './batching.js'
 import { ClientSession } from './client-session.js'
 import { GroupRoute } from './group-route.js'
@@ -35,6 +34,7 @@ import { type PendingLimits, PendingOperations } from './pending-operations.js'
 import { type QueryKind, writeQuery } from './read-requests.js'
 import { ReplyHandler } from './reply-handler.js'
 import type { RequestChannel } from './request-channel.js'
+import { type SentRequest, SentRequests } from './sent-requests.js'
 
 export interface SenderOptions extends PendingLimits {
   readonly runtime: Runtime
@@ -58,7 +58,7 @@ const requestKinds = {
   watch: RequestKind.watch,
   ttl: RequestKind.ttl,
   validate: RequestKind.validate,
-  claim: RequestKind.claim,
+  reserve: RequestKind.reserve,
 } as const
 /** The most bytes of writes in flight to one group. A larger request is still sent, but alone. */
 const maxBytesInFlight = 4 * 1024 * 1024
@@ -82,7 +82,7 @@ export class OperationSender {
   readonly #options: SenderOptions
   readonly #session: ClientSession
   readonly #pending: PendingOperations
-  readonly #attempts: Attempts
+  readonly #sent: SentRequests
   readonly #replies: ReplyHandler
   readonly #routes = new Map<number, GroupRoute>()
   #writer = new Writer(initialWriterBytes)
@@ -114,13 +114,13 @@ export class OperationSender {
       waitReason: ({ group, isBlocked }) =>
         isBlocked ? `a transaction has locked the key; ${this.#waitReason(group)}` : this.#waitReason(group),
     })
-    this.#attempts = new Attempts(runtime)
+    this.#sent = new SentRequests(runtime)
     this.#replies = new ReplyHandler({
       runtime,
       router: options.router,
       session: this.#session,
       pending: this.#pending,
-      attempts: this.#attempts,
+      sent: this.#sent,
       retry: (operations) => this.#retry(operations),
       scheduleFlush: () => this.#scheduleFlush(),
       onMapStale: () => options.onMapStale?.(),
@@ -130,7 +130,7 @@ export class OperationSender {
       this.#scheduleFlush()
     })
     channel.onReply((requestId, status, body) => {
-      if (this.#attempts.get(requestId) === undefined) return false
+      if (this.#sent.get(requestId) === undefined) return false
       this.#replies.receive(requestId, status, new Reader(body))
       return true
     })
@@ -266,8 +266,8 @@ export class OperationSender {
     const isStale = consistency === Consistency.stale
     const target = isStale ? route.anyMember(channel.localNode) : route.target()
     const [first] = operations
-    const waitMs = first?.kind === 'watch' ? first.request.waitMs : kind === RequestKind.claim ? claimPollMs : 0
-    const requestId = this.#attempts.begin(
+    const waitMs = first?.kind === 'watch' ? first.request.waitMs : kind === RequestKind.reserve ? reservationPollMs : 0
+    const requestId = this.#sent.begin(
       { route, kind, isStale, operations, target, bytes },
       Math.max(attemptTimeoutMs * route.timeoutMultiplier, 2 * route.latencyMs) + waitMs + bytes / minBytesPerMs,
     )
@@ -294,7 +294,7 @@ export class OperationSender {
     if (route.isFetchingTime) return false
     const kind = RequestKind.time
     const target = route.target()
-    const requestId = this.#attempts.begin(
+    const requestId = this.#sent.begin(
       { route, kind, isStale: false, operations: [], target, bytes: 0 },
       attemptTimeoutMs * route.timeoutMultiplier,
     )
@@ -319,20 +319,20 @@ export class OperationSender {
       route.markLost(node)
       route.recordFailure(node, `could not be reached at ${reason}`)
     }
-    this.#retryElsewhere(this.#attempts.takeLost(node))
+    this.#retryElsewhere(this.#sent.takeLost(node))
   }
 
   onPeerConnected(node: NodeId): void {
     for (const route of this.#routes.values()) route.markConnected(node)
   }
 
-  /** Retries attempts that got no reply, on other nodes. */
-  #retryElsewhere(attempts: readonly Attempt[]): void {
-    for (const attempt of attempts) {
-      const { route, target, isStale } = attempt
+  /** Retries requests that got no reply, on other nodes. */
+  #retryElsewhere(requests: readonly SentRequest[]): void {
+    for (const request of requests) {
+      const { route, target, isStale } = request
       if (isStale) route.avoid(target)
       else route.abandon(target)
-      this.#retry(attempt.operations)
+      this.#retry(request.operations)
     }
   }
 
@@ -348,8 +348,8 @@ export class OperationSender {
   #sweep(): void {
     const nowMs = this.#options.runtime.nowMs()
     this.#pending.expireAll(nowMs)
-    this.#attempts.pruneLate(nowMs)
-    const timedOut = this.#attempts.takeTimedOut(nowMs)
+    this.#sent.pruneLate(nowMs)
+    const timedOut = this.#sent.takeTimedOut(nowMs)
     for (const { route, target } of timedOut)
       route.recordFailure(target, `did not respond at ${this.#options.router.addressOf(target)}`)
     this.#retryElsewhere(timedOut)
@@ -369,7 +369,7 @@ export class OperationSender {
     this.#cancelSweep?.()
     for (const route of this.#routes.values()) route.close()
     this.#pending.close(cause)
-    this.#attempts.clear()
+    this.#sent.clear()
   }
 }
 

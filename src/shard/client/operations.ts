@@ -17,7 +17,7 @@ import { actionOf, StepAction } from '../../kv/codec/commit-step.js'
 import { maxLeaseKeys, type WantedLifetime } from '../../kv/codec/expiry.js'
 import type { Consistency, ReadKey, ReadResult, ScanPage, ScanRequest } from '../../kv/codec/kv-protocol.js'
 import { maxResultBytes, readTransaction, StepKind } from '../../kv/codec/transaction.js'
-import type { ClaimResponse } from '../../kv/codec/transaction-protocol.js'
+import type { ReservationResponse } from '../../kv/codec/transaction-protocol.js'
 import type { WatchPage, WatchRequest } from '../../kv/codec/watch-protocol.js'
 import type { ReadOptions, WaitOptions } from '../../kv/kv.js'
 
@@ -138,7 +138,7 @@ export class ScanOperation extends SingleQuery<ScanRequest, ScanPage> {
   readonly kind = 'scan'
 }
 
-/** A long poll. It has no deadline, and the timeout of each attempt is extended by the poll's wait time. */
+/** A long poll. It has no deadline, and the timeout of each request is extended by the poll's wait time. */
 export class WatchOperation extends SingleQuery<WatchRequest, WatchPage> {
   readonly kind = 'watch'
 }
@@ -159,12 +159,12 @@ export class ValidateOperation extends SingleQuery<TransactionRequest, string | 
   readonly kind = 'validate'
 }
 
-/** Claims a transaction's keys in one group. It is a long poll. */
-export class ClaimOperation extends SingleQuery<TransactionRequest, ClaimResponse> {
-  readonly kind = 'claim'
+/** Reserves a transaction's keys in one group. It is a long poll. */
+export class ReserveOperation extends SingleQuery<TransactionRequest, ReservationResponse> {
+  readonly kind = 'reserve'
 }
 
-export type SingleOperation = ScanOperation | WatchOperation | TtlOperation | ValidateOperation | ClaimOperation
+export type SingleOperation = ScanOperation | WatchOperation | TtlOperation | ValidateOperation | ReserveOperation
 export type Operation = WriteOperation | ReadOperation | SingleOperation
 
 /** Estimates the number of bytes that an operation adds to a request. */

@@ -9,7 +9,7 @@ import {
   writeReadKeys,
   writeScanRequest,
 } from '../../kv/codec/kv-protocol.js'
-import { readClaimResponse, readVerdict } from '../../kv/codec/transaction-protocol.js'
+import { readReservationResponse, readVerdict } from '../../kv/codec/transaction-protocol.js'
 import { readWatchPage, writeWatchRequest } from '../../kv/codec/watch-protocol.js'
 import type {
   Operation,
@@ -42,7 +42,7 @@ export function writeQuery(writer: Writer, kind: QueryKind, operations: readonly
     case RequestKind.watch:
       return writeWatchRequest(writer, (first as WatchOperation).request)
     case RequestKind.validate:
-    case RequestKind.claim:
+    case RequestKind.reserve:
       return void writer.raw((first as ValidateOperation).request.payload)
     default:
       return kind satisfies never
@@ -68,8 +68,8 @@ export function readQueryResults(reader: Reader, kind: QueryKind): QueryResults 
       return { values: [readWatchPage(reader)], index: null }
     case RequestKind.validate:
       return { values: [readVerdict(reader)], index: null }
-    case RequestKind.claim:
-      return { values: [readClaimResponse(reader)], index: null }
+    case RequestKind.reserve:
+      return { values: [readReservationResponse(reader)], index: null }
     default:
       return kind satisfies never
   }

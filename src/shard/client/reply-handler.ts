@@ -25,12 +25,12 @@ import {
 import { HistoryMissingError, readOldest } from '../../kv/codec/watch-protocol.js'
 import type { ReadPosition } from '../../kv/kv.js'
 import type { Router } from '../router.js'
-import { type Attempt, type Attempts, isLongPoll } from './attempts.js'
 import type { ClientSession } from './client-session.js'
 import type { GroupRoute } from './group-route.js'
 import { type Operation, ShardsMovedError, shardOfOperation, type WriteOperation, writeError } from './operations.js'
 import type { PendingOperations } from './pending-operations.js'
 import { readQueryResults } from './read-requests.js'
+import { isLongPoll, type SentRequest, type SentRequests } from './sent-requests.js'
 
 /** Describes each failure status in error messages, where it follows "node <id>". */
 const failureDescriptions: Readonly<Record<Exclude<ReplyStatus, typeof ReplyStatus.done>, string>> = {
@@ -80,7 +80,7 @@ export interface ReplyHandlerOptions {
   readonly router: Router
   readonly session: ClientSession
   readonly pending: PendingOperations
-  readonly attempts: Attempts
+  readonly sent: SentRequests
   /** Queues operations to be sent again. Settled operations are skipped. */
   readonly retry: (operations: readonly Operation[]) => void
   readonly scheduleFlush: () => void
@@ -94,27 +94,27 @@ export class ReplyHandler {
   readonly #options: ReplyHandlerOptions
   readonly #session: ClientSession
   readonly #pending: PendingOperations
-  readonly #attempts: Attempts
+  readonly #sent: SentRequests
 
   constructor(options: ReplyHandlerOptions) {
     this.#options = options
     this.#session = options.session
     this.#pending = options.pending
-    this.#attempts = options.attempts
+    this.#sent = options.sent
   }
 
   receive(requestId: number, status: ReplyStatus, reader: Reader): void {
-    const attempt = this.#attempts.get(requestId)
-    if (attempt === undefined) return
-    // The attempt stays in flight until it times out, because an immediate retry would get the same reply.
+    const request = this.#sent.get(requestId)
+    if (request === undefined) return
+    // The request stays in flight until it times out, because an immediate retry would get the same reply.
     if (status > ReplyStatus.moved) throw new CorruptionError(`Unknown reply status ${status}`, 'MALFORMED')
-    if (status === ReplyStatus.done) return this.#onSuccess(attempt, reader)
-    if (attempt.isLate) return
-    this.#end(attempt)
-    const { route, target, operations } = attempt
+    if (status === ReplyStatus.done) return this.#onSuccess(request, reader)
+    if (request.isLate) return
+    this.#end(request)
+    const { route, target, operations } = request
     if (definiteRejections.has(status))
       for (const operation of operations) if (operation.kind === 'write') operation.copies--
-    if (status === ReplyStatus.moved) return this.#onMoved(attempt, reader)
+    if (status === ReplyStatus.moved) return this.#onMoved(request, reader)
     const cause = statusesWithCause.has(status) && reader.remaining > 0 ? reader.u8() : undefined
     if (cause === ReplyCause.unreadable) return this.#onUnreadable(operations, reader)
     if (cause === ReplyCause.locked) {
@@ -124,7 +124,7 @@ export class ReplyHandler {
     }
     const failure = describeCause(cause) ?? failureDescriptions[status]
     route.recordFailure(target, failure)
-    if (attempt.isStale && status !== ReplyStatus.malformed && status !== ReplyStatus.notAllowed) {
+    if (request.isStale && status !== ReplyStatus.malformed && status !== ReplyStatus.notAllowed) {
       route.avoid(target)
       return this.#options.retry(operations)
     }
@@ -183,9 +183,9 @@ export class ReplyHandler {
   }
 
   /** Handles a reply that says that the group does not own all shards of the request. */
-  #onMoved(attempt: Attempt, reader: Reader): void {
+  #onMoved(request: SentRequest, reader: Reader): void {
     const { router } = this.#options
-    const { route, operations, kind, isStale, target } = attempt
+    const { route, operations, kind, isStale, target } = request
     const owners = readOwners(reader)
     this.#recordOwners(owners)
     const [first] = operations
@@ -198,7 +198,7 @@ export class ReplyHandler {
     }
     const isOwned = (operation: Operation) => !owners.has(shardOfOperation(operation)!)
     const rest = operations.filter(isOwned)
-    if (kind === RequestKind.read && rest.length > 0) this.#onSuccess({ ...attempt, operations: rest }, reader, true)
+    if (kind === RequestKind.read && rest.length > 0) this.#onSuccess({ ...request, operations: rest }, reader, true)
     else this.#options.retry(rest)
     // The replica that served a stale read may be far behind the others.
     if (isStale) route.avoid(target)
@@ -236,11 +236,11 @@ export class ReplyHandler {
   }
 
   /**
-   * Handles a successful reply. `isPartial` means that `attempt` holds only some operations of an attempt that has
+   * Handles a successful reply. `isPartial` means that `request` holds only some operations of a request that has
    * already ended.
    */
-  #onSuccess(attempt: Attempt, reader: Reader, isPartial = false): void {
-    const { operations, route, kind, target, isLate } = attempt
+  #onSuccess(request: SentRequest, reader: Reader, isPartial = false): void {
+    const { operations, route, kind, target, isLate } = request
     const nowMs = this.#options.runtime.nowMs()
     let resultCount = operations.length
     if (kind === RequestKind.time) {
@@ -286,16 +286,16 @@ export class ReplyHandler {
       }
     }
     if ((isLate || route.latencyMs > 0) && !isLongPoll(kind))
-      route.recordLatency(this.#options.runtime.nowMs() - attempt.sentMs)
+      route.recordLatency(this.#options.runtime.nowMs() - request.sentMs)
     if (isLate) {
-      this.#attempts.end(attempt)
+      this.#sent.end(request)
       if (!route.hasLeader) route.confirm(target)
       return
     }
     // The remaining results did not fit in the reply.
     if (resultCount < operations.length) this.#options.retry(operations)
-    if (!isPartial) this.#end(attempt)
-    if (!attempt.isStale) route.confirm(target)
+    if (!isPartial) this.#end(request)
+    if (!request.isStale) route.confirm(target)
   }
 
   #finishWrite(operation: WriteOperation, result: CommandResult, nowMs: number): void {
@@ -313,10 +313,10 @@ export class ReplyHandler {
     this.#recordOwners(owners)
   }
 
-  /** Ends an attempt, and flushes the operations that may have been waiting for its capacity. */
-  #end(attempt: Attempt): void {
-    this.#attempts.end(attempt)
-    if (attempt.route.hasQueued) this.#options.scheduleFlush()
+  /** Ends a request, and flushes the operations that may have been waiting for its capacity. */
+  #end(request: SentRequest): void {
+    this.#sent.end(request)
+    if (request.route.hasQueued) this.#options.scheduleFlush()
   }
 }
 

@@ -433,7 +433,7 @@ describe('transaction', () => {
           else if (runs === 2) [hasTurn.open(), await proceed.opened]
         })
         await hasTurn.opened
-        // A claim that held these back would let the transaction win without a third run.
+        // A reservation that held these back would let the transaction win without a third run.
         await Promise.all([kv.increment(key), kv.get(key), kv.touch(key), kv.count({ prefix: p })])
         proceed.open()
         await slow

@@ -232,24 +232,24 @@ describe('an interrupted transaction', () => {
     const read = async (tx: Transaction) => [tx.put(home, 'new'), (await tx.get(remote))!.version][1]
     const first = await stallBefore('resolve', read)
     const write = await blocked(() => kv.put(remote, 'plain'))
-    const claimed = gate()
+    const reserved = gate()
     const own = new Seams()
     own.replace(
       Contention,
-      'claim',
-      (claim) =>
+      'reserve',
+      (reserve) =>
         function (...parameters) {
-          claimed.open()
-          claim.apply(this, parameters)
+          reserved.open()
+          reserve.apply(this, parameters)
         },
     )
     // A read that slips through between two waits of the write simply commits, and the next one is held back.
-    let isClaimed = false
+    let isReserved = false
     const second = (async () => {
-      while (!isClaimed) await kv.transaction(read)
+      while (!isReserved) await kv.transaction(read)
     })()
-    await claimed.opened.finally(() => own.remove())
-    isClaimed = true
+    await reserved.opened.finally(() => own.remove())
+    isReserved = true
     await Promise.all([first.finish(), write.result, second])
   })
 

@@ -6,7 +6,7 @@ import type { Node, Store } from '../../../src/index.js'
 import { CommandType, writeBatchHeader, writeCommand } from '../../../src/kv/codec/command.js'
 import { encodeStep, type Step, StepAction } from '../../../src/kv/codec/commit-step.js'
 import { RequestKind } from '../../../src/kv/codec/kv-protocol.js'
-import { encodeClaim, encodeValidation } from '../../../src/kv/codec/transaction-protocol.js'
+import { encodeReservation, encodeValidation } from '../../../src/kv/codec/transaction-protocol.js'
 import type { Footprint } from '../../../src/kv/footprint.js'
 import { tcp } from '../../../src/transport/tcp.js'
 import { TestCluster } from '../../support/cluster.js'
@@ -107,7 +107,7 @@ describe('the transactions of a restricted client', () => {
           batchOf({ action: StepAction.commit, ticket, prepared: null, parts: [{ shard: 0, footprint }] }),
         ],
         inquire: [RequestKind.write, batchOf({ action: StepAction.inquire, id, generation: 0 })],
-        claim: [RequestKind.claim, encodeClaim({ ...footprint, shards: [0], ticket, attempt: 1, holdMs: 1 })],
+        reserve: [RequestKind.reserve, encodeReservation({ ...footprint, shards: [0], ticket, version: 1, holdMs: 1 })],
         validate: [
           RequestKind.validate,
           encodeValidation({ shards: [0], id, reads: at(footprint.reads), ranges: at(footprint.ranges) }),
@@ -129,9 +129,9 @@ describe('the transactions of a restricted client', () => {
       { ranges: [{ gte: 'a/', lt: 'b' }] },
       { ranges: [{ gte: 'a/', lt: null }] },
     ])
-      expect(refusals(outside)).to.equal('prepare commit inquire claim validate')
-    expect(refusals(write('b/1'))).to.equal('prepare commit inquire claim')
-    expect(refusals(write('quorate/job/1'), '')).to.equal('prepare commit inquire claim')
-    expect(refusals(read('a/1'), '', true)).to.equal('prepare commit inquire claim')
+      expect(refusals(outside)).to.equal('prepare commit inquire reserve validate')
+    expect(refusals(write('b/1'))).to.equal('prepare commit inquire reserve')
+    expect(refusals(write('quorate/job/1'), '')).to.equal('prepare commit inquire reserve')
+    expect(refusals(read('a/1'), '', true)).to.equal('prepare commit inquire reserve')
   })
 })

@@ -5,7 +5,12 @@ import { CorruptionError } from '../../../src/base/errors.js'
 import { TransactionsRecord } from '../../../src/engine/machine/records/transactions-record.js'
 import { CommandType, checkBatch, writeBatchHeader, writeCommand } from '../../../src/kv/codec/command.js'
 import { encodeStep, readStep, type Step, StepAction } from '../../../src/kv/codec/commit-step.js'
-import { encodeClaim, encodeValidation, readClaim, readValidation } from '../../../src/kv/codec/transaction-protocol.js'
+import {
+  encodeReservation,
+  encodeValidation,
+  readReservation,
+  readValidation,
+} from '../../../src/kv/codec/transaction-protocol.js'
 import { type Footprint, keepExpiry } from '../../../src/kv/footprint.js'
 import { shardOfLatin1 } from '../../../src/kv/sharding.js'
 import { fc } from '../../support/fast-check.js'
@@ -105,21 +110,21 @@ describeFormat(
 
 const names = list(fc.record({ name }, plain))
 describeFormat(
-  'a claim',
+  'a reservation',
   fc.record(
     {
       shards: list(number),
       ticket,
-      attempt: number,
+      version: number,
       holdMs: fc.nat(5000),
       reads: names,
       writes: names,
       ranges: parts.ranges,
     },
     plain,
-  ) as fc.Arbitrary<ReturnType<typeof readClaim>>,
-  encodeClaim,
-  readClaim,
+  ) as fc.Arbitrary<ReturnType<typeof readReservation>>,
+  encodeReservation,
+  readReservation,
 )
 
 describeFormat(

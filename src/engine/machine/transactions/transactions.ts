@@ -59,7 +59,7 @@ export class Transactions {
   apply(shard: number, encoded: Uint8Array): CommandResult {
     const step = readStep(encoded)
     if (encoded[0] === StepMark.foreign) return resultOf(StepOutcome.moved)
-    if (encoded[0] === StepMark.claimed) return resultOf(StepOutcome.conflict)
+    if (encoded[0] === StepMark.reserved) return resultOf(StepOutcome.conflict)
     switch (step.action) {
       case StepAction.prepare:
         return this.prepare(shard, step)

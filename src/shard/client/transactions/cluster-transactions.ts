@@ -26,7 +26,7 @@ import type { Router } from '../../router.js'
 import type { OperationSender } from '../operation-sender.js'
 import { ReadOperation, ScanOperation, withReason } from '../operations.js'
 import { countGroups, type ScanSource, scanGroups } from '../scan.js'
-import { Claimant, type ClaimantOptions } from './claimant.js'
+import { Contender, type ContenderOptions } from './contender.js'
 import { TransactionRequests } from './requests.js'
 import { Resolver } from './resolver.js'
 import { TwoPhaseCommit } from './two-phase-commit.js'
@@ -48,7 +48,7 @@ export interface ClusterTransactionsOptions {
 }
 
 /** What all calls of a client share. */
-interface Shared extends ClusterTransactionsOptions, ClaimantOptions {
+interface Shared extends ClusterTransactionsOptions, ContenderOptions {
   readonly twoPhaseCommit: TwoPhaseCommit
 }
 
@@ -83,7 +83,7 @@ class ClusterCoordinator implements Coordinator {
   readonly ready: Promise<void> | null
   readonly #shared: Shared
   readonly #remaining: Remaining
-  #claimant: Claimant | null = null
+  #contender: Contender | null = null
 
   constructor(shared: Shared, remaining: Remaining) {
     this.#shared = shared
@@ -123,17 +123,17 @@ class ClusterCoordinator implements Coordinator {
   }
 
   commit(footprint: AttemptFootprint): Promise<Conflict | Committed> {
-    return this.#shared.twoPhaseCommit.commit(footprint, this.#claimant?.ticket ?? null, this.#remaining)
+    return this.#shared.twoPhaseCommit.commit(footprint, this.#contender?.ticket ?? null, this.#remaining)
   }
 
   awaitTurn(footprint: AttemptFootprint, attemptMs: number): Promise<void> {
     this.#shared.sender.metrics.transactionConflicts++
-    this.#claimant ??= new Claimant(this.#shared)
-    return this.#claimant.awaitTurn(footprint, attemptMs, this.#remaining)
+    this.#contender ??= new Contender(this.#shared)
+    return this.#contender.awaitTurn(footprint, attemptMs, this.#remaining)
   }
 
   end(): void {
-    this.#claimant?.release()
+    this.#contender?.release()
   }
 }
 

@@ -1,13 +1,13 @@
-/** TransactionRequests sends the single requests of transactions: commit steps, validations and claims. */
+/** TransactionRequests sends the single requests of transactions: commit steps, validations and reservations. */
 import { fromLatin1, toLatin1 } from '../../../base/bytes.js'
 import { CommandType } from '../../../kv/codec/command.js'
 import { encodeStep, type Step, type StepOutcome } from '../../../kv/codec/commit-step.js'
 import { Consistency } from '../../../kv/codec/kv-protocol.js'
 import {
-  type ClaimRequest,
-  type ClaimResponse,
-  encodeClaim,
+  encodeReservation,
   encodeValidation,
+  type ReservationRequest,
+  type ReservationResponse,
   type Validation,
 } from '../../../kv/codec/transaction-protocol.js'
 import type { TextRange } from '../../../kv/footprint.js'
@@ -15,7 +15,7 @@ import type { WaitOptions } from '../../../kv/kv.js'
 import { shardOfLatin1, shardOfRange } from '../../../kv/sharding.js'
 import type { Router } from '../../router.js'
 import type { OperationSender } from '../operation-sender.js'
-import { ClaimOperation, ValidateOperation, WriteOperation } from '../operations.js'
+import { ReserveOperation, ValidateOperation, WriteOperation } from '../operations.js'
 
 export interface StepResult {
   readonly outcome: StepOutcome
@@ -59,10 +59,10 @@ export class TransactionRequests {
     return this.#sender.send(new ValidateOperation(queryOf(group), request), options)
   }
 
-  /** Rejects with ShardsMovedError if the group does not own all shards of the claim. */
-  async claim(group: number, claim: ClaimRequest, options: WaitOptions): Promise<ClaimResponse> {
-    const request = { shards: claim.shards, payload: encodeClaim(claim) }
-    return this.#sender.send(new ClaimOperation(queryOf(group), request), options)
+  /** Rejects with ShardsMovedError if the group does not own all shards of the reservation. */
+  async reserve(group: number, reservation: ReservationRequest, options: WaitOptions): Promise<ReservationResponse> {
+    const request = { shards: reservation.shards, payload: encodeReservation(reservation) }
+    return this.#sender.send(new ReserveOperation(queryOf(group), request), options)
   }
 }
 

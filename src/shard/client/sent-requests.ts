@@ -1,9 +1,9 @@
 /**
- * Attempts tracks the requests that a client has sent, until they get a reply or a reply is no longer useful.
+ * SentRequests tracks the requests that a client has sent, until they get a reply or a reply is no longer useful.
  *
  * Invariants:
  * 1. A late reply still counts. On a slow link, many requests that time out and are retried were not lost.
- * 2. Failed attempts are returned in the order in which they were sent, so that writes to one key keep their order.
+ * 2. Failed requests are returned in the order in which they were sent, so that writes to one key keep their order.
  */
 import { IdMap } from '../../base/id-map.js'
 import type { NodeId } from '../../base/node-id.js'
@@ -13,7 +13,7 @@ import type { GroupRoute } from './group-route.js'
 import type { Operation } from './operations.js'
 
 /** The contents and the target of a request. */
-interface SentRequest {
+interface OutgoingRequest {
   readonly route: GroupRoute
   readonly kind: RequestKind
   /** Whether it is a stale read. Any replica may serve one, so the reply does not identify the leader. */
@@ -24,7 +24,7 @@ interface SentRequest {
   readonly bytes: number
 }
 
-export interface Attempt extends SentRequest {
+export interface SentRequest extends OutgoingRequest {
   readonly requestId: number
   /** The route's timeout multiplier at the time of sending. */
   readonly timeoutMultiplier: number
@@ -41,12 +41,12 @@ const lateReplyWindowMs = 60_000
 
 /** Whether a node may delay its reply until something happens, so that the delay says nothing about the link. */
 export function isLongPoll(kind: RequestKind): boolean {
-  return kind === RequestKind.watch || kind === RequestKind.claim
+  return kind === RequestKind.watch || kind === RequestKind.reserve
 }
 
-export class Attempts {
+export class SentRequests {
   readonly #runtime: Runtime
-  readonly #attempts = new IdMap<Attempt>()
+  readonly #byId = new IdMap<SentRequest>()
   /**
    * Starts at a random number, so that a reply to an earlier run of this node at the same address matches no request.
    */
@@ -58,10 +58,10 @@ export class Attempts {
   }
 
   /** Records a request that is about to be sent, and returns its id. */
-  begin({ route, kind, isStale, operations, target, bytes }: SentRequest, timeoutMs: number): number {
+  begin({ route, kind, isStale, operations, target, bytes }: OutgoingRequest, timeoutMs: number): number {
     const requestId = this.#nextRequestId++
     const sentMs = this.#runtime.nowMs()
-    this.#attempts.set(requestId, {
+    this.#byId.set(requestId, {
       requestId,
       route,
       kind,
@@ -79,52 +79,52 @@ export class Attempts {
     return requestId
   }
 
-  get(requestId: number): Attempt | undefined {
-    return this.#attempts.get(requestId)
+  get(requestId: number): SentRequest | undefined {
+    return this.#byId.get(requestId)
   }
 
-  /** Removes an attempt, whatever its outcome. */
-  end({ requestId, route, bytes, kind, isLate }: Attempt): void {
-    this.#attempts.take(requestId)
+  /** Removes a request, whatever its outcome. */
+  end({ requestId, route, bytes, kind, isLate }: SentRequest): void {
+    this.#byId.take(requestId)
     if (isLate) return
     if (kind === RequestKind.time) route.isFetchingTime = false
     route.bytesInFlight -= bytes
   }
 
-  /** Removes and returns the attempts that were sent to a node whose connection was lost. */
-  takeLost(node: NodeId): Attempt[] {
+  /** Removes and returns the requests that were sent to a node whose connection was lost. */
+  takeLost(node: NodeId): SentRequest[] {
     return this.#take(({ target }) => target === node)
   }
 
-  /** Returns the attempts that have timed out. Those whose reply may still be useful are kept and marked as late. */
-  takeTimedOut(nowMs: number): Attempt[] {
+  /** Returns the requests that have timed out. Those whose reply may still be useful are kept and marked as late. */
+  takeTimedOut(nowMs: number): SentRequest[] {
     const timedOut = this.#take(({ expiresMs }) => expiresMs <= nowMs)
-    for (const attempt of timedOut) {
-      const { route, timeoutMultiplier, kind, isStale } = attempt
-      // Attempts that were sent before the last increase do not increase the multiplier again.
+    for (const request of timedOut) {
+      const { route, timeoutMultiplier, kind, isStale } = request
+      // Requests that were sent before the last increase do not increase the multiplier again.
       if (timeoutMultiplier === route.timeoutMultiplier)
         route.timeoutMultiplier = Math.min(timeoutMultiplier * 2, maxTimeoutMultiplier)
       if (isStale || kind === RequestKind.time || isLongPoll(kind)) continue
-      attempt.isLate = true
-      attempt.expiresMs = nowMs + lateReplyWindowMs
-      this.#attempts.set(attempt.requestId, attempt)
+      request.isLate = true
+      request.expiresMs = nowMs + lateReplyWindowMs
+      this.#byId.set(request.requestId, request)
     }
     return timedOut
   }
 
-  #take(matches: (attempt: Attempt) => boolean): Attempt[] {
-    const taken = this.#attempts.values().filter((attempt) => !attempt.isLate && matches(attempt))
-    for (const attempt of taken) this.end(attempt)
+  #take(matches: (request: SentRequest) => boolean): SentRequest[] {
+    const taken = this.#byId.values().filter((request) => !request.isLate && matches(request))
+    for (const request of taken) this.end(request)
     return taken.sort((left, right) => left.requestId - right.requestId)
   }
 
-  /** Removes the late attempts that have expired, or whose operations have all settled. */
+  /** Removes the late requests that have expired, or whose operations have all settled. */
   pruneLate(nowMs: number): void {
-    for (const { isLate, expiresMs, operations, requestId } of this.#attempts.values())
-      if (isLate && (expiresMs <= nowMs || operations.every(({ settled }) => settled))) this.#attempts.take(requestId)
+    for (const { isLate, expiresMs, operations, requestId } of this.#byId.values())
+      if (isLate && (expiresMs <= nowMs || operations.every(({ settled }) => settled))) this.#byId.take(requestId)
   }
 
   clear(): void {
-    this.#attempts.clear()
+    this.#byId.clear()
   }
 }

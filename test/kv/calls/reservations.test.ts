@@ -1,6 +1,6 @@
-/** Claims are granted in the order of their tickets, as soon as no earlier conflicting claim is left. */
+/** Reservations are granted in the order of their tickets, as soon as no earlier conflicting reservation is left. */
 import { expect } from 'chai'
-import { type Claim, Claims } from '../../../src/kv/calls/claims.js'
+import { type Reservation, Reservations } from '../../../src/kv/calls/reservations.js'
 import { type Access, accessOf, contains } from '../../../src/kv/footprint.js'
 import { SimulatedRuntime } from '../../../src/testing/index.js'
 import { fc } from '../../support/fast-check.js'
@@ -17,46 +17,47 @@ describe('Reservations', () => {
     const key = fc.constantFrom(...'abcde')
     const keys = fc.array(key, { maxLength: 2 })
     const range = fc.record({ gte: key, lt: fc.option(key) })
-    const claim = fc.record({
+    const reservation = fc.record({
       number: fc.nat(3),
       reads: keys,
       writes: keys,
       ranges: fc.array(range, { maxLength: 1 }),
       leavesAt: fc.nat(),
     })
-    const property = fc.property(fc.array(claim, { maxLength: 8 }), (requests) => {
-      const claims = new Claims(new SimulatedRuntime({ seed: 1 }))
-      const granted = new Set<Claim>()
+    const property = fc.property(fc.array(reservation, { maxLength: 8 }), (requests) => {
+      const reservations = new Reservations(new SimulatedRuntime({ seed: 1 }))
+      const granted = new Set<Reservation>()
       const all = requests.map(({ number, reads, writes, ranges, leavesAt }, at) => {
         return {
-          claim: claims.add({ number, owner: `${at}` }, { ...accessOf(reads, writes), ranges }),
+          reservation: reservations.add({ number, owner: `${at}` }, { ...accessOf(reads, writes), ranges }),
           rank: 10 * number + at,
           leavesAt,
         }
       })
-      for (const { claim } of all) claim.whenGranted(() => granted.add(claim))
+      for (const { reservation } of all) reservation.whenGranted(() => granted.add(reservation))
       for (
         const left = all.toSorted((one, other) => one.leavesAt - other.leavesAt);
         left.length > 0;
-        left.pop()!.claim.release()
+        left.pop()!.reservation.release()
       ) {
-        expect(claims.size).to.equal(left.length)
-        for (const { claim, rank } of left) {
+        expect(reservations.size).to.equal(left.length)
+        for (const { reservation, rank } of left) {
           const isBehind = left.some(
-            (other) => other.rank < rank && (blocks(other.claim, claim) || blocks(claim, other.claim)),
+            (other) =>
+              other.rank < rank && (blocks(other.reservation, reservation) || blocks(reservation, other.reservation)),
           )
-          expect(granted.has(claim)).to.equal(!isBehind)
+          expect(granted.has(reservation)).to.equal(!isBehind)
         }
       }
-      expect(claims.findEarlier(accessOf([], [...'abcde']), null)).to.equal(undefined)
+      expect(reservations.findEarlier(accessOf([], [...'abcde']), null)).to.equal(undefined)
     })
     fc.assert(property, { numRuns: 500 })
   })
 
   it('releases a reservation when its latest expiry has passed', async () => {
     const runtime = new SimulatedRuntime({ seed: 1 })
-    const claims = new Claims(runtime)
-    const [first, second] = [1, 2].map((number) => claims.add({ number, owner: '' }, accessOf([], ['key'])))
+    const reservations = new Reservations(runtime)
+    const [first, second] = [1, 2].map((number) => reservations.add({ number, owner: '' }, accessOf([], ['key'])))
     const startMs = runtime.nowMs()
     first!.expireAfter(100)
     first!.expireAfter(300)

@@ -1,11 +1,11 @@
 /**
- * Claims order the calls that contend for the same keys, so that they run one after another and none starves. A leader
- * keeps claims for transactions, and a client keeps them for its own `update` calls.
+ * Reservations order the calls that contend for the same keys, so that they run one after another and none starves. A
+ * leader keeps reservations for transactions, and a client keeps them for its own `update` calls.
  *
  * Invariants:
- * 1. A claim is granted when no conflicting claim with an earlier ticket is left. Tickets are totally ordered, so
- *    claims never wait for each other in a cycle.
- * 2. Claims affect only the order of attempts, never their results, so they may expire or be lost at any time.
+ * 1. A reservation is granted when no conflicting reservation with an earlier ticket is left. Tickets are totally
+ *    ordered, so reservations never wait for each other in a cycle.
+ * 2. Reservations affect only the order of attempts, never their results, so they may expire or be lost at any time.
  */
 import type { Cancel, Runtime } from '../../base/runtime.js'
 import { type Access, AccessTable, type Ticket } from '../footprint.js'
@@ -14,9 +14,9 @@ function isEarlier(one: Ticket, other: Ticket): boolean {
   return one.number < other.number || (one.number === other.number && one.owner < other.owner)
 }
 
-export class Claims {
+export class Reservations {
   readonly #runtime: Pick<Runtime, 'schedule'>
-  readonly #table = new AccessTable<Claim>()
+  readonly #table = new AccessTable<Reservation>()
   #size = 0
 
   constructor(runtime: Pick<Runtime, 'schedule'>) {
@@ -27,49 +27,52 @@ export class Claims {
     return this.#size
   }
 
-  /** Adds a claim. `onEnd` is called when it has been released or has expired. */
-  add(ticket: Ticket, access: Access, onEnd?: () => void): Claim {
-    const claim: Claim = new Claim(ticket, access, {
+  /** Adds a reservation. `onEnd` is called when it has been released or has expired. */
+  add(ticket: Ticket, access: Access, onEnd?: () => void): Reservation {
+    const reservation: Reservation = new Reservation(ticket, access, {
       runtime: this.#runtime,
       findEarlier: () => this.findEarlier(access, ticket)?.holder,
       onEnd: () => {
-        this.#table.remove(claim)
+        this.#table.remove(reservation)
         this.#size--
         onEnd?.()
       },
     })
-    this.#table.add(claim)
+    this.#table.add(reservation)
     this.#size++
-    return claim
+    return reservation
   }
 
-  /** Returns a claim that holds back a call with this ticket. A call without a ticket comes after all claims. */
-  findEarlier(access: Access, ticket: Ticket | null): { holder: Claim; name: string } | undefined {
+  /**
+   * Returns a reservation that holds back a call with this ticket. A call without a ticket comes after all
+   * reservations.
+   */
+  findEarlier(access: Access, ticket: Ticket | null): { holder: Reservation; name: string } | undefined {
     if (this.#size === 0) return undefined
     return this.#table.findConflict(access, (other) => ticket === null || isEarlier(other.ticket, ticket))
   }
 }
 
-interface ClaimOptions {
+interface ReservationOptions {
   readonly runtime: Pick<Runtime, 'schedule'>
-  readonly findEarlier: () => Claim | undefined
+  readonly findEarlier: () => Reservation | undefined
   readonly onEnd: () => void
 }
 
-export class Claim implements Access {
+export class Reservation implements Access {
   readonly ticket: Ticket
   readonly reads: Access['reads']
   readonly writes: Access['writes']
   readonly ranges: Access['ranges']
-  readonly #options: ClaimOptions
-  /** The claims that wait for this one. Each waits for only one other, so a release wakes few of them. */
-  readonly #followers: Claim[] = []
+  readonly #options: ReservationOptions
+  /** The reservations that wait for this one. Each waits for only one other, so a release wakes few of them. */
+  readonly #followers: Reservation[] = []
   #onGranted: (() => void) | null = null
   #isFollowing = false
   #cancelExpiry: Cancel | null = null
   #hasEnded = false
 
-  constructor(ticket: Ticket, { reads, writes, ranges }: Access, options: ClaimOptions) {
+  constructor(ticket: Ticket, { reads, writes, ranges }: Access, options: ReservationOptions) {
     this.ticket = ticket
     this.reads = reads
     this.writes = writes
@@ -81,7 +84,9 @@ export class Claim implements Access {
     return this.#hasEnded
   }
 
-  /** Calls `onGranted` when the claim is granted, possibly at once. It replaces the callback of an earlier call. */
+  /**
+   * Calls `onGranted` when the reservation is granted, possibly at once. It replaces the callback of an earlier call.
+   */
   whenGranted(onGranted: () => void): void {
     this.#onGranted = onGranted
     if (!this.#isFollowing) this.#advance()
@@ -95,7 +100,7 @@ export class Claim implements Access {
     else this.#onGranted?.()
   }
 
-  /** Releases the claim after a time, unless this is called again before. */
+  /** Releases the reservation after a time, unless this is called again before. */
   expireAfter(delayMs: number): void {
     if (this.#hasEnded) return
     this.#cancelExpiry?.()

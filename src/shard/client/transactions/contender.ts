@@ -1,6 +1,6 @@
 /**
- * Claimant queues one transaction after a conflict: it claims the keys and ranges of the last attempt at their leaders,
- * and waits until it is first in line at all of them (engine/service/contention.ts).
+ * Contender queues one transaction after a conflict: it reserves the keys and ranges of the last attempt at their
+ * leaders, and waits until it is first in line at all of them (engine/service/contention.ts).
  *
  * Invariants:
  * 1. A call keeps its ticket, so it moves up with every call that finishes, and cannot starve.
@@ -11,16 +11,16 @@ import { RefusedError } from '../../../base/errors.js'
 import { pause } from '../../../base/pacer.js'
 import type { Runtime } from '../../../base/runtime.js'
 import { transactionIdBytes } from '../../../kv/codec/commit-step.js'
-import { ClaimStatus, maxClaimMs, minClaimMs } from '../../../kv/codec/transaction-protocol.js'
+import { maxReservationMs, minReservationMs, ReservationStatus } from '../../../kv/codec/transaction-protocol.js'
 import type { Access, TextRange, Ticket } from '../../../kv/footprint.js'
 import type { Remaining } from '../../../kv/transactions/backend.js'
 import { ShardsMovedError } from '../operations.js'
 import { getOrCreate, type TransactionRequests } from './requests.js'
 
-/** The longest pause of a call that cannot claim. */
+/** The longest pause of a call that cannot reserve. */
 const maxBackoffMs = 100
 
-export interface ClaimantOptions {
+export interface ContenderOptions {
   readonly runtime: Runtime
   readonly requests: TransactionRequests
   /** The highest ticket number that this client has used or heard of. All its calls share it. */
@@ -34,16 +34,16 @@ interface GroupAccess extends Access {
   readonly ranges: TextRange[]
 }
 
-export class Claimant {
+export class Contender {
   readonly ticket: Ticket
-  readonly #options: ClaimantOptions
-  /** The groups that may hold a claim of this call. */
+  readonly #options: ContenderOptions
+  /** The groups that may hold a reservation of this call. */
   readonly #groups = new Set<number>()
-  /** Increases whenever the claims may differ from the previous ones. */
-  #attempt = 0
+  /** Increases whenever the reservations may differ from the previous ones. */
+  #version = 0
   #backoffMs = 1
 
-  constructor(options: ClaimantOptions) {
+  constructor(options: ContenderOptions) {
     const { runtime, tickets } = options
     this.#options = options
     tickets.highest = Math.min(tickets.highest + 1, Number.MAX_SAFE_INTEGER)
@@ -52,35 +52,35 @@ export class Claimant {
 
   async awaitTurn(access: Access, attemptMs: number, remaining: Remaining): Promise<void> {
     const { runtime } = this.#options
-    const holdMs = Math.min(Math.max(Math.ceil(2 * attemptMs), minClaimMs), maxClaimMs)
-    this.#attempt++
-    let status: number = ClaimStatus.waiting
-    // Every round asks all groups, so that the claims that are granted already do not expire.
-    while (status === ClaimStatus.waiting) status = await this.#claimAll(access, holdMs, remaining)
-    if (status === ClaimStatus.granted) return
+    const holdMs = Math.min(Math.max(Math.ceil(2 * attemptMs), minReservationMs), maxReservationMs)
+    this.#version++
+    let status: number = ReservationStatus.waiting
+    // Every round asks all groups, so that the reservations that are granted already do not expire.
+    while (status === ReservationStatus.waiting) status = await this.#reserveAll(access, holdMs, remaining)
+    if (status === ReservationStatus.granted) return
     this.#backoffMs = Math.min(2 * this.#backoffMs, maxBackoffMs)
     await pause(runtime, runtime.random() * this.#backoffMs, remaining().signal)
   }
 
   /** Resolves to the worst status of all groups. */
-  async #claimAll(access: Access, holdMs: number, remaining: Remaining): Promise<number> {
+  async #reserveAll(access: Access, holdMs: number, remaining: Remaining): Promise<number> {
     const { requests, tickets } = this.#options
     const options = remaining()
-    const head = { ticket: this.ticket, attempt: this.#attempt, holdMs }
+    const head = { ticket: this.ticket, version: this.#version, holdMs }
     try {
       const responses = await Promise.all(
         [...this.#byGroup(access)].map(([group, { shards, reads, writes, ranges }]) => {
           this.#groups.add(group)
-          return requests.claim(group, { ...head, shards: [...shards], reads, writes, ranges }, options)
+          return requests.reserve(group, { ...head, shards: [...shards], reads, writes, ranges }, options)
         }),
       )
       tickets.highest = Math.max(tickets.highest, ...responses.map(({ highestTicket }) => highestTicket))
-      return Math.max(ClaimStatus.granted, ...responses.map(({ status }) => status))
+      return Math.max(ReservationStatus.granted, ...responses.map(({ status }) => status))
     } catch (error) {
-      if (error instanceof RefusedError && error.code === 'NOT_ALLOWED') return ClaimStatus.refused
+      if (error instanceof RefusedError && error.code === 'NOT_ALLOWED') return ReservationStatus.refused
       if (!(error instanceof ShardsMovedError)) throw error
-      this.#attempt++
-      return ClaimStatus.waiting
+      this.#version++
+      return ReservationStatus.waiting
     }
   }
 
@@ -100,10 +100,10 @@ export class Claimant {
     return groups
   }
 
-  /** Releases the claims. One that this does not reach expires by itself. */
+  /** Releases the reservations. One that this does not reach expires by itself. */
   release(): void {
-    const request = { ticket: this.ticket, attempt: 0, holdMs: 0, shards: [], reads: [], writes: [], ranges: [] }
+    const request = { ticket: this.ticket, version: 0, holdMs: 0, shards: [], reads: [], writes: [], ranges: [] }
     for (const group of this.#groups)
-      this.#options.requests.claim(group, request, { timeoutMs: minClaimMs }).catch(() => {})
+      this.#options.requests.reserve(group, request, { timeoutMs: minReservationMs }).catch(() => {})
   }
 }

@@ -1,6 +1,6 @@
 /**
- * Attempt is what one run of a transaction's function reads and writes through. It buffers the writes, overlays them on
- * the reads, and records what was read so that it can be validated.
+ * BufferedTransaction is what one run of a transaction's function reads and writes through. It buffers the writes,
+ * overlays them on the reads, and records what was read so that it can be validated.
  *
  * Invariants:
  * 1. Every stored key or range that influences a result is in the footprint before the function sees that result.
@@ -49,7 +49,7 @@ const noValue = Buffer.alloc(0)
 const minLoopReads = 100
 const minLoopReadsPerKey = 4
 
-export class Attempt implements Transaction {
+export class BufferedTransaction implements Transaction {
   /** The revision of the first written key's shard, once the attempt has committed. */
   revision = 0
   /** The conflict that has ended the attempt while its function was running. */
@@ -79,8 +79,8 @@ export class Attempt implements Transaction {
   }
 
   /** Returns the attempt behind a transaction. Throws InvalidArgumentError unless it is a transaction of `store`. */
-  static of(transaction: Transaction, store: object): Attempt {
-    if (!(transaction instanceof Attempt))
+  static of(transaction: Transaction, store: object): BufferedTransaction {
+    if (!(transaction instanceof BufferedTransaction))
       throw new InvalidArgumentError(`Expected the \`tx\` of \`kv.transaction()\`, got ${describe(transaction)}`)
     if (transaction.#backend.owner !== store)
       throw new InvalidArgumentError('The transaction belongs to another store: use the same `kv` for both')
