@@ -8,8 +8,6 @@ import { systemRuntime } from '../base/runtime.js'
 import { describeCluster } from '../cluster/bootstrap/seeds.js'
 import { CheckState } from '../cluster/check/check-state.js'
 import { MapKeeper } from '../cluster/map-keeper.js'
-import { limitsOf } from '../kv/limits.js'
-import { KvClient } from '../shard/client/kv-client.js'
 import { DirectChannel } from '../shard/client/request-channel.js'
 import { protocolVersionOf } from '../shard/map/cluster-map.js'
 import { Router } from '../shard/router.js'
@@ -23,7 +21,7 @@ import type { Node } from './node.js'
 import type { ClientOptions } from './options.js'
 import { RunDirectory } from './run-directory.js'
 import {
-  clientSettings,
+  createKvClient,
   defaultRequestTimeoutMs,
   describeRefusal,
   recordPeerStates,
@@ -65,31 +63,19 @@ export async function openClient(options: ClientOptions): Promise<Node> {
     checkClientVersion(`cluster ${map.clusterId}`, protocolVersionOf(map))
     messenger.setClusterId(Buffer.from(map.clusterId, 'hex'))
     const router = new Router(map)
-    const limits = limitsOf(options.limits)
-    const onMapStale = () => keeper.refreshSoon()
-    const client = new KvClient({
-      ...clientSettings(options),
+    const context = { nodeId, runtime, router, messenger }
+    const client = createKvClient(options, {
       runtime,
       channel: new DirectChannel({ messenger, router, local: null }),
       router,
-      limits,
-      onMapStale,
+      onMapStale: () => keeper.refreshSoon(),
       whyWaiting: () => node?.whyWaiting(),
     })
     recordPeerStates(messenger, router, notices)
     watchPeers(messenger, router, client)
     closers.unshift(() => client.close())
     const noLocalState = { self: null, local: () => undefined, store: async () => {} }
-    const keeper = new MapKeeper({
-      nodeId,
-      runtime,
-      messenger,
-      router,
-      client,
-      hints: seeds,
-      refreshIntervalMs,
-      ...noLocalState,
-    })
+    const keeper: MapKeeper = new MapKeeper({ ...context, client, hints: seeds, refreshIntervalMs, ...noLocalState })
     closers.unshift(() => keeper.close())
     keeper.start()
     const directory = new RunDirectory(tmpdir())
@@ -102,17 +88,16 @@ export async function openClient(options: ClientOptions): Promise<Node> {
       readLocal: () => undefined,
       onNotice: (level, text) => notices.report(level, text),
     })
-    const shared = { nodeId, runtime, router, messenger }
     const opened = assembleNode(
       {
-        ...shared,
+        ...context,
         client,
         keeper,
         checkState,
         closers,
         tasks,
         createHealth: (runningJobs) =>
-          new NodeHealth({ ...shared, transport, notices, member: null, runningJobs, thread: false }),
+          new NodeHealth({ ...context, transport, notices, member: null, runningJobs, thread: false }),
       },
       options,
     )

@@ -16,7 +16,7 @@ import { limitsOf } from '../kv/limits.js'
 import type { Locks } from '../lock/index.js'
 import { createSoleOwnerLocks } from '../lock/locks.js'
 import { JobRunner } from '../mapreduce/runner.js'
-import { KvClient } from '../shard/client/kv-client.js'
+import type { KvClient } from '../shard/client/kv-client.js'
 import { DirectChannel } from '../shard/client/request-channel.js'
 import type { ClusterMap } from '../shard/map/cluster-map.js'
 import { makeClusterMap } from '../shard/map/initial-map.js'
@@ -24,7 +24,7 @@ import { Router } from '../shard/router.js'
 import { keepAlive } from './lifecycle.js'
 import { localNodeId as nodeId, noMessenger } from './no-peers.js'
 import type { LocalOptions } from './options.js'
-import { clientSettings, taskSettings } from './wiring.js'
+import { createKvClient, taskSettings } from './wiring.js'
 
 /** The assembled components that a `LocalStore` delegates to. */
 export interface LocalParts {
@@ -66,15 +66,10 @@ export function assembleLocal(options: LocalOptions, engine: LocalEngine): Local
   const service = new KvService({ host: engine, messenger: noMessenger, ownership: router, limits, runtime })
   const clients: KvClient[] = []
   const createClient = () => {
-    const client = new KvClient({
-      ...clientSettings(options),
-      // No request can be lost, so no attempt is ever repeated.
-      attemptTimeoutMs: Number.POSITIVE_INFINITY,
-      runtime,
-      router,
-      limits,
-      channel: new DirectChannel({ messenger: noMessenger, router, local: { nodeId, service } }),
-    })
+    const channel = new DirectChannel({ messenger: noMessenger, router, local: { nodeId, service } })
+    // No request can be lost, so none is ever repeated.
+    const settings = { ...options, attemptTimeoutMs: Number.POSITIVE_INFINITY }
+    const client = createKvClient(settings, { runtime, router, channel })
     clients.push(client)
     return client
   }

@@ -41,7 +41,7 @@ import type { FileCalls } from '../engine/storage/log/file-calls.js'
 import { defaultTuning, type EngineTuning } from '../engine/tuning.js'
 import { metaGroup } from '../kv/codec/command.js'
 import { type Limits, limitsOf } from '../kv/limits.js'
-import { KvClient } from '../shard/client/kv-client.js'
+import type { KvClient } from '../shard/client/kv-client.js'
 import { DirectChannel } from '../shard/client/request-channel.js'
 import { protocolVersionOf } from '../shard/map/cluster-map.js'
 import { checkInitialMembers, checkNodeId } from '../shard/map/map-checks.js'
@@ -55,7 +55,7 @@ import { type Closer, closeInOrder } from './lifecycle.js'
 import { openDataDirectory } from './open-directory.js'
 import type { MemberOptions } from './options.js'
 import {
-  clientSettings,
+  createKvClient,
   defaultRequestTimeoutMs,
   describeRefusal,
   peerAt,
@@ -251,12 +251,10 @@ function startMember(context: Resources, options: MemberOptions, settings: Membe
   const backups = new BackupService({ ...context, chunkBytes })
   const digests = new DigestService({ ...settings, ...context })
   const channel = new DirectChannel({ messenger, router, local: { nodeId, service } })
-  const client = new KvClient({
-    ...clientSettings(options),
+  const client = createKvClient(options, {
     runtime,
     channel,
     router,
-    limits,
     onMapStale: () => keeper.refreshSoon(),
     isPaused: directory.pendingAdmission()?.kind === 'founding',
     whyWaiting: settings.whyWaiting,

@@ -1,10 +1,11 @@
 /**
- * The settings and listeners that the key-value layers of members, clients and local stores share. It imports neither
+ * The KV client, settings and listeners that members, client nodes and local stores share. It imports neither
  * locks nor jobs, so that an engine's thread does not load them.
  */
 
 import { join, resolve } from 'node:path'
-import type { KvClient } from '../shard/client/kv-client.js'
+import { limitsOf } from '../kv/limits.js'
+import { KvClient, type KvClientOptions } from '../shard/client/kv-client.js'
 import type { Router } from '../shard/router.js'
 import type { Notices } from '../status/notices.js'
 import type { Refusal, RequestMessenger } from '../transport/rpc/messenger.js'
@@ -16,16 +17,21 @@ export const defaultRequestTimeoutMs = 10_000
 /** How often a node checks for a newer cluster map, and reconciles its groups. */
 export const refreshIntervalMs = 1000
 
-/** The timeouts and queue limits of a `KvClient`. */
-export function clientSettings(options: Pick<CommonOptions, 'requestTimeoutMs' | 'attemptTimeoutMs' | 'tuning'>) {
+/** Creates the KV client of a member, a client node or a local store. */
+export function createKvClient(
+  options: Pick<CommonOptions, 'requestTimeoutMs' | 'attemptTimeoutMs' | 'limits' | 'tuning'>,
+  parts: Pick<KvClientOptions, 'runtime' | 'router' | 'channel' | 'isPaused' | 'onMapStale' | 'whyWaiting'>,
+): KvClient {
   const { requestTimeoutMs = defaultRequestTimeoutMs, attemptTimeoutMs = 1000, tuning } = options
-  return {
+  return new KvClient({
+    ...parts,
     requestTimeoutMs,
     attemptTimeoutMs,
+    limits: limitsOf(options.limits),
     sessionTtlMs: tuning?.sessionTtlMs,
     maxWaitingOperations: 100_000,
     maxWaitingBytes: 64 * 1024 * 1024,
-  }
+  })
 }
 
 export function describeRefusal({ kind, from, detail }: Refusal): string {

@@ -4,7 +4,7 @@
  * Invariants:
  * 1. Every request is idempotent: a lost or late response only costs a retry.
  * 2. A leader's response counts even if it arrives after the retry was sent, because a slow leader is slow on every
- *    attempt.
+ *    message.
  */
 
 import { UnavailableError } from '../base/errors.js'
@@ -27,12 +27,12 @@ export interface LeaderRequest {
 
 export type LeaderResult = Extract<LeaderResponse, { isLeader: true }> & { readonly node: NodeId }
 
-/** An attempt is repeated after this fraction of the timeout, or after `maxAttemptMs` if that is shorter. */
-const attemptShare = 1 / 4
-const maxAttemptMs = 1000
+/** A message is repeated after this fraction of the timeout, or after `maxResendMs` if that is shorter. */
+const resendShare = 1 / 4
+const maxResendMs = 1000
 /** How long a late response is still accepted. */
 const maxResponseMs = 10_000
-/** The delay before the next attempt, unless a node has named the leader. */
+/** The delay before the next message, unless a node has named the leader. */
 const pauseMs = 10
 
 export class Leaders {
@@ -48,7 +48,7 @@ export class Leaders {
   async request(leaderRequest: LeaderRequest): Promise<LeaderResult> {
     const { signal } = leaderRequest
     signal.throwIfAborted()
-    // The caller shares one signal among requests to all groups. This one ends the attempts when their request ends.
+    // The caller shares one signal among requests to all groups. This one ends the messages when their request ends.
     const linked = linkSignals([signal])
     try {
       return await this.#send({ ...leaderRequest, signal: linked.signal })
@@ -62,10 +62,10 @@ export class Leaders {
     const { messenger, runtime, router } = this.#context
     const payload = encodeLeaderRequest(group, entry)
     const deadlineMs = runtime.nowMs() + timeoutMs
-    const attemptTimeoutMs = Math.min(timeoutMs * attemptShare, maxAttemptMs)
+    const resendAfterMs = Math.min(timeoutMs * resendShare, maxResendMs)
     let cause: unknown
     let done: LeaderResult | undefined
-    /** Ends the wait for the current attempt. */
+    /** Ends the wait for the current message. */
     let wake = () => {}
     /** Resolves to the leader that the node redirects to, or to an empty string. */
     const sendTo = async (node: NodeId, address: Address, limitMs: number) => {
@@ -77,7 +77,7 @@ export class Leaders {
       wake()
       return ''
     }
-    for (let attempt = 0; done === undefined; attempt++) {
+    for (let sent = 0; done === undefined; sent++) {
       signal.throwIfAborted()
       const remainingMs = deadlineMs - runtime.nowMs()
       if (remainingMs <= 0)
@@ -87,7 +87,7 @@ export class Leaders {
       const members = router.membersOf(group)
       if (members.length === 0 && group <= (router.map.lastGroup ?? 0))
         throw new UnavailableError(`Group ${group} no longer exists`)
-      const node = this.#lastLeaders.get(group) ?? members[attempt % members.length]
+      const node = this.#lastLeaders.get(group) ?? members[sent % members.length]
       const address = node === undefined ? undefined : router.addressOf(node)
       this.#lastLeaders.delete(group)
       let cancel = () => {}
@@ -95,7 +95,7 @@ export class Leaders {
         if (node !== undefined && address !== undefined) {
           const leader = await new Promise<string>((resolve, reject) => {
             wake = () => resolve('')
-            cancel = runtime.schedule(attemptTimeoutMs, wake)
+            cancel = runtime.schedule(resendAfterMs, wake)
             sendTo(node, address, Math.min(remainingMs, maxResponseMs)).then(resolve, reject)
           })
           if (leader !== '' && leader !== node) {

@@ -4,40 +4,24 @@
  *
  * Like the real client, it retries internally until the caller's deadline. Like the real store, it applies each write
  * exactly once:
- * 1. All attempts of a write share one deduplication record, so the write takes effect at most once and a retry gets
+ * 1. All requests of a write share one deduplication record, so the write takes effect at most once and a retry gets
  *    the original response.
  * 2. A request may arrive after its caller has given up, and still takes effect. This is the case that
  *    OutcomeUnknownError reports.
- * 3. A write that ends before its first attempt is sent has a known outcome. It fails with UnavailableError or the
+ * 3. A write that ends before its first request is sent has a known outcome. It fails with UnavailableError or the
  *    signal's reason.
  *
  * Time passes only through two Runtimes. The client's runs its timers, so a paused process receives no responses. The
  * network's delivers messages, which stay in flight during such a pause.
  */
 
-import {
-  ClosedError,
-  InvalidArgumentError,
-  LeaseLostError,
-  OutcomeUnknownError,
-  UnavailableError,
-} from '../base/errors.js'
+import { ClosedError, LeaseLostError, OutcomeUnknownError, UnavailableError } from '../base/errors.js'
 import type { PartialOptions, ResolvedOptions } from '../base/options/option-kinds.js'
-import { checkOptions, optionTable, withDefaults } from '../base/options/options.js'
+import { checkOptions, checkTimeout, optionTable, withDefaults } from '../base/options/options.js'
 import type { Cancel, Runtime } from '../base/runtime.js'
 import { linkSignals, whenAborted } from '../base/signals.js'
 import { yieldInLoops } from '../base/yielding.js'
-import {
-  batchOf,
-  checkTxn,
-  copyBytes,
-  expiryOf,
-  fenceOf,
-  incrementBy,
-  leasesOf,
-  listOf,
-  transactionOf,
-} from '../kv/calls/kv-arguments.js'
+import { checkSignal, copyBytes, expiryOf, incrementBy } from '../kv/calls/kv-arguments.js'
 import {
   type ConvenienceOptions,
   getOrPut,
@@ -47,7 +31,8 @@ import {
   valuesOf,
 } from '../kv/calls/kv-conveniences.js'
 import { LeaseHandle, type LeaseHandleOptions } from '../kv/calls/lease-handle.js'
-import { rangeOf } from '../kv/calls/ranges.js'
+import { checkPageEntries, copyScanOptions, limitOf } from '../kv/calls/ranges.js'
+import { type CheckedTransaction, StoreArguments } from '../kv/calls/store-arguments.js'
 import { clear, touch, updateMany } from '../kv/calls/store-calls.js'
 import { LeaseAction } from '../kv/codec/command.js'
 import type { WantedLifetime } from '../kv/codec/expiry.js'
@@ -62,7 +47,6 @@ import type {
   BatchOperation,
   BatchResult,
   DeleteResult,
-  Fence,
   FenceOptions,
   KeyLike,
   KeyValue,
@@ -83,15 +67,13 @@ import type {
   WriteOptions,
   WriteResult,
 } from '../kv/kv.js'
-import { defaultLimits, type WriteLimits } from '../kv/limits.js'
+import { defaultLimits } from '../kv/limits.js'
 import { shardOf } from '../kv/sharding.js'
 import type { ClearOptions, ManyUpdater, Store } from '../kv/store.js'
 import type { TransactionFunction, TransactionOptions } from '../kv/transaction.js'
 import { runTransaction } from '../kv/transactions/run-transaction.js'
 import { type ValueCodec, View } from '../kv/view.js'
-import { checkSignal } from '../shard/client/operations.js'
-import { copyScanOptions } from '../shard/client/scan.js'
-import { keyRange, WatchStream } from '../shard/client/watch.js'
+import { WatchStream } from '../shard/client/watch.js'
 import { WatchHub } from '../shard/client/watch-hub.js'
 import {
   type ModelCondition,
@@ -104,7 +86,7 @@ import {
 import { type ModelTransactionOptions, modelCoordinator } from './model-transactions.js'
 
 /**
- * The faults of the network between one client and the store. Probabilities range from 0 to 1 and apply per attempt.
+ * The faults of the network between one client and the store. Probabilities range from 0 to 1 and apply per request.
  */
 export interface ModelFaults {
   /** The minimum delay in milliseconds of a message, in each direction. */
@@ -159,7 +141,7 @@ export interface ModelKVOptions {
   readonly faults?: PartialOptions<ModelFaults> | undefined
   /** The timeout of a call that has no `timeoutMs`, in milliseconds. Default: 10,000. */
   readonly requestTimeoutMs?: number | undefined
-  /** How long an attempt waits for its reply before the next attempt is sent, in milliseconds. Default: 100. */
+  /** How long a request waits for its reply before the next request is sent, in milliseconds. Default: 100. */
   readonly retryAfterMs?: number | undefined
   /** The number of entries that a scan fetches per request. Default: 100. */
   readonly pageEntries?: number | undefined
@@ -198,7 +180,7 @@ export class ModelKV implements Store {
   /** The number of requests that this client has sent, including retries. */
   requestsSent = 0
   readonly #options: ResolvedOptions<Omit<ModelKVOptions, 'faults' | 'store'>>
-
+  readonly #arguments: StoreArguments
   readonly #watches: WatchHub
   /** Callbacks that end the waiting polls when a new watch starts, because those polls do not cover it. */
   readonly #endPolls = new Set<() => void>()
@@ -219,6 +201,7 @@ export class ModelKV implements Store {
       maxBatchBytes: options.maxBatchBytes ?? defaultLimits.maxBatchBytes,
       shards: options.shards ?? 64,
     }
+    this.#arguments = new StoreArguments(this, this.#options, this.#options)
     this.#watches = new WatchHub({
       runtime: options.runtime,
       shards: () => 1,
@@ -230,29 +213,23 @@ export class ModelKV implements Store {
 
   async get(key: KeyLike, rawOptions: ReadOptions = {}): Promise<KeyValue | undefined> {
     const options = checkOptions(optionTable.read, rawOptions, key)
-    const bytes = this.#key(key)
+    const bytes = this.#arguments.key(key)
     return this.#call('read', options, () => this.store.read(bytes))
   }
 
   async getMany(keys: readonly KeyLike[], rawOptions: ReadOptions = {}): Promise<(KeyValue | undefined)[]> {
     const options = checkOptions(optionTable.read, rawOptions, keys)
-    const all = listOf(keys, 'keys').map((key) => this.#key(key))
+    const all = this.#arguments.keys(keys)
     return this.#call('read', options, () => all.map((bytes) => this.store.read(bytes)))
   }
 
   async put(key: KeyLike, value: ValueLike, rawOptions: PutOptions = {}): Promise<WriteResult> {
     const options = checkOptions(optionTable.put, rawOptions, key)
-    const bytes = this.#key(key)
-    const content = copyBytes(value, 'a value')
-    if (content.length > this.#options.maxValueBytes) {
-      throw new InvalidArgumentError(
-        `The value has ${content.length} bytes, over the limit of ${this.#options.maxValueBytes}`,
-        'VALUE_TOO_LARGE',
-      )
-    }
+    const bytes = this.#arguments.key(key)
+    const content = this.#arguments.value(value)
     const condition = this.#condition(bytes, options)
     const expiry = expiryOf(options)
-    const leases = leasesOf([options], this)
+    const leases = this.#arguments.leases(options)
     const wait = leases.length === 0 ? options : await this.#attach(leases, options)
     return this.#call('write', wait, () => this.store.write(bytes, content, condition, this.#resolveExpiry(expiry)))
   }
@@ -304,7 +281,7 @@ export class ModelKV implements Store {
 
   async ttlMs(key: KeyLike, rawOptions: ReadOptions = {}): Promise<number | undefined> {
     const options = checkOptions(optionTable.read, rawOptions, key)
-    const bytes = this.#key(key)
+    const bytes = this.#arguments.key(key)
     return this.#call('read', options, () => {
       const endsMs = this.store.endsMs(bytes)
       return endsMs && Math.max(Math.ceil(endsMs - this.#options.network.nowMs()), 0)
@@ -313,7 +290,7 @@ export class ModelKV implements Store {
 
   async delete(key: KeyLike, rawOptions: WriteOptions = {}): Promise<DeleteResult> {
     const options = checkOptions(optionTable.write, rawOptions, key)
-    const bytes = this.#key(key)
+    const bytes = this.#arguments.key(key)
     const condition = this.#condition(bytes, options)
     return this.#call('write', options, () => this.store.remove(bytes, condition))
   }
@@ -325,10 +302,10 @@ export class ModelKV implements Store {
   ): Promise<WriteResult & { readonly value: bigint }> {
     const options = checkOptions(optionTable.increment, rawOptions, key)
     const amount = incrementBy(by)
-    const bytes = this.#key(key)
+    const bytes = this.#arguments.key(key)
     const condition = this.#condition(bytes, options)
     const expiry = expiryOf(options)
-    const leases = leasesOf([options], this)
+    const leases = this.#arguments.leases(options)
     const wait = leases.length === 0 ? options : await this.#attach(leases, options)
     return this.#call('write', wait, () =>
       this.store.increment(bytes, amount, condition, () => this.#resolveExpiry(expiry)),
@@ -337,9 +314,11 @@ export class ModelKV implements Store {
 
   async txn(request: TxnRequest, rawOptions: FenceOptions & LifetimeOptions = {}): Promise<TxnResult> {
     const options = checkOptions(optionTable.transaction, rawOptions, request)
-    const { shard, transaction } = transactionOf(request, this.#options.shards, this.#limits, options)
-    const fence = this.#fence(options.fence, shard)
-    const leases = leasesOf([...(request.then ?? []), ...(request.else ?? [])], this, options)
+    return this.#transact(this.#arguments.txn(request, options), options)
+  }
+
+  async #transact({ shard, transaction, leases }: CheckedTransaction, options: FenceOptions): Promise<TxnResult> {
+    const fence = this.#arguments.fence(options, shard)
     const wait = leases.length === 0 ? options : await this.#attach(leases, options)
     return this.#call('write', wait, () =>
       this.store.transact(transaction, { fence }, (requested) => this.#resolveExpiry(requested)),
@@ -351,14 +330,9 @@ export class ModelKV implements Store {
     rawOptions: FenceOptions & LifetimeOptions = {},
   ): Promise<BatchResult> {
     const options = checkOptions(optionTable.transaction, rawOptions, operations)
-    if (listOf(operations, 'operations').length === 0) return { revision: 0 }
-    const { shard, transaction } = batchOf(operations, this.#options.shards, this.#limits, options)
-    const fence = this.#fence(options.fence, shard)
-    const leases = leasesOf(operations, this, options)
-    const wait = leases.length === 0 ? options : await this.#attach(leases, options)
-    const { revision } = await this.#call('write', wait, () =>
-      this.store.transact(transaction, { fence }, (requested) => this.#resolveExpiry(requested)),
-    )
+    const checked = this.#arguments.batch(operations, options)
+    if (checked === null) return { revision: 0 }
+    const { revision } = await this.#transact(checked, options)
     return { revision }
   }
 
@@ -391,7 +365,7 @@ export class ModelKV implements Store {
       call: (kind, wait, execute) => this.#call(kind, wait, execute),
       resolveExpiry: (requested) => this.#resolveExpiry(requested),
     }
-    const backend = { owner: this, runtime, requestTimeoutMs, limits: this.#limits }
+    const backend = { owner: this, runtime, requestTimeoutMs, limits: this.#options }
     return runTransaction({ ...backend, begin: (remaining) => modelCoordinator(model, remaining) }, run, options)
   }
 
@@ -408,18 +382,14 @@ export class ModelKV implements Store {
   }
 
   get #conveniences(): ConvenienceOptions {
-    const check: ConvenienceOptions['check'] = (request, options) =>
-      checkTxn(request, options, this, this.#options.shards, this.#limits)
-    return { kv: this, ...this.#options, check }
+    return { kv: this, ...this.#options, check: this.#arguments.checkTxn }
   }
 
   async count(rawOptions: ScanOptions = {}): Promise<number> {
     const options = checkOptions(optionTable.scan, rawOptions)
-    const { limit = Number.POSITIVE_INFINITY } = options
-    if (!(typeof limit === 'number' && limit >= 0))
-      throw new InvalidArgumentError(`limit must be a non-negative number, got ${limit}`)
+    const limit = limitOf(options)
     const range = toRange(options)
-    return this.#call('read', options, () => this.store.page(range, Math.floor(limit)).length)
+    return this.#call('read', options, () => this.store.page(range, limit).length)
   }
 
   keys(options: ScanOptions = {}): AsyncIterable<Uint8Array> {
@@ -441,18 +411,11 @@ export class ModelKV implements Store {
 
   async *#scan(rawOptions: ScanOptions): AsyncGenerator<KeyValue> {
     const options = checkOptions(optionTable.scan, rawOptions)
-    const { limit = Number.POSITIVE_INFINITY, pageEntries = this.#options.pageEntries } = options
-    if (!(pageEntries >= 1))
-      throw new InvalidArgumentError(`pageEntries must be a number of at least 1, got ${pageEntries}`)
-    if (pageEntries > defaultLimits.maxPageEntries)
-      throw new InvalidArgumentError(
-        `pageEntries is ${pageEntries}, over the limit of ${defaultLimits.maxPageEntries}`,
-        'PAGE_TOO_LARGE',
-      )
-    if (!(typeof limit === 'number' && limit >= 0))
-      throw new InvalidArgumentError(`limit must be a non-negative number, got ${limit}`)
+    const { pageEntries = this.#options.pageEntries } = options
+    // Unlike a cluster, the model accepts a fraction.
+    checkPageEntries(Math.floor(pageEntries), defaultLimits)
+    let remaining = limitOf(options)
     let range = toRange(options)
-    let remaining = Math.floor(limit)
     while (remaining > 0) {
       const requested = Math.min(remaining, pageEntries)
       const page = await this.#call('read', options, () => this.store.page(range, requested))
@@ -469,7 +432,7 @@ export class ModelKV implements Store {
 
   watch(rawOptions: WatchOptions = {}): Watch {
     const options = checkOptions(optionTable.watch, rawOptions)
-    const range = options.key === undefined ? rangeOf(options) : keyRange(this.#key(options.key))
+    const range = this.#arguments.watchRange(options)
     return new WatchStream(options, range, this.#watches, { clusterId: () => '0000000000000000', joined: null })
   }
 
@@ -543,30 +506,10 @@ export class ModelKV implements Store {
     return this.#watches.index.find(key).length > 0
   }
 
-  get #limits(): WriteLimits {
-    return this.#options
-  }
-
   #condition(key: Uint8Array, options: WriteOptions): ModelCondition {
-    checkConditions(options)
-    const { ifVersion, ifRevision, fence } = options
-    return { ifVersion, ifRevision, fence: this.#fence(fence, shardOf(key, this.#options.shards)) }
-  }
-
-  #fence(fence: Fence | undefined, shard: number): ModelCondition['fence'] {
-    return fenceOf(fence, shard, this.#options.shards, this.#limits)
-  }
-
-  #key(key: KeyLike): Uint8Array {
-    const bytes = copyBytes(key, 'a key')
-    if (bytes.length === 0) throw new InvalidArgumentError('The key must not be empty', 'EMPTY_KEY')
-    if (bytes.length > this.#options.maxKeyBytes) {
-      throw new InvalidArgumentError(
-        `The key has ${bytes.length} bytes, over the limit of ${this.#options.maxKeyBytes}`,
-        'KEY_TOO_LARGE',
-      )
-    }
-    return bytes
+    this.#arguments.checkConditions(options)
+    const { ifVersion, ifRevision } = options
+    return { ifVersion, ifRevision, fence: this.#arguments.fence(options, shardOf(key, this.#options.shards)) }
   }
 
   #delayMs(): number {
@@ -588,8 +531,7 @@ export class ModelKV implements Store {
     const { signal, timeoutMs = requestTimeoutMs } = options
     const closed = this.#closed.signal
     checkSignal(signal)
-    if (!(typeof timeoutMs === 'number' && timeoutMs >= 0))
-      throw new InvalidArgumentError(`timeoutMs must be a non-negative number, got ${timeoutMs}`)
+    checkTimeout('timeoutMs', timeoutMs)
     return new Promise<T>((resolve, reject) => {
       closed.throwIfAborted()
       if (signal?.aborted) {
@@ -598,7 +540,7 @@ export class ModelKV implements Store {
       }
       let sent = false
       let finished = false
-      /** The write's deduplication record. The first attempt to arrive creates it, and later attempts return it. */
+      /** The write's deduplication record. The first request to arrive creates it, and later requests return it. */
       let completed: Outcome<T> | null = null
       let cancelRetry: Cancel = () => {}
       let cancelDeadline: Cancel = () => {}
@@ -663,7 +605,7 @@ export class ModelKV implements Store {
           })
         })
       }
-      const attempt = () => {
+      const send = () => {
         if (finished) return
         const requestLost = network.random() < this.faults.requestLost
         const replyLost = network.random() < this.faults.replyLost
@@ -671,13 +613,13 @@ export class ModelKV implements Store {
         sent = true
         this.requestsSent++
         if (!requestLost) this.#deliverAfter(this.#delayMs(), () => arrive(refused, replyLost))
-        cancelRetry = runtime.schedule(retryAfterMs, attempt)
+        cancelRetry = runtime.schedule(retryAfterMs, send)
       }
 
       const stopWatchingClose = whenAborted(closed, onAbort)
       signal?.addEventListener('abort', onAbort, { once: true })
       if (timeoutMs !== Number.POSITIVE_INFINITY) cancelDeadline = runtime.schedule(timeoutMs, onDeadline)
-      if (timeoutMs > 0) attempt()
+      if (timeoutMs > 0) send()
     })
   }
 }
@@ -707,15 +649,6 @@ function watchSections(
     bytes += key.length + valueBytes
   }
   return [{ shard, events, position }]
-}
-
-function checkConditions(options: WriteOptions): void {
-  for (const name of ['ifVersion', 'ifRevision'] as const) {
-    const condition = options[name]
-    if (condition !== undefined && !(Number.isSafeInteger(condition) && condition >= 0)) {
-      throw new InvalidArgumentError(`${name} must be a non-negative integer, got ${condition}`)
-    }
-  }
 }
 
 function toRange(options: ScanOptions): ModelRange {

@@ -1,5 +1,6 @@
 /**
- * Converts the arguments of KV calls to bytes, copies them, and checks them against the limits before anything is sent.
+ * Converts single arguments of KV calls to bytes, copies them, and checks them against the limits before anything is
+ * sent. store-arguments.ts combines these checks for the calls of a store.
  *
  * Invariants:
  * 1. Arguments that pass these checks also pass `checkBatch` on a node with the same limits.
@@ -25,7 +26,6 @@ import type {
   BatchOperation,
   Compare,
   Fence,
-  FenceOptions,
   KeyLike,
   LifetimeOptions,
   PutOperation,
@@ -181,19 +181,6 @@ export function transactionOf(
   return { shard: shardOfTransaction(transaction, shards, limits), transaction }
 }
 
-/** Validates a transaction that will be sent later, and throws the error that `txn` would throw. */
-export function checkTxn(
-  request: TxnRequest,
-  { fence }: FenceOptions,
-  owner: object,
-  shards: number,
-  limits: WriteLimits,
-): void {
-  const { shard } = transactionOf(request, shards, limits)
-  leasesOf([...(request.then ?? []), ...(request.else ?? [])], owner)
-  fenceOf(fence, shard, shards, limits)
-}
-
 /** Validates the operations of a `batch` call and converts them to a transaction. */
 export function batchOf(
   operations: readonly BatchOperation[],
@@ -287,4 +274,12 @@ function shardOfTransaction(
   if (parts.some(({ key }) => shardOf(key, shards) !== shard))
     throw crossShard('The keys are in several shards, but this call is atomic only within one shard')
   return shard
+}
+
+/** Throws InvalidArgumentError unless the value is an AbortSignal or undefined. */
+export function checkSignal(signal: AbortSignal | undefined): void {
+  if (signal !== undefined && typeof signal?.addEventListener !== 'function')
+    throw new InvalidArgumentError(
+      'Expected `signal` to be an AbortSignal: if you have an AbortController, pass its `signal`',
+    )
 }

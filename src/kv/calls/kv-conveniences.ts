@@ -9,6 +9,7 @@ import { InvalidArgumentError, UnavailableError } from '../../base/errors.js'
 import { callback } from '../../base/options/option-kinds.js'
 import { checkArgument, checkOptions, optionTable } from '../../base/options/options.js'
 import type { Runtime } from '../../base/runtime.js'
+import { whenAborted } from '../../base/signals.js'
 import type {
   BatchOperation,
   Compare,
@@ -52,6 +53,29 @@ export type AwaitWithin = <Result>(
   next: () => WaitOptions,
   what: string,
 ) => Promise<Result>
+
+/** Creates a store's `AwaitWithin`. The promise always gets a rejection handler, because it may fail after the wait. */
+export function createAwaitWithin(runtime: Runtime, requestTimeoutMs: number, closed: AbortSignal): AwaitWithin {
+  return (pending, next, what) =>
+    new Promise((resolve, reject) => {
+      const cleanups: (() => void)[] = []
+      const ending =
+        <Value>(settle: (value: Value) => void) =>
+        (value: Value) => {
+          for (const cleanup of cleanups.splice(0)) cleanup()
+          settle(value)
+        }
+      const fail = ending(reject)
+      pending.then(ending(resolve), fail)
+      const { timeoutMs = requestTimeoutMs, signal } = next()
+      for (const each of [signal, closed]) {
+        if (each?.aborted) return fail(each.reason)
+        if (each !== undefined) cleanups.push(whenAborted(each, () => fail(each.reason)))
+      }
+      const onTimeout = () => fail(new UnavailableError(`The deadline passed before ${what}`, 'TIMEOUT'))
+      if (Number.isFinite(timeoutMs)) cleanups.push(runtime.schedule(timeoutMs, onTimeout))
+    })
+}
 
 /** Returns a function that yields the options for each step of a call, so that all steps share one deadline. */
 export function stepOptions<Options extends WaitOptions>(

@@ -3,7 +3,9 @@ import { prefixEnd } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
 import type { KeyRange } from '../codec/range-index.js'
 import type { KeyLike, ScanOptions } from '../kv.js'
+import type { Limits } from '../limits.js'
 import { copyBytes } from './kv-arguments.js'
+import { copy } from './kv-conveniences.js'
 
 /** Combines the bounds of a scan into one half-open range. Throws InvalidArgumentError. */
 export function rangeOf(options: Pick<ScanOptions, 'prefix' | 'gt' | 'gte' | 'lt' | 'lte'>): KeyRange {
@@ -32,4 +34,44 @@ export function limitOf({ limit = Number.POSITIVE_INFINITY }: Pick<ScanOptions, 
   if (!(typeof limit === 'number' && limit >= 0))
     throw new InvalidArgumentError(`Expected \`limit\` to be a number of at least 0, got ${limit}`)
   return Math.floor(limit)
+}
+
+/** Returns the range that contains only this key. */
+export function keyRange(key: Uint8Array): KeyRange {
+  return { gte: key, lt: keyAfter(key) }
+}
+
+/**
+ * Copies the options of a scan. Pages are requested after the call returns, when the caller may have changed the
+ * options or reused their buffers.
+ */
+export function copyScanOptions(options: ScanOptions, keysOnly = options.keysOnly): ScanOptions {
+  // A spread that adds properties creates a new hidden class on each call in Node.js 20, which slows every reader.
+  const { consistency, onPosition, signal, timeoutMs, reverse, limit, pageEntries } = options
+  const { prefix, gt, gte, lt, lte } = options
+  return {
+    prefix: copy(prefix),
+    gt: copy(gt),
+    gte: copy(gte),
+    lt: copy(lt),
+    lte: copy(lte),
+    reverse,
+    limit,
+    keysOnly,
+    pageEntries,
+    consistency,
+    onPosition,
+    signal,
+    timeoutMs,
+  } satisfies Record<keyof ScanOptions, unknown>
+}
+
+export function checkPageEntries(pageEntries: number, { maxPageEntries }: Limits): void {
+  if (!(Number.isSafeInteger(pageEntries) && pageEntries >= 1))
+    throw new InvalidArgumentError(`Expected \`pageEntries\` to be an integer of at least 1, got ${pageEntries}`)
+  if (pageEntries > maxPageEntries)
+    throw new InvalidArgumentError(
+      `Expected \`pageEntries\` to be at most ${maxPageEntries}, got ${pageEntries}`,
+      'PAGE_TOO_LARGE',
+    )
 }

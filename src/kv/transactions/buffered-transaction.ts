@@ -14,6 +14,7 @@ import { fromLatin1, toLatin1 } from '../../base/bytes.js'
 import { ClosedError, InvalidArgumentError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
 import { checkOptions, noOptions, optionTable } from '../../base/options/options.js'
+import type { Runtime } from '../../base/runtime.js'
 import { yielding } from '../../base/yielding.js'
 import { expiryOf, incrementBy, keyBytes, leasesOf, listOf, valueBytes } from '../calls/kv-arguments.js'
 import { keysOf } from '../calls/kv-conveniences.js'
@@ -35,7 +36,6 @@ import type {
   Remaining,
   TransactionBackend,
 } from './backend.js'
-import { PendingCalls } from './pending-calls.js'
 
 /** A range that grows as its scan proceeds. It is empty at first. */
 interface ScannedRange {
@@ -457,4 +457,47 @@ export function bufferedEntry({ name, value }: BufferedWrite, keysOnly = false):
 
 function bytesOf({ name, value }: BufferedWrite): number {
   return name.length + (value?.length ?? 0)
+}
+
+/**
+ * PendingCalls knows which calls of a transaction's function have not ended, so that the commit cannot overtake them.
+ *
+ * Invariant: `settle` resolves only after a whole tick in which no call was pending or began. The code that awaited
+ * those calls has then run too.
+ */
+class PendingCalls {
+  readonly #writes: Promise<unknown>[] = []
+  #begunReads = 0
+  #endedReads = 0
+  #onReadsEnded: (() => void) | undefined
+
+  beginRead(): void {
+    this.#begunReads++
+  }
+
+  endRead(): void {
+    if (++this.#endedReads === this.#begunReads) this.#onReadsEnded?.()
+  }
+
+  /** Adds a call that will write, and that the function need not await. If it fails, `settle` rejects. */
+  addWrite(work: Promise<unknown>): void {
+    work.catch(() => {})
+    this.#writes.push(work)
+  }
+
+  /** Waits for all calls, and resolves to whether any read ended only during that wait. */
+  async settle(runtime: Pick<Runtime, 'defer'>): Promise<boolean> {
+    const awaitedReads = this.#endedReads
+    let endedReads: number
+    do {
+      if (this.#writes.length > 0) await Promise.all(this.#writes.splice(0))
+      if (this.#endedReads < this.#begunReads)
+        await new Promise<void>((resolve) => {
+          this.#onReadsEnded = resolve
+        })
+      endedReads = this.#endedReads
+      await new Promise<void>((resolve) => runtime.defer(resolve))
+    } while (this.#writes.length > 0 || this.#begunReads > endedReads)
+    return endedReads > awaitedReads
+  }
 }

@@ -10,18 +10,9 @@
 import { toLatin1 } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
 import { checkOptions, noOptions, optionTable } from '../../base/options/options.js'
-import {
-  batchOf,
-  checkCount,
-  copyBytes,
-  expiryOf,
-  expirySourceOf,
-  fenceOf,
-  incrementBy,
-  leasesOf,
-  listOf,
-} from '../calls/kv-arguments.js'
+import { copyBytes, expiryOf, expirySourceOf, incrementBy, listOf } from '../calls/kv-arguments.js'
 import { copy, entryOf } from '../calls/kv-conveniences.js'
+import { StoreArguments } from '../calls/store-arguments.js'
 import { checkDistinct, clear } from '../calls/store-calls.js'
 import { conditionError } from '../calls/write-errors.js'
 import type { ClearOptions, ExtendedKV, ManyUpdater } from '../extended-kv.js'
@@ -59,10 +50,13 @@ type Body<Result> = (attempt: BufferedTransaction, current: Entries, check: () =
 export class IndexedWrites implements ViewWrites {
   readonly #kv: ExtendedKV
   readonly #set: IndexSet
+  /** With a single shard and no limits, it validates only the form of the arguments. */
+  readonly #arguments: StoreArguments
 
   constructor(set: IndexSet) {
     this.#kv = set.kv
     this.#set = set
+    this.#arguments = new StoreArguments(set.kv, noLimits, { shards: 1 })
   }
 
   async put(key: KeyLike, value: ValueLike, rawOptions: PutOptions = noOptions): Promise<WriteResult> {
@@ -98,9 +92,9 @@ export class IndexedWrites implements ViewWrites {
 
   async batch(operations: readonly BatchOperation[], rawOptions: ChangeOptions = noOptions): Promise<BatchResult> {
     const { ttlMs, lease, ...options } = checkOptions(optionTable.transaction, rawOptions, operations)
-    if (listOf(operations, 'operations').length === 0) return { revision: 0 }
-    // With a single shard and no limits, this validates only the form of the operations.
-    const [steps] = batchOf(operations, 1, noLimits, { ttlMs, lease }).transaction.branches
+    const checked = this.#arguments.batch(operations, { ttlMs, lease })
+    if (checked === null) return { revision: 0 }
+    const [steps] = checked.transaction.branches
     const expiries = operations
       .map((operation) => expirySourceOf(operation as PutOperation, { ttlMs, lease }))
       .map((source) => ({ ttlMs: source.ttlMs, lease: source.lease }))
@@ -194,11 +188,10 @@ export class IndexedWrites implements ViewWrites {
     body: Body<Result>,
   ): Promise<Result & { readonly revision: number }> {
     const { signal, timeoutMs, ifVersion, ifRevision } = options
-    checkCount('ifVersion', ifVersion)
-    checkCount('ifRevision', ifRevision)
+    this.#arguments.checkConditions(options)
     expiryOf(options)
-    leasesOf([options], this.#kv)
-    const fence = fenceOf(options.fence, 0, 1, noLimits)
+    this.#arguments.leases(options)
+    const fence = this.#arguments.fence(options, 0)
     await this.#checkOneShard(fence === undefined ? keys : [...keys, fence.key], { signal, timeoutMs })
     const [result, committed] = await this.#kv.transaction(
       async (tx) => {

@@ -10,8 +10,7 @@ import { messageOf } from '../../base/errors.js'
 import { systemRuntime as runtime } from '../../base/runtime.js'
 import { CheckState } from '../../cluster/check/check-state.js'
 import { reportProgress } from '../../engine/storage/directory/upgrade-progress.js'
-import { limitsOf } from '../../kv/limits.js'
-import { KvClient } from '../../shard/client/kv-client.js'
+import type { KvClient } from '../../shard/client/kv-client.js'
 import { Router } from '../../shard/router.js'
 import { publishTo } from '../../status/notices.js'
 import type { Refusal } from '../../transport/rpc/messenger.js'
@@ -19,7 +18,7 @@ import { assembleNode } from '../assemble.js'
 import { emitSafely, keepAlive } from '../lifecycle.js'
 import type { Node } from '../node.js'
 import type { MemberOptions } from '../options.js'
-import { clientSettings, taskSettings, watchPeers } from '../wiring.js'
+import { createKvClient, taskSettings, watchPeers } from '../wiring.js'
 import { restoreError } from './cloned-errors.js'
 import { EngineThread, queryTimeoutMs } from './engine-thread.js'
 import type { Opened, Routes } from './messages.js'
@@ -83,11 +82,9 @@ function assemble(thread: EngineThread, { address, location, snapshot }: Opened,
   }
   onRoutes(snapshot.routes)
   const onRefused = (refusal: Refusal) => emitSafely(() => node.emit('refused', refusal))
-  const client: KvClient = new KvClient({
-    ...clientSettings(options),
+  const client: KvClient = createKvClient(options, {
     runtime,
     router,
-    limits: limitsOf(options.limits),
     isPaused: isBootstrapping,
     channel: channelProxy(thread, id, (refusal) => {
       link.offer('reportRefusal', refusal)

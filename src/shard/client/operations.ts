@@ -210,14 +210,6 @@ export function abortedError(operation: Operation, signal: AbortSignal): unknown
   return signal.reason
 }
 
-/** Throws InvalidArgumentError unless the value is an AbortSignal or undefined. */
-export function checkSignal(signal: AbortSignal | undefined): void {
-  if (signal !== undefined && typeof signal?.addEventListener !== 'function')
-    throw new InvalidArgumentError(
-      'Expected `signal` to be an AbortSignal: if you have an AbortController, pass its `signal`',
-    )
-}
-
 /** Listens to the caller's signal. Returns a function that stops listening, or null if there is no signal. */
 export function listenForAbort({ signal }: WaitOptions, onAbort: (signal: AbortSignal) => void): (() => void) | null {
   return signal === undefined ? null : whenAborted(signal, () => onAbort(signal))

@@ -11,6 +11,7 @@ import { ClosedError, CorruptionError, OutcomeUnknownError, OverloadedError } fr
 import { IdMap } from '../../base/id-map.js'
 import { checkTimeout } from '../../base/options/options.js'
 import type { Runtime } from '../../base/runtime.js'
+import { checkSignal } from '../../kv/calls/kv-arguments.js'
 import type { WaitOptions } from '../../kv/kv.js'
 import type { Router } from '../router.js'
 import type { ClientSession } from './client-session.js'
@@ -18,7 +19,6 @@ import type { OperationMetrics } from './operation-metrics.js'
 import {
   abortedError,
   type BaseOperation,
-  checkSignal,
   expiredError,
   isUncertain,
   listenForAbort,

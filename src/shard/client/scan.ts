@@ -8,9 +8,7 @@
  * 3. Each page is a consistent, linearizable view of its group. A scan as a whole is not a point-in-time snapshot.
  */
 import { commonLength } from '../../base/bytes.js'
-import { InvalidArgumentError } from '../../base/errors.js'
-import { copy } from '../../kv/calls/kv-conveniences.js'
-import { keyAfter, limitOf, rangeOf } from '../../kv/calls/ranges.js'
+import { checkPageEntries, copyScanOptions, keyAfter, limitOf, rangeOf } from '../../kv/calls/ranges.js'
 import { type ScanEntry, ScanForm, type ScanPage, type ScanRequest } from '../../kv/codec/kv-protocol.js'
 import type { KeyRange } from '../../kv/codec/range-index.js'
 import type { KeyValue, ScanOptions } from '../../kv/kv.js'
@@ -24,31 +22,6 @@ const countEntries = 10_000
 type Page = Pick<ScanPage, 'entries' | 'count' | 'last' | 'more'>
 /** Shards, keyed by the group that owns them. */
 type ShardsByGroup = ReadonlyMap<number, readonly number[]>
-
-/**
- * Copies the options of a scan. Pages are requested after the call returns, when the caller may have changed the
- * options or reused their buffers.
- */
-export function copyScanOptions(options: ScanOptions, keysOnly = options.keysOnly): ScanOptions {
-  // A spread that adds properties creates a new hidden class on each call in Node.js 20, which slows every reader.
-  const { consistency, onPosition, signal, timeoutMs, reverse, limit, pageEntries } = options
-  const { prefix, gt, gte, lt, lte } = options
-  return {
-    prefix: copy(prefix),
-    gt: copy(gt),
-    gte: copy(gte),
-    lt: copy(lt),
-    lte: copy(lte),
-    reverse,
-    limit,
-    keysOnly,
-    pageEntries,
-    consistency,
-    onPosition,
-    signal,
-    timeoutMs,
-  } satisfies Record<keyof ScanOptions, unknown>
-}
 
 /** The settings that all pages of a scan share. */
 interface ScanPlan {
@@ -166,15 +139,8 @@ function pagesOf(
   form: ScanForm,
 ): { pages: GroupPages[]; limit: number } | null {
   const { pageEntries, reverse = false } = options
-  const { maxPageEntries } = source.limits
   const limit = limitOf(options)
-  if (pageEntries !== undefined && !(Number.isSafeInteger(pageEntries) && pageEntries >= 1))
-    throw new InvalidArgumentError(`Expected \`pageEntries\` to be an integer of at least 1, got ${pageEntries}`)
-  if (pageEntries !== undefined && pageEntries > maxPageEntries)
-    throw new InvalidArgumentError(
-      `Expected \`pageEntries\` to be at most ${maxPageEntries}, got ${pageEntries}`,
-      'PAGE_TOO_LARGE',
-    )
+  if (pageEntries !== undefined) checkPageEntries(pageEntries, source.limits)
   const range = rangeOf(options)
   if (range.lt !== null && Buffer.compare(range.gte, range.lt) >= 0) return null
   const owners = [...source.shardsByGroup(range)]

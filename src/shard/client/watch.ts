@@ -13,12 +13,12 @@
 import { fromLatin1 } from '../../base/bytes.js'
 import { ClosedError, CompactedError, InvalidArgumentError, UnavailableError } from '../../base/errors.js'
 import { yieldInLoops } from '../../base/yielding.js'
-import { keyAfter } from '../../kv/calls/ranges.js'
+import { checkSignal } from '../../kv/calls/kv-arguments.js'
 import type { KeyRange } from '../../kv/codec/range-index.js'
 import type { HistoryEvent, OldestPosition } from '../../kv/codec/watch-protocol.js'
 import type { DecodingWatch, WatchEvent, WatchOptions } from '../../kv/kv.js'
 import { shardOfRange } from '../../kv/sharding.js'
-import { checkSignal, listenForAbort } from './operations.js'
+import { listenForAbort } from './operations.js'
 import { badCursor, type Cursor, checkIssuer, decodeCursor, encodeCursor } from './watch-cursor.js'
 import type { WatchHub } from './watch-hub.js'
 import type { WatchSubscriber } from './watch-types.js'
@@ -26,11 +26,6 @@ import type { WatchSubscriber } from './watch-types.js'
 /** A watch is full when it has buffered more than this. */
 const maxBufferedBytes = 4 * 1024 * 1024
 const eventOverheadBytes = 100
-
-/** Returns the range that contains only this key. */
-export function keyRange(key: Uint8Array): KeyRange {
-  return { gte: key, lt: keyAfter(key) }
-}
 
 interface Transaction {
   readonly shard: number
