@@ -24,10 +24,10 @@
 
 import { UnavailableError } from '../base/errors.js'
 import type { NodeId } from '../base/node-id.js'
-import { pause } from '../base/pacer.js'
 import { transactionProtocolVersion } from '../base/protocol.js'
 import { isTransient } from '../base/retry.js'
 import { linkSignals } from '../base/signals.js'
+import { pause } from '../base/waiting.js'
 import { BarrierAction, barrierIdBytes, encodeBarrierEntry } from '../kv/codec/barrier-entry.js'
 import { LeaderMethod } from '../shard/leader-messages.js'
 import { Leaders } from '../shard/leaders.js'

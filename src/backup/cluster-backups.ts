@@ -1,7 +1,7 @@
 /** ClusterBackups backs up and restores a cluster, from any of its nodes or clients. */
 import type { Writable } from 'node:stream'
 import { OverloadedError } from '../base/errors.js'
-import { pause } from '../base/pacer.js'
+import { pause } from '../base/waiting.js'
 import { encodeRestoreEntry, RestoreAction, RestoreOutcome } from '../kv/codec/restore-entry.js'
 import { LeaderMethod } from '../shard/leader-messages.js'
 import { type LeaderResult, Leaders } from '../shard/leaders.js'

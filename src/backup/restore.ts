@@ -22,9 +22,9 @@ import {
   RefusedError,
   UnavailableError,
 } from '../base/errors.js'
-import { pause } from '../base/pacer.js'
 import type { Runtime } from '../base/runtime.js'
 import { linkSignals } from '../base/signals.js'
+import { pause } from '../base/waiting.js'
 import {
   encodeRestoreEntry,
   RestoreAction,

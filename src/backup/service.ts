@@ -11,8 +11,8 @@
  */
 import { inBackground } from '../base/background.js'
 import { CorruptionError, messageOf, RefusedError, UnavailableError } from '../base/errors.js'
-import { pause } from '../base/pacer.js'
 import type { Cancel } from '../base/runtime.js'
+import { pause } from '../base/waiting.js'
 import type { Engine } from '../engine/engine.js'
 import { hasShard } from '../engine/machine/moves.js'
 import { isFit } from '../engine/service/corrupt-replica.js'

@@ -4,6 +4,7 @@
  * Invariant: the amount that passes in any interval is at most the rate times that interval, plus one chunk.
  */
 import type { Runtime } from './runtime.js'
+import { pause } from './waiting.js'
 
 export class Pacer {
   readonly #runtime: Runtime
@@ -21,20 +22,4 @@ export class Pacer {
     this.#freeAtMs = Math.max(this.#freeAtMs, nowMs) + amount / this.#amountPerMs
     await pause(this.#runtime, this.#freeAtMs - nowMs, signal)
   }
-}
-
-/** Resolves after `delayMs`, or rejects with the signal's reason if the signal aborts first. */
-export function pause(runtime: Runtime, delayMs: number, signal?: AbortSignal): Promise<void> {
-  return new Promise((resolve, reject) => {
-    if (signal?.aborted) return reject(signal.reason)
-    const onAbort = () => {
-      cancel()
-      reject(signal!.reason)
-    }
-    const cancel = runtime.schedule(delayMs, () => {
-      signal?.removeEventListener('abort', onAbort)
-      resolve()
-    })
-    signal?.addEventListener('abort', onAbort, { once: true })
-  })
 }

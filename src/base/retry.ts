@@ -4,8 +4,8 @@
  * Invariant: a call whose outcome is unknown is repeated only when the caller declares it idempotent.
  */
 import { OutcomeUnknownError, QuorateError } from './errors.js'
-import { pause } from './pacer.js'
 import type { Runtime } from './runtime.js'
+import { pause } from './waiting.js'
 
 export interface Idempotence {
   /** Whether the call may safely take effect twice. Only then is an `OutcomeUnknownError` transient. */

@@ -10,8 +10,8 @@
 
 import { RefusedError, UnavailableError } from '../base/errors.js'
 import type { NodeId } from '../base/node-id.js'
-import { pause } from '../base/pacer.js'
 import { linkSignals } from '../base/signals.js'
+import { pause } from '../base/waiting.js'
 import type { ClusterMap } from '../shard/map/cluster-map.js'
 import type { ClusterContext } from '../shard/router.js'
 import { askNode, permittedResponse } from '../transport/rpc/node-context.js'

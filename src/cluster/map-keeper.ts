@@ -15,9 +15,9 @@
 
 import { inBackground, warnOfFailure } from '../base/background.js'
 import { ClosedError, ConditionFailedError, QuorateError } from '../base/errors.js'
-import { pause } from '../base/pacer.js'
 import { isTransient } from '../base/retry.js'
 import type { Cancel } from '../base/runtime.js'
+import { pause } from '../base/waiting.js'
 import type { ValueRecord } from '../engine/machine/records/value-record.js'
 import type { KvClient } from '../shard/client/kv-client.js'
 import type { ClusterMap } from '../shard/map/cluster-map.js'

@@ -11,9 +11,9 @@
 
 import { ClosedError, UnavailableError } from '../base/errors.js'
 import type { PartialOptions } from '../base/options/option-kinds.js'
-import { pause } from '../base/pacer.js'
 import { checkMemberVersion, protocol } from '../base/protocol.js'
 import type { Timers } from '../base/timers.js'
+import { pause } from '../base/waiting.js'
 import type { KvClient } from '../shard/client/kv-client.js'
 import { encodeClusterMap } from '../shard/map/map-codec.js'
 import { withNode, withTimedNode } from '../shard/map/node-changes.js'

@@ -8,9 +8,9 @@
  *    are ignored.
  */
 import { InvalidArgumentError, QuorateError } from '../base/errors.js'
-import { pause } from '../base/pacer.js'
 import { keepProcessAlive, systemRuntime } from '../base/runtime.js'
 import { unlessAborted } from '../base/signals.js'
+import { pause } from '../base/waiting.js'
 import type { Locks } from '../lock/index.js'
 import type { LocalOptions } from '../node/options.js'
 import { checkStoreOptions, openClient, seedsOption } from './client.js'

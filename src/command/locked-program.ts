@@ -14,9 +14,9 @@ import { type ChildProcess, spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { isatty } from 'node:tty'
 import { inBackground } from '../base/background.js'
-import { pause } from '../base/pacer.js'
 import { keepProcessAlive, systemRuntime } from '../base/runtime.js'
 import { whenAborted } from '../base/signals.js'
+import { pause } from '../base/waiting.js'
 import { availableSignals, exitCodeOf, terminatingSignals } from './interruption.js'
 
 /** The time between SIGTERM and SIGKILL. */

@@ -1,8 +1,8 @@
 /** The ways in which the lock layer waits: for an unavailable store to recover, and for keys to change. */
 
-import { pause } from '../base/pacer.js'
 import type { RetryOptions } from '../base/retry.js'
 import type { Runtime } from '../base/runtime.js'
+import { pause } from '../base/waiting.js'
 import type { KV, Watch, WatchOptions } from '../kv/kv.js'
 
 const firstRetryDelayMs = 50

@@ -6,9 +6,9 @@
  * without delay.
  */
 import { InvalidArgumentError, OutcomeUnknownError } from '../base/errors.js'
-import { pause } from '../base/pacer.js'
 import { retry } from '../base/retry.js'
 import { linkSignals } from '../base/signals.js'
+import { pause } from '../base/waiting.js'
 import { JobFailedError } from './api/errors.js'
 import type { JobEvent } from './api/events.js'
 import type { JobResult } from './api/job-result.js'

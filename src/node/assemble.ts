@@ -5,8 +5,8 @@
  * Invariant: the order of construction, start and close is deterministic, because the node simulator replays by seed.
  */
 
-import { pause } from '../base/pacer.js'
 import { protocol } from '../base/protocol.js'
+import { pause } from '../base/waiting.js'
 import { Administration } from '../cluster/administration.js'
 import type { CoordinatorOptions } from '../cluster/check/check-run.js'
 import { RequestedChecks } from '../cluster/check/requested-checks.js'

@@ -8,7 +8,7 @@
 import { EventEmitter } from 'node:events'
 import { ClosedError, UnavailableError } from '../base/errors.js'
 import { checkOptions, checkTimeout, noOptions, optionTable } from '../base/options/options.js'
-import { pause } from '../base/pacer.js'
+import { pause } from '../base/waiting.js'
 import { yieldInLoops } from '../base/yielding.js'
 import type { Administration } from '../cluster/administration.js'
 import type { GroupStatus } from '../engine/group-status.js'

@@ -8,9 +8,9 @@
  */
 import { OverloadedError } from '../base/errors.js'
 import type { Runtime } from '../base/runtime.js'
+import { waitAtMost } from '../base/waiting.js'
 import { type Partition, partitionsOf } from '../kv/partitions.js'
 import type { QueueRecords } from './records.js'
-import { waitAtMost } from './waiting.js'
 
 const countEveryMs = 10_000
 const countFullEveryMs = 1000

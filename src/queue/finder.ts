@@ -12,11 +12,11 @@
  */
 import { inBackground } from '../base/background.js'
 import type { Cancel, Runtime } from '../base/runtime.js'
+import { waitAtMost } from '../base/waiting.js'
 import type { Watch, WatchPut } from '../kv/kv.js'
 import { type Partition, partitionOf, partitionsOf } from '../kv/partitions.js'
 import { compareJobs, type JobKey, type QueueRecords } from './records.js'
 import { type Candidate, candidateOf, type SearchResult, searchPartition } from './search.js'
-import { waitAtMost } from './waiting.js'
 
 export interface FinderOptions {
   readonly records: QueueRecords

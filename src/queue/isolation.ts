@@ -7,7 +7,7 @@
  * 2. No wait is unlimited, because a job may run for hours, or wait for the result of another one.
  */
 import type { Runtime } from '../base/runtime.js'
-import { waitAtMost } from './waiting.js'
+import { waitAtMost } from '../base/waiting.js'
 
 /** A job that is being claimed or is running. */
 export interface Occupant {

@@ -9,9 +9,9 @@
 
 import { UnavailableError } from '../base/errors.js'
 import type { NodeId } from '../base/node-id.js'
-import { pause } from '../base/pacer.js'
 import { isTransient } from '../base/retry.js'
 import { linkSignals } from '../base/signals.js'
+import { pause } from '../base/waiting.js'
 import type { Address } from '../transport/transport.js'
 import { decodeLeaderResponse, encodeLeaderRequest, type LeaderMethod, type LeaderResponse } from './leader-messages.js'
 import type { ClusterContext } from './router.js'

@@ -14,8 +14,8 @@
  */
 import { inBackground } from '../base/background.js'
 import { OverloadedError, UnavailableError } from '../base/errors.js'
-import { pause } from '../base/pacer.js'
 import type { Cancel, Runtime } from '../base/runtime.js'
+import { pause } from '../base/waiting.js'
 import type { Configuration } from '../raft/types.js'
 import type { RequestMessenger, Sender } from '../transport/rpc/messenger.js'
 import {

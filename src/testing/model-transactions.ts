@@ -5,8 +5,8 @@
  * Invariant: an attempt is valid only if nothing that it read has been written since.
  */
 import { fromLatin1 } from '../base/bytes.js'
-import { pause } from '../base/pacer.js'
 import type { Runtime } from '../base/runtime.js'
+import { pause } from '../base/waiting.js'
 import type { LeaseHandle } from '../kv/calls/lease-handle.js'
 import type { WantedLifetime } from '../kv/codec/expiry.js'
 import { StepKind } from '../kv/codec/transaction.js'

@@ -17,7 +17,7 @@ import {
   OverloadedError,
   UnavailableError,
 } from '../../../src/base/errors.js'
-import { pause } from '../../../src/base/pacer.js'
+import { pause } from '../../../src/base/waiting.js'
 import { LockLostError, LockTimeoutError } from '../../../src/lock/errors.js'
 import { type LockMode, queuePrefix } from '../../../src/lock/queue-entries.js'
 import { Session } from '../../../src/lock/session.js'

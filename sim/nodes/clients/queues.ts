@@ -16,8 +16,8 @@ import {
   QuorateError,
   UnavailableError,
 } from '../../../src/base/errors.js'
-import { pause } from '../../../src/base/pacer.js'
 import type { Runtime } from '../../../src/base/runtime.js'
+import { pause } from '../../../src/base/waiting.js'
 import type { Store } from '../../../src/kv/store.js'
 import { UnrecoverableError } from '../../../src/queue/errors.js'
 import { Queue } from '../../../src/queue/queue.js'

@@ -13,7 +13,7 @@ import {
   RefusedError,
   UnavailableError,
 } from '../../../src/base/errors.js'
-import { pause } from '../../../src/base/pacer.js'
+import { pause } from '../../../src/base/waiting.js'
 import { type Step, StepAction } from '../../../src/kv/codec/commit-step.js'
 import type { WaitOptions } from '../../../src/kv/kv.js'
 import type { Store } from '../../../src/kv/store.js'

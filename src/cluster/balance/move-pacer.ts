@@ -8,8 +8,9 @@
  * 3. The handover of a shard, during which it cannot be written, does not queue behind this node's parts. Neither waits
  *    for the other longer than `maxWaitMs`, so an unresponsive group cannot stop the moves to other groups.
  */
-import { pause } from '../../base/pacer.js'
+
 import type { Runtime } from '../../base/runtime.js'
+import { pause } from '../../base/waiting.js'
 import type { CallerLoad } from '../../engine/caller-load.js'
 
 export const minPartBytes = 32 * 1024

@@ -19,6 +19,7 @@
  * 6. Balancing proceeds one step at a time, each after all groups have completed the previous one.
  */
 
+import { ControlLoop } from '../../base/control-loop.js'
 import { type NodeId, nodeOf } from '../../base/node-id.js'
 import type { Replica } from '../../engine/replica.js'
 import { CommandStatus, metaGroup, stampEntry } from '../../kv/codec/command.js'
@@ -26,7 +27,6 @@ import { encodeMoveEntry, MoveAction } from '../../kv/codec/move-entry.js'
 import type { ClusterGroup, ClusterMap } from '../../shard/map/cluster-map.js'
 import { withMemberReplaced, withReturned } from '../../shard/map/node-changes.js'
 import type { BalanceContext } from '../member-context.js'
-import { ControlLoop } from './control-loop.js'
 import { LoadReporter } from './load-report.js'
 import {
   countEmptyNodes,

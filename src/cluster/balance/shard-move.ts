@@ -10,7 +10,7 @@
  */
 
 import { CorruptionError } from '../../base/errors.js'
-import { pause } from '../../base/pacer.js'
+import { pause } from '../../base/waiting.js'
 import { MoveRefusal } from '../../engine/machine/moves.js'
 import { RecordType, shardPrefix } from '../../engine/machine/records/records.js'
 import { initialOwnership } from '../../engine/machine/records/shard-ownership.js'

@@ -12,6 +12,7 @@
  */
 
 import { encode } from '@msgpack/msgpack'
+import { ControlLoop } from '../../base/control-loop.js'
 import { hasShard, isRelinquished } from '../../engine/machine/moves.js'
 import type { ShardOwnership } from '../../engine/machine/records/shard-ownership.js'
 import { OwnershipPhase } from '../../engine/machine/records/shard-ownership.js'
@@ -21,7 +22,6 @@ import { MoveAction } from '../../kv/codec/move-entry.js'
 import { assignmentOf, type ClusterMap, type MapShard } from '../../shard/map/cluster-map.js'
 import { withOwners } from '../../shard/map/shard-changes.js'
 import type { BalanceContext } from '../member-context.js'
-import { ControlLoop } from './control-loop.js'
 import { purgeShard, resolveFrozenShard } from './move-cleanup.js'
 import { MovePacer } from './move-pacer.js'
 import { type MoveReport, recordReport, reportsMethod } from './move-report.js'

@@ -10,9 +10,9 @@
  */
 import { messageOf, QuorateError, UnavailableError } from '../../base/errors.js'
 import type { NodeId } from '../../base/node-id.js'
-import { pause } from '../../base/pacer.js'
 import { checkMemberVersion } from '../../base/protocol.js'
 import type { Runtime } from '../../base/runtime.js'
+import { pause } from '../../base/waiting.js'
 import type { Identity } from '../../engine/storage/directory/identity.js'
 import type { Rejoin } from '../../engine/storage/directory/set-aside.js'
 import { metaGroup } from '../../kv/codec/command.js'

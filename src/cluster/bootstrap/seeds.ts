@@ -2,10 +2,10 @@
 
 import { Reader, Writer } from '../../base/codec.js'
 import { QuorateError, UnavailableError } from '../../base/errors.js'
-import { pause } from '../../base/pacer.js'
 import { checkCallerVersion, firstProtocolVersion, protocol } from '../../base/protocol.js'
 import { isTransient } from '../../base/retry.js'
 import type { Runtime } from '../../base/runtime.js'
+import { pause } from '../../base/waiting.js'
 import type { ClusterMap } from '../../shard/map/cluster-map.js'
 import { decodeClusterMap } from '../../shard/map/map-codec.js'
 import type { MessengerFace } from '../../transport/rpc/messenger.js'

@@ -9,11 +9,11 @@
  */
 
 import { inBackground } from '../../base/background.js'
+import { ControlLoop } from '../../base/control-loop.js'
 import { ClosedError } from '../../base/errors.js'
 import { type LinkedSignal, linkSignals } from '../../base/signals.js'
 import { digestProtocolVersion } from '../../engine/corruption/digest-messages.js'
 import { metaGroup } from '../../kv/codec/command.js'
-import { ControlLoop } from '../balance/control-loop.js'
 import { TaskFailures } from '../balance/task-failures.js'
 import type { MemberContext } from '../member-context.js'
 import {

@@ -7,7 +7,7 @@
  * 3. The coordinator only asks for a rebuild. The group's leader decides whether it is safe (repair-service.ts).
  */
 import { type MemberId, type NodeId, nodeOf } from '../../base/node-id.js'
-import { pause } from '../../base/pacer.js'
+import { pause } from '../../base/waiting.js'
 import type { ClusterContext } from '../../shard/router.js'
 import { askNode, permittedResponse } from '../../transport/rpc/node-context.js'
 import { checkRequestTimeoutMs, isSameMembers, latestOf, requestViews, surveyGroup, type Views } from './group-views.js'

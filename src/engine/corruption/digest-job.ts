@@ -10,10 +10,10 @@
  * 3. The checkpoint and the log are released before the outcome is reported.
  */
 import { CorruptionError, messageOf, UnavailableError } from '../../base/errors.js'
-import { pause } from '../../base/pacer.js'
 import { retry } from '../../base/retry.js'
 import type { Runtime } from '../../base/runtime.js'
 import { sharedController, whenAborted } from '../../base/signals.js'
+import { pause } from '../../base/waiting.js'
 import { ReplayedState } from '../replayed-state.js'
 import type { Replica } from '../replica.js'
 import type { HeldState } from '../snapshots.js'

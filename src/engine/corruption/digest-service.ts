@@ -10,8 +10,9 @@
  */
 import { inBackground } from '../../base/background.js'
 import { CorruptionError, messageOf, OverloadedError } from '../../base/errors.js'
-import { Pacer, pause } from '../../base/pacer.js'
+import { Pacer } from '../../base/pacer.js'
 import type { Cancel } from '../../base/runtime.js'
+import { pause } from '../../base/waiting.js'
 import type { NodeContext } from '../../transport/rpc/node-context.js'
 import type { CallerLoad } from '../caller-load.js'
 import type { HeldState, Snapshots } from '../snapshots.js'

@@ -7,9 +7,9 @@
  */
 import { fromLatin1, toLatin1 } from '../../base/bytes.js'
 import { ClosedError, CorruptionError } from '../../base/errors.js'
-import { pause } from '../../base/pacer.js'
 import type { Runtime } from '../../base/runtime.js'
 import { sharedController } from '../../base/signals.js'
+import { pause } from '../../base/waiting.js'
 import type { Replica, VerificationDepth } from '../replica.js'
 import { type CorruptFile, CorruptFileError, type Database, keyAfter, readPage } from '../storage/leveldb/database.js'
 import { valuePrefix } from '../storage/state/state-layout.js'

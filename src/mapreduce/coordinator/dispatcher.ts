@@ -9,7 +9,7 @@
  *    node has been without local work for `backupAfterMs`.
  */
 import { OverloadedError, UnavailableError } from '../../base/errors.js'
-import { pause } from '../../base/pacer.js'
+import { pause } from '../../base/waiting.js'
 import { shardOf } from '../plan/splits.js'
 import { Method } from '../protocol/methods.js'
 import { type TaskRequest, taskReply, taskRequest } from '../protocol/task-messages.js'

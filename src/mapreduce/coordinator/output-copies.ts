@@ -12,7 +12,7 @@
 import PQueue from 'p-queue'
 import { inBackground, warnOfFailure } from '../../base/background.js'
 import { UnavailableError } from '../../base/errors.js'
-import { pause } from '../../base/pacer.js'
+import { pause } from '../../base/waiting.js'
 import { RecordMethod } from '../protocol/methods.js'
 import { copyReply, copyRequest, type HeldAttempt, maxConcurrentCopies } from '../protocol/record-messages.js'
 import { attemptKey } from '../worker/task-outputs.js'

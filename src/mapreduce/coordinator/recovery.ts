@@ -10,7 +10,7 @@
 
 import { isDeepStrictEqual } from 'node:util'
 import { InvalidArgumentError, UnavailableError } from '../../base/errors.js'
-import { pause } from '../../base/pacer.js'
+import { pause } from '../../base/waiting.js'
 import type { Sender } from '../../transport/rpc/messenger.js'
 import type { Sink } from '../output/sink.js'
 import { type EarlierPlan, fixedRange, type InputPlan, type RangeSplit, type Split } from '../plan/splits.js'

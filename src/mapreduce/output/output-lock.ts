@@ -11,8 +11,9 @@
  * A job that was only slow therefore cannot commit after its lock was taken, because the version has changed. A commit
  * whose response was lost is detected by reading. The revision of the locking write is the job's fencing token.
  */
-import { pause } from '../../base/pacer.js'
+
 import { isTransient, retry } from '../../base/retry.js'
+import { pause } from '../../base/waiting.js'
 import type { KeyLike, KV } from '../../kv/kv.js'
 import { OutputExistsError } from '../api/errors.js'
 import type { StoreContext } from '../api/runner-context.js'

@@ -9,9 +9,9 @@
  *    behind in the meantime.
  */
 
-import { pause } from '../../base/pacer.js'
 import { isTransient } from '../../base/retry.js'
 import { systemRuntime } from '../../base/runtime.js'
+import { pause } from '../../base/waiting.js'
 import type { KeyValue, ReadPosition, ScanOptions } from '../../kv/kv.js'
 import type { Scanner } from './placement.js'
 

@@ -6,8 +6,8 @@
  * Invariant: a task that leaves nothing pending does not wait.
  */
 import { InvalidArgumentError } from '../../base/errors.js'
-import { pause } from '../../base/pacer.js'
 import { systemRuntime } from '../../base/runtime.js'
+import { pause } from '../../base/waiting.js'
 
 /** The longest wait. A connection that is kept open for later tasks costs this much time, once in each thread. */
 const maxWaitMs = 1000

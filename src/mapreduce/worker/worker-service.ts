@@ -11,9 +11,9 @@
  */
 import { join } from 'node:path'
 import { ClosedError, CorruptionError, InvalidArgumentError, OverloadedError, QuorateError } from '../../base/errors.js'
-import { pause } from '../../base/pacer.js'
 import { retry } from '../../base/retry.js'
 import { sharedController } from '../../base/signals.js'
+import { pause } from '../../base/waiting.js'
 import type { KeyLike } from '../../kv/kv.js'
 import type { Sender } from '../../transport/rpc/messenger.js'
 import { builtInJobs } from '../api/built-in-jobs.js'

@@ -2,7 +2,7 @@
 import { expect } from 'chai'
 import { SimulatedProcess, World } from '../../../sim/nodes/world.js'
 import { InvalidArgumentError } from '../../../src/base/errors.js'
-import { pause } from '../../../src/base/pacer.js'
+import { pause } from '../../../src/base/waiting.js'
 import { withEvenReplicas, withGroups } from '../../../src/cluster/balance/rebalance-plan.js'
 import { Rebalancer } from '../../../src/cluster/balance/rebalancer.js'
 import type { BalanceContext } from '../../../src/cluster/member-context.js'

@@ -1,7 +1,7 @@
 /** Tests the schedule of the background check, on whole nodes and on its durable record. */
 import { expect } from 'chai'
 import { Seams } from '../../../sim/nodes/seams.js'
-import { pause } from '../../../src/base/pacer.js'
+import { pause } from '../../../src/base/waiting.js'
 import {
   decodeCheckRecord,
   duePass,

@@ -5,9 +5,9 @@
  * Invariant: nothing is sent before every node of the cluster runs a release that has transactions.
  */
 import { RefusedError, UnavailableError } from '../../../base/errors.js'
-import { pause } from '../../../base/pacer.js'
 import { firstProtocolVersion, transactionProtocolVersion } from '../../../base/protocol.js'
 import type { Runtime } from '../../../base/runtime.js'
+import { pause } from '../../../base/waiting.js'
 import type { AwaitWithin } from '../../../kv/calls/kv-conveniences.js'
 import { Consistency } from '../../../kv/codec/kv-protocol.js'
 import type { KeyValue, ReadPosition, ScanOptions } from '../../../kv/kv.js'

@@ -8,8 +8,8 @@
  */
 import { toLatin1 } from '../../../base/bytes.js'
 import { RefusedError } from '../../../base/errors.js'
-import { pause } from '../../../base/pacer.js'
 import type { Runtime } from '../../../base/runtime.js'
+import { pause } from '../../../base/waiting.js'
 import { transactionIdBytes } from '../../../kv/codec/commit-step.js'
 import { maxReservationMs, minReservationMs, ReservationStatus } from '../../../kv/codec/transaction-protocol.js'
 import type { Access, TextRange, Ticket } from '../../../kv/footprint.js'

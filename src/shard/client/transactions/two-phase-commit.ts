@@ -11,8 +11,8 @@
 
 import { toLatin1 } from '../../../base/bytes.js'
 import { OutcomeUnknownError, UnavailableError } from '../../../base/errors.js'
-import { pause } from '../../../base/pacer.js'
 import type { Runtime } from '../../../base/runtime.js'
+import { pause } from '../../../base/waiting.js'
 import type { AwaitWithin } from '../../../kv/calls/kv-conveniences.js'
 import type { LeaseHandle } from '../../../kv/calls/lease-handle.js'
 import {

@@ -6,8 +6,8 @@
  * 2. No pass starts after `close`.
  */
 
-import type { Cancel, Runtime } from '../../base/runtime.js'
-import { sharedController } from '../../base/signals.js'
+import type { Cancel, Runtime } from './runtime.js'
+import { sharedController } from './signals.js'
 
 export class ControlLoop {
   readonly #runtime: Runtime
