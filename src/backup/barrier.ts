@@ -25,7 +25,7 @@
 import { UnavailableError } from '../base/errors.js'
 import type { NodeId } from '../base/node-id.js'
 import { transactionProtocolVersion } from '../base/protocol.js'
-import { isTransient } from '../base/retry.js'
+import { isTransient, jitter } from '../base/retry.js'
 import { linkSignals } from '../base/signals.js'
 import { pause } from '../base/waiting.js'
 import { BarrierAction, barrierIdBytes, encodeBarrierEntry } from '../kv/codec/barrier-entry.js'
@@ -76,7 +76,7 @@ export async function takeSnapshot(options: ClusterSnapshotOptions, signal: Abor
       if (error instanceof RestoreInProgressError) throw error
       if (!isTransient(error, { idempotent: false }) || runtime.nowMs() >= endMs) throw error
       // Pause for a random time, because two concurrent backups may obstruct each other.
-      await pause(runtime, runtime.random() * maxRetryDelayMs, signal)
+      await pause(runtime, jitter(runtime, maxRetryDelayMs, 0, 1), signal)
     }
   }
 }

@@ -1,7 +1,7 @@
 /** ClusterBackups backs up and restores a cluster, from any of its nodes or clients. */
 import type { Writable } from 'node:stream'
 import { OverloadedError } from '../base/errors.js'
-import { pause } from '../base/waiting.js'
+import { pollUntil } from '../base/retry.js'
 import { encodeRestoreEntry, RestoreAction, RestoreOutcome } from '../kv/codec/restore-entry.js'
 import { LeaderMethod } from '../shard/leader-messages.js'
 import { type LeaderResult, Leaders } from '../shard/leaders.js'
@@ -66,15 +66,18 @@ export class ClusterBackups {
       shardsByGroup: async (signal: AbortSignal) => {
         // The wait is limited: groups in which an interrupted restore has begun neither release nor accept shards.
         settleUntilMs ??= runtime.nowMs() + settleMs
-        for (;;) {
-          await refreshMap(signal)
-          const { groups, moved = [] } = router.map
-          const isChanging =
-            groups.some(({ beginsOn, isClosing }) => beginsOn !== undefined || isClosing) ||
-            moved.some(({ target: to }) => to !== 0)
-          if (!isChanging || runtime.nowMs() >= settleUntilMs) return router.groupShards()
-          await pause(runtime, settlePollMs, signal)
-        }
+        await pollUntil(
+          { runtime, delayMs: settlePollMs, timeoutMs: settleUntilMs - runtime.nowMs(), signal },
+          async () => {
+            await refreshMap(signal)
+            const { groups, moved = [] } = router.map
+            const isChanging =
+              groups.some(({ beginsOn, isClosing }) => beginsOn !== undefined || isClosing) ||
+              moved.some(({ target: to }) => to !== 0)
+            return !isChanging
+          },
+        )
+        return router.groupShards()
       },
       propose: (group: number, entry: Uint8Array, signal: AbortSignal) =>
         leaders.request({ group, method: LeaderMethod.propose, entry, timeoutMs: groupTimeoutMs, signal }),

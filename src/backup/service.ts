@@ -11,6 +11,7 @@
  */
 import { inBackground } from '../base/background.js'
 import { CorruptionError, messageOf, RefusedError, UnavailableError } from '../base/errors.js'
+import { pollUntil } from '../base/retry.js'
 import type { Cancel } from '../base/runtime.js'
 import { pause } from '../base/waiting.js'
 import type { Engine } from '../engine/engine.js'
@@ -228,14 +229,12 @@ export class BackupService {
 
   async #replay({ replica }: HeldState, snapshot: GroupSnapshot, index: number): Promise<void> {
     const { runtime } = this.#options
-    const endMs = runtime.nowMs() + catchUpMs
-    while (replica.core.commitIndex < index) {
-      if (replica.stopped || this.#isClosed || runtime.nowMs() >= endMs)
-        throw snapshotUnavailable(
-          `The replica of group ${replica.group} did not reach the backup barrier at index ${index}`,
-        )
-      await pause(runtime, catchUpPollMs)
-    }
+    const isOver = () => replica.core.commitIndex >= index || replica.stopped || this.#isClosed
+    await pollUntil({ runtime, delayMs: catchUpPollMs, timeoutMs: catchUpMs }, isOver)
+    if (replica.core.commitIndex < index)
+      throw snapshotUnavailable(
+        `The replica of group ${replica.group} did not reach the backup barrier at index ${index}`,
+      )
     const isReached = await snapshot.state.advanceTo(index, {
       read: (...range) => replica.readCommitted(...range),
       pace: () => pause(runtime, 0),

@@ -1,8 +1,9 @@
 /**
- * ControlLoop runs a reconcile pass at a fixed interval, and in the next event loop tick after each `wake`.
+ * ControlLoop runs a reconcile pass on request and, after `start`, at a fixed interval. A pass whose interval varies
+ * requests the next one itself, with `wakeWithin`. The timers do not keep the process alive.
  *
  * Invariants:
- * 1. Several calls of `wake` before that tick cause one pass.
+ * 1. Several calls of `wake` in one tick cause one pass. A request that is made during a pass causes another.
  * 2. No pass starts after `close`.
  */
 
@@ -11,16 +12,14 @@ import { sharedController } from './signals.js'
 
 export class ControlLoop {
   readonly #runtime: Runtime
-  readonly #intervalMs: number
   readonly #reconcile: () => void
   readonly #closing = sharedController()
   #cancelTimer: Cancel | null = null
   #isWoken = false
   #alarm: { readonly atMs: number; readonly cancel: Cancel } | null = null
 
-  constructor(runtime: Runtime, intervalMs: number, reconcile: () => void) {
+  constructor(runtime: Runtime, reconcile: () => void) {
     this.#runtime = runtime
-    this.#intervalMs = intervalMs
     this.#reconcile = reconcile
   }
 
@@ -29,15 +28,21 @@ export class ControlLoop {
     return this.#closing.signal
   }
 
+  /** Whether a request of `wakeWithin` is pending. */
+  get isScheduled(): boolean {
+    return this.#alarm !== null
+  }
+
   /** Starts the periodic passes; the first one runs after one interval. */
-  start(): void {
+  start(intervalMs: number): void {
     if (this.signal.aborted) return
-    this.#cancelTimer = this.#runtime.schedule(this.#intervalMs, () => {
+    this.#cancelTimer = this.#runtime.schedule(intervalMs, () => {
       this.#runPass()
-      this.start()
+      this.start(intervalMs)
     })
   }
 
+  /** Requests a pass in the next event loop tick. */
   wake(): void {
     if (this.#isWoken || this.signal.aborted) return
     this.#isWoken = true
@@ -50,13 +55,16 @@ export class ControlLoop {
   /** Requests a pass within `delayMs`. Only the earliest request is kept, so each pass must repeat its own. */
   wakeWithin(delayMs: number): void {
     const atMs = this.#runtime.nowMs() + delayMs
-    if (delayMs >= this.#intervalMs || this.signal.aborted || (this.#alarm !== null && this.#alarm.atMs <= atMs)) return
+    if (this.signal.aborted || (this.#alarm !== null && this.#alarm.atMs <= atMs)) return
     this.#alarm?.cancel()
-    const cancel = this.#runtime.schedule(Math.max(1, Math.ceil(delayMs)), () => {
-      this.#alarm = null
-      this.#runPass()
-    })
-    this.#alarm = { atMs, cancel }
+    this.#alarm = { atMs, cancel: this.#runtime.schedule(delayMs, () => this.runNow()) }
+  }
+
+  /** Runs a pass synchronously, in place of the one that `wakeWithin` has requested. */
+  runNow(): void {
+    this.#alarm?.cancel()
+    this.#alarm = null
+    this.#runPass()
   }
 
   #runPass(): void {

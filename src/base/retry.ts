@@ -1,5 +1,5 @@
 /**
- * Decides which errors are transient, and retries a task after them.
+ * Decides which errors are transient, retries a task after them, polls a condition, and computes the delays of both.
  *
  * Invariant: a call whose outcome is unknown is repeated only when the caller declares it idempotent.
  */
@@ -45,4 +45,37 @@ export async function retry<Result>(options: RetryOptions, task: () => Promise<R
       await pause(runtime, typeof delayMs === 'number' ? delayMs : delayMs(retries), signal)
     }
   }
+}
+
+export interface PollOptions extends Pick<RetryOptions, 'runtime' | 'delayMs'> {
+  /** The first check that fails after this time is the last. Default: no limit. */
+  readonly timeoutMs?: number
+  /** Interrupts the delay between two checks, and `pollUntil` rejects with its reason. */
+  readonly signal?: AbortSignal
+}
+
+/** Checks a condition at once and after each delay. Resolves to true when it holds, and to false at the timeout. */
+export async function pollUntil(options: PollOptions, isDone: () => boolean | Promise<boolean>): Promise<boolean> {
+  const { runtime, delayMs, timeoutMs = Number.POSITIVE_INFINITY, signal } = options
+  const deadlineMs = runtime.nowMs() + timeoutMs
+  for (let retries = 0; !(await isDone()); retries++) {
+    if (runtime.nowMs() >= deadlineMs) return false
+    await pause(runtime, typeof delayMs === 'number' ? delayMs : delayMs(retries), signal)
+  }
+  return true
+}
+
+/** Returns a delay that starts at `firstMs`, and grows by `factor` with each earlier retry, up to `maxMs`. */
+export function backoff(retries: number, firstMs: number, maxMs: number, factor = 2): number {
+  return Math.min(firstMs * factor ** retries, maxMs)
+}
+
+/** Returns a delay between polls that prolongs a wait by about a quarter at most, within the given limits. */
+export function proportionalDelay(waitedMs: number, minMs: number, maxMs: number): number {
+  return Math.min(Math.max(minMs, waitedMs / 4), maxMs)
+}
+
+/** Multiplies a delay by a random factor in [`from`, `to`), so that callers that began together drift apart. */
+export function jitter(source: Pick<Runtime, 'random'>, delayMs: number, from: number, to: number): number {
+  return delayMs * (from + (to - from) * source.random())
 }

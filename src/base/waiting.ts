@@ -34,3 +34,30 @@ export function pause(runtime: Runtime, delayMs: number, signal?: AbortSignal): 
     signal?.addEventListener('abort', onAbort, { once: true })
   })
 }
+
+/** Resolves after the current event loop tick, so that long work lets I/O and timers run. */
+export function yieldTick(runtime: Runtime): Promise<void> {
+  return new Promise((resolve) => runtime.defer(resolve))
+}
+
+/** Callers that wait for an event. A wake-up is not remembered, so each must check its condition before it waits. */
+export class Waiters {
+  readonly #waiting = new Set<() => void>()
+
+  /** Resolves at the next `wakeAll`, or after `limitMs`. */
+  wait(runtime: Runtime, limitMs: number): Promise<void> {
+    return new Promise((resolve) => {
+      const wake = () => {
+        cancel()
+        this.#waiting.delete(wake)
+        resolve()
+      }
+      const cancel = runtime.schedule(limitMs, wake)
+      this.#waiting.add(wake)
+    })
+  }
+
+  wakeAll(): void {
+    for (const wake of this.#waiting) wake()
+  }
+}

@@ -21,7 +21,7 @@ import type { NodeId } from '../base/node-id.js'
 import { describe } from '../base/options/messages.js'
 import { number, string } from '../base/options/option-kinds.js'
 import { checkArgument, checkOptions, checkTimeout, noOptions, optionTable } from '../base/options/options.js'
-import { isTransient } from '../base/retry.js'
+import { isTransient, proportionalDelay } from '../base/retry.js'
 import { linkSignals } from '../base/signals.js'
 import { pause } from '../base/waiting.js'
 import { yieldInLoops } from '../base/yielding.js'
@@ -242,8 +242,7 @@ export class Administration {
           throw new UnavailableError(`The move of shard ${shard} to group ${group} was superseded by another request`)
         await this.#inspectShard(router.groupOf(shard), shard, signal).catch(ignoreTransient)
         // Each poll reads the latest map. Backing off keeps the polling from slowing the move of a large shard.
-        const waitedMs = runtime.nowMs() - startedMs
-        await pause(runtime, Math.min(Math.max(movePauseMs, waitedMs / 4), maxMovePauseMs), signal)
+        await pause(runtime, proportionalDelay(runtime.nowMs() - startedMs, movePauseMs, maxMovePauseMs), signal)
       }
     }
     await this.#withDeadline(move, { ...rest, timeoutMs }, `Shard ${shard} did not reach group ${group}`)

@@ -8,7 +8,7 @@ import { InvalidArgumentError, UnavailableError } from '../base/errors.js'
 import { type MemberId, type NodeId, nodeOf } from '../base/node-id.js'
 import { isTransient } from '../base/retry.js'
 import type { Runtime } from '../base/runtime.js'
-import { pause } from '../base/waiting.js'
+import { pause, waitAtMost } from '../base/waiting.js'
 import type { Host } from '../engine/host.js'
 import type { Replica } from '../engine/replica.js'
 import { withReason } from '../shard/client/operations.js'
@@ -102,13 +102,8 @@ export async function transferAllLeadership(
         await pause(runtime, busyPauseMs)
     }),
   )
-  let cancel = () => {}
-  const late = new Promise<void>((resolve) => {
-    cancel = runtime.schedule(timeoutMs, resolve)
-  })
-  await Promise.race([done, late])
+  await waitAtMost(runtime, timeoutMs, done)
   isLate = true
-  cancel()
 }
 
 /**

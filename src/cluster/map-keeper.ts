@@ -14,8 +14,9 @@
  */
 
 import { inBackground, warnOfFailure } from '../base/background.js'
+import { ControlLoop } from '../base/control-loop.js'
 import { ClosedError, ConditionFailedError, QuorateError } from '../base/errors.js'
-import { isTransient } from '../base/retry.js'
+import { isTransient, jitter } from '../base/retry.js'
 import type { Cancel } from '../base/runtime.js'
 import { pause } from '../base/waiting.js'
 import type { ValueRecord } from '../engine/machine/records/value-record.js'
@@ -65,18 +66,17 @@ const minRefreshIntervalMs = 50
 
 export class MapKeeper {
   readonly #options: MapKeeperOptions
-  #cancelTimer: Cancel | null = null
-  #nextRefreshMs = 0
+  readonly #loop: ControlLoop
   #lastRefreshMs = Number.NEGATIVE_INFINITY
   #nextAddress = 0
   /** The number of failed polls since the last response. */
   #failedPolls = 0
   #localRevision = 0
   #storing: Promise<void> = Promise.resolve()
-  #closed = false
 
   constructor(options: MapKeeperOptions) {
     this.#options = options
+    this.#loop = new ControlLoop(options.runtime, () => this.#refresh())
   }
 
   /** Announces this node's address to every known node, and starts the periodic refresh. */
@@ -98,7 +98,7 @@ export class MapKeeper {
       return next
     }
     await this.change(recordedChange, options)
-    if (!this.#closed) for (const address of addresses) void this.#poll(address, 0)
+    if (!this.#loop.signal.aborted) for (const address of addresses) void this.#poll(address, 0)
   }
 
   /** Schedules an early refresh, because the map may be stale. */
@@ -107,17 +107,8 @@ export class MapKeeper {
   }
 
   #schedule(delayMs: number): void {
-    if (this.#closed) return
-    const { runtime } = this.#options
-    const atMs = Math.max(runtime.nowMs() + delayMs, this.#lastRefreshMs + minRefreshIntervalMs)
-    if (this.#cancelTimer !== null && this.#nextRefreshMs <= atMs) return
-    this.#cancelTimer?.()
-    this.#nextRefreshMs = atMs
-    this.#cancelTimer = runtime.schedule(atMs - runtime.nowMs(), () => {
-      this.#cancelTimer = null
-      this.#refresh()
-      this.#schedule(this.#options.refreshIntervalMs * (0.75 + runtime.random() / 2))
-    })
+    const earliestInMs = this.#lastRefreshMs + minRefreshIntervalMs - this.#options.runtime.nowMs()
+    this.#loop.wakeWithin(Math.max(delayMs, earliestInMs))
   }
 
   #adoptLocal(): void {
@@ -153,6 +144,7 @@ export class MapKeeper {
     this.#recordOwnAddress()
     const addresses = this.#addresses()
     if (addresses.length > 0) void this.#pollNext(addresses)
+    this.#schedule(jitter(this.#options.runtime, this.#options.refreshIntervalMs, 0.75, 1.25))
   }
 
   /**
@@ -189,7 +181,7 @@ export class MapKeeper {
       const reply = await this.#options.messenger.request(address, 'introduce', this.#introduction(theirEpoch), {
         timeoutMs: pollTimeoutMs,
       })
-      if (!this.#closed) this.#applyIntroduction(decodeIntroduction(reply), address)
+      if (!this.#loop.signal.aborted) this.#applyIntroduction(decodeIntroduction(reply), address)
       return true
     } catch (error) {
       // No node of this cluster is at that address. The next poll tries another one.
@@ -234,7 +226,7 @@ export class MapKeeper {
   /** Adopts and stores a map if it is newer than the current one. Throws CorruptionError if the bytes are not a map. */
   #adopt(encoded: Uint8Array): void {
     const map = decodeClusterMap(encoded)
-    if (!this.#options.router.update(map) || this.#closed) return
+    if (!this.#options.router.update(map) || this.#loop.signal.aborted) return
     const bytes = Buffer.from(encoded)
     this.#storing = this.#storing
       .then(() => this.#options.store(bytes))
@@ -272,7 +264,7 @@ export class MapKeeper {
   ): Promise<ClusterMap> {
     for (;;) {
       options.signal?.throwIfAborted()
-      if (this.#closed) throw new ClosedError('The node is closed')
+      if (this.#loop.signal.aborted) throw new ClosedError('The node is closed')
       let next: ClusterMap | null = null
       try {
         const { map, version } = await this.#read(options)
@@ -293,15 +285,14 @@ export class MapKeeper {
       } catch (error) {
         if (!(error instanceof ConditionFailedError || isTransient(error, { idempotent: true }))) throw error
         const { runtime } = this.#options
-        await pause(runtime, changePauseMs * (0.5 + runtime.random()))
+        await pause(runtime, jitter(runtime, changePauseMs, 0.5, 1.5))
       }
     }
   }
 
   /** Stops refreshing, and resolves when the last map has been stored. */
   async close(): Promise<void> {
-    this.#closed = true
-    this.#cancelTimer?.()
+    this.#loop.close()
     await this.#storing
   }
 }

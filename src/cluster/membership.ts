@@ -12,8 +12,8 @@
 import { ClosedError, UnavailableError } from '../base/errors.js'
 import type { PartialOptions } from '../base/options/option-kinds.js'
 import { checkMemberVersion, protocol } from '../base/protocol.js'
+import { pollUntil } from '../base/retry.js'
 import type { Timers } from '../base/timers.js'
-import { pause } from '../base/waiting.js'
 import type { KvClient } from '../shard/client/kv-client.js'
 import { encodeClusterMap } from '../shard/map/map-codec.js'
 import { withNode, withTimedNode } from '../shard/map/node-changes.js'
@@ -213,9 +213,8 @@ export class Membership {
     if (this.#phase !== 'member') return
     // The node may have been removed a moment ago. If it closed without knowing that, a group could lose its quorum.
     if (this.state === 'member') await keeper.catchUp(2 * timers.electionTimeoutMs)
-    const deadlineMs = runtime.nowMs() + leaveTimeoutMs
     const neededBy = () => (this.state === 'removed' ? engine.host.replicas.filter(({ stopped }) => !stopped) : [])
-    while (neededBy().length > 0 && runtime.nowMs() < deadlineMs) await pause(runtime, leavePollMs)
+    await pollUntil({ runtime, delayMs: leavePollMs, timeoutMs: leaveTimeoutMs }, () => neededBy().length === 0)
     const groups = neededBy().map(({ group }) => group)
     if (groups.length > 0) this.#warnOfUnfinishedRemoval(groups.sort((one, other) => one - other))
   }

@@ -11,6 +11,7 @@
  */
 
 import { CorruptionError } from '../base/errors.js'
+import { pause } from '../base/waiting.js'
 import type { MessengerFace } from '../transport/rpc/messenger.js'
 import type { NodeContext } from '../transport/rpc/node-context.js'
 import { CallerLoad } from './caller-load.js'
@@ -188,9 +189,7 @@ export class Engine {
     const { directory, runtime } = this.#options
     await directory.raftLog.remove(group)
     await this.repairs.forget(group)
-    const pause = () =>
-      new Promise<boolean>((resolve) => runtime.schedule(deletionPauseMs, () => resolve(!this.#closing)))
-    await deleteState(directory.state, group, pause)
+    await deleteState(directory.state, group, () => pause(runtime, deletionPauseMs).then(() => !this.#closing))
   }
 
   /**

@@ -4,6 +4,8 @@
  * Invariant: a certificate never makes a node unready by itself. Established connections outlive it, and the
  * certificates of a cluster often expire together, so the probes would stop a cluster that still serves.
  */
+
+import { ControlLoop } from '../base/control-loop.js'
 import type { Cancel, Runtime } from '../base/runtime.js'
 import type { Transport, TransportCertificate } from '../transport/transport.js'
 import type { Notices } from './notices.js'
@@ -68,15 +70,14 @@ export function formatTime(ms: number): string {
 export function logCertificates(transport: Transport, runtime: Runtime, notices: Notices): Cancel {
   if (transport.certificates === undefined) return () => {}
   let logged: readonly string[] = []
-  let cancel: Cancel
-  const check = () => {
+  const loop = new ControlLoop(runtime, () => {
     const certificates = certificatesOf(transport, runtime)
     const [problems, warnings] = [certificateProblems(certificates), certificateWarnings(certificates)]
     for (const text of problems) if (!logged.includes(text)) notices.report('error', text)
     for (const text of warnings) if (!logged.includes(text)) notices.report('warn', text)
     logged = [...problems, ...warnings]
-    cancel = runtime.schedule(checkIntervalMs, check)
-  }
-  check()
-  return () => cancel()
+  })
+  loop.runNow()
+  loop.start(checkIntervalMs)
+  return () => loop.close()
 }

@@ -10,8 +10,8 @@
  */
 import { inBackground } from '../base/background.js'
 import { Reader, Writer } from '../base/codec.js'
+import { ControlLoop } from '../base/control-loop.js'
 import type { NodeId } from '../base/node-id.js'
-import type { Cancel } from '../base/runtime.js'
 import type { MemberContext } from '../cluster/member-context.js'
 import type { ClusterContext } from '../shard/router.js'
 import { askNode } from '../transport/rpc/node-context.js'
@@ -60,13 +60,13 @@ export class RemoteGroups {
   /** The health of the groups that were not serving when they were last polled. */
   readonly #unhealthy = new Map<number, number>()
   #turn = 0
-  #cancelTimer: Cancel | null = null
+  readonly #loop: ControlLoop
   #hasPolled = false
-  #isClosed = false
 
   constructor(options: RemoteGroupsOptions) {
     this.#options = options
-    this.#cancelTimer = options.runtime.schedule(0, () => this.pollNow())
+    this.#loop = new ControlLoop(options.runtime, () => inBackground(this.#poll().finally(() => this.#schedule())))
+    this.#loop.wakeWithin(0)
   }
 
   get restoring(): number[] {
@@ -89,16 +89,11 @@ export class RemoteGroups {
 
   /** Starts a poll, unless one is in flight. */
   pollNow(): void {
-    if (this.#cancelTimer === null) return
-    this.#cancelTimer()
-    this.#cancelTimer = null
-    inBackground(this.#poll().finally(() => this.#schedule()))
+    if (this.#loop.isScheduled) this.#loop.runNow()
   }
 
   #schedule(): void {
-    if (this.#isClosed) return
-    const delayMs = this.#unhealthy.size === 0 ? pollIntervalMs : recheckIntervalMs
-    this.#cancelTimer = this.#options.runtime.schedule(delayMs, () => this.pollNow())
+    this.#loop.wakeWithin(this.#unhealthy.size === 0 ? pollIntervalMs : recheckIntervalMs)
   }
 
   /** Checks the unhealthy groups, and then the others in rotation until one of them is serving. */
@@ -138,16 +133,14 @@ export class RemoteGroups {
 
   /** Resolves to no groups if the node does not respond. */
   async #ask(node: NodeId): Promise<Response> {
-    if (this.#isClosed) return new Map()
+    if (this.#loop.signal.aborted) return new Map()
     const { response, failure } = await askNode(this.#options, node, healthQuery)
     // A node of 0.1.0 refuses a restricted client before it looks the method up.
     return response ?? (failure === 'silent' ? new Map() : 'unsupported')
   }
 
   close(): void {
-    this.#isClosed = true
-    this.#cancelTimer?.()
-    this.#cancelTimer = null
+    this.#loop.close()
   }
 }
 

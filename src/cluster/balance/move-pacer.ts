@@ -10,7 +10,7 @@
  */
 
 import type { Runtime } from '../../base/runtime.js'
-import { pause } from '../../base/waiting.js'
+import { pause, Waiters } from '../../base/waiting.js'
 import type { CallerLoad } from '../../engine/caller-load.js'
 
 export const minPartBytes = 32 * 1024
@@ -75,7 +75,7 @@ export class MovePacer {
 /** Counts the running tasks of one kind. */
 class Activity {
   readonly #runtime: Runtime
-  readonly #waiting = new Set<() => void>()
+  readonly #waiters = new Waiters()
   #running = 0
 
   constructor(runtime: Runtime) {
@@ -87,21 +87,12 @@ class Activity {
     try {
       await task()
     } finally {
-      if (--this.#running === 0) for (const wake of this.#waiting) wake()
+      if (--this.#running === 0) this.#waiters.wakeAll()
     }
   }
 
   /** Resolves when no task is running, or after `maxWaitMs`. */
   async waitUntilIdle(): Promise<void> {
-    if (this.#running === 0) return
-    await new Promise<void>((resolve) => {
-      const wake = () => {
-        cancel()
-        this.#waiting.delete(wake)
-        resolve()
-      }
-      const cancel = this.#runtime.schedule(maxWaitMs, wake)
-      this.#waiting.add(wake)
-    })
+    if (this.#running > 0) await this.#waiters.wait(this.#runtime, maxWaitMs)
   }
 }

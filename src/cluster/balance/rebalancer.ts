@@ -86,18 +86,23 @@ export class Rebalancer {
   constructor(context: BalanceContext) {
     this.#context = context
     this.#failures = new TaskFailures('rebalancing', context)
-    this.#loop = new ControlLoop(context.runtime, context.intervalMs, () => this.#reconcile())
+    this.#loop = new ControlLoop(context.runtime, () => this.#reconcile())
     this.#loadReporter = new LoadReporter(context)
     context.router.onUpdate(() => this.wake())
   }
 
   start(): void {
-    this.#loop.start()
+    this.#loop.start(this.#context.intervalMs)
   }
 
   /** Requests a reconcile pass in the next event loop tick. */
   wake(): void {
     this.#loop.wake()
+  }
+
+  /** Requests a pass, unless a periodic one comes first. The delay is rounded up, so that the pass is not early. */
+  #wakeWithin(delayMs: number): void {
+    if (delayMs < this.#context.intervalMs) this.#loop.wakeWithin(Math.max(1, Math.ceil(delayMs)))
   }
 
   #reconcile(): void {
@@ -115,7 +120,7 @@ export class Rebalancer {
       )
         this.#runOnce(`begin ${id}`, () => this.#startGroup(id))
     const isStarting = ({ beginsOn, members }: ClusterGroup) => beginsOn !== undefined && members.includes(nodeId)
-    if (map.groups.some(isStarting)) this.#loop.wakeWithin(startingIntervalMs)
+    if (map.groups.some(isStarting)) this.#wakeWithin(startingIntervalMs)
     // Every node times the start of a group, so that a new leader of the meta group does not wait all over again.
     for (const { id, beginsOn } of map.groups) if (beginsOn !== undefined) this.#hasHeldFor(`unbegun ${id}`, 0)
     for (const replica of host.replicas) {
@@ -190,7 +195,7 @@ export class Rebalancer {
       this.#nextReportAtMs = nowMs + this.#reportPauseMs
       this.#runOnce('even out', () => this.#evenOut(isMeasured))
     }
-    this.#loop.wakeWithin(this.#nextReportAtMs - nowMs)
+    this.#wakeWithin(this.#nextReportAtMs - nowMs)
   }
 
   /**
@@ -216,7 +221,7 @@ export class Rebalancer {
     const sinceMs = this.#heldSincePrevious.get(name) ?? nowMs
     this.#heldSince.set(name, sinceMs)
     const remainingMs = sinceMs + durationMs - nowMs
-    if (remainingMs > 0) this.#loop.wakeWithin(remainingMs)
+    if (remainingMs > 0) this.#wakeWithin(remainingMs)
     return remainingMs <= 0
   }
 

@@ -20,8 +20,9 @@
 
 import { inBackground } from '../../base/background.js'
 import { Reader, Writer } from '../../base/codec.js'
+import { ControlLoop } from '../../base/control-loop.js'
 import { incarnationOf, type MemberId, memberId, type NodeId, nodeOf } from '../../base/node-id.js'
-import type { Cancel } from '../../base/runtime.js'
+import { jitter } from '../../base/retry.js'
 import type { Replica } from '../../engine/replica.js'
 import type { Configuration, PeerProgress } from '../../raft/types.js'
 import { notifyNode } from '../../transport/rpc/node-context.js'
@@ -63,16 +64,15 @@ export class Reconciler {
   readonly #colocation = new LeaderColocation()
   /** By group: the earliest time of the next attempt to transfer its leadership. */
   readonly #nextTransferAtMs = new Map<number, number>()
-  #cancelTimer: Cancel | null = null
-  #nextPassMs = 0
+  readonly #loop: ControlLoop
   #lastPassMs = Number.NEGATIVE_INFINITY
-  #closed = false
 
   constructor(context: BalanceContext) {
     this.#context = context
+    this.#loop = new ControlLoop(context.runtime, () => this.#reconcile())
     this.#failures = new TaskFailures('changing the members of a group', context)
     this.#orphans = new OrphanDetector(context, (replica) => {
-      if (!this.#closed) this.#destroyLocal(replica.group, replica.incarnation)
+      if (!this.#loop.signal.aborted) this.#destroyLocal(replica.group, replica.incarnation)
     })
     serveReplicaRequests(context)
     context.router.onUpdate(() => this.wake())
@@ -84,20 +84,7 @@ export class Reconciler {
 
   /** Requests a reconcile pass soon, because something has changed. */
   wake(): void {
-    this.#schedule(Math.max(0, this.#lastPassMs + minIntervalMs - this.#context.runtime.nowMs()))
-  }
-
-  #schedule(delayMs: number): void {
-    if (this.#closed) return
-    const { runtime } = this.#context
-    const atMs = runtime.nowMs() + delayMs
-    if (this.#cancelTimer !== null && this.#nextPassMs <= atMs) return
-    this.#cancelTimer?.()
-    this.#nextPassMs = atMs
-    this.#cancelTimer = runtime.schedule(delayMs, () => {
-      this.#cancelTimer = null
-      this.#reconcile()
-    })
+    this.#loop.wakeWithin(Math.max(0, this.#lastPassMs + minIntervalMs - this.#context.runtime.nowMs()))
   }
 
   #reconcile(): void {
@@ -124,7 +111,7 @@ export class Reconciler {
       if (isHealthy) this.#groupStates.delete(replica.group)
       else if (this.#reconcileGroup(this.#stateOf(replica), wanted)) isBusy = true
     }
-    this.#schedule(isBusy ? busyIntervalMs : intervalMs * (0.75 + runtime.random() / 2))
+    this.#loop.wakeWithin(isBusy ? busyIntervalMs : jitter(runtime, intervalMs, 0.75, 1.25))
   }
 
   #colocate(replica: Replica, wanted: readonly NodeId[]): void {
@@ -322,7 +309,6 @@ export class Reconciler {
 
   /** Starts no further work. */
   close(): void {
-    this.#closed = true
-    this.#cancelTimer?.()
+    this.#loop.close()
   }
 }

@@ -10,7 +10,7 @@
  */
 
 import { CorruptionError } from '../../base/errors.js'
-import { pause } from '../../base/waiting.js'
+import { pollUntil } from '../../base/retry.js'
 import { MoveRefusal } from '../../engine/machine/moves.js'
 import { RecordType, shardPrefix } from '../../engine/machine/records/records.js'
 import { initialOwnership } from '../../engine/machine/records/shard-ownership.js'
@@ -123,17 +123,16 @@ async function announceArrival(
   group: number,
 ): Promise<void> {
   const { runtime, steps, signal } = context
-  for (;;) {
+  await pollUntil({ runtime, delayMs: stepPauseMs, signal }, async () => {
     const refusal = await steps
       .request(to, shard, epoch, { action: MoveAction.arrive, group }, arriveTimeoutMs)
       .catch((error: unknown) => {
         context.onUnresponsive(to)
         throw error
       })
-    if (refusal === null) return
-    if (refusal !== MoveRefusal.unclean) throw new MoveAborted()
-    await pause(runtime, stepPauseMs, signal)
-  }
+    if (refusal !== null && refusal !== MoveRefusal.unclean) throw new MoveAborted()
+    return refusal === null
+  })
 }
 
 /** Sends the shard's records in parts. The next part is read while the previous one commits. */

@@ -61,8 +61,8 @@ export class ShardMover {
   constructor(context: BalanceContext) {
     this.#context = context
     this.#failures = new TaskFailures('moving a shard', context)
-    const { runtime, messenger, router, intervalMs } = context
-    this.#loop = new ControlLoop(runtime, intervalMs, () => this.#reconcile())
+    const { runtime, messenger, router } = context
+    this.#loop = new ControlLoop(runtime, () => this.#reconcile())
     const { signal } = this.#loop
     this.#moveContext = {
       ...context,
@@ -78,7 +78,7 @@ export class ShardMover {
   }
 
   start(): void {
-    this.#loop.start()
+    this.#loop.start(this.#context.intervalMs)
   }
 
   /** Requests a reconcile pass in the next event loop tick. */

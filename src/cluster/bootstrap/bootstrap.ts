@@ -36,6 +36,7 @@ import { createHash } from 'node:crypto'
 import { Reader } from '../../base/codec.js'
 import { CorruptionError, QuorateError } from '../../base/errors.js'
 import type { NodeId } from '../../base/node-id.js'
+import { backoff, jitter } from '../../base/retry.js'
 import type { Runtime } from '../../base/runtime.js'
 import { sharedController } from '../../base/signals.js'
 import { pause } from '../../base/waiting.js'
@@ -241,13 +242,13 @@ export class BootstrapProtocol {
   /** Polls one peer, one request at a time, until the bootstrap has ended. */
   async #poll(peer: Peer): Promise<void> {
     const { runtime } = this.#options
-    let pauseMs = minPollIntervalMs
+    let idlePolls = 0
     while (!this.#done.signal.aborted) {
       const address = peer.addresses[peer.nextAddress % peer.addresses.length]!
       try {
-        pauseMs = (await this.#pollOnce(peer, address)) ? minPollIntervalMs : Math.min(2 * pauseMs, maxPollIntervalMs)
+        idlePolls = (await this.#pollOnce(peer, address)) ? 0 : idlePolls + 1
       } catch (error) {
-        pauseMs = maxPollIntervalMs
+        idlePolls = Number.POSITIVE_INFINITY
         peer.nextAddress++
         if (this.#done.signal.aborted) return
         if (!(error instanceof QuorateError) || error instanceof CorruptionError) {
@@ -256,7 +257,8 @@ export class BootstrapProtocol {
         }
         this.#recordFailure(peer, address, error)
       }
-      if (!this.#done.signal.aborted) await pause(runtime, pauseMs * (0.5 + runtime.random()))
+      const pauseMs = backoff(idlePolls, minPollIntervalMs, maxPollIntervalMs)
+      if (!this.#done.signal.aborted) await pause(runtime, jitter(runtime, pauseMs, 0.5, 1.5))
     }
   }
 

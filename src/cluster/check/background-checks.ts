@@ -59,7 +59,7 @@ export class BackgroundChecks {
     this.#options = options
     const { runtime, messenger, state, intervalMs = defaultIntervalMs } = options
     this.#intervalMs = intervalMs
-    this.#loop = new ControlLoop(runtime, Math.min(intervalMs / 8, maxPassIntervalMs), () => this.#reconcile())
+    this.#loop = new ControlLoop(runtime, () => this.#reconcile())
     this.#failures = new TaskFailures('the background check of replicas', options)
     messenger.handle(CheckMethod.announce, async (_from, request) => {
       const announcement = decodeAnnouncement(request)
@@ -71,7 +71,7 @@ export class BackgroundChecks {
 
   start(): void {
     this.#startedMs = this.#options.runtime.nowMs()
-    this.#loop.start()
+    this.#loop.start(Math.min(this.#intervalMs / 8, maxPassIntervalMs))
   }
 
   wake(): void {

@@ -7,6 +7,8 @@
  * 2. A difference is dropped only when all the replicas that it names are gone or were found equal.
  * 3. A timestamp from a wrong clock delays a check by at most two intervals.
  */
+
+import { backoff } from '../../base/retry.js'
 import type { GroupResult } from './group-check.js'
 import type { CheckOutcome, CheckReport, CheckSummary, GroupCheck, ReplicaDifference } from './report.js'
 import { isResolved, worstOf } from './verdict.js'
@@ -65,7 +67,7 @@ export function decodeCheckRecord(bytes: Uint8Array | undefined, clusterId: stri
 
 /** The pause before the next attempt after `failures` unsuccessful ones. */
 export function retryDelayMs(failures: number, intervalMs: number): number {
-  return Math.min(Math.min(firstRetryMs, intervalMs / retryFactor) * retryFactor ** (failures - 1), intervalMs)
+  return backoff(failures - 1, Math.min(firstRetryMs, intervalMs / retryFactor), intervalMs, retryFactor)
 }
 
 /** Returns the pass that the background check should work on now, or null if nothing is due. */

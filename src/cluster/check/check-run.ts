@@ -5,8 +5,8 @@
  * Invariant: announcements are best effort. A node that misses one still learns the result from the durable record.
  */
 import { inBackground, notify } from '../../base/background.js'
+import { ControlLoop } from '../../base/control-loop.js'
 import type { NodeId } from '../../base/node-id.js'
-import type { Cancel } from '../../base/runtime.js'
 import type { ClusterMap } from '../../shard/map/cluster-map.js'
 import type { ClusterContext } from '../../shard/router.js'
 import { notifyNode } from '../../transport/rpc/node-context.js'
@@ -46,10 +46,11 @@ export class CheckRun {
   readonly #settings: CheckRunSettings
   readonly #checkId: string
   #progress: RunningCheck | null = null
-  #cancelTimer: Cancel | null = null
+  readonly #loop: ControlLoop
 
   constructor(options: CoordinatorOptions, settings: CheckRunSettings) {
     this.#options = options
+    this.#loop = new ControlLoop(options.runtime, () => inBackground(this.#announce(null)))
     this.#settings = settings
     this.#checkId = Buffer.from(options.runtime.randomBytes(8)).toString('hex')
   }
@@ -95,15 +96,15 @@ export class CheckRun {
     return this.#settings.isBackground ? 'the background check of replicas' : 'a requested check of replicas'
   }
 
-  #keepAnnouncing(notice: CheckNotice | null): void {
+  #keepAnnouncing(notice: CheckNotice): void {
     inBackground(this.#announce(notice))
-    this.#cancelTimer = this.#options.runtime.schedule(announceIntervalMs, () => this.#keepAnnouncing(null))
+    this.#loop.start(announceIntervalMs)
   }
 
   /** Announces the result, or that the run stopped without one. Resolves when the reachable nodes know it. */
   async end(summary: CheckSummary | null): Promise<void> {
     if (this.#progress === null && summary === null) return
-    this.#cancelTimer?.()
+    this.#loop.close()
     this.#progress = null
     await this.#announce(
       summary === null

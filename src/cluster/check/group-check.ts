@@ -7,6 +7,7 @@
  * 3. The coordinator only asks for a rebuild. The group's leader decides whether it is safe (repair-service.ts).
  */
 import { type MemberId, type NodeId, nodeOf } from '../../base/node-id.js'
+import { jitter, pollUntil, proportionalDelay } from '../../base/retry.js'
 import { pause } from '../../base/waiting.js'
 import type { ClusterContext } from '../../shard/router.js'
 import { askNode, permittedResponse } from '../../transport/rpc/node-context.js'
@@ -76,7 +77,7 @@ export async function checkGroup(context: ClusterContext, request: GroupCheckReq
     if (target === undefined) {
       if (repeats++ === maxRepeats || !(await mayCompleteNow(context, request, comparison)))
         return resultOf(group, comparison, findings, null)
-      await pause(context.runtime, repeatPauseMs * (1 + context.runtime.random()), signal)
+      await pause(context.runtime, jitter(context.runtime, repeatPauseMs, 1, 2), signal)
       continue
     }
     const obstacle = !repair
@@ -149,17 +150,14 @@ async function rebuild(
     const nowMs = runtime.nowMs()
     if (obstacle.isBusy) advancedMs = nowMs
     if (nowMs - advancedMs >= maxBlockedMs || nowMs - startedMs >= maxRebuildMs) return obstacle.reason
-    await pause(runtime, Math.min(Math.max(minPollMs, (nowMs - startedMs) / 4), maxPollMs), signal)
+    await pause(runtime, proportionalDelay(nowMs - startedMs, minPollMs, maxPollMs), signal)
   }
 }
 
 /** Gives a rebuilt replica time to hear from its leader, so that the cluster looks healthy when the check returns. */
 async function awaitRejoin(context: ClusterContext, { group, signal }: GroupCheckRequest, node: NodeId): Promise<void> {
-  const { runtime } = context
-  for (const endMs = runtime.nowMs() + maxBlockedMs; runtime.nowMs() < endMs; ) {
-    if ((await requestViews(context, group, [node], signal)).get(node)?.knowsLeader !== false) return
-    await pause(runtime, minPollMs, signal)
-  }
+  const knowsLeader = async () => (await requestViews(context, group, [node], signal)).get(node)?.knowsLeader !== false
+  await pollUntil({ runtime: context.runtime, delayMs: minPollMs, timeoutMs: maxBlockedMs, signal }, knowsLeader)
 }
 
 /**
