@@ -19,10 +19,9 @@ import {
 } from './support/source-rules.js'
 
 const root = fileURLToPath(new URL('../..', import.meta.url))
-const sources: SourceFile[] = listSources(join(root, 'src')).map((path) => ({
-  path,
-  text: readFileSync(join(root, 'src', path), 'utf8'),
-}))
+const readSources = (directory: string): SourceFile[] =>
+  listSources(join(root, directory)).map((path) => ({ path, text: readFileSync(join(root, directory, path), 'utf8') }))
+const sources = readSources('src')
 
 describe('the structure of the source', () => {
   it('has source files to check', () => {
@@ -40,6 +39,10 @@ describe('the structure of the source', () => {
 
   it('has no import cycle between files or between directories', () => {
     expect(cycleViolations(sources)).to.deep.equal([])
+  })
+
+  it('has no import cycle in the simulators', () => {
+    expect(cycleViolations(readSources('sim'))).to.deep.equal([])
   })
 
   it('keeps the core free of clocks, randomness, asynchrony and I/O', () => {

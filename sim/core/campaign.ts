@@ -1,6 +1,6 @@
 /** Runs the core simulator over a range of seeds (a campaign) and sums up the results for `npm run sim`. */
-import { addCounts, sorted } from '../counts.js'
-import type { Mutation } from './bugs/mutations.js'
+import { type CampaignTotals, type MutationOutcome, Tally } from '../campaign.js'
+import type { Mutation } from './bugs/mutation.js'
 import { generatePlan } from './plan.js'
 import { defaultParts, runSimulation, type SimulationResult, type Violation } from './simulation.js'
 
@@ -13,21 +13,8 @@ export interface CampaignOptions {
   readonly onResult?: (result: SimulationResult) => void
 }
 
-export interface CampaignSummary {
-  readonly seeds: number
-  /** The number of events that were run. */
-  readonly steps: number
-  readonly simulatedSeconds: number
-  readonly realSeconds: number
+export interface CampaignSummary extends CampaignTotals<Violation> {
   readonly messages: number
-  readonly elections: number
-  readonly committed: number
-  readonly operations: Readonly<Record<string, number>>
-  /** How often each kind of fault happened. */
-  readonly faults: Readonly<Record<string, number>>
-  /** How often each state of interest was reached. */
-  readonly reached: Readonly<Record<string, number>>
-  readonly violations: readonly Violation[]
 }
 
 /** Returns what a seed runs with. A rare bug has its own plans, which provoke it more often than the usual ones. */
@@ -37,50 +24,15 @@ export function optionsFor(seed: number, mutation?: Mutation) {
 
 /** Runs consecutive seeds. */
 export function runCampaign(options: CampaignOptions): CampaignSummary {
-  const startedMs = performance.now()
-  const faults: Record<string, number> = {}
-  const reached: Record<string, number> = {}
-  const operations: Record<string, number> = {}
-  const violations: Violation[] = []
-  let steps = 0
-  let simulatedUs = 0
+  const tally = new Tally<Violation>()
   let messages = 0
-  let elections = 0
-  let committed = 0
   for (let seed = options.firstSeed; seed < options.firstSeed + options.seeds; seed++) {
     const result = runSimulation(optionsFor(seed, options.mutation))
-    steps += result.steps
-    simulatedUs += result.simulatedUs
     messages += result.messages
-    elections += result.elections
-    committed += result.committed
-    addCounts(faults, result.faults)
-    addCounts(reached, result.reached)
-    addCounts(operations, { ...result.operations })
-    if (result.violation !== null) violations.push(result.violation)
+    tally.add({ ...result, operations: { ...result.operations } })
     options.onResult?.(result)
   }
-  return {
-    seeds: options.seeds,
-    steps,
-    simulatedSeconds: Math.round(simulatedUs / 1e3) / 1e3,
-    realSeconds: Math.round(performance.now() - startedMs) / 1e3,
-    messages,
-    elections,
-    committed,
-    operations,
-    faults: sorted(faults),
-    reached: sorted(reached),
-    violations,
-  }
-}
-
-export interface MutationOutcome {
-  readonly name: string
-  /** The number of seeds needed to catch the bug, or null if no seed caught it. */
-  readonly caughtAfterSeeds: number | null
-  /** The invariant that caught the bug. */
-  readonly invariant: string | null
+  return { messages, ...tally.totals() }
 }
 
 /** Runs consecutive seeds with a bug injected, until one catches the bug or the budget is exhausted. */

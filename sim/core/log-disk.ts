@@ -24,8 +24,8 @@ import {
   type TermRun,
 } from '../../src/raft/types.js'
 import type { SeededRandom } from '../../src/testing/seeded-random.js'
-import { LogShape } from './checks/log-shape.js'
 import type { EventQueue } from './event-queue.js'
+import { LogShape } from './log-shape.js'
 
 /** The latencies of a disk. */
 export interface DiskModel {

@@ -7,12 +7,25 @@
  *    different entry is applied at its index.
  */
 import type { Entry, Output } from '../../src/raft/types.js'
-import type { SimulatedReplica } from './replica.js'
-import type { ReplicaEnvironment } from './replica-environment.js'
 
-export class PendingOperations {
-  readonly #replica: SimulatedReplica
-  readonly #environment: ReplicaEnvironment
+/** The outcome of a proposal that was not acknowledged: rejected by the core, replaced by another entry, or unknown. */
+export type FailedOutcome = 'refused' | 'lost' | 'unknown'
+
+export type ReadOutcome = 'confirmed' | 'refused' | 'unknown'
+
+/** Receives the progress of a replica's operations. */
+export interface OperationObserver<Replica> {
+  reach(state: string): void
+  proposalAccepted(replica: Replica, commandId: number, index: number, term: number): void
+  /** Called when it is certain that a proposal will not be acknowledged. */
+  proposalEnded(replica: Replica, commandId: number, outcome: FailedOutcome): void
+  acknowledged(replica: Replica, commandId: number, index: number): void
+  readEnded(replica: Replica, readId: number, outcome: ReadOutcome, index: number): void
+}
+
+export class PendingOperations<Replica> {
+  readonly #replica: Replica
+  readonly #observer: OperationObserver<Replica>
   /** The proposals in the log, by index. */
   readonly #inLog = new Map<number, { readonly id: number; readonly term: number }>()
   /** The proposals that the core has neither accepted nor rejected. */
@@ -21,9 +34,9 @@ export class PendingOperations {
   /** The pending membership changes and leadership transfers. */
   readonly #requests = new Set<number>()
 
-  constructor(replica: SimulatedReplica, environment: ReplicaEnvironment) {
+  constructor(replica: Replica, observer: OperationObserver<Replica>) {
     this.#replica = replica
-    this.#environment = environment
+    this.#observer = observer
   }
 
   get size(): number {
@@ -53,21 +66,21 @@ export class PendingOperations {
 
   /** Processes the outcomes of proposals, reads and operator requests in a drained output. */
   handleOutput(output: Output, termAt: (index: number) => number | undefined): void {
-    const environment = this.#environment
+    const observer = this.#observer
     for (const { id, index, term } of output.accepted) {
       if (!this.#proposed.delete(id)) throw new Error(`Proposal ${id} was accepted twice, or never made`)
-      environment.proposalAccepted(this.#replica, id, index, term)
+      observer.proposalAccepted(this.#replica, id, index, term)
       if (termAt(index) === term) this.#inLog.set(index, { id, term })
-      else environment.proposalEnded(this.#replica, id, 'unknown')
+      else observer.proposalEnded(this.#replica, id, 'unknown')
     }
     for (const { id, reason } of output.rejected) {
-      if (reason === 'overloaded') environment.reach('overloaded')
+      if (reason === 'overloaded') observer.reach('overloaded')
       if (this.#requests.delete(id)) {
-        environment.reach(`request-${reason}`)
+        observer.reach(`request-${reason}`)
         continue
       }
-      if (this.#proposed.delete(id)) environment.proposalEnded(this.#replica, id, 'refused')
-      else if (this.#reads.delete(id)) environment.readEnded(this.#replica, id, 'refused', 0)
+      if (this.#proposed.delete(id)) observer.proposalEnded(this.#replica, id, 'refused')
+      else if (this.#reads.delete(id)) observer.readEnded(this.#replica, id, 'refused', 0)
       else throw new Error(`Operation ${id} was rejected, but is neither a pending proposal nor a pending read`)
     }
     for (const [outcome, results] of [
@@ -76,12 +89,12 @@ export class PendingOperations {
     ] as const) {
       for (const { id } of results) {
         if (!this.#requests.delete(id)) throw new Error(`Request ${id} was completed twice, or was never made`)
-        environment.reach(outcome)
+        observer.reach(outcome)
       }
     }
     for (const { id, index } of output.reads) {
       if (!this.#reads.delete(id)) throw new Error(`Read ${id} was completed twice, or was never requested`)
-      environment.readEnded(this.#replica, id, 'confirmed', index)
+      observer.readEnded(this.#replica, id, 'confirmed', index)
     }
   }
 
@@ -90,7 +103,7 @@ export class PendingOperations {
     for (const [index, { id }] of [...this.#inLog]) {
       if (index < firstIndex) continue
       this.#inLog.delete(index)
-      this.#environment.proposalEnded(this.#replica, id, 'unknown')
+      this.#observer.proposalEnded(this.#replica, id, 'unknown')
     }
   }
 
@@ -99,7 +112,7 @@ export class PendingOperations {
     for (const [index, { id, term }] of [...this.#inLog]) {
       if (index < firstIndex || termAt(index) === term) continue
       this.#inLog.delete(index)
-      this.#environment.proposalEnded(this.#replica, id, 'unknown')
+      this.#observer.proposalEnded(this.#replica, id, 'unknown')
     }
   }
 
@@ -111,7 +124,7 @@ export class PendingOperations {
     for (const [index, { id }] of [...this.#inLog]) {
       if (index > lastIndex) continue
       this.#inLog.delete(index)
-      this.#environment.proposalEnded(this.#replica, id, 'unknown')
+      this.#observer.proposalEnded(this.#replica, id, 'unknown')
     }
   }
 
@@ -119,8 +132,8 @@ export class PendingOperations {
     const proposal = this.#inLog.get(entry.index)
     if (proposal === undefined) return
     this.#inLog.delete(entry.index)
-    if (proposal.term !== entry.term) this.#environment.proposalEnded(this.#replica, proposal.id, 'lost')
-    else this.#environment.acknowledged(this.#replica, proposal.id, entry.index)
+    if (proposal.term !== entry.term) this.#observer.proposalEnded(this.#replica, proposal.id, 'lost')
+    else this.#observer.acknowledged(this.#replica, proposal.id, entry.index)
   }
 
   /** Ends all operations with an unknown outcome, because the process has died. */
@@ -131,7 +144,7 @@ export class PendingOperations {
     this.#proposed.clear()
     this.#reads.clear()
     this.#requests.clear()
-    for (const id of proposals) this.#environment.proposalEnded(this.#replica, id, 'unknown')
-    for (const id of reads) this.#environment.readEnded(this.#replica, id, 'unknown', 0)
+    for (const id of proposals) this.#observer.proposalEnded(this.#replica, id, 'unknown')
+    for (const id of reads) this.#observer.readEnded(this.#replica, id, 'unknown', 0)
   }
 }

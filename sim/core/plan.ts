@@ -7,9 +7,9 @@
  * Invariant: a plan is a function of its seed alone.
  */
 import { SeededRandom } from '../../src/testing/seeded-random.js'
+import type { HostModel } from './host-model.js'
 import type { DiskModel } from './log-disk.js'
 import type { NetworkModel } from './network.js'
-import type { HostModel } from './replica-environment.js'
 
 /**
  * The kinds of fault that the injector starts. The baseline fault rates of the network and the disk are in their

@@ -31,11 +31,13 @@ import {
   type RaftOptions,
 } from '../../src/raft/types.js'
 import type { SeededRandom } from '../../src/testing/seeded-random.js'
+import type { InvariantChecker } from './checks/invariants.js'
 import { InvariantViolation } from './checks/invariants.js'
+import type { EventQueue } from './event-queue.js'
+import type { HostModel } from './host-model.js'
 import type { SimulatedLogDisk } from './log-disk.js'
 import { LogWriter } from './log-writer.js'
-import { PendingOperations } from './pending-operations.js'
-import type { HostModel, ReplicaEnvironment } from './replica-environment.js'
+import { type OperationObserver, PendingOperations } from './pending-operations.js'
 import { SimulatedClock } from './simulated-clock.js'
 
 /** A state machine's content at an index. */
@@ -49,6 +51,23 @@ interface Snapshot {
 /** The maximum number of inputs that queue up for a paused replica. Further messages are dropped. */
 const maxInbox = 20_000
 
+/** The services that the simulation provides to a replica. */
+export interface ReplicaEnvironment extends OperationObserver<SimulatedReplica> {
+  readonly queue: EventQueue
+  readonly checker: InvariantChecker
+  /** Returns a replica from which to fetch a snapshot, or undefined if the id is unknown. */
+  replica(id: MemberId): SimulatedReplica | undefined
+  randomReplica(random: SeededRandom): SimulatedReplica
+  createCore(options: RaftOptions): Consensus
+  /** Returns the random stream with this name, derived from the run's seed. */
+  stream(name: string): SeededRandom
+  transmit(message: Message): void
+  count(fault: string): void
+  /** Records an event in the trace. `detail` is called only if the trace is being printed. */
+  trace(id: MemberId, event: string, a: number, b: number, detail: () => string): void
+  applied(replica: SimulatedReplica, entry: Entry): void
+}
+
 export class SimulatedReplica {
   readonly id: MemberId
   readonly disk: SimulatedLogDisk
@@ -61,7 +80,7 @@ export class SimulatedReplica {
   protected readonly environment: ReplicaEnvironment
   readonly #random: SeededRandom
   readonly #clock: SimulatedClock
-  readonly #operations: PendingOperations
+  readonly #operations: PendingOperations<SimulatedReplica>
   #model: HostModel
   #writer: LogWriter
   #inbox: Input[] = []
@@ -90,7 +109,7 @@ export class SimulatedReplica {
     this.#random = environment.stream(`host/${id}`)
     this.#model = model
     this.#clock = new SimulatedClock(environment.queue, this.#random.integer(0, 999_999), clockRate)
-    this.#operations = new PendingOperations(this, environment)
+    this.#operations = new PendingOperations<SimulatedReplica>(this, environment)
     this.#writer = this.#newWriter()
   }
 

@@ -1,7 +1,7 @@
 /** The trace of a run. A rolling hash of all events is always kept; readable lines are produced only on request. */
 import type { Message } from '../../src/raft/types.js'
-import { mixHash } from './checks/log-shape.js'
 import type { EventQueue } from './event-queue.js'
+import { mixHash } from './log-shape.js'
 
 /** Formats a message as one line. */
 export function describeMessage(message: Message): string {

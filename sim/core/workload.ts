@@ -11,9 +11,9 @@ import { EntryKind } from '../../src/raft/types.js'
 import type { SeededRandom } from '../../src/testing/seeded-random.js'
 import { type InvariantChecker, InvariantViolation } from './checks/invariants.js'
 import type { EventQueue } from './event-queue.js'
+import type { FailedOutcome, ReadOutcome } from './pending-operations.js'
 import type { SimulationPlan } from './plan.js'
 import type { SimulatedReplica } from './replica.js'
-import type { FailedOutcome, ReadOutcome } from './replica-environment.js'
 
 /** Returns the id of the command in an entry, or undefined if the entry holds no command. */
 export function commandIdOf(entry: Entry): number | undefined {

@@ -1,8 +1,8 @@
 /** Runs the node simulator over a range of seeds (a campaign) and sums up the results for `npm run sim -- --node`. */
 
-import { addCounts, sorted } from '../counts.js'
+import { type CampaignTotals, type MutationOutcome, Tally } from '../campaign.js'
 import { directedPlan } from './bugs/directed-plans.js'
-import type { NodeMutation } from './bugs/mutations.js'
+import type { NodeMutation } from './bugs/mutation.js'
 import { generateNodePlan, type NodePlan } from './plan.js'
 import { type InjectBug, type NodeSimulationResult, type NodeViolation, runNodeSimulation } from './simulation.js'
 
@@ -16,34 +16,17 @@ export interface NodeCampaignOptions {
   readonly onResult?: (result: NodeSimulationResult) => void
 }
 
-export interface NodeCampaignSummary {
-  readonly seeds: number
+export interface NodeCampaignSummary extends CampaignTotals<NodeViolation> {
   /** The number of seeds that were run twice to check determinism. */
   readonly repeated: number
-  /** The number of events that were run. */
-  readonly steps: number
-  readonly simulatedSeconds: number
-  readonly realSeconds: number
   readonly frames: number
-  readonly elections: number
-  readonly committed: number
-  readonly operations: Readonly<Record<string, number>>
-  /** How often each kind of fault happened. */
-  readonly faults: Readonly<Record<string, number>>
-  /** How often each state of interest was reached. */
-  readonly reached: Readonly<Record<string, number>>
-  readonly violations: readonly NodeViolation[]
 }
 
 /** Runs consecutive seeds. */
 export async function runNodeCampaign(options: NodeCampaignOptions): Promise<NodeCampaignSummary> {
-  const startedMs = performance.now()
   const { firstSeed, seeds, inject, repeatEvery = 20 } = options
-  const faults: Record<string, number> = {}
-  const reached: Record<string, number> = {}
-  const operations: Record<string, number> = {}
-  const violations: NodeViolation[] = []
-  const sums = { steps: 0, simulatedUs: 0, frames: 0, elections: 0, committed: 0, repeated: 0 }
+  const tally = new Tally<NodeViolation>()
+  const sums = { frames: 0, repeated: 0 }
   for (let seed = firstSeed; seed < firstSeed + seeds; seed++) {
     const result = await runNodeSimulation({ seed, ...(inject === undefined ? {} : { inject }) })
     let { violation } = result
@@ -58,36 +41,11 @@ export async function runNodeCampaign(options: NodeCampaignOptions): Promise<Nod
         }
       }
     }
-    sums.steps += result.steps
-    sums.simulatedUs += result.simulatedUs
     sums.frames += result.frames
-    sums.elections += result.elections
-    sums.committed += result.committed
-    addCounts(faults, result.faults)
-    addCounts(reached, result.reached)
-    addCounts(operations, result.operations)
-    if (violation !== null) violations.push(violation)
+    tally.add({ ...result, violation })
     options.onResult?.({ ...result, violation })
   }
-  const { simulatedUs, ...counts } = sums
-  return {
-    seeds,
-    ...counts,
-    simulatedSeconds: Math.round(simulatedUs / 1e3) / 1e3,
-    realSeconds: Math.round(performance.now() - startedMs) / 1e3,
-    operations: sorted(operations),
-    faults: sorted(faults),
-    reached: sorted(reached),
-    violations,
-  }
-}
-
-export interface NodeMutationOutcome {
-  readonly name: string
-  /** The number of seeds needed to catch the bug, or null if no seed caught it. */
-  readonly caughtAfterSeeds: number | null
-  /** The invariant that caught the bug. */
-  readonly invariant: string | null
+  return { ...sums, ...tally.totals() }
 }
 
 /** Runs consecutive seeds with a bug injected, until one catches the bug or the budget is exhausted. */
@@ -95,7 +53,7 @@ export async function runNodeMutation(
   { name, inject, plan }: NodeMutation,
   firstSeed: number,
   budgetSeeds: number,
-): Promise<NodeMutationOutcome> {
+): Promise<MutationOutcome> {
   for (let tried = 1; tried <= budgetSeeds; tried++) {
     const seed = firstSeed + tried - 1
     const { violation } = await runNodeSimulation({ seed, plan: directedPlan(plan, seed), inject })

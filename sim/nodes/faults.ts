@@ -17,7 +17,7 @@ import { damageLog, downgradeLog } from './disk/stored-log.js'
 import { alteredRecords, flippedRecord, isMigrated } from './disk/stored-state.js'
 import type { SimulatedNetwork } from './network.js'
 import { toOldState, withStaleCopies } from './old-state.js'
-import type { PlannedFault } from './plan.js'
+import type { PlannedFault } from './planned-events.js'
 import type { SimulatedNode } from './simulated-node.js'
 import type { World } from './world.js'
 

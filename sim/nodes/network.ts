@@ -11,7 +11,7 @@
 import { UnavailableError } from '../../src/base/errors.js'
 import type { SeededRandom } from '../../src/testing/seeded-random.js'
 import type { Address, FrameHandler, PeerStateHandler, Transport } from '../../src/transport/transport.js'
-import { hashBytes } from '../core/checks/log-shape.js'
+import { hashBytes } from '../core/log-shape.js'
 import type { SimulatedProcess, World } from './world.js'
 
 export interface NetworkModel {

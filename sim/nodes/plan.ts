@@ -9,106 +9,18 @@
  */
 import type { ReadConsistency } from '../../src/kv/kv.js'
 import { SeededRandom } from '../../src/testing/seeded-random.js'
-import type { DiskModel } from './disk/disk.js'
+import type { DiskModel } from './disk/device.js'
 import { counters, countersFrom, keysOfTag, keysPerTag, tags } from './keys.js'
 import type { NetworkModel } from './network.js'
+import {
+  type NodeFaultKind,
+  nodeFaultKinds,
+  type PlannedFault,
+  type PlannedOperation,
+  type PlannedStep,
+} from './planned-events.js'
 import { type QueuePlan, randomQueue } from './queue-plan.js'
 import { type PlannedTransaction, randomTransactions } from './transaction-plan.js'
-
-export const nodeFaultKinds = [
-  'kill',
-  'power-loss',
-  'power-loss-all',
-  'crash-at-operation',
-  'crash-in-recovery',
-  'close',
-  'transfer',
-  'wipe',
-  'damage-log',
-  'join',
-  'remove',
-  'replace',
-  'pause',
-  'slow-node',
-  'slow-disk',
-  'hung-disk',
-  'failing-disk',
-  'full-disk',
-  'partition',
-  'isolate',
-  'one-way',
-  'bridge',
-  'clog',
-  'flip-state',
-  'alter-state',
-] as const
-export type NodeFaultKind = (typeof nodeFaultKinds)[number]
-
-export interface PlannedFault {
-  readonly atUs: number
-  readonly kind: NodeFaultKind
-  /**
-   * The number of the target node, counting initial members and then spare nodes. -1 targets the current leader of
-   * `group`.
-   */
-  readonly node: number
-  readonly group: number
-  /** The time until the node is restarted or resumed, or the fault is undone. */
-  readonly durationUs: number
-  /**
-   * Depends on the kind: the operations until the crash, the microseconds per task, a slowdown factor, or random bits
-   * that choose the sides of a partition.
-   */
-  readonly amount: number
-}
-
-/** One operation of a transaction. The key is identified by its number. */
-export interface PlannedStep {
-  readonly kind: 'put' | 'delete' | 'get'
-  readonly key: number
-}
-
-export type PlannedCondition = 'none' | 'last-seen' | 'absent'
-
-export interface PlannedOperation {
-  readonly atUs: number
-  readonly client: number
-  readonly op:
-    | 'get'
-    | 'getMany'
-    | 'ttlMs'
-    | 'put'
-    | 'delete'
-    | 'scan'
-    | 'count'
-    | 'txn'
-    | 'batch'
-    | 'increment'
-    | 'getOrPut'
-    | 'update'
-  /**
-   * The key numbers. For a scan or a count, these are the first key and the entry limit. For a transaction, this is the
-   * key in its condition.
-   */
-  readonly keys: readonly number[]
-  /** The steps of a transaction or a batch. */
-  readonly steps: readonly PlannedStep[]
-  /** The steps of a transaction whose condition does not hold. */
-  readonly otherwise: readonly PlannedStep[]
-  /** The size of the value that a put writes. */
-  readonly valueBytes: number
-  readonly condition: PlannedCondition
-  /**
-   * The expiry of written keys. `limited` sets a TTL. `held` attaches the keys to the lease of the client's process.
-   * `revoked` attaches them too, and then revokes the lease.
-   */
-  readonly lifetime: { readonly kind: 'for-ever' | 'limited' | 'held' | 'revoked'; readonly ttlMs: number }
-  /** The consistency of a read. */
-  readonly consistency: ReadConsistency
-  readonly timeoutMs: number
-  /** The delay after which the operation is aborted, or null if it is not aborted. */
-  readonly abortAfterMs: number | null
-}
 
 /** A watch that runs until the end of the simulation, across restarts of its node. */
 export interface PlannedWatch {

@@ -12,7 +12,8 @@ import { CorruptionError, RefusedError, UnavailableError } from '../../src/base/
 import type { Node } from '../../src/node/node.js'
 import { loadForSimulation, openNode } from '../../src/node/open-node.js'
 import type { Address } from '../../src/transport/transport.js'
-import { type DatabaseFile, type DiskModel, SimulatedDisk } from './disk/disk.js'
+import type { DiskModel } from './disk/device.js'
+import { type DatabaseFile, SimulatedDisk } from './disk/disk.js'
 import type { SimulatedNetwork } from './network.js'
 import { SimulatedProcess, type World } from './world.js'
 

@@ -8,7 +8,7 @@
  */
 import { SeededRandom } from '../../src/testing/seeded-random.js'
 import { keyName, keyNumbers } from './keys.js'
-import type { PlannedFault, PlannedOperation } from './plan.js'
+import type { PlannedFault, PlannedOperation } from './planned-events.js'
 
 export const listPrefix = 'a-list/'
 export const accountPrefix = 'a-bank/'

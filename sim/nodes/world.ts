@@ -12,8 +12,8 @@
  */
 import type { Cancel, Runtime } from '../../src/base/runtime.js'
 import { SeededRandom } from '../../src/testing/seeded-random.js'
-import { mixHash } from '../core/checks/log-shape.js'
 import { EventQueue } from '../core/event-queue.js'
+import { mixHash } from '../core/log-shape.js'
 
 /** The number of events that run in one tick of the Node.js event loop. */
 const eventsPerTick = 128

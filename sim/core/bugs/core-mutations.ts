@@ -7,7 +7,7 @@
 import type { Consensus, RaftOptions } from '../../../src/raft/types.js'
 import { generateFailovers, generateLateSnapshots } from '../plan.js'
 import { defaultParts } from '../simulation.js'
-import type { Mutation } from './mutations.js'
+import type { Mutation } from './mutation.js'
 import { loadPatchedCore, type Patch } from './patched-core.js'
 
 function patched(name: string, description: string, ...patches: Patch[]): Mutation {

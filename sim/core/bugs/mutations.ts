@@ -18,22 +18,12 @@ import type {
   RaftOptions,
 } from '../../../src/raft/types.js'
 import { SimulatedLogDisk } from '../log-disk.js'
-import { generateBareStorm, type SimulationPlan } from '../plan.js'
+import { generateBareStorm } from '../plan.js'
 import { SimulatedReplica } from '../replica.js'
 import { defaultParts, type SimulationParts } from '../simulation.js'
 import { coreMutations } from './core-mutations.js'
 import { CoreWrapper } from './core-wrapper.js'
-
-/** A bug that can be injected by name. */
-export interface Mutation {
-  readonly name: string
-  /** Describes what goes wrong, with the code of the hazard that was seen in real systems. */
-  readonly description: string
-  /** Returns the simulation parts that contain the bug. */
-  parts(): SimulationParts
-  /** Generates the plan for a seed. Default: the plan that the seed has without the bug. */
-  readonly plan?: (seed: number) => SimulationPlan
-}
+import type { Mutation } from './mutation.js'
 
 type CoreClass = new (inner: ReturnType<SimulationParts['createCore']>, options: RaftOptions) => CoreWrapper
 

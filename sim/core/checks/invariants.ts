@@ -22,8 +22,8 @@ import type { MemberId } from '../../../src/base/node-id.js'
 import { hasQuorum } from '../../../src/raft/quorum.js'
 import type { Configuration, Consensus, Entry, Message, PersistWork } from '../../../src/raft/types.js'
 import type { SimulatedLogDisk } from '../log-disk.js'
+import { LogShape, mixHash } from '../log-shape.js'
 import { ConfigurationChecker } from './configuration-checker.js'
-import { LogShape, mixHash } from './log-shape.js'
 import { InvariantViolation } from './violation.js'
 
 export { InvariantViolation }

@@ -10,7 +10,7 @@ import {
 import { CommandStatus } from '../../../src/kv/codec/command.js'
 import { EntryKind } from '../../../src/raft/types.js'
 import { Leaders } from '../../../src/shard/leaders.js'
-import type { NodeMutation } from './mutations.js'
+import type { NodeMutation } from './mutation.js'
 
 const isBegin = (entry: Uint8Array | undefined): entry is Uint8Array =>
   entry !== undefined && isBarrierEntry(entry) && readBarrierEntry(entry).action === BarrierAction.begin

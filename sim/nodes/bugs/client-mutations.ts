@@ -20,7 +20,7 @@ import { CommandStatus } from '../../../src/kv/codec/command.js'
 import { GroupRoute } from '../../../src/shard/client/group-route.js'
 import { OperationSender } from '../../../src/shard/client/operation-sender.js'
 import { WatchGroup } from '../../../src/shard/client/watch-group.js'
-import type { NodeMutation } from './mutations.js'
+import type { NodeMutation } from './mutation.js'
 
 export const clientMutations: readonly NodeMutation[] = [
   {

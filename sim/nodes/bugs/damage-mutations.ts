@@ -12,7 +12,7 @@ import { StateStore } from '../../../src/engine/storage/state/state-store.js'
 import { checksumBytes, RecordBatch } from '../../../src/engine/storage/state/stored-record.js'
 import { Messenger } from '../../../src/transport/rpc/messenger.js'
 import { SimulatedDatabase } from '../disk/disk.js'
-import type { NodeMutation } from './mutations.js'
+import type { NodeMutation } from './mutation.js'
 
 /** Gives a stored record a matching checksum, which has the same effect as not verifying it. */
 function accepted(key: Uint8Array, stored: Uint8Array): Uint8Array {

@@ -5,17 +5,11 @@
  * Invariant: a directed plan is an ordinary plan, which the product passes unless a bug is injected.
  */
 import { SeededRandom } from '../../../src/testing/seeded-random.js'
-import type { DiskModel } from '../disk/disk.js'
+import type { DiskModel } from '../disk/device.js'
 import { keysPerTag } from '../keys.js'
 import type { NetworkModel } from '../network.js'
-import {
-  generateAmount,
-  generateSteps,
-  type NodeFaultKind,
-  type NodePlan,
-  type PlannedOperation,
-  type PlannedTuning,
-} from '../plan.js'
+import { generateAmount, generateSteps, type NodePlan, type PlannedTuning } from '../plan.js'
+import type { NodeFaultKind, PlannedOperation } from '../planned-events.js'
 import { generateQueue, type QueueMix } from '../queue-plan.js'
 import { generateTransactions, type TransactionMix } from '../transaction-plan.js'
 

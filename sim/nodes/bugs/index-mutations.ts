@@ -5,7 +5,7 @@ import { AreaWriter } from '../../../src/engine/storage/state/area-writer.js'
 import { indexEntry } from '../../../src/engine/storage/state/state-layout.js'
 import { StateStore } from '../../../src/engine/storage/state/state-store.js'
 import type { RecordBatch } from '../../../src/engine/storage/state/stored-record.js'
-import type { NodeMutation } from './mutations.js'
+import type { NodeMutation } from './mutation.js'
 
 export const indexMutations: readonly NodeMutation[] = [
   {

@@ -7,7 +7,7 @@ import { HeldLock } from '../../../src/lock/handle.js'
 import { Session } from '../../../src/lock/session.js'
 import { KvClient } from '../../../src/shard/client/kv-client.js'
 import { lockPrefix } from '../clients/lockers.js'
-import type { NodeMutation } from './mutations.js'
+import type { NodeMutation } from './mutation.js'
 
 const isQueueEntry = (key: KeyLike | undefined): key is string => typeof key === 'string' && key.startsWith(lockPrefix)
 

@@ -12,7 +12,7 @@ import { LogTable } from '../../../src/engine/storage/log/log-table.js'
 import { Segment } from '../../../src/engine/storage/log/segment-pool.js'
 import { SimulatedFiles } from '../disk/simulated-files.js'
 import type { Seams } from '../seams.js'
-import type { NodeMutation } from './mutations.js'
+import type { NodeMutation } from './mutation.js'
 
 /** Overrides methods of the log's directory. */
 function changedFiles(seams: Seams, change: (files: LogFiles) => Partial<LogFiles>): void {

@@ -16,7 +16,7 @@ import { ClientSession } from '../../../src/shard/client/client-session.js'
 import { LeaderMethod } from '../../../src/shard/leader-messages.js'
 import { Leaders } from '../../../src/shard/leaders.js'
 import type { Seams } from '../seams.js'
-import type { NodeMutation } from './mutations.js'
+import type { NodeMutation } from './mutation.js'
 
 /** Modifies the records of a moving shard as they arrive at the target group. */
 export function changedRecords(

@@ -32,23 +32,14 @@ import { SimulatedProcess } from '../world.js'
 import { backupMutations } from './backup-mutations.js'
 import { clientMutations } from './client-mutations.js'
 import { damageMutations } from './damage-mutations.js'
-import type { DirectedPlanName } from './directed-plans.js'
 import { indexMutations } from './index-mutations.js'
 import { lockMutations } from './lock-mutations.js'
 import { logMutations } from './log-mutations.js'
 import { migrationMutations } from './migration-mutations.js'
 import { moveMutations } from './move-mutations.js'
+import type { NodeMutation } from './mutation.js'
 import { queueMutations } from './queue-mutations.js'
 import { transactionMutations } from './transaction-mutations.js'
-
-export interface NodeMutation {
-  readonly name: string
-  /** Describes what goes wrong. */
-  readonly description: string
-  readonly inject: (seams: Seams) => void
-  /** The directed plan that exposes the bug. */
-  readonly plan: DirectedPlanName
-}
 
 /** Overrides methods of every batch that is created for the log or state database. */
 function changedBatches(

@@ -4,7 +4,7 @@ import { Claim } from '../../../src/queue/claim.js'
 import { Isolation } from '../../../src/queue/isolation.js'
 import { KvClient } from '../../../src/shard/client/kv-client.js'
 import { jobOutputPrefix, queuePrefix } from '../checks/job-ledger.js'
-import type { NodeMutation } from './mutations.js'
+import type { NodeMutation } from './mutation.js'
 
 export const queueMutations: readonly NodeMutation[] = [
   {

@@ -24,7 +24,7 @@ import { TransactionRequests } from '../../../src/shard/client/transactions/requ
 import { TwoPhaseCommit } from '../../../src/shard/client/transactions/two-phase-commit.js'
 import type { Seams } from '../seams.js'
 import { changedRecords } from './move-mutations.js'
-import type { NodeMutation } from './mutations.js'
+import type { NodeMutation } from './mutation.js'
 
 /** What a state machine is applying at this moment. */
 interface Applying {

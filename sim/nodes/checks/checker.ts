@@ -30,10 +30,11 @@ import { hasQuorum } from '../../../src/raft/quorum.js'
 import type { Configuration, Consensus, HardState, LogReset, Message, PersistWork } from '../../../src/raft/types.js'
 import type { ClusterMap } from '../../../src/shard/map/cluster-map.js'
 import { InvariantViolation } from '../../core/checks/invariants.js'
-import { extendHash, LogShape } from '../../core/checks/log-shape.js'
+import { extendHash, LogShape } from '../../core/log-shape.js'
 import type { World } from '../world.js'
 import { CommitOrder } from './commit-order.js'
-import { type Effect, type Proposed, ReferenceMachine } from './reference.js'
+import type { Effect } from './effects.js'
+import { type Proposed, ReferenceMachine } from './reference.js'
 
 /** The log of one group on one disk, according to the writes that are known to be durable. */
 export class StoredLog {

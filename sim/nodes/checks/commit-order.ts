@@ -12,7 +12,7 @@ import { toLatin1 } from '../../../src/base/bytes.js'
 import type { KeyWrite } from '../../../src/kv/footprint.js'
 import type { Operation } from '../../../src/testing/history.js'
 import type { World } from '../world.js'
-import type { Effect, LogPosition } from './reference.js'
+import type { Effect, LogPosition } from './effects.js'
 
 /** The values of all keys that exist. */
 export type StoreState = ReadonlyMap<string, string>

@@ -15,7 +15,7 @@
  */
 import type { CompletedStatus, JobRecord } from '../../../src/queue/records.js'
 import type { NodeInvariants } from './checker.js'
-import type { Effect } from './reference.js'
+import type { Effect } from './effects.js'
 
 export const queueName = 'work'
 export const queuePrefix = `queues/${queueName}/`

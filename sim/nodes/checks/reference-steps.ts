@@ -19,7 +19,7 @@ import {
 } from '../../../src/kv/codec/commit-step.js'
 import type { Access, Footprint, KeyWrite } from '../../../src/kv/footprint.js'
 import type { CommitOrder } from './commit-order.js'
-import type { Effect, KnownResponse } from './reference.js'
+import type { Effect, KnownResponse } from './effects.js'
 
 /** Stands for the body of a conflict, which may name any of the contended keys. */
 export const contendedKey = 'a key'

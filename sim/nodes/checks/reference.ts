@@ -49,7 +49,8 @@ import {
 import { accessOf, type KeyWrite, keepExpiry } from '../../../src/kv/footprint.js'
 import { shardOf } from '../../../src/kv/sharding.js'
 import type { CommitOrder } from './commit-order.js'
-import { type KnownWrite, stateAt } from './known-order.js'
+import type { Effect, KnownRequest, KnownResponse, ReferenceExpiry } from './effects.js'
+import { stateAt } from './known-order.js'
 import { contendedKey, ReferenceSteps } from './reference-steps.js'
 
 export interface ReferenceValue {
@@ -59,47 +60,6 @@ export interface ReferenceValue {
   readonly value: string
   readonly shard: number
   readonly expiry: ReferenceExpiry
-}
-
-/**
- * The expiry of a key: a log time, a lease, or undefined if the key does not expire. `sinceUs` is the true time at
- * which the write was first proposed.
- */
-export type ReferenceExpiry =
-  | { readonly expiresAtMs: number; readonly ttlMs: number; readonly sinceUs: number }
-  | { readonly lease: string }
-  | undefined
-
-/** The position of an entry: its group and log index. */
-export interface LogPosition {
-  readonly group: number
-  readonly index: number
-}
-
-/** The effect of a request on one key. */
-export interface Effect extends KnownWrite {
-  readonly key: string
-  /**
-   * The entry that made the write. In contrast, `index` is the index at which this group obtained the write, possibly
-   * by installing the shard.
-   */
-  readonly doneAt: LogPosition
-  /** The key's expiry after the write. */
-  readonly expiry: ReferenceExpiry
-}
-
-export interface KnownResponse {
-  readonly status: CommandStatus
-  readonly version: number
-  readonly revision: number
-  /** The response body in comparable form, or undefined if there is no body. */
-  readonly bodyText: string | undefined
-}
-
-export interface KnownRequest {
-  readonly doneAt: LogPosition
-  readonly response: KnownResponse
-  readonly effects: readonly Effect[]
 }
 
 /** Returns the unique name of a request. The name ends with the shard number. */

@@ -29,12 +29,12 @@ import type {
 } from '../../../src/shard/client/operations.js'
 import type { History, Operation as HistoryLine } from '../../../src/testing/history.js'
 import { InvariantViolation } from '../../core/checks/invariants.js'
-import type { Event } from '../clients/backups.js'
 import type { Seams } from '../seams.js'
 import { SimulatedProcess, type World } from '../world.js'
 import type { NodeInvariants } from './checker.js'
+import type { Effect, Event, KnownRequest } from './effects.js'
 import { stateAt } from './known-order.js'
-import { describeBody, type Effect, type KnownRequest, requestName } from './reference.js'
+import { describeBody, requestName } from './reference.js'
 
 /** A write remains `waiting` if its process died or the run ended first. */
 type Outcome = 'waiting' | 'done' | 'refused' | 'not-done' | 'unknown'

@@ -11,10 +11,10 @@
  */
 import { checkSerializability, describeAnomaly } from '../../serializability/check.js'
 import type { TransactionRecord } from '../../serializability/history.js'
-import { type ProgramRun, parseBalance } from '../clients/program-run.js'
 import { accountPrefix } from '../transaction-plan.js'
 import type { World } from '../world.js'
 import type { CommitOrder, StoreState, Writes } from './commit-order.js'
+import { type ProgramRun, parseBalance } from './program-run.js'
 
 export interface Call {
   readonly name: string

@@ -24,6 +24,7 @@ import { Leaders } from '../../../src/shard/leaders.js'
 import { type BackedUpValue, expectedBackup } from '../checks/backup-contents.js'
 import type { NodeInvariants } from '../checks/checker.js'
 import type { StoreState } from '../checks/commit-order.js'
+import type { Event } from '../checks/effects.js'
 import type { NodePlan } from '../plan.js'
 import type { Seams } from '../seams.js'
 import { describeError, type SimulatedNode } from '../simulated-node.js'
@@ -35,13 +36,6 @@ import type { SimulatedProcess, World } from '../world.js'
 const chains = 3
 const maxWrites = 40
 const longestPauseMs = 50
-
-/** The log position of a write, and the time at which the write was requested or observed. */
-export interface Event {
-  readonly group: number
-  readonly index: number
-  readonly atUs: number
-}
 
 interface CompletedBackup {
   readonly node: string

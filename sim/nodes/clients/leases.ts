@@ -4,7 +4,7 @@
  * Invariant: after `stop`, every lease ends: it is revoked if its process lives, and expires otherwise.
  */
 import type { KV, Lease, LifetimeOptions } from '../../../src/kv/kv.js'
-import type { PlannedOperation } from '../plan.js'
+import type { PlannedOperation } from '../planned-events.js'
 import type { SimulatedProcess } from '../world.js'
 
 export class ProcessLeases {

@@ -21,14 +21,15 @@ import type { Transaction } from '../../../src/kv/transaction.js'
 import { TransactionRequests } from '../../../src/shard/client/transactions/requests.js'
 import type { NodeInvariants } from '../checks/checker.js'
 import type { StoreState } from '../checks/commit-order.js'
+import { type ProgramContext, ProgramRun, textOf } from '../checks/program-run.js'
 import { type Call, TransactionLedger } from '../checks/transaction-calls.js'
-import type { NodePlan, PlannedFault } from '../plan.js'
+import type { NodePlan } from '../plan.js'
+import type { PlannedFault } from '../planned-events.js'
 import type { Seams } from '../seams.js'
 import { describeError, type SimulatedNode } from '../simulated-node.js'
 import { accountPrefix, listPrefix, type PlannedTransaction, type ProgramStep } from '../transaction-plan.js'
 import type { SimulatedProcess, World } from '../world.js'
 import type { ProcessLeases } from './leases.js'
-import { type ProgramContext, ProgramRun, textOf } from './program-run.js'
 
 export interface TransactionsEnvironment {
   readonly world: World

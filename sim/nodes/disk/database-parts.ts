@@ -11,8 +11,8 @@
  */
 import type { CheckpointDisk } from '../../../src/engine/storage/leveldb/checkpoint-files.js'
 import type { SimulatedProcess } from '../world.js'
-import type { BatchOperation, DatabaseFile, SimulatedDisk } from './disk.js'
-import type { RecordView } from './sorted-records.js'
+import type { DiskDevice } from './device.js'
+import type { BatchOperation, RecordView } from './sorted-records.js'
 
 interface Part {
   readonly number: number
@@ -81,9 +81,15 @@ export class DatabaseParts {
   }
 }
 
+/** An open database, which may compact its parts while they are being copied. */
+interface CopySource {
+  readonly parts: DatabaseParts
+  compactSomething(): void
+}
+
 export class PartsCopy implements CheckpointDisk {
-  readonly #disk: SimulatedDisk
-  readonly #file: DatabaseFile
+  readonly #disk: DiskDevice
+  readonly #file: CopySource
   readonly #process: SimulatedProcess
   readonly #copied = new Map<number, Part>()
   /** The files that the database had at the last listing. The copy consists of these files. */
@@ -91,7 +97,7 @@ export class PartsCopy implements CheckpointDisk {
   /** The contents of the copy, once it is finished. */
   view: RecordView = { keys: [], values: [] }
 
-  constructor(disk: SimulatedDisk, file: DatabaseFile, process: SimulatedProcess) {
+  constructor(disk: DiskDevice, file: CopySource, process: SimulatedProcess) {
     this.#disk = disk
     this.#file = file
     this.#process = process

@@ -13,7 +13,7 @@
  * 5. A read that overlaps a write to the same database is detected.
  */
 import { fromLatin1, toLatin1 } from '../../../src/base/bytes.js'
-import { CorruptionError, QuorateError, RefusedError } from '../../../src/base/errors.js'
+import { CorruptionError, RefusedError } from '../../../src/base/errors.js'
 import type { LogDatabase } from '../../../src/engine/storage/directory/raft-log.js'
 import { copyDatabaseFiles, type PauseWrites } from '../../../src/engine/storage/leveldb/checkpoint-files.js'
 import type {
@@ -25,45 +25,15 @@ import type {
   UnlockedDatabase,
 } from '../../../src/engine/storage/leveldb/database.js'
 import { withReadWriteLock } from '../../../src/engine/storage/leveldb/locked-database.js'
-import type { SeededRandom } from '../../../src/testing/seeded-random.js'
-import type { SimulatedProcess, World } from '../world.js'
+import type { SimulatedProcess } from '../world.js'
 import { DatabaseParts, PartsCopy } from './database-parts.js'
-import { DiskOperation } from './disk-operation.js'
+import { DiskDevice, DiskOperation } from './device.js'
 import { SimulatedFiles } from './simulated-files.js'
-import { lowerBoundOf, type RecordView, SortedRecords, valueIn } from './sorted-records.js'
-
-export interface DiskModel {
-  /** The mean durations of a synced write, an unsynced write, and reading one page from an iterator. */
-  readonly syncMeanUs: number
-  readonly writeMeanUs: number
-  readonly readMeanUs: number
-  /** The size at which LevelDB starts a new log file. */
-  readonly rotateBytes: number
-  /** The mean time until a closed log file is compacted into a table, which makes it durable. */
-  readonly compactMeanUs: number
-  /** The size of a full-grown segment file of the Raft log. Default: 64 KiB. */
-  readonly segmentBytes?: number
-}
-
-export interface BatchOperation {
-  readonly key: string
-  /** The new value, or null for a delete. */
-  readonly value: Uint8Array | null
-}
+import { type BatchOperation, lowerBoundOf, type RecordView, SortedRecords, valueIn } from './sorted-records.js'
 
 export interface StoredBatch {
   readonly operations: readonly BatchOperation[]
   readonly sync: boolean
-}
-
-export interface DiskObserver {
-  /** Called when a write to the Raft log that has a note has become durable. */
-  onDurable(note: unknown): void
-  /** Called before a disk operation. This is a crash point for the node. */
-  onOperation(): void
-  /** Called when a read overlaps a write. engine/storage/leveldb/locked-database.ts explains why this is forbidden. */
-  onOverlap(location: string): void
-  count(fault: string): void
 }
 
 interface PendingWrite {
@@ -79,34 +49,10 @@ interface LogFile {
   bytes: number
 }
 
-/** The cause of a failed write. */
-export type WriteFault = 'io-error' | 'disk-full'
-
-export class SimulatedDisk {
-  readonly node: string
-  readonly world: World
-  readonly model: DiskModel
-  readonly observer: DiskObserver
-  readonly random: SeededRandom
+export class SimulatedDisk extends DiskDevice {
   readonly #databases = new Map<string, DatabaseFile>()
   /** The segment files of the Raft log. */
-  logFiles = new SimulatedFiles(this)
-  /** The factor by which operations are slowed down. */
-  slowFactor = 1
-  /** Nothing is written before this time. */
-  hangUntilUs = 0
-  /** If set, the next write to any database fails with this fault. */
-  failNext: WriteFault | null = null
-  /** True if a write has failed since the last crash. */
-  failed = false
-
-  constructor(world: World, node: string, model: DiskModel, observer: DiskObserver) {
-    this.world = world
-    this.node = node
-    this.model = model
-    this.observer = observer
-    this.random = world.stream(`disk ${node}`)
-  }
+  logFiles: SimulatedFiles = new SimulatedFiles(this)
 
   /** Returns the function with which a process opens databases on this disk. */
   opener(process: SimulatedProcess): OpenDatabase {
@@ -143,24 +89,6 @@ export class SimulatedDisk {
 
   get files(): readonly DatabaseFile[] {
     return [...this.#databases.values()]
-  }
-
-  latency(meanUs: number): number {
-    return Math.floor((this.random.exponential(meanUs) + 1) * this.slowFactor)
-  }
-
-  /** Consumes the pending write fault and returns its error, or returns null if there is none. */
-  takeFault(): Error | null {
-    const code = this.failNext
-    if (code === null) return null
-    this.failNext = null
-    this.observer.count(code)
-    this.failed = true
-    return new QuorateError(
-      'WRITE_FAILED',
-      code === 'disk-full' ? 'no space left on device' : 'input/output error',
-      false,
-    )
   }
 
   /** Simulates a crash of the node's process. With `power`, unsynced writes may be lost too. */

@@ -10,8 +10,8 @@
 import { frameBytes } from '../../../src/engine/storage/log/frames.js'
 import type { LogFile, LogFiles } from '../../../src/engine/storage/log/log-files.js'
 import type { SimulatedProcess } from '../world.js'
-import type { SimulatedDisk } from './disk.js'
-import { DiskOperation } from './disk-operation.js'
+import type { DiskDevice } from './device.js'
+import { DiskOperation } from './device.js'
 
 const sectorBytes = 512
 
@@ -51,7 +51,7 @@ export class StoredFile {
 }
 
 export class SimulatedFiles {
-  readonly #disk: SimulatedDisk
+  readonly #disk: DiskDevice
   /** The files by id, as a process sees them. */
   readonly stored = new Map<number, StoredFile>()
   /** The files as of the last sync of the directory. */
@@ -61,7 +61,7 @@ export class SimulatedFiles {
   /** The note to attach to the next write. */
   note: unknown = null
 
-  constructor(disk: SimulatedDisk) {
+  constructor(disk: DiskDevice) {
     this.#disk = disk
   }
 

@@ -87,3 +87,9 @@ export class SortedRecords {
     return copy
   }
 }
+
+export interface BatchOperation {
+  readonly key: string
+  /** The new value, or null for a delete. */
+  readonly value: Uint8Array | null
+}

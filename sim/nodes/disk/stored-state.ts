@@ -8,7 +8,8 @@ import { areaPrefix, pointerKey } from '../../../src/engine/storage/state/state-
 import { indexEntry, SizeRecord, sizeKey, valuePrefix } from '../../../src/engine/storage/state/state-layout.js'
 import { checksumBytes, RecordBatch } from '../../../src/engine/storage/state/stored-record.js'
 import type { SeededRandom } from '../../../src/testing/seeded-random.js'
-import type { BatchOperation, DatabaseFile } from './disk.js'
+import type { DatabaseFile } from './disk.js'
+import type { BatchOperation } from './sorted-records.js'
 
 /** Returns whether the database has the current layout. */
 export function isMigrated(database: DatabaseFile): boolean {

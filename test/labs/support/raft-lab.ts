@@ -10,9 +10,10 @@
 
 import { InvariantChecker } from '../../../sim/core/checks/invariants.js'
 import { EventQueue } from '../../../sim/core/event-queue.js'
+import type { HostModel } from '../../../sim/core/host-model.js'
 import { SimulatedLogDisk } from '../../../sim/core/log-disk.js'
+import type { ReplicaEnvironment } from '../../../sim/core/replica.js'
 import { SimulatedReplica } from '../../../sim/core/replica.js'
-import type { HostModel, ReplicaEnvironment } from '../../../sim/core/replica-environment.js'
 import type { MemberId } from '../../../src/base/node-id.js'
 import { RaftCore } from '../../../src/raft/core.js'
 import type { Entry, Message } from '../../../src/raft/types.js'

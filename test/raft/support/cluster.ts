@@ -2,9 +2,11 @@
  * A Raft group built from the simulator's replicas and checker (sim/core), without faults or clients, so that a test
  * can script exactly what happens. When a request method returns, all of its immediate effects have happened.
  */
+
+import type { HostModel } from '../../../sim/core/host-model.js'
+import type { ReadOutcome } from '../../../sim/core/pending-operations.js'
 import { type SimulationPlan, scriptedPlan } from '../../../sim/core/plan.js'
 import { SimulatedReplica } from '../../../sim/core/replica.js'
-import type { HostModel, ReadOutcome } from '../../../sim/core/replica-environment.js'
 import { defaultParts, Simulation } from '../../../sim/core/simulation.js'
 import type { MemberId } from '../../../src/base/node-id.js'
 import { RaftCore } from '../../../src/raft/core.js'

@@ -7,9 +7,9 @@
  * 2. Every effect is printed: messages sent, disk writes, role changes, commits and the results of requests.
  */
 
-import { LogShape } from '../../../sim/core/checks/log-shape.js'
 import { EventQueue } from '../../../sim/core/event-queue.js'
 import { SimulatedLogDisk } from '../../../sim/core/log-disk.js'
+import { LogShape } from '../../../sim/core/log-shape.js'
 import { scriptedPlan } from '../../../sim/core/plan.js'
 import { describeMessage } from '../../../sim/core/trace.js'
 import type { MemberId } from '../../../src/base/node-id.js'

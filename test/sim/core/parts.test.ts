@@ -1,8 +1,8 @@
 /** Tests the components of the core simulator: virtual time, the log disk and the network. */
 import { expect } from 'chai'
-import { LogShape } from '../../../sim/core/checks/log-shape.js'
 import { EventQueue } from '../../../sim/core/event-queue.js'
 import { SimulatedLogDisk } from '../../../sim/core/log-disk.js'
+import { LogShape } from '../../../sim/core/log-shape.js'
 import { type NetworkModel, SimulatedNetwork } from '../../../sim/core/network.js'
 import { healthyNetwork } from '../../../sim/core/plan.js'
 import type { Message } from '../../../src/raft/types.js'

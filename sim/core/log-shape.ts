@@ -5,7 +5,7 @@
  * 1. Two logs with the same prefix hash at an index hold the same entries up to it, barring a 32-bit hash collision.
  * 2. Index 0 is the empty prefix, with term 0 and hash 0.
  */
-import type { Entry } from '../../../src/raft/types.js'
+import type { Entry } from '../../src/raft/types.js'
 
 /** Mixes one 32-bit value into a hash (the step of MurmurHash3). */
 export function mixHash(hash: number, value: number): number {

@@ -8,8 +8,8 @@ import { toLatin1 } from '../../../src/base/bytes.js'
 import type { KeyValue, LifetimeOptions } from '../../../src/kv/kv.js'
 import type { Transaction } from '../../../src/kv/transaction.js'
 import type { MicroOperation } from '../../serializability/history.js'
-import type { StoreState } from '../checks/commit-order.js'
 import { listPrefix, type ProgramStep } from '../transaction-plan.js'
+import type { StoreState } from './commit-order.js'
 
 export interface ProgramContext {
   /** The lists that the plan uses. A scan reads each of them that is in its range. */
