@@ -36,7 +36,7 @@ export function pause(runtime: Runtime, delayMs: number, signal?: AbortSignal): 
 }
 
 /** Resolves after the current event loop tick, so that long work lets I/O and timers run. */
-export function yieldTick(runtime: Runtime): Promise<void> {
+export function yieldTick(runtime: Pick<Runtime, 'defer'>): Promise<void> {
   return new Promise((resolve) => runtime.defer(resolve))
 }
 

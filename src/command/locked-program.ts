@@ -14,9 +14,9 @@ import { type ChildProcess, spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { isatty } from 'node:tty'
 import { inBackground } from '../base/background.js'
+import { pollUntil } from '../base/retry.js'
 import { keepProcessAlive, systemRuntime } from '../base/runtime.js'
 import { whenAborted } from '../base/signals.js'
-import { pause } from '../base/waiting.js'
 import { availableSignals, exitCodeOf, terminatingSignals } from './interruption.js'
 
 /** The time between SIGTERM and SIGKILL. */
@@ -86,9 +86,8 @@ export class LockedProgram {
 
   #terminate(): Promise<void> {
     this.#termination ??= (async () => {
-      const deadlineMs = systemRuntime.nowMs() + graceMs
       this.#signalAll('SIGTERM')
-      while (this.#signalAll(0) && systemRuntime.nowMs() < deadlineMs) await pause(systemRuntime, pollMs)
+      await pollUntil({ runtime: systemRuntime, delayMs: pollMs, timeoutMs: graceMs }, () => !this.#signalAll(0))
       this.#signalAll('SIGKILL')
     })()
     return this.#termination

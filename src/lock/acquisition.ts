@@ -16,7 +16,7 @@ import { type QuorateError, UnavailableError } from '../base/errors.js'
 import { hostName } from '../base/host-name.js'
 import { retry } from '../base/retry.js'
 import type { Runtime } from '../base/runtime.js'
-import { linkSignals } from '../base/signals.js'
+import { linkSignals, unlessAborted } from '../base/signals.js'
 import { type HandleContext, HeldLock } from './handle.js'
 import type { LegacyRecords } from './legacy-records.js'
 import {
@@ -30,7 +30,7 @@ import {
 } from './queue-entries.js'
 import type { Session } from './session.js'
 import type { SharedReads } from './shared-reads.js'
-import { ignore, retryPolicy, unlessAborted, watchChanges } from './waiting.js'
+import { ignore, retryPolicy, watchChanges } from './waiting.js'
 
 /** The state that the parts of one `Locks` object share. */
 export interface LockContext extends HandleContext {

@@ -6,19 +6,19 @@
 import { EventEmitter } from 'node:events'
 import { inBackground } from '../base/background.js'
 import { ClosedError, InvalidArgumentError, OutcomeUnknownError, UnavailableError } from '../base/errors.js'
+import { selfCheckingSignal } from '../base/held-time.js'
 import { describe } from '../base/options/messages.js'
 import { callback as isCallback, store } from '../base/options/option-kinds.js'
 import { checkArgument, checkOptions, noOptions, optionTable, takeOptions } from '../base/options/options.js'
 import { rememberOptions } from '../base/options/refusals.js'
 import { queueMicrotask, runtimeOf } from '../base/runtime.js'
 import { linkSignals, sharedController } from '../base/signals.js'
-import { pause } from '../base/waiting.js'
+import { waitAtMost } from '../base/waiting.js'
 import { yieldInLoops, yielding } from '../base/yielding.js'
 import type { KV, WaitOptions } from '../kv/kv.js'
 import { Acquisition, type LockContext } from './acquisition.js'
 import { LockElection } from './election.js'
 import { LockTimeoutError } from './errors.js'
-import { HeldGroup } from './group.js'
 import type { HeldLock } from './handle.js'
 import { inspectLock, inspectSemaphore, listLocks, releaseByToken, watchLock } from './inspection.js'
 import { LegacyRecords } from './legacy-records.js'
@@ -37,6 +37,7 @@ import type {
   Locks,
   LocksEvents,
   NamedLock,
+  ReleaseResult,
   RunOptions,
 } from './types.js'
 
@@ -346,10 +347,7 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
       this.#closed.abort(new ClosedError('The locks are closed'))
       for (const session of this.#sessions.values()) this.#context.trackTask(session.close())
     }
-    const finished = new AbortController()
-    const timeout = pause(this.#context.runtime, timeoutMs, finished.signal)
-    await Promise.race([timeout, this.#waitForTasks()])
-    finished.abort()
+    await waitAtMost(this.#context.runtime, timeoutMs, this.#waitForTasks())
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
@@ -382,3 +380,32 @@ function scopeOf(handle: LockHandle): LockScope {
   }
   return Object.defineProperty(scope, 'guard', { get: () => handle.guard() }) as LockScope
 }
+
+/** HeldGroup combines several locks into one handle, which is held for as long as all of them are. */
+class HeldGroup implements LockGroup {
+  readonly handles: readonly LockHandle[]
+  readonly signal: AbortSignal
+
+  constructor(handles: readonly LockHandle[]) {
+    this.handles = handles
+    // The link needs no release: the handles, and so their signals, live exactly as long as the group.
+    const lost = linkSignals(handles.map(({ signal }) => signal))
+    // Reading `held` makes each handle check the clocks and report a loss.
+    this.signal = selfCheckingSignal(lost, () => void this.held)
+  }
+
+  get held(): boolean {
+    return this.handles.every(({ held }) => held)
+  }
+
+  async release(): Promise<ReleaseResult> {
+    const results = await Promise.all(this.handles.map((handle) => handle.release()))
+    return results.find(({ released }) => !released) ?? { released: true }
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await this.release()
+  }
+}
+
+yieldInLoops(HeldGroup.prototype)

@@ -1,6 +1,7 @@
 /** The ways in which the lock layer waits: for an unavailable store to recover, and for keys to change. */
 
 import type { RetryOptions } from '../base/retry.js'
+import { backoff, jitter } from '../base/retry.js'
 import type { Runtime } from '../base/runtime.js'
 import { pause } from '../base/waiting.js'
 import type { KV, Watch, WatchOptions } from '../kv/kv.js'
@@ -12,23 +13,12 @@ const pollMs = 400
 
 export function ignore(): void {}
 
-/** Settles like the promise, or rejects with the signal's reason if it aborts first. The promise's work continues. */
-export function unlessAborted<Value>(promise: Promise<Value>, signal: AbortSignal): Promise<Value> {
-  return new Promise((resolve, reject) => {
-    const abort = () => reject(signal.reason)
-    if (signal.aborted) abort()
-    else signal.addEventListener('abort', abort, { once: true })
-    promise.then(resolve, reject).finally(() => signal.removeEventListener('abort', abort))
-  })
-}
-
 /**
  * The lock layer's retry policy: retry with exponential backoff and jitter for as long as the store is unavailable or
  * overloaded, until the signal aborts. A call whose outcome is unknown is not repeated.
  */
 export function retryPolicy(runtime: Runtime, signal: AbortSignal): RetryOptions {
-  const delayMs = (retries: number) =>
-    Math.min(firstRetryDelayMs * 2 ** retries, maxRetryDelayMs) * (0.5 + 0.5 * runtime.random())
+  const delayMs = (retries: number) => jitter(runtime, backoff(retries, firstRetryDelayMs, maxRetryDelayMs), 0.5, 1)
   return { runtime, signal, idempotent: false, delayMs }
 }
 
@@ -57,7 +47,7 @@ export async function* watchChanges(
     } finally {
       watch?.close().catch(ignore)
     }
-    await pause(runtime, pollMs * (0.5 + runtime.random()), signal)
+    await pause(runtime, jitter(runtime, pollMs, 0.5, 1.5), signal)
     yield 'check'
   }
 }

@@ -6,6 +6,7 @@
  */
 import { copyFile, mkdir, rename, rm, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
+import { yieldTick } from '../base/waiting.js'
 import { recordsOf } from './api/job.js'
 import { stagesOf } from './api/job-options.js'
 import type { JobResult } from './api/job-result.js'
@@ -53,7 +54,7 @@ export async function runInline(context: JobContext, signal: AbortSignal): Promi
       const result = await run()
       progress.taskFinished(task, attempt)
       // Yields to the event loop between tasks, so that the caller's timers and event handlers run.
-      await new Promise<void>((resolve) => runtime.defer(resolve))
+      await yieldTick(runtime)
       return result
     } catch (error) {
       const { code, message, at, stack, causes } = toFailure(error)

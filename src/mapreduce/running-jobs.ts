@@ -6,6 +6,7 @@
  */
 import { ClosedError } from '../base/errors.js'
 import { type LinkedSignal, linkSignals, sharedController, whenAborted } from '../base/signals.js'
+import { yieldTick } from '../base/waiting.js'
 import { JobCancelledError, JobFailedError } from './api/errors.js'
 import { JobEvents } from './api/events.js'
 import type { CheckedOptions } from './api/job-options.js'
@@ -124,9 +125,7 @@ export class RunningJobs {
     const events = new JobEvents()
     const controller = sharedController()
     // The job starts in a later tick, so that a caller who iterates over the handle at once sees every event.
-    const result = new Promise<void>((resolve) => runtime.defer(resolve)).then(() =>
-      this.#run({ ...origin, jobId, job, events }, controller),
-    )
+    const result = yieldTick(runtime).then(() => this.#run({ ...origin, jobId, job, events }, controller))
     const running: RunningJob = {
       name: job.job,
       startedMs: runtime.nowMs(),

@@ -1,6 +1,7 @@
 /** Decides what happens to a job after an attempt, and returns the writes for that. It does no I/O. */
 import { messageOf } from '../base/errors.js'
 import type { ResolvedOptions } from '../base/options/option-kinds.js'
+import { backoff } from '../base/retry.js'
 import type { Runtime } from '../base/runtime.js'
 import type { BatchOperation } from '../kv/kv.js'
 import type { Failure } from './errors.js'
@@ -55,7 +56,7 @@ export class Outcomes {
   failed(job: JobKey, record: JobRecord, { error, errorDetails, isUnrecoverable }: Failure): Outcome {
     const { maxAttempts, retryAfterMs, maxRetryAfterMs } = this.#settings
     const counted = countedAttempts(record)
-    const dueMs = this.#runtime.wallClockMs() + Math.min(retryAfterMs * 2 ** (counted - 1), maxRetryAfterMs)
+    const dueMs = this.#runtime.wallClockMs() + backoff(counted - 1, retryAfterMs, maxRetryAfterMs)
     return [
       { ...record, error, errorDetails },
       { ...record, error: error.slice(0, 50), errorDetails: undefined },

@@ -12,7 +12,7 @@ import { inBackground, notify, warnOfFailure } from '../base/background.js'
 import { ClosedError, InvalidArgumentError } from '../base/errors.js'
 import { checkOptions, noOptions, optionTable } from '../base/options/options.js'
 import { scopeMark } from '../base/options/refusals.js'
-import { isTransient } from '../base/retry.js'
+import { backoff, isTransient } from '../base/retry.js'
 import { keepProcessAlive, systemRuntime } from '../base/runtime.js'
 import { linkSignals, sharedController, whenAborted } from '../base/signals.js'
 import { overdue, pause, waitAtMost } from '../base/waiting.js'
@@ -243,7 +243,7 @@ export class QueueWorker implements AsyncDisposable {
   async #runSuspect(task: Task, claim: Claim): Promise<Outcome> {
     const { runtime } = this.#context
     const { slot } = task
-    const limitMs = Math.min(firstIsolationMs * 2 ** ((claim.record.excused ?? 1) - 1), maxIsolationMs)
+    const limitMs = backoff((claim.record.excused ?? 1) - 1, firstIsolationMs, maxIsolationMs)
     if (slot === undefined || !(await this.#isolation.drain(slot, limitMs))) {
       if (slot !== undefined) this.#isolation.share(slot)
       return this.#run(task, claim, false)

@@ -18,6 +18,7 @@ import { warnOfFailure } from '../base/background.js'
 import { ClosedError, CorruptionError, UnavailableError } from '../base/errors.js'
 import type { NodeId } from '../base/node-id.js'
 import { Pacer } from '../base/pacer.js'
+import { backoff } from '../base/retry.js'
 import { pause } from '../base/waiting.js'
 import type { NodeContext } from '../transport/rpc/node-context.js'
 import { ChunkPuller, type PullPolicy } from './chunk-puller.js'
@@ -104,7 +105,7 @@ export class SnapshotReceiver {
       ...options,
     }
     const { maxTransfers, repeatMs, giveUpMs } = this.#options
-    const resendMs = (resends: number) => Math.min(repeatMs * 2 ** resends, maxRepeatMs)
+    const resendMs = (resends: number) => backoff(resends, repeatMs, maxRepeatMs)
     this.#policy = { methods: SnapshotMethod, resendMs, giveUpMs }
     this.#queue = new PQueue({ concurrency: maxTransfers })
     this.#pacer = new Pacer(options.runtime, options.maxBytesPerSecond)

@@ -13,8 +13,9 @@
  *    session is being opened gets the same session.
  */
 import { inBackground } from '../base/background.js'
+import { ControlLoop } from '../base/control-loop.js'
 import { OverloadedError, UnavailableError } from '../base/errors.js'
-import type { Cancel, Runtime } from '../base/runtime.js'
+import type { Runtime } from '../base/runtime.js'
 import { pause } from '../base/waiting.js'
 import type { Configuration } from '../raft/types.js'
 import type { RequestMessenger, Sender } from '../transport/rpc/messenger.js'
@@ -100,10 +101,10 @@ export class SnapshotSender {
   /** For each group, the size of the last snapshot sent, and the end of its grace period. */
   readonly #ended = new Map<number, { readonly bytes: number; readonly untilMs: number }>()
   #nextSession: number
-  #cancelTimer: Cancel | null = null
-  #isClosed = false
+  readonly #loop: ControlLoop
 
   constructor(options: SnapshotSenderOptions) {
+    this.#loop = new ControlLoop(options.runtime, () => this.#expire())
     this.#options = {
       methods: SnapshotMethod,
       pauseMsAfter: (workMs) => workMs,
@@ -155,13 +156,13 @@ export class SnapshotSender {
 
   async #begin(peer: string, group: number, minIndex: number): Promise<Uint8Array> {
     const { runtime, maxSessions, idleMs, capture: captureOf } = this.#options
-    if (this.#isClosed) throw new UnavailableError('This node is closing')
+    if (this.#loop.signal.aborted) throw new UnavailableError('This node is closing')
     for (const [id, session] of this.#sessions)
       if (session.peer === peer && session.manifest.group === group) this.#end(id)
     if (this.#sessions.size + this.#opening.size >= maxSessions)
       throw new OverloadedError(`${maxSessions} snapshots are already being sent; try again later`)
     const capture = await captureOf(group, minIndex, peer)
-    if (this.#isClosed) {
+    if (this.#loop.signal.aborted) {
       capture.close()
       throw new UnavailableError('This node is closing')
     }
@@ -181,7 +182,7 @@ export class SnapshotSender {
       previous: null,
       busy: Promise.resolve(),
     })
-    this.#cancelTimer ??= runtime.schedule(idleMs, () => this.#expire())
+    this.#loop.wakeWithin(idleMs)
     return encodeManifest(manifest)
   }
 
@@ -223,13 +224,12 @@ export class SnapshotSender {
   }
 
   #expire(): void {
-    this.#cancelTimer = null
     const { runtime, idleMs, maxSessionMs } = this.#options
     const nowMs = runtime.nowMs()
     for (const [id, { startedMs, usedMs }] of this.#sessions) {
       if (nowMs - usedMs >= idleMs || nowMs - startedMs >= maxSessionMs) this.#end(id)
     }
-    if (this.#sessions.size > 0) this.#cancelTimer = runtime.schedule(idleMs / 2, () => this.#expire())
+    if (this.#sessions.size > 0) this.#loop.wakeWithin(idleMs / 2)
   }
 
   /** Ends all sessions of a group. */
@@ -240,8 +240,7 @@ export class SnapshotSender {
 
   /** Ends all sessions, and resolves when their reads have finished. */
   async close(): Promise<void> {
-    this.#isClosed = true
-    this.#cancelTimer?.()
+    this.#loop.close()
     const busy = [...this.#sessions.values()].map((session) => session.busy)
     for (const id of this.#sessions.keys()) this.#end(id)
     await Promise.allSettled([...busy, ...this.#opening.values()])

@@ -8,6 +8,7 @@
  */
 import { CorruptionError, UnavailableError } from '../base/errors.js'
 import type { Runtime } from '../base/runtime.js'
+import { waitAtMost } from '../base/waiting.js'
 import { SnapshotErrorCode } from './messages.js'
 import type { SnapshotCapture } from './sender.js'
 
@@ -38,12 +39,7 @@ export function verifiedReads({ replica, runtime, verified, isAllowed, read }: V
   // The receiver may never ask for a page.
   done.catch(() => {})
   const wait = async (timeoutMs: number): Promise<boolean> => {
-    if (isVerified) return true
-    let cancel = () => {}
-    const late = new Promise<void>((resolve) => {
-      cancel = runtime.schedule(timeoutMs, resolve)
-    })
-    await Promise.race([done, late]).finally(cancel)
+    if (!isVerified) await waitAtMost(runtime, timeoutMs, done)
     return isVerified
   }
   const guard = async <Result>(run: () => Promise<Result>): Promise<Result> => {

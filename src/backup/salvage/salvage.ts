@@ -12,6 +12,7 @@ import { messageOf, QuorateError } from '../../base/errors.js'
 import { checkOptions, noOptions, optionTable } from '../../base/options/options.js'
 import { systemRuntime } from '../../base/runtime.js'
 import { unlessAborted } from '../../base/signals.js'
+import { yieldTick } from '../../base/waiting.js'
 import { DamagedDatabase } from '../../engine/storage/leveldb/corruption/damaged-database.js'
 import { verifyFiles } from '../../engine/storage/leveldb/corruption/verify-files.js'
 import { isIndexKey, recordPrefixLength, valuePrefix } from '../../engine/storage/state/state-layout.js'
@@ -74,7 +75,7 @@ async function salvage(
   const pause = async () => {
     for (const finding of findings.pending.splice(0))
       await unlessAborted(Promise.resolve(options.onFinding?.(finding)), signal)
-    await new Promise<void>((resolve) => systemRuntime.defer(resolve))
+    await yieldTick(systemRuntime)
     signal.throwIfAborted()
   }
   let source: ReturnType<typeof lockSource> | undefined

@@ -8,6 +8,7 @@
  *    one therefore keeps each group's state.
  */
 import type { CorruptionError } from '../../base/errors.js'
+import { jitter } from '../../base/retry.js'
 import type { Runtime } from '../../base/runtime.js'
 import type { Host } from '../host.js'
 import type { Incarnations } from '../incarnations.js'
@@ -90,7 +91,7 @@ export class DatabaseReplacement {
     } finally {
       this.#isRunning = false
       // The delay is random, because two nodes that ask at the same time obstruct each other.
-      this.#nextAttemptMs = runtime.nowMs() + delayMs * runtime.random()
+      this.#nextAttemptMs = runtime.nowMs() + jitter(runtime, delayMs, 0, 1)
     }
   }
 }

@@ -10,10 +10,10 @@
  * 3. The checkpoint and the log are released before the outcome is reported.
  */
 import { CorruptionError, messageOf, UnavailableError } from '../../base/errors.js'
-import { retry } from '../../base/retry.js'
+import { pollUntil, retry } from '../../base/retry.js'
 import type { Runtime } from '../../base/runtime.js'
 import { sharedController, whenAborted } from '../../base/signals.js'
-import { pause } from '../../base/waiting.js'
+import { Waiters } from '../../base/waiting.js'
 import { ReplayedState } from '../replayed-state.js'
 import type { Replica } from '../replica.js'
 import type { HeldState } from '../snapshots.js'
@@ -60,7 +60,7 @@ export class DigestJob {
   #ready: { readonly index: () => number; readonly proceed: (index: number) => void } | null = null
   #result: DigestResult | null = null
   /** The requests that wait for the current step to end. */
-  readonly #waiting = new Set<() => void>()
+  readonly #waiters = new Waiters()
   #isUrgent = false
   #bytes = 0
   #fraction = 0
@@ -75,7 +75,7 @@ export class DigestJob {
       .catch((error: unknown) => this.#resultOfFailure(error))
       .then((result) => {
         this.#result = result
-        this.#wake()
+        this.#waiters.wakeAll()
       })
   }
 
@@ -87,7 +87,7 @@ export class DigestJob {
       this.#ready.proceed(index)
       this.#ready = null
     }
-    if (this.#result === null && this.#ready === null) await this.#nextEvent()
+    if (this.#result === null && this.#ready === null) await this.#waiters.wait(this.#environment.runtime, responseMs)
     if (step !== this.#step && this.#result?.outcome !== 'corrupt' && this.#result?.outcome !== 'none')
       return { outcome: 'none', reason: 'The steps of the digest were requested out of order' }
     if (this.#result !== null) return this.#result
@@ -186,12 +186,13 @@ export class DigestJob {
   /** Waits until `reached` returns at least `index`. */
   async #catchUp(index: number, reached: () => number): Promise<void> {
     const { runtime } = this.#environment
-    const endMs = runtime.nowMs() + catchUpMs
-    for (this.#checkRunning(); reached() < index; this.#checkRunning()) {
-      if (runtime.nowMs() >= endMs)
-        throw new UnavailableError(`The replica is behind: it did not reach index ${index} within ${catchUpMs} ms`)
-      await pause(runtime, catchUpPollMs, this.#controller.signal)
-    }
+    const polling = { runtime, delayMs: catchUpPollMs, timeoutMs: catchUpMs, signal: this.#controller.signal }
+    const isReached = await pollUntil(polling, () => {
+      this.#checkRunning()
+      return reached() >= index
+    })
+    if (!isReached)
+      throw new UnavailableError(`The replica is behind: it did not reach index ${index} within ${catchUpMs} ms`)
     this.#workingSinceMs = runtime.nowMs()
   }
 
@@ -221,24 +222,8 @@ export class DigestJob {
         resolve(next)
       }
       this.#ready = { index, proceed }
-      this.#wake()
+      this.#waiters.wakeAll()
     })
-  }
-
-  #nextEvent(): Promise<void> {
-    return new Promise((resolve) => {
-      const wake = () => {
-        this.#waiting.delete(wake)
-        cancel()
-        resolve()
-      }
-      const cancel = this.#environment.runtime.schedule(responseMs, wake)
-      this.#waiting.add(wake)
-    })
-  }
-
-  #wake(): void {
-    for (const wake of this.#waiting) wake()
   }
 }
 

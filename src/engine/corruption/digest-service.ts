@@ -12,7 +12,7 @@ import { inBackground } from '../../base/background.js'
 import { CorruptionError, messageOf, OverloadedError } from '../../base/errors.js'
 import { Pacer } from '../../base/pacer.js'
 import type { Cancel } from '../../base/runtime.js'
-import { pause } from '../../base/waiting.js'
+import { pause, yieldTick } from '../../base/waiting.js'
 import type { NodeContext } from '../../transport/rpc/node-context.js'
 import type { CallerLoad } from '../caller-load.js'
 import type { HeldState, Snapshots } from '../snapshots.js'
@@ -133,7 +133,7 @@ export class DigestService {
     const { engine, runtime } = this.#options
     if (!isUrgent && bytes > 0) return this.#backgroundPacer.consume(bytes, signal)
     const pauseMs = engine.load.pauseMsAfter(workMs)
-    return pauseMs > 0 ? pause(runtime, pauseMs, signal) : new Promise((resolve) => runtime.defer(resolve))
+    return pauseMs > 0 ? pause(runtime, pauseMs, signal) : yieldTick(runtime)
   }
 
   /** Cancels all jobs, and waits until they have stopped reading. Call it before the engine closes. */

@@ -13,9 +13,10 @@
  *    (database-replacement.ts).
  */
 import { inBackground } from '../../base/background.js'
+import { ControlLoop } from '../../base/control-loop.js'
 import { CorruptionError, storageFailure, UnavailableError } from '../../base/errors.js'
 import type { NodeId } from '../../base/node-id.js'
-import type { Cancel } from '../../base/runtime.js'
+import { backoff } from '../../base/retry.js'
 import type { NodeContext } from '../../transport/rpc/node-context.js'
 import type { Host } from '../host.js'
 import type { Incarnations } from '../incarnations.js'
@@ -59,11 +60,11 @@ export class Repairs {
   readonly #surveying = new Set<number>()
   readonly #surveys: StateSurveys
   readonly #replacement: DatabaseReplacement
-  #cancelPass: Cancel | null = null
-  #isClosed = false
+  readonly #loop: ControlLoop
 
   constructor(options: RepairsOptions) {
     this.#options = options
+    this.#loop = new ControlLoop(options.runtime, () => this.#reconcile())
     this.#surveys = new StateSurveys({ ...options, healthOf: (request) => this.#healthOf(request) })
     this.#replacement = new DatabaseReplacement({
       ...options,
@@ -145,7 +146,7 @@ export class Repairs {
   declareCorruptDatabase(error: CorruptionError): void {
     if (this.#replacement.isWanted) return
     this.#replacement.request(error)
-    this.#schedulePass(0)
+    this.#loop.wakeWithin(0)
   }
 
   /**
@@ -190,7 +191,7 @@ export class Repairs {
     }
     const { directory, onFailure } = this.#options
     await writeMark(directory.log, group, { damage, reason: error.message }).catch((cause: unknown) => {
-      if (!this.#isClosed) onFailure(storageFailure('The data directory', cause))
+      if (!this.#loop.signal.aborted) onFailure(storageFailure('The data directory', cause))
     })
   }
 
@@ -202,7 +203,7 @@ export class Repairs {
     inBackground(snapshots.stop(group))
     // Waiting watches would otherwise be answered only at their timeout.
     if (!state.isLastCopy) replica?.machine.watches.end('stopped')
-    this.#schedulePass(0)
+    this.#loop.wakeWithin(0)
     onFound(group, state.error)
   }
 
@@ -230,16 +231,12 @@ export class Repairs {
     return StateHealth.undecided
   }
 
-  #schedulePass(delayMs: number): void {
-    if (this.#isClosed) return
-    this.#cancelPass?.()
-    this.#cancelPass = this.#options.runtime.schedule(delayMs, () => {
-      if (this.#states.size === 0 && !this.#replacement.isWanted) return
-      for (const replica of this.#running)
-        if (this.#states.has(replica.group) && !this.#surveying.has(replica.group)) inBackground(this.#advance(replica))
-      inBackground(this.#replacement.attempt())
-      this.#schedulePass(passIntervalMs)
-    })
+  #reconcile(): void {
+    if (this.#states.size === 0 && !this.#replacement.isWanted) return
+    for (const replica of this.#running)
+      if (this.#states.has(replica.group) && !this.#surveying.has(replica.group)) inBackground(this.#advance(replica))
+    inBackground(this.#replacement.attempt())
+    this.#loop.wakeWithin(passIntervalMs)
   }
 
   /** Takes the next step for a corrupt replica. */
@@ -255,7 +252,7 @@ export class Repairs {
       },
     })
     this.#surveying.delete(group)
-    if (replica.stopped || this.#isClosed) return
+    if (replica.stopped || this.#loop.signal.aborted) return
     state.isLastCopy = this.#isLastCopy(replica, state, survey)
     const sound = nodesWith(survey, StateHealth.sound)
     if (sound.length === 0 && !state.isReadable) await handOver(replica, nodesWith(survey, StateHealth.readable))
@@ -288,7 +285,7 @@ export class Repairs {
     const sources = sound.filter((node) => state.sources?.includes(node) ?? true)
     const nowMs = runtime.nowMs()
     if (sources.length === 0 || nowMs < state.nextAttemptMs || snapshots.receiving(group) !== undefined) return
-    state.nextAttemptMs = nowMs + Math.min(passIntervalMs * 2 ** state.attempts, maxAttemptDelayMs)
+    state.nextAttemptMs = nowMs + backoff(state.attempts, passIntervalMs, maxAttemptDelayMs)
     snapshots.fetchReplacement(replica, sources[state.attempts++ % sources.length]!, () =>
       incarnations.restart(group, async () => {
         await this.forget(group)
@@ -299,7 +296,6 @@ export class Repairs {
 
   /** Starts no further work. */
   close(): void {
-    this.#isClosed = true
-    this.#cancelPass?.()
+    this.#loop.close()
   }
 }

@@ -17,8 +17,10 @@
  */
 
 import { fromLatin1, toLatin1 } from '../../base/bytes.js'
+import { ControlLoop } from '../../base/control-loop.js'
 import { CorruptionError } from '../../base/errors.js'
-import type { Cancel, Runtime } from '../../base/runtime.js'
+import type { Runtime } from '../../base/runtime.js'
+import { yieldTick } from '../../base/waiting.js'
 import { BarrierAction, encodeBarrierEntry } from '../../kv/codec/barrier-entry.js'
 import { metaGroup, metaShard, stampEntry } from '../../kv/codec/command.js'
 import { type ExpiryItem, ExpiryKind, encodeExpiryEntry, isExpired } from '../../kv/codec/expiry-entry.js'
@@ -86,26 +88,24 @@ interface Leadership {
 export class ExpiryService {
   readonly #options: ExpiryServiceOptions
   readonly #leaderships = new WeakMap<ServedReplica, Leadership>()
-  #cancelCheck: Cancel = () => {}
-  #closed = false
+  readonly #loop: ControlLoop
 
   constructor(options: ExpiryServiceOptions) {
     this.#options = options
-    this.#scheduleCheck()
+    this.#loop = new ControlLoop(options.runtime, () => this.#checkAll())
+    this.#loop.wakeWithin(checkIntervalMs)
   }
 
-  #scheduleCheck(delayMs = checkIntervalMs): void {
-    this.#cancelCheck = this.#options.runtime.schedule(delayMs, () => {
-      let nextMs = checkIntervalMs
-      for (const replica of this.#options.source.replicas) {
-        if (replica.isLeader && isServing(replica))
-          nextMs = Math.min(
-            nextMs,
-            readOrReport(replica, () => Math.min(this.#check(replica), this.#recover(replica))) ?? checkIntervalMs,
-          )
-      }
-      this.#scheduleCheck(Math.max(nextMs, minCheckIntervalMs))
-    })
+  #checkAll(): void {
+    let nextMs = checkIntervalMs
+    for (const replica of this.#options.source.replicas) {
+      if (replica.isLeader && isServing(replica))
+        nextMs = Math.min(
+          nextMs,
+          readOrReport(replica, () => Math.min(this.#check(replica), this.#recover(replica))) ?? checkIntervalMs,
+        )
+    }
+    this.#loop.wakeWithin(Math.max(nextMs, minCheckIntervalMs))
   }
 
   /** Starts the work that is due for a replica. Returns the milliseconds until the group's next known expiry. */
@@ -283,7 +283,7 @@ export class ExpiryService {
   }
 
   #isStillLeader(replica: ServedReplica, { term }: Leadership): boolean {
-    return !this.#closed && isServing(replica) && replica.isLeader && replica.term === term
+    return !this.#loop.signal.aborted && isServing(replica) && replica.isLeader && replica.term === term
   }
 
   async #searchSessions(replica: ServedReplica, leadership: Leadership): Promise<void> {
@@ -326,19 +326,14 @@ export class ExpiryService {
         if (!(await propose(replica, items))) return 0
         items = []
       }
-      if (++count % recordsPerSlice === 0) await this.#nextTick()
+      if (++count % recordsPerSlice === 0) await yieldTick(this.#options.runtime)
     }
     if (items.length > 0 && this.#isStillLeader(replica, leadership) && !(await propose(replica, items))) return 0
     return earliestMs
   }
 
-  #nextTick(): Promise<void> {
-    return new Promise((resolve) => this.#options.runtime.defer(resolve))
-  }
-
   close(): void {
-    this.#closed = true
-    this.#cancelCheck()
+    this.#loop.close()
   }
 }
 

@@ -15,6 +15,7 @@ import { ClosedError, InvalidArgumentError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
 import { checkOptions, noOptions, optionTable } from '../../base/options/options.js'
 import type { Runtime } from '../../base/runtime.js'
+import { yieldTick } from '../../base/waiting.js'
 import { yielding } from '../../base/yielding.js'
 import { expiryOf, incrementBy, keyBytes, leasesOf, listOf, valueBytes } from '../calls/kv-arguments.js'
 import { keysOf } from '../calls/kv-conveniences.js'
@@ -496,7 +497,7 @@ class PendingCalls {
           this.#onReadsEnded = resolve
         })
       endedReads = this.#endedReads
-      await new Promise<void>((resolve) => runtime.defer(resolve))
+      await yieldTick(runtime)
     } while (this.#writes.length > 0 || this.#begunReads > endedReads)
     return endedReads > awaitedReads
   }

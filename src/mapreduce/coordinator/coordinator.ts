@@ -10,6 +10,7 @@
  */
 import { rm } from 'node:fs/promises'
 import { isDeepStrictEqual } from 'node:util'
+import { ControlLoop } from '../../base/control-loop.js'
 import { ClosedError, InvalidArgumentError, messageOf, QuorateError, UnavailableError } from '../../base/errors.js'
 import { isTransient } from '../../base/retry.js'
 import { sharedController } from '../../base/signals.js'
@@ -70,10 +71,11 @@ export class Coordinator {
   #sink: Sink | undefined
   #plan: InputPlan | undefined
   #execution: Execution | undefined
-  #cancelTick: () => void = () => {}
+  readonly #loop: ControlLoop
 
   constructor(options: CoordinatorOptions) {
     this.#options = options
+    this.#loop = new ControlLoop(options.runtime, () => this.#tick())
     const { record } = options
     if (record !== undefined && record.epoch > 1) this.#recovery = new Recovery(options, record)
     this.#progress = new JobProgress(options, this.#recovery?.elapsedMs ?? 0)
@@ -248,7 +250,7 @@ export class Coordinator {
     const { directory, record, jobId } = this.#options
     this.#stopped.abort(this.#stopped.signal.reason ?? new UnavailableError(`Job ${jobId} has ended`))
     this.#execution?.scheduler.stop()
-    this.#cancelTick()
+    this.#loop.close()
     this.#nodes.stop()
     await this.#execution?.collector.stop()
     if (record?.writeError !== undefined) warnings.push(unrecordedWarning(record.writeError))
@@ -301,7 +303,7 @@ export class Coordinator {
   /** Runs once per heartbeat interval. Fails the job if no node can run it, and looks for tasks to start. */
   #tick(): void {
     if (this.#stopped.signal.aborted) return
-    const { runtime, timing, jobId, job } = this.#options
+    const { timing, jobId, job } = this.#options
     if (this.#nodes.noneHasJob) {
       const loadError = this.#nodes.all.find((node) => node.loadError !== undefined)?.loadError
       const names = stagesOf(job).map((stage) => stage.job)
@@ -315,7 +317,7 @@ export class Coordinator {
     this.#execution?.scheduler.speculate()
     // A waiting task may have become runnable without any event: shards move, and idle nodes start to steal work.
     this.#execution?.scheduler.schedule()
-    this.#cancelTick = runtime.schedule(timing.heartbeatMs, () => this.#tick())
+    this.#loop.wakeWithin(timing.heartbeatMs)
   }
 
   /** Handles a worker node's report that an attempt has ended. */

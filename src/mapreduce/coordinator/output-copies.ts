@@ -10,9 +10,9 @@
  */
 
 import PQueue from 'p-queue'
-import { inBackground, warnOfFailure } from '../../base/background.js'
+import { warnOfFailure } from '../../base/background.js'
 import { UnavailableError } from '../../base/errors.js'
-import { pause } from '../../base/waiting.js'
+import { pause, waitAtMost } from '../../base/waiting.js'
 import { RecordMethod } from '../protocol/methods.js'
 import { copyReply, copyRequest, type HeldAttempt, maxConcurrentCopies } from '../protocol/record-messages.js'
 import { attemptKey } from '../worker/task-outputs.js'
@@ -51,12 +51,8 @@ export class OutputCopies {
     this.#outputs.set(key, output)
     this.#ensureCopy(output)
     const { copying } = output
-    if (copying === undefined) return
-    await new Promise<void>((resolve) => {
-      // This leaves time to detect the loss of one holder.
-      const cancel = runtime.schedule(timing.nodeTimeoutMs * 2, resolve)
-      inBackground(copying.then(cancel).then(resolve))
-    })
+    // This leaves time to detect the loss of one holder.
+    if (copying !== undefined) await waitAtMost(runtime, timing.nodeTimeoutMs * 2, copying)
   }
 
   /** Finds a holder for each output that has none. Call it when nodes have joined or were lost. */

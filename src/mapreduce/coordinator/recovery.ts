@@ -10,7 +10,7 @@
 
 import { isDeepStrictEqual } from 'node:util'
 import { InvalidArgumentError, UnavailableError } from '../../base/errors.js'
-import { pause } from '../../base/waiting.js'
+import { pollUntil } from '../../base/retry.js'
 import type { Sender } from '../../transport/rpc/messenger.js'
 import type { Sink } from '../output/sink.js'
 import { type EarlierPlan, fixedRange, type InputPlan, type RangeSplit, type Split } from '../plan/splits.js'
@@ -113,10 +113,9 @@ export class Recovery {
     signal: AbortSignal,
   ): Promise<void> {
     const { runtime, timing } = this.#options
-    const deadlineMs = runtime.nowMs() + timing.nodeTimeoutMs
     const isMissing = ({ id, state }: WorkerNode): boolean => state === 'pending' && id !== previousCoordinator
-    while (nodes.all.some(isMissing) && runtime.nowMs() < deadlineMs)
-      await pause(runtime, timing.heartbeatMs / 10, signal)
+    const polling = { runtime, delayMs: timing.heartbeatMs / 10, timeoutMs: timing.nodeTimeoutMs, signal }
+    await pollUntil(polling, () => !nodes.all.some(isMissing))
     this.#acceptsInventories = false
   }
 

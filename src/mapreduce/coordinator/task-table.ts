@@ -15,6 +15,8 @@
  * 5. No task runs twice unless something failed or was lost.
  * 6. An attempt number that a previous coordinator may have used is not used again.
  */
+
+import { backoff, jitter } from '../../base/retry.js'
 import type { AttemptRecord } from '../api/errors.js'
 import { type Split, stageOf } from '../plan/splits.js'
 import type { RunReference } from '../protocol/task-messages.js'
@@ -357,7 +359,7 @@ export class TaskTable {
   #backoffMs(failures: number): number {
     const { initialMs, factor, maxMs } = this.#retry.backoff
     // The jitter of 50 to 100% keeps tasks that failed together from retrying together.
-    return Math.min(maxMs, initialMs * factor ** (failures - 1)) * (0.5 + this.#random() / 2)
+    return jitter({ random: this.#random }, backoff(failures - 1, initialMs, maxMs, factor), 0.5, 1)
   }
 
   /** Records that the output of a map's attempt is lost. Returns whether the map will run again. */

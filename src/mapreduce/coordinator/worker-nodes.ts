@@ -8,6 +8,8 @@
  * 2. A lost node is still polled, and returns in a new session when it responds.
  * 3. Peers that join while the job runs are used.
  */
+
+import { ControlLoop } from '../../base/control-loop.js'
 import { QuorateError } from '../../base/errors.js'
 import { JobFailedError } from '../api/errors.js'
 import { stagesOf } from '../api/job-options.js'
@@ -55,12 +57,12 @@ export class WorkerNodes {
   readonly #origins: JobOrigins
   readonly #nodes = new Map<string, WorkerNode>()
   readonly #cancels = new Map<string, () => void>()
-  #cancelDiscovery: () => void = () => {}
-  #closed = false
+  readonly #loop: ControlLoop
   #lastUsableMs: number
 
   constructor(options: CoordinatorOptions, listener: NodeListener) {
     this.#options = options
+    this.#loop = new ControlLoop(options.runtime, () => this.#discover())
     this.#listener = listener
     this.#origins = new JobOrigins(options)
     this.#lastUsableMs = options.runtime.nowMs()
@@ -71,8 +73,7 @@ export class WorkerNodes {
   }
 
   stop(): void {
-    this.#closed = true
-    this.#cancelDiscovery()
+    this.#loop.close()
     for (const cancel of this.#cancels.values()) cancel()
   }
 
@@ -96,7 +97,7 @@ export class WorkerNodes {
   }
 
   #discover(): void {
-    const { peers, runtime, timing } = this.#options
+    const { peers, timing } = this.#options
     for (const { id, address } of peers()) {
       const known = this.#nodes.get(id)
       if (known?.address === address) continue
@@ -122,14 +123,14 @@ export class WorkerNodes {
       this.#nodes.set(id, node)
       this.#poll(node)
     }
-    this.#cancelDiscovery = runtime.schedule(timing.heartbeatMs * 2, () => this.#discover())
+    this.#loop.wakeWithin(timing.heartbeatMs * 2)
   }
 
   #poll(node: WorkerNode): void {
     const { runtime, timing } = this.#options
     const usable = node.state === 'usable'
     void (usable ? this.#heartbeat(node) : this.#describe(node)).finally(() => {
-      if (this.#closed || this.#nodes.get(node.id) !== node) return
+      if (this.#loop.signal.aborted || this.#nodes.get(node.id) !== node) return
       // An unsuitable node can get the job only by restarting, so it is polled less often.
       const delayMs = node.state === 'unsuitable' ? timing.heartbeatMs * 10 : timing.heartbeatMs
       this.#cancels.set(
@@ -163,7 +164,7 @@ export class WorkerNodes {
     const { runtime } = this.#options
     try {
       const reply = await this.#requestDescription(node)
-      if (this.#closed || this.#nodes.get(node.id) !== node) return
+      if (this.#loop.signal.aborted || this.#nodes.get(node.id) !== node) return
       node.lastHeardMs = runtime.nowMs()
       node.missedRequests = 0
       node.incarnation = reply.incarnation
@@ -173,7 +174,7 @@ export class WorkerNodes {
         return
       }
       if (node.state === 'pending') await this.#listener.onFirstContact(node)
-      if (this.#closed || this.#nodes.get(node.id) !== node) return
+      if (this.#loop.signal.aborted || this.#nodes.get(node.id) !== node) return
       node.state = 'usable'
       node.loadError = undefined
       this.#lastUsableMs = runtime.nowMs()
@@ -202,11 +203,11 @@ export class WorkerNodes {
           timeoutMs,
         }),
       )
-      if (this.#closed || node.session !== session) return
+      if (this.#loop.signal.aborted || node.session !== session) return
       this.recordResponse(node, reply.incarnation)
       if (node.session === session) this.#listener.onAttempts(node, reply.attempts, sentMs)
     } catch {
-      if (this.#closed || node.session !== session) return
+      if (this.#loop.signal.aborted || node.session !== session) return
       // Several misses are required. Otherwise a stall of this process, after which all timers fire at once, would look
       // like the death of the other node.
       if (++node.missedRequests >= maxMissedHeartbeats && runtime.nowMs() - node.lastHeardMs >= timing.nodeTimeoutMs)

@@ -6,7 +6,7 @@
  * 1. The store is neither read nor written while the coordinators keep sending heartbeats.
  * 2. A job is taken over only after its ownership has expired, by exactly one node, and only by one that can run it.
  */
-import { sharedController } from '../../base/signals.js'
+import { ControlLoop } from '../../base/control-loop.js'
 import type { RunnerContext } from '../api/runner-context.js'
 import { type OrphanedJob, readRecord, recordedJobs } from './job-record.js'
 
@@ -25,19 +25,18 @@ export class Takeovers {
   readonly #context: RunnerContext
   readonly #takeOver: TakeOver
   readonly #monitored = new Map<string, MonitoredJob>()
-  #cancelCheck: (() => void) | undefined
+  readonly #checks: ControlLoop
   #cancelScan: (() => void) | undefined
-  #isClosed = false
-  readonly #closing = sharedController()
 
   constructor(context: RunnerContext, takeOver: TakeOver) {
     this.#context = context
     this.#takeOver = takeOver
+    this.#checks = new ControlLoop(context.runtime, () => this.#checkSilentJobs())
   }
 
   /** Records a message from a job's coordinator. `nodeId` is empty if the coordinator is unknown. */
   recordHeartbeat(jobId: string, nodeId: string): void {
-    if (this.#isClosed) return
+    if (this.#checks.signal.aborted) return
     const nowMs = this.#context.runtime.nowMs()
     const known = this.#monitored.get(jobId)
     if (known?.nodeId === nodeId) known.lastHeardMs = nowMs
@@ -52,12 +51,12 @@ export class Takeovers {
    * @param delayMs gives the store time to become available
    */
   scanForOrphans(delayMs: number): void {
-    if (this.#isClosed || this.#cancelScan !== undefined) return
+    if (this.#checks.signal.aborted || this.#cancelScan !== undefined) return
     const { kv, runtime } = this.#context
     this.#cancelScan = runtime.schedule(delayMs, async () => {
       this.#cancelScan = undefined
       try {
-        for await (const jobId of recordedJobs(kv, this.#closing.signal))
+        for await (const jobId of recordedJobs(kv, this.#checks.signal))
           if (!this.#monitored.has(jobId)) this.recordHeartbeat(jobId, '')
       } catch {
         // The store is not available yet.
@@ -79,22 +78,22 @@ export class Takeovers {
   }
 
   #scheduleCheck(): void {
-    if (this.#isClosed || this.#monitored.size === 0) return
+    if (this.#monitored.size > 0) this.#checks.wakeWithin(this.#context.timing.nodeTimeoutMs / 4)
+  }
+
+  #checkSilentJobs(): void {
     const { runtime, timing } = this.#context
-    this.#cancelCheck ??= runtime.schedule(timing.nodeTimeoutMs / 4, () => {
-      this.#cancelCheck = undefined
-      for (const [jobId, monitored] of this.#monitored)
-        if (!monitored.isChecking && runtime.nowMs() - monitored.lastHeardMs >= timing.nodeTimeoutMs)
-          void this.#check(jobId, monitored)
-      this.#scheduleCheck()
-    })
+    for (const [jobId, monitored] of this.#monitored)
+      if (!monitored.isChecking && runtime.nowMs() - monitored.lastHeardMs >= timing.nodeTimeoutMs)
+        void this.#check(jobId, monitored)
+    this.#scheduleCheck()
   }
 
   async #check(jobId: string, monitored: MonitoredJob): Promise<void> {
     monitored.isChecking = true
     try {
       const { owner, orphan } = await readRecord(this.#context.kv, jobId)
-      if (this.#isClosed || this.#monitored.get(jobId) !== monitored) return
+      if (this.#checks.signal.aborted || this.#monitored.get(jobId) !== monitored) return
       // The job has ended, or was never recorded.
       if (orphan === undefined) this.forget(jobId)
       else if (owner === undefined) {
@@ -111,9 +110,7 @@ export class Takeovers {
   }
 
   close(): void {
-    this.#isClosed = true
-    this.#closing.abort()
-    this.#cancelCheck?.()
+    this.#checks.close()
     this.#cancelScan?.()
     this.#monitored.clear()
   }

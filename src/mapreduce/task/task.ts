@@ -13,6 +13,7 @@ import { join } from 'node:path'
 import { asBuffer, isBytes } from '../../base/bytes.js'
 import { messageOf } from '../../base/errors.js'
 import { systemRuntime } from '../../base/runtime.js'
+import { yieldTick } from '../../base/waiting.js'
 import type { OutputFormat, RecordKind } from '../api/data-formats.js'
 import type { AnyJob, JobKey, TaskContext } from '../api/job.js'
 import type { TaskTotals } from '../api/job-result.js'
@@ -266,5 +267,5 @@ function failureAtKey(key: JobKey, cause: unknown): TaskFailure {
 
 /** Waits for one event loop tick, so that pairs still count that an unawaited promise emits without delay. */
 function yieldToEventLoop(): Promise<void> {
-  return new Promise((resolve) => systemRuntime.defer(resolve))
+  return yieldTick(systemRuntime)
 }

@@ -1,5 +1,6 @@
 /** Divides long synchronous work into time slices, so that the event loop can run in between. */
 import { systemRuntime } from '../../base/runtime.js'
+import { yieldTick } from '../../base/waiting.js'
 
 /** The longest time for which the event loop is blocked. A Raft leader in the same process must send its heartbeats. */
 const maxSliceMs = 5
@@ -13,7 +14,7 @@ export class TimeSlice {
   }
 
   async next(): Promise<void> {
-    await new Promise<void>((resolve) => systemRuntime.defer(resolve))
+    await yieldTick(systemRuntime)
     this.#startMs = systemRuntime.nowMs()
   }
 }

@@ -11,7 +11,7 @@ import { type FileHandle, open } from 'node:fs/promises'
 import { join } from 'node:path'
 import PQueue from 'p-queue'
 import { InvalidArgumentError, messageOf, QuorateError, UnavailableError } from '../../base/errors.js'
-import { isTransient } from '../../base/retry.js'
+import { backoff, isTransient } from '../../base/retry.js'
 import type { Runtime } from '../../base/runtime.js'
 import { pause } from '../../base/waiting.js'
 import { limits } from '../api/limits.js'
@@ -74,7 +74,7 @@ export async function requestBytes(
     } catch (error) {
       context.signal.throwIfAborted()
       if (!isTransient(error, { idempotent: false }) || tries >= maxTries) throw error
-      await pause(context.runtime, firstRetryDelayMs * 4 ** (tries - 1), context.signal)
+      await pause(context.runtime, backoff(tries - 1, firstRetryDelayMs, Number.POSITIVE_INFINITY, 4), context.signal)
     }
   }
 }

@@ -10,9 +10,9 @@
  * 5. The output of an attempt that the coordinator does not need is removed.
  */
 import { join } from 'node:path'
+import { ControlLoop } from '../../base/control-loop.js'
 import { ClosedError, CorruptionError, InvalidArgumentError, OverloadedError, QuorateError } from '../../base/errors.js'
-import { retry } from '../../base/retry.js'
-import { sharedController } from '../../base/signals.js'
+import { backoff, retry } from '../../base/retry.js'
 import { pause } from '../../base/waiting.js'
 import type { KeyLike } from '../../kv/kv.js'
 import type { Sender } from '../../transport/rpc/messenger.js'
@@ -74,13 +74,13 @@ export class WorkerService {
   readonly #jobs = new Map<string, WorkerJob>()
   readonly #ended = new Map<string, number>()
   readonly #descriptions = new Map<string, Promise<JobDescription>>()
-  readonly #closing = sharedController()
   readonly #restored: Promise<void>
-  #cancelMonitor: () => void = () => {}
+  readonly #loop: ControlLoop
   readonly #cleanups = new Set<Promise<unknown>>()
 
   constructor(options: WorkerServiceOptions) {
     this.#options = options
+    this.#loop = new ControlLoop(options.runtime, () => this.#endAbandonedJobs())
     this.#pool = new ProcessPool(options)
     this.#describer = new ProcessPool({ ...options, workers: 1 })
     this.#budget = new MemoryBudget(options.outputMemoryBytes)
@@ -121,7 +121,7 @@ export class WorkerService {
       // The decoded request outlives the message, so it must not be a view of the message's buffer.
       copyReply.encode({ isStored: await this.#copy(from, copyRequest.decode(copyBytes(payload))) }),
     )
-    this.#monitorCoordinators()
+    this.#loop.start(this.#options.timing.coordinatorTimeoutMs / 3)
   }
 
   async #restore(): Promise<void> {
@@ -150,7 +150,7 @@ export class WorkerService {
   }
 
   async #describe(name: string): Promise<Uint8Array> {
-    this.#closing.signal.throwIfAborted()
+    this.#loop.signal.throwIfAborted()
     const { incarnation, workers, jobs } = this.#options
     const known = workers > 0 && Object.hasOwn(jobs, name)
     return describeReply.encode({ incarnation, workers, job: known ? await this.#description(name) : undefined })
@@ -161,7 +161,7 @@ export class WorkerService {
     if (description === undefined) {
       const pool = this.#pool.load < this.#options.workers ? this.#pool : this.#describer
       const job = referenceTo(this.#options.jobs, { job: name, params: valueToBytes(null) })
-      const options = { timeoutMs: loadTimeoutMs, signal: this.#closing.signal }
+      const options = { timeoutMs: loadTimeoutMs, signal: this.#loop.signal }
       description = pool
         .run(async () => ({ kind: 'describe', job }), options)
         .then((response) => {
@@ -183,7 +183,7 @@ export class WorkerService {
 
   /** Returns the job that a coordinator's request is for, and creates it on the first request. */
   #jobFor(from: Sender, request: Omit<CopyRequest, 'held'>): WorkerJob {
-    if (this.#closing.signal.aborted) throw new ClosedError('The node is closed')
+    if (this.#loop.signal.aborted) throw new ClosedError('The node is closed')
     if ((this.#ended.get(request.jobId) ?? 0) >= request.session)
       throw new QuorateError('JOB_ENDED', `Job ${request.jobId} has ended on this node`, false)
     let job = this.#jobs.get(request.jobId)
@@ -239,7 +239,8 @@ export class WorkerService {
     let payload = reportRequest.encode({ jobId: job.id, session, ...name, outcome })
     let isRefused = false
     let hasCauses = outcome.kind === 'failed' && outcome.causes !== undefined
-    for (let delayMs = reportDelayMs.first; !signal.aborted; delayMs = Math.min(delayMs * 2, reportDelayMs.last)) {
+    for (let retries = 0; !signal.aborted; retries++) {
+      const delayMs = backoff(retries, reportDelayMs.first, reportDelayMs.last)
       try {
         const { verdict } = reportReply.decode(
           await messenger.request(job.coordinator.address, Method.report, payload, { timeoutMs: 5000, signal }),
@@ -312,7 +313,7 @@ export class WorkerService {
   }
 
   #heartbeat(from: Sender, { jobId, session }: { jobId: string; session: number }): Uint8Array {
-    this.#closing.signal.throwIfAborted()
+    this.#loop.signal.throwIfAborted()
     const job = this.#jobs.get(jobId)
     job?.acceptMessage(from, session, this.#options.runtime.nowMs())
     this.#options.onHeartbeat(jobId, from.nodeId)
@@ -335,22 +336,19 @@ export class WorkerService {
     task.catch(() => {}).finally(() => this.#cleanups.delete(task))
   }
 
-  /** Periodically ends the jobs whose coordinator is gone. */
-  #monitorCoordinators(): void {
+  /** Ends the jobs whose coordinator is gone. */
+  #endAbandonedJobs(): void {
     const { runtime } = this.#options
     const { coordinatorTimeoutMs } = this.#options.timing
-    this.#cancelMonitor = runtime.schedule(coordinatorTimeoutMs / 3, () => {
-      const nowMs = runtime.nowMs()
-      for (const job of this.#jobs.values())
-        if (!job.closed && job.isAbandoned(nowMs, coordinatorTimeoutMs)) this.#background(this.#abandon(job, nowMs))
-      this.#monitorCoordinators()
-    })
+    const nowMs = runtime.nowMs()
+    for (const job of this.#jobs.values())
+      if (!job.closed && job.isAbandoned(nowMs, coordinatorTimeoutMs)) this.#background(this.#abandon(job, nowMs))
   }
 
   async #abandon(job: WorkerJob, nowMs: number): Promise<void> {
     const { kv, timing } = this.#options
     const mayWait = job.isDetached && !job.isAbandoned(nowMs, timing.record.keepMs)
-    if (mayWait && (await isRecorded(kv, job.id, this.#closing.signal))) return
+    if (mayWait && (await isRecorded(kv, job.id, this.#loop.signal))) return
     if (job.outputPrefix !== undefined) this.discardOutput(job.outputPrefix, job.id)
     await this.#end(job.id, new ClosedError(`The coordinator of job ${job.id} has stopped sending heartbeats`))
   }
@@ -359,7 +357,7 @@ export class WorkerService {
   discardOutput(prefix: KeyLike, generation: string): void {
     const { kv, runtime } = this.#options
     const timing = this.#options.timing.claim
-    const { signal } = this.#closing
+    const { signal } = this.#loop
     const discard = async (): Promise<void> => {
       while (await isRecorded(kv, generation, signal)) await pause(runtime, timing.expiryMs, signal)
       await discardDeadOutput({ kv, prefix, generation, runtime, timing }, signal)
@@ -370,8 +368,7 @@ export class WorkerService {
   /** Stops all attempts and task processes, and removes the data of all jobs that are not detached. Idempotent. */
   async close(): Promise<void> {
     const reason = new ClosedError('The node is closed')
-    this.#closing.abort(reason)
-    this.#cancelMonitor()
+    this.#loop.close(reason)
     await this.#restored
     await Promise.all([...this.#jobs.values()].map((job) => job.leave(reason)))
     this.#jobs.clear()

@@ -9,9 +9,10 @@ import { getDefaultResultOrder } from 'node:dns'
 import { getDefaultAutoSelectFamily } from 'node:net'
 import { MessageChannel, receiveMessageOnPort, type Worker } from 'node:worker_threads'
 import { notify } from '../../base/background.js'
+import { ControlLoop } from '../../base/control-loop.js'
 import { ClosedError, messageOf, QuorateError } from '../../base/errors.js'
 import { moduleUrl, requireDependency } from '../../base/package-files.js'
-import { type Cancel, systemRuntime } from '../../base/runtime.js'
+import { systemRuntime } from '../../base/runtime.js'
 import { startThread } from '../../base/threads.js'
 import { attachCopy, type TransportHandle, transportsInUse } from '../../transport/portable.js'
 import type { Address, Transport } from '../../transport/transport.js'
@@ -53,7 +54,7 @@ export class EngineThread {
   readonly #handle: TransportHandle
   #isOpen = false
   #isRelaying = false
-  #cancelPoll: Cancel | undefined
+  readonly #patchPolls = new ControlLoop(systemRuntime, () => this.followPatches())
   #isStopping = false
 
   /** Throws if no thread can be started. The transport must be portable. */
@@ -124,11 +125,8 @@ export class EngineThread {
   setOpen(address: Address): void {
     this.#isOpen = true
     this.#handle.setAddress(address)
-    const poll = () => {
-      this.followPatches()
-      this.#cancelPoll = systemRuntime.schedule(patchPollMs, poll)
-    }
-    poll()
+    this.followPatches()
+    this.#patchPolls.start(patchPollMs)
   }
 
   /** Sends the node's frames through the application's transport object for as long as its `send` is replaced. */
@@ -141,7 +139,7 @@ export class EngineThread {
   /** Ends the thread, and gives the transport back to the application. */
   async stop(): Promise<void> {
     this.#isStopping = true
-    this.#cancelPoll?.()
+    this.#patchPolls.close()
     this.link.close(new ClosedError('The node is closed'))
     await this.#worker.terminate()
     this.#handle.detach()

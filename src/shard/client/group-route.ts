@@ -12,6 +12,7 @@
  * 4. The last failure of each node is remembered until the group responds, for use in timeout errors.
  */
 import type { NodeId } from '../../base/node-id.js'
+import { backoff, jitter } from '../../base/retry.js'
 import type { Cancel, Runtime } from '../../base/runtime.js'
 import type { Operation, ReadOperation, SingleOperation, WriteOperation } from './operations.js'
 
@@ -66,7 +67,7 @@ export class GroupRoute {
   readonly #failures = new Map<NodeId, string>()
   #leader: NodeId | null = null
   #rotation: number
-  #backoffMs = initialBackoffMs
+  #backoffs = 0
   /** The number of leader hints that were followed since the last successful reply. */
   #hops = 0
   #cancelBackoff: Cancel | null = null
@@ -164,7 +165,7 @@ export class GroupRoute {
   /** Records that a node has served a request, and is therefore the leader. */
   confirm(target: NodeId): void {
     this.#leader = target
-    this.#backoffMs = initialBackoffMs
+    this.#backoffs = 0
     this.#hops = 0
     this.timeoutMultiplier = 1
     this.#nonHostUntilMs.clear()
@@ -229,8 +230,7 @@ export class GroupRoute {
   backOff(): void {
     if (this.#cancelBackoff !== null) return
     const { runtime, onReady } = this.#options
-    const delayMs = this.#backoffMs * (0.5 + runtime.random())
-    this.#backoffMs = Math.min(this.#backoffMs * 2, maxBackoffMs)
+    const delayMs = jitter(runtime, backoff(this.#backoffs++, initialBackoffMs, maxBackoffMs), 0.5, 1.5)
     this.#cancelBackoff = runtime.schedule(delayMs, () => {
       this.#cancelBackoff = null
       onReady()

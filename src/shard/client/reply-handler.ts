@@ -10,6 +10,7 @@
 import { asBuffer } from '../../base/bytes.js'
 import type { Reader } from '../../base/codec.js'
 import { CorruptionError, OverloadedError, QuorateError, RefusedError } from '../../base/errors.js'
+import { jitter } from '../../base/retry.js'
 import { queueMicrotask, type Runtime } from '../../base/runtime.js'
 import { describeCause, ReplyCause, readUnreadable } from '../../engine/service/replies.js'
 import { type CommandResult, CommandStatus, lockedVersion } from '../../kv/codec/command.js'
@@ -232,7 +233,7 @@ export class ReplyHandler {
 
   #retryLater(operations: readonly Operation[]): void {
     const { runtime } = this.#options
-    runtime.schedule(ownerRetryDelayMs * (0.5 + runtime.random()), () => this.#options.retry(operations))
+    runtime.schedule(jitter(runtime, ownerRetryDelayMs, 0.5, 1.5), () => this.#options.retry(operations))
   }
 
   /**

@@ -10,7 +10,8 @@
  * 3. A watch whose buffer is full is suspended until the buffer has been consumed. It then returns as a newcomer.
  */
 import { RefusedError } from '../../base/errors.js'
-import { isTransient } from '../../base/retry.js'
+import { backoff, isTransient } from '../../base/retry.js'
+import { pause } from '../../base/waiting.js'
 import {
   type HistoryEvent,
   HistoryMissingError,
@@ -165,7 +166,7 @@ export class WatchGroup {
    */
   async #poll(request: PollRequest): Promise<WatchPage | null> {
     const { signal } = this.#stop
-    for (let backoffMs = initialBackoffMs; ; backoffMs = Math.min(backoffMs * 2, maxBackoffMs)) {
+    for (let retries = 0; ; retries++) {
       try {
         const page = await this.#hub.poll(this.#group, this.#node, request, signal)
         this.#node = page.node
@@ -185,22 +186,9 @@ export class WatchGroup {
           for (const watch of [...this.#inSync, ...others.flatMap((watches) => [...watches.keys()])]) watch.fail(error)
           return null
         }
-        await this.#pause(backoffMs)
+        await pause(this.#hub.runtime, backoff(retries, initialBackoffMs, maxBackoffMs), signal).catch(() => {})
       }
     }
-  }
-
-  #pause(delayMs: number): Promise<void> {
-    const { signal } = this.#stop
-    return new Promise((resolve) => {
-      const end = () => {
-        cancel()
-        signal.removeEventListener('abort', end)
-        resolve()
-      }
-      const cancel = this.#hub.runtime.schedule(delayMs, end)
-      signal.addEventListener('abort', end, { once: true })
-    })
   }
 
   /** Polls for as long as any watch is active. */

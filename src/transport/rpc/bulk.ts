@@ -20,6 +20,7 @@
  *    to which the chunks were sent.
  */
 import { CorruptionError } from '../../base/errors.js'
+import { backoff } from '../../base/retry.js'
 import type { Runtime } from '../../base/runtime.js'
 import { varintBytes } from '../../base/varint.js'
 import { Deadline, type Deadlines } from './deadlines.js'
@@ -212,7 +213,7 @@ export class OutgoingStreams {
     const expectedMs = 2 * this.#roundTripMs
     this.#options.deadlines.add(
       stream,
-      Math.min(Math.max(maxResendMs, expectedMs), Math.max(firstResendMs, expectedMs) * 2 ** stream.resends),
+      backoff(stream.resends, Math.max(firstResendMs, expectedMs), Math.max(maxResendMs, expectedMs)),
     )
   }
 

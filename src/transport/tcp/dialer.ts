@@ -15,6 +15,7 @@
 
 import { connect as dialPlain, type Socket } from 'node:net'
 import { notify } from '../../base/background.js'
+import { backoff, jitter } from '../../base/retry.js'
 import type { Cancel } from '../../base/runtime.js'
 import type { Address } from '../transport.js'
 import { TcpConnection } from './connection.js'
@@ -200,8 +201,8 @@ export class Dialer {
     route.queuedBytes = 0
     const isDown = reason === 'ECONNREFUSED'
     const ceilingMs = isDown ? maxRefusedBackoffMs : maxBackoffMs
-    const backoffMs = Math.min(ceilingMs, firstBackoffMs * 2 ** Math.min(route.failures++, 10))
-    route.nextDialMs = runtime.nowMs() + backoffMs * (0.5 + runtime.random() / 2)
+    const backoffMs = backoff(route.failures++, firstBackoffMs, ceilingMs)
+    route.nextDialMs = runtime.nowMs() + jitter(runtime, backoffMs, 0.5, 1)
     this.#endpoint.emitPeerState(route.address, isRefused ? 'refused' : 'lost', reason, isDown)
   }
 

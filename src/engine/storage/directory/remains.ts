@@ -2,6 +2,7 @@
 import { join } from 'node:path'
 import { fromLatin1, toLatin1 } from '../../../base/bytes.js'
 import type { Runtime } from '../../../base/runtime.js'
+import { yieldTick } from '../../../base/waiting.js'
 import { DamagedDatabase } from '../leveldb/corruption/damaged-database.js'
 import type { SalvageContext } from '../leveldb/corruption/items.js'
 import { areaPrefix } from '../state/state-area.js'
@@ -43,8 +44,7 @@ async function salvageKeys(
   location: string,
   keys: readonly Uint8Array[],
 ): Promise<(Uint8Array | undefined)[]> {
-  const nextTick = () => new Promise<void>((resolve) => runtime.defer(resolve))
-  const database = await DamagedDatabase.open(location, checksumsOnly, nextTick).catch(() => undefined)
+  const database = await DamagedDatabase.open(location, checksumsOnly, () => yieldTick(runtime)).catch(() => undefined)
   return keys.map((key) => {
     try {
       return database?.get(toLatin1(key)).value ?? undefined

@@ -10,6 +10,7 @@
 import { fromLatin1 } from '../../../base/bytes.js'
 import { ClosedError, CorruptionError } from '../../../base/errors.js'
 import type { Runtime } from '../../../base/runtime.js'
+import { pause } from '../../../base/waiting.js'
 import { type Database, readPage } from '../leveldb/database.js'
 import { AreaWriter } from './area-writer.js'
 import { type Area, areaPrefix, clearArea, readCurrentArea, setCurrentArea } from './state-area.js'
@@ -99,8 +100,8 @@ export class AreaPair {
 
   #clear(pauseMs: number): Promise<void> {
     const { database, group, runtime } = this.#options
-    const pause = () => new Promise<boolean>((resolve) => runtime.schedule(pauseMs, () => resolve(!this.#isClosed)))
-    return clearArea(database, group, this.#standby, pause)
+    const pace = () => pause(runtime, pauseMs).then(() => !this.#isClosed)
+    return clearArea(database, group, this.#standby, pace)
   }
 
   /** Clears the standby area for a new snapshot. Rejects with ClosedError after `close`. */

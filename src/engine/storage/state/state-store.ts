@@ -16,7 +16,9 @@
  */
 import { Writer } from '../../../base/codec.js'
 import { CorruptionError, QuorateError, storageFailure } from '../../../base/errors.js'
+import { jitter } from '../../../base/retry.js'
 import type { Runtime } from '../../../base/runtime.js'
+import { yieldTick } from '../../../base/waiting.js'
 import type { Database } from '../leveldb/database.js'
 import { writeU64 } from '../leveldb/u64.js'
 import { AreaPair } from './area-pair.js'
@@ -264,7 +266,7 @@ export class StateStore {
     if (this.#isFull) this.#due = true
     else if (index !== this.#flushedIndex && this.#cancelTimer === null && !this.#options.isReadOnly) {
       const { runtime, flushAfterMs } = this.#options
-      this.#cancelTimer = runtime.schedule(flushAfterMs * (1 - runtime.random() / 4), () => this.#onTimer())
+      this.#cancelTimer = runtime.schedule(jitter(runtime, flushAfterMs, 0.75, 1), () => this.#onTimer())
     }
     this.flushIfDue()
   }
@@ -316,7 +318,7 @@ export class StateStore {
   }
 
   async #flush(slots: readonly Slot[], appliedIndex: number): Promise<void> {
-    const { database, pace = () => this.#nextTick() } = this.#options
+    const { database, pace = () => yieldTick(this.#options.runtime) } = this.#options
     const { prefix } = this.#areas
     const batch = new RecordBatch(database.batch())
     let sliceRecords = 0
@@ -329,14 +331,14 @@ export class StateStore {
       if (++sliceRecords < recordsPerSlice && batch.bytes - sliceStart < bytesPerSlice) continue
       sliceRecords = 0
       sliceStart = batch.bytes
-      await (this.#isUrgent ? this.#nextTick() : pace())
+      await (this.#isUrgent ? yieldTick(this.#options.runtime) : pace())
     }
     batch.put(prefix + appliedKey, writeU64(new Writer(8), appliedIndex).finish())
     await batch.write()
     this.#flushedIndex = appliedIndex
     this.#table.thaw()
     for (let slice = 0; this.#table.shrink(); slice++)
-      if (slice % recordsPerSlice === recordsPerSlice - 1) await this.#nextTick()
+      if (slice % recordsPerSlice === recordsPerSlice - 1) await yieldTick(this.#options.runtime)
   }
 
   /**
@@ -345,10 +347,6 @@ export class StateStore {
    */
   get #isUrgent(): boolean {
     return this.#closed || this.#unflushedBytes > this.#options.flushBytes / 2
-  }
-
-  #nextTick(): Promise<void> {
-    return new Promise((resolve) => this.#options.runtime.defer(resolve))
   }
 
   /** Prevents all further flushes, because the changes in memory must not be stored. */

@@ -8,6 +8,7 @@
  */
 import { toLatin1 } from '../../../base/bytes.js'
 import { RefusedError } from '../../../base/errors.js'
+import { backoff, jitter } from '../../../base/retry.js'
 import type { Runtime } from '../../../base/runtime.js'
 import { pause } from '../../../base/waiting.js'
 import { transactionIdBytes } from '../../../kv/codec/commit-step.js'
@@ -18,6 +19,7 @@ import { ShardsMovedError } from '../operations.js'
 import { getOrCreate, type TransactionRequests } from './requests.js'
 
 /** The longest pause of a call that cannot reserve. */
+const firstBackoffMs = 2
 const maxBackoffMs = 100
 
 export interface ContenderOptions {
@@ -41,7 +43,7 @@ export class Contender {
   readonly #groups = new Set<number>()
   /** Increases whenever the reservations may differ from the previous ones. */
   #version = 0
-  #backoffMs = 1
+  #backoffs = 0
 
   constructor(options: ContenderOptions) {
     const { runtime, tickets } = options
@@ -58,8 +60,8 @@ export class Contender {
     // Every round asks all groups, so that the reservations that are granted already do not expire.
     while (status === ReservationStatus.waiting) status = await this.#reserveAll(access, holdMs, remaining)
     if (status === ReservationStatus.granted) return
-    this.#backoffMs = Math.min(2 * this.#backoffMs, maxBackoffMs)
-    await pause(runtime, runtime.random() * this.#backoffMs, remaining().signal)
+    const backoffMs = backoff(this.#backoffs++, firstBackoffMs, maxBackoffMs)
+    await pause(runtime, jitter(runtime, backoffMs, 0, 1), remaining().signal)
   }
 
   /** Resolves to the worst status of all groups. */

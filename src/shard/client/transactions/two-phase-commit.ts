@@ -11,6 +11,7 @@
 
 import { toLatin1 } from '../../../base/bytes.js'
 import { OutcomeUnknownError, UnavailableError } from '../../../base/errors.js'
+import { jitter } from '../../../base/retry.js'
 import type { Runtime } from '../../../base/runtime.js'
 import { pause } from '../../../base/waiting.js'
 import type { AwaitWithin } from '../../../kv/calls/kv-conveniences.js'
@@ -96,7 +97,7 @@ export class TwoPhaseCommit {
           run = { ...run, isHomeAlone: true }
           break
         case StepOutcome.full:
-          await pause(runtime, runtime.random() * maxFullPauseMs, remaining().signal)
+          await pause(runtime, jitter(runtime, maxFullPauseMs, 0, 1), remaining().signal)
           break
         default:
           throw outcome === StepOutcome.leaseLost ? leaseLostError() : leaseFullError()
