@@ -199,6 +199,25 @@ describe('a snapshot transfer', () => {
       expect(sender.sentBytes(group)).to.equal(0)
     }))
 
+  it('requests a corrupt chunk again, without restarting the transfer', () =>
+    withTransfers(async (transfers) => {
+      const { source } = await transfers.sender('a')
+      const { messenger } = await transfers.world.node('y', { nodeId: 'y' })
+      const request = messenger.request.bind(messenger)
+      let replies = 0
+      messenger.request = async (...parameters) => {
+        const reply = Uint8Array.from(await request(...parameters))
+        // The first reply is the manifest.
+        if (++replies === 3) reply[reply.length - 1]! ^= 1
+        return reply
+      }
+      await transfers.start({ nodeId: 'y', messenger })
+      transfers.offer('a')
+      await transfers.until(() => transfers.receiver.status(group) === undefined)
+      expect(transfers.retries).to.deep.equal([])
+      expect(texts(transfers.target.installed[0]!.records)).to.deep.equal(texts(source.records))
+    }))
+
   it('stays within its rate limit, and holds at most two chunks at a time', () =>
     withTransfers(async (transfers) => {
       const { source } = await transfers.sender('a')
