@@ -54,6 +54,16 @@ describe('the structure of the source', () => {
     expect(others.flatMap(clockViolations)).to.deep.equal([])
   })
 
+  it('has no two classes with the same name', () => {
+    const names = sources.flatMap(({ text }) => text.match(/(?<=^(?:export )?(?:abstract )?class )\w+/gm) ?? [])
+    expect(names).to.include('Membership')
+    expect(names.filter((name, at) => names.indexOf(name) !== at)).to.deep.equal([])
+  })
+
+  it('spreads no object literal, which would hide a misspelled property from the compiler', () => {
+    expect(sources.filter(({ text }) => text.includes('...{')).map(({ path }) => path)).to.deep.equal([])
+  })
+
   it('uses import.meta in one module, because bundling moves code', () => {
     // Comments and messages mention it too.
     const usesMeta = (node: ts.Node): boolean =>

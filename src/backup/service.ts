@@ -74,11 +74,9 @@ export class BackupService {
 
   constructor(options: BackupServiceOptions) {
     this.#options = options
-    const { messenger, runtime, chunkBytes } = options
+    const { messenger } = options
     this.#sender = new SnapshotSender({
-      messenger,
-      runtime,
-      chunkBytes,
+      ...options,
       idleMs,
       maxSessionMs,
       maxSessions,

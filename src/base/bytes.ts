@@ -60,3 +60,8 @@ export function prefixEnd(prefix: Uint8Array): Buffer | undefined {
   end[last]!++
   return end
 }
+
+/** Returns the smallest key that is greater than this one. */
+export function keyAfter(key: Uint8Array): Buffer {
+  return Buffer.concat([key, Buffer.from([0])])
+}

@@ -79,17 +79,13 @@ export class Host implements ReplicaHost {
 
   constructor(options: HostOptions) {
     this.#options = options
-    const { runtime, messenger, addresses, timers } = options
     this.#raftMessenger = new RaftMessenger({
-      runtime,
-      messenger,
-      addresses,
-      timers,
+      ...options,
       replicaOf: (group) => this.replica(group),
       onMessage: (replica, message, nowMs) => this.#deliver(replica, message, nowMs),
       onSilent: (node) => this.peerLost(node),
     })
-    this.#alarm = new Alarm(runtime, () => this.#tick())
+    this.#alarm = new Alarm(options.runtime, () => this.#tick())
   }
 
   add(replica: Replica): void {

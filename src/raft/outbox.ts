@@ -1,7 +1,7 @@
 /**
  * Owns the output lists that a drain returns, and the rule for which list a message may enter.
  *
- * 1. A message that makes a claim about this replica's disk goes to `sendAfterPersist`. The types allow no other list
+ * 1. A message that says something about this replica's disk goes to `sendAfterPersist`. The types allow no other list
  *    for votes and append acknowledgements.
  * 2. When the term advances, the messages still waiting in that list belong to an older term. They are dropped as if
  *    the network had lost them, so every message that is sent matches the state that was persisted with it.
@@ -94,7 +94,7 @@ export class Outbox {
   }
 
   /** Drops the messages that are waiting for the disk, because the term has advanced. */
-  dropClaims(): void {
+  dropUnpersisted(): void {
     if (this.#sendAfterPersist.length > 0) this.#sendAfterPersist = []
   }
 

@@ -127,7 +127,7 @@ export class ReplicaState {
     this.#term = term
     this.#vote = vote
     this.persistence.hardStateChanged()
-    this.outbox.dropClaims()
+    this.outbox.dropUnpersisted()
   }
 
   /** Records this replica's single vote in the current term. */

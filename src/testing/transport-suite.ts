@@ -65,7 +65,7 @@ interface Received {
 }
 
 /** An endpoint, with a record of everything that it has received. */
-class Endpoint {
+class TestEndpoint {
   readonly transport: Transport
   readonly received: Received[] = []
   readonly states: { readonly peer: Address; readonly state: PeerState }[] = []
@@ -89,7 +89,7 @@ class Endpoint {
     return this.transport.address
   }
 
-  send(to: Endpoint, frame: Uint8Array): void {
+  send(to: TestEndpoint, frame: Uint8Array): void {
     this.transport.send(to.address, frame)
   }
 }
@@ -129,7 +129,7 @@ export function transportSuite(options: TransportSuiteOptions): void {
    */
   async function sendAll(
     description: string,
-    transfers: readonly { from: Endpoint; to: Endpoint; frames: readonly Uint8Array[] }[],
+    transfers: readonly { from: TestEndpoint; to: TestEndpoint; frames: readonly Uint8Array[] }[],
   ): Promise<void> {
     for (const { from, to, frames } of transfers) for (const frame of frames) from.send(to, Uint8Array.from(frame))
     let resentAtMs = performance.now()
@@ -159,7 +159,7 @@ export function transportSuite(options: TransportSuiteOptions): void {
    * Reopens an endpoint. Returns false if the adapter does not support that, which it must report with a non-retryable
    * error.
    */
-  async function tryReopen(endpoint: Endpoint): Promise<boolean> {
+  async function tryReopen(endpoint: TestEndpoint): Promise<boolean> {
     try {
       await endpoint.open()
       return true
@@ -182,7 +182,7 @@ export function transportSuite(options: TransportSuiteOptions): void {
         fixture,
         make: (transport) => {
           transports.push(transport)
-          return new Endpoint(transport)
+          return new TestEndpoint(transport)
         },
         listener: (address) => tools.make(fixture.listener(address)).open(),
       }
@@ -197,8 +197,8 @@ export function transportSuite(options: TransportSuiteOptions): void {
 
   interface Tools {
     readonly fixture: TransportFixture
-    make(transport: Transport): Endpoint
-    listener(address?: Address): Promise<Endpoint>
+    make(transport: Transport): TestEndpoint
+    listener(address?: Address): Promise<TestEndpoint>
   }
 
   options.describe(`transport suite: ${options.name}`, () => {
@@ -527,7 +527,7 @@ export function transportSuite(options: TransportSuiteOptions): void {
 
   function dialOnlyTests(): void {
     test('routes each response to the right dial-only endpoint', async ({ fixture, make, listener }) => {
-      const dialOnly = (): Endpoint => make(fixture.dialOnly?.() as Transport)
+      const dialOnly = (): TestEndpoint => make(fixture.dialOnly?.() as Transport)
       const server = await listener()
       server.onFrame = (from, frame) => server.transport.send(from, Uint8Array.of(100, ...frame))
       const clients = [dialOnly(), dialOnly(), dialOnly()]
@@ -573,7 +573,7 @@ function numbered(number: number, length: number): Uint8Array {
 }
 
 /** The frames that have not arrived yet. */
-function unseen(endpoint: Endpoint, frames: readonly Uint8Array[]): Uint8Array[] {
+function unseen(endpoint: TestEndpoint, frames: readonly Uint8Array[]): Uint8Array[] {
   const seen = new Set(endpoint.received.map(({ frame }) => digest(frame)))
   return frames.filter((frame) => !seen.has(digest(frame)))
 }

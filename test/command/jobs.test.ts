@@ -11,7 +11,7 @@ import { commands } from '../../src/command/commands.js'
 import { Filter } from '../../src/command/jobs/filter.js'
 import { findRunJob } from '../../src/command/jobs/find-job.js'
 import { decodeKey, decodeValue, encodeKey, encodeValue } from '../../src/command/jobs/pair-lines.js'
-import { Progress } from '../../src/command/jobs/progress.js'
+import { ProgressLine } from '../../src/command/jobs/progress.js'
 import { sortValues } from '../../src/command/jobs/reduce-filter.js'
 import { LineWriter, readLines } from '../../src/command/jobs/standard-streams.js'
 import { openNode } from '../../src/index.js'
@@ -170,7 +170,7 @@ describe('quorate run', () => {
       return true
     }
     const job = Object.assign(told, { result: () => {} }) as unknown as JobHandle
-    await new Progress({ isTTY: true, write }).follow(job)
+    await new ProgressLine({ isTTY: true, write }).follow(job)
     expect(shown).to.include('reduce: 1 of 4, 30 s left')
   })
 })

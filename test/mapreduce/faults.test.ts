@@ -316,8 +316,7 @@ describe('jobs under faults', () => {
       return all
     }
     await until(async () => (await keys()).length > 1, 'data is written')
-    const working = (): number => [node(1), node(2)].filter(({ directory: own }) => own !== '').length
-    expect(working()).to.equal(2)
+    expect((await cluster.leftovers()).filter((path) => !path.startsWith(node(0).directory))).to.not.deep.equal([])
     await cluster.isolate(node(0))
     node(0).kv.cut = 'both'
     await until(async () => (await keys()).join() === 'out/manifest', 'the store is clean')

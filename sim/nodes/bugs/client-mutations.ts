@@ -13,7 +13,7 @@ import { RecordType } from '../../../src/engine/machine/records/records.js'
 import { SessionRecord } from '../../../src/engine/machine/records/session-record.js'
 import { ValueRecord } from '../../../src/engine/machine/records/value-record.js'
 import { Values } from '../../../src/engine/machine/values.js'
-import { History } from '../../../src/engine/machine/watch/history.js'
+import { WatchHistory } from '../../../src/engine/machine/watch/history.js'
 import { Replica } from '../../../src/engine/replica.js'
 import { StateStore } from '../../../src/engine/storage/state/state-store.js'
 import { CommandStatus } from '../../../src/kv/codec/command.js'
@@ -183,8 +183,8 @@ export const clientMutations: readonly NodeMutation[] = [
     plan: 'clients',
     description: 'Only the first write of a transaction enters the watch history (W2, W3)',
     inject: (seams) => {
-      const last = new WeakMap<History, Map<number, number>>()
-      seams.replace(History, 'record', (record) => {
+      const last = new WeakMap<WatchHistory, Map<number, number>>()
+      seams.replace(WatchHistory, 'record', (record) => {
         return function (shard, key, value, revision) {
           const revisions = last.get(this) ?? new Map<number, number>()
           last.set(this, revisions)

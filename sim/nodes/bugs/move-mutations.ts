@@ -8,7 +8,7 @@ import { Moves } from '../../../src/engine/machine/moves.js'
 import { RecordType } from '../../../src/engine/machine/records/records.js'
 import { OwnershipPhase, type ShardOwnership } from '../../../src/engine/machine/records/shard-ownership.js'
 import { ShardStates } from '../../../src/engine/machine/shard-states.js'
-import { History } from '../../../src/engine/machine/watch/history.js'
+import { WatchHistory } from '../../../src/engine/machine/watch/history.js'
 import { ChangedKeys } from '../../../src/engine/storage/state/changed-keys.js'
 import { CommandStatus } from '../../../src/kv/codec/command.js'
 import { MoveAction, type MovedRecord, readMoveEntry } from '../../../src/kv/codec/move-entry.js'
@@ -134,7 +134,7 @@ export const moveMutations: readonly NodeMutation[] = [
     plan: 'watchedMoves',
     description: 'A move omits the history, so watches lose undelivered events (W4)',
     inject: (seams) => {
-      seams.replace(History, 'adopt', () => {
+      seams.replace(WatchHistory, 'adopt', () => {
         return () => {}
       })
     },

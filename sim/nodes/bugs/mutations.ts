@@ -5,6 +5,8 @@
  *
  * Codes in the descriptions refer to rows of docs/internals/hazards.md.
  */
+
+import { keyAfter } from '../../../src/base/bytes.js'
 import { CorruptionError } from '../../../src/base/errors.js'
 import { Bindings } from '../../../src/cluster/bootstrap/bindings.js'
 import { KvMachine } from '../../../src/engine/machine/kv-machine.js'
@@ -14,7 +16,6 @@ import {
   type DatabaseBatch,
   type DatabaseIterator,
   type DatabaseRange,
-  keyAfter,
   readPage,
 } from '../../../src/engine/storage/leveldb/database.js'
 import { LockRequest, ReadWriteLock } from '../../../src/engine/storage/leveldb/read-write-lock.js'

@@ -21,7 +21,7 @@ import { Filter, filterOptions, withTemporaryDirectory } from './filter.js'
 import { findJob } from './find-job.js'
 import { type Files, type Part, partInput } from './input-part.js'
 import { inputOf, inputOptions } from './job-input.js'
-import { Mapper, type MapperOptions } from './mapper.js'
+import { FilterMapper, type MapperOptions } from './mapper.js'
 import { readLines } from './standard-streams.js'
 
 const splitBytes = 8 * 1024 * 1024
@@ -57,7 +57,7 @@ export const map: Command = {
     const kind = recordsOf(job.input, 'files')
     const hasOptions = Object.keys(inputOptions).some((option) => cliOptions[option] !== undefined)
     if (inputs.length === 0 && (kind === 'lines' || kind === 'whole') && !hasOptions)
-      return filter.run(() => new Mapper(options).mapAll(standardInputChunks(part!.path, kind), kind), true)
+      return filter.run(() => new FilterMapper(options).mapAll(standardInputChunks(part!.path, kind), kind), true)
     const input = (await inputOf(inputs.length > 0 ? inputs : ['-'], cliOptions)) as Files
     const task = () => withTemporaryDirectory((directory) => mapInput(input, options, directory))
     return filter.run(task, part !== undefined)
@@ -91,7 +91,7 @@ export async function mapInput(given: Files, options: MapperOptions, directory: 
   const records = recordsOf(job.input, 'files')
   const limits = { splitBytes, records, maxTasks: Number.POSITIVE_INFINITY, signal: new AbortController().signal }
   const { splits } = await planFiles(input.paths, undefined, { ...limits, skipBadRecords }, { ...input, directory })
-  await new Mapper(options).mapAll(splits as HeldSplit[], records)
+  await new FilterMapper(options).mapAll(splits as HeldSplit[], records)
 }
 
 /** Yields standard input in chunks as it arrives. */

@@ -1,5 +1,5 @@
 /**
- * Mapper calls a job's `map` for the records of splits, and writes one line for each emitted pair.
+ * FilterMapper calls a job's `map` for the records of splits, and writes one line for each emitted pair.
  *
  * Invariant: memory use is bounded by one split plus the pairs that are buffered for combining.
  */
@@ -32,7 +32,7 @@ export interface MapperOptions {
   readonly part: Part | undefined
 }
 
-export class Mapper {
+export class FilterMapper {
   readonly #options: MapperOptions
   readonly #readOptions: ReadOptions
   readonly #loop: RecordLoop

@@ -13,7 +13,7 @@ interface Step {
   readonly remainingMs?: number | undefined
 }
 
-export class Progress {
+export class ProgressLine {
   readonly #terminal: Pick<WriteStream, 'write' | 'isTTY'>
   #phase = ''
   /** The job's elapsed time when the line was last updated. */

@@ -26,7 +26,7 @@ import { parseTaskHeap, taskHeapHelp } from '../task-heap.js'
 import { aggregateFlagsOf, aggregateOptions, repeatableAggregateOptions } from './aggregate-options.js'
 import { type ClusterJob, findRunJob } from './find-job.js'
 import { inputOf, inputOptions, storeInputOf } from './job-input.js'
-import { Progress } from './progress.js'
+import { ProgressLine } from './progress.js'
 import { ResumedRun } from './resumed-run.js'
 import { checkPaths, sparkOptions, takeSubmitOptions } from './spark-options.js'
 
@@ -194,7 +194,7 @@ async function runWithSpark(
   submitOptions: readonly string[],
 ): Promise<JobResult> {
   const { runOnSpark } = await import('../../spark/run.js')
-  const progress = new Progress(process.stderr)
+  const progress = new ProgressLine(process.stderr)
   return runOnSpark(options, {
     url: found.url!,
     submitOptions,
@@ -207,7 +207,7 @@ async function runWithSpark(
 }
 
 function follow(job: JobHandle): Promise<JobResult> {
-  return new Progress(process.stderr).follow(job)
+  return new ProgressLine(process.stderr).follow(job)
 }
 
 async function resume(

@@ -5,13 +5,13 @@
  *
  * Invariant: one verification of a whole state runs at a time, and it yields to callers.
  */
-import { fromLatin1, toLatin1 } from '../../base/bytes.js'
+import { fromLatin1, keyAfter, toLatin1 } from '../../base/bytes.js'
 import { ClosedError, CorruptionError } from '../../base/errors.js'
 import type { Runtime } from '../../base/runtime.js'
 import { sharedController } from '../../base/signals.js'
 import { pause } from '../../base/waiting.js'
 import type { Replica, VerificationDepth } from '../replica.js'
-import { type CorruptFile, CorruptFileError, type Database, keyAfter, readPage } from '../storage/leveldb/database.js'
+import { type CorruptFile, CorruptFileError, type Database, readPage } from '../storage/leveldb/database.js'
 import { valuePrefix } from '../storage/state/state-layout.js'
 import { verified } from '../storage/state/stored-record.js'
 

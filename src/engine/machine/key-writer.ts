@@ -18,14 +18,14 @@ import { ValueRecord } from './records/value-record.js'
 import { incrementRevision, type ShardState, type ShardStates } from './shard-states.js'
 import type { RecentWrites } from './transactions/recent-writes.js'
 import type { Values } from './values.js'
-import type { History } from './watch/history.js'
+import type { WatchHistory } from './watch/history.js'
 
 export class KeyWriter {
   readonly #store: StateStore
   readonly #shards: ShardStates
   readonly #values: Values
   readonly #expiries: ExpiryIndex
-  readonly #history: History
+  readonly #history: WatchHistory
   readonly #recentWrites: RecentWrites
 
   constructor(
@@ -33,7 +33,7 @@ export class KeyWriter {
     shards: ShardStates,
     values: Values,
     expiries: ExpiryIndex,
-    history: History,
+    history: WatchHistory,
     recentWrites: RecentWrites,
   ) {
     this.#store = store

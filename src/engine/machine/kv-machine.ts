@@ -40,7 +40,7 @@ import { KeyLocks } from './transactions/key-locks.js'
 import { RecentWrites } from './transactions/recent-writes.js'
 import { Transactions } from './transactions/transactions.js'
 import { Values } from './values.js'
-import { History } from './watch/history.js'
+import { WatchHistory } from './watch/history.js'
 import { WatchPolls } from './watch/watch-polls.js'
 
 /** The default size of the watch history that a group retains for all its shards. */
@@ -63,7 +63,7 @@ export class KvMachine {
   readonly #writer: KeyWriter
   readonly #commands: Commands
   /** The recent writes, in order. */
-  readonly history: History
+  readonly history: WatchHistory
   /** The deadlines of expiring keys and leases. */
   readonly expiries: ExpiryIndex
   /** Detects lost keys. */
@@ -102,7 +102,13 @@ export class KvMachine {
     this.pages = new PageReader(store, values)
     const revisionOf = (shard: number) => this.revisionOf(shard)
     const isServed = (shard: number) => isHeld(this.#shards.ownershipOf(shard))
-    this.history = new History({ store, revisionOf, isServed, maxBytes: historyBytes, joinBytes: historyJoinBytes })
+    this.history = new WatchHistory({
+      store,
+      revisionOf,
+      isServed,
+      maxBytes: historyBytes,
+      joinBytes: historyJoinBytes,
+    })
     this.watches = new WatchPolls({ history: this.history, revisionOf })
     this.barriers = new Barriers(store)
     const { expiries, history } = this

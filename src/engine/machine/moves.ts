@@ -40,14 +40,14 @@ import {
 import { readValueFields, ValueRecord } from './records/value-record.js'
 import type { ShardStates } from './shard-states.js'
 import type { Values } from './values.js'
-import type { History } from './watch/history.js'
+import type { WatchHistory } from './watch/history.js'
 
 export interface MovesOptions {
   readonly store: StateStore
   readonly values: Values
   readonly shards: ShardStates
   readonly expiries: ExpiryIndex
-  readonly history: History
+  readonly history: WatchHistory
   /** Whether the group is being restored from a backup, or is waiting for that. */
   readonly isRestoring: () => boolean
 }

@@ -19,14 +19,14 @@ import { OwnershipPhase } from './records/shard-ownership.js'
 import { ValueRecord } from './records/value-record.js'
 import { offsetOf, type ShardStates } from './shard-states.js'
 import type { Values } from './values.js'
-import type { History } from './watch/history.js'
+import type { WatchHistory } from './watch/history.js'
 
 export interface RestorationOptions {
   readonly store: StateStore
   readonly values: Values
   readonly shards: ShardStates
   readonly expiries: ExpiryIndex
-  readonly history: History
+  readonly history: WatchHistory
 }
 
 export class Restoration {

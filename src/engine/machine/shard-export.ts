@@ -8,15 +8,15 @@ import type { StateStore } from '../storage/state/state-store.js'
 import { RecordType, shardKeyPrefix, shardPrefix } from './records/records.js'
 import type { ShardCensus } from './shard-census.js'
 import type { ShardStates } from './shard-states.js'
-import type { History } from './watch/history.js'
+import type { WatchHistory } from './watch/history.js'
 
 export class ShardExport {
   readonly #store: StateStore
   readonly #shards: ShardStates
-  readonly #history: History
+  readonly #history: WatchHistory
   readonly #census: ShardCensus
 
-  constructor(store: StateStore, shards: ShardStates, history: History, census: ShardCensus) {
+  constructor(store: StateStore, shards: ShardStates, history: WatchHistory, census: ShardCensus) {
     this.#store = store
     this.#shards = shards
     this.#history = history

@@ -1,5 +1,5 @@
 /** Validates the range and the limits of a scan, and converts its bounds to one half-open range. */
-import { prefixEnd } from '../../base/bytes.js'
+import { keyAfter, prefixEnd } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
 import type { KeyRange } from '../codec/range-index.js'
 import type { KeyLike, ScanOptions } from '../kv.js'
@@ -23,11 +23,6 @@ const noKey: Buffer = Buffer.alloc(0)
 const greater = (one: Buffer, other: Buffer): Buffer => (one.compare(other) > 0 ? one : other)
 const smaller = (one: Buffer | null, other: Buffer): Buffer => (one !== null && one.compare(other) < 0 ? one : other)
 const bound = (key: KeyLike): Buffer => copyBytes(key, 'a bound')
-
-/** Returns the smallest key that is greater than this one. */
-export function keyAfter(key: Uint8Array): Buffer {
-  return Buffer.concat([key, Buffer.from([0])])
-}
 
 /** Returns the maximum number of entries of a scan. Throws InvalidArgumentError. */
 export function limitOf({ limit = Number.POSITIVE_INFINITY }: Pick<ScanOptions, 'limit'>): number {

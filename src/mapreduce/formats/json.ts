@@ -35,7 +35,7 @@ export interface JsonLayout {
 }
 
 /** A value that is not a line of its own. Its `text` is the value as JSON on one line. */
-class ValueRecord extends SplitRecord {
+class JsonValueRecord extends SplitRecord {
   override get text(): string {
     const source = super.text
     if (findLongIntegers(source) !== undefined) return compact(source)
@@ -109,7 +109,7 @@ class JsonReader {
       if (end === bytes.length) break
       const isEnd = nesting.depth < 0
       if (end > start || !isEnd) {
-        const pending = this.#parse(start, end) ? this.#emit(start, end, ValueRecord) : this.#reject('item')
+        const pending = this.#parse(start, end) ? this.#emit(start, end, JsonValueRecord) : this.#reject('item')
         if (pending !== undefined) await pending
       }
       start = skipSpace(bytes, end + 1)
@@ -142,7 +142,7 @@ class JsonReader {
       if (!isOpen(bytes[last]!) && this.#parse(start, end)) {
         const isFile = entry.offset === 0 && entry.options.partOffset === undefined
         const isOnlyValue = isFile && entry.records === 0 && skipSpace(bytes, end) === bytes.length
-        pending = this.#emit(start, end, isOnlyValue ? ValueRecord : SplitRecord)
+        pending = this.#emit(start, end, isOnlyValue ? JsonValueRecord : SplitRecord)
       } else if (end - start > safeBytes || bytes.toString('utf8', start, end).trim() !== '') {
         const boundary = start < examined ? end : nextBoundary(bytes, end)
         const values = this.#divide(start, boundary)
@@ -183,7 +183,7 @@ class JsonReader {
       this.#text = text
       this.#value = value
       const isParsed = text !== '' || this.#parse(start, end)
-      const pending = isParsed ? this.#emit(start, end, ValueRecord) : this.#reject('value')
+      const pending = isParsed ? this.#emit(start, end, JsonValueRecord) : this.#reject('value')
       if (pending !== undefined) await pending
     }
   }

@@ -6,24 +6,18 @@ import { Consistency, type ReadResult } from '../../kv/codec/kv-protocol.js'
 import type { KeyRange } from '../../kv/codec/range-index.js'
 import type { WatchPage, WatchRequest } from '../../kv/codec/watch-protocol.js'
 import type { KeyValue, ReadOptions, ScanOptions } from '../../kv/kv.js'
-import type { Limits } from '../../kv/limits.js'
 import type { Partition } from '../../kv/partitions.js'
 import { shardOf, shardOfRange } from '../../kv/sharding.js'
-import type { Router } from '../router.js'
+import type { ClientContext } from './client-context.js'
 import type { OperationSender } from './operation-sender.js'
 import { type QueryOptions, ReadOperation, ScanOperation, TtlOperation, WatchOperation } from './operations.js'
 import { countGroups, type ScanSource, scanGroups } from './scan.js'
 
-interface ClientReadsOptions {
-  readonly router: Router
-  readonly limits: Limits
-}
-
 export class ClientReads {
-  readonly #options: ClientReadsOptions
+  readonly #options: ClientContext
   readonly #sender: OperationSender
 
-  constructor(options: ClientReadsOptions, sender: OperationSender) {
+  constructor(options: ClientContext, sender: OperationSender) {
     this.#options = options
     this.#sender = sender
   }

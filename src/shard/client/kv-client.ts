@@ -56,7 +56,6 @@ import type {
   WriteOptions,
   WriteResult,
 } from '../../kv/kv.js'
-import type { Limits } from '../../kv/limits.js'
 import { listPartitions, type Partition, type Partitioned } from '../../kv/partitions.js'
 import type { ClearOptions, ManyUpdater, Store } from '../../kv/store.js'
 import type { TransactionFunction, TransactionOptions } from '../../kv/transaction.js'
@@ -71,9 +70,7 @@ import { ClusterTransactions } from './transactions/cluster-transactions.js'
 import { WatchStream } from './watch.js'
 import { WatchHub } from './watch-hub.js'
 
-export interface KvClientOptions extends SenderOptions {
-  readonly limits: Limits
-}
+export type KvClientOptions = SenderOptions
 
 export class KvClient implements Store, Partitioned {
   readonly #options: KvClientOptions

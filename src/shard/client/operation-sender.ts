@@ -13,13 +13,13 @@
 
 import { Reader, Writer } from '../../base/codec.js'
 import type { NodeId } from '../../base/node-id.js'
-import type { Cancel, Runtime } from '../../base/runtime.js'
+import type { Cancel } from '../../base/runtime.js'
 import { CommandType } from '../../kv/codec/command.js'
 import { Consistency, RequestKind } from '../../kv/codec/kv-protocol.js'
 import { reservationPollMs } from '../../kv/codec/transaction-protocol.js'
 import type { WaitOptions } from '../../kv/kv.js'
-import type { Router } from '../router.js'
 import { separateWaiting, splitIntoRequests } from './batching.js'
+import type { ClientContext } from './client-context.js'
 import { ClientSession } from './client-session.js'
 import { GroupRoute } from './group-route.js'
 import { OperationMetrics } from './operation-metrics.js'
@@ -36,20 +36,14 @@ import { ReplyHandler } from './reply-handler.js'
 import type { RequestChannel } from './request-channel.js'
 import { type SentRequest, SentRequests } from './sent-requests.js'
 
-export interface SenderOptions extends PendingLimits {
-  readonly runtime: Runtime
+export interface SenderOptions extends ClientContext, PendingLimits {
   readonly channel: RequestChannel
-  readonly router: Router
   /** A request that has no reply after this time is retried on another node. */
   readonly attemptTimeoutMs: number
   /** The idle time after which groups discard a session. It should match the groups' setting. Default: 10 minutes. */
   readonly sessionTtlMs?: number | undefined
-  /** Called, possibly often, when a group or its leader is not where the map says, so that a newer map may exist. */
-  readonly onMapStale?: (() => void) | undefined
   /** Whether to send nothing until `release` is called, because the node has not joined yet. Default: false. */
   readonly isPaused?: boolean | undefined
-  /** Describes what the node knows to be in the way of its calls, if anything, for use in error messages. */
-  readonly whyWaiting?: (() => string | undefined) | undefined
 }
 
 const consistencies = Object.values(Consistency)
@@ -105,25 +99,20 @@ export class OperationSender {
     this.#logTimeMaxAgeMs = sessionTtlMs / 4
     this.#session = new ClientSession(runtime, sessionTtlMs)
     this.#pending = new PendingOperations({
-      runtime,
+      ...options,
       session: this.#session,
       metrics: this.metrics,
-      requestTimeoutMs: options.requestTimeoutMs,
-      maxWaitingOperations: options.maxWaitingOperations,
-      maxWaitingBytes: options.maxWaitingBytes,
       waitReason: ({ group, isBlocked }) =>
         isBlocked ? `a transaction has locked the key; ${this.#waitReason(group)}` : this.#waitReason(group),
     })
     this.#sent = new SentRequests(runtime)
     this.#replies = new ReplyHandler({
-      runtime,
-      router: options.router,
+      ...options,
       session: this.#session,
       pending: this.#pending,
       sent: this.#sent,
       retry: (operations) => this.#retry(operations),
       scheduleFlush: () => this.#scheduleFlush(),
-      onMapStale: () => options.onMapStale?.(),
     })
     options.router.onMove(() => {
       this.#pending.reassign((shard) => options.router.groupOf(shard))

@@ -11,7 +11,7 @@ import { asBuffer } from '../../base/bytes.js'
 import type { Reader } from '../../base/codec.js'
 import { CorruptionError, OverloadedError, QuorateError, RefusedError } from '../../base/errors.js'
 import { jitter } from '../../base/retry.js'
-import { queueMicrotask, type Runtime } from '../../base/runtime.js'
+import { queueMicrotask } from '../../base/runtime.js'
 import { describeCause, ReplyCause, readUnreadable } from '../../engine/service/replies.js'
 import { type CommandResult, CommandStatus, lockedVersion } from '../../kv/codec/command.js'
 import {
@@ -25,7 +25,7 @@ import {
 } from '../../kv/codec/kv-protocol.js'
 import { HistoryMissingError, readOldest } from '../../kv/codec/watch-protocol.js'
 import type { ReadPosition } from '../../kv/kv.js'
-import type { Router } from '../router.js'
+import type { ClientContext } from './client-context.js'
 import type { ClientSession } from './client-session.js'
 import type { GroupRoute } from './group-route.js'
 import { type Operation, ShardsMovedError, shardOfOperation, type WriteOperation, writeError } from './operations.js'
@@ -76,17 +76,13 @@ const definiteRejections: ReadonlySet<ReplyStatus> = new Set([
  */
 const ownerRetryDelayMs = 5
 
-export interface ReplyHandlerOptions {
-  readonly runtime: Runtime
-  readonly router: Router
+export interface ReplyHandlerOptions extends ClientContext {
   readonly session: ClientSession
   readonly pending: PendingOperations
   readonly sent: SentRequests
   /** Queues operations to be sent again. Settled operations are skipped. */
   readonly retry: (operations: readonly Operation[]) => void
   readonly scheduleFlush: () => void
-  /** Called when a reply suggests that there is a newer cluster map. */
-  readonly onMapStale: () => void
 }
 
 export class ReplyHandler {
@@ -139,7 +135,7 @@ export class ReplyHandler {
         break
       case ReplyStatus.wrongGroup:
         route.exclude(target)
-        this.#options.onMapStale()
+        this.#options.onMapStale?.()
         break
       case ReplyStatus.overloaded:
         if (operations[0]?.kind === 'watch') {
@@ -212,7 +208,7 @@ export class ReplyHandler {
   #recordOwners(owners: ShardOwners): void {
     for (const shard of owners.keys()) this.movingShards.add(shard)
     this.#options.router.learn(owners)
-    this.#options.onMapStale()
+    this.#options.onMapStale?.()
   }
 
   /**

@@ -7,8 +7,8 @@
  * 2. A group's next page is requested only when its previous page is consumed, so memory holds one page per group.
  * 3. Each page is a consistent, linearizable view of its group. A scan as a whole is not a point-in-time snapshot.
  */
-import { commonLength } from '../../base/bytes.js'
-import { checkPageEntries, copyScanOptions, keyAfter, limitOf, rangeOf } from '../../kv/calls/ranges.js'
+import { commonLength, keyAfter } from '../../base/bytes.js'
+import { checkPageEntries, copyScanOptions, limitOf, rangeOf } from '../../kv/calls/ranges.js'
 import { type ScanEntry, ScanForm, type ScanPage, type ScanRequest } from '../../kv/codec/kv-protocol.js'
 import type { KeyRange } from '../../kv/codec/range-index.js'
 import type { KeyValue, ScanOptions } from '../../kv/kv.js'

@@ -46,16 +46,16 @@ export function encodeClusterMap(map: ClusterMap): Uint8Array {
   const requests = map.requests?.map(({ id, group }) => [id, group])
   const { protocolVersion, timers, untimed, lastGroup, extraGroups, unknownFields = [] } = map
   const optional = [
-    ...[
-      protocolVersion,
-      timers && encodeTimers(timers),
-      untimed,
-      initialSize,
-      moved,
-      lastGroup,
-      extraGroups || undefined,
-    ],
-    ...[moves, requests, map.restore && [map.restore.backupId, Number(map.restore.isDone)]],
+    protocolVersion,
+    timers && encodeTimers(timers),
+    untimed,
+    initialSize,
+    moved,
+    lastGroup,
+    extraGroups || undefined,
+    moves,
+    requests,
+    map.restore && [map.restore.backupId, Number(map.restore.isDone)],
   ]
   return encode(
     withOptionalFields([map.clusterId, map.epoch, map.shards, map.replicas, nodes, groups], optional, unknownFields),

@@ -41,12 +41,12 @@ public class NodeTask implements PairFlatMapFunction {
   }
 
   public Iterator call(Object input) throws IOException {
-    Attempt attempt = new Attempt(this, (Iterator) input);
+    SparkAttempt attempt = new SparkAttempt(this, (Iterator) input);
     TaskContext.get().addTaskCompletionListener((TaskCompletionListener) attempt);
     return attempt;
   }
 
-  static class Attempt implements Iterator, TaskCompletionListener {
+  static class SparkAttempt implements Iterator, TaskCompletionListener {
     private final TaskContext context = TaskContext.get();
     private final String host = SparkEnv.get().blockManager().blockManagerId().host();
     private final ArrayDeque output = new ArrayDeque();
@@ -59,7 +59,7 @@ public class NodeTask implements PairFlatMapFunction {
     private boolean hasStarted;
     private boolean isFinished;
 
-    Attempt(NodeTask task, Iterator input) throws IOException {
+    SparkAttempt(NodeTask task, Iterator input) throws IOException {
       this.task = task;
       this.input = input;
       files = new HadoopFiles(task.configuration.value());

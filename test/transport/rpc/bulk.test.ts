@@ -93,7 +93,6 @@ describe('Messenger: bulk lane', () => {
     let controlDelivered = 0
     b.messenger.onMessage(Channel.raft, () => controlDelivered++)
     let controlSent = 0
-    let largestTickBytes = 0
     while (!done) {
       a.messenger.send('b', Channel.raft, Buffer.from('urgent'))
       controlSent++
@@ -104,10 +103,6 @@ describe('Messenger: bulk lane', () => {
       // No chunk is sent before the control message.
       expect(frames.indexOf(first!)).to.equal(0)
       expect(sections(first!.frame).some(({ channel }) => channel === SystemChannel.chunk)).to.equal(false)
-      largestTickBytes = Math.max(
-        largestTickBytes,
-        frames.reduce((sum, { frame }) => sum + frame.length, 0),
-      )
       await world.runtime.advance(0.01)
     }
     expect((await large).length).to.equal(20_000_000)

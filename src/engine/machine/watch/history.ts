@@ -1,6 +1,6 @@
 /**
- * History retains the recent writes of a group's shards for watchers: one event per effective write, in revision order,
- * up to a size limit. It covers only shards that are watched, or recently were (retention-entry.ts).
+ * WatchHistory retains the recent writes of a group's shards for watchers: one event per effective write, in revision
+ * order, up to a size limit. It covers only shards that are watched, or recently were (retention-entry.ts).
  *
  * Invariants:
  * 1. For each shard it holds either no events, or every event from its oldest revision to the shard's current one. A
@@ -57,7 +57,7 @@ export interface HistoryOptions {
   readonly joinBytes: number
 }
 
-export class History {
+export class WatchHistory {
   readonly #options: HistoryOptions
   readonly #shards = new Map<number, ShardHistory>()
   #woken: number[] = []

@@ -16,7 +16,7 @@ import type { Cancel, Runtime } from '../../../base/runtime.js'
 import type { Refusal } from '../../../kv/codec/kv-protocol.js'
 import type { RangeIndex } from '../../../kv/codec/range-index.js'
 import type { HistoryEvent, OldestPosition, WatchRequest, WatchSection } from '../../../kv/codec/watch-protocol.js'
-import type { History } from './history.js'
+import type { WatchHistory } from './history.js'
 import type { WatchList } from './watch-lists.js'
 
 /** The maximum bytes of keys and values that are scanned for one page. */
@@ -44,7 +44,7 @@ interface WatchedShard {
 }
 
 export interface WatchPollsOptions {
-  readonly history: History
+  readonly history: WatchHistory
   readonly revisionOf: (shard: number) => number
 }
 

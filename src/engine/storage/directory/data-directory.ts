@@ -10,9 +10,10 @@
 
 import { existsSync } from 'node:fs'
 import { join } from 'node:path'
+import { keyAfter } from '../../../base/bytes.js'
 import { ClosedError, CorruptionError, RefusedError, storageFailure } from '../../../base/errors.js'
 import type { NodeId } from '../../../base/node-id.js'
-import { type Database, type DatabaseBatch, keyAfter, type OpenDatabase } from '../leveldb/database.js'
+import type { Database, DatabaseBatch, OpenDatabase } from '../leveldb/database.js'
 import { diskFiles } from '../log/disk-files.js'
 import type { FileCalls } from '../log/file-calls.js'
 import type { LogStore } from '../log/log-store.js'

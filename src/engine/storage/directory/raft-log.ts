@@ -8,11 +8,12 @@
  *    notes that the legacy records have yet to be deleted. The note is deleted last.
  */
 
+import { keyAfter } from '../../../base/bytes.js'
 import { CorruptionError, messageOf, QuorateError } from '../../../base/errors.js'
 import { systemRuntime } from '../../../base/runtime.js'
 import { entryBytes } from '../../../raft/log.js'
 import type { Entry, HardState } from '../../../raft/types.js'
-import { type Database, keyAfter, readPage } from '../leveldb/database.js'
+import { type Database, readPage } from '../leveldb/database.js'
 import { type Anchor, putAnchor, readAnchor, writeAnchor } from '../log/anchor.js'
 import { databaseFiles } from '../log/database-files.js'
 import { diskFiles } from '../log/disk-files.js'

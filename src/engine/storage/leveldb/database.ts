@@ -149,11 +149,6 @@ export async function readPage(
   }
 }
 
-/** Returns the smallest key that is greater than `key`. */
-export function keyAfter(key: Uint8Array): Buffer {
-  return Buffer.concat([key, Buffer.alloc(1)])
-}
-
 /**
  * Opens the database in the directory `location`, and creates it if it does not exist. Nodes use LevelDB by default;
  * the simulator supplies its own implementation.

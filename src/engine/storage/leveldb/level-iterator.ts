@@ -7,7 +7,8 @@
  * own iterator, which is made to end with the page. The caller ensures that the database does not change in between.
  */
 import type { ClassicLevel } from 'classic-level'
-import { type DatabaseIterator, type DatabaseRange, keyAfter } from './database.js'
+import { keyAfter } from '../../../base/bytes.js'
+import type { DatabaseIterator, DatabaseRange } from './database.js'
 
 type Entry = [Uint8Array, Uint8Array]
 type Level = ClassicLevel<Uint8Array, Uint8Array>

@@ -11,7 +11,7 @@ import { fromLatin1, toLatin1 } from '../../../base/bytes.js'
 import { Reader, Writer } from '../../../base/codec.js'
 import { CorruptionError } from '../../../base/errors.js'
 import { isMissing } from './file-names.js'
-import { RecordReader, writeRecords } from './record-format.js'
+import { LevelRecordReader, writeRecords } from './record-format.js'
 import { readChunk, userKeyOf } from './table-file.js'
 
 export interface ManifestContent {
@@ -55,7 +55,7 @@ export class Manifest implements ManifestContent {
   firstLog = 0
   nextNumber = 0
   lastSequence = 0
-  readonly #records = new RecordReader()
+  readonly #records = new LevelRecordReader()
 
   /** The file offset at which the next input to `read` must start. */
   get position(): number {

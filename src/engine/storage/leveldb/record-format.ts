@@ -14,7 +14,7 @@ export const blockBytes = 32 * 1024
 export const headerBytes = 7
 const FragmentType = { full: 1, first: 2, middle: 3, last: 4 } as const
 
-export class RecordReader {
+export class LevelRecordReader {
   /** The file offset at which the next input to `read` must start. */
   position = 0
   /** The fragments of the current record. Empty between records. */

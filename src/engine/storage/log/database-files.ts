@@ -4,8 +4,10 @@
  *
  * Invariant: each operation is one synced batch. A block without a record, and the end of a short one, read as zeros.
  */
+
+import { keyAfter } from '../../../base/bytes.js'
 import { Reader, Writer } from '../../../base/codec.js'
-import { type Database, keyAfter, readPage } from '../leveldb/database.js'
+import { type Database, readPage } from '../leveldb/database.js'
 import { blockBytes, type LogFile, type LogFiles } from './log-files.js'
 
 const KeyType = { size: 0x10, block: 0x11 } as const

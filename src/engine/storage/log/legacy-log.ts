@@ -6,11 +6,12 @@
  * corrupt, or missing before another, throws CorruptionError.
  */
 import { crc32 } from 'node:zlib'
+import { keyAfter } from '../../../base/bytes.js'
 import { Reader, Writer } from '../../../base/codec.js'
 import { CorruptionError } from '../../../base/errors.js'
 import { decodeConfiguration, decodeEntries } from '../../../raft/message-codec.js'
 import type { Entry, HardState } from '../../../raft/types.js'
-import { type Database, keyAfter, readPage } from '../leveldb/database.js'
+import { type Database, readPage } from '../leveldb/database.js'
 import { readU64, writeU64 } from '../leveldb/u64.js'
 import type { LogBase } from './log-records.js'
 

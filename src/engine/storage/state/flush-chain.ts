@@ -21,13 +21,13 @@ import type { StateStore } from './state-store.js'
 export const linkPrefix = '\xff\xfff'
 export const afterLinks = '\xff\xffg'
 
-class Link implements StateRecord {
+class FlushLink implements StateRecord {
   readonly sizeBytes = 16
 
   encode(): void {}
 }
 
-const link = new Link()
+const link = new FlushLink()
 
 export function isLink(key: string): boolean {
   return key.startsWith(linkPrefix)

@@ -10,9 +10,9 @@
  * Key layout (docs/internals/formats.md): group, area, and the record's own key. The pointer's key is group, ff.
  */
 
-import { fromLatin1 } from '../../../base/bytes.js'
+import { fromLatin1, keyAfter } from '../../../base/bytes.js'
 import { CorruptionError } from '../../../base/errors.js'
-import { type Database, type DatabaseReader, keyAfter, readPage } from '../leveldb/database.js'
+import { type Database, type DatabaseReader, readPage } from '../leveldb/database.js'
 import { type RecordBatch, readRecord } from './stored-record.js'
 
 /** An area's number: 0 or 1. */

@@ -6,10 +6,10 @@
  * pages therefore belong to one state, the one at exactly its applied index.
  */
 
-import { asBuffer, fromLatin1 } from '../../../base/bytes.js'
+import { asBuffer, fromLatin1, keyAfter } from '../../../base/bytes.js'
 import { Reader } from '../../../base/codec.js'
 import { CorruptionError } from '../../../base/errors.js'
-import { type DatabaseReader, keyAfter } from '../leveldb/database.js'
+import type { DatabaseReader } from '../leveldb/database.js'
 import { readU64 } from '../leveldb/u64.js'
 import { areaPrefix, readCurrentArea } from './state-area.js'
 import { isIndexKey, sizeType, valueKeyOf, valuePrefix } from './state-layout.js'

@@ -8,8 +8,8 @@
  * 2. Every attempt starts by deleting the copies of the previous one, because that release may have run since.
  * 3. It reads through iterators only, and holds one page and one batch in memory.
  */
-import { fromLatin1 } from '../../../base/bytes.js'
-import { type Database, type DatabaseRange, keyAfter, readPage } from '../leveldb/database.js'
+import { fromLatin1, keyAfter } from '../../../base/bytes.js'
+import { type Database, type DatabaseRange, readPage } from '../leveldb/database.js'
 import { AreaWriter } from './area-writer.js'
 import {
   type Area,

@@ -22,7 +22,7 @@ import type {
   Remaining,
   TransactionBackend,
 } from '../../../kv/transactions/backend.js'
-import type { Router } from '../../router.js'
+import type { ClientContext } from '../client-context.js'
 import type { OperationSender } from '../operation-sender.js'
 import { ReadOperation, ScanOperation, withReason } from '../operations.js'
 import { countGroups, type ScanSource, scanGroups } from '../scan.js'
@@ -34,17 +34,12 @@ import { validateReads } from './validation.js'
 
 const versionPollMs = 20
 
-export interface ClusterTransactionsOptions {
+export interface ClusterTransactionsOptions extends ClientContext {
   readonly owner: object
-  readonly runtime: Runtime
-  readonly router: Router
   readonly sender: OperationSender
-  readonly limits: Limits
   readonly requestTimeoutMs: number
   readonly awaitWithin: AwaitWithin
   readonly shardsByGroup: ScanSource['shardsByGroup']
-  readonly onMapStale?: (() => void) | undefined
-  readonly whyWaiting?: (() => string | undefined) | undefined
 }
 
 /** What all calls of a client share. */

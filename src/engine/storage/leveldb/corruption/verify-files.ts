@@ -13,7 +13,7 @@ import { CorruptionError } from '../../../../base/errors.js'
 import type { CorruptFile, DatabaseRange, Pace } from '../database.js'
 import { isMissing, logName, logsAmong, tableName } from '../file-names.js'
 import { type Manifest, readManifest, type TableDescription } from '../manifest.js'
-import { RecordReader } from '../record-format.js'
+import { LevelRecordReader } from '../record-format.js'
 import { readChunk, TableFile } from '../table-file.js'
 
 type Range = Pick<DatabaseRange, 'gte' | 'lt'>
@@ -66,7 +66,7 @@ export async function scanLog(path: string, pace?: Pace): Promise<'intact' | 'in
   const file = await open(path)
   try {
     const { size } = await file.stat()
-    const reader = new RecordReader()
+    const reader = new LevelRecordReader()
     while (reader.position < size) {
       const start = reader.position
       const chunk = await readChunk(file, start)
