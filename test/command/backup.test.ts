@@ -8,10 +8,11 @@ import { type AddressInfo, createServer } from 'node:net'
 import { join } from 'node:path'
 import { expect } from 'chai'
 import { openLocal, verifyBackup } from '../../src/index.js'
+import { endOf, killChild } from '../support/child.js'
 import { withCluster } from '../support/cluster.js'
 import { until } from '../support/conditions.js'
 import { withTempDirectory } from '../support/directories.js'
-import { endOf, shell, start } from './support.js'
+import { shell, start } from './support.js'
 
 /** Provides a directory with the local store `data` and its backup `monday`, which is larger than a pipe's buffer. */
 const withStore = (test: (directory: string) => Promise<void>) =>
@@ -114,8 +115,7 @@ describe('quorate backup', () => {
         const reader = target === '-' ? undefined : await open(join(directory, 'fifo'))
         await (reader?.read(Buffer.alloc(100), 0, 100) ?? once(child.stdout, 'readable'))
         expect(await checkpoints()).to.have.length(1)
-        child.kill('SIGTERM')
-        expect(await once(child, 'exit')).to.deep.equal([null, 'SIGTERM'])
+        expect(await killChild(child, 'SIGTERM')).to.equal('SIGTERM')
         child.stdout.destroy()
         await reader?.close()
         expect(await checkpoints(), target).to.deep.equal([])

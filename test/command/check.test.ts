@@ -6,10 +6,11 @@ import { openLevel } from '../../src/engine/storage/leveldb/open-level.js'
 import { type CheckReport, openLocal } from '../../src/index.js'
 import { alterValue, statesOf } from '../cluster/check/support.js'
 import { httpOf } from '../status/support/views.js'
+import { endOf } from '../support/child.js'
 import { TestCluster } from '../support/cluster.js'
 import { until } from '../support/conditions.js'
 import { withTempDirectory } from '../support/directories.js'
-import { endOf, onTerminal, start } from './support.js'
+import { onTerminal, start } from './support.js'
 
 async function alterIn(location: string, hasChecksum: boolean): Promise<void> {
   const database = await openLevel(location, { cacheBytes: 2 ** 20, writeBufferBytes: 2 ** 20 })

@@ -1,38 +1,25 @@
-/** Tests `npx quorate` as a child process, against a cluster with a secret and against data directories. */
-import { type ChildProcessByStdio, spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { lstat, readdir, stat, symlink, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
-import type { Readable, Writable } from 'node:stream'
-import { fileURLToPath } from 'node:url'
 import { expect } from 'chai'
 import { commands } from '../../src/command/commands.js'
 import { openLocal, openNode, verifyBackup } from '../../src/index.js'
 import { tcp } from '../../src/transport/tcp.js'
 import { Authority } from '../support/certificates.js'
+import { endOf, spawnChild } from '../support/child.js'
 import { TestCluster } from '../support/cluster.js'
 import { until } from '../support/conditions.js'
 import { withTempDirectory } from '../support/directories.js'
+import { main } from './support.js'
 
-const main = fileURLToPath(new URL('../../bundle/command/main.js', import.meta.url))
 const secret = 'a secret of more than thirty-two characters'
 
 function start(...words: string[]) {
   const env = { ...process.env, QUORATE_SECRET: secret }
-  return spawn(process.execPath, [main, ...words], { stdio: ['ignore', 'pipe', 'pipe'], env })
+  return spawnChild(process.execPath, [main, ...words], { stdio: ['ignore', 'pipe', 'pipe'], env })
 }
 
 const quorate = (...words: string[]) => endOf(start(...words))
-
-async function endOf(
-  child: ChildProcessByStdio<null | Writable, Readable, Readable>,
-): Promise<{ code: number; out: string; error: string }> {
-  const said = { out: '', error: '' }
-  child.stdout.on('data', (data) => (said.out += data))
-  child.stderr.on('data', (data) => (said.error += data))
-  const [code] = await once(child, 'close')
-  return { code, ...said }
-}
 
 describe('npx quorate', function () {
   // These tests start many processes, one after another.
@@ -46,7 +33,7 @@ describe('npx quorate', function () {
       const ask = (...words: string[]) => quorate(...words, '--seeds', cluster.addresses.join())
       const watcher = start('watch', 'users/', '--json', '--seeds', cluster.addresses[0]!)
       let watched = ''
-      watcher.stdout.on('data', (data) => {
+      watcher.stdout!.on('data', (data) => {
         watched += data
       })
       // There is no way to know when the watch starts, so write a key until the command prints a change.
@@ -79,7 +66,7 @@ describe('npx quorate', function () {
       expect(JSON.parse(status.out).nodes.map(({ id }: { id: string }) => id)).to.deep.equal(['n1', 'n2', 'n3'])
 
       const words = [main, 'get', 'users/ada', '--seeds', cluster.addresses[0]!]
-      const locked = await endOf(spawn('env', ['-u', 'QUORATE_SECRET', process.execPath, ...words]))
+      const locked = await endOf(spawnChild('env', ['-u', 'QUORATE_SECRET', process.execPath, ...words]))
       expect(locked.code).to.equal(2)
       expect(locked.error).to.include('The cluster requires authentication: set QUORATE_SECRET')
 
@@ -133,9 +120,9 @@ describe('npx quorate', function () {
 
       const reader = start('scan', ...local)
       let error = ''
-      reader.stderr.on('data', (data) => (error += data))
-      await once(reader.stdout, 'data')
-      reader.stdout.destroy()
+      reader.stderr!.on('data', (data) => (error += data))
+      await once(reader.stdout!, 'data')
+      reader.stdout!.destroy()
       expect(await once(reader, 'close')).to.deep.equal([0, null])
       expect(error).to.equal('')
     }))
@@ -207,8 +194,12 @@ describe('npx quorate', function () {
       await using node = await openNode({ id: 'a', location: join(directory, 'a'), transport, bootstrap: true })
       await node.kv.put('key', 'value')
       const words = [main, 'get', 'key', '--seeds', `${transport.address}, ${transport.address}`]
-      expect(await endOf(spawn(process.execPath, words, { env }))).to.deep.equal({ code: 0, out: 'value\n', error: '' })
-      const half = await endOf(spawn(process.execPath, words, { env: { ...env, QUORATE_TLS_CA: '' } }))
+      expect(await endOf(spawnChild(process.execPath, words, { env }))).to.deep.equal({
+        code: 0,
+        out: 'value\n',
+        error: '',
+      })
+      const half = await endOf(spawnChild(process.execPath, words, { env: { ...env, QUORATE_TLS_CA: '' } }))
       expect(half.code).to.equal(2)
       expect(half.error).to.include('QUORATE_TLS_CA is not set')
     }))
@@ -222,7 +213,7 @@ describe('npx quorate', function () {
       await symlink('target', join(cwd, 'link'))
       const script = `backup() { "${process.execPath}" "${main}" backup $1 --local data; }
         mkfifo pipe; cat pipe >piped & backup - | cat >printed && backup pipe && backup link && backup file; wait`
-      expect(await endOf(spawn('sh', ['-c', script], { cwd }))).to.include({ code: 0, error: '' })
+      expect(await endOf(spawnChild('sh', ['-c', script], { cwd }))).to.include({ code: 0, error: '' })
       const backups = ['piped', 'printed', 'target', 'file']
       for (const name of backups) expect(await verifyBackup(join(cwd, name)), name).to.include({ entries: 1 })
       expect((await lstat(join(cwd, 'link'))).isSymbolicLink()).to.equal(true)

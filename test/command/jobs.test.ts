@@ -1,6 +1,5 @@
 /** Tests `quorate run`, and `quorate map` and `quorate reduce` with a sort between them. */
-import { spawn, spawnSync } from 'node:child_process'
-import { once } from 'node:events'
+import { spawnSync } from 'node:child_process'
 import { mkdtemp, readdir, readFile, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
@@ -21,6 +20,7 @@ import { SeededRandom } from '../../src/testing/seeded-random.js'
 import { tcp } from '../../src/transport/tcp.js'
 import { jobs, readParts } from '../mapreduce/support/cluster.js'
 import { makeJob } from '../mapreduce/support/runs.js'
+import { exitOf, killChild, spawnChild } from '../support/child.js'
 import { until } from '../support/conditions.js'
 import { freePorts, withTempDirectory } from '../support/directories.js'
 import { newSeed } from '../support/seed.js'
@@ -99,26 +99,25 @@ describe('quorate run', () => {
   it('exits on a signal, and leaves no files', () =>
     withTempDirectory(async (directory) => {
       const words = [main, 'run', 'sort', '-', '--temporary', directory]
-      const child = spawn(process.execPath, words, { cwd: directory, stdio: ['pipe', 'ignore', 'inherit'] })
-      child.stdin.write('a\n')
+      const child = spawnChild(process.execPath, words, { cwd: directory, stdio: ['pipe', 'ignore', 'inherit'] })
+      child.stdin!.write('a\n')
       await until(async () => (await readdir(directory)).length > 0)
       child.kill('SIGTERM')
-      expect(await once(child, 'exit')).to.deep.equal([128 + 15, null])
+      expect(await exitOf(child)).to.equal(128 + 15)
       expect(await readdir(directory)).to.deep.equal([])
     }))
 
   it('removes the files of a killed run, and leaves none if its reader stops early', () =>
     withTempDirectory(async (directory) => {
       const start = (...more: string[]) =>
-        spawn(process.execPath, [main, 'run', 'sort', '-', '--temporary', directory, ...more], { cwd: directory })
+        spawnChild(process.execPath, [main, 'run', 'sort', '-', '--temporary', directory, ...more], { cwd: directory })
       const killed = start('--out', 'out')
       await until(async () => (await readdir(directory)).some((name) => name.startsWith('.out')))
-      killed.kill('SIGKILL')
-      await once(killed, 'exit')
+      await killChild(killed)
       const next = start('--reducers', '1')
       next.stdout.destroy()
       next.stdin.end('a\n')
-      expect(await once(next, 'exit')).to.deep.equal([0, null])
+      expect(await exitOf(next)).to.equal(0)
       expect(await readdir(directory)).to.deep.equal([])
     }))
 
@@ -143,14 +142,13 @@ describe('quorate run', () => {
         )
         const temporary = await mkdtemp(join(directory, 'temporary-'))
         const words = [main, 'run', 'sort', '-', '--seeds', address, '--out', join(temporary, 'out')]
-        const start = () => spawn(process.execPath, words, { env: { ...process.env, TMPDIR: temporary } })
+        const start = () => spawnChild(process.execPath, words, { env: { ...process.env, TMPDIR: temporary } })
         const killed = start()
         await until(async () => (await readdir(temporary)).some((name) => name.startsWith('.out')))
-        killed.kill('SIGKILL')
-        await once(killed, 'exit')
+        await killChild(killed)
         const next = start()
         next.stdin.end('a\n')
-        expect(await once(next, 'exit')).to.deep.equal([0, null])
+        expect(await exitOf(next)).to.equal(0)
         expect(await readdir(temporary)).to.deep.equal(['out'])
       } finally {
         await node.close()

@@ -3,8 +3,9 @@ import { appendFile, truncate, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { expect } from 'chai'
+import type { Ending } from '../support/child.js'
 import { withTempDirectory } from '../support/directories.js'
-import { type Ending, shell } from './support.js'
+import { shell } from './support.js'
 
 const fixtures = fileURLToPath(new URL('../../../test/fixtures/input', import.meta.url))
 const manyObjects = `[${'{},'.repeat(1_000_000)}{}]`

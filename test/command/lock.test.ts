@@ -1,24 +1,16 @@
 /** Tests `quorate lock` as a child process: it runs a program under a lock and exits with that program's code. */
-import { type ChildProcess, spawn } from 'node:child_process'
+import type { ChildProcess } from 'node:child_process'
 import { once } from 'node:events'
 import { join } from 'node:path'
-import { fileURLToPath } from 'node:url'
 import { expect } from 'chai'
 import { openNode } from '../../src/index.js'
 import { tcp } from '../../src/transport/tcp.js'
+import { endOf, spawnChild } from '../support/child.js'
 import { withTempDirectory } from '../support/directories.js'
-
-const main = fileURLToPath(new URL('../../bundle/command/main.js', import.meta.url))
+import { main } from './support.js'
 
 const start = (...words: string[]): ChildProcess =>
-  spawn(process.execPath, [main, 'lock', ...words], { stdio: ['ignore', 'pipe', 'pipe'] })
-
-async function endOf(child: ChildProcess): Promise<{ code: number | null; text: string }> {
-  let text = ''
-  for (const stream of [child.stdout!, child.stderr!]) stream.on('data', (data) => (text += data))
-  const [code] = await once(child, 'close')
-  return { code, text }
-}
+  spawnChild(process.execPath, [main, 'lock', ...words], { stdio: ['ignore', 'pipe', 'pipe'] })
 
 /** Waits until `quorate lock` forwards a signal, which shows that it has finished starting the script. */
 const greeting = 'trap heard=1 HUP; kill -HUP $PPID; until [ $heard ]; do :; done'
@@ -36,8 +28,8 @@ describe('quorate lock', () => {
         const done = await endOf(
           lock('--wait', '0.001', ...program('console.log(process.env.QUORATE_LOCK_TOKEN); process.exitCode = 7')),
         )
-        expect(done.code).to.equal(7)
-        expect(Number(done.text)).to.be.greaterThan(0)
+        expect(done).to.include({ code: 7, error: '' })
+        expect(Number(done.out)).to.be.greaterThan(0)
 
         const waiting = "console.log('runs'); setInterval(() => {}, 1000)"
         const first = lock(...program(waiting))
@@ -46,9 +38,9 @@ describe('quorate lock', () => {
           endOf(lock('--try', ...program(''))),
           endOf(lock('--wait', '0.1', ...program(''))),
         ])
-        for (const { code, text } of refused) {
+        for (const { code, error } of refused) {
           expect(code).to.equal(1)
-          expect(text).to.include('LOCK_TIMEOUT')
+          expect(error).to.include('LOCK_TIMEOUT')
         }
         first.kill('SIGTERM')
         expect((await endOf(first)).code).to.equal(128 + 15)
@@ -60,7 +52,7 @@ describe('quorate lock', () => {
         await node.locks.forceRelease('job', holder!.token)
         const lost = await endOf(second)
         expect(lost.code).to.equal(1)
-        expect(lost.text).to.include('LOCK_LOST')
+        expect(lost.error).to.include('LOCK_LOST')
       } finally {
         await node.close()
       }
@@ -73,7 +65,7 @@ describe('quorate lock', () => {
       const ends = await Promise.all(
         [1, 2, 3].map(() => endOf(start('job', '--local', join(location, 'data'), '--', process.execPath, '-e', text))),
       )
-      expect(ends.map(({ text: told }) => told).sort()).to.deep.equal(['ab', 'abab', 'ababab'])
+      expect(ends.map(({ out, error }) => out + error).sort()).to.deep.equal(['ab', 'abab', 'ababab'])
     }))
 
   it('forwards every signal that it can, and keeps the lock meanwhile', () =>
@@ -89,7 +81,7 @@ describe('quorate lock', () => {
         await Promise.race([once(child.stdout!, 'data'), end])
         child.kill(signal)
       }
-      expect(await end).to.deep.equal({ code: 7, text: `runs\n${signals.join('\n')}\n` })
+      expect(await end).to.deep.equal({ code: 7, error: '', out: `runs\n${signals.join('\n')}\n` })
     }))
 
   for (const signal of ['SIGINT', 'SIGTERM', 'SIGKILL'] as const)
@@ -98,7 +90,7 @@ describe('quorate lock', () => {
         const child = start('job', '--local', location, '--', ...script)
         await once(child.stdout!, 'data')
         child.kill(signal)
-        const code = { SIGINT: 130, SIGTERM: 143, SIGKILL: null }[signal]
-        expect(await endOf(child)).to.deep.equal({ code, text: '' })
+        const code = { SIGINT: 130, SIGTERM: 143, SIGKILL: 'SIGKILL' }[signal]
+        expect(await endOf(child)).to.deep.equal({ code, out: '', error: '' })
       }))
 })

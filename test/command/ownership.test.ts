@@ -4,9 +4,10 @@ import { lstat, readdir, readFile, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect } from 'chai'
 import { openLocal } from '../../src/index.js'
+import { endOf } from '../support/child.js'
 import { until } from '../support/conditions.js'
 import { withTempDirectory } from '../support/directories.js'
-import { endOf, shell, start } from './support.js'
+import { shell, start } from './support.js'
 
 describe('what a command may delete', function () {
   this.timeout(120_000)

@@ -1,5 +1,5 @@
 /** Tests `quorate serve` with real processes, and its settings. */
-import { execFileSync, spawn } from 'node:child_process'
+import { execFileSync } from 'node:child_process'
 import { mkdtemp, rm, writeFile } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -11,9 +11,10 @@ import { settingsOf } from '../../src/command/serve-settings.js'
 import { fromItems, type Node, openNode, toArray } from '../../src/index.js'
 import { tcp } from '../../src/transport/tcp.js'
 import { savedCount, writeBackupFile } from '../backup/support/backup-file.js'
+import { type Ending, endOf, spawnChild, watchOutput } from '../support/child.js'
 import { until } from '../support/conditions.js'
 import { Reaper } from '../support/reaper.js'
-import { type Ending, endOf, main } from './support.js'
+import { main } from './support.js'
 
 interface Server {
   readonly pid: number
@@ -50,22 +51,12 @@ describe('quorate serve', () => {
 
   function serve(flags: string, variables: NodeJS.ProcessEnv = {}): Server {
     const env = { ...process.env, QUORATE_SECRET: secret, QUORATE_ELECTION_TIMEOUT_MS: '400', ...variables }
-    const child = spawn(process.execPath, [main, 'serve', ...flags.split(' ')], { cwd: directory, env })
-    reaper.add('process', child.pid!)
-    const ended = endOf(child).finally(() => reaper.remove('process', child.pid!))
-    let log = ''
-    child.stderr.on('data', (text) => (log += text))
+    const child = spawnChild(process.execPath, [main, 'serve', ...flags.split(' ')], { cwd: directory, env, reaper })
+    const ended = endOf(child)
     const server: Server = {
       pid: child.pid!,
       ended,
-      logs: async (pattern) => {
-        await until(
-          () => pattern.test(log) || child.stderr.closed,
-          () => log,
-        )
-        expect(log).to.match(pattern)
-        return pattern.exec(log)!
-      },
+      logs: watchOutput(child.stderr),
       stop: (signal) => {
         child.kill(signal)
         return ended

@@ -8,10 +8,11 @@ import { expect } from 'chai'
 import { parseEntry } from '../../src/command/transfer/entry-lines.js'
 import { type KV, type Node, openLocal } from '../../src/index.js'
 import { Queue } from '../../src/queue/index.js'
+import { endOf } from '../support/child.js'
 import { TestCluster } from '../support/cluster.js'
 import { until } from '../support/conditions.js'
 import { withTempDirectory } from '../support/directories.js'
-import { endOf, onTerminal, shell, start } from './support.js'
+import { onTerminal, shell, start } from './support.js'
 
 const linesOf = (text: string) => text.split('\n').flatMap((line) => (line === '' ? [] : [JSON.parse(line)]))
 const toLines = (entries: readonly object[]) => entries.map((entry) => `${JSON.stringify(entry)}\n`).join('')

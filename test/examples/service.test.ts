@@ -1,10 +1,9 @@
-/** Tests that examples/service serves each request exactly once during a rolling restart under load. */
-import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { request } from 'node:http'
 import { fileURLToPath } from 'node:url'
 import { expect } from 'chai'
 import { freeAddresses, Workspace } from '../../scripts/workspace.js'
+import { killChild, spawnChild } from '../support/child.js'
 import { until } from '../support/conditions.js'
 import { withTempDirectory } from '../support/directories.js'
 
@@ -114,8 +113,7 @@ describe('the example service', function () {
         PORT: port,
         DRAIN_MS: '600000',
       }
-      const service = spawn(process.execPath, [program], { env: { ...env, DATA: directory }, stdio: 'ignore' })
-      const ended = once(service, 'exit')
+      const service = spawnChild(process.execPath, [program], { env: { ...env, DATA: directory }, stdio: 'ignore' })
       const isReady = async () => (await fetch(`http://${http}/quorate/ready`).catch(() => null))?.status
       try {
         await until(async () => (await isReady()) === 200, 'a process that serves')
@@ -125,8 +123,7 @@ describe('the example service', function () {
         expect(await visit.text()).to.equal('1\n')
         expect(visit.headers.get('connection')).to.equal('close')
       } finally {
-        service.kill('SIGKILL')
-        await ended
+        await killChild(service)
       }
     })
   })

@@ -1,6 +1,5 @@
 /** Tests that the data of examples/shop stays consistent when one of its three processes is killed under load. */
-import { type ChildProcess, spawn } from 'node:child_process'
-import { once } from 'node:events'
+import type { ChildProcess } from 'node:child_process'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { expect } from 'chai'
@@ -9,6 +8,7 @@ import { tcp } from 'quorate/transport/tcp'
 import { type Order, type OrderRequest, openShop, revenue } from '../../examples/shop/shop.js'
 import { freeAddresses } from '../../scripts/workspace.js'
 import { collect } from '../integration/transactions/support.js'
+import { killChild, spawnChild, watchOutput } from '../support/child.js'
 import { until } from '../support/conditions.js'
 import { withTempDirectory } from '../support/directories.js'
 import { Reaper } from '../support/reaper.js'
@@ -53,19 +53,11 @@ describe('the example shop', function () {
           PORT: addresses[at + 3]!.split(':')[1],
           SHIPPERS: `${shippers}`,
         }
-        const child = spawn(process.execPath, [program], { env, stdio: ['ignore', 'pipe', 'inherit'] })
+        const child = spawnChild(process.execPath, [program], { env, reaper, stdio: ['ignore', 'pipe', 'inherit'] })
         running.set(at, child)
-        reaper.add('process', child.pid!)
-        child.once('exit', () => {
-          running.delete(at)
-          reaper.remove('process', child.pid!)
-        })
-        await Promise.race([once(child.stdout, 'data'), once(child, 'exit')])
+        child.once('exit', () => running.delete(at))
+        await watchOutput(child.stdout!)(/./)
         expect(running.has(at), `process ${at} serves`).to.equal(true)
-      }
-      const kill = async (child: ChildProcess) => {
-        child.kill('SIGKILL')
-        await once(child, 'exit')
       }
       const send = async (at: number, path: string, body?: object) => {
         const request = body && { method: 'POST', body: JSON.stringify(body) }
@@ -109,7 +101,7 @@ describe('the example shop', function () {
         }
         const load = Promise.all([0, 0, 0, 1, 2].map(shopAt))
         await until(() => confirmed.length >= 20, 'orders before the kill')
-        await kill(running.get(0)!)
+        await killChild(running.get(0)!)
         const before = confirmed.length
         await until(() => confirmed.length >= before + 20, 'orders after the kill')
         isDone = true
@@ -140,7 +132,7 @@ describe('the example shop', function () {
         expect(listed.reverse()).to.deep.equal(orders.filter(({ user }) => user === 'ada').map(({ id }) => id))
       } finally {
         isDone = true
-        await Promise.all([...running.values()].map(kill))
+        await Promise.all([...running.values()].map((child) => killChild(child)))
         await reaper.end()
       }
     }))

@@ -2,12 +2,12 @@
  * Tests a counter under a lock, with real processes that are stopped between their read and their write for longer than
  * their lease (hazards l1, p6). No number may be counted twice, and the other processes must make progress.
  */
-import { type ChildProcess, fork } from 'node:child_process'
-import { once } from 'node:events'
+import type { ChildProcess } from 'node:child_process'
 import { fileURLToPath } from 'node:url'
 import { expect } from 'chai'
 import { openNode } from '../../src/index.js'
 import { tcp } from '../../src/transport/tcp.js'
+import { forkChild, killChild, sendTo } from '../support/child.js'
 import { withTempDirectory } from '../support/directories.js'
 
 /** Each renewal is a write, so the TTL must leave a slow disk time for several. */
@@ -19,7 +19,7 @@ it('a guarded counter never counts twice when processes are paused for longer th
     const transport = tcp({ listen: '127.0.0.1:0' })
     const node = await openNode({ id: 'a', location, transport, bootstrap: true })
     const program = fileURLToPath(new URL('./support/counter-process.js', import.meta.url))
-    const children = Array.from({ length: 3 }, () => fork(program, [transport.address, `${ttlMs}`], { execArgv: [] }))
+    const children = Array.from({ length: 3 }, () => forkChild(program, [transport.address, `${ttlMs}`]))
     const counted: number[] = []
     const refusals: string[] = []
     let stopped: ChildProcess | null = null
@@ -38,7 +38,7 @@ it('a guarded counter never counts twice when processes are paused for longer th
                 begunStops++
                 child.kill('SIGSTOP')
               }
-              child.send('write')
+              sendTo(child, 'write')
             } else if (step === 'counted') {
               counted.push(value)
               // Another process has the lock now, so resume the stopped one.
@@ -56,13 +56,7 @@ it('a guarded counter never counts twice when processes are paused for longer th
       expect(new Set(counted).size).to.equal(counted.length)
       expect(counted).to.deep.equal(counted.map((_, at) => at + 1))
     } finally {
-      for (const child of children) {
-        child.removeAllListeners('exit')
-        if (child.exitCode !== null) continue
-        const exited = once(child, 'exit')
-        child.kill('SIGKILL')
-        await exited
-      }
+      await Promise.all(children.map((child) => killChild(child)))
       await node.close()
     }
   })

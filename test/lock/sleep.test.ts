@@ -1,13 +1,7 @@
-/**
- * Tests processes and machines that are suspended for longer than a lease. The first read of a lock or lease afterwards
- * must report the loss, before any timer has fired.
- */
-import { fork } from 'node:child_process'
-import { once } from 'node:events'
-import { fileURLToPath } from 'node:url'
 import { expect } from 'chai'
 import { LeaseHandle } from '../../src/kv/calls/lease-handle.js'
 import { type SimulatedProcess, SimulatedRuntime } from '../../src/testing/simulated-runtime.js'
+import { forkChild, killChild, nextMessage } from '../support/child.js'
 import { withTempDirectory } from '../support/directories.js'
 import { World } from './support/world.js'
 
@@ -96,21 +90,17 @@ for (const [name, hold] of Object.entries(holdings))
 
 it('a process paused by SIGSTOP beyond its lease sees its lock and lease as lost in its first tick', () =>
   withTempDirectory(async (directory) => {
-    const child = fork(fileURLToPath(new URL('./support/lock-process.js', import.meta.url)), [directory], {
-      execArgv: [],
-    })
-    const exited = once(child, 'exit')
+    const child = forkChild(new URL('./support/lock-process.js', import.meta.url), [directory])
     try {
-      await once(child, 'message')
+      await nextMessage(child)
       child.kill('SIGSTOP')
-      const found = once(child, 'message')
+      const found = nextMessage(child)
       const untilMs = performance.now() + 600
       while (performance.now() < untilMs)
         await new Promise((resolve) => setTimeout(resolve, untilMs - performance.now()))
       child.kill('SIGCONT')
-      expect((await found)[0]).to.deep.equal({ lock: true, lease: true, held: false })
+      expect(await found).to.deep.equal({ lock: true, lease: true, held: false })
     } finally {
-      child.kill('SIGKILL')
-      await exited
+      await killChild(child)
     }
   }))

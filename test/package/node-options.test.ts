@@ -1,5 +1,5 @@
 /** Starts an application in the usual ways to start Node.js. CI repeats this file on each supported series. */
-import { execFile, spawn } from 'node:child_process'
+import { execFile } from 'node:child_process'
 import { once } from 'node:events'
 import { mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -8,6 +8,7 @@ import { promisify } from 'node:util'
 import { expect } from 'chai'
 import { openNode } from 'quorate'
 import { tcp } from 'quorate/transport/tcp'
+import { spawnChild } from '../support/child.js'
 import { programTimeoutMs } from './support/toolchains.js'
 
 const source = new URL('../../src/', import.meta.url)
@@ -45,7 +46,7 @@ describe('an application', function () {
   after(() => rmSync(root, { recursive: true, force: true }))
 
   it('runs under --watch', async () => {
-    const watcher = spawn(binary, ['--watch', 'app.mjs'], { cwd, timeout: programTimeoutMs })
+    const watcher = spawnChild(binary, ['--watch', 'app.mjs'], { cwd, timeout: programTimeoutMs })
     let output = ''
     for (const stream of [watcher.stdout, watcher.stderr])
       stream.on('data', (chunk) => {

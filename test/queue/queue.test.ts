@@ -1,12 +1,12 @@
 /** Tests the work queue: atomic enqueueing, concurrent workers, retries, dead workers, dead-lettering and limits. */
-import { execFile, fork } from 'node:child_process'
-import { once } from 'node:events'
+import { execFile } from 'node:child_process'
 import { fileURLToPath } from 'node:url'
 import { promisify } from 'node:util'
 import { expect } from 'chai'
 import { type Node, OutcomeUnknownError, openLocal, openNode } from '../../src/index.js'
 import { type FailedJob, type Job, Queue } from '../../src/queue/index.js'
 import { tcp } from '../../src/transport/tcp.js'
+import { forkChild, killChild, nextMessage } from '../support/child.js'
 import { failureOf, until } from '../support/conditions.js'
 import { withTempDirectory } from '../support/directories.js'
 import { all, simulate } from './support/simulation.js'
@@ -79,26 +79,24 @@ describe('a queue', () => {
       const node: Node = await openNode({ id: 'a', location, transport, bootstrap: true })
       const queue = new Queue(node.kv, 'work', { leaseMs })
       const program = fileURLToPath(new URL('./support/worker-process.js', import.meta.url))
-      const child = fork(program, [transport.address, `${leaseMs}`], { execArgv: [] })
+      const child = forkChild(program, [transport.address, `${leaseMs}`])
       try {
         const id = await queue.add('job', { near: '{x}' })
-        expect((await once(child, 'message'))[0]).to.equal(id)
+        expect(await nextMessage(child)).to.equal(id)
         const claim = (await node.kv.get(`queues/work/taken/${id}`))!
         const attempts: number[] = []
         const worker = queue.work(async ({ attempt }, { guard }) => {
           await node.kv.put('{x}/result', 'mine', { fence: guard })
           attempts.push(attempt)
         })
-        const exited = once(child, 'exit')
-        child.kill('SIGKILL')
-        await exited
+        await killChild(child)
         await until(async () => (await queue.count()) === 0)
         expect(attempts).to.deep.equal([2])
         const late = node.kv.put('{x}/result', 'late', { fence: { key: claim.key, revision: claim.revision } })
         expect(await failureOf(late)).to.include({ code: 'FENCED' })
         await worker.close()
       } finally {
-        if (child.exitCode === null && child.signalCode === null) child.kill('SIGKILL')
+        await killChild(child)
         await node.close()
       }
     }))

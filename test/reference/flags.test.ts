@@ -1,15 +1,10 @@
-/**
- * Passes every flag of docs/reference/commands.md through its command. A flag that no line here uses fails the test.
- * In a line, `NEW` stands for a new name, and `SEED` for the address of the cluster.
- */
-import { spawn } from 'node:child_process'
 import { readFileSync } from 'node:fs'
 import { writeFile } from 'node:fs/promises'
 import { expect } from 'chai'
 import { freeAddresses } from '../../scripts/workspace.js'
-import { endOf, main, shell } from '../command/support.js'
+import { main, shell } from '../command/support.js'
 import { readParts } from '../mapreduce/support/cluster.js'
-import { until } from '../support/conditions.js'
+import { endOf, spawnChild, watchOutput } from '../support/child.js'
 import { openSite, type Site } from './support/command-site.js'
 import { readSections } from './support/pages.js'
 import { newName } from './support/trial.js'
@@ -160,15 +155,13 @@ describe('the flags of the reference', () => {
         const env = { ...process.env }
         for (const [, flag, value = 'true'] of source === 'flags' ? [] : line.matchAll(/(--\S+)(?: (?!--)(\S+))?/g))
           env[sections.get('quorate serve')!.find(({ name }) => name === flag)!.type] = value
-        const child = spawn(process.execPath, [main, ...(source === 'flags' ? line.split(' ') : ['serve'])], { env })
+        const child = spawnChild(process.execPath, [main, ...(source === 'flags' ? line.split(' ') : ['serve'])], {
+          env,
+        })
         const ended = endOf(child)
-        let log = ''
-        child.stderr.on('data', (text) => (log += text))
-        await until(
-          () => log.includes('ready in cluster') || child.stderr.closed,
-          () => log,
-        ).finally(() => child.kill())
-        expect((await ended).code, log).to.equal(0)
+        await watchOutput(child.stderr)(/ready in cluster/).finally(() => child.kill())
+        const { code, error: log } = await ended
+        expect(code, log).to.equal(0)
         expect(log).to.not.match(/warning:| error /)
       }
     })

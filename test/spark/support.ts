@@ -8,7 +8,8 @@ import { mkdir, readdir, readFile, writeFile } from 'node:fs/promises'
 import { dirname, join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { expect } from 'chai'
-import { endOf, main } from '../command/support.js'
+import { main } from '../command/support.js'
+import { endOf } from '../support/child.js'
 import { withTempDirectory } from '../support/directories.js'
 
 export const root = fileURLToPath(new URL('../../../', import.meta.url))

@@ -6,9 +6,8 @@
  * Invariant: a start fails if the node does not run in the thread that was chosen for it.
  */
 
-import { type ChildProcess, fork } from 'node:child_process'
+import type { ChildProcess } from 'node:child_process'
 import { subscribe } from 'node:diagnostics_channel'
-import { once } from 'node:events'
 import { readSync } from 'node:fs'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { fileURLToPath } from 'node:url'
@@ -25,6 +24,7 @@ import {
 } from 'quorate'
 import { type TcpRefusal, tcp } from 'quorate/transport/tcp'
 import { isTransient } from '../../src/base/retry.js'
+import { type ExitStatus, exitOf, forkChild, killChild, nextMessage, sendTo } from './child.js'
 import type { Reaper } from './reaper.js'
 
 export interface NodeProcessOptions {
@@ -107,7 +107,7 @@ export class NodeProcess {
   thread = true
   readonly #chooseThread: () => boolean
   readonly #environment: Readonly<Record<string, string>>
-  readonly #reaper: Reaper | null
+  readonly #reaper: Reaper | undefined
   #options: NodeProcessOptions
   #child: ChildProcess | null = null
   #isPaused = false
@@ -118,7 +118,7 @@ export class NodeProcess {
     this.#chooseThread = context.chooseThread ?? (() => true)
     this.#options = options
     this.#environment = context.environment ?? {}
-    this.#reaper = context.reaper ?? null
+    this.#reaper = context.reaper
   }
 
   get options(): NodeProcessOptions {
@@ -155,8 +155,8 @@ export class NodeProcess {
     this.failures.length = 0
     this.refusals.length = 0
     this.thread = this.#chooseThread()
-    const child = fork(file, [JSON.stringify({ ...this.options, thread: this.thread })], {
-      stdio: ['pipe', 'inherit', 'inherit', 'ipc'],
+    const child = forkChild(file, [JSON.stringify({ ...this.options, thread: this.thread })], {
+      reaper: this.#reaper,
       env: { ...process.env, ...this.#environment },
       // Ctrl-C reaches only the harness, which then stops its nodes cleanly.
       detached: true,
@@ -164,33 +164,21 @@ export class NodeProcess {
     this.#child = child
     // A write fails if the process has died, which its exit reports.
     child.stdin?.on('error', () => {})
-    const { pid } = child
-    if (pid !== undefined) this.#reaper?.add('process', pid)
     child.once('exit', (_code, signal) => {
       this.exitSignal = signal
-      if (pid !== undefined) this.#reaper?.remove('process', pid)
-      if (this.#child === child) this.#child = null
+      this.#child = null
+      for (const resolveStatus of this.#waitingForStatus.splice(0)) resolveStatus(stoppedStatus(this.id))
     })
-    await new Promise<void>((resolve, reject) => {
-      let startError: SerializedError | null = null
-      child.on('message', (message) => {
-        const received = message as FromChild
-        if ('error' in received && received.error.code === 'CORRUPTION') this.corruptions.push(received.error.message)
-        if (received.type === 'ready') resolve()
-        else if (received.type === 'broken') startError = received.error
-        else this.#onMessage(received)
-      })
-      child.once('error', reject)
-      child.once('exit', (code, signal) => {
-        // The rejection waits for the exit, because only then is the data directory unlocked.
-        if (startError !== null) reject(new StartFailedError(startError))
-        else reject(new Error(`Node process ${this.id} exited with ${signal ?? code} before its node was open`))
-        for (const resolveStatus of this.#waitingForStatus.splice(0)) resolveStatus(stoppedStatus(this.id))
-      })
-    })
+    child.on('message', (message: FromChild) => this.#onMessage(message))
+    const outcome = await nextMessage<FromChild>(child, ({ type }) => type === 'ready' || type === 'broken')
+    if (outcome.type !== 'broken') return
+    // The rejection waits for the exit, because only then is the data directory unlocked.
+    await exitOf(child)
+    throw new StartFailedError(outcome.error)
   }
 
-  #onMessage(message: Exclude<FromChild, { type: 'ready' } | { type: 'broken' }>): void {
+  #onMessage(message: FromChild): void {
+    if ('error' in message && message.error.code === 'CORRUPTION') this.corruptions.push(message.error.message)
     if (message.type === 'failure') this.failures.push(message.error)
     else if (message.type === 'corrupt-file') this.corruptions.push(message.text)
     else if (message.type === 'refused') this.refusals.push({ kind: message.kind, detail: message.detail })
@@ -207,44 +195,34 @@ export class NodeProcess {
     if (child === null) return Promise.resolve(stoppedStatus(this.id))
     return new Promise((resolve) => {
       this.#waitingForStatus.push(resolve)
-      child.send('status', () => {})
+      sendTo(child, 'status')
     })
   }
 
   /** Sends a signal and waits for the process to exit. */
   async kill(signal: NodeJS.Signals = 'SIGKILL'): Promise<void> {
-    const child = this.#child
-    if (child === null) return
-    const ended = once(child, 'exit')
-    child.kill(signal)
+    if (this.#child === null) return
     this.#isPaused = false
-    await ended
+    await killChild(this.#child, signal)
   }
 
   /**
    * Shuts down gracefully: the process closes its node and exits. Resolves to the exit code, which is 0 if everything
    * could be written.
    */
-  async close(): Promise<number | null> {
-    const child = this.#child
-    if (child === null) return 0
-    const ended = once(child, 'exit')
-    child.kill('SIGTERM')
-    const [code] = await ended
-    return code as number | null
+  async close(): Promise<ExitStatus> {
+    return this.#child === null ? 0 : killChild(this.#child, 'SIGTERM')
   }
 
   /**
    * Makes the node remove itself from the cluster, close and exit, as a SIGTERM handler does when a cluster scales in.
    * Resolves to the exit code.
    */
-  async leave(): Promise<number | null> {
+  async leave(): Promise<ExitStatus> {
     const child = this.#child
     if (child === null) throw new Error(`Node process ${this.id} cannot leave, because it is not running`)
-    const ended = once(child, 'exit')
-    child.send('leave', () => {})
-    const [code] = await ended
-    return code as number | null
+    sendTo(child, 'leave')
+    return exitOf(child)
   }
 
   /** Makes the application block its event loop for each of the periods. Resolves after the last one. */
@@ -266,19 +244,11 @@ export class NodeProcess {
   }
 
   /** Sends a command and waits for a message. Rejects if the process exits first. */
-  #request(command: ToChild, response: FromChild['type']): Promise<void> {
+  #request(command: ToChild, response: FromChild['type']): Promise<FromChild> {
     const child = this.#child
     if (child === null) return Promise.reject(new Error(`Node process ${this.id} is not running`))
-    return new Promise((resolve, reject) => {
-      const onExit = () => reject(new Error(`Node process ${this.id} exited before it reported "${response}"`))
-      const onMessage = (message: FromChild) => {
-        if (message.type !== response) return
-        child.off('message', onMessage).off('exit', onExit)
-        resolve()
-      }
-      child.on('message', onMessage).once('exit', onExit)
-      child.send(command, () => {})
-    })
+    sendTo(child, command)
+    return nextMessage<FromChild>(child, ({ type }) => type === response)
   }
 
   /** Suspends the process with SIGSTOP. Its connections stay open. */

@@ -3,7 +3,7 @@
  *
  * The response to each command is `open`, `closed`, or an error code.
  */
-import { type ChildProcess, fork, spawn, spawnSync } from 'node:child_process'
+import { type ChildProcess, spawnSync } from 'node:child_process'
 import { once } from 'node:events'
 import { fileURLToPath } from 'node:url'
 import { parentPort, Worker } from 'node:worker_threads'
@@ -11,6 +11,7 @@ import { openDirectory } from '../../../src/engine/storage/directory/directory.j
 import { type LockFile, lockFile } from '../../../src/engine/storage/directory/file-lock.js'
 import { directoryKinds } from '../../../src/engine/storage/directory/upgrade.js'
 import { openLocal } from '../../../src/index.js'
+import { forkChild, killChild, nextMessage, sendTo, spawnChild } from '../../support/child.js'
 
 const file = fileURLToPath(import.meta.url)
 const isolation = ['--map-root-user', '--fork', '--kill-child', '--pid', '--net', '--mount-proc']
@@ -39,7 +40,7 @@ export class Opener {
   }
 
   static process(): Opener {
-    return new Opener(fork(file, [role]))
+    return new Opener(forkChild(file, [role]))
   }
 
   static thread(): Opener {
@@ -54,7 +55,9 @@ export class Opener {
   /** Starts a process isolated as in a container, with its own process ids, network and mounts. */
   static container(): Opener {
     const program = [process.execPath, file, role]
-    return new Opener(spawn('unshare', [...isolation, ...program], { stdio: ['ignore', 'inherit', 'inherit', 'ipc'] }))
+    return new Opener(
+      spawnChild('unshare', [...isolation, ...program], { stdio: ['ignore', 'inherit', 'inherit', 'ipc'] }),
+    )
   }
 
   open(location: string, method?: keyof typeof lockMethods): Promise<string> {
@@ -67,21 +70,16 @@ export class Opener {
 
   /** Stops the peer without any cleanup: a process with SIGKILL, a thread with `terminate`. */
   async kill(): Promise<void> {
-    if (this.#peer instanceof Worker) {
-      await this.#peer.terminate()
-      return
-    }
-    if (this.#peer.exitCode !== null || this.#peer.signalCode !== null) return
-    const exited = once(this.#peer, 'exit')
-    this.#peer.kill('SIGKILL')
-    await exited
+    await (this.#peer instanceof Worker ? this.#peer.terminate() : killChild(this.#peer))
   }
 
   async #request(command: Command): Promise<string> {
-    const response = once(this.#peer, 'message')
-    if (this.#peer instanceof Worker) this.#peer.postMessage(command)
-    else this.#peer.send(command)
-    return (await response)[0]
+    if (this.#peer instanceof Worker) {
+      this.#peer.postMessage(command)
+      return (await once(this.#peer, 'message'))[0]
+    }
+    sendTo(this.#peer, command)
+    return nextMessage(this.#peer)
   }
 }
 

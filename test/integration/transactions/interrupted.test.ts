@@ -1,6 +1,3 @@
-/** Transactions whose client stops in the middle of the commit, on real nodes. */
-import { fork } from 'node:child_process'
-import { once } from 'node:events'
 import { join } from 'node:path'
 import { PassThrough, Readable } from 'node:stream'
 import { buffer } from 'node:stream/consumers'
@@ -12,6 +9,7 @@ import { type Node, openLocal, type Store, type Transaction } from '../../../src
 import { StepAction } from '../../../src/kv/codec/commit-step.js'
 import { TransactionRequests } from '../../../src/shard/client/transactions/requests.js'
 import { Resolver } from '../../../src/shard/client/transactions/resolver.js'
+import { exitOf, forkChild } from '../../support/child.js'
 import { TestCluster } from '../../support/cluster.js'
 import { until } from '../../support/conditions.js'
 import { withTempDirectory } from '../../support/directories.js'
@@ -156,8 +154,8 @@ describe('an interrupted transaction', () => {
     it(`is ${expected === 'old' ? 'aborted' : 'completed'} if its process is killed before the ${action}`, async () => {
       isRecoveryHeld = false
       const job = { seeds: cluster.addresses, keys: [home, remote], action: StepAction[action] }
-      const child = fork(new URL('./dying-client.js', import.meta.url), [JSON.stringify(job)])
-      expect((await once(child, 'exit'))[1]).to.equal('SIGKILL')
+      const child = forkChild(new URL('./dying-client.js', import.meta.url), [JSON.stringify(job)])
+      expect(await exitOf(child)).to.equal('SIGKILL')
       expect(await valuesIn(kv)).to.deep.equal([expected, expected])
     })
 

@@ -1,6 +1,3 @@
-/** Tests that a detached job resumes with its finished tasks when its only process restarts. */
-import { spawn } from 'node:child_process'
-import { once } from 'node:events'
 import { mkdir, readdir, readFile, rm, truncate, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { text } from 'node:stream/consumers'
@@ -16,6 +13,7 @@ import {
   toKv,
 } from '../../../src/index.js'
 import { persistAttempt } from '../../../src/mapreduce/worker/persisted-attempts.js'
+import { exitOf, spawnChild } from '../../support/child.js'
 import { failureOf, until } from '../../support/conditions.js'
 import { withTempDirectory } from '../../support/directories.js'
 import { fastTiming, jobs, RunnerCluster, readParts, sortedLines, startedTasks } from '../support/cluster.js'
@@ -146,11 +144,11 @@ describe('quorate run --resume', () => {
       const start = (reducers = 3) => {
         const options = `input --out out --format text --workers 1 --resume work --reducers ${reducers}`.split(' ')
         const words = [main, 'run', fileURLToPath(jobs['steered']!), '--params', JSON.stringify(params), ...options]
-        const child = spawn(process.execPath, words, { cwd, timeout: 120_000, killSignal: 'SIGKILL' })
-        return { child, said: text(child.stderr), code: once(child, 'exit').then(([code]) => code) }
+        const child = spawnChild(process.execPath, words, { cwd, timeout: 120_000, killSignal: 'SIGKILL' })
+        return { child, said: text(child.stderr), code: exitOf(child) }
       }
       for (const [gate, signal, code] of [
-        ['map-2', 'SIGKILL', null],
+        ['map-2', 'SIGKILL', 'SIGKILL'],
         ['reduce-1', 'SIGINT', 130],
       ] as const) {
         const run = start()

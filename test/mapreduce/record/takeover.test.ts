@@ -1,23 +1,68 @@
-/** Tests that a job outlives a coordinator that is killed while the tasks run. The nodes are separate processes. */
-import { appendFile, cp, readdir, writeFile } from 'node:fs/promises'
+/**
+ * Tests that a job outlives a coordinator that is killed: the finished work, the output and its commit, and the job as
+ * a client sees it. The nodes are separate processes.
+ */
+import { appendFile, cp, mkdir, readdir, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect } from 'chai'
-import { openOutput, type toArray } from '../../../src/index.js'
+import { fromKv, openOutput, toArray } from '../../../src/index.js'
+import type { AnyJob } from '../../../src/mapreduce/api/job.js'
 import type { JobResult, QuorateError } from '../../../src/mapreduce/index.js'
+import { readSuccess } from '../../../src/mapreduce/output/output-directory.js'
 import { failureOf, until } from '../../support/conditions.js'
-import { readParts } from '../support/cluster.js'
-import type { JobCluster } from '../support/member-process.js'
-import {
-  documents,
-  lines,
-  linesOfParts,
-  maps,
-  reducers,
-  reduces,
-  startTakeoverCluster,
-  steered,
-  untilPlanned,
-} from '../support/takeover-fixture.js'
+import { readParts, startedTasks } from '../support/cluster.js'
+import { JobCluster, type SentJob } from '../support/member-process.js'
+import { makeDocuments, runSequentially, toRecords } from '../support/sequential.js'
+
+const reducers = 4
+const documents = makeDocuments(71, 9, 3000, { plain: true })
+const maps = documents.map((_, at) => `map-${at}`)
+const reduces = Array.from({ length: reducers }, (_, at) => `reduce-${at}`)
+
+/** Starts three nodes with the documents in files and in the store, and computes the parts of their word count. */
+async function startTakeoverCluster(): Promise<{ cluster: JobCluster; expected: string[] }> {
+  // n1 runs no tasks itself, so its death interrupts none.
+  const cluster = await JobCluster.start({ workers: ({ id }) => (id === 'n1' ? 0 : 4) })
+  const input = join(cluster.directory, 'input')
+  await mkdir(input)
+  for (const { key, text } of documents) {
+    await writeFile(join(input, key), text)
+    await cluster.client.kv.put(`doc/${key}`, text)
+  }
+  const { default: reference } = (await import('../../fixtures/jobs/steered.js')) as { default: AnyJob }
+  const params = { folder: join(cluster.directory, 'reference') }
+  return { cluster, expected: await runSequentially(reference, toRecords(documents, 'lines'), reducers, params) }
+}
+
+/** Prepares a job whose tasks the test controls through files in the job's own directory. */
+async function steered(cluster: JobCluster, name: string, gates: readonly string[], job: Partial<SentJob>) {
+  const directory = join(cluster.directory, name)
+  await mkdir(directory)
+  const output = { folder: join(cluster.directory, `${name}-out`), overwrite: true }
+  const input = { files: join(cluster.directory, 'input') }
+  const sent: SentJob = { input, output, params: { folder: directory, gates }, reducers, splitBytes: 4000, ...job }
+  return {
+    sent,
+    started: () => startedTasks(directory),
+    open: (which = gates) => Promise.all(which.map((gate) => writeFile(join(directory, `gate-${gate}`), ''))),
+  }
+}
+
+/** Waits until the plans of the jobs are in the store. A takeover before that repeats the finished tasks. */
+async function untilPlanned({ client }: JobCluster, ...jobIds: string[]): Promise<void> {
+  for (const jobId of jobIds)
+    await until(async () => (await client.kv.count({ prefix: `quorate/job/{${jobId}}/journal/` })) > 0)
+}
+
+/** The pairs as sorted lines. */
+function lines(pairs: readonly (readonly [unknown, unknown])[]): string[] {
+  return pairs.map(([key, value]) => `${key} ${value}`).sort()
+}
+
+/** The sorted lines of all parts. */
+function linesOfParts(parts: readonly string[]): string[] {
+  return parts.join('').trim().split('\n').sort()
+}
 
 describe('coordinator failover', () => {
   let cluster: JobCluster
@@ -100,5 +145,122 @@ describe('coordinator failover', () => {
     await writeFile(join(cluster.directory, 'gate'), '')
     await cluster.client.job(jobId).result()
     expect((await readParts(join(cluster.directory, 'unheard-out'))).parts).to.deep.equal(expected)
+  })
+
+  it('keeps the key ranges of a sorted job, and the work of earlier jobs in a chain', async () => {
+    const { sent, started: began, open } = await steered(cluster, 'sorted', ['reduce-3'], { job: 'steered-sorted' })
+    const jobId = await cluster.run('n1', sent)
+    // The chain is blocked between its two jobs, while the keys of the second are being sampled.
+    const chain = await steered(cluster, 'chain', ['map-12'], { job: 'by-count', before: 'steered', output: 'array' })
+    const chainId = await cluster.run('n1', chain.sent)
+    await until(async () => (await began()).filter((name) => name.startsWith('reduce')).length === reducers)
+    await until(async () => (await chain.started()).includes('map-12'))
+    await untilPlanned(cluster, jobId, chainId)
+    const before = await began()
+    await cluster.kill('n1')
+    await Promise.all([open(), chain.open()])
+    const { pairs } = ((await cluster.client.job(chainId).result()) as JobResult<ReturnType<typeof toArray>>).output
+    const counted = pairs.flatMap(([count, words]) => `${words}`.split(',').map((word) => `${word} ${Number(count)}`))
+    expect(counted.sort()).to.deep.equal(linesOfParts(expected))
+    expect((await chain.started()).filter((name) => maps.includes(name))).to.deep.equal(maps)
+    await cluster.client.job(jobId).result()
+    const { all, parts } = await readParts(join(cluster.directory, 'sorted-out'))
+    expect(all.trim().split('\n')).to.deep.equal(linesOfParts(expected))
+    expect(parts).to.not.include('')
+    expect(await began()).to.deep.equal(before)
+  })
+
+  it('completes an interrupted commit that overwrites an earlier output', async () => {
+    const committing = await steered(cluster, 'committing', ['reduce-1'], {})
+    const output = join(cluster.directory, 'committing-out')
+    await mkdir(output)
+    await writeFile(join(output, 'part-00009'), 'earlier')
+    const earlier = { format: 1, jobId: 'earlier', files: [{ name: 'part-00009' }] }
+    await writeFile(join(output, '_SUCCESS'), JSON.stringify(earlier))
+    const jobId = await cluster.run('n1', committing.sent)
+    await until(async () => (await committing.started()).length === maps.length + reducers, 'all reduces have begun')
+    await committing.open()
+    await until(async () => {
+      const beside = (await readdir(cluster.directory)).filter((name) => name.startsWith('.committing-out'))
+      const marks = await Promise.all(
+        [...beside, 'committing-out'].map((name) => readSuccess(join(cluster.directory, name))),
+      )
+      return marks.some((mark) => mark?.jobId === jobId)
+    }, 'it commits')
+    await cluster.kill('n1')
+    const { output: result } = await cluster.client.job(jobId).result()
+    expect((await readParts(output)).parts).to.deep.equal(expected)
+    expect('files' in result && result.files).to.have.length(reducers)
+    expect(await committing.started()).to.deep.equal([...maps, ...reduces])
+    await cluster.restartAll()
+    expect((await readdir(cluster.directory)).filter((name) => name.startsWith('.'))).to.deep.equal([])
+  })
+
+  it('a client receives the result although the node that coordinated its job dies', async () => {
+    const { sent, started: began, open } = await steered(cluster, 'client', ['reduce-2'], {})
+    const options = {
+      job: 'steered',
+      input: fromKv({ prefix: 'doc/' }),
+      reducers,
+      params: sent.params,
+      backupAfterMs: 0,
+    }
+    const job = cluster.client.mapReduce({ ...options, output: toArray() })
+    await until(async () => (await began()).filter((name) => name.startsWith('reduce')).length === reducers)
+    const { nodes } = await cluster.client.clusterStatus()
+    const coordinator = nodes.find(({ status }) => status?.jobs.some(({ jobId }) => jobId === job.jobId))
+    expect(coordinator?.id).to.be.oneOf(cluster.ids)
+    await cluster.kill(coordinator!.id)
+    await open()
+    expect(lines((await job.result()).output.pairs)).to.deep.equal(linesOfParts(expected))
+  })
+
+  it('a client receives the events of every task of a job that a node coordinates', async () => {
+    const { sent, open } = await steered(cluster, 'events', [], {})
+    await open()
+    const options = { job: 'steered', input: fromKv({ prefix: 'doc/' }), reducers, params: sent.params }
+    const job = cluster.client.mapReduce({ ...options, backupAfterMs: 0, output: toArray() })
+    const events = []
+    for await (const event of job) events.push(event)
+    const { stats } = await job.result()
+    const finished = events.filter((event) => event.type === 'task-finished')
+    expect(events[0]).to.include({ type: 'job-started', reducers })
+    expect(events.filter(({ type }) => type === 'task-started')).to.have.length(stats.attempts)
+    expect(finished.filter(({ taskId }) => taskId.startsWith('reduce'))).to.have.length(reducers)
+    expect(cluster.ids).to.include.members([...new Set(finished.map(({ nodeId }) => nodeId))])
+    expect(events.at(-1)).to.include({ type: 'job-finished', outcome: 'succeeded' })
+  })
+
+  it('a job resumes after all nodes restart, and keeps its finished work if it is detached', async () => {
+    const { sent, started: began, open } = await steered(cluster, 'all', ['reduce-2'], {})
+    const jobId = await cluster.run('n1', sent)
+    await until(async () => (await began()).filter((name) => name.startsWith('reduce')).length === reducers)
+    const kept = await steered(cluster, 'kept', ['reduce-2'], { detached: true })
+    const keptId = await cluster.run('n1', kept.sent)
+    await until(async () => (await kept.started()).includes('reduce-2'))
+    await untilPlanned(cluster, keptId)
+    await Promise.all(cluster.ids.map((id) => cluster.kill(id)))
+    await Promise.all([open(), kept.open()])
+    await cluster.restartAll()
+    await cluster.client.job(keptId).result()
+    expect((await readParts(join(cluster.directory, 'kept-out'))).parts).to.deep.equal(expected)
+    expect((await kept.started()).filter((name) => maps.includes(name))).to.deep.equal(maps)
+    await cluster.client.job(jobId).result()
+    expect((await readParts(join(cluster.directory, 'all-out'))).parts).to.deep.equal(expected)
+  })
+
+  it('a job can be cancelled from any node, and leaves nothing behind', async () => {
+    const { sent, started: began } = await steered(cluster, 'cancelled', ['map-0'], {})
+    const jobId = await cluster.run('n2', sent)
+    await until(async () => (await began()).length > 0, 'a map has begun')
+    await cluster.client.job(jobId).cancel(new Error('enough'))
+    const error = (await failureOf(cluster.client.job(jobId).result())) as QuorateError
+    expect(error.code).to.equal('JOB_CANCELLED')
+    const left: string[] = []
+    for await (const key of cluster.client.kv.keys({ prefix: `quorate/job/{${jobId}}/` })) left.push(String(key))
+    expect(left).to.have.length(1)
+    expect(await cluster.client.kv.ttlMs(`quorate/job/{${jobId}}/end`)).to.be.at.most(600_000)
+    const unknown = (await failureOf(cluster.client.job('0'.repeat(32)).result())) as QuorateError
+    expect(unknown.code).to.equal('UNKNOWN_JOB')
   })
 })

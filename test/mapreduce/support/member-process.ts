@@ -2,8 +2,7 @@
  * A cluster of full nodes in separate processes, which replicate a store, run jobs and can be killed. The test's own
  * process has a client of the cluster.
  */
-import { type ChildProcess, fork } from 'node:child_process'
-import { once } from 'node:events'
+import type { ChildProcess } from 'node:child_process'
 import { mkdtemp, rm } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { dirname, join } from 'node:path'
@@ -22,6 +21,7 @@ import {
 } from '../../../src/index.js'
 import type { JobInput, JobOptions, JobOutput } from '../../../src/mapreduce/index.js'
 import { tcp } from '../../../src/transport/tcp.js'
+import { forkChild, isRunning, killChild, nextMessage, sendTo } from '../../support/child.js'
 import { Reaper } from '../../support/reaper.js'
 import { quickTimers } from '../../support/timers.js'
 import { jobs } from './cluster.js'
@@ -73,7 +73,7 @@ export class JobCluster {
   readonly directory: string
   readonly client: Node
   readonly #members: Map<string, { readonly options: MemberOptions; child: ChildProcess }>
-  readonly #undertaker: Reaper
+  readonly #reaper: Reaper
 
   private constructor(
     parts: Pick<JobCluster, 'directory' | 'client'>,
@@ -83,7 +83,7 @@ export class JobCluster {
     this.directory = parts.directory
     this.client = parts.client
     this.#members = members
-    this.#undertaker = reaper
+    this.#reaper = reaper
   }
 
   static async start({
@@ -116,28 +116,23 @@ export class JobCluster {
   /** Starts a job on a member and returns its id. Calls must not overlap. */
   async run(id: string, job: SentJob): Promise<string> {
     const { child } = this.#members.get(id)!
-    const response = nextMessage(child)
-    child.send(job)
-    return response
+    sendTo(child, job)
+    return nextMessage(child)
   }
 
   async kill(id: string): Promise<void> {
-    const { child } = this.#members.get(id)!
-    if (child.exitCode !== null || child.signalCode !== null) return
-    const ended = once(child, 'exit')
-    child.kill('SIGKILL')
-    await ended
+    await killChild(this.#members.get(id)!.child)
   }
 
   /** Restarts a killed member with its data directory. */
   async restart(id: string): Promise<void> {
     const member = this.#members.get(id)!
-    member.child = startMember(member.options, this.#undertaker)
+    member.child = startMember(member.options, this.#reaper)
     await nextMessage(member.child)
   }
 
   async restartAll(): Promise<void> {
-    const dead = [...this.#members].filter(([, { child }]) => child.exitCode !== null || child.signalCode !== null)
+    const dead = [...this.#members].filter(([, { child }]) => !isRunning(child))
     await Promise.all(dead.map(([id]) => this.restart(id)))
   }
 
@@ -145,34 +140,13 @@ export class JobCluster {
     await this.client.close()
     await Promise.all(this.ids.map((id) => this.kill(id)))
     await rm(this.directory, { recursive: true, force: true })
-    await this.#undertaker.end()
-  }
-}
-
-/** Waits for the next message from a member. */
-async function nextMessage(child: ChildProcess): Promise<string> {
-  const settled = new AbortController()
-  const { signal } = settled
-  const ended = once(child, 'exit', { signal }).then(([code, killedBy]) => {
-    throw new Error(`A member exited without a response: ${code ?? killedBy}`)
-  })
-  try {
-    return (await Promise.race([once(child, 'message', { signal }), ended]))[0] as string
-  } finally {
-    ended.catch(() => {})
-    settled.abort()
+    await this.#reaper.end()
   }
 }
 
 function startMember(options: MemberOptions, reaper: Reaper): ChildProcess {
   const env = { ...process.env, QUORATE_TEST_GATE: join(dirname(options.location), 'gate') }
-  const child = fork(file, [JSON.stringify(options)], { env })
-  const { pid } = child
-  if (pid !== undefined) {
-    reaper.add('process', pid)
-    child.once('exit', () => reaper.remove('process', pid))
-  }
-  return child
+  return forkChild(file, [JSON.stringify(options)], { env, reaper })
 }
 
 async function main({ id, location, listen, nodes, workers }: MemberOptions): Promise<void> {

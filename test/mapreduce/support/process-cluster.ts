@@ -2,8 +2,7 @@
  * JobRunners in separate processes, connected over TCP, which tests can kill and suspend. The test's own process has a
  * runner without worker threads, which coordinates.
  */
-import { type ChildProcess, fork } from 'node:child_process'
-import { once } from 'node:events'
+import type { ChildProcess } from 'node:child_process'
 import { mkdtemp, rm } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -13,6 +12,7 @@ import { JobRunner } from '../../../src/mapreduce/index.js'
 import { ModelKV } from '../../../src/testing/model-kv.js'
 import { Messenger } from '../../../src/transport/rpc/messenger.js'
 import { tcp } from '../../../src/transport/tcp.js'
+import { forkChild, killChild, nextMessage, sendTo } from '../../support/child.js'
 import { clusterId, fastTiming, jobs } from './cluster.js'
 
 export type ChildMessage = { readonly type: 'address'; readonly address: string }
@@ -70,30 +70,22 @@ export class ProcessCluster {
   /** Starts a node. A node that ran before gets the same directory again. */
   async spawn(id: string): Promise<ProcessNode> {
     const directory = join(this.directory, id)
-    const child = fork(script, [id, directory])
-    const [message] = (await once(child, 'message')) as [ChildMessage]
+    const child = forkChild(script, [id, directory])
+    const message = await nextMessage<ChildMessage>(child)
     const node: ProcessNode = { id, child, address: message.address, directory }
     this.nodes.set(id, node)
-    for (const { child: other } of this.nodes.values()) this.#send(other, { type: 'peers', peers: this.#peers() })
+    for (const { child: other } of this.nodes.values())
+      sendTo(other, { type: 'peers', peers: this.#peers() } satisfies ParentMessage)
     return node
-  }
-
-  #send(child: ChildProcess, message: ParentMessage): void {
-    // A node that was killed and not yet replaced gets no messages.
-    if (child.connected) child.send(message, () => {})
   }
 
   /** Starts a job that the given node coordinates. */
   run(id: string, job: { readonly items: readonly string[]; readonly output: string; readonly params: unknown }): void {
-    this.#send((this.nodes.get(id) as ProcessNode).child, { type: 'run', ...job })
+    sendTo((this.nodes.get(id) as ProcessNode).child, { type: 'run', ...job } satisfies ParentMessage)
   }
 
   async kill(id: string): Promise<void> {
-    const { child } = this.nodes.get(id) as ProcessNode
-    if (child.exitCode !== null || child.signalCode !== null) return
-    const exited = once(child, 'exit')
-    child.kill('SIGKILL')
-    await exited
+    await killChild(this.nodes.get(id)!.child)
   }
 
   async close(): Promise<void> {

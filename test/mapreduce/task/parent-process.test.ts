@@ -1,5 +1,5 @@
 /** Tests how task processes live with their parent: its options, its signals, its output and its end. */
-import { execFile, spawn } from 'node:child_process'
+import { execFile } from 'node:child_process'
 import { once } from 'node:events'
 import { readFile, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
@@ -7,6 +7,7 @@ import { createInterface } from 'node:readline'
 import { fileURLToPath } from 'node:url'
 import { promisify } from 'node:util'
 import { expect } from 'chai'
+import { exitOf, spawnChild } from '../../support/child.js'
 import { failureOf, until } from '../../support/conditions.js'
 import { withTempDirectory } from '../../support/directories.js'
 import { jobs } from '../support/cluster.js'
@@ -42,8 +43,8 @@ describe('a task process', () => {
   it('ends with a parent that is killed while the task blocks, and so does a program that the task started', () =>
     withTempDirectory(async (directory) => {
       const words = application(directory, 'crashing', { how: 'block', at: 'a' })
-      const parent = spawn(process.execPath, words, { stdio: ['ignore', 'pipe', 'inherit'] })
-      const [line] = await once(createInterface(parent.stdout), 'line')
+      const parent = spawnChild(process.execPath, words, { stdio: ['ignore', 'pipe', 'inherit'] })
+      const [line] = await once(createInterface(parent.stdout!), 'line')
       parent.kill('SIGKILL')
       const pids = (line as string).split(' ').map(Number)
       try {
@@ -69,18 +70,18 @@ describe('a task process', () => {
       const params = { folder: directory, gates: ['map-0'] }
       const prelude = "process.on('SIGINT', () => console.log('handled'))"
       const words = application(join(directory, 'store'), 'steered', params, prelude)
-      const parent = spawn(process.execPath, words, {
+      const parent = spawnChild(process.execPath, words, {
         detached: true,
         timeout: 60_000,
         stdio: ['ignore', 'pipe', 'inherit'],
       })
-      const lines = createInterface(parent.stdout)[Symbol.asyncIterator]()
+      const lines = createInterface(parent.stdout!)[Symbol.asyncIterator]()
       await until(async () => (await failureOf(readFile(join(directory, 'started-map-0-1')))) === undefined)
       process.kill(-parent.pid!, 'SIGINT')
       expect((await lines.next()).value).to.equal('handled')
       await writeFile(join(directory, 'gate-map-0'), '')
       expect((await lines.next()).value).to.equal('[["a",1]]')
-      await once(parent, 'exit')
+      await exitOf(parent)
     }))
 
   it("keeps its output out of a command's result", () =>

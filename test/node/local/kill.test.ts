@@ -1,10 +1,8 @@
-/** Tests that a local store keeps every acknowledged write after SIGKILL. */
-import { fork } from 'node:child_process'
-import { once } from 'node:events'
 import { fileURLToPath } from 'node:url'
 import { expect } from 'chai'
 import { openLocal } from '../../../src/index.js'
 import { SeededRandom } from '../../../src/testing/seeded-random.js'
+import { exitOf, forkChild } from '../../support/child.js'
 import { withTempDirectory } from '../../support/directories.js'
 import { newSeed } from '../../support/seed.js'
 
@@ -19,8 +17,7 @@ describe('a local store in a process that is killed', () => {
       let next = 0
       for (let round = 0; round < 10; round++) {
         const enough = random.integer(1, 400)
-        const child = fork(program, [location, String(next)], { stdio: ['ignore', 'inherit', 'inherit', 'ipc'] })
-        const ended = once(child, 'exit')
+        const child = forkChild(program, [location, String(next)])
         let count = 0
         child.on('message', (message) => {
           if (typeof message !== 'number') return
@@ -28,8 +25,7 @@ describe('a local store in a process that is killed', () => {
           next = Math.max(next, message + 100)
           if (++count === enough) child.kill('SIGKILL')
         })
-        const [, signal] = await ended
-        expect(signal, `seed ${seed}, round ${round}`).to.equal('SIGKILL')
+        expect(await exitOf(child), `seed ${seed}, round ${round}`).to.equal('SIGKILL')
       }
       const store = await openLocal({ location })
       const lost = []

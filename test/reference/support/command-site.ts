@@ -11,7 +11,7 @@ import { commands } from '../../../src/command/commands.js'
 import { type MemberOptions, type Node, openLocal, openNode, type Store } from '../../../src/index.js'
 import { Queue } from '../../../src/queue/index.js'
 import { tcp } from '../../../src/transport/tcp.js'
-import type { Ending } from '../../command/support.js'
+import type { Ending } from '../../support/child.js'
 import { until } from '../../support/conditions.js'
 
 /** The secret of the client with this prefix, or of the nodes. */

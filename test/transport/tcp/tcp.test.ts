@@ -1,10 +1,8 @@
 /**
  * Tests TCP between well-behaved endpoints: addresses, batching, reconnecting, process failures and liveness checks.
  */
-import { type ChildProcess, fork } from 'node:child_process'
-import { once } from 'node:events'
+import type { ChildProcess } from 'node:child_process'
 import { createServer, type Socket } from 'node:net'
-import { fileURLToPath } from 'node:url'
 import { expect } from 'chai'
 import { freeAddresses } from '../../../scripts/workspace.js'
 import { InvalidArgumentError, UnavailableError } from '../../../src/base/errors.js'
@@ -14,6 +12,7 @@ import { encodeHello, helloVersion } from '../../../src/transport/tcp/hello.js'
 import { ControlWord } from '../../../src/transport/tcp/stream-parser.js'
 import { type TcpOptions, type TcpTransport, tcp } from '../../../src/transport/tcp.js'
 import { clientEnd, LinkProxy } from '../../processes/support/link-proxy.js'
+import { forkChild, killChild, nextMessage } from '../../support/child.js'
 import { failureOf, retrying, until } from '../../support/conditions.js'
 import { clusterId, ignoreRejection } from '../support/simulated-nodes.js'
 
@@ -48,12 +47,9 @@ describe('tcp', () => {
   }
 
   async function startProcess(listen = '127.0.0.1:0'): Promise<{ child: ChildProcess; address: string }> {
-    const child = fork(fileURLToPath(new URL('../support/echo-process.js', import.meta.url)), [listen], {
-      execArgv: [],
-    })
-    closing.push(() => child.kill('SIGKILL'))
-    const [address] = await once(child, 'message')
-    return { child, address: String(address) }
+    const child = forkChild(new URL('../support/echo-process.js', import.meta.url), [listen])
+    closing.push(() => killChild(child))
+    return { child, address: await nextMessage<string>(child) }
   }
 
   it('reports its actual port after open, or its advertised address', async () => {
@@ -96,11 +92,9 @@ describe('tcp', () => {
   ] as const)
     it(`two workers of node:cluster that listen on ${title} never share it`, async () => {
       const listen = address || ((await freeAddresses(1))[0] as string)
-      const primary = fork(fileURLToPath(new URL('../support/cluster-process.js', import.meta.url)), [listen], {
-        execArgv: [],
-      })
-      closing.push(() => primary.kill('SIGKILL'))
-      const [[first, second]] = (await once(primary, 'message')) as [[string, string]]
+      const primary = forkChild(new URL('../support/cluster-process.js', import.meta.url), [listen])
+      closing.push(() => killChild(primary))
+      const [first, second] = await nextMessage<[string, string]>(primary)
       expect(second).to.not.equal(first)
       if (address === '') {
         expect(first).to.equal(listen)

@@ -1,9 +1,3 @@
-/**
- * Tests that the upgrade of a data directory survives SIGKILL and a full disk at every step, that it says how much
- * space it needs, and that a real build of a44f664 can open the directory until the migration has committed.
- */
-import { fork } from 'node:child_process'
-import { once } from 'node:events'
 import fs, { existsSync, readdirSync, statSync } from 'node:fs'
 import { cp, rm } from 'node:fs/promises'
 import { syncBuiltinESMExports } from 'node:module'
@@ -16,6 +10,7 @@ import { openLocal, QuorateError } from '../../../../src/index.js'
 import { shardOf } from '../../../../src/kv/sharding.js'
 import { SeededRandom } from '../../../../src/testing/seeded-random.js'
 import { SmallDisk } from '../../../processes/support/small-disk.js'
+import { exitOf, forkChild } from '../../../support/child.js'
 import { failureOf, until } from '../../../support/conditions.js'
 import { withTempDirectory } from '../../../support/directories.js'
 import { withLevel } from '../../../support/legacy-records.js'
@@ -52,12 +47,10 @@ async function upgradeInProcess(
   trigger: 'steps' | 'progress' | 'later',
   number = 0,
 ): Promise<string | null> {
-  const child = fork(program, [location, kind, trigger, String(number)], {
-    stdio: ['ignore', 'inherit', 'inherit', 'ipc'],
-  })
-  const [exitCode, signal] = (await once(child, 'exit')) as [number | null, string | null]
-  expect(exitCode).to.be.oneOf([0, null])
-  return signal
+  const child = forkChild(program, [location, kind, trigger, String(number)])
+  await exitOf(child)
+  expect(child.exitCode).to.be.oneOf([0, null])
+  return child.signalCode
 }
 
 /** Kills an upgrade of an unpacked fixture before each step, and yields a copy of the fixture as that left it. */
