@@ -21,7 +21,7 @@ import type { NodeId } from '../base/node-id.js'
 import { describe } from '../base/options/messages.js'
 import { number, string } from '../base/options/option-kinds.js'
 import { checkArgument, checkOptions, checkTimeout, noOptions, optionTable } from '../base/options/options.js'
-import { isTransient, proportionalDelay } from '../base/retry.js'
+import { isTransient, pollUntil, proportionalDelay } from '../base/retry.js'
 import { linkSignals } from '../base/signals.js'
 import { pause } from '../base/waiting.js'
 import { yieldInLoops } from '../base/yielding.js'
@@ -235,15 +235,16 @@ export class Administration {
     const startedMs = runtime.nowMs()
     const move = async (signal: AbortSignal) => {
       await keeper.change((map) => withTargets(map, [[shard, group]]), { signal })
-      for (;;) {
+      // Each poll reads the latest map. Backing off keeps the polling from slowing the move of a large shard.
+      const delayMs = () => proportionalDelay(runtime.nowMs() - startedMs, movePauseMs, maxMovePauseMs)
+      await pollUntil({ runtime, delayMs, signal }, async () => {
         const location = assignmentOf(await keeper.latest({ signal }), shard)
-        if (location.group === group) return
+        if (location.group === group) return true
         if (location.target !== group)
           throw new UnavailableError(`The move of shard ${shard} to group ${group} was superseded by another request`)
         await this.#inspectShard(router.groupOf(shard), shard, signal).catch(ignoreTransient)
-        // Each poll reads the latest map. Backing off keeps the polling from slowing the move of a large shard.
-        await pause(runtime, proportionalDelay(runtime.nowMs() - startedMs, movePauseMs, maxMovePauseMs), signal)
-      }
+        return false
+      })
     }
     await this.#withDeadline(move, { ...rest, timeoutMs }, `Shard ${shard} did not reach group ${group}`)
   }

@@ -10,6 +10,7 @@
  */
 import { rm } from 'node:fs/promises'
 import { isDeepStrictEqual } from 'node:util'
+import { inBackground } from '../../base/background.js'
 import { ControlLoop } from '../../base/control-loop.js'
 import { ClosedError, InvalidArgumentError, messageOf, QuorateError, UnavailableError } from '../../base/errors.js'
 import { isTransient } from '../../base/retry.js'
@@ -222,7 +223,7 @@ export class Coordinator {
     const collector = new PartCollector(context, scheduler, sink, sinkDirectory)
     const reports = new ReportHandler(context, scheduler, collector, copies)
     this.#execution = { planned, scheduler, collector, reports, copies }
-    for (const held of this.#recovery?.localAttempts ?? []) void copies?.add(held)
+    if (copies) for (const held of this.#recovery?.localAttempts ?? []) inBackground(copies.add(held))
     const { jobId, job, table } = planned
     options.emit({ type: 'job-started', jobId, maps: table.maps.length, reducers: job.reducers })
     await this.#recovery?.replayReports((from, report) => reports.apply(from, report))

@@ -12,7 +12,7 @@
 import { join } from 'node:path'
 import { ControlLoop } from '../../base/control-loop.js'
 import { ClosedError, CorruptionError, InvalidArgumentError, OverloadedError, QuorateError } from '../../base/errors.js'
-import { backoff, retry } from '../../base/retry.js'
+import { backoff, pollUntil, retry } from '../../base/retry.js'
 import { pause } from '../../base/waiting.js'
 import type { KeyLike } from '../../kv/kv.js'
 import type { Sender } from '../../transport/rpc/messenger.js'
@@ -359,7 +359,10 @@ export class WorkerService {
     const timing = this.#options.timing.claim
     const { signal } = this.#loop
     const discard = async (): Promise<void> => {
-      while (await isRecorded(kv, generation, signal)) await pause(runtime, timing.expiryMs, signal)
+      await pollUntil(
+        { runtime, delayMs: timing.expiryMs, signal },
+        async () => !(await isRecorded(kv, generation, signal)),
+      )
       await discardDeadOutput({ kv, prefix, generation, runtime, timing }, signal)
     }
     this.#background(retry({ ...storeRetry, runtime, signal }, discard))
