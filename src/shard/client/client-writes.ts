@@ -50,21 +50,16 @@ export class ClientWrites {
     return this.write({ type, shard, key, value, ifVersion, ifRevision, fence, lifetime: expiry }, options)
   }
 
-  /** Writes a key that may have a TTL or a lease. */
-  async writeExpiring(
-    type: CommandType,
-    key: Uint8Array,
-    value: Uint8Array,
-    options: PutOptions,
-  ): Promise<WriteOutcome> {
+  /** Writes a key that may have a TTL or a lease. It is not `async`, which would cost each put another promise. */
+  writeExpiring(type: CommandType, key: Uint8Array, value: Uint8Array, options: PutOptions): Promise<WriteOutcome> {
     const expiry = expiryOf(options)
-    let waitOptions = options
     if (options.lease !== undefined) {
       const leases = this.#arguments.leases(options)
       const shard = shardOf(key, this.#options.router.shards)
-      if (!areLeasesRegistered(leases, shard)) waitOptions = await this.#attach(leases, [key], options)
+      if (!areLeasesRegistered(leases, shard))
+        return this.#attach(leases, [key], options).then((rest) => this.writeKey(type, key, value, rest, expiry))
     }
-    return this.writeKey(type, key, value, waitOptions, expiry)
+    return this.writeKey(type, key, value, options, expiry)
   }
 
   transact(checked: CheckedTransaction, options: FenceOptions): Promise<WriteOutcome> {
