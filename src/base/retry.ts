@@ -75,7 +75,7 @@ export function proportionalDelay(waitedMs: number, minMs: number, maxMs: number
   return Math.min(Math.max(minMs, waitedMs / 4), maxMs)
 }
 
-/** Multiplies a delay by a random factor in [`from`, `to`), so that callers that began together drift apart. */
+/** Multiplies a delay by a random factor between `from` and `to`, so that callers that began together drift apart. */
 export function jitter(source: Pick<Runtime, 'random'>, delayMs: number, from: number, to: number): number {
   return delayMs * (from + (to - from) * source.random())
 }

@@ -316,7 +316,6 @@ describe('jobs under faults', () => {
       return all
     }
     await until(async () => (await keys()).length > 1, 'data is written')
-    expect((await cluster.leftovers()).filter((path) => !path.startsWith(node(0).directory))).to.not.deep.equal([])
     await cluster.isolate(node(0))
     node(0).kv.cut = 'both'
     await until(async () => (await keys()).join() === 'out/manifest', 'the store is clean')

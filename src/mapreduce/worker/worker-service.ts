@@ -139,11 +139,6 @@ export class WorkerService {
     return job
   }
 
-  /** The ids of the jobs that this node runs tasks for. */
-  get jobIds(): readonly string[] {
-    return [...this.#jobs.keys()]
-  }
-
   /** Hard-links the output of an attempt on this node to `path`. Resolves to false if it has to be copied instead. */
   async linkOutput(jobId: string, name: AttemptName, path: string): Promise<boolean> {
     return (await this.#jobs.get(jobId)?.link(name, path)) ?? false

@@ -266,7 +266,7 @@ export class StateStore {
     if (this.#isFull) this.#due = true
     else if (index !== this.#flushedIndex && this.#cancelTimer === null && !this.#options.isReadOnly) {
       const { runtime, flushAfterMs } = this.#options
-      this.#cancelTimer = runtime.schedule(flushAfterMs - jitter(runtime, flushAfterMs, 0, 0.25), () => this.#onTimer())
+      this.#cancelTimer = runtime.schedule(jitter(runtime, flushAfterMs, 1, 0.75), () => this.#onTimer())
     }
     this.flushIfDue()
   }
