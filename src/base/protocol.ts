@@ -6,6 +6,7 @@
  * |---|---|
  * | 1 | the initial formats |
  * | 2 | the methods with which replicas are compared; transactions over any keys; heartbeats that waive the promise |
+ * | 3 | KV requests through a relay |
  *
  * The cluster map records the latest version that each node supports, and the cluster's version, which is the highest
  * that all nodes support. The cluster's version never decreases.
@@ -27,7 +28,7 @@
 import { RefusedError } from './errors.js'
 
 /** The range of protocol versions that this build supports. */
-export const protocol: { readonly oldest: number; readonly latest: number } = { oldest: 1, latest: 2 }
+export const protocol: { readonly oldest: number; readonly latest: number } = { oldest: 1, latest: 3 }
 
 /** The version assumed for a node that does not state one. */
 export const firstProtocolVersion = 1
@@ -40,6 +41,9 @@ export const waiverProtocolVersion = 2
 
 /** The version from which a job's input has preambles (mapreduce/formats/preamble.ts), and its output may be CSV. */
 export const jobProtocolVersion = 2
+
+/** The version from which a member forwards KV requests to a node that their sender cannot reach. */
+export const relayProtocolVersion = 3
 
 /**
  * The request methods that every member serves once it has started. Do not add a method that 0.1.0 lacks:

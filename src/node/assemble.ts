@@ -5,7 +5,7 @@
  * Invariant: the order of construction, start and close is deterministic, because the node simulator replays by seed.
  */
 
-import { protocol } from '../base/protocol.js'
+import { jobProtocolVersion } from '../base/protocol.js'
 import { pause } from '../base/waiting.js'
 import { Administration } from '../cluster/administration.js'
 import type { CoordinatorOptions } from '../cluster/check/check-run.js'
@@ -86,7 +86,7 @@ function placementOf(base: NodeBase): Placement {
 async function awaitProtocolVersion({ router, keeper, runtime }: NodeBase, signal: AbortSignal): Promise<number> {
   const deadlineMs = runtime.nowMs() + versionWaitMs
   let version = router.protocolVersion
-  while (version < protocol.latest && runtime.nowMs() < deadlineMs) {
+  while (version < jobProtocolVersion && runtime.nowMs() < deadlineMs) {
     await pause(runtime, versionPollMs, signal)
     version = protocolVersionOf(await keeper.latest({ timeoutMs: versionWaitMs, signal }).catch(() => router.map))
   }

@@ -222,15 +222,15 @@ describe('ClusterMap', () => {
     })
     // As a release would do it that speaks more; this one may not be in such a cluster.
     const changed = (map: ClusterMap, id: string, level: number) => withNode(map, latest(id, level))!
-    const two = changed(changed(founded, 'n1', 3), 'n2', 4)
+    const two = changed(changed(founded, 'n1', 4), 'n2', 5)
     expect(protocolVersionOf(two)).to.equal(1)
-    const three = changed(two, 'n3', 3)
-    expect(protocolVersionOf(three)).to.equal(3)
+    const three = changed(two, 'n3', 4)
+    expect(protocolVersionOf(three)).to.equal(4)
     expect(decodeClusterMap(encodeClusterMap(three))).to.deep.equal(three)
-    expect(protocolVersionOf(withoutNode(two, 'n3', null)!)).to.equal(3)
-    expect(protocolVersionOf(withoutNode(three, 'n1', null)!)).to.equal(3)
+    expect(protocolVersionOf(withoutNode(two, 'n3', null)!)).to.equal(4)
+    expect(protocolVersionOf(withoutNode(three, 'n1', null)!)).to.equal(4)
     expect(() => withNode(three, latest('n1', 1)))
-      .to.throw(RefusedError, /is at protocol version 3/)
+      .to.throw(RefusedError, /is at protocol version 4/)
       .with.property('code', 'WRONG_PROTOCOL')
   })
 
