@@ -21,6 +21,7 @@ import type { Cancel } from '../base/runtime.js'
 import { pause } from '../base/waiting.js'
 import type { ValueRecord } from '../engine/machine/records/value-record.js'
 import type { KvClient } from '../shard/client/kv-client.js'
+import type { Links } from '../shard/client/links.js'
 import type { ClusterMap } from '../shard/map/cluster-map.js'
 import { decodeClusterMap, encodeClusterMap } from '../shard/map/map-codec.js'
 import type { ClusterContext } from '../shard/router.js'
@@ -39,6 +40,8 @@ export interface NodeAdvertisement {
 
 export interface MapKeeperOptions extends ClusterContext {
   readonly client: KvClient
+  /** Is told of nodes that miss a poll, so that even an idle process knows its broken links. */
+  readonly links?: Links
   /** Addresses to poll in addition to those in the map: the seeds and the bootstrap list. */
   readonly hints: readonly Address[]
   /** Null for a client. */
@@ -186,6 +189,8 @@ export class MapKeeper {
     } catch (error) {
       // No node of this cluster is at that address. The next poll tries another one.
       if (!(error instanceof QuorateError)) warnOfFailure(error)
+      const node = this.#options.router.nodeAt(address)
+      if (node !== undefined) this.#options.links?.check(node, false)
       return false
     }
   }

@@ -20,14 +20,7 @@ import { type Closer, closeInOrder, emitSafely, keepAlive } from './lifecycle.js
 import type { Node } from './node.js'
 import type { ClientOptions } from './options.js'
 import { RunDirectory } from './run-directory.js'
-import {
-  createKvClient,
-  defaultRequestTimeoutMs,
-  describeRefusal,
-  recordPeerStates,
-  refreshIntervalMs,
-  watchPeers,
-} from './wiring.js'
+import { createKvClient, defaultRequestTimeoutMs, describeRefusal, refreshIntervalMs, watchPeers } from './wiring.js'
 
 /** Opens a client. If it rejects, nothing stays open. */
 export async function openClient(options: ClientOptions): Promise<Node> {
@@ -64,18 +57,27 @@ export async function openClient(options: ClientOptions): Promise<Node> {
     messenger.setClusterId(Buffer.from(map.clusterId, 'hex'))
     const router = new Router(map)
     const context = { nodeId, runtime, router, messenger }
+    const channel = new DirectChannel({ ...context, local: null })
+    const { links } = channel
     const client = createKvClient(options, {
       runtime,
-      channel: new DirectChannel({ messenger, router, local: null }),
+      channel,
       router,
       onMapStale: () => keeper.refreshSoon(),
       whyWaiting: () => node?.whyWaiting(),
     })
-    recordPeerStates(messenger, router, notices)
-    watchPeers(messenger, router, client)
+    watchPeers(messenger, router, notices, links)
+    closers.unshift(() => links.close())
     closers.unshift(() => client.close())
     const noLocalState = { self: null, local: () => undefined, store: async () => {} }
-    const keeper: MapKeeper = new MapKeeper({ ...context, client, hints: seeds, refreshIntervalMs, ...noLocalState })
+    const keeper: MapKeeper = new MapKeeper({
+      ...context,
+      client,
+      links,
+      hints: seeds,
+      refreshIntervalMs,
+      ...noLocalState,
+    })
     closers.unshift(() => keeper.close())
     keeper.start()
     const directory = new RunDirectory(tmpdir())

@@ -66,7 +66,7 @@ export function assembleLocal(options: LocalOptions, engine: LocalEngine): Local
   const service = new KvService({ host: engine, messenger: noMessenger, ownership: router, limits, runtime })
   const clients: KvClient[] = []
   const createClient = () => {
-    const channel = new DirectChannel({ messenger: noMessenger, router, local: { nodeId, service } })
+    const channel = new DirectChannel({ runtime, messenger: noMessenger, router, local: { nodeId, service } })
     // No request can be lost, so none is ever repeated.
     const settings = { ...options, attemptTimeoutMs: Number.POSITIVE_INFINITY }
     const client = createKvClient(settings, { runtime, router, channel })

@@ -45,6 +45,7 @@ import type { KvClient } from '../shard/client/kv-client.js'
 import { DirectChannel } from '../shard/client/request-channel.js'
 import { protocolVersionOf } from '../shard/map/cluster-map.js'
 import { checkInitialMembers, checkNodeId } from '../shard/map/map-checks.js'
+import { Relay } from '../shard/relay.js'
 import { Router } from '../shard/router.js'
 import type { Notice, Notices } from '../status/notices.js'
 import { groupHealthMethod } from '../status/remote-groups.js'
@@ -59,7 +60,6 @@ import {
   defaultRequestTimeoutMs,
   describeRefusal,
   peerAt,
-  recordPeerStates,
   refreshIntervalMs,
   watchPeers,
 } from './wiring.js'
@@ -103,6 +103,7 @@ interface Resources extends MemberContext {
 
 export interface Member extends Resources, MemberParts {
   readonly channel: DirectChannel
+  readonly relay: Relay
   readonly client: KvClient
   readonly keeper: MapKeeper
   readonly controllers: readonly Controller[]
@@ -117,7 +118,7 @@ export interface Member extends Resources, MemberParts {
 export async function openMember(options: MemberOptions, environment: MemberEnvironment): Promise<Member> {
   const { location, id, runtime = systemRuntime, bootstrap, requestTimeoutMs = defaultRequestTimeoutMs } = options
   const { notices } = environment
-  let controllers: readonly Controller[] = []
+  let opened: Member | undefined
   notices.nodeId = id ?? ''
   const member = await openComponents(options, {
     ...environment,
@@ -135,7 +136,8 @@ export async function openMember(options: MemberOptions, environment: MemberEnvi
       environment.onFailure(error, corruptGroup)
     },
     onStatus: (status) => {
-      for (const controller of controllers) controller.wake()
+      for (const controller of opened?.controllers ?? []) controller.wake()
+      opened?.client.onLeader(status.group, status.leader)
       notices.reportLeader(status.group, status.leader)
       environment.onStatus(status)
     },
@@ -149,10 +151,9 @@ export async function openMember(options: MemberOptions, environment: MemberEnvi
       environment.onRefused(refusal)
     },
   })
-  controllers = member.controllers
-  const { router, messenger, client, engine } = member
-  recordPeerStates(messenger, router, notices)
-  watchPeers(messenger, router, client)
+  opened = member
+  const { router, messenger, channel, engine } = member
+  watchPeers(messenger, router, notices, channel.links)
   messenger.onPeerState((address, state, nodeId, _reason, isDown) => {
     const peer = peerAt(router, address, nodeId)
     if (state === 'lost' && peer !== undefined) engine.host.peerLost(peer, isDown === true)
@@ -250,7 +251,9 @@ function startMember(context: Resources, options: MemberOptions, settings: Membe
   const service = new KvService({ ...context, limits, historyKeepMs, isCorrupt: (group) => engine.isCorrupt(group) })
   const backups = new BackupService({ ...context, chunkBytes })
   const digests = new DigestService({ ...settings, ...context })
-  const channel = new DirectChannel({ messenger, router, local: { nodeId, service } })
+  const channel = new DirectChannel({ ...context, local: { nodeId, service } })
+  const relay = new Relay(context)
+  channel.onReply((requestId, status, body) => relay.returnReply(requestId, status, body))
   const client = createKvClient(options, {
     runtime,
     channel,
@@ -265,6 +268,7 @@ function startMember(context: Resources, options: MemberOptions, settings: Membe
   const keeper: MapKeeper = new MapKeeper({
     ...context,
     client,
+    links: channel.links,
     refreshIntervalMs,
     hints: [...initialMembers.flatMap(({ id, address }) => (id === nodeId ? [] : [address])), ...seeds],
     self: () => ({ nodeId, directoryId: directoryId(), address: ownAddress.address }),
@@ -297,6 +301,7 @@ function startMember(context: Resources, options: MemberOptions, settings: Membe
       () => transferAllLeadership(host, runtime, 2 * timers.electionTimeoutMs),
       () => messenger.stopServing(),
       () => client.close(),
+      () => channel.links.close(),
       () => keeper.close(),
       () => membership.settled(),
       () => backups.close(),
@@ -306,7 +311,7 @@ function startMember(context: Resources, options: MemberOptions, settings: Membe
       () => directory.close(),
     ])
   }
-  return { ...context, channel, client, keeper, checkState, bootstrapper, membership, controllers, close }
+  return { ...context, channel, relay, client, keeper, checkState, bootstrapper, membership, controllers, close }
 }
 
 /** Creates the control loops that bring replicas, shards and groups into line with the cluster map. */

@@ -6,6 +6,7 @@
 import { join, resolve } from 'node:path'
 import { limitsOf } from '../kv/limits.js'
 import { KvClient, type KvClientOptions } from '../shard/client/kv-client.js'
+import type { Links } from '../shard/client/links.js'
 import type { Router } from '../shard/router.js'
 import type { Notices } from '../status/notices.js'
 import type { Refusal, RequestMessenger } from '../transport/rpc/messenger.js'
@@ -38,24 +39,19 @@ export function describeRefusal({ kind, from, detail }: Refusal): string {
   return `${kind}, ${from}: ${detail}`
 }
 
-/** Passes lost and restored connections on to the log and the router. */
-export function recordPeerStates(messenger: RequestMessenger, router: Router, notices: Notices): void {
+/** Passes lost and restored connections on to the log, the router and the KV clients' links. */
+export function watchPeers(messenger: RequestMessenger, router: Router, notices: Notices, links: Links): void {
   messenger.onPeerState?.((address, state, nodeId, reason) => {
     const peer = peerAt(router, address, nodeId)
     if (peer === undefined) return
-    if (state !== 'lost') return notices.reportConnected(peer, address)
-    notices.reportDisconnected(peer, address, reason)
-    router.recordLoss(peer, address)
-  })
-}
-
-/** Passes lost and restored connections on to a client, which then retries elsewhere without waiting for a timeout. */
-export function watchPeers(messenger: RequestMessenger, router: Router, client: KvClient): void {
-  messenger.onPeerState?.((address, state, nodeId, reason) => {
-    const peer = peerAt(router, address, nodeId)
-    if (peer === undefined) return
-    if (state === 'lost') client.onPeerLost(peer, `${address}: ${reason ?? 'the connection was lost'}`)
-    else client.onPeerConnected(peer)
+    if (state === 'lost') {
+      notices.reportDisconnected(peer, address, reason)
+      router.recordLoss(peer, address)
+      links.onLost(peer, `${address}: ${reason ?? 'the connection was lost'}`)
+    } else {
+      notices.reportConnected(peer, address)
+      links.onConnected(peer)
+    }
   })
 }
 

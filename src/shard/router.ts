@@ -9,6 +9,7 @@
  */
 
 import type { NodeId } from '../base/node-id.js'
+import { defaultTimers } from '../base/timers.js'
 import type { Ownership } from '../engine/service/shard-gate.js'
 import { metaGroup, metaShard } from '../kv/codec/command.js'
 import type { ShardOwner, ShardOwners } from '../kv/codec/kv-protocol.js'
@@ -219,6 +220,11 @@ export class Router implements Ownership {
   /** The protocol version whose formats may be written and sent. */
   get protocolVersion(): number {
     return protocolVersionOf(this.#map)
+  }
+
+  /** The cluster's heartbeat interval, which also paces the probes of a node that does not reply. */
+  get heartbeatIntervalMs(): number {
+    return (this.#map.timers ?? defaultTimers).heartbeatIntervalMs
   }
 
   /** The groups that may own shards. */

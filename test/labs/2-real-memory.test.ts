@@ -48,7 +48,12 @@ function onRealStore(clients: number, scenario: (lab: MemoryLab) => Promise<unkn
     // A client shares nothing with the others, so that it is garbage after its last call, as if its process had ended.
     const createClient = async () => {
       const router = new Router(map)
-      const channel = new DirectChannel({ messenger: new ManualMessenger(), router, local: { nodeId, service } })
+      const channel = new DirectChannel({
+        runtime,
+        messenger: new ManualMessenger(),
+        router,
+        local: { nodeId, service },
+      })
       return new KvClient({
         runtime,
         limits,

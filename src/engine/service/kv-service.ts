@@ -15,19 +15,12 @@ import { Reader, Writer } from '../../base/codec.js'
 import { CorruptionError } from '../../base/errors.js'
 import type { Runtime } from '../../base/runtime.js'
 import { metaGroup } from '../../kv/codec/command.js'
-import {
-  Consistency,
-  encodePartIndexes,
-  ReplyStatus,
-  type RequestHead,
-  RequestKind,
-  readRequestHead,
-} from '../../kv/codec/kv-protocol.js'
+import { Consistency, ReplyStatus, type RequestHead, RequestKind } from '../../kv/codec/kv-protocol.js'
 import { encodeReservationResponse, readReservation } from '../../kv/codec/transaction-protocol.js'
 import type { Limits } from '../../kv/limits.js'
 import type { Assent } from '../../raft/types.js'
 import { Channel, type MessengerFace, type Sender } from '../../transport/rpc/messenger-types.js'
-import { refusedParts, withScopedList } from './access.js'
+import { admitRequest } from './admission.js'
 import { Contention } from './contention.js'
 import { isFit, replyCorrupt } from './corrupt-replica.js'
 import { ReadService } from './read-service.js'
@@ -60,7 +53,6 @@ export interface KvServiceOptions extends WatchLimits {
 export class KvService {
   readonly contention: Contention
   readonly #options: KvServiceOptions
-  readonly #replyWriter = new Writer(4096)
   readonly #maxBytesInFlight: number
   readonly #watches: WatchService
   readonly #writes: WriteService
@@ -84,22 +76,8 @@ export class KvService {
   }
 
   #receive(from: Sender, body: Uint8Array): void {
-    const reader = new Reader(body)
-    const head = readRequestHead(reader, from.nodeId)
-    const sendReply: ReplyTo = (status, payload) => {
-      this.#replyWriter.reset()
-      this.#replyWriter.varint(head.requestId).u8(status).raw(payload)
-      this.#options.messenger.send(from.address, Channel.kvReply, this.#replyWriter.view())
-    }
-    const payload = reader.raw(reader.remaining)
-    const permissions = from.identity?.rights
-    const refused = permissions === undefined ? [] : refusedParts(permissions, head.kind, payload)
-    if (refused.length > 0) return sendReply(ReplyStatus.notAllowed, encodePartIndexes(refused))
-    this.handle(
-      head,
-      permissions && head.kind === RequestKind.watch ? withScopedList(permissions, payload) : payload,
-      sendReply,
-    )
+    const request = admitRequest(this.#options.messenger, from, new Reader(body))
+    if (request !== null) this.handle(request.head, request.payload, request.reply)
   }
 
   /** Serves one request, and replies immediately or later. It never throws. */

@@ -18,7 +18,7 @@ import { assembleNode } from '../assemble.js'
 import { emitSafely, keepAlive } from '../lifecycle.js'
 import type { Node } from '../node.js'
 import type { MemberOptions } from '../options.js'
-import { createKvClient, taskSettings, watchPeers } from '../wiring.js'
+import { createKvClient, taskSettings } from '../wiring.js'
 import { restoreError } from './cloned-errors.js'
 import { EngineThread, queryTimeoutMs } from './engine-thread.js'
 import type { Opened, Routes } from './messages.js'
@@ -94,7 +94,6 @@ function assemble(thread: EngineThread, { address, location, snapshot }: Opened,
     whyWaiting: () => health.whyWaiting(),
   })
   const messenger = messengerProxy(link, address)
-  watchPeers(messenger, router, client)
   let health!: ThreadedHealth
   let releaseProcess = () => {}
   const ownChecks = new CheckState({ runtime, router, client, readLocal: () => undefined, onNotice: () => {} })
@@ -131,7 +130,10 @@ function assemble(thread: EngineThread, { address, location, snapshot }: Opened,
       client.release()
     },
     failure: (error, corruptGroup) => node.fail(restoreError(error), corruptGroup),
-    status: (status) => emitSafely(() => node.emit('status', status)),
+    status: (status) => {
+      client.onLeader(status.group, status.leader)
+      emitSafely(() => node.emit('status', status))
+    },
     refused: onRefused,
   })
   thread.onDeath = (error) => {

@@ -113,7 +113,9 @@ export class EngineService {
   #serveClient({ channel }: Member): void {
     const link = this.#link
     channel.onReply((requestId, status, body, from) => link.offer('reply', requestId, status, body, from))
+    channel.onLinkEvent((...event) => link.offer('linkEvent', ...event))
     link.serve({
+      checkLink: (node) => channel.checkLink(node),
       request: (target, requestId, kind, consistency, group, payload) =>
         channel.send(target, { requestId, kind, consistency, group }, payload),
     })

@@ -9,6 +9,7 @@ import type { GroupStatus } from '../../engine/group-status.js'
 import type { UpgradeProgress } from '../../engine/storage/directory/upgrade-progress.js'
 import type { Consistency, ReplyStatus, RequestKind } from '../../kv/codec/kv-protocol.js'
 import type { JobStatus } from '../../mapreduce/index.js'
+import type { LinkListener } from '../../shard/client/links.js'
 import type { ClusterMap } from '../../shard/map/cluster-map.js'
 import type { AddressBook } from '../../shard/router.js'
 import type { NodeFacts } from '../../status/findings.js'
@@ -71,6 +72,7 @@ export interface EngineFunctions {
     group: number,
     payload: Uint8Array,
   ): void
+  checkLink(node: NodeId): void
   callPeer(
     to: Address,
     method: string,
@@ -116,6 +118,7 @@ export interface ApplicationFunctions {
   /** The node has joined its cluster, so the client may send. */
   released(): void
   routes(routes: Routes): void
+  linkEvent: LinkListener
   peerState: PeerListener
   handlePeer(method: string, from: Sender, payload: Uint8Array, signal: AbortSignal): Promise<Uint8Array>
   applyChange(changeId: number, map: ClusterMap, signal: AbortSignal): Promise<ClusterMap | null>

@@ -36,6 +36,8 @@ export function channelProxy(
           }
         },
       }),
+    checkLink: (node) => link.offer('checkLink', node),
+    onLinkEvent: (listener) => link.serve({ linkEvent: listener }),
     logTimeMs: () => undefined,
   }
 }

@@ -3,7 +3,7 @@
  *
  * Invariants:
  * 1. There is one target at a time: the last known leader, or else the members in rotation, skipping those that were
- *    recently lost.
+ *    recently lost or are silent.
  * 2. After a rejection without a leader hint, the route backs off exponentially up to a limit, so that a group without
  *    a leader is not flooded.
  * 3. The cluster map says where a group's members should be, which may differ from where they are. If all of them
@@ -36,6 +36,8 @@ export interface GroupRouteOptions {
   readonly nodes: () => readonly NodeId[]
   /** Whether a node's address is known. A leader hint may name a node that is no longer in the map. */
   readonly isKnown: (node: NodeId) => boolean
+  /** Whether a node answers no probes (links.ts). */
+  readonly isSilent: (node: NodeId) => boolean
   readonly runtime: Runtime
   /** Called when the leader is unreachable at its address or missing from the map, so that a newer map may exist. */
   readonly onLeaderMissing: () => void
@@ -58,6 +60,8 @@ export class GroupRoute {
    * The estimated latency of a slow link, whose replies arrive after their requests have timed out. It is 0 otherwise.
    */
   latencyMs = 0
+  /** The replies to requests from before this time were delayed by an outage, and say nothing about the latency. */
+  #measuredFromMs = Number.NEGATIVE_INFINITY
   readonly #options: GroupRouteOptions
   /** The nodes whose connection was recently lost, and the time until which each is avoided. */
   readonly #lostUntilMs = new Map<NodeId, number>()
@@ -111,14 +115,15 @@ export class GroupRoute {
     return taken
   }
 
-  get hasLeader(): boolean {
-    return this.#leader !== null
+  /** The last known leader. */
+  get leader(): NodeId | null {
+    return this.#leader
   }
 
   /**
    * For a group that was removed or is not known yet, any node will do: its reply reveals that there is a newer map.
    */
-  get #members(): readonly NodeId[] {
+  get members(): readonly NodeId[] {
     const members = this.#options.members()
     return members.length > 0 ? members : this.#options.nodes()
   }
@@ -126,13 +131,13 @@ export class GroupRoute {
   /** Returns the node that most likely leads the group. */
   target(): NodeId {
     if (this.#leader !== null) return this.#leader
-    const members = this.#members
+    const members = this.members
     const nowMs = this.#options.runtime.nowMs()
     const isNonHost = (node: NodeId) => (this.#nonHostUntilMs.get(node) ?? 0) > nowMs
     const candidates = this.#nonHostUntilMs.size > 0 && members.every(isNonHost) ? this.#options.nodes() : members
     for (const isEligible of [
-      (node: NodeId) => !this.#isLost(node) && !isNonHost(node),
-      (node: NodeId) => !this.#isLost(node),
+      (node: NodeId) => this.isReachable(node) && !isNonHost(node),
+      (node: NodeId) => this.isReachable(node),
     ]) {
       for (let step = 0; step < candidates.length; step++) {
         const candidate = candidates[(this.#rotation + step) % candidates.length]!
@@ -144,9 +149,9 @@ export class GroupRoute {
 
   /** Returns a member for a stale read: this node if it is one, and otherwise the members in rotation. */
   anyMember(localNode: NodeId | undefined): NodeId {
-    const members = this.#members
+    const members = this.members
     const nowMs = this.#options.runtime.nowMs()
-    const isEligible = (node: NodeId) => !this.#isLost(node) && (this.#nonHostUntilMs.get(node) ?? 0) <= nowMs
+    const isEligible = (node: NodeId) => this.isReachable(node) && (this.#nonHostUntilMs.get(node) ?? 0) <= nowMs
     if (localNode !== undefined && members.includes(localNode) && isEligible(localNode)) return localNode
     const first = this.#rotation++
     for (let step = 0; step < members.length; step++) {
@@ -173,9 +178,18 @@ export class GroupRoute {
   }
 
   /** Updates the latency estimate, which rises immediately and decays slowly. */
-  recordLatency(elapsedMs: number): void {
+  recordLatency(sentMs: number): void {
+    if (sentMs < this.#measuredFromMs) return
+    const elapsedMs = this.#options.runtime.nowMs() - sentMs
     const decayedMs = this.latencyMs * 0.875
     this.latencyMs = Math.max(elapsedMs, decayedMs < initialBackoffMs ? 0 : decayedMs)
+  }
+
+  /** Forgets what the timeouts have suggested about the latency, because an outage has explained them. */
+  resetTimeouts(): void {
+    this.timeoutMultiplier = 1
+    this.latencyMs = 0
+    this.#measuredFromMs = this.#options.runtime.nowMs()
   }
 
   /** Records why a node did not serve a request. */
@@ -246,6 +260,10 @@ export class GroupRoute {
 
   markConnected(node: NodeId): void {
     this.#lostUntilMs.delete(node)
+  }
+
+  isReachable(node: NodeId): boolean {
+    return !this.#isLost(node) && !this.#options.isSilent(node)
   }
 
   #isLost(node: NodeId): boolean {

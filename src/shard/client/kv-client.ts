@@ -319,16 +319,9 @@ export class KvClient implements Store, Partitioned {
     return { version, revision }
   }
 
-  /**
-   * Called when the connection to a node is lost. Requests to that node are retried elsewhere without waiting for a
-   * timeout.
-   */
-  onPeerLost(node: NodeId, reason: string): void {
-    this.#sender.onPeerLost(node, reason)
-  }
-
-  onPeerConnected(node: NodeId): void {
-    this.#sender.onPeerConnected(node)
+  /** Called when this node's replica of a group learns who leads it. */
+  onLeader(group: number, leader: NodeId | null): void {
+    if (leader !== null) this.#sender.failover.onLeader(group, leader)
   }
 
   whyWaiting(): string | undefined {

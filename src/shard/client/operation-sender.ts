@@ -1,6 +1,6 @@
 /**
  * OperationSender sends operations to their groups. It batches the operations of one event loop tick into requests
- * (batching.ts), and retries them after a timeout or a lost connection. Replies go to reply-handler.ts.
+ * (batching.ts). Replies go to reply-handler.ts, and failover.ts handles the requests that get none.
  *
  * Invariants:
  * 1. A write keeps its id (session and sequence number) across retries, so it takes effect at most once
@@ -21,6 +21,7 @@ import type { WaitOptions } from '../../kv/kv.js'
 import { separateWaiting, splitIntoRequests } from './batching.js'
 import type { ClientContext } from './client-context.js'
 import { ClientSession } from './client-session.js'
+import { Failover, minBytesPerMs } from './failover.js'
 import { GroupRoute } from './group-route.js'
 import { OperationMetrics } from './operation-metrics.js'
 import {
@@ -34,7 +35,7 @@ import { type PendingLimits, PendingOperations } from './pending-operations.js'
 import { type QueryKind, writeQuery } from './read-requests.js'
 import { ReplyHandler } from './reply-handler.js'
 import type { RequestChannel } from './request-channel.js'
-import { type SentRequest, SentRequests } from './sent-requests.js'
+import { SentRequests } from './sent-requests.js'
 
 export interface SenderOptions extends ClientContext, PendingLimits {
   readonly channel: RequestChannel
@@ -56,8 +57,6 @@ const requestKinds = {
 } as const
 /** The most bytes of writes in flight to one group. A larger request is still sent, but alone. */
 const maxBytesInFlight = 4 * 1024 * 1024
-/** The assumed minimum throughput. It extends the timeout of large writes, whose retries would slow everything down. */
-const minBytesPerMs = 1024
 const initialWriterBytes = 64 * 1024
 const maxRetainedWriterBytes = 4 * 1024 * 1024
 const noPayload = new Uint8Array(0)
@@ -73,6 +72,7 @@ const sweepIntervalMs = 20
 
 export class OperationSender {
   readonly metrics = new OperationMetrics()
+  readonly failover: Failover
   readonly #options: SenderOptions
   readonly #session: ClientSession
   readonly #pending: PendingOperations
@@ -114,12 +114,18 @@ export class OperationSender {
       retry: (operations) => this.#retry(operations),
       scheduleFlush: () => this.#scheduleFlush(),
     })
+    this.failover = new Failover({
+      ...options,
+      sent: this.#sent,
+      routes: this.#routes,
+      retry: (operations) => this.#retry(operations),
+    })
     options.router.onMove(() => {
       this.#pending.reassign((shard) => options.router.groupOf(shard))
       this.#scheduleFlush()
     })
     channel.onReply((requestId, status, body) => {
-      if (this.#sent.get(requestId) === undefined) return false
+      if (this.#sent.get(requestId) === undefined) return this.failover.search.receive(requestId, status, body)
       this.#replies.receive(requestId, status, new Reader(body))
       return true
     })
@@ -139,9 +145,10 @@ export class OperationSender {
     const members = () => router.membersOf(group)
     const nodes = () => router.map.nodes.map(({ id }) => id)
     const isKnown = (node: NodeId) => router.addressOf(node) !== undefined
+    const isSilent = (node: NodeId) => this.failover.isSilent(node)
     const onLeaderMissing = () => this.#options.onMapStale?.()
     const onReady = () => this.#scheduleFlush()
-    const route = new GroupRoute({ group, members, nodes, isKnown, runtime, onLeaderMissing, onReady })
+    const route = new GroupRoute({ group, members, nodes, isKnown, isSilent, runtime, onLeaderMissing, onReady })
     this.#routes.set(group, route)
     return route
   }
@@ -297,34 +304,6 @@ export class OperationSender {
     this.#scheduleFlush()
   }
 
-  /**
-   * Called when the connection to a node is lost. Requests to that node are retried elsewhere without waiting for a
-   * timeout.
-   */
-  onPeerLost(node: NodeId, reason: string): void {
-    // The map may list this node at an address that it has left. Its own service is called directly, and is never lost.
-    if (node === this.#options.channel.localNode) return
-    for (const route of this.#routes.values()) {
-      route.markLost(node)
-      route.recordFailure(node, `could not be reached at ${reason}`)
-    }
-    this.#retryElsewhere(this.#sent.takeLost(node))
-  }
-
-  onPeerConnected(node: NodeId): void {
-    for (const route of this.#routes.values()) route.markConnected(node)
-  }
-
-  /** Retries requests that got no reply, on other nodes. */
-  #retryElsewhere(requests: readonly SentRequest[]): void {
-    for (const request of requests) {
-      const { route, target, isStale } = request
-      if (isStale) route.avoid(target)
-      else route.abandon(target)
-      this.#retry(request.operations)
-    }
-  }
-
   #scheduleSweep(): void {
     if (this.#cancelSweep !== null || this.#pending.size === 0) return
     this.#cancelSweep = this.#options.runtime.schedule(sweepIntervalMs, () => {
@@ -337,11 +316,7 @@ export class OperationSender {
   #sweep(): void {
     const nowMs = this.#options.runtime.nowMs()
     this.#pending.expireAll(nowMs)
-    this.#sent.pruneLate(nowMs)
-    const timedOut = this.#sent.takeTimedOut(nowMs)
-    for (const { route, target } of timedOut)
-      route.recordFailure(target, `did not respond at ${this.#options.router.addressOf(target)}`)
-    this.#retryElsewhere(timedOut)
+    this.failover.sweep(nowMs)
   }
 
   rejectUnapplied(error: unknown): void {
@@ -359,6 +334,7 @@ export class OperationSender {
     for (const route of this.#routes.values()) route.close()
     this.#pending.close(cause)
     this.#sent.clear()
+    this.#routes.clear()
   }
 }
 

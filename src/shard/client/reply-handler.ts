@@ -282,11 +282,10 @@ export class ReplyHandler {
         operation.resolve(values[resultIndex] as never)
       }
     }
-    if ((isLate || route.latencyMs > 0) && !isLongPoll(kind))
-      route.recordLatency(this.#options.runtime.nowMs() - request.sentMs)
+    if ((isLate || route.latencyMs > 0) && !isLongPoll(kind)) route.recordLatency(request.sentMs)
     if (isLate) {
       this.#sent.end(request)
-      if (!route.hasLeader) route.confirm(target)
+      if (route.leader === null && !request.isStale) route.confirm(target)
       return
     }
     // The remaining results did not fit in the reply.

@@ -1,12 +1,14 @@
 /**
  * A request channel carries a KV client's encoded requests to nodes, and their replies back. `DirectChannel` calls this
- * node's own service, and uses the messenger for the others. A client in another thread reaches it through a proxy.
+ * node's own service, and uses the messenger for the others, through a relay if necessary (links.ts). A client in
+ * another thread reaches it through a proxy.
  *
  * Invariant: a channel may lose a request or a reply. The client retries (operation-sender.ts).
  */
 
 import { Reader, Writer } from '../../base/codec.js'
 import type { NodeId } from '../../base/node-id.js'
+import type { Runtime } from '../../base/runtime.js'
 import type { KvService } from '../../engine/service/kv-service.js'
 import {
   Consistency,
@@ -18,6 +20,7 @@ import {
 import { Channel, type MessengerFace } from '../../transport/rpc/messenger-types.js'
 import type { Address } from '../../transport/transport.js'
 import type { Router } from '../router.js'
+import { firstProbeId, type LinkListener, Links } from './links.js'
 
 /**
  * Receives a reply, and returns whether the request was its own. `from` is empty for this node's own service. Throws
@@ -34,17 +37,23 @@ export interface RequestChannel {
   flush(): void
   /** Adds a listener. A reply is offered to the listeners in order, until one accepts it. */
   onReply(listener: ReplyListener): void
+  /** Reports that a reply from a node is overdue, so that its link is probed. Repeat it while the wait lasts. */
+  checkLink(node: NodeId): void
+  onLinkEvent(listener: LinkListener): void
   /** Returns a group's log time if it is known without a request. */
   logTimeMs(group: number): number | undefined
 }
 
 export interface DirectChannelOptions {
+  readonly runtime: Runtime
   readonly messenger: MessengerFace
   readonly router: Router
   /** This node's own KV service. Null for a client without data. */
   readonly local: { readonly nodeId: NodeId; readonly service: KvService } | null
 }
 
+/** A probe names a group that does not exist, so that a node of any release refuses it at once. */
+const probedGroup = 2 ** 30
 const initialWriterBytes = 4096
 const maxRetainedWriterBytes = 4 * 1024 * 1024
 const readKinds: ReadonlySet<RequestKind> = new Set([
@@ -56,6 +65,7 @@ const readKinds: ReadonlySet<RequestKind> = new Set([
 
 export class DirectChannel implements RequestChannel {
   readonly localNode: NodeId | undefined
+  readonly links: Links
   readonly #options: DirectChannelOptions
   readonly #listeners: ReplyListener[] = []
   #writer = new Writer(initialWriterBytes)
@@ -63,9 +73,18 @@ export class DirectChannel implements RequestChannel {
   constructor(options: DirectChannelOptions) {
     this.#options = options
     this.localNode = options.local?.nodeId
-    options.messenger.onMessage(Channel.kvReply, ({ address }, message) => {
+    this.links = new Links({
+      ...options,
+      localNode: this.localNode,
+      sendProbe: (node, relay, requestId) =>
+        this.#transmit(node, relay, { requestId, kind: RequestKind.time, group: probedGroup }, new Uint8Array(0)),
+    })
+    options.messenger.onMessage(Channel.kvReply, ({ nodeId, address }, message) => {
       const reader = new Reader(message)
-      this.#deliver(reader.varint(), reader.u8() as ReplyStatus, reader.raw(reader.remaining), address)
+      const requestId = reader.varint()
+      this.links.onReply(nodeId, requestId)
+      if (requestId < firstProbeId)
+        this.#deliver(requestId, reader.u8() as ReplyStatus, reader.raw(reader.remaining), address)
     })
   }
 
@@ -74,20 +93,27 @@ export class DirectChannel implements RequestChannel {
   }
 
   send(target: NodeId, head: RequestHead, payload: Uint8Array): void {
-    const { messenger, router, local } = this.#options
+    const { local } = this.#options
     const { requestId, kind, consistency, group } = head
     if (target === local?.nodeId) {
       // The service retains the bytes after this call, so it needs a copy.
       local.service.handle(head, Buffer.from(payload), (status, body) => this.#deliver(requestId, status, body, ''))
       return
     }
-    const address = router.addressOf(target)
-    if (address === undefined) return
     const assent = readKinds.has(kind) && consistency !== Consistency.stale ? local?.service.assent(group) : undefined
+    const relay = this.links.relayFor(target, kind !== RequestKind.time)
+    this.#transmit(target, relay, assent === undefined ? head : { ...head, assent }, payload)
+  }
+
+  #transmit(target: NodeId, relay: NodeId | null, head: RequestHead, payload: Uint8Array): void {
+    const { messenger, router } = this.#options
+    const address = router.addressOf(relay ?? target)
+    if (address === undefined) return
     const writer = this.#writer
     writer.reset()
-    writeRequestHead(writer, assent === undefined ? head : { ...head, assent })
-    messenger.send(address, Channel.kvRequest, writer.raw(payload).view())
+    if (relay !== null) writer.text(target)
+    writeRequestHead(writer, head)
+    messenger.send(address, relay === null ? Channel.kvRequest : Channel.kvRelay, writer.raw(payload).view())
     if (writer.length > maxRetainedWriterBytes) this.#writer = new Writer(initialWriterBytes)
   }
 
@@ -97,6 +123,14 @@ export class DirectChannel implements RequestChannel {
 
   onReply(listener: ReplyListener): void {
     this.#listeners.push(listener)
+  }
+
+  checkLink(node: NodeId): void {
+    this.links.check(node, true)
+  }
+
+  onLinkEvent(listener: LinkListener): void {
+    this.links.onEvent(listener)
   }
 
   logTimeMs(group: number): number | undefined {

@@ -30,7 +30,7 @@ export interface SentRequest extends OutgoingRequest {
   readonly timeoutMultiplier: number
   readonly sentMs: number
   expiresMs: number
-  /** Whether it has timed out and been retried. Its reply may still arrive. */
+  /** Whether it has been retried. Its reply may still arrive. */
   isLate: boolean
 }
 
@@ -57,9 +57,13 @@ export class SentRequests {
     this.#nextRequestId = Buffer.from(runtime.randomBytes(6)).readUIntBE(0, 6)
   }
 
+  newId(): number {
+    return this.#nextRequestId++
+  }
+
   /** Records a request that is about to be sent, and returns its id. */
   begin({ route, kind, isStale, operations, target, bytes }: OutgoingRequest, timeoutMs: number): number {
-    const requestId = this.#nextRequestId++
+    const requestId = this.newId()
     const sentMs = this.#runtime.nowMs()
     this.#byId.set(requestId, {
       requestId,
@@ -91,31 +95,39 @@ export class SentRequests {
     route.bytesInFlight -= bytes
   }
 
-  /** Removes and returns the requests that were sent to a node whose connection was lost. */
-  takeLost(node: NodeId): SentRequest[] {
-    return this.#take(({ target }) => target === node)
+  /** Returns the matching requests that have not been retried yet, in the order in which they were sent. */
+  waiting(matches: (request: SentRequest) => boolean): SentRequest[] {
+    const found = this.#byId.values().filter((request) => !request.isLate && matches(request))
+    return found.sort((left, right) => left.requestId - right.requestId)
   }
 
-  /** Returns the requests that have timed out. Those whose reply may still be useful are kept and marked as late. */
+  /** Removes and returns the requests that were sent to a node whose connection was lost. */
+  takeLost(node: NodeId): SentRequest[] {
+    const lost = this.waiting(({ target }) => target === node)
+    for (const request of lost) this.end(request)
+    return lost
+  }
+
+  /** Returns the requests that have timed out, and marks them as late. */
   takeTimedOut(nowMs: number): SentRequest[] {
-    const timedOut = this.#take(({ expiresMs }) => expiresMs <= nowMs)
+    const timedOut = this.waiting(({ expiresMs }) => expiresMs <= nowMs)
     for (const request of timedOut) {
-      const { route, timeoutMultiplier, kind, isStale } = request
+      const { route, timeoutMultiplier } = request
       // Requests that were sent before the last increase do not increase the multiplier again.
       if (timeoutMultiplier === route.timeoutMultiplier)
         route.timeoutMultiplier = Math.min(timeoutMultiplier * 2, maxTimeoutMultiplier)
-      if (isStale || kind === RequestKind.time || isLongPoll(kind)) continue
-      request.isLate = true
-      request.expiresMs = nowMs + lateReplyWindowMs
-      this.#byId.set(request.requestId, request)
+      this.markLate(request)
     }
     return timedOut
   }
 
-  #take(matches: (request: SentRequest) => boolean): SentRequest[] {
-    const taken = this.#byId.values().filter((request) => !request.isLate && matches(request))
-    for (const request of taken) this.end(request)
-    return taken.sort((left, right) => left.requestId - right.requestId)
+  /** Ends a request that is about to be retried, but keeps it if its reply may still be useful. */
+  markLate(request: SentRequest): void {
+    this.end(request)
+    if (request.kind === RequestKind.time || request.kind === RequestKind.reserve) return
+    request.isLate = true
+    request.expiresMs = this.#runtime.nowMs() + lateReplyWindowMs
+    this.#byId.set(request.requestId, request)
   }
 
   /** Removes the late requests that have expired, or whose operations have all settled. */

@@ -13,6 +13,8 @@ export const Channel = {
   kvRequest: 17,
   /** A group's reply to a client. */
   kvReply: 18,
+  /** A client's request that the receiver forwards to another node. */
+  kvRelay: 19,
 } as const
 /** The kind of a one-way message. */
 export type Channel = (typeof Channel)[keyof typeof Channel]

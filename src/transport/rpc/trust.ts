@@ -44,7 +44,8 @@ const fromUnjoined = bit(SystemChannel.request) | bit(SystemChannel.cancel) | bi
 const responses =
   bit(SystemChannel.reply) | bit(SystemChannel.errorReply) | bit(SystemChannel.chunk) | bit(SystemChannel.chunkAck)
 /** The channels that a client with restricted permissions may use. */
-export const clientChannels = fromAnyone | fromUnjoined | bit(SystemChannel.chunk) | bit(Channel.kvRequest)
+export const clientChannels =
+  fromAnyone | fromUnjoined | bit(SystemChannel.chunk) | bit(Channel.kvRequest) | bit(Channel.kvRelay)
 
 export function hasChannel(channels: number, channel: number): boolean {
   return channel <= 31 && (channels & bit(channel)) !== 0

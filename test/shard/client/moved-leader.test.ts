@@ -41,7 +41,7 @@ describe('a leader that has moved', () => {
     const startMs = runtime.nowMs()
     let asked = await fixture.request()
     while (asked.node !== 'new b' && runtime.nowMs() - startMs < 2000) {
-      if (asked.node === 'b') client.onPeerLost('b', 'its address: gone')
+      if (asked.node === 'b') fixture.channel.links.onLost('b', 'its address: gone')
       else fixture.refuse(asked, ReplyStatus.notLeader, 'b')
       // The other nodes learn the new address only after a delay.
       hasNewerMap = runtime.nowMs() - startMs > 500

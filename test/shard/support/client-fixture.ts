@@ -45,6 +45,7 @@ export interface ReceivedRequest {
 export class ClientFixture {
   readonly runtime: SimulatedRuntime
   readonly messenger = new ManualMessenger()
+  readonly channel: DirectChannel
   readonly client: KvClient
   #consumed = 0
   /**
@@ -56,13 +57,17 @@ export class ClientFixture {
 
   constructor(options: Partial<KvClientOptions> & { seed?: number; local?: DirectChannelOptions['local'] } = {}) {
     this.runtime = new SimulatedRuntime({ seed: options.seed ?? 1 })
+    this.channel = new DirectChannel({
+      runtime: this.runtime,
+      messenger: this.messenger,
+      router: options.router ?? router,
+      local: options.local ?? null,
+    })
+    // The scripted nodes answer no probes. links.test.ts tests those with whole nodes.
+    this.channel.links.close()
     this.client = new KvClient({
       runtime: this.runtime,
-      channel: new DirectChannel({
-        messenger: this.messenger,
-        router: options.router ?? router,
-        local: options.local ?? null,
-      }),
+      channel: this.channel,
       router,
       limits: defaultLimits,
       requestTimeoutMs: 10_000,

@@ -1,0 +1,139 @@
+/**
+ * Failover decides when a request without a reply is sent again: when its connection is lost, when its silent target
+ * has a successor, when there is a new path to its target (links.ts), and otherwise after its timeout.
+ *
+ * Invariants:
+ * 1. Silence alone repeats no request, because a silent node may only be slow.
+ * 2. Requests are moved to a new leader only from a silent node. Any other node answers them itself.
+ */
+import type { NodeId } from '../../base/node-id.js'
+import type { ClientContext } from './client-context.js'
+import type { GroupRoute } from './group-route.js'
+import { LeaderSearch } from './leader-search.js'
+import type { LinkEvent } from './links.js'
+import type { Operation } from './operations.js'
+import type { RequestChannel } from './request-channel.js'
+import { isLongPoll, type SentRequest, type SentRequests } from './sent-requests.js'
+
+export interface FailoverOptions extends ClientContext {
+  readonly channel: RequestChannel
+  readonly sent: SentRequests
+  readonly routes: ReadonlyMap<number, GroupRoute>
+  /** Queues operations to be sent again. Settled operations are skipped. */
+  readonly retry: (operations: readonly Operation[]) => void
+}
+
+/** The assumed minimum throughput. It extends the timeout of large writes, whose retries would slow everything down. */
+export const minBytesPerMs = 1024
+/** The heartbeat intervals between the checks of a link on which only long polls wait. */
+const longPollIntervals = 4
+/** The heartbeat intervals for which a report of silence holds, in case the report of its end is lost. */
+const silentIntervals = 20
+
+export class Failover {
+  readonly search: LeaderSearch
+  readonly #options: FailoverOptions
+  readonly #silentUntilMs = new Map<NodeId, number>()
+  #longPollsDueMs = 0
+
+  constructor(options: FailoverOptions) {
+    this.#options = options
+    this.search = new LeaderSearch({
+      ...options,
+      newRequestId: () => options.sent.newId(),
+      onLeader: (group, leader) => this.onLeader(group, leader),
+    })
+    options.channel.onLinkEvent((node, event, reason) => this.#onLinkEvent(node, event, reason))
+  }
+
+  isSilent(node: NodeId): boolean {
+    return (this.#silentUntilMs.get(node) ?? Number.NEGATIVE_INFINITY) > this.#options.runtime.nowMs()
+  }
+
+  /** Retries the requests that have timed out, and has the links of overdue ones checked. */
+  sweep(nowMs: number): void {
+    const { sent, router, channel } = this.#options
+    sent.pruneLate(nowMs)
+    const intervalMs = router.heartbeatIntervalMs
+    const areLongPollsDue = nowMs >= this.#longPollsDueMs
+    if (areLongPollsDue) this.#longPollsDueMs = nowMs + longPollIntervals * intervalMs
+    const overdue = sent.waiting(
+      ({ kind, sentMs, expiresMs, target }) =>
+        target !== channel.localNode &&
+        (isLongPoll(kind) ? areLongPollsDue : nowMs >= Math.min(sentMs + intervalMs, expiresMs)),
+    )
+    for (const node of new Set(overdue.map(({ target }) => target))) channel.checkLink(node)
+    const timedOut = sent.takeTimedOut(nowMs)
+    for (const { route, target } of timedOut)
+      route.recordFailure(target, `did not respond at ${router.addressOf(target)}`)
+    this.#retryElsewhere(timedOut)
+  }
+
+  /** Handles news of a group's leader. */
+  onLeader(group: number, leader: NodeId): void {
+    const { routes, sent, router, onMapStale } = this.#options
+    const route = routes.get(group)
+    if (route === undefined || this.#silentUntilMs.size === 0 || !route.isReachable(leader)) return
+    if (router.addressOf(leader) === undefined) return onMapStale?.()
+    const stranded = sent.waiting((request) => request.route === route && this.isSilent(request.target))
+    if (stranded.every(({ isStale }) => isStale) && (route.leader === null || !this.isSilent(route.leader))) return
+    route.confirm(leader)
+    route.resetTimeouts()
+    for (const request of stranded) this.#resend(request)
+  }
+
+  #onLinkEvent(node: NodeId, event: LinkEvent, reason?: string): void {
+    const { routes, sent } = this.#options
+    if (event === 'silent') return this.#onSilent(node)
+    if (event === 'lost') {
+      for (const route of routes.values()) {
+        route.markLost(node)
+        route.recordFailure(node, `could not be reached at ${reason}`)
+      }
+      return this.#retryElsewhere(sent.takeLost(node))
+    }
+    this.#silentUntilMs.delete(node)
+    for (const route of routes.values()) route.markConnected(node)
+    if (event !== 'alive') this.#onNewPath(node, event === 'restored')
+  }
+
+  /** Searches for the leaders of all groups that depend on a node. The next call may need one that is idle now. */
+  #onSilent(node: NodeId): void {
+    const { routes, sent, runtime, router, channel } = this.#options
+    this.#silentUntilMs.set(node, runtime.nowMs() + silentIntervals * router.heartbeatIntervalMs)
+    const awaited = new Set(
+      sent.waiting(({ target, isStale }) => target === node && !isStale).map(({ route }) => route),
+    )
+    for (const route of routes.values()) {
+      if (route.leader !== node && !awaited.has(route)) continue
+      const others = route.members.filter((member) => member !== node)
+      this.search.ask(route.group, others, awaited.has(route))
+    }
+    channel.flush()
+  }
+
+  /** Without evidence of loss, a request first gets the time that its size and its route's latency call for. */
+  #onNewPath(node: NodeId, hasLoss: boolean): void {
+    const { sent, runtime, router } = this.#options
+    for (const request of sent.waiting(({ target }) => target === node)) {
+      const { route, sentMs, bytes } = request
+      if (hasLoss) route.resetTimeouts()
+      const dueMs = sentMs + 2 * route.latencyMs + bytes / minBytesPerMs
+      if (hasLoss || dueMs <= runtime.nowMs() + router.heartbeatIntervalMs) this.#resend(request)
+      else request.expiresMs = Math.min(request.expiresMs, dueMs)
+    }
+  }
+
+  #resend(request: SentRequest): void {
+    this.#options.sent.markLate(request)
+    this.#options.retry(request.operations)
+  }
+
+  #retryElsewhere(requests: readonly SentRequest[]): void {
+    for (const { route, target, isStale, operations } of requests) {
+      if (isStale) route.avoid(target)
+      else route.abandon(target)
+      this.#options.retry(operations)
+    }
+  }
+}
