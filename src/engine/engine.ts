@@ -203,7 +203,7 @@ export class Engine {
   }
 
   #statusOf(replica: Replica): GroupStatus {
-    return statusOf(replica, this.snapshots.receiving(replica.group) ?? null, (node) => this.host.isSilent(node))
+    return statusOf(replica, this.snapshots.receiving(replica.group) ?? null)
   }
 
   /** Returns the replicas that were found corrupt and are not fully replaced yet, sorted by group. */

@@ -39,22 +39,13 @@ export interface GroupStatus extends Omit<RaftStatus, 'id' | 'leader'> {
   readonly isCorrupt?: true
 }
 
-/**
- * Builds a replica's status. `receiving` is the snapshot that the replica is fetching, and `isSilent` returns whether a
- * node is known not to respond.
- */
-export function statusOf(
-  replica: Replica,
-  receiving: TransferStatus | null,
-  isSilent: (node: NodeId) => boolean,
-): GroupStatus {
+/** Builds a replica's status. `receiving` is the snapshot that the replica is fetching. */
+export function statusOf(replica: Replica, receiving: TransferStatus | null): GroupStatus {
   const { core, group, appliedIndex, member, stopped } = replica
   const { id: _id, leader, ...status } = core.status()
   const { learners } = core.configuration
   const voters = votersOf(core.configuration)
-  const reachable = new Set(
-    core.progress().flatMap(({ peer, isActive }) => (isActive && !isSilent(nodeOf(peer)) ? [peer] : [])),
-  )
+  const reachable = new Set(core.progress().flatMap(({ peer, isActive }) => (isActive ? [peer] : [])))
   reachable.add(member)
   const isLeader = core.role === 'leader' && !stopped
   const joining = isLeader ? joiningVoters(voters, core.configurationAt(core.commitIndex)) : []

@@ -130,7 +130,7 @@ export class Host implements ReplicaHost {
     return this.#hosted.get(group)?.elections ?? 0
   }
 
-  /** Whether a node has stopped sending keepalives. The leader of a quiesced group notices that only much later. */
+  /** Whether a node has stopped sending keepalives. */
   isSilent(node: NodeId): boolean {
     return this.#raftMessenger.isSilent(node)
   }

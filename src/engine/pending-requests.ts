@@ -45,7 +45,7 @@ export class PendingRequests {
   #confirmedReads: WaitingRead[] = []
   /**
    * Proposals that arrived during a leadership transfer. Their replies wait until the leader is known, so that their
-   * clients need not search for it.
+   * clients need not search for it, or until this replica starts a campaign of its own.
    */
   #heldBack: WriteReply[] = []
 
@@ -86,7 +86,7 @@ export class PendingRequests {
     for (const { id } of output.transferred) this.#changes.take(id)!(null)
     for (const { id, reason } of output.rejected) this.#reject(id, reason)
     const { role, leader, isTransferring } = this.#core
-    if (this.#heldBack.length > 0 && leader !== null && !isTransferring)
+    if (this.#heldBack.length > 0 && (leader !== null || role === 'pre-candidate') && !isTransferring)
       this.#releaseHeldBack(role === 'leader' ? 'overloaded' : 'not-leader')
     if (role !== 'leader') this.loseWrites()
   }

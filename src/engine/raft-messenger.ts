@@ -30,7 +30,7 @@ export interface RaftMessengerOptions {
   readonly timers: Timers
   readonly replicaOf: (group: number) => Replica | undefined
   readonly onMessage: (replica: Replica, message: Message, nowMs: number) => void
-  /** Called when a node that leads or follows quiesced groups has gone silent. */
+  /** Called when a node that shares groups with this one has gone silent. */
   readonly onSilent: (node: NodeId) => void
 }
 

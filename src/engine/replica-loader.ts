@@ -97,6 +97,7 @@ export class ReplicaLoader {
       electionTimeoutMs: timers.electionTimeoutMs,
       heartbeatIntervalMs: timers.heartbeatIntervalMs,
       quiesceAfterHeartbeats: 20,
+      isSilent: (peer) => host.isSilent(nodeOf(peer)),
       mayWaivePromise: () => timers.mayWaivePromise === true,
       maxInflightBytes: limits.maxInflightBytes,
       maxAppendBytes: limits.maxAppendBytes,

@@ -69,6 +69,10 @@ export class RaftCore implements Consensus {
     const transitions: Transitions = {
       becomeFollower: (term, leader) => this.#becomeFollower(term, leader),
       becomeLeader: () => this.#becomeLeader(),
+      stepDown: () => {
+        this.#becomeFollower(this.#state.term, null)
+        this.#election.campaignSoon()
+      },
     }
     this.#state = new ReplicaState(options)
     this.#election = new Election(this.#state, transitions)

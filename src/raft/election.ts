@@ -24,7 +24,7 @@
  *    leader may still be unread. The deadline is then extended once by that delay, up to one election timeout (hazard
  *    p10).
  * 8. Two events shorten the wait and do nothing else. Neither breaks a promise, and both lead to a pre-vote after a
- *    partly random delay. First, if the connection to the leader breaks, its process has probably died. Unless the
+ *    partly random delay. First, if the leader's node disconnects or falls silent, it has probably died. Unless the
  *    leader is heard again, followers then wait only until their promise expires (T after they last heard it). They
  *    campaign one heartbeat interval apart, in an order that rotates with the term. Second, if two candidates in the
  *    same term may split the vote, the one with the better log, or else the greater id, retries without waiting for the
@@ -34,6 +34,10 @@
  * 10. If the leader's process is reported down, the promise of invariant 3 shrinks to what a lease may depend on: T after
  *    the last heartbeat that did not waive it, or after a restart. The followers then campaign half a heartbeat
  *    interval apart. A false report deposes nobody, unless a quorum gets it: the others still refuse the pre-vote.
+ * 11. A leader that hears no quorum steps down and requests pre-votes at once. Such a request proves that its leadership
+ *    and its lease are over, so followers that still hear it drop their promise, and campaign in their order.
+ * 12. If a round trip is longer than the interval between ordered campaigns, they would split the vote. A voter therefore
+ *    waits at least T/2 after it grants a pre-vote to an earlier one, but only once, because that one may never win.
  */
 import type { MemberId } from '../base/node-id.js'
 import { quiescedPromiseMs, quiescedTimeoutFactor } from './leader/quiescence.js'
@@ -70,6 +74,8 @@ export class Election {
   readonly #granted = new Set<MemberId>()
   /** Whether the wait was shortened because the connection to the leader broke. */
   #isExpedited = false
+  /** Whether this replica would still postpone its campaign for an earlier one (invariant 12). */
+  #mayYield = false
   #sequence: number
 
   constructor(state: ReplicaState, transitions: Transitions) {
@@ -102,17 +108,22 @@ export class Election {
     this.#isExpedited = false
   }
 
-  /** Handles a broken connection to a peer (invariant 8). */
+  /** Starts a campaign in a moment (invariant 11). */
+  campaignSoon(): void {
+    this.#deadlineMs = this.#state.nowMs + this.#state.options.heartbeatIntervalMs / 10
+  }
+
+  /** Handles a broken connection to a peer, or its silence (invariant 8). */
   onUnreachable(peer: MemberId): void {
-    const { role, leader, options } = this.#state
+    const { role, leader, nowMs, options } = this.#state
     if (leader === peer) this.#promiseMs = Math.min(this.#promiseMs, options.electionTimeoutMs)
     // Ignore repeated reports. Otherwise the delay would be randomized again and again until it came out short.
     if (role !== 'follower' || leader !== peer || this.#isExpedited || !this.#state.isVoter) return
-    this.#isExpedited = true
+    this.#isExpedited = this.#mayYield = true
     const { heartbeatIntervalMs, electionTimeoutMs, random } = options
-    const waitMs = electionTimeoutMs + (this.#campaignRank(peer) + random() / 2) * heartbeatIntervalMs
+    const waitMs = (this.#campaignRank(peer) + random() / 2) * heartbeatIntervalMs
     // This applies even if it is later than the previous deadline, because the campaign order must not be random.
-    this.#deadlineMs = this.#leaderHeardMs + Math.min(waitMs, 2 * electionTimeoutMs)
+    this.#deadlineMs = Math.max(nowMs, this.#leaderHeardMs + this.#promiseMs) + Math.min(waitMs, electionTimeoutMs)
   }
 
   /** Handles the report that a peer's process is not running (invariant 10). It follows `onUnreachable`. */
@@ -147,11 +158,11 @@ export class Election {
   }
 
   /**
-   * The number of voters that campaign before this one when the leader is gone. All voters notice the loss at the same
+   * The number of voters that campaign before a voter when the leader is gone. All voters notice the loss at the same
    * time, and would otherwise compete with each other.
    */
-  #campaignRank(leader: MemberId | null): number {
-    const { configuration, id, term } = this.#state
+  #campaignRank(leader: MemberId | null, id = this.#state.id): number {
+    const { configuration, term } = this.#state
     const others = votersOf(configuration)
       .filter((voter) => voter !== leader)
       .sort()
@@ -170,6 +181,7 @@ export class Election {
     this.#leaderHeardMs = this.#state.nowMs
     this.#lastLeader = this.#state.leader
     this.#campaigns = 0
+    this.#mayYield = false
     this.#promiseMs = isQuiesced ? quiescedPromiseMs(this.#state.options) : this.#state.options.electionTimeoutMs
     this.restartTimer(isQuiesced ? quiescedTimeoutFactor : 1)
   }
@@ -227,6 +239,7 @@ export class Election {
     const state = this.#state
     state.enterTerm(state.term + 1, state.id)
     this.#isForTransfer = isForTransfer
+    this.#mayYield = false
     this.#begin('candidate')
     this.restartTimer(Math.min(++this.#campaigns, maxBackoffTimeouts))
     state.outbox.afterPersist({
@@ -276,7 +289,13 @@ export class Election {
   onPreVoteRequest(message: PreVoteRequest): void {
     const state = this.#state
     if (this.isLeaderAlive(message.from)) return
+    // A delayed request from the campaign that made it the leader carries the current term (invariant 11).
+    if (message.from === state.leader && message.term > state.term) {
+      this.#promiseMs = 0
+      this.onUnreachable(message.from)
+    }
     const granted = message.term > state.term && this.#isUpToDate(message.lastTerm, message.lastIndex)
+    if (granted && this.#mayYield) this.#yieldTo(message.from)
     // A rejection carries this replica's own term, so that a candidate that is behind catches up (hazard D3.23,
     // openraft#1796).
     const term = granted ? message.term : state.term
@@ -288,6 +307,14 @@ export class Election {
       granted,
       sequence: message.sequence,
     })
+  }
+
+  #yieldTo(candidate: MemberId): void {
+    const leader = this.#lastLeader
+    if (candidate === leader || this.#campaignRank(leader, candidate) > this.#campaignRank(leader)) return
+    this.#mayYield = false
+    this.#state.role = 'follower'
+    this.#deadlineMs = this.#randomDeadline(0.5)
   }
 
   onPreVoteReply(message: PreVoteReply): void {

@@ -53,6 +53,7 @@ export class Inbox {
   #dispatch(message: Message): boolean {
     switch (message.type) {
       case 'pre-vote-request':
+        this.#replication.onPreVoteRequest(message.from)
         this.#election.onPreVoteRequest(message)
         return true
       case 'vote-request':

@@ -36,6 +36,8 @@ export interface Transitions {
   becomeFollower(term: number, leader: MemberId | null): void
   /** Becomes the leader after winning the election of the current term. */
   becomeLeader(): void
+  /** Gives up a leadership that cannot commit, and campaigns in a moment (`election.ts`, invariant 11). */
+  stepDown(): void
 }
 
 export class ReplicaState {

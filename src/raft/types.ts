@@ -387,6 +387,8 @@ export interface RaftOptions {
    * failures itself. Default: never.
    */
   readonly quiesceAfterHeartbeats?: number
+  /** Whether the host has heard nothing from a member's node for an election timeout. Default: never. */
+  readonly isSilent?: (peer: MemberId) => boolean
   /** Whether all members understand a heartbeat that waives their promise (`lease.ts`). Default: never. */
   readonly mayWaivePromise?: () => boolean
   /** The maximum bytes of entries in flight to one follower. */

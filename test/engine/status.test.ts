@@ -18,15 +18,14 @@ describe('the status of a group', () => {
     const joint = { voters: ['a', 'b', 'c'], learners: [], votersOutgoing: ['b', 'c'] }
     const done = { ...joint, votersOutgoing: [] }
     const told = (committed: Configuration, configuration: Configuration, silent = '') => {
-      const progress = () => ['a', 'b'].map((peer) => ({ peer, isActive: true }))
+      const progress = () => ['a', 'b'].map((peer) => ({ peer, isActive: peer !== silent }))
       const status = () => ({ leader: 'c' })
       const core = { role: 'leader', status, progress, configuration, configurationAt: () => committed }
-      return statusOf({ core, member: 'c' } as unknown as Replica, null, (node) => node === silent)
+      return statusOf({ core, member: 'c' } as unknown as Replica, null)
     }
     for (const status of [told(learning, joint), told(joint, joint), told(joint, done)])
       expect(status).to.deep.include({ live: 2, learners: ['a'], silent: [] })
     expect(told(done, done)).to.deep.include({ live: 3, learners: [], silent: [] })
-    // The leader of a quiesced group still counts a node whose keepalives have stopped.
     expect(told(done, done, 'b')).to.deep.include({ live: 2, silent: ['b'] })
   })
 })

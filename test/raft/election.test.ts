@@ -516,7 +516,7 @@ describe('raft election', () => {
       for (let passed = 0; passed < 90; passed += 10) solo.tick(10).replyToHeartbeat('n2')
       expect(solo.core.role, 'not yet a whole timeout').to.equal('leader')
       for (let passed = 0; passed < 20; passed += 10) solo.tick(10).replyToHeartbeat('n2')
-      expect(solo.core).to.include({ role: 'follower', term: 1, leader: null })
+      expect(solo.core).to.include({ role: 'pre-candidate', term: 1, leader: null })
     })
 
     it('counts each responding voter once, and ignores learners', () => {
@@ -525,7 +525,7 @@ describe('raft election', () => {
         solo.tick(10)
         for (const from of ['n2', 'n2', 'n2', 'n8', 'n9']) solo.replyToHeartbeat(from)
       }
-      expect(solo.core.role).to.equal('follower')
+      expect(solo.core.role).to.equal('pre-candidate')
     })
 
     it('hazard D3.25: a leader that reaches only one bridge node yields to one that the majority can elect', () => {
@@ -636,7 +636,7 @@ describe('raft election', () => {
       for (let awakeMs = 0; awakeMs < 50; awakeMs += 10) cutOff.tick(10)
       expect(cutOff.core.role).to.equal('leader')
       for (let awakeMs = 0; awakeMs < 60; awakeMs += 10) cutOff.tick(10)
-      expect(cutOff.core.role, 'an election timeout without an answer').to.equal('follower')
+      expect(cutOff.core.role, 'an election timeout without an answer').to.equal('pre-candidate')
     })
 
     it('hazard p10: a disk write that spans the stall does not count as hung', () => {

@@ -110,6 +110,32 @@ describe('a follower whose connection to the leader broke', () => {
   })
 })
 
+describe('a follower that is asked for a pre-vote', () => {
+  /** Returns whether the pre-vote is granted. */
+  const ask = (solo: Solo, from: string, term: number) =>
+    solo
+      .message({ type: 'pre-vote-request', from, to: 'n1', term, lastIndex: 0, lastTerm: 0, sequence: 1 })
+      .settle()
+      .some((reply) => reply.type === 'pre-vote-reply' && reply.granted)
+
+  it('hazard D4.36: drops its promise if its leader campaigns again, but not for a delayed request', () => {
+    const solo = follower(0)
+    ask(solo, 'n2', 1)
+    expect(ask(solo, 'n3', 2)).to.equal(false)
+    ask(solo, 'n2', 2)
+    expect(solo.core.nextTickMs).to.equal(1000 + heartbeatIntervalMs)
+    expect(ask(solo, 'n3', 2)).to.equal(true)
+  })
+
+  it('postpones its campaign only once for a voter that is earlier in the order', () => {
+    const solo = lose(follower(0), 'n2').tick(electionTimeoutMs)
+    for (const delayMs of [0, 20]) {
+      ask(solo.tick(delayMs), 'n3', 2)
+      expect(solo.core.nextTickMs).to.equal(1000 + 1.5 * electionTimeoutMs)
+    }
+  })
+})
+
 describe('two candidates in one term', () => {
   /** The candidate n1 in term 2, with one entry of term 1 in its log. Its rival is n0 or n2. */
   function candidate(other: string): Solo {

@@ -12,9 +12,10 @@
  * 3. Any new work ends quiescence in the same drain, before the messages for that work are sent.
  * 4. The host is responsible for detecting that a quiesced leader's node has died, from the traffic between nodes that
  *    all groups share. It reports `unreachable`, which ends the longer wait. If the host does not, the longer wait is
- *    the upper limit on the time without a leader.
+ *    the upper limit on the time without a leader. In the same way, the leader learns of silent followers.
  */
 import type { RaftOptions } from '../types.js'
+import type { Progress } from './progress.js'
 
 /**
  * The number of heartbeat intervals between a quiesced leader's heartbeats. One of them can be lost without causing a
@@ -50,13 +51,14 @@ export class Quiescence {
   }
 
   /**
-   * How long a quorum may be silent before the leader steps down. It is longer during and just after quiescence, when
-   * followers have had fewer heartbeats to acknowledge.
+   * Whether a follower counts as responsive. During and just after quiescence it has had fewer heartbeats to
+   * acknowledge, so it gets more time, as long as the host hears from its node.
    */
-  quorumTimeoutMs(nowMs: number): number {
-    const { electionTimeoutMs, heartbeatIntervalMs } = this.#options
+  isActive({ id, lastHeardMs }: Progress, nowMs: number): boolean {
+    const { electionTimeoutMs, heartbeatIntervalMs, isSilent } = this.#options
     const wasQuiesced = this.isQuiesced || nowMs - this.#endedMs < electionTimeoutMs
-    return wasQuiesced ? electionTimeoutMs + 2 * quiescedIntervals * heartbeatIntervalMs : electionTimeoutMs
+    if (!wasQuiesced) return lastHeardMs > nowMs - electionTimeoutMs
+    return !isSilent?.(id) && lastHeardMs > nowMs - electionTimeoutMs - 2 * quiescedIntervals * heartbeatIntervalMs
   }
 
   /** Counts an idle heartbeat interval, or ends quiescence if the interval was not idle. */

@@ -79,13 +79,12 @@ export class Replication {
 
   /** The leader's view of every other member. It is empty on a non-leader. */
   progress(): PeerProgress[] {
-    const activeAfterMs = this.#state.nowMs - this.#quiescence.quorumTimeoutMs(this.#state.nowMs)
-    return [...this.#peers.values()].map(({ id, matchIndex, nextIndex, state, lastHeardMs }) => ({
+    return [...this.#peers.values()].map(({ id, matchIndex, nextIndex, state }) => ({
       peer: id,
       matchIndex,
       nextIndex,
       state,
-      isActive: lastHeardMs > activeAfterMs,
+      isActive: this.#isActive(id),
     }))
   }
 
@@ -158,10 +157,7 @@ export class Replication {
     this.#quiescence.heartbeatPassed(this.#isIdle(), nowMs)
     // Replies to a late heartbeat get a full interval to arrive before reads time out.
     this.#nextHeartbeatMs = this.#heartbeatAfter(isLate ? options.heartbeatIntervalMs : 0)
-    if (!this.#canLead()) {
-      this.#transitions.becomeFollower(this.#state.term, null)
-      return
-    }
+    if (!this.#canLead()) return this.#transitions.stepDown()
     this.#isReadTimeoutDeferred = isLate && !this.#isReadTimeoutDeferred
     if (!this.#isReadTimeoutDeferred) this.#reads.heartbeatPassed()
     this.#lease.roundSent(this.#reads.nextRound())
@@ -190,14 +186,21 @@ export class Replication {
   }
 
   #canLead(): boolean {
-    const { id, nowMs, configuration, isAlone, isDiskStalled } = this.#state
+    const { id, configuration, isAlone, isDiskStalled } = this.#state
     if (isAlone) return true
     if (isDiskStalled) return false
-    const heardAfterMs = nowMs - this.#quiescence.quorumTimeoutMs(nowMs)
-    return hasQuorum(
-      configuration,
-      (voter) => voter === id || (this.#peers.get(voter)?.lastHeardMs ?? Number.NEGATIVE_INFINITY) > heardAfterMs,
-    )
+    return hasQuorum(configuration, (voter) => voter === id || this.#isActive(voter))
+  }
+
+  #isActive(peer: MemberId): boolean {
+    const progress = this.#peers.get(peer)
+    return progress !== undefined && this.#quiescence.isActive(progress, this.#state.nowMs)
+  }
+
+  /** Tells a member that has lost its leader who leads, if the next heartbeat is far away. */
+  onPreVoteRequest(peer: MemberId): void {
+    const progress = this.#peers.get(peer)
+    if (progress !== undefined && this.#quiescence.isQuiesced) this.#sendHeartbeat(progress)
   }
 
   #sendHeartbeat(progress: Progress): void {
@@ -414,6 +417,7 @@ export class Replication {
   /** Records the hint without sending anything, so a failing transport cannot cause a loop. */
   onUnreachable(peer: MemberId): void {
     this.#peers.get(peer)?.suspectLoss()
+    if (this.#peers.has(peer) && this.#quiescence.isQuiesced && !this.#canLead()) this.#transitions.stepDown()
   }
 
   /**
@@ -465,6 +469,7 @@ export class Replication {
     const progress = this.#peers.get(message.from)
     if (progress === undefined || message.round > this.#reads.round) return false
     progress.lastHeardMs = this.#state.nowMs
+    if (progress.matchIndex < this.#state.log.lastIndex) this.unquiesce()
     if (message.round > progress.round) {
       progress.round = message.round
       this.#reads.confirm(quorumValue(this.#state.configuration, this.#roundOf))
