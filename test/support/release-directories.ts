@@ -11,8 +11,9 @@ import type { KV, LocalStore, Node, OnUpgrade } from '../../src/index.js'
 import { unpackDirectory } from './directory-archive.js'
 import { type Build, currentBuild } from './released-build.js'
 
+/** The releases whose directories need a migration. */
 export const releases = ['5accc0d', 'a44f664'] as const
-export type ReleasedCommit = (typeof releases)[number]
+export type ReleasedCommit = (typeof releases)[number] | '170a57d'
 
 export const releaseFixtures = [
   'cluster-closed',

@@ -222,40 +222,51 @@ for (const commit of releases) {
   })
 }
 
-describe('data that only release a44f664 stores', () => {
-  it('restores its backup', () =>
-    checkBackup(fixturePath('a44f664', 'cluster.backup'), contentOf('cluster-closed', 'a44f664')))
+describe('a data directory of release 170a57d', () => {
+  for (const name of releaseFixtures) {
+    it(`opens with all its data, and needs no migration: ${name}`, () =>
+      withTempDirectory(async (directory) =>
+        checkAgain(name, directory, await unpackRelease(name, directory, '170a57d')),
+      ))
+  }
+})
 
-  for (const name of ['single-killed', 'local-killed'] as const) {
-    it(`runs the queued jobs that are due: ${name}`, () =>
+for (const commit of ['a44f664', '170a57d'] as const) {
+  describe(`the backups, queues and moves of release ${commit}`, () => {
+    it('restores its backup', () =>
+      checkBackup(fixturePath(commit, 'cluster.backup'), contentOf('cluster-closed', commit)))
+
+    for (const name of ['single-killed', 'local-killed'] as const) {
+      it(`runs the queued jobs that are due: ${name}`, () =>
+        withTempDirectory(async (directory) => {
+          const { jobs } = await unpackRelease(name, directory, commit)
+          await withStores(name, directory, ignore, async ({ kv }) => {
+            const queue = new Queue<string>(kv, 'mail')
+            const done: string[] = []
+            const worker = queue.work(({ data }) => done.push(data))
+            await until(async () => (await queue.count()) === 1).finally(() => worker.close())
+            expect(done).to.have.members([...jobs!])
+          })
+        }))
+    }
+
+    it('finishes the moves that were interrupted, and purges what they left behind', () =>
       withTempDirectory(async (directory) => {
-        const { jobs } = await unpackRelease(name, directory, 'a44f664')
-        await withStores(name, directory, ignore, async ({ kv }) => {
-          const queue = new Queue<string>(kv, 'mail')
-          const done: string[] = []
-          const worker = queue.work(({ data }) => done.push(data))
-          await until(async () => (await queue.count()) === 1).finally(() => worker.close())
-          expect(done).to.have.members([...jobs!])
+        const content = await unpackRelease('single-killed', directory, commit)
+        await withStores('single-killed', directory, ignore, async (store) => {
+          const { cluster } = store as Node
+          for (const key of Object.values(content.moves!)) {
+            await until(async () => (await cluster.explain(key)).target === undefined)
+            const { shard, group } = await cluster.explain(key)
+            // A shard can return to a group only after that group has purged it.
+            await cluster.moveShard(shard, 3 - group)
+          }
+          await checkContent(store, content)
+          await checkShardScans(store.kv, content)
         })
       }))
-  }
-
-  it('finishes the moves that were interrupted, and purges what they left behind', () =>
-    withTempDirectory(async (directory) => {
-      const content = await unpackRelease('single-killed', directory, 'a44f664')
-      await withStores('single-killed', directory, ignore, async (store) => {
-        const { cluster } = store as Node
-        for (const key of Object.values(content.moves!)) {
-          await until(async () => (await cluster.explain(key)).target === undefined)
-          const { shard, group } = await cluster.explain(key)
-          // A shard can return to a group only after that group has purged it.
-          await cluster.moveShard(shard, 3 - group)
-        }
-        await checkContent(store, content)
-        await checkShardScans(store.kv, content)
-      })
-    }))
-})
+  })
+}
 
 describe('the copy of a data directory of release 5accc0d', () => {
   for (const name of ['cluster-killed', 'local-killed'] as const) {
