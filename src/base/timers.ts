@@ -11,8 +11,8 @@ import type { PartialOptions } from './options/option-kinds.js'
 /** The election and heartbeat timers. All nodes of a cluster use the values with which it was bootstrapped. */
 export interface Timers {
   /**
-   * The election timeout in milliseconds, at most 600,000. A follower that has not heard from a leader for between one
-   * and two times this long starts an election. Default: 1,000.
+   * The election timeout in milliseconds, at most 600,000. A follower that has not heard from a leader for this long
+   * starts an election, and a leader that has not heard from a majority steps down. Default: 1,000.
    */
   readonly electionTimeoutMs: number
   /**

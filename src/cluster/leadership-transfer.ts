@@ -11,6 +11,7 @@ import type { Runtime } from '../base/runtime.js'
 import { pause, waitAtMost } from '../base/waiting.js'
 import type { Host } from '../engine/host.js'
 import type { Replica } from '../engine/replica.js'
+import type { Consensus, PeerProgress } from '../raft/types.js'
 import { withReason } from '../shard/client/operations.js'
 import type { ClusterContext } from '../shard/router.js'
 import type { RequestMessenger } from '../transport/rpc/messenger.js'
@@ -79,6 +80,11 @@ export function serveTransfers(messenger: RequestMessenger, host: Host): void {
     const member = replica.core.configuration.voters.find((voter) => nodeOf(voter) === to)
     if (member === undefined) return Uint8Array.of(TransferResponse.noVoter)
     if (member === replica.member) return Uint8Array.of(TransferResponse.done)
+    // The caller keeps retrying, and each attempt would hold back the group's writes for an election timeout.
+    if (
+      !replica.core.progress().some(({ peer, isActive, state }) => peer === member && isActive && state !== 'snapshot')
+    )
+      return Uint8Array.of(TransferResponse.failed)
     return Uint8Array.of((await replica.transfer(member)) === null ? TransferResponse.done : TransferResponse.failed)
   })
 }
@@ -111,11 +117,16 @@ export async function transferAllLeadership(
  * (balance/leader-colocation.ts). Null lets Raft choose.
  */
 function successorOf({ core }: Replica): MemberId | null {
-  const { voters } = core.configuration
-  const candidates = core
-    .progress()
-    .filter(({ peer, isActive, state }) => isActive && state === 'replicate' && voters.includes(peer))
-  return candidates.map(({ peer }) => peer).sort()[0] ?? null
+  const candidates = readySuccessors(core).map(({ peer }) => peer)
+  return candidates.sort()[0] ?? null
+}
+
+/** The voters that could take over without stalling writes: they respond, and have been sent all committed entries. */
+export function readySuccessors(core: Consensus): PeerProgress[] {
+  const voters = core.progress().filter(({ peer }) => core.configuration.voters.includes(peer))
+  return voters.filter(
+    ({ isActive, state, nextIndex }) => isActive && state === 'replicate' && nextIndex > core.commitIndex,
+  )
 }
 
 /**

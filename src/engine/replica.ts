@@ -106,6 +106,7 @@ export class Replica implements ServedReplica {
   readonly incarnation: number
   readonly core: Consensus
   readonly machine: KvMachine
+  readonly leaderWaits = new Set<() => void>()
   readonly #options: ReplicaOptions
   readonly #store: StateStore
   readonly #clock = new LogClock()
@@ -277,9 +278,7 @@ export class Replica implements ServedReplica {
     }
   }
 
-  /**
-   * Handles the fetches, responses and snapshot offers in the core's output. The host handles messages and persistence.
-   */
+  /** Handles the core's output, except for messages and persistence, which the host handles. */
   settle(output: Output): void {
     for (const request of output.fetch) void this.#fetch(request)
     this.#pending.settle(output, this.appliedIndex)
@@ -287,6 +286,8 @@ export class Replica implements ServedReplica {
     if (this.core.role === 'leader') return
     if (this.machine.watches.size > 0) this.machine.watches.end('not-leader')
     this.machine.moves.end()
+    for (const endWait of this.leaderWaits) endWait()
+    this.machine.barriers.release(true)
   }
 
   /** Reads entries from the log store for a follower that needs entries that the core no longer has in memory. */

@@ -5,6 +5,7 @@
  * 1. Every request is idempotent: a lost or late response only costs a retry.
  * 2. A leader's response counts even if it arrives after the retry was sent, because a slow leader is slow on every
  *    message.
+ * 3. A node that has left a message unanswered is skipped for a while, unless another node names it as the leader.
  */
 
 import { UnavailableError } from '../base/errors.js'
@@ -63,6 +64,7 @@ export class Leaders {
     const payload = encodeLeaderRequest(group, entry)
     const deadlineMs = runtime.nowMs() + timeoutMs
     const resendAfterMs = Math.min(timeoutMs * resendShare, maxResendMs)
+    const skipUntilMs = new Map<NodeId, number>()
     let cause: unknown
     let done: LeaderResult | undefined
     /** Ends the wait for the current message. */
@@ -87,7 +89,9 @@ export class Leaders {
       const members = router.membersOf(group)
       if (members.length === 0 && group <= (router.map.lastGroup ?? 0))
         throw new UnavailableError(`Group ${group} no longer exists`)
-      const node = this.#lastLeaders.get(group) ?? members[sent % members.length]
+      const responsive = members.filter((member) => (skipUntilMs.get(member) ?? 0) <= runtime.nowMs())
+      const node =
+        this.#lastLeaders.get(group) ?? responsive[sent % responsive.length] ?? members[sent % members.length]
       const address = node === undefined ? undefined : router.addressOf(node)
       this.#lastLeaders.delete(group)
       let cancel = () => {}
@@ -95,7 +99,10 @@ export class Leaders {
         if (node !== undefined && address !== undefined) {
           const leader = await new Promise<string>((resolve, reject) => {
             wake = () => resolve('')
-            cancel = runtime.schedule(resendAfterMs, wake)
+            cancel = runtime.schedule(resendAfterMs, () => {
+              skipUntilMs.set(node, runtime.nowMs() + 2 * resendAfterMs)
+              wake()
+            })
             sendTo(node, address, Math.min(remainingMs, maxResponseMs)).then(resolve, reject)
           })
           if (leader !== '' && leader !== node) {

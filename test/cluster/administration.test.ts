@@ -19,17 +19,24 @@ function leaderOf(
   outcomes: ChangeOutcome[],
   furthest = voters[0],
   asked: (string | null)[] = [],
+  lagging = '',
 ): Replica {
   const progress = voters.map((peer) => ({
     peer,
     isActive: true,
     state: 'replicate',
     matchIndex: peer === furthest ? 9 : 5,
+    nextIndex: peer === lagging ? 6 : 10,
   }))
   const replica = {
     member: 'b',
     stopped: false,
-    core: { role: 'leader', configuration: { voters }, progress: () => progress.filter(({ peer }) => peer !== 'b') },
+    core: {
+      role: 'leader',
+      commitIndex: 9,
+      configuration: { voters },
+      progress: () => progress.filter(({ peer }) => peer !== 'b'),
+    },
     transfer: async (to: string | null) => {
       asked.push(to)
       return outcomes.shift()!
@@ -56,6 +63,13 @@ describe('leadership transfer before a node closes', () => {
     const replicas = ['a', 'c', 'a'].map((furthest) => leaderOf(['a', 'b', 'c'], [null], furthest, asked))
     await transferAllLeadership({ replicas }, new SimulatedRuntime({ seed: 1 }), 1000)
     expect(asked).to.deep.equal(['a', 'a', 'a'])
+  })
+
+  it('passes over a follower that is still catching up', async () => {
+    const asked: (string | null)[] = []
+    const replicas = [leaderOf(['a', 'b', 'c'], [null], 'c', asked, 'a')]
+    await transferAllLeadership({ replicas }, new SimulatedRuntime({ seed: 1 }), 1000)
+    expect(asked).to.deep.equal(['c'])
   })
 
   it('is retried while another transfer is in progress', async () => {

@@ -1,6 +1,12 @@
 /** Tests how soon groups recover from links that drop everything, in simulated time and with the default timers. */
 import { expect } from 'chai'
+import { Writer } from '../../src/base/codec.js'
+import { serveTransfers } from '../../src/cluster/leadership-transfer.js'
+import type { Lock } from '../../src/engine/machine/transactions/key-locks.js'
+import type { Replica } from '../../src/engine/replica.js'
+import { Contention } from '../../src/engine/service/contention.js'
 import { withTempDirectory } from '../support/directories.js'
+import { putBatch } from './support/engine-fixture.js'
 import { SimulatedEngines } from './support/simulated-engines.js'
 
 /** Runs a test on twelve groups, all of which node `a` leads in term 1. */
@@ -73,3 +79,46 @@ for (const [size, isBusy] of [
         expect(world.term).to.equal(1)
       }))
   })
+
+describe('a leader that is cut off', () => {
+  it('ends everything that waits for it when it steps down', () =>
+    simulate(['a', 'b', 'c'], true, async (world) => {
+      const [leader, transferring] = world.replicas(['a']) as [Replica, Replica]
+      const contention = new Contention(world.runtime)
+      const ended: string[] = []
+      world.network.isolate('a')
+      await world.runtime.advance(900)
+      leader.propose(putBatch(1000, 'key', 'value'), () => ended.push('write'))
+      leader.awaitReadable(() => ended.push('read'))
+      leader.machine.barriers.hold((isLost) => ended.push(isLost ? 'barrier' : 'revealed'))
+      contention.awaitUnlocked(
+        leader,
+        () => ({ holder: {} }) as Lock,
+        () => ended.push('lock'),
+      )
+      const access = { shards: [0], reads: [], writes: [{ name: 'key' }], ranges: [], version: 1, holdMs: 5000 }
+      contention.reserve(leader, { ...access, ticket: { number: 1, owner: 'first' } }, 0, () => {})
+      contention.reserve(leader, { ...access, ticket: { number: 2, owner: 'next' } }, 0, () =>
+        ended.push('reservation'),
+      )
+      void transferring.transfer('b')
+      transferring.propose(putBatch(1000, 'key', 'value'), () => ended.push('write during a transfer'))
+      await world.runtime.advance(10)
+      expect(ended).to.deep.equal([])
+      await world.timeUntil(() => leader.core.role === 'pre-candidate')
+      expect(ended).to.have.members(['write', 'read', 'barrier', 'lock', 'reservation', 'write during a transfer'])
+      expect(leader.leaderWaits.size).to.equal(0)
+    }))
+
+  it('from one voter starts no transfer to that voter, which would hold back writes', () =>
+    simulate(['a', 'b', 'c'], false, async (world) => {
+      serveTransfers(world.nodes[0]!.messenger, world.engines.get('a')!.host)
+      world.network.cut('a', 'c')
+      await world.runtime.advance(1100)
+      const request = new Writer().varint(1).text('c').finish()
+      await world.runtime.settle(
+        world.nodes[1]!.messenger.request('a', 'transfer-leadership', request, { timeoutMs: 100 }),
+      )
+      expect(world.replicas(['a'])[0]!.core).to.include({ role: 'leader', isTransferring: false })
+    }))
+})

@@ -24,8 +24,9 @@ import { ControlLoop } from '../../base/control-loop.js'
 import { incarnationOf, type MemberId, memberId, type NodeId, nodeOf } from '../../base/node-id.js'
 import { jitter } from '../../base/retry.js'
 import type { Replica } from '../../engine/replica.js'
-import type { Configuration, PeerProgress } from '../../raft/types.js'
+import type { Configuration } from '../../raft/types.js'
 import { notifyNode } from '../../transport/rpc/node-context.js'
+import { readySuccessors } from '../leadership-transfer.js'
 import type { BalanceContext } from '../member-context.js'
 import { LeaderColocation } from './leader-colocation.js'
 import { OrphanDetector } from './orphan-detector.js'
@@ -127,23 +128,13 @@ export class Reconciler {
    * not hold the group does this because clients look for the group on its desired members.
    */
   #transferLeadership(replica: Replica, wanted: readonly NodeId[]): void {
-    const { core } = replica
     const nowMs = this.#context.runtime.nowMs()
     // A group accepts neither writes nor configuration changes during a transfer, so a failed one is not retried at
     // once.
     if (nowMs < (this.#nextTransferAtMs.get(replica.group) ?? 0)) return
-    let next: PeerProgress | undefined
-    for (const each of core.progress()) {
-      const { peer, isActive, state, matchIndex } = each
-      if (
-        !isActive ||
-        state !== 'replicate' ||
-        !wanted.includes(nodeOf(peer)) ||
-        !core.configuration.voters.includes(peer)
-      )
-        continue
-      if (next === undefined || matchIndex > next.matchIndex) next = each
-    }
+    const [next] = readySuccessors(replica.core)
+      .filter(({ peer }) => wanted.includes(nodeOf(peer)))
+      .sort((left, right) => right.matchIndex - left.matchIndex)
     if (next === undefined) return
     this.#nextTransferAtMs.set(replica.group, nowMs + transferRetryMs)
     void replica.transfer(next.peer)

@@ -3,8 +3,8 @@
  * src/backup/barrier.ts describes the protocol.
  *
  * Invariants:
- * 1. While a barrier is open, no response reveals state from after it. Every replica holds its responses, and sends
- *    them when the barrier ends.
+ * 1. While a barrier is open, no response reveals state from after it. The leader holds its responses, and sends
+ *    them when the barrier ends. If it stops leading first, it refuses the requests.
  * 2. At most one barrier is open. It is part of the state, so a new leader that finds it open keeps holding responses.
  * 3. `end` succeeds only for a barrier that was open until then, which proves to the caller that no response was sent
  *    earlier.
@@ -16,7 +16,7 @@ import type { StateStore } from '../storage/state/state-store.js'
 import { BarrierPhase, BarrierRecord } from './records/barrier-record.js'
 import { barrierKey } from './records/records.js'
 
-/** Sends a held response. If `isLost` is true, the replica has stopped, and the client must retry elsewhere. */
+/** Sends a held response. If `isLost` is true, the replica no longer leads, and the client must retry elsewhere. */
 export type HeldResponse = (isLost: boolean) => void
 
 export class Barriers {
@@ -61,7 +61,7 @@ export class Barriers {
     if (isDone && this.isOpen && action !== BarrierAction.begin) {
       const phase = action === BarrierAction.end ? BarrierPhase.ended : BarrierPhase.abandoned
       this.#save(new BarrierRecord(name, last.index, last.sinceMs, phase))
-      this.#release(false)
+      this.release(false)
     }
     const status = isDone ? CommandStatus.ok : CommandStatus.conditionFailed
     return { status, version: 0, revision: last?.index ?? 0 }
@@ -72,19 +72,20 @@ export class Barriers {
     this.#store.set(barrierKey, record)
   }
 
-  #release(isLost: boolean): void {
+  /** Sends all held responses. */
+  release(isLost: boolean): void {
     for (const respond of this.#held.splice(0)) respond(isLost)
   }
 
   /** Drops the cached barrier after a snapshot has replaced the state. */
   invalidate(): void {
     this.#last = undefined
-    if (!this.isOpen) this.#release(false)
+    if (!this.isOpen) this.release(false)
   }
 
   /** Fails all held responses, because the replica has stopped and will not learn how the barrier ends. */
   stop(): void {
     this.#isStopped = true
-    this.#release(true)
+    this.release(true)
   }
 }

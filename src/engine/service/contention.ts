@@ -60,6 +60,21 @@ export class Contention {
     return group
   }
 
+  /** Calls `onLimit` after `limitMs`, or as soon as the replica loses its leadership. */
+  #limitWait(replica: ServedReplica, limitMs: number, onLimit: () => void): Cancel {
+    const cancel = () => {
+      cancelTimer()
+      replica.leaderWaits?.delete(end)
+    }
+    const end = () => {
+      cancel()
+      onLimit()
+    }
+    const cancelTimer = this.#runtime.schedule(limitMs, end)
+    if (replica.isLeader) replica.leaderWaits?.add(end)
+    return cancel
+  }
+
   /**
    * Calls `done` once: with true as soon as `find` returns no lock, or with false if that takes too long or the state
    * is corrupt. Only in the first case may the callback read the state.
@@ -76,7 +91,7 @@ export class Contention {
       const lock = replica.stopped ? null : readOrReport(replica, find)
       if (!lock) return end(lock === undefined)
       cancelWait = replica.machine.locks.whenUnlocked(lock, check)
-      cancelTimer ??= this.#runtime.schedule(maxLockWaitMs, () => end(false))
+      cancelTimer ??= this.#limitWait(replica, maxLockWaitMs, () => end(false))
     }
     check()
   }
@@ -135,7 +150,7 @@ export class Contention {
     if (reservation === null) return finish(ReservationStatus.refused)
     // The reservation of a client that has died expires when its next request fails to arrive.
     reservation.expireAfter(2 * reservationPollMs)
-    const cancelPoll = this.#runtime.schedule(reservationPollMs, () => finish(ReservationStatus.waiting))
+    const cancelPoll = this.#limitWait(replica, reservationPollMs, () => finish(ReservationStatus.waiting))
     reservation.whenGranted(() =>
       this.awaitUnlocked(
         replica,

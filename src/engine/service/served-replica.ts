@@ -59,6 +59,8 @@ export interface ServedReplica {
   readonly assent: Assent | undefined
   /** Calls `reply` once, when there is a state that a stale read may see. */
   awaitAny(reply: ReadReply): void
+  /** Callbacks that end a wait early when the replica is no longer the leader. Each must remove itself. */
+  readonly leaderWaits?: Set<() => void>
   /** Set while the state is corrupt. */
   readonly corruption?: Corruption | null
   /** Whether no other replica could take over if this one failed to apply an entry. */
