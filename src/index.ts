@@ -79,6 +79,7 @@ export { checkLocal, inspectFolder, recoverFromQuorumLoss, salvageLocal, verifyB
 export { openNode } from './node/open-node.js'
 export type { ClientOptions, LocalOptions, MemberOptions, NodeOptions } from './node/options.js'
 export type { RaftStatus, Role } from './raft/types.js'
+export type { BrokenLink } from './shard/client/links.js'
 export type { BootstrapOptions, ClusterNode } from './shard/map/cluster-map.js'
 export type { TransferStatus } from './snapshot/receiver.js'
 export type { CertificateStatus } from './status/certificates.js'

@@ -87,6 +87,24 @@ tests:
             exp_annotations:
               summary: "A replica on node c does not respond. Start or replace the node."
 
+  - name: QuorateLinkBroken
+    interval: 1m
+    input_series:
+      - series: 'quorate_node_broken_links{job="quorate", instance="a", state="relayed"}'
+        values: 1x6
+      - series: 'quorate_node_broken_links{job="quorate", instance="b", state="relayed"}'
+        values: 1 1 0x4
+      - series: 'quorate_node_broken_links{job="quorate", instance="b", state="unreachable"}'
+        values: 1x6
+    alert_rule_test:
+      - { alertname: QuorateLinkBroken, eval_time: 4m, exp_alerts: [] }
+      - alertname: QuorateLinkBroken
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: quorate, instance: a, state: relayed }
+            exp_annotations:
+              summary: "a reaches a member only through a relay. Its /ready page names the link."
+
   - name: QuorateOperationsFailing
     interval: 1m
     input_series:

@@ -35,6 +35,13 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "A replica on node {{ $labels.node }} does not respond. Start or replace the node."
+      # A node that is down counts as `unreachable` on all its peers, and has its own alerts.
+      - alert: QuorateLinkBroken
+        expr: quorate_node_broken_links{state="relayed"} > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} reaches a member only through a relay. Its /ready page names the link."
       - alert: QuorateOperationsFailing
         expr: |
           sum by (job, instance) (

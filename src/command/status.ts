@@ -5,7 +5,9 @@ import { seedsOption, withClient } from './client.js'
 import type { Command } from './command.js'
 import { timeoutOf } from './options.js'
 
-function describeGroup({ group, leader, live, members, shards, responding = members }: GroupEntry): string[] {
+function describeGroup(entry: GroupEntry): string[] {
+  const { group, unreachedLeader, live, members, shards, responding = members } = entry
+  const leader = unreachedLeader ? `${unreachedLeader} (not reached)` : entry.leader
   const missing = members.filter((member) => !responding.includes(member))
   return [
     `group ${group}: ${leader === null ? 'no leader' : `led by ${leader}`}, ${live ?? '?'} of ${members.length} replicas, ${shards} shards`,

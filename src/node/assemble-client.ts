@@ -99,7 +99,7 @@ export async function openClient(options: ClientOptions): Promise<Node> {
         closers,
         tasks,
         createHealth: (runningJobs) =>
-          new NodeHealth({ ...context, transport, notices, member: null, runningJobs, thread: false }),
+          new NodeHealth({ ...context, transport, notices, links, member: null, runningJobs, thread: false }),
       },
       options,
     )

@@ -31,6 +31,7 @@ export async function openInCallingThread(options: MemberOptions, warning?: stri
       whyWaiting: () => node?.whyWaiting(),
     })
     const { identity, router, messenger, client, keeper, checkState, directory } = member
+    const { links } = member.channel
     const shared = { nodeId: identity.nodeId, runtime, router, messenger }
     const opened = assembleNode(
       {
@@ -41,7 +42,7 @@ export async function openInCallingThread(options: MemberOptions, warning?: stri
         closers: [member.close, releaseProcess],
         tasks: taskSettings(options, directory.location),
         createHealth: (runningJobs) =>
-          new NodeHealth({ ...shared, transport, notices, member, runningJobs, thread: false }),
+          new NodeHealth({ ...shared, transport, notices, links, member, runningJobs, thread: false }),
       },
       options,
     )

@@ -13,6 +13,8 @@ import type { CheckState } from '../cluster/check/check-state.js'
 import type { MemberContext } from '../cluster/member-context.js'
 import type { Membership } from '../cluster/membership.js'
 import type { JobStatus } from '../mapreduce/index.js'
+import type { Links } from '../shard/client/links.js'
+import type { Relay } from '../shard/relay.js'
 import type { ClusterContext } from '../shard/router.js'
 import { certificateProblems, certificatesOf, logCertificates } from '../status/certificates.js'
 import { describeRestore, findingsOf, type NodeFacts, replicationOf } from '../status/findings.js'
@@ -27,11 +29,13 @@ export interface MemberParts extends MemberContext {
   readonly checkState: CheckState
   readonly bootstrapper: Bootstrapper
   readonly membership: Membership
+  readonly relay: Relay
 }
 
 export interface NodeHealthOptions extends ClusterContext {
   readonly transport: Transport
   readonly notices: Notices
+  readonly links: Links
   /** Null for a client. */
   readonly member: MemberParts | null
   readonly runningJobs: () => readonly JobStatus[]
@@ -101,7 +105,7 @@ export class NodeHealth implements Health {
   }
 
   facts(): NodeFacts {
-    const { nodeId: id, runtime, router, transport, notices, member, runningJobs, thread } = this.#options
+    const { nodeId: id, runtime, router, transport, notices, links, member, runningJobs, thread } = this.#options
     const { map } = router
     const groups = (member?.engine.status() ?? []).map((status) => ({ ...status, wanted: map.replicas }))
     const waitingFor = member?.bootstrapper.waitingFor ?? []
@@ -118,9 +122,11 @@ export class NodeHealth implements Health {
         corruption: { ...member.engine.corruptionCounts },
         setAside: member.directory.setAside,
         checks: member.checkState.status(),
+        relayRequests: { forwarded: member.relay.forwarded, dropped: member.relay.dropped },
       }),
       ...this.#failures(),
       ...this.#leaderless(),
+      brokenLinks: links.broken,
       waitingFor,
       groups,
       restoring: this.#restoring(),

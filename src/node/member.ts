@@ -103,7 +103,6 @@ interface Resources extends MemberContext {
 
 export interface Member extends Resources, MemberParts {
   readonly channel: DirectChannel
-  readonly relay: Relay
   readonly client: KvClient
   readonly keeper: MapKeeper
   readonly controllers: readonly Controller[]

@@ -16,6 +16,7 @@ import type { ClusterMap } from '../shard/map/cluster-map.js'
 import type { ClusterContext } from '../shard/router.js'
 import type { RequestMessenger } from '../transport/rpc/messenger.js'
 import { askNode } from '../transport/rpc/node-context.js'
+import { contactWarnings, linkWarnings } from './broken-links.js'
 import { certificateProblems, certificateWarnings } from './certificates.js'
 import { checkProblems, mergeChecks, setAsideWarnings } from './corruption.js'
 import {
@@ -56,6 +57,8 @@ export interface GroupEntry {
   readonly group: number
   /** Null if none of the responding nodes leads the group. */
   readonly leader: NodeId | null
+  /** Present if `leader` is null, but a majority of the group follows this node, which has not responded. */
+  readonly unreachedLeader?: NodeId
   /** The nodes that should have a replica of the group. */
   readonly members: readonly NodeId[]
   /** The number of voters among the `responding` replicas. Null if no leader has reported its status. */
@@ -188,7 +191,7 @@ function healthOfGroup(
   group: number,
   members: readonly NodeId[],
   nodes: readonly NodeEntry[],
-): Pick<GroupEntry, 'leader' | 'live' | 'responding' | 'isRestoring'> {
+): Pick<GroupEntry, 'leader' | 'unreachedLeader' | 'live' | 'responding' | 'isRestoring'> {
   const running = nodes.flatMap(({ id, status }) => {
     const replica = status?.groups.find((each) => each.group === group && !each.isStopped)
     return replica === undefined ? [] : [{ ...replica, node: id }]
@@ -203,8 +206,11 @@ function healthOfGroup(
     // A member that refuses this client is running, and may be the leader.
     const unasked = nodes.filter(({ id, isForbidden }) => isForbidden && members.includes(id)).map(({ id }) => id)
     const named = unasked.find((id) => running.some((replica) => replica.leader === id)) ?? null
+    const isFollowed = (id: NodeId) => running.filter((replica) => replica.leader === id).length > members.length / 2
+    const unreached = nodes.find(({ id, status }) => named === null && status === null && isFollowed(id))
     return {
       leader: named,
+      ...(unreached && { unreachedLeader: unreached.id }),
       live: null,
       responding: [...running.map(({ node }) => node), ...unasked].sort(),
       ...restoring,
@@ -235,9 +241,11 @@ function findingsOfCluster(
   const restoring = groups.filter(({ isRestoring }) => isRestoring).map(({ group }) => group)
   const shared = [...(restoring.length > 0 ? [describeRestore(restoring)] : []), ...shortage.problems]
   const problems = [...shared, ...checkProblems(checks)]
-  const warnings = [...shortage.warnings]
+  const reports = nodes.flatMap(({ status }) => status ?? [])
+  const warnings = [...shortage.warnings, ...linkWarnings(own.role === 'client' ? [...reports, own] : reports)]
   for (const { id, status, silence, isForbidden, drain } of nodes) {
     if (drain !== undefined) warnings.push(`${id}: ${describeDrain(drain)}`)
+    if (status === null && !isForbidden) warnings.push(...contactWarnings(id, reports))
     if (isForbidden) warnings.push(`node ${id} does not permit this client to read its status: ${silence}`)
     else if (status === null) problems.push(`node ${id} does not respond: ${silence}`)
     else {
@@ -247,10 +255,10 @@ function findingsOfCluster(
       warnings.push(...texts.map((text) => `${id}: ${text}`))
     }
   }
-  // The replicas of a group may all still name a leader that is gone.
-  for (const { group, leader, members } of groups) {
+  // A minority of a group may still name a leader that is gone. A majority would soon elect another one.
+  for (const { group, leader, unreachedLeader, members } of groups) {
     const text = describeLeaderless(group)
-    const isKnown = !nodes.some(({ id, isForbidden }) => isForbidden && members.includes(id))
+    const isKnown = !unreachedLeader && !nodes.some(({ id, isForbidden }) => isForbidden && members.includes(id))
     if (leader === null && isKnown && !problems.some((problem) => problem.endsWith(text))) problems.push(text)
   }
   // A node that lost its disk responds, so nobody reports its replicas as missing until their leaders notice.

@@ -7,6 +7,7 @@
  */
 import { messageOf } from '../base/errors.js'
 import type { ClusterMap } from '../shard/map/cluster-map.js'
+import { linkWarnings } from './broken-links.js'
 import { certificateProblems, certificateWarnings } from './certificates.js'
 import { checkProblems, setAsideWarnings } from './corruption.js'
 import type { DrainState, NodeStatus, Replication } from './node-status.js'
@@ -71,6 +72,7 @@ export function ownWarnings(facts: NodeFacts): string[] {
     ...(drain === undefined ? [] : [describeDrain(drain)]),
     ...certificateWarnings(certificates),
     ...setAsideWarnings(facts),
+    ...linkWarnings([facts]),
   ]
 }
 

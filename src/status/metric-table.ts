@@ -36,6 +36,12 @@ const health = {
   node_warnings: gauge('Number of warnings that this node currently reports.'),
   node_draining: gauge('Whether the node was drained and still holds replicas.'),
   node_drained: gauge('Whether the node was drained and holds no replicas.'),
+  node_broken_links: gauge(
+    'Number of members that this node cannot reach directly, by state: `relayed`, or `unreachable` without a relay.',
+    'state',
+  ),
+  relay_forwarded_requests_total: counter('Number of requests that this member has forwarded as a relay.'),
+  relay_dropped_requests_total: counter('Number of requests that this member could not forward. Their senders retry.'),
   cluster_restoring: gauge('Whether a restore is running or was interrupted.'),
   cluster_leaderless_groups: gauge('Number of groups for which this node knows no leader.'),
   cluster_wanted_replicas: gauge('Number of replicas that each group should have: the replication factor.'),

@@ -7,6 +7,8 @@ import { family, type Sample, single } from './prometheus.js'
 export function toMetrics(status: NodeStatus): string {
   const { id, state, groups, jobs, logWrites, problems, failure, drain, replication } = status
   const { warnings = [], restoring = [], leaderless = [], failedReplicas = [], certificates = [] } = status
+  const { brokenLinks = [], relayRequests } = status
+  const relayedLinks = brokenLinks.filter(({ relay }) => relay !== null).length
   const isReady = notReadyReasons(status).length === 0
   const perGroup = (value: (group: NodeStatus['groups'][number]) => number): Sample<'group'>[] =>
     groups.map((group) => [{ group: group.group }, value(group)])
@@ -23,6 +25,12 @@ export function toMetrics(status: NodeStatus): string {
     family('node_draining', single(Number(drain === 'draining'))),
     family('node_drained', single(Number(drain === 'drained'))),
     family('node_failed_replicas', single(failedReplicas.length)),
+    family('node_broken_links', [
+      [{ state: 'relayed' }, relayedLinks],
+      [{ state: 'unreachable' }, brokenLinks.length - relayedLinks],
+    ]),
+    family('relay_forwarded_requests_total', single(relayRequests?.forwarded)),
+    family('relay_dropped_requests_total', single(relayRequests?.dropped)),
     family('cluster_restoring', single(Number(restoring.length > 0))),
     family(
       'cluster_leaderless_groups',

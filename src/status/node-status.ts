@@ -6,6 +6,7 @@ import type { MembershipState } from '../cluster/membership.js'
 import type { GroupStatus } from '../engine/group-status.js'
 import type { SetAsideData } from '../engine/storage/directory/set-aside.js'
 import type { JobStatus } from '../mapreduce/index.js'
+import type { BrokenLink } from '../shard/client/links.js'
 import type { CertificateStatus } from './certificates.js'
 import type { MemberMetrics } from './member-metrics.js'
 import type { Notice } from './notices.js'
@@ -102,6 +103,10 @@ export interface NodeStatus {
   readonly isCutOff?: true
   /** Present with `isCutOff`: why each node cannot be reached, such as a refused connection or a rejected secret. */
   readonly unreachable?: readonly { readonly id: string; readonly reason: string }[]
+  /** The members that this node has tried and failed to reach directly. Nodes up to 0.2.0 omit it. */
+  readonly brokenLinks?: readonly BrokenLink[]
+  /** How many requests this node has forwarded and dropped as a relay since it was opened. Absent for a client. */
+  readonly relayRequests?: { readonly forwarded: number; readonly dropped: number }
   /** Present while all data groups are `leaderless`. */
   readonly isLeaderless?: true
   /** The timers in effect. They are the cluster's, whatever this node's options say. Absent for a client. */

@@ -66,7 +66,8 @@ export function toPage(content: PageContent, base: string, nowMs: number): strin
     const { keys, bytes, operationsPerSecond } = metricsOf(entry, nodes) ?? {}
     const figures =
       group === metaGroup ? ['', '', ''] : [formatNumber(keys), formatBytes(bytes), formatNumber(operationsPerSecond)]
-    const leaderCell = leader === null ? html`<span class="bad">none</span>` : html`${leader}`
+    const absence = entry.unreachedLeader ? `${entry.unreachedLeader} (not reached)` : 'none'
+    const leaderCell = leader === null ? html`<span class="bad">${absence}</span>` : html`${leader}`
     const missing = members.filter((member) => !responding.includes(member))
     const missingNote = missing.length === 0 ? '' : html` <span class="bad">(missing: ${missing.join(', ')})</span>`
     const restoreNote = isRestoring ? html` <span class="bad">(restoring)</span>` : ''

@@ -39,7 +39,12 @@ export async function releasedBuild(context: Mocha.Context, commit: string): Pro
     )
     await build(commit, directory)
   }
-  const load = (file: string) => import(pathToFileURL(join(directory, 'dist/src', file)).href)
+  return loadRelease(commit)
+}
+
+/** Imports a build that is in the cache. */
+export async function loadRelease(commit: string): Promise<ReleasedBuild> {
+  const load = (file: string) => import(pathToFileURL(join(cache, commit, 'dist/src', file)).href)
   const entryPoints = ['index.js', 'queue/index.js', 'transport/memory.js', 'transport/tcp.js']
   return Object.assign({ load }, ...(await Promise.all(entryPoints.map(load))))
 }

@@ -68,6 +68,7 @@ export class EngineService {
     const health = new NodeHealth({
       ...member,
       notices,
+      links: member.channel.links,
       member,
       transport: options.transport,
       runningJobs: () => this.#jobs,
