@@ -17,6 +17,7 @@ import { isLongPoll, type SentRequest, type SentRequests } from './sent-requests
 
 export interface FailoverOptions extends ClientContext {
   readonly channel: RequestChannel
+  readonly attemptTimeoutMs: number
   readonly sent: SentRequests
   readonly routes: ReadonlyMap<number, GroupRoute>
   /** Queues operations to be sent again. Settled operations are skipped. */
@@ -25,6 +26,8 @@ export interface FailoverOptions extends ClientContext {
 
 /** The assumed minimum throughput. It extends the timeout of large writes, whose retries would slow everything down. */
 export const minBytesPerMs = 1024
+/** A timeout grows to at most this multiple of `attemptTimeoutMs`. */
+const maxTimeoutMultiplier = 8
 /** The heartbeat intervals between the checks of a link on which only long polls wait. */
 const longPollIntervals = 4
 /** The heartbeat intervals for which a report of silence holds, in case the report of its end is lost. */
@@ -63,10 +66,24 @@ export class Failover {
         (isLongPoll(kind) ? areLongPollsDue : nowMs >= Math.min(sentMs + intervalMs, expiresMs)),
     )
     for (const node of new Set(overdue.map(({ target }) => target))) channel.checkLink(node)
-    const timedOut = sent.takeTimedOut(nowMs)
-    for (const { route, target } of timedOut)
-      route.recordFailure(target, `did not respond at ${router.addressOf(target)}`)
-    this.#retryElsewhere(timedOut)
+    for (const request of sent.waiting(({ resendMs, expiresMs }) => Math.min(resendMs, expiresMs) <= nowMs))
+      this.#onDue(request, nowMs)
+  }
+
+  #onDue(request: SentRequest, nowMs: number): void {
+    const { sent, router, attemptTimeoutMs } = this.#options
+    const { route, target, timeoutMultiplier, isStale, expiresMs, resendMs } = request
+    route.recordFailure(target, `did not respond at ${router.addressOf(target)}`)
+    if (!isStale && this.isSilent(target)) {
+      // No copy would arrive. The limit is for a group whose leader none of the members in the map knows.
+      if (nowMs < expiresMs + maxTimeoutMultiplier * attemptTimeoutMs) return
+    } else if (timeoutMultiplier === route.timeoutMultiplier) {
+      // Requests that were sent before the last increase do not increase the multiplier again.
+      route.timeoutMultiplier = Math.min(timeoutMultiplier * 2, maxTimeoutMultiplier)
+    }
+    if (resendMs <= nowMs) return this.#resend(request)
+    sent.markLate(request)
+    this.#retryElsewhere([request])
   }
 
   /** Handles news of a group's leader. */
@@ -78,7 +95,6 @@ export class Failover {
     const stranded = sent.waiting((request) => request.route === route && this.isSilent(request.target))
     if (stranded.every(({ isStale }) => isStale) && (route.leader === null || !this.isSilent(route.leader))) return
     route.confirm(leader)
-    route.resetTimeouts()
     for (const request of stranded) this.#resend(request)
   }
 
@@ -112,15 +128,21 @@ export class Failover {
     channel.flush()
   }
 
-  /** Without evidence of loss, a request first gets the time that its size and its route's latency call for. */
+  /**
+   * A new relay is no proof of loss: a thin uplink silences each connection that carries a large request. It therefore
+   * only shortens the timeout, which still grows with each copy.
+   */
   #onNewPath(node: NodeId, hasLoss: boolean): void {
-    const { sent, runtime, router } = this.#options
+    const { sent, attemptTimeoutMs } = this.#options
     for (const request of sent.waiting(({ target }) => target === node)) {
-      const { route, sentMs, bytes } = request
-      if (hasLoss) route.resetTimeouts()
-      const dueMs = sentMs + 2 * route.latencyMs + bytes / minBytesPerMs
-      if (hasLoss || dueMs <= runtime.nowMs() + router.heartbeatIntervalMs) this.#resend(request)
-      else request.expiresMs = Math.min(request.expiresMs, dueMs)
+      const { route, sentMs, bytes, timeoutMultiplier } = request
+      if (hasLoss) {
+        route.resetTimeouts()
+        this.#resend(request)
+      } else {
+        const backoffMs = timeoutMultiplier === 1 ? 0 : attemptTimeoutMs * (timeoutMultiplier - 1)
+        request.resendMs = sentMs + Math.max(backoffMs, 2 * route.latencyMs) + bytes / minBytesPerMs
+      }
     }
   }
 

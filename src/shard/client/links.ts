@@ -56,8 +56,10 @@ const demandIntervals = 10
 const idleIntervals = 10
 /** A link without a relay is listed as broken after this long. */
 const brokenIntervals = 10
+/** Answers that were held up together may arrive in any order within this time. */
+const reorderIntervals = 0.2
 
-/** A transport may lose or reorder this many probes without a failure of the link. */
+/** A transport may lose this many probes without a failure of the link. */
 const toleratedLosses = 1
 /** The relays that are tried in rotation in one round, besides the member that has replied last. */
 const relaysPerRound = 2
@@ -80,6 +82,8 @@ class NodeLink {
   round = 0
   directRound = 0
   relayRound = 0
+  /** An answer from up to this round would show that probes were only reordered. */
+  skippedRound = 0
   /** The number of rounds since the path in use last showed life. */
   missed = 0
   /** The further rounds that the path may miss, because it has recently been slow. */
@@ -184,20 +188,20 @@ export class Links {
     const probe = requestId < firstProbeId ? undefined : this.#probes.get(requestId)
     if (probe === undefined) return
     this.#probes.delete(requestId)
-    if (probe.round <= probe.link.directRound || from !== (probe.relay ?? probe.link.node)) return
+    if (from !== (probe.relay ?? probe.link.node)) return
+    if (probe.relay === probe.link.relay && probe.round <= probe.link.skippedRound) probe.link.skippedRound = 0
+    if (probe.round <= probe.link.directRound) return
     if (probe.relay === null) this.#onDirectAnswer(probe)
     else this.#onRelayedAnswer(probe)
   }
 
   #onDirectAnswer(probe: Probe): void {
-    const { link, round } = probe
-    const hasLoss = round - link.directRound > 1 + toleratedLosses
-    link.grace = hasLoss ? 0 : Math.max(link.grace, this.#graceFor(probe))
+    const { link } = probe
+    if (!this.#checkForLoss(probe, link.directRound)) link.grace = Math.max(link.grace, this.#graceFor(probe))
     link.directRound = link.round
     link.probingSinceMs = link.relay = null
     link.answeredMs = link.repliedMs
     this.#recordLife(link)
-    if (hasLoss) this.#emit(link, 'restored')
   }
 
   #onRelayedAnswer(probe: Probe): void {
@@ -205,12 +209,24 @@ export class Links {
     const isNew = relay !== link.relay
     if (isNew && !link.needsRelay) return
     if (isNew && !probe.isSecond) return this.#probe(link, relay, true)
-    const hasLoss = round - link.relayRound > 1 + toleratedLosses
+    if (!isNew) this.#checkForLoss(probe, link.relayRound)
     link.relay = relay
     link.relayRound = isNew ? link.round : Math.max(link.relayRound, round)
     link.grace = Math.max(link.grace / 2 ** (1 / graceHalfLife), this.#graceFor(probe))
     this.#recordLife(link)
-    if (isNew || hasLoss) this.#emit(link, isNew ? 'relayed' : 'restored')
+    if (isNew) this.#emit(link, 'relayed')
+  }
+
+  /** Returns whether an answer has skipped rounds. If so, it reports a loss, unless their answers follow shortly. */
+  #checkForLoss({ link, round }: Probe, settledRound: number): boolean {
+    const { runtime, router } = this.#options
+    const expectedRound = settledRound + 1 + toleratedLosses
+    if (round <= expectedRound) return false
+    link.skippedRound = expectedRound
+    runtime.schedule(reorderIntervals * router.heartbeatIntervalMs, () => {
+      if (link.skippedRound === expectedRound) this.#emit(link, 'restored')
+    })
+    return true
   }
 
   #graceFor({ sentMs }: Probe): number {

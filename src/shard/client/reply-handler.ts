@@ -75,6 +75,8 @@ const definiteRejections: ReadonlySet<ReplyStatus> = new Set([
  * of the move yet.
  */
 const ownerRetryDelayMs = 5
+/** A long poll's delay says nothing about the link, unless its reply is late and at least this large. */
+const largeReplyBytes = 16 * 1024
 
 export interface ReplyHandlerOptions extends ClientContext {
   readonly session: ClientSession
@@ -239,6 +241,7 @@ export class ReplyHandler {
   #onSuccess(request: SentRequest, reader: Reader, isPartial = false): void {
     const { operations, route, kind, target, isLate } = request
     const nowMs = this.#options.runtime.nowMs()
+    const isLarge = reader.remaining >= largeReplyBytes
     let resultCount = operations.length
     if (kind === RequestKind.time) {
       route.recordLogTime(reader.varint(), nowMs)
@@ -282,7 +285,8 @@ export class ReplyHandler {
         operation.resolve(values[resultIndex] as never)
       }
     }
-    if ((isLate || route.latencyMs > 0) && !isLongPoll(kind)) route.recordLatency(request.sentMs)
+    const isSlow = isLate || nowMs > request.expiresMs
+    if (isLongPoll(kind) ? isSlow && isLarge : isSlow || route.latencyMs > 0) route.recordLatency(request.sentMs)
     if (isLate) {
       this.#sent.end(request)
       if (route.leader === null && !request.isStale) route.confirm(target)

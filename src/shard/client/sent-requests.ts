@@ -30,12 +30,12 @@ export interface SentRequest extends OutgoingRequest {
   readonly timeoutMultiplier: number
   readonly sentMs: number
   expiresMs: number
+  /** When to send it to the same node again, because there is a new path. */
+  resendMs: number
   /** Whether it has been retried. Its reply may still arrive. */
   isLate: boolean
 }
 
-/** A request without a reply is retried after at most this multiple of `attemptTimeoutMs`. */
-const maxTimeoutMultiplier = 8
 /** How long a reply is still accepted after its request has timed out. */
 const lateReplyWindowMs = 60_000
 
@@ -76,6 +76,7 @@ export class SentRequests {
       timeoutMultiplier: route.timeoutMultiplier,
       sentMs,
       expiresMs: sentMs + timeoutMs,
+      resendMs: Number.POSITIVE_INFINITY,
       isLate: false,
     })
     route.bytesInFlight += bytes
@@ -106,19 +107,6 @@ export class SentRequests {
     const lost = this.waiting(({ target }) => target === node)
     for (const request of lost) this.end(request)
     return lost
-  }
-
-  /** Returns the requests that have timed out, and marks them as late. */
-  takeTimedOut(nowMs: number): SentRequest[] {
-    const timedOut = this.waiting(({ expiresMs }) => expiresMs <= nowMs)
-    for (const request of timedOut) {
-      const { route, timeoutMultiplier } = request
-      // Requests that were sent before the last increase do not increase the multiplier again.
-      if (timeoutMultiplier === route.timeoutMultiplier)
-        route.timeoutMultiplier = Math.min(timeoutMultiplier * 2, maxTimeoutMultiplier)
-      this.markLate(request)
-    }
-    return timedOut
   }
 
   /** Ends a request that is about to be retried, but keeps it if its reply may still be useful. */

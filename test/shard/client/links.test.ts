@@ -1,0 +1,231 @@
+/** A client with default options on broken and slow links, with whole nodes in simulated time. */
+import { expect } from 'chai'
+import { type Node, openNode, type Transport } from '../../../src/index.js'
+import { FrameReader } from '../../../src/transport/rpc/frame.js'
+import { Channel } from '../../../src/transport/rpc/messenger-types.js'
+import { type SimulatedCluster, withSimulatedCluster } from '../../cluster/check/support.js'
+
+/** The client's connections. They keep their frames in order, and share one bandwidth in each direction. */
+class Uplink {
+  bytesPerMs = Number.POSITIVE_INFINITY
+  bytes = 0
+  /** The KV requests that the client has sent. */
+  requests: { to: string; isRelayed: boolean; hasPayload: boolean }[] = []
+  readonly transport: Transport
+
+  constructor(readonly cluster: SimulatedCluster) {
+    const inner = cluster.network.transport('client')
+    const [up, down] = [this.#direction(), this.#direction()]
+    this.transport = {
+      address: 'client',
+      maxFrameBytes: inner.maxFrameBytes,
+      open: (onFrame) => inner.open((from, frame) => down(from, frame, () => onFrame(from, frame))),
+      close: () => inner.close(),
+      send: (to, frame) => {
+        const reader = new FrameReader(frame)
+        reader.check()
+        while (reader.next()) {
+          const isRelayed = reader.channel === Channel.kvRelay
+          if (isRelayed || reader.channel === Channel.kvRequest)
+            this.requests.push({ to, isRelayed, hasPayload: reader.rest().length > 30 })
+        }
+        up(to, frame, () => inner.send(to, frame))
+      },
+    }
+  }
+
+  #direction() {
+    const queues = new Map<string, { left: number; deliver: () => void }[]>()
+    const pump = async () => {
+      while (queues.size > 0) {
+        await this.cluster.runtime.sleep(5)
+        const share = (5 * this.bytesPerMs) / queues.size
+        for (const [peer, queue] of [...queues]) {
+          let budget = share
+          while (queue.length > 0 && queue[0]!.left <= budget) {
+            budget -= queue[0]!.left
+            queue.shift()!.deliver()
+          }
+          if (queue.length === 0) queues.delete(peer)
+          else queue[0]!.left -= budget
+        }
+      }
+    }
+    return (peer: string, frame: Uint8Array, deliver: () => void) => {
+      this.bytes += frame.length
+      const isIdle = queues.size === 0
+      if (isIdle && this.bytesPerMs === Number.POSITIVE_INFINITY) return deliver()
+      if (!queues.has(peer)) queues.set(peer, [])
+      queues.get(peer)!.push({ left: frame.length, deliver })
+      if (isIdle) void pump()
+    }
+  }
+
+  /** The requests with a payload since the last call. */
+  takeWrites() {
+    return this.requests.splice(0).filter(({ hasPayload }) => hasPayload)
+  }
+}
+
+interface Scene {
+  cluster: SimulatedCluster
+  kv: Node['kv']
+  uplink: Uplink
+  leader: string
+  others: string[]
+  timed: (call: Promise<unknown>) => Promise<number>
+}
+
+function withClient(run: (scene: Scene) => Promise<void>, ids = 'abc') {
+  const scenario = async (cluster: SimulatedCluster) => {
+    const { runtime } = cluster
+    const uplink = new Uplink(cluster)
+    const client = await openNode({ role: 'client', seeds: [...ids], transport: uplink.transport, runtime })
+    await runtime.sleep(5000)
+    await client.kv.put('key', 'before')
+    const leader = cluster.leaderOf(1)!
+    const timed = async (call: Promise<unknown>) => {
+      const startMs = runtime.nowMs()
+      await call
+      return runtime.nowMs() - startMs
+    }
+    uplink.takeWrites()
+    try {
+      await run({ cluster, kv: client.kv, uplink, leader, others: [...ids].filter((id) => id !== leader), timed })
+    } finally {
+      await client.close()
+    }
+  }
+  return withSimulatedCluster(ids, scenario, { replicas: 3 })
+}
+
+const leads = (node: Node) => node.status().groups.some(({ group, role }) => group === 1 && role === 'leader')
+const patient = { timeoutMs: 600_000 }
+
+describe('a silent leader', () => {
+  it('delays a client by 150 ms after the election, and a member of the group by a round trip', () =>
+    withClient(async ({ cluster, kv, leader, others, timed }) => {
+      const stores = [kv, ...others.map((id) => cluster.node(id).kv)]
+      for (const store of stores) await store.put('key', 'before')
+      cluster.network.isolate(leader)
+      const puts = stores.map((store) => store.put('key', 'during'))
+      await cluster.until(() => others.some((id) => leads(cluster.node(id))), 1)
+      const [clientMs, ...memberMs] = await Promise.all(puts.map(timed))
+      expect(clientMs).to.be.below(150)
+      expect(Math.max(...memberMs)).to.be.below(30)
+    }))
+
+  it('delays the first call of an idle client by less than 300 ms', () =>
+    withClient(async ({ cluster, kv, leader, others, timed }) => {
+      cluster.network.isolate(leader)
+      await cluster.until(() => others.some((id) => leads(cluster.node(id))))
+      expect(await timed(kv.put('key', 'after'))).to.be.below(300)
+    }))
+
+  it('gets no further stale reads', () =>
+    withClient(async ({ cluster, kv, leader, timed }) => {
+      cluster.network.isolate(leader)
+      await kv.put('key', 'during')
+      for (let read = 0; read < 6; read++) expect(await timed(kv.get('key', { consistency: 'stale' }))).to.be.below(20)
+    }))
+})
+
+describe('a broken link to the leader', () => {
+  for (const lost of ['requests', 'replies'])
+    it(`that loses ${lost} is bypassed, applies each write once, and is used again when it works`, () =>
+      withClient(async ({ cluster, kv, uplink, leader, timed }) => {
+        if (lost === 'requests') cluster.network.cut('client', leader, { oneWay: true })
+        else cluster.network.cut(leader, 'client', { oneWay: true })
+        expect(await timed(kv.increment('count'))).to.be.below(400)
+        expect((await kv.increment('count')).value).to.equal(2n)
+        expect(uplink.takeWrites().map(({ isRelayed }) => isRelayed)).to.deep.equal([false, true, true])
+        cluster.network.heal()
+        await cluster.runtime.sleep(150)
+        await kv.increment('count')
+        expect(uplink.takeWrites()).to.deep.equal([{ to: leader, isRelayed: false, hasPayload: true }])
+      }))
+
+  it('is bypassed through another member when the relay falls silent', () =>
+    withClient(async ({ cluster, kv, uplink, leader, timed }) => {
+      cluster.network.cut('client', leader)
+      await kv.put('key', 'first relay')
+      cluster.network.cut('client', uplink.takeWrites().at(-1)!.to)
+      expect(await timed(kv.put('key', 'second relay'))).to.be.below(500)
+    }))
+
+  it('is bypassed through the only reachable member of twelve, also after that leader has failed', () =>
+    withClient(async ({ cluster, kv, leader, others, timed }) => {
+      const hasReplica = (id: string) =>
+        cluster
+          .node(id)
+          .status()
+          .groups.some(({ group }) => group === 1)
+      const reachable = others.find((id) => !hasReplica(id))!
+      for (const id of [leader, ...others]) if (id !== reachable) cluster.network.cut('client', id)
+      expect(await timed(kv.put('key', 'relayed'))).to.be.below(1000)
+      cluster.network.isolate(leader)
+      const put = kv.put('key', 'during')
+      await cluster.until(() => others.some((id) => leads(cluster.node(id))))
+      expect(await timed(put)).to.be.below(300)
+    }, 'abcdefghijkl'))
+
+  for (const outageMs of [600, 4000, 60_000])
+    it(`serves a waiting call as soon as it heals after ${outageMs} ms without a relay`, () =>
+      withClient(async ({ cluster, kv, timed }) => {
+        cluster.network.isolate('client')
+        const put = kv.put('key', 'during', patient)
+        await cluster.runtime.sleep(outageMs)
+        cluster.network.heal()
+        expect(await timed(put)).to.be.below(150)
+      }))
+})
+
+describe('a slow path to the leader', () => {
+  it('is not probed while it is fast, or idle', () =>
+    withClient(async ({ cluster, kv, uplink }) => {
+      for (let put = 0; put < 50; put++) await kv.put('key', 'value')
+      await cluster.runtime.sleep(5000)
+      expect(uplink.requests).to.have.length(50)
+    }))
+
+  it('with a round trip of 200 ms repeats no write, and soon tries no relay', () =>
+    withClient(async ({ cluster, kv, uplink }) => {
+      cluster.network.setFaults({ minDelayMs: 100, maxDelayMs: 105 })
+      await kv.put('key', 'first')
+      expect(uplink.takeWrites()).to.have.length(1)
+      for (let put = 0; put < 20; put++) await kv.put('key', 'value')
+      expect(uplink.requests.filter(({ isRelayed }) => isRelayed)).to.deep.equal([])
+      expect(uplink.takeWrites()).to.have.length(20)
+    }))
+
+  it('that loses 5 % of its frames repeats little more than what was lost', () =>
+    withClient(async ({ cluster, kv, uplink }) => {
+      cluster.network.setFaults({ minDelayMs: 100, maxDelayMs: 100, dropProbability: 0.05 })
+      for (let put = 0; put < 100; put++) await kv.increment('count', 1, patient)
+      expect(uplink.takeWrites().length).to.be.below(140)
+      expect((await kv.increment('count')).value).to.equal(101n)
+    }))
+
+  const value = Buffer.alloc(400_000)
+  for (const call of ['put', 'get', 'stale get', 'watch'])
+    it(`on which each ${call} takes 4 s, with pauses, carries extra copies only at first`, () =>
+      withClient(async ({ cluster, kv, uplink, leader }) => {
+        await kv.put('key', value)
+        const events = call === 'watch' ? kv.watch({ key: 'key' })[Symbol.asyncIterator]() : undefined
+        let next = events?.next()
+        await cluster.runtime.sleep(100)
+        uplink.bytesPerMs = 100
+        uplink.bytes = 0
+        for (let done = 0; done < 10; done++) {
+          if (events !== undefined) {
+            await cluster.node(leader).kv.put('key', value)
+            await (next ?? events.next())
+            next = undefined
+          } else if (call === 'put') await kv.put('key', value, patient)
+          else await kv.get('key', { ...patient, consistency: call === 'get' ? 'linearizable' : 'stale' })
+          await cluster.runtime.sleep(5000)
+        }
+        await events?.return?.()
+        expect(uplink.bytes / value.length).to.be.below(15)
+      }, 'abcdefg'))
+})
