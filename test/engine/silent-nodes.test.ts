@@ -40,7 +40,8 @@ for (const [size, isBusy] of [
           for (const id of others) world.network.cut(id, 'a', { oneWay })
           const isReplaced = () => world.isLedBy(others) && former.every(({ isLeader }) => !isLeader)
           expect(await world.timeUntil(isReplaced)).to.be.within(800, 1200)
-          await world.run(6500, isBusy)
+          // The fault ends just after a quiesced heartbeat, which is sent at every multiple of 1,400 ms.
+          await world.run(14_100 - (world.runtime.nowMs() % 7000), isBusy)
           world.network.heal()
           const hasCaughtUp = () => former.every(({ core, appliedIndex }) => core.termAt(appliedIndex) === 2)
           expect(await world.timeUntil(hasCaughtUp)).to.be.at.most(400)
