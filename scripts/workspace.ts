@@ -113,14 +113,24 @@ export class Workspace {
     process.once('SIGTERM', this.#onSignal)
   }
 
-  /** Starts a Node.js program that uses `serve` of child.ts, and waits until it is ready for commands. */
+  /**
+   * Starts a Node.js program that uses `serve` of child.ts, and waits until it is ready for commands. `node` is the
+   * command that starts Node.js, for example in another network namespace.
+   */
   async fork(
     name: string,
     program: URL,
-    options: { argument?: unknown; onNotification?: (notify: unknown) => void } = {},
+    options: {
+      argument?: unknown
+      node?: readonly [string, ...string[]]
+      onNotification?: (notify: unknown) => void
+    } = {},
   ): Promise<ChildHandle> {
     const { argument, onNotification = () => {} } = options
+    const [execPath, ...execArgv] = options.node ?? [process.execPath, ...process.execArgv]
     const childProcess = fork(program, [JSON.stringify(argument ?? null)], {
+      execPath,
+      execArgv,
       // In its own process group, the child does not get Ctrl-C. This process does, and stops its children cleanly.
       detached: true,
       stdio: ['ignore', 'inherit', 'inherit', 'ipc'],
