@@ -212,7 +212,7 @@ export class TcpTransport implements Transport {
     const nowMs = runtime.nowMs()
     const stalledMs = Math.max(0, nowMs - this.#sweepScheduledAtMs - this.#sweepIntervalMs)
     for (const connection of [...connections]) connection.sweep(nowMs, stalledMs)
-    this.#dialer.removeIdleRoutes(nowMs)
+    this.#dialer.sweep(nowMs)
     if (connections.size > 0 || this.#dialer.hasRoutes) this.#scheduleSweep()
   }
 

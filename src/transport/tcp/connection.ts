@@ -9,8 +9,8 @@
  * 5. The connection stays open as long as bytes move in either direction.
  *
  * Invariant 5 needs extra work on a slow link, where a ping can wait behind megabytes in the buffers of the operating
- * system and of the network. The receiver of frames therefore sends unsolicited pongs at the ping interval, and the
- * sender writes to the socket in limited portions, so that it can observe progress.
+ * system and of the network. The receiver of frames therefore sends unsolicited pongs at the ping interval, or at
+ * every sweep in the middle of a frame. The sender writes to the socket in limited portions, to observe progress.
  */
 
 import type { Socket } from 'node:net'
@@ -119,6 +119,8 @@ export class TcpConnection {
   identity: Identity | undefined
   /** Names the credential that the peer presented. It is empty for a plaintext connection. */
   proof = ''
+  /** Whether a frame or a ping has been sent since the last bytes arrived. */
+  hasSentSinceReceiving = false
   readonly #limits: ConnectionLimits
   readonly #counters: TcpCounters
   readonly #handlers: ConnectionHandlers
@@ -214,6 +216,7 @@ export class TcpConnection {
       return
     }
     this.#counters.framesSent++
+    this.hasSentSinceReceiving = true
     this.#queueBytes += frame.length + lengthBytes
     this.#queue.push(frame)
     if (!this.#wroteThisTick) {
@@ -291,6 +294,7 @@ export class TcpConnection {
   ping(nowMs: number): void {
     if (this.state !== 'open') return
     this.#pingedMs = nowMs
+    this.hasSentSinceReceiving = true
     this.#writeControl(pingBytes)
   }
 
@@ -307,6 +311,7 @@ export class TcpConnection {
   #onData(chunk: Buffer): void {
     this.#counters.bytesReceived += chunk.length
     this.#receivedMs = -1
+    this.hasSentSinceReceiving = false
     if (chunk.length > lengthBytes) this.#isPongDue = true
     try {
       if (this.state === 'open') this.#parser.push(chunk)
@@ -425,7 +430,8 @@ export class TcpConnection {
       } else if (nowMs - this.#partialSinceMs > limits.frameTimeoutMs)
         this.#timeout(`a frame was still incomplete after ${limits.frameTimeoutMs} ms`)
     }
-    if (this.#isPongDue && nowMs - this.#pongedMs >= limits.pingIntervalMs && this.socket.writableLength === 0) {
+    const pongIntervalMs = this.#parser.partial ? 0 : limits.pingIntervalMs
+    if (this.#isPongDue && nowMs - this.#pongedMs >= pongIntervalMs && this.socket.writableLength === 0) {
       this.#isPongDue = false
       this.#pongedMs = nowMs
       this.#writeControl(pongBytes)

@@ -9,8 +9,9 @@
  * Invariants:
  * 1. At most one dialled connection per peer is kept. When it is lost, every address that used it is reported as lost.
  * 2. A failed dial drops the frames that were queued for it. The next dial waits 20 ms, with jitter. That delay doubles
- *    up to 100 ms while the port refuses connections, and up to 1 s while the host does not respond. It is skipped once
- *    the peer has dialled this endpoint.
+ *    up to 100 ms while the port or the host is reported as unreachable, and otherwise up to 1 s. It counts from the
+ *    start of the failed dial, and is skipped once the peer has dialled this endpoint.
+ * 3. A connection or a dial that is still silent after a network outage is replaced at once (outage-detector.ts).
  */
 
 import { connect as dialPlain, type Socket } from 'node:net'
@@ -19,9 +20,11 @@ import { backoff, jitter } from '../../base/retry.js'
 import type { Cancel } from '../../base/runtime.js'
 import type { Address } from '../transport.js'
 import { TcpConnection } from './connection.js'
+import type { Target } from './credentials.js'
 import type { Endpoint } from './endpoint.js'
 import type { Hello } from './hello.js'
 import { parseAddress } from './options.js'
+import { OutageDetector } from './outage-detector.js'
 
 const firstBackoffMs = 20
 const maxRefusedBackoffMs = 100
@@ -41,6 +44,7 @@ class Route {
   queue: Uint8Array[] = []
   queuedBytes = 0
   failures = 0
+  dialledMs = 0
   nextDialMs = 0
   cancelDial: Cancel | null = null
   lastUsedMs = 0
@@ -53,6 +57,7 @@ class Route {
 export class Dialer {
   readonly #endpoint: Endpoint
   readonly #routes = new Map<Address, Route>()
+  readonly #detectors = new Set<OutageDetector>()
 
   constructor(endpoint: Endpoint) {
     this.#endpoint = endpoint
@@ -99,9 +104,11 @@ export class Dialer {
   #dial(route: Route, tlsProblem?: string): void {
     const endpoint = this.#endpoint
     const credentials = tlsProblem === undefined ? endpoint.credentials : null
+    route.dialledMs = endpoint.runtime.nowMs()
     let socket: Socket
+    let target: Target
     try {
-      const target = parseAddress(route.address)
+      target = parseAddress(route.address)
       socket = credentials === null ? dialPlain(target) : credentials.dial(target)
       // If the system rejects a keepalive delay that was set earlier, as Wine does, the connection attempt fails.
       socket.setNoDelay(true).once('connect', () => socket.setKeepAlive(true, 10_000))
@@ -111,6 +118,7 @@ export class Dialer {
     }
     endpoint.counters.connectionsDialled++
     let opened = false
+    let isReplaced = false
     const connection: TcpConnection = new TcpConnection(
       socket,
       true,
@@ -134,12 +142,15 @@ export class Dialer {
         onFrame: (from, frame) => endpoint.onFrame?.(from.address, frame, from.identity),
         onClose: () => {
           endpoint.connections.delete(connection)
+          this.#detectors.delete(detector)
+          detector.reset()
           for (const each of [...this.#routes.values()]) {
             if (each.connection !== connection) continue
             each.connection = null
             const { reason, isRefused } = connection
             const allowsPlain = credentials !== null && endpoint.options.insecureAllowPlain === true
             if (opened) this.#connectionLost(each, reason)
+            else if (isReplaced) this.#dial(each, tlsProblem)
             else if (isRefused && allowsPlain && endpoint.state === 'open') this.#dial(each, reason)
             // If the peer refuses plaintext too, the problem with TLS is the one to fix.
             else this.#dialFailed(each, isRefused ? (tlsProblem ?? reason) : reason, isRefused)
@@ -148,6 +159,14 @@ export class Dialer {
         onRefused: (kind, from, detail) => notify(() => endpoint.options.onRefused?.(kind, from.remote, detail)),
       },
     )
+    const detector = new OutageDetector(connection, target, () => {
+      isReplaced = true
+      connection.reason = 'the connection stalled during a network outage'
+      connection.close()
+      // The peer cannot send to an anonymous endpoint until that has dialled again.
+      if (route.connection === null && route.cancelDial === null && endpoint.state === 'open') this.#dial(route)
+    })
+    this.#detectors.add(detector)
     route.connection = connection
     endpoint.connections.add(connection)
     endpoint.scheduleSweep()
@@ -200,9 +219,9 @@ export class Dialer {
     route.queue = []
     route.queuedBytes = 0
     const isDown = reason === 'ECONNREFUSED'
-    const ceilingMs = isDown ? maxRefusedBackoffMs : maxBackoffMs
+    const ceilingMs = isDown || reason.endsWith('UNREACH') ? maxRefusedBackoffMs : maxBackoffMs
     const backoffMs = backoff(route.failures++, firstBackoffMs, ceilingMs)
-    route.nextDialMs = runtime.nowMs() + jitter(runtime, backoffMs, 0.5, 1)
+    route.nextDialMs = route.dialledMs + jitter(runtime, backoffMs, 0.5, 1)
     this.#endpoint.emitPeerState(route.address, isRefused ? 'refused' : 'lost', reason, isDown)
   }
 
@@ -223,7 +242,9 @@ export class Dialer {
     }
   }
 
-  removeIdleRoutes(nowMs: number): void {
+  /** Checks the connections for outages, and removes idle routes. */
+  sweep(nowMs: number): void {
+    for (const detector of this.#detectors) detector.check(nowMs)
     for (const route of [...this.#routes.values()]) {
       if (route.connection !== null || route.queue.length > 0) route.lastUsedMs = nowMs
       else if (nowMs - Math.max(route.lastUsedMs, route.nextDialMs) > idleRouteMs) this.#routes.delete(route.address)
