@@ -129,8 +129,10 @@ export class Messenger implements MessengerFace {
       requests: this.#requests,
       onRefused: onRefused === undefined ? undefined : (refusal) => this.#guard(() => onRefused(refusal), 'onRefused'),
       // The messages that were sent to that peer are lost, so listeners may retry elsewhere immediately.
-      onNoClusterYet: ({ address, sender }) =>
-        this.#emitPeerState(address, 'lost', sender.nodeId, 'it has not joined a cluster yet'),
+      onNoClusterYet: (peer) => {
+        peer.isUnjoined = true
+        this.#emitPeerState(peer.address, 'lost', peer.sender.nodeId, 'it has not joined a cluster yet')
+      },
     })
     this.#policy = new TrustPolicy({
       nodeId: this.#nodeId,
@@ -312,6 +314,10 @@ export class Messenger implements MessengerFace {
     if (peer.lastHeader === null || peer.sender.identity !== identity || !reader.startsWith(peer.lastHeader)) {
       trust = this.#policy.assess(peer, reader, isFromSelf, identity)
       allowed = this.#policy.allowedChannels(trust, reader, identity)
+    }
+    if (peer.isUnjoined && trust === Trust.full) {
+      peer.isUnjoined = false
+      this.#emitPeerState(from, 'connected', peer.sender.nodeId)
     }
     this.#dispatch(peer, reader, trust, allowed)
     this.#traffic.onFrameProcessed(peer)

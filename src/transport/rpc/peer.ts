@@ -22,6 +22,8 @@ export class Peer {
   sender: Sender
   /** The header of the last fully trusted frame. A frame that starts with the same header skips the trust check. */
   lastHeader: Uint8Array | null = null
+  /** Whether the peer was reported as lost because it had no cluster. Its connection stays open meanwhile. */
+  isUnjoined = false
   /** When a refusal was last sent to this peer. */
   lastRefusalMs = Number.NEGATIVE_INFINITY
   /** The number of refusals of this peer in the current one-second window, and the start of that window. */

@@ -92,6 +92,21 @@ describe('Messenger: clusters', () => {
     expect(client.messenger.counters.refusedByPeer).to.equal(1)
   })
 
+  it('a peer that was lost because it had no cluster is reported as connected once it has joined', async () => {
+    const world = new World()
+    const [early, late] = [await world.node('early'), await world.node('late', { clusterId: unknownClusterId })]
+    early.messenger.send('late', Channel.raft, nothing)
+    await world.runtime.advance(50)
+    const states: string[] = []
+    early.messenger.onPeerState((address, state) => states.push(`${address} ${state}`))
+    late.messenger.setClusterId(clusterId)
+    for (let frame = 0; frame < 2; frame++) {
+      late.messenger.send('early', Channel.raft, nothing)
+      await world.runtime.advance(50)
+    }
+    expect(states).to.deep.equal(['late connected'])
+  })
+
   it('a node that joins while its request is in flight drops the reply without reporting a refusal', async () => {
     const world = new World(1)
     const fast = await world.node('fast', { clusterId: unknownClusterId })
