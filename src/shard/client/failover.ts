@@ -140,7 +140,8 @@ export class Failover {
         route.resetTimeouts()
         this.#resend(request)
       } else {
-        const backoffMs = timeoutMultiplier === 1 ? 0 : attemptTimeoutMs * (timeoutMultiplier - 1)
+        const backoffMs =
+          timeoutMultiplier > 1 && route.hasFailed(node) ? attemptTimeoutMs * (timeoutMultiplier - 1) : 0
         request.resendMs = sentMs + Math.max(backoffMs, 2 * route.latencyMs) + bytes / minBytesPerMs
       }
     }

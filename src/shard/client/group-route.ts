@@ -197,6 +197,11 @@ export class GroupRoute {
     this.#failures.set(node, failure)
   }
 
+  /** Whether a node has failed to serve a request since the group last responded. */
+  hasFailed(node: NodeId): boolean {
+    return this.#failures.has(node)
+  }
+
   /** Describes why operations for this group are still pending, for use in error messages. */
   get waitReason(): string {
     const nodes = new Set([...this.#options.members(), ...this.#failures.keys()])

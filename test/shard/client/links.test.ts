@@ -169,6 +169,20 @@ describe('a broken link to the leader', () => {
       expect(await timed(put)).to.be.below(300)
     }, 'abcdefghijkl'))
 
+  it('is bypassed without a backoff after a redirect that needed a relay too', () =>
+    withClient(async ({ cluster, kv, leader, others, timed }) => {
+      const successor = others.find((id) =>
+        cluster
+          .node(id)
+          .status()
+          .groups.some(({ group }) => group === 1),
+      )!
+      await cluster.node(leader).cluster.transfer(1, successor)
+      for (const [id, node] of cluster.nodes)
+        if (node.status().groups.some(({ group }) => group === 1)) cluster.network.cut('client', id)
+      expect(await timed(kv.put('key', 'relayed'))).to.be.below(800)
+    }, 'abcd'))
+
   for (const outageMs of [600, 4000, 60_000])
     it(`serves a waiting call as soon as it heals after ${outageMs} ms without a relay`, () =>
       withClient(async ({ cluster, kv, timed }) => {
