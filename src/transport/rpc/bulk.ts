@@ -153,6 +153,15 @@ export class OutgoingStreams {
     if (stream !== undefined) this.#drop(stream)
   }
 
+  /** Resends the overdue chunks without waiting for their backoff, because the peer has a new connection. */
+  resume(): void {
+    for (const stream of this.#streams.values()) {
+      if (stream.resends === 0) continue
+      stream.next = stream.contiguous
+      this.#link.wake()
+    }
+  }
+
   #drop(stream: OutgoingStream): void {
     this.#options.deadlines.remove(stream)
     this.#streams.delete(stream.id)

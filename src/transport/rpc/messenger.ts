@@ -274,7 +274,7 @@ export class Messenger implements MessengerFace {
     if (state === 'lost') {
       this.#requests.peerLost(address, reason)
       this.#traffic.peerLost(address)
-    }
+    } else this.#traffic.findPeer(address)?.outgoing?.resume()
     this.#emitPeerState(address, state, nodeId, reason, isDown)
   }
 

@@ -40,7 +40,7 @@ export class TcpCounters {
   writes = 0
   /** Frames that were not sent, because a limit was exceeded or there was no connection. */
   framesDropped = 0
-  /** Inbound connections that were accepted. */
+  /** Inbound connections that were accepted, including the probes of peers whose connection was silent. */
   connectionsAccepted = 0
   /** Outbound connections that were dialled. */
   connectionsDialled = 0

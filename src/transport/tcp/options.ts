@@ -48,8 +48,8 @@ export interface TcpOptions extends TcpSecurity {
    */
   readonly frameTimeoutMs?: number | undefined
   /**
-   * A connection is closed when the peer has sent nothing, or has read nothing, for this many milliseconds.
-   * Default: 10,000.
+   * A connection is closed when the peer has sent nothing, or has read nothing, for this many milliseconds. One that
+   * is still silent when a network outage ends is replaced without waiting for this limit. Default: 10,000.
    */
   readonly silenceTimeoutMs?: number | undefined
   /** The interval at which an idle outbound connection is pinged, in milliseconds. Default: 2000. */

@@ -19,7 +19,7 @@ import type { Target } from './credentials.js'
 const minCheckIntervalMs = 200
 /** A probe is closed before its SYN is retransmitted after one second, which would hide the loss. */
 const maxOpenProbes = 3
-/** A single lost probe is ordinary packet loss. */
+/** A single lost probe is ordinary packet loss. A link that has recently been slow must lose twice this number. */
 const minLostProbes = 2
 /** Covers the two seconds between the unsolicited pongs of an earlier release. */
 const maxToleratedChecks = 10
@@ -49,6 +49,7 @@ export class OutageDetector {
     connection.socket.on('connectionAttempt', (ip) => (this.#host = ip)).on('connect', () => this.reset())
   }
 
+  /** Pings a peer that owes a response, and probes its host if it still owes one at later checks. */
   check(nowMs: number): void {
     if (nowMs - this.#checkedMs < minCheckIntervalMs) return
     this.#checkedMs = nowMs
@@ -75,11 +76,11 @@ export class OutageDetector {
     const { socket } = this.#connection
     const host = socket.remoteAddress ?? this.#host
     if (isIP(host) === 0) return
-    const earlierProbes = this.#sentProbes++
+    const followsLoss = this.#sentProbes++ >= minLostProbes * (this.#toleratedChecks > 1 ? 2 : 1)
     const onAnswer = (): void => {
       probe.destroy()
       // A dial that a probe has overtaken has lost its SYN, and has no frames to lose.
-      const isOutage = socket.connecting || earlierProbes >= minLostProbes
+      const isOutage = socket.connecting || followsLoss
       // The next check confirms that the connection has recovered by itself.
       if (isOutage && socket.bytesRead !== this.#bytesRead) return
       this.#isHostReachable = true

@@ -195,6 +195,20 @@ describe('Messenger: bulk lane', () => {
     expect(a.messenger.counters.bulkAbandoned).to.equal(1)
   })
 
+  it('resends overdue chunks as soon as the peer is connected', async () => {
+    const world = new World()
+    const [a, b] = await echoes(world)
+    let received = 0
+    b.messenger.onMessage(Channel.raft, () => received++)
+    world.network.cut('a', 'b')
+    a.messenger.send('b', Channel.raft, pattern(2_000_000))
+    await world.runtime.advance(4000)
+    world.network.heal()
+    b.messenger.send('a', Channel.raft, pattern(1))
+    await world.runtime.advance(100)
+    expect(received).to.equal(1)
+  })
+
   it('limits the size of its queue', async () => {
     const world = new World(1, { peerStates: false })
     const a = await world.node('a', { maxMessageBytes: 1_000_000, maxBulkQueueBytes: 1_500_000 })
