@@ -210,7 +210,9 @@ export class JobRecord {
     if (this.#state === 'moved') throw new JobMovedError(this.#options.jobId)
     if (this.#state === 'ended') return
     try {
-      const condition: Compare[] = this.#ownerRevision === 0 ? [{ key: this.#key('options'), absent: true }] : []
+      // A client that got no response hands its job to another node, by which time the job may have ended.
+      const absent = this.#ownerRevision === 0 ? (['options', 'end'] as const) : []
+      const condition = absent.map((name): Compare => ({ key: this.#key(name), absent: true }))
       while (!(await this.#writeAsOwner(condition))) {
         const found = await this.#resolveConflict()
         if (found === 'moved') {

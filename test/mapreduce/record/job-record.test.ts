@@ -67,6 +67,12 @@ describe('the record of a job', () => {
     expect((await JobRecord.takeOver(options('b'), await orphanOf(kv)))?.journal).to.deep.equal([planned(1)])
   })
 
+  it('cannot be begun by a second node after the job has ended', async () => {
+    const { options } = start()
+    await JobRecord.begin(options('a'), spec(), () => {}).end([Buffer.from('result')])
+    expect(await failureOf(JobRecord.begin(options('b'), spec(), () => {}).flush())).to.be.instanceOf(JobMovedError)
+  })
+
   it('is taken over by one node, which reads all recorded progress, and the old owner is fenced', async () => {
     const { kv, options } = start()
     let moved = 0
