@@ -54,6 +54,7 @@ const slow = [
   'integration/views/indexes',
   'engine/storage/leveldb/checkpoint.test',
   'command/lock',
+  'node/silence/',
   'queue/cluster',
   'integration/store/snapshot',
   'backup/restore.test',
@@ -156,6 +157,8 @@ const simulated = [
   'labs/4-',
   'labs/5-',
   'lock/invariants',
+  'node/silence/opening',
+  'node/silence/waiters',
 ]
 
 /** Quick files that CI repeats on each version of Node.js. They use threads, sockets, native addons or processes. */

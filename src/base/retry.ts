@@ -5,7 +5,7 @@
  */
 import { OutcomeUnknownError, QuorateError } from './errors.js'
 import type { Runtime } from './runtime.js'
-import { pause } from './waiting.js'
+import { overdue, pause, waitAtMost } from './waiting.js'
 
 export interface Idempotence {
   /** Whether the call may safely take effect twice. Only then is an `OutcomeUnknownError` transient. */
@@ -45,6 +45,30 @@ export async function retry<Result>(options: RetryOptions, task: () => Promise<R
       await pause(runtime, typeof delayMs === 'number' ? delayMs : delayMs(retries), signal)
     }
   }
+}
+
+/**
+ * Tries targets in order, and resolves to the first result that is not undefined, if any. The next attempt starts when
+ * all earlier ones have ended, or after `delayMs`, so a silent target does not cost its whole timeout.
+ */
+export async function hedge<Target, Result>(
+  runtime: Runtime,
+  delayMs: number,
+  targets: readonly Target[],
+  attempt: (target: Target) => Promise<Result | undefined>,
+): Promise<Result | undefined> {
+  const started: Promise<Result | undefined>[] = []
+  const first = () =>
+    new Promise<Result | undefined>((resolve, reject) => {
+      for (const each of started) each.then((result) => result !== undefined && resolve(result), reject)
+      Promise.all(started).then(() => resolve(undefined), reject)
+    })
+  for (const target of targets) {
+    started.push(attempt(target))
+    const result = await waitAtMost(runtime, delayMs, first())
+    if (result !== undefined && result !== overdue) return result
+  }
+  return first()
 }
 
 export interface PollOptions extends Pick<RetryOptions, 'runtime' | 'delayMs'> {

@@ -364,7 +364,7 @@ export class Administration {
     const { router } = this.#options
     const bytes = keyBytes(key, limitsOf())
     let location: KeyPlace | undefined
-    await this.#withDeadline(async (signal) => {
+    const locate = async (signal: AbortSignal) => {
       while (location === undefined) {
         const shard = shardOf(bytes, router.shards)
         const { group } = router.ownerOf(shard)
@@ -379,7 +379,8 @@ export class Administration {
       const sizes = await this.#sizesOn([location.leader], { timeoutMs: attemptTimeoutMs, signal })
       signal.throwIfAborted()
       location = { ...sizes.get(location.shard), ...location }
-    }, options)
+    }
+    await this.#withDeadline(locate, options, "No leader of the key's group was reached directly")
     return location!
   }
 

@@ -43,7 +43,7 @@ export async function requestTransfer(
     if (remainingMs <= 0)
       throw new UnavailableError(
         withReason(
-          `The leadership of group ${group} was not transferred to ${to} within ${timeoutMs} ms`,
+          `The leadership of group ${group} was not transferred to ${to} within ${timeoutMs} ms (this needs a direct connection to its leader)`,
           whyWaiting(),
         ),
         'TIMEOUT',

@@ -83,9 +83,13 @@ export class Leaders {
       signal.throwIfAborted()
       const remainingMs = deadlineMs - runtime.nowMs()
       if (remainingMs <= 0)
-        throw new UnavailableError(`The leader of group ${group} did not respond within ${timeoutMs} ms`, 'TIMEOUT', {
-          cause,
-        })
+        throw new UnavailableError(
+          `No leader of group ${group} was reached directly within ${timeoutMs} ms`,
+          'TIMEOUT',
+          {
+            cause,
+          },
+        )
       const members = router.membersOf(group)
       if (members.length === 0 && group <= (router.map.lastGroup ?? 0))
         throw new UnavailableError(`Group ${group} no longer exists`)

@@ -6,13 +6,15 @@
  * 1. While all is well, a poll is a single request, however large the cluster is. The groups take turns.
  * 2. A poll asks each node at most once, and polls do not overlap.
  * 3. A group counts as leaderless only if none of its members reports a leader. A member of 0.1.0 cannot
- *    be asked, and its groups are assumed to be serving.
+ *    be asked, and its groups are assumed to be serving. So is a group that responds only through a relay.
  */
 import { inBackground } from '../base/background.js'
 import { Reader, Writer } from '../base/codec.js'
 import { ControlLoop } from '../base/control-loop.js'
 import type { NodeId } from '../base/node-id.js'
+import { hedge } from '../base/retry.js'
 import type { MemberContext } from '../cluster/member-context.js'
+import type { Links } from '../shard/client/links.js'
 import type { ClusterContext } from '../shard/router.js'
 import { askNode } from '../transport/rpc/node-context.js'
 
@@ -24,9 +26,12 @@ const GroupHealth = { leaderless: 0, serving: 1, restoring: 2 } as const
 const pollIntervalMs = 1000
 /** The interval while a group is not serving, so that the node becomes ready soon after the group does. */
 const recheckIntervalMs = 250
+/** How long to wait for one member before asking the next as well. */
+const nextMemberMs = 200
 const healthQuery = { method: groupHealthMethod, timeoutMs: 1000, decode: decodeHealth }
 
 export interface RemoteGroupsOptions extends ClusterContext {
+  readonly links: Pick<Links, 'check' | 'broken'>
   /** Whether this node has a running replica of the group. */
   readonly isLocal: (group: number) => boolean
   /** Whether this node is in its cluster, so that other nodes accept its requests. */
@@ -34,7 +39,7 @@ export interface RemoteGroupsOptions extends ClusterContext {
 }
 
 /** A node's response, as the health by group. `unsupported` comes from a node of 0.1.0. */
-type Response = ReadonlyMap<number, number> | 'unsupported'
+type Response = ReadonlyMap<number, number> | 'unsupported' | 'silent' | 'relayed'
 
 /** Responds to polls with the health of the groups whose replicas on this node know a leader. */
 export function serveGroupHealth({ messenger, engine }: MemberContext): void {
@@ -106,37 +111,42 @@ export class RemoteGroups {
     const others = rotate(groups, turn).filter((group) => !this.#unhealthy.has(group))
     // Each pass over the groups starts with the next member, which spreads the requests.
     const pass = Math.floor(turn / groups.length)
-    const responses = new Map<NodeId, Response>()
+    const responses = new Map<NodeId, Promise<Response>>()
     for (const group of [...this.#unhealthy.keys()]) await this.#check(group, pass, responses)
     for (const group of others) if (await this.#check(group, pass, responses)) break
     this.#hasPolled = true
   }
 
   /** Records the health of a group, and resolves to whether it is serving. `responses` caches those of this poll. */
-  async #check(group: number, pass: number, responses: Map<NodeId, Response>): Promise<boolean> {
-    const { router, nodeId } = this.#options
+  async #check(group: number, pass: number, responses: Map<NodeId, Promise<Response>>): Promise<boolean> {
+    const { runtime, router, nodeId } = this.#options
     const members = rotate(router.membersOf(group), pass).filter((member) => member !== nodeId)
-    let health: number = GroupHealth.leaderless
-    for (const member of members) {
-      const response = responses.get(member) ?? (await this.#ask(member))
-      responses.set(member, response)
-      if (response === 'unsupported') health = GroupHealth.serving
-      else if (response.has(group)) {
-        health = response.get(group)!
-        break
-      }
-    }
+    const seen: Response[] = []
+    const reported = await hedge(runtime, nextMemberMs, members, async (member) => {
+      if (!responses.has(member)) responses.set(member, this.#ask(member))
+      const response = await responses.get(member)!
+      seen.push(response)
+      return typeof response === 'string' ? undefined : response.get(group)
+    })
+    const isOnlyRelayed = seen.includes('relayed') && seen.every((response) => typeof response === 'string')
+    const isAssumedServing = isOnlyRelayed || seen.includes('unsupported')
+    const health = reported ?? (isAssumedServing ? GroupHealth.serving : GroupHealth.leaderless)
     if (health === GroupHealth.serving) this.#unhealthy.delete(group)
     else this.#unhealthy.set(group, health)
     return health === GroupHealth.serving
   }
 
-  /** Resolves to no groups if the node does not respond. */
   async #ask(node: NodeId): Promise<Response> {
-    if (this.#loop.signal.aborted) return new Map()
-    const { response, failure } = await askNode(this.#options, node, healthQuery)
+    if (this.#loop.signal.aborted) return 'silent'
+    const { runtime, links } = this.#options
+    const isRelayed = () => links.broken.some((link) => link.node === node && link.relay !== null)
+    if (isRelayed()) return 'relayed'
+    // The search for a relay starts early, so that it has ended when the request times out.
+    const cancel = runtime.schedule(nextMemberMs, () => links.check(node, false))
+    const { response, failure } = await askNode(this.#options, node, healthQuery).finally(cancel)
+    if (failure === 'silent') return isRelayed() ? 'relayed' : 'silent'
     // A node of 0.1.0 refuses a restricted client before it looks the method up.
-    return response ?? (failure === 'silent' ? new Map() : 'unsupported')
+    return response ?? 'unsupported'
   }
 
   close(): void {

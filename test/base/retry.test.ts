@@ -10,7 +10,7 @@ import {
   QuorateError,
   UnavailableError,
 } from '../../src/base/errors.js'
-import { isTransient, type RetryOptions, retry } from '../../src/base/retry.js'
+import { hedge, isTransient, type RetryOptions, retry } from '../../src/base/retry.js'
 import { SimulatedRuntime } from '../../src/testing/simulated-runtime.js'
 import { newSeed } from '../support/seed.js'
 
@@ -124,4 +124,54 @@ describe('retry', () => {
     await run(unavailable(3), { signal })
     expect(getEventListeners(signal, 'abort')).to.deep.equal([])
   })
+})
+
+describe('hedge', () => {
+  type Target = readonly [durationMs: number, outcome?: string | Error]
+  const failure = new Error('failed')
+  const cases: Record<string, { targets: Target[]; startsMs: number[]; outcome: Target[1] }> = {
+    'tries no further target after a prompt result': {
+      targets: [
+        [10, 'a'],
+        [10, 'b'],
+      ],
+      startsMs: [0],
+      outcome: 'a',
+    },
+    'continues at once after an attempt without a result': {
+      targets: [[10], [10]],
+      startsMs: [0, 10],
+      outcome: undefined,
+    },
+    'overtakes a slow attempt': {
+      targets: [
+        [500, failure],
+        [10, 'b'],
+      ],
+      startsMs: [0, 100],
+      outcome: 'b',
+    },
+    'accepts a late result': { targets: [[500, 'a'], [10]], startsMs: [0, 100], outcome: 'a' },
+    'passes an error on': {
+      targets: [
+        [10, failure],
+        [10, 'b'],
+      ],
+      startsMs: [0],
+      outcome: failure,
+    },
+  }
+  for (const [title, { targets, ...expected }] of Object.entries(cases))
+    it(title, async () => {
+      const runtime = new SimulatedRuntime({ seed: newSeed() })
+      const startsMs: number[] = []
+      const result = hedge(runtime, 100, targets, async ([durationMs, outcome]) => {
+        startsMs.push(runtime.nowMs())
+        await runtime.sleep(durationMs)
+        if (outcome instanceof Error) throw outcome
+        return outcome
+      }).catch((error: unknown) => error)
+      await runtime.advance(1000)
+      expect({ startsMs, outcome: await result }).to.deep.equal(expected)
+    })
 })

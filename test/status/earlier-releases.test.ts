@@ -62,6 +62,7 @@ describe('the status of a cluster with nodes of an earlier release', () => {
         nodeId: 'client',
         runtime: systemRuntime,
         router: new Router(map),
+        links: { check() {}, broken: [] },
         isLocal: () => false,
         hasJoined: () => true,
         messenger: messengerOf((id) => responses[id as keyof typeof responses]),

@@ -3,7 +3,7 @@
 import { Reader, Writer } from '../../base/codec.js'
 import { QuorateError, UnavailableError } from '../../base/errors.js'
 import { checkCallerVersion, firstProtocolVersion, protocol } from '../../base/protocol.js'
-import { isTransient } from '../../base/retry.js'
+import { hedge, isTransient } from '../../base/retry.js'
 import type { Runtime } from '../../base/runtime.js'
 import { pause } from '../../base/waiting.js'
 import type { ClusterMap } from '../../shard/map/cluster-map.js'
@@ -11,8 +11,9 @@ import { decodeClusterMap } from '../../shard/map/map-codec.js'
 import type { MessengerFace } from '../../transport/rpc/messenger.js'
 import type { Address } from '../../transport/transport.js'
 
-/** How long to wait for one seed before trying the next. */
 const describeTimeoutMs = 500
+/** How long to wait for one seed before asking the next as well. */
+const nextSeedMs = 100
 /** The pause that keeps a seed that refuses immediately from being asked in a tight loop. */
 const describePauseMs = 50
 
@@ -43,20 +44,21 @@ export async function describeCluster(
 ): Promise<ClusterMap> {
   const deadlineMs = runtime.nowMs() + timeoutMs
   let failure: unknown
-  /** The number of consecutive seeds that refused permanently. */
-  let refusals = 0
-  for (let attempt = 0; runtime.nowMs() < deadlineMs; attempt++) {
-    const startMs = runtime.nowMs()
-    try {
-      return decodeClusterMap(await describeSeed(messenger, seeds[attempt % seeds.length]!))
-    } catch (error) {
-      if (!(error instanceof QuorateError)) throw error
-      refusals = isTransient(error, { idempotent: false }) ? 0 : refusals + 1
-      if (refusals === seeds.length) throw error
-      // Requests time out while a refused connection is dialled again. Such a timeout must not hide the refusal.
-      if (failure === undefined || error.code !== 'TIMEOUT') failure = error
-      if (runtime.nowMs() - startMs < describePauseMs) await pause(runtime, describePauseMs)
-    }
+  while (runtime.nowMs() < deadlineMs) {
+    let refusals = 0
+    const map = await hedge(runtime, nextSeedMs, seeds, async (seed) => {
+      try {
+        return runtime.nowMs() < deadlineMs ? decodeClusterMap(await describeSeed(messenger, seed)) : undefined
+      } catch (error) {
+        if (!(error instanceof QuorateError)) throw error
+        if (!isTransient(error, { idempotent: false }) && ++refusals === seeds.length) throw error
+        // Requests time out while a refused connection is dialled again. Such a timeout must not hide the refusal.
+        if (failure === undefined || error.code !== 'TIMEOUT') failure = error
+        return undefined
+      }
+    })
+    if (map !== undefined) return map
+    await pause(runtime, describePauseMs)
   }
   const last = failure instanceof QuorateError ? `; last error: ${failure.message}` : ''
   // The requests may have arrived, and the return address may be what is wrong.
