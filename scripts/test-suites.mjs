@@ -121,6 +121,7 @@ const slow = [
   'node/background-failures',
   'bench/cost',
   'transport/suite',
+  'transport/tcp/outage',
   'integration/cluster/check',
   'backup/salvage',
   'engine/storage/directory/set-aside',
