@@ -25,6 +25,7 @@ import {
   transportFromModule,
   UnavailableError,
 } from '../../../src/index.js'
+import { SimulatedRuntime } from '../../../src/testing/simulated-runtime.js'
 import { MemoryNetwork } from '../../../src/transport/memory.js'
 import { TcpCounters, TcpTransport, tcp } from '../../../src/transport/tcp.js'
 import { httpOf, metricOf } from '../../status/support/views.js'
@@ -199,7 +200,9 @@ describe('a member on a thread of its own', () => {
     const { counters } = transport
     await withNode({ transport }, async (node) => {
       expect(node.status().thread).to.equal(true)
-      await withClient(tcp({ secret }), transport, async (client) => void (await client.kv.put('key', 'value')))
+      // With a stopped clock, the client sends no probes, which would count as connections on a loaded machine.
+      const dialer = tcp({ secret, runtime: new SimulatedRuntime({ seed: 1 }) })
+      await withClient(dialer, transport, async (client) => void (await client.kv.put('key', 'value')))
       expect({ ...counters })
         .to.include({ connectionsAccepted: 1 })
         .and.have.keys(Object.keys(new TcpCounters()))
