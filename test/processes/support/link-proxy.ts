@@ -61,7 +61,8 @@ class FrameTracker {
       const all: Buffer = Buffer.concat([this.#hello, bytes])
       const decoded = tryDecode(all)
       if (decoded === null) {
-        this.#hello = all
+        // A TLS stream has no readable hello, and copying all of it for each chunk would take quadratic time.
+        this.#hello = all.subarray(0, maxChunkBytes)
         return null
       }
       at = decoded.end - this.#hello.length
