@@ -34,8 +34,11 @@ export interface RaftMessengerOptions {
   readonly onSilent: (node: NodeId) => void
 }
 
-/** A peer's bundle is passed to the messenger when it reaches this size, or at the end of the cycle. */
-const maxBundleBytes = 256 * 1024
+/**
+ * A peer's bundle is sent at the end of the cycle, or in a frame of its own when it reaches this size. Only whole frames
+ * are delivered, so a long one would look like silence on a thin link.
+ */
+const maxBundleBytes = 64 * 1024
 /** Once a peer has been sent this many bytes, further append requests wait for the next event loop tick. */
 const maxBytesPerTick = 512 * 1024
 const emptyBody = new Uint8Array(0)
@@ -119,7 +122,9 @@ export class RaftMessenger {
     bundle.varint(replica.group).varint(replica.incarnation).varint(incarnationOf(message.to))
     encodeMessage(bundle, message)
     outgoing.sentBytes += bundle.length - before
-    if (bundle.length >= maxBundleBytes) this.#sendBundle(address, bundle)
+    if (bundle.length < maxBundleBytes) return
+    this.#sendBundle(address, bundle)
+    this.#options.messenger.flush()
   }
 
   flush(): void {

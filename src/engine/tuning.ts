@@ -12,7 +12,7 @@ export interface EngineTuning extends Timers {
    * group is eight times this value divided by the number of groups.
    */
   readonly maxInflightBytes: number
-  /** The maximum bytes of entries in one append request. A larger entry is sent alone. Default: 512 KiB. */
+  /** The maximum bytes of entries in one append request. A larger entry is sent alone. Default: 128 KiB. */
   readonly maxAppendBytes: number
   /** The bytes of recent log entries that a replica keeps in memory. Default: 16 MiB. */
   readonly maxTailBytes: number
@@ -62,7 +62,7 @@ export type EngineLimits = Omit<EngineTuning, keyof Timers>
 export const defaultTuning: EngineTuning = {
   ...defaultTimers,
   maxInflightBytes: 8 * 1024 * 1024,
-  maxAppendBytes: 512 * 1024,
+  maxAppendBytes: 128 * 1024,
   maxTailBytes: 16 * 1024 * 1024,
   maxUncommittedBytes: 64 * 1024 * 1024,
   recordCacheBytes: 64 * 1024 * 1024,

@@ -142,7 +142,9 @@ export class Failover {
       } else {
         const backoffMs =
           timeoutMultiplier > 1 && route.hasFailed(node) ? attemptTimeoutMs * (timeoutMultiplier - 1) : 0
-        request.resendMs = sentMs + Math.max(backoffMs, 2 * route.latencyMs) + bytes / minBytesPerMs
+        // A write shares the link with the others of its burst.
+        const burstMs = bytes > 0 ? Math.min(route.bytesInFlight / minBytesPerMs, attemptTimeoutMs) : 0
+        request.resendMs = sentMs + Math.max(backoffMs, 2 * route.latencyMs) + Math.max(burstMs, bytes / minBytesPerMs)
       }
     }
   }

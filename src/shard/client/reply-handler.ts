@@ -75,8 +75,8 @@ const definiteRejections: ReadonlySet<ReplyStatus> = new Set([
  * of the move yet.
  */
 const ownerRetryDelayMs = 5
-/** A long poll's delay says nothing about the link, unless its reply is late and at least this large. */
-const largeReplyBytes = 16 * 1024
+/** A write or a long poll's reply of this size may take a noticeable time on a thin link. */
+const largeMessageBytes = 16 * 1024
 
 export interface ReplyHandlerOptions extends ClientContext {
   readonly session: ClientSession
@@ -241,7 +241,7 @@ export class ReplyHandler {
   #onSuccess(request: SentRequest, reader: Reader, isPartial = false): void {
     const { operations, route, kind, target, isLate } = request
     const nowMs = this.#options.runtime.nowMs()
-    const isLarge = reader.remaining >= largeReplyBytes
+    const isLarge = reader.remaining >= largeMessageBytes
     let resultCount = operations.length
     if (kind === RequestKind.time) {
       route.recordLogTime(reader.varint(), nowMs)
@@ -285,6 +285,7 @@ export class ReplyHandler {
         operation.resolve(values[resultIndex] as never)
       }
     }
+    if (request.bytes >= largeMessageBytes) this.#sent.restartTimeoutsBehind(request)
     const isSlow = isLate || nowMs > request.expiresMs
     if (isLongPoll(kind) ? isSlow && isLarge : isSlow || route.latencyMs > 0) route.recordLatency(request.sentMs)
     if (isLate) {

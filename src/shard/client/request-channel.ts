@@ -54,6 +54,8 @@ export interface DirectChannelOptions {
 
 /** A probe names a group that does not exist, so that a node of any release refuses it at once. */
 const probedGroup = 2 ** 30
+/** A request of this size ends its frame. On a thin link, its reply then need not wait for the requests behind it. */
+const largeRequestBytes = 64 * 1024
 const initialWriterBytes = 4096
 const maxRetainedWriterBytes = 4 * 1024 * 1024
 const readKinds: ReadonlySet<RequestKind> = new Set([
@@ -114,6 +116,7 @@ export class DirectChannel implements RequestChannel {
     if (relay !== null) writer.text(target)
     writeRequestHead(writer, head)
     messenger.send(address, relay === null ? Channel.kvRequest : Channel.kvRelay, writer.raw(payload).view())
+    if (writer.length >= largeRequestBytes) this.flush()
     if (writer.length > maxRetainedWriterBytes) this.#writer = new Writer(initialWriterBytes)
   }
 

@@ -29,6 +29,7 @@ export interface SentRequest extends OutgoingRequest {
   /** The route's timeout multiplier at the time of sending. */
   readonly timeoutMultiplier: number
   readonly sentMs: number
+  readonly timeoutMs: number
   expiresMs: number
   /** When to send it to the same node again, because there is a new path. */
   resendMs: number
@@ -75,6 +76,7 @@ export class SentRequests {
       bytes,
       timeoutMultiplier: route.timeoutMultiplier,
       sentMs,
+      timeoutMs,
       expiresMs: sentMs + timeoutMs,
       resendMs: Number.POSITIVE_INFINITY,
       isLate: false,
@@ -100,6 +102,16 @@ export class SentRequests {
   waiting(matches: (request: SentRequest) => boolean): SentRequest[] {
     const found = this.#byId.values().filter((request) => !request.isLate && matches(request))
     return found.sort((left, right) => left.requestId - right.requestId)
+  }
+
+  /** Handles the reply to a large write. The writes that were sent after it may have had to wait for the link. */
+  restartTimeoutsBehind(answered: SentRequest): void {
+    const nowMs = this.#runtime.nowMs()
+    for (const request of this.#byId.values()) {
+      if (request.isLate || request.bytes === 0 || request.requestId <= answered.requestId) continue
+      request.expiresMs = nowMs + request.timeoutMs
+      if (request.target === answered.target) request.resendMs = Math.max(request.resendMs, request.expiresMs)
+    }
   }
 
   /** Removes and returns the requests that were sent to a node whose connection was lost. */

@@ -220,6 +220,13 @@ describe('a slow path to the leader', () => {
       expect((await kv.increment('count')).value).to.equal(101n)
     }))
 
+  it('that needs 8 s for a burst of writes carries each of them once, while the replies keep coming', () =>
+    withClient(async ({ kv, uplink }) => {
+      uplink.bytesPerMs = 250
+      await Promise.all(Array.from({ length: 20 }, (_, at) => kv.put(`{key}${at}`, Buffer.alloc(100_000), patient)))
+      expect(uplink.takeWrites().length).to.equal(20)
+    }))
+
   const value = Buffer.alloc(400_000)
   for (const call of ['put', 'get', 'stale get', 'watch'])
     it(`on which each ${call} takes 4 s, with pauses, carries extra copies only at first`, () =>
