@@ -27,7 +27,7 @@ export function childArgument<Argument>(): Argument {
 
 /** Sends the parent a notification. */
 export function notify(message: unknown): void {
-  if (process.connected) process.send?.({ id: 0, result: message } satisfies Reply)
+  reply({ id: 0, result: message })
 }
 
 /** Handles commands until the parent disconnects, then calls `close` and exits. */
@@ -56,5 +56,6 @@ export function serve(handlers: Handlers, close: () => Promise<void>): void {
 }
 
 function reply(message: Reply): void {
-  if (process.connected) process.send?.(message)
+  // The parent may have closed the channel a moment ago. Without a callback, that error would be uncaught.
+  if (process.connected) process.send?.(message, () => {})
 }

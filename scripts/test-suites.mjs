@@ -19,6 +19,7 @@ const slow = [
   'processes/torture',
   'docs/run-examples',
   'command/output',
+  'hosts/',
   'docs/reference',
   'docs/tsdoc-examples',
   'reference/',

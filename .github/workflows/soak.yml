@@ -38,7 +38,7 @@ jobs:
       - name: Install the programs that the tests need
         run: |
           apt-get update -qq
-          apt-get install -y -qq --no-install-recommends chromium default-jre-headless prometheus wine wine64
+          apt-get install -y -qq --no-install-recommends chromium default-jre-headless iproute2 nftables prometheus wine wine64
           micromamba create -q -y -p /opt/spark -c conda-forge --no-deps pyspark=4.1
       - run: npm ci
       - run: npm run ${{ matrix.script }}

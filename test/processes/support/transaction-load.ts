@@ -17,16 +17,18 @@ const accountCount = 6
 const listOf = (entry: KeyValue | undefined): number[] => (entry ? JSON.parse(Buffer.from(entry.value).toString()) : [])
 
 export class TransactionLoad {
-  readonly #records: TransactionRecord[] = []
+  readonly records: TransactionRecord[] = []
   readonly #prefix: string
   readonly #now: () => number
   readonly #lists: string[]
   readonly #accounts: string[]
-  #elements = 0
+  #elements: number
   /** The number of transactions that have committed a write. */
   commits = 0
 
-  constructor(prefix: string, now: () => number) {
+  /** Loads in several processes can share a prefix if their elements, which follow `lastElement`, do not overlap. */
+  constructor(prefix: string, now: () => number, lastElement = 0) {
+    this.#elements = lastElement
     this.#prefix = prefix
     this.#now = now
     this.#lists = Array.from({ length: listCount }, (_, at) => `${prefix}/list-${at}`)
@@ -74,7 +76,7 @@ export class TransactionLoad {
     const start = this.#now()
     let last: MicroOperation[] = []
     const end = (outcome: TransactionRecord['outcome']) =>
-      this.#records.push({ process: 'client', start, end: this.#now(), outcome, operations: [...last] })
+      this.records.push({ process: 'client', start, end: this.#now(), outcome, operations: [...last] })
     try {
       await call((operations) => {
         last = operations
@@ -106,7 +108,7 @@ export class TransactionLoad {
     const [lists, accounts] = await Promise.all([kv.getMany(this.#lists), kv.getMany(this.#accounts)])
     checkTotal(accounts, 'a backup')
     const operations = this.#lists.map((key, at): MicroOperation => ({ kind: 'read', key, list: listOf(lists[at]) }))
-    this.#records.push({ process: 'backup', start, end, outcome: 'ok', operations })
+    this.records.push({ process: 'backup', start, end, outcome: 'ok', operations })
     return [...lists, ...accounts].filter((entry) => entry !== undefined).length
   }
 
@@ -119,8 +121,8 @@ export class TransactionLoad {
       note(this.#lists.map((key, at) => ({ kind: 'read', key, list: listOf(lists[at]) })))
       checkTotal(accounts, 'the final state')
     })
-    const [anomaly] = checkSerializability(this.#records)
-    if (anomaly !== undefined) throw new Error(describeAnomaly(this.#records, anomaly))
+    const [anomaly] = checkSerializability(this.records)
+    if (anomaly !== undefined) throw new Error(describeAnomaly(this.records, anomaly))
   }
 }
 

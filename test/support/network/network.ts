@@ -163,6 +163,18 @@ export class Network {
     await this.#bridge.configure('nft', ['flush chain bridge faults drops'])
   }
 
+  /** Returns the local ports of the TCP connections from one host to another that are in a state. */
+  async ports(from: string, to: string, state: 'established' | 'syn-sent'): Promise<number[]> {
+    const table = await run(this.command(from, 'ss', '-Htn', 'state', state, 'dst', this.ipOf(to)))
+    return [...table.matchAll(/^[^:]+:(\d+)/gm)].map(([, port]) => Number(port))
+  }
+
+  /** Ends all drops, except for the connections on these TCP ports, as a firewall that has lost its state does. */
+  dropOnlyPorts(ports: readonly number[]): Promise<void> {
+    const rules = ['sport', 'dport'].map((end) => `add rule bridge faults drops tcp ${end} { ${ports.join()} } drop`)
+    return this.#bridge.configure('nft', ['flush chain bridge faults drops', ...rules])
+  }
+
   /** Returns the bytes that these hosts have sent, including headers and the packets that the bridge has dropped. */
   async sentBytes(names: Iterable<string> = this.#hosts.keys()): Promise<number> {
     const ports = [...names].map((name) => this.#host(name).port)
