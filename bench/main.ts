@@ -16,13 +16,23 @@ import { formatBusy } from './busy/report.js'
 import { measureBusy } from './busy/run.js'
 import { measureCheckpoints } from './copies.js'
 import { type ClusterCosts, countCosts, formatCosts } from './cost.js'
+import { formatFaults } from './faults/report.js'
+import { measureFaults } from './faults/run.js'
 import { formatGrowth, measureGrowth } from './growth.js'
 import { measureIdleGroups } from './idle.js'
 import { formatLatencies, measureLatencies } from './latency.js'
 import type { CellOptions, CellResult, OperationName } from './load.js'
 import { describeMove, measureMoves } from './moves.js'
 import { describeNodes, measureNodes } from './nodes.js'
-import { type BenchOptions, type BusyPart, type GrowthName, type Peer, parseOptions, usage } from './options.js'
+import {
+  type BenchOptions,
+  type BusyPart,
+  type FaultName,
+  type GrowthName,
+  type Peer,
+  parseOptions,
+  usage,
+} from './options.js'
 import { formatQueue, measureQueue } from './queue/run.js'
 import { formatTable, type Measurement, makeReport } from './report.js'
 import { measureScans } from './scans.js'
@@ -177,6 +187,19 @@ async function runQueue(options: BenchOptions): Promise<void> {
     const rows = await measureQueue(workspace, program, options, progress)
     console.log(formatQueue(rows))
     if (options.json) console.log(JSON.stringify(rows))
+  } finally {
+    await workspace.close()
+  }
+}
+
+async function runFaults(names: readonly FaultName[], { alone, rounds, json }: BenchOptions): Promise<void> {
+  const program = alone ? null : programOf('etcd')
+  const workspace = new Workspace('quorate-bench')
+  try {
+    progress(`load average before the start: ${loadavg()[0]!.toFixed(2)}`)
+    const report = await measureFaults(workspace, program, { names, rounds }, progress)
+    console.log(formatFaults(report))
+    if (json) console.log(JSON.stringify(report))
   } finally {
     await workspace.close()
   }
@@ -380,6 +403,7 @@ try {
   else if (options.ycsb) await runYcsb(options)
   else if (options.bank) await runBank(options)
   else if (options.queue) await runQueue(options)
+  else if (options.faults !== undefined) await runFaults(options.faults, options)
   else if (options.busy !== undefined) await runBusy(options.busy, options)
   else if (options.soakMinutes !== undefined) await runSoak(options.soakMinutes, options)
   else if (options.checkpointGigabytes !== undefined) await runCheckpoints(options.checkpointGigabytes, options)

@@ -18,6 +18,11 @@ export const growthNames = [
 ] as const
 export type GrowthName = (typeof growthNames)[number]
 
+const dropNames = ['silent', 'inbound', 'outbound', 'client', 'member'] as const
+const slownessNames = ['none', 'delay', 'loss', 'delay-loss', 'thin-client', 'thin-members', 'overload'] as const
+const faultNames = [...dropNames, ...slownessNames]
+export type FaultName = (typeof faultNames)[number]
+
 export const busyParts = ['work', 'delay', 'embedded', 'memory'] as const
 export type BusyPart = (typeof busyParts)[number]
 
@@ -42,7 +47,9 @@ export interface BenchOptions {
   readonly bank: boolean
   /** Selects empty jobs of a queue, in turn with BullMQ. */
   readonly queue: boolean
-  /** Runs YCSB, the bank or the queue without the peer. */
+  /** Selects these network faults between separate hosts, in turn with etcd. */
+  readonly faults: readonly FaultName[] | undefined
+  /** Runs YCSB, the bank, the queue or the faults without the peer. */
   readonly alone: boolean
   /** Selects these parts of the comparison of nodes on worker threads with nodes in the calling thread. */
   readonly busy: readonly BusyPart[] | undefined
@@ -94,7 +101,10 @@ Each of these runs a different benchmark instead:
   --records N       records of 1,000 bytes for --ycsb and --busy (default 300,000)
   --bank            transfers between two of 100,000 accounts, and of 10, in turn with etcd
   --queue           empty jobs, in turn with BullMQ, which needs redis-server, and bullmq and ioredis in NODE_PATH
-  --alone           --ycsb, --bank or --queue without the peer
+  --faults LIST     network faults between five hosts, in turn with etcd; needs root, iproute2, nftables and a C compiler:
+                    all, or some of ${dropNames.join()} (recovery; uses --rounds, by default 3)
+                    and ${slownessNames.join()} (elections, throughput and traffic)
+  --alone           --ycsb, --bank, --queue or --faults without the peer
   --busy            nodes on worker threads, in turn with nodes in the calling thread (uses --seconds, --warm-up,
                     --settle, --rounds, --groups, and --records, which also limits the keys and accounts)
   --parts LIST      parts of --busy (default all): work (puts while the applications are busy), delay (the applications'
@@ -128,6 +138,15 @@ function integerOption(name: string, text: string): number {
   return value
 }
 
+function allOrSome<Name>(option: string, text: string | undefined, names: readonly Name[]): Name[] | undefined {
+  return (text === 'all' ? names.join() : text)?.split(',').map((name) => {
+    const known = names.find((one) => one === name)
+    if (known === undefined)
+      throw new Error(`Expected --${option} to be all, or some of ${names.join()}, got ${JSON.stringify(name)}`)
+    return known
+  })
+}
+
 /** Parses the command line. Throws an Error that names the option if one is invalid. */
 export function parseOptions(args: readonly string[]): BenchOptions {
   const text = { type: 'string' } as const
@@ -153,6 +172,7 @@ export function parseOptions(args: readonly string[]): BenchOptions {
       cost: text,
       latency: text,
       growth: text,
+      faults: text,
       tables: text,
       records: text,
       parts: text,
@@ -177,12 +197,8 @@ export function parseOptions(args: readonly string[]): BenchOptions {
       throw new Error(`Expected --ops to list put, get and lock, got ${JSON.stringify(name)}`)
     return name
   })
-  const growth = (values.growth === 'all' ? growthNames.join() : values.growth)?.split(',').map((name) => {
-    const known = growthNames.find((one) => one === name)
-    if (known === undefined)
-      throw new Error(`Expected --growth to be all, or some of ${growthNames.join()}, got ${JSON.stringify(name)}`)
-    return known
-  })
+  const growth = allOrSome('growth', values.growth, growthNames)
+  const faults = allOrSome('faults', values.faults, faultNames)
   const ycsb = values.ycsb ?? false
   const bank = values.bank ?? false
   const queue = values.queue ?? false
@@ -197,9 +213,9 @@ export function parseOptions(args: readonly string[]): BenchOptions {
   if (values.records !== undefined && !ycsb && !busy) throw new Error('--records applies only to --ycsb and --busy')
   // A scan of 100 entries needs more keys than that.
   if (values.records !== undefined && busy) numberOption('records', values.records, 1000)
-  if (values.alone !== undefined && !ycsb && !bank && !queue)
-    throw new Error('--alone applies only to --ycsb, --bank and --queue')
-  const hasPeer = peers.length > 0 || values.secured || ycsb || bank || queue || values.tables !== undefined
+  if (values.alone !== undefined && !ycsb && !bank && !queue && !faults)
+    throw new Error('--alone applies only to --ycsb, --bank, --queue and --faults')
+  const hasPeer = peers.length > 0 || values.secured || ycsb || bank || queue || faults || values.tables !== undefined
   return {
     ycsb,
     bank,
@@ -221,6 +237,7 @@ export function parseOptions(args: readonly string[]): BenchOptions {
     json: values.json ?? false,
     scans: values.scans ?? false,
     growth,
+    faults,
     movesMegabytes: values.moves === undefined ? undefined : integerOption('moves', values.moves),
     tablesMegabytes: values.tables === undefined ? undefined : numberOption('tables', values.tables, 0.1),
     nodes: values.nodes === undefined ? undefined : integerOption('nodes', values.nodes),

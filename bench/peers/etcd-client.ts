@@ -125,6 +125,11 @@ const path = {
   unlock: '/v3lockpb.Lock/Unlock',
 } as const
 
+/** Encodes a put for another gRPC client. */
+export function putRequest(key: Uint8Array, value: Uint8Array): { path: string; message: Buffer } {
+  return { path: path.put, message: grpcMessage([tag.putKey, key], [tag.putValue, value]) }
+}
+
 /** One connection to one member of an etcd cluster. */
 export class EtcdConnection {
   readonly #connection: GrpcConnection<keyof typeof path>
