@@ -372,6 +372,8 @@ export class Replica implements ServedReplica {
 
   #applyEntry({ kind, index, term, data }: Entry): void {
     const results = kind === EntryKind.command ? this.#execute(data) : []
+    // A leader's clock starts at its first read. Its no-op starts it, so that recovery need not wait for a write.
+    if (kind !== EntryKind.command && this.isLeader) this.logTimeMs()
     this.#store.advance(index)
     this.#pending.resolveWrite(index, term, results)
   }
