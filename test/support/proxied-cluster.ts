@@ -2,7 +2,7 @@
  * ProxiedCluster runs members and clients over `tcp()`, with a LinkProxy that can break single links.
  *
  * The proxy cannot tell who has dialled an encrypted connection. Members with a secret therefore advertise their own
- * ports, and only the connections of this thread, which are those of the clients, are redirected to the proxy.
+ * ports, and only the connections from this thread, which runs the clients, to the first member go through the proxy.
  */
 import { Socket } from 'node:net'
 import { join } from 'node:path'
@@ -51,13 +51,12 @@ export class ProxiedCluster {
   }
 
   #redirectClients(): void {
-    const members = this.#members
+    const { target, address } = this.#members[0]!
     this.#seams.replace(Socket, 'connect', (connect) => {
       return function (...parameters) {
         const options = parameters.flat()[0] as unknown as { port: number; allowHalfOpen?: boolean }
-        const member = members.find(({ target }) => target.endsWith(`:${options.port}`))
         // Only the proxy's own connections are half-open.
-        if (member !== undefined && !options.allowHalfOpen) options.port = Number(member.address.split(':')[1])
+        if (target.endsWith(`:${options.port}`) && !options.allowHalfOpen) options.port = Number(address.split(':')[1])
         return connect.apply(this, parameters)
       }
     })

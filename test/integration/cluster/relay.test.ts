@@ -139,15 +139,16 @@ describe('requests through a relay', () => {
       await expectNoAccess()
     }))
 
-  it('serve a client that opens while its link is refused, with more large values than the relay accepts at once', () =>
+  it('carry the largest values for clients that open while their link is refused', () =>
     withMembers(async (cluster) => {
       await cluster.refuse('a')
-      const client = await cluster.openClient({ secret: shop.secret })
-      await client.ready(patient)
-      const { kv } = client
+      // Together, they may have more bytes in flight than the relay accepts.
+      const clients = await Promise.all([0, 1, 2].map(() => cluster.openClient({ secret: shop.secret })))
+      await Promise.all(clients.map((client) => client.ready(patient)))
+      const { kv } = clients[0]!
       const keys = Array.from({ length: 24 }, (_, at) => `shop/${10 + at}`)
       const values = keys.map(() => randomBytes(defaultLimits.maxValueBytes))
-      await Promise.all(keys.map((key, at) => kv.put(key, values[at]!)))
+      await Promise.all(keys.map((key, at) => clients[at % clients.length]!.kv.put(key, values[at]!)))
       const scanned = []
       for await (const entry of kv.scan({ prefix: 'shop/' })) scanned.push(entry)
       for (const entries of [scanned, await kv.getMany(keys)]) {
