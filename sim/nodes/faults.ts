@@ -15,27 +15,20 @@ import type { NodeInvariants } from './checks/checker.js'
 import type { StateDamage } from './checks/state-damage.js'
 import { damageLog, downgradeLog } from './disk/stored-log.js'
 import { alteredRecords, flippedRecord, isMigrated } from './disk/stored-state.js'
-import type { SimulatedNetwork } from './network.js'
+import { LinkFaults, type LinkFaultTargets } from './link-faults.js'
 import { toOldState, withStaleCopies } from './old-state.js'
-import type { PlannedFault } from './planned-events.js'
+import { isLinkFault, type PlannedFault } from './planned-events.js'
 import type { SimulatedNode } from './simulated-node.js'
 import type { World } from './world.js'
 
-export interface FaultTargets {
+export interface FaultTargets extends LinkFaultTargets {
   readonly world: World
-  readonly network: SimulatedNetwork
   readonly checker: NodeInvariants
   readonly damage: StateDamage
   /** Returns the latest committed cluster map. */
   map(): ClusterMap
-  /** The nodes that can hold data, with spare nodes last. */
-  readonly members: readonly SimulatedNode[]
   /** Returns the replicas of a node's current incarnation. */
   replicas(node: SimulatedNode): readonly Replica[]
-  /** All nodes, including client nodes. */
-  readonly nodes: readonly SimulatedNode[]
-  count(fault: string): void
-  trace(node: string, event: string, detail?: string): void
 }
 
 const membershipChangeTimeoutUs = 5_000_000
@@ -44,6 +37,7 @@ const flushPollUs = 50_000
 
 export class NodeFaults {
   readonly #targets: FaultTargets
+  readonly #links: LinkFaults
   /** The state that each disk had at its last downgrade. */
   readonly #downgradedStates = new Map<SimulatedNode['disk'], ReadonlyMap<string, Uint8Array>>()
   #stopped = false
@@ -52,6 +46,7 @@ export class NodeFaults {
 
   constructor(targets: FaultTargets, faults: readonly PlannedFault[]) {
     this.#targets = targets
+    this.#links = new LinkFaults(targets, (delayUs, task) => this.#after(delayUs, task))
     const { world } = targets
     for (const fault of faults) world.schedule(fault.atUs, () => this.inflict(fault))
   }
@@ -109,6 +104,7 @@ export class NodeFaults {
     trace('-', 'fault', `${kind} ${target.name} for ${(durationUs / 1e6).toFixed(3)} s`)
     // Restart a node that stops by itself because its disk failed.
     target.onEnded = () => this.#after(durationUs, () => this.#restart(target))
+    if (isLinkFault(kind)) return this.#links.inflict(kind, target, fault)
     switch (kind) {
       case 'kill':
       case 'power-loss':
@@ -166,6 +162,9 @@ export class NodeFaults {
       case 'transfer':
         this.#transfer(this.#target({ ...fault, node: -1 }), fault)
         return
+      case 'demote':
+        this.#demote(target, fault)
+        return
       case 'pause': {
         const { process } = target
         if (process === null || process.paused) return
@@ -220,12 +219,21 @@ export class NodeFaults {
    * Requests a leadership transfer, either to the best candidate or to a random node, which may be down or not a
    * member.
    */
-  #transfer(leader: SimulatedNode, { group, amount }: PlannedFault): void {
+  #transfer(leader: SimulatedNode, { group, amount, peer }: PlannedFault): void {
     const { members } = this.#targets
     const replica = this.#targets.replicas(leader).find((each) => each.group === group)
     if (replica === undefined) return
-    const to = amount % 3 === 0 ? null : members[amount % members.length]!.name
+    const to = peer === undefined && amount % 3 === 0 ? null : members[(peer ?? amount) % members.length]!.name
     leader.process?.complete(0, () => void replica.transfer(to))
+  }
+
+  #demote(leader: SimulatedNode, { group, amount, peer = amount }: PlannedFault): void {
+    const { members, replicas } = this.#targets
+    const replicasOf = (node: SimulatedNode) => replicas(node).filter((each) => each.group === group)
+    const idsOf = (node: SimulatedNode) => replicasOf(node).map(({ member }) => member)
+    const demoted = members[peer % members.length]!
+    const voters = members.filter((member) => member !== demoted).flatMap(idsOf)
+    leader.process?.complete(0, () => void replicasOf(leader)[0]?.configure(voters, idsOf(demoted)))
   }
 
   /** Destroys data on a node's disk, but only if all groups can tolerate the loss, because no more is guaranteed. */

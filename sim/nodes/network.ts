@@ -32,13 +32,31 @@ export interface NetworkModel {
   readonly maxLinkBytes: number
 }
 
+/** Returns the network model for the phase after faults have stopped. */
+export function healthyNetwork(model: NetworkModel): NetworkModel {
+  return {
+    ...model,
+    delayMinUs: 100,
+    delayMeanUs: 400,
+    lossRate: 0,
+    repeatRate: 0,
+    heldRate: 0,
+    flipRate: 0,
+    maxLinkBytes: 67108864,
+  }
+}
+
 interface Link {
   readonly random: SeededRandom
   /** The number of active faults that disconnect this link. */
   disconnects: number
-  /** Frames are held until this time, and then arrive all at once. */
+  /** How many of those faults are silent. A silent link refuses no connection. */
+  silences: number
+  /** When a silent fault of this link last ended. */
+  healedUs: number
   /** While it is disconnected, the link refuses connections, so that its far end is falsely reported down. */
   readonly rejects: boolean
+  /** Frames are held until this time, and then arrive all at once. */
   cloggedUntilUs: number
   lastArrivalUs: number
   queuedBytes: number
@@ -48,6 +66,8 @@ export class SimulatedNetwork {
   readonly world: World
   readonly counters = { sent: 0, delivered: 0, bytes: 0 }
   model: NetworkModel
+  /** When a silent fault last began or ended. */
+  changedUs = 0
   /** Called before an endpoint sends a frame. This is a crash point for its process. */
   onOperation: (address: Address) => void = () => {}
   readonly #endpoints = new Map<Address, SimulatedEndpoint>()
@@ -71,6 +91,8 @@ export class SimulatedNetwork {
       link = {
         random: this.world.stream(`link ${name}`),
         disconnects: 0,
+        silences: 0,
+        healedUs: 0,
         rejects: this.world.stream(`firewall ${name}`).chance(0.3),
         cloggedUntilUs: 0,
         lastArrivalUs: 0,
@@ -92,6 +114,19 @@ export class SimulatedNetwork {
     }
   }
 
+  /** Like `disconnect`, but the sender is never notified. */
+  silence(from: Address, to: Address): () => void {
+    const link = this.link(from, to)
+    const reconnect = this.disconnect(from, to)
+    link.silences++
+    this.changedUs = this.world.nowUs
+    return () => {
+      reconnect()
+      link.silences--
+      link.healedUs = this.changedUs = this.world.nowUs
+    }
+  }
+
   clog(from: Address, to: Address, durationUs: number): void {
     const link = this.link(from, to)
     link.cloggedUntilUs = Math.max(link.cloggedUntilUs, this.world.nowUs + durationUs)
@@ -101,6 +136,7 @@ export class SimulatedNetwork {
   heal(): void {
     for (const link of this.#links.values()) {
       link.disconnects = 0
+      link.silences = 0
       link.cloggedUntilUs = 0
     }
   }
@@ -146,6 +182,7 @@ export class SimulatedNetwork {
     this.counters.bytes += frame.length
     world.mix(frame.length)
     const link = this.link(from.address, to)
+    if (link.silences > 0) return this.#count('frame-cut')
     if (link.disconnects > 0) {
       if (link.rejects && model.peerStates)
         from.process.complete(model.delayMinUs + model.delayMeanUs, () => from.lost(to, true))

@@ -12,7 +12,10 @@ import { SeededRandom } from '../../src/testing/seeded-random.js'
 import type { DiskModel } from './disk/device.js'
 import { counters, countersFrom, keysOfTag, keysPerTag, tags } from './keys.js'
 import type { NetworkModel } from './network.js'
+import { withOutages } from './outage-plan.js'
 import {
+  isLinkFault,
+  linkFaultKinds,
   type NodeFaultKind,
   nodeFaultKinds,
   type PlannedFault,
@@ -115,6 +118,8 @@ export interface NodePlan extends QueuePlan {
   readonly keys: number
   /** If true, the plan's times count from the end of the bootstrap, which has no faults. */
   readonly startsCalm?: boolean
+  /** If true, the time to recover from each fault is bounded. See outage-plan.ts. */
+  readonly checksRecovery?: boolean
   /** The duration of the phase with faults. */
   readonly faultyUs: number
   readonly tuning: PlannedTuning
@@ -140,20 +145,6 @@ export interface NodePlan extends QueuePlan {
   readonly editsList?: boolean
   /** If true, the second initial member has a new address at each start, and the bootstrap list is not updated. */
   readonly movesFounder?: boolean
-}
-
-/** Returns the network model for the phase after faults have stopped. */
-export function healthyNetwork(model: NetworkModel): NetworkModel {
-  return {
-    ...model,
-    delayMinUs: 100,
-    delayMeanUs: 400,
-    lossRate: 0,
-    repeatRate: 0,
-    heldRate: 0,
-    flipRate: 0,
-    maxLinkBytes: 67108864,
-  }
 }
 
 /** Generates the plan for a seed. */
@@ -261,6 +252,12 @@ export function generateNodePlan(seed: number): NodePlan {
     comparisons: generateComparisons(shape),
     ...(new SeededRandom(seed, 'node background checks').chance(0.15) && { checkIntervalMs: 4000 }),
   }
+  const outages = new SeededRandom(seed, 'node outages')
+  if (nodes >= 3 && outages.chance(0.1))
+    return withOutages(
+      plan,
+      Array.from({ length: 4 }, () => outages.pick(linkFaultKinds)),
+    )
   if (replicas >= 3 && !snapshots && new SeededRandom(seed, 'node alterations').chance(0.2)) return withoutCopies(plan)
   return { ...plan, faults: plan.faults.filter(({ kind }) => kind !== 'alter-state') }
 }
@@ -316,7 +313,7 @@ function generateFaults({
   const faults: PlannedFault[] = []
   for (const kind of nodeFaultKinds) {
     const stream = new SeededRandom(seed, `node faults ${kind}`)
-    const isEnabled = random.chance(snapshots ? 0.2 : 0.4)
+    const isEnabled = random.chance(snapshots || isLinkFault(kind) ? 0.2 : 0.4)
     if ((kind === 'join' && spareNodes === 0) || (!membershipChanges && membershipFaults.includes(kind))) continue
     if (!isEnabled && kind !== 'alter-state' && !(snapshots && kind === 'isolate')) continue
     const everyUs = electionTimeoutUs * stream.pick([4, 8, 16, 32])

@@ -1,6 +1,17 @@
 /** The faults and the client operations that a plan of the node simulator can contain. */
 import type { ReadConsistency } from '../../src/kv/kv.js'
 
+export const linkFaultKinds = [
+  'silent-machine',
+  'silent-link',
+  'silent-client',
+  'single-contact',
+  'silent-relay',
+  'flapping',
+] as const
+
+export type LinkFaultKind = (typeof linkFaultKinds)[number]
+
 export const nodeFaultKinds = [
   'kill',
   'power-loss',
@@ -27,9 +38,15 @@ export const nodeFaultKinds = [
   'clog',
   'flip-state',
   'alter-state',
+  ...linkFaultKinds,
 ] as const
 
-export type NodeFaultKind = (typeof nodeFaultKinds)[number]
+/** Only scripted plans have `demote`, in which a leader turns a voter into a learner. */
+export type NodeFaultKind = (typeof nodeFaultKinds)[number] | 'demote'
+
+export function isLinkFault(kind: NodeFaultKind): kind is LinkFaultKind {
+  return linkFaultKinds.includes(kind as LinkFaultKind)
+}
 
 export interface PlannedFault {
   readonly atUs: number
@@ -39,6 +56,8 @@ export interface PlannedFault {
    * `group`.
    */
   readonly node: number
+  /** The number of the other node of a link fault, transfer or demotion. By default, `amount` chooses it. */
+  readonly peer?: number
   readonly group: number
   /** The time until the node is restarted or resumed, or the fault is undone. */
   readonly durationUs: number

@@ -20,6 +20,7 @@ import { History } from '../../src/testing/history.js'
 import { InvariantViolation } from '../core/checks/invariants.js'
 import { NodeInvariants } from './checks/checker.js'
 import { observe } from './checks/observers.js'
+import { RecoveryCheck } from './checks/recovery.js'
 import { RequestLedger } from './checks/requests.js'
 import { StateDamage } from './checks/state-damage.js'
 import { observeTransactionRequests } from './checks/transaction-requests.js'
@@ -34,8 +35,8 @@ import { NodeWatchers } from './clients/watchers.js'
 import { NodeWorkload } from './clients/workload.js'
 import { NodeFaults } from './faults.js'
 import { NodeHealing } from './healing.js'
-import { SimulatedNetwork } from './network.js'
-import { generateNodePlan, healthyNetwork, type NodePlan } from './plan.js'
+import { healthyNetwork, SimulatedNetwork } from './network.js'
+import { generateNodePlan, type NodePlan } from './plan.js'
 import { Seams } from './seams.js'
 import { describeError, type NodeEnvironment, SimulatedNode } from './simulated-node.js'
 import { World } from './world.js'
@@ -247,6 +248,7 @@ class NodeSimulation {
     const queues = plan.queue && new NodeQueues(faultyClients, plan.queue)
     const moves = new NodeMoves(clients)
     const comparisons = new NodeComparisons(clients)
+    const recovery = plan.checksRecovery ? new RecoveryCheck(this, clients.violation) : null
     const restartEnded = (): void => {
       for (const node of this.nodes) if (node.state === 'down' && node.needsRestart) node.start()
     }
@@ -254,6 +256,7 @@ class NodeSimulation {
       await world.runUntil(() => false, plan.faultyUs / 20, maxSteps)
       restartEnded()
     }
+    if (recovery !== null) await recovery.stop()
     workload.stop()
     transactions.stop()
     clients.leases.stop()

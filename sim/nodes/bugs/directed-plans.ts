@@ -8,10 +8,12 @@ import { SeededRandom } from '../../../src/testing/seeded-random.js'
 import type { DiskModel } from '../disk/device.js'
 import { keysPerTag } from '../keys.js'
 import type { NetworkModel } from '../network.js'
+import { withOutages } from '../outage-plan.js'
 import { generateAmount, generateSteps, type NodePlan, type PlannedTuning } from '../plan.js'
 import type { NodeFaultKind, PlannedOperation } from '../planned-events.js'
 import { generateQueue, type QueueMix } from '../queue-plan.js'
 import { generateTransactions, type TransactionMix } from '../transaction-plan.js'
+import { deposeBehindRelay } from './deposed-leader-plan.js'
 
 /** How a plan differs from three quiet nodes with one group. Times are in election timeouts. */
 interface Direction {
@@ -42,6 +44,8 @@ interface Direction {
   readonly tuning?: Partial<PlannedTuning>
   readonly disk?: Partial<DiskModel>
   readonly network?: Partial<NetworkModel>
+  /** Makes the changes that the fields above cannot express. */
+  readonly adapt?: (plan: NodePlan) => NodePlan
 }
 
 const electionTimeoutMs = 100
@@ -357,6 +361,15 @@ const directions = {
     operations: 0,
     duration: 40,
   },
+  silentLeaders: { operations: 0, adapt: (plan) => withOutages(plan, ['silent-machine']) },
+  silentClients: { operations: 0, adapt: (plan) => withOutages(plan, ['silent-client']) },
+  failingRelays: {
+    operations: 0,
+    adapt: (plan) => withOutages({ ...plan, nodes: 5, replicas: 5 }, ['silent-relay']),
+  },
+  /** Many requests take a relay. */
+  relays: { faults: ['silent-link'], atLeader: 1, faultInterval: 8, faultDuration: 8, duration: 30, operations: 200 },
+  deposedBehindRelay: { operations: 1, adapt: deposeBehindRelay },
 } as const satisfies Record<string, Direction>
 
 export type DirectedPlanName = keyof typeof directions
@@ -405,7 +418,7 @@ export function directedPlan(name: DirectedPlanName, seed: number): NodePlan {
   const shape = { seed, clients, keys, faultyUs, electionTimeoutUs }
   const mix = { ...noTransactions, ...direction.transactions }
   const faultCount = faults.length === 0 ? 0 : Math.floor((duration - 1) / faultInterval)
-  return {
+  const plan: NodePlan = {
     seed,
     nodes,
     groups,
@@ -496,4 +509,5 @@ export function directedPlan(name: DirectedPlanName, seed: number): NodePlan {
       group: random.integer(1, groups),
     })),
   }
+  return direction.adapt?.(plan) ?? plan
 }

@@ -34,6 +34,7 @@ import { backupMutations } from './backup-mutations.js'
 import { clientMutations } from './client-mutations.js'
 import { damageMutations } from './damage-mutations.js'
 import { indexMutations } from './index-mutations.js'
+import { linkMutations } from './link-mutations.js'
 import { lockMutations } from './lock-mutations.js'
 import { logMutations } from './log-mutations.js'
 import { migrationMutations } from './migration-mutations.js'
@@ -483,6 +484,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   },
   ...clientMutations,
   ...backupMutations,
+  ...linkMutations,
   ...lockMutations,
   ...logMutations,
   ...moveMutations,

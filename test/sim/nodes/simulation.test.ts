@@ -36,6 +36,7 @@ describe('the node simulator', function () {
       'log-write-torn',
       'downgraded',
       'frame-lost',
+      'request-relayed',
       'state-flipped',
     ]) {
       expect(faults[fault] ?? 0, fault).to.be.greaterThan(0)
