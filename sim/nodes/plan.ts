@@ -7,14 +7,16 @@
  *
  * Invariant: a plan is a function of its seed alone, and a run is a function of its plan alone.
  */
+
+import { defaultTimers } from '../../src/base/timers.js'
 import type { ReadConsistency } from '../../src/kv/kv.js'
 import { SeededRandom } from '../../src/testing/seeded-random.js'
 import type { DiskModel } from './disk/device.js'
 import { counters, countersFrom, keysOfTag, keysPerTag, tags } from './keys.js'
-import type { NetworkModel } from './network.js'
-import { withOutages } from './outage-plan.js'
+import { healthyNetwork, type NetworkModel } from './network.js'
 import {
   isLinkFault,
+  type LinkFaultKind,
   linkFaultKinds,
   type NodeFaultKind,
   nodeFaultKinds,
@@ -118,7 +120,7 @@ export interface NodePlan extends QueuePlan {
   readonly keys: number
   /** If true, the plan's times count from the end of the bootstrap, which has no faults. */
   readonly startsCalm?: boolean
-  /** If true, the time to recover from each fault is bounded. See outage-plan.ts. */
+  /** If true, the time to recover from each fault is bounded. See `withOutages`. */
   readonly checksRecovery?: boolean
   /** The duration of the phase with faults. */
   readonly faultyUs: number
@@ -277,6 +279,49 @@ function withoutCopies(plan: NodePlan): NodePlan {
     spareNodes: 0,
     tuning: { ...plan.tuning, compactLogBytes: 67108864, compactLogEntries: 1000000 },
     faults: plan.faults.filter(({ kind }) => !copying.includes(kind)),
+  }
+}
+
+/**
+ * Returns an outage plan, whose only faults are one of each given kind, in turn. Nothing else in it delays a call, so the
+ * time to recover has a bound (checks/recovery.ts). It lacks the clients that hold back responses or kill processes.
+ */
+export function withOutages({ queue: _, ...plan }: NodePlan, kinds: readonly LinkFaultKind[]): NodePlan {
+  const random = new SeededRandom(plan.seed, 'outages')
+  const faults: PlannedFault[] = []
+  let atUs = 2_000_000
+  for (const kind of kinds) {
+    const durationUs = random.integer(3_000_000, 7_000_000)
+    const group = random.integer(1, plan.groups)
+    faults.push({ atUs, kind, node: -1, group, durationUs, amount: random.integer(0, 0x7fffffff) })
+    atUs += durationUs + random.integer(1_000_000, 3_000_000)
+  }
+  return {
+    ...plan,
+    checksRecovery: true,
+    startsCalm: true,
+    faults,
+    faultyUs: atUs + 1_000_000,
+    attemptTimeoutMs: defaultTimers.electionTimeoutMs,
+    tuning: {
+      ...plan.tuning,
+      ...defaultTimers,
+      maxAppendBytes: 1 << 17,
+      maxInflightBytes: 1 << 22,
+      maxUncommittedBytes: 1 << 26,
+      compactLogBytes: 1 << 26,
+      compactLogEntries: 1_000_000,
+      historyBytes: 1 << 26,
+      sessionTtlMs: 100_000,
+    },
+    disk: { ...plan.disk, syncMeanUs: 500, writeMeanUs: 50, readMeanUs: 50 },
+    network: healthyNetwork(plan.network),
+    clockDrift: 0,
+    spareNodes: 0,
+    transactions: [],
+    backups: [],
+    moves: [],
+    groupChanges: [],
   }
 }
 
