@@ -140,8 +140,9 @@ export class Failover {
         route.resetTimeouts()
         this.#resend(request)
       } else {
-        const backoffMs =
-          timeoutMultiplier > 1 && route.hasFailed(node) ? attemptTimeoutMs * (timeoutMultiplier - 1) : 0
+        // The copies of a stale read go to a different node each time.
+        const isRepeated = timeoutMultiplier > 1 && (request.isStale || route.hasFailed(node))
+        const backoffMs = isRepeated ? attemptTimeoutMs * (timeoutMultiplier - 1) : 0
         // A write shares the link with the others of its burst.
         const burstMs = bytes > 0 ? Math.min(route.bytesInFlight / minBytesPerMs, attemptTimeoutMs) : 0
         request.resendMs = sentMs + Math.max(backoffMs, 2 * route.latencyMs) + Math.max(burstMs, bytes / minBytesPerMs)

@@ -49,7 +49,7 @@ const maxSilenceGrace = 4
 /** The most extra time that a slow link gets before relays are tried. */
 const maxRelayGrace = 80
 /** The extra time of a link is halved whenever it has needed no probe for this long. */
-const graceHalfLife = 5
+const graceHalfLife = 10
 /** For this long after a request, a link is probed at the full rate. */
 const demandIntervals = 10
 /** The time between the probes of a link for which nothing waits. */

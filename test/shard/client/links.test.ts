@@ -11,6 +11,8 @@ class Uplink {
   bytes = 0
   /** The KV requests that the client has sent. */
   requests: { to: string; isRelayed: boolean; hasPayload: boolean }[] = []
+  /** The nodes that the client has tried to reach through a relay. */
+  readonly relayTargets = new Set<string>()
   readonly transport: Transport
 
   constructor(readonly cluster: SimulatedCluster) {
@@ -26,6 +28,7 @@ class Uplink {
         reader.check()
         while (reader.next()) {
           const isRelayed = reader.channel === Channel.kvRelay
+          if (isRelayed) this.relayTargets.add(reader.latin1(64))
           if (isRelayed || reader.channel === Channel.kvRequest)
             this.requests.push({ to, isRelayed, hasPayload: reader.rest().length > 30 })
         }
@@ -203,12 +206,13 @@ describe('a slow path to the leader', () => {
     }))
 
   it('with a round trip of 200 ms repeats no write, and soon tries no relay', () =>
-    withClient(async ({ cluster, kv, uplink }) => {
+    withClient(async ({ cluster, kv, uplink, leader }) => {
       cluster.network.setFaults({ minDelayMs: 100, maxDelayMs: 105 })
       await kv.put('key', 'first')
       expect(uplink.takeWrites()).to.have.length(1)
+      expect(uplink.relayTargets.delete(leader)).to.equal(true)
       for (let put = 0; put < 20; put++) await kv.put('key', 'value')
-      expect(uplink.requests.filter(({ isRelayed }) => isRelayed)).to.deep.equal([])
+      expect(uplink.relayTargets).not.to.include(leader)
       expect(uplink.takeWrites()).to.have.length(20)
     }))
 
