@@ -219,7 +219,7 @@ export class Dialer {
     route.queue = []
     route.queuedBytes = 0
     const isDown = reason === 'ECONNREFUSED'
-    const ceilingMs = isDown || reason.endsWith('UNREACH') ? maxRefusedBackoffMs : maxBackoffMs
+    const ceilingMs = isDown || /^E(HOST|NET)UNREACH$/.test(reason) ? maxRefusedBackoffMs : maxBackoffMs
     const backoffMs = backoff(route.failures++, firstBackoffMs, ceilingMs)
     route.nextDialMs = route.dialledMs + jitter(runtime, backoffMs, 0.5, 1)
     this.#endpoint.emitPeerState(route.address, isRefused ? 'refused' : 'lost', reason, isDown)
