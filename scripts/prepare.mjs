@@ -36,7 +36,7 @@ function run(...args) {
 const compiler = findCompiler()
 if (compiler !== undefined) {
   run(compiler, '-p', 'tsconfig.json')
-  if (process.exitCode === 0) run('scripts/bundle.mjs')
+  for (const script of ['scripts/bundle.mjs', 'scripts/native.mjs']) if (process.exitCode === 0) run(script)
 } else if (!isBuilt && !isDevelopmentOmitted && npm !== undefined) {
   // `npm ci` installs the compiler and runs this script again.
   run(npm, 'ci', '--no-audit', '--no-fund')

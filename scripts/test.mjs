@@ -68,7 +68,7 @@ function removeStaleOutput() {
 function build() {
   removeStaleOutput()
   const compiler = require.resolve('typescript/bin/tsc')
-  const steps = [[compiler, '-p', 'tsconfig.json'], ['scripts/bundle.mjs']]
+  const steps = [['scripts/native.mjs'], [compiler, '-p', 'tsconfig.json'], ['scripts/bundle.mjs']]
   return steps.every((args) => spawnSync(process.execPath, args, { cwd: root, stdio: 'inherit' }).status === 0)
 }
 

@@ -2,6 +2,7 @@
 import { backup, restore, verify } from './backup.js'
 import { check } from './check.js'
 import type { Commands } from './command.js'
+import { compile } from './compile.js'
 import { get, put, remove, scan, watch } from './data.js'
 import { map } from './jobs/map-filter.js'
 import { reduce } from './jobs/reduce-filter.js'
@@ -43,4 +44,5 @@ export const commands: Commands = {
   'remove-node': removeNode,
   inspect,
   recover,
+  compile,
 }

@@ -121,6 +121,7 @@ export class NodeHealth implements Health {
         timers: onlyTimers(member.timers),
         corruption: { ...member.engine.corruptionCounts },
         setAside: member.directory.setAside,
+        ...(member.directory.leveldb && { leveldb: member.directory.leveldb }),
         checks: member.checkState.status(),
         relayRequests: { forwarded: member.relay.forwarded, dropped: member.relay.dropped },
       }),

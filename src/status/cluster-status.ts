@@ -18,7 +18,7 @@ import type { RequestMessenger } from '../transport/rpc/messenger.js'
 import { askNode } from '../transport/rpc/node-context.js'
 import { contactWarnings, linkWarnings } from './broken-links.js'
 import { certificateProblems, certificateWarnings } from './certificates.js'
-import { checkProblems, mergeChecks, setAsideWarnings } from './corruption.js'
+import { checkProblems, mergeChecks, storageWarnings } from './corruption.js'
 import {
   describeDrain,
   describeLeaderless,
@@ -251,7 +251,7 @@ function findingsOfCluster(
     else {
       const repeated = [...shared, describeRestore(status.restoring ?? []), ...checkProblems(status.checks)]
       problems.push(...status.problems.filter((text) => !repeated.includes(text)).map((text) => `${id}: ${text}`))
-      const texts = [...certificateWarnings(status.certificates), ...setAsideWarnings(status)]
+      const texts = [...certificateWarnings(status.certificates), ...storageWarnings(status)]
       warnings.push(...texts.map((text) => `${id}: ${text}`))
     }
   }

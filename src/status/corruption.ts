@@ -25,11 +25,15 @@ export function checkProblems(checks: CheckStatus | undefined): string[] {
   return (checks?.differences ?? []).map((difference) => `${describeDifference(difference)}: ${remedy(difference)}`)
 }
 
-export function setAsideWarnings({ setAside = [] }: Pick<NodeStatus, 'setAside'>): string[] {
-  return setAside.map(
-    ({ path, reason, atMs }) =>
-      `corrupt data was set aside in ${path} at ${formatTime(atMs)}, and can be deleted once the node has caught up: ${reason}`,
-  )
+export function storageWarnings({ setAside = [], leveldb }: Pick<NodeStatus, 'setAside' | 'leveldb'>): string[] {
+  const stock = 'the stock LevelDB runs, so a damaged file can cause a wrong read or abort the process'
+  return [
+    ...setAside.map(
+      ({ path, reason, atMs }) =>
+        `corrupt data was set aside in ${path} at ${formatTime(atMs)}, and can be deleted once the node has caught up: ${reason}`,
+    ),
+    ...(leveldb?.build === 'stock' ? [`${stock}: ${leveldb.reason}`] : []),
+  ]
 }
 
 /** Combines what several nodes know: the newest record, and every running check once. */

@@ -9,7 +9,7 @@ import { messageOf } from '../base/errors.js'
 import type { ClusterMap } from '../shard/map/cluster-map.js'
 import { linkWarnings } from './broken-links.js'
 import { certificateProblems, certificateWarnings } from './certificates.js'
-import { checkProblems, setAsideWarnings } from './corruption.js'
+import { checkProblems, storageWarnings } from './corruption.js'
 import type { DrainState, NodeStatus, Replication } from './node-status.js'
 
 /** A status before its findings are added. */
@@ -71,7 +71,7 @@ export function ownWarnings(facts: NodeFacts): string[] {
   return [
     ...(drain === undefined ? [] : [describeDrain(drain)]),
     ...certificateWarnings(certificates),
-    ...setAsideWarnings(facts),
+    ...storageWarnings(facts),
     ...linkWarnings([facts]),
   ]
 }

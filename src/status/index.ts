@@ -14,6 +14,7 @@ export type {
 export type { MembershipState } from '../cluster/membership.js'
 export type { GroupStatus } from '../engine/group-status.js'
 export type { SetAsideData } from '../engine/storage/directory/set-aside.js'
+export type { LevelDbBuild } from '../engine/storage/leveldb/binding.js'
 export type * from '../lock/index.js'
 export type { JobStatus } from '../mapreduce/index.js'
 export type { RaftStatus, Role } from '../raft/types.js'

@@ -136,6 +136,9 @@ const corruption = {
   replicas_rebuilt_total: counter('Number of corrupt replicas that were rebuilt on this node.'),
   databases_replaced_total: counter('Number of times that the state database was replaced because of a corrupt file.'),
   node_set_aside_directories: gauge('Number of corrupt directories that were set aside and are still on disk.'),
+  leveldb_verifies_checksums: gauge(
+    "1 if the node runs quorate's build of LevelDB, and 0 if it runs the stock one, which can misread a damaged file.",
+  ),
   check_last_timestamp_seconds: gauge('When the last check of all replicas ended, in seconds since the Unix epoch.'),
   check_last_outcome: gauge(
     'Whether the last check of all replicas had this outcome. There is a series for each outcome.',

@@ -88,13 +88,14 @@ export function toMetrics(status: NodeStatus): string {
 }
 
 /** A client has no samples of these. */
-function corruptionFamilies({ corruption, setAside, checks }: NodeStatus): string[] {
+function corruptionFamilies({ corruption, setAside, leveldb, checks }: NodeStatus): string[] {
   const last = checks?.last ?? undefined
   return [
     family('corruptions_found_total', single(corruption?.found)),
     family('replicas_rebuilt_total', single(corruption?.rebuilt)),
     family('databases_replaced_total', single(corruption?.databasesReplaced)),
     family('node_set_aside_directories', single(setAside?.length)),
+    family('leveldb_verifies_checksums', single(leveldb && Number(leveldb.build === 'quorate'))),
     family('check_last_timestamp_seconds', single(last && Math.floor(last.endedAtMs / 1000))),
     family(
       'check_last_outcome',

@@ -5,6 +5,7 @@ import type { CheckStatus } from '../cluster/check/report.js'
 import type { MembershipState } from '../cluster/membership.js'
 import type { GroupStatus } from '../engine/group-status.js'
 import type { SetAsideData } from '../engine/storage/directory/set-aside.js'
+import type { LevelDbBuild } from '../engine/storage/leveldb/binding.js'
 import type { JobStatus } from '../mapreduce/index.js'
 import type { BrokenLink } from '../shard/client/links.js'
 import type { CertificateStatus } from './certificates.js'
@@ -95,6 +96,8 @@ export interface NodeStatus {
   readonly corruption?: CorruptionCounts
   /** The set-aside data that is still on disk, oldest first. Absent for a client. */
   readonly setAside?: readonly SetAsideData[]
+  /** The binary of LevelDB that this node runs. Absent for a client, and for nodes up to 0.2.0, which run the stock one. */
+  readonly leveldb?: LevelDbBuild
   /** The cluster's replica checks, as far as this node knows. Absent for a client, which can use `clusterStatus`. */
   readonly checks?: CheckStatus
   /** Present once `close` has been called. */

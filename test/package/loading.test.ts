@@ -52,13 +52,14 @@ describe('the bundle', function () {
       const urls = []
       session.connect()
       session.on('Debugger.scriptParsed', ({ params }) => urls.push(params.url)).post('Debugger.enable')
-      console.log(JSON.stringify(urls))`)
-    const urls: string[] = JSON.parse(output)
+      const { cache } = (await import('node:module')).createRequire(process.execPath)
+      console.log(JSON.stringify([urls, Object.keys(cache).filter((path) => path.endsWith('.node'))]))`)
+    const [urls, addons]: [string[], string[]] = JSON.parse(output)
     expect(urls.filter((url) => url.includes('/dist/src/'))).to.deep.equal([])
     const files = urls.filter((url) => url.includes('/dist/bundle/')).map((url) => fileURLToPath(url))
     const modules = files.flatMap(modulesIn)
     const found = Object.entries(parts).filter(([, pattern]) => modules.some((module) => pattern.test(module)))
-    const hasLevel = urls.some((url) => url.includes('classic-level'))
+    const hasLevel = urls.some((url) => url.includes('classic-level')) || addons.some((path) => path.includes('/dist/native/'))
     return { parts: found.map(([name]) => name), files: files.length, modules: modules.length, hasLevel }
   }
 
@@ -167,7 +168,7 @@ describe('the bundle', function () {
     const output = await outputOf(`${imports}
       import { readFileSync } from 'node:fs'
       await (await ${openMember}).close()
-      console.log(readFileSync('/proc/self/maps', 'utf8').includes('classic-level'))`)
+      console.log(readFileSync('/proc/self/maps', 'utf8').includes('/dist/native/'))`)
     expect(output).to.equal('true')
   })
 

@@ -10,6 +10,7 @@ import { messageOf } from '../../base/errors.js'
 import { systemRuntime as runtime } from '../../base/runtime.js'
 import { CheckState } from '../../cluster/check/check-state.js'
 import { reportProgress } from '../../engine/storage/directory/upgrade-progress.js'
+import { loadBinding } from '../../engine/storage/leveldb/binding.js'
 import type { KvClient } from '../../shard/client/kv-client.js'
 import { Router } from '../../shard/router.js'
 import { publishTo } from '../../status/notices.js'
@@ -32,6 +33,8 @@ import { ThreadedHealth } from './threaded-health.js'
 export async function openOnThread(options: MemberOptions): Promise<Node | string> {
   let thread: EngineThread
   try {
+    // Node.js unloads an addon with the last thread that uses it, but LevelDB's compaction thread never ends.
+    await loadBinding()
     thread = new EngineThread(options)
   } catch (error) {
     return messageOf(error)

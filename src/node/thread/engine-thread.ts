@@ -11,7 +11,7 @@ import { MessageChannel, receiveMessageOnPort, type Worker } from 'node:worker_t
 import { notify } from '../../base/background.js'
 import { ControlLoop } from '../../base/control-loop.js'
 import { ClosedError, messageOf, QuorateError } from '../../base/errors.js'
-import { moduleUrl, requireDependency } from '../../base/package-files.js'
+import { moduleUrl } from '../../base/package-files.js'
 import { systemRuntime } from '../../base/runtime.js'
 import { startThread } from '../../base/threads.js'
 import { attachCopy, type TransportHandle, transportsInUse } from '../../transport/portable.js'
@@ -59,8 +59,6 @@ export class EngineThread {
 
   /** Throws if no thread can be started. The transport must be portable. */
   constructor(options: MemberOptions) {
-    // Node.js unloads an addon with the last thread that uses it, but LevelDB's compaction thread never ends.
-    requireDependency('classic-level/binding.js')
     const { port1: port, port2: threadPort } = new MessageChannel()
     const { port1: answers, port2: threadAnswers } = new MessageChannel()
     const memory = new SharedArrayBuffer(linkMemoryBytes)

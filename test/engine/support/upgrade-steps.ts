@@ -7,8 +7,8 @@
 import { AsyncLocalStorage } from 'node:async_hooks'
 import fs from 'node:fs'
 import { syncBuiltinESMExports } from 'node:module'
-import { ClassicLevel } from 'classic-level'
 import { DataDirectory } from '../../../src/engine/storage/directory/data-directory.js'
+import { Level } from '../../../src/engine/storage/leveldb/level.js'
 import { type OnUpgrade, openLocal } from '../../../src/index.js'
 
 export type Kind = 'node' | 'local'
@@ -30,13 +30,12 @@ for (const name of ['copyFile', 'rename', 'rm', 'rmdir', 'writeFile']) intercept
 intercept(fs.promises, 'open', ([, flags]) => flags === 'w')
 intercept(fs, 'write')
 syncBuiltinESMExports()
-const batch = ClassicLevel.prototype.batch as AnyFunction
-Reflect.set(ClassicLevel.prototype, 'batch', function (this: unknown, ...parameters: unknown[]) {
-  const result = batch.apply(this, parameters) as object
-  if (parameters.length === 0) intercept(result, 'write')
+const { batch } = Level.prototype
+Level.prototype.batch = function () {
+  const result = batch.call(this)
+  intercept(result, 'write')
   return result
-})
-intercept(ClassicLevel.prototype, 'batch', (parameters) => parameters.length > 0)
+}
 
 /** Opens and closes a data directory, which upgrades it. A node's replicas are not started. */
 export async function openAndClose(location: string, kind: Kind, onUpgrade: OnUpgrade = () => {}): Promise<void> {

@@ -82,6 +82,8 @@ export class DataDirectory {
   state: Database
   /** The old data that was set aside and still existed when the directory was opened, oldest first. */
   readonly setAside: readonly SetAsideData[]
+  /** Absent if the databases are not LevelDBs. */
+  readonly leveldb: OwnedDirectory['leveldb']
   readonly #directory: OwnedDirectory
   readonly #reopenState: Parts['reopenState']
   /** The metadata writes in flight, for which `close` waits. */
@@ -94,6 +96,7 @@ export class DataDirectory {
     this.raftLog = raftLog
     this.state = state
     this.setAside = setAside
+    this.leveldb = directory.leveldb
     this.#reopenState = reopenState
   }
 

@@ -19,6 +19,7 @@ import { join, resolve } from 'node:path'
 import { CorruptionError, InvalidArgumentError, messageOf, QuorateError, RefusedError } from '../../../base/errors.js'
 import { orUndefined, refuseReservedPath, storeEntries } from '../../../base/owned-paths.js'
 import { systemRuntime } from '../../../base/runtime.js'
+import { type LevelDbBuild, loadBinding } from '../leveldb/binding.js'
 import { removeCheckpoint } from '../leveldb/checkpoint.js'
 import { disableCorruptBlocks } from '../leveldb/corruption/before-open.js'
 import { verifyFiles } from '../leveldb/corruption/verify-files.js'
@@ -40,6 +41,8 @@ export interface OwnedDirectory {
   /** The real, absolute path. With a custom `openDatabase` it is the location as passed. */
   readonly location: string
   readonly openDatabase: OpenDatabase
+  /** Absent with a custom `openDatabase`. */
+  readonly leveldb?: LevelDbBuild
   /** Releases the lock. The directory's databases must be closed first. */
   close(): Promise<void>
 }
@@ -80,6 +83,7 @@ export async function openDirectory({
   if (openDatabase !== undefined) return { location, openDatabase, close: async () => {} }
   const directory = lockDirectory(location, lock)
   try {
+    const { leveldb } = await loadBinding()
     // Remove the checkpoints that a crash left behind.
     await removeCheckpoint(join(directory.location, checkpointsDirectory))
     if (kind === directoryKinds.node) {
@@ -87,7 +91,7 @@ export async function openDirectory({
       await examineTables(directory.location)
     }
     await upgradeDirectory(directory.location, kind, onUpgrade, (found) => checkIdentity?.(found, directory.location))
-    return directory
+    return { ...directory, leveldb }
   } catch (error) {
     await directory.close()
     throw toOpenError(directory.location, error)

@@ -10,10 +10,9 @@
  * 2. Memory use is limited regardless of the database's size: one batch is written while the next is read.
  * 3. The copy yields to the event loop after each page.
  */
-import { ClassicLevel } from 'classic-level'
 import { checkBeforeOpen } from '../leveldb/corruption/before-open.js'
-import type { DatabaseIterator } from '../leveldb/database.js'
-import { openLevel, toReadError } from '../leveldb/open-level.js'
+import { Level, type LevelIterator } from '../leveldb/level.js'
+import { openLevel, toOpenError, toReadError } from '../leveldb/open-level.js'
 import { identityKey } from './format-version.js'
 
 export const cacheBytes = 8 * 1024 * 1024
@@ -26,38 +25,27 @@ const batchBytes = 1024 * 1024
 /** Sorts after every key of a group and of a node's own records. */
 const afterAllKeys = Buffer.alloc(16, 0xff)
 
-type Level = ClassicLevel<Uint8Array, Uint8Array>
 type Page = [Uint8Array, Uint8Array][]
 
 export class MigrationSource {
   readonly #location: string
   readonly #level: Level
-  readonly #records: DatabaseIterator
+  readonly #records: LevelIterator
   /** The next page, if it has already been read. */
   #nextPage: Page | null = null
 
   private constructor(location: string, level: Level) {
     this.#location = location
     this.#level = level
-    this.#records = level.iterator({ fillCache: false, highWaterMarkBytes: pageBytes })
+    this.#records = level.iterator({ highWaterMarkBytes: pageBytes })
   }
 
   /** Opens an existing database. Rejects with the same errors as `openLevel`. */
   static async open(location: string): Promise<MigrationSource> {
     await checkBeforeOpen(location)
-    const level: Level = new ClassicLevel(location, {
-      keyEncoding: 'buffer',
-      valueEncoding: 'buffer',
-      cacheSize: cacheBytes,
-      writeBufferSize: writeBufferBytes,
-    })
-    try {
-      await level.open()
-    } catch (error) {
-      // Let `openLevel` fail too, so that the error is the same as for any other open.
-      await (await openLevel(location, { cacheBytes, writeBufferBytes })).close()
-      throw error
-    }
+    const level = await Level.open(location, { cacheSize: cacheBytes, writeBufferSize: writeBufferBytes }).catch(
+      (cause: unknown) => Promise.reject(toOpenError(location, cause)),
+    )
     return new MigrationSource(location, level)
   }
 
@@ -120,8 +108,7 @@ export class MigrationSource {
     }
   }
 
-  async close(): Promise<void> {
-    await this.#records.close()
-    await this.#level.close()
+  close(): Promise<void> {
+    return this.#level.close()
   }
 }

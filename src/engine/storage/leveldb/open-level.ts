@@ -1,9 +1,8 @@
 /**
- * Opens a real LevelDB (classic-level) as a `Database`, behind the read-write lock. It also converts LevelDB's errors
+ * Opens a real LevelDB as a `Database`, behind the read-write lock. It also converts LevelDB's errors
  * to QuorateErrors that name the directory.
  */
 import { statfs } from 'node:fs/promises'
-import { ClassicLevel } from 'classic-level'
 import { CorruptionError, isError, messageOf, QuorateError, RefusedError } from '../../../base/errors.js'
 import { createCheckpoint, removeCheckpoint } from './checkpoint.js'
 import { checkBeforeOpen } from './corruption/before-open.js'
@@ -13,10 +12,11 @@ import { CorruptFileError } from './database.js'
 import { createPrivateDirectory, syncWithAncestors } from './directories.js'
 import { withFullSync } from './full-sync.js'
 import { absorbJournal } from './legacy-journal.js'
+import { Level } from './level.js'
 import { iterateLevel } from './level-iterator.js'
 import { withReadWriteLock } from './locked-database.js'
 
-/** Four times the default, so that the 1,000 tables that LevelDB keeps open and mapped hold 8 GiB. */
+/** Four times the default, so that the 1,000 tables that LevelDB keeps open hold 8 GiB. */
 const maxTableBytes = 8 * 1024 * 1024
 
 /** A checkpoint is read once, sequentially. The large write buffer lets its log files become one table on opening. */
@@ -50,21 +50,13 @@ export const openLevel: OpenDatabase = async (location, options) => {
 }
 
 async function openUnlocked(location: string, options: DatabaseOptions): Promise<UnlockedDatabase> {
-  const level = new ClassicLevel<Uint8Array, Uint8Array>(location, {
-    keyEncoding: 'buffer',
-    valueEncoding: 'buffer',
-    // classic-level keeps only the low 32 bits, so 4 GiB would mean no cache.
+  const level = await Level.open(location, {
+    // The addon keeps only the low 32 bits, so 4 GiB would mean no cache.
     cacheSize: Math.min(options.cacheBytes, 2 ** 32 - 1),
     writeBufferSize: options.writeBufferBytes,
     maxOpenFiles: options.maxOpenFiles ?? 1000,
     maxFileSize: maxTableBytes,
-    compression: true,
-  })
-  try {
-    await level.open()
-  } catch (cause) {
-    throw toOpenError(location, cause)
-  }
+  }).catch((cause: unknown) => Promise.reject(toOpenError(location, cause)))
   // The write buffer holds everything that the log files do, so converting it to a table replaces a corrupt log file.
   const replaceLogs = () => level.compactRange(new Uint8Array(0), new Uint8Array(0))
   return {
@@ -121,10 +113,9 @@ async function openUnlocked(location: string, options: DatabaseOptions): Promise
   }
 }
 
-function toOpenError(location: string, cause: unknown): QuorateError {
-  const inner = isError(cause) && isError(cause.cause) ? cause.cause : cause
-  const code = (inner as { code?: unknown }).code
-  const text = messageOf(inner)
+export function toOpenError(location: string, cause: unknown): QuorateError {
+  const { code } = cause as { code?: unknown }
+  const text = messageOf(cause)
   if (code === 'LEVEL_LOCKED')
     return new RefusedError(
       'FOLDER_IN_USE',

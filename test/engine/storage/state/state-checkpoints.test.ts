@@ -2,9 +2,9 @@
 import { mkdir, readdir } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect } from 'chai'
-import { ClassicLevel } from 'classic-level'
 import { systemRuntime } from '../../../../src/base/runtime.js'
 import type { Database } from '../../../../src/engine/storage/leveldb/database.js'
+import { Level } from '../../../../src/engine/storage/leveldb/level.js'
 import { openLevel } from '../../../../src/engine/storage/leveldb/open-level.js'
 import { StateCheckpoints } from '../../../../src/engine/storage/state/state-checkpoints.js'
 import { failureOf } from '../../../support/conditions.js'
@@ -157,10 +157,10 @@ describe('StateCheckpoints', () => {
 
   it('deletes a checkpoint that cannot be opened', () =>
     withCheckpoints(async (fixture) => {
-      const { open } = ClassicLevel.prototype
-      ClassicLevel.prototype.open = () => Promise.reject(new Error('no room'))
+      const { open } = Level
+      Level.open = () => Promise.reject(new Error('no room'))
       const failure = await failureOf(fixture.use())
-      ClassicLevel.prototype.open = open
+      Level.open = open
       expect(failure).to.include({ code: 'OPEN_FAILED' })
       expect(await fixture.directories()).to.deep.equal([])
     }))

@@ -1,0 +1,119 @@
+/**
+ * What quorate changes in the source of classic-level before it compiles it. docs/internals/leveldb.md has the
+ * measurements behind each change.
+ *
+ * Invariants:
+ * 1. No change affects the format of a file, so the stock binary can take this one's place at any start.
+ * 2. Each `find` occurs exactly once in its file. The build fails otherwise, so a new classic-level cannot drop a change.
+ */
+
+export const leveldb = 'deps/leveldb/leveldb-1.20'
+
+/** @type {{ file: string, find: string, replace: string }[]} */
+export const changes = [
+  // Verify every block that is read: data, indexes and filters, for reads and for compactions. `paranoid_checks` would
+  // do part of this, but would also refuse to open a database whose last write was torn by a power failure.
+  {
+    file: `${leveldb}/table/format.cc`,
+    find: 'if (options.verify_checksums) {',
+    replace: '{',
+  },
+  // The footer has no checksum. A damaged size in it would be allocated, and a failed allocation aborts the process.
+  {
+    file: `${leveldb}/table/table.cc`,
+    find: '  // Read the index block\n',
+    replace: `  if (footer.index_handle().size() > size || footer.metaindex_handle().size() > size) {
+    return Status::Corruption("the footer of a table names a block that is larger than the table");
+  }
+`,
+  },
+  // Do not map tables into memory. A mapped block can change after it was verified, an unreadable sector raises SIGBUS,
+  // and a page fault reads hundreds of kilobytes for one block.
+  {
+    file: `${leveldb}/util/env_posix.cc`,
+    find: 'mmap_limit = sizeof(void*) >= 8 ? 1000 : 0;',
+    replace: 'mmap_limit = 0;',
+  },
+  // A get never triggers a compaction. Its Bloom filters make passing through a table cheap, and every put makes a get,
+  // so LevelDB's rule would merge each new table down to the last level.
+  {
+    file: `${leveldb}/db/db_impl.cc`,
+    find: 'if (have_stat_update && current->UpdateStats(stats)) {',
+    replace: 'if (false) {',
+  },
+  // Iterators still trigger compactions by the bytes that they pass. A deleted key counts as a whole block, so that the
+  // front of a queue is compacted once stepping over it has cost about as much as the compaction.
+  {
+    file: `${leveldb}/db/db_iter.cc`,
+    find: '  bytes_counter_ -= n;\n',
+    replace: '  bytes_counter_ -= k.size() >= 8 && ExtractValueType(k) == kTypeDeletion ? n + 4096 : n;\n',
+  },
+  // Level 1 holds as much as level 0 does before it is compacted. At 10 MiB, everything would pass straight through it.
+  {
+    file: `${leveldb}/db/version_set.cc`,
+    find: 'double result = 10. * 1048576.0;',
+    replace: 'double result = std::max(10. * 1048576.0, 1. * config::kL0_CompactionTrigger * options->write_buffer_size);',
+  },
+  // Write a table with one system call for each 64 KiB instead of one for each block. It is synced before it is used.
+  {
+    file: `${leveldb}/table/table_builder.cc`,
+    find: '    r->status = r->file->Flush();\n',
+    replace: '',
+  },
+  {
+    file: `${leveldb}/util/env_posix.cc`,
+    find: `  PosixWritableFile(const std::string& fname, FILE* f)
+      : filename_(fname), file_(f) { }`,
+    replace: `  char buffer_[65536];
+  PosixWritableFile(const std::string& fname, FILE* f)
+      : filename_(fname), file_(f) { setvbuf(f, buffer_, _IOFBF, sizeof(buffer_)); }`,
+  },
+  // An iterator returns its entries in one buffer, because creating two buffers for each costs more than reading it. An
+  // entry is the sizes of its key and its value, as 32-bit little-endian integers, and then their bytes.
+  {
+    file: 'binding.cc',
+    find: '  std::vector<Entry> cache_;\n',
+    replace: `  struct {
+    std::string bytes;
+    size_t count;
+    void clear () { bytes.clear(); count = 0; }
+    void reserve (size_t) { bytes.reserve(16384); }
+    size_t size () const { return count; }
+    void emplace_back (const leveldb::Slice& key, const leveldb::Slice& value) {
+      for (size_t size : { key.size(), value.size() })
+        for (int shift = 0; shift < 32; shift += 8) bytes.push_back(size >> shift);
+      bytes.append(key.data(), key.size()).append(value.data(), value.size());
+      count++;
+    }
+  } cache_;
+`,
+  },
+  {
+    file: 'binding.cc',
+    find: `    size_t size = iterator_->cache_.size();
+    napi_value jsArray;
+    napi_create_array_with_length(env, size, &jsArray);
+`,
+    replace: `    std::string bytes;
+    bytes.swap(iterator_->cache_.bytes);
+    napi_value jsArray;
+    napi_create_buffer_copy(env, bytes.size(), bytes.data(), NULL, &jsArray);
+#if 0
+`,
+  },
+  {
+    file: 'binding.cc',
+    find: '    // TODO: use state_ internally too',
+    replace: '#endif\n    //',
+  },
+  // Free a batch when it has been written. The garbage collector does not know its size, and may keep it for long.
+  {
+    file: 'binding.cc',
+    find: '    return database_->WriteBatch(options, batch_);\n',
+    replace: `    leveldb::Status status = database_->WriteBatch(options, batch_);
+    delete batch_;
+    batch_ = new leveldb::WriteBatch();
+    return status;
+`,
+  },
+]

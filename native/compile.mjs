@@ -1,0 +1,159 @@
+/**
+ * Compiles quorate's build of classic-level from the installed package's source and `changes.mjs`, into `dist/native`.
+ * It needs only a C++17 compiler: `$CXX` or `c++` for this machine, and `zig` for the binaries that the package ships.
+ *
+ * Invariants:
+ * 1. The installed classic-level is only read, so an application's own use of it is not affected.
+ * 2. A binary appears atomically, and only after a complete build. A running process keeps the one that it has loaded.
+ */
+import { execFile } from 'node:child_process'
+import { createHash } from 'node:crypto'
+import { readFileSync } from 'node:fs'
+import { cp, mkdir, mkdtemp, readFile, rename, rm, writeFile } from 'node:fs/promises'
+import { createRequire } from 'node:module'
+import { availableParallelism, tmpdir } from 'node:os'
+import { dirname, join } from 'node:path'
+import { fileURLToPath } from 'node:url'
+import { promisify } from 'node:util'
+import { changes, leveldb } from './changes.mjs'
+
+/** The binaries in a published package, with zig's names for them. Node.js 20 itself needs glibc 2.28. */
+export const shippedTargets = {
+  'linux-x64': 'x86_64-linux-gnu.2.28',
+  'linux-arm64': 'aarch64-linux-gnu.2.28',
+  'linux-x64-musl': 'x86_64-linux-musl',
+}
+
+const systems = {
+  linux: { define: 'OS_LINUX', snappy: 'linux', link: ['-shared', '-pthread', '-s'] },
+  darwin: { define: 'OS_MACOSX', snappy: 'mac', link: ['-bundle', '-undefined', 'dynamic_lookup'] },
+}
+
+const here = fileURLToPath(new URL('.', import.meta.url))
+const output = join(here, '../dist/native')
+const directoryOf = (name, from) => dirname(createRequire(join(from, 'any.js')).resolve(`${name}/package.json`))
+
+/** The name of this machine's binary. `src/engine/storage/leveldb/binding.ts` looks for the same name. */
+export function hostTarget() {
+  const isMusl = process.platform === 'linux' && readFileSync('/proc/self/maps', 'latin1').includes('/ld-musl-')
+  return `${process.platform}-${process.arch}${isMusl ? '-musl' : ''}`
+}
+
+/**
+ * Compiles a binary, unless it is up to date and `force` is not set, and resolves to its path. Without a `target`, it
+ * uses this machine's compiler. A target of `shippedTargets` is compiled with zig, and runs on older systems too.
+ *
+ * @param {{ target?: string, force?: boolean, signal?: AbortSignal }} options
+ */
+export async function compile({ target, force = false, signal } = {}) {
+  const name = target ?? hostTarget()
+  const system = systems[name.split('-')[0]]
+  if (system === undefined) throw new Error(`LevelDB can be compiled only for Linux and macOS, not for ${name}`)
+  const compiler =
+    target === undefined
+      ? (process.env.CXX?.trim() || 'c++').split(/\s+/)
+      : ['zig', 'c++', '-target', shippedTargets[target]]
+  const original = directoryOf('classic-level', here)
+  const binary = join(output, `${name}.node`)
+  const stampFile = join(output, `${name}.stamp`)
+  const inputs = [join(original, 'package.json'), join(here, 'compile.mjs'), join(here, 'changes.mjs')]
+  const hash = createHash('sha256')
+  for (const path of inputs) hash.update(await readFile(path))
+  const stamp = `${hash.digest('hex')} ${compiler.join(' ')}`
+  // A shipped binary serves this machine too, so only the hash has to match for it.
+  const existing = await readFile(stampFile, 'utf8').catch(() => '')
+  if (!force && existing.startsWith(target === undefined ? stamp.split(' ')[0] : stamp)) return binary
+
+  await mkdir(output, { recursive: true })
+  const work = await mkdtemp(join(tmpdir(), 'quorate-compile-'))
+  const partial = `${binary}.${process.pid}.partial`
+  try {
+    await copyChanged(original, work)
+    const run = (args) => runCompiler(compiler, args, { cwd: work, signal })
+    const objects = await compileSources(await sourcesOf(original, name), flagsFor(system, original), run)
+    await run([...system.link, '-o', partial, ...objects])
+    await writeFile(join(output, 'LICENSES.txt'), await licensesOf(original))
+    await rename(partial, binary)
+    await writeFile(stampFile, stamp)
+    return binary
+  } finally {
+    await rm(partial, { force: true })
+    await rm(work, { recursive: true, force: true })
+  }
+}
+
+async function copyChanged(original, work) {
+  for (const name of ['binding.cc', 'deps']) await cp(join(original, name), join(work, name), { recursive: true })
+  for (const { file, find, replace } of changes) {
+    const parts = (await readFile(join(work, file), 'utf8')).split(find)
+    if (parts.length !== 2) throw new Error(`Expected ${JSON.stringify(find)} once in ${join(original, file)}`)
+    await writeFile(join(work, file), parts.join(replace))
+  }
+}
+
+/** Returns the arguments for each file that classic-level's own build compiles, the longest first. */
+async function sourcesOf(original, target) {
+  const listedIn = async (path) => (await readFile(join(original, path), 'utf8')).match(/(?<=")[^"]+\.cc(?=")/g)
+  const library = [
+    ...(await listedIn('deps/leveldb/leveldb.gyp'))
+      .filter((path) => !/^port-libuv|memenv/.test(path))
+      .map((path) => path.replace('leveldb-<(ldbversion)', leveldb)),
+    ...(await listedIn('deps/snappy/snappy.gyp')).map((path) => `deps/snappy/${path}`),
+  ]
+  // Only this file may use SSE 4.2, because it alone asks the processor first.
+  const hardwareCrc = (path) =>
+    path.endsWith('_sse.cc') && target.includes('-x64') ? ['-msse4.2', '-DLEVELDB_PLATFORM_POSIX_SSE'] : []
+  // The binding keeps its assertions, which check how it is called. LevelDB's own cost time in every comparison.
+  return [['binding.cc'], ...library.map((path) => [path, '-DNDEBUG', ...hardwareCrc(path)])]
+}
+
+function flagsFor(system, original) {
+  const includes = [
+    ...[leveldb, `${leveldb}/include`, `deps/snappy/${system.snappy}`, 'deps/snappy/snappy'],
+    directoryOf('napi-macros', original),
+    join(directoryOf('node-api-headers', here), 'include'),
+  ]
+  const defines = ['LEVELDB_PLATFORM_POSIX', 'SNAPPY', 'HAVE_CONFIG_H', '_FILE_OFFSET_BITS=64', system.define]
+  return [
+    // Hidden symbols cannot be confused with those of the stock binary, if the application loads that too.
+    ...['-std=gnu++17', '-O2', '-w', '-fPIC', '-fvisibility=hidden', '-fno-exceptions', '-fno-rtti'],
+    ...includes.map((path) => `-I${path}`),
+    ...defines.map((name) => `-D${name}`),
+  ]
+}
+
+/** Compiles on all cores, and resolves to the object files. After an error, it waits for the running compilers. */
+async function compileSources(sources, flags, run) {
+  const waiting = [...sources]
+  const lane = async () => {
+    for (let source = waiting.shift(); source !== undefined; source = waiting.shift())
+      await run([...flags, '-c', ...source, '-o', `${source[0]}.o`])
+  }
+  const results = await Promise.allSettled(Array.from({ length: availableParallelism() }, lane))
+  for (const result of results) if (result.status === 'rejected') throw result.reason
+  return sources.map(([path]) => `${path}.o`)
+}
+
+async function runCompiler([program, ...leading], args, options) {
+  try {
+    await promisify(execFile)(program, [...leading, ...args], options)
+  } catch (cause) {
+    options.signal?.throwIfAborted()
+    if (cause.code !== 'ENOENT') throw new Error(`${program} failed: ${cause.stderr || cause.message}`, { cause })
+    const remedy = program === 'zig' ? 'install zig' : 'install g++ or clang, or name another one in CXX'
+    throw new Error(`The compiler "${program}" was not found: ${remedy}`, { cause })
+  }
+}
+
+async function licensesOf(original) {
+  const files = {
+    'classic-level': join(original, 'LICENSE'),
+    LevelDB: join(original, leveldb, 'LICENSE'),
+    Snappy: join(original, 'deps/snappy/snappy/COPYING'),
+    'napi-macros': join(directoryOf('napi-macros', original), 'LICENSE'),
+    'Node-API headers': join(directoryOf('node-api-headers', here), 'LICENSE'),
+  }
+  let text = 'The binaries in this directory contain the following software, changed as in native/changes.mjs.\n'
+  for (const [name, path] of Object.entries(files)) text += `\n===== ${name} =====\n\n${await readFile(path, 'utf8')}`
+  return text
+}

@@ -1,0 +1,19 @@
+/**
+ * Compiles quorate's build of LevelDB (native/compile.mjs) for a checkout or a package.
+ *
+ *     node scripts/native.mjs            for this machine. Without a compiler it only warns, and the stock binary serves.
+ *     node scripts/native.mjs --pack     for all shipped platforms if zig is installed, and otherwise as above
+ *     node scripts/native.mjs --publish  for all shipped platforms, or fails
+ */
+import { spawnSync } from 'node:child_process'
+import { compile, shippedTargets } from '../native/compile.mjs'
+
+const [mode] = process.argv.slice(2)
+
+if (mode === '--publish' || (mode === '--pack' && spawnSync('zig', ['version']).status === 0))
+  for (const target of Object.keys(shippedTargets)) await compile({ target })
+else
+  await compile().then(
+    () => mode === '--pack' && console.error('zig is not installed, so LevelDB was compiled only for this machine'),
+    (error) => console.error(`quorate will use the stock LevelDB, which verifies no checksums. ${error.message}`),
+  )

@@ -1,0 +1,99 @@
+/**
+ * Chooses and loads LevelDB's binary: quorate's own build of classic-level (native/changes.mjs) if the package has one
+ * that runs here, and otherwise the stock one. Both read and write the same files.
+ *
+ * Invariant: a thread makes this choice once, so all its databases share one compaction thread and one table of locks.
+ */
+import { existsSync, readFileSync } from 'node:fs'
+import { fileURLToPath } from 'node:url'
+import { InvalidArgumentError, messageOf, QuorateError } from '../../../base/errors.js'
+import { onDemand } from '../../../base/on-demand.js'
+import { packageFileUrl, requireDependency } from '../../../base/package-files.js'
+
+/**
+ * The binary of LevelDB that stores a node's data. quorate's own build verifies the checksum of every block that it
+ * reads. The `stock` binary of classic-level does not, so a damaged file can cause a wrong read or abort the process.
+ *
+ * @example
+ * ```js
+ * const { leveldb } = node.status()
+ * if (leveldb?.build === 'stock') console.warn(leveldb.reason)
+ * ```
+ */
+export interface LevelDbBuild {
+  /** Which binary runs. */
+  readonly build: 'quorate' | 'stock'
+  /** Present with `stock`: why quorate's build does not run, and what to do about it. */
+  readonly reason?: string
+}
+
+/** A native object: a database, an iterator or a batch. */
+export type Handle = object
+export type Entry = [key: Uint8Array, value: Uint8Array]
+
+/** The functions of classic-level's addon that quorate calls. Its version is pinned, because they are not public. */
+export interface Binding {
+  db_init(): Handle
+  db_open(database: Handle, location: string, options: object): Promise<void>
+  db_close(database: Handle): Promise<void>
+  db_get_sync(database: Handle, flags: number, key: Uint8Array, snapshot: undefined): Uint8Array | undefined
+  db_approximate_size(database: Handle, start: Uint8Array, end: Uint8Array): Promise<number>
+  db_compact_range(database: Handle, start: Uint8Array, end: Uint8Array): Promise<void>
+  iterator_init(database: Handle, state: Uint8Array, options: object, snapshot: undefined): Handle
+  /** quorate's build returns the entries in one buffer. */
+  iterator_nextv(iterator: Handle, count: number): Promise<Entry[] | Buffer>
+  iterator_abort(iterator: Handle): void
+  iterator_close(iterator: Handle): void
+  batch_init(database: Handle): Handle
+  batch_put(batch: Handle, key: Uint8Array, value: Uint8Array): void
+  batch_del(batch: Handle, key: Uint8Array): void
+  batch_write(batch: Handle, options: { sync: boolean }): Promise<void>
+}
+
+interface Loaded {
+  readonly binding: Binding
+  readonly leveldb: LevelDbBuild
+}
+
+// @ts-expect-error The file has no types. It is imported by name, so that bundlers and file tracers find it.
+const importStock = onDemand<{ default: Binding }>(() => import('classic-level/binding.js'))
+
+let loaded: Loaded | undefined
+
+/**
+ * Loads the binary that the environment variable `QUORATE_LEVELDB` names, or else the best one.
+ *
+ * @throws InvalidArgumentError; QuorateError `NOT_INSTALLED`
+ */
+export async function loadBinding(): Promise<Loaded> {
+  if (loaded !== undefined) return loaded
+  const wanted = process.env['QUORATE_LEVELDB'] || undefined
+  if (wanted !== undefined && wanted !== 'quorate' && wanted !== 'stock')
+    throw new InvalidArgumentError(`Expected QUORATE_LEVELDB to be "quorate" or "stock", got "${wanted}"`)
+  const own = wanted === 'stock' ? 'QUORATE_LEVELDB is "stock"' : loadOwn()
+  if (typeof own !== 'string') loaded = { binding: own, leveldb: { build: 'quorate' } }
+  else if (wanted === 'quorate')
+    throw new QuorateError('NOT_INSTALLED', `QUORATE_LEVELDB is "quorate", but ${own}`, false)
+  else loaded = { binding: (await importStock()).default, leveldb: { build: 'stock', reason: own } }
+  return loaded
+}
+
+/** Returns quorate's build, or the reason why it cannot run. */
+function loadOwn(): Binding | string {
+  const target = `${process.platform}-${process.arch}${isMusl() ? '-musl' : ''}`
+  const remedy = process.platform === 'win32' ? '' : '; run "npx quorate compile" and restart'
+  try {
+    const path = fileURLToPath(packageFileUrl(`dist/native/${target}.node`))
+    return existsSync(path) ? requireDependency<Binding>(path) : `quorate has no binary for ${target}${remedy}`
+  } catch (error) {
+    return `quorate's binary for ${target} does not load (${messageOf(error)})${remedy}`
+  }
+}
+
+function isMusl(): boolean {
+  try {
+    return readFileSync('/proc/self/maps', 'latin1').includes('/ld-musl-')
+  } catch {
+    return false
+  }
+}

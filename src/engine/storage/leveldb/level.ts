@@ -1,0 +1,153 @@
+/**
+ * Level is an open LevelDB. It calls classic-level's addon directly, because classic-level's own JavaScript can load
+ * only the stock binary. Errors are the addon's, with codes such as `LEVEL_CORRUPTION`.
+ *
+ * Invariants:
+ * 1. No call reaches the addon once `close` has been called, because it would use freed memory.
+ * 2. An iterator is closed exactly once, never during a read, and before its database. The addon aborts otherwise.
+ */
+import { ClosedError } from '../../../base/errors.js'
+import { type Binding, type Entry, type Handle, loadBinding } from './binding.js'
+import type { DatabaseBatch } from './database.js'
+
+export interface LevelOptions {
+  readonly cacheSize: number
+  readonly writeBufferSize: number
+  readonly maxOpenFiles?: number
+  readonly maxFileSize?: number
+}
+
+export interface IteratorOptions {
+  readonly gte?: Uint8Array
+  readonly lt?: Uint8Array
+  readonly reverse?: boolean
+  readonly limit?: number
+  readonly values?: boolean
+  /** A read stops after the entry that takes it above this many bytes. */
+  readonly highWaterMarkBytes: number
+}
+
+/** An iterator over a snapshot. It allows one read at a time. */
+export interface LevelIterator {
+  /** Reads up to `count` entries. LevelDB's errors are reported only by the read that reaches the end. */
+  nextv(count: number): Promise<Entry[]>
+  /** Ends the iterator early, and rejects if LevelDB has met an error so far. */
+  end(): Promise<void>
+  /** Frees the iterator. No read may be in flight. */
+  close(): void
+}
+
+/** Flags of the addon's `get`: fill the block cache, and return the value as a buffer. */
+const getFlags = 1 | 4
+/** The addon marks the end of an iterator in this byte. It is never read, so all iterators share it. */
+const iteratorState = new Uint8Array(new ArrayBuffer(1))
+
+export class Level {
+  readonly location: string
+  readonly #binding: Binding
+  readonly #handle: Handle
+  /** The open iterators, each with its last read. */
+  readonly #iterators = new Map<Handle, Promise<unknown> | undefined>()
+  #closing: Promise<void> | undefined
+
+  private constructor(location: string, binding: Binding, handle: Handle) {
+    this.location = location
+    this.#binding = binding
+    this.#handle = handle
+  }
+
+  /** Opens the database in an existing directory, and creates it if the directory is empty. */
+  static async open(location: string, options: LevelOptions): Promise<Level> {
+    const { binding } = await loadBinding()
+    const handle = binding.db_init()
+    try {
+      await binding.db_open(handle, location, options)
+    } catch (error) {
+      await binding.db_close(handle)
+      throw error
+    }
+    return new Level(location, binding, handle)
+  }
+
+  get #open(): Binding {
+    if (this.#closing !== undefined) throw new ClosedError(`The database ${this.location} is closed`)
+    return this.#binding
+  }
+
+  getSync(key: Uint8Array): Uint8Array | undefined {
+    return this.#open.db_get_sync(this.#handle, getFlags, key, undefined)
+  }
+
+  /** An option that is present must not be undefined, because the addon would take that for an empty key or for 0. */
+  iterator(options: IteratorOptions): LevelIterator {
+    const all = { keyEncoding: 'buffer', valueEncoding: 'buffer', ...options }
+    const handle = this.#open.iterator_init(this.#handle, iteratorState, all, undefined)
+    this.#iterators.set(handle, undefined)
+    const nextv = (count: number) => {
+      const read = this.#open.iterator_nextv(handle, count)
+      this.#iterators.set(handle, read)
+      return read.then(toEntries)
+    }
+    return {
+      nextv,
+      end: async () => {
+        this.#open.iterator_abort(handle)
+        await nextv(1).catch((error: { code?: unknown }) => error.code === 'LEVEL_ABORTED' || Promise.reject(error))
+      },
+      close: () => this.#closeIterator(handle),
+    }
+  }
+
+  #closeIterator(handle: Handle): void {
+    if (this.#iterators.delete(handle)) this.#binding.iterator_close(handle)
+  }
+
+  batch(): DatabaseBatch {
+    const handle = this.#open.batch_init(this.#handle)
+    let isWritten = false
+    // The thread pool reads the batch while it is written.
+    const unwritten = () => {
+      if (isWritten) throw new ClosedError('The batch has been written')
+      return this.#open
+    }
+    return {
+      put: (key, value) => unwritten().batch_put(handle, key, value),
+      del: (key) => unwritten().batch_del(handle, key),
+      write: async (options) => {
+        const binding = unwritten()
+        isWritten = true
+        await binding.batch_write(handle, options)
+      },
+    }
+  }
+
+  async approximateSize(gte: Uint8Array, lt: Uint8Array): Promise<number> {
+    return this.#open.db_approximate_size(this.#handle, gte, lt)
+  }
+
+  async compactRange(gte: Uint8Array, lt: Uint8Array): Promise<void> {
+    return this.#open.db_compact_range(this.#handle, gte, lt)
+  }
+
+  /** The addon itself waits for the writes and compactions that are in flight. */
+  close(): Promise<void> {
+    this.#closing ??= Promise.allSettled(this.#iterators.values()).then(() => {
+      for (const handle of this.#iterators.keys()) this.#closeIterator(handle)
+      return this.#binding.db_close(this.#handle)
+    })
+    return this.#closing
+  }
+}
+
+/** Splits the buffer of quorate's build (native/changes.mjs) into entries, which are views of it. */
+function toEntries(page: Entry[] | Buffer): Entry[] {
+  if (Array.isArray(page)) return page
+  const entries: Entry[] = []
+  for (let at = 0; at < page.length; ) {
+    const keyEnd = at + 8 + page.readUInt32LE(at)
+    const end = keyEnd + page.readUInt32LE(at + 4)
+    entries.push([page.subarray(at + 8, keyEnd), page.subarray(keyEnd, end)])
+    at = end
+  }
+  return entries
+}
