@@ -52,7 +52,8 @@ export const changes = [
   {
     file: `${leveldb}/db/version_set.cc`,
     find: 'double result = 10. * 1048576.0;',
-    replace: 'double result = std::max(10. * 1048576.0, 1. * config::kL0_CompactionTrigger * options->write_buffer_size);',
+    replace:
+      'double result = std::max(10. * 1048576.0, 1. * config::kL0_CompactionTrigger * options->write_buffer_size);',
   },
   // Write a table with one system call for each 64 KiB instead of one for each block. It is synced before it is used.
   {

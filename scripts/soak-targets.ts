@@ -16,14 +16,14 @@ interface SoakRun {
   readonly seed: number
 }
 
-const damages = 'flip-value,flip-key,flip-key-compact,flip-index,flip-filter,flip-log,delete-table'
+const damages = 'flip-value,flip-key,flip-key-compact,flip-key-kill,flip-index,flip-filter,flip-log,delete-table'
 
 /** The Node.js arguments of each campaign. The seed is appended. */
 const campaigns: Readonly<Record<string, readonly string[]>> = {
   'core-simulator': ['--max-semi-space-size=64', 'dist/scripts/sim.js', '--seeds', '100', '--from'],
   'node-simulator': ['--max-semi-space-size=64', 'dist/scripts/sim.js', '--node', '--seeds', '10', '--from'],
   torture: ['dist/scripts/torture.js', '--rounds', '8', '--seed'],
-  'damage-torture': ['dist/scripts/torture.js', '--rounds', '14', '--only', damages, '--seed'],
+  'damage-torture': ['dist/scripts/torture.js', '--rounds', '16', '--only', damages, '--seed'],
   'job-torture': ['dist/scripts/torture.js', '--jobs', '4', '--seed'],
 }
 

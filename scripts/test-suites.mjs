@@ -34,6 +34,7 @@ const slow = [
   'integration/cluster/address-changes',
   'mapreduce/faults',
   'integration/store/corrupt-state',
+  'integration/store/damaged-bytes',
   'testing/kv-suite',
   'processes/data-directories',
   'mapreduce/record/takeover',

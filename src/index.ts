@@ -33,8 +33,8 @@ export type {
 } from './cluster/recovery.js'
 export type { GroupStatus } from './engine/group-status.js'
 export type { SetAsideData } from './engine/storage/directory/set-aside.js'
-export type { LevelDbBuild } from './engine/storage/leveldb/binding.js'
 export type { OnUpgrade, UpgradeProgress } from './engine/storage/directory/upgrade-progress.js'
+export type { LevelDbBuild } from './engine/storage/leveldb/binding.js'
 export type {
   CorruptFile,
   Database,

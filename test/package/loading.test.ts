@@ -59,7 +59,8 @@ describe('the bundle', function () {
     const files = urls.filter((url) => url.includes('/dist/bundle/')).map((url) => fileURLToPath(url))
     const modules = files.flatMap(modulesIn)
     const found = Object.entries(parts).filter(([, pattern]) => modules.some((module) => pattern.test(module)))
-    const hasLevel = urls.some((url) => url.includes('classic-level')) || addons.some((path) => path.includes('/dist/native/'))
+    const hasLevel =
+      urls.some((url) => url.includes('classic-level')) || addons.some((path) => path.includes('/dist/native/'))
     return { parts: found.map(([name]) => name), files: files.length, modules: modules.length, hasLevel }
   }
 

@@ -208,6 +208,19 @@ describe('the packed package', function () {
         })
     })
 
+  it("runs quorate's build of LevelDB, whose licences it contains, and can compile it again", async () => {
+    const native = join(project, 'node_modules/quorate/dist/native')
+    expect(readFileSync(join(native, 'LICENSES.txt'), 'utf8')).to.include('The LevelDB Authors')
+    const program = `await (await (await import('quorate')).openLocal({ location: 'own-build' })).close()`
+    const open = () =>
+      run([process.execPath, '--input-type=module', '-e', program], project, { QUORATE_LEVELDB: 'quorate' })
+    await open()
+    rmSync(native, { recursive: true })
+    expect(await open().catch(String)).to.include('quorate compile')
+    await run(['npx', 'quorate', 'compile'], project)
+    await open()
+  })
+
   it('is smaller than 2 MB, and has fewer than 1,100 files and directories', () => {
     expect(statSync(tarball).size).to.be.below(2e6)
     expect(readdirSync(join(project, 'node_modules/quorate'), { recursive: true }).length).to.be.below(1100)

@@ -5,6 +5,7 @@
  */
 
 import { expect } from 'chai'
+import { requireOwnBuild } from '../support/leveldb-build.js'
 import { notRun } from '../support/not-run.js'
 import { newSeed } from '../support/seed.js'
 import { sized } from '../support/thorough.js'
@@ -57,9 +58,11 @@ describe('real processes', function () {
     expect(Object.keys(summary.faults)).to.have.members(only)
   })
 
-  it('hazard d5, d6, d10, D2: bits flip in values, keys, index and filter blocks and the log, and a table is deleted: no wrong value is served, and the replicas heal', async () => {
+  it('hazard d5, d6, d10, D2: bits flip in values, keys, index and filter blocks and the log, a table is deleted, and a repair is killed: no answer is wrong, and the replicas heal', async function () {
+    requireOwnBuild(this)
     const summary = await torture({ rounds: damages.length, only: damages, size: 3 })
     expect(Object.keys(summary.faults)).to.have.members(damages)
     expect(summary.damages.foundByRead + summary.damages.foundByCheck).to.be.greaterThan(0)
+    expect(summary.damages.killsDuringRepair).to.be.greaterThan(0)
   })
 })

@@ -106,6 +106,8 @@ describe('the flags of the reference', () => {
 
   it('has a line for each command and flag', () => {
     const lines = [...cases.map(([line]) => line), mapLine, reduceLine, ...serveLines, `run ${sparkFlags.join(' ')}`]
+    // The test of the package runs this command, because it replaces the binary that other tests use.
+    lines.push('compile ')
     const commands = [...sections].filter(([title]) => title.startsWith('quorate '))
     expect(commands).to.not.be.empty
     for (const [title, rows] of commands) {

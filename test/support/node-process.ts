@@ -101,8 +101,6 @@ export class NodeProcess {
    * connections.
    */
   readonly refusals: { readonly kind: Refusal['kind'] | TcpRefusal; readonly detail: string }[] = []
-  /** The signal that ended the last process. Null if it exited by itself. */
-  exitSignal: NodeJS.Signals | null = null
   /** Whether the node of the last start runs on a worker thread. */
   thread = true
   readonly #chooseThread: () => boolean
@@ -164,8 +162,7 @@ export class NodeProcess {
     this.#child = child
     // A write fails if the process has died, which its exit reports.
     child.stdin?.on('error', () => {})
-    child.once('exit', (_code, signal) => {
-      this.exitSignal = signal
+    child.once('exit', () => {
       this.#child = null
       for (const resolveStatus of this.#waitingForStatus.splice(0)) resolveStatus(stoppedStatus(this.id))
     })

@@ -51,12 +51,12 @@ const layerRules: Readonly<Record<string, LayerRule>> = {
   raft: { sources: ['base/codec.ts', 'base/errors.ts', 'base/node-id.ts'], packages: [] },
   snapshot: {
     sources: ['base', 'transport', 'raft'],
-    packages: ['node:', 'classic-level', '@msgpack/msgpack', 'p-queue'],
+    packages: ['node:', '@msgpack/msgpack', 'p-queue'],
   },
   kv: { sources: ['base', 'raft'], packages: ['node:', 'fdb-tuple'] },
   'engine/storage': {
     sources: ['base', 'raft', 'snapshot'],
-    packages: ['node:', 'classic-level', 'abstract-level', 'fs-native-extensions'],
+    packages: ['node:', 'classic-level/binding.js', 'fs-native-extensions'],
   },
   'engine/machine': { sources: ['base', 'raft', 'kv', 'engine/storage'], packages: ['node:'] },
   engine: { sources: ['base', 'transport', 'raft', 'snapshot', 'kv', 'engine'], packages: ['node:', 'p-queue'] },
@@ -128,7 +128,7 @@ const layerRules: Readonly<Record<string, LayerRule>> = {
     packages: ['node:'],
   },
   testing: { sources: belowNode, packages: ['node:', '@msgpack/msgpack'] },
-  node: { sources: belowNode, packages: ['node:', 'classic-level', '@msgpack/msgpack', 'p-queue'] },
+  node: { sources: belowNode, packages: ['node:', '@msgpack/msgpack', 'p-queue'] },
   spark: { sources: ['base', 'mapreduce'], packages: ['node:', 'esbuild'] },
   command: { sources: [...belowNode, 'node', 'queue', 'spark'], packages: ['node:'] },
   'index.ts': { sources: [...belowNode, 'node'], packages: [] },

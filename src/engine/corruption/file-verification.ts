@@ -2,7 +2,7 @@
  * FileVerification verifies all files of a node by their checksums, once per check, and starts their repair.
  *
  * It precedes the digests for two reasons. A corrupt filter or index block can hide a record from `get` while a scan
- * still sees it, and LevelDB may abort the process when it reads a corrupt block.
+ * still sees it, and the stock LevelDB may abort the process when it reads a corrupt block.
  *
  * Invariant: damage is reported with the digest of each group that it affects, even if that replica has been rebuilt by
  * the time its digest is requested.

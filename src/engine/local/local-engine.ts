@@ -80,8 +80,8 @@ export class LocalEngine implements ReplicaSource {
           'WRONG_FOLDER',
           `${location} belongs to a node of a cluster; open it with openNode(), or use another directory`,
         )
-      // With a corrupt index or filter, LevelDB would silently miss the newest version of a key.
-      if (options.openDatabase === undefined) await disableCorruptBlocks(join(location, localDatabaseName), 'indexes')
+      // With a corrupt index or filter, the stock LevelDB would silently miss the newest version of a key.
+      if (directory.leveldb?.build === 'stock') await disableCorruptBlocks(join(location, localDatabaseName), 'indexes')
       database = await openDatabase(join(location, localDatabaseName), {
         cacheBytes: options.cacheBytes,
         writeBufferBytes: 16 * 1024 * 1024,

@@ -22,6 +22,7 @@ import {
 } from '../../engine/support/state-damage.js'
 import { TestCluster } from '../../support/cluster.js'
 import { failureOf, until } from '../../support/conditions.js'
+import { isStock } from '../../support/leveldb-build.js'
 import { releasedBuild } from '../../support/released-build.js'
 import { quickTimers } from '../../support/timers.js'
 
@@ -361,12 +362,19 @@ describe('corrupt records on several replicas', () => {
 })
 
 /** Checks that only the calls that need the key `bad` fail, also if they are sent together with others. */
-async function expectLastCopy({ kv }: Node): Promise<void> {
+async function expectLastCopy({ kv }: Node, isWholeBlock = false): Promise<void> {
   const writes = [kv.put('before', 'value'), kv.put(keyOf(bad), 'value'), kv.put('after', 'value')]
   const [before, write, after] = await Promise.all(writes.map(failureOf))
   const reads = await Promise.all(numbers.map((number) => failureOf(kv.get(keyOf(number)))))
-  expect([before, after, ...reads.toSpliced(bad, 1)].filter(Boolean)).to.deep.equal([])
-  for (const error of [write, reads[bad], await failureOf(keysOf(kv.scan(range)))]) {
+  const unreadable = numbers.filter((number) => reads[number] instanceof CorruptionError)
+  // A block holds five of these values.
+  expect(unreadable)
+    .to.include(bad)
+    .and.have.length(isWholeBlock ? 5 : 1)
+  expect([before, after, ...reads.toSpliced(unreadable[0]!, unreadable.length)].filter(Boolean)).to.deep.equal([])
+  const scanError = await failureOf(keysOf(kv.scan(range)))
+  expect(scanError).to.be.instanceOf(CorruptionError)
+  for (const error of isWholeBlock ? [write, reads[bad]] : [write, reads[bad], scanError]) {
     expect(error)
       .to.be.instanceOf(CorruptionError)
       .and.deep.include({ code: 'CORRUPTION', key: Buffer.from(keyOf(bad)) })
@@ -379,7 +387,7 @@ describe('a corrupt record in the only replica', () => {
     withScene({ size: 1 }, async (scene) => {
       await scene.damage({ n1: inTable(bad) })
       const tables = await listTables(scene.location('n1'))
-      await expectLastCopy(scene.node('n1'))
+      await expectLastCopy(scene.node('n1'), !isStock)
       expect(await failureOf(scene.node('n1').cluster.backup(new PassThrough().resume()))).to.include({
         code: 'CORRUPTION',
       })

@@ -16,6 +16,7 @@ import {
 } from '../../backup/support/damaged-store.js'
 import { failureOf, until } from '../../support/conditions.js'
 import { withTempDirectory } from '../../support/directories.js'
+import { isStock } from '../../support/leveldb-build.js'
 import { keysOf } from '../../support/release-directories.js'
 import { withWarnings } from '../../support/warnings.js'
 
@@ -167,7 +168,7 @@ describe('a corrupt local store', () => {
     })
   })
 
-  it('takes no backup if a corrupt table hides the newest version of a key', () => {
+  it('takes no backup if a corrupt table hides the newest version of a key', async () => {
     const key = 'k'.repeat(20)
     const value = Buffer.from(Array.from({ length: 3000 }, (_, at) => (at * at * 31 + (at >> 4) * 7) % 251))
     const damage = async (location: string) => {
@@ -178,8 +179,8 @@ describe('a corrupt local store', () => {
       }
       changeFile(filesOf(location, /\.ldb$/).at(-1)!, (bytes) => bytes.write('R', bytes.indexOf('QWZX')))
     }
-    return withDamage({ damage }, async (store) => {
-      expectCorruption(await failureOf(store.backup(discard())), '.ldb is corrupt')
-    })
+    const backUp = withDamage({ damage }, async (store) => void (await store.backup(discard())))
+    // The damaged block also holds the applied index, so quorate's build of LevelDB already refuses to open the store.
+    expectCorruption(await failureOf(backUp), isStock ? '.ldb is corrupt' : 'checksum mismatch')
   })
 })

@@ -3,13 +3,11 @@
  * stopped. The node is then made the leader and read from, or only checked.
  *
  * Invariants:
- * 1. No response ever holds a key or a value that nobody wrote.
- * 2. Damage to a key, an index block or a filter block can hide a record until the damage is found, so a response may
- *    be outdated. The load pauses for that time only, and its history must still be linearizable. No other damage may
- *    affect any response.
- * 3. The damage is found by the first complete check at the latest, unless compaction has discarded it by then.
- * 4. Afterwards the node serves the current state of every key.
+ * 1. No damage affects a response or ends a process, although the load continues. That needs quorate's build of LevelDB.
+ * 2. The damage is found by the first complete check at the latest, unless compaction has discarded it by then.
+ * 3. Afterwards the node serves the current state of every key.
  */
+import { existsSync, watch } from 'node:fs'
 import { rm } from 'node:fs/promises'
 import { join } from 'node:path'
 import { messageOf } from '../../../src/base/errors.js'
@@ -34,8 +32,6 @@ import {
 /** LevelDB stores three lengths before the part of a key that is its own, and eight bytes after the key. */
 const keyMarginBytes = 8
 const transferTimeoutMs = 2000
-/** The start after an abort verifies all tables, so LevelDB must not meet the damage again. */
-const maxAborts = 1
 
 interface Damage {
   readonly description: string
@@ -113,40 +109,36 @@ async function startDamaged(victim: NodeProcess): Promise<void> {
   try {
     await victim.start()
   } catch (error) {
-    if (victim.exitSignal === 'SIGABRT') return
     if (!(error instanceof StartFailedError) || error.code !== 'CORRUPTION') throw error
     victim.options = { ...victim.options, rejoinIfCorrupt: true }
     await victim.start()
   }
 }
 
-/** Runs `work`, and restarts the node as a supervisor would if an assertion in LevelDB ends its process. */
-async function supervising({ damages }: FaultContext, victim: NodeProcess, work: () => Promise<void>): Promise<void> {
-  let isDone = false
-  const ended = work().finally(() => {
-    isDone = true
+/** Kills a node when it sets its state database aside, and once more when it has started to continue the repair. */
+async function killDuringRepair({ damages }: FaultContext, victim: NodeProcess): Promise<void> {
+  const setAside = `${stateOf(victim)}.corrupt`
+  let killed: Promise<void> | undefined
+  // Polling could miss a repair, which is short.
+  const watcher = watch(victim.options.location, () => {
+    if (existsSync(setAside)) killed ??= victim.kill()
   })
-  const restart = async () => {
-    for (let aborts = 1; ; aborts++) {
-      await until(() => isDone || !victim.running, 'the repair', Number.POSITIVE_INFINITY)
-      if (isDone) return
-      if (victim.exitSignal !== 'SIGABRT' || aborts > maxAborts)
-        throw new Error(`${victim.id} exited with ${victim.exitSignal} (exit ${aborts} after the damage)`)
-      damages.aborts++
-      await startDamaged(victim)
-    }
-  }
-  await Promise.all([ended, restart()])
+  await until(() => killed !== undefined, `${victim.id} sets its state aside`).finally(() => watcher.close())
+  await killed
+  if (existsSync(setAside)) damages.killsDuringRepair++
+  await victim.start()
+  await victim.kill()
+  if (existsSync(setAside)) damages.killsDuringRepair++
+  await victim.start()
 }
 
 /** Has the damage found by reads or a check, and waits for the repair. */
-async function findAndRepair(context: FaultContext, victim: NodeProcess, damage: Damage, mayHide: boolean) {
-  const { cluster, random, operator, checks, coldKeys, damages } = context
-  if (!mayHide || random.chance(0.5)) {
+async function findAndRepair(context: FaultContext, victim: NodeProcess, damage: Damage, isRead: boolean) {
+  const { cluster, operator, checks, coldKeys, damages } = context
+  if (isRead) {
     await tryToLead(context, victim)
-    const outdated = await coldKeys.findOutdated(operator.kv)
-    if (outdated.length > 0 && !mayHide) throw new Error(outdated[0])
-    damages.outdatedResponses += outdated.length
+    const [outdated] = await coldKeys.findOutdated(operator.kv)
+    if (outdated !== undefined) throw new Error(outdated)
   }
   const isFound = async () => {
     // The response follows all events that the process has sent so far.
@@ -161,36 +153,31 @@ async function findAndRepair(context: FaultContext, victim: NodeProcess, damage:
   await cluster.waitUntilHealthy()
 }
 
-/**
- * `mayHide` says that the damage can hide a record, or abort the process, before it is found. With `isCompacted`, LevelDB
- * copies the damage into a new table before the node starts, so that no block checksum reveals it.
- */
-function damageFault(hazards: string, inflict: Inflict, { mayHide = false, isCompacted = false } = {}): Fault {
+/** With `isCompacted`, LevelDB tries to compact the damaged table before the node starts. */
+function damageFault(hazards: string, inflict: Inflict, { isCompacted = false, isKilled = false } = {}): Fault {
   return {
     hazards,
     needs: 'cold-keys',
-    spoilsCopies: isCompacted,
     async run(context) {
-      const { cluster, load, random, operator, checks, coldKeys } = context
+      const { cluster, random, operator, checks, coldKeys } = context
       const holders = new Set(operator.cluster.groups().flatMap(({ members }) => members))
       const victim = random.pick(cluster.nodes.filter(({ id }) => holders.has(id)))
-      const isRunning = !isCompacted && random.chance(0.5)
+      const isRunning = isKilled || (!isCompacted && random.chance(0.5))
       // Closing flushes the state, and the restart empties the caches.
       await victim.close()
       await writeTables(stateOf(victim))
       if (isRunning) await victim.start()
       let description = 'nothing'
-      const run = async () => {
+      try {
         checks.damagedNode = victim.id
         const damage = await inflict(context, victim)
         description = damage.description
         if (isCompacted) await compactTables(stateOf(victim))
         if (!isRunning) await startDamaged(victim)
-        const repair = () => findAndRepair(context, victim, damage, mayHide)
-        await (mayHide ? supervising(context, victim, repair) : repair())
-      }
-      try {
-        await (mayHide ? load.whilePaused(run) : run())
+        await Promise.all([
+          isKilled && killDuringRepair(context, victim),
+          findAndRepair(context, victim, damage, random.chance(0.75)),
+        ])
         await until(() => tryToLead(context, victim), `${victim.id} leads its groups`)
         const [outdated] = await coldKeys.findOutdated(operator.kv)
         if (outdated !== undefined) throw new Error(`The repair was incomplete: ${outdated}`)
@@ -204,10 +191,11 @@ function damageFault(hazards: string, inflict: Inflict, { mayHide = false, isCom
 
 export const damageFaults = {
   'flip-value': damageFault('d5 D2', flipInValue),
-  'flip-key': damageFault('d5 D2', flipInKey, { mayHide: true }),
-  'flip-key-compact': damageFault('d5 D2', flipInKey, { mayHide: true, isCompacted: true }),
-  'flip-index': damageFault('d5 D2', flipInBlock('index'), { mayHide: true }),
-  'flip-filter': damageFault('d5 D2', flipInBlock('filter'), { mayHide: true }),
+  'flip-key': damageFault('d5 D2', flipInKey),
+  'flip-key-compact': damageFault('d5 D2', flipInKey, { isCompacted: true }),
+  'flip-index': damageFault('d5 D2', flipInBlock('index')),
+  'flip-filter': damageFault('d5 D2', flipInBlock('filter')),
+  'flip-key-kill': damageFault('d5 p1', flipInKey, { isKilled: true }),
   'flip-log': damageFault('d6 D2', flipInLog),
   'delete-table': damageFault('d10 D2', deleteTable),
 } satisfies Record<string, Fault>

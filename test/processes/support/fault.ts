@@ -13,10 +13,8 @@ export interface DamageCounts {
   foundByCheck: number
   /** Removed by compaction before anything depended on them. */
   discarded: number
-  /** The responses that showed a key as missing or in an earlier state before the damage was found. */
-  outdatedResponses: number
-  /** How often an assertion in LevelDB ended the process. */
-  aborts: number
+  /** The kills that left a node's state database set aside, in the middle of its repair. */
+  killsDuringRepair: number
 }
 
 export interface FaultContext {
@@ -37,7 +35,5 @@ export interface Fault {
   readonly hazards: string
   /** What the fault requires: link proxies, a disk that can be filled, syncs that can fail, or data to damage. */
   readonly needs?: 'links' | 'small-disk' | 'sync-faults' | 'cold-keys'
-  /** A backup or a move could copy an outdated record before the check, so neither runs during this fault. */
-  readonly spoilsCopies?: boolean
   run(context: FaultContext): Promise<void>
 }

@@ -5,13 +5,12 @@
  * 1. A target is part of a table that LevelDB's MANIFEST lists, or of a log record that its group still needs.
  * 2. Files are changed in place, so a node that has one open or mapped sees the change.
  */
-import { execFile } from 'node:child_process'
 import { open, readdir, readFile } from 'node:fs/promises'
 import { join } from 'node:path'
-import { promisify } from 'node:util'
 import { ClassicLevel } from 'classic-level'
 import { Reader } from '../../../src/base/codec.js'
 import { tableName } from '../../../src/engine/storage/leveldb/file-names.js'
+import { Level } from '../../../src/engine/storage/leveldb/level.js'
 import { readManifest } from '../../../src/engine/storage/leveldb/manifest.js'
 import { bytesOf, findFrames, isIntact, RecordKind, saltBytes } from '../../../src/engine/storage/log/frames.js'
 import { decodeRunEntries, decodeState, type GroupState } from '../../../src/engine/storage/log/log-records.js'
@@ -46,19 +45,11 @@ export async function writeTables(database: string): Promise<void> {
   await level.close()
 }
 
-/**
- * Compacts a closed LevelDB, which copies damaged records into tables with valid checksums. It runs in a process of its
- * own, because the damage may instead make the compaction fail or abort. The damaged table then stays.
- */
+/** Tries to compact a closed LevelDB. The stock binary would copy damaged records into tables with valid checksums. */
 export async function compactTables(database: string): Promise<void> {
-  const program = `
-    const { ClassicLevel } = await import(${JSON.stringify(import.meta.resolve('classic-level'))})
-    const level = new ClassicLevel(process.argv[1], { keyEncoding: 'buffer' })
-    await level.compactRange(Buffer.of(0), Buffer.of(255))
-    await level.close()`
-  await promisify(execFile)(process.execPath, ['--input-type=module', '--eval', program, database]).catch((error) => {
-    if (error.signal !== 'SIGABRT') throw error
-  })
+  const level = await Level.open(database, { cacheSize: 1 << 20, writeBufferSize: 1 << 20 })
+  await level.compactRange(Buffer.of(0), Buffer.of(255))
+  await level.close()
 }
 
 /** Returns the paths of the tables that make up a LevelDB. */

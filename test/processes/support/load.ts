@@ -61,9 +61,6 @@ export class Load {
   #failure: unknown
   #waits: Wait[] = []
   #watched: Watched[] | null = null
-  /** Settles when the workers may continue. Null while they are not paused. */
-  #paused: Promise<unknown> | null = null
-  readonly #steps = new Set<Promise<void>>()
 
   /**
    * `prefix` separates this load's keys from those of other loads. `describeCluster` provides diagnostics when writes
@@ -113,16 +110,9 @@ export class Load {
   async #loop(step: () => Promise<void>): Promise<void> {
     try {
       while (!this.#stopping) {
-        while (this.#paused !== null) await this.#paused
-        const running = step()
-        this.#steps.add(running)
-        try {
-          await running
-        } catch (error) {
+        await step().catch((error: unknown) => {
           if (!isTransient(error, { idempotent: true })) throw error
-        } finally {
-          this.#steps.delete(running)
-        }
+        })
         await sleep(this.#pauseMs)
       }
     } catch (error) {
@@ -239,16 +229,6 @@ export class Load {
         .filter(({ retMs }) => retMs > sinceMs)
         .reduce((max, { callMs, retMs }) => Math.max(max, retMs - Math.max(callMs, sinceMs)), 0)
     }
-  }
-
-  /** Runs `work` while no worker has an operation in flight. */
-  async whilePaused<T>(work: () => Promise<T>): Promise<T> {
-    const result = Promise.allSettled(this.#steps).then(work)
-    const resume = () => {
-      this.#paused = null
-    }
-    this.#paused = result.then(resume, resume)
-    return result
   }
 
   /** Stops all workers. Rejects with the error that stopped one of them early, if any. */

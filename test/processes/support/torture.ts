@@ -113,7 +113,7 @@ export async function runTorture(options: TortureOptions): Promise<TortureSummar
   const backupCounts = { taken: 0, failed: 0 }
   const moveCounts = { done: 0, failed: 0 }
   const checkCounts: Record<string, number> = {}
-  const damages = { foundByRead: 0, foundByCheck: 0, discarded: 0, outdatedResponses: 0, aborts: 0 }
+  const damages = { foundByRead: 0, foundByCheck: 0, discarded: 0, killsDuringRepair: 0 }
   const starts = { workerThread: 0, callingThread: 0 }
   let done = 0
   const hasChurn = only.some((name) => name in churnFaults)
@@ -169,7 +169,7 @@ export async function runTorture(options: TortureOptions): Promise<TortureSummar
           options.pauseMs,
         )
         const backups =
-          backupEvery !== undefined && done % backupEvery === 0 && !fault.spoilsCopies
+          backupEvery !== undefined && done % backupEvery === 0
             ? new Backups({
                 cluster,
                 load,
@@ -179,7 +179,7 @@ export async function runTorture(options: TortureOptions): Promise<TortureSummar
               })
             : null
         const moves =
-          moveEvery !== undefined && done % moveEvery === 1 && !fault.spoilsCopies
+          moveEvery !== undefined && done % moveEvery === 1
             ? new ShardMoves(clients[1], new SeededRandom(seed, `moves of round ${done}`))
             : null
         const isDamage = fault.needs === 'cold-keys'

@@ -88,7 +88,7 @@ export async function openDirectory({
     await removeCheckpoint(join(directory.location, checkpointsDirectory))
     if (kind === directoryKinds.node) {
       await finishSettingAside(directory.location)
-      await examineTables(directory.location)
+      await examineTables(directory.location, leveldb)
     }
     await upgradeDirectory(directory.location, kind, onUpgrade, (found) => checkIdentity?.(found, directory.location))
     return { ...directory, leveldb }
@@ -197,8 +197,9 @@ const crashLoopMs = 10 * 60_000
 const metadataRange = { gte: Uint8Array.of(0x00), lt: Uint8Array.of(0x01) }
 
 /**
- * Examines the tables of a node's databases before LevelDB opens them. Afterwards would be too late, because LevelDB
- * may start a compaction at once, which aborts the process on some damage and gives other damage a valid checksum.
+ * Examines the tables of a node's databases before LevelDB opens them. Afterwards would be too late, because the
+ * stock binary may start a compaction at once, which aborts the process on some damage and gives other damage a valid
+ * checksum. quorate's build needs no such help with the state.
  *
  * Invariants:
  * 1. A node never starts with corrupt metadata, which has no checksums of its own.
@@ -206,11 +207,12 @@ const metadataRange = { gte: Uint8Array.of(0x00), lt: Uint8Array.of(0x01) }
  *
  * Throws CorruptionError if the metadata is corrupt. Call `markClosed` when the directory is closed.
  */
-async function examineTables(location: string): Promise<void> {
+async function examineTables(location: string, leveldb: LevelDbBuild): Promise<void> {
   const log = join(location, 'log')
   // Opening the database reports a corrupt MANIFEST, and creates one that does not exist yet.
   const corrupt = (await verifyFiles(log, undefined, metadataRange)).find(({ keys }) => keys !== null)
   if (corrupt !== undefined) throw new CorruptionError(`${log} is corrupt: in ${corrupt.file}, ${corrupt.reason}`)
+  if (leveldb.build === 'quorate') return
   const running = join(location, runningFile)
   const lastStart = await stat(running).catch(() => undefined)
   const mayBeCrashLoop = lastStart !== undefined && systemRuntime.wallClockMs() - lastStart.mtimeMs < crashLoopMs

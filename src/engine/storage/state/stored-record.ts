@@ -1,5 +1,6 @@
 /**
- * The checksum of a record in the state database. LevelDB, as classic-level opens it, never verifies its own.
+ * The checksum of a record in the state database. The stock LevelDB never verifies its own, and gives damaged records
+ * valid ones when it compacts them.
  *
  * Invariant: every stored value ends with the CRC-32 of its database key and its preceding bytes, and no value is used
  * before that checksum has been verified. A valid value under the wrong key is therefore detected too.

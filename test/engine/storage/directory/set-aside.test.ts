@@ -11,6 +11,7 @@ import { SeededRandom } from '../../../../src/testing/seeded-random.js'
 import { MemoryNetwork } from '../../../../src/transport/memory.js'
 import { failureOf } from '../../../support/conditions.js'
 import { withTempDirectory } from '../../../support/directories.js'
+import { isStock } from '../../../support/leveldb-build.js'
 import { notRun } from '../../../support/not-run.js'
 import { releases, unpackRelease } from '../../../support/release-directories.js'
 import { newSeed } from '../../../support/seed.js'
@@ -153,7 +154,7 @@ describe('a data directory with corrupt databases', () => {
       })
   })
 
-  it('verifies all blocks of its state only if the last run crashed soon after its start', () =>
+  it('rejects a corrupt block of its state, with the stock LevelDB only after a crash soon after its start', () =>
     withTempDirectory(async (root) => {
       const [location, crashed, later] = ['closed', 'crashed', 'later'].map((name) => join(root, name)) as string[]
       await create(location!)
@@ -161,10 +162,13 @@ describe('a data directory with corrupt databases', () => {
       await withOpen(location!, () => {
         for (const copy of [crashed!, later!]) fs.cpSync(location!, copy, { recursive: true })
       })
-      fs.utimesSync(join(later!, 'state', 'running'), 0, 0)
-      for (const each of [location!, later!])
-        await withOpen(each, ({ state }) => expect(state.getSync(key)).to.have.length(5000))
-      await withOpen(crashed!, ({ state }) => expect(() => state.getSync(key)).to.throw(CorruptionError))
+      if (isStock) fs.utimesSync(join(later!, 'state', 'running'), 0, 0)
+      for (const each of [location!, later!, crashed!])
+        await withOpen(each, ({ state }) =>
+          isStock && each !== crashed
+            ? expect(state.getSync(key)).to.have.length(5000)
+            : expect(() => state.getSync(key)).to.throw(CorruptionError),
+        )
     }))
 })
 

@@ -51,7 +51,7 @@ describe('withFullSync', () => {
     withLevel(async (level, location) => {
       const error = await withFullSync(level, `${location}/missing`, 'darwin').catch((reason) => reason)
       expect(error).to.include({ code: 'ENOENT' })
-      expect(() => level.getSync(key)).to.throw(/not open/)
+      expect(() => level.getSync(key)).to.throw(/is closed/)
     }))
 
   it('leaves the database unchanged on other platforms', () =>

@@ -1,7 +1,7 @@
 /**
  * Prepares a closed LevelDB for opening, because LevelDB 1.20 mishandles several kinds of damage
  * (docs/internals/storage.md). It opens without an error after losing writes from its log files or MANIFEST. In a
- * corrupt table it may miss a key, or fail an assertion that aborts the process.
+ * corrupt table, the stock binary may miss a key, or fail an assertion that aborts the process.
  *
  * Invariants:
  * 1. Nothing that a crash or a power failure can leave behind is refused, provided that every write was synced.
@@ -53,7 +53,7 @@ async function checkLogs(location: string, names: readonly string[]): Promise<vo
 }
 
 /**
- * Makes LevelDB reject the corrupt blocks of a closed database: a read that needs such a block then fails with
+ * Makes the stock LevelDB reject the corrupt blocks of a closed database: a read that needs such a block then fails with
  * CorruptionError, and a corrupt filter is ignored. The scope `indexes` skips the data blocks, which are about 97 % of
  * a table.
  */

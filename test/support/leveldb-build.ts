@@ -1,0 +1,12 @@
+/** Tells tests which binary of LevelDB runs. CI runs the storage tests a second time with `QUORATE_LEVELDB=stock`. */
+import { loadBinding } from '../../src/engine/storage/leveldb/binding.js'
+import { notRun } from './not-run.js'
+
+const { leveldb } = await loadBinding()
+
+export const isStock = leveldb.build === 'stock'
+
+/** Reports the test as not run unless quorate's own build runs. */
+export function requireOwnBuild(context: Mocha.Context): void {
+  if (isStock) notRun(context, `it needs quorate's build of LevelDB, but ${leveldb.reason}`)
+}
