@@ -102,7 +102,7 @@ async function sourcesOf(original, target) {
   ]
   // Only this file may use SSE 4.2, because it alone asks the processor first.
   const hardwareCrc = (path) =>
-    path.endsWith('_sse.cc') && target.includes('-x64') ? ['-msse4.2', '-DLEVELDB_PLATFORM_POSIX_SSE'] : []
+    path.endsWith('_sse.cc') && target.includes('-x64') ? ['-msse4.2', '-mcrc32', '-DLEVELDB_PLATFORM_POSIX_SSE'] : []
   // The binding keeps its assertions, which check how it is called. LevelDB's own cost time in every comparison.
   return [['binding.cc'], ...library.map((path) => [path, '-DNDEBUG', ...hardwareCrc(path)])]
 }
