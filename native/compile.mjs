@@ -35,7 +35,8 @@ const directoryOf = (name, from) => dirname(createRequire(join(from, 'any.js')).
 
 /** The name of this machine's binary. `src/engine/storage/leveldb/binding.ts` looks for the same name. */
 export function hostTarget() {
-  const isMusl = process.platform === 'linux' && readFileSync('/proc/self/maps', 'latin1').includes('/ld-musl-')
+  const isMusl =
+    process.platform === 'linux' && /\/ld-musl-|-linux-musl\/libc\.so/.test(readFileSync('/proc/self/maps', 'latin1'))
   return `${process.platform}-${process.arch}${isMusl ? '-musl' : ''}`
 }
 

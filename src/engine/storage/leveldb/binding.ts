@@ -92,7 +92,7 @@ function loadOwn(): Binding | string {
 
 function isMusl(): boolean {
   try {
-    return readFileSync('/proc/self/maps', 'latin1').includes('/ld-musl-')
+    return /\/ld-musl-|-linux-musl\/libc\.so/.test(readFileSync('/proc/self/maps', 'latin1'))
   } catch {
     return false
   }
