@@ -175,7 +175,7 @@ describe('npx quorate', function () {
     for (const [name, { summary, examples }] of Object.entries(commands)) {
       expect(out).to.include(`${name} `).and.include(summary)
       expect(examples, name).not.to.have.length(0)
-      for (const example of examples) expect(example).to.include(`quorate ${name} `)
+      for (const example of examples) expect(`${example} `).to.include(`quorate ${name} `)
     }
     expect((await quorate('get', '--help')).out).to.include(commands['get']!.examples[0]!)
   })

@@ -15,7 +15,7 @@ const entryPoints = Object.keys(exports).filter((path) => !path.endsWith('.json'
 const notOptions = [
   // Results.
   'ClusterStatus CorruptionError FailedReplica GroupCheck GroupEntry GroupMetrics GroupStatus JobInfo LockInspection',
-  'MeasuredStatus MemberMetrics MoveReport NodeEntry NodeStatus Operation ReplicaCheck ShardInfo TaskError',
+  'LevelDbBuild MeasuredStatus MemberMetrics MoveReport NodeEntry NodeStatus Operation ReplicaCheck ShardInfo TaskError',
   // Interfaces that an adapter implements, and the arguments that it receives.
   'Database DatabaseCopy DatabaseOptions DatabaseRange DatabaseReader Identity KV KvFixture MessengerFace Placement',
   'Transport TransportFixture',

@@ -13,10 +13,10 @@ const entryPoints = Object.keys(exports)
   .filter((path) => path !== './package.json')
   .map((path) => ({ name: `quorate${path.slice(1)}`, file: join(root, exports[path].default) }))
 
-/** The modules that make up each large part. The public functions and the message formats are not among them. */
+/** The modules that make up each large part. The public functions, message formats and addon loader are in none. */
 const parts = {
   client: /^shard\/client\//,
-  storage: /^engine\/(storage\/(leveldb|log)\/|storage\/state\/state-store|machine\/kv-machine)/,
+  storage: /^engine\/(storage\/(leveldb|log)\/(?!binding)|storage\/state\/state-store|machine\/kv-machine)/,
   consensus: /^(engine\/(engine|host|replica)\.|raft\/leader\/)/,
   jobs: /^mapreduce\/(coordinator|formats|plan|record|shuffle|task\/process|worker\/worker)/,
   salvage: /^backup\/salvage\//,

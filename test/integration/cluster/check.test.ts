@@ -55,7 +55,12 @@ describe('cluster.check', () => {
       const location = join(cluster.directory, 'n3')
       // Like the state that a snapshot has replaced, this record is deleted but still in a table.
       const [key, value] = [Buffer.of(0xff), randomBytes(64)]
-      await withLevel(location, (level) => level.put(key, value).then(() => level.del(key)))
+      await withLevel(location, async (level) => {
+        // A scan reads up to the next key. This one fills a block, so that no scan finds the damage before the check.
+        await level.put(Buffer.of(0xfe), randomBytes(5000))
+        await level.put(key, value)
+        await level.del(key)
+      })
       expect(await flipBitInTables(location, value)).to.have.length(1)
       const damaged = await cluster.start('n3')
       await damaged.ready()

@@ -15,7 +15,7 @@ import { packageFileUrl, requireDependency } from '../../../base/package-files.j
  * reads. The `stock` binary of classic-level does not, so a damaged file can cause a wrong read or abort the process.
  *
  * @example
- * ```js
+ * ```ts
  * const { leveldb } = node.status()
  * if (leveldb?.build === 'stock') console.warn(leveldb.reason)
  * ```
