@@ -164,7 +164,8 @@ describe('lab 1: MapReduce', () => {
     const events = job[Symbol.asyncIterator]()
     // Wait until the slow reduce task has started and all others are done.
     await until(async () => (await readdir(directory)).includes('started-reduce-0-1'), 'the slow reduce has begun')
-    for await (const event of events) if (event.type === 'progress' && event.phase === 'reduce' && event.done === 3) break
+    for await (const event of events)
+      if (event.type === 'progress' && event.phase === 'reduce' && event.done === 3) break
     expect(ended).to.equal(false)
     expect(await stat(output).catch(({ code }) => code)).to.equal('ENOENT')
     await writeFile(join(directory, 'gate-reduce-0'), '')
