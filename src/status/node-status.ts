@@ -96,7 +96,7 @@ export interface NodeStatus {
   readonly corruption?: CorruptionCounts
   /** The set-aside data that is still on disk, oldest first. Absent for a client. */
   readonly setAside?: readonly SetAsideData[]
-  /** The binary of LevelDB that this node runs. Absent for a client, and for nodes up to 0.2.0, which run the stock one. */
+  /** This node's binary of LevelDB. Absent for a client, and for nodes up to 0.2.0, which run the stock one. */
   readonly leveldb?: LevelDbBuild
   /** The cluster's replica checks, as far as this node knows. Absent for a client, which can use `clusterStatus`. */
   readonly checks?: CheckStatus

@@ -53,7 +53,7 @@ async function checkLogs(location: string, names: readonly string[]): Promise<vo
 }
 
 /**
- * Makes the stock LevelDB reject the corrupt blocks of a closed database: a read that needs such a block then fails with
+ * Makes the stock LevelDB reject the corrupt blocks of a closed database: a read that needs one then fails with
  * CorruptionError, and a corrupt filter is ignored. The scope `indexes` skips the data blocks, which are about 97 % of
  * a table.
  */

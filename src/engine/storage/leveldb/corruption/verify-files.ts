@@ -1,5 +1,5 @@
 /**
- * Verifies the files of a LevelDB by LevelDB's own checksums, which the stock binary never does. This finds damage that no
+ * Verifies the files of a LevelDB by its own checksums, which the stock binary never does. This finds damage that no
  * iterator shows: a corrupt filter or index makes a point read miss a key, or return an older version of it.
  *
  * Invariants:
