@@ -6,7 +6,8 @@
  * Invariants:
  * 1. Incoming data never causes an exception, except the one that notifies the transport of an invalid frame.
  * 2. From another cluster only refusals are delivered, and a refusal is never refused in return.
- * 3. Frames without a cluster id (from a node that has not joined yet) reach only the open methods.
+ * 3. Frames without a cluster id (from a node that has not joined yet) reach only the open methods. Such a node sends
+ *    no one-way messages, which its peers would report as refused.
  * 4. Every queue has a limit, and whatever exceeds it is counted.
  * 5. An address locates a node but does not identify it. Every response (a reply, an acknowledgement, a refusal) names
  *    what it responds to, because it may arrive from an address other than the one that was sent to.
@@ -199,7 +200,7 @@ export class Messenger implements MessengerFace {
   }
 
   send(to: Address, channel: Channel, body: Uint8Array): void {
-    if (this.#state !== 'open') {
+    if (this.#state !== 'open' || !this.#policy.hasJoined) {
       this.counters.messagesDropped++
       return
     }

@@ -97,6 +97,8 @@ export class PeerTraffic {
   }
 
   setHeader(header: Buffer): void {
+    // Otherwise later messages could join an open frame, which has the old header.
+    this.flush()
     this.#header = header
     for (const peer of this.#peers.values()) {
       peer.builder.header = header

@@ -142,17 +142,35 @@ describe('Messenger: clusters', () => {
       code: 'UNAVAILABLE',
       retryable: true,
     })
-    stranger.messenger.send('member', Channel.raft, nothing)
-    stranger.messenger.send('member', Channel.raft, pattern(50_000))
-    for (let channel = 16; channel < 256; channel++) stranger.messenger.send('member', channel as Channel, nothing)
+    // A Messenger would not send these. Those of earlier releases do.
+    const builder = new FrameBuilder(encodeHeader(unknownClusterId, 'node-stranger', 1), 10_000)
+    for (let channel = 16; channel < 256; channel++) builder.begin(channel, 0)
+    builder.begin(SystemChannel.chunk, 0)
+    stranger.transport.send('member', builder.seal())
     for (const size of [0, 50_000]) member.messenger.send('stranger', Channel.raft, pattern(size))
     await world.runtime.advance(1000)
     expect(delivered).to.equal(0)
-    expect(member.messenger.counters.notOpen).to.be.above(2)
+    expect(member.messenger.counters.notOpen).to.be.at.least(241)
     // A node without a cluster serves no requests from members, not even for open methods.
     expect(
       (await world.failure(member.messenger.request('stranger', 'describe', nothing, { timeoutMs: 500 }))).code,
     ).to.equal('TIMEOUT')
+  })
+
+  it('a node causes no refusals with the messages that it sends just before and after it joins', async () => {
+    const world = new World()
+    const member = await world.node('member', { openMethods: ['describe'] })
+    const stranger = await world.node('stranger', { clusterId: unknownClusterId })
+    const delivered: number[] = []
+    member.messenger.handle('describe', () => nothing)
+    member.messenger.onMessage(Channel.kvRequest, (_, body) => delivered.push(body[0]!))
+    stranger.messenger.send('member', Channel.kvRequest, Uint8Array.of(1))
+    // This leaves a frame open.
+    const described = stranger.messenger.request('member', 'describe', nothing, { timeoutMs: 500 }).catch(() => {})
+    stranger.messenger.setClusterId(clusterId)
+    stranger.messenger.send('member', Channel.kvRequest, Uint8Array.of(2))
+    await world.runtime.settle(described)
+    expect([delivered, member.refusals]).to.deep.equal([[2], []])
   })
 
   it('a node becomes a full peer once it learns the cluster id', async () => {
