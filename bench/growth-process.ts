@@ -1,8 +1,11 @@
 /** Runs one scenario of the `--growth` table at one size, in its own process. It handles one command, `measure`. */
+import { execFileSync } from 'node:child_process'
+import { randomBytes } from 'node:crypto'
 import { readFileSync } from 'node:fs'
 import { mkdir, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
-import { performance } from 'node:perf_hooks'
+import { monitorEventLoopDelay, performance } from 'node:perf_hooks'
+import { setImmediate as nextTick } from 'node:timers/promises'
 import { fromFiles, type LocalStore, openLocal, openNode, toArray } from 'quorate'
 import { tcp } from 'quorate/transport/tcp'
 import { childArgument, serve } from '../scripts/child.js'
@@ -89,6 +92,23 @@ const scenarios: Record<ScenarioName, () => Promise<Figures>> = {
       await using _ = await openStore()
     })
     return { 'a put, ms': putMs, 'counting the keys, ms': countMs, 'opening and closing the store, ms': openMs }
+  },
+
+  async cold() {
+    const written = await openStore()
+    const put = (number: number) => ({ put: name(scatteredIndex(size, number)), value: randomBytes(1000) })
+    for (let from = 0; from < size; from += 500)
+      await written.kv.batch(Array.from({ length: 500 }, (_, at) => put(from + at)))
+    await written.close()
+    await using store = await openStore()
+    // GNU dd drops a file from the page cache with these arguments.
+    const drop = ['dd', 'if={}', 'iflag=nocache', 'count=0', 'status=none']
+    execFileSync('find', [directory, '-name', '*.ldb', '-ignore_readdir_race', '-exec', ...drop, ';'])
+    const delay = monitorEventLoopDelay({ resolution: 1 })
+    delay.enable()
+    const read = () => median(50, () => store.kv.get(name(Math.floor(Math.random() * size))).then(nextTick))
+    const getsMs = await timed(() => Promise.all(Array.from({ length: 64 }, read)))
+    return { '3,200 gets by 64 callers, ms': getsMs, 'longest stall of the engine, ms': delay.max / 1e6 }
   },
 
   async queue() {

@@ -31,6 +31,7 @@ export interface GrowthRow {
 
 const scenarios: Record<GrowthName, Scenario> = {
   keys: { what: 'keys in a store', typicalSize: 5000, measure: inProcess('keys') },
+  cold: { what: 'values of 1 KB that are not in the page cache', typicalSize: 5000, measure: inProcess('cold') },
   queue: { what: 'keys used as a queue, 90 % of them deleted', typicalSize: 5000, measure: inProcess('queue') },
   expiring: { what: 'keys that expire at the same time', typicalSize: 1000, measure: inProcess('expiring') },
   files: { what: 'small input files of a job', typicalSize: 500, measure: inProcess('files') },

@@ -7,6 +7,7 @@ export type Peer = (typeof peerNames)[number]
 
 export const growthNames = [
   'keys',
+  'cold',
   'queue',
   'expiring',
   'files',
