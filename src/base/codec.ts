@@ -32,7 +32,8 @@ export class Writer {
     return this.#length
   }
 
-  #reserve(bytes: number): void {
+  /** Makes room for this many more bytes. */
+  reserve(bytes: number): void {
     const needed = this.#length + bytes
     if (needed <= this.#buffer.length) return
     const grown = Buffer.allocUnsafe(Math.max(needed, this.#buffer.length * 2))
@@ -41,33 +42,33 @@ export class Writer {
   }
 
   u8(value: number): this {
-    this.#reserve(1)
+    this.reserve(1)
     this.#buffer[this.#length++] = value
     return this
   }
 
   u16(value: number): this {
-    this.#reserve(2)
+    this.reserve(2)
     this.#length = this.#buffer.writeUInt16BE(value, this.#length)
     return this
   }
 
   u32(value: number): this {
-    this.#reserve(4)
+    this.reserve(4)
     this.#length = this.#buffer.writeUInt32BE(value, this.#length)
     return this
   }
 
   /** Writes an unsigned integer up to 2^53-1 in 1 to 8 bytes, with seven bits per byte and the low bits first. */
   varint(value: number): this {
-    this.#reserve(maxVarintBytes)
+    this.reserve(maxVarintBytes)
     this.#length = writeVarint(this.#buffer, this.#length, value)
     return this
   }
 
   /** Writes bytes without a length prefix. */
   raw(bytes: Uint8Array): this {
-    this.#reserve(bytes.length)
+    this.reserve(bytes.length)
     this.#buffer.set(bytes, this.#length)
     this.#length += bytes.length
     return this
@@ -75,7 +76,7 @@ export class Writer {
 
   /** Writes a string with one byte per code unit, without a length prefix. */
   latin1(text: string): this {
-    this.#reserve(text.length)
+    this.reserve(text.length)
     this.#length += this.#buffer.write(text, this.#length, 'latin1')
     return this
   }

@@ -26,7 +26,9 @@ export function admitRequest(
   const head = readRequestHead(reader, from.nodeId)
   const reply: ReplyTo = (status, body) => {
     replyWriter.reset()
-    messenger.send(from.address, Channel.kvReply, replyWriter.varint(head.requestId).u8(status).raw(body).view())
+    replyWriter.varint(head.requestId).u8(status)
+    const reply = typeof body === 'function' ? body(replyWriter) : replyWriter.raw(body)
+    messenger.send(from.address, Channel.kvReply, reply.view())
   }
   const payload = reader.raw(reader.remaining)
   const permissions = from.identity?.rights

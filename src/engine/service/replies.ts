@@ -6,8 +6,10 @@ import type { Refusal } from '../../kv/codec/kv-protocol.js'
 import { encodePartIndexes, ReplyStatus } from '../../kv/codec/kv-protocol.js'
 import type { ServedReplica } from './served-replica.js'
 
-/** Receives one reply. `body` is the payload that follows the status. */
-export type ReplyTo = (status: ReplyStatus, body: Uint8Array) => void
+/** The payload that follows the status of a reply. A large one is written by a function, which saves a buffer. */
+export type ReplyBody = Uint8Array | ((writer: Writer) => Writer)
+/** Receives one reply. */
+export type ReplyTo = (status: ReplyStatus, body: ReplyBody) => void
 
 /** A reply ends when it reaches this size. The client requests the remainder of the read or write again. */
 export const maxReplyBytes = 4 * 1024 * 1024

@@ -10,11 +10,11 @@ import { Reader } from '../../base/codec.js'
 import { CorruptionError } from '../../base/errors.js'
 import {
   Consistency,
-  encodeScanPage,
   ReplyStatus,
   type RequestHead,
   readScanRequest,
   type ScanRequest,
+  writeScanPage,
 } from '../../kv/codec/kv-protocol.js'
 import type { Page } from '../machine/page-content.js'
 import type { UnfinishedRead } from '../machine/page-reader.js'
@@ -98,9 +98,11 @@ export class ScanService {
         } else if ('rest' in found) {
           const rest = request.reverse ? { ...request, lt: found.rest.lt } : { ...request, gte: found.rest.gte }
           this.#readPage(replica, rest, head, reply, appliedIndex)
-        } else if (!isTruncated) reply(ReplyStatus.done, encodeScanPage(found, appliedIndex))
-        else if (found.count > 0) reply(ReplyStatus.done, encodeScanPage({ ...found, more: true }, appliedIndex))
-        else this.#awaitFirstKey(replica, request, reply, retry)
+        } else if (isTruncated && found.count === 0) this.#awaitFirstKey(replica, request, reply, retry)
+        else {
+          const page = isTruncated ? { ...found, more: true } : found
+          reply(ReplyStatus.done, (writer) => writeScanPage(writer, page, appliedIndex))
+        }
         this.#endScan()
       })
       inBackground(replied)

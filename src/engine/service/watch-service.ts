@@ -88,7 +88,7 @@ export class WatchService {
     if (watchList === null) return reply(ReplyStatus.overloaded, emptyBody)
     if (watchList.length < request.length) return reply(ReplyStatus.done, this.#encode(watchList, []))
     this.#polls++
-    const finish = (status: ReplyStatus, body: Uint8Array) => {
+    const finish: ReplyTo = (status, body) => {
       this.#polls--
       reply(status, body)
     }

@@ -268,13 +268,15 @@ export interface ScanPage {
   readonly appliedIndex: number
 }
 
-export function encodeScanPage(
+export function writeScanPage(
+  writer: Writer,
   { entries, count, last, more }: Omit<ScanPage, 'appliedIndex'>,
   appliedIndex: number,
-): Uint8Array {
+): Writer {
   let bytes = 32
   for (const { key, value } of entries) bytes += key.length + value.length + 32
-  const writer = new Writer(bytes)
+  writer.reserve(bytes)
+  writer
     .u8(more ? 1 : 0)
     .varint(count)
     .varint(entries.length)
@@ -283,7 +285,7 @@ export function encodeScanPage(
     writeReadResult(writer, entry)
   }
   if (entries.length < count) writer.bytes(last!)
-  return writer.varint(appliedIndex).view()
+  return writer.varint(appliedIndex)
 }
 
 export function readScanPage(reader: Reader): ScanPage {

@@ -1,5 +1,6 @@
 /** Tests KvClient in simulated time, against a fake cluster whose replies the test scripts. */
 import { expect } from 'chai'
+import { Writer } from '../../../src/base/codec.js'
 import {
   ClosedError,
   ConditionFailedError,
@@ -11,7 +12,7 @@ import {
 } from '../../../src/base/errors.js'
 import type { KvService } from '../../../src/engine/service/kv-service.js'
 import { CommandStatus } from '../../../src/kv/codec/command.js'
-import { Consistency, encodeScanPage, ReplyStatus, RequestKind } from '../../../src/kv/codec/kv-protocol.js'
+import { Consistency, ReplyStatus, RequestKind, writeScanPage } from '../../../src/kv/codec/kv-protocol.js'
 import { encodeWatchPage } from '../../../src/kv/codec/watch-protocol.js'
 import type { WaitOptions } from '../../../src/kv/kv.js'
 import { defaultLimits } from '../../../src/kv/limits.js'
@@ -408,7 +409,7 @@ describe('KvClient', () => {
         fixture.reply(
           request,
           0,
-          encodeScanPage({ entries: [], count: 5, last: Buffer.from(`k${pages}`), more: true }, 1),
+          writeScanPage(new Writer(), { entries: [], count: 5, last: Buffer.from(`k${pages}`), more: true }, 1).view(),
         )
     }
     await fixture.runtime.advance(20)
