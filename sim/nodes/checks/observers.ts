@@ -142,10 +142,10 @@ export function observe(seams: Seams, { checker, current, nodeAt, noteWrite, onR
   // request is in flight.
   const neededBy = new Map<number, number>()
   let needed: number | undefined
-  seams.replace(KvService, 'handle', (handle) => {
+  seams.replace(KvService, 'serve', (serve) => {
     return function (head, payload, reply) {
       needed = head.assent && neededBy.get(head.requestId)
-      handle.call(this, head, payload, reply)
+      serve.call(this, head, payload, reply)
       needed = undefined
     }
   })

@@ -77,17 +77,18 @@ export class KvService {
 
   #receive(from: Sender, body: Uint8Array): void {
     const request = admitRequest(this.#options.messenger, from, new Reader(body))
-    if (request !== null) this.#serve(request.head, request.payload, request.reply)
+    if (request !== null) this.serve(request.head, request.payload, request.reply)
   }
 
   /** Serves a request from this process, and replies immediately or later. It never throws. */
   handle(head: RequestHead, payload: Uint8Array, reply: (status: ReplyStatus, body: Uint8Array) => void): void {
-    this.#serve(head, payload, (status, body) =>
+    this.serve(head, payload, (status, body) =>
       reply(status, typeof body === 'function' ? body(new Writer()).view() : body),
     )
   }
 
-  #serve(head: RequestHead, payload: Uint8Array, reply: ReplyTo): void {
+  /** Serves a request from any process. */
+  serve(head: RequestHead, payload: Uint8Array, reply: ReplyTo): void {
     const { kind, group } = head
     const replica = this.#options.host.replica(group)
     if (replica?.stopped !== false && this.#options.isCorrupt?.(group))
