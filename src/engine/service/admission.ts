@@ -27,8 +27,8 @@ export function admitRequest(
   const reply: ReplyTo = (status, body) => {
     replyWriter.reset()
     replyWriter.varint(head.requestId).u8(status)
-    const reply = typeof body === 'function' ? body(replyWriter) : replyWriter.raw(body)
-    messenger.send(from.address, Channel.kvReply, reply.view())
+    const written = typeof body === 'function' ? body(replyWriter) : replyWriter.raw(body)
+    messenger.send(from.address, Channel.kvReply, written.view())
   }
   const payload = reader.raw(reader.remaining)
   const permissions = from.identity?.rights
