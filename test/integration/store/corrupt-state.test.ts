@@ -28,7 +28,8 @@ import { quickTimers } from '../../support/timers.js'
 
 const count = 60
 const keyOf = (number: number) => `key/${String(number).padStart(2, '0')}`
-const bytesOf = (number: number) => createHash('shake256', { outputLength: 1000 }).update(String(number)).digest()
+/** Exactly four values fill a block of 4 KiB, wherever it begins. With 1,000 bytes, that would depend on their keys. */
+const bytesOf = (number: number) => createHash('shake256', { outputLength: 1100 }).update(String(number)).digest()
 const numbers = Array.from({ length: count }, (_, number) => number)
 const bad = 17
 
@@ -367,10 +368,9 @@ async function expectLastCopy({ kv }: Node, isWholeBlock = false): Promise<void>
   const [before, write, after] = await Promise.all(writes.map(failureOf))
   const reads = await Promise.all(numbers.map((number) => failureOf(kv.get(keyOf(number)))))
   const unreadable = numbers.filter((number) => reads[number] instanceof CorruptionError)
-  // A block holds five of these values.
   expect(unreadable)
     .to.include(bad)
-    .and.have.length(isWholeBlock ? 5 : 1)
+    .and.have.length(isWholeBlock ? 4 : 1)
   expect([before, after, ...reads.toSpliced(unreadable[0]!, unreadable.length)].filter(Boolean)).to.deep.equal([])
   const scanError = await failureOf(keysOf(kv.scan(range)))
   expect(scanError).to.be.instanceOf(CorruptionError)
