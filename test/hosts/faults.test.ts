@@ -102,7 +102,12 @@ describe('a cluster on separate hosts', () => {
       await network.cut(client, leader)
       const stalled = await network.ports(client, leader, 'established')
       await untilRelayed(client, leader)
-      await until(async () => (await network.ports(client, leader, 'syn-sent')).length >= 2, 'two lost probes')
+      // After a slow response, which a busy machine causes at any time, fewer lost probes do not count as an outage.
+      const probes = new Set<number>()
+      await until(async () => {
+        for (const port of await network.ports(client, leader, 'syn-sent')) probes.add(port)
+        return probes.size >= 4
+      }, 'four lost probes')
       await network.dropOnlyPorts(stalled)
       await cluster.untilStatus(client, ({ brokenLinks }) => brokenLinks?.length === 0)
       expect(hasTimedOut(client, leader), 'the silence timeout').to.equal(false)
