@@ -102,7 +102,7 @@ describe('a cluster on separate hosts', () => {
       await network.cut(client, leader)
       const stalled = await network.ports(client, leader, 'established')
       await untilRelayed(client, leader)
-      // After a slow response, which a busy machine causes at any time, fewer lost probes do not count as an outage.
+      // A link that was recently slow must lose four probes to count as an outage, and a busy machine slows any link.
       const probes = new Set<number>()
       await until(async () => {
         for (const port of await network.ports(client, leader, 'syn-sent')) probes.add(port)
