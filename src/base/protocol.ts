@@ -6,7 +6,7 @@
  * |---|---|
  * | 1 | the initial formats |
  * | 2 | the methods with which replicas are compared; transactions over any keys; heartbeats that waive the promise |
- * | 3 | KV requests through a relay |
+ * | 3 | KV requests through a relay; pins |
  *
  * The cluster map records the latest version that each node supports, and the cluster's version, which is the highest
  * that all nodes support. The cluster's version never decreases.
@@ -44,6 +44,9 @@ export const jobProtocolVersion = 2
 
 /** The version from which a member forwards KV requests to a node that their sender cannot reach. */
 export const relayProtocolVersion = 3
+
+/** The version that `kv.snapshot()` needs. */
+export const pinProtocolVersion = 3
 
 /**
  * The request methods that every member serves once it has started. Do not add a method that 0.1.0 lacks:

@@ -47,7 +47,7 @@ export class ReplayedState {
 
   private constructor(store: StateStore) {
     this.store = store
-    this.machine = new KvMachine(store, { historyBytes: 0 })
+    this.machine = new KvMachine(store, { historyBytes: 0, oldVersionBytes: 0 })
   }
 
   /** Opens the state at the checkpoint's index. It needs no closing, and is usable as long as the checkpoint is. */

@@ -82,7 +82,7 @@ export class ReplicaLoader {
     // Register the store before the first `await`, so that the next replica to load counts it when sharing the limits.
     this.#stores.set(group, store)
     const { hardState, terms, lastIndex, base, configurations } = await this.#open(store, group, initialMembers)
-    const machine = new KvMachine(store, { historyBytes: limits.historyBytes })
+    const machine = new KvMachine(store, limits)
     const member = memberId(nodeId, incarnation)
     const core = new RaftCore({
       id: member,

@@ -7,9 +7,9 @@ export interface EngineTuning extends Timers {
   /**
    * The maximum bytes of entries that a leader has in flight to a follower. Default: 8 MiB.
    *
-   * This limit, `maxAppendBytes`, `maxTailBytes`, `maxUncommittedBytes`, `flushBytes`, `historyBytes` and
-   * `compactLogBytes` apply to each group while a node has up to eight groups. With more groups, the limit of a further
-   * group is eight times this value divided by the number of groups.
+   * This limit, `maxAppendBytes`, `maxTailBytes`, `maxUncommittedBytes`, `flushBytes`, `historyBytes`,
+   * `oldVersionBytes` and `compactLogBytes` apply to each group while a node has up to eight groups. With more groups,
+   * the limit of a further group is eight times this value divided by the number of groups.
    */
   readonly maxInflightBytes: number
   /** The maximum bytes of entries in one append request. A larger entry is sent alone. Default: 128 KiB. */
@@ -38,6 +38,11 @@ export interface EngineTuning extends Timers {
   readonly historyBytes: number
   /** How long a shard keeps recording its history after it was last watched, in milliseconds. Default: 24 hours. */
   readonly historyKeepMs: number
+  /**
+   * The bytes of old versions that each group keeps in memory for `kv.snapshot()`. Beyond that, the oldest snapshots
+   * fail with `SNAPSHOT_LOST`. Default: 64 MiB.
+   */
+  readonly oldVersionBytes: number
   /**
    * A shard forgets a client's session after this many milliseconds of log time without a write, and then refuses
    * retries of that client's earlier writes. It must be longer than the timeout of any write. Default: 10 minutes.
@@ -71,6 +76,7 @@ export const defaultTuning: EngineTuning = {
   cacheBytes: 64 * 1024 * 1024,
   historyBytes: 8 * 1024 * 1024,
   historyKeepMs: 24 * 3600_000,
+  oldVersionBytes: 64 * 1024 * 1024,
   sessionTtlMs: 600_000,
   compactLogBytes: 64 * 1024 * 1024,
   compactLogEntries: 1_000_000,
@@ -104,6 +110,7 @@ export function shareLimits(limits: EngineLimits, count: number): EngineLimits {
     maxUncommittedBytes: share(limits.maxUncommittedBytes),
     flushBytes: share(limits.flushBytes),
     historyBytes: share(limits.historyBytes),
+    oldVersionBytes: share(limits.oldVersionBytes),
     compactLogBytes: share(limits.compactLogBytes),
   }
 }

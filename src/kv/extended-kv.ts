@@ -4,6 +4,7 @@
  */
 
 import type { FenceOptions, KeyLike, KeyValue, KV, LifetimeOptions, ValueLike } from './kv.js'
+import type { Snapshot, SnapshotOptions } from './snapshot.js'
 import type { TransactionFunction, TransactionOptions } from './transaction.js'
 
 /**
@@ -100,4 +101,18 @@ export interface ExtendedKV extends KV {
    * })
    */
   transaction<Result>(run: TransactionFunction<Result>, options?: TransactionOptions): Promise<Result>
+  /**
+   * Takes a snapshot: the whole store, or a range, at one point in time during this call. A transaction is in it
+   * completely or not at all. Writes go on while it is open, and the replicas keep what they replace, so close it.
+   *
+   * @throws UnavailableError `TIMEOUT` if a group of the range has no leader, or `SNAPSHOT_LOST` if the snapshot with
+   * the given `id` no longer exists.
+   * @throws RefusedError `WRONG_PROTOCOL` if some nodes run a release without snapshots.
+   *
+   * @example
+   * await using snapshot = await kv.snapshot({ prefix: 'users/' })
+   * await kv.delete('users/ada')
+   * console.log((await snapshot.get('users/ada')) !== undefined) // true
+   */
+  snapshot(options?: SnapshotOptions): Promise<Snapshot>
 }

@@ -4,6 +4,7 @@
  *
  * Invariant: two accesses conflict if one writes a key that the other reads, writes, or covers with a range.
  */
+import { toLatin1 } from '../base/bytes.js'
 
 /** The keys from `gte` up to, but not including, `lt`. A null `lt` means that there is no upper bound. */
 export interface TextRange {
@@ -58,6 +59,18 @@ export function accessOf(reads: readonly string[], writes: readonly string[] = n
 
 export function contains({ gte, lt }: TextRange, name: string): boolean {
   return name >= gte && (lt === null || name < lt)
+}
+
+export const isEmptyRange = ({ gte, lt }: TextRange): boolean => lt !== null && gte >= lt
+
+/** Whether both bounds of `inner` lie within those of `outer`. */
+export function encloses(outer: TextRange, { gte, lt }: TextRange): boolean {
+  const isWithin = (bound: string) => bound >= outer.gte && (outer.lt === null || bound <= outer.lt)
+  return isWithin(gte) && (lt === null ? outer.lt === null : isWithin(lt))
+}
+
+export function textRangeOf({ gte, lt }: { readonly gte: Uint8Array; readonly lt: Uint8Array | null }): TextRange {
+  return { gte: toLatin1(gte), lt: lt && toLatin1(lt) }
 }
 
 export class AccessTable<Holder extends Access> {

@@ -256,8 +256,8 @@ export interface WatchOptions {
   /** Watches only keys less than or equal to this one. */
   readonly lte?: KeyLike | undefined
   /**
-   * Resumes where an earlier watch stopped. Pass the `cursor` of that watch, of a bookmark, or of a CompactedError. The
-   * new range may differ from the earlier one, but must lie within it. Default: start from now.
+   * Resumes where an earlier watch stopped. Pass the `cursor` of that watch, of a bookmark, a snapshot or a
+   * CompactedError. The new range may differ from the earlier one, but must lie within it. Default: start from now.
    */
   readonly cursor?: string | undefined
   /**
@@ -446,7 +446,7 @@ export interface KV {
   get(key: KeyLike, options?: ReadOptions): Promise<KeyValue | undefined>
   /**
    * Reads several keys, and resolves to their entries in the same order, with undefined for an absent key. Each key is
-   * read as by `get`, but not all at the same point in time. To read keys atomically, use `Store.transaction`.
+   * read as by `get`, and only a transaction or a snapshot reads all of them at the same point in time.
    *
    * @example
    * const [ada, bob] = await kv.getMany(['users/ada', 'users/bob'])
@@ -476,7 +476,7 @@ export interface KV {
   /**
    * Iterates over the entries of a range in the byte order of their keys, across all shards. Pages are fetched as the
    * entries are consumed. Each page is a consistent view of the group that it comes from, and is linearizable unless
-   * `consistency` says otherwise. The scan as a whole is not a point-in-time snapshot.
+   * `consistency` says otherwise. The pages of the store's own scan show different points in time; see `snapshot`.
    *
    * @example
    * for await (const { key, value } of kv.scan({ prefix: 'users/', limit: 100 })) console.log(key, value)
@@ -498,7 +498,7 @@ export interface KV {
   values(options?: ScanOptions): AsyncIterable<Uint8Array>
   /**
    * Counts the entries that `scan` would return with these options. The replicas count them, so the entries are not
-   * transferred. Like a scan, the count is not a point-in-time snapshot across shards.
+   * transferred. Outside a snapshot, the count does not show one point in time across shards.
    *
    * @example
    * const users = await kv.count({ prefix: 'users/' })
@@ -605,19 +605,10 @@ export interface KV {
    * ClosedError, or the reason of `signal`.
    *
    * @example
-   * // Mirror a range without missing a change: start the watch before the scan, and skip the events that the scan has
-   * // already seen.
-   * const text = (bytes: Uint8Array) => Buffer.from(bytes).toString()
-   * const watch = kv.watch({ prefix: 'users/', signal })
+   * const watch = kv.watch({ prefix: 'users/' })
    * await watch.ready
-   * const mirror = new Map<string, { value: Uint8Array; revision: number }>()
-   * for await (const entry of kv.scan({ prefix: 'users/' })) mirror.set(text(entry.key), entry)
-   * console.log(`Loaded ${mirror.size} users`)
-   * for await (const event of watch) {
-   *   if (event.type === 'bookmark' || event.revision <= (mirror.get(text(event.key))?.revision ?? 0)) continue
-   *   if (event.type === 'put') mirror.set(text(event.key), event)
-   *   else mirror.delete(text(event.key))
-   * }
+   * await kv.delete('users/ada')
+   * for await (const event of watch) if (event.type === 'delete') break
    */
   watch(options?: WatchOptions): Watch
   /**

@@ -4,7 +4,8 @@
  * A key's tag is the text between its first `{` and the next `}`, unless that text is empty. A key with a tag is hashed
  * by the tag alone, so keys with the same tag are in the same shard. A key without a tag is hashed as a whole.
  */
-import { asBuffer, fnv1a, fnv1aOfLatin1 } from '../base/bytes.js'
+import { asBuffer, fnv1a, fnv1aOfLatin1, fromLatin1 } from '../base/bytes.js'
+import type { TextRange } from './footprint.js'
 
 const openingBrace = 0x7b
 const closingBrace = 0x7d
@@ -81,4 +82,10 @@ export function shardOfRange(gte: Uint8Array, lt: Uint8Array | null, shards: num
     lt?.length === gte.length + 1 && lt[gte.length] === 0 && Buffer.compare(lt.subarray(0, gte.length), gte) === 0
   if (isOneKey) return shardOf(gte, shards)
   return shardOfTag(commonPrefix(gte, lt), shards)
+}
+
+/** Returns the shards that may hold keys of a range. */
+export function shardsOfRange({ gte, lt }: TextRange, shards: number): number[] {
+  const only = shardOfRange(fromLatin1(gte), lt === null ? null : fromLatin1(lt), shards)
+  return only === undefined ? Array.from({ length: shards }, (_, shard) => shard) : [only]
 }

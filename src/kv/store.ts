@@ -9,7 +9,7 @@ export type { ClearOptions, ManyUpdater } from './extended-kv.js'
 
 /**
  * The key-value store of a node, a client or a local store. It has every call of `KV`, and also `transaction`,
- * `view`, `clear`, `touch` and `updateMany`.
+ * `snapshot`, `view`, `clear`, `touch` and `updateMany`.
  */
 export interface Store extends ExtendedKV {
   /**

@@ -3,7 +3,10 @@ import type { FenceOptions, KeyLike, KeyValue, LifetimeOptions, ReadOptions, Sca
 
 /** Options of `kv.transaction()`. `timeoutMs` covers all attempts together. The key of `fence` may be in any shard. */
 export interface TransactionOptions extends FenceOptions {
-  /** Refuses every write of the function with InvalidArgumentError `READ_ONLY`. Default: false. */
+  /**
+   * Refuses every write of the function with InvalidArgumentError `READ_ONLY`. If the function scans or counts, and has
+   * a conflict, it runs again on a snapshot, and delays no writer. Default: false.
+   */
   readonly readOnly?: boolean | undefined
 }
 

@@ -8,12 +8,15 @@
  * 2. A view with indexes sends every write through `IndexedWrites`.
  * 3. A view is immutable. Declaring something returns a new view.
  */
+
 import { isBytes } from '../base/bytes.js'
 import { InvalidArgumentError } from '../base/errors.js'
 import { describe } from '../base/options/messages.js'
 import { callback, list, record, string } from '../base/options/option-kinds.js'
 import { checkArgument, checkOptions, checkSelectors, noOptions, optionTable } from '../base/options/options.js'
+import { runtimeOf } from '../base/runtime.js'
 import { yieldInLoops } from '../base/yielding.js'
+import { checkRangeOptions } from './calls/ranges.js'
 import type { ExtendedKV } from './extended-kv.js'
 import type {
   BatchOperation,
@@ -27,13 +30,17 @@ import type {
   ReadOptions,
   ScanOptions,
   WaitOptions,
+  Watch,
   WatchEvent,
   WatchOptions,
   WriteOptions,
   WriteResult,
 } from './kv.js'
+import type { Snapshot } from './snapshot.js'
+import { OpenSnapshot } from './snapshots/open-snapshot.js'
 import type { Transaction, TransactionOptions } from './transaction.js'
 import { BufferedTransaction } from './transactions/buffered-transaction.js'
+import { Follower, type FollowSource } from './views/follow.js'
 import { ViewFormat } from './views/format.js'
 import { buildIndexes, dropIndex } from './views/index-build.js'
 import { lookupsOf } from './views/index-lookup.js'
@@ -43,6 +50,7 @@ import { readViewPage } from './views/paging.js'
 import { AttemptView } from './views/transaction-view.js'
 import type {
   BuildIndexesOptions,
+  FollowOptions,
   KeyPart,
   KeyParts,
   Page,
@@ -53,6 +61,7 @@ import type {
   ViewClearOptions,
   ViewEntry,
   ViewEvent,
+  ViewFollower,
   ViewIndexes,
   ViewOperation,
   ViewScanOptions,
@@ -63,6 +72,14 @@ import type {
 export type * from './views/types.js'
 
 type ViewPut<Value, Key> = { readonly put: Key; readonly value: Value } & LifetimeOptions
+
+const readCalls = ['get', 'getMany', 'ttlMs', 'scan', 'keys', 'values', 'count', 'page'] as const
+
+/** The reading calls and the indexes of a view, at the time of a snapshot. */
+export type SnapshotView<Value, Key = string, Indexes = unknown> = Pick<
+  View<Value, Key, Indexes>,
+  'indexes' | 'get' | 'getMany' | 'ttlMs' | 'scan' | 'keys' | 'values' | 'count' | 'page'
+>
 
 /**
  * A typed view of the keys with a prefix, created by `kv.view()`.
@@ -223,6 +240,22 @@ export class View<Value, Key = string, Indexes = unknown> {
    */
   within(transaction: Transaction): TransactionView<Value, Key, Indexes> {
     return new AttemptView(BufferedTransaction.of(transaction, this.#kv), this.#format, this.#set)
+  }
+
+  /**
+   * Returns this view at the time of a snapshot, as `snapshot.view(view)` does. Throws InvalidArgumentError if the
+   * snapshot belongs to another store.
+   *
+   * @example
+   * await using snapshot = await kv.snapshot()
+   * const { entries } = await users.at(snapshot).page({ limit: 10 })
+   */
+  at(snapshot: Snapshot): SnapshotView<Value, Key, Indexes> {
+    OpenSnapshot.check(snapshot, this.#kv)
+    const { values, hasParts } = this.#format
+    // The reading calls of a view need only those of its store.
+    const view = new View(snapshot as unknown as ExtendedKV, this.prefix, values, hasParts, this.#set?.declared)
+    return Object.fromEntries([['indexes', view.indexes], ...readCalls.map((name) => [name, view[name].bind(view)])])
   }
 
   /**
@@ -433,6 +466,10 @@ export class View<Value, Key = string, Indexes = unknown> {
         ? this.#format.withPrefix(options)
         : { ...(options as WatchOptions), key: this.#format.keyOf(key) },
     )
+    return this.#decoded(watch)
+  }
+
+  #decoded(watch: Watch): ViewWatch<Value, Key> {
     const events = () => this.#eventsOf(watch as DecodingWatch)
     return {
       ready: watch.ready,
@@ -443,6 +480,37 @@ export class View<Value, Key = string, Indexes = unknown> {
       [Symbol.asyncIterator]: events,
       [Symbol.asyncDispose]: () => watch.close(),
     }
+  }
+
+  /**
+   * Loads the view, one key or a range, and then watches it, with no gap and no duplicate. It delivers `reset`, a `put`
+   * for each existing entry, `loaded`, and then every change. With a `cursor` it delivers only the changes after that.
+   * Whenever the history does not reach back far enough, it starts over with `reset`. It waits through outages.
+   *
+   * It throws like `watch`, except for CompactedError. A load rejects with RefusedError `WRONG_PROTOCOL` if some nodes
+   * run a release without snapshots.
+   *
+   * @example
+   * const names = new Map<string, string>()
+   * for await (const event of users.follow()) {
+   *   if (event.type === 'reset') names.clear()
+   *   if (event.type === 'put') names.set(event.key, event.value.name)
+   *   if (event.type === 'delete') names.delete(event.key)
+   *   if (event.type === 'loaded') break // A service would go on.
+   * }
+   */
+  follow(options: FollowOptions<Key> = noOptions): ViewFollower<Value, Key> {
+    const { key, prefix, gt, gte, lt, lte, bookmarks, cursor, signal } = checkOptions(optionTable.follow, options)
+    checkRangeOptions(options)
+    const only = key === undefined ? undefined : this.#format.keyOf(key)
+    const range = only === undefined ? this.#format.withPrefix({ prefix, gt, gte, lt, lte }) : { gte: only, lte: only }
+    const source: FollowSource<Value, Key> = {
+      runtime: runtimeOf(this.#kv),
+      decode: (entry) => this.#format.decode(entry),
+      snapshot: (signal) => this.#kv.snapshot({ ...range, withCursor: true, signal }),
+      watch: (cursor, signal) => this.#decoded(this.#kv.watch({ ...range, cursor, bookmarks, signal })),
+    }
+    return new Follower(source, cursor, signal)
   }
 
   async *#eventsOf(watch: DecodingWatch): AsyncGenerator<ViewEvent<Value, Key>, void, void> {

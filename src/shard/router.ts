@@ -267,6 +267,11 @@ export class Router implements Ownership {
     return this.#members.get(group) ?? []
   }
 
+  /** Whether a group has left the map. A group that is newer than the map has not. */
+  isRemoved(group: number): boolean {
+    return !this.#members.has(group) && group <= (this.#map.lastGroup ?? 0)
+  }
+
   node(id: NodeId): MapNode | undefined {
     return this.#nodes.get(id)
   }

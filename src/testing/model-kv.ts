@@ -69,12 +69,15 @@ import type {
 } from '../kv/kv.js'
 import { defaultLimits } from '../kv/limits.js'
 import { shardOf } from '../kv/sharding.js'
+import type { Snapshot, SnapshotOptions } from '../kv/snapshot.js'
+import { openSnapshot, type SnapshotContext } from '../kv/snapshots/open-snapshot.js'
 import type { ClearOptions, ManyUpdater, Store } from '../kv/store.js'
 import type { TransactionFunction, TransactionOptions } from '../kv/transaction.js'
 import { runTransaction } from '../kv/transactions/run-transaction.js'
 import { type ValueCodec, View } from '../kv/view.js'
 import { WatchStream } from '../shard/client/watch.js'
 import { WatchHub } from '../shard/client/watch-hub.js'
+import { modelClusterId, modelSnapshots } from './model-snapshots.js'
 import {
   type ModelCondition,
   type ModelLease,
@@ -365,8 +368,24 @@ export class ModelKV implements Store {
       call: (kind, wait, execute) => this.#call(kind, wait, execute),
       resolveExpiry: (requested) => this.#resolveExpiry(requested),
     }
-    const backend = { owner: this, runtime, requestTimeoutMs, limits: this.#options }
+    const backend = { ...this.#snapshotContext, requestTimeoutMs }
     return runTransaction({ ...backend, begin: (remaining) => modelCoordinator(model, remaining) }, run, options)
+  }
+
+  snapshot(options: SnapshotOptions = {}): Promise<Snapshot> {
+    return openSnapshot(this.#snapshotContext, options)
+  }
+
+  get #snapshotContext(): SnapshotContext {
+    const { runtime, network } = this.#options
+    const snapshots = modelSnapshots({
+      store: this.store,
+      network,
+      call: (wait, execute) => this.#call('read', wait, execute),
+      scan: (options, storeOf) => this.#scan(options, storeOf),
+      count: (options, storeOf) => this.#count(options, storeOf),
+    })
+    return { owner: this, runtime, limits: this.#options, snapshots }
   }
 
   touch(key: KeyLike, options: FenceOptions & LifetimeOptions = {}): Promise<boolean> {
@@ -385,11 +404,14 @@ export class ModelKV implements Store {
     return { kv: this, ...this.#options, check: this.#arguments.checkTxn }
   }
 
-  async count(rawOptions: ScanOptions = {}): Promise<number> {
-    const options = checkOptions(optionTable.scan, rawOptions)
+  async count(options: ScanOptions = {}): Promise<number> {
+    return this.#count(checkOptions(optionTable.scan, options), () => this.store)
+  }
+
+  #count(options: ScanOptions, storeOf: () => ModelStore): Promise<number> {
     const limit = limitOf(options)
     const range = toRange(options)
-    return this.#call('read', options, () => this.store.page(range, limit).length)
+    return this.#call('read', options, () => storeOf().page(range, limit).length)
   }
 
   keys(options: ScanOptions = {}): AsyncIterable<Uint8Array> {
@@ -409,7 +431,7 @@ export class ModelKV implements Store {
     }
   }
 
-  async *#scan(rawOptions: ScanOptions): AsyncGenerator<KeyValue> {
+  async *#scan(rawOptions: ScanOptions, storeOf = () => this.store): AsyncGenerator<KeyValue> {
     const options = checkOptions(optionTable.scan, rawOptions)
     const { pageEntries = this.#options.pageEntries } = options
     // Unlike a cluster, the model accepts a fraction.
@@ -418,7 +440,7 @@ export class ModelKV implements Store {
     let range = toRange(options)
     while (remaining > 0) {
       const requested = Math.min(remaining, pageEntries)
-      const page = await this.#call('read', options, () => this.store.page(range, requested))
+      const page = await this.#call('read', options, () => storeOf().page(range, requested))
       for (const entry of page) {
         if (options.signal?.aborted) throw options.signal.reason
         yield options.keysOnly ? { ...entry, value: new Uint8Array(0) } : entry
@@ -433,7 +455,7 @@ export class ModelKV implements Store {
   watch(rawOptions: WatchOptions = {}): Watch {
     const options = checkOptions(optionTable.watch, rawOptions)
     const range = this.#arguments.watchRange(options)
-    return new WatchStream(options, range, this.#watches, { clusterId: () => '0000000000000000', joined: null })
+    return new WatchStream(options, range, this.#watches, { clusterId: () => modelClusterId, joined: null })
   }
 
   /**

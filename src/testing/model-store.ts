@@ -100,6 +100,8 @@ const keptWrites = 10_000
 export class ModelStore {
   /** The active leases, by id. */
   readonly leases = new Map<string, ModelLease>()
+  /** @internal The open snapshots by id, each with the time until which its readers keep it. */
+  readonly snapshots = new Map<string, { copy: ModelStore; timeMs: number; holders: Map<object, number> }>()
   readonly #entries = new Map<string, Entry>()
   /** All keys in sorted order. It is null after a key was added or removed, until the next scan. */
   #sortedKeys: string[] | null = []
@@ -118,6 +120,15 @@ export class ModelStore {
   ) {
     this.#onWrite = options.onWrite
     this.#keptWrites = options.keptWrites ?? keptWrites
+  }
+
+  /** @internal Returns a store with the current entries, which no later write or renewal affects. */
+  copy(): ModelStore {
+    const copy = new ModelStore()
+    copy.#sortedKeys = this.#sortedKeys
+    for (const [id, entry] of this.#entries)
+      copy.#entries.set(id, entry.lifetime ? { ...entry, lifetime: { ...entry.lifetime } } : entry)
+    return copy
   }
 
   #record(write: ModelWrite): void {

@@ -91,11 +91,7 @@ const noExistenceCheck = {
 const storeCall: Refusals = {
   ...noCondition,
   ...refuse(['sublevel'], 'call the method of the sublevel, or use `kv.view(prefix)`', is(null)),
-  ...refuse(
-    ['snapshot'],
-    'the store has no snapshots; `transaction` reads several keys at one point in time',
-    is(null),
-  ),
+  ...refuse(['snapshot'], 'read through the result of `kv.snapshot()` instead', is(null)),
   ...refuse(
     ['keyEncoding', 'valueEncoding', 'encoding', 'format'],
     'choose the encoding with `kv.view(prefix, codec)`',
@@ -286,6 +282,8 @@ const table: { readonly [Call in keyof typeof options]: CallRules } = {
   scan: entry('scan(), keys(), values(), count()', rangeCall),
   viewScan: entry('scan(), keys(), values(), count()', rangeCall),
   watch: entry('watch()', rangeCall),
+  snapshot: entry('snapshot()', rangeCall, noExpiry, refuse(['cursor'], 'to get a cursor, pass `withCursor: true`')),
+  follow: entry('follow()', rangeCall, noOrder),
   partsScan: entry('scan(), keys(), values(), count()', rangeCall),
   partsClear: entry('clear()', rangeDelete),
   partsWatch: entry('watch()', rangeCall),

@@ -15,8 +15,8 @@ const timeoutMs = 2000
 
 /** Nodes of 0.1.0 report no keys, and only an estimate of the bytes. */
 type ShardReport = readonly [shard: number, operations: number, bytes: number, keys?: number]
-/** `isSettled` says whether the group has its desired members. */
-type GroupReport = readonly [group: number, isSettled: boolean, shards: readonly ShardReport[]]
+/** `isSettled` says whether the group has its desired members, and `hasPins` whether snapshots read from it. */
+type GroupReport = readonly [group: number, isSettled: boolean, shards: readonly ShardReport[], hasPins?: boolean]
 
 /** Asks a node for the reports of the groups that it leads. */
 export const loadQuery: Query<readonly GroupReport[]> = { method, decode: (reply) => decode(reply) as GroupReport[] }
@@ -33,6 +33,8 @@ export interface LoadReport {
   readonly loads: ReadonlyMap<number, ShardLoad> | null
   /** The nodes that responded. */
   readonly present: ReadonlySet<NodeId>
+  /** Whether any snapshot is open. */
+  readonly hasPins: boolean
 }
 
 export class LoadReporter {
@@ -53,7 +55,12 @@ export class LoadReporter {
         const { operations, bytes, keys } = machine.loadOf(shard)
         return [shard, operations, bytes, keys] as const
       })
-      return [group, hasDesiredMembers(core.configuration, router.membersOf(group)), shards]
+      return [
+        group,
+        hasDesiredMembers(core.configuration, router.membersOf(group)),
+        shards,
+        machine.pins.open.length > 0,
+      ]
     })
   }
 
@@ -83,7 +90,8 @@ export class LoadReporter {
       }
     this.#readings = readings
     const present = new Set(responses.flatMap(({ node, failure }) => (failure === undefined ? [node] : [])))
-    return groups.every(({ id }) => settled.has(id)) ? { loads: isMeasured ? loads : null, present } : null
+    const hasPins = responses.some(({ response }) => response?.some((report) => report[3]))
+    return groups.every(({ id }) => settled.has(id)) ? { loads: isMeasured ? loads : null, present, hasPins } : null
   }
 }
 

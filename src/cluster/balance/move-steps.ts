@@ -94,7 +94,7 @@ export async function proposeStep(replica: Replica, entry: Uint8Array): Promise<
   // A move links cause and effect across two groups, so it must not straddle the barrier of a point-in-time read or
   // backup (engine/machine/barriers.ts).
   const { barriers } = replica.machine
-  if (!barriers.isOpen) return result
+  if (!barriers.isHolding) return result
   const isLost = await new Promise<boolean>((resolve) => barriers.hold(resolve))
   if (isLost) throw new UnavailableError(`Group ${replica.group} changed its leader during a step of a shard move`)
   return result

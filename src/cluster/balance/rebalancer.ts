@@ -17,10 +17,12 @@
  * 5. A group gets shards only when a majority of its desired members are voters, so acknowledged data is never on fewer
  *    nodes than before. It waits a while for the others, because a bare majority cannot survive a failure.
  * 6. Balancing proceeds one step at a time, each after all groups have completed the previous one.
+ * 7. Balancing waits a limited time for open snapshots, which a new replica or another group cannot serve.
  */
 
 import { ControlLoop } from '../../base/control-loop.js'
 import { type NodeId, nodeOf } from '../../base/node-id.js'
+import { pinProtectionMs } from '../../engine/machine/pins/pins.js'
 import type { Replica } from '../../engine/replica.js'
 import { CommandStatus, metaGroup, stampEntry } from '../../kv/codec/command.js'
 import { encodeMoveEntry, MoveAction } from '../../kv/codec/move-entry.js'
@@ -82,6 +84,8 @@ export class Rebalancer {
   #reportPauseMs = reportIntervalMs
   /** The epoch of the last map in which the replicas were found to be uneven. */
   #unevenEpoch = 0
+  /** The time at which snapshots first postponed the balancing that is still due. */
+  #postponedSinceMs: number | null = null
 
   constructor(context: BalanceContext) {
     this.#context = context
@@ -135,7 +139,8 @@ export class Rebalancer {
     const wanted = map.groups.find(({ id }) => id === group)!
     if (wanted.beginsOn !== undefined && this.#isReadyForShards(replica, wanted))
       this.#change(`begun ${group}`, (latest) => withGroupStarted(latest, group))
-    if (isEmptied(map, group)) this.#runOnce(`close ${group}`, () => this.#closeGroup(replica))
+    if (isEmptied(map, group) && !replica.machine.pins.protects(replica.logTimeMs()))
+      this.#runOnce(`close ${group}`, () => this.#closeGroup(replica))
     const activeNodes = replica.core.progress().flatMap(({ peer, isActive }) => (isActive ? [nodeOf(peer)] : []))
     // This iterates over the desired members, because a node that was already down when it was chosen is not a Raft
     // peer.
@@ -203,7 +208,7 @@ export class Rebalancer {
    * previous load report to measure the load.
    */
   async #evenOut(isMeasured: boolean): Promise<void> {
-    const { refreshMap, router, changeMap } = this.#context
+    const { refreshMap, router, runtime, changeMap } = this.#context
     await refreshMap()
     const { map } = router
     if (map.moved?.some(({ target }) => target !== 0)) return
@@ -211,6 +216,11 @@ export class Rebalancer {
     if (report === null) return
     const next =
       withEvenReplicas(map, report.present) ?? (isMeasured && report.loads && withLoadBalanced(map, report.loads))
+    if (!next) this.#postponedSinceMs = null
+    else if (report.hasPins) {
+      this.#postponedSinceMs ??= runtime.nowMs()
+      if (runtime.nowMs() - this.#postponedSinceMs < pinProtectionMs) return
+    }
     // Any change that was made to the map meanwhile takes priority.
     if (next) await changeMap((latest) => (latest.epoch === map.epoch ? next : null), this.#loop.signal)
   }

@@ -116,10 +116,16 @@ export class ShardMover {
     return hasShard(replica, shard, this.#context.ownership)
   }
 
+  /** Snapshots go on reading a shard where it was. It cannot return before it is purged, though. */
+  #isKeptForPins(replica: Replica, shard: number): boolean {
+    const isProtected = replica.machine.pins.protects(replica.logTimeMs(), shard)
+    return isProtected && assignmentOf(this.#context.router.map, shard).target !== replica.group
+  }
+
   #reconcileShard(replica: Replica, shard: number, ownership: ShardOwnership): void {
     if (ownership.phase === OwnershipPhase.leaving)
       this.#runOnce(replica, shard, () => resolveFrozenShard(this.#moveContext, replica, shard, ownership))
-    else if (isRelinquished(ownership) && !ownership.isClean)
+    else if (isRelinquished(ownership) && !ownership.isClean && !this.#isKeptForPins(replica, shard))
       this.#runOnce(replica, shard, () => purgeShard(this.#moveContext, replica, shard, ownership))
     const name = `${replica.group} ${shard}`
     if (ownership.phase !== OwnershipPhase.arriving) {

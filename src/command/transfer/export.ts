@@ -1,27 +1,36 @@
 /**
- * `quorate export` writes the application's keys as JSON Lines. It takes a backup, which is one point in time across
- * all groups, and converts it as it arrives.
+ * `quorate export` writes the application's keys as JSON Lines. It reads a prefix from a snapshot. For the whole
+ * store, or during an upgrade, it converts a backup as that arrives.
  *
  * Invariants:
  * 1. A file is complete or absent (backup.ts). A stream that was cut short ends inside a line, so no reader accepts it.
- * 2. Memory use is bounded by a few blocks of the backup.
+ * 2. Memory use is bounded by a few blocks of entries.
  */
+
 import { PassThrough, type Writable } from 'node:stream'
 import { pipeline } from 'node:stream/promises'
 import type { WriteStream } from 'node:tty'
+import { signalOf } from '../../backup/backup.js'
 import { readBackup } from '../../backup/format.js'
 import { commonLength, toLatin1 } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
 import { printableLines } from '../../base/printable.js'
+import { systemRuntime } from '../../base/runtime.js'
+import { unlessAborted } from '../../base/signals.js'
 import type { SavedEntry } from '../../kv/codec/saved-entry.js'
+import type { WaitOptions } from '../../kv/kv.js'
+import type { OpenSnapshot } from '../../kv/snapshots/open-snapshot.js'
+import type { Store } from '../../kv/store.js'
+import { chunksOf } from '../../kv/views/chunks.js'
 import { isAttemptKey } from '../../queue/records.js'
+import type { KvClient } from '../../shard/client/kv-client.js'
 import { backUp, writeOutput } from '../backup.js'
-import { checkStoreOptions, storeOptions } from '../client.js'
+import { checkStoreOptions, storeOptions, withKv } from '../client.js'
 import type { Command } from '../command.js'
 import { timeoutOf } from '../options.js'
 import { countOf, showProgress, warn } from '../terminal.js'
 import { formatEntry, isOwnKey, ownPrefix } from './entry-lines.js'
-import { describeView, viewOfCatalog } from './indexes.js'
+import { describeView, listIndexedViews, viewOfCatalog } from './indexes.js'
 
 export const exportKeys: Command = {
   usage: '<file or -> --seeds <address>,…',
@@ -40,12 +49,20 @@ export const exportKeys: Command = {
       throw new InvalidArgumentError(`The keys under ${ownPrefix} are never exported: use quorate scan to see them`)
     const selection = new Selection(prefix)
     const { isStandard } = await writeOutput(file!, 'export', async (writable, signal) => {
+      const write = (blocks: Blocks) => pipeline(textOf(blocks, selection, writable), writable, { signal })
+      const fromSnapshot = async (kv: Store) => {
+        if (!(kv as KvClient).hasSnapshots) return false
+        const whole = signalOf({ ...timeout, signal }, systemRuntime, 'The export did not finish')
+        await write(snapshotBlocks(kv, prefix, selection, { signal: whole.signal })).finally(whole.release)
+        return true
+      }
+      if (prefix.length > 0 && (await unlessAborted(withKv(cliOptions, fromSnapshot), signal))) return
       const backup = new PassThrough()
       const reading = backUp(cliOptions, backup, { ...timeout, signal }, 'backupUnrecorded').catch(
         (error) => void backup.destroy(error),
       )
       try {
-        await pipeline(textOf(backup, selection, writable), writable, { signal })
+        await write(backupBlocks(backup))
       } finally {
         backup.destroy()
         await reading
@@ -56,13 +73,40 @@ export const exportKeys: Command = {
   },
 }
 
-async function* textOf(backup: AsyncIterable<Uint8Array>, selection: Selection, writable: Writable) {
+type Blocks = AsyncIterable<readonly SavedEntry[]>
+
+const blockBytes = 256 * 1024
+
+async function* backupBlocks(backup: AsyncIterable<Uint8Array>): Blocks {
+  for await (const block of readBackup(backup)) if (block.kind === 'entries') yield block.entries
+}
+
+async function* snapshotBlocks(kv: Store, prefix: Buffer, selection: Selection, wait: WaitOptions): Blocks {
+  const snapshot = (await kv.snapshot({ prefix, ...wait })) as OpenSnapshot
+  try {
+    for (const view of await listIndexedViews(kv, prefix, wait)) selection.noteIndexes(view)
+    for await (const entries of chunksOf(
+      snapshot.scan(wait),
+      blockBytes,
+      ({ key, value }) => key.length + value.length,
+    )) {
+      const keys = entries.map(({ key }) => key)
+      yield (await snapshot.expiries(keys, wait)).map((found, at) => {
+        const { ttlMs, isLeased } = found!
+        return { ...entries[at]!, expiry: isLeased ? 'lease' : Number.isFinite(ttlMs) ? ttlMs : undefined }
+      })
+    }
+  } finally {
+    await snapshot.close()
+  }
+}
+
+async function* textOf(blocks: Blocks, selection: Selection, writable: Writable) {
   const isTerminal = (writable as WriteStream).isTTY
-  // The end of the latest line is held back until more follows, or the backup has proved to be complete.
+  // The end of the latest line is held back until more follows, or the source has proved to be complete.
   let held = ''
-  for await (const block of readBackup(backup)) {
-    if (block.kind !== 'entries') continue
-    const text = block.entries.map((entry) => selection.lineOf(entry)).join('')
+  for await (const entries of blocks) {
+    const text = entries.map((entry) => selection.lineOf(entry)).join('')
     if (isTerminal) yield printableLines(text)
     else {
       showProgress(`${countOf(selection.keys, 'key')} exported`)
@@ -74,10 +118,10 @@ async function* textOf(backup: AsyncIterable<Uint8Array>, selection: Selection, 
   yield held
 }
 
-/** Decides which entries of a backup are exported, and remembers what the user should know about the others. */
+/** Decides which entries are exported, and remembers what the user should know about the others. */
 class Selection {
   readonly #prefix: Buffer
-  readonly #indexedViews: Uint8Array[] = []
+  readonly #indexedViews = new Set<string>()
   #leasedKeys = 0
   keys = 0
 
@@ -90,8 +134,7 @@ class Selection {
     const prefix = this.#prefix
     if (isOwnKey(key)) {
       const view = viewOfCatalog(key)
-      if (view !== undefined && commonLength(view, prefix) === Math.min(view.length, prefix.length))
-        this.#indexedViews.push(Buffer.from(view))
+      if (view !== undefined) this.noteIndexes(view)
       return ''
     }
     // A TTL of 0 has run out, although the key has not been deleted yet.
@@ -105,11 +148,16 @@ class Selection {
     return `${formatEntry({ key, value, ttlMs: expiry })}\n`
   }
 
+  noteIndexes(view: Uint8Array): void {
+    if (commonLength(view, this.#prefix) === Math.min(view.length, this.#prefix.length))
+      this.#indexedViews.add(describeView(view))
+  }
+
   warnings(): string[] {
     return [
       ...(this.#leasedKeys === 0 ? [] : [`omitted ${countOf(this.#leasedKeys, 'key')} attached to a lease`]),
-      ...this.#indexedViews.map(
-        (view) => `omitted the indexes of ${describeView(view)}: call buildIndexes() on it after an import`,
+      ...[...this.#indexedViews].map(
+        (view) => `omitted the indexes of ${view}: call buildIndexes() on it after an import`,
       ),
     ]
   }

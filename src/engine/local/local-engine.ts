@@ -37,6 +37,8 @@ export const localGroup = 1
 
 /** This matches the bytes that a client may have in flight, so that active watches receive every event of a burst. */
 const historyBytes = 64 * 1024 * 1024
+/** As much as the two groups of a small cluster keep for snapshots. */
+const oldVersionBytes = 128 * 1024 * 1024
 
 export interface LocalEngineOptions {
   readonly location: string
@@ -135,7 +137,7 @@ export class LocalEngine implements ReplicaSource {
     this.#checkpoints = new StateCheckpoints({ database, locationOf, runtime })
     const explain = (error: CorruptionError) => withRemedy(error, directory.location)
     // Every round is a flush, so large history blocks would be rewritten again and again.
-    const machine = new KvMachine(this.#store, { historyBytes, historyJoinBytes: 1024 })
+    const machine = new KvMachine(this.#store, { historyBytes, historyJoinBytes: 1024, oldVersionBytes })
     this.#replica = new LocalReplica({ group: localGroup, store: this.#store, machine, runtime, onFailure, explain })
   }
 

@@ -1,6 +1,7 @@
 /**
  * Barriers implements one group's side of the barrier with which a backup captures all groups at one point in time.
- * src/backup/barrier.ts describes the protocol.
+ * src/backup/barrier.ts describes the protocol. The leader also holds responses here while a snapshot is being taken
+ * (engine/service/pin-service.ts). That hold is not part of the state.
  *
  * Invariants:
  * 1. While a barrier is open, no response reveals state from after it. The leader holds its responses, and sends
@@ -25,6 +26,7 @@ export class Barriers {
   #last: BarrierRecord | null | undefined
   #held: HeldResponse[] = []
   #isStopped = false
+  #isHeldForPin = false
 
   constructor(store: StateStore) {
     this.#store = store
@@ -40,7 +42,17 @@ export class Barriers {
     return this.last?.phase === BarrierPhase.open
   }
 
-  /** Holds a response until the open barrier ends. */
+  /** Whether responses that reveal state must be passed to `hold`. */
+  get isHolding(): boolean {
+    return this.#isHeldForPin || this.isOpen
+  }
+
+  holdForPin(isHeld: boolean): void {
+    this.#isHeldForPin = isHeld
+    if (!this.isHolding) this.release(false)
+  }
+
+  /** Holds a response for as long as `isHolding` is true. */
   hold(respond: HeldResponse): void {
     if (this.#isStopped) respond(true)
     else this.#held.push(respond)
@@ -61,7 +73,7 @@ export class Barriers {
     if (isDone && this.isOpen && action !== BarrierAction.begin) {
       const phase = action === BarrierAction.end ? BarrierPhase.ended : BarrierPhase.abandoned
       this.#save(new BarrierRecord(name, last.index, last.sinceMs, phase))
-      this.release(false)
+      if (!this.isHolding) this.release(false)
     }
     const status = isDone ? CommandStatus.ok : CommandStatus.conditionFailed
     return { status, version: 0, revision: last?.index ?? 0 }
@@ -80,7 +92,7 @@ export class Barriers {
   /** Drops the cached barrier after a snapshot has replaced the state. */
   invalidate(): void {
     this.#last = undefined
-    if (!this.isOpen) this.release(false)
+    if (!this.isHolding) this.release(false)
   }
 
   /** Fails all held responses, because the replica has stopped and will not learn how the barrier ends. */

@@ -10,10 +10,12 @@
  * 4. This class never expires anything on its own. Only a log entry (expiry-entry.ts) or a client's command does.
  */
 
+import { CorruptionError } from '../../base/errors.js'
 import type { StoredExpiry } from '../../kv/codec/expiry.js'
 import { ExpiryKind } from '../../kv/codec/expiry-entry.js'
 import type { KeyedRecord } from '../storage/state/record-table.js'
 import type { StateStore } from '../storage/state/state-store.js'
+import type { Pins } from './pins/pins.js'
 import { deadline, LeaseRecord } from './records/lease-record.js'
 import { RecordType, shardPrefix } from './records/records.js'
 
@@ -30,10 +32,12 @@ export interface Deadline {
 
 export class ExpiryIndex {
   readonly #store: StateStore
+  readonly #pins: Pins
   /** For each shard, a log time before which nothing expires. Nothing is known about a shard without an entry. */
   readonly #earliest = new Map<number, number>()
 
-  constructor(store: StateStore) {
+  constructor(store: StateStore, pins: Pins) {
+    this.#pins = pins
     this.#store = store
   }
 
@@ -82,6 +86,13 @@ export class ExpiryIndex {
     return this.#store.get(leaseKey(shard, id)) as LeaseRecord | undefined
   }
 
+  /** Returns the deadline of a lease that has keys. */
+  leaseUntilMs(shard: number, id: string): number {
+    const lease = this.lease(shard, id)
+    if (lease === undefined) throw new CorruptionError(`Shard ${shard} has lost a lease to which a key is attached`)
+    return lease.sinceMs + lease.ttlMs
+  }
+
   /** Modifies a lease, in place unless a flush shares the record. Returns whether the lease exists. */
   #modifyLease(shard: number, id: string, change: (lease: LeaseRecord) => void): boolean {
     const slot = this.#store.slot(leaseKey(shard, id))
@@ -104,6 +115,7 @@ export class ExpiryIndex {
   renew(shard: number, id: string, timeMs: number): boolean {
     return this.#modifyLease(shard, id, (lease) => {
       if (lease.sinceMs === timeMs) return
+      this.#pins.preserveLease(shard, id, lease.sinceMs + lease.ttlMs)
       this.#store.set(
         deadlineKey(shard, { expiresAtMs: lease.sinceMs + lease.ttlMs, kind: ExpiryKind.lease, id }),
         null,
@@ -115,6 +127,7 @@ export class ExpiryIndex {
 
   /** Removes a lease. The caller must delete its keys. */
   removeLease(shard: number, id: string, { sinceMs, ttlMs }: LeaseRecord): void {
+    this.#pins.preserveLease(shard, id, sinceMs + ttlMs)
     this.#store.set(leaseKey(shard, id), null)
     this.#store.set(deadlineKey(shard, { expiresAtMs: sinceMs + ttlMs, kind: ExpiryKind.lease, id }), null)
   }

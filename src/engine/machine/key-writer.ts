@@ -58,8 +58,8 @@ export class KeyWriter {
     return { status: CommandStatus.ok, version: 0, revision }
   }
 
-  /** Applies the writes of a committed transaction under one revision. Deleting an absent key changes nothing. */
-  writeAll(shard: ShardState, writes: readonly KeyWrite[]): void {
+  /** Applies the writes of a committed transaction, and returns their revision, or 0 if they only delete absent keys. */
+  writeAll(shard: ShardState, writes: readonly KeyWrite[]): number {
     let revision = 0
     for (const { name, value, expiry } of writes) {
       const slot = this.#values.slot(name)
@@ -69,6 +69,7 @@ export class KeyWriter {
       const stored = expiry === keepExpiry ? before?.expiry : this.resolveExpiry(shard, expiry)
       this.write(shard, slot, value && new ValueRecord((before?.version ?? 0) + 1, revision, value, stored), revision)
     }
+    return revision
   }
 
   /** Ends a lease and deletes all its keys at one revision. */

@@ -11,11 +11,11 @@
  */
 
 import { toLatin1 } from '../../base/bytes.js'
-import { CorruptionError } from '../../base/errors.js'
 import { isBarrierEntry, readBarrierEntry } from '../../kv/codec/barrier-entry.js'
 import { type CommandResult, readBatch } from '../../kv/codec/command.js'
 import { ExpiryKind, isExpired, isExpiryEntry, readExpiryEntry } from '../../kv/codec/expiry-entry.js'
-import { isMoveEntry, readMoveEntry } from '../../kv/codec/move-entry.js'
+import { isMoveEntry, MoveAction, readMoveEntry } from '../../kv/codec/move-entry.js'
+import { isPinEntry, readPinStep } from '../../kv/codec/pin-protocol.js'
 import { isRestoreEntry, readRestoreEntry } from '../../kv/codec/restore-entry.js'
 import { isRetentionEntry, readRetentionEntry } from '../../kv/codec/retention-entry.js'
 import { accessOf } from '../../kv/footprint.js'
@@ -28,6 +28,7 @@ import { ExpiryIndex } from './expiry-index.js'
 import { KeyWriter } from './key-writer.js'
 import { Moves, movedResult } from './moves.js'
 import { PageReader } from './page-reader.js'
+import { defaultOldVersionBytes, Pins } from './pins/pins.js'
 import { RecordType, shardPrefix } from './records/records.js'
 import { OwnershipPhase, type ShardOwnership } from './records/shard-ownership.js'
 import type { ValueRecord } from './records/value-record.js'
@@ -53,6 +54,8 @@ export interface KvMachineOptions {
    * A history block smaller than this is merged with the next one. Default: 16 KiB. Use less if flushes are frequent.
    */
   readonly historyJoinBytes?: number
+  /** The bytes of old versions that are kept for pins. Default: 64 MiB. */
+  readonly oldVersionBytes?: number
 }
 
 export class KvMachine {
@@ -74,6 +77,8 @@ export class KvMachine {
   readonly watches: WatchPolls
   /** The group's side of backup barriers. */
   readonly barriers: Barriers
+  /** Keeps old versions for `kv.snapshot()`. */
+  readonly pins: Pins
   /** Fills the group from a backup. */
   readonly restoration: Restoration
   /** Moves shards into and out of the group. */
@@ -91,13 +96,24 @@ export class KvMachine {
 
   constructor(
     store: StateStore,
-    { historyBytes = defaultHistoryBytes, historyJoinBytes = 16 * 1024 }: KvMachineOptions = {},
+    {
+      historyBytes = defaultHistoryBytes,
+      historyJoinBytes = 16 * 1024,
+      oldVersionBytes = defaultOldVersionBytes,
+    }: KvMachineOptions = {},
   ) {
     this.#store = store
     this.#shards = new ShardStates(store)
-    const values = new Values(store)
+    this.pins = new Pins({
+      maxBytes: oldVersionBytes,
+      shards: this.#shards,
+      isComplete: (shard) => this.serves(shard) && !this.restoration.isOpen,
+      transactionsOf: (shard) => this.locks.recordOf(shard),
+      read: (name) => this.#values.get(name),
+    })
+    const values = new Values(store, this.pins)
     this.#values = values
-    this.expiries = new ExpiryIndex(store)
+    this.expiries = new ExpiryIndex(store, this.pins)
     this.census = new ShardCensus(store, values, (shard) => this.serves(shard))
     this.pages = new PageReader(store, values)
     const revisionOf = (shard: number) => this.revisionOf(shard)
@@ -125,6 +141,7 @@ export class KvMachine {
       serves,
       revisionOf,
       locks: this.locks,
+      pins: this.pins,
       recentWrites: this.recentWrites,
       timeIn: (shard) => this.#shards.timeIn(this.#shards.get(shard)),
       leaseRefusal: (shard, writes) => this.#writer.writesLeaseRefusal(this.#shards.get(shard), writes),
@@ -144,6 +161,16 @@ export class KvMachine {
    * is malformed, in which case the group must stop.
    */
   apply(data: Uint8Array): CommandResult[] {
+    const results = this.#apply(data)
+    if (this.pins.open.length > 0) this.pins.enforceLimits(this.timeMs)
+    return results
+  }
+
+  #apply(data: Uint8Array): CommandResult[] {
+    if (isPinEntry(data)) {
+      const step = readPinStep(data)
+      return [this.pins.apply(step, this.#store.appliedIndex + 1, this.#shards.advance(step.stampMs))]
+    }
     if (isExpiryEntry(data)) return this.#expire(data)
     if (isRetentionEntry(data)) return this.#retainHistory(data)
     if (isBarrierEntry(data)) {
@@ -159,6 +186,8 @@ export class KvMachine {
       const entry = readMoveEntry(data)
       const wasServed = this.serves(entry.shard)
       const result = this.moves.apply(entry, this.#shards.advance(entry.stampMs))
+      const isPurge = entry.action === MoveAction.purge || entry.action === MoveAction.purged
+      if (!isHeld(this.ownershipOf(entry.shard))) this.pins.onShardLeft(entry.shard, isPurge)
       if (wasServed !== this.serves(entry.shard)) {
         this.locks.invalidateShard(entry.shard)
         this.recentWrites.clear()
@@ -264,6 +293,7 @@ export class KvMachine {
     this.#values.invalidate()
     this.pages.invalidate()
     this.#sessions.invalidate()
+    this.pins.invalidate()
     this.barriers.invalidate()
     this.restoration.invalidate()
     this.history.invalidate()
@@ -301,11 +331,7 @@ export class KvMachine {
     const record = this.read(key)
     if (record === undefined) return undefined
     const { expiry = Number.POSITIVE_INFINITY } = record
-    const offsetMs = this.offsetMs(shard)
-    if (typeof expiry === 'number') return expiry - offsetMs
-    const lease = this.expiries.lease(shard, expiry)
-    if (lease === undefined) throw new CorruptionError(`Shard ${shard} has lost a lease to which a key is attached`)
-    return lease.sinceMs + lease.ttlMs - offsetMs
+    return (typeof expiry === 'number' ? expiry : this.expiries.leaseUntilMs(shard, expiry)) - this.offsetMs(shard)
   }
 
   /** Yields a shard's session records, a page at a time. Records that are in memory reflect later changes. */

@@ -7,6 +7,7 @@
  * 2. A shard's size is exact, unless the shard is being purged. It is zero once the purge is complete.
  * 3. Trackers of a shard's changes see every write of a value, under the key of its index entry.
  */
+
 import type { Slot } from '../storage/state/record-table.js'
 import {
   indexEntry,
@@ -18,6 +19,7 @@ import {
 } from '../storage/state/state-layout.js'
 import type { StateStore } from '../storage/state/state-store.js'
 import { KeySpans } from './key-spans.js'
+import type { Pins } from './pins/pins.js'
 import { RecordType, shardPrefix } from './records/records.js'
 import type { ValueRecord } from './records/value-record.js'
 
@@ -41,10 +43,12 @@ export class Values {
   readonly spans = new KeySpans()
   readonly indexListeners = new Set<IndexListener>()
   readonly #store: StateStore
+  readonly #pins: Pins
   readonly #counters = new Map<number, Counter>()
   #readers: EarlierValues[] = []
 
-  constructor(store: StateStore) {
+  constructor(store: StateStore, pins: Pins) {
+    this.#pins = pins
     this.#store = store
   }
 
@@ -63,6 +67,7 @@ export class Values {
     const { key } = slot
     const before = slot.record as ValueRecord | null
     if (this.#readers.length > 0) this.#preserve(shard, slot)
+    if (this.#pins.open.length > 0) this.#pins.preserve({ shard, name: key.slice(recordPrefixLength), record: before })
     const counter = this.#counterOf(shard)
     counter.isDirty = true
     counter.bytes += bytesOf(key, record) - bytesOf(key, before)

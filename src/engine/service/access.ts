@@ -7,7 +7,7 @@
  *    conditions and fences also reveal information about keys.
  * 2. No restricted client writes the record of a job, whatever its prefix.
  * 3. A transaction without a put or a delete in either branch is a read, although it goes through the log.
- * 4. A read-only client delays no writer: it can neither lock nor reserve.
+ * 4. A read-only client can neither lock nor reserve. It delays writers only by its share of holds (pin-service.ts).
  * 5. A client's prefix also covers the indexes of the views under that prefix.
  */
 
@@ -17,11 +17,12 @@ import { Reader, Writer } from '../../base/codec.js'
 import { type Command, CommandType, metaShard, readBatch } from '../../kv/codec/command.js'
 import { partsOf, readStep, StepAction } from '../../kv/codec/commit-step.js'
 import { type ReadKey, RequestKind, readReadKeys, readScanRequest } from '../../kv/codec/kv-protocol.js'
+import { encodePinStep, readPinnedRead, readPinStep } from '../../kv/codec/pin-protocol.js'
 import type { KeyRange } from '../../kv/codec/range-index.js'
 import { readTransaction, StepKind } from '../../kv/codec/transaction.js'
 import { readReservation, readValidation } from '../../kv/codec/transaction-protocol.js'
 import { readWatchRequest } from '../../kv/codec/watch-protocol.js'
-import type { Access } from '../../kv/footprint.js'
+import { type Access, isEmptyRange, type TextRange, textRangeOf } from '../../kv/footprint.js'
 import { indexPrefix, jobRecordPrefix } from '../../kv/reserved-keys.js'
 import type { Rights } from '../../transport/transport.js'
 
@@ -33,7 +34,7 @@ const indexes = Buffer.from(indexPrefix)
  * tick, and the permitted ones must not fail with the others. Throws CorruptionError if the request is malformed.
  */
 export function refusedParts({ readOnly, prefix }: Rights, kind: RequestKind, payload: Uint8Array): number[] {
-  const prefixes = [asBuffer(prefix), Buffer.concat([indexes, prefix])]
+  const prefixes = prefixesOf(prefix)
   const isKeyAllowed = (key: Uint8Array) => prefixes.some((allowed) => startsWith(key, allowed))
   const isRangeAllowed = (range: KeyRange) => prefixes.some((allowed) => isRangeWithin(allowed, range))
   const isAllowed = ({ shard, key }: ReadKey): boolean => shard !== metaShard && isKeyAllowed(key)
@@ -42,8 +43,14 @@ export function refusedParts({ readOnly, prefix }: Rights, kind: RequestKind, pa
     !writes.some(({ name }) => name.startsWith(jobRecordPrefix)) &&
     ranges.every(({ gte, lt }) => isRangeAllowed({ gte: fromLatin1(gte), lt: lt === null ? null : fromLatin1(lt) }))
   switch (kind) {
+    // The ranges of a pin are cut to the prefix instead (`scopedPayload`).
+    case RequestKind.pin:
     case RequestKind.time:
       return []
+    case RequestKind.pinnedRead: {
+      const { keys, page } = readPinnedRead(payload)
+      return (page === null ? keys.every(isAllowed) : isRangeAllowed(page)) ? [] : [0]
+    }
     case RequestKind.read:
     case RequestKind.ttl:
       return indexesWhere(readReadKeys(new Reader(payload)), (key) => !isAllowed(key))
@@ -74,6 +81,27 @@ export function refusedParts({ readOnly, prefix }: Rights, kind: RequestKind, pa
       return kind satisfies never
   }
 }
+
+/** Rewrites a permitted request whose meaning depends on the client's prefix. */
+export function scopedPayload(rights: Rights, kind: RequestKind, payload: Uint8Array): Uint8Array {
+  if (kind === RequestKind.watch) return withScopedList(rights, payload)
+  if (kind !== RequestKind.pin) return payload
+  // A client does not know its prefix, and must not make the replicas keep old versions of other keys.
+  const allowed = prefixesOf(rights.prefix).map((gte) => textRangeOf({ gte, lt: prefixEnd(gte) ?? null }))
+  const cut = ({ gte, lt }: TextRange) =>
+    allowed.map((own) => ({
+      gte: gte > own.gte ? gte : own.gte,
+      lt: lt === null || (own.lt !== null && own.lt < lt) ? own.lt : lt,
+    }))
+  const step = readPinStep(payload)
+  const pins = step.pins.map(({ id, ranges }) => ({
+    id,
+    ranges: ranges.flatMap(cut).filter((each) => !isEmptyRange(each)),
+  }))
+  return encodePinStep({ ...step, pins })
+}
+
+const prefixesOf = (prefix: Uint8Array): Buffer[] => [asBuffer(prefix), Buffer.concat([indexes, prefix])]
 
 /**
  * Rewrites a watch request so that the id of its range list depends on the permitted prefix. Ranges that the client

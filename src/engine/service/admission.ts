@@ -1,14 +1,8 @@
 /** The entry of a KV request from the network, whether this node serves it or relays it. */
 import { type Reader, Writer } from '../../base/codec.js'
-import {
-  encodePartIndexes,
-  ReplyStatus,
-  type RequestHead,
-  RequestKind,
-  readRequestHead,
-} from '../../kv/codec/kv-protocol.js'
+import { encodePartIndexes, ReplyStatus, type RequestHead, readRequestHead } from '../../kv/codec/kv-protocol.js'
 import { Channel, type MessengerFace, type Sender } from '../../transport/rpc/messenger-types.js'
-import { refusedParts, withScopedList } from './access.js'
+import { refusedParts, scopedPayload } from './access.js'
 import type { ReplyTo } from './replies.js'
 
 /** All replies share it, because the messenger copies what it sends. */
@@ -34,8 +28,7 @@ export function admitRequest(
   const permissions = from.identity?.rights
   if (permissions === undefined) return { head, payload, reply }
   const refused = refusedParts(permissions, head.kind, payload)
-  if (refused.length === 0)
-    return { head, payload: head.kind === RequestKind.watch ? withScopedList(permissions, payload) : payload, reply }
+  if (refused.length === 0) return { head, payload: scopedPayload(permissions, head.kind, payload), reply }
   reply(ReplyStatus.notAllowed, encodePartIndexes(refused))
   return null
 }

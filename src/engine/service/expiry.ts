@@ -125,6 +125,8 @@ export class ExpiryService {
       this.#leaderships.set(replica, leadership)
     }
     this.#abandonStaleBarrier(replica, timeMs)
+    // A pin whose reader has died ends only when an entry shows that its time has passed.
+    if (replica.machine.pins.isDue(timeMs)) void propose(replica, [])
     const current = leadership
     if (!current.isSearching && timeMs >= current.nextSearchMs) {
       current.isSearching = true
@@ -167,7 +169,7 @@ export class ExpiryService {
       }
       for (const part of record.parts.values()) if (isDue(part)) recovery?.recoverPart(shard, part)
       // A resolve reveals the commit, which may come after the barrier, to a group that may not have its barrier yet.
-      if (replica.machine.barriers.isOpen) continue
+      if (replica.machine.barriers.isHolding) continue
       for (const commit of record.commits.values()) if (isDue(commit)) recovery?.recoverCommit(shard, commit)
     }
     return nextMs

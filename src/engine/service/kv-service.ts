@@ -3,8 +3,8 @@
  * its kind. Writes go through the log, and reads are served at a confirmed index.
  *
  * Invariants:
- * 1. While a backup barrier is open, no response reveals anything that comes after it in the log
- *    (engine/machine/barriers.ts).
+ * 1. While a backup or a snapshot is fixing its point in time, no response reveals anything that comes after it in the
+ *    log (engine/machine/barriers.ts).
  * 2. A client with restricted permissions cannot exceed them (access.ts).
  * 3. Each request gets exactly one reply. The bytes of requests in flight are limited over all groups of the node,
  *    except that the meta group is always served. Each group also has its own limit.
@@ -23,6 +23,8 @@ import { Channel, type MessengerFace, type Sender } from '../../transport/rpc/me
 import { admitRequest } from './admission.js'
 import { Contention } from './contention.js'
 import { isFit, replyCorrupt } from './corrupt-replica.js'
+import { PinService } from './pin-service.js'
+import { PinnedReadService } from './pinned-read-service.js'
 import { ReadService } from './read-service.js'
 import { emptyBody, ReplyCause, type ReplyTo, refuse } from './replies.js'
 import { isRestoring, lagsBehindRestore } from './restore-gate.js'
@@ -58,6 +60,8 @@ export class KvService {
   readonly #writes: WriteService
   readonly #reads: ReadService
   readonly #scans: ScanService
+  readonly #pins: PinService
+  readonly #pinnedReads: PinnedReadService
   readonly #gate: ShardGate
   #bytesInFlight = 0
 
@@ -72,6 +76,8 @@ export class KvService {
     this.#reads = new ReadService(context)
     this.#scans = new ScanService(context, this.#reads)
     this.#watches = new WatchService(context, options)
+    this.#pins = new PinService(context, this.#watches)
+    this.#pinnedReads = new PinnedReadService(context, this.#scans)
     options.messenger.onMessage(Channel.kvRequest, (from, body) => this.#receive(from, body))
   }
 
@@ -115,7 +121,7 @@ export class KvService {
     const finish: ReplyTo = (status, body) => {
       const revealsState = status === ReplyStatus.done || status === ReplyStatus.moved
       if (revealsState && !isFit(replica, isStale)) complete(ReplyStatus.lost, emptyBody)
-      else if (!revealsState || isStale || !barriers.isOpen) complete(status, body)
+      else if (!revealsState || isStale || !barriers.isHolding) complete(status, body)
       else barriers.hold((isLost) => (isLost ? complete(ReplyStatus.lost, emptyBody) : complete(status, body)))
     }
     try {
@@ -126,6 +132,8 @@ export class KvService {
       else if (kind === RequestKind.validate) this.#reads.validate(replica, payload, head, finish)
       else if (kind === RequestKind.reserve) this.#reserve(replica, payload, head, finish)
       else if (kind === RequestKind.watch) this.#watches.poll(replica, payload, head, finish)
+      else if (kind === RequestKind.pin) this.#pins.serve(replica, payload, head, finish, complete)
+      else if (kind === RequestKind.pinnedRead) this.#pinnedReads.read(replica, payload, finish)
       else if (replica.stopped) finish(ReplyStatus.stopped, emptyBody)
       // A leader that has not applied its log yet reports an old time. A client would wrongly assume that time to be
       // later than the sessions that have expired since.

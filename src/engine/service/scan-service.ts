@@ -5,7 +5,7 @@
  */
 
 import { inBackground } from '../../base/background.js'
-import { fromLatin1, toLatin1 } from '../../base/bytes.js'
+import { fromLatin1 } from '../../base/bytes.js'
 import { Reader } from '../../base/codec.js'
 import { CorruptionError } from '../../base/errors.js'
 import {
@@ -16,6 +16,7 @@ import {
   type ScanRequest,
   writeScanPage,
 } from '../../kv/codec/kv-protocol.js'
+import { textRangeOf } from '../../kv/footprint.js'
 import type { Page } from '../machine/page-content.js'
 import type { UnfinishedRead } from '../machine/page-reader.js'
 import { servedShards } from '../machine/records/shard-ownership.js'
@@ -51,12 +52,28 @@ export class ScanService {
   }
 
   scan(replica: ServedReplica, payload: Uint8Array, head: RequestHead, reply: ReplyTo): void {
-    const request = readScanRequest(new Reader(payload))
+    this.#readPage(replica, this.limited(readScanRequest(new Reader(payload))), head, reply)
+  }
+
+  /** Checks a request, and reduces its page to this node's limits. */
+  limited(request: ScanRequest): ScanRequest {
     this.#context.gate.checkShards(request.shards ?? [])
     const { gte, lt, reverse, form, shards } = request
     const maxEntries = Math.min(request.maxEntries, this.#context.limits.maxPageEntries)
     const maxBytes = Math.min(request.maxBytes, maxReplyBytes)
-    this.#readPage(replica, { gte, lt, reverse, form, maxEntries, maxBytes, shards }, head, reply)
+    return { gte, lt, reverse, form, maxEntries, maxBytes, shards }
+  }
+
+  /** Runs another read of a page under the same limit. */
+  run(reply: ReplyTo, read: () => Promise<void>): void {
+    if (this.#scans >= maxScans) return this.#wait(reply, () => this.run(reply, read))
+    this.#scans++
+    inBackground(read().finally(() => this.#endScan()))
+  }
+
+  #wait(reply: ReplyTo, retry: () => void): void {
+    if (this.#waitingScans.length < maxWaitingScans) this.#waitingScans.push(retry)
+    else reply(ReplyStatus.overloaded, emptyBody)
   }
 
   /** `firstIndex` is the applied index at which an earlier part of the request's range was found empty. */
@@ -68,11 +85,7 @@ export class ScanService {
     firstIndex?: number,
   ): void {
     const retry = () => this.#readPage(replica, request, head, reply, firstIndex)
-    if (this.#scans >= maxScans) {
-      if (this.#waitingScans.length < maxWaitingScans) this.#waitingScans.push(retry)
-      else reply(ReplyStatus.overloaded, emptyBody)
-      return
-    }
+    if (this.#scans >= maxScans) return this.#wait(reply, retry)
     const requested = (request.shards ?? []).map((shard) => ({ shard }))
     if (!this.#context.gate.ownsAll(replica, requested, head, reply, retry)) return
     let speculative: PageRead | null = null
@@ -132,8 +145,7 @@ export class ScanService {
     const { locks } = replica.machine
     const shards = this.#shardsOf(replica, request).filter((shard) => locks.hasAny(shard))
     if (shards.length === 0) return undefined
-    const { gte, lt, reverse } = request
-    return locks.findForScan(shards, { gte: toLatin1(gte), lt: lt && toLatin1(lt) }, reverse)
+    return locks.findForScan(shards, textRangeOf(request), request.reverse)
   }
 
   #startPage(replica: ServedReplica, request: ScanRequest, { consistency }: RequestHead): PageRead {

@@ -210,14 +210,17 @@ export class WatchService {
         }
         if (!isServing(replica)) return end('stopped')
         if (!replica.isLeader) return end('not-leader')
-        const timeMs = replica.logTimeMs()
-        replica.propose(
-          encodeRetentionEntry({ stampMs: timeMs, untilMs: timeMs + this.#historyKeepMs, shards }),
-          (_results, refusal) => end(refusal),
-        )
+        this.retainNow(replica, shards, end)
       }),
     )
     this.#next.set(replica, next)
     return next
+  }
+
+  /** Proposes that shards record their history from here on. */
+  retainNow(replica: ServedReplica, shards: readonly number[], done?: (refusal: Refusal | null) => void): void {
+    const stampMs = replica.logTimeMs()
+    const entry = encodeRetentionEntry({ stampMs, untilMs: stampMs + this.#historyKeepMs, shards })
+    replica.propose(entry, (_results, refusal) => done?.(refusal))
   }
 }

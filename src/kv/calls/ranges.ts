@@ -1,8 +1,10 @@
 /** Validates the range and the limits of a scan, and converts its bounds to one half-open range. */
+
 import { keyAfter, prefixEnd } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
 import type { KeyRange } from '../codec/range-index.js'
-import type { KeyLike, ScanOptions } from '../kv.js'
+import type { TextRange } from '../footprint.js'
+import type { KeyLike, ScanOptions, WatchOptions } from '../kv.js'
 import type { Limits } from '../limits.js'
 import { copyBytes } from './kv-arguments.js'
 import { copy } from './kv-conveniences.js'
@@ -68,5 +70,23 @@ export function checkPageEntries(pageEntries: number, { maxPageEntries }: Limits
     throw new InvalidArgumentError(
       `Expected \`pageEntries\` to be at most ${maxPageEntries}, got ${pageEntries}`,
       'PAGE_TOO_LARGE',
+    )
+}
+
+/** Checks a range that the replicas will keep. */
+export function checkBounds({ gte, lt }: TextRange, { maxKeyBytes }: Pick<Limits, 'maxKeyBytes'>): void {
+  if (Math.max(gte.length, lt?.length ?? 0) > maxKeyBytes + 1)
+    throw new InvalidArgumentError(`A bound of a range is longer than a key, ${maxKeyBytes} bytes`, 'KEY_TOO_LARGE')
+}
+
+// biome-ignore lint/correctness/useYield: the generator throws before it yields
+export async function* throwOnIteration(error: unknown): AsyncGenerator<never> {
+  throw error
+}
+
+export function checkRangeOptions({ key, prefix, gt, gte, lt, lte }: { [Name in keyof WatchOptions]?: unknown }): void {
+  if (key !== undefined && [prefix, gt, gte, lt, lte].some((bound) => bound !== undefined))
+    throw new InvalidArgumentError(
+      'Expected either `key` or range options (`prefix`, `gt`, `gte`, `lt`, `lte`), got both',
     )
 }

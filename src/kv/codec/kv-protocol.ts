@@ -15,9 +15,20 @@ import { type CommandResult, readResult, writeResult } from './command.js'
 
 /**
  * `time` requests the group's log time from its leader. `ttl` requests a key's remaining time to live. `validate` and
- * `reserve` belong to transactions (transaction-protocol.ts).
+ * `reserve` belong to transactions (transaction-protocol.ts), and the last two to snapshots (pin-protocol.ts).
  */
-export const RequestKind = { write: 1, read: 2, scan: 3, watch: 4, time: 5, ttl: 6, validate: 7, reserve: 8 } as const
+export const RequestKind = {
+  write: 1,
+  read: 2,
+  scan: 3,
+  watch: 4,
+  time: 5,
+  ttl: 6,
+  validate: 7,
+  reserve: 8,
+  pin: 9,
+  pinnedRead: 10,
+} as const
 export type RequestKind = (typeof RequestKind)[keyof typeof RequestKind]
 
 export const ReplyStatus = {
@@ -89,8 +100,12 @@ export function readRequestHead(reader: Reader, from: NodeId): Required<RequestH
   const byte = reader.u8()
   const kind = byte & 15
   const consistency = (byte >> 4) & 3
-  const isKnown = kind >= RequestKind.write && kind <= RequestKind.reserve && byte < 2 * withAssent
-  const hasConsistency = kind === RequestKind.read || kind === RequestKind.scan || kind === RequestKind.ttl
+  const isKnown = kind >= RequestKind.write && kind <= RequestKind.pinnedRead && byte < 2 * withAssent
+  const hasConsistency =
+    kind === RequestKind.read ||
+    kind === RequestKind.scan ||
+    kind === RequestKind.ttl ||
+    kind === RequestKind.pinnedRead
   const flags = kind === RequestKind.validate ? byte & ~withAssent : byte
   if (!isKnown || (!hasConsistency && flags > 15))
     throw new CorruptionError(`Unknown request kind ${byte}`, 'MALFORMED')

@@ -1,10 +1,9 @@
 /** What `runTransaction` needs from a store: reads that say where they were served, and a way to commit. Only types. */
-import type { Runtime } from '../../base/runtime.js'
 import type { AwaitWithin } from '../calls/kv-conveniences.js'
 import type { LeaseHandle } from '../calls/lease-handle.js'
 import type { Footprint, KeyRead, KeyWrite, TextRange } from '../footprint.js'
 import type { KeyValue, ReadPosition, ScanOptions, WaitOptions } from '../kv.js'
-import type { WriteLimits } from '../limits.js'
+import type { SnapshotContext } from '../snapshots/open-snapshot.js'
 
 /** Returns the signal and the remaining time of a call. Throws UnavailableError `TIMEOUT` if no time remains. */
 export type Remaining = () => WaitOptions
@@ -44,16 +43,20 @@ export interface Committed {
   readonly revision: number
 }
 
-/** The store's side of one `transaction` call, across all its attempts. */
-export interface Coordinator {
-  /** Resolves when the store can run transactions. It is null if the store can do so now. */
-  readonly ready: Promise<void> | null
+/** The reads of one attempt. */
+export interface AttemptReads {
   /** Calls `onPosition` before it resolves. */
   read(key: Uint8Array, onPosition: (position: ReadPosition) => void): Promise<KeyValue | undefined>
   scan(options: ScanOptions, onPage: (position: PagePosition) => void): AsyncIterable<KeyValue>
   count(options: ScanOptions, onPage: (position: PagePosition) => void): Promise<number>
   /** Resolves to null if all that was read is still current, and so was the state at one point in time. */
   validate(footprint: AttemptFootprint): Promise<Conflict | null>
+}
+
+/** The store's side of one `transaction` call, across all its attempts. */
+export interface Coordinator extends AttemptReads {
+  /** Resolves when the store can run transactions. It is null if the store can do so now. */
+  readonly ready: Promise<void> | null
   commit(footprint: AttemptFootprint): Promise<Conflict | Committed>
   /** Waits after a conflict until another attempt is promising. `attemptMs` is how long the last one took. */
   awaitTurn(footprint: AttemptFootprint, attemptMs: number): Promise<void>
@@ -61,12 +64,10 @@ export interface Coordinator {
   end(): void
 }
 
-export interface TransactionBackend {
-  /** The store, which must also be the owner of every lease in a write. */
-  readonly owner: object
-  readonly runtime: Pick<Runtime, 'nowMs' | 'defer'>
-  readonly limits: WriteLimits
+export interface TransactionBackend extends SnapshotContext {
   readonly requestTimeoutMs: number
   readonly awaitWithin?: AwaitWithin
+  /** Called for each attempt that has a conflict. */
+  onConflict?(): void
   begin(remaining: Remaining): Coordinator
 }

@@ -19,7 +19,7 @@ import { yieldTick } from '../../base/waiting.js'
 import { yielding } from '../../base/yielding.js'
 import { expiryOf, incrementBy, keyBytes, leasesOf, listOf, valueBytes } from '../calls/kv-arguments.js'
 import { keysOf } from '../calls/kv-conveniences.js'
-import { limitOf, rangeOf } from '../calls/ranges.js'
+import { checkBounds, limitOf, rangeOf } from '../calls/ranges.js'
 import { fenceError, notANumberError, outOfRangeError } from '../calls/write-errors.js'
 import type { CommandFence } from '../codec/command.js'
 import { formatInteger, isInteger, parseInteger } from '../codec/integer.js'
@@ -29,9 +29,9 @@ import type { WriteLimits } from '../limits.js'
 import type { Transaction, Transactional, TransactionScanOptions } from '../transaction.js'
 import type {
   AttemptFootprint,
+  AttemptReads,
   BufferedWrite,
   Conflict,
-  Coordinator,
   ObservedKey,
   PagePosition,
   Remaining,
@@ -56,7 +56,7 @@ export class BufferedTransaction implements Transaction {
   /** The conflict that has ended the attempt while its function was running. */
   conflict: Conflict | null = null
   readonly #backend: TransactionBackend
-  readonly #coordinator: Coordinator
+  readonly #coordinator: AttemptReads
   readonly #remaining: Remaining
   readonly #isReadOnly: boolean
   readonly #stored = new Map<string, Promise<KeyValue | undefined>>()
@@ -72,7 +72,7 @@ export class BufferedTransaction implements Transaction {
   #hasReturned = false
   #hasEnded = false
 
-  constructor(backend: TransactionBackend, coordinator: Coordinator, remaining: Remaining, isReadOnly: boolean) {
+  constructor(backend: TransactionBackend, coordinator: AttemptReads, remaining: Remaining, isReadOnly: boolean) {
     this.#backend = backend
     this.#coordinator = coordinator
     this.#remaining = remaining
@@ -279,14 +279,12 @@ export class BufferedTransaction implements Transaction {
   }
 
   #addRange({ gte, lt }: TextRange): ScannedRange {
-    const { maxKeyBytes } = this.#backend.limits
     if (this.#ranges.length === maxRanges)
       throw new InvalidArgumentError(
         `A transaction can scan or count at most ${maxRanges} ranges`,
         'TOO_MANY_OPERATIONS',
       )
-    if (Math.max(gte.length, lt?.length ?? 0) > maxKeyBytes + 1)
-      throw new InvalidArgumentError(`A bound of a range is longer than a key, ${maxKeyBytes} bytes`, 'KEY_TOO_LARGE')
+    checkBounds({ gte, lt }, this.#backend.limits)
     this.#reserve(1, 0)
     const scanned: ScannedRange = { gte, lt: gte, pages: [] }
     this.#ranges.push(scanned)

@@ -5,7 +5,9 @@
  * 1. Writes are committed only together with the reads of the same run of the function.
  * 2. Neither a result nor an exception of the function reaches the caller unless its reads were consistent.
  * 3. The function runs again only if the last attempt certainly had no effect.
+ * 4. A read-only transaction with ranges reserves them, which delays their writers, only if snapshots have failed it.
  */
+
 import { fromLatin1 } from '../../base/bytes.js'
 import { InvalidArgumentError, UnavailableError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
@@ -17,6 +19,7 @@ import type { CommandFence } from '../codec/command.js'
 import type { TransactionFunction, TransactionOptions } from '../transaction.js'
 import type { Conflict, Remaining, TransactionBackend } from './backend.js'
 import { BufferedTransaction } from './buffered-transaction.js'
+import { SnapshotReads } from './snapshot-reads.js'
 
 type Outcome<Result> = { readonly result: Result } | { readonly error: unknown }
 
@@ -24,6 +27,8 @@ type Outcome<Result> = { readonly result: Result } | { readonly error: unknown }
 const timerSlackMs = 2
 /** A read notices its deadline up to 20 ms late. Its error names the group that did not respond, so it is awaited. */
 const readSlackMs = 50
+/** The first snapshot has the groups that the function has read so far, and the second has all. */
+const maxSnapshots = 2
 
 export async function runTransaction<Result>(
   backend: TransactionBackend,
@@ -49,12 +54,14 @@ export async function runTransaction<Result>(
   const coordinator = backend.begin(remaining)
   const conflicts = { count: 0, name: undefined as string | undefined }
   let outcome: Outcome<Result>
+  let pinned = null as SnapshotReads | null
+  let snapshots = 0
   try {
     if (coordinator.ready !== null) await coordinator.ready
     for (;;) {
       remaining()
       const startMs = runtime.nowMs()
-      const attempt = new BufferedTransaction(backend, coordinator, remaining, readOnly)
+      const attempt = new BufferedTransaction(backend, pinned ?? coordinator, remaining, readOnly)
       try {
         outcome = { result: await resultOf(backend, runAttempt(attempt, run, fence), remainingForFunction) }
       } catch (error) {
@@ -67,7 +74,9 @@ export async function runTransaction<Result>(
       remaining()
       const mustCommit = 'result' in outcome && footprint.writes.length > 0
       const verdict =
-        attempt.conflict ?? (await (mustCommit ? coordinator.commit(footprint) : attempt.validate(footprint)))
+        attempt.conflict ??
+        pinned?.conflict ??
+        (await (mustCommit ? coordinator.commit(footprint) : attempt.validate(footprint)))
       if (verdict === null) break
       if ('revision' in verdict) {
         attempt.revision = verdict.revision
@@ -75,11 +84,19 @@ export async function runTransaction<Result>(
       }
       conflicts.count++
       conflicts.name = verdict.name ?? conflicts.name
-      await coordinator.awaitTurn(footprint, runtime.nowMs() - startMs)
+      backend.onConflict?.()
+      const attemptMs = runtime.nowMs() - startMs
+      const wantsSnapshot = readOnly && (pinned !== null || (snapshots === 0 && footprint.ranges.length > 0))
+      void pinned?.snapshot.close()
+      pinned = null
+      if (wantsSnapshot && snapshots++ < maxSnapshots)
+        pinned = await SnapshotReads.take(backend, snapshots === 1 ? footprint : null, remaining)
+      if (pinned === null) await coordinator.awaitTurn(footprint, attemptMs)
     }
   } catch (error) {
     throw conflicts.count > 0 && isTimeout(error) && !signal?.aborted ? conflictError(conflicts, error) : error
   } finally {
+    void pinned?.snapshot.close()
     coordinator.end()
   }
   if ('error' in outcome) throw outcome.error

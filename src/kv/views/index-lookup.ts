@@ -1,11 +1,12 @@
 /**
- * IndexLookup reads one index of a view, from the store or within an attempt.
+ * IndexLookup reads one index of a view, from the store, from a snapshot or within an attempt.
  *
  * Invariants:
  * 1. A value is returned only if it has the position at which it was found, so a leftover entry is never visible.
  * 2. Nothing is returned, and no scan ends, unless the index was still ready after its entries were read.
  * 3. An attempt has written no entries while its function runs. Its own writes are merged in from their values.
  */
+
 import { fromLatin1, toLatin1 } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
 import { checkOptions, noOptions, optionTable } from '../../base/options/options.js'
@@ -13,6 +14,7 @@ import { yieldInLoops } from '../../base/yielding.js'
 import { limitOf } from '../calls/ranges.js'
 import { contains } from '../footprint.js'
 import type { KeyValue, ReadOptions, ScanOptions, WaitOptions } from '../kv.js'
+import { OpenSnapshot } from '../snapshots/open-snapshot.js'
 import type { BufferedWrite } from '../transactions/backend.js'
 import { BufferedTransaction, bufferedEntry } from '../transactions/buffered-transaction.js'
 import { emptyCatalog, liveRecords, parseCatalog } from './catalog.js'
@@ -58,18 +60,20 @@ class IndexLookup implements UniqueViewIndex<Entry, unknown> {
     if (!this.#index.isUnique)
       throw new InvalidArgumentError(`The ${this.#set.describe(this.#index)} is not unique: use \`scan({ prefix })\``)
     const position = uniquePositionOf(indexKey)
-    if (this.#attempt !== undefined) return format.decodeFound(await this.#get(this.#attempt, position))
+    if (this.#attempt !== undefined || kv instanceof OpenSnapshot)
+      return format.decodeFound(await this.#get(this.#sourceOf(options), position))
     // Separate reads would miss an index key that moves to another key in between.
     const read = { ...options, readOnly: true }
     return format.decodeFound(await kv.transaction((tx) => this.#get(BufferedTransaction.of(tx, kv), position), read))
   }
 
-  async #get(attempt: BufferedTransaction, position: string): Promise<KeyValue | undefined> {
-    const own = trackedWrites(attempt, this.#set).find((write) => this.#positionOf(write) === position)
-    const live = await this.#readyIndex(attempt)
+  async #get(source: Source, position: string): Promise<KeyValue | undefined> {
+    const writes = source instanceof BufferedTransaction ? trackedWrites(source, this.#set) : []
+    const own = writes.find((write) => this.#positionOf(write) === position)
+    const live = await this.#readyIndex(source)
     if (own !== undefined) return bufferedEntry(own)
-    const listed = live && (await attempt.get(fromLatin1(live.base + position)))
-    return listed && (await this.#verify(attempt, live!, listed))?.[1]
+    const listed = live && (await source.get(fromLatin1(live.base + position)))
+    return listed && (await this.#verify(source, live!, listed))?.[1]
   }
 
   async *scan(options: ViewScanOptions<unknown> = noOptions): AsyncGenerator<Entry, void, void> {

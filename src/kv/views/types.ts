@@ -95,6 +95,29 @@ export type ViewChanges<Value> = readonly (Value | null | undefined)[]
 export type ViewWatch<Value, Key = string> = Omit<Watch, typeof Symbol.asyncIterator> &
   AsyncIterable<ViewEvent<Value, Key>>
 
+/** Options of `view.follow()`: those of a watch. */
+export type FollowOptions<Key = string> = Omit<ViewWatchOptions<Key>, 'cursor'> & {
+  /** Resumes after the `cursor` of an earlier follower of the same range. Default: start with a load. */
+  readonly cursor?: string | null | undefined
+}
+
+/**
+ * An event of `view.follow()`. At `reset`, discard your copy and your saved cursor. The existing entries follow in key
+ * order, as puts whose `isLast` is false. At `loaded`, the copy is complete and shows one point in time.
+ */
+export type FollowEvent<Value, Key = string> =
+  | ViewEvent<Value, Key>
+  | { readonly type: 'reset' }
+  | { readonly type: 'loaded'; readonly cursor: string }
+
+/** The events of `view.follow()`, for one consumer. Leaving a `for await` loop early closes it. */
+export interface ViewFollower<Value, Key = string> extends AsyncIterable<FollowEvent<Value, Key>>, AsyncDisposable {
+  /** The consumer's position, as in a watch. It is undefined until a load is complete. */
+  readonly cursor: string | undefined
+  /** Stops following, and ends the iteration. The call is idempotent. */
+  close(): Promise<void>
+}
+
 /** Selects one page of a range. Pass the same range and `reverse` for every page. */
 export interface PageOptions<Key = string> extends ViewRange<Key> {
   /** The maximum number of entries of the page: an integer of at least 1. Default: 100. */

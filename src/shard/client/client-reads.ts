@@ -1,7 +1,7 @@
 /** ClientReads turns a client's reads, scans and watch polls into operations for the groups that own their shards. */
 import { InvalidArgumentError } from '../../base/errors.js'
 import { checkOptions, noOptions, optionTable } from '../../base/options/options.js'
-import { copyScanOptions } from '../../kv/calls/ranges.js'
+import { copyScanOptions, throwOnIteration } from '../../kv/calls/ranges.js'
 import { Consistency, type ReadResult } from '../../kv/codec/kv-protocol.js'
 import type { KeyRange } from '../../kv/codec/range-index.js'
 import type { WatchPage, WatchRequest } from '../../kv/codec/watch-protocol.js'
@@ -93,11 +93,6 @@ export class ClientReads {
     const onlyShard = shardOfRange(gte, lt, router.shards)
     return router.groupShards(shards ?? (onlyShard === undefined ? undefined : [onlyShard]))
   }
-}
-
-// biome-ignore lint/correctness/useYield: the generator throws before it yields
-async function* throwOnIteration(error: unknown): AsyncGenerator<never> {
-  throw error
 }
 
 function queryOptionsOf(group: number, options: ReadOptions): QueryOptions {

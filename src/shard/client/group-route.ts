@@ -147,12 +147,17 @@ export class GroupRoute {
     return candidates[this.#rotation % candidates.length]!
   }
 
-  /** Returns a member for a stale read: this node if it is one, and otherwise the members in rotation. */
-  anyMember(localNode: NodeId | undefined): NodeId {
+  /**
+   * Returns a member for a stale read: this node if it is one, and otherwise the members in rotation. A read that some
+   * members cannot serve passes `isAvoided`, and tries the leader before the rotation.
+   */
+  anyMember(localNode: NodeId | undefined, isAvoided?: (node: NodeId) => boolean): NodeId {
     const members = this.members
     const nowMs = this.#options.runtime.nowMs()
-    const isEligible = (node: NodeId) => this.isReachable(node) && (this.#nonHostUntilMs.get(node) ?? 0) <= nowMs
+    const isEligible = (node: NodeId) =>
+      this.isReachable(node) && (this.#nonHostUntilMs.get(node) ?? 0) <= nowMs && !isAvoided?.(node)
     if (localNode !== undefined && members.includes(localNode) && isEligible(localNode)) return localNode
+    if (isAvoided !== undefined && this.#leader !== null && isEligible(this.#leader)) return this.#leader
     const first = this.#rotation++
     for (let step = 0; step < members.length; step++) {
       const candidate = members[(first + step) % members.length]!

@@ -57,6 +57,8 @@ import type {
   WriteResult,
 } from '../../kv/kv.js'
 import { listPartitions, type Partition, type Partitioned } from '../../kv/partitions.js'
+import type { Snapshot, SnapshotOptions } from '../../kv/snapshot.js'
+import { openSnapshot } from '../../kv/snapshots/open-snapshot.js'
 import type { ClearOptions, ManyUpdater, Store } from '../../kv/store.js'
 import type { TransactionFunction, TransactionOptions } from '../../kv/transaction.js'
 import { runTransaction } from '../../kv/transactions/run-transaction.js'
@@ -65,6 +67,7 @@ import { ClientReads } from './client-reads.js'
 import { ClientWrites } from './client-writes.js'
 import type { OperationMetrics } from './operation-metrics.js'
 import { OperationSender, type SenderOptions } from './operation-sender.js'
+import { toKeyValue } from './operations.js'
 import { countGroups, scanGroups } from './scan.js'
 import { ClusterTransactions } from './transactions/cluster-transactions.js'
 import { WatchStream } from './watch.js'
@@ -252,6 +255,15 @@ export class KvClient implements Store, Partitioned {
     }
   }
 
+  snapshot(options: SnapshotOptions = noOptions): Promise<Snapshot> {
+    return openSnapshot(this.#transactions, options)
+  }
+
+  /** Whether every node of the cluster runs a release with snapshots. */
+  get hasSnapshots(): boolean {
+    return this.#transactions.snapshots.isSupported
+  }
+
   touch(key: KeyLike, options: FenceOptions & LifetimeOptions = noOptions): Promise<boolean> {
     return touch(this.#conveniences, key, options)
   }
@@ -379,9 +391,4 @@ function toOperationResult({ key }: Step, result: StepResult, revision: number):
     default:
       return { deleted: result.deleted, revision }
   }
-}
-
-function toKeyValue(key: Uint8Array, result: ReadResult | undefined): KeyValue | undefined {
-  // Copy the value, which is a view of a frame that contains many others.
-  return result && { key, value: Buffer.from(result.value), version: result.version, revision: result.revision }
 }

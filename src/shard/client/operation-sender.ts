@@ -48,13 +48,6 @@ export interface SenderOptions extends ClientContext, PendingLimits {
 }
 
 const consistencies = Object.values(Consistency)
-const requestKinds = {
-  scan: RequestKind.scan,
-  watch: RequestKind.watch,
-  ttl: RequestKind.ttl,
-  validate: RequestKind.validate,
-  reserve: RequestKind.reserve,
-} as const
 /** The most bytes of writes in flight to one group. A larger request is still sent, but alone. */
 const maxBytesInFlight = 4 * 1024 * 1024
 const initialWriterBytes = 64 * 1024
@@ -103,7 +96,7 @@ export class OperationSender {
       session: this.#session,
       metrics: this.metrics,
       waitReason: ({ group, isBlocked }) =>
-        isBlocked ? `a transaction has locked the key; ${this.#waitReason(group)}` : this.#waitReason(group),
+        isBlocked ? `a transaction has locked the key; ${this.waitReason(group)}` : this.waitReason(group),
     })
     this.#sent = new SentRequests(runtime)
     this.#replies = new ReplyHandler({
@@ -131,7 +124,8 @@ export class OperationSender {
     })
   }
 
-  #waitReason(group: number): string {
+  /** Describes what the operations for a group are waiting for. */
+  waitReason(group: number): string {
     const reason = this.#options.whyWaiting?.()
     if (this.#isPaused) return reason ?? 'this node has not joined its cluster yet'
     const { waitReason } = this.#route(group)
@@ -227,7 +221,7 @@ export class OperationSender {
     for (const single of singles) {
       if (single.settled) continue
       if (this.#hasMoved(single)) this.#pending.fail(single, new ShardsMovedError())
-      else this.#sendRequest(route, requestKinds[single.kind], [single], 0, single.consistency)
+      else this.#sendRequest(route, RequestKind[single.kind], [single], 0, single.consistency)
     }
   }
 
@@ -235,6 +229,7 @@ export class OperationSender {
    * Whether a request names a shard that is known to have moved. The old group may be down or removed, and never say so.
    */
   #hasMoved(operation: SingleOperation): boolean {
+    if (operation.kind === 'pinnedRead') return this.#options.router.isRemoved(operation.group)
     const hasMoved = (shard: number) => this.#options.router.groupOf(shard) !== operation.group
     return 'shards' in operation.request && operation.request.shards?.some(hasMoved) === true
   }
@@ -260,8 +255,9 @@ export class OperationSender {
   ): void {
     const { channel, attemptTimeoutMs } = this.#options
     const isStale = consistency === Consistency.stale
-    const target = isStale ? route.anyMember(channel.localNode) : route.target()
     const [first] = operations
+    const isAvoided = first?.kind === 'pinnedRead' ? first.request.isAvoided : undefined
+    const target = isStale ? route.anyMember(channel.localNode, isAvoided) : route.target()
     const waitMs = first?.kind === 'watch' ? first.request.waitMs : kind === RequestKind.reserve ? reservationPollMs : 0
     const requestId = this.#sent.begin(
       { route, kind, isStale, operations, target, bytes },

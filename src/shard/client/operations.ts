@@ -4,6 +4,7 @@
  */
 
 import { InvalidArgumentError, LeaseLostError, OutcomeUnknownError, UnavailableError } from '../../base/errors.js'
+import type { NodeId } from '../../base/node-id.js'
 import { whenAborted } from '../../base/signals.js'
 import { conditionError, fenceError, notANumberError, outOfRangeError } from '../../kv/calls/write-errors.js'
 import {
@@ -19,7 +20,7 @@ import type { Consistency, ReadKey, ReadResult, ScanPage, ScanRequest } from '..
 import { maxResultBytes, readTransaction, StepKind } from '../../kv/codec/transaction.js'
 import type { ReservationResponse } from '../../kv/codec/transaction-protocol.js'
 import type { WatchPage, WatchRequest } from '../../kv/codec/watch-protocol.js'
-import type { ReadOptions, WaitOptions } from '../../kv/kv.js'
+import type { KeyValue, ReadOptions, WaitOptions } from '../../kv/kv.js'
 
 const ignore = () => {}
 
@@ -148,7 +149,7 @@ export class TtlOperation extends SingleQuery<ReadKey, number | undefined> {
   readonly kind = 'ttl'
 }
 
-/** An encoded request of a transaction, and the shards that it concerns. */
+/** An encoded request of a transaction or a snapshot, and the shards that it concerns. */
 export interface TransactionRequest {
   readonly shards: readonly number[]
   readonly payload: Uint8Array
@@ -164,7 +165,33 @@ export class ReserveOperation extends SingleQuery<TransactionRequest, Reservatio
   readonly kind = 'reserve'
 }
 
-export type SingleOperation = ScanOperation | WatchOperation | TtlOperation | ValidateOperation | ReserveOperation
+/** A reply that its caller decodes, and the node that sent it. */
+export interface RawReply {
+  readonly body: Uint8Array
+  readonly from: NodeId
+}
+
+/** Begins, confirms, renews or releases pins in one group. */
+export class PinOperation extends SingleQuery<TransactionRequest, RawReply> {
+  readonly kind = 'pin'
+}
+
+/** Reads at a pin. It names no shards, because it does not follow their moves. */
+export class PinnedReadOperation extends SingleQuery<
+  { payload: Uint8Array; isAvoided(node: NodeId): boolean },
+  RawReply
+> {
+  readonly kind = 'pinnedRead'
+}
+
+export type SingleOperation =
+  | PinOperation
+  | PinnedReadOperation
+  | ScanOperation
+  | WatchOperation
+  | TtlOperation
+  | ValidateOperation
+  | ReserveOperation
 export type Operation = WriteOperation | ReadOperation | SingleOperation
 
 /** Estimates the number of bytes that an operation adds to a request. */
@@ -269,3 +296,8 @@ export class ShardsMovedError extends Error {}
  * caller must work out the shards again, and start over.
  */
 export class JoinedError extends Error {}
+
+export function toKeyValue(key: Uint8Array, result: ReadResult | undefined): KeyValue | undefined {
+  // Copy the value, which is a view of a frame that contains many others.
+  return result && { key, value: Buffer.from(result.value), version: result.version, revision: result.revision }
+}

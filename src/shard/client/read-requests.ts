@@ -1,6 +1,7 @@
 /** Encodes the requests and decodes the replies of queries: every request except writes. */
 
 import type { Reader, Writer } from '../../base/codec.js'
+import type { NodeId } from '../../base/node-id.js'
 import {
   RequestKind,
   readReadResult,
@@ -43,13 +44,15 @@ export function writeQuery(writer: Writer, kind: QueryKind, operations: readonly
       return writeWatchRequest(writer, (first as WatchOperation).request)
     case RequestKind.validate:
     case RequestKind.reserve:
+    case RequestKind.pin:
+    case RequestKind.pinnedRead:
       return void writer.raw((first as ValidateOperation).request.payload)
     default:
       return kind satisfies never
   }
 }
 
-export function readQueryResults(reader: Reader, kind: QueryKind): QueryResults {
+export function readQueryResults(reader: Reader, kind: QueryKind, from: NodeId): QueryResults {
   switch (kind) {
     case RequestKind.read: {
       // If the values are large, the reply may contain fewer results than were requested.
@@ -70,6 +73,9 @@ export function readQueryResults(reader: Reader, kind: QueryKind): QueryResults 
       return { values: [readVerdict(reader)], index: null }
     case RequestKind.reserve:
       return { values: [readReservationResponse(reader)], index: null }
+    case RequestKind.pin:
+    case RequestKind.pinnedRead:
+      return { values: [{ body: reader.raw(reader.remaining), from }], index: null }
     default:
       return kind satisfies never
   }

@@ -155,7 +155,7 @@ export class ReplyHandler {
       case ReplyStatus.notAllowed: {
         const error = new RefusedError(
           'NOT_ALLOWED',
-          'This client has no permission for this operation: check its entry in the `clients` option of the nodes. Locks and queues need a prefix that covers their keys. Administration, checks, backups, exports, restores and writes under "quorate/job/" need the credentials of a node',
+          'This client has no permission for this operation: check its entry in the `clients` option of the nodes. Locks and queues need a prefix that covers their keys. Administration, checks, backups, exports without a prefix, restores and writes under "quorate/job/" need the credentials of a node',
         )
         const refused = readPartIndexes(reader)
         if (refused.length === 0) throw new CorruptionError('A "not allowed" reply names no operation', 'MALFORMED')
@@ -273,7 +273,7 @@ export class ReplyHandler {
         } else this.#finishWrite(operation, result, nowMs)
       }
     } else {
-      const { values, index } = readQueryResults(reader, kind)
+      const { values, index } = readQueryResults(reader, kind, target)
       resultCount = values.length
       if (resultCount === 0 || resultCount > operations.length) return
       for (let resultIndex = 0; resultIndex < resultCount; resultIndex++) {

@@ -9,7 +9,8 @@ import { crc32 } from 'node:zlib'
 import { Reader, Writer } from '../../base/codec.js'
 import { InvalidArgumentError } from '../../base/errors.js'
 
-const cursorVersion = 1
+/** Version 2 adds the skipped revisions. A cursor without any has version 1, which earlier releases can read. */
+const cursorVersion = 2
 const clusterIdBytes = 8
 /** Longer strings are rejected without decoding. This is far more than the largest cluster needs. */
 const maxCursorLength = 128 * 1024
@@ -17,10 +18,19 @@ const maxCursorLength = 128 * 1024
 /** For each shard, the revision up to which all events have been delivered. */
 export type Positions = ReadonlyMap<number, number>
 
+/** The revisions after the positions whose events are not delivered, because a snapshot has shown them already. */
+export type SkippedRevisions = readonly (readonly [shard: number, revision: number])[]
+
 /** `clusterId` is hexadecimal. */
-export function encodeCursor(clusterId: string, shards: number, positions: Positions): string {
+export function encodeCursor(
+  clusterId: string,
+  shards: number,
+  positions: Positions,
+  skipped: SkippedRevisions = [],
+): string {
+  const ahead = skipped.filter(([shard, revision]) => revision > (positions.get(shard) ?? revision))
   const writer = new Writer(32 + positions.size * 6)
-    .u8(cursorVersion)
+    .u8(ahead.length === 0 ? 1 : cursorVersion)
     .raw(Buffer.from(clusterId, 'hex'))
     .varint(shards)
     .varint(positions.size)
@@ -29,6 +39,7 @@ export function encodeCursor(clusterId: string, shards: number, positions: Posit
     writer.varint(shard - previousShard).varint(revision)
     previousShard = shard
   }
+  for (const [shard, revision] of ahead) writer.varint(shard).varint(revision)
   writer.u32(crc32(writer.view()))
   return Buffer.from(writer.view()).toString('base64url')
 }
@@ -39,6 +50,7 @@ export interface Cursor {
   /** That cluster's number of shards. */
   readonly shards: number
   readonly positions: Positions
+  readonly skipped: SkippedRevisions
 }
 
 /** Throws InvalidArgumentError with the code `BAD_CURSOR` unless this cluster issued the cursor. */
@@ -59,8 +71,8 @@ export function decodeCursor(cursor: string): Cursor {
   try {
     const reader = new Reader(bytes, 0, end)
     const version = reader.u8()
-    if (version !== cursorVersion)
-      throw badCursor(`its version is ${version}, but this release supports version ${cursorVersion}`)
+    if (version < 1 || version > cursorVersion)
+      throw badCursor(`its version is ${version}, but this release supports versions up to ${cursorVersion}`)
     const clusterId = Buffer.from(reader.raw(clusterIdBytes)).toString('hex')
     const shards = reader.varint()
     const positions = new Map<number, number>()
@@ -69,8 +81,10 @@ export function decodeCursor(cursor: string): Cursor {
       shard += reader.varint()
       positions.set(shard, reader.varint())
     }
+    const skipped: [number, number][] = []
+    while (version > 1 && reader.remaining > 0) skipped.push([reader.varint(), reader.varint()])
     reader.end()
-    return { clusterId, shards, positions }
+    return { clusterId, shards, positions, skipped }
   } catch (cause) {
     throw cause instanceof InvalidArgumentError ? cause : badCursor('it is corrupt', cause)
   }

@@ -10,10 +10,12 @@
  * 4. A watch has no groups until the node has joined its cluster, because the node can only guess the cluster's shards
  *    and groups before that.
  */
+
 import { fromLatin1 } from '../../base/bytes.js'
-import { ClosedError, CompactedError, InvalidArgumentError, UnavailableError } from '../../base/errors.js'
+import { ClosedError, CompactedError, UnavailableError } from '../../base/errors.js'
 import { yieldInLoops } from '../../base/yielding.js'
 import { checkSignal } from '../../kv/calls/kv-arguments.js'
+import { checkRangeOptions } from '../../kv/calls/ranges.js'
 import type { KeyRange } from '../../kv/codec/range-index.js'
 import type { HistoryEvent, OldestPosition } from '../../kv/codec/watch-protocol.js'
 import type { DecodingWatch, WatchEvent, WatchOptions } from '../../kv/kv.js'
@@ -148,7 +150,7 @@ export class WatchStream implements DecodingWatch, WatchSubscriber {
 
   #encode(positions: ReadonlyMap<number, number>): string {
     const { clusterId = this.#cluster.clusterId(), shards = this.#hub.source.shards() } = this.#start ?? {}
-    return encodeCursor(clusterId, shards, positions)
+    return encodeCursor(clusterId, shards, positions, this.#start?.skipped)
   }
 
   #positions(): Map<number, number> {
@@ -169,6 +171,7 @@ export class WatchStream implements DecodingWatch, WatchSubscriber {
   }
 
   push(group: number, shard: number, event: HistoryEvent): void {
+    if (this.#start?.skipped.some(([own, revision]) => revision === event.revision && own === shard)) return
     const merged = this.#buffers.get(mergedGroup)
     const { transactions, consumedRevisions } =
       merged?.consumedRevisions.has(shard) === true ? merged : this.#bufferOf(group)
@@ -375,11 +378,4 @@ function covers({ shards, positions }: Cursor, { gte, lt }: KeyRange): boolean {
   if (onlyShard !== undefined) return positions.has(onlyShard)
   for (let shard = 0; shard < shards; shard++) if (!positions.has(shard)) return false
   return true
-}
-
-function checkRangeOptions({ key, prefix, gt, gte, lt, lte }: WatchOptions): void {
-  if (key !== undefined && [prefix, gt, gte, lt, lte].some((bound) => bound !== undefined))
-    throw new InvalidArgumentError(
-      'Expected either `key` or range options (`prefix`, `gt`, `gte`, `lt`, `lte`), got both',
-    )
 }

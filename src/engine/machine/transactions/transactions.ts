@@ -9,6 +9,7 @@
  * 3. Once an inquiry has found no commit record, the transaction never commits: its generation is over.
  * 4. A commit record is deleted only by a `forget`, which is sent when all parts have been resolved.
  */
+
 import { fromLatin1 } from '../../../base/bytes.js'
 import { type CommandResult, CommandStatus } from '../../../kv/codec/command.js'
 import {
@@ -23,6 +24,7 @@ import {
 import type { Validation } from '../../../kv/codec/transaction-protocol.js'
 import { contains, type Footprint, type KeyRead, type KeyWrite } from '../../../kv/footprint.js'
 import type { StateStore } from '../../storage/state/state-store.js'
+import type { Pins } from '../pins/pins.js'
 import { RecordType, shardPrefix } from '../records/records.js'
 import { bytesOf, TransactionsRecord } from '../records/transactions-record.js'
 import type { Values } from '../values.js'
@@ -38,14 +40,15 @@ export interface TransactionsOptions {
   readonly store: StateStore
   readonly values: Values
   readonly locks: KeyLocks
+  readonly pins: Pins
   readonly recentWrites: RecentWrites
   readonly serves: (shard: number) => boolean
   readonly timeIn: (shard: number) => number
   readonly revisionOf: (shard: number) => number
   /** Returns a failure if the writes cannot be attached to their leases, and otherwise null. */
   readonly leaseRefusal: (shard: number, writes: readonly KeyWrite[]) => CommandResult | null
-  /** Applies writes under one new revision of the shard. */
-  readonly write: (shard: number, writes: readonly KeyWrite[]) => void
+  /** Applies writes under one new revision of the shard. Returns it, or 0 if nothing has changed. */
+  readonly write: (shard: number, writes: readonly KeyWrite[]) => number
 }
 
 export class Transactions {
@@ -117,12 +120,12 @@ export class Transactions {
 
   /** Applies or discards a prepared part. Does nothing if the part has been resolved already, or was never prepared. */
   resolve(shard: number, id: string, isCommitted: boolean): void {
-    const { locks, write } = this.#options
+    const { locks, pins, write } = this.#options
     const part = locks.recordOf(shard)?.parts.get(id)
     if (part === undefined) return
     locks.unlock(shard, id)
     this.#modify(shard, (record) => record.removePart(part))
-    if (isCommitted) write(shard, part.writes)
+    if (isCommitted) pins.onCommitted(shard, part, write(shard, part.writes))
   }
 
   inquire(home: number, id: string, generation: number): CommandResult {

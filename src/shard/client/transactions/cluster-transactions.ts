@@ -4,10 +4,9 @@
  *
  * Invariant: nothing is sent before every node of the cluster runs a release that has transactions.
  */
-import { RefusedError, UnavailableError } from '../../../base/errors.js'
-import { firstProtocolVersion, transactionProtocolVersion } from '../../../base/protocol.js'
+
+import { transactionProtocolVersion } from '../../../base/protocol.js'
 import type { Runtime } from '../../../base/runtime.js'
-import { pause } from '../../../base/waiting.js'
 import type { AwaitWithin } from '../../../kv/calls/kv-conveniences.js'
 import { Consistency } from '../../../kv/codec/kv-protocol.js'
 import type { KeyValue, ReadPosition, ScanOptions } from '../../../kv/kv.js'
@@ -24,15 +23,15 @@ import type {
 } from '../../../kv/transactions/backend.js'
 import type { ClientContext } from '../client-context.js'
 import type { OperationSender } from '../operation-sender.js'
-import { ReadOperation, ScanOperation, withReason } from '../operations.js'
+import { ReadOperation, ScanOperation, toKeyValue } from '../operations.js'
+import { ClusterSnapshots } from '../pins/cluster-snapshots.js'
+import { awaitProtocolVersion, hasProtocolVersion } from '../protocol-gate.js'
 import { countGroups, type ScanSource, scanGroups } from '../scan.js'
 import { Contender, type ContenderOptions } from './contender.js'
 import { TransactionRequests } from './requests.js'
 import { Resolver } from './resolver.js'
 import { TwoPhaseCommit } from './two-phase-commit.js'
 import { validateReads } from './validation.js'
-
-const versionPollMs = 20
 
 export interface ClusterTransactionsOptions extends ClientContext {
   readonly owner: object
@@ -54,6 +53,7 @@ export class ClusterTransactions implements TransactionBackend {
   readonly requestTimeoutMs: number
   readonly awaitWithin: AwaitWithin
   readonly resolver: Resolver
+  readonly snapshots: ClusterSnapshots
   readonly #shared: Shared
 
   constructor(options: ClusterTransactionsOptions) {
@@ -63,10 +63,15 @@ export class ClusterTransactions implements TransactionBackend {
     this.limits = options.limits
     this.requestTimeoutMs = options.requestTimeoutMs
     this.awaitWithin = awaitWithin
+    this.snapshots = new ClusterSnapshots(options)
     const requests = new TransactionRequests(options.sender, options.router)
     this.resolver = new Resolver(requests, runtime)
     const twoPhaseCommit = new TwoPhaseCommit({ runtime, requests, resolver: this.resolver, awaitWithin })
     this.#shared = { ...options, requests, twoPhaseCommit, tickets: { highest: 0 } }
+  }
+
+  onConflict(): void {
+    this.#shared.sender.metrics.transactionConflicts++
   }
 
   begin(remaining: Remaining): Coordinator {
@@ -83,7 +88,9 @@ class ClusterCoordinator implements Coordinator {
   constructor(shared: Shared, remaining: Remaining) {
     this.#shared = shared
     this.#remaining = remaining
-    this.ready = isReady(shared) ? null : awaitProtocolVersion(shared, remaining)
+    this.ready = hasProtocolVersion(shared, transactionProtocolVersion)
+      ? null
+      : awaitProtocolVersion(shared, transactionProtocolVersion, 'Transactions', remaining)
   }
 
   async read(key: Uint8Array, onPosition: (position: ReadPosition) => void): Promise<KeyValue | undefined> {
@@ -91,7 +98,7 @@ class ClusterCoordinator implements Coordinator {
     const shard = shardOf(key, router.shards)
     const query = { group: router.groupOf(shard), consistency: Consistency.tracked, onPosition }
     const result = await sender.send(new ReadOperation(query, shard, key), this.#remaining())
-    return result && { key, value: Buffer.from(result.value), version: result.version, revision: result.revision }
+    return toKeyValue(key, result)
   }
 
   scan(options: ScanOptions, onPage: (position: PagePosition) => void): AsyncIterable<KeyValue> {
@@ -122,42 +129,11 @@ class ClusterCoordinator implements Coordinator {
   }
 
   awaitTurn(footprint: AttemptFootprint, attemptMs: number): Promise<void> {
-    this.#shared.sender.metrics.transactionConflicts++
     this.#contender ??= new Contender(this.#shared)
     return this.#contender.awaitTurn(footprint, attemptMs, this.#remaining)
   }
 
   end(): void {
     this.#contender?.release()
-  }
-}
-
-function isReady({ sender, router }: Shared): boolean {
-  return !sender.isPaused && router.protocolVersion >= transactionProtocolVersion
-}
-
-/** A cluster's version rises only a moment after its last node has started or upgraded, so the call waits for it. */
-async function awaitProtocolVersion(shared: Shared, remaining: Remaining): Promise<void> {
-  const { runtime, router, sender, awaitWithin } = shared
-  try {
-    while (!isReady(shared)) {
-      shared.onMapStale?.()
-      await awaitWithin(pause(runtime, versionPollMs), remaining, 'the cluster was ready')
-    }
-  } catch (error) {
-    if (!(error instanceof UnavailableError && error.code === 'TIMEOUT')) throw error
-    const reason = shared.whyWaiting?.()
-    if (sender.isPaused || reason !== undefined)
-      throw new UnavailableError(
-        withReason('The deadline passed before this node had joined its cluster', reason),
-        'TIMEOUT',
-      )
-    const outdated = router.map.nodes.filter(
-      ({ maxProtocolVersion = firstProtocolVersion }) => maxProtocolVersion < transactionProtocolVersion,
-    )
-    throw new RefusedError(
-      'WRONG_PROTOCOL',
-      `Transactions need protocol version ${transactionProtocolVersion}, but the cluster is at version ${router.protocolVersion}: start these nodes with this release, or remove them: ${outdated.map(({ id }) => id).join(', ')}`,
-    )
   }
 }

@@ -1,5 +1,5 @@
 /** TransactionRequests sends the single requests of transactions: commit steps, validations and reservations. */
-import { fromLatin1, toLatin1 } from '../../../base/bytes.js'
+import { toLatin1 } from '../../../base/bytes.js'
 import { CommandType } from '../../../kv/codec/command.js'
 import { encodeStep, type Step, type StepOutcome } from '../../../kv/codec/commit-step.js'
 import { Consistency } from '../../../kv/codec/kv-protocol.js'
@@ -12,7 +12,7 @@ import {
 } from '../../../kv/codec/transaction-protocol.js'
 import type { TextRange } from '../../../kv/footprint.js'
 import type { WaitOptions } from '../../../kv/kv.js'
-import { shardOfLatin1, shardOfRange } from '../../../kv/sharding.js'
+import { shardOfLatin1, shardsOfRange } from '../../../kv/sharding.js'
 import type { Router } from '../../router.js'
 import type { OperationSender } from '../operation-sender.js'
 import { ReserveOperation, ValidateOperation, WriteOperation } from '../operations.js'
@@ -39,11 +39,8 @@ export class TransactionRequests {
     return shardOfLatin1(name, 0, this.router.shards)
   }
 
-  /** Returns the shards that may hold keys of a range. */
-  shardsOf({ gte, lt }: TextRange): number[] {
-    const { shards } = this.router
-    const only = shardOfRange(fromLatin1(gte), lt === null ? null : fromLatin1(lt), shards)
-    return only === undefined ? Array.from({ length: shards }, (_, shard) => shard) : [only]
+  shardsOf(range: TextRange): number[] {
+    return shardsOfRange(range, this.router.shards)
   }
 
   async step(shard: number, step: Step, options: WaitOptions): Promise<StepResult> {

@@ -1,0 +1,113 @@
+/**
+ * A Pin keeps some ranges of a group readable at a PinPoint, which is the state of its shards at one log entry.
+ *
+ * Invariant: a transaction that was prepared at the point is in the snapshot if the reader has found its commit record.
+ * Its writes get their revision only when they are resolved, so the pin cannot be read before that.
+ */
+import { SortedBag } from '../../../base/sorted-keys.js'
+import type { PinReport } from '../../../kv/codec/pin-protocol.js'
+import { contains, type TextRange } from '../../../kv/footprint.js'
+import type { ValueRecord } from '../records/value-record.js'
+
+/** The approximate memory that an old version needs besides its key and its record. */
+const versionOverheadBytes = 128
+
+/** What a key held at a point. The record is null if the key was absent. */
+export interface OldVersion {
+  readonly shard: number
+  readonly name: string
+  readonly record: ValueRecord | null
+}
+
+/** A set of old versions, in which the first one of each key stays. */
+export class OldVersions {
+  readonly byName = new Map<string, OldVersion>()
+  readonly sorted = new SortedBag<OldVersion>(({ name }) => name)
+  /** The deadlines that leases had, by shard and id. */
+  readonly leases = new Map<string, number>()
+  bytes = 0
+
+  add(version: OldVersion): void {
+    if (this.byName.has(version.name)) return
+    this.byName.set(version.name, version)
+    this.sorted.add(version)
+    this.bytes += version.name.length + (version.record?.sizeBytes ?? 0) + versionOverheadBytes
+  }
+
+  addLease(name: string, untilMs: number): void {
+    if (this.leases.has(name)) return
+    this.leases.set(name, untilMs)
+    this.bytes += versionOverheadBytes
+  }
+}
+
+/** A transaction's whole id permits resolving it, so readers learn only half of it. */
+export const shortIdOf = (id: string): string => Buffer.from(id.slice(0, 8), 'latin1').toString('hex')
+
+interface PinnedPart {
+  readonly id: string
+  readonly home: number
+  readonly shard: number
+  /** Set once the part has been committed. The revision is 0 if it changed nothing. */
+  outcome?: { readonly revision: number; readonly versions: readonly OldVersion[] }
+}
+
+export class PinPoint {
+  readonly index: number
+  readonly timeMs: number
+  /** The revision and the own time of each shard. */
+  readonly shards = new Map<number, { readonly revision: number; readonly timeMs: number }>()
+  /** The writes of the transactions that were committed, but not resolved. */
+  readonly committed = new OldVersions()
+  commits: string[] = []
+  /** The prepared parts that write to a pinned range, until they are known to be outside the snapshot or in it. */
+  parts: PinnedPart[] = []
+  isDecided = false
+  readonly #resolved: [number, number][] = []
+
+  constructor(index: number, timeMs: number) {
+    this.index = index
+    this.timeMs = timeMs
+  }
+
+  get report(): PinReport {
+    const revisions = [...this.shards].map(([shard, { revision }]) => [shard, revision] as const)
+    const parts = this.parts.map(({ id, home }) => ({ id, home }))
+    return { index: this.index, revisions, commits: this.commits, parts, resolved: this.#resolved }
+  }
+
+  decide(committed: ReadonlySet<string>): void {
+    if (this.isDecided) return
+    this.isDecided = true
+    this.parts = this.parts.filter(({ id }) => committed.has(id))
+    this.includeResolved()
+  }
+
+  includeResolved(): void {
+    if (!this.isDecided) return
+    for (const { shard, outcome } of this.parts) {
+      for (const version of outcome?.versions ?? []) this.committed.add(version)
+      if (outcome?.revision) this.#resolved.push([shard, outcome.revision])
+    }
+    this.parts = this.parts.filter(({ outcome }) => outcome === undefined)
+  }
+}
+
+export class Pin {
+  readonly id: string
+  readonly point: PinPoint
+  readonly ranges: readonly TextRange[]
+  readonly versions = new OldVersions()
+  /** The log time until which each holder keeps the pin open. */
+  readonly holders = new Map<string, number>()
+
+  constructor(id: string, point: PinPoint, ranges: readonly TextRange[]) {
+    this.id = id
+    this.point = point
+    this.ranges = ranges
+  }
+
+  covers(shard: number, name: string): boolean {
+    return this.point.shards.has(shard) && this.ranges.some((range) => contains(range, name))
+  }
+}

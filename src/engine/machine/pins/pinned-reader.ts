@@ -1,0 +1,122 @@
+/**
+ * PinnedReader reads keys and pages at a pin, by laying old versions over the current state.
+ *
+ * Invariants:
+ * 1. The old versions are consulted after the state was read, so they include every key that had changed by then.
+ * 2. A page is never empty while more follows.
+ */
+import { fromLatin1, toLatin1 } from '../../../base/bytes.js'
+import { type ScanEntry, ScanForm, type ScanRequest } from '../../../kv/codec/kv-protocol.js'
+import type { KeyExpiry } from '../../../kv/codec/pin-protocol.js'
+import { contains, type TextRange, textRangeOf } from '../../../kv/footprint.js'
+import type { KvMachine } from '../kv-machine.js'
+import type { Page } from '../page-content.js'
+import type { ValueRecord } from '../records/value-record.js'
+import type { OldVersion, Pin } from './pin.js'
+
+/** It sorts after every Latin-1 string. */
+const afterAllKeys = '\u0100'
+/** The size of the reads that pass over keys that did not exist at the pin. */
+const skipEntries = 1000
+const noValue = new Uint8Array(0)
+
+export class PinnedReader {
+  readonly #machine: KvMachine
+  readonly #pin: Pin
+
+  constructor(machine: KvMachine, pin: Pin) {
+    this.#machine = machine
+    this.#pin = pin
+  }
+
+  get(key: Uint8Array): ValueRecord | undefined {
+    const name = toLatin1(key)
+    for (const { byName } of this.#machine.pins.versionsOf(this.#pin))
+      if (byName.has(name)) return byName.get(name)!.record ?? undefined
+    return this.#machine.read(key)
+  }
+
+  expiryOf(shard: number, key: Uint8Array): KeyExpiry | undefined {
+    const record = this.get(key)
+    if (record === undefined) return undefined
+    const { expiry = Number.POSITIVE_INFINITY } = record
+    const isLeased = typeof expiry === 'string'
+    const untilMs = isLeased ? this.#leaseUntilMs(shard, expiry) : expiry
+    return { ttlMs: Math.max(untilMs - this.#pin.point.shards.get(shard)!.timeMs, 0), isLeased }
+  }
+
+  #leaseUntilMs(shard: number, id: string): number {
+    const { pins, expiries } = this.#machine
+    const name = `${shard} ${id}`
+    for (const { leases } of pins.versionsOf(this.#pin)) if (leases.has(name)) return leases.get(name)!
+    return expiries.leaseUntilMs(shard, id)
+  }
+
+  /** Resolves to null if the pin has ended in the meantime. */
+  async page(shards: readonly number[], shardCount: number, request: ScanRequest): Promise<Page | null> {
+    const { pins, pages } = this.#machine
+    const { reverse } = request
+    const form = request.form === ScanForm.count ? ScanForm.keys : request.form
+    for (let rest: ScanRequest = { ...request, form }; ; ) {
+      const current = await pages.read(shards, shardCount, rest)
+      if (!pins.open.includes(this.#pin)) return null
+      const { gte, lt } = textRangeOf(rest)
+      // The edge divides the part of the range that this round covers from the rest. It is null if there is no rest.
+      const edgeAfter = (name: string) => (reverse ? name : `${name}\0`)
+      const upTo = (edge: string | null) => (reverse ? { gte: edge ?? gte, lt } : { gte, lt: edge ?? lt })
+      let edge: string | null = null
+      if ('rest' in current) edge = toLatin1(reverse ? current.rest.lt! : current.rest.gte)
+      else if (current.more) edge = edgeAfter(toLatin1(current.last!))
+      const limit = Math.max(rest.maxEntries, 1)
+      const versions = this.#versionsIn(upTo(edge), reverse, limit)
+      if (versions.length === limit) edge = edgeAfter(versions.at(-1)!.name)
+      const found = 'rest' in current ? [] : current.entries
+      const own = versions.filter(({ shard }) => shards.includes(shard))
+      const page = pageOf(versions.length === 0 ? found : merged(found, own, upTo(edge), rest), request, edge !== null)
+      if (page.count > 0 || edge === null) return page
+      rest = { ...rest, [reverse ? 'lt' : 'gte']: fromLatin1(edge), maxEntries: Math.min(8 * limit, skipEntries) }
+    }
+  }
+
+  /** Returns the first old versions of a range, in the direction of the scan. */
+  #versionsIn({ gte, lt }: TextRange, reverse: boolean, limit: number): OldVersion[] {
+    const first = new Map<string, OldVersion>()
+    for (const { sorted } of this.#machine.pins.versionsOf(this.#pin))
+      for (const version of sorted.range(gte, lt ?? afterAllKeys, { reverse, limit }))
+        if (!first.has(version.name)) first.set(version.name, version)
+    return [...first.values()].sort((one, other) => (one.name < other.name !== reverse ? -1 : 1)).slice(0, limit)
+  }
+}
+
+/** Yields the entries of a range, with the old versions in place of the current ones. */
+function* merged(
+  current: readonly ScanEntry[],
+  versions: readonly OldVersion[],
+  range: TextRange,
+  { reverse, form }: ScanRequest,
+): Generator<ScanEntry> {
+  const names = current.map(({ key }) => toLatin1(key)).filter((name) => contains(range, name))
+  let next = 0
+  for (const { name, record } of versions) {
+    while (next < names.length && (reverse ? names[next]! > name : names[next]! < name)) yield current[next++]!
+    if (names[next] === name) next++
+    if (record === null) continue
+    const { version, revision } = record
+    yield { key: fromLatin1(name), version, revision, value: form === ScanForm.keys ? noValue : record.value }
+  }
+  yield* current.slice(next, names.length)
+}
+
+function pageOf(found: Iterable<ScanEntry>, { maxEntries, maxBytes, form }: ScanRequest, hasRest: boolean): Page {
+  const entries: ScanEntry[] = []
+  let bytes = 0
+  let isFull = false
+  for (const entry of found) {
+    isFull = entries.length > 0 && (entries.length >= maxEntries || bytes >= maxBytes)
+    if (isFull) break
+    entries.push(entry)
+    bytes += entry.key.length + entry.value.length
+  }
+  const last = entries.at(-1)?.key ?? null
+  return { entries: form === ScanForm.count ? [] : entries, count: entries.length, last, more: hasRest || isFull }
+}

@@ -1,0 +1,70 @@
+/** What a snapshot needs from its store, and the id with which another process adopts it. */
+import { crc32 } from 'node:zlib'
+import { InvalidArgumentError, UnavailableError } from '../../base/errors.js'
+import type { KeyExpiry } from '../codec/pin-protocol.js'
+import { isEmptyRange, type TextRange } from '../footprint.js'
+import type { KeyValue, ReadOptions, ScanOptions, WaitOptions } from '../kv.js'
+import { indexPrefix } from '../reserved-keys.js'
+
+export interface SnapshotDescription {
+  readonly clusterId: string
+  readonly id: string
+  readonly range: TextRange
+  readonly cursor: string | null
+  readonly pins: readonly (readonly [group: number, index: number, shards: readonly number[]])[]
+}
+
+/** One reader's access to a snapshot. Its arguments have been checked, and lie within the snapshot's ranges. */
+export interface SnapshotSource {
+  readonly description: SnapshotDescription
+  getMany(keys: readonly Uint8Array[], options: ReadOptions): Promise<(KeyValue | undefined)[]>
+  expiries(keys: readonly Uint8Array[], options: ReadOptions): Promise<(KeyExpiry | undefined)[]>
+  scan(options: ScanOptions): AsyncIterable<KeyValue>
+  count(options: ScanOptions): Promise<number>
+  renew(options: WaitOptions): Promise<void>
+  release(options: WaitOptions): Promise<void>
+}
+
+export interface SnapshotBackend {
+  /** False while the cluster has nodes of a release without snapshots. */
+  readonly isSupported: boolean
+  /** With `groups`, the snapshot may be limited to their shards. A read of another one fails as if it were lost. */
+  take(
+    range: TextRange,
+    withCursor: boolean,
+    options: WaitOptions,
+    groups?: ReadonlySet<number>,
+  ): Promise<SnapshotSource>
+  adopt(description: SnapshotDescription, options: WaitOptions): Promise<SnapshotSource>
+}
+
+/** Returns what a snapshot of a range contains: the range itself, and the indexes of the views within it. */
+export function rangesOf(range: TextRange): TextRange[] {
+  if (isEmptyRange(range)) return []
+  const indexesEnd = `${indexPrefix.slice(0, -1)}0`
+  return [range, { gte: indexPrefix + range.gte, lt: range.lt === null ? indexesEnd : indexPrefix + range.lt }]
+}
+
+export function encodeSnapshotId(description: SnapshotDescription): string {
+  const body = Buffer.from(JSON.stringify(description)).toString('base64url')
+  return `1.${body}.${crc32(body)}`
+}
+
+/** Throws InvalidArgumentError. */
+export function decodeSnapshotId(id: string): SnapshotDescription {
+  const [, body = ''] = id.split('.')
+  if (body === '' || id !== `1.${body}.${crc32(body)}`)
+    throw badSnapshotId('it is corrupt, or not the `id` of a snapshot')
+  return JSON.parse(Buffer.from(body, 'base64url').toString())
+}
+
+export function badSnapshotId(reason: string): InvalidArgumentError {
+  return new InvalidArgumentError(`The snapshot id cannot be used here: ${reason}`)
+}
+
+export function snapshotLost(reason: string): UnavailableError {
+  return new UnavailableError(`The snapshot is lost: ${reason}. Take a new one, and read again`, 'SNAPSHOT_LOST')
+}
+
+export const isSnapshotLost = (error: unknown): boolean =>
+  error instanceof UnavailableError && error.code === 'SNAPSHOT_LOST'

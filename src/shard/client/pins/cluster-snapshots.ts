@@ -1,0 +1,158 @@
+/**
+ * ClusterSnapshots is the backend of `kv.snapshot()` for nodes, clients and local stores.
+ *
+ * Invariants:
+ * 1. Nothing is sent before every node of the cluster runs a release that has pins.
+ * 2. A snapshot's id contains all that another process needs to read it.
+ */
+import type { Reader } from '../../../base/codec.js'
+import { pinProtocolVersion } from '../../../base/protocol.js'
+import { stepOptions } from '../../../kv/calls/kv-conveniences.js'
+import { type ReadKey, readReadResult } from '../../../kv/codec/kv-protocol.js'
+import { PinAction, PinnedForm, readKeyExpiry } from '../../../kv/codec/pin-protocol.js'
+import { encloses, type TextRange, textRangeOf } from '../../../kv/footprint.js'
+import type { ReadOptions, WaitOptions } from '../../../kv/kv.js'
+import { shardOf, shardOfRange, shardsOfRange } from '../../../kv/sharding.js'
+import {
+  badSnapshotId,
+  rangesOf,
+  type SnapshotBackend,
+  type SnapshotDescription,
+  type SnapshotSource,
+  snapshotLost,
+} from '../../../kv/snapshots/source.js'
+import { toKeyValue } from '../operations.js'
+import { awaitProtocolVersion, hasProtocolVersion } from '../protocol-gate.js'
+import { countGroups, type ScanSource, scanGroups } from '../scan.js'
+import { getOrCreate } from '../transactions/requests.js'
+import { encodeCursor } from '../watch-cursor.js'
+import { type PinContext, PinTaker } from './pin-taker.js'
+import { PinnedGroup } from './pinned-group.js'
+
+export class ClusterSnapshots implements SnapshotBackend {
+  readonly #context: PinContext
+  readonly #taker: PinTaker
+
+  constructor(context: PinContext) {
+    this.#context = context
+    this.#taker = new PinTaker(context)
+  }
+
+  get isSupported(): boolean {
+    return hasProtocolVersion(this.#context, pinProtocolVersion)
+  }
+
+  async take(range: TextRange, withCursor: boolean, options: WaitOptions, groups?: ReadonlySet<number>) {
+    const { router } = this.#context
+    const remaining = stepOptions(this.#context, options)
+    await awaitProtocolVersion(this.#context, pinProtocolVersion, 'Snapshots', remaining)
+    const ranges = rangesOf(range)
+    const all = new Set([range, ...ranges].flatMap((each) => shardsOfRange(each, router.shards)))
+    const shards = [...all].filter((shard) => groups?.has(router.groupOf(shard)) ?? true)
+    const { id, holder, reports } = await this.#taker.take(shards, { ranges, withHistory: withCursor }, remaining)
+    const { clusterId } = router.map
+    const positions = new Map([...reports.values()].flatMap(({ revisions }) => revisions))
+    const skipped = [...reports.values()].flatMap(({ resolved }) => resolved)
+    const cursor = withCursor ? encodeCursor(clusterId, router.shards, positions, skipped) : null
+    const pins = [...reports].map(
+      ([group, { index, revisions }]) => [group, index, revisions.map(([shard]) => shard)] as const,
+    )
+    return new ClusterSource(this.#context, this.#taker, { clusterId, id, range, cursor, pins }, holder)
+  }
+
+  async adopt(description: SnapshotDescription, options: WaitOptions): Promise<SnapshotSource> {
+    const remaining = stepOptions(this.#context, options)
+    await awaitProtocolVersion(this.#context, pinProtocolVersion, 'Snapshots', remaining)
+    if (description.clusterId !== this.#context.router.map.clusterId) throw badSnapshotId('it belongs to another store')
+    const source = new ClusterSource(this.#context, this.#taker, description, this.#taker.newId())
+    try {
+      await source.renew(remaining())
+      await source.probe(remaining())
+      return source
+    } catch (error) {
+      source.release({}).catch(() => {})
+      throw error
+    }
+  }
+}
+
+class ClusterSource implements SnapshotSource {
+  readonly description: SnapshotDescription
+  readonly renew: SnapshotSource['renew']
+  readonly release: SnapshotSource['release']
+  readonly #context: PinContext
+  readonly #groups = new Map<number, PinnedGroup>()
+  readonly #owners = new Map<number, number>()
+
+  constructor(context: PinContext, taker: PinTaker, description: SnapshotDescription, holder: string) {
+    const { id, pins } = description
+    this.description = description
+    this.#context = context
+    for (const [group, index, shards] of pins) {
+      this.#groups.set(group, new PinnedGroup(context, id, group, index))
+      for (const shard of shards) this.#owners.set(shard, group)
+    }
+    const groups = () => [...this.#groups.keys()].filter((group) => !context.router.isRemoved(group))
+    this.renew = (options) => taker.notify(PinAction.renew, { id, holder }, groups(), options)
+    this.release = (options) => taker.notify(PinAction.release, { id, holder }, groups(), options)
+  }
+
+  async probe(options: WaitOptions): Promise<void> {
+    await Promise.all(
+      [...this.#groups.values()].map((group) => group.read(PinnedForm.values, [], readReadResult, options)),
+    )
+  }
+
+  readonly getMany: SnapshotSource['getMany'] = async (keys, options) => {
+    const results = await this.#read(PinnedForm.values, keys, readReadResult, options)
+    return results.map((result, at) => toKeyValue(keys[at]!, result))
+  }
+
+  readonly expiries: SnapshotSource['expiries'] = (keys, options) =>
+    this.#read(PinnedForm.expiries, keys, readKeyExpiry, options)
+
+  readonly scan: SnapshotSource['scan'] = (options) => scanGroups(options, this.#scanSource(options))
+
+  readonly count: SnapshotSource['count'] = (options) => countGroups(options, this.#scanSource(options))
+
+  async #read<Result>(
+    form: PinnedForm,
+    keys: readonly Uint8Array[],
+    decode: (reader: Reader) => Result,
+    options: ReadOptions,
+  ) {
+    const byGroup = new Map<number, (ReadKey & { readonly at: number })[]>()
+    for (const [at, key] of keys.entries()) {
+      const shard = shardOf(key, this.#context.router.shards)
+      getOrCreate(byGroup, this.#groupOf(shard), () => []).push({ shard, key, at })
+    }
+    const results = new Array<Result>(keys.length)
+    const reads = [...byGroup].map(async ([group, own]) => {
+      const found = await this.#groups.get(group)!.read(form, own, decode, options)
+      for (const [position, { at }] of own.entries()) results[at] = found[position]!
+    })
+    await Promise.all(reads)
+    return results
+  }
+
+  #scanSource(options: ReadOptions): ScanSource {
+    const { limits, router } = this.#context
+    const shardsByGroup: ScanSource['shardsByGroup'] = (range) => {
+      const groups = new Map<number, number[]>()
+      // A part of a tagged range has the same tag, although its own bounds may not show that.
+      const whole = rangesOf(this.description.range).find((each) => encloses(each, textRangeOf(range)))!
+      const only = shardOfRange(range.gte, range.lt, router.shards)
+      for (const shard of only === undefined ? shardsOfRange(whole, router.shards) : [only])
+        getOrCreate(groups, this.#groupOf(shard), () => []).push(shard)
+      return groups
+    }
+    return { limits, shardsByGroup, fetch: (group, request) => this.#groups.get(group)!.page(request, options) }
+  }
+
+  /** Only the snapshot of a transaction can lack a shard of its range. */
+  #groupOf(shard: number): number {
+    const group = this.#owners.get(shard)
+    if (group === undefined) throw snapshotLost(`it does not include shard ${shard}`)
+    return group
+  }
+}
