@@ -11,6 +11,7 @@ import { runTorture, type StallStats } from '../test/processes/support/torture.j
 const usage = `npm run torture -- [options]
   Injects one fault per round into real processes under load, while nodes join and leave. No acknowledged write may be lost.
   Every second round continuously takes and restores backups, and every fourth continuously moves shards.
+  These rounds also take snapshots, and follow the keys.
   Every third round continuously compares the replicas.
   --rounds N        number of rounds (default 200)
   --seed S          seed that selects the faults (default: random, and printed)
@@ -94,6 +95,7 @@ async function main(): Promise<number> {
     print(`${workerThread} nodes started on a worker thread, ${callingThread} in the calling thread`)
     print(`${summary.transactions} transactions committed`)
     print(`${summary.backups.taken} backups taken and restored, ${summary.backups.failed} aborted by faults`)
+    print(`${summary.snapshots.taken} snapshots checked, ${summary.snapshots.failed} failed or lost`)
     print(`${summary.moves.done} shards moved, ${summary.moves.failed} moves timed out`)
     print(`checks of the replicas: ${JSON.stringify(summary.checks)}`)
     print(`damaged files: ${JSON.stringify(summary.damages)}`)

@@ -23,6 +23,7 @@ import { isRelinquished } from '../../src/engine/machine/moves.js'
 import { OwnershipPhase } from '../../src/engine/machine/records/shard-ownership.js'
 import type { Replica } from '../../src/engine/replica.js'
 import { metaGroup } from '../../src/kv/codec/command.js'
+import { pinGraceMs } from '../../src/kv/codec/pin-protocol.js'
 import { shardOf } from '../../src/kv/sharding.js'
 import type { Node } from '../../src/node/node.js'
 import { type ClusterMap, protocolVersionOf } from '../../src/shard/map/cluster-map.js'
@@ -112,6 +113,7 @@ export class NodeHealing {
     await this.#drainQueue()
     if ((this.#environment.plan.transactions?.length ?? 0) > 0) await this.#finishTransactions()
     if ((this.#environment.plan.backups?.length ?? 0) > 0) await this.#backUp()
+    await this.#awaitPins()
     await this.#settleMoves()
     await this.#awaitExpiry()
     await this.#converge()
@@ -536,6 +538,17 @@ export class NodeHealing {
           }
         }
       }
+    }
+  }
+
+  /** The pins of a dead reader delay the end of a move. Without moves, the run is spared that long wait. */
+  async #awaitPins(): Promise<void> {
+    const { world, members, replicas, map, plan } = this.#environment
+    const isFreed = () => members.flatMap(replicas).every(({ machine }) => machine.pins.open.length === 0)
+    const mayMove = map().moved !== undefined || plan.spareNodes > 0 || (plan.groupChanges?.length ?? 0) > 0
+    for (let waitedMs = 0; mayMove && !isFreed(); waitedMs += 500) {
+      if (waitedMs > 3 * pinGraceMs) this.#fail('R18', 'A pin is still open long after its readers have gone')
+      await world.runFor(500_000)
     }
   }
 

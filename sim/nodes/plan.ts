@@ -46,6 +46,14 @@ export interface PlannedBackup {
   readonly timeoutMs: number
 }
 
+/** A snapshot that is read several times while it is open. */
+export interface PlannedSnapshot extends PlannedBackup {
+  readonly prefix: string
+  readonly openMs: number
+  /** Whether sequential writes and a change of leader accompany its start. */
+  readonly isDisturbed: boolean
+}
+
 /** A call of `cluster.check()`. */
 export interface PlannedComparison {
   readonly atUs: number
@@ -134,6 +142,7 @@ export interface NodePlan extends QueuePlan {
   readonly transactions?: readonly PlannedTransaction[]
   readonly watches: readonly PlannedWatch[]
   readonly backups?: readonly PlannedBackup[]
+  readonly snapshots?: readonly PlannedSnapshot[]
   readonly comparisons?: readonly PlannedComparison[]
   /** The interval of the background check. By default, none is due during a run. */
   readonly checkIntervalMs?: number
@@ -245,6 +254,7 @@ export function generateNodePlan(seed: number): NodePlan {
     startsCalm: transactions.length > 0 && new SeededRandom(seed, 'node calm').chance(0.75),
     watches: generateWatches(shape),
     backups: generateBackups(shape),
+    snapshots: generateSnapshots(shape),
     locks: generateLocks(shape),
     ...randomQueue(shape),
     moves: generateMoves(shape, shards),
@@ -273,6 +283,7 @@ function withoutCopies(plan: NodePlan): NodePlan {
   return {
     ...plan,
     backups: [],
+    snapshots: [],
     moves: [],
     groupChanges: [],
     // Any fault that restarts a spare node makes it join, and a cluster that has grown moves shards by itself.
@@ -320,6 +331,7 @@ export function withOutages({ queue: _, ...plan }: NodePlan, kinds: readonly Lin
     spareNodes: 0,
     transactions: [],
     backups: [],
+    snapshots: [],
     moves: [],
     groupChanges: [],
   }
@@ -425,6 +437,19 @@ function generateBackups({ seed, clients, faultyUs, electionTimeoutUs }: PlanSha
     atUs: random.integer(0, faultyUs),
     client: random.integer(0, clients.length - 1),
     timeoutMs: (electionTimeoutUs / 1000) * random.pick([30, 60]),
+  }))
+}
+
+/** Generates snapshots for half of the runs. */
+function generateSnapshots({ seed, clients, faultyUs, electionTimeoutUs }: PlanShape): PlannedSnapshot[] {
+  const random = new SeededRandom(seed, 'node pins')
+  return Array.from({ length: random.pick([0, 0, 4, 12]) }, () => ({
+    atUs: random.integer(0, faultyUs),
+    client: random.integer(0, clients.length - 1),
+    timeoutMs: (electionTimeoutUs / 1000) * random.pick([1, 30, 30]),
+    prefix: random.pick(['', '', 'key-', '{tag-1}']),
+    openMs: (electionTimeoutUs / 1000) * random.pick([0, 3, 20]),
+    isDisturbed: random.chance(0.2),
   }))
 }
 

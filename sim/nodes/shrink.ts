@@ -59,6 +59,7 @@ export async function shrinkPlan({ plan, invariant, inject, maxRuns = 300 }: Shr
   await minimise('moves')
   await minimise('groupChanges')
   await minimise('comparisons')
+  await minimise('snapshots')
   if (best.clientNodes > 0) await attempt({ ...best, clientNodes: 0 })
   for (let groups = 1; groups < best.groups; groups++) if (await attempt({ ...best, groups })) break
   for (let nodes = best.replicas; nodes < best.nodes; nodes++) if (await attempt({ ...best, nodes })) break
@@ -79,7 +80,16 @@ export async function shrinkPlan({ plan, invariant, inject, maxRuns = 300 }: Shr
 
   /** Removes progressively smaller parts of a list (ddmin). */
   async function minimise(
-    list: 'faults' | 'operations' | 'transactions' | 'locks' | 'jobs' | 'moves' | 'groupChanges' | 'comparisons',
+    list:
+      | 'faults'
+      | 'operations'
+      | 'transactions'
+      | 'locks'
+      | 'jobs'
+      | 'moves'
+      | 'groupChanges'
+      | 'comparisons'
+      | 'snapshots',
   ): Promise<void> {
     let parts = 2
     while (runs < maxRuns) {

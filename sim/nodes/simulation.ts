@@ -30,6 +30,7 @@ import { ProcessLeases } from './clients/leases.js'
 import { lockPrefix, NodeLockers } from './clients/lockers.js'
 import { NodeMoves } from './clients/moves.js'
 import { NodeQueues } from './clients/queues.js'
+import { NodeSnapshots } from './clients/snapshots.js'
 import { NodeTransactions } from './clients/transactions.js'
 import { NodeWatchers } from './clients/watchers.js'
 import { NodeWorkload } from './clients/workload.js'
@@ -243,7 +244,9 @@ class NodeSimulation {
     const watchers = new NodeWatchers(clients)
     const faultyClients = { ...clients, inflict: faults.inflict.bind(faults), trace: this.trace }
     const transactions = new NodeTransactions(faultyClients, this.seams)
-    const backups = new NodeBackups({ ...clients, onBackup: transactions.onBackup.bind(transactions) }, this.seams)
+    const readers = { ...clients, onBackup: transactions.onBackup.bind(transactions) }
+    const backups = new NodeBackups(readers, this.seams)
+    const snapshots = new NodeSnapshots({ ...readers, backups, ledger: transactions.ledger }, this.seams)
     const lockers = new NodeLockers(clients, this.seams)
     const queues = plan.queue && new NodeQueues(faultyClients, plan.queue)
     const moves = new NodeMoves(clients)
@@ -261,6 +264,7 @@ class NodeSimulation {
     transactions.stop()
     clients.leases.stop()
     backups.stop()
+    snapshots.stop()
     lockers.stop()
     queues?.stop()
     moves.stop()

@@ -45,6 +45,7 @@ describe('real processes', function () {
   it('hazard m7, m8, m10, p5, p6, p10, d12, d14, d17, n4, n6, n11, n13, n15, n16: each fault once, on processes, disks and links: nothing acknowledged is lost, every history is linearizable', async function () {
     const others = faultNames.filter((name) => ![...kills, ...churns, ...damages].some((other) => other === name))
     const summary = await torture({ rounds: others.length, only: others, size: 3, checkEvery: 4 })
+    expect(summary.snapshots.taken).to.be.greaterThan(0)
     const done = Object.keys(summary.faults)
     const leftOut = summary.leftOut.map((line) => line.split(':')[0]!)
     expect([...done, ...leftOut]).to.have.members(others)

@@ -36,6 +36,7 @@ interface Direction {
   readonly queue?: QueueMix
   readonly watches?: number
   readonly backups?: number
+  readonly snapshots?: { readonly count: number; readonly prefix?: string; readonly isDisturbed?: boolean }
   readonly comparisons?: number
   readonly locks?: number
   readonly lockDuration?: number
@@ -306,6 +307,36 @@ const directions = {
     network: { repeatRate: 0.5, heldRate: 0.1 },
   },
   backedUpTransfers: { ...acrossGroups, backups: 4, transactions: { count: 100, keys: 16 }, disk: slowDisk },
+  pins: { groups: 2, duration: 20, snapshots: { count: 8, isDisturbed: true }, lifetimes: everyLifetime },
+  pinsOnLaggingReplicas: {
+    duration: 30,
+    snapshots: { count: 10 },
+    faults: ['isolate'],
+    atLeader: 0,
+    tuning: shortLogs,
+  },
+  pinnedMoves: { groups: 2, shards: 2, duration: 30, moves: 20, snapshots: { count: 10 } },
+  pinnedTransfers: {
+    ...acrossGroups,
+    snapshots: { count: 10 },
+    transactions: { count: 100, keys: 16 },
+    disk: slowDisk,
+  },
+  /** The snapshots need one group, and meet parts whose home is in the other. */
+  pinnedTags: {
+    ...acrossGroups,
+    snapshots: { count: 20, prefix: '{tag-1}' },
+    transactions: { count: 40, kinds: ['mixed'] },
+    network: { delayMeanUs: 5000 },
+    adapt: (plan) => ({
+      ...plan,
+      transactions: plan.transactions!.map((each, at) => ({
+        ...each,
+        steps: [`key-${at % 4}`, `{tag-1}-${at % 4}`].map((key) => ({ kind: 'put', key })),
+      })),
+    }),
+  },
+  pinsBesideBackups: { groups: 2, operations: 0, duration: 10, backups: 3, snapshots: { count: 20 } },
   /** Shards move while their transactions are unfinished, or are being repeated. */
   movedTransactions: {
     ...acrossGroups,
@@ -506,6 +537,12 @@ export function directedPlan(name: DirectedPlanName, seed: number): NodePlan {
     moves: requests(direction.moves, () => ({
       shard: random.integer(0, shards - 1),
       group: random.integer(1, groups),
+    })),
+    snapshots: requests(direction.snapshots?.count, () => ({
+      timeoutMs: 60 * electionTimeoutMs,
+      prefix: direction.snapshots!.prefix ?? '',
+      openMs: random.pick([1, 15]) * electionTimeoutMs,
+      isDisturbed: direction.snapshots!.isDisturbed ?? false,
     })),
   }
   return direction.adapt?.(plan) ?? plan

@@ -41,6 +41,7 @@ import { migrationMutations } from './migration-mutations.js'
 import { moveMutations } from './move-mutations.js'
 import type { NodeMutation } from './mutation.js'
 import { queueMutations } from './queue-mutations.js'
+import { snapshotMutations } from './snapshot-mutations.js'
 import { transactionMutations } from './transaction-mutations.js'
 
 /** Overrides methods of every batch that is created for the log or state database. */
@@ -484,6 +485,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   },
   ...clientMutations,
   ...backupMutations,
+  ...snapshotMutations,
   ...linkMutations,
   ...lockMutations,
   ...logMutations,

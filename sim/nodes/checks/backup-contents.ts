@@ -18,16 +18,17 @@ export interface BackedUpValue {
   readonly value: string
 }
 
-/** `barriers` holds the index of each group's barrier. */
+/** `barriers` holds the index of each group's barrier or pin. Every commit before `startUs` counts. */
 export function expectedBackup(
   checker: NodeInvariants,
   barriers: ReadonlyMap<number, number>,
   shards: number,
+  { name: kind, startUs } = { name: 'backup', startUs: 0 },
 ): Map<string, BackedUpValue> {
   const expected = new Map<string, BackedUpValue>()
   const isCommitted = (id: string) => {
     const commit = checker.commitOrder.commitOf(id)
-    return commit !== undefined && commit.index <= (barriers.get(commit.group) ?? 0)
+    return commit !== undefined && (commit.index <= (barriers.get(commit.group) ?? 0) || commit.atUs < startUs)
   }
   for (const [group, index] of barriers) {
     const { reference } = checker.group(group)
@@ -44,7 +45,7 @@ export function expectedBackup(
     }
     for (let shard = 0; shard < shards; shard++) {
       for (const { id, writes } of reference.serves(shard, index) ? reference.steps.at(shard, index).parts : []) {
-        if (writes.length > 0) checker.reach(isCommitted(id) ? 'backup-applies-part' : 'backup-drops-part')
+        if (writes.length > 0) checker.reach(`${kind}-${isCommitted(id) ? 'applies' : 'drops'}-part`)
         if (!isCommitted(id) || writes.every(({ name, value }) => value === null && !expected.has(name))) continue
         const revision = ++revisions[shard]!
         for (const { name, value, expiry: wanted } of writes) {

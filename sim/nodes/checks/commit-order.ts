@@ -12,7 +12,7 @@ import { toLatin1 } from '../../../src/base/bytes.js'
 import type { KeyWrite } from '../../../src/kv/footprint.js'
 import type { Operation } from '../../../src/testing/history.js'
 import type { World } from '../world.js'
-import type { Effect, LogPosition } from './effects.js'
+import type { Effect, Event, LogPosition } from './effects.js'
 
 /** The values of all keys that exist. */
 export type StoreState = ReadonlyMap<string, string>
@@ -65,7 +65,7 @@ export class CommitOrder {
   }
 
   /** Returns the position of the commit of the attempt with this id, if it has committed. */
-  commitOf(id: string): LogPosition | undefined {
+  commitOf(id: string): Event | undefined {
     return this.#attempts.get(id)?.decision
   }
 

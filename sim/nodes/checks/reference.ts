@@ -38,6 +38,7 @@ import { ExpiryKind, isExpiryEntry, readExpiryEntry } from '../../../src/kv/code
 import { decodeInteger } from '../../../src/kv/codec/integer.js'
 import type { ShardOwner } from '../../../src/kv/codec/kv-protocol.js'
 import { isMoveEntry, MoveAction, type MoveEntry, readMoveEntry } from '../../../src/kv/codec/move-entry.js'
+import { isPinEntry, readPinStep } from '../../../src/kv/codec/pin-protocol.js'
 import { isRetentionEntry, readRetentionEntry } from '../../../src/kv/codec/retention-entry.js'
 import {
   type KeyCondition,
@@ -356,8 +357,8 @@ export class ReferenceMachine {
   ): 'K2' | 'K3' | 'K4' | 'R14' | null {
     if (isMoveEntry(data)) return this.#checkMoveStep(index, data, results[0]) ? null : 'R14'
     const expected = this.expect(index, data, proposed)
-    // Barrier entries are checked through the backups that they produce (backups.ts).
-    if (isBarrierEntry(data)) return null
+    // Barriers and pins are checked through the backups and snapshots that they produce.
+    if (isBarrierEntry(data) || isPinEntry(data)) return null
     const commands = isExpiryEntry(data) || isRetentionEntry(data) ? [] : readBatch(data).commands
     if (expected.length !== results.length) return 'R14'
     for (const [position, { response, isRepeat }] of expected.entries()) {
@@ -379,6 +380,10 @@ export class ReferenceMachine {
     }
     if (isBarrierEntry(data)) {
       this.#timeMs = Math.max(this.#timeMs, readBarrierEntry(data).stampMs)
+      return []
+    }
+    if (isPinEntry(data)) {
+      this.#timeMs = Math.max(this.#timeMs, readPinStep(data).stampMs)
       return []
     }
     if (isRetentionEntry(data)) {

@@ -163,6 +163,8 @@ export class RequestLedger {
         return operation
       case 'validate':
       case 'reserve':
+      case 'pin':
+      case 'pinnedRead':
         return operation
       case 'ttl':
         return this.#trackTtlRead(operation)

@@ -39,6 +39,8 @@ const describeWrites = (writes: Writes): string =>
   JSON.stringify([...writes].sort(([one], [other]) => (one < other ? -1 : 1)))
 
 export class TransactionLedger {
+  /** The states that snapshots show. They may order concurrent writes to different groups unlike the commit order. */
+  readonly snapshots: { readonly startUs: number; readonly state: StoreState }[] = []
   readonly #environment: TransactionLedgerEnvironment
   readonly #calls: Call[] = []
   /** The runs that may commit, by their writes. */
@@ -95,8 +97,9 @@ export class TransactionLedger {
   }
 
   /** Checks the reads of a run that has not committed, but whose result or exception has reached the caller. */
-  checkReads({ name, startPosition }: Call, run: ProgramRun): void {
+  checkReads({ name, startUs, startPosition }: Call, run: ProgramRun): void {
     const { commitOrder, violation } = this.#environment
+    if (this.snapshots.some((each) => each.startUs >= startUs && run.differenceFrom(each.state) === null)) return
     const differences = new Set<string>()
     for (let position = commitOrder.now; position >= startPosition; position--) {
       const difference = run.differenceFrom(commitOrder.stateAt(position))

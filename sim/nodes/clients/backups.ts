@@ -5,6 +5,7 @@
  *   writes of the transactions that have committed by then.
  * - B2: The backup represents one point in time. No write that it lacks was observed by a client before a write that it
  *   contains was requested.
+ * - B3: Any two backups or snapshots have the same order in the logs of all groups.
  *
  * A backup may fail here, because nodes die and callers time out. To expose inconsistent backups, the groups receive
  * their barriers at different times, leaders change in between, and the node meanwhile makes sequential writes to
@@ -56,7 +57,9 @@ export interface BackupsEnvironment {
 
 export class NodeBackups {
   readonly #environment: BackupsEnvironment
-  readonly #taken: CompletedBackup[] = []
+  /** The points in time of all backups and snapshots. */
+  readonly points: (Omit<CompletedBackup, 'node'> & { readonly name: string })[] = []
+  #taken = 0
   /** The process of each backup or write chain in progress. */
   readonly #pending: SimulatedProcess[] = []
   #isStopped = false
@@ -111,7 +114,7 @@ export class NodeBackups {
 
   /** The number of backups that were completed and checked. */
   get taken(): number {
-    return this.#taken.length
+    return this.#taken
   }
 
   /** The number of backups and write chains in progress in live processes. */
@@ -119,7 +122,7 @@ export class NodeBackups {
     return this.#pending.filter(({ alive }) => alive).length
   }
 
-  #track(process: SimulatedProcess, work: Promise<unknown>): void {
+  track(process: SimulatedProcess, work: Promise<unknown>): void {
     this.#pending.push(process)
     const ended = () => void this.#pending.splice(this.#pending.indexOf(process), 1)
     work.then(ended, ended)
@@ -143,7 +146,7 @@ export class NodeBackups {
       if (!this.#barriers.has(process)) this.#barriers.set(process, barriers)
       const isOwn = this.#barriers.get(process) === barriers
       let isDone = false
-      if (isOwn) this.#disturb(node, process, () => isDone)
+      if (isOwn) this.disturb(node, process, () => isDone)
       const checked = backup
         .then(
           () => this.#check({ node: name, startUs, barriers }, chunks),
@@ -161,13 +164,13 @@ export class NodeBackups {
           isDone = true
           if (isOwn) this.#barriers.delete(process)
         })
-      this.#track(process, checked)
+      this.track(process, checked)
     })
   }
 
   /** Runs writes and a leadership transfer while the groups receive their barriers. */
-  #disturb(node: Node, process: SimulatedProcess, isDone: () => boolean): void {
-    for (let chain = 0; chain < chains; chain++) this.#track(process, this.#runWriteChain(node, process, chain, isDone))
+  disturb(node: Node, process: SimulatedProcess, isDone: () => boolean): void {
+    for (let chain = 0; chain < chains; chain++) this.track(process, this.#runWriteChain(node, process, chain, isDone))
     process.schedule(longestPauseMs, () => {
       const group = 1 + Math.floor(process.random() * this.#environment.plan.groups)
       const members = node.cluster.membersOf(group)
@@ -204,15 +207,21 @@ export class NodeBackups {
       )
     }
     onBackup(taken.node, taken.startUs, new Map([...found].map(([key, { value }]) => [key, value])))
-    this.#taken.push(taken)
+    this.#taken++
+    this.points.push({ ...taken, name: `The backup by ${taken.node}` })
     checker.reach(taken.barriers.size > 1 ? 'backup-of-groups' : 'backup-of-group')
   }
 
   /**
-   * Checks B2 at the end of a run. The request for a backup counts as a request for a write that the backup contains.
+   * Checks B2 and B3 at the end. The request for a backup counts as a request for a write that the backup contains.
    */
   check(requested: readonly Event[], observed: readonly Event[]): void {
-    for (const { node, startUs, barriers } of this.#taken) {
+    for (const { name, startUs, barriers } of this.points) {
+      for (const other of this.points) {
+        const orders = [...barriers].map(([group, index]) => Math.sign(index - (other.barriers.get(group) ?? index)))
+        if (orders.includes(1) && orders.includes(-1))
+          this.#environment.violation('B3', `${name} is earlier in one group and later in another than: ${other.name}`)
+      }
       let last: Event = { group: 0, index: 0, atUs: startUs }
       // The group that holds the cluster map has no barrier and is not backed up.
       for (const event of requested)
@@ -223,7 +232,7 @@ export class NodeBackups {
       if (missing === undefined) continue
       this.#environment.violation(
         'B2',
-        `The backup by ${node} contains a write requested at ${last.atUs} µs (group ${last.group}, index ${last.index}), but lacks one observed at ${missing.atUs} µs (group ${missing.group}, index ${missing.index}); its barriers are ${JSON.stringify([...barriers])}`,
+        `${name} contains a write requested at ${last.atUs} µs (group ${last.group}, index ${last.index}), but lacks one observed at ${missing.atUs} µs (group ${missing.group}, index ${missing.index}); its barriers are ${JSON.stringify([...barriers])}`,
       )
     }
   }

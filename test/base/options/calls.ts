@@ -136,6 +136,8 @@ export const calls: readonly Call[] = [
   ...storeCalls('view', table.viewScan),
   method('kv.txn', kv, table.transaction, [{ if: [{ key: 'r1', version: 1 }], then: [{ get: 'r1' }] }, {}]),
   method('kv.transaction', kv, table.runTransaction, [() => 1, {}]),
+  method('kv.snapshot', kv, table.snapshot, [{}]),
+  method('view.follow', view, table.follow, [{}]),
   method('kv.view', kv, undefined, ['prefix', 'json']),
   method('kv.lease', kv, table.lease, [{ ttlMs: 1000 }]),
   method('lease.revoke', (f) => f.kv.lease({ ttlMs: 1000 }), table.wait, [{}]),

@@ -1,8 +1,10 @@
-/** Runs a real build of 170a57d, which cannot relay, beside this build on real directories and sockets. */
+/** Runs a real build of 170a57d, which has no relays or snapshots, beside this build on real directories and sockets. */
+
 import { createWriteStream } from 'node:fs'
 import { join } from 'node:path'
 import { expect } from 'chai'
-import type { Node } from '../../../src/index.js'
+import type { Node, Transaction } from '../../../src/index.js'
+import { shell } from '../../command/support.js'
 import { CheckedWorkload, SharedState } from '../../support/checked-workload.js'
 import { forkChild, killChild } from '../../support/child.js'
 import { failureOf, until } from '../../support/conditions.js'
@@ -70,6 +72,28 @@ describe(`a cluster of a real build of ${commit}`, () => {
       })
       expect(await failureOf(restart(cluster, 'c', old))).to.have.property('code', 'WRONG_PROTOCOL')
       await (await cluster.start('c')).ready(patient)
+    }))
+
+  it('has no snapshots while an old node remains, but runs reports and exports as before', () =>
+    ProxiedCluster.run(ids, async (cluster) => {
+      await Promise.all(ids.map((id) => cluster.start(id, id === 'c' ? old : currentBuild)))
+      const { kv } = await cluster.openClient()
+      let runs = 0
+      const report = async (tx: Transaction) => [await tx.count(), runs++ < 2 && (await kv.put('key', 'value'))]
+      await kv.transaction(report, { readOnly: true })
+      expect(runs).to.equal(3)
+      const refusal = await failureOf(kv.snapshot({ timeoutMs: 200 }))
+      expect(refusal).to.have.property('code', 'WRONG_PROTOCOL')
+      expect(refusal).to.have.property('message').that.matches(/\bc$/)
+      const command = `quorate export - --prefix k --seeds ${cluster.addressOf('a')}`
+      const { out } = await withTempDirectory((directory) => shell(directory, command))
+      expect(out).to.equal('{"key":"key","value":"value"}\n')
+      await restart(cluster, 'c', currentBuild)
+      await using snapshot = await kv.snapshot({ ...patient, withCursor: true })
+      await kv.delete('key')
+      expect(await snapshot.count()).to.equal(1)
+      await using watch = (await cluster.openClient({}, old)).kv.watch({ cursor: snapshot.cursor })
+      expect((await watch[Symbol.asyncIterator]().next()).value).to.include({ type: 'delete' })
     }))
 
   it('relays nothing and refuses nothing while an old node remains, and relays after its upgrade', () =>

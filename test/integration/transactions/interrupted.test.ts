@@ -3,6 +3,7 @@ import { PassThrough, Readable } from 'node:stream'
 import { buffer } from 'node:stream/consumers'
 import { expect } from 'chai'
 import { Seams } from '../../../sim/nodes/seams.js'
+import { PinPoint } from '../../../src/engine/machine/pins/pin.js'
 import { KeyLocks } from '../../../src/engine/machine/transactions/key-locks.js'
 import { Contention } from '../../../src/engine/service/contention.js'
 import { type Node, openLocal, type Store, type Transaction } from '../../../src/index.js'
@@ -133,6 +134,46 @@ describe('an interrupted transaction', () => {
         return done
       },
     }
+  }
+
+  for (const [scope, range] of [
+    ['the store', () => prefix],
+    ['the group without its home', () => remote],
+  ] as const) {
+    it(`is not in a snapshot of ${scope} before its commit, and does not delay that snapshot`, async () => {
+      const transaction = await stallBefore('commit')
+      await using snapshot = await kv.snapshot({ prefix: range(), withCursor: true })
+      expect(text((await snapshot.get(remote))!.value)).to.equal('old')
+      await transaction.finish()
+      expect(new Set((await collect(snapshot.values())).map(text))).to.deep.equal(new Set(['old']))
+      await using watch = kv.watch({ key: remote, cursor: snapshot.cursor })
+      expect((await watch[Symbol.asyncIterator]().next()).value).to.include({ version: 2 })
+    })
+
+    it(`is in a snapshot of ${scope} after its commit, and not again in a watch from there`, async () => {
+      const transaction = await stallBefore('resolve')
+      const decided = gate()
+      seams.replace(PinPoint, 'decide', (decide) => {
+        return function (committed) {
+          decided.open()
+          decide.call(this, committed)
+        }
+      })
+      const taking = kv.snapshot({ prefix: range(), withCursor: true })
+      await decided.opened
+      await kv.put(neighbor, 'before the resolve')
+      await transaction.finish()
+      await using snapshot = await taking
+      expect(await snapshot.get(remote)).to.deep.equal(await kv.get(remote))
+      expect((await collect(snapshot.values({ prefix: remote }))).map(text)).to.deep.equal(['new', 'old'])
+      await kv.put(remote, 'after the resolve')
+      let { cursor } = snapshot
+      for (const expected of ['before the resolve', 'after the resolve']) {
+        await using watch = kv.view(remote, 'text').watch({ cursor })
+        expect((await watch[Symbol.asyncIterator]().next()).value).to.include({ value: expected })
+        cursor = watch.cursor
+      }
+    })
   }
 
   /** Starts a call, and resolves to it once it waits at a leader. */

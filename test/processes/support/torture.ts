@@ -8,6 +8,7 @@
  * 2. Only a node whose files were damaged in the same round may report corruption or be blamed by a check.
  * 3. A violation ends the campaign, and nothing is left behind.
  */
+
 import { performance } from 'node:perf_hooks'
 import { SeededRandom } from '../../../src/testing/seeded-random.js'
 import { Backups } from './backups.js'
@@ -20,6 +21,7 @@ import { type FaultName, faultNames, faults } from './faults.js'
 import { Ledger, Load } from './load.js'
 import { ProcessCluster } from './process-cluster.js'
 import { ShardMoves } from './shard-moves.js'
+import { Snapshots } from './snapshots.js'
 
 export interface TortureOptions {
   readonly seed: number
@@ -80,6 +82,8 @@ export interface TortureSummary {
   readonly transactions: number
   /** The number of backups that succeeded and were verified as a point in time, and the number that faults aborted. */
   readonly backups: { readonly taken: number; readonly failed: number }
+  /** The same for snapshots, which are taken in all rounds that have backups, moves or checks. */
+  readonly snapshots: { readonly taken: number; readonly failed: number }
   /** The numbers of shard moves that completed and that timed out. */
   readonly moves: { readonly done: number; readonly failed: number }
   /** The number of checks that ended with each outcome. */
@@ -111,6 +115,7 @@ export async function runTorture(options: TortureOptions): Promise<TortureSummar
   let unknownOutcomes = 0
   let transactions = 0
   const backupCounts = { taken: 0, failed: 0 }
+  const snapshotCounts = { taken: 0, failed: 0 }
   const moveCounts = { done: 0, failed: 0 }
   const checkCounts: Record<string, number> = {}
   const damages = { foundByRead: 0, foundByCheck: 0, discarded: 0, killsDuringRepair: 0 }
@@ -184,6 +189,15 @@ export async function runTorture(options: TortureOptions): Promise<TortureSummar
             : null
         const isDamage = fault.needs === 'cold-keys'
         const isChecked = checkEvery !== undefined && (done - 1) % checkEvery === 0 && !isDamage
+        const isTimed = backups === null && moves === null && !isChecked
+        const snapshots = isTimed
+          ? null
+          : new Snapshots(
+              load,
+              `round-${done}/`,
+              clients.map(({ kv }) => kv),
+              new SeededRandom(seed, `snapshots of round ${done}`),
+            )
         load.usesLeaseReads = !name.startsWith('kill')
         load.start()
         try {
@@ -197,7 +211,7 @@ export async function runTorture(options: TortureOptions): Promise<TortureSummar
             damages,
             random: new SeededRandom(seed, `round ${done}`),
             recordStall: (how, ms) => {
-              if (backups === null && moves === null && !isChecked) heldUp[how].push(ms)
+              if (isTimed) heldUp[how].push(ms)
             },
           }
           if (isDamage) {
@@ -217,6 +231,7 @@ export async function runTorture(options: TortureOptions): Promise<TortureSummar
           const ends = await Promise.allSettled([
             ...work,
             backups?.during(ended),
+            snapshots?.during(ended),
             moves?.during(ended),
             isChecked && checks.during(ended, load),
           ])
@@ -227,7 +242,8 @@ export async function runTorture(options: TortureOptions): Promise<TortureSummar
           if (!hasChurn) await moves?.finishLast()
           await backups?.takeLast()
           await load.stop()
-          ledger.add(await load.check(backups?.contents))
+          ledger.add(await load.check([...(backups?.contents ?? []), ...(snapshots?.contents ?? [])]))
+          await snapshots?.checkFollower()
           const unexplained = cluster.takeCorruptions().find(({ node }) => node !== checks.damagedNode)
           if (unexplained)
             throw new Error(`${unexplained.node} reported corruption without damage: ${unexplained.message}`)
@@ -241,6 +257,9 @@ export async function runTorture(options: TortureOptions): Promise<TortureSummar
             message: error instanceof Error ? (error.stack ?? error.message) : String(error),
           })
         }
+        snapshots?.close()
+        snapshotCounts.taken += snapshots?.contents.length ?? 0
+        snapshotCounts.failed += snapshots?.failed ?? 0
         operations += load.history.operations.length
         unknownOutcomes += load.history.operations.filter(({ result }) => result === 'unknown').length
         transactions += load.transactions.commits
@@ -272,6 +291,7 @@ export async function runTorture(options: TortureOptions): Promise<TortureSummar
     unknownOutcomes,
     transactions,
     backups: backupCounts,
+    snapshots: snapshotCounts,
     moves: moveCounts,
     checks: checkCounts,
     damages,

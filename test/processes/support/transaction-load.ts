@@ -106,7 +106,7 @@ export class TransactionLoad {
   /** Checks a store that no longer changes and shows a moment between `start` and `end`. Resolves to its key count. */
   async readCopy(kv: Pick<KV, 'getMany'>, start: number, end: number): Promise<number> {
     const [lists, accounts] = await Promise.all([kv.getMany(this.#lists), kv.getMany(this.#accounts)])
-    checkTotal(accounts, 'a backup')
+    checkTotal(accounts, 'a backup or snapshot')
     const operations = this.#lists.map((key, at): MicroOperation => ({ kind: 'read', key, list: listOf(lists[at]) }))
     this.records.push({ process: 'backup', start, end, outcome: 'ok', operations })
     return [...lists, ...accounts].filter((entry) => entry !== undefined).length

@@ -56,6 +56,8 @@ describe('the node simulator', function () {
       'write-met-lock',
       'prepared-part-moved',
       'audit-ok',
+      'snapshot-of-groups',
+      'snapshot-read',
       'lists-ok',
       'job-completed',
       'job-retried',

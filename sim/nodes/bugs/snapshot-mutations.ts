@@ -1,0 +1,127 @@
+/** The injected bugs of `kv.snapshot()`. */
+import { Barriers } from '../../../src/engine/machine/barriers.js'
+import { OldVersions, PinPoint } from '../../../src/engine/machine/pins/pin.js'
+import { Pins } from '../../../src/engine/machine/pins/pins.js'
+import { PinService } from '../../../src/engine/service/pin-service.js'
+import { encodePinStep, PinAction, readPinStep } from '../../../src/kv/codec/pin-protocol.js'
+import { PinTaker } from '../../../src/shard/client/pins/pin-taker.js'
+import type { NodeMutation } from './mutation.js'
+
+export const snapshotMutations: readonly NodeMutation[] = [
+  {
+    name: 'pin-holds-no-responses',
+    plan: 'pins',
+    description: 'Responses are sent before the other groups have their pins (B2)',
+    inject: (seams) => seams.replace(Barriers, 'holdForPin', () => () => {}),
+  },
+  {
+    name: 'pin-confirmed-without-hold',
+    plan: 'pins',
+    description: 'A pin is confirmed although its hold has timed out, or its leader has changed (B2)',
+    inject: (seams) =>
+      seams.replace(PinService, 'serve', (serve) => {
+        return function (replica, payload, ...rest) {
+          const step = readPinStep(payload)
+          const changed = step.action === PinAction.confirm ? encodePinStep({ ...step, holdMs: 0 }) : payload
+          serve.call(this, replica, changed, ...rest)
+        }
+      }),
+  },
+  {
+    name: 'pin-ignores-backup',
+    plan: 'pinsBesideBackups',
+    description: 'A snapshot is taken while a backup places its barriers (B3)',
+    inject: (seams) => {
+      let isServingPin = false
+      seams.replaceGetter(Barriers, 'last', (_barriers, last) => (isServingPin ? null : last))
+      seams.replace(PinService, 'serve', (serve) => {
+        return function (...parameters) {
+          isServingPin = true
+          serve.apply(this, parameters)
+          isServingPin = false
+        }
+      })
+    },
+  },
+  {
+    name: 'old-version-overwritten',
+    plan: 'pins',
+    description: 'The second write of a key replaces its old version (P1)',
+    inject: (seams) =>
+      seams.replace(OldVersions, 'add', (add) => {
+        return function (version) {
+          add.call(this, version)
+          this.byName.set(version.name, version)
+        }
+      }),
+  },
+  {
+    name: 'old-versions-not-inherited',
+    plan: 'pins',
+    description: 'A pin that ends takes with it the old versions that an older pin needs (P1)',
+    inject: (seams) =>
+      seams.replace(Pins, 'preserve', (preserve) => {
+        return function (version, below) {
+          if (below === undefined) preserve.call(this, version)
+        }
+      }),
+  },
+  {
+    name: 'expiry-keeps-no-old-version',
+    plan: 'pins',
+    description: 'A key that expires vanishes from open snapshots (P1)',
+    inject: (seams) =>
+      seams.replace(Pins, 'preserve', (preserve) => {
+        return function (version, below) {
+          if (version.record?.expiry === undefined) preserve.call(this, version, below)
+        }
+      }),
+  },
+  {
+    name: 'pin-survives-install',
+    plan: 'pinsOnLaggingReplicas',
+    description: 'A replica keeps its pins although a Raft snapshot has skipped entries (P1)',
+    inject: (seams) => seams.replace(Pins, 'invalidate', () => () => {}),
+  },
+  {
+    name: 'pin-survives-purge',
+    plan: 'pinnedMoves',
+    description: 'A pin is still read after its shard was purged (P1)',
+    inject: (seams) => seams.replace(Pins, 'onShardLeft', () => () => {}),
+  },
+  {
+    name: 'pin-omits-committed-part',
+    plan: 'pinnedTransfers',
+    description: 'A snapshot lacks the prepared writes of a transaction that has committed (P1)',
+    inject: (seams) =>
+      seams.replace(PinPoint, 'decide', (decide) => {
+        return function () {
+          decide.call(this, new Set())
+        }
+      }),
+  },
+  {
+    name: 'pin-includes-later-commit',
+    plan: 'pinnedTransfers',
+    description: 'A snapshot has the prepared writes of a transaction that commits after it (P1)',
+    inject: (seams) =>
+      seams.replace(PinPoint, 'decide', (decide) => {
+        return function () {
+          decide.call(this, new Set(this.parts.map(({ id }) => id)))
+        }
+      }),
+  },
+  {
+    name: 'pin-ignores-other-home',
+    plan: 'pinnedTags',
+    description: 'A snapshot of one group takes a part whose home is elsewhere for uncommitted (P1)',
+    inject: (seams) =>
+      seams.replace(PinTaker, 'committedIn', () => (reports) => new Set(reports.flatMap(({ commits }) => commits))),
+  },
+  {
+    name: 'cursor-repeats-committed-part',
+    plan: 'pinnedTransfers',
+    description: 'The cursor of a snapshot precedes the revision of a transaction that is in it (P2)',
+    inject: (seams) => seams.replaceGetter(PinPoint, 'report', (_point, report) => ({ ...report, resolved: [] })),
+  },
+]
