@@ -57,6 +57,7 @@ const slow = [
   'engine/storage/leveldb/checkpoint.test',
   'command/lock',
   'node/silence/',
+  'integration/snapshots/lifetime',
   'queue/cluster',
   'integration/store/snapshot',
   'backup/restore.test',

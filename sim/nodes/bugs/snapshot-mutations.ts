@@ -46,12 +46,12 @@ export const snapshotMutations: readonly NodeMutation[] = [
   {
     name: 'old-version-overwritten',
     plan: 'pins',
-    description: 'The second write of a key replaces its old version (P1)',
+    description: 'A key that is deleted and created again loses its old version (P1)',
     inject: (seams) =>
       seams.replace(OldVersions, 'add', (add) => {
         return function (version) {
+          for (const earlier of this.all) if (earlier.name === version.name) Object.assign(earlier, version)
           add.call(this, version)
-          this.byName.set(version.name, version)
         }
       }),
   },

@@ -67,7 +67,8 @@ export class Values {
     const { key } = slot
     const before = slot.record as ValueRecord | null
     if (this.#readers.length > 0) this.#preserve(shard, slot)
-    if (this.#pins.open.length > 0) this.#pins.preserve({ shard, name: key.slice(recordPrefixLength), record: before })
+    if (this.#pins.mayNeed(shard, before))
+      this.#pins.preserve({ shard, name: key.slice(recordPrefixLength), record: before })
     const counter = this.#counterOf(shard)
     counter.isDirty = true
     counter.bytes += bytesOf(key, record) - bytesOf(key, before)

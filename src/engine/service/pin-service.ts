@@ -8,7 +8,6 @@
  * 2. A group has one hold at a time. Otherwise two snapshots could each contain a write that the other lacks.
  * 3. Holds take a limited share of a leader's time.
  */
-import { encode } from '@msgpack/msgpack'
 import { CorruptionError } from '../../base/errors.js'
 import { pinProtocolVersion } from '../../base/protocol.js'
 import type { Cancel } from '../../base/runtime.js'
@@ -130,6 +129,8 @@ export class PinService {
     else replica.awaitReadable((refusal) => (refusal === null ? done() : refuse(replica, refusal, reply)))
   }
 }
+
+const encode = (response: object) => Buffer.from(JSON.stringify(response))
 
 function propose({ replica, payload, reply }: Request, onApplied: (index: number) => void, onRefused?: () => void) {
   stampEntry(payload, replica.logTimeMs())

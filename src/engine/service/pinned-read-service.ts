@@ -16,8 +16,8 @@ import {
   writeKeyExpiry,
 } from '../../kv/codec/pin-protocol.js'
 import { encloses, textRangeOf } from '../../kv/footprint.js'
+import { PinnedReader } from '../machine/pinned-reader.js'
 import type { Pin } from '../machine/pins/pin.js'
-import { PinnedReader } from '../machine/pins/pinned-reader.js'
 import { isServing, readOrReport, replyCorrupt } from './corrupt-replica.js'
 import { emptyBody, maxReplyBytes, type ReplyTo } from './replies.js'
 import type { ScanService } from './scan-service.js'
@@ -45,6 +45,7 @@ export class PinnedReadService {
       const page = this.#scans.limited(read.page)
       return this.#scans.run(reply, () => this.#readPage(replica, reader, read, page, reply))
     }
+    if (!reader.prepare()) return this.#context.runtime.defer(() => this.read(replica, payload, reply))
     const body = readOrReport(replica, () => readKeys(reader, read))
     if (body === null) replyCorrupt(replica, reply)
     else reply(ReplyStatus.done, body)
@@ -57,7 +58,8 @@ export class PinnedReadService {
     request: ScanRequest,
     reply: ReplyTo,
   ) {
-    const page = await reader.page(request.shards!, this.#context.ownership.shards, request).catch((error: unknown) => {
+    const { runtime, ownership } = this.#context
+    const page = await reader.page(runtime, request.shards!, ownership.shards, request).catch((error: unknown) => {
       if (!(error instanceof CorruptionError)) return reply(ReplyStatus.stopped, emptyBody)
       replica.reportCorruption(error)
       replyCorrupt(replica, reply)

@@ -40,7 +40,7 @@ export interface PinStep {
   readonly committed?: readonly string[]
 }
 
-/** What a group knows about the position of some pins. It is sent as MessagePack. */
+/** What a group knows about the position of some pins. It is sent as JSON. */
 export interface PinReport {
   readonly index: number
   readonly revisions: readonly (readonly [shard: number, revision: number])[]

@@ -137,7 +137,7 @@ export const calls: readonly Call[] = [
   method('kv.txn', kv, table.transaction, [{ if: [{ key: 'r1', version: 1 }], then: [{ get: 'r1' }] }, {}]),
   method('kv.transaction', kv, table.runTransaction, [() => 1, {}]),
   method('kv.snapshot', kv, table.snapshot, [{}]),
-  method('view.follow', view, table.follow, [{}]),
+  method('view.follow', (f) => ({ follow: firstOf(f.view.follow.bind(f.view)) }), table.follow, [{}]),
   method('kv.view', kv, undefined, ['prefix', 'json']),
   method('kv.lease', kv, table.lease, [{ ttlMs: 1000 }]),
   method('lease.revoke', (f) => f.kv.lease({ ttlMs: 1000 }), table.wait, [{}]),

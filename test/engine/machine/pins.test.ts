@@ -1,7 +1,9 @@
 /** Tests a replica's pins against copies of its contents, and their limits. */
+
 import { expect } from 'chai'
 import { toLatin1 } from '../../../src/base/bytes.js'
-import { PinnedReader } from '../../../src/engine/machine/pins/pinned-reader.js'
+import { systemRuntime } from '../../../src/base/runtime.js'
+import { PinnedReader } from '../../../src/engine/machine/pinned-reader.js'
 import { CommandType, stampEntry } from '../../../src/kv/codec/command.js'
 import { ScanForm, type ScanRequest, writeReadKeys } from '../../../src/kv/codec/kv-protocol.js'
 import {
@@ -77,6 +79,7 @@ describe('Pins', () => {
         const [reverse, form] = [random.chance(0.5), random.pick(Object.values(ScanForm))]
         const keys = [...copy.keys()].filter((key) => key.startsWith(prefix) && wanted.includes(shardOfKey(key))).sort()
         if (reverse) keys.reverse()
+        expect(reader.prepare()).to.equal(true)
         for (const key of keys)
           expect(String(reader.get(Buffer.from(key))?.value), `seed ${seed}`).to.equal(copy.get(key))
         let request = {
@@ -87,7 +90,7 @@ describe('Pins', () => {
           maxBytes: random.pick([20, 1000]),
         }
         for (;;) {
-          const reading = reader.page(wanted, machineShards, request)
+          const reading = reader.page(systemRuntime, wanted, machineShards, request)
           change()
           const { entries, count, last, more } = (await reading)!
           expect(count, `seed ${seed}`).to.be.within(more ? 1 : 0, Math.min(request.maxEntries, keys.length))
@@ -119,7 +122,12 @@ describe('Pins', () => {
         writeAll()
         step(fixture, PinAction.begin, 'quiet', { prefix: 'a' })
         write(fixture, 'a', '')
-        const reading = step(fixture, PinAction.begin, 'old', { prefix: 'b' }).page(shards, machineShards, pageOf('b'))
+        const reading = step(fixture, PinAction.begin, 'old', { prefix: 'b' }).page(
+          systemRuntime,
+          shards,
+          machineShards,
+          pageOf('b'),
+        )
         writeAll()
         step(fixture, PinAction.begin, 'new', { prefix: 'b' })
         writeAll()

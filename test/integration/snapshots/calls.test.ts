@@ -251,6 +251,18 @@ describe('a snapshot', () => {
       expect(entries.map((entry) => text(entry!.value).trim())).to.deep.equal(keys)
   })
 
+  it('is right after more changes than a replica indexes in one tick', async () => {
+    const { kv } = local
+    const many = Array.from({ length: 10_000 }, (_, at) => `{many}${at}`)
+    await using empty = await kv.snapshot({ prefix: '{many}' })
+    await kv.batch(many.map((put) => ({ put, value: '' })))
+    expect(await empty.get(many.at(-1)!)).to.equal(undefined)
+    expect(await collect(empty.scan({ limit: 1 }))).to.deep.equal([])
+    await using full = await kv.snapshot({ prefix: '{many}' })
+    await kv.batch(many.map((key) => ({ delete: key })))
+    expect([await full.count(), await empty.count()]).to.deep.equal([many.length, 0])
+  })
+
   it('is lost when its local store is reopened', async () => {
     const location = join(cluster.directory, 'reopened')
     const first = await openLocal({ location })

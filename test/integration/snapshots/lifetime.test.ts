@@ -123,15 +123,15 @@ describe('snapshots over time', () => {
     await expectLost(cluster.nodes.get('a')!.kv.snapshot({ id: snapshot.id }), /removed|closed/)
   })
 
-  scenario('postpone the rebalancing of replicas until they are closed', async (cluster, client) => {
+  scenario('postpone the rebalancing of replicas for ten minutes', async (cluster, client) => {
     const snapshot = await client.kv.snapshot()
     const { cluster: admin } = cluster.nodes.get('a')!
     const isRebalanced = () => [0, 1, 2].some((group) => admin.membersOf(group).includes('drained'))
     await admin.undrain('drained')
-    await cluster.runtime.sleep(40_000)
+    await cluster.runtime.sleep(595_000)
     expect(isRebalanced()).to.equal(false)
-    await snapshot.close()
-    expect(await cluster.durationOf(cluster.until(isRebalanced))).to.be.below(25_000)
+    expect(await cluster.durationOf(cluster.until(isRebalanced))).to.be.below(40_000)
+    await expectOld(snapshot)
   })
 
   scenario(

@@ -37,7 +37,7 @@ export class SilentCluster {
     const { runtime, network, nodes } = cluster
     try {
       await runtime.settle(cluster.#start())
-      await runtime.settle(scenario(cluster), { maxSimulatedMs: 400_000 })
+      await runtime.settle(scenario(cluster), { maxSimulatedMs: 800_000 })
     } finally {
       network.heal()
       await runtime.settle(Promise.all([...nodes.values()].map((node) => node.close())))

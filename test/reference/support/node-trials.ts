@@ -161,7 +161,7 @@ export const nodeTrials: Trials = {
     samples: () => ({
       ...each('maxInflightBytes maxAppendBytes maxTailBytes maxUncommittedBytes recordCacheBytes flushBytes', 4096),
       ...each(
-        'cacheBytes historyBytes compactLogBytes compactLogEntries snapshotChunkBytes snapshotBytesPerSecond',
+        'cacheBytes historyBytes oldVersionBytes compactLogBytes compactLogEntries snapshotChunkBytes snapshotBytesPerSecond',
         4096,
       ),
       ...each('flushAfterMs historyKeepMs sessionTtlMs', periodMs),

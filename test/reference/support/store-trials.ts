@@ -77,6 +77,20 @@ export const storeTrials: Trials = {
   'kv.scan, keys, values and count': listed('kv.(scan|keys|values|count)'),
   'kv.clear': ofStores('clear'),
   'kv.watch': watching((f) => f.kv, { key: ['q'] }),
+  'kv.snapshot': {
+    samples: () => ({ id: ['of an earlier snapshot'] }),
+    async run(options, f) {
+      await using earlier = await f.kv.snapshot()
+      await using snapshot = await f.kv.snapshot('id' in options ? { id: earlier.id } : options)
+      await snapshot.count()
+    },
+  },
+  'view.follow': {
+    samples: () => ({ key: ['q'], cursor: [null] }),
+    async run(options, f) {
+      for await (const { type } of f.view.follow(options)) if (type === 'loaded') break
+    },
+  },
   'kv.transaction': {
     run: (options, f) =>
       f.kv.transaction(async (tx) => (options.readOnly ? tx.get('r1') : tx.put('put', 'value')), options),

@@ -4,6 +4,7 @@
  * Invariant: a transaction that was prepared at the point is in the snapshot if the reader has found its commit record.
  * Its writes get their revision only when they are resolved, so the pin cannot be read before that.
  */
+import { fromLatin1, toLatin1 } from '../../../base/bytes.js'
 import { SortedBag } from '../../../base/sorted-keys.js'
 import type { PinReport } from '../../../kv/codec/pin-protocol.js'
 import { contains, type TextRange } from '../../../kv/footprint.js'
@@ -15,23 +16,40 @@ const versionOverheadBytes = 128
 /** What a key held at a point. The record is null if the key was absent. */
 export interface OldVersion {
   readonly shard: number
-  readonly name: string
+  name: string
   readonly record: ValueRecord | null
 }
 
-/** A set of old versions, in which the first one of each key stays. */
+/**
+ * A list of old versions, in which the first one of each key counts. Indexing one costs as much as applying its write,
+ * so only a replica that is read does it.
+ */
 export class OldVersions {
+  readonly all: OldVersion[] = []
   readonly byName = new Map<string, OldVersion>()
   readonly sorted = new SortedBag<OldVersion>(({ name }) => name)
   /** The deadlines that leases had, by shard and id. */
   readonly leases = new Map<string, number>()
   bytes = 0
+  #indexed = 0
 
   add(version: OldVersion): void {
-    if (this.byName.has(version.name)) return
-    this.byName.set(version.name, version)
-    this.sorted.add(version)
+    this.all.push(version)
     this.bytes += version.name.length + (version.record?.sizeBytes ?? 0) + versionOverheadBytes
+  }
+
+  /** Adds up to `limit` new versions to `byName` and `sorted`, and returns their number. */
+  index(limit: number): number {
+    const count = Math.min(this.all.length - this.#indexed, limit)
+    for (let left = count; left > 0; left--) {
+      const version = this.all[this.#indexed++]!
+      // A slice of another string is slow to compare.
+      version.name = toLatin1(fromLatin1(version.name))
+      if (this.byName.has(version.name)) continue
+      this.byName.set(version.name, version)
+      this.sorted.add(version)
+    }
+    return count
   }
 
   addLease(name: string, untilMs: number): void {
@@ -74,6 +92,11 @@ export class PinPoint {
     const revisions = [...this.shards].map(([shard, { revision }]) => [shard, revision] as const)
     const parts = this.parts.map(({ id, home }) => ({ id, home }))
     return { index: this.index, revisions, commits: this.commits, parts, resolved: this.#resolved }
+  }
+
+  /** Whether a record was written after this point, so that its key's old version has been kept already. */
+  precedes(shard: number, record: ValueRecord | null): boolean {
+    return record !== null && record.revision > (this.shards.get(shard)?.revision ?? record.revision)
   }
 
   decide(committed: ReadonlySet<string>): void {

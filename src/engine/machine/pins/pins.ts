@@ -20,6 +20,7 @@ export const maxPins = 1024
 /** Rebalancing waits this long before it deletes data that a pin needs. */
 export const pinProtectionMs = 10 * 60_000
 const maxHolders = 1024
+const versionsPerSlice = 4096
 
 export interface PinsOptions {
   readonly maxBytes: number
@@ -96,10 +97,19 @@ export class Pins {
     this.open.push(...pins)
   }
 
+  /** False if no pin is open, or the record is newer than all of them. This spares most writes a look at their key. */
+  mayNeed(shard: number, record: ValueRecord | null): boolean {
+    return this.open.length > 0 && !this.open.at(-1)!.point.precedes(shard, record)
+  }
+
   /** Call it before a key changes. `below` limits the search to the pins before that position. */
   preserve(version: OldVersion, below = this.open.length): void {
-    for (let at = below - 1; at >= 0; at--)
-      if (this.open[at]!.covers(version.shard, version.name)) return this.open[at]!.versions.add(version)
+    for (let at = below - 1; at >= 0; at--) {
+      const pin = this.open[at]!
+      if (!pin.covers(version.shard, version.name)) continue
+      if (!pin.point.precedes(version.shard, version.record)) pin.versions.add(version)
+      return
+    }
   }
 
   /** Call it before a lease is renewed or ends. */
@@ -118,10 +128,14 @@ export class Pins {
     }
   }
 
-  /** Returns the sets that hold an open pin's versions, in the order in which to search them. */
-  versionsOf(pin: Pin): OldVersions[] {
+  /**
+   * Returns the lists that hold an open pin's versions, in the order in which to search them. Returns null if it has
+   * indexed a slice of them, and must be called again in a later tick.
+   */
+  versionsOf(pin: Pin): OldVersions[] | null {
     const kept = this.open.slice(this.open.indexOf(pin)).map(({ versions }) => versions)
-    return [pin.point.committed, ...kept].filter(({ bytes }) => bytes > 0)
+    const lists = [pin.point.committed, ...kept].filter(({ bytes }) => bytes > 0)
+    return lists.reduce((left, list) => left - list.index(left), versionsPerSlice) > 0 ? lists : null
   }
 
   /** A shard that has left stays readable until it is purged, but its transactions are resolved elsewhere. */
@@ -157,7 +171,7 @@ export class Pins {
       this.ended.set(pin.id, reason)
       if (this.ended.size > maxPins) this.ended.delete(this.ended.keys().next().value!)
       if (at === 0) continue
-      for (const version of pin.versions.sorted.items) this.preserve(version, at)
+      for (const version of pin.versions.all) this.preserve(version, at)
       for (const [name, untilMs] of pin.versions.leases) this.open[at - 1]!.versions.addLease(name, untilMs)
     }
   }

@@ -5,7 +5,9 @@
  * 1. Nothing is sent before every node of the cluster runs a release that has pins.
  * 2. A snapshot's id contains all that another process needs to read it.
  */
+
 import type { Reader } from '../../../base/codec.js'
+import { getOrCreate } from '../../../base/get-or-create.js'
 import { pinProtocolVersion } from '../../../base/protocol.js'
 import { stepOptions } from '../../../kv/calls/kv-conveniences.js'
 import { type ReadKey, readReadResult } from '../../../kv/codec/kv-protocol.js'
@@ -24,7 +26,6 @@ import {
 import { toKeyValue } from '../operations.js'
 import { awaitProtocolVersion, hasProtocolVersion } from '../protocol-gate.js'
 import { countGroups, type ScanSource, scanGroups } from '../scan.js'
-import { getOrCreate } from '../transactions/requests.js'
 import { encodeCursor } from '../watch-cursor.js'
 import { type PinContext, PinTaker } from './pin-taker.js'
 import { PinnedGroup } from './pinned-group.js'

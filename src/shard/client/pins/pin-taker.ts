@@ -7,7 +7,6 @@
  * 3. An attempt succeeds only if it covers the home of every prepared part, because the commit record is there.
  * 4. A failed attempt releases its pins at once, because writers may be waiting for it.
  */
-import { decode } from '@msgpack/msgpack'
 import { inBackground } from '../../../base/background.js'
 import { toLatin1 } from '../../../base/bytes.js'
 import { UnavailableError } from '../../../base/errors.js'
@@ -212,7 +211,7 @@ export class PinTaker {
     const query = { group, consistency: Consistency.linearizable, onPosition: undefined }
     const request = { shards: step.shards ?? [], payload: encodePinStep(step) }
     const { body } = await this.#context.sender.send(new PinOperation(query, request), options)
-    const response = decode(body) as PinReport | PinRefusal
+    const response = JSON.parse(toLatin1(body)) as PinReport | PinRefusal
     if (!('reason' in response)) return response
     throw Object.assign(new DeclinedError(`group ${group} ${response.reason}`), { waitMs: response.waitMs })
   }

@@ -6,8 +6,10 @@
  * 1. A call keeps its ticket, so it moves up with every call that finishes, and cannot starve.
  * 2. A call holds no lock while it waits.
  */
+
 import { toLatin1 } from '../../../base/bytes.js'
 import { RefusedError } from '../../../base/errors.js'
+import { getOrCreate } from '../../../base/get-or-create.js'
 import { backoff, jitter } from '../../../base/retry.js'
 import type { Runtime } from '../../../base/runtime.js'
 import { pause } from '../../../base/waiting.js'
@@ -16,7 +18,7 @@ import { maxReservationMs, minReservationMs, ReservationStatus } from '../../../
 import type { Access, TextRange, Ticket } from '../../../kv/footprint.js'
 import type { Remaining } from '../../../kv/transactions/backend.js'
 import { ShardsMovedError } from '../operations.js'
-import { getOrCreate, type TransactionRequests } from './requests.js'
+import type { TransactionRequests } from './requests.js'
 
 /** The longest pause of a call that cannot reserve. */
 const firstBackoffMs = 2

@@ -66,13 +66,3 @@ export class TransactionRequests {
 function queryOf(group: number) {
   return { group, consistency: Consistency.linearizable, onPosition: undefined }
 }
-
-/** Returns the entry of a map, and creates it first if it is absent. */
-export function getOrCreate<Key, Value>(map: Map<Key, Value>, key: Key, create: () => Value): Value {
-  let value = map.get(key)
-  if (value === undefined) {
-    value = create()
-    map.set(key, value)
-  }
-  return value
-}

@@ -7,12 +7,14 @@
  * 2. The recovery resolves a part only by what the home's log says.
  * 3. No failure is reported. Whatever remains in a shard is found again by its leader.
  */
+
 import { inBackground } from '../../../base/background.js'
+import { getOrCreate } from '../../../base/get-or-create.js'
 import type { Cancel, Runtime } from '../../../base/runtime.js'
 import type { CommitRecord, PreparedPart } from '../../../engine/machine/records/transactions-record.js'
 import type { TransactionRecovery } from '../../../engine/service/expiry.js'
 import { StepAction, StepOutcome } from '../../../kv/codec/commit-step.js'
-import { getOrCreate, type TransactionRequests } from './requests.js'
+import type { TransactionRequests } from './requests.js'
 
 /** Commit records are forgotten together after this time, so that a transaction costs one command less. */
 const forgetDelayMs = 50

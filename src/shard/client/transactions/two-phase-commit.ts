@@ -11,6 +11,7 @@
 
 import { toLatin1 } from '../../../base/bytes.js'
 import { OutcomeUnknownError, UnavailableError } from '../../../base/errors.js'
+import { getOrCreate } from '../../../base/get-or-create.js'
 import { jitter } from '../../../base/retry.js'
 import type { Runtime } from '../../../base/runtime.js'
 import { pause } from '../../../base/waiting.js'
@@ -27,7 +28,7 @@ import {
 import type { KeyRead, KeyWrite, TextRange, Ticket } from '../../../kv/footprint.js'
 import type { AttemptFootprint, Committed, Conflict, Remaining } from '../../../kv/transactions/backend.js'
 import { leaseFullError, leaseLostError } from '../operations.js'
-import { getOrCreate, type StepResult, type TransactionRequests } from './requests.js'
+import type { StepResult, TransactionRequests } from './requests.js'
 import type { Resolver } from './resolver.js'
 import { validateReads } from './validation.js'
 

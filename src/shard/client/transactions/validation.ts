@@ -4,10 +4,11 @@
  * Invariant: validation starts after the last read has finished. If every read is still current at its validation, all
  * were current together at the moment in between, and that is the transaction's point in time.
  */
+import { getOrCreate } from '../../../base/get-or-create.js'
 import type { Validation } from '../../../kv/codec/transaction-protocol.js'
 import type { AttemptFootprint, Conflict, Remaining } from '../../../kv/transactions/backend.js'
 import { ShardsMovedError } from '../operations.js'
-import { getOrCreate, type TransactionRequests } from './requests.js'
+import type { TransactionRequests } from './requests.js'
 
 interface GroupReads {
   readonly shards: Set<number>

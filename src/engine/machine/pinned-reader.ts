@@ -5,14 +5,17 @@
  * 1. The old versions are consulted after the state was read, so they include every key that had changed by then.
  * 2. A page is never empty while more follows.
  */
-import { fromLatin1, toLatin1 } from '../../../base/bytes.js'
-import { type ScanEntry, ScanForm, type ScanRequest } from '../../../kv/codec/kv-protocol.js'
-import type { KeyExpiry } from '../../../kv/codec/pin-protocol.js'
-import { contains, type TextRange, textRangeOf } from '../../../kv/footprint.js'
-import type { KvMachine } from '../kv-machine.js'
-import type { Page } from '../page-content.js'
-import type { ValueRecord } from '../records/value-record.js'
-import type { OldVersion, Pin } from './pin.js'
+
+import { fromLatin1, toLatin1 } from '../../base/bytes.js'
+import type { Runtime } from '../../base/runtime.js'
+import { yieldTick } from '../../base/waiting.js'
+import { type ScanEntry, ScanForm, type ScanRequest } from '../../kv/codec/kv-protocol.js'
+import type { KeyExpiry } from '../../kv/codec/pin-protocol.js'
+import { contains, type TextRange, textRangeOf } from '../../kv/footprint.js'
+import type { KvMachine } from './kv-machine.js'
+import type { Page } from './page-content.js'
+import type { OldVersion, OldVersions, Pin } from './pins/pin.js'
+import type { ValueRecord } from './records/value-record.js'
 
 /** It sorts after every Latin-1 string. */
 const afterAllKeys = '\u0100'
@@ -23,16 +26,23 @@ const noValue = new Uint8Array(0)
 export class PinnedReader {
   readonly #machine: KvMachine
   readonly #pin: Pin
+  #lists: readonly OldVersions[] = []
 
   constructor(machine: KvMachine, pin: Pin) {
     this.#machine = machine
     this.#pin = pin
   }
 
+  /** Returns whether `get` and `expiryOf` may be called now. Otherwise call it again in a later tick. */
+  prepare(): boolean {
+    const lists = this.#machine.pins.versionsOf(this.#pin)
+    this.#lists = lists ?? []
+    return lists !== null
+  }
+
   get(key: Uint8Array): ValueRecord | undefined {
     const name = toLatin1(key)
-    for (const { byName } of this.#machine.pins.versionsOf(this.#pin))
-      if (byName.has(name)) return byName.get(name)!.record ?? undefined
+    for (const { byName } of this.#lists) if (byName.has(name)) return byName.get(name)!.record ?? undefined
     return this.#machine.read(key)
   }
 
@@ -46,19 +56,24 @@ export class PinnedReader {
   }
 
   #leaseUntilMs(shard: number, id: string): number {
-    const { pins, expiries } = this.#machine
     const name = `${shard} ${id}`
-    for (const { leases } of pins.versionsOf(this.#pin)) if (leases.has(name)) return leases.get(name)!
-    return expiries.leaseUntilMs(shard, id)
+    for (const { leases } of this.#lists) if (leases.has(name)) return leases.get(name)!
+    return this.#machine.expiries.leaseUntilMs(shard, id)
   }
 
   /** Resolves to null if the pin has ended in the meantime. */
-  async page(shards: readonly number[], shardCount: number, request: ScanRequest): Promise<Page | null> {
+  async page(
+    runtime: Runtime,
+    shards: readonly number[],
+    shardCount: number,
+    request: ScanRequest,
+  ): Promise<Page | null> {
     const { pins, pages } = this.#machine
     const { reverse } = request
     const form = request.form === ScanForm.count ? ScanForm.keys : request.form
     for (let rest: ScanRequest = { ...request, form }; ; ) {
       const current = await pages.read(shards, shardCount, rest)
+      while (pins.open.includes(this.#pin) && !this.prepare()) await yieldTick(runtime)
       if (!pins.open.includes(this.#pin)) return null
       const { gte, lt } = textRangeOf(rest)
       // The edge divides the part of the range that this round covers from the rest. It is null if there is no rest.
@@ -79,11 +94,11 @@ export class PinnedReader {
   }
 
   /** Returns the first old versions of a range, in the direction of the scan. */
-  #versionsIn({ gte, lt }: TextRange, reverse: boolean, limit: number): OldVersion[] {
+  #versionsIn({ gte, lt }: TextRange, reverse: boolean, limit: number): readonly OldVersion[] {
+    const found = this.#lists.map(({ sorted }) => sorted.range(gte, lt ?? afterAllKeys, { reverse, limit }))
+    if (found.length === 1) return found[0]!
     const first = new Map<string, OldVersion>()
-    for (const { sorted } of this.#machine.pins.versionsOf(this.#pin))
-      for (const version of sorted.range(gte, lt ?? afterAllKeys, { reverse, limit }))
-        if (!first.has(version.name)) first.set(version.name, version)
+    for (const version of found.flat()) if (!first.has(version.name)) first.set(version.name, version)
     return [...first.values()].sort((one, other) => (one.name < other.name !== reverse ? -1 : 1)).slice(0, limit)
   }
 }
@@ -99,10 +114,10 @@ function* merged(
   let next = 0
   for (const { name, record } of versions) {
     while (next < names.length && (reverse ? names[next]! > name : names[next]! < name)) yield current[next++]!
-    if (names[next] === name) next++
+    const key = names[next] === name ? current[next++]!.key : fromLatin1(name)
     if (record === null) continue
     const { version, revision } = record
-    yield { key: fromLatin1(name), version, revision, value: form === ScanForm.keys ? noValue : record.value }
+    yield { key, version, revision, value: form === ScanForm.keys ? noValue : record.value }
   }
   yield* current.slice(next, names.length)
 }
