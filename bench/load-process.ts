@@ -17,6 +17,7 @@ import { EtcdConnection } from './peers/etcd-client.js'
 import { openEtcd3 } from './peers/etcd3-client.js'
 import { RedisConnection } from './peers/redis-client.js'
 import { bullQueues, queueHandlers, quorateQueues } from './queue/client.js'
+import { etcdReports, loadReports, measureReportRound, quorateReports, type ReportStore } from './reports/client.js'
 import { type Entry, type WorkloadName, YcsbClient, type YcsbStore } from './ycsb/client.js'
 
 export type LoadProcessArgument =
@@ -121,11 +122,19 @@ function bankHandlers(store: BankStore): Handlers {
   }
 }
 
+function reportHandlers(store: ReportStore): Handlers {
+  return {
+    'reports-load': () => loadReports(store),
+    'reports-measure': (times: CellTimes) => measureReportRound(store, times),
+  }
+}
+
 if (argument.system === 'etcd') {
   const connection = await EtcdConnection.open(argument.address)
   serveOperations(connection, async () => connection.close(), {
     ...ycsbHandlers(connection),
     ...bankHandlers(connection),
+    ...reportHandlers(etcdReports(connection)),
   })
 } else if (argument.system === 'etcd3') {
   const client = openEtcd3(argument.address)
@@ -159,6 +168,7 @@ if (argument.system === 'etcd') {
         return entries
       },
     }),
+    ...reportHandlers(quorateReports(kv)),
     ...bankHandlers({
       ...operations,
       updateBoth: async (keys, change) => {

@@ -35,6 +35,7 @@ import {
 } from './options.js'
 import { formatQueue, measureQueue } from './queue/run.js'
 import { formatTable, type Measurement, makeReport } from './report.js'
+import { formatReports, measureReports } from './reports/run.js'
 import { measureScans } from './scans.js'
 import { measureSnapshots } from './snapshot.js'
 import { soak } from './soak.js'
@@ -166,13 +167,17 @@ async function runYcsb(options: BenchOptions): Promise<void> {
   }
 }
 
-async function runBank(options: BenchOptions): Promise<void> {
+async function runBesideEtcd<Rows>(
+  options: BenchOptions,
+  measure: (...all: Parameters<typeof measureBank>) => Promise<Rows>,
+  format: (rows: Rows) => string,
+): Promise<void> {
   const program = options.alone ? null : programOf('etcd')
   const workspace = new Workspace('quorate-bench')
   try {
     progress(`load average before the start: ${loadavg()[0]!.toFixed(2)}`)
-    const rows = await measureBank(workspace, program, options, progress)
-    console.log(formatBank(rows))
+    const rows = await measure(workspace, program, options, progress)
+    console.log(format(rows))
     if (options.json) console.log(JSON.stringify(rows))
   } finally {
     await workspace.close()
@@ -401,7 +406,8 @@ try {
   const options = parseOptions(process.argv.slice(2).filter((argument) => argument !== '--help'))
   if (process.argv.includes('--help')) console.log(usage)
   else if (options.ycsb) await runYcsb(options)
-  else if (options.bank) await runBank(options)
+  else if (options.bank) await runBesideEtcd(options, measureBank, formatBank)
+  else if (options.reports) await runBesideEtcd(options, measureReports, formatReports)
   else if (options.queue) await runQueue(options)
   else if (options.faults !== undefined) await runFaults(options.faults, options)
   else if (options.busy !== undefined) await runBusy(options.busy, options)

@@ -46,6 +46,8 @@ export interface BenchOptions {
   readonly records: number
   /** Selects transfers between accounts, in turn with etcd. */
   readonly bank: boolean
+  /** Selects reads at one point in time, in turn with etcd. */
+  readonly reports: boolean
   /** Selects empty jobs of a queue, in turn with BullMQ. */
   readonly queue: boolean
   /** Selects these network faults between separate hosts, in turn with etcd. */
@@ -101,11 +103,12 @@ Each of these runs a different benchmark instead:
                     (uses --groups, and by default --callers 64 --rounds 3 --seconds 2 --warm-up 0.5)
   --records N       records of 1,000 bytes for --ycsb and --busy (default 300,000)
   --bank            transfers between two of 100,000 accounts, and of 10, in turn with etcd
+  --reports         the costs of kv.snapshot(), in turn with etcd's reads at a revision
   --queue           empty jobs, in turn with BullMQ, which needs redis-server, and bullmq and ioredis in NODE_PATH
   --faults LIST     network faults between five hosts, in turn with etcd; needs root, iproute2, nftables and a C compiler:
                     all, or some of ${dropNames.join()} (recovery; uses --rounds, by default 3)
                     and ${slownessNames.join()} (elections, throughput and traffic)
-  --alone           --ycsb, --bank, --queue or --faults without the peer
+  --alone           --ycsb, --bank, --reports, --queue or --faults without the peer
   --busy            nodes on worker threads, in turn with nodes in the calling thread (uses --seconds, --warm-up,
                     --settle, --rounds, --groups, and --records, which also limits the keys and accounts)
   --parts LIST      parts of --busy (default all): work (puts while the applications are busy), delay (the applications'
@@ -180,6 +183,7 @@ export function parseOptions(args: readonly string[]): BenchOptions {
       busy: { type: 'boolean' },
       ycsb: { type: 'boolean' },
       bank: { type: 'boolean' },
+      reports: { type: 'boolean' },
       queue: { type: 'boolean' },
       alone: { type: 'boolean' },
       scans: { type: 'boolean' },
@@ -202,6 +206,7 @@ export function parseOptions(args: readonly string[]): BenchOptions {
   const faults = allOrSome('faults', values.faults, faultNames)
   const ycsb = values.ycsb ?? false
   const bank = values.bank ?? false
+  const reports = values.reports ?? false
   const queue = values.queue ?? false
   const busy = values.busy ?? false
   const parts = (values.parts?.split(',') ?? busyParts).map((name) => {
@@ -214,12 +219,14 @@ export function parseOptions(args: readonly string[]): BenchOptions {
   if (values.records !== undefined && !ycsb && !busy) throw new Error('--records applies only to --ycsb and --busy')
   // A scan of 100 entries needs more keys than that.
   if (values.records !== undefined && busy) numberOption('records', values.records, 1000)
-  if (values.alone !== undefined && !ycsb && !bank && !queue && !faults)
-    throw new Error('--alone applies only to --ycsb, --bank, --queue and --faults')
-  const hasPeer = peers.length > 0 || values.secured || ycsb || bank || queue || faults || values.tables !== undefined
+  if (values.alone !== undefined && !ycsb && !bank && !reports && !queue && !faults)
+    throw new Error('--alone applies only to --ycsb, --bank, --reports, --queue and --faults')
+  const hasPeer =
+    peers.length > 0 || values.secured || ycsb || bank || reports || queue || faults || values.tables !== undefined
   return {
     ycsb,
     bank,
+    reports,
     queue,
     busy: busy ? parts : undefined,
     alone: values.alone ?? false,
@@ -227,7 +234,7 @@ export function parseOptions(args: readonly string[]): BenchOptions {
     seconds: numberOption('seconds', values.seconds ?? (ycsb ? '2' : '5'), 0.1),
     warmUpSeconds: numberOption('warm-up', values['warm-up'] ?? (ycsb ? '0.5' : '1'), 0),
     settleSeconds: numberOption('settle', values.settle ?? '20', 0.1),
-    callers: (values.callers ?? (ycsb || bank || queue ? '64' : '1,16,64,256'))
+    callers: (values.callers ?? (ycsb || bank || reports || queue ? '64' : '1,16,64,256'))
       .split(',')
       .map((count) => integerOption('callers', count)),
     operations,

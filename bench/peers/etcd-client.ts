@@ -12,6 +12,9 @@ const tag = {
   rangeKey: 0x0a,
   rangeEnd: 0x12,
   rangeLimit: 0x18,
+  rangeRevision: 0x20,
+  responseHeader: 0x0a,
+  headerRevision: 0x18,
   rangeResponseKeyValue: 0x12,
   keyValueKey: 0x0a,
   keyValueValue: 0x2a,
@@ -202,8 +205,24 @@ export class EtcdConnection {
     }
   }
 
-  async range(gte: Uint8Array, lt: Uint8Array, limit: number): Promise<{ key: Uint8Array; value: Uint8Array }[]> {
-    const request = grpcMessage([tag.rangeKey, gte], [tag.rangeEnd, lt], [tag.rangeLimit, limit])
+  async revision(): Promise<number> {
+    const reply = await this.#connection.call('range', grpcMessage([tag.rangeKey, Buffer.of(0)]))
+    return fields(bytesField(reply, tag.responseHeader)!, tag.headerRevision, 1)[0] as number
+  }
+
+  /** Revision 0 is the latest. */
+  async range(
+    gte: Uint8Array,
+    lt: Uint8Array,
+    limit: number,
+    revision = 0,
+  ): Promise<{ key: Uint8Array; value: Uint8Array }[]> {
+    const request = grpcMessage(
+      [tag.rangeKey, gte],
+      [tag.rangeEnd, lt],
+      [tag.rangeLimit, limit],
+      [tag.rangeRevision, revision],
+    )
     return bytesFields(await this.#connection.call('range', request), tag.rangeResponseKeyValue).map((keyValue) => ({
       key: bytesField(keyValue, tag.keyValueKey)!,
       value: bytesField(keyValue, tag.keyValueValue)!,
