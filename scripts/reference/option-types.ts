@@ -70,6 +70,8 @@ export interface Keys {
   clear: q.ClearOptions
   /** `kv.watch` */
   watch: q.WatchOptions
+  /** `kv.snapshot` */
+  snapshot: q.SnapshotOptions
   /** `kv.lease` */
   lease: q.LeaseOptions
 }
@@ -106,6 +108,8 @@ export interface Views {
   partsClear: q.ViewClearOptions<q.KeyParts>
   /** `view.watch` with keys of several parts */
   partsWatch: q.ViewWatchOptions<q.KeyParts>
+  /** `view.follow` */
+  follow: q.FollowOptions
   /** `view.page` and `index.page` */
   page: q.PageOptions & q.ReadOptions
   /** `view.scan` in a transaction */
