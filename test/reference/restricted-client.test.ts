@@ -35,6 +35,7 @@ const refused: readonly Case[] = [
     'delete other',
     'scan',
     'watch other',
+    'export file --prefix other',
     'import mixed.csv --key id',
     'lock free -- true',
     'locks',
@@ -43,7 +44,7 @@ const refused: readonly Case[] = [
   ].map((line): Case => [line, outside]),
   ...[
     'status',
-    'export file --prefix shop/',
+    'export file',
     'backup file',
     'restore backup',
     'check',
