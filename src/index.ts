@@ -51,7 +51,6 @@ export type {
 export type { EngineTuning } from './engine/tuning.js'
 export type * from './kv/kv.js'
 export type { Limits, WriteLimits } from './kv/limits.js'
-export type * from './kv/snapshot.js'
 export type * from './kv/store.js'
 export type * from './kv/transaction.js'
 export type * from './kv/view.js'

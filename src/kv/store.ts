@@ -6,6 +6,7 @@ import type { ExtendedKV } from './extended-kv.js'
 import type { ValueCodec, View } from './view.js'
 
 export type { ClearOptions, ManyUpdater } from './extended-kv.js'
+export type * from './snapshot.js'
 
 /**
  * The key-value store of a node, a client or a local store. It has every call of `KV`, and also `transaction`,

@@ -15,7 +15,6 @@ import { storeTtlMs } from './expiry.js'
 import { KeyvNamespaces, prefixOf } from './keyv-namespaces.js'
 
 export type * from '../kv/kv.js'
-export type * from '../kv/snapshot.js'
 export type * from '../kv/store.js'
 export type * from '../kv/transaction.js'
 export type * from '../kv/view.js'

@@ -9,7 +9,6 @@ import type { Store } from '../kv/store.js'
 import { type SessionRecord, SessionRecords } from './session-records.js'
 
 export type * from '../kv/kv.js'
-export type * from '../kv/snapshot.js'
 export type * from '../kv/store.js'
 export type * from '../kv/transaction.js'
 export type * from '../kv/view.js'

@@ -9,7 +9,6 @@ export type { WantedLifetime } from '../kv/codec/expiry.js'
 export type { KeyCondition, Step, Transaction } from '../kv/codec/transaction.js'
 export type * from '../kv/kv.js'
 export type { WriteLimits } from '../kv/limits.js'
-export type * from '../kv/snapshot.js'
 export type * from '../kv/store.js'
 export type * from '../kv/transaction.js'
 // Here the name `Transaction` belongs to the argument of `ModelStore.transact`.
