@@ -8,6 +8,7 @@
  * 4. A read-only transaction with ranges reserves them, which delays their writers, only if snapshots have failed it.
  */
 
+import { inBackground } from '../../base/background.js'
 import { fromLatin1 } from '../../base/bytes.js'
 import { InvalidArgumentError, UnavailableError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
@@ -87,7 +88,7 @@ export async function runTransaction<Result>(
       backend.onConflict?.()
       const attemptMs = runtime.nowMs() - startMs
       const wantsSnapshot = readOnly && (pinned !== null || (snapshots === 0 && footprint.ranges.length > 0))
-      void pinned?.snapshot.close()
+      inBackground(pinned?.snapshot.close())
       pinned = null
       if (wantsSnapshot && snapshots++ < maxSnapshots)
         pinned = await SnapshotReads.take(backend, snapshots === 1 ? footprint : null, remaining)
@@ -96,7 +97,7 @@ export async function runTransaction<Result>(
   } catch (error) {
     throw conflicts.count > 0 && isTimeout(error) && !signal?.aborted ? conflictError(conflicts, error) : error
   } finally {
-    void pinned?.snapshot.close()
+    inBackground(pinned?.snapshot.close())
     coordinator.end()
   }
   if ('error' in outcome) throw outcome.error

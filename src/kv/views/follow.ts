@@ -5,6 +5,7 @@
  * 1. Every load begins with `reset` and ends with `loaded`. A load that fails, and a gap in the history, start a new one.
  * 2. There is no cursor during a load, because a consumer that resumed from it would miss entries.
  */
+import { inBackground } from '../../base/background.js'
 import { CompactedError } from '../../base/errors.js'
 import { backoff, isTransient } from '../../base/retry.js'
 import type { Runtime } from '../../base/runtime.js'
@@ -74,7 +75,7 @@ export class Follower<Value, Key> implements ViewFollower<Value, Key> {
     try {
       signal.throwIfAborted()
       // The consumer may never resume this generator.
-      stopListening = whenAborted(signal, () => void snapshot.close())
+      stopListening = whenAborted(signal, () => inBackground(snapshot.close()))
       // It starts now, so that writes to other keys cannot push its position out of the history during a long load.
       watch = this.#source.watch(snapshot.cursor, signal)
       yield { type: 'reset' }
