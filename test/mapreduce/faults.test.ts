@@ -538,11 +538,13 @@ describe('jobs under faults', () => {
       await until(() => counters.requestsSent > 0, 'the other node asks')
       return write(transaction)
     }
-    const { jobId } = runOn(['map-0'])
-    const followed = node(1).runner.job(jobId)
+    const started = runOn(['map-0'])
+    const followed = node(1).runner.job(started.jobId)
     await until(() => counters.requestsSent > 0, 'the other node asks')
     await open('map-0')
     expect((await followed.result()).stats.outputPairs).to.equal(counts.length)
+    // Another node can learn the result before the coordinator has removed its files.
+    await started.result()
   })
 
   it('a slow sampling task runs speculatively on a second node, although other maps wait for it', async () => {
