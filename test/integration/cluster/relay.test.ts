@@ -25,6 +25,10 @@ const reads: Calls = {
   count: (kv, prefix) => kv.count({ prefix }),
   readingTxn: (kv, prefix) => kv.txn({ then: [{ get: prefix }] }),
   readingTransaction: (kv, prefix) => kv.transaction((tx) => tx.getMany(keysIn(prefix))),
+  async snapshot(kv, prefix) {
+    await using snapshot = await kv.snapshot({ prefix })
+    await snapshot.get(prefix)
+  },
   async watch(kv, prefix, admin) {
     const watch = kv.watch({ prefix })
     await watch.ready
