@@ -326,17 +326,20 @@ export class NodeHealing {
   }
 
   /**
-   * Writes a key. In a slow group, a write may take longer than the plan's short session TTL, and may therefore
-   * end with an unknown outcome (docs/consistency.md). Only then is a second write made, which must succeed.
+   * Writes a key. In a slow group, a write may take longer than the plan's short session TTL, and a retry may
+   * follow a shard that has moved. Only then may the outcome be unknown (docs/consistency.md), and a second write must
+   * succeed.
    */
   async #write({ kv }: Node, key: string, value: string): Promise<void> {
-    const { plan, world } = this.#environment
+    const { plan, world, map } = this.#environment
     const put = () => kv.put(key, value, { timeoutMs: this.#timeLimitUs / 1000 })
     const sessionEndUs = world.nowUs + plan.tuning.sessionTtlMs * 1000
     try {
       await put()
     } catch (error) {
-      if (!(error instanceof OutcomeUnknownError) || world.nowUs < sessionEndUs) throw error
+      const hasMoved = map().moved?.some(({ shard }) => shard === shardOf(Buffer.from(key), plan.shards))
+      const mayBeUnknown = world.nowUs >= sessionEndUs || hasMoved
+      if (!(error instanceof OutcomeUnknownError && mayBeUnknown)) throw error
       await put()
     }
   }
