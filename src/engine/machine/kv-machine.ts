@@ -28,7 +28,7 @@ import { ExpiryIndex } from './expiry-index.js'
 import { KeyWriter } from './key-writer.js'
 import { Moves, movedResult } from './moves.js'
 import { PageReader } from './page-reader.js'
-import { defaultOldVersionBytes, Pins } from './pins/pins.js'
+import { Pins } from './pins/pins.js'
 import { RecordType, shardPrefix } from './records/records.js'
 import { OwnershipPhase, type ShardOwnership } from './records/shard-ownership.js'
 import type { ValueRecord } from './records/value-record.js'
@@ -54,7 +54,7 @@ export interface KvMachineOptions {
    * A history block smaller than this is merged with the next one. Default: 16 KiB. Use less if flushes are frequent.
    */
   readonly historyJoinBytes?: number
-  /** The bytes of old versions that are kept for pins. Default: 64 MiB. */
+  /** The bytes of old versions that are kept for pins. Default: no limit. */
   readonly oldVersionBytes?: number
 }
 
@@ -99,7 +99,7 @@ export class KvMachine {
     {
       historyBytes = defaultHistoryBytes,
       historyJoinBytes = 16 * 1024,
-      oldVersionBytes = defaultOldVersionBytes,
+      oldVersionBytes = Number.POSITIVE_INFINITY,
     }: KvMachineOptions = {},
   ) {
     this.#store = store

@@ -104,6 +104,8 @@ export class ExpiryService {
           nextMs,
           readOrReport(replica, () => Math.min(this.#check(replica), this.#recover(replica))) ?? checkIntervalMs,
         )
+      else if (replica.leaderNode !== '' && isServing(replica))
+        replica.machine.pins.dropIfIdle(this.#options.runtime.nowMs())
     }
     this.#loop.wakeWithin(Math.max(nextMs, minCheckIntervalMs))
   }

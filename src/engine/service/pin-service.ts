@@ -24,6 +24,8 @@ import type { WatchService } from './watch-service.js'
 const holdShare = 0.1
 const creditMs = 1000
 const fullWaitMs = 200
+/** A bound may be a key with a suffix, such as the zero byte that makes `lte` exclusive. */
+const boundSlackBytes = 32
 
 interface Hold {
   readonly holder: string
@@ -58,7 +60,7 @@ export class PinService {
     const { gate, ownership, limits } = this.#context
     const step = readPinStep(payload)
     const bounds = step.pins.flatMap(({ ranges }) => ranges.flatMap(({ gte, lt }) => [gte, lt ?? '']))
-    if (replica.group === metaGroup || bounds.some(({ length }) => length > limits.maxKeyBytes + 32))
+    if (replica.group === metaGroup || bounds.some(({ length }) => length > limits.maxKeyBytes + boundSlackBytes))
       throw new CorruptionError('The range of the snapshot is not valid', 'MALFORMED')
     if (replica.stopped) return refuse(replica, 'stopped', reply)
     if (!replica.isLeader) return refuse(replica, 'not-leader', reply)

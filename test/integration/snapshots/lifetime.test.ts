@@ -99,6 +99,35 @@ describe('snapshots over time', () => {
     await expectLost(snapshot.count(), /no replica of group \d has it/)
   })
 
+  scenario('are freed on the followers of an idle leader that lacks them', async (cluster, client) => {
+    await client.kv.snapshot()
+    await restart(cluster, 'a')
+    for (const group of [1, 2]) await client.cluster.transfer(group, 'a')
+    replicas.clear()
+    await cluster.runtime.sleep(150_000)
+    expect([...replicas].filter(({ open }) => open.length > 0)).to.have.lengthOf(4)
+    cluster.network.isolate('client')
+    await cluster.runtime.sleep(125_000)
+    expect(isFreed()).to.equal(true)
+  })
+
+  scenario('are taken one at a time in a group', async ({ nodes }) => {
+    const holding = new Set<Barriers>()
+    let overlaps = 0
+    seams.replace(Barriers, 'holdForPin', (hold) => {
+      return function (isHeld) {
+        if (isHeld && holding.has(this)) overlaps++
+        holding[isHeld ? 'add' : 'delete'](this)
+        hold.call(this, isHeld)
+      }
+    })
+    const take = async ({ kv }: Node) => {
+      for (let round = 0; round < 10; round++) await (await kv.snapshot()).close()
+    }
+    await Promise.all([...nodes.values()].map(take))
+    expect([overlaps, holding.size]).to.deep.equal([0, 0])
+  })
+
   scenario('survive the move of a shard, but not its return', async ({ runtime }, { kv, cluster }) => {
     const snapshot = await kv.snapshot()
     const { shard, group } = await cluster.explain(keys[0]!)

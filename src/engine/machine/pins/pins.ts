@@ -8,14 +8,15 @@
  *    ends. A pin's version of a key is therefore the first that it or a newer pin has, or else the current record.
  * 3. The pins, their holders and the bytes of old versions are limited. Pins end, and writes never wait.
  */
+
 import { type CommandResult, CommandStatus } from '../../../kv/codec/command.js'
 import { PinAction, type PinStep, pinGraceMs } from '../../../kv/codec/pin-protocol.js'
+import { LogClock } from '../log-clock.js'
 import type { PreparedPart, TransactionsRecord } from '../records/transactions-record.js'
 import type { ValueRecord } from '../records/value-record.js'
 import type { ShardStates } from '../shard-states.js'
 import { type OldVersion, type OldVersions, Pin, PinPoint, shortIdOf } from './pin.js'
 
-export const defaultOldVersionBytes = 64 * 1024 * 1024
 export const maxPins = 1024
 /** Rebalancing waits this long before it deletes data that a pin needs. */
 export const pinProtectionMs = 10 * 60_000
@@ -39,6 +40,8 @@ export class Pins {
   readonly #options: PinsOptions
   /** No holder expires before this log time. */
   #dueMs = Number.POSITIVE_INFINITY
+  /** Measures the time since the last step. */
+  #idleClock = new LogClock()
 
   constructor(options: PinsOptions) {
     this.#options = options
@@ -68,12 +71,15 @@ export class Pins {
   /** Applies the step at log index `index`, which it returns as the result's `revision`. */
   apply(step: Required<PinStep>, index: number, timeMs: number): CommandResult {
     const { action, holder } = step
+    this.#idleClock = new LogClock()
     this.enforceLimits(timeMs)
     if (action === PinAction.begin) this.#begin(step, new PinPoint(index, timeMs))
     const ids = new Set(step.pins.map(({ id }) => id))
     for (const { point, holders } of this.open.filter(({ id }) => ids.has(id))) {
+      // Further holders share a place, which none of them can release.
+      const place = holders.has(holder) || holders.size < maxHolders ? holder : ''
       if (action === PinAction.release) holders.delete(holder)
-      else if (holders.has(holder) || holders.size < maxHolders) holders.set(holder, timeMs + pinGraceMs)
+      else holders.set(place, timeMs + pinGraceMs)
       if (action === PinAction.confirm && point.index === step.index) point.decide(new Set(step.committed))
     }
     this.#dueMs = Math.min(this.#dueMs, timeMs + pinGraceMs)
@@ -174,6 +180,11 @@ export class Pins {
       for (const version of pin.versions.all) this.preserve(version, at)
       for (const [name, untilMs] of pin.versions.leases) this.open[at - 1]!.versions.addLease(name, untilMs)
     }
+  }
+
+  /** A follower calls this regularly, because a leader that lacks the pins writes no entry that would end them. */
+  dropIfIdle(nowMs: number): void {
+    if (this.open.length > 0 && this.#idleClock.read(0, 0, nowMs) > 2 * pinGraceMs) this.invalidate()
   }
 
   /** Drops all pins after a Raft snapshot has replaced the state. Other replicas may still have them. */
