@@ -125,7 +125,7 @@ function bankHandlers(store: BankStore): Handlers {
 function reportHandlers(store: ReportStore): Handlers {
   return {
     'reports-load': () => loadReports(store),
-    'reports-measure': (times: CellTimes) => measureReportRound(store, times),
+    'reports-measure': (times: CellTimes & { round: number }) => measureReportRound(store, times),
   }
 }
 

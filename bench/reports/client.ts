@@ -69,9 +69,11 @@ export async function loadReports(store: ReportStore, count = keyCount): Promise
 /** By the name of a figure: its value, and that of its baseline. */
 export type ReportRound = Record<string, readonly [measured: number, baseline: number]>
 
-export async function measureReportRound(store: ReportStore, times: CellTimes): Promise<ReportRound> {
+export async function measureReportRound(
+  store: ReportStore,
+  { round, ...times }: CellTimes & { readonly round: number },
+): Promise<ReportRound> {
   const put = () => store.put(keyOf(Math.floor(Math.random() * keyCount)), value)
-  const putRate = async () => (await measureCalls(put, times)).opsPerSecond
   const timed = async <Result>(into: number[], call: () => Promise<Result>) => {
     const startMs = performance.now()
     const result = await call()
@@ -80,8 +82,8 @@ export async function measureReportRound(store: ReportStore, times: CellTimes): 
   }
   const scanRates = async (snapshot: Pick<ReportStore, 'scan'>) => {
     const durations: [number[], number[]] = [[], []]
-    for (let round = 0; round < 6; round++)
-      if ((await timed(durations[round % 2]!, round % 2 === 0 ? snapshot.scan : store.scan)) !== keyCount)
+    for (let scan = 0; scan < 6; scan++)
+      if ((await timed(durations[scan % 2]!, scan % 2 === 0 ? snapshot.scan : store.scan)) !== keyCount)
         throw new Error('A scan has missed keys')
     return durations.map((own) => (1000 * keyCount) / median(own)) as [number, number]
   }
@@ -98,15 +100,29 @@ export async function measureReportRound(store: ReportStore, times: CellTimes): 
   await loadReports(store)
   const allChanged = await scanRates(quiet)
   await quiet.close()
-  const open = await store.snapshot()
-  const besideOne = await putRate()
-  await open.close()
-  const alone = await putRate()
-  const taken: Promise<void>[] = []
   const loadedMs: number[] = []
-  const timer = setInterval(() => taken.push(timed(loadedMs, store.snapshot).then((each) => each.close())), 100)
-  const besideMany = await measureCalls(put, times).finally(() => clearInterval(timer))
-  await Promise.all(taken)
+  const withNone = () => measureCalls(put, times)
+  const withOne = async () => {
+    const open = await store.snapshot()
+    return withNone().finally(open.close)
+  }
+  const withMany = () => {
+    const taken: Promise<void>[] = []
+    const timer = setInterval(() => taken.push(timed(loadedMs, store.snapshot).then((each) => each.close())), 100)
+    return withNone().finally(() => {
+      clearInterval(timer)
+      return Promise.all(taken)
+    })
+  }
+  // The order rotates, because a flush or a compaction falls into the same part of every round.
+  const cells = new Map<unknown, Awaited<ReturnType<typeof withNone>>>()
+  for (const at of [round, round + 1, round + 2]) {
+    const measure = [withNone, withOne, withMany][at % 3]!
+    cells.set(measure, await measure())
+  }
+  const alone = cells.get(withNone)!.opsPerSecond
+  const besideOne = cells.get(withOne)!.opsPerSecond
+  const besideMany = cells.get(withMany)!
   return {
     'ms to take one, against a put': [median(takeMs), median(putMs)],
     'the same under full load': [median(loadedMs), besideMany.p50Ms],

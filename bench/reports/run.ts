@@ -29,7 +29,7 @@ export async function measureReports(
   for (let round = 0; round <= options.rounds; round++)
     for (const [at, { system, process }] of sources.entries()) {
       progress(`${system}: ${round === 0 ? 'warming up' : `round ${round}`}`)
-      const result = await process.call<ReportRound>('reports-measure', times)
+      const result = await process.call<ReportRound>('reports-measure', { ...times, round })
       if (round > 0) rows[at]!.rounds.push(result)
     }
   for (const system of systems) await system.stop()
