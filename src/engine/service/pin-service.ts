@@ -24,7 +24,7 @@ import type { WatchService } from './watch-service.js'
 const holdShare = 0.1
 const creditMs = 1000
 const fullWaitMs = 200
-/** A bound may be a key with a suffix, such as the zero byte that makes `lte` exclusive. */
+/** A bound may be longer than a key by the prefix of the indexes, and a final zero byte. */
 const boundSlackBytes = 32
 
 interface Hold {

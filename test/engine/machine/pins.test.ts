@@ -152,6 +152,15 @@ describe('Pins', () => {
       expect(openIds(fixture)).to.deep.equal([])
     }))
 
+  it('stay open for holders beyond the limit', () =>
+    withMachine((fixture) => {
+      step(fixture, PinAction.begin, 'pin', { holder: '0' })
+      for (let at = 1; at <= 1100; at++) step(fixture, PinAction.renew, 'pin', { holder: `${at}` })
+      expect(fixture.machine.pins.open[0]!.holders.size).to.equal(1025)
+      for (let at = 0; at < 1100; at++) step(fixture, PinAction.release, 'pin', { holder: `${at}` })
+      expect(openIds(fixture)).to.deep.equal(['pin'])
+    }))
+
   it('refuse damaged requests as malformed', () => {
     const random = new SeededRandom(1)
     const pins = [{ id: idOf('pin'), ranges: [{ gte: 'a', lt: null }] }]

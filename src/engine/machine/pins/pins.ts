@@ -76,7 +76,7 @@ export class Pins {
     if (action === PinAction.begin) this.#begin(step, new PinPoint(index, timeMs))
     const ids = new Set(step.pins.map(({ id }) => id))
     for (const { point, holders } of this.open.filter(({ id }) => ids.has(id))) {
-      // Further holders share a place, which none of them can release.
+      // Holders beyond the limit share one entry, which expires but is never released.
       const place = holders.has(holder) || holders.size < maxHolders ? holder : ''
       if (action === PinAction.release) holders.delete(holder)
       else holders.set(place, timeMs + pinGraceMs)
@@ -187,7 +187,7 @@ export class Pins {
     if (this.open.length > 0 && this.#idleClock.read(0, 0, nowMs) > 2 * pinGraceMs) this.invalidate()
   }
 
-  /** Drops all pins after a Raft snapshot has replaced the state. Other replicas may still have them. */
+  /** Drops all pins, as when a Raft snapshot has replaced the state. Other replicas may still have them. */
   invalidate(): void {
     this.open.length = 0
   }
