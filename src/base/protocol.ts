@@ -48,6 +48,9 @@ export const relayProtocolVersion = 3
 /** The version that `kv.snapshot()` needs. */
 export const pinProtocolVersion = 3
 
+/** The version from which a commit may contain predictions, and ranges for its leader to check. */
+export const sharedCommitProtocolVersion = 3
+
 /**
  * The request methods that every member serves once it has started. Do not add a method that 0.1.0 lacks:
  * its callers need the `UNKNOWN_METHOD` error to fall back.

@@ -40,6 +40,17 @@ export function yieldTick(runtime: Pick<Runtime, 'defer'>): Promise<void> {
   return new Promise((resolve) => runtime.defer(resolve))
 }
 
+/** Creates a promise together with the functions that settle it. */
+export function createDeferred<Value = void>() {
+  let resolve!: (value: Value) => void
+  let reject!: (error: unknown) => void
+  const promise = new Promise<Value>((onResolved, onRejected) => {
+    resolve = onResolved
+    reject = onRejected
+  })
+  return { promise, resolve, reject }
+}
+
 /** Callers that wait for an event. A wake-up is not remembered, so each must check its condition before it waits. */
 export class Waiters {
   readonly #waiting = new Set<() => void>()

@@ -186,6 +186,15 @@ export class Replica implements ServedReplica {
     this.#options.host.wake(this)
   }
 
+  unappliedEntries(): readonly Uint8Array[] | null {
+    const { appliedIndex, core } = this
+    if (!this.isCurrent) return null
+    if (appliedIndex === core.lastIndex) return []
+    const entries = core.entries(appliedIndex + 1, core.lastIndex, Number.POSITIVE_INFINITY)
+    if (appliedIndex + entries.length < core.lastIndex) return null
+    return entries.filter(({ kind }) => kind === EntryKind.command).map(({ data }) => data)
+  }
+
   /**
    * Changes the members of the group. Resolves to null when the new configuration is committed and the joint
    * configuration has ended, or to the reason why that may not happen.

@@ -23,6 +23,13 @@ export interface Access {
 export interface KeyRead {
   readonly name: string
   readonly revision: number
+  /** Set if the read saw a prediction (transactions/prediction.ts). It is then checked instead of the revision. */
+  readonly fingerprint?: string | undefined
+}
+
+/** A range that was read when its group had applied the log up to `index`. */
+export interface RangeRead extends TextRange {
+  readonly index: number
 }
 
 /** The expiry of a write that leaves the key's current expiry unchanged. */

@@ -12,6 +12,7 @@
  *    So there are never more permits than its last read has shown.
  */
 
+import type { CallWindow, WindowCall } from '../base/call-window.js'
 import { type QuorateError, UnavailableError } from '../base/errors.js'
 import { hostName } from '../base/host-name.js'
 import { retry } from '../base/retry.js'
@@ -37,6 +38,7 @@ export interface LockContext extends HandleContext {
   readonly runtime: Runtime
   readonly legacyRecords: LegacyRecords
   readonly sharedReads: SharedReads
+  readonly window: CallWindow
   /** Returns the current session for this TTL, and starts one if necessary. */
   session(ttlMs: number): Session
   /** Tracks a background task until it ends, so that `close` can wait for it. The task must not reject. */
@@ -52,6 +54,7 @@ export interface LockRequest {
   readonly ttlMs: number
   /** When false, the acquisition gives up instead of waiting. */
   readonly mayWait: boolean
+  readonly timeoutMs: number
 }
 
 interface OwnEntry {
@@ -67,6 +70,7 @@ export class Acquisition {
   readonly #request: LockRequest
   /** Aborts the acquisition. The caller gets its reason. */
   readonly #stop: AbortSignal
+  readonly #window: WindowCall
   #lastStoreError: QuorateError | undefined
   #isAwaitingStore = false
   #isWritingEntry = false
@@ -77,6 +81,7 @@ export class Acquisition {
     this.#context = context
     this.#request = request
     this.#stop = stop
+    this.#window = context.window.begin(request.timeoutMs, (admitted) => unlessAborted(admitted, stop), request.name)
   }
 
   /** The store error that is currently delaying the acquisition, if any. It becomes the `cause` of a timeout. */
@@ -95,6 +100,17 @@ export class Acquisition {
    * `stop`, or with a store error that is not transient.
    */
   async run(): Promise<HeldLock | null> {
+    try {
+      this.#isAwaitingStore = true
+      const admitted = this.#window.admit()
+      if (admitted !== null) await admitted
+      return await this.#runInSessions()
+    } finally {
+      this.#window.end()
+    }
+  }
+
+  async #runInSessions(): Promise<HeldLock | null> {
     for (;;) {
       this.#stop.throwIfAborted()
       const session = this.#context.session(this.#request.ttlMs)
@@ -184,7 +200,7 @@ export class Acquisition {
   async #awaitWrite(pendingEntry: Promise<OwnEntry>, signal: AbortSignal): Promise<OwnEntry> {
     this.#isAwaitingStore = true
     this.#isWritingEntry = true
-    const entry = await unlessAborted(pendingEntry, signal)
+    const entry = await this.#window.send(() => unlessAborted(pendingEntry, signal))
     this.#isWritingEntry = false
     this.#isAwaitingStore = false
     return entry
@@ -196,7 +212,9 @@ export class Acquisition {
     const onTransient = (error: QuorateError) => {
       this.#lastStoreError = error
     }
-    const response = await retry({ ...retryPolicy(this.#context.runtime, signal), onTransient }, send)
+    const response = await this.#window.send(() =>
+      retry({ ...retryPolicy(this.#context.runtime, signal), onTransient }, send),
+    )
     this.#isAwaitingStore = false
     this.#lastStoreError = undefined
     return response

@@ -5,6 +5,7 @@
 
 import { EventEmitter } from 'node:events'
 import { inBackground } from '../base/background.js'
+import { CallWindow } from '../base/call-window.js'
 import { ClosedError, InvalidArgumentError, OutcomeUnknownError, UnavailableError } from '../base/errors.js'
 import { selfCheckingSignal } from '../base/held-time.js'
 import { describe } from '../base/options/messages.js'
@@ -106,6 +107,7 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
       prefix,
       legacyRecords: new LegacyRecords(kv, prefix, isSoleOwner),
       sharedReads: new SharedReads(kv),
+      window: new CallWindow(runtime),
       emit: (event, ...data) => this.#emitLater(event, ...data),
       session: (sessionTtlMs) => this.#session(sessionTtlMs),
       trackTask: (task) => {
@@ -204,7 +206,7 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
     const request = { name, permits, label, mode: permits === undefined ? mode : 'exclusive', ttlMs, mayWait } as const
     const acquisition: Acquisition = new Acquisition(
       this.#context,
-      { ...request, ttlMs: Math.floor(ttlMs) },
+      { ...request, ttlMs: Math.floor(ttlMs), timeoutMs: timeoutMs ?? Number.POSITIVE_INFINITY },
       stop.signal,
     )
     const { metrics } = this

@@ -34,11 +34,7 @@ export function modelCoordinator(options: ModelTransactionOptions, remaining: Re
   let backoffMs = 0
   return {
     ready: null,
-    read: async (key, onPosition) => {
-      const [entry, position] = await call('read', remaining(), () => [store.read(key), now()] as const)
-      onPosition(position)
-      return entry
-    },
+    read: (key) => call('read', remaining(), () => ({ entry: store.read(key), ...now() })),
     scan: (range, onPage) => {
       onPage(now())
       return kv.scan({ ...range, ...remaining() })

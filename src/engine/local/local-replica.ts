@@ -91,6 +91,10 @@ export class LocalReplica implements ServedReplica {
     this.#scheduleRound()
   }
 
+  unappliedEntries(): readonly Uint8Array[] | null {
+    return this.#stopped ? null : this.#proposals.slice(this.#proposalsAt).map(({ data }) => data)
+  }
+
   /** Schedules a round after the current event loop tick, so that it includes the tick's remaining proposals. */
   #scheduleRound(): void {
     if (this.#phase !== 'idle') return

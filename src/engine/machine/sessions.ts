@@ -15,7 +15,15 @@
  *    can therefore be executed again.
  * 4. An idle record expires only at a log time that is a full TTL after its last request.
  */
-import { type BatchHead, type CommandInBatch, type CommandResult, CommandStatus } from '../../kv/codec/command.js'
+
+import {
+  type BatchHead,
+  type CommandInBatch,
+  type CommandResult,
+  CommandStatus,
+  CommandType,
+} from '../../kv/codec/command.js'
+import { StepOutcome } from '../../kv/codec/commit-step.js'
 import { isExpired } from '../../kv/codec/expiry-entry.js'
 import type { Slot } from '../storage/state/record-table.js'
 import type { StateStore } from '../storage/state/state-store.js'
@@ -100,8 +108,10 @@ export class Sessions {
       return result
     }
     // A command without effect can safely be retried, so its result, which may be large, is not stored. Its completion
-    // is still recorded, because a late duplicate must not take effect.
-    record.complete(command.sequence, shard.revision === revision ? retryResult : result, head.sessionStart, timeMs)
+    // is still recorded, because a late duplicate must not take effect. A commit may have changed only other shards.
+    const hasEffect =
+      shard.revision !== revision || (command.type === CommandType.step && result.version === StepOutcome.done)
+    record.complete(command.sequence, hasEffect ? result : retryResult, head.sessionStart, timeMs)
     this.#store.put(slot, record)
     return result
   }

@@ -12,8 +12,6 @@
  */
 import type { Cancel, Runtime } from '../../base/runtime.js'
 import { type Reservation, Reservations } from '../../kv/calls/reservations.js'
-import type { CommandInBatch } from '../../kv/codec/command.js'
-import { actionOf, partsOf, readStep, StepAction, StepMark } from '../../kv/codec/commit-step.js'
 import {
   type ReservationRequest,
   type ReservationResponse,
@@ -111,18 +109,9 @@ export class Contention {
     )
   }
 
-  /** Sets the mark of a commit step in place, right before it is proposed. `hasEverOwned` tests a shard. */
-  mark(replica: ServedReplica, command: CommandInBatch, hasEverOwned: (shard: number) => boolean): void {
-    const encoded = command.value!
-    encoded[0] = StepMark.none
-    const reservations = this.#groups.get(replica)?.reservations
-    if (actionOf(encoded) !== StepAction.commit && !reservations?.size) return
-    const step = readStep(encoded)
-    if (step.action !== StepAction.commit && step.action !== StepAction.prepare) return
-    const parts = partsOf(step, command.shard)
-    if (!parts.every(({ shard }) => hasEverOwned(shard))) encoded[0] = StepMark.foreign
-    else if (parts.some(({ footprint }) => reservations?.findEarlier(footprint, step.ticket)))
-      encoded[0] = StepMark.reserved
+  /** Returns a key of `access` that a call with an earlier ticket has reserved. */
+  findReserved(replica: ServedReplica, access: Access, ticket: Ticket | null): string | undefined {
+    return this.#groups.get(replica)?.reservations.findEarlier(access, ticket)?.name
   }
 
   /**

@@ -50,6 +50,8 @@ export interface ServedReplica {
    * refused.
    */
   propose(data: Uint8Array, reply: WriteReply): void
+  /** Returns the entries between the applied state and the next proposal, or null if they are not all in memory. */
+  unappliedEntries(): readonly Uint8Array[] | null
   /** Calls `reply` once, when the state reflects every write that was acknowledged before this call. */
   awaitReadable(reply: ReadReply, evidence?: LeadershipEvidence): void
   /**

@@ -7,12 +7,22 @@
  *    bytes are not shared.
  */
 
+import { fromLatin1 } from '../../base/bytes.js'
 import { Writer } from '../../base/codec.js'
 import { transactionProtocolVersion } from '../../base/protocol.js'
-import { type CommandInBatch, CommandStatus, CommandType, checkBatch, stampEntry } from '../../kv/codec/command.js'
+import {
+  type CommandInBatch,
+  type CommandResult,
+  CommandStatus,
+  CommandType,
+  checkBatch,
+  stampEntry,
+} from '../../kv/codec/command.js'
+import { partsOf, readStep, StepAction, StepMark, StepOutcome } from '../../kv/codec/commit-step.js'
 import { ReplyStatus, type RequestHead, writeResults } from '../../kv/codec/kv-protocol.js'
 import { type EndReservation, firstLock } from './contention.js'
 import { findUnreadable, readOrReport, replyCorrupt } from './corrupt-replica.js'
+import { RangeCheck } from './range-check.js'
 import { emptyBody, maxReplyBytes, type ReplyTo, refuse } from './replies.js'
 import type { ServedReplica } from './served-replica.js'
 import type { ServiceContext } from './shard-gate.js'
@@ -76,20 +86,48 @@ export class WriteService {
     reply: ReplyTo,
     endReservation?: EndReservation,
   ): void {
-    const { machine, group } = replica
-    // The state machine knows the owner of a shard only once the shard has moved.
-    const hasEverOwned = (shard: number) =>
-      machine.ownershipOf(shard) !== null || this.#context.ownership.groupOf(shard) === group
-    for (const command of commands) if (isStep(command)) this.#context.contention.mark(replica, command, hasEverOwned)
+    const contendedKeys = commands.some(isStep) ? this.#markSteps(replica, commands) : null
     stampEntry(payload, replica.logTimeMs())
     replica.propose(payload, (results, refusal) => {
       endReservation?.(!results?.some(({ status }) => status === CommandStatus.again))
       if (results === null) return refuse(replica, refusal!, reply)
       const writer = new Writer(results.length * 12 + 16)
-      writeResults(writer, { results, timeMs: machine.timeMs }, maxReplyBytes)
+      const named = contendedKeys?.map((name, at) => withContendedKey(results[at]!, name)) ?? results
+      writeResults(writer, { results: named, timeMs: replica.machine.timeMs }, maxReplyBytes)
       reply(ReplyStatus.done, writer.view())
     })
   }
+
+  /** Marks the commit steps in place, right before they are proposed. Returns the key of each marked conflict. */
+  #markSteps(replica: ServedReplica, commands: readonly CommandInBatch[]): (string | null)[] {
+    const { machine, group } = replica
+    const { ownership, contention } = this.#context
+    const rangeCheck = new RangeCheck(replica, commands, ownership.shards)
+    return commands.map((command) => {
+      if (!isStep(command)) return null
+      const encoded = command.value!
+      encoded[0] = StepMark.none
+      const step = readStep(encoded)
+      if (step.action !== StepAction.commit && step.action !== StepAction.prepare) return null
+      const scanned = step.action === StepAction.commit ? step.scanned : undefined
+      let isForeign = scanned !== undefined && scanned.group !== group
+      let name: string | null = null
+      for (const { shard, footprint } of partsOf(step, command.shard)) {
+        // The state machine knows the owner of a shard only once the shard has moved.
+        isForeign ||= machine.ownershipOf(shard) === null && ownership.groupOf(shard) !== group
+        name ??= contention.findReserved(replica, footprint, step.ticket) ?? null
+      }
+      if (scanned !== undefined && !isForeign) name ??= rangeCheck.findChange(command, scanned.ranges)
+      if (isForeign || name !== null) encoded[0] = isForeign ? StepMark.foreign : StepMark.conflict
+      return name
+    })
+  }
+}
+
+/** The result of a marked step is that of its first copy, which may have committed. */
+function withContendedKey(result: CommandResult, name: string | null): CommandResult {
+  const isConflict = result.status === CommandStatus.ok && result.version === StepOutcome.conflict
+  return name && isConflict ? { ...result, body: fromLatin1(name) } : result
 }
 
 const isStep = ({ type }: CommandInBatch): boolean => type === CommandType.step

@@ -42,6 +42,19 @@ export interface ConvenienceOptions {
   readonly awaitWithin?: AwaitWithin
   /** The queue of contending updates. Without it, they retry at once. */
   readonly turns?: Turns | undefined
+  readonly sharing?: UpdateSharing | undefined
+}
+
+/** Lets the contending updates of a key share commits, with each other and with transactions. */
+export interface UpdateSharing {
+  /** Whether an update should share. `hasWaited` means that it has had to wait for another update of the key. */
+  shouldShare(key: KeyLike, hasWaited: boolean): boolean
+  /** Resolves to null if the update had no effect, and must go on alone. */
+  update(
+    key: KeyLike,
+    change: Updater,
+    options: FenceOptions & LifetimeOptions,
+  ): Promise<{ readonly done: KeyValue | undefined } | null>
 }
 
 /**
@@ -118,19 +131,32 @@ export async function resultOf<Result>(
 /** The outcome of a compare-and-set: its result, or the current state if another caller wrote first. */
 export type WriteOutcome<State, Result> = { readonly done: Result } | { readonly current: State }
 
-/** Repeats a compare-and-set of some keys until it succeeds. Calls that contend for a key take turns (turns.ts). */
+/**
+ * Repeats a compare-and-set of some keys until it succeeds. Calls that contend for a key take turns (turns.ts). `share`
+ * is tried once, and only in the call's turn, because the compare-and-sets of earlier calls would disturb it.
+ */
 export async function repeatInTurns<State, Result>(
-  { turns, awaitWithin }: ConvenienceOptions,
+  { turns, sharing, awaitWithin }: ConvenienceOptions,
   keys: readonly KeyLike[],
   next: () => WaitOptions,
   read: () => Promise<State>,
   attempt: (current: State) => Promise<WriteOutcome<State, Result>>,
+  share?: () => Promise<{ readonly done: Result } | null>,
 ): Promise<Result> {
+  let mayShare = share !== undefined
   let turn: Turn | undefined = turns?.isContended(keys) ? turns.join(keys) : undefined
   try {
     for (let lost: { readonly current: State } | undefined; ; turn ??= turns?.join(keys)) {
       const waiting = turn?.wait()
       if (waiting) await (awaitWithin?.(waiting, next, 'the earlier updates of the key had finished') ?? waiting)
+      if (mayShare && sharing?.shouldShare(keys[0]!, Boolean(waiting))) {
+        mayShare = false
+        turn?.end()
+        turn = lost = undefined
+        const shared = await share!()
+        if (shared !== null) return shared.done
+        continue
+      }
       const outcome = await attempt(waiting || lost === undefined ? await read() : lost.current)
       if ('done' in outcome) return outcome.done
       lost = outcome
@@ -187,7 +213,8 @@ export async function update(
   const keyCopy = copy(key)
   context.check?.({ then: [{ put: keyCopy, value: '', ttlMs, lease }] }, options)
   const read = () => kv.get(keyCopy, next())
-  return repeatInTurns<KeyValue | undefined, KeyValue | undefined>(context, [keyCopy], next, read, async (current) => {
+  const share = () => context.sharing!.update(keyCopy, change, { ...next(), ttlMs, lease })
+  const attempt = async (current?: KeyValue): Promise<WriteOutcome<KeyValue | undefined, KeyValue | undefined>> => {
     const newValue = await resultOf(context, change(current), next)
     if (newValue === undefined || (newValue === null && current === undefined)) return { done: current }
     const content = newValue === null ? null : toBytes(copy(newValue))
@@ -195,7 +222,8 @@ export async function update(
     const outcome = await tryWrite(kv, { key: keyCopy, revision: current?.revision ?? 0 }, operation, next)
     if (!('done' in outcome)) return outcome
     return { done: content === null ? undefined : entryOf(keyCopy, content, outcome.done as WriteResult) }
-  })
+  }
+  return repeatInTurns(context, [keyCopy], next, read, attempt, share)
 }
 
 /** Writes a key if the condition holds. Otherwise it returns the key's current entry. */

@@ -60,7 +60,8 @@ export async function touch(
   options: FenceOptions & LifetimeOptions,
 ): Promise<boolean> {
   // It takes no turns, because it would then wait for the functions of other calls.
-  return (await update({ ...context, turns: undefined }, key, (current) => current?.value, options)) !== undefined
+  const alone = { ...context, turns: undefined, sharing: undefined }
+  return (await update(alone, key, (current) => current?.value, options)) !== undefined
 }
 
 /** Implements `Store.updateMany`. */

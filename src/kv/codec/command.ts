@@ -188,6 +188,8 @@ export function writeCommand(writer: Writer, command: Command, lowWater: number)
   if (expiry !== undefined) writeExpiry(writer, expiry)
 }
 
+export const isBatchEntry = (data: Uint8Array): boolean => data[0] === batchVersion
+
 /** Decodes a batch. Keys and values are views of `bytes`. Throws CorruptionError `MALFORMED`. */
 export function readBatch(bytes: Uint8Array): CommandBatch {
   const reader = new Reader(bytes)

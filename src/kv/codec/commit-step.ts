@@ -14,6 +14,7 @@ import {
   type KeyWrite,
   keepExpiry,
   maxRanges,
+  type RangeRead,
   type TextRange,
   type Ticket,
 } from '../footprint.js'
@@ -26,6 +27,9 @@ export const recoveryDelayMs = 1000
 /** A client whose commits are slow may ask for a delay of up to this. */
 export const maxRecoveryDelayMs = 8000
 
+const maxFingerprintBytes = 64
+const CommitFlag = { prepared: 1, scanned: 2, predicted: 4 } as const
+
 export const StepAction = { prepare: 1, commit: 2, resolve: 3, inquire: 4, forget: 5 } as const
 
 /**
@@ -34,15 +38,18 @@ export const StepAction = { prepare: 1, commit: 2, resolve: 3, inquire: 4, forge
  */
 export const StepMark = {
   none: 0,
-  /** A call with an earlier ticket has reserved one of the keys. */
-  reserved: 1,
-  /** The step names a shard that the group never had. */
+  /** A call with an earlier ticket has reserved one of the keys, or a scanned range has changed. */
+  conflict: 1,
+  /** The step names a shard that the group never had, or has scanned in another group. */
   foreign: 2,
 } as const
 
 /** The outcome of a step. It is returned in the `version` of a result with the status `ok`. */
 export const StepOutcome = {
-  /** For a commit, `revision` is the home's. For an inquiry, it means that the transaction has committed. */
+  /**
+   * For a commit, `revision` is the home's, and the body lists the revisions of the reads that have a fingerprint. For
+   * an inquiry, it means that the transaction has committed.
+   */
   done: 0,
   /** A key has changed, is locked or is reserved. The body is the key, if it is known. */
   conflict: 1,
@@ -81,6 +88,8 @@ export interface CommitStep {
   /** Null if nothing was prepared. `shards` are those whose prepared parts have writes. */
   readonly prepared: { readonly id: string; readonly generation: number; readonly shards: readonly number[] } | null
   readonly parts: readonly ShardFootprint[]
+  /** The ranges that the leader must check before it proposes the step, and the group that served them. */
+  readonly scanned?: { readonly group: number; readonly ranges: readonly RangeRead[] } | undefined
 }
 
 export type Step =
@@ -101,12 +110,7 @@ export function encodeStep(step: Step): Uint8Array {
       writeFootprint(writer.varint(step.home).varint(step.generation).varint(step.recoveryDelayMs), step.footprint)
       break
     case StepAction.commit:
-      writeTicket(writer, step.ticket)
-      writer.u8(step.prepared === null ? 0 : 1)
-      if (step.prepared !== null)
-        writeNumbers(writer.latin1(step.prepared.id).varint(step.prepared.generation), step.prepared.shards)
-      writer.varint(step.parts.length)
-      for (const { shard, footprint } of step.parts) writeFootprint(writer.varint(shard), footprint)
+      writeCommit(writer, step)
       break
     case StepAction.resolve:
       writer.latin1(step.id).u8(step.isCommitted ? 1 : 0)
@@ -118,6 +122,37 @@ export function encodeStep(step: Step): Uint8Array {
       writeIds(writer, step.ids)
   }
   return writer.view()
+}
+
+function writeCommit(writer: Writer, { ticket, prepared, parts, scanned }: CommitStep): void {
+  const isPredicted = parts.some(({ footprint }) => footprint.reads.some(({ fingerprint }) => fingerprint))
+  writeTicket(writer, ticket).u8(
+    (prepared ? CommitFlag.prepared : 0) |
+      (scanned ? CommitFlag.scanned : 0) |
+      (isPredicted ? CommitFlag.predicted : 0),
+  )
+  if (prepared !== null) writeNumbers(writer.latin1(prepared.id).varint(prepared.generation), prepared.shards)
+  writer.varint(parts.length)
+  for (const { shard, footprint } of parts) writeFootprint(writer.varint(shard), footprint, isPredicted)
+  if (scanned === undefined) return
+  writer.varint(scanned.group).varint(scanned.ranges.length)
+  for (const range of scanned.ranges) writeRange(writer, range).varint(range.index)
+}
+
+function readCommit(reader: Reader): CommitStep {
+  const ticket = readTicket(reader)
+  const flags = reader.u8()
+  if (flags >= 2 * CommitFlag.predicted) throw malformed(`Unknown flags ${flags} of a commit`)
+  const prepared =
+    flags & CommitFlag.prepared
+      ? { id: readId(reader), generation: reader.varint(), shards: readNumbers(reader) }
+      : null
+  const isPredicted = (flags & CommitFlag.predicted) !== 0
+  const parts = readList(reader, 4, () => ({ shard: reader.varint(), footprint: readFootprint(reader, isPredicted) }))
+  const action = StepAction.commit
+  if (!(flags & CommitFlag.scanned)) return { action, ticket, prepared, parts }
+  const readScan = () => ({ gte: readName(reader), lt: readName(reader) || null, index: reader.varint() })
+  return { action, ticket, prepared, parts, scanned: { group: reader.varint(), ranges: readRanges(reader, readScan) } }
 }
 
 /** Returns the action of an encoded step. */
@@ -142,14 +177,8 @@ function readAction(reader: Reader, action: number): Step {
       if (delayMs > maxRecoveryDelayMs) throw malformed(`A recovery delay of ${delayMs} ms is too long`)
       return { action, id, ticket, home, generation, recoveryDelayMs: delayMs, footprint: readFootprint(reader) }
     }
-    case StepAction.commit: {
-      const ticket = readTicket(reader)
-      const prepared = readFlag(reader)
-        ? { id: readId(reader), generation: reader.varint(), shards: readNumbers(reader) }
-        : null
-      const parts = readList(reader, 4, () => ({ shard: reader.varint(), footprint: readFootprint(reader) }))
-      return { action, ticket, prepared, parts }
-    }
+    case StepAction.commit:
+      return readCommit(reader)
     case StepAction.resolve:
       return { action, id: readId(reader), isCommitted: readFlag(reader) }
     case StepAction.inquire:
@@ -163,15 +192,20 @@ function readAction(reader: Reader, action: number): Step {
 
 /** Returns the keys and ranges that a step names, by shard. `shard` is that of its command. */
 export function partsOf(step: Step, shard: number): readonly ShardFootprint[] {
-  if (step.action === StepAction.commit) return step.parts
-  return step.action === StepAction.prepare ? [{ shard, footprint: step.footprint }] : []
+  if (step.action === StepAction.prepare) return [{ shard, footprint: step.footprint }]
+  if (step.action !== StepAction.commit) return []
+  const { parts, scanned } = step
+  return scanned ? [...parts, { shard, footprint: { reads: [], writes: [], ranges: scanned.ranges } }] : parts
 }
 
 const WriteKind = { delete: 0, put: 1, putExpiring: 2, putKeepingExpiry: 3 } as const
 
-export function writeFootprint(writer: Writer, { reads, writes, ranges }: Footprint): void {
+export function writeFootprint(writer: Writer, { reads, writes, ranges }: Footprint, isPredicted = false): void {
   writer.varint(reads.length)
-  for (const { name, revision } of reads) writeName(writer, name).varint(revision)
+  for (const { name, revision, fingerprint = '' } of reads) {
+    writeName(writer, name).varint(revision)
+    if (isPredicted) writeName(writer, fingerprint)
+  }
   writer.varint(writes.length)
   for (const { name, value, expiry } of writes) {
     writeName(writer, name)
@@ -184,8 +218,14 @@ export function writeFootprint(writer: Writer, { reads, writes, ranges }: Footpr
   for (const range of ranges) writeRange(writer, range)
 }
 
-export function readFootprint(reader: Reader): Footprint {
-  const reads = readList(reader, 2, (): KeyRead => ({ name: readName(reader), revision: reader.varint() }))
+export function readFootprint(reader: Reader, isPredicted = false): Footprint {
+  const reads = readList(reader, 2, (): KeyRead => {
+    const name = readName(reader)
+    const revision = reader.varint()
+    const fingerprint = isPredicted ? readName(reader) : ''
+    if (fingerprint.length > maxFingerprintBytes) throw malformed(`A fingerprint has ${fingerprint.length} bytes`)
+    return fingerprint === '' ? { name, revision } : { name, revision, fingerprint }
+  })
   const writes = readList(reader, 2, () => readWrite(reader))
   return { reads, writes, ranges: readRanges(reader, () => readRange(reader)) }
 }

@@ -4,7 +4,7 @@
  */
 import { Reader, Writer } from '../../base/codec.js'
 import { CorruptionError } from '../../base/errors.js'
-import type { Access, KeyRead, TextRange, Ticket } from '../footprint.js'
+import type { Access, KeyRead, RangeRead, Ticket } from '../footprint.js'
 import {
   readFlag,
   readId,
@@ -35,7 +35,7 @@ export interface Validation {
   /** The attempt whose own locks are to be ignored, if it holds any. */
   readonly id: string | null
   readonly reads: readonly (KeyRead & { readonly index: number })[]
-  readonly ranges: readonly (TextRange & { readonly index: number })[]
+  readonly ranges: readonly RangeRead[]
 }
 
 export function encodeValidation({ shards, id, reads, ranges }: Validation): Uint8Array {

@@ -1,4 +1,4 @@
-/** What `runTransaction` needs from a store: reads that say where they were served, and a way to commit. Only types. */
+/** What `runTransaction` needs from a store: reads that say where they were served, and a way to commit. */
 import type { AwaitWithin } from '../calls/kv-conveniences.js'
 import type { LeaseHandle } from '../calls/lease-handle.js'
 import type { Footprint, KeyRead, KeyWrite, TextRange } from '../footprint.js'
@@ -8,8 +8,14 @@ import type { SnapshotContext } from '../snapshots/open-snapshot.js'
 /** Returns the signal and the remaining time of a call. Throws UnavailableError `TIMEOUT` if no time remains. */
 export type Remaining = () => WaitOptions
 
+/** The result of a read. A predicted entry (prediction.ts) has no revision and no position yet. */
+export interface KeyState extends ReadPosition {
+  readonly entry: KeyValue | undefined
+  readonly isPredicted?: boolean | undefined
+}
+
 /** A key that was read, and the log position that the result reflects. */
-export interface ObservedKey extends KeyRead, ReadPosition {}
+export interface ObservedKey extends KeyRead, Omit<KeyState, 'entry'> {}
 
 /** The log position that a page of a scan reflects, and the shards that it covers. */
 export interface PagePosition extends ReadPosition {
@@ -33,20 +39,25 @@ export interface AttemptFootprint extends Footprint {
   readonly ranges: readonly ObservedRange[]
 }
 
+export const hasPredictions = ({ reads }: AttemptFootprint): boolean => reads.some(({ isPredicted }) => isPredicted)
+
 /** The attempt had no effect, and must be repeated. `name` is the contended key, if it is known. */
 export interface Conflict {
   readonly name: string | undefined
+  /** The function needs something that a shared commit cannot provide. */
+  readonly mustRunAlone?: true
 }
 
 /** `revision` is that of the first written key's shard, after the commit. */
 export interface Committed {
   readonly revision: number
+  /** The revisions that the predicted entries turned out to have, by key. */
+  readonly predicted?: readonly (readonly [string, number])[] | undefined
 }
 
 /** The reads of one attempt. */
 export interface AttemptReads {
-  /** Calls `onPosition` before it resolves. */
-  read(key: Uint8Array, onPosition: (position: ReadPosition) => void): Promise<KeyValue | undefined>
+  read(key: Uint8Array): Promise<KeyState>
   scan(options: ScanOptions, onPage: (position: PagePosition) => void): AsyncIterable<KeyValue>
   count(options: ScanOptions, onPage: (position: PagePosition) => void): Promise<number>
   /** Resolves to null if all that was read is still current, and so was the state at one point in time. */
@@ -57,17 +68,32 @@ export interface AttemptReads {
 export interface Coordinator extends AttemptReads {
   /** Resolves when the store can run transactions. It is null if the store can do so now. */
   readonly ready: Promise<void> | null
-  commit(footprint: AttemptFootprint): Promise<Conflict | Committed>
-  /** Waits after a conflict until another attempt is promising. `attemptMs` is how long the last one took. */
-  awaitTurn(footprint: AttemptFootprint, attemptMs: number): Promise<void>
+  /** Whether the attempt reads what other calls are about to commit. It must then commit too, even without writes. */
+  readonly isSharing?: boolean
+  /** `runMs` is how long the function took. */
+  commit(footprint: AttemptFootprint, runMs: number): Promise<Conflict | Committed>
+  /**
+   * Waits after a conflict until another attempt is promising. `attemptMs` is how long the last one took, including its
+   * commit. `runMs` is infinite if the function must run alone.
+   */
+  awaitTurn(footprint: AttemptFootprint, attemptMs: number, runMs: number): Promise<void>
   /** Called once, when the call ends for any reason. */
   end(): void
 }
+
+export interface CallOptions {
+  readonly timeoutMs: number
+  readonly readOnly: boolean
+  /** A contended key. The call runs only in the shared commits of that key, and otherwise throws `notShared`. */
+  readonly sharedKey: string | undefined
+}
+
+export const notShared = new Error('The call cannot share a commit')
 
 export interface TransactionBackend extends SnapshotContext {
   readonly requestTimeoutMs: number
   readonly awaitWithin?: AwaitWithin
   /** Called for each attempt that has a conflict. */
   onConflict?(): void
-  begin(remaining: Remaining): Coordinator
+  begin(remaining: Remaining, options: CallOptions): Coordinator
 }

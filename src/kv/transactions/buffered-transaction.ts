@@ -24,19 +24,21 @@ import { fenceError, notANumberError, outOfRangeError } from '../calls/write-err
 import type { CommandFence } from '../codec/command.js'
 import { formatInteger, isInteger, parseInteger } from '../codec/integer.js'
 import { contains, keepExpiry, maxRanges, type TextRange } from '../footprint.js'
-import type { KeyLike, KeyValue, LifetimeOptions, ReadPosition, ScanOptions, ValueLike } from '../kv.js'
+import type { KeyLike, KeyValue, LifetimeOptions, ScanOptions, ValueLike } from '../kv.js'
 import type { WriteLimits } from '../limits.js'
 import type { Transaction, Transactional, TransactionScanOptions } from '../transaction.js'
 import type {
   AttemptFootprint,
   AttemptReads,
   BufferedWrite,
+  Committed,
   Conflict,
   ObservedKey,
   PagePosition,
   Remaining,
   TransactionBackend,
 } from './backend.js'
+import { copyEntry, fingerprintOf, PendingRevision } from './prediction.js'
 
 /** A range that grows as its scan proceeds. It is empty at first. */
 interface ScannedRange {
@@ -66,6 +68,7 @@ export class BufferedTransaction implements Transaction {
   readonly #pending = new PendingCalls()
   /** The work that starts when the function has returned and the included work has finished. */
   readonly #deferred: (() => Promise<void>)[] = []
+  #pendingRevisions: Map<string, PendingRevision> | undefined
   #bytes = 0
   #readCalls = 0
   #validateAtCalls = minLoopReads
@@ -142,14 +145,7 @@ export class BufferedTransaction implements Transaction {
     if (write !== undefined) return bufferedEntry(write)
     const entry = await this.stored(name)
     // Copy the entry, because the function may modify it and read the key again.
-    return (
-      entry && {
-        key: fromLatin1(name),
-        value: Buffer.from(entry.value),
-        version: entry.version,
-        revision: entry.revision,
-      }
-    )
+    return entry && copyEntry(entry, fromLatin1(name), Buffer.from(entry.value))
   }
 
   /** Reads a key as the store has it, ignoring the attempt's own writes. `name` is the key as a Latin-1 string. */
@@ -187,12 +183,23 @@ export class BufferedTransaction implements Transaction {
   }
 
   async #fetch(name: string): Promise<KeyValue | undefined> {
-    let position: ReadPosition | undefined
-    const entry = await this.#coordinator.read(fromLatin1(name), (reported) => {
-      position = reported
+    const { entry, group, index, isPredicted } = await this.#coordinator.read(fromLatin1(name))
+    const fingerprint = isPredicted ? entry && fingerprintOf(entry) : undefined
+    this.#reads.push({ name, revision: entry?.revision ?? 0, fingerprint, group, index, isPredicted })
+    if (entry === undefined || !isPredicted) return entry
+    const revision = new PendingRevision(() => {
+      if (this.#hasEnded) return 0
+      this.conflict = { name, mustRunAlone: true }
+      throw conflictError()
     })
-    this.#reads.push({ name, revision: entry?.revision ?? 0, group: position!.group, index: position!.index })
-    return entry
+    this.#pendingRevisions ??= new Map()
+    this.#pendingRevisions.set(name, revision)
+    return revision.addTo({ key: entry.key, value: entry.value, version: entry.version })
+  }
+
+  onCommitted({ revision, predicted = [] }: Committed): void {
+    this.revision = revision
+    for (const [name, actual] of predicted) this.#pendingRevisions!.get(name)!.resolve(actual)
   }
 
   scan(options: TransactionScanOptions = noOptions): AsyncIterable<KeyValue> {
@@ -285,7 +292,7 @@ export class BufferedTransaction implements Transaction {
         'TOO_MANY_OPERATIONS',
       )
     checkBounds({ gte, lt }, this.#backend.limits)
-    this.#reserve(1, 0)
+    this.#reserve(1, gte.length + (lt?.length ?? 0))
     const scanned: ScannedRange = { gte, lt: gte, pages: [] }
     this.#ranges.push(scanned)
     return scanned
@@ -317,11 +324,10 @@ export class BufferedTransaction implements Transaction {
     // Another increment may have written the key in the meantime.
     const written = this.#writes.get(name)
     const before = written === undefined ? stored : bufferedEntry(written)
-    const { version = 0, revision = 0 } = before ?? {}
     const current = before === undefined ? 0n : parseInteger(before.value)
-    if (current === null) throw notANumberError({ version, revision })
+    if (current === null) throw notANumberError(before!)
     const value = current + amount
-    if (!isInteger(value)) throw outOfRangeError({ version, revision })
+    if (!isInteger(value)) throw outOfRangeError(before ?? { version: 0, revision: 0 })
     const { expiry, lease } = before === undefined ? requested : (written ?? unchangedExpiry)
     this.#write({ name, value: formatInteger(value), expiry, lease })
     return { value }
@@ -366,17 +372,14 @@ export class BufferedTransaction implements Transaction {
       )
     if (this.#bytes + bytes > maxBatchBytes)
       throw new InvalidArgumentError(
-        `The keys and written values of the transaction exceed ${maxBatchBytes} bytes: split it, or raise \`maxBatchBytes\``,
+        `The keys, range bounds and written values of the transaction exceed ${maxBatchBytes} bytes: split it, or raise \`maxBatchBytes\``,
         'BATCH_TOO_LARGE',
       )
     this.#bytes += bytes
   }
 
   #checkOpen(): void {
-    if (this.conflict !== null)
-      throw new ClosedError(
-        'This run of the transaction has a conflict: let the error pass, and the function runs again',
-      )
+    if (this.conflict !== null) throw conflictError()
     if (this.#hasEnded) throw endedError()
   }
 
@@ -439,6 +442,10 @@ interface ScanPlan extends TextRange {
 }
 
 const unchangedExpiry = { expiry: keepExpiry, lease: undefined } as const
+
+function conflictError(): ClosedError {
+  return new ClosedError('This run of the transaction has a conflict: let the error pass, and the function runs again')
+}
 
 function endedError(): ClosedError {
   return new ClosedError('The transaction has ended: await every call on `tx` before its function returns')

@@ -9,16 +9,17 @@
  */
 
 import { inBackground } from '../../base/background.js'
-import { fromLatin1 } from '../../base/bytes.js'
+import { fromLatin1, toBytes, toLatin1 } from '../../base/bytes.js'
 import { InvalidArgumentError, UnavailableError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
 import { callback } from '../../base/options/option-kinds.js'
 import { checkArgument, checkOptions, optionTable } from '../../base/options/options.js'
 import { fenceOf } from '../calls/kv-arguments.js'
-import { resultOf } from '../calls/kv-conveniences.js'
+import { copy, entryOf, resultOf } from '../calls/kv-conveniences.js'
 import type { CommandFence } from '../codec/command.js'
-import type { TransactionFunction, TransactionOptions } from '../transaction.js'
-import type { Conflict, Remaining, TransactionBackend } from './backend.js'
+import type { FenceOptions, KeyLike, KeyValue, LifetimeOptions, Updater, ValueLike } from '../kv.js'
+import type { Transaction, TransactionFunction, TransactionOptions } from '../transaction.js'
+import { type Conflict, notShared, type Remaining, type TransactionBackend } from './backend.js'
 import { BufferedTransaction } from './buffered-transaction.js'
 import { SnapshotReads } from './snapshot-reads.js'
 
@@ -35,6 +36,7 @@ export async function runTransaction<Result>(
   backend: TransactionBackend,
   run: TransactionFunction<Result>,
   rawOptions: TransactionOptions,
+  sharedKey?: string,
 ): Promise<Result> {
   const options = checkOptions(optionTable.runTransaction, rawOptions)
   checkArgument('run', run, callback)
@@ -52,7 +54,7 @@ export async function runTransaction<Result>(
     return { signal, timeoutMs: remainingMs }
   }
   const remainingForFunction = () => ({ signal, timeoutMs: remaining().timeoutMs! + readSlackMs })
-  const coordinator = backend.begin(remaining)
+  const coordinator = backend.begin(remaining, { timeoutMs, readOnly, sharedKey })
   const conflicts = { count: 0, name: undefined as string | undefined }
   let outcome: Outcome<Result>
   let pinned = null as SnapshotReads | null
@@ -73,35 +75,65 @@ export async function runTransaction<Result>(
       if ('error' in outcome && isTimeout(outcome.error) && runtime.nowMs() >= deadlineMs - timerSlackMs)
         throw outcome.error
       remaining()
-      const mustCommit = 'result' in outcome && footprint.writes.length > 0
+      const runMs = runtime.nowMs() - startMs
+      const effect = 'result' in outcome ? footprint : { ...footprint, writes: [] }
+      const mustCommit = effect.writes.length > 0 || (coordinator.isSharing && effect.reads.length > 0)
       const verdict =
         attempt.conflict ??
         pinned?.conflict ??
-        (await (mustCommit ? coordinator.commit(footprint) : attempt.validate(footprint)))
+        (await (mustCommit ? coordinator.commit(effect, runMs) : attempt.validate(footprint)))
       if (verdict === null) break
       if ('revision' in verdict) {
-        attempt.revision = verdict.revision
+        attempt.onCommitted(verdict)
         break
       }
       conflicts.count++
       conflicts.name = verdict.name ?? conflicts.name
-      backend.onConflict?.()
+      if (sharedKey === undefined) backend.onConflict?.()
       const attemptMs = runtime.nowMs() - startMs
       const wantsSnapshot = readOnly && (pinned !== null || (snapshots === 0 && footprint.ranges.length > 0))
       inBackground(pinned?.snapshot.close())
       pinned = null
       if (wantsSnapshot && snapshots++ < maxSnapshots)
         pinned = await SnapshotReads.take(backend, snapshots === 1 ? footprint : null, remaining)
-      if (pinned === null) await coordinator.awaitTurn(footprint, attemptMs)
+      if (pinned === null)
+        await coordinator.awaitTurn(footprint, attemptMs, verdict.mustRunAlone ? Number.POSITIVE_INFINITY : runMs)
     }
   } catch (error) {
-    throw conflicts.count > 0 && isTimeout(error) && !signal?.aborted ? conflictError(conflicts, error) : error
+    const isStarved = conflicts.count > 0 && sharedKey === undefined && !signal?.aborted
+    throw isStarved && isTimeout(error) ? conflictError(conflicts, error) : error
   } finally {
     inBackground(pinned?.snapshot.close())
     coordinator.end()
   }
   if ('error' in outcome) throw outcome.error
   return outcome.result
+}
+
+/** Runs an `update` in the shared commits of its key. Resolves to null if it had no effect, and must go on alone. */
+export async function runSharedUpdate(
+  backend: TransactionBackend,
+  key: KeyLike,
+  change: Updater,
+  { ttlMs, lease, fence, signal, timeoutMs }: FenceOptions & LifetimeOptions,
+): Promise<{ readonly done: KeyValue | undefined } | null> {
+  const run = async (tx: Transaction): Promise<() => KeyValue | undefined> => {
+    const attempt = tx as BufferedTransaction
+    const current = await attempt.get(key)
+    const version = (current?.version ?? 0) + 1
+    const value = copy((await change(current)) as ValueLike) as ValueLike | null | undefined
+    if (value === undefined || (value === null && current === undefined)) return () => current
+    if (value === null) attempt.delete(key)
+    else attempt.put(key, value, { ttlMs, lease })
+    if (fence != null) await attempt.checkFence(fenceOf(fence, 0, 1, backend.limits)!)
+    return () => (value === null ? undefined : entryOf(key, toBytes(value), { version, revision: attempt.revision }))
+  }
+  try {
+    return { done: (await runTransaction(backend, run, { signal, timeoutMs }, toLatin1(toBytes(key))))() }
+  } catch (error) {
+    if (error === notShared) return null
+    throw error
+  }
 }
 
 async function runAttempt<Result>(

@@ -5,10 +5,10 @@
  * the error.
  */
 import { isTransient } from '../../base/retry.js'
-import type { KeyValue, ReadPosition, ScanOptions } from '../kv.js'
+import type { KeyValue, ScanOptions } from '../kv.js'
 import { OpenSnapshot, type SnapshotContext } from '../snapshots/open-snapshot.js'
 import { isSnapshotLost } from '../snapshots/source.js'
-import type { AttemptFootprint, AttemptReads, Conflict, Remaining } from './backend.js'
+import type { AttemptFootprint, AttemptReads, Conflict, KeyState, Remaining } from './backend.js'
 
 const maxWaitMs = 5000
 
@@ -41,9 +41,8 @@ export class SnapshotReads implements AttemptReads {
     }
   }
 
-  read(key: Uint8Array, onPosition: (position: ReadPosition) => void): Promise<KeyValue | undefined> {
-    onPosition({ group: 0, index: 0 })
-    return this.snapshot.get(key, this.#remaining()).catch(this.#rethrow)
+  async read(key: Uint8Array): Promise<KeyState> {
+    return { entry: await this.snapshot.get(key, this.#remaining()).catch(this.#rethrow), group: 0, index: 0 }
   }
 
   async *scan(options: ScanOptions): AsyncGenerator<KeyValue, void, void> {

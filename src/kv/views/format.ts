@@ -3,6 +3,7 @@
  *
  * Invariant: every key and range that it returns lies within the view's prefix.
  */
+
 import { asBuffer, fromLatin1, isBytes, toBytes, toLatin1 } from '../../base/bytes.js'
 import { InvalidArgumentError, messageOf } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
@@ -10,6 +11,7 @@ import { bytes, codec, string } from '../../base/options/option-kinds.js'
 import { checkArgument } from '../../base/options/options.js'
 import { copyBytes } from '../calls/kv-arguments.js'
 import type { KeyLike, KeyValue, ScanOptions } from '../kv.js'
+import { copyEntry } from '../transactions/prediction.js'
 import { type Bounds, decodeParts, encodeParts, rangeOfParts } from './key-parts.js'
 import type { ValueCodec, ViewEntry } from './types.js'
 
@@ -108,8 +110,8 @@ export class ViewFormat<Value, Key> {
     }
   }
 
-  decode({ key, value, version, revision }: KeyValue): ViewEntry<Value, Key> {
-    return { key: this.relativeKey(key), value: this.decodeValue(key, value), version, revision }
+  decode(entry: KeyValue): ViewEntry<Value, Key> {
+    return copyEntry(entry, this.relativeKey(entry.key), this.decodeValue(entry.key, entry.value))
   }
 
   decodeFound(entry: KeyValue | undefined): ViewEntry<Value, Key> | undefined {

@@ -199,11 +199,12 @@ export class IndexedWrites implements ViewWrites {
         await prepareCatalog(this.#set)
         // The catalog is needed later, and fetching it now saves a round trip.
         const [, ...current] = await attempt.getMany([this.#set.catalogKey, ...keys])
-        const { version = 0, revision = 0 } = current[0] ?? {}
+        const entry = current[0] ?? { version: 0, revision: 0 }
         const check = async () => {
           if (fence !== undefined) await attempt.checkFence(fence)
-          if ((ifVersion ?? version) !== version || (ifRevision ?? revision) !== revision)
-            throw conditionError(options, { version, revision })
+          // Asking for the revision would keep the call from sharing a commit.
+          if ((ifVersion ?? entry.version) !== entry.version || (ifRevision != null && ifRevision !== entry.revision))
+            throw conditionError(options, entry)
         }
         for (const key of keys) track(attempt, this.#set, key)
         return [await body(attempt, current, check), attempt] as const

@@ -29,6 +29,10 @@ const avoidLostMs = 150
 /** How long a node that does not host the group is avoided. It may be about to receive a replica. */
 const avoidNonHostMs = 500
 
+/** The bounds of `maxBytesInFlight`. */
+const minWindowBytes = 128 * 1024
+const maxWindowBytes = 4 * 1024 * 1024
+
 export interface GroupRouteOptions {
   readonly group: number
   readonly members: () => readonly NodeId[]
@@ -49,6 +53,10 @@ export class GroupRoute {
   readonly group: number
   /** The bytes of writes that have been sent and have no reply yet. */
   bytesInFlight = 0
+  /** The limit for `bytesInFlight`. A larger request is still sent, but alone. */
+  maxBytesInFlight = maxWindowBytes
+  /** How much time a write needs when it is sent, with a margin. */
+  writeMs = 0
   /** The latest log time that the group has reported, and the local time of the last report. */
   logTimeMs = 0
   logTimeReceivedAtMs = Number.NEGATIVE_INFINITY
@@ -188,6 +196,17 @@ export class GroupRoute {
     const elapsedMs = this.#options.runtime.nowMs() - sentMs
     const decayedMs = this.latencyMs * 0.875
     this.latencyMs = Math.max(elapsedMs, decayedMs < initialBackoffMs ? 0 : decayedMs)
+  }
+
+  /**
+   * Adapts to the reply to a write that was sent as the last of `bytes`. No more should be in flight than the group
+   * serves in a quarter of a timeout, because a write that times out there has used capacity all the same.
+   */
+  recordWrite({ startedMs, deadlineMs }: Operation, bytes: number, elapsedMs: number): void {
+    const targetMs = (deadlineMs - startedMs) / 4
+    const minBytes = elapsedMs > targetMs ? minWindowBytes : this.maxBytesInFlight
+    this.maxBytesInFlight = Math.min(Math.max((bytes * targetMs) / (elapsedMs + 1), minBytes), maxWindowBytes)
+    this.writeMs = 2 * Math.min(elapsedMs, targetMs)
   }
 
   /** Forgets what the timeouts have suggested about the latency, because an outage has explained them. */

@@ -11,6 +11,7 @@ import { asBuffer } from '../../base/bytes.js'
 import { ClosedError, RefusedError } from '../../base/errors.js'
 import type { NodeId } from '../../base/node-id.js'
 import { checkOptions, noOptions, optionTable } from '../../base/options/options.js'
+import { createDeferred } from '../../base/waiting.js'
 import { yieldInLoops } from '../../base/yielding.js'
 import type { TransactionRecovery } from '../../engine/service/expiry.js'
 import { incrementBy } from '../../kv/calls/kv-arguments.js'
@@ -90,6 +91,8 @@ export class KvClient implements Store, Partitioned {
 
   constructor(options: KvClientOptions) {
     this.#options = options
+    // Usually nothing awaits this promise, so prevent an unhandled rejection.
+    this.#joined.promise.catch(() => {})
     this.#sender = new OperationSender(options)
     const { runtime, router, limits, requestTimeoutMs } = options
     this.#arguments = new StoreArguments(this, limits, router)
@@ -105,7 +108,6 @@ export class KvClient implements Store, Partitioned {
     router.onMove(() => this.#watches.reassign())
     const awaitWithin = createAwaitWithin(runtime, requestTimeoutMs, this.#closing.signal)
     const check = this.#arguments.checkTxn
-    this.#conveniences = { kv: this, runtime, requestTimeoutMs, check, awaitWithin, turns: new Turns(runtime) }
     this.#transactions = new ClusterTransactions({
       ...options,
       owner: this,
@@ -113,6 +115,8 @@ export class KvClient implements Store, Partitioned {
       awaitWithin,
       shardsByGroup: (range, shards) => this.#reads.shardsByGroup(range, shards),
     })
+    const turns = new Turns(runtime)
+    this.#conveniences = { kv: this, runtime, requestTimeoutMs, check, awaitWithin, turns, sharing: this.#transactions }
   }
 
   get metrics(): OperationMetrics {
@@ -370,17 +374,6 @@ export class KvClient implements Store, Partitioned {
 }
 
 yieldInLoops(KvClient.prototype)
-
-function createDeferred() {
-  let [resolve, reject] = [() => {}, (_error: unknown) => {}]
-  const promise = new Promise<void>((onResolved, onRejected) => {
-    resolve = onResolved
-    reject = onRejected
-  })
-  // Usually nothing awaits this promise, so prevent an unhandled rejection.
-  promise.catch(() => {})
-  return { promise, resolve, reject }
-}
 
 function toOperationResult({ key }: Step, result: StepResult, revision: number): TxnOperationResult {
   switch (result.kind) {

@@ -7,7 +7,7 @@
  *    (client-session.ts).
  * 2. Callers never see "not leader", "wrong group" or a lost connection. These are retried until the deadline.
  * 3. An operation that was sent more than once is settled by the first reply.
- * 4. The bytes of writes in flight to one group are limited.
+ * 4. The bytes of writes in flight to one group are limited. Writes that have waited too long give way to newer ones.
  * 5. Operations on a moving shard delay no others. They are sent separately until a group has served that shard.
  */
 
@@ -48,8 +48,6 @@ export interface SenderOptions extends ClientContext, PendingLimits {
 }
 
 const consistencies = Object.values(Consistency)
-/** The most bytes of writes in flight to one group. A larger request is still sent, but alone. */
-const maxBytesInFlight = 4 * 1024 * 1024
 const initialWriterBytes = 64 * 1024
 const maxRetainedWriterBytes = 4 * 1024 * 1024
 const noPayload = new Uint8Array(0)
@@ -201,6 +199,7 @@ export class OperationSender {
     ) {
       for (const write of writes.splice(0)) if (!write.settled) route.add(write)
     }
+    if (route.bytesInFlight > 0) this.#pending.shed(writes, nowMs, route.writeMs)
     for (const write of writes) if (write.sessionStart === 0) this.#session.stamp(write, route.logTimeMs)
     // Lease commands go first. They are small, and a lease could expire while they wait behind large writes.
     const leases = writes.some(isLeaseWrite) ? writes.filter(isLeaseWrite) : []
@@ -209,7 +208,7 @@ export class OperationSender {
     let full = false
     const others = leases.length === 0 ? writes : writes.filter((write) => !isLeaseWrite(write))
     for (const { operations, bytes } of separateWaiting(others, movingShards).flatMap(splitIntoRequests)) {
-      full ||= route.bytesInFlight > 0 && route.bytesInFlight + bytes > maxBytesInFlight
+      full ||= route.bytesInFlight > 0 && route.bytesInFlight + bytes > route.maxBytesInFlight
       if (full) for (const operation of operations) route.add(operation)
       else this.#sendRequest(route, RequestKind.write, operations, bytes)
     }

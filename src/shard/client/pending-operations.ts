@@ -141,6 +141,18 @@ export class PendingOperations {
         this.fail(operation, expiredError(operation, this.#options.waitReason(operation)))
   }
 
+  /**
+   * Refuses the unsent writes that have spent half of their time in a queue and have less than `neededMs` left, if a
+   * later one has more. Under overload, every write would otherwise be sent just before its deadline.
+   */
+  shed(writes: readonly WriteOperation[], nowMs: number, neededMs: number): void {
+    const isLate = ({ startedMs, deadlineMs }: Operation) => deadlineMs - nowMs < Math.min(neededMs, nowMs - startedMs)
+    if (writes.length === 0 || isLate(writes.at(-1)!)) return
+    for (const write of writes)
+      if (isLate(write) && !write.uncertain && !write.settled)
+        this.fail(write, new OverloadedError(`Group ${write.group} gets more writes than it can serve in time`))
+  }
+
   expireAll(nowMs: number): void {
     if (nowMs < this.#firstDeadlineMs) return
     this.expire(this.#operations.values(), nowMs)

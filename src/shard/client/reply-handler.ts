@@ -248,6 +248,7 @@ export class ReplyHandler {
     } else if (kind === RequestKind.write) {
       const { results, timeMs } = readResults(reader)
       resultCount = results.length
+      route.recordWrite(operations.at(-1)!, request.bytesInFlight, nowMs - request.sentMs)
       if (resultCount === 0 || resultCount > operations.length) return
       route.recordLogTime(timeMs, nowMs)
       if (!isLate && results.some(({ status }) => status === CommandStatus.moved))

@@ -28,6 +28,8 @@ export interface SentRequest extends OutgoingRequest {
   readonly requestId: number
   /** The route's timeout multiplier at the time of sending. */
   readonly timeoutMultiplier: number
+  /** The route's bytes in flight at the time of sending, including its own. */
+  readonly bytesInFlight: number
   readonly sentMs: number
   readonly timeoutMs: number
   expiresMs: number
@@ -75,6 +77,7 @@ export class SentRequests {
       target,
       bytes,
       timeoutMultiplier: route.timeoutMultiplier,
+      bytesInFlight: route.bytesInFlight + bytes,
       sentMs,
       timeoutMs,
       expiresMs: sentMs + timeoutMs,

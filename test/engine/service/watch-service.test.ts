@@ -124,6 +124,7 @@ function servedBy(machine: KvMachine): ServedReplica {
     propose: () => {},
     awaitReadable: (reply) => reply(null),
     assent: undefined,
+    unappliedEntries: () => null,
     awaitAny: (reply) => reply(null),
   }
 }

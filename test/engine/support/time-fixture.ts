@@ -175,6 +175,7 @@ export class TimeFixture {
       },
       awaitReadable: (reply) => reply(null),
       assent: undefined,
+      unappliedEntries: () => null,
       awaitAny: (reply) => reply(null),
     }
   }

@@ -180,6 +180,6 @@ export class KeyLocks {
   }
 }
 
-function isRevocation({ value }: CommandInBatch): boolean {
+export function isRevocation({ value }: CommandInBatch): boolean {
   return readLeaseAction(value!).action === LeaseAction.revoke
 }

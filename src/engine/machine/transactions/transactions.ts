@@ -11,6 +11,7 @@
  */
 
 import { fromLatin1 } from '../../../base/bytes.js'
+import { Writer } from '../../../base/codec.js'
 import { type CommandResult, CommandStatus } from '../../../kv/codec/command.js'
 import {
   type CommitStep,
@@ -20,9 +21,11 @@ import {
   StepAction,
   StepMark,
   StepOutcome,
+  writeNumbers,
 } from '../../../kv/codec/commit-step.js'
 import type { Validation } from '../../../kv/codec/transaction-protocol.js'
 import { contains, type Footprint, type KeyRead, type KeyWrite } from '../../../kv/footprint.js'
+import { fingerprintOf } from '../../../kv/transactions/prediction.js'
 import type { StateStore } from '../../storage/state/state-store.js'
 import type { Pins } from '../pins/pins.js'
 import { RecordType, shardPrefix } from '../records/records.js'
@@ -62,7 +65,7 @@ export class Transactions {
   apply(shard: number, encoded: Uint8Array): CommandResult {
     const step = readStep(encoded)
     if (encoded[0] === StepMark.foreign) return resultOf(StepOutcome.moved)
-    if (encoded[0] === StepMark.reserved) return resultOf(StepOutcome.conflict)
+    if (encoded[0] === StepMark.conflict) return resultOf(StepOutcome.conflict)
     switch (step.action) {
       case StepAction.prepare:
         return this.prepare(shard, step)
@@ -98,16 +101,18 @@ export class Transactions {
   }
 
   commit(home: number, { prepared, parts }: CommitStep): CommandResult {
-    const { locks, serves, write, timeIn, revisionOf } = this.#options
+    const { locks, values, serves, write, timeIn, revisionOf } = this.#options
     if (!parts.every(({ shard }) => serves(shard))) return resultOf(StepOutcome.moved)
     if (prepared !== null) {
       const { generation = 0, commits } = locks.recordOf(home) ?? {}
       if (generation !== prepared.generation) return resultOf(StepOutcome.aborted, generation)
       if (commits !== undefined && commits.size >= maxCommitRecords) return resultOf(StepOutcome.full)
     }
+    const revisions: number[] = []
     for (const { shard, footprint } of parts) {
       const refusal = this.#refusal(shard, footprint, prepared?.id ?? null)
       if (refusal !== null) return refusal
+      for (const { name, fingerprint } of footprint.reads) if (fingerprint) revisions.push(values.get(name)!.revision)
     }
     for (const { shard, footprint } of parts) write(shard, footprint.writes)
     // A part without writes needs no record: releasing its locks is the same for a commit and an abort.
@@ -115,7 +120,9 @@ export class Transactions {
       const { id, shards } = prepared
       this.#modify(home, ({ commits }) => commits.set(id, { id, dueMs: timeIn(home) + recoveryDelayMs, shards }))
     }
-    return resultOf(StepOutcome.done, revisionOf(home))
+    if (revisions.length === 0) return resultOf(StepOutcome.done, revisionOf(home))
+    const body = writeNumbers(new Writer(16), revisions).finish()
+    return { status: CommandStatus.ok, version: StepOutcome.done, revision: revisionOf(home), body }
   }
 
   /** Applies or discards a prepared part. Does nothing if the part has been resolved already, or was never prepared. */
@@ -158,7 +165,10 @@ export class Transactions {
 
   #changedKey(reads: readonly KeyRead[]): string | undefined {
     const { values } = this.#options
-    return reads.find(({ name, revision }) => (values.get(name)?.revision ?? 0) !== revision)?.name
+    return reads.find(({ name, revision, fingerprint }) => {
+      const record = values.get(name)
+      return fingerprint ? !record || fingerprintOf(record) !== fingerprint : (record?.revision ?? 0) !== revision
+    })?.name
   }
 
   /** Returns the result for a footprint that cannot be prepared or committed now, or null if it can. */
@@ -183,7 +193,6 @@ export class Transactions {
   }
 }
 
-/** The result has no body, so it is kept for duplicates even if the shard's revision has not changed (sessions.ts). */
 function resultOf(outcome: StepOutcome, revision = 0): CommandResult {
   return { status: CommandStatus.ok, version: outcome, revision }
 }

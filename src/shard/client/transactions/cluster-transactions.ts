@@ -1,37 +1,29 @@
 /**
- * ClusterTransactions is the backend of `kv.transaction()` for nodes, clients and local stores. It connects each call
- * to the client's reads, to two-phase commit, and to the queue for contended keys.
+ * ClusterTransactions is the backend of `kv.transaction()` for nodes, clients and local stores. It owns what the calls
+ * of a client have in common, and gives each call a coordinator.
  *
  * Invariant: nothing is sent before every node of the cluster runs a release that has transactions.
  */
 
-import { transactionProtocolVersion } from '../../../base/protocol.js'
+import { toBytes, toLatin1 } from '../../../base/bytes.js'
+import { CallWindow } from '../../../base/call-window.js'
+import { sharedCommitProtocolVersion } from '../../../base/protocol.js'
 import type { Runtime } from '../../../base/runtime.js'
-import type { AwaitWithin } from '../../../kv/calls/kv-conveniences.js'
-import { Consistency } from '../../../kv/codec/kv-protocol.js'
-import type { KeyValue, ReadPosition, ScanOptions } from '../../../kv/kv.js'
+import type { AwaitWithin, UpdateSharing } from '../../../kv/calls/kv-conveniences.js'
+import type { KeyLike } from '../../../kv/kv.js'
 import type { Limits } from '../../../kv/limits.js'
-import { shardOf } from '../../../kv/sharding.js'
-import type {
-  AttemptFootprint,
-  Committed,
-  Conflict,
-  Coordinator,
-  PagePosition,
-  Remaining,
-  TransactionBackend,
-} from '../../../kv/transactions/backend.js'
+import type { CallOptions, Coordinator, Remaining, TransactionBackend } from '../../../kv/transactions/backend.js'
+import { runSharedUpdate } from '../../../kv/transactions/run-transaction.js'
 import type { ClientContext } from '../client-context.js'
 import type { OperationSender } from '../operation-sender.js'
-import { ReadOperation, ScanOperation, toKeyValue } from '../operations.js'
 import { ClusterSnapshots } from '../pins/cluster-snapshots.js'
-import { awaitProtocolVersion, hasProtocolVersion } from '../protocol-gate.js'
-import { countGroups, type ScanSource, scanGroups } from '../scan.js'
-import { Contender, type ContenderOptions } from './contender.js'
+import { hasProtocolVersion } from '../protocol-gate.js'
+import type { ScanSource } from '../scan.js'
+import { CommitQueues } from './commit-queues.js'
+import { ClusterCoordinator, type CoordinatorContext } from './coordinator.js'
 import { TransactionRequests } from './requests.js'
 import { Resolver } from './resolver.js'
 import { TwoPhaseCommit } from './two-phase-commit.js'
-import { validateReads } from './validation.js'
 
 export interface ClusterTransactionsOptions extends ClientContext {
   readonly owner: object
@@ -41,12 +33,7 @@ export interface ClusterTransactionsOptions extends ClientContext {
   readonly shardsByGroup: ScanSource['shardsByGroup']
 }
 
-/** What all calls of a client share. */
-interface Shared extends ClusterTransactionsOptions, ContenderOptions {
-  readonly twoPhaseCommit: TwoPhaseCommit
-}
-
-export class ClusterTransactions implements TransactionBackend {
+export class ClusterTransactions implements TransactionBackend, UpdateSharing {
   readonly owner: object
   readonly runtime: Runtime
   readonly limits: Limits
@@ -54,7 +41,7 @@ export class ClusterTransactions implements TransactionBackend {
   readonly awaitWithin: AwaitWithin
   readonly resolver: Resolver
   readonly snapshots: ClusterSnapshots
-  readonly #shared: Shared
+  readonly #context: CoordinatorContext
 
   constructor(options: ClusterTransactionsOptions) {
     const { runtime, awaitWithin } = options
@@ -67,73 +54,23 @@ export class ClusterTransactions implements TransactionBackend {
     const requests = new TransactionRequests(options.sender, options.router)
     this.resolver = new Resolver(requests, runtime)
     const twoPhaseCommit = new TwoPhaseCommit({ runtime, requests, resolver: this.resolver, awaitWithin })
-    this.#shared = { ...options, requests, twoPhaseCommit, tickets: { highest: 0 } }
+    const context = { ...options, requests, twoPhaseCommit, tickets: { highest: 0 } }
+    this.#context = { ...context, queues: new CommitQueues(context), window: new CallWindow(runtime) }
   }
 
   onConflict(): void {
-    this.#shared.sender.metrics.transactionConflicts++
+    this.#context.sender.metrics.transactionConflicts++
   }
 
-  begin(remaining: Remaining): Coordinator {
-    return new ClusterCoordinator(this.#shared, remaining)
-  }
-}
-
-class ClusterCoordinator implements Coordinator {
-  readonly ready: Promise<void> | null
-  readonly #shared: Shared
-  readonly #remaining: Remaining
-  #contender: Contender | null = null
-
-  constructor(shared: Shared, remaining: Remaining) {
-    this.#shared = shared
-    this.#remaining = remaining
-    this.ready = hasProtocolVersion(shared, transactionProtocolVersion)
-      ? null
-      : awaitProtocolVersion(shared, transactionProtocolVersion, 'Transactions', remaining)
+  begin(remaining: Remaining, options: CallOptions): Coordinator {
+    return new ClusterCoordinator(this.#context, remaining, options)
   }
 
-  async read(key: Uint8Array, onPosition: (position: ReadPosition) => void): Promise<KeyValue | undefined> {
-    const { router, sender } = this.#shared
-    const shard = shardOf(key, router.shards)
-    const query = { group: router.groupOf(shard), consistency: Consistency.tracked, onPosition }
-    const result = await sender.send(new ReadOperation(query, shard, key), this.#remaining())
-    return toKeyValue(key, result)
+  shouldShare(key: KeyLike, hasWaited: boolean): boolean {
+    const { queues } = this.#context
+    if (hasWaited) return hasProtocolVersion(this.#context, sharedCommitProtocolVersion)
+    return !queues.isEmpty && queues.has(toLatin1(toBytes(key)))
   }
 
-  scan(options: ScanOptions, onPage: (position: PagePosition) => void): AsyncIterable<KeyValue> {
-    return scanGroups(options, this.#scanSource(onPage))
-  }
-
-  count(options: ScanOptions, onPage: (position: PagePosition) => void): Promise<number> {
-    return countGroups(options, this.#scanSource(onPage))
-  }
-
-  #scanSource(onPage: (position: PagePosition) => void): ScanSource {
-    const { limits, shardsByGroup, sender } = this.#shared
-    const fetch: ScanSource['fetch'] = async (group, request) => {
-      const query = { group, consistency: Consistency.tracked, onPosition: undefined }
-      const page = await sender.send(new ScanOperation(query, request), this.#remaining())
-      onPage({ group, index: page.appliedIndex, shards: request.shards! })
-      return page
-    }
-    return { limits, shardsByGroup, fetch }
-  }
-
-  validate(footprint: AttemptFootprint): Promise<Conflict | null> {
-    return validateReads(this.#shared.requests, footprint, null, this.#remaining)
-  }
-
-  commit(footprint: AttemptFootprint): Promise<Conflict | Committed> {
-    return this.#shared.twoPhaseCommit.commit(footprint, this.#contender?.ticket ?? null, this.#remaining)
-  }
-
-  awaitTurn(footprint: AttemptFootprint, attemptMs: number): Promise<void> {
-    this.#contender ??= new Contender(this.#shared)
-    return this.#contender.awaitTurn(footprint, attemptMs, this.#remaining)
-  }
-
-  end(): void {
-    this.#contender?.release()
-  }
+  readonly update: UpdateSharing['update'] = (key, change, options) => runSharedUpdate(this, key, change, options)
 }

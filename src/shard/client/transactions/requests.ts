@@ -1,5 +1,5 @@
-/** TransactionRequests sends the single requests of transactions: commit steps, validations and reservations. */
-import { toLatin1 } from '../../../base/bytes.js'
+/** TransactionRequests sends the single requests of transactions: reads, commit steps, validations and reservations. */
+
 import { CommandType } from '../../../kv/codec/command.js'
 import { encodeStep, type Step, type StepOutcome } from '../../../kv/codec/commit-step.js'
 import { Consistency } from '../../../kv/codec/kv-protocol.js'
@@ -11,17 +11,17 @@ import {
   type Validation,
 } from '../../../kv/codec/transaction-protocol.js'
 import type { TextRange } from '../../../kv/footprint.js'
-import type { WaitOptions } from '../../../kv/kv.js'
-import { shardOfLatin1, shardsOfRange } from '../../../kv/sharding.js'
+import type { ReadPosition, WaitOptions } from '../../../kv/kv.js'
+import { shardOf, shardOfLatin1, shardsOfRange } from '../../../kv/sharding.js'
+import type { KeyState } from '../../../kv/transactions/backend.js'
 import type { Router } from '../../router.js'
 import type { OperationSender } from '../operation-sender.js'
-import { ReserveOperation, ValidateOperation, WriteOperation } from '../operations.js'
+import { ReadOperation, ReserveOperation, toKeyValue, ValidateOperation, WriteOperation } from '../operations.js'
 
 export interface StepResult {
   readonly outcome: StepOutcome
   readonly revision: number
-  /** The contended key of a conflict, if it is known. */
-  readonly name: string | undefined
+  readonly body?: Uint8Array | undefined
 }
 
 const noKey = new Uint8Array(0)
@@ -43,11 +43,22 @@ export class TransactionRequests {
     return shardsOfRange(range, this.router.shards)
   }
 
+  async read(key: Uint8Array, options: WaitOptions): Promise<KeyState> {
+    const shard = shardOf(key, this.router.shards)
+    let position: ReadPosition | undefined
+    const onPosition = (reported: ReadPosition) => {
+      position = reported
+    }
+    const query = { group: this.router.groupOf(shard), consistency: Consistency.tracked, onPosition }
+    const entry = toKeyValue(key, await this.#sender.send(new ReadOperation(query, shard, key), options))
+    return { entry, group: position!.group, index: position!.index }
+  }
+
   async step(shard: number, step: Step, options: WaitOptions): Promise<StepResult> {
     const spec = { type: CommandType.step, shard, key: noKey, value: encodeStep(step) }
     const operation = new WriteOperation(this.router.groupOf(shard), spec)
     const { version, revision, body } = await this.#sender.send(operation, options)
-    return { outcome: version as StepOutcome, revision, name: body && toLatin1(body) }
+    return { outcome: version as StepOutcome, revision, body }
   }
 
   /** Resolves to null if the reads are valid, and otherwise to the changed key. Rejects with ShardsMovedError. */

@@ -1,6 +1,7 @@
 /**
  * TwoPhaseCommit commits the footprint of an attempt, as described in docs/internals/transactions.md. The keys in the
- * home's group are checked and written by the commit itself. All other keys, and all ranges, are prepared before it.
+ * home's group are checked and written by the commit itself. All other keys are prepared before it, and so are the
+ * ranges, unless the home's group has served the whole attempt.
  *
  * Invariants:
  * 1. The commit is sent only after every part is prepared, and the ranges are validated under their locks.
@@ -9,16 +10,20 @@
  * 3. Each run of the protocol has a new id.
  */
 
-import { toLatin1 } from '../../../base/bytes.js'
+import { fromLatin1, toLatin1 } from '../../../base/bytes.js'
+import { Reader } from '../../../base/codec.js'
 import { OutcomeUnknownError, UnavailableError } from '../../../base/errors.js'
 import { getOrCreate } from '../../../base/get-or-create.js'
+import { sharedCommitProtocolVersion } from '../../../base/protocol.js'
 import { jitter } from '../../../base/retry.js'
 import type { Runtime } from '../../../base/runtime.js'
 import { pause } from '../../../base/waiting.js'
 import type { AwaitWithin } from '../../../kv/calls/kv-conveniences.js'
 import type { LeaseHandle } from '../../../kv/calls/lease-handle.js'
 import {
+  type CommitStep,
   maxRecoveryDelayMs,
+  readNumbers,
   recoveryDelayMs,
   type ShardFootprint,
   StepAction,
@@ -26,7 +31,14 @@ import {
   transactionIdBytes,
 } from '../../../kv/codec/commit-step.js'
 import type { KeyRead, KeyWrite, TextRange, Ticket } from '../../../kv/footprint.js'
-import type { AttemptFootprint, Committed, Conflict, Remaining } from '../../../kv/transactions/backend.js'
+import { indexPrefix } from '../../../kv/reserved-keys.js'
+import {
+  type AttemptFootprint,
+  type Committed,
+  type Conflict,
+  hasPredictions,
+  type Remaining,
+} from '../../../kv/transactions/backend.js'
 import { leaseFullError, leaseLostError } from '../operations.js'
 import type { StepResult, TransactionRequests } from './requests.js'
 import type { Resolver } from './resolver.js'
@@ -34,6 +46,8 @@ import { validateReads } from './validation.js'
 
 /** The longest pause before the protocol is repeated because a shard has too many unfinished transactions. */
 const maxFullPauseMs = 50
+/** The limit for the bounds of an attempt's ranges, summed over all shards. Beyond it, wider ranges are locked. */
+const maxLockedRangeBytes = 4 * 1024 * 1024
 
 export interface TwoPhaseCommitOptions {
   readonly runtime: Runtime
@@ -53,10 +67,14 @@ interface Run {
   readonly isHomeAlone: boolean
 }
 
+interface Plan extends Pick<CommitStep, 'parts' | 'scanned'> {
+  readonly toPrepare: readonly ShardFootprint[]
+}
+
 interface MutableFootprint {
   readonly reads: KeyRead[]
   readonly writes: KeyWrite[]
-  readonly ranges: TextRange[]
+  ranges: TextRange[]
 }
 
 export class TwoPhaseCommit {
@@ -69,8 +87,8 @@ export class TwoPhaseCommit {
   }
 
   /**
-   * Commits an attempt that has writes. A refusal that says nothing about the attempt's reads repeats only the
-   * protocol, which checks the reads again.
+   * Commits an attempt whose leases are registered. A refusal that says nothing about the attempt's reads repeats only
+   * the protocol, which checks the reads again.
    */
   async commit(
     footprint: AttemptFootprint,
@@ -78,16 +96,17 @@ export class TwoPhaseCommit {
     remaining: Remaining,
   ): Promise<Conflict | Committed> {
     const { runtime, requests } = this.#options
-    if (footprint.writes.some(({ lease }) => lease !== undefined)) await this.#registerLeases(footprint, remaining)
-    const home = requests.shardOf(footprint.writes[0]!.name)
+    const home = requests.shardOf((footprint.writes[0] ?? footprint.reads[0]!).name)
     for (let run: Run = { footprint, ticket, remaining, home, recoveryDelayMs, isHomeAlone: false }; ; ) {
       const startMs = runtime.nowMs()
-      const { outcome, revision, name } = await this.#run(run)
+      const plan = this.#plan(run)
+      if (plan.toPrepare.length > 0 && hasPredictions(footprint)) return { name: undefined, mustRunAlone: true }
+      const { outcome, revision, body } = await this.#run(run, plan)
       switch (outcome) {
         case StepOutcome.done:
-          return { revision }
+          return { revision, predicted: body && predictedRevisions(plan, body) }
         case StepOutcome.conflict:
-          return { name }
+          return { name: body && toLatin1(body) }
         case StepOutcome.aborted: {
           this.#generations.set(home, revision)
           const neededMs = Math.ceil(2 * (runtime.nowMs() - startMs))
@@ -107,7 +126,7 @@ export class TwoPhaseCommit {
   }
 
   /** Registers each lease with the shards of its keys, so that the keys can be attached. */
-  async #registerLeases({ writes }: AttemptFootprint, remaining: Remaining): Promise<void> {
+  async registerLeases({ writes }: AttemptFootprint, remaining: Remaining): Promise<void> {
     const shards = new Map<LeaseHandle, Set<number>>()
     for (const { name, lease } of writes)
       if (lease !== undefined) getOrCreate(shards, lease, () => new Set()).add(this.#options.requests.shardOf(name))
@@ -116,12 +135,11 @@ export class TwoPhaseCommit {
   }
 
   /** Resolves to the result of the commit, or to the refusal that prevented it. */
-  async #run(run: Run): Promise<StepResult> {
+  async #run(run: Run, { parts, scanned, toPrepare }: Plan): Promise<StepResult> {
     const { runtime, requests, resolver } = this.#options
     const { ticket, remaining, home } = run
-    const { parts, toPrepare } = this.#plan(run)
     if (toPrepare.length === 0)
-      return requests.step(home, { action: StepAction.commit, ticket, prepared: null, parts }, remaining())
+      return requests.step(home, { action: StepAction.commit, ticket, prepared: null, parts, scanned }, remaining())
     const id = toLatin1(runtime.randomBytes(transactionIdBytes))
     const generation = this.#generations.get(home) ?? 0
     const shards = toPrepare.map(({ shard }) => shard)
@@ -148,7 +166,7 @@ export class TwoPhaseCommit {
   }
 
   /** Divides the footprint by shard into the parts of the commit, and those to prepare. */
-  #plan({ footprint, home, isHomeAlone }: Run): { parts: ShardFootprint[]; toPrepare: ShardFootprint[] } {
+  #plan({ footprint, home, isHomeAlone }: Run): Plan {
     const { requests } = this.#options
     const { router } = requests
     const committed = new Map<number, MutableFootprint>()
@@ -160,9 +178,12 @@ export class TwoPhaseCommit {
     }
     for (const read of footprint.reads) partOf(read.name).reads.push(read)
     for (const write of footprint.writes) partOf(write.name).writes.push(write)
-    for (const range of footprint.ranges)
+    const isOneStep = prepared.size === 0 && !isHomeAlone && router.protocolVersion >= sharedCommitProtocolVersion
+    const scanned = isOneStep ? scannedIn(router.groupOf(home), footprint) : undefined
+    for (const range of scanned ? [] : footprint.ranges)
       for (const shard of requests.shardsOf(range)) getOrCreate(prepared, shard, emptyFootprint).ranges.push(range)
-    return { parts: listOf(committed), toPrepare: listOf(prepared) }
+    for (const part of prepared.values()) part.ranges = widened(part.ranges, maxLockedRangeBytes / prepared.size)
+    return { parts: listOf(committed), scanned, toPrepare: listOf(prepared) }
   }
 
   /** Locks the parts and validates the ranges. Resolves to null if the commit may be sent, and otherwise to a refusal. */
@@ -182,11 +203,50 @@ export class TwoPhaseCommit {
       ),
     )
     const refusals = votes.filter(({ outcome }) => outcome !== StepOutcome.done)
-    if (refusals.length > 0) return refusals.find(({ name }) => name !== undefined) ?? refusals[0]!
+    if (refusals.length > 0) return refusals.find(({ body }) => body !== undefined) ?? refusals[0]!
     const { ranges } = run.footprint
     const conflict = ranges.length === 0 ? null : await validateReads(requests, { reads: [], ranges }, id, remaining)
-    return conflict && { outcome: StepOutcome.conflict, revision: 0, name: conflict.name }
+    return (
+      conflict && {
+        outcome: StepOutcome.conflict,
+        revision: 0,
+        body: conflict.name ? fromLatin1(conflict.name) : undefined,
+      }
+    )
   }
+}
+
+/** Returns the ranges of an attempt, each from its earliest page on, if it has any and one group has served them all. */
+function scannedIn(group: number, { ranges }: AttemptFootprint): CommitStep['scanned'] {
+  if (ranges.length === 0 || ranges.some(({ pages }) => pages.some((page) => page.group !== group))) return undefined
+  const firstIndex = (first: number, { index }: { index: number }) => Math.min(first, index)
+  return {
+    group,
+    ranges: ranges.map(({ gte, lt, pages }) => ({ gte, lt, index: pages.reduce(firstIndex, pages[0]!.index) })),
+  }
+}
+
+/** Covers ranges with at most two, if their bounds are too large. Indexes stay apart, because permissions do. */
+function widened(ranges: TextRange[], maxBytes: number): TextRange[] {
+  if (ranges.reduce((sum, { gte, lt }) => sum + gte.length + (lt?.length ?? 0), 0) <= maxBytes) return ranges
+  const covers = new Map<boolean, TextRange>()
+  for (const range of ranges) {
+    const isIndex = range.gte.startsWith(indexPrefix)
+    const { gte, lt } = covers.get(isIndex) ?? range
+    const beginsEarlier = range.gte < gte
+    const endsLater = range.lt === null || (lt !== null && range.lt > lt)
+    covers.set(isIndex, { gte: beginsEarlier ? range.gte : gte, lt: endsLater ? range.lt : lt })
+  }
+  return [...covers.values()]
+}
+
+function predictedRevisions({ parts }: Plan, body: Uint8Array): Committed['predicted'] {
+  const revisions = readNumbers(new Reader(body))
+  const predicted: [string, number][] = []
+  for (const { footprint } of parts)
+    for (const { name, fingerprint } of footprint.reads)
+      if (fingerprint) predicted.push([name, revisions[predicted.length]!])
+  return predicted
 }
 
 const emptyFootprint = (): MutableFootprint => ({ reads: [], writes: [], ranges: [] })

@@ -1,0 +1,207 @@
+/**
+ * ClusterCoordinator is the store's side of one `transaction` call. It sends the call's reads and its commit, and
+ * decides how the call waits for contended keys: in a queue that shares commits, or alone with its own ticket.
+ *
+ * Invariants:
+ * 1. What a run has read in a round is always checked by a commit, even if the run has no writes.
+ * 2. A call that goes on alone never shares again, so it keeps its ticket and cannot starve.
+ */
+import { toLatin1 } from '../../../base/bytes.js'
+import type { CallWindow, WindowCall } from '../../../base/call-window.js'
+import { OutcomeUnknownError } from '../../../base/errors.js'
+import { sharedCommitProtocolVersion, transactionProtocolVersion } from '../../../base/protocol.js'
+import { Consistency } from '../../../kv/codec/kv-protocol.js'
+import type { Footprint } from '../../../kv/footprint.js'
+import type { KeyValue, ScanOptions } from '../../../kv/kv.js'
+import {
+  type AttemptFootprint,
+  type CallOptions,
+  type Committed,
+  type Conflict,
+  type Coordinator,
+  hasPredictions,
+  type KeyState,
+  notShared,
+  type PagePosition,
+  type Remaining,
+} from '../../../kv/transactions/backend.js'
+import type { ClientContext } from '../client-context.js'
+import type { OperationSender } from '../operation-sender.js'
+import { ScanOperation } from '../operations.js'
+import { awaitProtocolVersion, hasProtocolVersion } from '../protocol-gate.js'
+import { countGroups, type ScanSource, scanGroups } from '../scan.js'
+import {
+  bytesOf,
+  type CommitQueues,
+  type CommitQueuesOptions,
+  maxRoundBytes,
+  QueuedCall,
+  type Round,
+} from './commit-queues.js'
+import { Contender } from './contender.js'
+import type { TwoPhaseCommit } from './two-phase-commit.js'
+import { validateReads } from './validation.js'
+
+/** A call goes on alone after this many rounds, or if its function takes longer than this. */
+const maxRounds = 3
+const maxSharedRunMs = 250
+
+/** What all calls of a client have in common. */
+export interface CoordinatorContext extends ClientContext, CommitQueuesOptions {
+  readonly sender: OperationSender
+  readonly shardsByGroup: ScanSource['shardsByGroup']
+  readonly twoPhaseCommit: TwoPhaseCommit
+  readonly queues: CommitQueues
+  readonly window: CallWindow
+}
+
+export class ClusterCoordinator implements Coordinator {
+  readonly ready: Promise<void> | null = null
+  readonly #context: CoordinatorContext
+  readonly #remaining: Remaining
+  readonly #mustShare: boolean
+  readonly #window: WindowCall
+  #contender: Contender | null = null
+  #queued: QueuedCall | null = null
+  /** The round in which it is this call's turn. */
+  #round: Round | null = null
+  /** Whether the turn began after the function's last run, which is therefore to be repeated in it. */
+  #isTurnUnused = false
+  #roundsLeft: number
+  #hasSentCommit = false
+
+  constructor(context: CoordinatorContext, remaining: Remaining, { timeoutMs, readOnly, sharedKey }: CallOptions) {
+    this.#context = context
+    this.#remaining = remaining
+    this.#mustShare = sharedKey !== undefined
+    this.#roundsLeft = readOnly ? 0 : maxRounds
+    this.#window = context.window.begin(timeoutMs, (admitted) =>
+      context.awaitWithin(admitted, remaining, 'the earlier transactions of this process had finished'),
+    )
+    if (sharedKey !== undefined) {
+      const key = { name: sharedKey, revision: 0, value: null, expiry: undefined }
+      this.ready = this.#join({ reads: [key], writes: [key], ranges: [] }, 0)
+    } else if (!hasProtocolVersion(context, transactionProtocolVersion))
+      this.ready = awaitProtocolVersion(context, transactionProtocolVersion, 'Transactions', remaining)
+  }
+
+  get isSharing(): boolean {
+    return this.#round !== null
+  }
+
+  async read(key: Uint8Array): Promise<KeyState> {
+    const states = this.#round?.states
+    const state =
+      states?.get(toLatin1(key)) ?? (await this.#window.send(() => this.#context.requests.read(key, this.#remaining())))
+    if (states?.has(toLatin1(key)) === false) states.set(toLatin1(key), state)
+    return state
+  }
+
+  scan(options: ScanOptions, onPage: (position: PagePosition) => void): AsyncIterable<KeyValue> {
+    return scanGroups(options, this.#scanSource(onPage))
+  }
+
+  count(options: ScanOptions, onPage: (position: PagePosition) => void): Promise<number> {
+    return countGroups(options, this.#scanSource(onPage))
+  }
+
+  #scanSource(onPage: (position: PagePosition) => void): ScanSource {
+    const { limits, shardsByGroup, sender } = this.#context
+    const fetch: ScanSource['fetch'] = async (group, request) => {
+      const query = { group, consistency: Consistency.tracked, onPosition: undefined }
+      const page = await this.#window.send(() => sender.send(new ScanOperation(query, request), this.#remaining()))
+      onPage({ group, index: page.appliedIndex, shards: request.shards! })
+      return page
+    }
+    return { limits, shardsByGroup, fetch }
+  }
+
+  async validate(footprint: AttemptFootprint): Promise<Conflict | null> {
+    if (hasPredictions(footprint)) return { name: undefined, mustRunAlone: true }
+    return this.#window.send(() => validateReads(this.#context.requests, footprint, null, this.#remaining))
+  }
+
+  commit(footprint: AttemptFootprint, runMs: number): Promise<Conflict | Committed> {
+    return this.#window.send(() => this.#commit(footprint, runMs))
+  }
+
+  async #commit(footprint: AttemptFootprint, runMs: number): Promise<Conflict | Committed> {
+    const { twoPhaseCommit, awaitWithin } = this.#context
+    if (footprint.writes.some(({ lease }) => lease)) await twoPhaseCommit.registerLeases(footprint, this.#remaining)
+    const contended = this.#round === null ? this.#contendedKey(footprint) : undefined
+    if (contended !== undefined && this.#mayShare(footprint, runMs)) {
+      // If the call ends while it waits, its next step reports that, with the key.
+      await this.#join(footprint, runMs).catch(() => {})
+      const name = this.#round === null ? contended : this.#round.findChange(footprint)
+      this.#isTurnUnused = this.#round !== null && name !== undefined
+      if (name !== undefined) return { name }
+    }
+    const round = this.#round
+    if (round !== null && this.#fitsRound(footprint)) {
+      round.add(footprint)
+      this.#queued!.ran.resolve(true)
+      await awaitWithin(round.closed.promise, this.#remaining, 'the commit was sent')
+    } else this.#queued?.end()
+    this.#hasSentCommit = true
+    try {
+      const ticket = (round ?? this.#contender)?.ticket ?? null
+      const verdict = await twoPhaseCommit.commit(footprint, ticket, this.#remaining)
+      if (round !== null && 'name' in verdict) round.hasConflict = true
+      return verdict
+    } catch (error) {
+      if (footprint.writes.length === 0 && error instanceof OutcomeUnknownError) return { name: undefined }
+      throw error
+    }
+  }
+
+  async awaitTurn(footprint: AttemptFootprint, attemptMs: number, runMs: number): Promise<void> {
+    if (this.#isTurnUnused) {
+      this.#isTurnUnused = false
+      return
+    }
+    this.#round = null
+    // A call that only reads joins a queue, but does not start one: its client may not be allowed to commit.
+    const hasQueue = this.#hasSentCommit || this.#contendedKey(footprint) !== undefined
+    if (hasQueue && this.#mayShare(footprint, runMs)) return this.#join(footprint, runMs)
+    this.#queued?.end()
+    if (this.#mustShare) throw notShared
+    this.#roundsLeft = 0
+    this.#contender ??= new Contender(this.#context)
+    return this.#contender.awaitTurn(footprint, attemptMs, this.#remaining)
+  }
+
+  #contendedKey({ reads, writes }: Footprint): string | undefined {
+    const { queues } = this.#context
+    return queues.isEmpty ? undefined : [...reads, ...writes].find(({ name }) => queues.has(name))?.name
+  }
+
+  #mayShare(footprint: Footprint, runMs: number): boolean {
+    const isSupported = hasProtocolVersion(this.#context, sharedCommitProtocolVersion)
+    return isSupported && this.#roundsLeft > 0 && runMs <= maxSharedRunMs && this.#fitsRound(footprint)
+  }
+
+  /** A scan would not see the writes of the round, and a prediction cannot be prepared in another group. */
+  #fitsRound(footprint: Footprint): boolean {
+    const { requests, router } = this.#context
+    const groups = [...footprint.reads, ...footprint.writes].map(({ name }) => router.groupOf(requests.shardOf(name)))
+    const isInOneGroup = groups.every((group) => group === groups[0])
+    return isInOneGroup && footprint.ranges.length === 0 && bytesOf(footprint) <= maxRoundBytes / 4
+  }
+
+  #join(footprint: Footprint, runMs: number): Promise<void> {
+    const { queues, awaitWithin } = this.#context
+    return this.#window.send(async () => {
+      this.#roundsLeft--
+      this.#queued?.end()
+      this.#queued = new QueuedCall(footprint, runMs)
+      queues.join(this.#queued)
+      this.#round = await awaitWithin(this.#queued.turn.promise, this.#remaining, 'the earlier calls had finished')
+    })
+  }
+
+  end(): void {
+    this.#queued?.end()
+    this.#contender?.release()
+    this.#window.end()
+  }
+}
