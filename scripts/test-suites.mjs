@@ -76,6 +76,7 @@ const slow = [
   'integration/cluster/relay',
   'command/check',
   'integration/transactions/interrupted',
+  'shard/client/overload',
   'command/backup',
   'command/ownership',
   'transport/tcp/slow-link',
@@ -161,6 +162,7 @@ const simulated = [
   'labs/4-',
   'labs/5-',
   'lock/invariants',
+  'shard/client/overload',
   'node/silence/opening',
   'node/silence/waiters',
 ]

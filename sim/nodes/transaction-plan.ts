@@ -66,6 +66,8 @@ export interface TransactionMix {
   readonly faultShare: number
   /** The share of calls with a short deadline or an abort. */
   readonly impatientShare: number
+  /** How many calls one client starts at the same time. Default: 1. */
+  readonly burst?: number
 }
 
 export interface TransactionShape {
@@ -99,6 +101,7 @@ export function randomTransactions(shape: TransactionShape): PlannedTransaction[
     scanShare: random.pick([0, 0.1, 0.4]),
     faultShare: random.pick([0, 0.05, 0.15]),
     impatientShare: random.pick([0, 0.1, 0.3]),
+    burst: random.pick([1, 1, 6, 30]),
   })
 }
 
@@ -118,16 +121,19 @@ export function generateTransactions(shape: TransactionShape, mix: TransactionMi
       durationUs: 1 + random.exponential(kind === 'pause' || kind === 'isolate' ? longStallUs : electionTimeoutUs),
     }
   }
-  return Array.from({ length: mix.count }, (): PlannedTransaction => {
-    const atUs = random.integer(0, faultyUs)
+  let [atUs, client] = [0, 0]
+  return Array.from({ length: mix.count }, (_, number): PlannedTransaction => {
+    const beginsBurst = number % (mix.burst ?? 1) === 0
+    if (beginsBurst) atUs = random.integer(0, faultyUs)
     const kind = random.pick(mix.kinds)
     const generation = Math.floor((atUs / faultyUs) * listGenerations)
     const impatience = random.chance(mix.impatientShare) ? random.pick(['deadline', 'abort']) : null
     const patienceMs = 1 + random.between(0, electionTimeoutMs * random.pick([0.1, 0.5, 4]))
+    if (beginsBurst) client = random.integer(0, clients.length - 1)
     return {
       atUs,
       kind,
-      client: random.integer(0, clients.length - 1),
+      client,
       steps: generateProgram(random, kind, mix, shape.keys, generation),
       lifetime: {
         kind: random.pick(mix.lifetimes),

@@ -12,6 +12,7 @@
  * 3. `bytes()` returns a view. A caller that needs the bytes for longer than the frame exists must copy them.
  */
 
+import { asBuffer } from './bytes.js'
 import { CorruptionError } from './errors.js'
 import { maxVarintBytes, writeVarint } from './varint.js'
 
@@ -193,6 +194,11 @@ export class Reader {
   /** Skips length-prefixed bytes and returns the offset at which they start. They end at the new `position`. */
   skipBytes(): number {
     return this.#need(this.varint())
+  }
+
+  /** Reads length-prefixed bytes as a Latin-1 string, without the cost of a view. */
+  latin1(): string {
+    return asBuffer(this.#buffer).toString('latin1', this.skipBytes(), this.#position)
   }
 
   text(): string {

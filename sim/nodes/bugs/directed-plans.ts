@@ -81,6 +81,18 @@ const busyQueue: QueueMix = {
   closeShare: 0.3,
 }
 
+/** Most transactions count the keys of a tag, and write beside them. The others write one of `homes`, and such a key. */
+function withCountedTag(plan: NodePlan, homes: readonly string[]): NodePlan {
+  const count = { kind: 'count', prefix: '{tag-1}-', limit: null, reverse: false, pageEntries: 100 } as const
+  const put = (key: string) => ({ kind: 'put', key }) as const
+  const transactions = plan.transactions!.map((each, at) =>
+    at % 5 === 0
+      ? { ...each, steps: [...homes.slice(at % 2, 1 + (at % 2)), `{tag-1}-${at % 4}`].map(put) }
+      : { ...each, steps: [count, put(`a-count{tag-1}${at}`)], lifetime: { kind: 'for-ever', ttlMs: 100 } as const },
+  )
+  return { ...plan, transactions }
+}
+
 const directions = {
   /** Every kind of operation, with retries. */
   clients: { kinds: everyKind, lifetimes: everyLifetime, watches: 1, faults: ['kill'], network: unreliable },
@@ -290,6 +302,34 @@ const directions = {
   /** Two accounts are locked, created and deleted in turn, while they are audited. */
   audits: { ...acrossGroups, transactions: { count: 80, kinds: ['transfer', 'audit'], keys: 2, pauses: [0, 0.3] } },
   scannedTransfers: { ...acrossGroups, transactions: { count: 80, kinds: ['transfer', 'audit'], scanShare: 1 } },
+  /** Bursts of calls share their commits, while other processes write the same lists. */
+  sharedCommits: {
+    operations: 0,
+    duration: 5,
+    transactions: { count: 200, kinds: ['lists', 'lists', 'plain-list'], keys: 2, burst: 20, impatientShare: 0.3 },
+    network: { repeatRate: 0.3 },
+  },
+  /** Transactions scan and write in one group, whose entries stay unapplied for long. */
+  checkedRanges: {
+    operations: 0,
+    duration: 10,
+    transactions: { count: 60, kinds: ['lists', 'plain-list'], keys: 12, burst: 3, scanShare: 1 },
+    network: { repeatRate: 0.3 },
+    disk: slowDisk,
+  },
+  expiringRanges: {
+    operations: 0,
+    transactions: { count: 120, kinds: ['mixed'], lifetimes: ['limited', 'revoked'] },
+    disk: slowDisk,
+    adapt: (plan) => withCountedTag(plan, []),
+  },
+  preparedRanges: {
+    ...acrossGroups,
+    duration: 20,
+    transactions: { count: 120, kinds: ['mixed'] },
+    disk: slowDisk,
+    adapt: (plan) => withCountedTag(plan, ['key-0', 'key-1']),
+  },
   /** Clients die or stall while they commit. */
   abandonedCommits: {
     ...acrossGroups,

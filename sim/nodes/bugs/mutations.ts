@@ -40,6 +40,7 @@ import { logMutations } from './log-mutations.js'
 import { migrationMutations } from './migration-mutations.js'
 import { moveMutations } from './move-mutations.js'
 import type { NodeMutation } from './mutation.js'
+import { oneStepMutations } from './one-step-mutations.js'
 import { queueMutations } from './queue-mutations.js'
 import { snapshotMutations } from './snapshot-mutations.js'
 import { transactionMutations } from './transaction-mutations.js'
@@ -494,5 +495,6 @@ export const nodeMutations: readonly NodeMutation[] = [
   ...migrationMutations,
   ...damageMutations,
   ...transactionMutations,
+  ...oneStepMutations,
   ...queueMutations,
 ]

@@ -4,6 +4,7 @@
  *
  * - X1: A transaction commits only while all its prepared parts hold their locks, and a part's writes are applied if
  *   and only if the transaction has committed.
+ * - X10: A transaction does not commit in one step while another has prepared a write in one of its ranges.
  *
  * Invariant: an entry is first applied after it was requested and before anyone is told of it, so this order respects
  * real time.
@@ -44,6 +45,7 @@ export class CommitOrder {
   readonly #values = new Map<string, { readonly position: number; readonly value: string | null }[]>()
   readonly #attempts = new Map<string, PreparedAttempt>()
   readonly #decisions: Decision[] = []
+  readonly #plainEffects: Effect[] = []
   #now = 0
 
   constructor(environment: CommitOrderEnvironment) {
@@ -71,6 +73,7 @@ export class CommitOrder {
 
   /** Called for a plain write or an expiry. */
   onWritten(effects: readonly Effect[]): void {
+    this.#plainEffects.push(...effects)
     if (effects.length > 0) this.#append(new Map(effects.map(({ key, value }) => [key, value])))
   }
 
@@ -86,6 +89,8 @@ export class CommitOrder {
     const attempt = id === undefined ? undefined : this.#attempts.get(id)
     const decision = { ...at, atUs: world.nowUs, effects: [...effects] }
     const all = [...own, ...(attempt?.writes ?? [])]
+    // A call that has only read in a shared commit is judged when it returns.
+    if (all.length === 0) return reach('commit-without-writes')
     if (attempt?.hasReleasedLocks)
       violation('X1', `The transaction that writes ${namesOf(all)} commits after one of its parts was released`)
     if (attempt !== undefined) attempt.decision = decision
@@ -94,6 +99,18 @@ export class CommitOrder {
     const writes = new Map(all.map(({ name, value }) => [name, value && toLatin1(value)]))
     this.beforeCommit(writes)
     this.#append(writes)
+  }
+
+  onRangesCommitted(isLocked: boolean): void {
+    this.#environment.reach('commit-of-ranges')
+    if (isLocked) this.#environment.violation('X10', 'A transaction commits while a key in its range is locked')
+  }
+
+  /** Whether a write has given a key this value, version and revision. */
+  hasWritten({ key, value, version, revision }: Pick<Effect, 'key' | 'value' | 'version' | 'revision'>): boolean {
+    const isSame = (each: Effect) =>
+      each.key === key && each.value === value && each.version === version && each.revision === revision
+    return this.#plainEffects.some(isSame) || this.#decisions.some(({ effects }) => effects.some(isSame))
   }
 
   onResolved(id: string, writes: readonly KeyWrite[], isCommitted: boolean, effects: readonly Effect[]): void {

@@ -35,6 +35,8 @@ export class ProgramRun {
   readonly writes = new Map<string, string | null>()
   /** The latest value that was read of each key that exists. */
   readonly found = new Map<string, string>()
+  /** The stored entries that `get` has returned. */
+  readonly entries: KeyValue[] = []
   readonly listOperations: MicroOperation[] = []
   readonly #context: ProgramContext
   readonly #observations: Observation[] = []
@@ -110,7 +112,9 @@ export class ProgramRun {
   }
 
   async #get(tx: Transaction, keys: readonly string[]): Promise<(string | undefined)[]> {
-    const values = (keys.length === 1 ? [await tx.get(keys[0]!)] : await tx.getMany(keys)).map(textOf)
+    const entries = keys.length === 1 ? [await tx.get(keys[0]!)] : await tx.getMany(keys)
+    this.entries.push(...entries.filter((entry): entry is KeyValue => entry !== undefined && entry.version > 0))
+    const values = entries.map(textOf)
     this.observe(`get ${keys}`, values, (state) => keys.map((key) => state.get(key)))
     for (const [position, key] of keys.entries()) this.onRead(key, values[position])
     return values

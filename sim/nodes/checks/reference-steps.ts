@@ -7,6 +7,7 @@
  * 2. The limits on the number of parts and records are not modelled, because no plan reaches them.
  * 3. Keys are ASCII, so their Latin-1 names in a step equal the reference machine's keys.
  */
+import { createHash } from 'node:crypto'
 import { toLatin1 } from '../../../src/base/bytes.js'
 import { CommandStatus } from '../../../src/kv/codec/command.js'
 import {
@@ -17,12 +18,28 @@ import {
   StepMark,
   StepOutcome,
 } from '../../../src/kv/codec/commit-step.js'
-import type { Access, Footprint, KeyWrite } from '../../../src/kv/footprint.js'
+import type { Access, Footprint, KeyRead, KeyWrite } from '../../../src/kv/footprint.js'
 import type { CommitOrder } from './commit-order.js'
 import type { Effect, KnownResponse } from './effects.js'
 
 /** Stands for the body of a conflict, which may name any of the contended keys. */
 export const contendedKey = 'a key'
+
+/** Whether a key is as a read saw it. This decodes a fingerprint, where the product encodes the key. */
+function matches({ revision, fingerprint }: KeyRead, stored: StoredKey | undefined): boolean {
+  if (fingerprint === undefined) return (stored?.revision ?? 0) === revision
+  const [, version, form, content] = /^(\d+)(.)(.*)$/s.exec(fingerprint)!
+  if (stored?.version !== Number(version)) return false
+  return (
+    content === (form === '=' ? stored.value : createHash('sha256').update(stored.value, 'latin1').digest('binary'))
+  )
+}
+
+interface StoredKey {
+  readonly version: number
+  readonly revision: number
+  readonly value: string
+}
 
 export interface UnfinishedState {
   readonly generation: number
@@ -37,8 +54,8 @@ export interface StepsHost {
   readonly commitOrder: CommitOrder
   serves(shard: number): boolean
   revisionOfShard(shard: number): number
-  /** Returns 0 for an absent key. */
-  revisionOfKey(key: string): number
+  read(key: string): StoredKey | undefined
+  reach(state: string): void
   hasLease(shard: number, id: string): boolean
   write(index: number, shard: number, writes: readonly KeyWrite[]): Effect[]
 }
@@ -95,7 +112,7 @@ export class ReferenceSteps {
 
   apply(index: number, shard: number, encoded: Uint8Array): Applied {
     if (encoded[0] === StepMark.foreign) return applied(StepOutcome.moved)
-    if (encoded[0] === StepMark.reserved) return applied(StepOutcome.conflict)
+    if (encoded[0] === StepMark.conflict) return applied(StepOutcome.conflict)
     // The parts outlive the entry's buffer.
     const step = readStep(Uint8Array.from(encoded))
     const { generation, commits } = this.at(shard)
@@ -128,7 +145,7 @@ export class ReferenceSteps {
     return applied(StepOutcome.done)
   }
 
-  #commit(index: number, home: number, { prepared, parts }: CommitStep): Applied {
+  #commit(index: number, home: number, { prepared, parts, scanned }: CommitStep): Applied {
     const host = this.#host
     const { generation, commits } = this.at(home)
     if (!parts.every(({ shard }) => host.serves(shard))) return applied(StepOutcome.moved)
@@ -138,10 +155,18 @@ export class ReferenceSteps {
       if (refusal !== null) return refusal
     }
     if (prepared !== null && prepared.shards.length > 0) this.set(index, home, { commits: [...commits, prepared.id] })
+    const predicted = parts.flatMap(({ footprint }) => footprint.reads.filter(({ fingerprint }) => fingerprint))
+    const revisions = predicted.map(({ name }) => host.read(name)!.revision).join() || undefined
+    if (revisions !== undefined) host.reach('commit-of-prediction')
+    if (scanned !== undefined) {
+      const access = { reads: [], writes: [], ranges: scanned.ranges }
+      const shards = [...this.#states.keys()].filter((shard) => host.serves(shard))
+      host.commitOrder.onRangesCommitted(shards.some((shard) => this.isLocked(shard, access)))
+    }
     const effects = parts.flatMap(({ shard, footprint }) => host.write(index, shard, footprint.writes))
     const writes = parts.flatMap(({ footprint }) => footprint.writes)
     host.commitOrder.onCommitted({ group: host.group, index }, prepared?.id, writes, effects)
-    return applied(StepOutcome.done, host.revisionOfShard(home), effects)
+    return applied(StepOutcome.done, host.revisionOfShard(home), effects, revisions)
   }
 
   #resolve(index: number, shard: number, id: string, isCommitted: boolean): Effect[] {
@@ -156,7 +181,7 @@ export class ReferenceSteps {
 
   #refusal(shard: number, footprint: Footprint, ownId: string | undefined): Applied | null {
     const host = this.#host
-    const hasChanged = footprint.reads.some(({ name, revision }) => host.revisionOfKey(name) !== revision)
+    const hasChanged = footprint.reads.some((read) => !matches(read, host.read(read.name)))
     if (hasChanged || this.isLocked(shard, footprint, ownId)) return applied(StepOutcome.conflict, 0, [], contendedKey)
     const isLost = ({ expiry }: KeyWrite) => typeof expiry === 'object' && !host.hasLease(shard, toLatin1(expiry))
     return footprint.writes.some(isLost) ? applied(StepOutcome.leaseLost) : null

@@ -20,6 +20,7 @@
  */
 
 import { toLatin1 } from '../../../src/base/bytes.js'
+import { Reader } from '../../../src/base/codec.js'
 import { MoveRefusal } from '../../../src/engine/machine/moves.js'
 import { isBarrierEntry, readBarrierEntry } from '../../../src/kv/codec/barrier-entry.js'
 import {
@@ -33,6 +34,7 @@ import {
   readBatch,
   readLeaseAction,
 } from '../../../src/kv/codec/command.js'
+import { readNumbers, StepOutcome } from '../../../src/kv/codec/commit-step.js'
 import type { WantedLifetime } from '../../../src/kv/codec/expiry.js'
 import { ExpiryKind, isExpiryEntry, readExpiryEntry } from '../../../src/kv/codec/expiry-entry.js'
 import { decodeInteger } from '../../../src/kv/codec/integer.js'
@@ -71,10 +73,11 @@ export function requestName(session: Uint8Array, shard: number, sequence: number
 /** Converts the body of a response to a string that can be compared. */
 export function describeBody(
   { type, value }: Pick<Command, 'type' | 'value'>,
-  body: Uint8Array | undefined,
+  { body, version }: Pick<CommandResult, 'body' | 'version'>,
 ): string | undefined {
   if (body === undefined) return undefined
-  if (type === CommandType.step) return contendedKey
+  if (type === CommandType.step)
+    return version === StepOutcome.done ? readNumbers(new Reader(body)).join() : contendedKey
   if (type !== CommandType.transaction) return toLatin1(body)
   const { succeeded, results } = readStepResults(body, readTransaction(value!))
   const steps = results.map((result) => {
@@ -203,7 +206,8 @@ export class ReferenceMachine {
       commitOrder: options.commitOrder,
       serves: (shard) => this.serves(shard),
       revisionOfShard: (shard) => this.#shard(shard).revision,
-      revisionOfKey: (key) => this.values.get(key)?.revision ?? 0,
+      read: (key) => this.values.get(key),
+      reach: options.reach,
       hasLease: (shard, id) => this.#leases.has(`${shard}/${id}`),
       write: (index, shard, writes) => this.#writeCommitted(index, shard, writes),
     })
@@ -364,7 +368,7 @@ export class ReferenceMachine {
     for (const [position, { response, isRepeat }] of expected.entries()) {
       const { status, version, revision, body } = results[position]!
       const isSame = status === response.status && version === response.version && revision === response.revision
-      if (isSame && describeBody(commands[position]!, body) === response.bodyText) continue
+      if (isSame && describeBody(commands[position]!, { body, version }) === response.bodyText) continue
       if (isRepeat) return 'K3'
       if (status !== response.status) return 'K4'
       return version === response.version ? 'R14' : 'K2'
@@ -428,7 +432,9 @@ export class ReferenceMachine {
         return { response: { status: CommandStatus.stale, version: 0, revision: 0, bodyText: undefined }, isRepeat }
       if (first !== undefined) {
         // The response body of a request that had no effect is not retained.
-        const isKept = first.response.bodyText === undefined || first.effects.length > 0
+        const { bodyText } = first.response
+        const isCommit = command.type === CommandType.step && bodyText !== contendedKey
+        const isKept = bodyText === undefined || first.effects.length > 0 || isCommit
         return {
           response: isKept
             ? first.response

@@ -9,6 +9,7 @@
  *
  * Invariant: the ledger only observes. It sits between an operation and its caller and forwards everything unchanged.
  */
+
 import { toLatin1 } from '../../../src/base/bytes.js'
 import { ConditionFailedError, InvalidArgumentError, OutcomeUnknownError } from '../../../src/base/errors.js'
 import { CommandStatus, CommandType } from '../../../src/kv/codec/command.js'
@@ -35,6 +36,7 @@ import type { NodeInvariants } from './checker.js'
 import type { Effect, Event, KnownRequest } from './effects.js'
 import { stateAt } from './known-order.js'
 import { describeBody, requestName } from './reference.js'
+import { contendedKey } from './reference-steps.js'
 
 /** A write remains `waiting` if its process died or the run ended first. */
 type Outcome = 'waiting' | 'done' | 'refused' | 'not-done' | 'unknown'
@@ -191,7 +193,7 @@ export class RequestLedger {
       tracked.response = {
         version: response.version,
         revision: response.revision,
-        bodyText: describeBody(operation, response.body),
+        bodyText: describeBody(operation, response),
       }
       operation.resolve(response)
     }
@@ -344,7 +346,8 @@ export class RequestLedger {
           (actual.status === CommandStatus.ok || actual.status === CommandStatus.absent) &&
           actual.version === version &&
           actual.revision === revision &&
-          actual.bodyText === bodyText
+          // The leader adds the key to a conflict that it has marked.
+          (actual.bodyText === bodyText || bodyText === contendedKey)
         if (!known.some(matches)) {
           return this.#checker.violation(
             'K4',

@@ -8,7 +8,10 @@
  *   never if it fails with a definite error.
  * - X4: The history of the lists, with plain calls and backups, is strictly serializable.
  * - X5: The balances sum to 0 in every audit and every backup.
+ * - X9: After a call, the entries that it has read or returned have the version and the revision of their writes.
  */
+import { toLatin1 } from '../../../src/base/bytes.js'
+import type { KeyValue } from '../../../src/kv/kv.js'
 import { checkSerializability, describeAnomaly } from '../../serializability/check.js'
 import type { TransactionRecord } from '../../serializability/history.js'
 import { accountPrefix } from '../transaction-plan.js'
@@ -70,8 +73,9 @@ export class TransactionLedger {
     call.run = run
   }
 
-  onReturned(call: Call, run: ProgramRun): void {
-    this.#returned.set(describeWrites(run.writes), { call, run })
+  /** An `update` passes its write separately, because it has a commit only if it shares one. */
+  onReturned(call: Call, run: ProgramRun, writes: Writes = run.writes): void {
+    this.#returned.set(describeWrites(writes), { call, run })
   }
 
   #onCommit(writes: Writes): void {
@@ -92,7 +96,7 @@ export class TransactionLedger {
     call.outcome = outcome
     call.endUs = world.nowUs
     const mustCommit = outcome === 'ok' && (call.run?.writes.size ?? 0) > 0
-    if (outcome !== 'unknown' && call.hasCommitted !== mustCommit)
+    if (outcome === 'failed' ? call.hasCommitted : mustCommit && !call.hasCommitted)
       violation('X3', `${call.name} ends as ${outcome}, but has ${call.hasCommitted ? '' : 'not '}committed`)
   }
 
@@ -107,6 +111,14 @@ export class TransactionLedger {
       differences.add(difference)
     }
     violation('X2', `The reads of ${name} match no state during the call: ${[...differences].join('; or ')}`)
+  }
+
+  checkEntries({ name }: Call, entries: readonly KeyValue[]): void {
+    for (const { key, value, version, revision } of entries) {
+      const entry = { key: toLatin1(key), value: toLatin1(value), version, revision }
+      if (!this.#environment.commitOrder.hasWritten(entry))
+        this.#environment.violation('X9', `${name} has the entry ${JSON.stringify(entry)}, which was never written`)
+    }
   }
 
   /** `values` must include all accounts that exist. */

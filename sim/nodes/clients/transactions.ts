@@ -185,9 +185,14 @@ export class NodeTransactions {
       const append = (value: string | undefined) => {
         const run = this.#newRun(call)
         run.onRead(step.key, value)
-        return run.appended(step.key, value)
+        run.observe(`update ${step.key}`, value, (state) => state.get(step.key))
+        const list = run.appended(step.key, value)
+        this.ledger.onReturned(call, run, new Map([[step.key, list]]))
+        return list
       }
-      await kv.update(step.key, (entry) => append(textOf(entry)), wait)
+      const written = await kv.update(step.key, (entry) => append(textOf(entry)), wait)
+      if (process.alive) this.ledger.checkEntries(call, [written!])
+      if (call.hasCommitted) this.#environment.checker.reach('update-shared')
     }
   }
 
@@ -217,6 +222,8 @@ export class NodeTransactions {
     if (!process.alive) return
     if (kind === 'audit') this.ledger.checkTotal(call, run.found)
     if (run.writes.size === 0) this.ledger.checkReads(call, run)
+    // A snapshot may show a prepared write before it has its revision.
+    if (kind !== 'audit') this.ledger.checkEntries(call, run.entries)
   }
 }
 

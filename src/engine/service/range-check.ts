@@ -15,7 +15,6 @@ import { ExpiryKind, isExpiryEntry, readExpiryEntry } from '../../kv/codec/expir
 import { isMoveEntry, MoveAction, readMoveEntry } from '../../kv/codec/move-entry.js'
 import { isRestoreEntry } from '../../kv/codec/restore-entry.js'
 import { contains, type RangeRead } from '../../kv/footprint.js'
-import { shardsOfRange } from '../../kv/sharding.js'
 import { isRevocation } from '../machine/transactions/key-locks.js'
 import { readOrReport } from './corrupt-replica.js'
 import type { ServedReplica } from './served-replica.js'
@@ -33,6 +32,7 @@ export class RangeCheck {
   /** The writes of the unapplied entries, and of the batch's commands before `#next`. */
   #writes: PendingWrite[] | undefined
   #next = 0
+  #lockedShards: number[] | undefined
 
   constructor(replica: ServedReplica, commands: readonly CommandInBatch[], shards: number) {
     this.#replica = replica
@@ -45,8 +45,7 @@ export class RangeCheck {
    * key, which is empty if it is unknown. Commands must be checked in order, each after the earlier ones were marked.
    */
   findChange(command: CommandInBatch, ranges: readonly RangeRead[]): string | null {
-    const { transactions, expiries } = this.#replica.machine
-    const shards = [...new Set(ranges.flatMap((range) => shardsOfRange(range, this.#shards)))]
+    const { transactions, expiries, locks } = this.#replica.machine
     const isInRange = (name: string) => ranges.some((range) => contains(range, name))
     const find = () => {
       for (const write of this.writesBefore(command)) {
@@ -54,7 +53,8 @@ export class RangeCheck {
         const names = typeof write === 'string' ? [write] : (expiries.lease(write.shard, write.lease)?.keys ?? [])
         for (const name of names) if (isInRange(name)) return name
       }
-      return transactions.validate({ shards, id: null, reads: [], ranges })
+      this.#lockedShards ??= [...Array(this.#shards).keys()].filter((shard) => locks.hasAny(shard))
+      return transactions.validate({ shards: this.#lockedShards, id: null, reads: [], ranges })
     }
     const [name] = readOrReport(this.#replica, () => [find()] as const) ?? ['']
     return name

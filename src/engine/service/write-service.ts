@@ -9,7 +9,7 @@
 
 import { fromLatin1 } from '../../base/bytes.js'
 import { Writer } from '../../base/codec.js'
-import { transactionProtocolVersion } from '../../base/protocol.js'
+import { sharedCommitProtocolVersion } from '../../base/protocol.js'
 import {
   type CommandInBatch,
   type CommandResult,
@@ -18,7 +18,14 @@ import {
   checkBatch,
   stampEntry,
 } from '../../kv/codec/command.js'
-import { partsOf, readStep, StepAction, StepMark, StepOutcome } from '../../kv/codec/commit-step.js'
+import {
+  partsOf,
+  protocolVersionOfStep,
+  readStep,
+  StepAction,
+  StepMark,
+  StepOutcome,
+} from '../../kv/codec/commit-step.js'
 import { ReplyStatus, type RequestHead, writeResults } from '../../kv/codec/kv-protocol.js'
 import { type EndReservation, firstLock } from './contention.js'
 import { findUnreadable, readOrReport, replyCorrupt } from './corrupt-replica.js'
@@ -38,7 +45,8 @@ export class WriteService {
     const { ownership, limits, runtime } = this.#context
     const { commands } = checkBatch(payload, ownership.shards, limits)
     // The client may have learned of the cluster's new version before this node.
-    if (ownership.protocolVersion < transactionProtocolVersion && commands.some(isStep))
+    const isTooNew = ({ value }: CommandInBatch) => protocolVersionOfStep(readStep(value!)) > ownership.protocolVersion
+    if (ownership.protocolVersion < sharedCommitProtocolVersion && commands.filter(isStep).some(isTooNew))
       return reply(ReplyStatus.overloaded, emptyBody)
     if (this.#context.gate.waitsForMove(replica, commands, head, () => this.write(replica, payload, head, reply)))
       return

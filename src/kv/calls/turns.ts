@@ -1,6 +1,7 @@
 /**
  * Turns queues the `update` and `updateMany` calls of one client that contend for a key. Without a queue, all callers
- * that lose a compare-and-set retry at once, and n calls take n²/2 attempts.
+ * that lose a compare-and-set retry at once, and n calls take n²/2 attempts. An `update` that has waited here goes on
+ * in a shared commit, if it can.
  *
  * Invariants:
  * 1. A call joins the queue when it has lost an attempt, or when others are already queued for one of its keys. Calls

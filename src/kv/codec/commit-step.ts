@@ -5,9 +5,11 @@
  *
  * Invariant: a step that `readStep` accepts can be applied to any state.
  */
+
 import { toLatin1 } from '../../base/bytes.js'
 import { Reader, Writer } from '../../base/codec.js'
 import { CorruptionError } from '../../base/errors.js'
+import { sharedCommitProtocolVersion, transactionProtocolVersion } from '../../base/protocol.js'
 import {
   type Footprint,
   type KeyRead,
@@ -124,8 +126,16 @@ export function encodeStep(step: Step): Uint8Array {
   return writer.view()
 }
 
+const hasFingerprint = ({ footprint }: ShardFootprint) => footprint.reads.some(({ fingerprint }) => fingerprint)
+
+/** Returns the protocol version from which every node can apply a step. */
+export function protocolVersionOfStep(step: Step): number {
+  const isExtended = step.action === StepAction.commit && (step.scanned || step.parts.some(hasFingerprint))
+  return isExtended ? sharedCommitProtocolVersion : transactionProtocolVersion
+}
+
 function writeCommit(writer: Writer, { ticket, prepared, parts, scanned }: CommitStep): void {
-  const isPredicted = parts.some(({ footprint }) => footprint.reads.some(({ fingerprint }) => fingerprint))
+  const isPredicted = parts.some(hasFingerprint)
   writeTicket(writer, ticket).u8(
     (prepared ? CommitFlag.prepared : 0) |
       (scanned ? CommitFlag.scanned : 0) |
@@ -149,6 +159,7 @@ function readCommit(reader: Reader): CommitStep {
       : null
   const isPredicted = (flags & CommitFlag.predicted) !== 0
   const parts = readList(reader, 4, () => ({ shard: reader.varint(), footprint: readFootprint(reader, isPredicted) }))
+  if (isPredicted && !parts.some(hasFingerprint)) throw malformed('A commit with predictions has none')
   const action = StepAction.commit
   if (!(flags & CommitFlag.scanned)) return { action, ticket, prepared, parts }
   const readScan = () => ({ gte: readName(reader), lt: readName(reader) || null, index: reader.varint() })
@@ -268,7 +279,7 @@ export function writeName(writer: Writer, name: string): Writer {
 }
 
 export function readName(reader: Reader): string {
-  return toLatin1(reader.bytes())
+  return reader.latin1()
 }
 
 export function readId(reader: Reader): string {

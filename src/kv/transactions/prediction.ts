@@ -8,7 +8,17 @@ import { createHash } from 'node:crypto'
 import { toLatin1 } from '../../base/bytes.js'
 
 const digestBytes = 32
-const pendingRevisions = new WeakMap<object, PendingRevision>()
+const pending = Symbol('pending revision')
+type MaybePredicted = { readonly [pending]?: PendingRevision }
+
+/** All entries share one getter, and so one hidden class. */
+const revisionProperty = {
+  enumerable: true,
+  configurable: true,
+  get(this: MaybePredicted) {
+    return this[pending]!.get()
+  },
+}
 
 /** Identifies the content of a key in at most `maxFingerprintBytes` Latin-1 characters. */
 export function fingerprintOf({ version, value }: { readonly version: number; readonly value: Uint8Array }): string {
@@ -19,22 +29,22 @@ export function fingerprintOf({ version, value }: { readonly version: number; re
 /** The `revision` property of a predicted entry, and of its copies. */
 export class PendingRevision {
   readonly #entries: object[] = []
-  readonly #property: PropertyDescriptor
+  get: () => number
 
   /** `get` is called if the property is read too early. */
   constructor(get: () => number) {
-    this.#property = { get, enumerable: true, configurable: true }
+    this.get = get
   }
 
   addTo<Entry extends object>(entry: Entry): Entry & { revision: number } {
     this.#entries.push(entry)
-    pendingRevisions.set(entry, this)
-    return Object.defineProperty(entry, 'revision', this.#property) as Entry & { revision: number }
+    Object.defineProperty(entry, pending, { value: this })
+    return Object.defineProperty(entry, 'revision', revisionProperty) as Entry & { revision: number }
   }
 
   resolve(value: number): void {
-    this.#property.get = () => value
-    for (const entry of this.#entries) Reflect.defineProperty(entry, 'revision', { value, writable: true })
+    this.get = () => value
+    for (const entry of this.#entries.splice(0)) Reflect.defineProperty(entry, 'revision', { value, writable: true })
   }
 }
 
@@ -46,6 +56,11 @@ export function copyEntry<Key, Value>(
 ): { key: Key; value: Value; version: number; revision: number } {
   const { version } = entry
   return (
-    pendingRevisions.get(entry)?.addTo({ key, value, version }) ?? { key, value, version, revision: entry.revision }
+    (entry as MaybePredicted)[pending]?.addTo({ key, value, version }) ?? {
+      key,
+      value,
+      version,
+      revision: entry.revision,
+    }
   )
 }

@@ -199,7 +199,6 @@ export class OperationSender {
     ) {
       for (const write of writes.splice(0)) if (!write.settled) route.add(write)
     }
-    if (route.bytesInFlight > 0) this.#pending.shed(writes, nowMs, route.writeMs)
     for (const write of writes) if (write.sessionStart === 0) this.#session.stamp(write, route.logTimeMs)
     // Lease commands go first. They are small, and a lease could expire while they wait behind large writes.
     const leases = writes.some(isLeaseWrite) ? writes.filter(isLeaseWrite) : []
@@ -212,6 +211,7 @@ export class OperationSender {
       if (full) for (const operation of operations) route.add(operation)
       else this.#sendRequest(route, RequestKind.write, operations, bytes)
     }
+    if (full) this.#pending.shed(others, nowMs, route.writeMs)
     for (const consistency of consistencies) {
       const matching = reads.filter((read) => read.consistency === consistency)
       for (const { operations } of separateWaiting(matching, movingShards).flatMap(splitIntoRequests))

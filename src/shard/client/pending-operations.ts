@@ -147,7 +147,7 @@ export class PendingOperations {
    */
   shed(writes: readonly WriteOperation[], nowMs: number, neededMs: number): void {
     const isLate = ({ startedMs, deadlineMs }: Operation) => deadlineMs - nowMs < Math.min(neededMs, nowMs - startedMs)
-    if (writes.length === 0 || isLate(writes.at(-1)!)) return
+    if (isLate(writes.at(-1)!)) return
     for (const write of writes)
       if (isLate(write) && !write.uncertain && !write.settled)
         this.fail(write, new OverloadedError(`Group ${write.group} gets more writes than it can serve in time`))

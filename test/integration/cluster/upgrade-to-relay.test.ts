@@ -74,6 +74,28 @@ describe(`a cluster of a real build of ${commit}`, () => {
       await (await cluster.start('c')).ready(patient)
     }))
 
+  it('commits each contending call of both releases once, before, during and after the last upgrade', () =>
+    ProxiedCluster.run(ids, async (cluster) => {
+      await Promise.all(ids.map((id) => cluster.start(id, id === 'c' ? old : currentBuild)))
+      const clients = [await cluster.openClient(), await cluster.openClient({}, old)]
+      const prefix = '{orders}/'
+      const calls = ({ kv }: Node) => [
+        kv.transaction((tx) => tx.increment('hot'), patient),
+        kv.update('hot', (entry) => `${Number(entry?.value ?? 0) + 1}`, patient),
+        kv.transaction(async (tx) => tx.put(prefix + (await tx.count({ prefix })), ''), patient),
+      ]
+      const contend = () => Promise.all(Array.from({ length: 10 }, () => clients.flatMap(calls)).flat())
+      await contend()
+      // The old node must have been able to apply every entry.
+      const { kv, cluster: administration } = clients[0]!
+      for (const { group } of administration.groups()) await administration.transfer(group, 'c', patient)
+      expect([`${(await kv.get('hot'))!.value}`, await kv.count({ prefix })]).to.deep.equal(['40', 20])
+      await Promise.all([contend(), restart(cluster, 'c', currentBuild)])
+      await (await kv.snapshot(patient)).close()
+      await contend()
+      expect([`${(await kv.get('hot'))!.value}`, await kv.count({ prefix })]).to.deep.equal(['120', 60])
+    }))
+
   it('has no snapshots while an old node remains, but runs reports and exports as before', () =>
     ProxiedCluster.run(ids, async (cluster) => {
       await Promise.all(ids.map((id) => cluster.start(id, id === 'c' ? old : currentBuild)))

@@ -10,6 +10,7 @@ import { type Node, openLocal, type Store, type Transaction } from '../../../src
 import { StepAction } from '../../../src/kv/codec/commit-step.js'
 import { TransactionRequests } from '../../../src/shard/client/transactions/requests.js'
 import { Resolver } from '../../../src/shard/client/transactions/resolver.js'
+import { Router } from '../../../src/shard/router.js'
 import { exitOf, forkChild } from '../../support/child.js'
 import { TestCluster } from '../../support/cluster.js'
 import { until } from '../../support/conditions.js'
@@ -369,8 +370,11 @@ describe('an interrupted transaction', () => {
       const reached = gate()
       stall = { action: StepAction.commit, reached: reached.open, resumed: new Promise(() => {}) }
       const first = await openLocal({ location })
+      // Only a local store of 0.2.0 locks its ranges.
+      const earlier = new Seams()
+      earlier.replaceGetter(Router, 'protocolVersion', () => 2)
       void first.kv.transaction(async (tx) => tx.put('count', `${await tx.count()}`))
-      await reached.opened
+      await reached.opened.finally(() => earlier.remove())
       await first.close()
       await using second = await openLocal({ location })
       const write = await blocked(() => second.kv.put('key', ''))

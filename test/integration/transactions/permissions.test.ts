@@ -130,6 +130,12 @@ describe('the transactions of a restricted client', () => {
       { ranges: [{ gte: 'a/', lt: null }] },
     ])
       expect(refusals(outside)).to.equal('prepare commit inquire reserve validate')
+    const scanning = (lt: string) => {
+      const scanned = { group: 1, ranges: [{ gte: 'a/', lt, index: 0 }] }
+      const commit = batchOf({ action: StepAction.commit, ticket, prepared: null, parts: [], scanned })
+      return refusedParts({ readOnly: false, prefix: Buffer.from('a/') }, RequestKind.write, commit)
+    }
+    expect([scanning('a0'), scanning('b')]).to.deep.equal([[], [0]])
     expect(refusals(write('b/1'))).to.equal('prepare commit inquire reserve')
     expect(refusals(write('quorate/job/1'), '')).to.equal('prepare commit inquire reserve')
     expect(refusals(read('a/1'), '', true)).to.equal('prepare commit inquire reserve')

@@ -35,6 +35,8 @@ const parts = {
   ranges: list(fc.record(range, plain)),
 }
 const footprint = fc.record(parts, plain) as fc.Arbitrary<Footprint>
+const predictions = list(fc.record({ name, revision: number, fingerprint: text(1, 64) }, plain))
+const predicted = fc.record({ ...parts, reads: predictions }, plain) as fc.Arbitrary<Footprint>
 const action = <Name extends keyof typeof StepAction>(which: Name) => fc.constant(StepAction[which])
 
 const step: fc.Arbitrary<Step> = fc.oneof(
@@ -55,9 +57,10 @@ const step: fc.Arbitrary<Step> = fc.oneof(
       action: action('commit'),
       ticket: fc.option(ticket),
       prepared: fc.option(fc.record({ id, generation: number, shards: list(number) }, plain)),
-      parts: list(fc.record({ shard: number, footprint }, plain)),
+      parts: list(fc.record({ shard: number, footprint: fc.oneof(footprint, predicted) }, plain)),
+      scanned: fc.record({ group: number, ranges: list(fc.record({ ...range, index: number }, plain)) }, plain),
     },
-    plain,
+    { ...plain, requiredKeys: ['action', 'ticket', 'prepared', 'parts'] },
   ),
   fc.record({ action: action('resolve'), id, isCommitted: fc.boolean() }, plain),
   fc.record({ action: action('inquire'), id, generation: number }, plain),

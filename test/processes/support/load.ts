@@ -105,6 +105,7 @@ export class Load {
       run(`lists ${at}`, (_, random) => () => this.transactions.useLists(store, random))
       run(`bank ${at}`, (_, random) => () => this.transactions.useBank(store, random))
     }
+    run('bursts', (_, random) => () => this.transactions.useBursts(random.pick(this.#stores), random))
   }
 
   async #loop(step: () => Promise<void>): Promise<void> {

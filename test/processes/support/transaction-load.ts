@@ -5,9 +5,12 @@
  * Invariants:
  * 1. The history of the lists, with every restored backup as one read, is strictly serializable.
  * 2. The balances add up to zero in every read-only transaction and in every restored backup.
+ * 3. At most one seat is taken.
  */
+
 import { checkSerializability, describeAnomaly } from '../../../sim/serializability/check.js'
 import type { MicroOperation, TransactionRecord } from '../../../sim/serializability/history.js'
+import { isTransient } from '../../../src/base/retry.js'
 import { type KeyValue, type KV, OutcomeUnknownError, type Store, type Transaction } from '../../../src/index.js'
 import type { SeededRandom } from '../../../src/testing/seeded-random.js'
 
@@ -22,6 +25,8 @@ export class TransactionLoad {
   readonly #now: () => number
   readonly #lists: string[]
   readonly #accounts: string[]
+  readonly #seatPrefix: string
+  readonly #seats: string[]
   #elements: number
   /** The number of transactions that have committed a write. */
   commits = 0
@@ -33,10 +38,12 @@ export class TransactionLoad {
     this.#now = now
     this.#lists = Array.from({ length: listCount }, (_, at) => `${prefix}/list-${at}`)
     this.#accounts = Array.from({ length: accountCount }, (_, at) => `${prefix}/account-${at}`)
+    this.#seatPrefix = `${prefix}/{seats}/`
+    this.#seats = [0, 1].map((at) => this.#seatPrefix + at)
   }
 
   get keys(): string[] {
-    return [...this.#lists, ...this.#accounts]
+    return [...this.#lists, ...this.#accounts, ...this.#seats]
   }
 
   /** Runs one random transaction on the lists, or one plain read. */
@@ -69,6 +76,43 @@ export class TransactionLoad {
     }
     await this.#record((note) => kv.transaction((tx) => run(tx, note([])), options))
     if (steps.some(({ draw }) => draw >= 0.5)) this.commits++
+  }
+
+  /**
+   * Appends to one list with many calls at once, which share commits. Two more calls scan a range within a tag, which
+   * one group checks by itself, and write into it.
+   */
+  async useBursts(kv: Store, random: SeededRandom): Promise<void> {
+    const key = random.pick(this.#lists)
+    const append = () =>
+      this.#record((note) => {
+        const appended = (entry: KeyValue | undefined) => {
+          const [list, element] = [listOf(entry), ++this.#elements]
+          note([
+            { kind: 'read', key, list },
+            { kind: 'append', key, element },
+          ])
+          return JSON.stringify([...list, element])
+        }
+        if (random.chance(0.5)) return kv.update(key, appended, waitOptions(random))
+        return kv.transaction(async (tx) => tx.put(key, appended(await tx.get(key))), waitOptions(random))
+      })
+    const prefix = this.#seatPrefix
+    // With a phantom, both calls would take a seat.
+    const takeOrFreeSeat = (seat: string) =>
+      kv.transaction(async (tx) => {
+        const taken: Uint8Array[] = []
+        for await (const each of tx.keys({ prefix })) taken.push(each)
+        if (taken.length > 1) throw new Error(`${taken.length} seats are taken, but only one may be`)
+        if (taken.length === 0) tx.put(seat, '')
+        else tx.delete(taken[0]!)
+      }, waitOptions(random))
+    const outcomes = await Promise.allSettled([
+      ...Array.from({ length: 6 }, append),
+      ...this.#seats.map(takeOrFreeSeat),
+    ])
+    for (const outcome of outcomes)
+      if (outcome.status === 'rejected' && !isTransient(outcome.reason, { idempotent: true })) throw outcome.reason
   }
 
   /** Records a call. `note` receives the operations of each run of its function. */
@@ -109,7 +153,7 @@ export class TransactionLoad {
     checkTotal(accounts, 'a backup or snapshot')
     const operations = this.#lists.map((key, at): MicroOperation => ({ kind: 'read', key, list: listOf(lists[at]) }))
     this.records.push({ process: 'backup', start, end, outcome: 'ok', operations })
-    return [...lists, ...accounts].filter((entry) => entry !== undefined).length
+    return [...lists, ...accounts, ...(await kv.getMany(this.#seats))].filter((entry) => entry !== undefined).length
   }
 
   /** Reads the final state, and checks the whole history. */

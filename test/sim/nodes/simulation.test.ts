@@ -51,6 +51,8 @@ describe('the node simulator', function () {
       'check-equal',
       'state-declared-corrupt',
       'commit-in-one-step',
+      'commit-of-prediction',
+      'commit-of-ranges',
       'commit-in-two-phases',
       'transaction-repeated',
       'write-met-lock',

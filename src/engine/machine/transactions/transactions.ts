@@ -121,7 +121,7 @@ export class Transactions {
       this.#modify(home, ({ commits }) => commits.set(id, { id, dueMs: timeIn(home) + recoveryDelayMs, shards }))
     }
     if (revisions.length === 0) return resultOf(StepOutcome.done, revisionOf(home))
-    const body = writeNumbers(new Writer(16), revisions).finish()
+    const body = writeNumbers(new Writer(16), revisions).view()
     return { status: CommandStatus.ok, version: StepOutcome.done, revision: revisionOf(home), body }
   }
 

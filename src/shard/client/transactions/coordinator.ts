@@ -56,7 +56,7 @@ export interface CoordinatorContext extends ClientContext, CommitQueuesOptions {
 }
 
 export class ClusterCoordinator implements Coordinator {
-  readonly ready: Promise<void> | null = null
+  readonly ready: Promise<void> | null
   readonly #context: CoordinatorContext
   readonly #remaining: Remaining
   readonly #mustShare: boolean
@@ -78,11 +78,15 @@ export class ClusterCoordinator implements Coordinator {
     this.#window = context.window.begin(timeoutMs, (admitted) =>
       context.awaitWithin(admitted, remaining, 'the earlier transactions of this process had finished'),
     )
-    if (sharedKey !== undefined) {
-      const key = { name: sharedKey, revision: 0, value: null, expiry: undefined }
-      this.ready = this.#join({ reads: [key], writes: [key], ranges: [] }, 0)
-    } else if (!hasProtocolVersion(context, transactionProtocolVersion))
-      this.ready = awaitProtocolVersion(context, transactionProtocolVersion, 'Transactions', remaining)
+    this.ready = this.#start(sharedKey)
+  }
+
+  #start(sharedKey: string | undefined): Promise<void> | null {
+    if (!hasProtocolVersion(this.#context, transactionProtocolVersion))
+      return awaitProtocolVersion(this.#context, transactionProtocolVersion, 'Transactions', this.#remaining)
+    if (sharedKey === undefined) return null
+    const key = { name: sharedKey, revision: 0, value: null, expiry: undefined }
+    return this.#join({ reads: [key], writes: [key], ranges: [] }, 0)
   }
 
   get isSharing(): boolean {

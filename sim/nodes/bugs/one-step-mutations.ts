@@ -1,0 +1,165 @@
+/** Injected bugs in shared commits, and in the leader's check of the ranges of a commit. */
+import { SessionRecord } from '../../../src/engine/machine/records/session-record.js'
+import { retryResult, Sessions } from '../../../src/engine/machine/sessions.js'
+import { Transactions } from '../../../src/engine/machine/transactions/transactions.js'
+import { Replica } from '../../../src/engine/replica.js'
+import { RangeCheck } from '../../../src/engine/service/range-check.js'
+import { type CommandInBatch, CommandStatus, CommandType } from '../../../src/kv/codec/command.js'
+import { actionOf, StepAction, StepMark, StepOutcome } from '../../../src/kv/codec/commit-step.js'
+import { isExpiryEntry } from '../../../src/kv/codec/expiry-entry.js'
+import { BufferedTransaction } from '../../../src/kv/transactions/buffered-transaction.js'
+import { TwoPhaseCommit } from '../../../src/shard/client/transactions/two-phase-commit.js'
+import type { Seams } from '../seams.js'
+import type { NodeMutation } from './mutation.js'
+
+const ignoringCommands = (isIgnored: (command: CommandInBatch) => boolean) => (seams: Seams) =>
+  seams.replace(RangeCheck, 'writesOfCommand', (writesOfCommand) => {
+    return function (command) {
+      return isIgnored(command) ? [] : writesOfCommand.call(this, command)
+    }
+  })
+
+export const oneStepMutations: readonly NodeMutation[] = [
+  {
+    name: 'prediction-not-checked',
+    plan: 'sharedCommits',
+    description: 'A call commits although the earlier call whose write it has read did not (X2)',
+    inject: (seams) => {
+      seams.replace(TwoPhaseCommit, 'commit', (commit) => {
+        return function (footprint, ...rest) {
+          const reads = footprint.reads.filter(({ isPredicted }) => !isPredicted || footprint.writes.length === 0)
+          return commit.call(this, { ...footprint, reads }, ...rest)
+        }
+      })
+    },
+  },
+  {
+    name: 'shared-reader-settles-early',
+    plan: 'sharedCommits',
+    description: 'A call that has only read or thrown returns what it saw of writes that may never commit (X2)',
+    inject: (seams) => {
+      seams.replace(TwoPhaseCommit, 'commit', (commit) => {
+        return async function (footprint, ...rest) {
+          return footprint.writes.length === 0 ? { revision: 0 } : commit.call(this, footprint, ...rest)
+        }
+      })
+    },
+  },
+  {
+    name: 'predicted-revision-wrong',
+    plan: 'sharedCommits',
+    description: "A predicted entry gets the revision of its reader's commit, instead of its writer's (X9)",
+    inject: (seams) => {
+      seams.replace(BufferedTransaction, 'onCommitted', (onCommitted) => {
+        return function ({ revision, predicted }) {
+          onCommitted.call(this, { revision, predicted: predicted?.map(([name]) => [name, revision] as const) })
+        }
+      })
+    },
+  },
+  {
+    name: 'shared-result-dropped',
+    plan: 'sharedCommits',
+    description: 'The result of a shared commit is not kept, so its duplicate is told to try again (K3)',
+    inject: (seams) => {
+      const committed = new WeakSet<object>()
+      seams.replace(Transactions, 'commit', (commit) => {
+        return function (home, step) {
+          const result = commit.call(this, home, step)
+          committed.add(result)
+          return result
+        }
+      })
+      seams.replace(SessionRecord, 'complete', (complete) => {
+        return function (sequence, result, ...rest) {
+          const isShared = result.body !== undefined && committed.has(result)
+          complete.call(this, sequence, isShared ? retryResult : result, ...rest)
+        }
+      })
+    },
+  },
+  {
+    name: 'range-check-ignores-applied',
+    plan: 'checkedRanges',
+    description: 'The leader misses a write that it has applied since the scan (X2)',
+    inject: (seams) => {
+      seams.replace(RangeCheck, 'findChange', (findChange) => {
+        return function (command, ranges) {
+          const current = ranges.map((range) => ({ ...range, index: Number.MAX_SAFE_INTEGER }))
+          return findChange.call(this, command, current)
+        }
+      })
+    },
+  },
+  {
+    name: 'range-check-ignores-unapplied',
+    plan: 'checkedRanges',
+    description: 'The leader misses a write that is in its log, but has not been applied (X2)',
+    inject: (seams) => seams.replace(Replica, 'unappliedEntries', () => () => []),
+  },
+  {
+    name: 'range-check-ignores-batch',
+    plan: 'checkedRanges',
+    description: 'The leader misses a write by an earlier command of the same entry (X2)',
+    inject: (seams) => {
+      const first = new WeakMap<RangeCheck, ReturnType<RangeCheck['writesBefore']>>()
+      seams.replace(RangeCheck, 'writesBefore', (writesBefore) => {
+        return function (command) {
+          if (!first.has(this)) first.set(this, writesBefore.call(this, command))
+          return first.get(this)!
+        }
+      })
+    },
+  },
+  {
+    name: 'range-check-ignores-expiry',
+    plan: 'expiringRanges',
+    description: 'The leader misses the keys that an unapplied expiry deletes (X2)',
+    inject: (seams) => {
+      seams.replace(RangeCheck, 'writesOfEntry', (writesOfEntry) => {
+        return function (data) {
+          return isExpiryEntry(data) ? [] : writesOfEntry.call(this, data)
+        }
+      })
+    },
+  },
+  {
+    name: 'range-check-ignores-revocation',
+    plan: 'expiringRanges',
+    description: 'The leader misses the keys that an unapplied revocation of a lease deletes (X2)',
+    inject: ignoringCommands(({ type }) => type === CommandType.lease),
+  },
+  {
+    name: 'range-check-ignores-prepare',
+    plan: 'preparedRanges',
+    description: 'The leader misses the write of an unapplied prepare (X2, X10)',
+    inject: ignoringCommands(({ type, value }) => type === CommandType.step && actionOf(value!) === StepAction.prepare),
+  },
+  {
+    name: 'range-check-ignores-locks',
+    plan: 'preparedRanges',
+    description: 'The leader misses a prepared write in the range, which may have committed (X2, X10)',
+    inject: (seams) => {
+      seams.replace(Transactions, 'validate', (validate) => {
+        return function (validation) {
+          return validate.call(this, validation.reads.length === 0 ? { ...validation, shards: [] } : validation)
+        }
+      })
+    },
+  },
+  {
+    name: 'mark-before-deduplication',
+    plan: 'checkedRanges',
+    description: 'A retried commit conflicts with its own write, so its function commits twice (K3)',
+    inject: (seams) => {
+      seams.replace(Sessions, 'applyCommand', (applyCommand) => {
+        return function (shard, head, session, command, timeMs) {
+          const result = applyCommand.call(this, shard, head, session, command, timeMs)
+          const isMarked = command.type === CommandType.step && command.value![0] === StepMark.conflict
+          const isDone = result.status === CommandStatus.ok && result.version === StepOutcome.done
+          return isMarked && isDone ? { ...result, version: StepOutcome.conflict, revision: 0 } : result
+        }
+      })
+    },
+  },
+]
