@@ -309,6 +309,25 @@ const directions = {
     transactions: { count: 200, kinds: ['lists', 'lists', 'plain-list'], keys: 2, burst: 20, impatientShare: 0.3 },
     network: { repeatRate: 0.3 },
   },
+  /** Shared commits and checked ranges lose their messages, their leaders and their shards. */
+  interruptedSharing: {
+    groups: 2,
+    shards: 2,
+    operations: 30,
+    moves: 8,
+    faults: ['transfer', 'kill', 'transfer', 'isolate'],
+    atLeader: 1,
+    transactions: {
+      count: 240,
+      kinds: ['lists', 'lists', 'plain-list', 'transfer', 'mixed'],
+      keys: 2,
+      burst: 20,
+      pauses: [0],
+      scanShare: 0.1,
+      impatientShare: 0.1,
+    },
+    network: { lossRate: 0.02, repeatRate: 0.2, heldRate: 0.02 },
+  },
   /** Transactions scan and write in one group, whose entries stay unapplied for long. */
   checkedRanges: {
     operations: 0,

@@ -59,7 +59,7 @@ export const oneStepMutations: readonly NodeMutation[] = [
   },
   {
     name: 'shared-result-dropped',
-    plan: 'sharedCommits',
+    plan: 'interruptedSharing',
     description: 'The result of a shared commit is not kept, so its duplicate is told to try again (K3)',
     inject: (seams) => {
       const committed = new WeakSet<object>()

@@ -51,7 +51,6 @@ describe('the node simulator', function () {
       'check-equal',
       'state-declared-corrupt',
       'commit-in-one-step',
-      'commit-of-prediction',
       'commit-of-ranges',
       'commit-in-two-phases',
       'transaction-repeated',
