@@ -11,6 +11,7 @@ import type { EngineTuning } from '../src/engine/tuning.js'
 import type { Node } from '../src/node/node.js'
 import { BankClient, type BankStore } from './bank/client.js'
 import { applicationHandlers } from './busy/application.js'
+import { contentionHandlers } from './contention/client.js'
 import { type CellOptions, type CellTimes, fill, measure, type Operations, preload } from './load.js'
 import { memoryStatus } from './memory.js'
 import { EtcdConnection } from './peers/etcd-client.js'
@@ -35,7 +36,7 @@ export type LoadProcessArgument =
       readonly id: string
       readonly location: string
       readonly nodes: readonly { readonly id: string; readonly address: string }[]
-      readonly groups: number
+      readonly groups: number | undefined
       readonly secret?: string
       readonly tuning?: Partial<EngineTuning>
       /** Whether the node runs on a worker thread. Default true. */
@@ -81,7 +82,7 @@ function openQuorate(options: Exclude<LoadProcessArgument, { address: string }>)
     // The daily check would otherwise start ten minutes into a long run.
     checkIntervalMs: Number.POSITIVE_INFINITY,
     transport: tcp({ listen, ...security }),
-    bootstrap: { nodes, groups, shards: Math.max(64, groups) },
+    bootstrap: { nodes, groups, shards: Math.max(64, groups ?? 0) },
   })
 }
 
@@ -169,6 +170,7 @@ if (argument.system === 'etcd') {
       },
     }),
     ...reportHandlers(quorateReports(kv)),
+    ...contentionHandlers(node),
     ...bankHandlers({
       ...operations,
       updateBoth: async (keys, change) => {

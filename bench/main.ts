@@ -14,6 +14,7 @@ import { Workspace } from '../scripts/workspace.js'
 import { formatBank, measureBank } from './bank/run.js'
 import { formatBusy } from './busy/report.js'
 import { measureBusy } from './busy/run.js'
+import { measureContention, measureOverload } from './contention/run.js'
 import { measureCheckpoints } from './copies.js'
 import { type ClusterCosts, countCosts, formatCosts } from './cost.js'
 import { formatFaults } from './faults/report.js'
@@ -34,7 +35,7 @@ import {
   usage,
 } from './options.js'
 import { formatQueue, measureQueue } from './queue/run.js'
-import { formatTable, type Measurement, makeReport } from './report.js'
+import { alignColumns, formatTable, type Measurement, makeReport } from './report.js'
 import { formatReports, measureReports } from './reports/run.js'
 import { measureScans } from './scans.js'
 import { measureSnapshots } from './snapshot.js'
@@ -182,6 +183,12 @@ async function runBesideEtcd<Rows>(
   } finally {
     await workspace.close()
   }
+}
+
+async function runContention(options: BenchOptions): Promise<void> {
+  const measure = options.overload ? measureOverload : measureContention
+  const format = (rows: string[][]) => alignColumns(rows).join('\n')
+  await runBesideEtcd({ ...options, alone: true }, (workspace) => measure(workspace, options, progress), format)
 }
 
 async function runQueue(options: BenchOptions): Promise<void> {
@@ -407,6 +414,7 @@ try {
   if (process.argv.includes('--help')) console.log(usage)
   else if (options.ycsb) await runYcsb(options)
   else if (options.bank) await runBesideEtcd(options, measureBank, formatBank)
+  else if (options.contention || options.overload) await runContention(options)
   else if (options.reports) await runBesideEtcd(options, measureReports, formatReports)
   else if (options.queue) await runQueue(options)
   else if (options.faults !== undefined) await runFaults(options.faults, options)

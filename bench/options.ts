@@ -36,6 +36,8 @@ export interface BenchOptions {
   readonly operations: readonly OperationName[]
   readonly rounds: number
   readonly groups: number
+  /** The value of `--groups`, for the benchmarks that otherwise use the default options of a cluster. */
+  readonly chosenGroups: number | undefined
   /** The other systems whose cells alternate with quorate's. */
   readonly peers: readonly Peer[]
   /** Adds a second quorate cluster whose connections are encrypted with a secret. */
@@ -46,6 +48,9 @@ export interface BenchOptions {
   readonly records: number
   /** Selects transfers between accounts, in turn with etcd. */
   readonly bank: boolean
+  /** Selects calls on one hot key and on ranges, or ten times the load that a cluster can serve. */
+  readonly contention: boolean
+  readonly overload: boolean
   /** Selects reads at one point in time, in turn with etcd. */
   readonly reports: boolean
   /** Selects empty jobs of a queue, in turn with BullMQ. */
@@ -103,6 +108,9 @@ Each of these runs a different benchmark instead:
                     (uses --groups, and by default --callers 64 --rounds 3 --seconds 2 --warm-up 0.5)
   --records N       records of 1,000 bytes for --ycsb and --busy (default 300,000)
   --bank            transfers between two of 100,000 accounts, and of 10, in turn with etcd
+  --contention      transactions and updates on one key, from one process and from three, and on ranges
+  --overload        puts, transactions and locks at ten times the rate that three throttled nodes can serve
+                    (these three use a cluster's default groups, unless --groups is given)
   --reports         the costs of kv.snapshot(), in turn with etcd's reads at a revision
   --queue           empty jobs, in turn with BullMQ, which needs redis-server, and bullmq and ioredis in NODE_PATH
   --faults LIST     network faults between five hosts, in turn with etcd; needs root, iproute2, nftables and a C compiler:
@@ -183,6 +191,8 @@ export function parseOptions(args: readonly string[]): BenchOptions {
       busy: { type: 'boolean' },
       ycsb: { type: 'boolean' },
       bank: { type: 'boolean' },
+      contention: { type: 'boolean' },
+      overload: { type: 'boolean' },
       reports: { type: 'boolean' },
       queue: { type: 'boolean' },
       alone: { type: 'boolean' },
@@ -222,10 +232,20 @@ export function parseOptions(args: readonly string[]): BenchOptions {
   if (values.alone !== undefined && !ycsb && !bank && !reports && !queue && !faults)
     throw new Error('--alone applies only to --ycsb, --bank, --reports, --queue and --faults')
   const hasPeer =
-    peers.length > 0 || values.secured || ycsb || bank || reports || queue || faults || values.tables !== undefined
+    peers.length > 0 ||
+    values.secured ||
+    ycsb ||
+    bank ||
+    values.contention ||
+    reports ||
+    queue ||
+    faults ||
+    values.tables !== undefined
   return {
     ycsb,
     bank,
+    contention: values.contention ?? false,
+    overload: values.overload ?? false,
     reports,
     queue,
     busy: busy ? parts : undefined,
@@ -240,6 +260,7 @@ export function parseOptions(args: readonly string[]): BenchOptions {
     operations,
     rounds: integerOption('rounds', values.rounds ?? (hasPeer ? '3' : '1')),
     groups: integerOption('groups', values.groups ?? '3'),
+    chosenGroups: values.groups === undefined ? undefined : integerOption('groups', values.groups),
     peers,
     secured: values.secured ?? false,
     json: values.json ?? false,

@@ -88,7 +88,7 @@ export async function until<Result>(
  */
 export async function quorateSystem(
   workspace: Workspace,
-  groups: number,
+  groups: number | undefined,
   options: QuorateOptions = {},
 ): Promise<QuorateSystem> {
   const { name = 'quorate', secret, thread = true, requestTimeoutMs } = options
@@ -124,8 +124,9 @@ export async function quorateSystem(
         ...timeout,
       })
       const led = await until('an election in every group', async () => {
-        const counts = (await statuses()).map(({ groupsLed }) => groupsLed)
-        return counts.reduce((sum, count) => sum + count) === groups ? counts : undefined
+        const all = await statuses()
+        const counts = all.map(({ groupsLed }) => groupsLed)
+        return counts.reduce((sum, count) => sum + count) === (groups ?? (all[0]!.groups || -1)) ? counts : undefined
       })
       return [
         { system: name, process: client },
