@@ -13,7 +13,7 @@ export const serveOptions = {
   advertise: 'the address at which other nodes reach this one, if it differs from --listen',
   http: 'the address, or port on 127.0.0.1, of the status page, /metrics, /live and /ready; default: none',
   restore: 'a backup file to restore into the new cluster; give it to one of the initial members',
-  groups: 'the number of Raft groups of a new cluster; default: 2',
+  groups: 'the number of Raft groups of a new cluster; default: chosen from the number of members',
   shards: 'the number of shards of a new cluster; default: 64',
   replicas: 'the replication factor of a new cluster; default: 3',
   name: 'the name of a new cluster; default: quorate',

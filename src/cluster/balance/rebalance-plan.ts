@@ -9,6 +9,8 @@
  * 2. A group id is never reused. A group accepts shards from when its members have started it until it closes.
  * 3. A group leaves the map when it has no shard and no shard is moving to it.
  * 4. While no node joins or leaves, none of this changes the map.
+ * 5. A map with a `placement` is the exception to 1: its shards are gathered in one group when the groups come to have
+ *    the same members, which saves two-phase commits, and are spread evenly when that ends.
  */
 import { InvalidArgumentError } from '../../base/errors.js'
 import type { NodeId } from '../../base/node-id.js'
@@ -185,12 +187,33 @@ export function withStrayShardsReassigned(map: ClusterMap): ClusterMap | null {
   return withShardsBalanced({ ...map, epoch: map.epoch + 1 })
 }
 
+/** Whether several groups add no capacity, because they have the same members, and no operator has asked for them. */
+function shouldGather({ groups, extraGroups = 0 }: ClusterMap): boolean {
+  return extraGroups <= 0 && new Set(groups.filter(acceptsShards).map(({ members }) => members.join())).size === 1
+}
+
 /**
- * Assigns a share of the shards to each empty group, and reassigns the shards of closing groups. The epoch is
- * unchanged.
+ * Gathers or spreads the shards if the map's placement no longer suits its groups. Otherwise returns null, so a shard
+ * that an operator has moved stays where it is.
+ */
+export function withPlacement(map: ClusterMap): ClusterMap | null {
+  if (map.placement !== (shouldGather(map) ? 'spread' : 'gathered')) return null
+  return withShardsBalanced({ ...map, epoch: map.epoch + 1, placement: 'gathered' })
+}
+
+/**
+ * Assigns a share of the shards to each empty group, and reassigns the shards of closing groups. If the placement is
+ * `gathered`, the first group gets all shards, unless it is time to spread them. The epoch is unchanged.
  */
 export function withShardsBalanced(map: ClusterMap): ClusterMap {
   const groups = map.groups.filter(acceptsShards).map(({ id }) => id)
+  if (map.placement !== 'gathered') return withShardsAssigned(map, groups, false)
+  if (shouldGather(map)) return withShardsAssigned(map, groups.slice(0, 1), false)
+  return withShardsAssigned({ ...map, placement: 'spread' }, groups, true)
+}
+
+/** Assigns all shards to `groups`. Each empty group gets an equal share, and with `fillsAll` every group does. */
+function withShardsAssigned(map: ClusterMap, groups: readonly number[], fillsAll: boolean): ClusterMap {
   const assignments = assignmentsOf(map)
   /** By group: the shards that it will own once all moves are done. */
   const wanted = new Map<number, number[]>(groups.map((id) => [id, []]))
@@ -202,7 +225,7 @@ export function withShardsBalanced(map: ClusterMap): ClusterMap {
     targets.set(shard, group)
   }
   const countOf = (id: number) => wanted.get(id)?.length ?? Number.POSITIVE_INFINITY
-  const newGroups = groups.filter((id) => countOf(id) === 0)
+  const newGroups = groups.filter((id) => fillsAll || countOf(id) === 0)
   for (const shard of unassigned) {
     const emptiest = groups.reduce((one, other) => (countOf(other) < countOf(one) ? other : one))
     // A shard that has not left its current group yet can stay there.

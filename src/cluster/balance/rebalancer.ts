@@ -41,6 +41,7 @@ import {
   withLoadBalanced,
   withoutGroup,
   withoutUnstarted,
+  withPlacement,
   withStrayShardsReassigned,
 } from './rebalance-plan.js'
 import { TaskFailures } from './task-failures.js'
@@ -181,12 +182,12 @@ export class Rebalancer {
         return count === 0 || isBusy ? null : withGroups(latest, count, new Set(this.#avoided.keys()))
       })
     else if (withFewerGroups(map) !== null) this.#change('shrink', withFewerGroups)
-    // With no more nodes than replicas, every node holds every group, so there is nothing to balance.
-    else if (map.nodes.length > map.replicas) this.#evenOutWhenDue(map, nowMs)
+    // With no more nodes than replicas, every node holds every group, so the shards can only need gathering.
+    else if (map.nodes.length > map.replicas || withPlacement(map) !== null) this.#evenOutWhenDue(map, nowMs)
   }
 
   #evenOutWhenDue(map: ClusterMap, nowMs: number): void {
-    const isUneven = withEvenReplicas(map, new Set(map.nodes.map(({ id }) => id))) !== null
+    const isUneven = (withEvenReplicas(map, new Set(map.nodes.map(({ id }) => id))) ?? withPlacement(map)) !== null
     if (isUneven && map.epoch !== this.#unevenEpoch) {
       this.#unevenEpoch = map.epoch
       this.#reportPauseMs = nextMemberAfterMs
@@ -204,8 +205,8 @@ export class Rebalancer {
   }
 
   /**
-   * Moves one replica or one shard, if that improves the balance. `isMeasured`: enough time has passed since the
-   * previous load report to measure the load.
+   * Moves one replica or one shard, or gathers or spreads the shards, if that is an improvement. `isMeasured`: enough
+   * time has passed since the previous load report to measure the load.
    */
   async #evenOut(isMeasured: boolean): Promise<void> {
     const { refreshMap, router, runtime, changeMap } = this.#context
@@ -215,7 +216,9 @@ export class Rebalancer {
     const report = await this.#loadReporter.collect()
     if (report === null) return
     const next =
-      withEvenReplicas(map, report.present) ?? (isMeasured && report.loads && withLoadBalanced(map, report.loads))
+      withEvenReplicas(map, report.present) ??
+      withPlacement(map) ??
+      (isMeasured && report.loads && withLoadBalanced(map, report.loads))
     if (!next) this.#postponedSinceMs = null
     else if (report.hasPins) {
       this.#postponedSinceMs ??= runtime.nowMs()

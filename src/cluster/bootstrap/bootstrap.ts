@@ -98,6 +98,8 @@ export interface BootstrapProtocolOptions {
   readonly nodeId: NodeId
   readonly directoryId: number
   readonly backupId?: string | undefined
+  /** The list that releases up to 0.2.0 derive from the same options, if it differs. It is adopted if a peer has it. */
+  readonly earlierList?: BootstrapRecord | undefined
   /** All initial members, including this node, sorted by id. */
   readonly initialMembers: readonly ClusterNode[]
   /** The seeds that this node received instead of the list when it was restarted. */
@@ -111,8 +113,8 @@ export interface BootstrapProtocolOptions {
  * How the bootstrap ends:
  *
  * - `bootstrapped`: the cluster was bootstrapped with this list.
- * - `other-list`: it was bootstrapped with another list, or a peer has added a backup to the list. This node must now
- *   use that list.
+ * - `other-list`: it was bootstrapped with another list, or a peer has `earlierList` or has added a backup to the list.
+ *   This node must now use that list.
  * - `known`: this node must join, because the cluster knows an earlier directory of it or is the cluster of its seeds.
  *   The map is encoded.
  */
@@ -255,6 +257,7 @@ export class BootstrapProtocol {
           this.#done.abort()
           throw error
         }
+        if (error.code in refusalReasons && (await this.#adoptEarlierList(peer, address))) return
         this.#recordFailure(peer, address, error)
       }
       const pauseMs = backoff(idlePolls, minPollIntervalMs, maxPollIntervalMs)
@@ -306,6 +309,17 @@ export class BootstrapProtocol {
       this.#firstDirectoryId = agreement.directoryId
     this.#decide()
     return hasChanged
+  }
+
+  /** Switches to `earlierList` if a peer that has refused this node's list accepts it. Resolves to whether it did. */
+  async #adoptEarlierList(peer: Peer, address: Address): Promise<boolean> {
+    const { messenger, earlierList, nodeId, directoryId, backupId } = this.#options
+    if (earlierList === undefined) return false
+    const request = encodeBootstrapRequest({ to: peer.id, listId: earlierList.listId, nodeId, directoryId, backupId })
+    const options = { timeoutMs: requestTimeoutMs, signal: this.#done.signal }
+    const response = await messenger.request(address, 'agree', request, options).catch(() => null)
+    if (response !== null) this.switchList(earlierList)
+    return response !== null
   }
 
   #recordFailure(peer: Peer, address: Address, error: QuorateError): void {

@@ -10,7 +10,7 @@ import { checkMemberVersion } from '../../base/protocol.js'
 import type { BootstrapRecord } from '../../engine/storage/directory/bootstrap-records.js'
 import type { Identity, PendingAdmission } from '../../engine/storage/directory/identity.js'
 import { protocolVersionOf } from '../../shard/map/cluster-map.js'
-import { hasInitialLayout } from '../../shard/map/initial-map.js'
+import { hasInitialLayout, makeClusterMap } from '../../shard/map/initial-map.js'
 import { decodeClusterMap, encodeClusterMap } from '../../shard/map/map-codec.js'
 import type { Refusal } from '../../transport/rpc/messenger.js'
 import type { MemberContext } from '../member-context.js'
@@ -137,6 +137,15 @@ export class Bootstrapper {
     return true
   }
 
+  /** Releases up to 0.2.0 read an omitted `groups` as 2. */
+  #earlierList(): BootstrapRecord | undefined {
+    const { placement, nodes, shards, replicas, timers, restore } = this.#options.router.map
+    if (placement === undefined) return undefined
+    const options = { name: this.#options.bootstrap?.name, nodes, shards, replicas, groups: 2 }
+    const map = withRestore(makeClusterMap(options, timers), restore?.backupId)
+    return { listId: map.clusterId, map: encodeClusterMap(map) }
+  }
+
   /**
    * Bootstraps the cluster with the other initial members, or prepares to join it if it exists already without this
    * data directory. Unless `signal` has aborted, `onDone` is called synchronously with the last state change, so that
@@ -158,6 +167,7 @@ export class Bootstrapper {
       directoryId,
       bindings: this.#bindings,
       backupId: router.map.restore?.backupId,
+      earlierList: this.#earlierList(),
       initialMembers: router.map.nodes,
       seeds: bootstrap === undefined ? seeds : [],
       signal,

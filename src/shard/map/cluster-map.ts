@@ -144,6 +144,11 @@ export interface ClusterMap {
   readonly requests?: readonly GroupRequest[]
   /** Set if the cluster was bootstrapped from a backup. */
   readonly restore?: InitialRestore
+  /**
+   * Whether the cluster last gathered its shards in one group or spread them over all. If absent, it never gathers
+   * them: it was bootstrapped with `groups`, or by a release up to 0.2.0.
+   */
+  readonly placement?: 'gathered' | 'spread'
   /** Fields that a later release has added. */
   readonly unknownFields?: readonly unknown[]
 }
@@ -155,7 +160,10 @@ export interface BootstrapOptions {
    * Otherwise every listed node needs the same list, and the cluster starts when all of them have reached each other.
    */
   readonly nodes?: readonly ClusterNode[] | undefined
-  /** The number of Raft groups that share the shards, from 1 to 1024 and at most `shards`. Default: 2. */
+  /**
+   * The number of Raft groups that share the shards, from 1 to 1024 and at most `shards`. Default: two for every
+   * `replicas` members and at least two, of which the first holds all shards while the groups have the same members.
+   */
   readonly groups?: number | undefined
   /** The number of shards into which the key space is divided, at most 4096. Default: 64. */
   readonly shards?: number | undefined

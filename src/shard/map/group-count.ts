@@ -7,6 +7,9 @@ import { metaGroup } from '../../kv/codec/command.js'
 import type { ClusterMap } from './cluster-map.js'
 import { maxGroups } from './map-checks.js'
 
+/** The number of data groups for every `replicas` nodes, unless `bootstrap.groups` is set. */
+export const defaultGroups = 2
+
 /**
  * Returns the size of the cluster at bootstrap. The first change that would obscure it stores it in the map
  * permanently. Until then, initial members are recognized by their directory id 0.
@@ -27,7 +30,9 @@ export function countGroups({ groups }: ClusterMap): number {
 }
 
 function groupsByNodes(map: ClusterMap): number {
-  const { groups, nodes } = initialSizeOf(map)
+  const { groups: filled, nodes } = initialSizeOf(map)
+  // A cluster that began with its shards gathered also had an empty group.
+  const groups = map.placement ? Math.max(filled, defaultGroups) : filled
   const eligible = map.nodes.filter(({ isDrained }) => !isDrained).length
   return Math.max(groups, Math.floor((groups * eligible) / nodes))
 }

@@ -10,6 +10,7 @@ import { InvalidArgumentError } from '../../base/errors.js'
 import { onlyTimers, type Timers } from '../../base/timers.js'
 import { metaGroup } from '../../kv/codec/command.js'
 import type { BootstrapOptions, ClusterMap, ClusterNode, MapNode } from './cluster-map.js'
+import { defaultGroups } from './group-count.js'
 import { checkInitialMembers, checkInteger, maxGroups, maxNodes, maxReplicas, maxShards } from './map-checks.js'
 import { encodeTimers } from './map-codec.js'
 
@@ -21,10 +22,10 @@ export type ListedBootstrapOptions = BootstrapOptions & { readonly nodes: readon
  * Throws InvalidArgumentError for invalid options.
  */
 export function makeClusterMap(options: ListedBootstrapOptions, timers?: Timers): ClusterMap {
-  const { nodes, groups: groupCount = 2, shards = 64, replicas = 3, name = 'quorate' } = options
+  const { nodes, groups: minGroups = defaultGroups, shards = 64, replicas = 3, name = 'quorate' } = options
   checkInitialMembers(nodes)
-  checkInteger('groups', groupCount, 1, maxGroups)
-  checkInteger('shards', shards, groupCount, maxShards)
+  checkInteger('groups', minGroups, 1, maxGroups)
+  checkInteger('shards', shards, minGroups, maxShards)
   checkInteger('replicas', replicas, 1, maxReplicas)
   if (nodes.length < 1 || nodes.length > maxNodes)
     throw new InvalidArgumentError(`Expected 1 to ${maxNodes} bootstrap nodes, got ${nodes.length}`)
@@ -37,12 +38,17 @@ export function makeClusterMap(options: ListedBootstrapOptions, timers?: Timers)
     throw new InvalidArgumentError(
       'Two bootstrap nodes have the same address: give each entry of `bootstrap.nodes` its own',
     )
+  const placement = options.groups !== undefined ? undefined : nodes.length > replicas ? 'spread' : 'gathered'
+  const groupsForNodes = Math.min(Math.floor((defaultGroups * nodes.length) / replicas), nodes.length, shards)
+  const groupCount = options.groups ?? Math.max(minGroups, groupsForNodes)
+  // The layout for an explicit `groups` is part of the hash that earlier releases compute, so it must not change.
+  const firstOf = (index: number) => (placement ? Math.floor((index * nodes.length) / groupCount) : index)
   const count = Math.min(replicas, sorted.length)
   const membersFrom = (first: number) =>
     Array.from({ length: count }, (_, member) => sorted[(first + member) % sorted.length]!.id).sort()
   const groups = [
     { id: metaGroup, members: membersFrom(0) },
-    ...Array.from({ length: groupCount }, (_, index) => ({ id: index + 1, members: membersFrom(index) })),
+    ...Array.from({ length: groupCount }, (_, index) => ({ id: index + 1, members: membersFrom(firstOf(index)) })),
   ]
   const identity = JSON.stringify([
     name,
@@ -50,6 +56,7 @@ export function makeClusterMap(options: ListedBootstrapOptions, timers?: Timers)
     replicas,
     groups,
     ...(timers === undefined ? [] : [encodeTimers(timers)]),
+    ...(placement ? [placement] : []),
   ])
   const clusterId = createHash('sha256').update(identity).digest('hex').slice(0, 16)
   return {
@@ -60,6 +67,8 @@ export function makeClusterMap(options: ListedBootstrapOptions, timers?: Timers)
     nodes: sorted,
     groups,
     ...(timers === undefined ? {} : { timers: onlyTimers(timers) }),
+    ...(placement && { placement }),
+    ...(placement === 'gathered' && { initialSize: { groups: 1, nodes: replicas } }),
   }
 }
 

@@ -56,6 +56,7 @@ export function encodeClusterMap(map: ClusterMap): Uint8Array {
     moves,
     requests,
     map.restore && [map.restore.backupId, Number(map.restore.isDone)],
+    map.placement && Number(map.placement === 'spread'),
   ]
   return encode(
     withOptionalFields([map.clusterId, map.epoch, map.shards, map.replicas, nodes, groups], optional, unknownFields),
@@ -103,10 +104,11 @@ export function decodeClusterMap(bytes: Uint8Array): ClusterMap {
       [number, number, number, number, number][]?,
       [string, number][]?,
       [string, 0 | 1]?,
+      (0 | 1)?,
       ...unknown[],
     ]
     const [clusterId, epoch, shards, replicas, nodes, groups, protocolVersion, timers, untimed, ...optional] = fields
-    const [initialSize, moved, lastGroup, extraGroups, moves, requests, restore, ...unknownFields] = optional
+    const [initialSize, moved, lastGroup, extraGroups, moves, requests, restore, spread, ...unknownFields] = optional
     if (!/^[0-9a-f]{16}$/.test(clusterId)) throw new InvalidArgumentError('The cluster id is not 16 hexadecimal digits')
     checkInteger('epoch', epoch, 1, Number.MAX_SAFE_INTEGER)
     checkInteger('groups', groups.length, 2, maxGroups + 1)
@@ -144,6 +146,7 @@ export function decodeClusterMap(bytes: Uint8Array): ClusterMap {
       ...untimedField(untimed),
       ...shardFields(initialSize, moved, lastGroup, extraGroups, moves, requests),
       ...(restore ? { restore: { backupId: restore[0], isDone: restore[1] === 1 } } : {}),
+      ...(typeof spread === 'number' ? { placement: spread ? 'spread' : 'gathered' } : {}),
       ...unknownFieldsOf(unknownFields),
     }
     const known = new Set(map.nodes.map(({ id }) => id))
