@@ -251,7 +251,8 @@ export class Administration {
 
   /**
    * Adds a group on the nodes with the fewest replicas, and gives it a share of the shards. A cluster does this
-   * automatically when it scales out.
+   * automatically when it scales out. A group that only makes up for a removed one stays empty while the cluster keeps
+   * all shards in one group.
    *
    * Resolves to the new group's id when the change is committed to the cluster map; the shards move in the background.
    * If the node that should start the group fails to do so, a group with another id replaces it.
@@ -302,7 +303,7 @@ export class Administration {
 
   /**
    * Returns the data groups, each with its desired members and its number of shards, according to this node's copy of
-   * the cluster map. The list includes new groups that have no shards yet.
+   * the cluster map. The list includes groups without shards, such as group 2 of a default cluster of three nodes.
    */
   groups(): readonly { readonly group: number; readonly members: readonly NodeId[]; readonly shards: number }[] {
     const { router } = this.#options
