@@ -31,6 +31,7 @@ const slow = [
   'integration/cluster/bootstrap',
   'integration/cluster/early-calls',
   'integration/cluster/rejoin',
+  'integration/cluster/default-groups',
   'integration/cluster/address-changes',
   'mapreduce/faults',
   'integration/store/corrupt-state',

@@ -13,6 +13,7 @@ import {
   withGroups,
   withLoadBalanced,
   withoutGroup,
+  withPlacement,
   withStrayShardsReassigned,
 } from '../../../src/cluster/balance/rebalance-plan.js'
 import { assignmentsOf, type ClusterMap } from '../../../src/shard/map/cluster-map.js'
@@ -456,5 +457,74 @@ describe('a node that leaves before it has started its group', () => {
       expect(sizes(next!)).to.deep.equal([32, 32, 0])
       expect(sizes(afterNodeLeft(map, next)!)).to.have.members([21, 21, 22])
     }
+  })
+})
+
+describe('the placement without `bootstrap.groups`', () => {
+  const byDefault = (nodes: number, options = {}) => makeClusterMap({ nodes: nodesOf(nodes), ...options })
+  const shrunk = (map: ClusterMap) => map.nodes.slice(3).reduce((next, { id }) => withoutNode(next, id, null)!, map)
+
+  /** Takes the rebalancer's steps until none is left, and passes each map through its encoding. */
+  function rebalanced(start: ClusterMap): ClusterMap {
+    const map = decodeClusterMap(encodeClusterMap(grown(settled(start))))
+    const present = new Set(map.nodes.map(({ id }) => id))
+    const next = withFewerGroups(map) ?? withEvenReplicas(map, present) ?? withPlacement(map)
+    return next === null ? map : rebalanced(next)
+  }
+
+  it('leaves the second group empty while every member holds all data', () => {
+    for (const map of [byDefault(1), byDefault(3), byDefault(5, { replicas: 5 }), joined(byDefault(1), 2)]) {
+      expect(sizes(map)).to.deep.equal([64, 0])
+      expect(rebalanced(map)).to.deep.equal(map)
+    }
+  })
+
+  it('has another list id than two filled groups', () => {
+    expect(byDefault(3).clusterId).not.to.equal(founded(3).clusterId)
+  })
+
+  it('gives each initial member a share, and needs no rebalancing', () => {
+    for (const replicas of [1, 2, 3, 5, 7])
+      for (let count = replicas + 1; count <= 30; count++) {
+        const map = byDefault(count, { replicas })
+        const held = map.nodes.map(({ id }) => map.groups.slice(1).filter(({ members }) => members.includes(id)).length)
+        for (const groups of held) expect(groups, `${count} nodes, ${replicas} replicas`).to.be.within(1, 2)
+        expect(Math.max(...sizes(map)) - Math.min(...sizes(map))).to.be.at.most(1)
+        expect(rebalanced(map)).to.deep.equal(map)
+      }
+    expect(sizes(byDefault(30, { shards: 3 }))).to.deep.equal([1, 1, 1])
+  })
+
+  it('spreads the shards as the cluster grows, and gathers them as it shrinks', () => {
+    const four = rebalanced(joined(byDefault(3), 1))
+    expect(sizes(four)).to.deep.equal([32, 32])
+    expect(sizes(rebalanced(shrunk(four)))).to.deep.equal([64, 0])
+    expect(sizes(rebalanced(withDrained(four, 'n1')!))).to.deep.equal([64, 0])
+    const six = rebalanced(joined(byDefault(1), 5))
+    expect(sizes(six)).to.deep.equal([16, 16, 16, 16])
+    expect(sizes(rebalanced(shrunk(six)))).to.deep.equal([64, 0, 0])
+    expect(sizes(rebalanced(shrunk(byDefault(6))))).to.deep.equal([64, 0, 0, 0])
+  })
+
+  it('leaves a shard where an operator has moved it, and still spreads the others later', () => {
+    const map = rebalanced(withTargets(byDefault(3), [[0, 2]])!)
+    expect(sizes(map)).to.deep.equal([63, 1])
+    expect(sizes(rebalanced(joined(map, 1)))).to.deep.equal([32, 32])
+    expect(sizes(rebalanced(joined(map, 3)))).to.deep.equal([16, 16, 16, 16])
+  })
+
+  it('spreads the shards while an operator has added a group', () => {
+    const map = rebalanced(withOneMore(byDefault(3)))
+    expect(sizes(map)).to.deep.equal([22, 21, 21])
+    expect(sizes(rebalanced(withClosing(map, 3)!))).to.deep.equal([64, 0])
+  })
+
+  it('does not refill an empty group when another group is removed', () => {
+    const map = rebalanced(shrunk(byDefault(6)))
+    for (const group of [1, 4]) expect(sizes(rebalanced(withClosing(map, group)!))).to.deep.equal([64, 0, 0])
+  })
+
+  it('does not apply to a cluster with explicit groups', () => {
+    expect(sizes(rebalanced(shrunk(rebalanced(joined(founded(3), 1)))))).to.deep.equal([32, 32])
   })
 })

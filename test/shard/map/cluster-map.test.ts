@@ -259,6 +259,7 @@ describe('ClusterMap', () => {
       [[2, 3, 1, 4, 1_700_000_000_000]],
       [['a request', 1]],
       ['a backup', 1],
+      0,
     ]
     const map = decodeClusterMap(encode([...plain, 'of all', ['more']]))
     expect(decode(encodeClusterMap(map))).to.deep.equal([...plain, 'of all', ['more']])
@@ -280,7 +281,7 @@ describe('ClusterMap', () => {
         1,
         // Its nodes ask for no more groups than there are.
         null,
-        ...plain.slice(-3),
+        ...plain.slice(-4),
         'of all',
         ['more'],
       ],
