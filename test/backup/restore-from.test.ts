@@ -27,14 +27,14 @@ describe('restoreFrom', () => {
     directory = await mkdtemp(join(tmpdir(), 'quorate-test-'))
     file = await writeBackupFile(join(directory, 'backup'), count)
     const nodes = (await freePorts(3)).map((port, at) => ({ id: `n${at + 1}`, address: `127.0.0.1:${port}` }))
-    cluster = new TestCluster(directory, { nodes })
+    cluster = new TestCluster(directory, { nodes, groups: 2 })
   })
   afterEach(() => cluster.close())
 
   const start = (id: string, restoreFrom?: string, options: Partial<MemberOptions> = {}) =>
     cluster.start(id, { bootstrap: { ...cluster.bootstrap, ...(restoreFrom && { restoreFrom }) }, tuning, ...options })
   const startAlone = (restoreFrom?: string, options: Partial<MemberOptions> = {}) =>
-    cluster.start('n1', { bootstrap: { ...(restoreFrom && { restoreFrom }) }, tuning, ...options })
+    cluster.start('n1', { bootstrap: { groups: 2, ...(restoreFrom && { restoreFrom }) }, tuning, ...options })
   const countKeys = ({ kv }: Pick<Node, 'kv'>) => kv.count({ prefix: 'key/' })
 
   for (const thread of threadModes)
@@ -63,6 +63,15 @@ describe('restoreFrom', () => {
       expect(await countKeys(restarted[2]!)).to.equal(count)
       await Promise.all(restarted.map((node) => node.ready()))
     })
+
+  it('fills a cluster with the default groups, whose empty group accepts a shard afterwards', async () => {
+    cluster = new TestCluster(directory, { nodes: cluster.members })
+    const nodes = await Promise.all([start('n1', file), start('n2'), start('n3')])
+    await Promise.all(nodes.map((node) => node.ready()))
+    expect(nodes[1].cluster.groups().map(({ shards }) => shards)).to.deep.equal([64, 0])
+    await nodes[1].cluster.moveShard(0, 2)
+    expect(await countKeys(nodes[2])).to.equal(count)
+  })
 
   it('serves no calls while the file is unavailable, and accepts only that backup', async () => {
     const copy = join(directory, 'copy')

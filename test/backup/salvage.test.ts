@@ -286,7 +286,7 @@ describe('salvageLocal', () => {
         location: join(directory, 'node'),
         id: 'a',
         transport,
-        bootstrap: { nodes: [{ id: 'a', address: 'a' }] },
+        bootstrap: { nodes: [{ id: 'a', address: 'a' }], groups: 2 },
       })
       try {
         await node.cluster.restore(Readable.from([backup]))

@@ -36,7 +36,7 @@ describe('signals with many listeners', () => {
               id,
               location: `${directory}/${id}`,
               transport: network.transport(address),
-              bootstrap: { nodes },
+              bootstrap: { nodes, groups: 2 },
             }),
           ),
         )

@@ -32,7 +32,10 @@ export class TestCluster {
     this.network = network
   }
 
-  /** Allocates a directory and addresses, and starts the nodes. `close` stops them and removes the directory. */
+  /**
+   * Allocates a directory and addresses, and starts the nodes. `close` stops them and removes the directory. The shards
+   * are spread over two groups, so that calls span groups; `groups: undefined` selects the default of `openNode`.
+   */
   static async open(
     size: number,
     options: {
@@ -47,7 +50,7 @@ export class TestCluster {
     const directory = await mkdtemp(join(tmpdir(), 'quorate-test-'))
     const ports = await freePorts(size)
     const nodes = ports.map((port, at) => ({ id: `n${at + 1}`, address: `127.0.0.1:${port}` }))
-    const cluster = new TestCluster(directory, { nodes, ...options.bootstrap }, options.network ?? null)
+    const cluster = new TestCluster(directory, { nodes, groups: 2, ...options.bootstrap }, options.network ?? null)
     if (options.record) cluster.history = new History()
     try {
       const own = (address: string) => options.transport && { transport: options.transport(address) }

@@ -60,10 +60,10 @@ export class Site {
     return node
   }
 
-  /** Bootstraps a cluster with these nodes as its initial members. */
+  /** Bootstraps a cluster with these nodes as its initial members, and with shards in two groups. */
   async bootstrap(...ids: string[]): Promise<Node[]> {
     await this.assignAddresses(...ids)
-    const bootstrap = { nodes: this.list(...ids) }
+    const bootstrap = { nodes: this.list(...ids), groups: 2 }
     return Promise.all(ids.map((id) => this.open(id, { bootstrap })))
   }
 

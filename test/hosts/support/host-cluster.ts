@@ -47,7 +47,7 @@ export class HostCluster {
     const argument: HostNodeOptions = {
       host,
       directory: this.#workspace.directory,
-      bootstrap: { nodes: nodesOn(this.#network, members) },
+      bootstrap: { nodes: nodesOn(this.#network, members), groups: 2 },
       requestTimeoutMs: neverMs,
       attemptTimeoutMs,
       // The others wait this long for the lock of a host that is cut off.

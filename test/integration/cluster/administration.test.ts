@@ -46,7 +46,7 @@ async function withNodes(count: number, run: (site: Site) => Promise<void>): Pro
       },
     }
     const founders = ids.slice(0, count)
-    const bootstrap = { nodes: founders.map((id) => ({ id, address: addresses.get(id)! })) }
+    const bootstrap = { nodes: founders.map((id) => ({ id, address: addresses.get(id)! })), groups: 2 }
     try {
       await Promise.all(founders.map((id) => site.open(id, { bootstrap })))
       await until(() => ledGroups([...nodes.values()]).size === 3)

@@ -216,7 +216,7 @@ describe('the list of initial members', () => {
     withSite(async (site) => {
       await site.assignAddresses(...ids)
       const options = { nodes: site.list(...ids) }
-      const map = makeClusterMap(options)
+      const map = makeClusterMap({ ...options, groups: 2 })
       const { clusterId } = map
       for (const [at, id] of ids.entries()) {
         const directory = await DataDirectory.open(site.location(id), undefined, 1 << 20)

@@ -82,7 +82,13 @@ describe('cluster.check', () => {
       const start = (build: Build, at: number, options = {}) => {
         const { id, address } = nodes[at]!
         const transport = build.tcp({ listen: address })
-        return build.openNode({ id, location: join(directory, id), transport, bootstrap: { nodes }, ...options })
+        return build.openNode({
+          id,
+          location: join(directory, id),
+          transport,
+          bootstrap: { nodes, groups: 2 },
+          ...options,
+        })
       }
       const often = { checkIntervalMs: 1000 }
       await using node = await start(currentBuild, 0, often)

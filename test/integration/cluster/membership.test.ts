@@ -55,7 +55,7 @@ class Site {
   async founders(...ids: string[]): Promise<Partial<MemberOptions>> {
     const ports = await freePorts(ids.length)
     for (const [at, id] of ids.entries()) if (!this.addresses.has(id)) this.addresses.set(id, `127.0.0.1:${ports[at]}`)
-    return { bootstrap: { nodes: ids.map((id) => ({ id, address: this.addresses.get(id)! })) } }
+    return { bootstrap: { nodes: ids.map((id) => ({ id, address: this.addresses.get(id)! })), groups: 2 } }
   }
 
   /** The node's disk is lost. */

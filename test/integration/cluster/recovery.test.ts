@@ -26,7 +26,7 @@ describe('recovery from a lost quorum', () => {
       const ids = ['a', 'b', 'c']
       const ports = await freePorts(3)
       const address = (id: string) => `127.0.0.1:${ports[ids.indexOf(id)]}`
-      const bootstrap = { nodes: ids.map((id) => ({ id, address: address(id) })) }
+      const bootstrap = { nodes: ids.map((id) => ({ id, address: address(id) })), groups: 2 }
       const nodes = new Map<string, Node>()
       const open = async (id: string, options: Partial<MemberOptions> = {}) => {
         const node = await openNode({
@@ -114,7 +114,7 @@ describe('recovery from a lost quorum', () => {
       const ids = ['a', 'b']
       const ports = await freePorts(2)
       const list = ids.map((id, at) => ({ id, address: `127.0.0.1:${ports[at]}` }))
-      const bootstrap = { nodes: list, replicas: 1 }
+      const bootstrap = { nodes: list, groups: 2, replicas: 1 }
       const nodes = await Promise.all(
         list.map(({ id, address }) =>
           openNode({ id, location: join(directory, id), transport: tcp({ listen: address }), bootstrap }),

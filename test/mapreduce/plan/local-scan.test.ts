@@ -68,7 +68,7 @@ describe('the scans of map tasks', () => {
     withTempDirectory(async (directory) => {
       const network = new MemoryNetwork({ seed: newSeed() })
       const ids = ['a', 'b', 'c']
-      const bootstrap = { nodes: ids.map((id) => ({ id, address: id })) }
+      const bootstrap = { nodes: ids.map((id) => ({ id, address: id })), groups: 2 }
       const nodes = await Promise.all(
         ids.map((id) =>
           openNode({

@@ -1,5 +1,5 @@
 /**
- * SilentCluster runs whole nodes with default options in simulated time, on a network that never reports a lost peer.
+ * SilentCluster runs whole nodes with default timers in simulated time, on a network that never reports a lost peer.
  * Three members hold all groups, one of them leads them all, and the member `drained` holds none.
  */
 import { pollUntil } from '../../../src/base/retry.js'
@@ -45,7 +45,7 @@ export class SilentCluster {
   }
 
   async #start(): Promise<void> {
-    const bootstrap = { nodes: voters.map((id) => ({ id, address: id })) }
+    const bootstrap = { nodes: voters.map((id) => ({ id, address: id })), groups: 2 }
     await Promise.all(voters.map((id) => this.openMember(id, { bootstrap })))
     const drained = await this.openMember('drained', { seeds: voters })
     await drained.ready()
