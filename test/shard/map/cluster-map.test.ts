@@ -259,7 +259,7 @@ describe('ClusterMap', () => {
       [[2, 3, 1, 4, 1_700_000_000_000]],
       [['a request', 1]],
       ['a backup', 1],
-      0,
+      null,
     ]
     const map = decodeClusterMap(encode([...plain, 'of all', ['more']]))
     expect(decode(encodeClusterMap(map))).to.deep.equal([...plain, 'of all', ['more']])
