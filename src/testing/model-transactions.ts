@@ -33,7 +33,7 @@ export function modelCoordinator(options: ModelTransactionOptions, remaining: Re
   // If no time passes during an attempt, none is needed for the next. A clock that stands still then blocks nothing.
   let backoffMs = 0
   return {
-    ready: null,
+    start: () => null,
     read: (key) => call('read', remaining(), () => ({ entry: store.read(key), ...now() })),
     scan: (range, onPage) => {
       onPage(now())

@@ -66,8 +66,8 @@ export interface AttemptReads {
 
 /** The store's side of one `transaction` call, across all its attempts. */
 export interface Coordinator extends AttemptReads {
-  /** Resolves when the store can run transactions. It is null if the store can do so now. */
-  readonly ready: Promise<void> | null
+  /** Resolves when the function can run for the first time. Returns null if it can do so now. */
+  start(): Promise<void> | null
   /** Whether the attempt reads what other calls are about to commit. It must then commit too, even without writes. */
   readonly isSharing?: boolean
   /** `runMs` is how long the function took. */

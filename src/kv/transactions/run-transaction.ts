@@ -60,7 +60,8 @@ export async function runTransaction<Result>(
   let pinned = null as SnapshotReads | null
   let snapshots = 0
   try {
-    if (coordinator.ready !== null) await coordinator.ready
+    const started = coordinator.start()
+    if (started !== null) await started
     for (;;) {
       remaining()
       const startMs = runtime.nowMs()

@@ -56,10 +56,9 @@ export interface CoordinatorContext extends ClientContext, CommitQueuesOptions {
 }
 
 export class ClusterCoordinator implements Coordinator {
-  readonly ready: Promise<void> | null
   readonly #context: CoordinatorContext
   readonly #remaining: Remaining
-  readonly #mustShare: boolean
+  readonly #sharedKey: string | undefined
   readonly #window: WindowCall
   #contender: Contender | null = null
   #queued: QueuedCall | null = null
@@ -73,19 +72,18 @@ export class ClusterCoordinator implements Coordinator {
   constructor(context: CoordinatorContext, remaining: Remaining, { timeoutMs, readOnly, sharedKey }: CallOptions) {
     this.#context = context
     this.#remaining = remaining
-    this.#mustShare = sharedKey !== undefined
+    this.#sharedKey = sharedKey
     this.#roundsLeft = readOnly ? 0 : maxRounds
     this.#window = context.window.begin(timeoutMs, (admitted) =>
       context.awaitWithin(admitted, remaining, 'the earlier transactions of this process had finished'),
     )
-    this.ready = this.#start(sharedKey)
   }
 
-  #start(sharedKey: string | undefined): Promise<void> | null {
+  start(): Promise<void> | null {
     if (!hasProtocolVersion(this.#context, transactionProtocolVersion))
       return awaitProtocolVersion(this.#context, transactionProtocolVersion, 'Transactions', this.#remaining)
-    if (sharedKey === undefined) return null
-    const key = { name: sharedKey, revision: 0, value: null, expiry: undefined }
+    if (this.#sharedKey === undefined) return null
+    const key = { name: this.#sharedKey, revision: 0, value: null, expiry: undefined }
     return this.#join({ reads: [key], writes: [key], ranges: [] }, 0)
   }
 
@@ -168,7 +166,7 @@ export class ClusterCoordinator implements Coordinator {
     const hasQueue = this.#hasSentCommit || this.#contendedKey(footprint) !== undefined
     if (hasQueue && this.#mayShare(footprint, runMs)) return this.#join(footprint, runMs)
     this.#queued?.end()
-    if (this.#mustShare) throw notShared
+    if (this.#sharedKey !== undefined) throw notShared
     this.#roundsLeft = 0
     this.#contender ??= new Contender(this.#context)
     return this.#contender.awaitTurn(footprint, attemptMs, this.#remaining)
