@@ -123,7 +123,8 @@ describe('contending calls of one process', () => {
       const startMs = runtime.nowMs()
       const before = many(10, () => kv.transaction(addOne))
       const hanging = kv.transaction(async (tx) => (await addOne(tx)) && gate().opened, { timeoutMs: 3000 })
-      await Promise.all([before, many(10, () => kv.transaction(addOne))])
+      // The extra `await` keeps these calls behind the hanging one.
+      await Promise.all([before, many(10, () => kv.transaction(async (tx) => await addOne(tx)))])
       expect(runtime.nowMs() - startMs).to.be.below(300)
       expect((await failureOf(hanging)).code).to.equal('CONFLICT')
       expect(numberOf(await kv.get('hot'))).to.equal(20)
