@@ -19,7 +19,7 @@ const maxSize = 1024
 const maxWaitingCalls = 100_000
 const probeIntervalMs = 100
 /** The window shrinks while calls spend more than this part of their timeout on the store. */
-const slowPart = 1 / 8
+const slowPart = 1 / 5
 /** A call is stuck if it has waited this many times as long as another call took. */
 const stuckFactor = 4
 
@@ -41,6 +41,8 @@ interface Call {
   requests: number
   busySinceMs: number
   storeMs: number
+  /** The size of the window when the call sent its first request. */
+  size: number
   isStuck: boolean
   hasFailed: boolean
 }
@@ -86,6 +88,7 @@ export class CallWindow {
       requests: 0,
       busySinceMs: 0,
       storeMs: 0,
+      size: 0,
       isStuck: false,
       hasFailed: false,
     }
@@ -147,6 +150,7 @@ export class CallWindow {
   }
 
   #occupy(call: Call): void {
+    call.size ||= this.#size
     call.busySinceMs = this.#runtime.nowMs()
     this.#busy.add(call)
   }
@@ -171,7 +175,9 @@ export class CallWindow {
       }
     }
     if (this.#waitingCalls > 0 && storeMs > 0 && !call.isStuck) {
-      const isSlow = call.hasFailed || storeMs > Math.max(slowPart * timeoutMs, 2 * this.#unloadedMs)
+      // The call reports on an earlier size. Taken as it is, its time would make the window overshoot and oscillate.
+      const expectedMs = (storeMs * this.#size) / call.size
+      const isSlow = call.hasFailed || expectedMs > Math.max(slowPart * timeoutMs, 2 * this.#unloadedMs)
       this.#size = isSlow ? Math.max(this.#size - 0.5, minSize) : Math.min(this.#size + 0.5, maxSize)
     }
     this.#admit()

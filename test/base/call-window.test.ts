@@ -38,6 +38,22 @@ describe('CallWindow', () => {
     expect(await longest(3000, () => call(300, { timeoutMs: 1000 }))).to.be.below(6000)
   })
 
+  it('settles at one size while the store serves at a steady rate', async () => {
+    const pending: number[] = []
+    let freeMs = runtime.nowMs()
+    await longest(6000, async () => {
+      const own = window.begin(10_000, (admitted) => admitted)
+      await own.send(() => {
+        freeMs = Math.max(freeMs, runtime.nowMs()) + 5
+        pending.push((freeMs - runtime.nowMs()) / 5)
+        return runtime.sleep(freeMs - runtime.nowMs())
+      })
+      own.end()
+      return 0
+    })
+    for (const calls of pending.slice(2000)) expect(calls).to.be.within(380, 420)
+  })
+
   it('admits the calls with one key in their order', async () => {
     const order: number[] = []
     await longest(300, (at) =>
