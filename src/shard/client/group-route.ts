@@ -29,8 +29,10 @@ const avoidLostMs = 150
 /** How long a node that does not host the group is avoided. It may be about to receive a replica. */
 const avoidNonHostMs = 500
 
-/** The bounds of `maxBytesInFlight`. */
-const minWindowBytes = 128 * 1024
+/** Held writes are revisited this often, so that those that have expired are freed. */
+const maxHoldMs = 250
+/** The bounds of `maxBytesInFlight`. The smallest window has room for two requests. */
+const minWindowBytes = 256 * 1024
 const maxWindowBytes = 4 * 1024 * 1024
 
 export interface GroupRouteOptions {
@@ -43,6 +45,7 @@ export interface GroupRouteOptions {
   /** Whether a node answers no probes (links.ts). */
   readonly isSilent: (node: NodeId) => boolean
   readonly runtime: Runtime
+  readonly attemptTimeoutMs: number
   /** Called when the leader is unreachable at its address or missing from the map, so that a newer map may exist. */
   readonly onLeaderMissing: () => void
   /** Called when a backoff ends and the queued operations can be sent. */
@@ -84,6 +87,10 @@ export class GroupRoute {
   #hops = 0
   #cancelBackoff: Cancel | null = null
   #writes: WriteOperation[] = []
+  /** The writes that did not fit into the window. They stay aside while `bytesInFlight` is at least `#heldAtBytes`. */
+  #held: WriteOperation[] = []
+  #heldAtBytes = 0
+  #heldUntilMs = 0
   #reads: ReadOperation[] = []
   #singles: SingleOperation[] = []
 
@@ -112,10 +119,30 @@ export class GroupRoute {
 
   /** Whether any operations are queued. */
   get hasQueued(): boolean {
-    return this.#writes.length > 0 || this.#reads.length > 0 || this.#singles.length > 0
+    return this.isFull || this.#writes.length > 0 || this.#reads.length > 0 || this.#singles.length > 0
+  }
+
+  /** Whether writes are waiting for room in the window. */
+  get isFull(): boolean {
+    return this.#held.length > 0
+  }
+
+  /** Queues writes until a request has ended. Going through them at every flush would saturate an overloaded client. */
+  hold(writes: readonly WriteOperation[]): void {
+    if (!this.isFull) this.#heldUntilMs = this.#options.runtime.nowMs() + maxHoldMs
+    this.#held.push(...writes)
+    this.#heldAtBytes = this.bytesInFlight
+  }
+
+  /** Includes the held writes in the next `take`. */
+  releaseHeld(): void {
+    this.#writes = this.#held.concat(this.#writes)
+    this.#held = []
   }
 
   take(): { writes: WriteOperation[]; reads: ReadOperation[]; singles: SingleOperation[] } {
+    if (this.isFull && (this.bytesInFlight < this.#heldAtBytes || this.#options.runtime.nowMs() >= this.#heldUntilMs))
+      this.releaseHeld()
     const taken = { writes: this.#writes, reads: this.#reads, singles: this.#singles }
     this.#writes = []
     this.#reads = []
@@ -200,13 +227,13 @@ export class GroupRoute {
 
   /**
    * Adapts to the reply to a write that was sent as the last of `bytes`. No more should be in flight than the group
-   * serves in a quarter of a timeout, because a write that times out there has used capacity all the same.
+   * serves well before a deadline or a retry, because a request that times out there has used capacity all the same.
    */
   recordWrite({ startedMs, deadlineMs }: Operation, bytes: number, elapsedMs: number): void {
-    const targetMs = (deadlineMs - startedMs) / 4
+    const targetMs = Math.min((deadlineMs - startedMs) / 4, this.#options.attemptTimeoutMs / 2)
     const minBytes = elapsedMs > targetMs ? minWindowBytes : this.maxBytesInFlight
     this.maxBytesInFlight = Math.min(Math.max((bytes * targetMs) / (elapsedMs + 1), minBytes), maxWindowBytes)
-    this.writeMs = 2 * Math.min(elapsedMs, targetMs)
+    this.writeMs = Math.max(4 * elapsedMs, 0.875 * this.writeMs)
   }
 
   /** Forgets what the timeouts have suggested about the latency, because an outage has explained them. */

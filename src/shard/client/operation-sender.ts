@@ -113,6 +113,7 @@ export class OperationSender {
     })
     options.router.onMove(() => {
       this.#pending.reassign((shard) => options.router.groupOf(shard))
+      for (const route of this.#routes.values()) route.releaseHeld()
       this.#scheduleFlush()
     })
     channel.onReply((requestId, status, body) => {
@@ -133,14 +134,15 @@ export class OperationSender {
   #route(group: number): GroupRoute {
     const existing = this.#routes.get(group)
     if (existing !== undefined) return existing
-    const { runtime, router } = this.#options
+    const { runtime, router, attemptTimeoutMs } = this.#options
     const members = () => router.membersOf(group)
     const nodes = () => router.map.nodes.map(({ id }) => id)
     const isKnown = (node: NodeId) => router.addressOf(node) !== undefined
     const isSilent = (node: NodeId) => this.failover.isSilent(node)
     const onLeaderMissing = () => this.#options.onMapStale?.()
     const onReady = () => this.#scheduleFlush()
-    const route = new GroupRoute({ group, members, nodes, isKnown, isSilent, runtime, onLeaderMissing, onReady })
+    const callbacks = { members, nodes, isKnown, isSilent, onLeaderMissing, onReady }
+    const route = new GroupRoute({ group, runtime, attemptTimeoutMs, ...callbacks })
     this.#routes.set(group, route)
     return route
   }
@@ -185,6 +187,7 @@ export class OperationSender {
   }
 
   #flushRoute(route: GroupRoute): void {
+    const wasFull = route.isFull
     const taken = route.take()
     this.#redirect(route, taken)
     const { writes, reads, singles } = taken
@@ -204,14 +207,13 @@ export class OperationSender {
     const leases = writes.some(isLeaseWrite) ? writes.filter(isLeaseWrite) : []
     for (const { operations, bytes } of splitIntoRequests(leases))
       this.#sendRequest(route, RequestKind.write, operations, bytes)
-    let full = false
     const others = leases.length === 0 ? writes : writes.filter((write) => !isLeaseWrite(write))
+    if (wasFull && others.length > 0) this.#pending.shed(others, nowMs, route.writeMs)
     for (const { operations, bytes } of separateWaiting(others, movingShards).flatMap(splitIntoRequests)) {
-      full ||= route.bytesInFlight > 0 && route.bytesInFlight + bytes > route.maxBytesInFlight
-      if (full) for (const operation of operations) route.add(operation)
+      const fits = route.bytesInFlight === 0 || route.bytesInFlight + bytes <= route.maxBytesInFlight
+      if (route.isFull || !fits) route.hold(operations as readonly WriteOperation[])
       else this.#sendRequest(route, RequestKind.write, operations, bytes)
     }
-    if (full) this.#pending.shed(others, nowMs, route.writeMs)
     for (const consistency of consistencies) {
       const matching = reads.filter((read) => read.consistency === consistency)
       for (const { operations } of separateWaiting(matching, movingShards).flatMap(splitIntoRequests))
