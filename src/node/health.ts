@@ -158,7 +158,8 @@ export class NodeHealth implements Health {
 
   #leaderless(): Pick<NodeFacts, 'leaderless' | 'isLeaderless'> {
     const { leaderless } = this.#remoteGroups
-    const isLeaderless = leaderless.length === this.#options.router.dataGroups.length
+    const { router } = this.#options
+    const isLeaderless = router.dataGroups.every((id) => leaderless.includes(id) || router.shardsOf(id).length === 0)
     return { leaderless, ...(isLeaderless && { isLeaderless }) }
   }
 

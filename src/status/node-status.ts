@@ -110,7 +110,7 @@ export interface NodeStatus {
   readonly brokenLinks?: readonly BrokenLink[]
   /** How many requests this node has forwarded and dropped as a relay since it was opened. Absent for a client. */
   readonly relayRequests?: { readonly forwarded: number; readonly dropped: number }
-  /** Present while all data groups are `leaderless`. */
+  /** Present while all data groups that have shards are `leaderless`. */
   readonly isLeaderless?: true
   /** The timers in effect. They are the cluster's, whatever this node's options say. Absent for a client. */
   readonly timers?: Timers

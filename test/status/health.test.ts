@@ -237,6 +237,20 @@ describe('health: replicas that do not respond', () => {
     })
   })
 
+  it('make a client unready if only a group without shards has a leader', () => {
+    const options = { network: new MemoryNetwork(), bootstrap: { groups: 2, shards: 2, replicas: 1 } }
+    return withReadyCluster(2, options, async (cluster, first) => {
+      const { group } = first.cluster.groups().find(({ members }) => members.includes('n2'))!
+      for (const shard of [0, 1]) await first.cluster.moveShard(shard, group)
+      await using client = await cluster.openClient()
+      await until(() => client.cluster.groups().some(({ shards }) => shards === 0))
+      await client.ready()
+      await cluster.stop('n2')
+      await until(() => client.status().isLeaderless === true)
+      expect(client.status().leaderless).to.deep.equal([group])
+    })
+  })
+
   it('are a problem while a node that lost its disk responds, but has not replaced them yet', () =>
     withReadyCluster(3, { network: new MemoryNetwork() }, async (cluster, first) => {
       await untilProblems(first)
