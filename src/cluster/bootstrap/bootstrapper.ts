@@ -132,8 +132,12 @@ export class Bootstrapper {
     if (this.#pending === null) return false
     const { map } = this.#options.router
     if (map.restore !== undefined) return restoreListId(listId, map.restore.backupId) === this.#pending.listId
-    if (backupId === undefined || restoreListId(this.#pending.listId, backupId) !== listId) return false
-    this.#pending.protocol.switchList({ listId, map: encodeClusterMap(withRestore(map, backupId)) })
+    if (backupId === undefined) return false
+    const lists = [{ listId: this.#pending.listId, map: encodeClusterMap(map) }, this.#earlierList()]
+    const list = lists.find((each) => each !== undefined && restoreListId(each.listId, backupId) === listId)
+    if (list === undefined) return false
+    const restoring = withRestore(decodeClusterMap(list.map), backupId)
+    this.#pending.protocol.switchList({ listId, map: encodeClusterMap(restoring) })
     return true
   }
 

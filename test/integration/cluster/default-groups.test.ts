@@ -1,4 +1,5 @@
 /** Tests where a cluster without `bootstrap.groups` keeps its shards, with real nodes of this and earlier releases. */
+import { createWriteStream } from 'node:fs'
 import { expect } from 'chai'
 import type { MemberOptions, Node } from '../../../src/index.js'
 import { until } from '../../support/conditions.js'
@@ -116,6 +117,21 @@ describe('a cluster with the default groups', () => {
             await expectKeys(node)
           }
         }))
+
+      // a44f664 has no `restoreFrom`.
+      for (const holder of commit === '170a57d' ? ['old', 'new'] : [])
+        it(`bootstraps from a backup that only the ${holder} release has`, () =>
+          withSite(async (site) => {
+            const restoreFrom = site.location('backup')
+            await (await start(site, [old, old, old])).cluster.backup(createWriteStream(restoreFrom))
+            for (const id of ids) await site.wipe(id)
+            const opening = ids.map((id) =>
+              open(site, id === 'b' ? old : currentBuild, id, {
+                bootstrap: { nodes: site.list(...ids), ...(id === (holder === 'old' ? 'b' : 'a') && { restoreFrom }) },
+              }),
+            )
+            for (const node of await Promise.all(opening)) await expectKeys(node)
+          }))
 
       it('keeps its placement in an upgrade, and readmits a wiped and a removed member with unchanged options', () =>
         withSite(async (site) => {
