@@ -117,7 +117,7 @@ export async function ensureHoldsAllGroups(
 ): Promise<void> {
   const { cluster, random } = context
   if (cluster.spares.includes(machine)) await join(context, machine)
-  const holdsAll = async () => (await machine.status()).groups.length === cluster.groups + 1
+  const holdsAll = async () => (await machine.status()).groups.length === (cluster.groups ?? 2) + 1
   await cluster.waitUntilHealthy()
   while (cluster.nodes.length > minNodes && !(await holdsAll())) {
     await leave(context, random.pick(cluster.nodes.filter((node) => node !== machine)))

@@ -37,7 +37,7 @@ export interface ProcessClusterOptions {
   readonly size: number
   /** The number of machines. Those without an initial member are spares. Default: `size`. */
   readonly machines?: number
-  readonly groups: number
+  readonly groups: number | undefined
   /** Replicas per group. Default: `size`, so that a fault of any node affects every group. */
   readonly replicas?: number
   readonly seed: number
@@ -75,7 +75,7 @@ export class ProcessCluster {
   /** The machine that uses `smallDisk`. `withSyncFaults` is the one that uses `syncFaults`. */
   readonly onSmallDisk: NodeProcess
   readonly withSyncFaults: NodeProcess
-  readonly groups: number
+  readonly groups: number | undefined
   readonly replicas: number
   readonly #reaper: Reaper
   readonly #clients: Node[] = []
@@ -309,7 +309,7 @@ export class ProcessCluster {
     const all = statuses.flatMap(({ id, groups }) => groups.map((status) => ({ ...status, id })))
     const groups = new Set(all.map(({ group }) => group))
     // The number of data groups changes with the number of nodes, and excludes the meta group.
-    const present = this.#clients[0]?.cluster.groups().length ?? this.groups
+    const present = this.#clients[0]?.cluster.groups().length ?? this.groups ?? 2
     if (groups.size !== present + 1) return `there are ${groups.size} groups, and should be ${present + 1}`
     for (const group of groups) {
       const replicas = all.filter((status) => status.group === group)

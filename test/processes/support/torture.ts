@@ -135,7 +135,8 @@ export async function runTorture(options: TortureOptions): Promise<TortureSummar
       },
       // With fewer replicas than nodes, some nodes hold nothing until others leave.
       ...(hasChurn ? { machines: maxNodes, replicas: random.pick([minNodes, maxNodes]) } : {}),
-      groups: random.integer(2, 4),
+      // By default, shards are gathered and spread as nodes and groups come and go.
+      groups: random.pick([undefined, 3, 4]),
       seed: seed + epoch,
       proxied: needs('links'),
       shortLogs: random.chance(0.5),
