@@ -19,7 +19,7 @@ const maxSize = 1024
 const maxWaitingCalls = 100_000
 const probeIntervalMs = 100
 /** The window shrinks while calls spend more than this part of their timeout on the store. */
-const slowPart = 1 / 5
+const slowPart = 1 / 8
 /** A call is stuck if it has waited this many times as long as another call took. */
 const stuckFactor = 4
 

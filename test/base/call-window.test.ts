@@ -51,7 +51,7 @@ describe('CallWindow', () => {
       own.end()
       return 0
     })
-    for (const calls of pending.slice(2000)) expect(calls).to.be.within(380, 420)
+    for (const calls of pending.slice(2000)) expect(calls).to.be.within(235, 265)
   })
 
   it('admits the calls with one key in their order', async () => {
