@@ -49,18 +49,24 @@ interface StoredEntry extends ColdEntry {
 
 const stateOf = ({ options }: NodeProcess): string => join(options.location, 'state')
 
+const copiesOf = ({ valueMarker }: ColdEntry, tables: readonly Table[]) =>
+  tables.flatMap((table) => occurrencesOf(table, valueMarker).map((value) => ({ table, value })))
+
 /** Damages the table of a random cold key. `change` returns a description. */
 function inTable(change: (entry: StoredEntry, context: FaultContext) => Promise<string | null>): Inflict {
   return async (context, victim) => {
     const tables = await readTables(stateOf(victim))
-    for (const entry of context.random.shuffle(context.coldKeys.entries)) {
-      const found = tables.flatMap((table) =>
-        occurrencesOf(table, entry.valueMarker).map((value) => ({ table, value })),
-      )
-      // Of two copies, one was left behind by a move or a snapshot.
-      const description = found.length === 1 ? await change({ ...entry, ...found[0]! }, context) : null
-      if (description === null) continue
-      return { description, isLive: async () => (await liveTables(stateOf(victim))).includes(found[0]!.table.path) }
+    // One of two copies may have been left behind by a move or a snapshot, so single copies are preferred. If every key
+    // has two, all shards are recording their history, which precedes the values in a table.
+    const entries = context.random
+      .shuffle(context.coldKeys.entries)
+      .map((entry) => ({ entry, copies: copiesOf(entry, tables) }))
+      .sort((one, other) => one.copies.length - other.copies.length)
+    for (const { entry, copies } of entries) {
+      const copy = copies.at(-1)
+      const description = copy && (await change({ ...entry, ...copy }, context))
+      if (description == null) continue
+      return { description, isLive: async () => (await liveTables(stateOf(victim))).includes(copy!.table.path) }
     }
     throw new Error(`No table of ${victim.id} holds a cold key`)
   }
@@ -160,7 +166,7 @@ function damageFault(hazards: string, inflict: Inflict, { isCompacted = false, i
     needs: 'cold-keys',
     async run(context) {
       const { cluster, random, operator, checks, coldKeys } = context
-      const holders = new Set(operator.cluster.groups().flatMap(({ members }) => members))
+      const holders = new Set(operator.cluster.groups().flatMap(({ members, shards }) => (shards > 0 ? members : [])))
       const victim = random.pick(cluster.nodes.filter(({ id }) => holders.has(id)))
       const isRunning = isKilled || (!isCompacted && random.chance(0.5))
       // Closing flushes the state, and the restart empties the caches.
