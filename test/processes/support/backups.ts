@@ -140,7 +140,7 @@ export class Backups {
     const reads = await readRestored(kv, load.keys)
     const transactional = await load.transactions.readCopy(kv, startMs, endMs)
     const count = ledger.size + transactional + reads.filter(({ version }) => version !== 0).length
-    const found = (await kv.count()) - (await kv.count({ prefix: 'expiring/' }))
+    const found = (await kv.count({ lt: 'expiring/' })) + (await kv.count({ gte: 'expiring0' }))
     if (found !== count) throw new Error(`A backup has ${found} keys, but clients wrote ${count}`)
     this.contents.push({ reads, startMs, endMs })
   }
