@@ -42,7 +42,7 @@ interface Call {
   busySinceMs: number
   storeMs: number
   /** The size of the window when the call sent its first request. */
-  size: number
+  windowSize: number
   isStuck: boolean
   hasFailed: boolean
 }
@@ -88,7 +88,7 @@ export class CallWindow {
       requests: 0,
       busySinceMs: 0,
       storeMs: 0,
-      size: 0,
+      windowSize: 0,
       isStuck: false,
       hasFailed: false,
     }
@@ -150,7 +150,7 @@ export class CallWindow {
   }
 
   #occupy(call: Call): void {
-    call.size ||= this.#size
+    call.windowSize ||= this.#size
     call.busySinceMs = this.#runtime.nowMs()
     this.#busy.add(call)
   }
@@ -175,8 +175,8 @@ export class CallWindow {
       }
     }
     if (this.#waitingCalls > 0 && storeMs > 0 && !call.isStuck) {
-      // The call reports on an earlier size. Taken as it is, its time would make the window overshoot and oscillate.
-      const expectedMs = (storeMs * this.#size) / call.size
+      // The time was measured with an earlier window. Without scaling, the size would overshoot and oscillate.
+      const expectedMs = (storeMs * this.#size) / call.windowSize
       const isSlow = call.hasFailed || expectedMs > Math.max(slowPart * timeoutMs, 2 * this.#unloadedMs)
       this.#size = isSlow ? Math.max(this.#size - 0.5, minSize) : Math.min(this.#size + 0.5, maxSize)
     }
