@@ -1,8 +1,11 @@
 /** Contending calls of one process, and transactions with ranges, with whole nodes in simulated time. */
+
 import { AsyncLocalStorage } from 'node:async_hooks'
 import { expect } from 'chai'
+import { Seams } from '../../../sim/nodes/seams.js'
 import type { KeyValue, Store, Transaction } from '../../../src/index.js'
 import { shardOf } from '../../../src/kv/sharding.js'
+import { TransactionRequests } from '../../../src/shard/client/transactions/requests.js'
 import { type SimulatedCluster, withSimulatedCluster } from '../../cluster/check/support.js'
 import { failureOf, gate, text } from './support.js'
 
@@ -41,6 +44,9 @@ function withClient(run: (scene: Scene) => Promise<void>, groups = 1) {
 }
 
 describe('contending calls of one process', () => {
+  const seams = new Seams()
+  afterEach(() => seams.remove())
+
   it('share log writes, and each has its own result, version, revision and watch event', () =>
     withClient(async ({ cluster, kv, takeEntries }) => {
       const events: object[] = []
@@ -61,6 +67,56 @@ describe('contending calls of one process', () => {
       await watching
       expect([...read.map((entry) => numberOf(entry) + 1), ...written.map(numberOf)]).to.have.members(upTo(60))
       for (const entry of [...read, ...written]) if (entry) expect(entry).to.include(events[numberOf(entry) - 1])
+    }))
+
+  it('need one read for each round when they run in loops', () =>
+    withClient(async ({ kv }) => {
+      let reads = 0
+      seams.replace(TransactionRequests, 'read', (read) => {
+        return function (key, options) {
+          reads++
+          return read.call(this, key, options)
+        }
+      })
+      const loop = async (rounds: number) => {
+        for (const _ of upTo(rounds)) await many(10, () => kv.transaction(addOne))
+      }
+      await loop(12)
+      reads = 0
+      await loop(5)
+      expect(reads).to.equal(5)
+    }))
+
+  it('outlive the call whose read they share', () =>
+    withClient(async ({ kv }) => {
+      await many(10, () => kv.transaction(addOne))
+      const abort = new AbortController()
+      const first = failureOf(kv.transaction(addOne, { signal: abort.signal }))
+      const second = kv.transaction(addOne)
+      abort.abort()
+      expect(await first).to.equal(abort.signal.reason)
+      expect(numberOf(await second)).to.equal(10)
+    }))
+
+  it('do not share a read that was sent before they began', () =>
+    withClient(async ({ kv }) => {
+      await many(10, () => kv.transaction(addOne))
+      const [served, delivered] = [gate(), gate()]
+      seams.replace(TransactionRequests, 'read', (read) => {
+        return async function (key, options) {
+          const state = await read.call(this, key, options)
+          served.open()
+          await delivered.opened
+          return state
+        }
+      })
+      const get = () => kv.transaction(async (tx) => numberOf(await tx.get('hot')))
+      const early = get()
+      await served.opened
+      await kv.put('hot', '99')
+      const late = get()
+      delivered.open()
+      expect([await early, await late]).to.deep.equal([10, 99])
     }))
 
   it('share with long values, deletes, a fence, a lease and an index', () =>

@@ -6,15 +6,16 @@
  * 1. Nothing here affects the result of a call. Each call sends its own commit, and the state machine checks its reads.
  * 2. A round waits a limited time for a function, and holds back finished calls for no longer than `maxRoundMs`.
  * 3. A queue that has had a conflict reserves its keys with a new ticket for each round, so processes take turns.
+ * 4. A call shares only a read that has not been sent yet, so the read is linearizable for it too.
  */
 import { inBackground } from '../../../base/background.js'
-import { fromLatin1 } from '../../../base/bytes.js'
+import { fromLatin1, toLatin1 } from '../../../base/bytes.js'
 import { UnavailableError } from '../../../base/errors.js'
 import { createDeferred, yieldTick } from '../../../base/waiting.js'
 import type { AwaitWithin } from '../../../kv/calls/kv-conveniences.js'
 import { maxReservationMs } from '../../../kv/codec/transaction-protocol.js'
 import { accessOf, type Footprint, type Ticket } from '../../../kv/footprint.js'
-import type { KeyState } from '../../../kv/transactions/backend.js'
+import type { KeyState, Remaining } from '../../../kv/transactions/backend.js'
 import { Contender, type ContenderOptions } from './contender.js'
 
 const maxRoundMs = 50
@@ -89,12 +90,15 @@ interface Queue {
   calls: QueuedCall[]
   /** The keys that led to this queue when they were last written. */
   names: Set<string>
+  /** The results of the reads of those keys that began after the last round. */
+  recent: Map<string, KeyState>
   onJoin?: () => void
 }
 
 export class CommitQueues {
   readonly #options: CommitQueuesOptions
   readonly #byWrittenKey = new Map<string, Queue>()
+  readonly #unsentReads = new Map<string, Promise<KeyState>>()
   #lastId = 0
 
   constructor(options: CommitQueuesOptions) {
@@ -109,6 +113,26 @@ export class CommitQueues {
     return this.#byWrittenKey.has(name)
   }
 
+  /** Reads a key for a call. If a queue has the key, one read serves the calls of this tick, and the next round. */
+  read(key: Uint8Array, remaining: Remaining): Promise<KeyState> {
+    const readAlone = () => this.#options.requests.read(key, remaining())
+    const name = toLatin1(key)
+    const queue = this.#byWrittenKey.get(name)
+    if (queue === undefined) return readAlone()
+    const shared = this.#unsentReads.get(name)
+    // The read has the deadline and the signal of the first call.
+    if (shared !== undefined) return shared.catch(readAlone)
+    const read = yieldTick(this.#options.runtime).then(async () => {
+      this.#unsentReads.delete(name)
+      const { recent } = queue
+      const state = await readAlone()
+      recent.set(name, state)
+      return state
+    })
+    this.#unsentReads.set(name, read)
+    return read
+  }
+
   /** Adds a call to the oldest queue that writes one of its keys, so that overlapping queues merge, or to a new one. */
   join(call: QueuedCall): void {
     const { reads, writes } = call.footprint
@@ -118,7 +142,7 @@ export class CommitQueues {
       if (other !== undefined && (queue === undefined || other.id < queue.id)) queue = other
     }
     if (queue === undefined) {
-      queue = { id: ++this.#lastId, calls: [], names: new Set() }
+      queue = { id: ++this.#lastId, calls: [], names: new Set(), recent: new Map() }
       inBackground(this.#serve(queue))
     }
     for (const { name } of writes) {
@@ -145,9 +169,11 @@ export class CommitQueues {
         return bytes <= maxRoundBytes
       })
       const contender = roundsToReserve-- > 0 ? new Contender(this.#options) : null
+      if (contender === null) for (const [name, state] of queue.recent) round.states.set(name, state)
       // A call that needs what has failed here meets the same error itself.
       await this.#prepare(round, calls, contender).catch(() => {})
       queue.calls.splice(0, await this.#run(round, calls))
+      queue.recent = new Map()
       contender?.release()
       if (round.hasConflict) roundsToReserve = reservedRounds
       if (queue.calls.length > 0 || calls.length < 2) continue
@@ -169,7 +195,7 @@ export class CommitQueues {
 
   /** Waits until other processes have had their turn, and reads the keys that the calls are expected to read. */
   async #prepare(round: Round, calls: readonly QueuedCall[], contender: Contender | null): Promise<void> {
-    const reads = [...namesOf(calls, 'reads')]
+    const reads = [...namesOf(calls, 'reads')].filter((name) => !round.states.has(name))
     const remaining = () => {
       if (calls.every(({ hasEnded }) => hasEnded)) throw new UnavailableError('No call is waiting', 'TIMEOUT')
       return { timeoutMs: maxReservationMs }

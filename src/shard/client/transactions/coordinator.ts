@@ -94,7 +94,7 @@ export class ClusterCoordinator implements Coordinator {
   async read(key: Uint8Array): Promise<KeyState> {
     const states = this.#round?.states
     const state =
-      states?.get(toLatin1(key)) ?? (await this.#window.send(() => this.#context.requests.read(key, this.#remaining())))
+      states?.get(toLatin1(key)) ?? (await this.#window.send(() => this.#context.queues.read(key, this.#remaining)))
     if (states?.has(toLatin1(key)) === false) states.set(toLatin1(key), state)
     return state
   }
