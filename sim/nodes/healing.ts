@@ -32,6 +32,7 @@ import { checkHistory } from '../../src/testing/history-checker.js'
 import type { NodeInvariants } from './checks/checker.js'
 import { queuePrefix } from './checks/job-ledger.js'
 import { checkKeyHistory } from './checks/known-order.js'
+import { describeMisplacement } from './checks/placement.js'
 import type { UnfinishedState } from './checks/reference-steps.js'
 import type { RequestLedger } from './checks/requests.js'
 import type { StateDamage } from './checks/state-damage.js'
@@ -364,9 +365,12 @@ export class NodeHealing {
       this.#fail('W5', `A watcher is behind ${when}: ${watchers.behind(nodes)}`)
   }
 
-  /** Waits until every shard is in its target group and has left no data in any other group (S5, S10). */
+  /** Waits until every shard is in its target group and has left no data in any other group (S5, S8, S10). */
   async #settleMoves(): Promise<void> {
-    if (!(await this.#eventually(() => this.#unsettled() === null))) this.#fail('S5', this.#unsettled()!)
+    const misplaced = () => describeMisplacement(this.#environment)
+    if (await this.#eventually(() => (this.#unsettled() ?? misplaced()) === null)) return
+    if (this.#unsettled() !== null) this.#fail('S5', this.#unsettled()!)
+    this.#fail('S8', misplaced()!)
   }
 
   #unsettled(): string | null {

@@ -117,6 +117,8 @@ export interface NodePlan extends QueuePlan {
   readonly seed: number
   readonly nodes: number
   readonly groups: number
+  /** If true, `bootstrap.groups` is not set, so the cluster gathers and spreads its shards. `groups` is then 2. */
+  readonly hasDefaultGroups?: boolean
   readonly replicas: number
   readonly shards: number
   /** The number of nodes that are not started at first and may join later. */
@@ -199,6 +201,7 @@ export function generateNodePlan(seed: number): NodePlan {
     seed,
     nodes,
     groups,
+    hasDefaultGroups: groups === 2 && new SeededRandom(seed, 'node default groups').chance(0.7),
     replicas,
     shards,
     spareNodes,

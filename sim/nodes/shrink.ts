@@ -61,7 +61,8 @@ export async function shrinkPlan({ plan, invariant, inject, maxRuns = 300 }: Shr
   await minimise('comparisons')
   await minimise('snapshots')
   if (best.clientNodes > 0) await attempt({ ...best, clientNodes: 0 })
-  for (let groups = 1; groups < best.groups; groups++) if (await attempt({ ...best, groups })) break
+  for (let groups = 1; groups < best.groups; groups++)
+    if (await attempt({ ...best, groups, hasDefaultGroups: false })) break
   for (let nodes = best.replicas; nodes < best.nodes; nodes++) if (await attempt({ ...best, nodes })) break
   await minimise('faults')
   return { plan: best, runs, result: bestResult! }

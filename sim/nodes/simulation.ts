@@ -107,7 +107,7 @@ class NodeSimulation {
     const names = Array.from({ length: plan.nodes }, (_, number) => `n${number + 1}`)
     const bootstrap = {
       nodes: names.map((id) => ({ id, address: `sim-${id}` })),
-      groups: plan.groups,
+      ...(!plan.hasDefaultGroups && { groups: plan.groups }),
       replicas: plan.replicas,
       shards: plan.shards,
     }

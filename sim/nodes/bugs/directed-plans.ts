@@ -93,6 +93,23 @@ function withCountedTag(plan: NodePlan, homes: readonly string[]): NodePlan {
   return { ...plan, transactions }
 }
 
+/** The rebalancer starts 30 election timeouts after the nodes have changed. */
+const resizing = {
+  ...acrossGroups,
+  operations: 100,
+  duration: 70,
+  faults: ['kill', 'isolate'],
+  faultInterval: 2,
+  transactions: { count: 100 },
+} as const
+
+/** Gives a plan default groups, lets the fourth node join or leave at once, and keeps the faults that hit the moves. */
+function resized(plan: NodePlan, kind: 'join' | 'remove'): NodePlan {
+  const change = { atUs: 0, kind, node: nodes, group: 1, durationUs: 0, amount: 0xfffc }
+  const faults = plan.faults.filter(({ atUs }) => atUs > 32 * electionTimeoutUs)
+  return { ...plan, hasDefaultGroups: true, faults: [change, ...faults] }
+}
+
 const directions = {
   /** Every kind of operation, with retries. */
   clients: { kinds: everyKind, lifetimes: everyLifetime, watches: 1, faults: ['kill'], network: unreliable },
@@ -458,6 +475,10 @@ const directions = {
   },
   /** Many requests take a relay. */
   relays: { faults: ['silent-link'], atLeader: 1, faultInterval: 8, faultDuration: 8, duration: 30, operations: 200 },
+  /** A fourth node joins, so the shards are spread while transactions run and nodes die. */
+  spreading: { ...resizing, adapt: (plan) => resized({ ...plan, spareNodes: 1 }, 'join') },
+  /** One of four nodes leaves, so the shards are gathered. */
+  gathering: { ...resizing, adapt: (plan) => resized({ ...plan, nodes: nodes + 1 }, 'remove') },
   deposedBehindRelay: { operations: 1, adapt: deposeBehindRelay },
 } as const satisfies Record<string, Direction>
 

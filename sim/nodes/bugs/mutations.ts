@@ -41,6 +41,7 @@ import { migrationMutations } from './migration-mutations.js'
 import { moveMutations } from './move-mutations.js'
 import type { NodeMutation } from './mutation.js'
 import { oneStepMutations } from './one-step-mutations.js'
+import { placementMutations } from './placement-mutations.js'
 import { queueMutations } from './queue-mutations.js'
 import { snapshotMutations } from './snapshot-mutations.js'
 import { transactionMutations } from './transaction-mutations.js'
@@ -491,6 +492,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   ...lockMutations,
   ...logMutations,
   ...moveMutations,
+  ...placementMutations,
   ...indexMutations,
   ...migrationMutations,
   ...damageMutations,

@@ -97,7 +97,7 @@ export class NodeInvariants {
   readonly reached: Record<string, number> = {}
 
   /** `clockRate` is the rate of the fastest possible clock. */
-  constructor({ groups, shards }: ClusterMap, world: World, clockRate: number) {
+  constructor({ groups, shards, placement }: ClusterMap, world: World, clockRate: number) {
     this.#world = world
     this.commitOrder = new CommitOrder({ world, violation: this.violation.bind(this), reach: this.reach.bind(this) })
     const onExpired = (description: string, elapsedUs: number, ttlMs: number) => {
@@ -108,7 +108,7 @@ export class NodeInvariants {
           `The expiry of ${description} came after ${elapsedUs / 1000} ms, but its TTL is ${ttlMs} ms`,
         )
     }
-    const firstGroups = groups.length - 1
+    const firstGroups = placement === 'gathered' ? 1 : groups.length - 1
     this.#newGroupState = (id) => ({
       committed: new LogShape(),
       leaders: new Map(),

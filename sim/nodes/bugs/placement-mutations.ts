@@ -1,0 +1,51 @@
+/** Injected bugs in how a cluster with default groups gathers its shards in one group, and spreads them. */
+import { MapKeeper } from '../../../src/cluster/map-keeper.js'
+import { metaShard } from '../../../src/kv/codec/command.js'
+import type { ClusterMap } from '../../../src/shard/map/cluster-map.js'
+import { Router } from '../../../src/shard/router.js'
+import type { Seams } from '../seams.js'
+import type { NodeMutation } from './mutation.js'
+
+/** Modifies the change of the map that gathers or spreads the shards. */
+function changedPlacement(seams: Seams, modify: (next: ClusterMap, map: ClusterMap) => ClusterMap): void {
+  seams.replace(MapKeeper, 'change', (original) => {
+    return function (change, options) {
+      const modified = async (map: ClusterMap) => {
+        const next = await change(map)
+        return next === null || next.placement === map.placement ? next : modify(next, map)
+      }
+      return original.call(this, modified, options)
+    }
+  })
+}
+
+export const placementMutations: readonly NodeMutation[] = [
+  {
+    name: 'empty-group-owns-shards',
+    plan: 'spreading',
+    description: 'The groups of a cluster that starts gathered assume the round-robin placement (R18)',
+    inject: (seams) =>
+      seams.replaceGetter(Router, 'ownership', (_, ownership) => {
+        const groupOf = (shard: number) => (shard === metaShard ? ownership.groupOf(shard) : 1 + (shard % 2))
+        return Object.create(ownership, { groupOf: { value: groupOf } })
+      }),
+  },
+  {
+    name: 'spreading-moves-nothing',
+    plan: 'spreading',
+    description: 'The map says that the shards are spread, but the second group stays empty (S8)',
+    inject: (seams) => changedPlacement(seams, (next, { moved = [] }) => ({ ...next, moved })),
+  },
+  {
+    name: 'spreading-changes-first-owners',
+    plan: 'spreading',
+    description: 'Spreading forgets that all shards began in one group, so a restarted node sees other owners (K4)',
+    inject: (seams) => changedPlacement(seams, (next) => ({ ...next, initialSize: { groups: 2, nodes: 3 } })),
+  },
+  {
+    name: 'gathering-leaves-a-shard',
+    plan: 'gathering',
+    description: 'One shard stays in the second group, so some transactions still commit in two phases (S8)',
+    inject: (seams) => changedPlacement(seams, (next) => ({ ...next, moved: next.moved!.slice(1) })),
+  },
+]
