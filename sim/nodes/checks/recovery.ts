@@ -12,7 +12,7 @@
 import type { Replica } from '../../../src/engine/replica.js'
 import type { KV } from '../../../src/kv/kv.js'
 import { shardOf } from '../../../src/kv/sharding.js'
-import type { ClusterMap } from '../../../src/shard/map/cluster-map.js'
+import { assignmentsOf, type ClusterMap } from '../../../src/shard/map/cluster-map.js'
 import { Router } from '../../../src/shard/router.js'
 import { Messenger } from '../../../src/transport/rpc/messenger.js'
 import { relayedTarget } from '../link-faults.js'
@@ -64,7 +64,7 @@ export class RecoveryCheck {
     this.#violation = violation
     const { nodes, seams, map } = environment
     for (const node of nodes) {
-      for (const group of new Router(map()).dataGroups) {
+      for (const group of new Set(assignmentsOf(map()).map(({ group }) => group))) {
         node.process!.complete(0, () => {
           this.#call(node, node.node!.kv, group).catch((error: unknown) =>
             violation('T2', `A call of ${node.name} to group ${group} fails: ${describeError(error)}`),
