@@ -105,7 +105,8 @@ const resizing = {
 
 /** Gives a plan default groups, lets the fourth node join or leave at once, and keeps the faults that hit the moves. */
 function resized(plan: NodePlan, kind: 'join' | 'remove'): NodePlan {
-  const change = { atUs: 0, kind, node: nodes, group: 1, durationUs: 0, amount: 0xfffc }
+  // The amount selects the fourth node for a join, and the first as the requester of a removal.
+  const change = { atUs: 0, kind, node: nodes, group: 1, durationUs: 0, amount: 1 << nodes }
   const faults = plan.faults.filter(({ atUs }) => atUs > 32 * electionTimeoutUs)
   return { ...plan, hasDefaultGroups: true, faults: [change, ...faults] }
 }

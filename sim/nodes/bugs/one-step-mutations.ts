@@ -1,4 +1,5 @@
 /** Injected bugs in shared commits, and in the leader's check of the ranges of a commit. */
+import { toLatin1 } from '../../../src/base/bytes.js'
 import { SessionRecord } from '../../../src/engine/machine/records/session-record.js'
 import { retryResult, Sessions } from '../../../src/engine/machine/sessions.js'
 import { Transactions } from '../../../src/engine/machine/transactions/transactions.js'
@@ -7,7 +8,9 @@ import { RangeCheck } from '../../../src/engine/service/range-check.js'
 import { type CommandInBatch, CommandStatus, CommandType } from '../../../src/kv/codec/command.js'
 import { actionOf, StepAction, StepMark, StepOutcome } from '../../../src/kv/codec/commit-step.js'
 import { isExpiryEntry } from '../../../src/kv/codec/expiry-entry.js'
+import type { KeyState } from '../../../src/kv/transactions/backend.js'
 import { BufferedTransaction } from '../../../src/kv/transactions/buffered-transaction.js'
+import { CommitQueues } from '../../../src/shard/client/transactions/commit-queues.js'
 import { TwoPhaseCommit } from '../../../src/shard/client/transactions/two-phase-commit.js'
 import type { Seams } from '../seams.js'
 import type { NodeMutation } from './mutation.js'
@@ -29,6 +32,24 @@ export const oneStepMutations: readonly NodeMutation[] = [
         return function (footprint, ...rest) {
           const reads = footprint.reads.filter(({ isPredicted }) => !isPredicted || footprint.writes.length === 0)
           return commit.call(this, { ...footprint, reads }, ...rest)
+        }
+      })
+    },
+  },
+  {
+    name: 'sent-read-is-shared',
+    plan: 'sharedCommits',
+    description: 'A call shares a read of a contended key that was sent before the call began (X2)',
+    inject: (seams) => {
+      const sent = new Map<CommitQueues, Map<string, Promise<KeyState>>>()
+      seams.replace(CommitQueues, 'read', (read) => {
+        return function (key, remaining) {
+          const name = toLatin1(key)
+          const reads = sent.get(this) ?? new Map<string, Promise<KeyState>>()
+          const readAgain = () => read.call(this, key, remaining)
+          const state = (this.has(name) && reads.get(name)?.catch(readAgain)) || readAgain()
+          sent.set(this, reads.set(name, state))
+          return state
         }
       })
     },
