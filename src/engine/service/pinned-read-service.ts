@@ -19,7 +19,7 @@ import { encloses, textRangeOf } from '../../kv/footprint.js'
 import { PinnedReader } from '../machine/pinned-reader.js'
 import type { Pin } from '../machine/pins/pin.js'
 import { isServing, readOrReport, replyCorrupt } from './corrupt-replica.js'
-import { emptyBody, maxReplyBytes, type ReplyTo } from './replies.js'
+import { emptyBody, maxReadReplyBytes, type ReplyTo } from './replies.js'
 import type { ScanService } from './scan-service.js'
 import type { ServedReplica } from './served-replica.js'
 import type { ServiceContext } from './shard-gate.js'
@@ -81,7 +81,7 @@ function coversAll(pin: Pin, { keys, page }: PinnedRead): boolean {
 function readKeys(reader: PinnedReader, { keys, form }: PinnedRead): Uint8Array {
   const writer = new Writer().u8(PinnedOutcome.served)
   for (const { shard, key } of keys) {
-    if (writer.length >= maxReplyBytes) break
+    if (writer.length >= maxReadReplyBytes) break
     if (form === PinnedForm.values) writeReadResult(writer, reader.get(key))
     else writeKeyExpiry(writer, reader.expiryOf(shard, key))
   }

@@ -22,7 +22,7 @@ import { encodeVerdict, readValidation } from '../../kv/codec/transaction-protoc
 import type { ValueRecord } from '../machine/records/value-record.js'
 import { firstLock } from './contention.js'
 import { readOrReport, replyCorrupt } from './corrupt-replica.js'
-import { encodeLocked, maxReplyBytes, type ReplyTo, refuse } from './replies.js'
+import { encodeLocked, maxReadReplyBytes, type ReplyTo, refuse } from './replies.js'
 import type { ReadReply, ServedReplica } from './served-replica.js'
 import type { ServiceContext } from './shard-gate.js'
 
@@ -135,7 +135,7 @@ export class ReadService {
     const owners = this.#context.gate.ownersOf(replica, keys)
     const found: (ValueRecord | undefined)[] = []
     let bytes = 0
-    for (let part = 0; part < keys.length && bytes < maxReplyBytes; part++) {
+    for (let part = 0; part < keys.length && bytes < maxReadReplyBytes; part++) {
       const { shard, key } = keys[part]!
       if (owners?.has(shard)) continue
       const record = readOrReport(replica, () => {

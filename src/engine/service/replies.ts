@@ -11,8 +11,10 @@ export type ReplyBody = Uint8Array | ((writer: Writer) => Writer)
 /** Receives one reply. */
 export type ReplyTo = (status: ReplyStatus, body: ReplyBody) => void
 
-/** A reply ends when it reaches this size. The client requests the remainder of the read or write again. */
+/** A reply ends when it reaches this size. The client requests the remainder again. */
 export const maxReplyBytes = 4 * 1024 * 1024
+/** A client cannot fit a read's timeout to the size of its reply, and each retry on a slow link fetches another copy. */
+export const maxReadReplyBytes = 1024 * 1024
 export const emptyBody = new Uint8Array(0)
 
 export function refuse(replica: ServedReplica, refusal: Refusal, reply: ReplyTo): void {

@@ -116,24 +116,21 @@ describe('tcp on a slow link', () => {
       await proxy.open()
       const node = await openNode({ location, transport: tcp({ listen, advertise: address }), bootstrap: true })
       const transport = tcp()
-      const client = await openNode({
-        role: 'client',
-        transport,
-        seeds: [address],
-        attemptTimeoutMs: 100,
-        requestTimeoutMs: 50_000,
-      })
+      const options = { role: 'client' as const, seeds: [address], attemptTimeoutMs: 100, requestTimeoutMs: 50_000 }
+      const client = await openNode({ ...options, transport: tcp() })
+      // The reader has not learned from any write that the link is slow.
+      const reader = await openNode({ ...options, transport })
       try {
         await client.kv.put('key', 'value')
         const link = proxy.link(clientEnd, 'node')
         link.set({ bytesPerSecond: 2 * megabyte })
         const keys = Array.from({ length: 12 }, (_, number) => `key-${number}`)
         await Promise.all(keys.map((key, number) => client.kv.put(key, pattern(megabyte, number))))
-        const found = await client.kv.getMany(keys)
+        const found = await reader.kv.getMany(keys)
         expect(found.map((each) => each?.value.length)).to.deep.equal(keys.map(() => megabyte))
         expect(transport.counters.bytesReceived).to.be.below(30 * megabyte)
       } finally {
-        await client.close()
+        await Promise.all([client.close(), reader.close()])
         await node.close()
         await proxy.close()
       }
