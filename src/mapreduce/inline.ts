@@ -6,6 +6,7 @@
  */
 import { copyFile, mkdir, rename, rm, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
+import { bytesToValue } from '../base/values/value-codec.js'
 import { yieldTick } from '../base/waiting.js'
 import { recordsOf } from './api/job.js'
 import { stagesOf } from './api/job-options.js'
@@ -23,7 +24,6 @@ import { runChainedTask } from './task/chained-task.js'
 import { toFailure } from './task/failure.js'
 import { loadJob } from './task/run-task.js'
 import { type MapTaskResult, type ReduceRun, runMapTask, runReduceTask, totalsOf } from './task/task.js'
-import { bytesToValue } from './util/value-codec.js'
 import { scanRange } from './worker/fetch.js'
 import { bytesOf, referenceTo } from './worker/worker-attempt.js'
 

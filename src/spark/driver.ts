@@ -14,7 +14,7 @@ import { fileURLToPath } from 'node:url'
 import { ClosedError, InvalidArgumentError, QuorateError } from '../base/errors.js'
 import { packageFileUrl } from '../base/package-files.js'
 import { systemRuntime } from '../base/runtime.js'
-import { bytesToValue, valueToBytes } from '../mapreduce/util/value-codec.js'
+import { bytesToValue, valueToBytes } from '../base/values/value-codec.js'
 import { Channel, type JavaError } from './channel.js'
 import { decodeFailure, type Phase, type Settings } from './messages.js'
 

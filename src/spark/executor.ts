@@ -8,8 +8,8 @@
 import { mkdtempSync, rmSync } from 'node:fs'
 import { Socket } from 'node:net'
 import { join } from 'node:path'
+import { bytesToValue } from '../base/values/value-codec.js'
 import { provideModule } from '../mapreduce/task/load-module.js'
-import { bytesToValue } from '../mapreduce/util/value-codec.js'
 import { Channel } from './channel.js'
 import { encodeFailure, type StageSettings } from './messages.js'
 

@@ -4,6 +4,8 @@
  * Invariant: memory use is bounded by one split plus the pairs that are buffered for combining.
  */
 import { InvalidArgumentError, messageOf } from '../../base/errors.js'
+import { quote } from '../../base/values/raw-text.js'
+import { checkedCopy } from '../../base/values/value-check.js'
 import type { RecordKind } from '../../mapreduce/api/data-formats.js'
 import type { AnyJob, JobKey } from '../../mapreduce/api/job.js'
 import { isJoin } from '../../mapreduce/api/join-mark.js'
@@ -15,8 +17,6 @@ import type { HeldSplit } from '../../mapreduce/plan/splits.js'
 import { requireCombined } from '../../mapreduce/shuffle/combined-pairs.js'
 import { requireKey } from '../../mapreduce/shuffle/map-buffer.js'
 import { RecordLoop } from '../../mapreduce/task/record-loop.js'
-import { quote } from '../../mapreduce/util/raw-text.js'
-import { checkedCopy } from '../../mapreduce/util/value-check.js'
 import { type Filter, failureAt } from './filter.js'
 import type { Part } from './input-part.js'
 import { encodeKey, encodeValue } from './pair-lines.js'

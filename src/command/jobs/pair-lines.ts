@@ -8,11 +8,11 @@
  */
 import { fromLatin1, toLatin1 } from '../../base/bytes.js'
 import { InvalidArgumentError, messageOf } from '../../base/errors.js'
+import { escapeBytes, exactText, RawText } from '../../base/values/raw-text.js'
+import { checkValue } from '../../base/values/value-check.js'
+import { bytesToValue, valueToBytes } from '../../base/values/value-codec.js'
 import type { JobKey } from '../../mapreduce/api/job.js'
 import { escapeCell } from '../../mapreduce/task/pair-writers.js'
-import { escapeBytes, exactText, RawText } from '../../mapreduce/util/raw-text.js'
-import { checkValue } from '../../mapreduce/util/value-check.js'
-import { bytesToValue, valueToBytes } from '../../mapreduce/util/value-codec.js'
 
 const escaped: Readonly<Record<string, string>> = { '\\t': '\t', '\\n': '\n', '\\r': '\r', '\\\\': '\\' }
 /** Marks a value that JSON cannot represent: bytes, a date, or anything that contains one. No JSON starts with it. */

@@ -8,6 +8,7 @@
 
 import { isUtf8 } from 'node:buffer'
 import { InvalidArgumentError, messageOf } from '../../base/errors.js'
+import { quote } from '../../base/values/raw-text.js'
 import { skippedCounter } from '../../mapreduce/api/counters.js'
 import type { AnyJob, JobKey } from '../../mapreduce/api/job.js'
 import { longLineMessage } from '../../mapreduce/formats/long-line.js'
@@ -25,7 +26,6 @@ import { type Group, groupsOf, reduceGroups } from '../../mapreduce/task/group-l
 import { lineFormatter } from '../../mapreduce/task/pair-writers.js'
 import { withTableFormat } from '../../mapreduce/task/table-format.js'
 import { compareTextByBytes } from '../../mapreduce/util/key-order.js'
-import { quote } from '../../mapreduce/util/raw-text.js'
 import type { Command } from '../command.js'
 import { integerOption } from '../options.js'
 import { ExternalSort } from './external-sort.js'

@@ -12,9 +12,9 @@ import {
   withDefaults,
 } from '../../base/options/options.js'
 import { rememberedOptions } from '../../base/options/refusals.js'
+import { checkValue } from '../../base/values/value-check.js'
+import { valueToBytes } from '../../base/values/value-codec.js'
 import type { KeyLike } from '../../kv/kv.js'
-import { checkValue } from '../util/value-check.js'
-import { valueToBytes } from '../util/value-codec.js'
 import type { FromJobOptions, JobInput } from './input.js'
 import { isJobName } from './job.js'
 import { limits } from './limits.js'

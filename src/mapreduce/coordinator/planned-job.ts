@@ -4,11 +4,12 @@
  *
  * Invariant: until the split points are known, the tasks of a sorted job run only to sample keys.
  */
+
+import { copyBytes } from '../../base/values/byte-builder.js'
 import type { OutputFormat, RecordKind } from '../api/data-formats.js'
 import type { CheckedOptions } from '../api/job-options.js'
 import type { InputPlan } from '../plan/splits.js'
 import { Sampling } from '../shuffle/key-ranges.js'
-import { copyBytes } from '../util/byte-builder.js'
 import { digestOfWork } from '../worker/worker-job.js'
 import type { CoordinatorOptions } from './coordinator-options.js'
 import type { MapTask, Task } from './task-state.js'

@@ -6,11 +6,11 @@
  * 2. Only the report of a task's current or speculative attempt counts. Any other report is stale.
  */
 import { InvalidArgumentError, UnavailableError } from '../../base/errors.js'
+import { copyBytes } from '../../base/values/byte-builder.js'
 import type { Sender } from '../../transport/rpc/messenger.js'
 import { fixedRange, type Split } from '../plan/splits.js'
 import type { Outcome, Report } from '../protocol/task-messages.js'
 import { JobMovedError } from '../record/job-record.js'
-import { copyBytes } from '../util/byte-builder.js'
 import type { SchedulingContext } from './dispatcher.js'
 import type { OutputCopies } from './output-copies.js'
 import type { PartCollector } from './part-collector.js'

@@ -7,8 +7,8 @@
  * 2. A guess about the dialect that other parts of the file may make differently comes with a warning.
  */
 import type { Buffer } from 'node:buffer'
+import { quote } from '../../base/values/raw-text.js'
 import type { CsvOptions } from '../api/input.js'
-import { quote } from '../util/raw-text.js'
 import { looksLikeData, type Row, sampleBytes, sampleOf, separators, usedWidth } from './csv-header.js'
 import { type DetectedCsv, detectHeader } from './csv-layout.js'
 import { RowParser } from './csv-parser.js'

@@ -15,9 +15,9 @@
 
 import { Buffer } from 'node:buffer'
 import { Reader } from '../../base/codec.js'
+import { ByteBuilder, copyBytes } from '../../base/values/byte-builder.js'
 import type { RecordKind } from '../api/data-formats.js'
 import type { AnyJob, InputRecord } from '../api/job.js'
-import { ByteBuilder, copyBytes } from '../util/byte-builder.js'
 import { readCsv } from './csv.js'
 import { type DataFormat, detectFormat, isParquet } from './detect-format.js'
 import { Entry, invalidRecord, type ReadOptions } from './entry.js'

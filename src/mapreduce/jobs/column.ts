@@ -8,10 +8,10 @@
  */
 
 import { InvalidArgumentError } from '../../base/errors.js'
+import { jsonText } from '../../base/values/json-text.js'
 import { type Finding, listColumns, maxListedColumns, report } from '../api/column-findings.js'
 import type { InputRecord, TaskContext } from '../api/job.js'
 import { excerptOf } from '../formats/records.js'
-import { jsonText } from '../util/json-text.js'
 
 export class Column {
   readonly name: string

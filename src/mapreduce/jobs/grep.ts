@@ -2,8 +2,9 @@
  * The built-in job `grep` outputs the lines that match a regular expression, each prefixed with its file's name, in
  * input order and with the bytes that they had.
  */
+
+import { exactText, exactTextOf, joinText, mayBeLossy, type RawText } from '../../base/values/raw-text.js'
 import { defineJob, type InputRecord } from '../api/job.js'
-import { exactText, exactTextOf, joinText, mayBeLossy, type RawText } from '../util/raw-text.js'
 
 type Text = string | RawText
 

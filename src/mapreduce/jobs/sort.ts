@@ -1,6 +1,7 @@
 /** The built-in job `sort` outputs all lines in byte order, with the bytes that they had. */
+
+import { exactTextOf, joinText, type RawText } from '../../base/values/raw-text.js'
 import { defineJob } from '../api/job.js'
-import { exactTextOf, joinText, type RawText } from '../util/raw-text.js'
 
 export default defineJob<string | RawText, number>({
   name: 'sort',

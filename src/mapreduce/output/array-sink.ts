@@ -4,10 +4,10 @@
  * Invariant: output beyond `maxBytes` is rejected before it is read into memory.
  */
 import { mkdir, rm } from 'node:fs/promises'
+import { bytesToValue } from '../../base/values/value-codec.js'
 import { JobFailedError } from '../api/errors.js'
 import type { JobKey } from '../api/job.js'
 import type { ArrayOutput, ArrayResult, PartInfo } from '../api/output.js'
-import { bytesToValue } from '../util/value-codec.js'
 import { readPairs } from './pair-file.js'
 import type { Sink } from './sink.js'
 

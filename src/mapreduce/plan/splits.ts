@@ -9,9 +9,9 @@
  */
 
 import { InvalidArgumentError } from '../../base/errors.js'
+import { copyBytes } from '../../base/values/byte-builder.js'
 import type { RecordKind } from '../api/data-formats.js'
 import type { sourceReply } from '../protocol/task-messages.js'
-import { copyBytes } from '../util/byte-builder.js'
 import type { Shaped } from '../util/schema.js'
 
 /** Describes a split by the file ranges that it consists of, so that a worker can read them itself. */

@@ -7,12 +7,12 @@
  *    on another node is known to wait for them, they are stored only if they are small.
  */
 import { InvalidArgumentError, messageOf, QuorateError, UnavailableError } from '../../base/errors.js'
+import { bytesToValue, valueToBytes } from '../../base/values/value-codec.js'
 import type { KeyValue, KV } from '../../kv/kv.js'
 import { JobCancelledError, JobFailedError, OutputExistsError, TaskError } from '../api/errors.js'
 import type { JobResult } from '../api/job-result.js'
 import type { ArrayResult } from '../api/output.js'
 import { TimeSlice } from '../util/time-slice.js'
-import { bytesToValue, valueToBytes } from '../util/value-codec.js'
 import { recordKey } from './job-record.js'
 
 const pieceBytes = 256 * 1024

@@ -7,8 +7,8 @@
  * 2. A key forms one group in a segment, and the groups are in byte order of their keys.
  */
 import { InvalidArgumentError } from '../../base/errors.js'
+import type { ByteBuilder } from '../../base/values/byte-builder.js'
 import type { JobKey } from '../api/job.js'
-import type { ByteBuilder } from '../util/byte-builder.js'
 
 export const maxKeyBytes = 64 * 1024
 /** The limit for a sorted key (sorted-values.ts): a key and a sort value, each doubled by escaping, and terminators. */

@@ -4,10 +4,10 @@
  */
 import { asBuffer, isBytes } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
+import type { ByteBuilder } from '../../base/values/byte-builder.js'
+import { writeValue } from '../../base/values/value-codec.js'
 import type { AnyJob, JobKey } from '../api/job.js'
-import type { ByteBuilder } from '../util/byte-builder.js'
 import { maxSortedKeys, prefetchKeys } from '../util/byte-order.js'
-import { writeValue } from '../util/value-codec.js'
 import type { BufferedPairs, RunChooser } from './buffered-pairs.js'
 import { KeyTable } from './key-table.js'
 

@@ -12,7 +12,7 @@
  * 2. Decompression keeps one block in memory, whatever length the run declares.
  */
 import { deflateRawSync, inflateRawSync } from 'node:zlib'
-import { ByteBuilder } from '../util/byte-builder.js'
+import { ByteBuilder } from '../../base/values/byte-builder.js'
 
 const blockBytes = 64 * 1024
 const headerBytes = 6

@@ -12,8 +12,8 @@
  * 2. Each table has a random hash seed, so an attacker cannot choose inputs that collide.
  */
 
+import { ByteBuilder } from '../../base/values/byte-builder.js'
 import type { JobKey } from '../api/job.js'
-import { ByteBuilder } from '../util/byte-builder.js'
 import { type KeySpans, orderOfKeys } from '../util/byte-order.js'
 import { keyTooLarge, maxKeyBytes } from './buffered-pairs.js'
 

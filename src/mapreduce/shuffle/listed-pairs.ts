@@ -3,10 +3,10 @@
  * buffer and sorted there, so it does not stay in memory as a JavaScript value.
  */
 
+import type { ByteBuilder } from '../../base/values/byte-builder.js'
+import { writeValue } from '../../base/values/value-codec.js'
 import type { JobKey } from '../api/job.js'
-import type { ByteBuilder } from '../util/byte-builder.js'
 import { isSameKey, type KeySpans, maxSortedKeys, orderOfKeys, prefetchKeys } from '../util/byte-order.js'
-import { writeValue } from '../util/value-codec.js'
 import { type BufferedPairs, keyTooLarge, maxKeyBytes, type RunChooser } from './buffered-pairs.js'
 
 export class ListedPairs implements BufferedPairs {

@@ -11,8 +11,8 @@
 import { closeSync, openSync, writeSync } from 'node:fs'
 import { crc32 } from 'node:zlib'
 import { InvalidArgumentError } from '../../base/errors.js'
-import { ByteBuilder } from '../util/byte-builder.js'
-import type { RawText } from '../util/raw-text.js'
+import { ByteBuilder } from '../../base/values/byte-builder.js'
+import type { RawText } from '../../base/values/raw-text.js'
 import { noOrigin, OriginMerge, writeOrigin } from './origins.js'
 import { RunReader, type RunSource } from './run-reader.js'
 

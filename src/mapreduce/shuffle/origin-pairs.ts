@@ -6,10 +6,10 @@
  * origins.
  */
 import { asBuffer } from '../../base/bytes.js'
+import { ByteBuilder } from '../../base/values/byte-builder.js'
+import { writeValue } from '../../base/values/value-codec.js'
 import type { AnyJob, JobKey } from '../api/job.js'
-import { ByteBuilder } from '../util/byte-builder.js'
 import { maxSortedKeys } from '../util/byte-order.js'
-import { writeValue } from '../util/value-codec.js'
 import type { BufferedPairs, RunChooser } from './buffered-pairs.js'
 import { type CheckCombined, estimateBytes, requireCombined } from './combined-pairs.js'
 import { KeyTable } from './key-table.js'

@@ -12,8 +12,8 @@
  * 2. Values with the same origin stay in the order in which they were emitted.
  */
 import { commonLength } from '../../base/bytes.js'
+import type { ByteBuilder } from '../../base/values/byte-builder.js'
 import type { AnyJob } from '../api/job.js'
-import type { ByteBuilder } from '../util/byte-builder.js'
 import type { RunReader } from './run-reader.js'
 
 export const noOrigin: Uint8Array = new Uint8Array(0)

@@ -15,10 +15,10 @@
 import { toBytes } from '../../base/bytes.js'
 import { CorruptionError, InvalidArgumentError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
+import { ByteBuilder } from '../../base/values/byte-builder.js'
+import { quote } from '../../base/values/raw-text.js'
+import { checkWellFormed } from '../../base/values/value-check.js'
 import type { JobKey } from '../api/job.js'
-import { ByteBuilder } from '../util/byte-builder.js'
-import { quote } from '../util/raw-text.js'
-import { checkWellFormed } from '../util/value-check.js'
 import { keyTooLarge, maxKeyBytes } from './buffered-pairs.js'
 import { GroupValues, type MergedGroups } from './merge.js'
 

@@ -11,13 +11,13 @@ import { rm } from 'node:fs/promises'
 import { inspect } from 'node:util'
 import { isBytes } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
+import { asText, bytesToValue, formatValue, valueToText } from '../../base/values/value-codec.js'
 import type { AnyJob, InputRecord } from '../api/job.js'
 import { limits } from '../api/limits.js'
 import { entryHeader, RecordReader, type RecordSource } from '../formats/entries.js'
 import { formatPosition } from '../formats/record-position.js'
 import type { MapRecord } from '../formats/records.js'
 import { type Pair, readPairBatches } from '../output/pair-file.js'
-import { asText, bytesToValue, formatValue, valueToText } from '../util/value-codec.js'
 import {
   type MapTaskOptions,
   type MapTaskResult,

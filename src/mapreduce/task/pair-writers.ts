@@ -6,14 +6,14 @@
 import { fromLatin1, isBytes, toLatin1 } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
+import { jsonText } from '../../base/values/json-text.js'
+import { exactText, quote, RawText } from '../../base/values/raw-text.js'
+import { checkValue, checkWellFormed, isByteArray } from '../../base/values/value-check.js'
+import { formatValue, writeValue } from '../../base/values/value-codec.js'
 import type { OutputFormat } from '../api/data-formats.js'
 import type { AnyJob, JobKey } from '../api/job.js'
 import { keyTooLarge, maxKeyBytes } from '../shuffle/buffered-pairs.js'
 import { requireKey } from '../shuffle/map-buffer.js'
-import { jsonText } from '../util/json-text.js'
-import { exactText, quote, RawText } from '../util/raw-text.js'
-import { checkValue, checkWellFormed, isByteArray } from '../util/value-check.js'
-import { formatValue, writeValue } from '../util/value-codec.js'
 import type { TaskOutput } from './task-output.js'
 
 export type Emit = (key: JobKey, value: unknown) => void

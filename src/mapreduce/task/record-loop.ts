@@ -8,11 +8,11 @@
  */
 
 import { messageOf, QuorateError } from '../../base/errors.js'
+import { checkedCopy } from '../../base/values/value-check.js'
 import { skippedCounter } from '../api/counters.js'
 import type { AnyJob, InputRecord, JobKey, MapContext } from '../api/job.js'
 import type { RecordSource } from '../formats/entries.js'
 import { requireKey } from '../shuffle/map-buffer.js'
-import { checkedCopy } from '../util/value-check.js'
 
 /** A task warns about this many skipped records, and only counts the rest. */
 const maxWarnings = 5

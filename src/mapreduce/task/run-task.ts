@@ -8,10 +8,10 @@
  */
 import { isBytes } from '../../base/bytes.js'
 import { InvalidArgumentError, messageOf } from '../../base/errors.js'
+import { bytesToValue } from '../../base/values/value-codec.js'
 import { type AnyJob, describedInput, isJob } from '../api/job.js'
 import { readSplitFiles } from '../plan/split-files.js'
 import type { SplitFiles } from '../plan/splits.js'
-import { bytesToValue } from '../util/value-codec.js'
 import { type ReduceBefore, runChainedTask } from './chained-task.js'
 import { type Failure, toFailure } from './failure.js'
 import { loadDefault } from './load-module.js'

@@ -8,10 +8,10 @@
  */
 import { isBytes } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
+import { jsonText } from '../../base/values/json-text.js'
+import { exactText, quote } from '../../base/values/raw-text.js'
 import type { OutputFormat } from '../api/data-formats.js'
 import type { AnyJob, JobKey } from '../api/job.js'
-import { jsonText } from '../util/json-text.js'
-import { exactText, quote } from '../util/raw-text.js'
 import { escapeCell } from './pair-writers.js'
 import type { TaskOutput } from './task-output.js'
 

@@ -2,11 +2,11 @@
 
 import { InvalidArgumentError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
+import { quote } from '../../base/values/raw-text.js'
+import { checkWellFormed } from '../../base/values/value-check.js'
 import { warningPrefix } from '../api/counters.js'
 import type { Counter } from '../api/job.js'
 import { limits } from '../api/limits.js'
-import { quote } from '../util/raw-text.js'
-import { checkWellFormed } from '../util/value-check.js'
 import { addWarning } from '../util/warnings.js'
 
 export class TaskCounters {

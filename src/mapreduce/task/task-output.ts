@@ -1,8 +1,8 @@
 /** Holds the bytes that a task produces, in memory or in a file. The writes are synchronous, as `emit` is. */
 import { closeSync, openSync, writeSync } from 'node:fs'
 import { crc32 } from 'node:zlib'
+import { ByteBuilder } from '../../base/values/byte-builder.js'
 import { closeFiles } from '../shuffle/merge.js'
-import { ByteBuilder } from '../util/byte-builder.js'
 
 /** The bytes that a task produced: in memory, or in a file in its directory. */
 export type TaskBytes = { readonly bytes: Uint8Array<ArrayBuffer> } | { readonly path: string; readonly length: number }

@@ -6,9 +6,9 @@
  * 2. As in SQL, a null meets no comparison. An empty operand tests for null.
  */
 import { InvalidArgumentError } from '../../../base/errors.js'
+import { quote } from '../../../base/values/raw-text.js'
 import type { InputRecord } from '../../api/job.js'
 import { type DecimalMark, readingsOf, readingWith } from '../../util/number-text.js'
-import { quote } from '../../util/raw-text.js'
 import { cellText } from '../column.js'
 import { add, type Decimal, parseDecimal } from './decimal.js'
 import type { NumberColumn } from './number-column.js'

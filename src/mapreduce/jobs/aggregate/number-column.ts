@@ -6,9 +6,9 @@
  * (column-findings.ts).
  */
 import { InvalidArgumentError } from '../../../base/errors.js'
+import { quote } from '../../../base/values/raw-text.js'
 import type { InputRecord, TaskContext } from '../../api/job.js'
 import { type DecimalMark, readingsOf, readingWith } from '../../util/number-text.js'
-import { quote } from '../../util/raw-text.js'
 import { Column, cellText } from '../column.js'
 import { type Decimal, parseDecimal, parseShort } from './decimal.js'
 

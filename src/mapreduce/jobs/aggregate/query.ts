@@ -2,10 +2,10 @@
 import { InvalidArgumentError } from '../../../base/errors.js'
 import { boolean, number, string, stringOrStrings } from '../../../base/options/option-kinds.js'
 import { checkPart } from '../../../base/options/options.js'
+import { quote } from '../../../base/values/raw-text.js'
 import type { AggregateParams } from '../../api/aggregate-params.js'
 import { checkDecimal } from '../../api/parse-number.js'
 import type { DecimalMark } from '../../util/number-text.js'
-import { quote } from '../../util/raw-text.js'
 import { type Condition, parseCondition } from './condition.js'
 
 const names = stringOrStrings

@@ -7,7 +7,7 @@
  * 2. Only line output accepts RawText. Output that promises strings refuses it (task/pair-writers.ts).
  */
 import { isUtf8 } from 'node:buffer'
-import { asBuffer, toBytes } from '../../base/bytes.js'
+import { asBuffer, toBytes } from '../bytes.js'
 
 export class RawText extends Uint8Array {}
 

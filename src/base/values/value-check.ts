@@ -7,8 +7,8 @@
  * - JSON has the result of `toJSON` in place of an object, which makes a date a string, and it has 0 for -0.
  */
 import { types } from 'node:util'
-import { isBytes } from '../../base/bytes.js'
-import { InvalidArgumentError } from '../../base/errors.js'
+import { isBytes } from '../bytes.js'
+import { InvalidArgumentError } from '../errors.js'
 import { quote } from './raw-text.js'
 
 /** `binary` is the encoding between tasks, and of `toKv` and `toArray` (value-codec.ts). */

@@ -9,7 +9,7 @@
  */
 
 import { Buffer } from 'node:buffer'
-import { maxVarintBytes, varintBytes, writeVarint } from '../../base/varint.js'
+import { maxVarintBytes, varintBytes, writeVarint } from '../varint.js'
 
 /** Up to this many bytes, a JavaScript loop is faster than a native call. */
 const loopBytes = 100

@@ -1,8 +1,8 @@
 /** Tests the encoding of pair values: it matches the MessagePack library, and round-trips. */
 import { encode } from '@msgpack/msgpack'
 import { expect } from 'chai'
-import { ByteBuilder } from '../../../src/mapreduce/util/byte-builder.js'
-import { bytesToValue, valueToBytes, writeValue } from '../../../src/mapreduce/util/value-codec.js'
+import { ByteBuilder } from '../../../src/base/values/byte-builder.js'
+import { bytesToValue, valueToBytes, writeValue } from '../../../src/base/values/value-codec.js'
 import { fc } from '../../support/fast-check.js'
 
 /** Encodes a value, checks its length prefix, and returns the bytes after the prefix. */
