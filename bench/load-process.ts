@@ -12,6 +12,7 @@ import type { Node } from '../src/node/node.js'
 import { BankClient, type BankStore } from './bank/client.js'
 import { applicationHandlers } from './busy/application.js'
 import { contentionHandlers } from './contention/client.js'
+import { indexHandlers } from './indexes/client.js'
 import { type CellOptions, type CellTimes, fill, measure, type Operations, preload } from './load.js'
 import { memoryStatus } from './memory.js'
 import { EtcdConnection } from './peers/etcd-client.js'
@@ -170,6 +171,7 @@ if (argument.system === 'etcd') {
       },
     }),
     ...reportHandlers(quorateReports(kv)),
+    ...indexHandlers(kv),
     ...contentionHandlers(node),
     ...bankHandlers({
       ...operations,

@@ -21,6 +21,7 @@ import { formatFaults } from './faults/report.js'
 import { measureFaults } from './faults/run.js'
 import { formatGrowth, measureGrowth } from './growth.js'
 import { measureIdleGroups } from './idle.js'
+import { measureIndexes } from './indexes/run.js'
 import { formatLatencies, measureLatencies } from './latency.js'
 import type { CellOptions, CellResult, OperationName } from './load.js'
 import { describeMove, measureMoves } from './moves.js'
@@ -185,8 +186,7 @@ async function runBesideEtcd<Rows>(
   }
 }
 
-async function runContention(options: BenchOptions): Promise<void> {
-  const measure = options.overload ? measureOverload : measureContention
+async function runAlone(options: BenchOptions, measure: typeof measureContention): Promise<void> {
   const format = (rows: string[][]) => alignColumns(rows).join('\n')
   await runBesideEtcd({ ...options, alone: true }, (workspace) => measure(workspace, options, progress), format)
 }
@@ -414,7 +414,9 @@ try {
   if (process.argv.includes('--help')) console.log(usage)
   else if (options.ycsb) await runYcsb(options)
   else if (options.bank) await runBesideEtcd(options, measureBank, formatBank)
-  else if (options.contention || options.overload) await runContention(options)
+  else if (options.overload) await runAlone(options, measureOverload)
+  else if (options.contention) await runAlone(options, measureContention)
+  else if (options.indexes) await runAlone(options, measureIndexes)
   else if (options.reports) await runBesideEtcd(options, measureReports, formatReports)
   else if (options.queue) await runQueue(options)
   else if (options.faults !== undefined) await runFaults(options.faults, options)

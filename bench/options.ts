@@ -51,6 +51,8 @@ export interface BenchOptions {
   /** Selects calls on one hot key and on ranges, or ten times the load that a cluster can serve. */
   readonly contention: boolean
   readonly overload: boolean
+  /** Selects the calls of a view with indexes, in turn with those of a plain view. */
+  readonly indexes: boolean
   /** Selects reads at one point in time, in turn with etcd. */
   readonly reports: boolean
   /** Selects empty jobs of a queue, in turn with BullMQ. */
@@ -109,6 +111,7 @@ Each of these runs a different benchmark instead:
   --records N       records of 1,000 bytes for --ycsb and --busy (default 300,000)
   --bank            transfers between two of 100,000 accounts, and of 10, in turn with etcd
   --contention      transactions and updates on one key, from one process and from three, and on ranges
+  --indexes         lookups, puts, builds and deletions with two indexes, beside the same without indexes
   --overload        puts, transactions and locks at ten times the rate that three throttled nodes can serve
                     (these three use a cluster's default groups, unless --groups is given)
   --reports         the costs of kv.snapshot(), in turn with etcd's reads at a revision
@@ -192,6 +195,7 @@ export function parseOptions(args: readonly string[]): BenchOptions {
       ycsb: { type: 'boolean' },
       bank: { type: 'boolean' },
       contention: { type: 'boolean' },
+      indexes: { type: 'boolean' },
       overload: { type: 'boolean' },
       reports: { type: 'boolean' },
       queue: { type: 'boolean' },
@@ -236,6 +240,7 @@ export function parseOptions(args: readonly string[]): BenchOptions {
     values.secured ||
     ycsb ||
     bank ||
+    values.indexes ||
     values.contention ||
     reports ||
     queue ||
@@ -245,6 +250,7 @@ export function parseOptions(args: readonly string[]): BenchOptions {
     ycsb,
     bank,
     contention: values.contention ?? false,
+    indexes: values.indexes ?? false,
     overload: values.overload ?? false,
     reports,
     queue,

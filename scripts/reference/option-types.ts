@@ -100,9 +100,15 @@ export interface Transactions {
  * The other methods of a view take the same options as those of `kv`.
  */
 export interface Views {
-  /** `view.scan`, `keys`, `values` and `count` */
+  /** `view.withSchema` */
+  withSchema: q.SchemaOptions
+  /** `view.scan` and `values` */
+  valueScan: q.ViewScanOptions & q.UnreadableOptions
+  /** `view.keys` and `count` */
   viewScan: q.ViewScanOptions
   /** `view.scan` with keys of several parts, and `index.scan` */
+  partsValueScan: q.ViewScanOptions<q.KeyParts> & q.UnreadableOptions<q.KeyParts>
+  /** `view.keys` with keys of several parts */
   partsScan: q.ViewScanOptions<q.KeyParts>
   /** `view.clear` with keys of several parts */
   partsClear: q.ViewClearOptions<q.KeyParts>
@@ -111,16 +117,18 @@ export interface Views {
   /** `view.follow` */
   follow: q.FollowOptions
   /** `view.page` and `index.page` */
-  page: q.PageOptions & q.ReadOptions
+  page: q.PageOptions & q.UnreadableOptions & q.ReadOptions
   /** `view.scan` in a transaction */
+  transactionValueScan: q.TransactionViewScanOptions & q.UnreadableOptions
+  /** `view.keys` in a transaction */
   transactionViewScan: q.TransactionViewScanOptions
   /** `view.page` in a transaction */
-  transactionPage: q.PageOptions
+  transactionPage: q.PageOptions & q.UnreadableOptions
   /** `index.get` */
   indexGet: q.WaitOptions
   /** `view.buildIndexes` */
   buildIndexes: q.BuildIndexesOptions
-  /** `view.dropIndex` */
+  /** `view.dropIndex` and `destroy` */
   dropIndex: q.WaitOptions
 }
 

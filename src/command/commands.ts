@@ -1,9 +1,11 @@
 /** The table of the commands of `npx quorate`, in the order in which the help lists them. */
+
 import { backup, restore, verify } from './backup.js'
 import { check } from './check.js'
 import type { Commands } from './command.js'
 import { compile } from './compile.js'
 import { get, put, remove, scan, watch } from './data.js'
+import { indexes } from './indexes.js'
 import { map } from './jobs/map-filter.js'
 import { reduce } from './jobs/reduce-filter.js'
 import { run } from './jobs/run.js'
@@ -27,6 +29,7 @@ export const commands: Commands = {
   watch,
   export: exportKeys,
   import: importKeys,
+  indexes,
   lock,
   locks,
   queues,

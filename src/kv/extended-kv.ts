@@ -43,7 +43,8 @@ export type ManyUpdater = (
 export interface ExtendedKV extends KV {
   /**
    * Deletes all keys in a range, and resolves to the number deleted. The call is not atomic: keys that are written
-   * concurrently may or may not be deleted, and if it rejects, part of the range may be gone.
+   * concurrently may or may not be deleted, and if it rejects, part of the range may be gone. It also deletes the
+   * indexes of the views that lie wholly within the range, unless it stops at its `limit`.
    *
    * `{ prefix: '' }` deletes everything, including locks. A call without a prefix or bound rejects with
    * InvalidArgumentError, and so does a prefix, bound or limit that is present but undefined.

@@ -15,7 +15,8 @@ export type * from './snapshot.js'
 export interface Store extends ExtendedKV {
   /**
    * Returns a typed view of the keys with a prefix. In the view, keys are strings without the prefix, and values are
-   * encoded as JSON (the default), as text, or by a custom codec. The view has all key-related calls of the store.
+   * encoded as JSON (the default), as MessagePack, which keeps dates, bytes and bigints, as text, or by a custom codec.
+   * The view has all key-related calls of the store.
    *
    * @example
    * const users = kv.view<{ name: string }>('users/')
@@ -23,7 +24,7 @@ export interface Store extends ExtendedKV {
    * console.log((await users.get('7'))?.value.name) // Ada
    * const notes = kv.view('notes/', 'text')
    */
-  view<Value = unknown>(prefix: string, values?: 'json'): View<Value>
+  view<Value = unknown>(prefix: string, values?: 'json' | 'msgpack'): View<Value>
   /** Returns a view of the keys with a prefix, whose values are strings that are stored as UTF-8. */
   view(prefix: string, values: 'text'): View<string>
   /** Returns a view of the keys with a prefix, whose values are converted by a custom codec. */

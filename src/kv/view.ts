@@ -41,12 +41,14 @@ import { OpenSnapshot } from './snapshots/open-snapshot.js'
 import type { Transaction, TransactionOptions } from './transaction.js'
 import { BufferedTransaction } from './transactions/buffered-transaction.js'
 import { Follower, type FollowSource } from './views/follow.js'
-import { ViewFormat } from './views/format.js'
-import { buildIndexes, dropIndex } from './views/index-build.js'
+import { type CodecName, ViewFormat } from './views/format.js'
+import { buildIndexes } from './views/index-build.js'
 import { lookupsOf } from './views/index-lookup.js'
 import { type IndexDeclaration, IndexSet } from './views/index-set.js'
 import { IndexedWrites, type ViewWrites } from './views/indexed-writes.js'
 import { readViewPage } from './views/paging.js'
+import { SchemaCodec } from './views/schema.js'
+import { dropIndexes } from './views/stored-indexes.js'
 import { AttemptView } from './views/transaction-view.js'
 import type {
   BuildIndexesOptions,
@@ -55,7 +57,10 @@ import type {
   KeyParts,
   Page,
   PageOptions,
+  SchemaOptions,
+  StandardSchema,
   TransactionView,
+  UnreadableOptions,
   ValueCodec,
   ViewChanges,
   ViewClearOptions,
@@ -88,13 +93,14 @@ export type SnapshotView<Value, Key = string, Indexes = unknown> = Pick<
  * all keys of the view are in one shard.
  *
  * A value that cannot be encoded is rejected with InvalidArgumentError `INVALID_ARGUMENT`. A stored value that cannot
- * be decoded is reported as InvalidArgumentError `UNREADABLE_VALUE`.
+ * be decoded is reported as InvalidArgumentError `UNREADABLE_VALUE`. `Input`, the type of written values, differs from
+ * `Value` only if a schema has defaults or conversions.
  *
  * If the view declares indexes, each write is a transaction that also updates them. It can then reject with
  * UniqueIndexError, with RefusedError `INDEX_MISMATCH` if the store has an index that the view does not declare, and
  * with the errors of `kv.transaction()`.
  */
-export class View<Value, Key = string, Indexes = unknown> {
+export class View<Value, Key = string, Indexes = unknown, Input = Value> {
   /** The prefix that all keys of the view have in the store. */
   readonly prefix: string
   /**
@@ -113,7 +119,7 @@ export class View<Value, Key = string, Indexes = unknown> {
   constructor(
     kv: ExtendedKV,
     prefix: string,
-    values: 'json' | 'text' | ValueCodec<Value> = 'json',
+    values: CodecName | ValueCodec<Value> = 'json',
     hasParts = false,
     declared: readonly IndexDeclaration[] = [],
   ) {
@@ -133,14 +139,40 @@ export class View<Value, Key = string, Indexes = unknown> {
    * const orders = kv.view<{ total: number }>('orders/').withKeyParts<[user: string, placed: Date, number: number]>()
    * await orders.put(['ada', new Date(), 42], { total: 30 })
    */
-  withKeyParts<Parts extends KeyParts>(): View<Value, Readonly<Parts>, Indexes> {
+  withKeyParts<Parts extends KeyParts>(): View<Value, Readonly<Parts>, Indexes, Input> {
     return new View(this.#kv, this.prefix, this.#format.values, true, this.#set?.declared)
   }
 
   /**
-   * Returns a view that also maintains a secondary index. `indexKeyOf` receives a value as it would be read back, and
-   * returns its index key: one part, an array of parts, or undefined or null to leave the value out. It must depend
-   * only on the value. If you change what it returns, give the index a new name.
+   * Returns a view whose values have the type of a Standard Schema (zod, Valibot, ArkType), which must be synchronous.
+   * A write that does not match it rejects with InvalidArgumentError `INVALID_VALUE`, and a read with
+   * `UNREADABLE_VALUE`. It replaces an earlier schema. Declare it before the indexes, so that they get its type.
+   *
+   * @example
+   * import { z } from 'zod'
+   *
+   * const User = z.looseObject({ name: z.string(), roles: z.array(z.string()) })
+   * const users = kv.view('users/').withSchema(User, { upgrade: (stored) => ({ roles: [], ...stored }) })
+   * await users.put('ada', { name: 'Ada', roles: ['admin'] })
+   */
+  withSchema<Written, Read>(
+    schema: StandardSchema<Written, Read>,
+    options: SchemaOptions = noOptions,
+  ): View<Read, Key, Indexes, Written> {
+    const codec = new SchemaCodec<Read>(this.#format.values, schema, checkOptions(optionTable.withSchema, options))
+    return new View<Read, Key, Indexes, Written>(
+      this.#kv,
+      this.prefix,
+      codec,
+      this.#format.hasParts,
+      this.#set?.declared,
+    )
+  }
+
+  /**
+   * Returns a view that also maintains a secondary index. `indexKeyOf` receives a value as it would be read back and its
+   * key, and returns the index key: one part, an array of parts, or undefined or null to leave the value out. It must
+   * depend only on its arguments. If you change what it returns, give the index a new name.
    *
    * If the view already has data, call `buildIndexes`. Throws InvalidArgumentError if the name is empty or taken, or if
    * the view's prefix overlaps `quorate/index/`.
@@ -152,8 +184,8 @@ export class View<Value, Key = string, Indexes = unknown> {
    */
   withIndex<Name extends string, IndexKey extends KeyPart | KeyParts>(
     name: Name,
-    indexKeyOf: (value: Value) => IndexKey | null | undefined,
-  ): View<Value, Key, Indexes & Record<Name, { readonly secondary: IndexKey }>> {
+    indexKeyOf: (value: Value, key: Key) => IndexKey | null | undefined,
+  ): View<Value, Key, Indexes & Record<Name, { readonly secondary: IndexKey }>, Input> {
     return this.#withIndex({ name, isUnique: false, indexKeyOf })
   }
 
@@ -168,24 +200,55 @@ export class View<Value, Key = string, Indexes = unknown> {
    */
   withUniqueIndex<Name extends string, IndexKey extends KeyPart | KeyParts>(
     name: Name,
-    indexKeyOf: (value: Value) => IndexKey | null | undefined,
-  ): View<Value, Key, Indexes & Record<Name, { readonly unique: IndexKey }>> {
+    indexKeyOf: (value: Value, key: Key) => IndexKey | null | undefined,
+  ): View<Value, Key, Indexes & Record<Name, { readonly unique: IndexKey }>, Input> {
     return this.#withIndex({ name, isUnique: true, indexKeyOf })
   }
 
-  #withIndex<Declared>(index: IndexDeclaration): View<Value, Key, Declared> {
+  /**
+   * Like `withIndex`, but `indexKeysOf` returns an array or a set of index keys, and the value is listed once under
+   * each. A range that covers several of them returns the value several times.
+   *
+   * @example
+   * const bookings = kv.view<{ guests: string[] }>('bookings/').withMultiIndex('guest', (booking) => booking.guests)
+   * await bookings.put('7', { guests: ['ada', 'bob'] })
+   * console.log(await bookings.indexes.guest.count({ prefix: 'bob' })) // 1
+   */
+  withMultiIndex<Name extends string, IndexKey extends KeyPart | KeyParts>(
+    name: Name,
+    indexKeysOf: (value: Value, key: Key) => readonly IndexKey[] | ReadonlySet<IndexKey> | null | undefined,
+  ): View<Value, Key, Indexes & Record<Name, { readonly secondary: IndexKey }>, Input> {
+    return this.#withIndex({ name, isUnique: false, isMulti: true, indexKeyOf: indexKeysOf })
+  }
+
+  /**
+   * Like `withMultiIndex`, but each index key belongs to at most one key, as with `withUniqueIndex`.
+   *
+   * @example
+   * const tickets = kv.view<{ seats: string[] }>('tickets/').withUniqueMultiIndex('seat', (ticket) => ticket.seats)
+   * await tickets.put('7', { seats: ['12A', '12B'] })
+   * console.log((await tickets.indexes.seat.get('12B'))?.key) // 7
+   */
+  withUniqueMultiIndex<Name extends string, IndexKey extends KeyPart | KeyParts>(
+    name: Name,
+    indexKeysOf: (value: Value, key: Key) => readonly IndexKey[] | ReadonlySet<IndexKey> | null | undefined,
+  ): View<Value, Key, Indexes & Record<Name, { readonly unique: IndexKey }>, Input> {
+    return this.#withIndex({ name, isUnique: true, isMulti: true, indexKeyOf: indexKeysOf })
+  }
+
+  #withIndex<Declared>(index: IndexDeclaration): View<Value, Key, Declared, Input> {
     const { values, hasParts } = this.#format
     return new View(this.#kv, this.prefix, values, hasParts, [...(this.#set?.declared ?? []), index])
   }
 
   /**
    * Builds the declared indexes that are not ready, while writes go on. If all are ready, it costs one read. It can be
-   * repeated after a failure, and several processes can call it at once. From its start, writes through views that
-   * declare other indexes but not the new ones are refused.
+   * repeated after a failure, and several processes can call it at once. While it runs and once it has succeeded, writes
+   * through views that declare other indexes but not these are refused. If it fails, they are accepted again.
    *
    * @throws UniqueIndexError if the data violates a unique index.
    * @throws InvalidArgumentError if a value cannot be indexed.
-   * @throws RefusedError `INDEX_MISMATCH` if the store has an index that the view does not declare.
+   * @throws RefusedError `INDEX_MISMATCH` if the store has a built index that the view does not declare.
    * @throws UnavailableError `INDEX_NOT_READY` if an index is dropped in the meantime.
    *
    * @example
@@ -211,7 +274,12 @@ export class View<Value, Key = string, Indexes = unknown> {
   async dropIndex(name: string, options: WaitOptions = noOptions): Promise<boolean> {
     checkArgument('name', name, string)
     const set = this.#set ?? new IndexSet(this.#kv, this.#format, [])
-    return dropIndex(set, name, checkOptions(optionTable.dropIndex, options))
+    return dropIndexes(
+      this.#kv,
+      set.root,
+      (record) => record.name === name,
+      checkOptions(optionTable.dropIndex, options),
+    )
   }
 
   /**
@@ -224,7 +292,7 @@ export class View<Value, Key = string, Indexes = unknown> {
    * })
    */
   async transaction<Result>(
-    run: (view: TransactionView<Value, Key, Indexes>, tx: Transaction) => Result | PromiseLike<Result>,
+    run: (view: TransactionView<Value, Key, Indexes, Input>, tx: Transaction) => Result | PromiseLike<Result>,
     options?: TransactionOptions,
   ): Promise<Result> {
     checkArgument('run', run, callback)
@@ -238,7 +306,7 @@ export class View<Value, Key = string, Indexes = unknown> {
    * @example
    * await kv.transaction((tx) => users.within(tx).delete('bob'))
    */
-  within(transaction: Transaction): TransactionView<Value, Key, Indexes> {
+  within(transaction: Transaction): TransactionView<Value, Key, Indexes, Input> {
     return new AttemptView(BufferedTransaction.of(transaction, this.#kv), this.#format, this.#set)
   }
 
@@ -273,7 +341,7 @@ export class View<Value, Key = string, Indexes = unknown> {
    * const orders = kv.view<{ total: number }>('{shop}/orders/')
    * await kv.batch([{ put: orders.keyOf('7'), value: orders.encode({ total: 30 }) }, { delete: '{shop}/drafts/7' }])
    */
-  encode(value: Value): Uint8Array {
+  encode(value: Input): Uint8Array {
     return this.#format.encode(value)
   }
 
@@ -301,7 +369,7 @@ export class View<Value, Key = string, Indexes = unknown> {
   }
 
   /** Like `kv.put`: encodes the value and writes it. */
-  async put(key: Key, value: Value, options?: PutOptions): Promise<WriteResult> {
+  async put(key: Key, value: Input, options?: PutOptions): Promise<WriteResult> {
     return this.#writes.put(this.#format.keyOf(key), this.encode(value), options)
   }
 
@@ -313,12 +381,12 @@ export class View<Value, Key = string, Indexes = unknown> {
   /** Like `kv.getOrPut`. If `value` is a function, it is called to compute the value. */
   async getOrPut(
     key: Key,
-    value: Value | (() => Value | Promise<Value>),
+    value: Input | (() => Input | Promise<Input>),
     options?: FenceOptions & LifetimeOptions,
   ): Promise<ViewEntry<Value, Key> & { readonly created: boolean }> {
     const source =
       typeof value === 'function'
-        ? async () => this.encode(await (value as () => Value | Promise<Value>)())
+        ? async () => this.encode(await (value as () => Input | Promise<Input>)())
         : this.encode(value)
     const entry = await this.#writes.getOrPut(this.#format.keyOf(key), source, options)
     return { ...this.#format.decode(entry), created: entry.created }
@@ -334,7 +402,7 @@ export class View<Value, Key = string, Indexes = unknown> {
     key: Key,
     change: (
       current: ViewEntry<Value, Key> | undefined,
-    ) => Value | null | undefined | Promise<Value | null | undefined>,
+    ) => Input | null | undefined | Promise<Input | null | undefined>,
     options?: FenceOptions & LifetimeOptions,
   ): Promise<ViewEntry<Value, Key> | undefined> {
     checkArgument('change', change, callback)
@@ -354,7 +422,7 @@ export class View<Value, Key = string, Indexes = unknown> {
     keys: readonly Key[],
     change: (
       current: readonly (ViewEntry<Value, Key> | undefined)[],
-    ) => ViewChanges<Value> | Promise<ViewChanges<Value>>,
+    ) => ViewChanges<Input> | Promise<ViewChanges<Input>>,
     options?: FenceOptions & LifetimeOptions,
   ): Promise<(ViewEntry<Value, Key> | undefined)[]> {
     checkArgument('keys', keys, list)
@@ -368,21 +436,21 @@ export class View<Value, Key = string, Indexes = unknown> {
     return (await this.#writes.updateMany(own, changed, options)).map((entry) => this.#format.decodeFound(entry))
   }
 
-  #encodeChange(value: Value | null | undefined): Uint8Array | null | undefined {
+  #encodeChange(value: Input | null | undefined): Uint8Array | null | undefined {
     return value == null ? (value as null | undefined) : this.encode(value)
   }
 
   /** Like `kv.batch`: atomically writes several keys of one shard. */
   async batch(
-    operations: readonly ViewOperation<Value, Key>[],
+    operations: readonly ViewOperation<Input, Key>[],
     options?: FenceOptions & LifetimeOptions,
   ): ReturnType<KV['batch']> {
     checkArgument('operations', operations, list)
     const own = operations.map((operation): BatchOperation => {
       checkArgument('operation', operation, record)
-      const { put, delete: deleted, value, ttlMs, lease } = operation as Partial<ViewPut<Value, Key> & { delete: Key }>
+      const { put, delete: deleted, value, ttlMs, lease } = operation as Partial<ViewPut<Input, Key> & { delete: Key }>
       if (put !== undefined)
-        return { ...operation, put: this.#format.keyOf(put), value: this.encode(value as Value), ttlMs, lease }
+        return { ...operation, put: this.#format.keyOf(put), value: this.encode(value as Input), ttlMs, lease }
       // The store reports an operation that is neither a put nor a delete.
       return deleted === undefined
         ? (operation as BatchOperation)
@@ -393,12 +461,14 @@ export class View<Value, Key = string, Indexes = unknown> {
 
   /**
    * Like `kv.increment`, for a view whose values are integers. JSON encodes an integer in the same way as the store.
+   * A view with a schema or the codec `'msgpack'` rejects with InvalidArgumentError.
    */
   async increment(
     key: Key,
     by?: number | bigint,
     options?: PutOptions,
   ): Promise<WriteResult & { readonly value: bigint }> {
+    this.#format.checkIncrement()
     return this.#writes.increment(this.#format.keyOf(key), by, options)
   }
 
@@ -413,8 +483,9 @@ export class View<Value, Key = string, Indexes = unknown> {
   }
 
   /** Like `kv.scan`: iterates over the decoded entries of the view, or of a range within it. */
-  async *scan(options: ViewScanOptions<Key> = {}): AsyncGenerator<ViewEntry<Value, Key>, void, void> {
-    for await (const entry of this.#kv.scan(this.#scanOptions(options))) yield this.#format.decode(entry)
+  scan(options: ViewScanOptions<Key> & UnreadableOptions<Key> = {}): AsyncGenerator<ViewEntry<Value, Key>, void, void> {
+    const shape = this.#format.hasParts ? optionTable.partsValueScan : optionTable.valueScan
+    return this.#format.decodeScan(this.#kv, () => checkOptions(shape, options))
   }
 
   /** Like `kv.keys`: iterates over the keys, without the view's prefix. */
@@ -423,7 +494,7 @@ export class View<Value, Key = string, Indexes = unknown> {
   }
 
   /** Like `kv.values`: iterates over the decoded values. */
-  async *values(options: ViewScanOptions<Key> = {}): AsyncGenerator<Value, void, void> {
+  async *values(options: ViewScanOptions<Key> & UnreadableOptions<Key> = {}): AsyncGenerator<Value, void, void> {
     for await (const { value } of this.scan(options)) yield value
   }
 
@@ -441,7 +512,9 @@ export class View<Value, Key = string, Indexes = unknown> {
    * const second = await users.page({ limit: 1, cursor: first.next })
    * console.log(first.entries[0]?.key, second.entries[0]?.key) // ada bob
    */
-  async page(options: PageOptions<Key> & ReadOptions = noOptions): Promise<Page<ViewEntry<Value, Key>>> {
+  async page(
+    options: PageOptions<Key> & UnreadableOptions<Key> & ReadOptions = noOptions,
+  ): Promise<Page<ViewEntry<Value, Key>>> {
     return readViewPage(this.#kv, this.#format, checkOptions(optionTable.page, options))
   }
 
@@ -455,6 +528,18 @@ export class View<Value, Key = string, Indexes = unknown> {
     )
     checkSelectors(options)
     return this.#writes.clear(range)
+  }
+
+  /**
+   * Deletes the view completely: all keys with its prefix, and all their indexes, declared or not. It is
+   * `kv.clear({ prefix })`, and resolves to the number of deleted keys. After a failure, call it again. A value that is
+   * written meanwhile may remain, with its indexes. `timeoutMs` applies to each step separately.
+   *
+   * @example
+   * await kv.view('tenants/acme/').destroy()
+   */
+  async destroy(options: WaitOptions = noOptions): Promise<number> {
+    return this.#kv.clear({ ...checkOptions(optionTable.dropIndex, options), prefix: this.prefix })
   }
 
   /** Like `kv.watch`: watches the whole view, one key, or a range within the view. */

@@ -10,6 +10,7 @@ import { createWarner } from '../engine/local/corruption.js'
 import { LocalEngine } from '../engine/local/local-engine.js'
 import type { LocalIdentity } from '../engine/local/local-identity.js'
 import { ExpiryService } from '../engine/service/expiry.js'
+import { IndexExpiry } from '../engine/service/index-expiry.js'
 import { KvService } from '../engine/service/kv-service.js'
 import { defaultTuning } from '../engine/tuning.js'
 import { limitsOf } from '../kv/limits.js'
@@ -80,6 +81,7 @@ export function assembleLocal(options: LocalOptions, engine: LocalEngine): Local
     ownership: router,
     sessionTtlMs: defaultTuning.sessionTtlMs,
     transactions: { contention: service.contention, recovery: kv.recovery },
+    indexes: new IndexExpiry(kv, router),
     onCorruption: createWarner(),
   })
   const locks = createSoleOwnerLocks(kv, { ...options.locks, runtime })

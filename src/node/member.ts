@@ -35,6 +35,7 @@ import { DigestService } from '../engine/corruption/digest-service.js'
 import { Engine } from '../engine/engine.js'
 import type { GroupStatus } from '../engine/group-status.js'
 import { ExpiryService } from '../engine/service/expiry.js'
+import { IndexExpiry } from '../engine/service/index-expiry.js'
 import { KvService } from '../engine/service/kv-service.js'
 import type { Identity } from '../engine/storage/directory/identity.js'
 import type { FileCalls } from '../engine/storage/log/file-calls.js'
@@ -262,7 +263,8 @@ function startMember(context: Resources, options: MemberOptions, settings: Membe
     whyWaiting: settings.whyWaiting,
   })
   const transactions = { contention: service.contention, recovery: client.recovery }
-  const expiry = new ExpiryService({ ...context, source: host, sessionTtlMs, transactions })
+  const indexes = new IndexExpiry(client, router)
+  const expiry = new ExpiryService({ ...context, source: host, sessionTtlMs, transactions, indexes })
   const readLocal = (key: Uint8Array) => host.replica(metaGroup)?.readLocal(key)
   const keeper: MapKeeper = new MapKeeper({
     ...context,

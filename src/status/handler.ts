@@ -6,6 +6,7 @@
  * 2. Concurrent HTTP requests share one query of the cluster.
  * 3. The metrics and the probes respond even if no group has a majority.
  */
+
 import type { IncomingMessage, ServerResponse } from 'node:http'
 import { InvalidArgumentError, messageOf, RefusedError } from '../base/errors.js'
 import { describe } from '../base/options/messages.js'
@@ -16,6 +17,7 @@ import type { WaitOptions } from '../kv/kv.js'
 import type { LockInspection, Locks } from '../lock/index.js'
 import type { ClusterStatus } from './cluster-status.js'
 import { notLiveReasons, notReadyReasons, ownWarnings } from './findings.js'
+import { IndexBuildFinder } from './index-builds.js'
 import { toMetrics } from './metrics.js'
 import type { Monitor } from './monitor.js'
 import type { NodeStatus } from './node-status.js'
@@ -67,8 +69,8 @@ interface Reply {
 }
 
 /**
- * Creates a request handler for monitoring a node and its cluster. It has no authentication and reveals lock and queue
- * names, addresses and errors, so protect it as you do your other internal pages.
+ * Creates a request handler for monitoring a node and its cluster. It has no authentication and reveals the names of
+ * locks, queues and views, addresses and errors, so protect it as you do your other internal pages.
  *
  * | path | response |
  * |---|---|
@@ -95,9 +97,10 @@ export function statusHandler(node: StatusSource, options: StatusHandlerOptions 
     )
   const root = path.replace(/\/+$/, '')
   const queues = node.monitor && new QueueCounter(node.monitor.kv)
+  const indexes = node.monitor && new IndexBuildFinder(node.monitor.kv)
   let pending: Promise<PageContent> | null = null
   const content = (): Promise<PageContent> => {
-    pending ??= contentOf(node, queues).finally(() => {
+    pending ??= contentOf(node, queues, indexes).finally(() => {
       pending = null
     })
     return pending
@@ -175,15 +178,16 @@ async function metricsOf(node: StatusSource, queues: QueueCounter | undefined): 
   return ofNode + queueMetrics(report) + backupMetrics(backupAtMs)
 }
 
-async function contentOf(node: StatusSource, queues: QueueCounter | undefined): Promise<PageContent> {
+async function contentOf(node: StatusSource, queues?: QueueCounter, indexes?: IndexBuildFinder): Promise<PageContent> {
   let locksFailure: string | null = null
-  const [status, locks, report, lastBackupAtMs = null] = await Promise.all([
+  const [status, locks, report, builds, lastBackupAtMs = null] = await Promise.all([
     node.clusterStatus({ timeoutMs }),
     node.locks.list({ timeoutMs }).catch((error: unknown): LockInspection[] => {
       locksFailure = messageOf(error)
       return []
     }),
     queues?.read(),
+    indexes?.read(),
     node.monitor?.lastBackupAtMs(),
   ])
   const moreLocks = Math.max(locks.length - maxShownLocks, 0)
@@ -194,6 +198,7 @@ async function contentOf(node: StatusSource, queues: QueueCounter | undefined): 
     moreLocks,
     locksFailure,
     ...report,
+    ...builds,
     lastBackupAtMs,
   }
 }

@@ -1,11 +1,13 @@
 /**
  * Renders the parts of the status page that show how the cluster is used: its totals, the placement of its replicas,
- * its busiest shards and its queues.
+ * its busiest shards, its queues and its index builds.
  *
  * Invariant: a figure that no responding node reports is shown as `?`, and so is a total that would include it.
  */
+
 import type { ClusterStatus, GroupEntry, NodeEntry } from './cluster-status.js'
 import { formatBytes, formatDuration, formatNumber, html, type Markup, section } from './html.js'
+import type { IndexBuildReport } from './index-builds.js'
 import { busiestOf, type GroupMetrics } from './member-metrics.js'
 import { jobStates, type QueueReport } from './queues.js'
 
@@ -75,6 +77,20 @@ export function queueTable({ queues = [], moreQueues = 0, queuesFailure = null }
   })
   const note = moreQueues === 0 ? html`` : html`<p class="soft">and ${moreQueues} more queues</p>`
   return section('Queues', rows, ['queue', ...jobStates, 'longest wait'], note)
+}
+
+export function indexBuildTable(report: Partial<IndexBuildReport>): Markup {
+  const { indexBuilds = [], moreIndexBuilds = 0, indexesFailure = null } = report
+  if (indexesFailure !== null) return html`<p class="bad">The indexes could not be read: ${indexesFailure}</p>`
+  const rows = indexBuilds.map(({ view, name, visitedKeys, failure }) => {
+    const state =
+      visitedKeys === null
+        ? html`<td class="bad">failed: ${failure ?? ''}</td>`
+        : html`<td>building: ${formatNumber(visitedKeys)} keys visited</td>`
+    return html`<tr><td>${view}</td><td>${name}</td>${state}</tr>`
+  })
+  const note = moreIndexBuilds === 0 ? html`` : html`<p class="soft">and ${moreIndexBuilds} more indexes</p>`
+  return section('Index builds', rows, ['view', 'index', 'state'], note)
 }
 
 export function busiestShards({ nodes }: ClusterStatus): Markup {

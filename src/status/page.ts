@@ -4,16 +4,18 @@
  * Invariant: all data from the cluster (ids, addresses, names, labels, errors) appears as text. It always passes
  * through the `html` template tag, which escapes interpolated values.
  */
+
 import { metaGroup } from '../kv/codec/command.js'
 import type { LockInspection } from '../lock/index.js'
 import { formatTime } from './certificates.js'
 import { type ClusterStatus, describeNode } from './cluster-status.js'
 import { describeChecks } from './corruption.js'
 import { formatBytes, formatDuration, formatNumber, html, Markup, section } from './html.js'
-import { busiestShards, metricsOf, placement, queueTable, totals } from './page-usage.js'
+import type { IndexBuildReport } from './index-builds.js'
+import { busiestShards, indexBuildTable, metricsOf, placement, queueTable, totals } from './page-usage.js'
 import type { QueueReport } from './queues.js'
 
-export interface PageContent extends ClusterStatus, Partial<QueueReport> {
+export interface PageContent extends ClusterStatus, Partial<QueueReport>, Partial<IndexBuildReport> {
   /** The node that served the request. */
   readonly nodeId: string
   readonly locks: readonly LockInspection[]
@@ -139,6 +141,7 @@ ${section('Corruption since the node started', corruptionRows, ['node', 'found',
 ${section('Certificates', certificateRows, ['node', 'subject', 'expires', 'state'])}
 ${section('Shard moves', moveRows, ['from', 'to', 'remaining'])}
 ${queueTable(content)}
+${indexBuildTable(content)}
 ${section('Locks', lockRows, ['lock', 'held by', 'age', 'waiters'])}${lockNote}
 ${section('Jobs', jobRows, ['job', 'started on', 'tasks', ''])}
 ${section('Recent warnings and errors', noticeRows, ['when', 'node', 'message'])}

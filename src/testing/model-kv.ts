@@ -33,7 +33,8 @@ import {
 import { LeaseHandle, type LeaseHandleOptions } from '../kv/calls/lease-handle.js'
 import { checkPageEntries, copyScanOptions, limitOf } from '../kv/calls/ranges.js'
 import { type CheckedTransaction, StoreArguments } from '../kv/calls/store-arguments.js'
-import { clear, touch, updateMany } from '../kv/calls/store-calls.js'
+import { touch, updateMany } from '../kv/calls/store-calls.js'
+import { clear } from '../kv/clear.js'
 import { LeaseAction } from '../kv/codec/command.js'
 import type { WantedLifetime } from '../kv/codec/expiry.js'
 import type { HistoryEvent } from '../kv/codec/watch-protocol.js'
@@ -396,7 +397,7 @@ export class ModelKV implements Store {
     return clear(this, options)
   }
 
-  view<Value>(prefix: string, values?: 'json' | 'text' | ValueCodec<Value>): View<Value> {
+  view<Value>(prefix: string, values?: 'json' | 'text' | 'msgpack' | ValueCodec<Value>): View<Value> {
     return new View(this, prefix, values)
   }
 

@@ -108,8 +108,8 @@ export const store: Kind = {
 }
 export const fullStore: Kind = { ...store, accepts: (value) => hasMethods(value, 'get', 'put', 'scan', 'view') }
 export const codec: Kind = {
-  expected: "'json', 'text', or an object with `encode` and `decode`",
-  accepts: (value) => value === 'json' || value === 'text' || hasMethods(value, 'encode', 'decode'),
+  expected: "'json', 'text', 'msgpack', or an object with `encode` and `decode`",
+  accepts: (value) => ['json', 'text', 'msgpack'].includes(value as string) || hasMethods(value, 'encode', 'decode'),
 }
 export const logger: Kind = {
   expected: 'a logger, such as `console`, with `info`, `warn` and `error` methods',

@@ -6,12 +6,12 @@
  * stay and writers maintain them, so a unique index still protects the values that it lists.
  */
 import { randomUUID } from 'node:crypto'
-import { asBuffer, prefixEnd, toLatin1 } from '../../base/bytes.js'
+import { toLatin1 } from '../../base/bytes.js'
 import { RefusedError } from '../../base/errors.js'
 import { printableKey } from '../../base/printable.js'
-import type { KeyValue, KV, WaitOptions } from '../../kv/kv.js'
+import type { KV, WaitOptions } from '../../kv/kv.js'
 import { indexPrefix } from '../../kv/reserved-keys.js'
-import { emptyCatalog, liveRecords, parseCatalog } from '../../kv/views/catalog.js'
+import { currentRecords, emptyCatalog, parseCatalog } from '../../kv/views/catalog.js'
 
 const root = Buffer.from(indexPrefix)
 const catalogKeyOf = (view: Uint8Array) => Buffer.concat([root, view, Buffer.of(0)])
@@ -31,26 +31,18 @@ export function viewOfCatalog(key: Uint8Array): Uint8Array | undefined {
 export async function listIndexedViews(kv: KV, keyPrefix: Uint8Array, wait: WaitOptions): Promise<Uint8Array[]> {
   for (let length = 0; ; length++) {
     try {
-      return await listViewsUnder(kv, Buffer.concat([root, keyPrefix.subarray(0, length)]), wait)
+      return await listViewsUnder(kv, keyPrefix.subarray(0, length), wait)
     } catch (error) {
       if (!(error instanceof RefusedError && error.code === 'NOT_ALLOWED') || length === keyPrefix.length) throw error
     }
   }
 }
 
-/** Reads one key for each view, and skips the entries of its indexes. */
 async function listViewsUnder(kv: KV, prefix: Uint8Array, wait: WaitOptions): Promise<Uint8Array[]> {
+  const { listCatalogs } = await import('../../kv/views/stored-indexes.js')
   const views: Uint8Array[] = []
-  for (let gte: Uint8Array | undefined = prefix; gte !== undefined; ) {
-    const first: AsyncIterable<KeyValue> = kv.scan({ ...wait, prefix, gte, limit: 1 })
-    gte = undefined
-    for await (const entry of first) {
-      const view = viewOfCatalog(entry.key)
-      if (view !== undefined && liveRecords(parseCatalog(entry)!).length > 0) views.push(view)
-      const end = asBuffer(entry.key).indexOf(0)
-      gte = end < 0 ? Buffer.concat([entry.key, Buffer.of(0)]) : prefixEnd(entry.key.subarray(0, end + 1))
-    }
-  }
+  for await (const { entry } of listCatalogs(kv, { prefix }, wait))
+    if (currentRecords(parseCatalog(entry) ?? emptyCatalog).length > 0) views.push(viewOfCatalog(entry!.key)!)
   return views
 }
 

@@ -31,6 +31,7 @@ import { servedShards } from '../machine/records/shard-ownership.js'
 import type { CommitRecord, PreparedPart } from '../machine/records/transactions-record.js'
 import type { Contention } from './contention.js'
 import { isServing, readLeaseValues, readOrReport } from './corrupt-replica.js'
+import type { IndexExpiry } from './index-expiry.js'
 import type { ServedReplica } from './served-replica.js'
 
 /** How often the log clock is read. This is well below the longest gap that the clock counts (log-clock.ts). */
@@ -62,6 +63,8 @@ export interface ExpiryServiceOptions {
   readonly onCorruption?: (error: CorruptionError) => void
   /** Without them, the expiry of a locked key does not queue for it, and no transaction is recovered. */
   readonly transactions?: { readonly contention: Contention; readonly recovery: TransactionRecovery }
+  /** Without it, the entries of indexes expire like any other key. */
+  readonly indexes?: IndexExpiry
 }
 
 /** Finishes transactions in the background. It is told of each one repeatedly, until that is gone. */
@@ -196,6 +199,17 @@ export class ExpiryService {
     }
   }
 
+  /** Whether an expiry would delete index entries whose values may still exist. All of them are handed over. */
+  #isHeldBack(replica: ServedReplica, kind: ExpiryKind, shard: number, id: string): boolean {
+    const names = kind === ExpiryKind.key ? [id] : [...(replica.machine.expiries.lease(shard, id)?.keys ?? [])]
+    try {
+      return names.filter((name) => this.#options.indexes?.holdsBack(replica, name)).length > 0
+    } catch (error) {
+      this.#report(replica, error)
+      return true
+    }
+  }
+
   #abandonStaleBarrier(replica: ServedReplica, timeMs: number): void {
     const { isOpen, last } = replica.machine.barriers
     if (!isOpen || !isExpired(last!.sinceMs, maxBarrierMs, timeMs)) return
@@ -245,11 +259,12 @@ export class ExpiryService {
       if (!this.#isStillLeader(replica, leadership)) return null
       const { expiresAtMs: expiresMs, kind, id } = readDeadline(key)
       if (!isExpired(expiresMs, 0, shardTimeMs(replica, shard))) {
-        nextMs = expiresMs
+        nextMs = Math.min(nextMs, expiresMs)
         break
       }
       if (replica.isOnlyCopy && !this.#canExpire(replica, kind, shard, id)) continue
-      if (kind === ExpiryKind.key) items.push({ kind, shard, sinceMs: expiresMs, ttlMs: 0, id: fromLatin1(id) })
+      if (this.#isHeldBack(replica, kind, shard, id)) nextMs = Math.min(nextMs, expiresMs)
+      else if (kind === ExpiryKind.key) items.push({ kind, shard, sinceMs: expiresMs, ttlMs: 0, id: fromLatin1(id) })
       else {
         const lease = expiryIndex.lease(shard, id)
         // A lease that was renewed after the page was read has moved to a later position in the index.

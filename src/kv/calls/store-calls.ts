@@ -8,9 +8,9 @@ import { toBytes, toLatin1 } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
 import { callback, list } from '../../base/options/option-kinds.js'
-import { checkArgument, checkOptions, checkSelectors, optionTable } from '../../base/options/options.js'
-import type { ClearOptions, ManyUpdater } from '../extended-kv.js'
-import type { FenceOptions, KeyLike, KeyValue, KV, LifetimeOptions, TxnOperation, WriteResult } from '../kv.js'
+import { checkArgument, checkOptions, optionTable } from '../../base/options/options.js'
+import type { ManyUpdater } from '../extended-kv.js'
+import type { FenceOptions, KeyLike, KeyValue, LifetimeOptions, TxnOperation, WriteResult } from '../kv.js'
 import { copyBytes, listOf } from './kv-arguments.js'
 import {
   type ConvenienceOptions,
@@ -24,34 +24,6 @@ import {
 } from './kv-conveniences.js'
 
 type Entries = (KeyValue | undefined)[]
-
-/** The maximum number of deletes that `clear` has in flight. */
-const clearConcurrency = 1000
-
-/** Implements `Store.clear`. */
-export async function clear(kv: Pick<KV, 'keys' | 'delete'>, callOptions: ClearOptions): Promise<number> {
-  const { prefix, gt, gte, lt, lte, limit, reverse, signal, timeoutMs, fence } = checkOptions(
-    optionTable.clear,
-    callOptions,
-  )
-  checkSelectors(callOptions)
-  if ([prefix, gt, gte, lt, lte].every((bound) => bound === undefined))
-    throw new InvalidArgumentError(
-      "Expected a prefix or bounds for the keys to delete; to delete everything, pass `{ prefix: '' }`",
-    )
-  const options = withCopiedFence({ signal, timeoutMs, fence })
-  let deleted = 0
-  let keys: Uint8Array[] = []
-  const deleteAll = async () => {
-    const results = await Promise.all(keys.map((key) => kv.delete(key, options)))
-    deleted += results.filter((result) => result.deleted).length
-    keys = []
-  }
-  for await (const key of kv.keys({ prefix, gt, gte, lt, lte, limit, reverse, signal, timeoutMs }))
-    if (keys.push(key) === clearConcurrency) await deleteAll()
-  await deleteAll()
-  return deleted
-}
 
 /** Implements `Store.touch`. */
 export async function touch(

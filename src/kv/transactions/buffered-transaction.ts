@@ -148,6 +148,12 @@ export class BufferedTransaction implements Transaction {
     return entry && copyEntry(entry, fromLatin1(name), Buffer.from(entry.value))
   }
 
+  /** Like `get`, without its checks and copies, for code that awaits the entry and does not modify it. */
+  async peek(name: string): Promise<KeyValue | undefined> {
+    const write = this.#writes.get(name)
+    return write === undefined ? await this.stored(name) : bufferedEntry(write)
+  }
+
   /** Reads a key as the store has it, ignoring the attempt's own writes. `name` is the key as a Latin-1 string. */
   stored(name: string): Promise<KeyValue | undefined> {
     let entry = this.#stored.get(name)

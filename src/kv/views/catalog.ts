@@ -3,22 +3,37 @@
  * one key with a JSON value, and is read by every transaction that writes through an indexed view.
  *
  * Invariants:
- * 1. An id is never used twice, so a slow drop cannot delete the entries of a later index with the same name.
- * 2. Among the records that are not being dropped, names are distinct.
+ * 1. A catalog never uses an id twice, and only the last record with a name can be live.
+ * 2. An index that a writer has ignored is not live, so no release completes its build or looks anything up in it.
+ * 3. Everything new is a field of a record, because older releases keep those, and drop other fields.
  */
 import { asBuffer } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
 import type { KeyValue } from '../kv.js'
 
-export interface IndexRecord {
+/** What a declaration and a record must agree on. */
+export interface IndexKind {
   readonly name: string
   readonly isUnique: boolean
-  /** Identifies one build of the index, and is the first part of the keys of its entries. */
+  /** Whether a value can have several index keys. */
+  readonly isMulti?: true | undefined
+}
+
+export interface IndexRecord extends IndexKind {
+  /** The first part of the keys of its entries. */
   readonly id: number
-  /** Writes maintain an index that is `building` or `ready`. Lookups need it to be `ready`. */
+  /** Tells it from a record with the same id in a catalog that has been deleted. */
+  readonly nonce?: string | undefined
+  /** An index is live unless it is `dropping`. Lookups need it to be `ready`. */
   readonly state: 'building' | 'ready' | 'dropping'
-  /** Changes whenever `quorate import` writes values without their entries, which invalidates a running build. */
-  readonly resetId?: string
+  /** A first write has created it, and no build has confirmed it. It refuses no writer. */
+  readonly isProvisional?: true | undefined
+  /** Why a `dropping` index is incomplete, if nobody has dropped it. Its entries stay, and a build revives it. */
+  readonly failure?: string | undefined
+  /** How often it has failed. */
+  readonly failures?: number | undefined
+  /** Changes whenever values may be written without their entries, which invalidates a running build. */
+  readonly resetId?: string | undefined
 }
 
 export interface Catalog {
@@ -42,27 +57,43 @@ export function parseCatalog(entry: KeyValue | undefined): Catalog | undefined {
   )
 }
 
-/** Returns the records that writes must maintain. */
-export function liveRecords({ indexes }: Catalog): IndexRecord[] {
-  return indexes.filter(({ state }) => state !== 'dropping')
+export const isLive = ({ state }: IndexRecord): boolean => state !== 'dropping'
+
+/** Whether an index refuses the writers that do not declare it, until it is dropped. */
+export const isRequired = ({ state, isProvisional }: IndexRecord): boolean => state === 'ready' && !isProvisional
+
+export const isSameKind = (one: IndexKind, other: IndexKind): boolean =>
+  one.name === other.name && one.isUnique === other.isUnique && one.isMulti === other.isMulti
+
+export const isSameRecord = (one: IndexRecord, other: IndexRecord): boolean =>
+  one.id === other.id && one.nonce === other.nonce
+
+/** Returns the live and the failed records, which the writers that declare them maintain. Their names are distinct. */
+export function currentRecords({ indexes }: Catalog): IndexRecord[] {
+  return indexes.filter(
+    (record) =>
+      (isLive(record) || record.failure !== undefined) &&
+      indexes.findLast(({ name }) => name === record.name) === record,
+  )
 }
 
-/** Adds records for those of the indexes that have no live one. */
 export function withRecords(
   catalog: Catalog,
-  declared: readonly Pick<IndexRecord, 'name' | 'isUnique'>[],
-  state: IndexRecord['state'],
+  kinds: readonly IndexKind[],
+  fields: Pick<IndexRecord, 'state' | 'nonce' | 'isProvisional'>,
 ): Catalog {
-  const added = declared
-    .filter(({ name }) => !liveRecords(catalog).some((record) => record.name === name))
-    .map(({ name, isUnique }, at) => ({ name, isUnique, id: catalog.lastId + at + 1, state }))
-  return { lastId: catalog.lastId + added.length, indexes: [...catalog.indexes, ...added] }
+  let { lastId } = catalog
+  const added = kinds.map(({ name, isUnique, isMulti }) => ({ name, isUnique, isMulti, id: ++lastId, ...fields }))
+  return { lastId, indexes: [...catalog.indexes, ...added] }
 }
 
-export function withState(
-  catalog: Catalog,
-  isChanged: (record: IndexRecord) => boolean,
-  state: IndexRecord['state'],
-): Catalog {
-  return { ...catalog, indexes: catalog.indexes.map((record) => (isChanged(record) ? { ...record, state } : record)) }
+export function withFields(catalog: Catalog, records: readonly IndexRecord[], fields: Partial<IndexRecord>): Catalog {
+  const isChanged = (record: IndexRecord) => records.some((each) => isSameRecord(each, record))
+  return { ...catalog, indexes: catalog.indexes.map((each) => (isChanged(each) ? { ...each, ...fields } : each)) }
+}
+
+/** The status page shows `failure`, so it must contain no key or value. */
+export function withFailure(catalog: Catalog, records: readonly IndexRecord[], failure: string): Catalog {
+  const failures = Math.max(0, ...records.map((record) => record.failures ?? 0)) + 1
+  return withFields(catalog, records, { state: 'dropping', failure, failures, resetId: `failure ${failures}` })
 }

@@ -9,11 +9,15 @@ import { InvalidArgumentError, messageOf } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
 import { bytes, codec, string } from '../../base/options/option-kinds.js'
 import { checkArgument } from '../../base/options/options.js'
+import { checkValue } from '../../base/values/value-check.js'
+import { bytesToValue, valueToBytes } from '../../base/values/value-codec.js'
 import { copyBytes } from '../calls/kv-arguments.js'
+import { limitOf } from '../calls/ranges.js'
 import type { KeyLike, KeyValue, ScanOptions } from '../kv.js'
 import { copyEntry } from '../transactions/prediction.js'
 import { type Bounds, decodeParts, encodeParts, rangeOfParts } from './key-parts.js'
-import type { ValueCodec, ViewEntry } from './types.js'
+import { SchemaCodec } from './schema.js'
+import type { UnreadableOptions, ValueCodec, ViewEntry, ViewScanOptions } from './types.js'
 
 type StoreBounds = Pick<ScanOptions, keyof Bounds>
 
@@ -34,6 +38,18 @@ const plainText: ValueCodec<string> = {
   decode: (bytes) => asBuffer(bytes).toString(),
 }
 
+const msgpack: ValueCodec<unknown> = {
+  encode(value) {
+    if (value === undefined) throw new TypeError('MessagePack cannot represent undefined')
+    checkValue(value, 'binary')
+    return valueToBytes(value)
+  },
+  decode: bytesToValue,
+}
+
+const codecs = { json, text: plainText, msgpack }
+export type CodecName = keyof typeof codecs
+
 export class ViewFormat<Value, Key> {
   readonly prefix: string
   readonly values: ValueCodec<Value>
@@ -41,11 +57,11 @@ export class ViewFormat<Value, Key> {
   readonly hasParts: boolean
   #encodedPrefix: string | undefined
 
-  constructor(prefix: string, values: 'json' | 'text' | ValueCodec<Value>, hasParts: boolean) {
+  constructor(prefix: string, values: CodecName | ValueCodec<Value>, hasParts: boolean) {
     checkArgument('prefix', prefix, string)
     checkArgument('values', values, codec)
     this.prefix = prefix
-    this.values = (values === 'json' ? json : values === 'text' ? plainText : values) as ValueCodec<Value>
+    this.values = (typeof values === 'string' ? codecs[values] : values) as ValueCodec<Value>
     this.hasParts = hasParts
   }
 
@@ -100,12 +116,19 @@ export class ViewFormat<Value, Key> {
     return `${describeParts(this.relativeKey(key))} in ${JSON.stringify(this.prefix)}`
   }
 
-  encode(value: Value): Uint8Array {
+  /** Throws InvalidArgumentError if the text that `increment` writes would bypass a schema, or be misread. */
+  checkIncrement(): void {
+    if (this.values === msgpack || this.values instanceof SchemaCodec)
+      throw new InvalidArgumentError("A view with a schema or the codec 'msgpack' cannot `increment`: use `update`")
+  }
+
+  encode(value: unknown): Uint8Array {
     try {
-      const encoded = this.values.encode(value)
+      const encoded = this.values.encode(value as Value)
       checkArgument('the result of encode', encoded, bytes)
       return toBytes(encoded)
     } catch (cause) {
+      if (cause instanceof InvalidArgumentError && cause.code === 'INVALID_VALUE') throw cause
       throw new InvalidArgumentError(`The value cannot be encoded: ${messageOf(cause)}`, 'INVALID_ARGUMENT', { cause })
     }
   }
@@ -116,6 +139,35 @@ export class ViewFormat<Value, Key> {
 
   decodeFound(entry: KeyValue | undefined): ViewEntry<Value, Key> | undefined {
     return entry && this.decode(entry)
+  }
+
+  /** Scans and decodes. Invalid options are reported by the iteration. A skipped entry does not count for the limit. */
+  async *decodeScan(
+    source: { scan(options: ScanOptions): AsyncIterable<KeyValue> },
+    checkedOptions: () => ViewScanOptions<unknown> & UnreadableOptions<never>,
+  ): AsyncGenerator<ViewEntry<Value, Key>, void, void> {
+    const { onUnreadable, ...options } = this.withPrefix(checkedOptions())
+    let remaining = limitOf(options)
+    for await (const entry of source.scan(onUnreadable && remaining > 0 ? { ...options, limit: undefined } : options)) {
+      let decoded: ViewEntry<Value, Key>
+      try {
+        decoded = this.decode(entry)
+      } catch (error) {
+        await this.reportUnreadable(error, entry, { onUnreadable })
+        continue
+      }
+      yield decoded
+      if (--remaining === 0) return
+    }
+  }
+
+  /** Throws the error, unless the caller wants to skip the entry. A key that is not one of the view always throws. */
+  reportUnreadable(error: unknown, entry: KeyValue, { onUnreadable }: UnreadableOptions<never>): unknown {
+    if (onUnreadable === undefined) throw error
+    return onUnreadable(
+      error as InvalidArgumentError,
+      copyEntry(entry, this.relativeKey(entry.key) as never, entry.value),
+    )
   }
 
   decodeValue(key: Uint8Array, value: Uint8Array): Value {

@@ -1,126 +1,185 @@
 /**
- * Builds, repairs and drops indexes while writes go on. Each call can be interrupted and repeated, and several
- * processes can make it at once.
+ * Builds and repairs indexes while writes go on. A call can be interrupted and repeated, and several processes can make
+ * it at once.
  *
  * Invariants:
  * 1. An index is in the catalog before its build lists the keys, so every key is indexed by the build or by its writer.
  * 2. A build writes an entry only in a transaction that has read the current value, and the catalog with the index.
- * 3. An index is marked as dropping before its entries are deleted, so no writer or build adds any afterwards.
+ * 3. A build refuses writers only through its progress keys, which expire. It makes indexes required only as it ends.
  */
 import { fromLatin1, toLatin1 } from '../../base/bytes.js'
 import { QuorateError } from '../../base/errors.js'
 import { noOptions } from '../../base/options/options.js'
+import { runtimeOf } from '../../base/runtime.js'
 import type { WaitOptions } from '../kv.js'
-import { BufferedTransaction } from '../transactions/buffered-transaction.js'
-import { type Catalog, emptyCatalog, liveRecords, parseCatalog, withRecords, withState } from './catalog.js'
-import { chunksOf } from './chunks.js'
-import { addEntry, checkSize, type IndexEntry, keyOfEntry, readListedName } from './index-maintenance.js'
+import type { Transaction } from '../transaction.js'
+import type { BufferedTransaction } from '../transactions/buffered-transaction.js'
+import {
+  type Catalog,
+  currentRecords,
+  emptyCatalog,
+  type IndexRecord,
+  isLive,
+  isRequired,
+  isSameRecord,
+  withFailure,
+  withFields,
+  withRecords,
+} from './catalog.js'
+import { chunksOf, runStep, type Step } from './chunks.js'
+import { progressKeyOf, ttlMarginMs } from './index-layout.js'
+import { addEntry, entriesFor, type IndexEntry, keyOfEntry, readListedName } from './index-maintenance.js'
 import type { IndexSet, LiveIndex } from './index-set.js'
+import { changeCatalog, deleteLeftovers, dropIndexes } from './stored-indexes.js'
 import type { BuildIndexesOptions } from './types.js'
-
-type Step = (attempt: BufferedTransaction, keys: readonly Uint8Array[]) => Promise<void>
 
 /** Writers of these keys may have to wait for the step, so it is kept short. */
 const keysPerStep = 64
-/** A step that fails with one of these codes may succeed with fewer keys. */
-const splitCodes = ['TOO_MANY_OPERATIONS', 'BATCH_TOO_LARGE', 'CONFLICT']
+/** A build that has reported no progress for this long counts as abandoned. */
+const progressTtlMs = 10_000
+const progressIntervalMs = 1000
+/** The caller's signal or timeout may be the failure, so recording it has its own limit. */
+const failureOptions = { timeoutMs: 2000 }
+/** A build starts again if another process has marked an index as failed, which says nothing about this process. */
+const maxRuns = 3
 
 export async function buildIndexes(set: IndexSet, { repair = false, ...wait }: BuildIndexesOptions): Promise<void> {
-  const registered = await changeCatalog(set, wait, (catalog) => {
-    set.liveIn(catalog)
-    return withRecords(catalog, set.declared, 'building')
-  })
-  const indexes = set.liveIn(registered).filter(({ state }) => repair || state === 'building')
-  if (indexes.length === 0) return
-  await inSteps(set, set.format.prefix, wait, (attempt, keys) => addMissing(attempt, set, indexes, keys))
-  for (const index of repair ? indexes : [])
-    await inSteps(set, fromLatin1(index.base), wait, (attempt, keys) => deleteLeftovers(attempt, set, index, keys))
-  await changeCatalog(set, wait, (catalog) => {
-    checkStillValid(set, indexes, catalog)
-    return withState(catalog, ({ id }) => indexes.some((index) => index.id === id), 'ready')
-  })
-}
-
-/** Resolves to whether the catalog listed the index. */
-export async function dropIndex(set: IndexSet, name: string, wait: WaitOptions): Promise<boolean> {
-  const marked = await changeCatalog(set, wait, (catalog) =>
-    withState(catalog, (each) => each.name === name, 'dropping'),
-  )
-  const dropped = marked.indexes.filter((record) => record.name === name)
-  for (const record of dropped) {
-    await set.kv.clear({ ...wait, prefix: fromLatin1(set.baseOf(record)) })
-    await changeCatalog(set, wait, (catalog) => ({
-      ...catalog,
-      indexes: catalog.indexes.filter(({ id }) => id !== record.id),
-    }))
-  }
-  return dropped.length > 0
-}
-
-function changeCatalog(set: IndexSet, wait: WaitOptions, change: (catalog: Catalog) => Catalog): Promise<Catalog> {
-  return set.kv.transaction(async (tx) => {
-    const before = parseCatalog(await tx.get(set.catalogKey)) ?? emptyCatalog
-    const after = change(before)
-    if (JSON.stringify(after) !== JSON.stringify(before)) tx.put(set.catalogKey, JSON.stringify(after))
-    return after
-  }, wait)
-}
-
-/** Runs `step` over all keys with a prefix, in one transaction for each chunk. */
-async function inSteps({ kv }: IndexSet, prefix: string | Uint8Array, wait: WaitOptions, step: Step): Promise<void> {
-  const run = async (keys: readonly Uint8Array[]): Promise<void> => {
+  for (let runs = 1; ; runs++) {
+    const build = new IndexBuild(set, repair, wait)
     try {
-      await kv.transaction((tx) => step(BufferedTransaction.of(tx, kv), keys), wait)
+      return await build.run()
     } catch (error) {
-      if (keys.length <= 1 || !(error instanceof QuorateError && splitCodes.includes(error.code))) throw error
-      await run(keys.slice(0, keys.length >> 1))
-      await run(keys.slice(keys.length >> 1))
+      if (build.hasFailedElsewhere && runs < maxRuns) continue
+      await build.recordFailure(error)
+      throw error
     }
   }
-  for await (const keys of chunksOf(kv.keys({ ...wait, prefix }), keysPerStep)) await run(keys)
 }
 
-async function addMissing(
-  attempt: BufferedTransaction,
-  set: IndexSet,
-  indexes: readonly LiveIndex[],
-  keys: readonly Uint8Array[],
-): Promise<void> {
-  const [catalog, ...values] = await attempt.getMany([set.catalogKey, ...keys])
-  checkStillValid(set, indexes, parseCatalog(catalog) ?? emptyCatalog)
-  const entries = indexes.flatMap((index) =>
-    keys.flatMap((key, at): IndexEntry[] => {
-      const name = toLatin1(key)
-      const position = set.positionOf(index, name, values[at]?.value)
-      return position === undefined ? [] : [checkSize(attempt, set, { index, position, name })]
-    }),
-  )
-  await attempt.getMany(entries.map(keyOfEntry))
-  // The value's expiry is not known, so a new entry is permanent, and an entry from the value's writer is kept.
-  for (const entry of entries)
-    if ((await readListedName(attempt, set, entry)) !== entry.name) await addEntry(attempt, set, entry, noOptions)
-}
+class IndexBuild {
+  hasFailedElsewhere = false
+  readonly #set: IndexSet
+  readonly #isRepair: boolean
+  readonly #wait: WaitOptions
+  /** The indexes to build, repair or confirm, as they were at the start. */
+  #indexes: readonly LiveIndex[] = []
+  #visitedKeys = 0
+  #reportedMs = 0
 
-async function deleteLeftovers(
-  attempt: BufferedTransaction,
-  set: IndexSet,
-  index: LiveIndex,
-  keys: readonly Uint8Array[],
-): Promise<void> {
-  const entries = (await attempt.getMany(keys)).filter((entry) => entry !== undefined)
-  const names = entries.map((entry) => set.listedName(entry))
-  const values = await attempt.getMany(names.map(fromLatin1))
-  for (const [at, { key }] of entries.entries())
-    if (set.storedPositionOf(index, names[at]!, values[at]?.value) !== toLatin1(key).slice(index.base.length))
-      attempt.delete(key)
-}
+  constructor(set: IndexSet, isRepair: boolean, wait: WaitOptions) {
+    this.#set = set
+    this.#isRepair = isRepair
+    this.#wait = wait
+  }
 
-function checkStillValid(set: IndexSet, indexes: readonly LiveIndex[], catalog: Catalog): void {
-  const dropped = indexes.find((index) => !liveRecords(catalog).some(({ id }) => id === index.id))
-  if (dropped !== undefined) throw set.notReadyError(dropped, 'was dropped while it was being built')
-  const reset = indexes.find((index) =>
-    catalog.indexes.some(({ id, resetId }) => id === index.id && resetId !== index.resetId),
-  )
-  if (reset !== undefined)
-    throw set.notReadyError(reset, 'was reset by an import while it was being built: call `buildIndexes()` again')
+  async run(): Promise<void> {
+    const set = this.#set
+    await this.#changeCatalog((catalog, tx) => this.#reportProgress(this.#register(catalog), tx))
+    if (this.#indexes.length === 0) return
+    const filled = this.#indexes.filter(({ state }) => this.#isRepair || state === 'building')
+    if (filled.length > 0) await this.#visit(set.format.encodedPrefix, (tx, keys) => this.#addMissing(tx, filled, keys))
+    for (const index of filled.filter((each) => this.#mayHaveLeftovers(each)))
+      await this.#visit(index.base, (tx, keys) =>
+        deleteLeftovers(tx, keys, (name, listed) => set.counts(index, name.slice(index.base.length), listed)),
+      )
+    const { indexes } = await this.#changeCatalog((catalog, tx) => {
+      for (const record of this.#checked(catalog)) tx.delete(progressKeyOf(set.root, record))
+      return withFields(catalog, this.#indexes, { state: 'ready', isProvisional: undefined })
+    })
+    const isReplaced = ({ name, id }: IndexRecord) => this.#indexes.some((each) => each.name === name && each.id > id)
+    if (indexes.some(isReplaced)) await dropIndexes(set.kv, set.root, isReplaced, this.#wait)
+  }
+
+  /** Lets the writers that lack the unfinished indexes write again. If this fails too, the progress keys expire. */
+  async recordFailure(error: unknown): Promise<void> {
+    if (!this.#indexes.some(({ state }) => state === 'building')) return
+    const failure = error instanceof QuorateError ? `its build failed with ${error.code}` : 'its build was aborted'
+    const isOwn = (record: IndexRecord) =>
+      record.state === 'building' &&
+      this.#indexes.some((index) => isSameRecord(index, record) && index.resetId === record.resetId)
+    await this.#changeCatalog((catalog, tx) => {
+      const failed = catalog.indexes.filter(isOwn)
+      for (const record of failed) tx.delete(progressKeyOf(this.#set.root, record))
+      return withFailure(catalog, failed, failure)
+    }, failureOptions).catch(() => {})
+  }
+
+  #changeCatalog(change: (catalog: Catalog, tx: Transaction) => Catalog, wait = this.#wait): Promise<Catalog> {
+    return changeCatalog(this.#set.kv, this.#set.root, wait, change)
+  }
+
+  /** Revives the declared indexes that have failed, and adds those that the catalog lacks. */
+  #register(catalog: Catalog): Catalog {
+    const set = this.#set
+    const existing = set.indexesIn(catalog)
+    const missing = set.declared.filter(({ name }) => !existing.some((index) => index.name === name))
+    for (const record of catalog.indexes.filter((each) => isLive(each) && !set.declarationOf(each)))
+      if (isRequired(record) || missing.some(({ name }) => name === record.name)) throw set.mismatchError(record)
+    const failed = existing.filter((index) => !isLive(index))
+    const revived = withFields(catalog, failed, { state: 'building', failure: undefined })
+    const registered = withRecords(revived, missing, { state: 'building', nonce: set.newNonce() })
+    this.#indexes = set.indexesIn(registered).filter((index) => this.#isRepair || !isRequired(index))
+    return registered
+  }
+
+  #reportProgress(catalog: Catalog, tx: Transaction): Catalog {
+    this.#reportedMs = runtimeOf(this.#set.kv).nowMs()
+    for (const record of this.#checked(catalog).filter(({ state }) => state === 'building'))
+      tx.put(progressKeyOf(this.#set.root, record), `${this.#visitedKeys}`, { ttlMs: progressTtlMs })
+    return catalog
+  }
+
+  /** Returns the current records of the build's indexes. Throws if a value may have been written without its entry. */
+  #checked(catalog: Catalog): IndexRecord[] {
+    return this.#indexes.map((index) => {
+      const record = currentRecords(catalog).find((each) => isSameRecord(each, index))
+      if (record === undefined) throw this.#set.notReadyError(index, 'was dropped while it was being built')
+      if (record.resetId === index.resetId) return record
+      this.hasFailedElsewhere = record.failures !== index.failures
+      const event = this.hasFailedElsewhere ? 'was marked as failed by another process' : 'was reset by an import'
+      throw this.#set.notReadyError(index, `${event} while it was being built: call \`buildIndexes()\` again`)
+    })
+  }
+
+  /** Runs `step` over all keys with a prefix, in one transaction for each chunk. */
+  async #visit(prefix: string, step: Step<void>): Promise<void> {
+    const set = this.#set
+    const check = async (tx: Transaction) => this.#checked(set.parse(await tx.get(set.catalogKey)) ?? emptyCatalog)
+    for await (const chunk of chunksOf(set.kv.keys({ ...this.#wait, prefix: fromLatin1(prefix) }), keysPerStep)) {
+      if (runtimeOf(set.kv).nowMs() - this.#reportedMs >= progressIntervalMs)
+        await this.#changeCatalog((catalog, tx) => this.#reportProgress(catalog, tx))
+      await runStep(set.kv, chunk, this.#wait, (tx, keys) => Promise.all([check(tx), step(tx, keys)]))
+      this.#visitedKeys += chunk.length
+    }
+  }
+
+  async #addMissing(
+    tx: BufferedTransaction,
+    indexes: readonly LiveIndex[],
+    keys: readonly Uint8Array[],
+  ): Promise<void> {
+    const set = this.#set
+    const values = await tx.getMany(keys)
+    const entries = indexes.flatMap((index) =>
+      keys
+        .map(toLatin1)
+        .flatMap((name, at) => entriesFor(tx, set, index, name, set.positionsOf(index, name, values[at]?.value))),
+    )
+    const areRight = await Promise.all(entries.map((entry) => this.#isRight(tx, entry)))
+    // The value may have a lease, which only its holder can use, so these entries are permanent.
+    for (const [at, entry] of entries.entries()) if (!areRight[at]) await addEntry(tx, set, entry, noOptions)
+  }
+
+  /** Whether an entry exists and outlives its value. A change of either expiry is a write, and so a conflict. */
+  async #isRight(tx: BufferedTransaction, entry: IndexEntry): Promise<boolean> {
+    if ((await readListedName(tx, entry)) !== entry.name) return false
+    if (!this.#mayHaveLeftovers(entry.index)) return true
+    const ttlOf = async (key: Uint8Array) => (await this.#set.kv.ttlMs(key, this.#wait)) ?? 0
+    const ttlMs = await ttlOf(keyOfEntry(entry))
+    return ttlMs === Number.POSITIVE_INFINITY || ttlMs > (await ttlOf(fromLatin1(entry.name))) + ttlMarginMs / 2
+  }
+
+  #mayHaveLeftovers({ resetId }: IndexRecord): boolean {
+    return this.#isRepair || resetId !== undefined
+  }
 }

@@ -15,17 +15,19 @@ import { limitOf } from '../calls/ranges.js'
 import { contains } from '../footprint.js'
 import type { KeyValue, ReadOptions, ScanOptions, WaitOptions } from '../kv.js'
 import { OpenSnapshot } from '../snapshots/open-snapshot.js'
-import type { BufferedWrite } from '../transactions/backend.js'
 import { BufferedTransaction, bufferedEntry } from '../transactions/buffered-transaction.js'
-import { emptyCatalog, liveRecords, parseCatalog } from './catalog.js'
+import { checkBoundTypes } from './bound-types.js'
+import { type Catalog, currentRecords, emptyCatalog, isSameRecord } from './catalog.js'
 import { chunksOf } from './chunks.js'
+import { listedName } from './index-layout.js'
 import { trackedWrites } from './index-maintenance.js'
 import { type IndexDeclaration, type IndexSet, type LiveIndex, uniquePositionOf } from './index-set.js'
 import { rangeOfParts } from './key-parts.js'
 import { type Positioned, type PositionScan, readPage } from './paging.js'
-import type { Page, PageOptions, UniqueViewIndex, ViewEntry, ViewScanOptions } from './types.js'
+import type { Page, PageOptions, UniqueViewIndex, UnreadableOptions, ViewEntry, ViewScanOptions } from './types.js'
 
 type Entry = ViewEntry<unknown, unknown>
+type LookupOptions = ViewScanOptions<unknown> & UnreadableOptions<unknown>
 
 /** The reads of a lookup: those of an attempt, or those of the store with the options of the call. */
 interface Source {
@@ -60,41 +62,71 @@ class IndexLookup implements UniqueViewIndex<Entry, unknown> {
     if (!this.#index.isUnique)
       throw new InvalidArgumentError(`The ${this.#set.describe(this.#index)} is not unique: use \`scan({ prefix })\``)
     const position = uniquePositionOf(indexKey)
-    if (this.#attempt !== undefined || kv instanceof OpenSnapshot)
-      return format.decodeFound(await this.#get(this.#sourceOf(options), position))
-    // Separate reads would miss an index key that moves to another key in between.
-    const read = { ...options, readOnly: true }
-    return format.decodeFound(await kv.transaction((tx) => this.#get(BufferedTransaction.of(tx, kv), position), read))
+    const source = this.#sourceOf(options)
+    const isIsolated = this.#attempt !== undefined || kv instanceof OpenSnapshot
+    let found = await (isIsolated ? this.#get(source, position) : this.#getDirectly(source, position))
+    if (found === null) {
+      const read = { ...options, readOnly: true }
+      found = await kv.transaction((tx) => this.#get(BufferedTransaction.of(tx, kv), position), read)
+    }
+    if (found === undefined) await this.#checkTypes([indexKey], options)
+    return format.decodeFound(found)
+  }
+
+  /** Resolves to null if two round trips cannot tell: the index key may have moved to another key in between. */
+  async #getDirectly(source: Source, position: string): Promise<KeyValue | undefined | null> {
+    const set = this.#set
+    const catalog = set.cachedCatalog ?? set.parse(await source.get(set.catalogKey))
+    const live = this.#indexIn(catalog)
+    if (live?.state !== 'ready') return null
+    const listed = await source.get(fromLatin1(live.base + position))
+    const name = listed && listedName(listed)
+    const [current, entry] = await Promise.all([
+      source.get(set.catalogKey),
+      name ? source.get(fromLatin1(name)) : undefined,
+    ])
+    if (set.parse(current) !== catalog) return null
+    return name === undefined || set.knownPositionsOf(live, name, entry?.value)?.has(position) ? entry : null
   }
 
   async #get(source: Source, position: string): Promise<KeyValue | undefined> {
-    const writes = source instanceof BufferedTransaction ? trackedWrites(source, this.#set) : []
-    const own = writes.find((write) => this.#positionOf(write) === position)
+    const own = this.#ownWrites().find((write) => this.#set.positionsOfWrite(this.#index, write).has(position))
     const live = await this.#readyIndex(source)
     if (own !== undefined) return bufferedEntry(own)
     const listed = live && (await source.get(fromLatin1(live.base + position)))
-    return listed && (await this.#verify(source, live!, listed))?.[1]
+    return listed && this.#verify(live!, listed, await source.get(fromLatin1(listedName(listed))))?.[1]
   }
 
-  async *scan(options: ViewScanOptions<unknown> = noOptions): AsyncGenerator<Entry, void, void> {
+  #ownWrites() {
+    return this.#attempt === undefined ? [] : trackedWrites(this.#attempt, this.#set)
+  }
+
+  /** It reads outside the attempt, which would otherwise conflict with the writers of the sampled entries. */
+  #checkTypes(bounds: readonly unknown[], { signal, timeoutMs, consistency }: ReadOptions): Promise<void> {
+    const set = this.#set
+    const catalog = set.cachedCatalog ?? emptyCatalog
+    return checkBoundTypes(set, this.#index, bounds, {
+      catalog,
+      base: this.#indexIn(catalog)?.base,
+      scan: (range) => set.kv.scan({ ...range, signal, timeoutMs, consistency }),
+      written: () => this.#ownWrites().flatMap((write) => [...set.positionsOfWrite(this.#index, write).values()]),
+    })
+  }
+
+  async *scan(options: LookupOptions = noOptions): AsyncGenerator<Entry, void, void> {
     for await (const [, entry] of this.#scan(options)) yield this.#set.format.decode(entry)
   }
 
-  async count(options: ViewScanOptions<unknown> = noOptions): Promise<number> {
+  async count(options: LookupOptions = noOptions): Promise<number> {
     let count = 0
     for await (const _ of this.#scan(options)) count++
     return count
   }
 
-  #scan(rawOptions: ViewScanOptions<unknown>): AsyncIterable<Positioned> {
-    const shape = this.#attempt ? optionTable.transactionViewScan : optionTable.partsScan
-    const options = checkOptions(shape as typeof optionTable.partsScan, rawOptions)
-    const { reverse = false, pageEntries } = options
-    return this.#hits(
-      this.#sourceOf(options),
-      { ...rangeOfParts(options), reverse, limit: limitOf(options) },
-      pageEntries,
-    )
+  #scan(rawOptions: LookupOptions): AsyncIterable<Positioned> {
+    const shape = this.#attempt ? optionTable.transactionValueScan : optionTable.partsValueScan
+    const options = checkOptions(shape as typeof optionTable.partsValueScan, rawOptions)
+    return this.#hits({ ...rangeOfParts(options), reverse: options.reverse ?? false, limit: limitOf(options) }, options)
   }
 
   async page(rawOptions: PageOptions<unknown> & ReadOptions = noOptions): Promise<Page<Entry>> {
@@ -102,7 +134,7 @@ class IndexLookup implements UniqueViewIndex<Entry, unknown> {
     const shape = this.#attempt ? optionTable.transactionPage : optionTable.page
     const options = checkOptions(shape as typeof optionTable.page, rawOptions)
     const scope = `${format.encodedPrefix}\0${toLatin1(Buffer.from(this.#index.name))}`
-    const scan = (range: PositionScan) => this.#hits(this.#sourceOf(options), range)
+    const scan = (range: PositionScan) => this.#hits(range, options)
     return readPage({ ...rangeOfParts(options), scope, base: '', scan }, format, options)
   }
 
@@ -118,82 +150,89 @@ class IndexLookup implements UniqueViewIndex<Entry, unknown> {
     )
   }
 
-  async *#hits(source: Source, range: PositionScan, pageEntries?: number): AsyncGenerator<Positioned, void, void> {
+  async *#hits(range: PositionScan, options: LookupOptions): AsyncGenerator<Positioned, void, void> {
     let remaining = range.limit
     if (remaining === 0) return
-    for await (const hit of this.#merged(source, range, pageEntries)) {
+    for await (const hit of this.#merged(range, options)) {
       yield hit
       if (--remaining === 0) return
     }
   }
 
   /** Merges the stored entries with the attempt's writes from before the iteration began. */
-  async *#merged(source: Source, range: PositionScan, pageEntries?: number): AsyncGenerator<Positioned, void, void> {
+  async *#merged(range: PositionScan, options: LookupOptions): AsyncGenerator<Positioned, void, void> {
     const isBefore = ([one]: Positioned, [other]: Positioned) => (range.reverse ? one > other : one < other)
-    const writes = this.#attempt === undefined ? [] : trackedWrites(this.#attempt, this.#set)
+    const writes = this.#ownWrites()
     const written = new Set(writes.map(({ name }) => name))
     // The next one is at the end.
     const own = writes
-      .flatMap((write): Positioned[] => {
-        const position = this.#positionOf(write)
-        return position !== undefined && contains(range, position) ? [[position, bufferedEntry(write)!]] : []
-      })
+      .flatMap((write) =>
+        [...this.#set.positionsOfWrite(this.#index, write).keys()]
+          .filter((position) => contains(range, position))
+          .map((position): Positioned => [position, bufferedEntry(write)!]),
+      )
       .sort((one, other) => (isBefore(one, other) ? 1 : -1))
-    for await (const hit of this.#stored(source, range, pageEntries)) {
+    for await (const hit of this.#stored(range, options)) {
       while (own.length > 0 && isBefore(own.at(-1)!, hit)) yield own.pop()!
       if (!written.has(toLatin1(hit[1].key))) yield hit
     }
     yield* own.reverse()
   }
 
-  async *#stored(source: Source, range: PositionScan, pageEntries?: number): AsyncGenerator<Positioned, void, void> {
+  async *#stored(range: PositionScan, options: LookupOptions): AsyncGenerator<Positioned, void, void> {
+    const source = this.#sourceOf(options)
     const live = await this.#readyIndex(source)
+    await this.#checkTypes([options.prefix, options.gt, options.gte, options.lt, options.lte], options)
     if (live === undefined) return
     const [gte, lt] = [range.gte, range.lt].map((bound) => fromLatin1(live.base + bound))
     // The scan has no limit, because some entries may be leftovers.
-    const entries = source.scan({ gte, lt, reverse: range.reverse, pageEntries })
+    const entries = source.scan({ gte, lt, reverse: range.reverse, pageEntries: options.pageEntries })
     for await (const chunk of chunksOf(entries, Math.min(range.limit, chunkEntries))) {
-      const [current, hits] = await Promise.all([
+      const [current, values] = await Promise.all([
         this.#readyIndex(source),
-        Promise.all(chunk.map((listed) => this.#verify(source, live, listed))),
+        Promise.all(chunk.map((listed) => source.get(fromLatin1(listedName(listed))))),
       ])
-      if (current?.id !== live.id) throw this.#set.notReadyError(live, 'was dropped during the scan')
-      yield* hits.filter((hit) => hit !== undefined)
+      if (current === undefined || !isSameRecord(current, live) || current.resetId !== live.resetId)
+        throw this.#set.notReadyError(live, 'was dropped or rebuilt during the scan')
+      for (const [at, value] of values.entries()) {
+        let hit: Positioned | undefined
+        try {
+          hit = this.#verify(live, chunk[at]!, value)
+        } catch (error) {
+          await this.#set.format.reportUnreadable(error, value!, options)
+        }
+        if (hit !== undefined) yield hit
+      }
     }
   }
 
-  /** Reads the value that an entry lists. Resolves to undefined if it has expired or has another position by now. */
-  async #verify(source: Source, live: LiveIndex, listed: KeyValue): Promise<Positioned | undefined> {
-    const name = this.#set.listedName(listed)
+  /** Returns undefined if the value that an entry lists has expired, or has another position by now. */
+  #verify(live: LiveIndex, listed: KeyValue, entry: KeyValue | undefined): Positioned | undefined {
     const position = toLatin1(listed.key).slice(live.base.length)
-    const entry = await source.get(fromLatin1(name))
-    return entry && this.#set.positionOf(live, name, entry.value) === position ? [position, entry] : undefined
+    return this.#set.positionsOf(live, listedName(listed), entry?.value).has(position) ? [position, entry!] : undefined
+  }
+
+  #indexIn(catalog: Catalog = emptyCatalog): LiveIndex | undefined {
+    return this.#set.indexesIn(catalog).find(({ name }) => name === this.#index.name)
   }
 
   /** Resolves to undefined if the view is empty and has no catalog yet. Its first write will create the index. */
   async #readyIndex(source: Source): Promise<LiveIndex | undefined> {
     const set = this.#set
-    let catalog = parseCatalog(await source.get(set.catalogKey))
+    let catalog = set.parse(await source.get(set.catalogKey))
     if (catalog === undefined) {
       if (!(await source.hasStored(set.format.prefix))) return undefined
       // The first write may have happened between the two reads.
-      catalog = parseCatalog(await source.get(set.catalogKey)) ?? emptyCatalog
+      catalog = set.parse(await source.get(set.catalogKey)) ?? emptyCatalog
     }
-    const record = liveRecords(catalog).find(({ name }) => name === this.#index.name)
-    if (record?.state === 'ready') return set.liveIndexOf(record)
+    const live = this.#indexIn(catalog)
+    if (live?.state === 'ready') return live
+    const record = currentRecords(catalog).find(({ name }) => name === this.#index.name)
+    if (record?.state === 'ready') throw set.mismatchError(record)
     const state = record === undefined ? 'has not been built, or was dropped' : 'is not completely built'
-    throw set.notReadyError(this.#index, `${state}: call \`buildIndexes()\` on the view, and wait for it`)
-  }
-
-  /** The result is cached, or a transaction that alternates writes and lookups would decode n²/2 values. */
-  #positionOf(write: BufferedWrite): string | undefined {
-    const known = positions.get(write) ?? new Map<IndexDeclaration, string | undefined>()
-    positions.set(write, known)
-    if (!known.has(this.#index)) known.set(this.#index, this.#set.positionOf(this.#index, write.name, write.value))
-    return known.get(this.#index)
+    const cause = record?.failure === undefined ? '' : `, because ${record.failure}`
+    throw set.notReadyError(this.#index, `${state}${cause}: call \`buildIndexes()\` on the view, and wait for it`)
   }
 }
 
 yieldInLoops(IndexLookup.prototype)
-
-const positions = new WeakMap<BufferedWrite, Map<IndexDeclaration, string | undefined>>()

@@ -1,26 +1,29 @@
 /**
- * IndexSet holds the indexes that a view declares, and defines the keys of their entries. docs/internals/indexes.md
- * describes the layout. Keys of the store are Latin-1 strings here, and are called names.
+ * IndexSet holds the indexes that a view declares, matches them with the catalog, and computes where they list a value.
  *
  * Invariants:
- * 1. The position of a value in an index depends only on its key and its stored bytes.
- * 2. No name of an entry or catalog lies within the view's own prefix, or among those of another view's indexes.
+ * 1. The positions of a value in an index depend only on its key and its stored bytes.
+ * 2. The cached catalog only says which keys to read. No result rests on it unless the same call has read it too.
  */
-import { fromLatin1 } from '../../base/bytes.js'
+import { types } from 'node:util'
+import { fromLatin1, toLatin1 } from '../../base/bytes.js'
 import { InvalidArgumentError, messageOf, RefusedError, UnavailableError } from '../../base/errors.js'
+import { getOrCreate } from '../../base/get-or-create.js'
 import { describe } from '../../base/options/messages.js'
 import { callback, string } from '../../base/options/option-kinds.js'
 import { checkArgument } from '../../base/options/options.js'
+import { runtimeOf } from '../../base/runtime.js'
 import type { ExtendedKV } from '../extended-kv.js'
+import type { KeyWrite } from '../footprint.js'
+import type { KeyValue } from '../kv.js'
 import { indexPrefix } from '../reserved-keys.js'
-import { type Catalog, type IndexRecord, liveRecords } from './catalog.js'
+import { type Catalog, currentRecords, type IndexKind, type IndexRecord, isSameKind, parseCatalog } from './catalog.js'
 import type { ViewFormat } from './format.js'
+import { baseOf, rootOf } from './index-layout.js'
 import { encodeParts, escapeBraces } from './key-parts.js'
 
-export interface IndexDeclaration {
-  readonly name: string
-  readonly isUnique: boolean
-  readonly indexKeyOf: (value: never) => unknown
+export interface IndexDeclaration extends IndexKind {
+  readonly indexKeyOf: (value: never, key: never) => unknown
 }
 
 /** A declared index that the catalog lists. */
@@ -29,12 +32,22 @@ export interface LiveIndex extends IndexDeclaration, IndexRecord {
   readonly base: string
 }
 
+/** The index keys of a value, by position. */
+export type Positions = ReadonlyMap<string, unknown>
+
+const noPositions: Positions = new Map()
+/** The catalogs that each store has read last. Applications often create a tenant's view anew for each request. */
+const catalogs = new WeakMap<object, Map<string, { readonly text: string; readonly catalog: Catalog }>>()
+const maxCachedCatalogs = 10_000
+
 export class IndexSet {
   readonly kv: ExtendedKV
   readonly format: ViewFormat<unknown, unknown>
   readonly declared: readonly IndexDeclaration[]
+  readonly root: string
   readonly catalogKey: Buffer
-  readonly #root: string
+  readonly #matched = new WeakMap<Catalog, LiveIndex[]>()
+  readonly #written = new WeakMap<KeyWrite, Map<string, Positions>>()
 
   /** Throws InvalidArgumentError if a declaration is invalid, or if a view with this prefix cannot have indexes. */
   constructor(kv: ExtendedKV, format: ViewFormat<unknown, unknown>, declared: readonly IndexDeclaration[]) {
@@ -52,73 +65,103 @@ export class IndexSet {
     this.kv = kv
     this.format = format
     this.declared = declared
-    this.#root = `${indexPrefix}${format.encodedPrefix}\0`
-    this.catalogKey = fromLatin1(this.#root)
+    this.root = rootOf(format.encodedPrefix)
+    this.catalogKey = fromLatin1(this.root)
   }
 
-  baseOf({ id }: IndexRecord): string {
-    return this.#root + encodeParts(BigInt(id))
+  get cachedCatalog(): Catalog | undefined {
+    return catalogs.get(this.kv)?.get(this.root)?.catalog
   }
 
-  /** Returns the indexes that a write must maintain. Throws RefusedError `INDEX_MISMATCH` if one is not declared. */
-  liveIn(catalog: Catalog): LiveIndex[] {
-    return liveRecords(catalog).map((record) => this.liveIndexOf(record))
+  /** Parses and caches the catalog. If it has not changed, the result is the same object as before. */
+  parse(entry: KeyValue | undefined): Catalog | undefined {
+    const cache = getOrCreate(catalogs, this.kv, () => new Map())
+    const text = entry && toLatin1(entry.value)
+    if (cache.get(this.root)?.text !== text) {
+      cache.delete(this.root)
+      if (text !== undefined) cache.set(this.root, { text, catalog: parseCatalog(entry) })
+      if (cache.size > maxCachedCatalogs) cache.delete(cache.keys().next().value!)
+    }
+    return cache.get(this.root)?.catalog
   }
 
-  liveIndexOf(record: IndexRecord): LiveIndex {
-    const declared = this.declared.find(({ name, isUnique }) => name === record.name && isUnique === record.isUnique)
-    if (declared !== undefined) return { ...declared, ...record, base: this.baseOf(record) }
-    throw new RefusedError(
-      'INDEX_MISMATCH',
-      `The store has the ${this.describe(record)}, but this process does not declare it: add \`${record.isUnique ? 'withUniqueIndex' : 'withIndex'}\`, or remove the index with \`dropIndex\``,
+  newNonce(): string {
+    return Buffer.from(runtimeOf(this.kv).randomBytes(6)).toString('base64url')
+  }
+
+  declarationOf(record: IndexRecord): IndexDeclaration | undefined {
+    return this.declared.find((index) => isSameKind(index, record))
+  }
+
+  /** Returns the indexes that a write through this view maintains. */
+  indexesIn(catalog: Catalog): readonly LiveIndex[] {
+    return getOrCreate(this.#matched, catalog, () =>
+      currentRecords(catalog).flatMap((record) => {
+        const declared = this.declarationOf(record)
+        return declared ? { ...declared, ...record, base: baseOf(this.root, record) } : []
+      }),
     )
   }
 
-  /** Returns the index key of a stored value, or undefined if the value is not indexed. */
-  indexKeyOf(index: IndexDeclaration, name: string, value: Uint8Array): unknown {
+  /** Returns where an index lists a value. Throws InvalidArgumentError if it cannot be decoded or indexed. */
+  positionsOf(index: IndexDeclaration, name: string, value: Uint8Array | null | undefined): Positions {
+    if (value == null) return noPositions
     const key = fromLatin1(name)
     // The value is copied, because a codec may return its argument, and the function may modify that.
     const decoded = this.format.decodeValue(key, Buffer.from(value))
+    const suffix = index.isUnique ? '' : escapeBraces(this.relativeName(name))
     try {
-      const indexKey = index.indexKeyOf(decoded as never) ?? undefined
-      if (indexKey !== undefined) uniquePositionOf(indexKey)
-      return indexKey
+      const result = index.indexKeyOf(decoded as never, this.format.relativeKey(key) as never)
+      const indexKeys = index.isMulti ? (result ?? []) : [result]
+      if (!Array.isArray(indexKeys) && !types.isSet(indexKeys))
+        throw new TypeError(`Expected an array or a set of index keys, got ${describe(result)}`)
+      const positions = new Map<string, unknown>()
+      for (const each of indexKeys) if (each != null) positions.set(uniquePositionOf(each) + suffix, each)
+      return positions
     } catch (cause) {
       const message = `The function of the ${this.describe(index)} failed for the key ${this.format.describeKey(key)}`
       throw new InvalidArgumentError(`${message}: ${messageOf(cause)}`, 'INVALID_ARGUMENT', { cause })
     }
   }
 
-  /** Returns where an index lists a value, or undefined if it does not. Throws InvalidArgumentError. */
-  positionOf(index: IndexDeclaration, name: string, value: Uint8Array | null | undefined): string | undefined {
-    const indexKey = value == null ? undefined : this.indexKeyOf(index, name, value)
-    if (indexKey === undefined) return undefined
-    return uniquePositionOf(indexKey) + (index.isUnique ? '' : escapeBraces(this.relativeName(name)))
-  }
-
-  /** Like `positionOf`. A value that cannot be indexed has no entry, and must not prevent its own replacement. */
-  storedPositionOf(index: IndexDeclaration, name: string, value: Uint8Array | undefined): string | undefined {
+  /** Like `positionsOf`, but returns undefined if this process cannot tell. Another release may have indexed it. */
+  knownPositionsOf(index: IndexDeclaration, name: string, value: Uint8Array | undefined): Positions | undefined {
     try {
-      return this.positionOf(index, name, value)
+      return this.positionsOf(index, name, value)
     } catch {
       return undefined
     }
   }
 
-  /** The value of an entry is the name of the key that it lists, without the view's prefix. */
+  /** Whether an entry counts. It does unless the value that it lists certainly lacks its position. */
+  counts(index: IndexDeclaration, position: string, listed: KeyValue | undefined): boolean {
+    if (listed === undefined) return false
+    return this.knownPositionsOf(index, toLatin1(listed.key), listed.value)?.has(position) ?? true
+  }
+
+  /** The result is cached, or a transaction that alternates writes and lookups would decode n²/2 values. */
+  positionsOfWrite(index: IndexDeclaration, write: KeyWrite): Positions {
+    const known = getOrCreate(this.#written, write, () => new Map())
+    return getOrCreate(known, index.name, () => this.positionsOf(index, write.name, write.value))
+  }
+
   relativeName(name: string): string {
     return name.slice(this.format.encodedPrefix.length)
   }
 
-  listedName({ value }: { readonly value: Uint8Array }): string {
-    return this.format.encodedPrefix + Buffer.from(value).toString('latin1')
-  }
-
-  describe({ name, isUnique }: Pick<IndexRecord, 'name' | 'isUnique'>): string {
+  describe({ name, isUnique }: IndexKind): string {
     return `${isUnique ? 'unique ' : ''}index ${JSON.stringify(name)} of the view ${JSON.stringify(this.format.prefix)}`
   }
 
-  notReadyError(index: IndexDeclaration, reason: string): UnavailableError {
+  mismatchError(record: IndexRecord): RefusedError {
+    const method = `with${record.isUnique ? 'Unique' : ''}${record.isMulti ? 'Multi' : ''}Index`
+    return new RefusedError(
+      'INDEX_MISMATCH',
+      `The store ${record.state === 'ready' ? 'has' : 'is building'} the ${this.describe(record)}, but this process does not declare it: add \`${method}\`, or remove the index with \`dropIndex\` or \`quorate indexes --drop\``,
+    )
+  }
+
+  notReadyError(index: IndexKind, reason: string): UnavailableError {
     return new UnavailableError(`The ${this.describe(index)} ${reason}`, 'INDEX_NOT_READY')
   }
 }

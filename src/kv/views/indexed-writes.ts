@@ -1,6 +1,6 @@
 /**
- * IndexedWrites implements the store's write calls for a view with indexes. Each call is one transaction, which also
- * updates the indexes.
+ * IndexedWrites implements the store's write calls for a view with indexes. Each call, or each batch of `clear`, is one
+ * transaction, which also updates the indexes.
  *
  * Invariants:
  * 1. Each call has the options, conditions, results and errors of the store's call of the same name.
@@ -11,9 +11,9 @@ import { toLatin1 } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
 import { checkOptions, noOptions, optionTable } from '../../base/options/options.js'
 import { copyBytes, expiryOf, expirySourceOf, incrementBy, listOf } from '../calls/kv-arguments.js'
-import { copy, entryOf } from '../calls/kv-conveniences.js'
+import { copy, entryOf, withCopiedFence } from '../calls/kv-conveniences.js'
 import { StoreArguments } from '../calls/store-arguments.js'
-import { checkDistinct, clear } from '../calls/store-calls.js'
+import { checkDistinct } from '../calls/store-calls.js'
 import { conditionError } from '../calls/write-errors.js'
 import type { ClearOptions, ExtendedKV, ManyUpdater } from '../extended-kv.js'
 import type {
@@ -34,7 +34,8 @@ import type {
 } from '../kv.js'
 import { tagOf } from '../sharding.js'
 import { BufferedTransaction } from '../transactions/buffered-transaction.js'
-import { prepareCatalog, track } from './index-maintenance.js'
+import { chunksOf, keysPerDelete, runStep } from './chunks.js'
+import { prefetchEntries, prepareCatalog, track } from './index-maintenance.js'
 import type { IndexSet } from './index-set.js'
 
 export type ViewWrites = Pick<
@@ -46,6 +47,8 @@ type Entries = (KeyValue | undefined)[]
 type ChangeOptions = FenceOptions & LifetimeOptions
 /** It must await `check`, which tests the fence and the conditions, if it writes. */
 type Body<Result> = (attempt: BufferedTransaction, current: Entries, check: () => Promise<void>) => Promise<Result>
+
+const bytesPerDeletedKey = 4096
 
 export class IndexedWrites implements ViewWrites {
   readonly #kv: ExtendedKV
@@ -60,13 +63,14 @@ export class IndexedWrites implements ViewWrites {
   }
 
   async put(key: KeyLike, value: ValueLike, rawOptions: PutOptions = noOptions): Promise<WriteResult> {
-    const { ttlMs, lease, ...options } = checkOptions(optionTable.put, rawOptions, key)
+    const options = { ...checkOptions(optionTable.put, rawOptions, key) }
+    const { ttlMs, lease } = options
     const content = copy(value)
-    return this.#run([key], { ...options, ttlMs, lease }, async (attempt, [current], check) => {
-      attempt.put(key, content, { ttlMs, lease })
+    const finish: Body<{ version: number }> = async (_attempt, [current], check) => {
       await check()
       return { version: nextVersion(current) }
-    })
+    }
+    return this.#run([key], options, finish, (attempt) => attempt.put(key, content, { ttlMs, lease }))
   }
 
   async delete(key: KeyLike, rawOptions: WriteOptions = noOptions): Promise<DeleteResult> {
@@ -99,13 +103,12 @@ export class IndexedWrites implements ViewWrites {
       .map((operation) => expirySourceOf(operation as PutOperation, { ttlMs, lease }))
       .map((source) => ({ ttlMs: source.ttlMs, lease: source.lease }))
     const keys = steps.map(({ key }) => key)
-    return this.#run(keys, options, async (attempt, _current, check) => {
+    const finish: Body<object> = (_attempt, _current, check) => check().then(() => ({}))
+    return this.#run(keys, options, finish, (attempt) => {
       for (const [at, { key, value }] of steps.entries()) {
         if (value === null) attempt.delete(key)
         else attempt.put(key, value, expiries[at])
       }
-      await check()
-      return {}
     })
   }
 
@@ -149,8 +152,26 @@ export class IndexedWrites implements ViewWrites {
     return (await this.update(key, (current) => current?.value, options)) !== undefined
   }
 
-  clear(options: ClearOptions): Promise<number> {
-    return clear({ keys: (range) => this.#kv.keys(range), delete: (key, each) => this.delete(key, each) }, options)
+  /** The view has checked the options. */
+  async clear({ fence, ...range }: ClearOptions): Promise<number> {
+    const options = withCopiedFence({ signal: range.signal, timeoutMs: range.timeoutMs, fence })
+    // A step reads the values, so their size limits it too.
+    const weightOf = ({ value }: KeyValue) => 1 + value.length / bytesPerDeletedKey
+    let deleted = 0
+    for await (const chunk of chunksOf(this.#kv.scan(range), keysPerDelete, weightOf)) {
+      const counts = await runStep(
+        this.#kv,
+        chunk.map(({ key }) => key),
+        options,
+        async (attempt, keys) => {
+          const names = keys.map((key) => track(attempt, this.#set, key))
+          for (const key of keys) attempt.delete(key)
+          return (await Promise.all(names.map(async (name) => attempt.stored(name)))).filter(Boolean).length
+        },
+      )
+      for (const count of counts) deleted += count
+    }
+    return deleted
   }
 
   /** The store's `updateMany` tests the fence already when it reads, and its other calls only if they write. */
@@ -181,11 +202,15 @@ export class IndexedWrites implements ViewWrites {
     })
   }
 
-  /** Runs the transaction of a call whose options have been checked, and adds the revision to its result. */
+  /**
+   * Runs the transaction of a call whose options have been checked, and adds the revision to its result. `writeAhead`
+   * makes the writes that depend on no read, so that their entries are fetched together with the keys.
+   */
   async #run<Result extends object>(
     keys: readonly KeyLike[],
     options: PutOptions,
     body: Body<Result>,
+    writeAhead?: (attempt: BufferedTransaction) => void,
   ): Promise<Result & { readonly revision: number }> {
     const { signal, timeoutMs, ifVersion, ifRevision } = options
     this.#arguments.checkConditions(options)
@@ -197,8 +222,19 @@ export class IndexedWrites implements ViewWrites {
       async (tx) => {
         const attempt = BufferedTransaction.of(tx, this.#kv)
         await prepareCatalog(this.#set)
+        const names = keys.map((key) => track(attempt, this.#set, key))
+        writeAhead?.(attempt)
         // The catalog is needed later, and fetching it now saves a round trip.
-        const [, ...current] = await attempt.getMany([this.#set.catalogKey, ...keys])
+        const [current] = await Promise.all([
+          writeAhead ? Promise.all(names.map(async (name) => attempt.stored(name))) : attempt.getMany(keys),
+          attempt.peek(this.#set.root),
+          writeAhead &&
+            prefetchEntries(
+              attempt,
+              this.#set,
+              names.map((name) => attempt.written(name)!),
+            ),
+        ])
         const entry = current[0] ?? { version: 0, revision: 0 }
         const check = async () => {
           if (fence !== undefined) await attempt.checkFence(fence)
@@ -206,7 +242,6 @@ export class IndexedWrites implements ViewWrites {
           if ((ifVersion ?? entry.version) !== entry.version || (ifRevision != null && ifRevision !== entry.revision))
             throw conditionError(options, entry)
         }
-        for (const key of keys) track(attempt, this.#set, key)
         return [await body(attempt, current, check), attempt] as const
       },
       { signal, timeoutMs },

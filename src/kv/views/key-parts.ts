@@ -58,6 +58,22 @@ export function rangeOfParts({ prefix = [], gt, gte, lt, lte }: Bounds): Encoded
   return { gte: starts.sort().at(-1)!, lt: ends.sort()[0]! }
 }
 
+/** The first byte of an encoded part lies in the range of its type. */
+const partTypes = [
+  { name: 'Uint8Array', gte: '\x01', lt: '\x02' },
+  { name: 'string', gte: '\x02', lt: '\x03' },
+  { name: 'Date', gte: '\x05', lt: '\x06' },
+  { name: 'bigint', gte: '\x0b', lt: '\x1e' },
+  { name: 'number', gte: '\x21', lt: '\x22' },
+  { name: 'boolean', gte: '\x26', lt: '\x28' },
+]
+
+/** Returns the type of a valid part. */
+export function typeOfPart(part: unknown): EncodedRange & { readonly name: string } {
+  const name = typeof part !== 'object' ? typeof part : isBytes(part) ? 'Uint8Array' : 'Date'
+  return partTypes.find((type) => type.name === name)!
+}
+
 function itemOf(part: unknown): TupleItem {
   if (typeof part === 'boolean' || (typeof part === 'string' && part.isWellFormed())) return part
   if (typeof part === 'bigint' && -bigintLimit < part && part < bigintLimit) return part

@@ -12,7 +12,7 @@ import type { TextRange } from '../footprint.js'
 import type { KeyValue, ScanOptions } from '../kv.js'
 import type { ViewFormat } from './format.js'
 import type { Bounds } from './key-parts.js'
-import type { Page, PageOptions, ViewEntry } from './types.js'
+import type { Page, PageOptions, UnreadableOptions, ViewEntry } from './types.js'
 
 /** An entry with its position: the Latin-1 string by which it is sorted. */
 export type Positioned = readonly [position: string, entry: KeyValue]
@@ -31,7 +31,7 @@ export interface Listing extends TextRange {
   scan(options: PositionScan): AsyncIterable<Positioned>
 }
 
-type Selection = Pick<PageOptions, 'limit' | 'cursor' | 'reverse'>
+type Selection<Key> = Pick<PageOptions, 'limit' | 'cursor' | 'reverse'> & UnreadableOptions<Key>
 
 interface Cursor {
   readonly isDescending: boolean
@@ -44,9 +44,9 @@ const defaultLimit = 100
 export function readViewPage<Value, Key>(
   source: { scan(options: ScanOptions): AsyncIterable<KeyValue> },
   format: ViewFormat<Value, Key>,
-  options: Selection & Bounds,
+  options: Selection<Key> & Bounds,
 ): Promise<Page<ViewEntry<Value, Key>>> {
-  const { cursor: _, ...scanOptions } = format.withPrefix(options)
+  const { cursor: _, onUnreadable: _report, ...scanOptions } = format.withPrefix(options)
   const range = rangeOf(scanOptions)
   const listing: Listing = {
     scope: format.encodedPrefix,
@@ -65,7 +65,7 @@ export function readViewPage<Value, Key>(
 export async function readPage<Value, Key>(
   listing: Listing,
   format: ViewFormat<Value, Key>,
-  { limit = defaultLimit, cursor: text, reverse = false }: Selection,
+  { limit = defaultLimit, cursor: text, reverse = false, onUnreadable }: Selection<Key>,
 ): Promise<Page<ViewEntry<Value, Key>>> {
   if (!Number.isSafeInteger(limit) || limit < 1)
     throw new InvalidArgumentError(`Expected \`limit\` to be an integer of at least 1, got ${describe(limit)}`)
@@ -86,7 +86,14 @@ export async function readPage<Value, Key>(
   const onward =
     last === undefined ? undefined : encodeCursor(scope, { isDescending, gap: isDescending ? last : `${last}\0` })
   const back = cursor && encodeCursor(scope, { isDescending: !isDescending, gap: cursor.gap })
-  const entries = found.slice(0, limit).map(([, entry]) => format.decode(entry))
+  const entries: ViewEntry<Value, Key>[] = []
+  for (const [, entry] of found.slice(0, limit)) {
+    try {
+      entries.push(format.decode(entry))
+    } catch (error) {
+      await format.reportUnreadable(error, entry, { onUnreadable })
+    }
+  }
   return isDescending === reverse
     ? { entries, next: onward, previous: back }
     : { entries: entries.reverse(), next: back, previous: onward }

@@ -13,9 +13,17 @@ import { lookupsOf } from './index-lookup.js'
 import { track } from './index-maintenance.js'
 import type { IndexSet } from './index-set.js'
 import { readViewPage } from './paging.js'
-import type { Page, PageOptions, TransactionView, TransactionViewScanOptions, ViewEntry, ViewIndexes } from './types.js'
+import type {
+  Page,
+  PageOptions,
+  TransactionView,
+  TransactionViewScanOptions,
+  UnreadableOptions,
+  ViewEntry,
+  ViewIndexes,
+} from './types.js'
 
-export class AttemptView<Value, Key, Indexes> implements TransactionView<Value, Key, Indexes> {
+export class AttemptView<Value, Key, Indexes, Input> implements TransactionView<Value, Key, Indexes, Input> {
   readonly indexes: ViewIndexes<ViewEntry<Value, Key>, Indexes, unknown>
   readonly #attempt: BufferedTransaction
   readonly #format: ViewFormat<Value, Key>
@@ -36,8 +44,10 @@ export class AttemptView<Value, Key, Indexes> implements TransactionView<Value, 
     return (await this.#attempt.getMany(this.#format.keysOf(keys))).map((entry) => this.#format.decodeFound(entry))
   }
 
-  async *scan(options: TransactionViewScanOptions<Key> = noOptions): AsyncGenerator<ViewEntry<Value, Key>, void, void> {
-    for await (const entry of this.#attempt.scan(this.#scanOptions(options))) yield this.#format.decode(entry)
+  scan(
+    options: TransactionViewScanOptions<Key> & UnreadableOptions<Key> = noOptions,
+  ): AsyncGenerator<ViewEntry<Value, Key>, void, void> {
+    return this.#format.decodeScan(this.#attempt, () => checkOptions(optionTable.transactionValueScan, options))
   }
 
   async *keys(options: TransactionViewScanOptions<Key> = noOptions): AsyncGenerator<Key, void, void> {
@@ -56,7 +66,7 @@ export class AttemptView<Value, Key, Indexes> implements TransactionView<Value, 
     return this.#format.withPrefix(checkOptions(optionTable.transactionViewScan, options))
   }
 
-  put(key: Key, value: Value, options?: LifetimeOptions): void {
+  put(key: Key, value: Input, options?: LifetimeOptions): void {
     this.#attempt.put(this.#keyToWrite(key), this.#format.encode(value), options)
   }
 
@@ -65,7 +75,11 @@ export class AttemptView<Value, Key, Indexes> implements TransactionView<Value, 
   }
 
   increment(key: Key, by?: number | bigint, options?: LifetimeOptions): Promise<{ readonly value: bigint }> {
-    return this.include((async () => this.#attempt.increment(this.#keyToWrite(key), by, options))())
+    const run = async () => {
+      this.#format.checkIncrement()
+      return this.#attempt.increment(this.#keyToWrite(key), by, options)
+    }
+    return this.include(run())
   }
 
   include<Result>(work: Promise<Result>): Promise<Result> {

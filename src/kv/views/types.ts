@@ -1,4 +1,5 @@
 /** The public types of views: entries, ranges, pages, indexes, and views within a transaction. It has only types. */
+import type { InvalidArgumentError } from '../../base/errors.js'
 import type { ClearOptions } from '../extended-kv.js'
 import type {
   LifetimeOptions,
@@ -22,6 +23,51 @@ export interface ValueCodec<Value> {
   /** Converts stored bytes back to a value. */
   decode(bytes: Uint8Array): Value
 }
+
+/** A reason why a value does not match a schema. The `cause` of an `INVALID_VALUE` error has them all as `issues`. */
+export interface SchemaIssue {
+  /** The schema library's description. */
+  readonly message: string
+  /** The property names and array positions that lead to the invalid part. */
+  readonly path?: readonly (PropertyKey | { readonly key: PropertyKey })[] | undefined
+}
+
+/** What a view needs of a Standard Schema, the interface that zod, Valibot and ArkType have in common. */
+export interface StandardSchema<Input = unknown, Output = Input> {
+  /** The property that the standard defines. */
+  readonly '~standard': {
+    readonly version: 1
+    readonly types?: { readonly input: Input; readonly output: Output } | undefined
+    validate(
+      value: unknown,
+    ):
+      | { readonly value: Output; readonly issues?: undefined }
+      | { readonly issues: readonly SchemaIssue[] }
+      | Promise<unknown>
+  }
+}
+
+/** Options of `view.withSchema()`. */
+export interface SchemaOptions {
+  /**
+   * Converts a stored value of any age to an input of the schema, before each read validates it. It must depend only on
+   * its argument, and leave a current value as it is. Default: stored values are validated as they are.
+   */
+  // biome-ignore lint/suspicious/noExplicitAny: no type describes what all earlier releases have stored
+  readonly upgrade?: ((stored: any) => unknown) | undefined
+}
+
+/** The option of the scans and pages that decode values. */
+export interface UnreadableOptions<Key = string> {
+  /**
+   * Receives each entry whose value cannot be decoded, with the stored bytes, and the entry is skipped. A returned
+   * promise is awaited. Default: the call rejects with that error.
+   */
+  readonly onUnreadable?: ((error: InvalidArgumentError, entry: ViewEntry<Uint8Array, Key>) => unknown) | undefined
+}
+
+/** The type of an entry's key. */
+export type KeyOfEntry<Entry> = Entry extends { readonly key: infer Key } ? Key : never
 
 /**
  * One part of a key. Parts of the same type sort by their value, and strings by their code points. NaN, an invalid
@@ -142,7 +188,8 @@ export interface Page<Entry> {
 export interface BuildIndexesOptions extends WaitOptions {
   /**
    * Also checks the indexes that are ready against the data: adds the entries that are missing after writes that
-   * bypassed the view, and deletes the entries of values that no longer exist. Default: false.
+   * bypassed the view, keeps entries from expiring before their values, and deletes those that match no value.
+   * Default: false.
    */
   readonly repair?: boolean | undefined
 }
@@ -151,7 +198,8 @@ export interface BuildIndexesOptions extends WaitOptions {
  * An index of a view. It lists the view's entries by index key, and entries with equal index keys by their own keys.
  * `Read` is the type of the options that control a read, which are absent within a transaction.
  *
- * Every call rejects with UnavailableError `INDEX_NOT_READY` if the index has not been built.
+ * Every call rejects with UnavailableError `INDEX_NOT_READY` if the index has not been built, and with
+ * InvalidArgumentError `INDEX_KEY_TYPE` if a part of its key or bound has a type that the stored keys lack.
  */
 export interface ViewIndex<Entry, IndexKey, Read = ReadOptions> {
   /**
@@ -161,7 +209,9 @@ export interface ViewIndex<Entry, IndexKey, Read = ReadOptions> {
    * @example
    * for await (const { key, value } of users.indexes.city.scan({ prefix: 'London' })) console.log(key, value)
    */
-  scan(options?: TransactionViewScanOptions<IndexKey> & Read): AsyncIterable<Entry>
+  scan(
+    options?: TransactionViewScanOptions<IndexKey> & UnreadableOptions<KeyOfEntry<Entry>> & Read,
+  ): AsyncIterable<Entry>
   /**
    * Reads one page of the entries that `scan` would return. Rejects with InvalidArgumentError `BAD_CURSOR` if the
    * cursor is corrupt, or belongs to another index or order.
@@ -169,14 +219,14 @@ export interface ViewIndex<Entry, IndexKey, Read = ReadOptions> {
    * @example
    * const { entries, next } = await users.indexes.city.page({ prefix: 'London', limit: 20 })
    */
-  page(options?: PageOptions<IndexKey> & Read): Promise<Page<Entry>>
+  page(options?: PageOptions<IndexKey> & UnreadableOptions<KeyOfEntry<Entry>> & Read): Promise<Page<Entry>>
   /**
    * Counts the entries that `scan` would return. It reads their values, so it costs as much as the scan.
    *
    * @example
    * const londoners = await users.indexes.city.count({ prefix: 'London' })
    */
-  count(options?: TransactionViewScanOptions<IndexKey> & Read): Promise<number>
+  count(options?: TransactionViewScanOptions<IndexKey> & UnreadableOptions<KeyOfEntry<Entry>> & Read): Promise<number>
 }
 
 /** An index in which each index key belongs to at most one entry. */
@@ -209,7 +259,7 @@ export type ViewIndexes<Entry, Indexes, Read = ReadOptions> = {
  * Indexes are updated and checked after the function has returned. A violated unique index therefore rejects the
  * transaction with UniqueIndexError, and not the `put`.
  */
-export interface TransactionView<Value, Key = string, Indexes = unknown> {
+export interface TransactionView<Value, Key = string, Indexes = unknown, Input = Value> {
   /**
    * The view's indexes, for lookups within the transaction.
    *
@@ -222,15 +272,15 @@ export interface TransactionView<Value, Key = string, Indexes = unknown> {
   /** Like `tx.getMany`: reads several keys, and resolves to their entries in the same order. */
   getMany(keys: readonly Key[]): Promise<(ViewEntry<Value, Key> | undefined)[]>
   /** Like `tx.scan`: iterates over the decoded entries of the view, or of a range within it. */
-  scan(options?: TransactionViewScanOptions<Key>): AsyncIterable<ViewEntry<Value, Key>>
+  scan(options?: TransactionViewScanOptions<Key> & UnreadableOptions<Key>): AsyncIterable<ViewEntry<Value, Key>>
   /** Like `tx.keys`: iterates over the keys, without the view's prefix. */
   keys(options?: TransactionViewScanOptions<Key>): AsyncIterable<Key>
   /** Like `tx.count`: counts the keys of the view, or of a range within it. */
   count(options?: TransactionViewScanOptions<Key>): Promise<number>
   /** Like `view.page`: reads one page of the view, or of a range within it. */
-  page(options?: PageOptions<Key>): Promise<Page<ViewEntry<Value, Key>>>
+  page(options?: PageOptions<Key> & UnreadableOptions<Key>): Promise<Page<ViewEntry<Value, Key>>>
   /** Like `tx.put`: encodes the value now, and writes it when the transaction commits. */
-  put(key: Key, value: Value, options?: LifetimeOptions): void
+  put(key: Key, value: Input, options?: LifetimeOptions): void
   /** Like `tx.delete`: deletes a key of the view when the transaction commits. */
   delete(key: Key): void
   /** Like `tx.increment`, for a view whose values are integers. */

@@ -26,8 +26,9 @@ import {
 import { LeaseHandle, type LeaseHandleOptions } from '../../kv/calls/lease-handle.js'
 import { copyScanOptions } from '../../kv/calls/ranges.js'
 import { StoreArguments } from '../../kv/calls/store-arguments.js'
-import { clear, touch, updateMany } from '../../kv/calls/store-calls.js'
+import { touch, updateMany } from '../../kv/calls/store-calls.js'
 import { Turns } from '../../kv/calls/turns.js'
+import { clear } from '../../kv/clear.js'
 import { CommandType, encodeLeaseAction, metaShard } from '../../kv/codec/command.js'
 import { encodeInteger } from '../../kv/codec/integer.js'
 import type { ReadResult } from '../../kv/codec/kv-protocol.js'
@@ -276,7 +277,7 @@ export class KvClient implements Store, Partitioned {
     return clear(this, options)
   }
 
-  view<Value>(prefix: string, values?: 'json' | 'text' | ValueCodec<Value>): View<Value> {
+  view<Value>(prefix: string, values?: 'json' | 'text' | 'msgpack' | ValueCodec<Value>): View<Value> {
     return new View(this, prefix, values)
   }
 

@@ -115,7 +115,11 @@ export const storeTrials: Trials = {
       f.kv.txn({ then: [options.get || options.delete ? options : { put: 'put', value: '', ...options }] }),
   },
 
-  'view.scan, keys, values and count': listed('view.(scan|keys|values|count)'),
+  'view.withSchema': listed('view.withSchema'),
+  'view.scan and values': listed('view.(scan|values)'),
+  'view.keys and count': listed('view.(keys|count)'),
+  'view.keys with keys of several parts': listed('view.parts.keys', partBounds),
+  'view.keys in a transaction': listed('view.tx.keys'),
   'view.scan with keys of several parts, and index.scan': listed('view.(parts|index).(scan|count)', partBounds),
   'view.clear with keys of several parts': listed('view.parts.clear', partBounds),
   'view.watch with keys of several parts': watching((f) => f.parts, partBounds),
@@ -124,7 +128,7 @@ export const storeTrials: Trials = {
   'view.page in a transaction': listed('view.tx.page', firstPage),
   'index.get': listed('view.index.get'),
   'view.buildIndexes': listed('view.buildIndexes'),
-  'view.dropIndex': listed('view.dropIndex'),
+  'view.dropIndex and destroy': listed('view.(dropIndex|destroy)'),
 
   createLocks: {
     samples: () => ({ session: [{}] }),

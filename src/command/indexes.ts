@@ -1,0 +1,61 @@
+/** The command `indexes`, which lists the indexes of views, and drops one so that an older release can write again. */
+import { toLatin1 } from '../base/bytes.js'
+import { InvalidArgumentError } from '../base/errors.js'
+import { printable } from '../base/printable.js'
+import type { IndexSummary } from '../kv/views/stored-indexes.js'
+import { storeOptions, withKv } from './client.js'
+import type { Command } from './command.js'
+import { timeoutOf } from './options.js'
+
+export const indexes: Command = {
+  usage: '[<view prefix>] --seeds <address>,…',
+  summary: 'Lists the indexes of views with their state, or drops one.',
+  options: {
+    ...storeOptions,
+    drop: 'drop the index with this name from the view, in whose prefix * matches any text; exits with 1 if there is none',
+    json: 'print one line of JSON for each index',
+  },
+  flags: ['json'],
+  arguments: 0,
+  more: 1,
+  examples: [
+    'quorate indexes --seeds 127.0.0.1:7001',
+    'quorate indexes users/ --drop email --seeds 127.0.0.1:7001',
+    "quorate indexes 'tenants/*/users/' --drop email --seeds 127.0.0.1:7001",
+  ],
+  async run([pattern = ''], cliOptions, print) {
+    const { drop, json } = cliOptions
+    const wait = timeoutOf(cliOptions)
+    if (drop !== undefined && pattern === '')
+      throw new InvalidArgumentError('Expected the prefix of a view with --drop')
+    const { listIndexes, markDropped } = await import('../kv/views/stored-indexes.js')
+    const { rootOf } = await import('../kv/views/index-layout.js')
+    const literals = pattern.split('*')
+    const source = literals.map((text) => text.replace(/\W/g, '\\$&')).join('.*')
+    const matcher = new RegExp(`^${source}${drop === undefined ? '' : '$'}`, 's')
+    return withKv(cliOptions, async (kv) => {
+      const dropped = new Map<string, IndexSummary>()
+      for await (const index of listIndexes(kv, literals[0]!, wait)) {
+        if (!matcher.test(index.view)) continue
+        if (drop === undefined) await print(printable(json ? JSON.stringify(index) : describeIndex(index)))
+        else if (index.name === drop) dropped.set(index.view, index)
+      }
+      if (drop !== undefined && dropped.size === 0)
+        throw new Error(`No view ${JSON.stringify(pattern)} has the index ${JSON.stringify(drop)}`)
+      // Writers are released in all views before the slow part begins.
+      for (const view of dropped.keys())
+        await markDropped(kv, rootOf(toLatin1(Buffer.from(view))), ({ name }) => name === drop, wait)
+      for (const { view, name } of dropped.values()) {
+        await kv.view(view).dropIndex(name, wait)
+        await print(printable(json ? JSON.stringify({ view, name, state: 'dropped' }) : `${view}  ${name}  dropped`))
+      }
+      return 0
+    })
+  },
+}
+
+function describeIndex({ view, name, isUnique, isMulti, state, visitedKeys, failure }: IndexSummary): string {
+  const kind = `${isUnique ? 'unique' : 'secondary'}${isMulti ? ', multi' : ''}`
+  const detail = visitedKeys === null ? failure : `${visitedKeys} keys visited`
+  return `${view}  ${name} (${kind})  ${state}${detail === null ? '' : `: ${detail}`}`
+}

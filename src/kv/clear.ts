@@ -1,0 +1,52 @@
+/**
+ * Implements `Store.clear`: deletes a range, and then the indexes of the views that lie wholly within it.
+ *
+ * Invariant: values go before their index entries, so an interrupted call leaves no value without its entries.
+ */
+
+import { fromLatin1 } from '../base/bytes.js'
+import { InvalidArgumentError, QuorateError } from '../base/errors.js'
+import { checkOptions, checkSelectors, optionTable } from '../base/options/options.js'
+import { withCopiedFence } from './calls/kv-conveniences.js'
+import { limitOf, rangeOf } from './calls/ranges.js'
+import type { KeyRange } from './codec/range-index.js'
+import type { ClearOptions, ExtendedKV } from './extended-kv.js'
+import { encloses, textRangeOf } from './footprint.js'
+import type { WaitOptions } from './kv.js'
+import { chunksOf, keysPerDelete } from './views/chunks.js'
+import { viewPrefixOf } from './views/index-layout.js'
+import { deleteIndexesOfCleared, listCatalogs } from './views/stored-indexes.js'
+
+export async function clear(kv: ExtendedKV, callOptions: ClearOptions): Promise<number> {
+  const { prefix, gt, gte, lt, lte, limit, reverse, signal, timeoutMs, fence } = checkOptions(
+    optionTable.clear,
+    callOptions,
+  )
+  checkSelectors(callOptions)
+  const bounds = { prefix, gt, gte, lt, lte }
+  if (Object.values(bounds).every((bound) => bound === undefined))
+    throw new InvalidArgumentError(
+      "Expected a prefix or bounds for the keys to delete; to delete everything, pass `{ prefix: '' }`",
+    )
+  const range = rangeOf(bounds)
+  const options = withCopiedFence({ signal, timeoutMs, fence })
+  let deleted = 0
+  for await (const keys of chunksOf(kv.keys({ ...bounds, limit, reverse, signal, timeoutMs }), keysPerDelete)) {
+    const results = await Promise.all(keys.map((key) => kv.delete(key, options)))
+    deleted += results.filter((result) => result.deleted).length
+  }
+  if (deleted < limitOf({ limit }))
+    for await (const root of viewsWithin(kv, range, { signal, timeoutMs }))
+      await deleteIndexesOfCleared(kv, root, options)
+  return deleted
+}
+
+async function* viewsWithin(kv: ExtendedKV, range: KeyRange, wait: WaitOptions): AsyncGenerator<string> {
+  try {
+    for await (const { root } of listCatalogs(kv, { gte: range.gte, lt: range.lt ?? undefined }, wait))
+      if (encloses(textRangeOf(range), textRangeOf(rangeOf({ prefix: fromLatin1(viewPrefixOf(root)) })))) yield root
+  } catch (error) {
+    // The prefix is too long to have indexes, or a restricted client has met a release that has none.
+    if (!(error instanceof QuorateError && ['KEY_TOO_LARGE', 'NOT_ALLOWED'].includes(error.code))) throw error
+  }
+}

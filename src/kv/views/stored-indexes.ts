@@ -1,0 +1,160 @@
+/**
+ * Lists and deletes the indexes in a store. None of it needs the application's functions, so commands can use it too.
+ *
+ * Invariants:
+ * 1. An entry is deleted only in a transaction that has seen that it does not count, or that its index is dropped.
+ *    Every call can therefore be interrupted and repeated, and can run beside writes.
+ * 2. A catalog is deleted only in a transaction that has found neither values nor entries.
+ */
+import { asBuffer, fromLatin1, toLatin1 } from '../../base/bytes.js'
+import { rangeOf } from '../calls/ranges.js'
+import type { ExtendedKV } from '../extended-kv.js'
+import { textRangeOf } from '../footprint.js'
+import type { FenceOptions, KeyValue, KV, ScanOptions, WaitOptions } from '../kv.js'
+import { rangesOf } from '../snapshots/source.js'
+import type { Transaction } from '../transaction.js'
+import {
+  type Catalog,
+  currentRecords,
+  emptyCatalog,
+  type IndexRecord,
+  isSameRecord,
+  parseCatalog,
+  withFields,
+} from './catalog.js'
+import { chunksOf, keysPerDelete, runStep } from './chunks.js'
+import { baseOf, entriesOf, listedName, progressKeyOf, viewPrefixOf } from './index-layout.js'
+
+/** An index as operators see it. */
+export interface IndexSummary {
+  /** The prefix of its view. */
+  readonly view: string
+  readonly name: string
+  readonly isUnique: boolean
+  readonly isMulti: boolean
+  readonly state: 'ready' | 'provisional' | 'building' | 'failed' | 'dropping'
+  /** The number of keys that a running build has visited. */
+  readonly visitedKeys: number | null
+  readonly failure: string | null
+}
+
+/** A page of this size covers many small views, and wastes little on the entries of a large one. */
+const listPageEntries = 32
+
+/** Yields the views that have a catalog or entries, and whose prefixes lie in a range. */
+export async function* listCatalogs(
+  kv: Pick<KV, 'scan'>,
+  range: ScanOptions,
+  wait: WaitOptions,
+): AsyncGenerator<{ readonly root: string; readonly entry: KeyValue | undefined }, void, void> {
+  const [, indexes] = rangesOf(textRangeOf(rangeOf(range)))
+  if (indexes === undefined) return
+  let { gte } = indexes
+  for (let count = listPageEntries; count === listPageEntries && gte < indexes.lt!; ) {
+    count = 0
+    const page = kv.scan({ ...wait, gte: fromLatin1(gte), lt: fromLatin1(indexes.lt!), limit: listPageEntries })
+    for await (const entry of page) {
+      count++
+      const name = toLatin1(entry.key)
+      if (name < gte) continue
+      const root = name.slice(0, name.indexOf('\0') + 1)
+      gte = root === '' ? `${name}\0` : `${root.slice(0, -1)}\x01`
+      if (root !== '') yield { root, entry: name === root ? entry : undefined }
+    }
+  }
+}
+
+/** Yields the indexes of the views whose prefixes start with `prefix`. */
+export async function* listIndexes(kv: KV, prefix: string, wait: WaitOptions): AsyncGenerator<IndexSummary> {
+  for await (const { root, entry } of listCatalogs(kv, { prefix }, wait)) {
+    const view = fromLatin1(viewPrefixOf(root)).toString()
+    const catalog = parseCatalog(entry) ?? emptyCatalog
+    for (const record of catalog.indexes) {
+      const { name, isUnique, isMulti = false } = record
+      const progress = record.state === 'building' ? await kv.get(progressKeyOf(root, record), wait) : undefined
+      const visitedKeys = progress === undefined ? null : Number(asBuffer(progress.value).toString())
+      const isIdle = record.state === 'building' && progress === undefined
+      const failure = isIdle
+        ? 'no build is running'
+        : (currentRecords(catalog).includes(record) && record.failure) || null
+      const state = failure ? 'failed' : record.state === 'ready' && record.isProvisional ? 'provisional' : record.state
+      yield { view, name, isUnique, isMulti, state, visitedKeys, failure }
+    }
+  }
+}
+
+/** Changes a catalog in a transaction, and resolves to the result. */
+export function changeCatalog(
+  kv: ExtendedKV,
+  root: string,
+  wait: WaitOptions,
+  change: (catalog: Catalog, tx: Transaction) => Catalog,
+): Promise<Catalog> {
+  return kv.transaction(async (tx) => {
+    const before = parseCatalog(await tx.get(fromLatin1(root))) ?? emptyCatalog
+    const after = change(before, tx)
+    if (JSON.stringify(after) !== JSON.stringify(before)) tx.put(fromLatin1(root), JSON.stringify(after))
+    return after
+  }, wait)
+}
+
+/** Makes all writers ignore the selected indexes, and resolves to their records. */
+export async function markDropped(
+  kv: ExtendedKV,
+  root: string,
+  isSelected: (record: IndexRecord) => boolean,
+  wait: WaitOptions,
+): Promise<IndexRecord[]> {
+  const { indexes } = await changeCatalog(kv, root, wait, (catalog) =>
+    withFields(catalog, catalog.indexes.filter(isSelected), { state: 'dropping', failure: undefined }),
+  )
+  return indexes.filter(isSelected)
+}
+
+/** Deletes the selected indexes, and resolves to whether the catalog listed any. */
+export async function dropIndexes(
+  kv: ExtendedKV,
+  root: string,
+  isSelected: (record: IndexRecord) => boolean,
+  wait: WaitOptions,
+): Promise<boolean> {
+  const dropped = await markDropped(kv, root, isSelected, wait)
+  for (const record of dropped) {
+    const isDropped = (each: IndexRecord) => isSameRecord(each, record)
+    for await (const chunk of chunksOf(kv.keys({ ...wait, prefix: fromLatin1(baseOf(root, record)) }), keysPerDelete))
+      await runStep(kv, chunk, wait, async (tx, keys) => {
+        if (parseCatalog(await tx.get(fromLatin1(root)))?.indexes.some(isDropped))
+          for (const key of keys) tx.delete(key)
+      })
+    await changeCatalog(kv, root, wait, (catalog, tx) => {
+      if (catalog.indexes.some(isDropped)) tx.delete(progressKeyOf(root, record))
+      return { ...catalog, indexes: catalog.indexes.filter((each) => !isDropped(each)) }
+    })
+  }
+  return dropped.length > 0
+}
+
+/** Deletes those of the entries that do not count, given the value that they list. */
+export async function deleteLeftovers(
+  tx: Transaction,
+  keys: readonly Uint8Array[],
+  counts: (entryName: string, listed: KeyValue) => boolean = () => true,
+): Promise<void> {
+  const entries = (await tx.getMany(keys)).filter((entry) => entry !== undefined)
+  const values = await tx.getMany(entries.map((entry) => fromLatin1(listedName(entry))))
+  for (const [at, { key }] of entries.entries())
+    if (values[at] === undefined || !counts(toLatin1(key), values[at])) tx.delete(key)
+}
+
+/** Deletes the entries and the catalog of a view that has been cleared. What a later write needs of them stays. */
+export async function deleteIndexesOfCleared(kv: ExtendedKV, root: string, options: FenceOptions): Promise<void> {
+  const { signal, timeoutMs } = options
+  const values = { prefix: fromLatin1(viewPrefixOf(root)), limit: 1 }
+  for await (const chunk of chunksOf(kv.keys({ signal, timeoutMs, ...entriesOf(root) }), keysPerDelete))
+    await runStep(kv, chunk, options, deleteLeftovers)
+  await kv.transaction(async (tx) => {
+    if ((await tx.count(values)) + (await tx.count({ ...entriesOf(root), limit: 1 })) > 0) return
+    // The catalog comes first. The other keys expire anyway.
+    for await (const key of tx.keys({ prefix: fromLatin1(root), limit: listPageEntries })) tx.delete(key)
+  }, options)
+}
