@@ -38,6 +38,7 @@ const cases: readonly Case[] = [
   ['lock NEW --seeds SEED --wait 9999999 --key-prefix locks/ -- true', /^$/],
   ['lock NEW --local local --try --ttl-ms 3600000 --key-prefix locks/ -- true', /^$/],
   [`locks --key-prefix quorate/lock/ --json ${cluster}`, /"name":"held"/],
+  ...onBoth('indexes people/ --drop name --json', /"dropped"/),
   ...onBoth('queues --json', /"name":"mails"/),
   ...onBoth('failed mails --limit 1 --json', /"id":"first"/),
   [

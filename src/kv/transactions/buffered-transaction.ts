@@ -91,6 +91,10 @@ export class BufferedTransaction implements Transaction {
     return transaction
   }
 
+  get runtime(): Runtime {
+    return this.#backend.runtime
+  }
+
   get limits(): WriteLimits {
     return this.#backend.limits
   }

@@ -7,8 +7,10 @@
  * 2. An index that a writer has ignored is not live, so no release completes its build or looks anything up in it.
  * 3. Everything new is a field of a record, because older releases keep those, and drop other fields.
  */
+
 import { asBuffer } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
+import type { Runtime } from '../../base/runtime.js'
 import type { KeyValue } from '../kv.js'
 
 /** What a declaration and a record must agree on. */
@@ -80,10 +82,19 @@ export function currentRecords({ indexes }: Catalog): IndexRecord[] {
 export function withRecords(
   catalog: Catalog,
   kinds: readonly IndexKind[],
-  fields: Pick<IndexRecord, 'state' | 'nonce' | 'isProvisional'>,
+  fields: Pick<IndexRecord, 'state' | 'isProvisional'>,
+  runtime: Runtime,
 ): Catalog {
+  const nonce = asBuffer(runtime.randomBytes(6)).toString('base64url')
   let { lastId } = catalog
-  const added = kinds.map(({ name, isUnique, isMulti }) => ({ name, isUnique, isMulti, id: ++lastId, ...fields }))
+  const added = kinds.map(({ name, isUnique, isMulti }) => ({
+    name,
+    isUnique,
+    isMulti,
+    id: ++lastId,
+    nonce,
+    ...fields,
+  }))
   return { lastId, indexes: [...catalog.indexes, ...added] }
 }
 

@@ -7,6 +7,8 @@ import { BufferedTransaction } from '../transactions/buffered-transaction.js'
 export type Step<Result> = (attempt: BufferedTransaction, keys: readonly Uint8Array[]) => Promise<Result>
 
 export const keysPerDelete = 1000
+/** With one chunk at a time, the client and the nodes would wait for each other. */
+const chunksInFlight = 3
 /** A step that fails with one of these codes may succeed with fewer keys. */
 const splitCodes = ['TOO_MANY_OPERATIONS', 'BATCH_TOO_LARGE', 'CONFLICT']
 
@@ -44,4 +46,16 @@ export async function* chunksOf<Item>(
     total = 0
   }
   yield chunk
+}
+
+/** Handles a few chunks at a time. A failure closes the generator, and is reported once the others have ended. */
+export async function forEachChunk<Item>(
+  chunks: AsyncGenerator<Item[]>,
+  handle: (chunk: Item[]) => Promise<unknown>,
+): Promise<void> {
+  const loops = Array.from({ length: chunksInFlight }, async () => {
+    for await (const chunk of chunks) await handle(chunk)
+  })
+  await Promise.allSettled(loops)
+  await Promise.all(loops)
 }

@@ -10,7 +10,7 @@
 import { fromLatin1, toLatin1 } from '../../base/bytes.js'
 import { QuorateError } from '../../base/errors.js'
 import { noOptions } from '../../base/options/options.js'
-import { runtimeOf } from '../../base/runtime.js'
+import type { Cancel, Runtime } from '../../base/runtime.js'
 import type { WaitOptions } from '../kv.js'
 import type { Transaction } from '../transaction.js'
 import type { BufferedTransaction } from '../transactions/buffered-transaction.js'
@@ -63,8 +63,9 @@ class IndexBuild {
   readonly #wait: WaitOptions
   /** The indexes to build, repair or confirm, as they were at the start. */
   #indexes: readonly LiveIndex[] = []
+  #runtime!: Runtime
   #visitedKeys = 0
-  #reportedMs = 0
+  #cancelReport: Cancel | null = null
 
   constructor(set: IndexSet, isRepair: boolean, wait: WaitOptions) {
     this.#set = set
@@ -73,9 +74,31 @@ class IndexBuild {
   }
 
   async run(): Promise<void> {
-    const set = this.#set
-    await this.#changeCatalog((catalog, tx) => this.#reportProgress(this.#register(catalog), tx))
+    await this.#changeCatalog((catalog, tx) => {
+      this.#runtime = (tx as BufferedTransaction).runtime
+      return this.#reportProgress(this.#register(catalog), tx)
+    })
     if (this.#indexes.length === 0) return
+    this.#reportLater()
+    try {
+      await this.#build()
+    } finally {
+      this.#cancelReport!()
+    }
+  }
+
+  /** It has a timer, because a step may wait for longer than a progress key lasts. The steps report any failure. */
+  #reportLater(): void {
+    this.#cancelReport = this.#runtime.schedule(progressIntervalMs, () => {
+      this.#changeCatalog((catalog, tx) => this.#reportProgress(catalog, tx), { timeoutMs: progressTtlMs }).catch(
+        () => {},
+      )
+      this.#reportLater()
+    })
+  }
+
+  async #build(): Promise<void> {
+    const set = this.#set
     const filled = this.#indexes.filter(({ state }) => this.#isRepair || state === 'building')
     if (filled.length > 0) await this.#visit(set.format.encodedPrefix, (tx, keys) => this.#addMissing(tx, filled, keys))
     for (const index of filled.filter((each) => this.#mayHaveLeftovers(each)))
@@ -117,13 +140,12 @@ class IndexBuild {
       if (isRequired(record) || missing.some(({ name }) => name === record.name)) throw set.mismatchError(record)
     const failed = existing.filter((index) => !isLive(index))
     const revived = withFields(catalog, failed, { state: 'building', failure: undefined })
-    const registered = withRecords(revived, missing, { state: 'building', nonce: set.newNonce() })
+    const registered = withRecords(revived, missing, { state: 'building' }, this.#runtime)
     this.#indexes = set.indexesIn(registered).filter((index) => this.#isRepair || !isRequired(index))
     return registered
   }
 
   #reportProgress(catalog: Catalog, tx: Transaction): Catalog {
-    this.#reportedMs = runtimeOf(this.#set.kv).nowMs()
     for (const record of this.#checked(catalog).filter(({ state }) => state === 'building'))
       tx.put(progressKeyOf(this.#set.root, record), `${this.#visitedKeys}`, { ttlMs: progressTtlMs })
     return catalog
@@ -146,8 +168,6 @@ class IndexBuild {
     const set = this.#set
     const check = async (tx: Transaction) => this.#checked(set.parse(await tx.get(set.catalogKey)) ?? emptyCatalog)
     for await (const chunk of chunksOf(set.kv.keys({ ...this.#wait, prefix: fromLatin1(prefix) }), keysPerStep)) {
-      if (runtimeOf(set.kv).nowMs() - this.#reportedMs >= progressIntervalMs)
-        await this.#changeCatalog((catalog, tx) => this.#reportProgress(catalog, tx))
       await runStep(set.kv, chunk, this.#wait, (tx, keys) => Promise.all([check(tx), step(tx, keys)]))
       this.#visitedKeys += chunk.length
     }

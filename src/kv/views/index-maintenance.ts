@@ -167,7 +167,7 @@ async function openCatalog(attempt: BufferedTransaction, set: IndexSet): Promise
   if (found !== undefined) return found
   const catalog = (await attempt.hasStored(set.format.prefix))
     ? emptyCatalog
-    : withRecords(emptyCatalog, set.declared, { state: 'ready', isProvisional: true, nonce: set.newNonce() })
+    : withRecords(emptyCatalog, set.declared, { state: 'ready', isProvisional: true }, attempt.runtime)
   attempt.put(set.catalogKey, JSON.stringify(catalog))
   return catalog
 }

@@ -12,7 +12,6 @@ import { getOrCreate } from '../../base/get-or-create.js'
 import { describe } from '../../base/options/messages.js'
 import { callback, string } from '../../base/options/option-kinds.js'
 import { checkArgument } from '../../base/options/options.js'
-import { runtimeOf } from '../../base/runtime.js'
 import type { ExtendedKV } from '../extended-kv.js'
 import type { KeyWrite } from '../footprint.js'
 import type { KeyValue } from '../kv.js'
@@ -83,10 +82,6 @@ export class IndexSet {
       if (cache.size > maxCachedCatalogs) cache.delete(cache.keys().next().value!)
     }
     return cache.get(this.root)?.catalog
-  }
-
-  newNonce(): string {
-    return Buffer.from(runtimeOf(this.kv).randomBytes(6)).toString('base64url')
   }
 
   declarationOf(record: IndexRecord): IndexDeclaration | undefined {

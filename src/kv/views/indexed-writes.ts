@@ -34,7 +34,7 @@ import type {
 } from '../kv.js'
 import { tagOf } from '../sharding.js'
 import { BufferedTransaction } from '../transactions/buffered-transaction.js'
-import { chunksOf, keysPerDelete, runStep } from './chunks.js'
+import { chunksOf, forEachChunk, keysPerDelete, runStep } from './chunks.js'
 import { prefetchEntries, prepareCatalog, track } from './index-maintenance.js'
 import type { IndexSet } from './index-set.js'
 
@@ -158,7 +158,7 @@ export class IndexedWrites implements ViewWrites {
     // A step reads the values, so their size limits it too.
     const weightOf = ({ value }: KeyValue) => 1 + value.length / bytesPerDeletedKey
     let deleted = 0
-    for await (const chunk of chunksOf(this.#kv.scan(range), keysPerDelete, weightOf)) {
+    await forEachChunk(chunksOf(this.#kv.scan(range), keysPerDelete, weightOf), async (chunk) => {
       const counts = await runStep(
         this.#kv,
         chunk.map(({ key }) => key),
@@ -170,7 +170,7 @@ export class IndexedWrites implements ViewWrites {
         },
       )
       for (const count of counts) deleted += count
-    }
+    })
     return deleted
   }
 

@@ -22,7 +22,7 @@ import {
   parseCatalog,
   withFields,
 } from './catalog.js'
-import { chunksOf, keysPerDelete, runStep } from './chunks.js'
+import { chunksOf, forEachChunk, keysPerDelete, runStep } from './chunks.js'
 import { baseOf, entriesOf, listedName, progressKeyOf, viewPrefixOf } from './index-layout.js'
 
 /** An index as operators see it. */
@@ -150,8 +150,8 @@ export async function deleteLeftovers(
 export async function deleteIndexesOfCleared(kv: ExtendedKV, root: string, options: FenceOptions): Promise<void> {
   const { signal, timeoutMs } = options
   const values = { prefix: fromLatin1(viewPrefixOf(root)), limit: 1 }
-  for await (const chunk of chunksOf(kv.keys({ signal, timeoutMs, ...entriesOf(root) }), keysPerDelete))
-    await runStep(kv, chunk, options, deleteLeftovers)
+  const entries = chunksOf(kv.keys({ signal, timeoutMs, ...entriesOf(root) }), keysPerDelete)
+  await forEachChunk(entries, (chunk) => runStep(kv, chunk, options, deleteLeftovers))
   await kv.transaction(async (tx) => {
     if ((await tx.count(values)) + (await tx.count({ ...entriesOf(root), limit: 1 })) > 0) return
     // The catalog comes first. The other keys expire anyway.

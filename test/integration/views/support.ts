@@ -45,3 +45,10 @@ export async function keysOf<Key>(entries: AsyncIterable<{ readonly key: Key }>)
 export function storedEntries(kv: Store, prefix: string): Promise<Uint8Array[]> {
   return collect(kv.keys({ prefix: `quorate/index/${prefix}\0`, gt: `quorate/index/${prefix}\0` }))
 }
+
+/** Resolves to `ok`, or to the code of the error. */
+export const outcomeOf = (call: Promise<unknown>): Promise<string> =>
+  call.then(
+    () => 'ok',
+    ({ code }) => code,
+  )

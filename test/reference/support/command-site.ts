@@ -19,6 +19,7 @@ export const secretOf = (prefix = 'nodes') => prefix.padEnd(32, '#')
 
 async function fill(kv: Store): Promise<void> {
   for (const key of ['other', 'shop/a', 'shop/b']) await kv.put(key, 'tea')
+  await kv.view('people/').withIndex('name', String).buildIndexes()
   const queue = new Queue(kv, 'mails', { maxAttempts: 1 })
   await queue.add('data', { id: 'first' })
   await using _worker = queue.work(() => Promise.reject(new Error('bounced')))

@@ -1,0 +1,199 @@
+/** Schemas with real libraries, the MessagePack codec, unreadable values, and the kinds of index keys. */
+import { type } from 'arktype'
+import { expect } from 'chai'
+import * as v from 'valibot'
+import { z } from 'zod'
+import type { KeyPart, View } from '../../../src/index.js'
+import { collect, failureOf, keysOf, outcomeOf, storedEntries, useStores } from './support.js'
+
+describe('typed views', () => {
+  const stores = useStores()
+  const base = (codec?: 'msgpack') => stores.local.view(stores.prefix, codec)
+
+  describe('with a schema', () => {
+    const libraries: Record<string, () => View<{ age: number; plan: string }, string, unknown, { age: number }>> = {
+      zod: () => base().withSchema(z.object({ age: z.number(), plan: z.string().default('free') })),
+      Valibot: () => base().withSchema(v.object({ age: v.number(), plan: v.optional(v.string(), 'free') })),
+      ArkType: () => base().withSchema(type({ age: 'number', plan: "string = 'free'" })),
+    }
+    for (const [name, viewOf] of Object.entries(libraries))
+      it(`of ${name} store its defaults, and validate every write and read`, async () => {
+        const view = viewOf()
+        await view.put('a', { age: 1 })
+        const bad = { age: 'one' } as never
+        for (const write of [
+          () => view.put('a', bad),
+          () => view.getOrPut('b', () => bad),
+          () => view.update('a', () => bad),
+          () => view.updateMany(['a'], () => [bad]),
+          () => view.batch([{ put: 'a', value: bad }]),
+          () => view.transaction((within) => within.put('a', bad)),
+        ]) {
+          const error = await failureOf(write())
+          expect(error).to.nested.include({ code: 'INVALID_VALUE', 'cause.issues.length': 1 })
+          expect(error.message).to.include('age: ')
+        }
+        expect(await outcomeOf(view.increment('b'))).to.equal('INVALID_ARGUMENT')
+        expect(await outcomeOf(view.transaction((within) => within.increment('b')))).to.equal('INVALID_ARGUMENT')
+        expect(await collect(base().values())).to.deep.equal([{ age: 1, plan: 'free' }])
+        await base().put('a', bad)
+        expect(await outcomeOf(view.get('a'))).to.equal('UNREADABLE_VALUE')
+      })
+
+    it('convert a value once, and have the types of the input and the output', async () => {
+      const cents = base().withSchema(z.number().transform((price) => price * 100))
+      await cents.put('a', 2)
+      expect(await cents.get('a')).to.include({ value: 200 })
+      const lengths = cents.withSchema(z.string().transform((text) => text.length))
+      await lengths.put('a', 'abc')
+      expect((await lengths.get('a'))!.value.toFixed()).to.equal('3')
+      // @ts-expect-error: the input is a string
+      await failureOf(lengths.put('a', 3))
+      await base()
+        .withSchema(z.object({ note: z.string().optional() }))
+        .put('a', { note: undefined })
+    })
+
+    it('refuse a value that they would not read back, and an asynchronous schema', async () => {
+      expect((await failureOf(base().withSchema(z.date()).put('a', new Date()))).message).to.include('msgpack')
+      const doubled = base().withSchema(z.number(), { upgrade: (stored) => 2 * stored })
+      expect(await outcomeOf(doubled.put('a', 1))).to.equal('INVALID_VALUE')
+      const slow = base().withSchema(
+        v.pipeAsync(
+          v.number(),
+          v.checkAsync(() => Promise.reject(new Error('late'))),
+        ),
+      )
+      expect((await failureOf(slow.put('a', 1))).message).to.include('asynchronous')
+      expect(await base().count()).to.equal(0)
+      expect(() => base().withSchema({} as never)).to.throw('Standard Schema')
+    })
+
+    it('upgrade old records for reads and indexes, and keep the unique key of one that they cannot read', async () => {
+      const first = base()
+        .withSchema(z.object({ mail: z.string() }))
+        .withUniqueIndex('email', ({ mail }) => mail)
+      await first.put('ada', { mail: 'a' })
+      const [strict, upgraded] = [undefined, ({ mail, email = mail }: Record<string, string>) => ({ email })].map(
+        (upgrade) =>
+          base()
+            .withSchema(z.object({ email: z.string() }), { upgrade })
+            .withUniqueIndex('email', ({ email }) => email),
+      )
+      for (const view of [strict!, upgraded!])
+        expect(await outcomeOf(view.put('eve', { email: 'a' }))).to.equal('NOT_UNIQUE')
+      expect(await outcomeOf(strict!.indexes.email.get('a'))).to.equal('UNREADABLE_VALUE')
+      expect((await upgraded!.indexes.email.get('a'))!.value).to.deep.equal({ email: 'a' })
+      await upgraded!.update('ada', (entry) => entry?.value)
+      expect(await strict!.indexes.email.get('a')).to.include({ key: 'ada' })
+    })
+  })
+
+  it('report and skip unreadable values in every kind of scan', async () => {
+    const loose = base().withIndex('key', (_value, key) => key)
+    for (const key of 'abcd') await loose.put(key, key === 'b' ? 'text' : 1)
+    const view = loose.withSchema(z.number())
+    const reports: string[] = []
+    const onUnreadable = ({ code }: { code: string }, { key, value }: { key: string; value: Uint8Array }) =>
+      reports.push(`${code} ${key} ${Buffer.from(value)}`)
+    await using snapshot = await stores.local.snapshot()
+    await view.transaction(async (within) => {
+      for (const source of [view, within, view.at(snapshot)].flatMap((each) => [each, each.indexes.key])) {
+        expect(await outcomeOf(collect(source.scan()))).to.equal('UNREADABLE_VALUE')
+        expect(await keysOf(source.scan({ limit: 2, onUnreadable }))).to.deep.equal([...'ac'])
+        expect((await source.page({ onUnreadable })).entries).to.have.length(3)
+        expect(reports.splice(0)).to.deep.equal(Array(2).fill('UNREADABLE_VALUE b "text"'))
+      }
+    })
+    expect(await outcomeOf(collect(view.values({ onUnreadable: () => Promise.reject({ code: 'own' }) })))).to.equal(
+      'own',
+    )
+  })
+
+  it('keep dates, bytes and bigints with MessagePack, and refuse what it would lose', async () => {
+    const value = { at: new Date(-1), bytes: Uint8Array.of(0, 255), big: [1n, -(2n ** 80n)], number: 2 ** 40 }
+    const schema = z.object({
+      at: z.date(),
+      bytes: z.instanceof(Uint8Array),
+      big: z.bigint().array(),
+      number: z.number(),
+    })
+    const view = base('msgpack')
+      .withSchema(schema)
+      .withUniqueIndex('at', ({ at }) => at)
+    await view.put('a', { ...value, bytes: Buffer.of(0, 255) })
+    expect((await view.indexes.at.get(value.at))!.value).to.deep.equal(value)
+    expect(Buffer.from(base('msgpack').encode([new Date(1000), 7n])).toString('hex')).to.equal(
+      '92d6ff00000001c9000000010137',
+    )
+    expect(await outcomeOf(base('msgpack').put('b', { map: new Map() }))).to.equal('INVALID_VALUE')
+    expect(await outcomeOf(base('msgpack').increment('b'))).to.equal('INVALID_ARGUMENT')
+    await base().put('b', {})
+    expect(await outcomeOf(base('msgpack').get('b'))).to.equal('UNREADABLE_VALUE')
+  })
+
+  it('list a value under several index keys, which may use its key', async () => {
+    const { kv, prefix } = stores
+    const plain = kv.view<{ guests: string[]; seats?: number[] }>(prefix).withKeyParts<[day: number, id: string]>()
+    const view = plain
+      .withMultiIndex('guest', ({ guests }) => guests)
+      .withUniqueMultiIndex('seat', ({ seats }, [day]) => seats?.map((seat) => [day, seat]))
+    await plain.put([1, 'a'], { guests: ['ada', 'bob', 'ada'], seats: [1, 2, 2] })
+    await view.buildIndexes()
+    expect(await failureOf(view.put([1, 'b'], { guests: [], seats: [3, 2] }))).to.deep.include({ value: [1, 2] })
+    const seen = await view.transaction((within) => {
+      within.put([1, 'b'], { guests: ['cy', 'ada'], seats: [2] })
+      within.put([1, 'a'], { guests: ['bob'], seats: [1] })
+      return keysOf(within.indexes.guest.scan())
+    })
+    expect(seen.map(([, id]) => id)).to.deep.equal([...'bab'])
+    expect(await keysOf(view.indexes.guest.scan())).to.deep.equal(seen)
+    expect((await view.indexes.seat.get([1, 2]))!.key).to.deep.equal([1, 'b'])
+    expect(await storedEntries(kv, prefix)).to.have.length(5)
+    expect(await outcomeOf(view.put([2, 'a'], { guests: 'ada' as never }))).to.equal('INVALID_ARGUMENT')
+    expect(await outcomeOf(plain.withIndex('guest', () => 'ada').indexes.guest.count())).to.equal('INDEX_MISMATCH')
+  })
+
+  describe('refuse a bound', () => {
+    const viewOf = (suffix = '') =>
+      stores.kv
+        .view<[KeyPart, KeyPart]>(stores.prefix + suffix, 'msgpack')
+        .withUniqueIndex('unique', (parts) => parts)
+        .withIndex('secondary', (parts) => parts)
+
+    it('of each type that no stored key has', async () => {
+      const parts = ['{a', 1, -1n, true, new Date(0), Uint8Array.of(1)]
+      for (const [at, stored] of parts.entries()) {
+        const view = viewOf(`${at}`)
+        const { unique, secondary } = view.indexes
+        expect(await secondary.count({ gte: [1] })).to.equal(0)
+        await view.put('{key|', [stored, stored])
+        for (const part of parts) {
+          const calls = [
+            unique.get([stored, part]),
+            unique.page({ lt: [part] }),
+            secondary.count({ gte: [stored, part] }),
+          ]
+          expect(await Promise.all(calls.map(outcomeOf))).to.deep.equal(
+            Array(3).fill(part === stored ? 'ok' : 'INDEX_KEY_TYPE'),
+          )
+        }
+      }
+    })
+
+    it('unless another key or the transaction has its type, also in a large index', async () => {
+      const view = viewOf()
+      await view.transaction(async (within) => {
+        for (let at = 0; at < 1100; at++) within.put(`${at}`, ['age', at])
+        expect(await outcomeOf(within.indexes.unique.get(['age', '1']))).to.equal('INDEX_KEY_TYPE')
+      })
+      expect(await outcomeOf(view.indexes.unique.get(['age', '1']))).to.equal('INDEX_KEY_TYPE')
+      await view.transaction(async (within) => {
+        within.put('name', ['name', 'Ada'])
+        expect(await within.indexes.unique.get(['age', '1'])).to.equal(undefined)
+      })
+      expect(await view.indexes.unique.get(['zip', '1'])).to.equal(undefined)
+      expect(await view.indexes.unique.count({ gte: ['name', 'A'] })).to.equal(1)
+    })
+  })
+})
