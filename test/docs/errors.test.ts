@@ -89,6 +89,8 @@ describe('docs/errors.md', () => {
       .flatMap(errorsIn)
       .map((error) => (attemptCodes.includes(codeOf(error)) ? `TaskError ${codeOf(error)}` : error))
       .map((error) => (error in replacedClasses ? `${replacedClasses[error]} ${codeOf(error)}` : error))
+    // Views throw this one too, outside any task.
+    created.push('InvalidArgumentError INVALID_VALUE')
     const createdCodes = new Set(created.map(codeOf))
     expect(createdCodes.size).to.be.above(70)
     const documented = listedErrors.filter((error) => createdCodes.has(codeOf(error)))

@@ -151,7 +151,12 @@ export async function deleteIndexesOfCleared(kv: ExtendedKV, root: string, optio
   const { signal, timeoutMs } = options
   const values = { prefix: fromLatin1(viewPrefixOf(root)), limit: 1 }
   const entries = chunksOf(kv.keys({ signal, timeoutMs, ...entriesOf(root) }), keysPerDelete)
-  await forEachChunk(entries, (chunk) => runStep(kv, chunk, options, deleteLeftovers))
+  await forEachChunk(entries, (chunk) =>
+    runStep(kv, chunk, options, async (tx, keys) => {
+      if ((await tx.count(values)) > 0) return deleteLeftovers(tx, keys)
+      for (const key of keys) tx.delete(key)
+    }),
+  )
   await kv.transaction(async (tx) => {
     if ((await tx.count(values)) + (await tx.count({ ...entriesOf(root), limit: 1 })) > 0) return
     // The catalog comes first. The other keys expire anyway.
