@@ -14,6 +14,8 @@ import type { View } from '../kv/view.js'
 import { storeTtlMs } from './expiry.js'
 import { KeyvNamespaces, prefixOf } from './keyv-namespaces.js'
 
+export type { ErrorCode } from '../base/error-codes.js'
+export type { QuorateError, QuorateErrorOptions } from '../base/errors.js'
 export type * from '../kv/kv.js'
 export type * from '../kv/store.js'
 export type * from '../kv/transaction.js'

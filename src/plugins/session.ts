@@ -8,6 +8,8 @@ import { queueMicrotask } from '../base/runtime.js'
 import type { Store } from '../kv/store.js'
 import { type SessionRecord, SessionRecords } from './session-records.js'
 
+export type { ErrorCode } from '../base/error-codes.js'
+export type { QuorateError, QuorateErrorOptions } from '../base/errors.js'
 export type * from '../kv/kv.js'
 export type * from '../kv/store.js'
 export type * from '../kv/transaction.js'

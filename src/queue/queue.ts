@@ -373,7 +373,8 @@ export class Queue<Data = unknown, Result = unknown> {
    * @example
    * for await (const { id, error } of mails.failed()) console.log(id, error)
    */
-  async *failed(options: WaitOptions = noOptions): AsyncGenerator<FailedJob<Data>, void, void> {
+  async *failed(rawOptions: WaitOptions = noOptions): AsyncGenerator<FailedJob<Data>, void, void> {
+    const options = checkOptions(optionTable.viewScan, rawOptions, this)
     for await (const { key, value } of this.#kv.view<JobRecord<Data>>(this.#records.failedPrefix).scan(options)) {
       const { data, attempts: attempt, error = '', failedMs = 0 } = value
       yield { id: publicIdOf(key), data, attempt, error, failedMs }

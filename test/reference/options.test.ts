@@ -89,7 +89,7 @@ describe('the options of the reference', () => {
     ...each('timeoutMs ttlMs', minuteMs),
     ...each('prefix gt gte lt lte', 'q'),
     ...each('limit pageEntries', 2),
-    ...each('onPosition onProgress onUpgrade', nothing),
+    ...each('onPosition onProgress onUnreadable onUpgrade', nothing),
     ...each('ifVersion ifRevision', 0),
     signal: [new AbortController().signal],
     consistency: ['linearizable', 'lease', 'stale'],

@@ -22,6 +22,8 @@ const allowed: readonly Case[] = [
   ['import rows.csv --key id --prefix shop/rows/', /2 keys imported/],
   ['lock free --key-prefix shop/locks/ -- true', /^$/],
   ['locks --key-prefix shop/locks/', /^held\n/],
+  ['indexes shop/', /^shop\/items\/ {2}name /],
+  ['indexes shop/items/ --drop name', /dropped\n$/],
   ['queues', /^mails: .* 1 failed/, 'queues/'],
   ['failed mails', /^first\t/, 'queues/mails/'],
 ]
@@ -39,6 +41,8 @@ const refused: readonly Case[] = [
     'import mixed.csv --key id',
     'lock free -- true',
     'locks',
+    'indexes',
+    'indexes people/ --drop name',
     'queues',
     'failed mails',
   ].map((line): Case => [line, outside]),
@@ -64,6 +68,7 @@ describe('a client that is restricted to a prefix', () => {
     locks = createLocks(site.node.kv, { prefix: 'shop/locks/', ttlMs: 3_600_000 })
     await locks.acquire('held')
     await site.node.kv.put('shop/doomed', '')
+    await site.node.kv.view('shop/items/').withIndex('name', String).buildIndexes()
     await writeFile('mixed.csv', 'id,amount\nshop/new,1\nzoo/new,2\n')
   })
   after(() => locks.close().finally(() => site.close()))

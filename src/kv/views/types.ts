@@ -1,5 +1,5 @@
 /** The public types of views: entries, ranges, pages, indexes, and views within a transaction. It has only types. */
-import type { InvalidArgumentError } from '../../base/errors.js'
+import type { QuorateError } from '../../base/errors.js'
 import type { ClearOptions } from '../extended-kv.js'
 import type {
   LifetimeOptions,
@@ -63,7 +63,7 @@ export interface UnreadableOptions<Key = string> {
    * Receives each entry whose value cannot be decoded, with the stored bytes, and the entry is skipped. A returned
    * promise is awaited. Default: the call rejects with that error.
    */
-  readonly onUnreadable?: ((error: InvalidArgumentError, entry: ViewEntry<Uint8Array, Key>) => unknown) | undefined
+  readonly onUnreadable?: ((error: QuorateError, entry: ViewEntry<Uint8Array, Key>) => unknown) | undefined
 }
 
 /** The type of an entry's key. */

@@ -115,7 +115,7 @@ export const storeTrials: Trials = {
       f.kv.txn({ then: [options.get || options.delete ? options : { put: 'put', value: '', ...options }] }),
   },
 
-  'view.withSchema': listed('view.withSchema'),
+  'view.withSchema': listed('view.withSchema', { upgrade: [nothing] }),
   'view.scan and values': listed('view.(scan|values)'),
   'view.keys and count': listed('view.(keys|count)'),
   'view.keys with keys of several parts': listed('view.parts.keys', partBounds),
