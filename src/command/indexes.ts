@@ -34,20 +34,22 @@ export const indexes: Command = {
     const source = literals.map((text) => text.replace(/\W/g, '\\$&')).join('.*')
     const matcher = new RegExp(`^${source}${drop === undefined ? '' : '$'}`, 's')
     return withKv(cliOptions, async (kv) => {
-      const dropped = new Map<string, IndexSummary>()
+      const views = new Set<string>()
       for await (const index of listIndexes(kv, literals[0]!, wait)) {
         if (!matcher.test(index.view)) continue
         if (drop === undefined) await print(printable(json ? JSON.stringify(index) : describeIndex(index)))
-        else if (index.name === drop) dropped.set(index.view, index)
+        else if (index.name === drop) views.add(index.view)
       }
-      if (drop !== undefined && dropped.size === 0)
-        throw new Error(`No view ${JSON.stringify(pattern)} has the index ${JSON.stringify(drop)}`)
+      if (drop === undefined) return 0
+      if (views.size === 0) throw new Error(`No view ${JSON.stringify(pattern)} has the index ${JSON.stringify(drop)}`)
       // Writers are released in all views before the slow part begins.
-      for (const view of dropped.keys())
+      for (const view of views)
         await markDropped(kv, rootOf(toLatin1(Buffer.from(view))), ({ name }) => name === drop, wait)
-      for (const { view, name } of dropped.values()) {
-        await kv.view(view).dropIndex(name, wait)
-        await print(printable(json ? JSON.stringify({ view, name, state: 'dropped' }) : `${view}  ${name}  dropped`))
+      for (const view of views) {
+        await kv.view(view).dropIndex(drop, wait)
+        await print(
+          printable(json ? JSON.stringify({ view, name: drop, state: 'dropped' }) : `${view}  ${drop}  dropped`),
+        )
       }
       return 0
     })

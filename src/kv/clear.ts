@@ -1,7 +1,7 @@
 /**
  * Implements `Store.clear`: deletes a range, and then the indexes of the views that lie wholly within it.
  *
- * Invariant: values go before their index entries, so an interrupted call leaves no value without its entries.
+ * Invariant: values are deleted before their index entries, so an interrupted call leaves no value unindexed.
  */
 
 import { fromLatin1 } from '../base/bytes.js'

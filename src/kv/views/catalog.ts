@@ -5,7 +5,7 @@
  * Invariants:
  * 1. A catalog never uses an id twice, and only the last record with a name can be live.
  * 2. An index that a writer has ignored is not live, so no release completes its build or looks anything up in it.
- * 3. Everything new is a field of a record, because older releases keep those, and drop other fields.
+ * 3. Only records gain fields: older releases keep unknown fields of a record, but not those of the catalog.
  */
 
 import { asBuffer } from '../../base/bytes.js'
@@ -24,7 +24,7 @@ export interface IndexKind {
 export interface IndexRecord extends IndexKind {
   /** The first part of the keys of its entries. */
   readonly id: number
-  /** Tells it from a record with the same id in a catalog that has been deleted. */
+  /** Distinguishes it from a record with the same id in a catalog that has been deleted. */
   readonly nonce?: string | undefined
   /** An index is live unless it is `dropping`. Lookups need it to be `ready`. */
   readonly state: 'building' | 'ready' | 'dropping'

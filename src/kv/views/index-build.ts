@@ -29,7 +29,7 @@ import {
 import { chunksOf, runStep, type Step } from './chunks.js'
 import { progressKeyOf, ttlMarginMs } from './index-layout.js'
 import { addEntry, entriesFor, type IndexEntry, keyOfEntry, readListedName } from './index-maintenance.js'
-import type { IndexSet, LiveIndex } from './index-set.js'
+import type { IndexSet, MaintainedIndex } from './index-set.js'
 import { changeCatalog, deleteLeftovers, dropIndexes } from './stored-indexes.js'
 import type { BuildIndexesOptions } from './types.js'
 
@@ -62,7 +62,7 @@ class IndexBuild {
   readonly #isRepair: boolean
   readonly #wait: WaitOptions
   /** The indexes to build, repair or confirm, as they were at the start. */
-  #indexes: readonly LiveIndex[] = []
+  #indexes: readonly MaintainedIndex[] = []
   #runtime!: Runtime
   #visitedKeys = 0
   #cancelReport: Cancel | null = null
@@ -175,7 +175,7 @@ class IndexBuild {
 
   async #addMissing(
     tx: BufferedTransaction,
-    indexes: readonly LiveIndex[],
+    indexes: readonly MaintainedIndex[],
     keys: readonly Uint8Array[],
   ): Promise<void> {
     const set = this.#set

@@ -21,7 +21,7 @@ import { type Catalog, currentRecords, emptyCatalog, isSameRecord } from './cata
 import { chunksOf } from './chunks.js'
 import { listedName } from './index-layout.js'
 import { trackedWrites } from './index-maintenance.js'
-import { type IndexDeclaration, type IndexSet, type LiveIndex, uniquePositionOf } from './index-set.js'
+import { type IndexDeclaration, type IndexSet, type MaintainedIndex, uniquePositionOf } from './index-set.js'
 import { rangeOfParts } from './key-parts.js'
 import { type Positioned, type PositionScan, readPage } from './paging.js'
 import type { Page, PageOptions, UniqueViewIndex, UnreadableOptions, ViewEntry, ViewScanOptions } from './types.js'
@@ -207,17 +207,17 @@ class IndexLookup implements UniqueViewIndex<Entry, unknown> {
   }
 
   /** Returns undefined if the value that an entry lists has expired, or has another position by now. */
-  #verify(live: LiveIndex, listed: KeyValue, entry: KeyValue | undefined): Positioned | undefined {
+  #verify(live: MaintainedIndex, listed: KeyValue, entry: KeyValue | undefined): Positioned | undefined {
     const position = toLatin1(listed.key).slice(live.base.length)
     return this.#set.positionsOf(live, listedName(listed), entry?.value).has(position) ? [position, entry!] : undefined
   }
 
-  #indexIn(catalog: Catalog = emptyCatalog): LiveIndex | undefined {
+  #indexIn(catalog: Catalog = emptyCatalog): MaintainedIndex | undefined {
     return this.#set.indexesIn(catalog).find(({ name }) => name === this.#index.name)
   }
 
   /** Resolves to undefined if the view is empty and has no catalog yet. Its first write will create the index. */
-  async #readyIndex(source: Source): Promise<LiveIndex | undefined> {
+  async #readyIndex(source: Source): Promise<MaintainedIndex | undefined> {
     const set = this.#set
     let catalog = set.parse(await source.get(set.catalogKey))
     if (catalog === undefined) {

@@ -19,11 +19,11 @@ import { BufferedTransaction } from '../transactions/buffered-transaction.js'
 import { type Catalog, emptyCatalog, isLive, isRequired, withFailure, withRecords } from './catalog.js'
 import { describeParts } from './format.js'
 import { entryTtlMs, listedName, progressKeyOf } from './index-layout.js'
-import type { IndexSet, LiveIndex, Positions } from './index-set.js'
+import type { IndexSet, MaintainedIndex, Positions } from './index-set.js'
 
 /** The entry that lists the key `name` in an index. */
 export interface IndexEntry {
-  readonly index: LiveIndex
+  readonly index: MaintainedIndex
   readonly position: string
   readonly indexKey?: unknown
   readonly name: string
@@ -132,11 +132,11 @@ async function admitWriter(attempt: BufferedTransaction, set: IndexSet, catalog:
   attempt.put(set.catalogKey, JSON.stringify(withFailure(catalog, lacking, failure)))
 }
 
-/** Upholds a unique index that was in force until a writer ignored it, so that some values have no entry. */
+/** Enforces a unique index by scanning the values. A writer has ignored the index, so some of them have no entry. */
 async function checkAllValues(
   attempt: BufferedTransaction,
   set: IndexSet,
-  index: LiveIndex,
+  index: MaintainedIndex,
   claimed: ReadonlyMap<string, IndexEntry>,
 ): Promise<void> {
   let count = 0
@@ -211,7 +211,7 @@ export function keyOfEntry({ index, position }: IndexEntry): Buffer {
 export function entriesFor(
   attempt: BufferedTransaction,
   set: IndexSet,
-  index: LiveIndex,
+  index: MaintainedIndex,
   name: string,
   positions: Positions,
 ): IndexEntry[] {
@@ -224,7 +224,7 @@ export function entriesFor(
   })
 }
 
-function fits({ limits }: BufferedTransaction, { base }: LiveIndex, position: string): boolean {
+function fits({ limits }: BufferedTransaction, { base }: MaintainedIndex, position: string): boolean {
   return base.length + position.length <= limits.maxKeyBytes
 }
 

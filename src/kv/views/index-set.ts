@@ -3,7 +3,7 @@
  *
  * Invariants:
  * 1. The positions of a value in an index depend only on its key and its stored bytes.
- * 2. The cached catalog only says which keys to read. No result rests on it unless the same call has read it too.
+ * 2. The cached catalog only says which keys to read. No result depends on it unless the same call has read it too.
  */
 import { types } from 'node:util'
 import { fromLatin1, toLatin1 } from '../../base/bytes.js'
@@ -25,8 +25,8 @@ export interface IndexDeclaration extends IndexKind {
   readonly indexKeyOf: (value: never, key: never) => unknown
 }
 
-/** A declared index that the catalog lists. */
-export interface LiveIndex extends IndexDeclaration, IndexRecord {
+/** A declared index that the catalog lists as building, ready or failed. */
+export interface MaintainedIndex extends IndexDeclaration, IndexRecord {
   /** The prefix of the names of its entries. A position follows it. */
   readonly base: string
 }
@@ -35,7 +35,7 @@ export interface LiveIndex extends IndexDeclaration, IndexRecord {
 export type Positions = ReadonlyMap<string, unknown>
 
 const noPositions: Positions = new Map()
-/** The catalogs that each store has read last. Applications often create a tenant's view anew for each request. */
+/** The catalog cache belongs to the store, because applications often create a new view for each request. */
 const catalogs = new WeakMap<object, Map<string, { readonly text: string; readonly catalog: Catalog }>>()
 const maxCachedCatalogs = 10_000
 
@@ -45,7 +45,7 @@ export class IndexSet {
   readonly declared: readonly IndexDeclaration[]
   readonly root: string
   readonly catalogKey: Buffer
-  readonly #matched = new WeakMap<Catalog, LiveIndex[]>()
+  readonly #matched = new WeakMap<Catalog, MaintainedIndex[]>()
   readonly #written = new WeakMap<KeyWrite, Map<string, Positions>>()
 
   /** Throws InvalidArgumentError if a declaration is invalid, or if a view with this prefix cannot have indexes. */
@@ -89,7 +89,7 @@ export class IndexSet {
   }
 
   /** Returns the indexes that a write through this view maintains. */
-  indexesIn(catalog: Catalog): readonly LiveIndex[] {
+  indexesIn(catalog: Catalog): readonly MaintainedIndex[] {
     return getOrCreate(this.#matched, catalog, () =>
       currentRecords(catalog).flatMap((record) => {
         const declared = this.declarationOf(record)
