@@ -21,6 +21,7 @@ import {
 } from '../../kv/codec/command.js'
 import { decodeInteger, formatInteger, isInteger, parseInteger } from '../../kv/codec/integer.js'
 import { maxResultBytes, readTransaction, runTransaction } from '../../kv/codec/transaction.js'
+import type { Slot } from '../storage/state/record-table.js'
 import type { ExpiryIndex } from './expiry-index.js'
 import type { KeyWriter } from './key-writer.js'
 import type { SessionRecord } from './records/session-record.js'
@@ -130,7 +131,16 @@ export class Commands {
   }
 
   #transact(shard: ShardState, { value }: CommandInBatch, session: SessionRecord): CommandResult {
-    const read = (key: string) => this.#values.get(key)
+    // Most keys are checked, read and written, and each lookup of a key that is not cached would read LevelDB.
+    const slots = new Map<string, Slot>()
+    const read = (key: string) => {
+      let slot = slots.get(key)
+      if (slot === undefined) {
+        slot = this.#values.slot(key)
+        slots.set(key, slot)
+      }
+      return (slot.record as ValueRecord | null) ?? undefined
+    }
     const outcome = runTransaction(readTransaction(value!), { revision: shard.revision, read })
     if (outcome === null) return { status: CommandStatus.tooLarge, version: 0, revision: 0 }
     const { writes, body } = outcome
@@ -145,7 +155,7 @@ export class Commands {
       const record =
         stored &&
         new ValueRecord(stored.version, revision, stored.value, this.#writer.resolveExpiry(shard, stored.lifetime))
-      this.#writer.write(shard, this.#values.slot(key), record, revision)
+      this.#writer.write(shard, slots.get(key)!, record, revision)
     }
     return { status: CommandStatus.ok, version: 0, revision, body }
   }

@@ -77,7 +77,7 @@ export class ExpiryIndex {
   }
 
   #add(shard: number, added: Deadline): void {
-    this.#store.set(deadlineKey(shard, added), deadline)
+    this.#store.create(deadlineKey(shard, added), deadline)
     const earliestMs = this.#earliest.get(shard)
     if (earliestMs !== undefined && added.expiresAtMs < earliestMs) this.#earliest.set(shard, added.expiresAtMs)
   }

@@ -245,7 +245,8 @@ export class RecordTable {
   thaw(): void {
     for (const slot of this.#frozen?.items ?? []) {
       if (!this.#isFrozen(slot)) slot.frozen = null
-      else if (slot.record?.isRarelyRead === true) this.#remove(slot)
+      // Deleted keys, such as those of finished jobs, would otherwise displace the records that are still read.
+      else if (slot.record === null || slot.record.isRarelyRead === true) this.#remove(slot)
     }
     this.#frozen = null
   }
