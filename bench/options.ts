@@ -66,6 +66,8 @@ export interface BenchOptions {
   /** Selects the soak benchmark, which samples memory under sustained load on `keys` keys. */
   readonly soakMinutes: number | undefined
   readonly keys: number
+  /** The number of delayed jobs in one of the queues of `--queue`. */
+  readonly delayedJobs: number | undefined
   /** Selects the benchmark of the CPU cost of this many idle groups. */
   readonly idleGroups: number | undefined
   /** Selects the benchmark of write stalls during this many leadership transfers. */
@@ -113,9 +115,10 @@ Each of these runs a different benchmark instead:
   --contention      transactions and updates on one key, from one process and from three, and on ranges
   --indexes         lookups, puts, builds and deletions with two indexes, beside the same without indexes
   --overload        puts, transactions and locks at ten times the rate that three throttled nodes can serve
-                    (these three use a cluster's default groups, unless --groups is given)
-  --reports         the costs of kv.snapshot(), in turn with etcd's reads at a revision
   --queue           empty jobs, in turn with BullMQ, which needs redis-server, and bullmq and ioredis in NODE_PATH
+                    (these four use a cluster's default groups, unless --groups is given)
+  --delayed N       with --queue, also measure a queue that holds N delayed jobs with 10,000 priorities
+  --reports         the costs of kv.snapshot(), in turn with etcd's reads at a revision
   --faults LIST     network faults between five hosts, in turn with etcd; needs root, iproute2, nftables and a C compiler:
                     all, or some of ${dropNames.join()} (recovery; uses --rounds, by default 3)
                     and ${slownessNames.join()} (elections, throughput and traffic)
@@ -176,6 +179,7 @@ export function parseOptions(args: readonly string[]): BenchOptions {
       groups: text,
       peer: text,
       'idle-groups': text,
+      delayed: text,
       snapshot: text,
       settle: text,
       soak: text,
@@ -283,6 +287,7 @@ export function parseOptions(args: readonly string[]): BenchOptions {
     keys: integerOption('keys', values.keys ?? '1000000'),
     transfers: values.transfers === undefined ? undefined : integerOption('transfers', values.transfers),
     snapshotMegabytes: values.snapshot === undefined ? undefined : integerOption('snapshot', values.snapshot),
+    delayedJobs: values.delayed === undefined ? undefined : integerOption('delayed', values.delayed),
     idleGroups: values['idle-groups'] === undefined ? undefined : integerOption('idle-groups', values['idle-groups']),
   }
 }

@@ -1,11 +1,12 @@
 /** The commands with which a load process adds empty jobs to a queue and completes them. */
 import { createRequire } from 'node:module'
-import { Queue } from 'quorate/queue'
+import { type AddOptions, Queue } from 'quorate/queue'
 import type { Store } from '../../src/index.js'
 
 /** What the benchmark needs of a queue library. Each call of the function opens the queue with that name. */
 export type OpenQueue = (name: string) => {
-  add(data: number): Promise<unknown>
+  /** Only quorate's queues take options. */
+  add(data: number, options?: AddOptions): Promise<unknown>
   work(run: () => void, concurrency: number): { close(): Promise<void> }
   close(): Promise<void>
 }
@@ -14,7 +15,7 @@ export function quorateQueues(kv: Store): OpenQueue {
   return (name) => {
     const queue = new Queue<number>(kv, name)
     return {
-      add: (data) => queue.add(data),
+      add: (data, options) => queue.add(data, options),
       work: (run, concurrency) => queue.work(run, { concurrency }),
       close: async () => {},
     }
@@ -45,10 +46,10 @@ export function queueHandlers(open: OpenQueue) {
       queue = open(name)
       started = 0
     },
-    'queue-add': async ({ jobs, callers }: { jobs: number; callers: number }) => {
+    'queue-add': async ({ jobs, callers, delayMs }: { jobs: number; callers: number; delayMs?: number }) => {
       let next = 0
       const add = async () => {
-        while (next < jobs) await queue.add(next++)
+        while (next < jobs) await queue.add(next++, delayMs ? { delayMs, priority: (next % 10_000) - 5000 } : undefined)
       }
       await Promise.all(Array.from({ length: callers }, add))
     },

@@ -19,8 +19,15 @@ const maxJobs = 30_000
 const cooldownMs = 500
 let lastQueue = 0
 
+interface Setup {
+  readonly system: string
+  readonly processes: readonly ChildHandle[]
+  /** The name of the queue. Default: a new one for each measurement. */
+  readonly queue?: string
+}
+
 /** Each process has `callers` producers and one worker with that concurrency. */
-async function measureCell(processes: readonly ChildHandle[], callers: number): Promise<QueueCell> {
+async function measureCell({ processes, queue }: Setup, callers: number): Promise<QueueCell> {
   const share = Math.ceil(Math.min(jobsPerCaller * callers, maxJobs) / processes.length)
   const jobs = share * processes.length
   const callAll = (command: string, argument?: unknown) =>
@@ -39,9 +46,9 @@ async function measureCell(processes: readonly ChildHandle[], callers: number): 
     await run()
     return Math.round((jobs * 1000) / (performance.now() - startMs))
   }
-  await callAll('queue-open', `bench-${++lastQueue}`)
+  await callAll('queue-open', queue ?? `bench-${++lastQueue}`)
   const separately = { add: await rateOf(add), work: await rateOf(work) }
-  await callAll('queue-open', `bench-${++lastQueue}`)
+  await callAll('queue-open', queue ?? `bench-${++lastQueue}`)
   return { ...separately, both: await rateOf(() => Promise.all([add(), work()])) }
 }
 
@@ -51,25 +58,32 @@ export async function measureQueue(
   options: BenchOptions,
   progress: (line: string) => void,
 ): Promise<QueueRow[]> {
-  const quorate = await quorateSystem(workspace, options.groups)
+  const quorate = await quorateSystem(workspace, options.chosenGroups)
   const systems: System[] = [quorate]
-  const setups = [
+  const setups: Setup[] = [
     { system: 'quorate, client process', processes: [(await quorate.start())[0]!.process] },
     { system: 'quorate, in all three nodes', processes: quorate.members() },
   ]
+  if (options.delayedJobs !== undefined) {
+    progress('adding the delayed jobs')
+    const { processes } = setups[0]!
+    await processes[0]!.call('queue-open', 'delayed')
+    await processes[0]!.call('queue-add', { jobs: options.delayedJobs, callers: 512, delayMs: 86_400_000 })
+    setups.push({ system: 'quorate, beside delayed jobs', processes, queue: 'delayed' })
+  }
   if (redisProgram !== null) {
     systems.push(await redisSystem(workspace, redisProgram))
     setups.push({ system: 'BullMQ', processes: [(await systems[1]!.start())[0]!.process] })
   }
   progress('warming up')
-  for (const { processes } of setups) await measureCell(processes, 16)
+  for (const setup of setups) await measureCell(setup, 16)
   const rows: QueueRow[] = []
   for (const callers of options.callers) {
     const own = setups.map(({ system }): QueueRow => ({ system, callers, cells: [] }))
     for (let round = 0; round < options.rounds; round++)
-      for (const [at, { system, processes }] of setups.entries()) {
-        const cell = await measureCell(processes, callers)
-        progress(`${system}, ${callers} callers: ${JSON.stringify(cell)}`)
+      for (const [at, setup] of setups.entries()) {
+        const cell = await measureCell(setup, callers)
+        progress(`${setup.system}, ${callers} callers: ${JSON.stringify(cell)}`)
         own[at]!.cells.push(cell)
       }
     rows.push(...own)

@@ -158,11 +158,17 @@ export interface Queues {
   queue: queue.QueueOptions
   /** `queue.add` */
   addJob: queue.AddOptions
+  /** `queue.tryAdd` */
+  tryAddJob: Argument<queue.Queue<unknown>['tryAdd'], 1>
+  /** `queue.reschedule` */
+  rescheduleJob: Argument<queue.Queue<unknown>['reschedule'], 1>
+  /** `queue.cancel` */
+  cancelJob: queue.ChangeJobOptions
   /** `queue.operations` */
   jobOperations: Argument<queue.Queue<unknown>['operations'], 1>
   /** `queue.work` */
   work: queue.WorkOptions
-  /** `queue.get`, `result`, `cancel`, `counts` and `listQueues` */
+  /** `queue.get`, `result`, `counts` and `listQueues` */
   inspectQueue: q.WaitOptions
   /** `queue.list` */
   listJobs: queue.ListJobsOptions

@@ -28,8 +28,11 @@ export interface PlannedJob {
     readonly priority?: number
     readonly jobTimeoutMs?: number
     readonly keepResultMs?: number
+    readonly maxAttempts?: number
+    readonly replace?: boolean
     readonly delayMs: number
-    readonly timeoutMs: number
+    /** Jobs without a timeout can be added in one batch. */
+    readonly timeoutMs?: number
   }
   /** The ending of each attempt. The last one also applies to all further attempts. */
   readonly endings: readonly Ending[]
@@ -40,12 +43,18 @@ export interface PlannedJob {
   readonly heedsSignal: boolean
   /** The delay from `add` to `cancel`, or null if the job is not cancelled. */
   readonly cancelAfterMs: number | null
+  /** The delay from `add` to `reschedule`, and the job's new delay. */
+  readonly move?: { readonly afterMs: number; readonly delayMs: number }
+  /** Whether each call for the job is part of a transaction. */
+  readonly inTransaction?: boolean
 }
 
 export interface PlannedQueue {
   readonly options: {
     readonly maxAttempts: number
+    readonly maxCrashes?: number
     readonly maxJobs: number
+    readonly maxDelayedJobs?: number
     readonly leaseMs: number
     readonly retryAfterMs: number
     readonly keepFailedMs: number
@@ -109,27 +118,42 @@ export function generateQueue(shape: TransactionShape, mix: QueueMix): QueuePlan
     closeAfterMs: random.chance(mix.closeShare) ? electionTimeoutMs + upTo(15) : null,
     closeTimeoutMs: random.pick([null, 0, electionTimeoutMs]),
   }))
+  let origin: { atUs: number; client: number } | undefined
+  /** Jobs that one client adds at the same time are claimed in batches. */
+  const nextOrigin = () => {
+    if (origin === undefined || random.chance(0.6))
+      origin = { atUs: random.integer(0, shape.faultyUs), client: anyClient() }
+    return origin
+  }
   const jobs = Array.from({ length: mix.jobs }, () => ({
-    atUs: random.integer(0, shape.faultyUs),
-    client: anyClient(),
+    ...nextOrigin(),
     options: {
       ...(random.chance(mix.idShare)
-        ? { id: `job-${random.integer(0, Math.floor(mix.jobs / 2))}`, keepResultMs: keepMs }
+        ? {
+            id: `job-${random.integer(0, Math.floor(mix.jobs / 2))}`,
+            keepResultMs: keepMs,
+            replace: random.chance(0.3),
+          }
         : random.chance(0.2) && { keepResultMs: keepMs }),
       ...(random.chance(0.2) && { priority: random.integer(-2, 2) }),
       ...(random.chance(0.15) && { jobTimeoutMs: 2 + upTo(4) }),
       delayMs: random.chance(0.2) ? upTo(10) : 0,
-      timeoutMs: electionTimeoutMs * random.pick([0.5, 20, 20]),
+      ...(random.chance(0.2) && { maxAttempts: random.integer(1, 4) }),
+      ...(random.chance(0.5) && { timeoutMs: electionTimeoutMs * random.pick([0.5, 20]) }),
     },
     endings: Array.from({ length: random.integer(1, 3) }, () => random.pick(mix.endings)),
     durationMs: upTo(random.pick(mix.durations)),
     writes: random.chance(0.6),
     heedsSignal: random.chance(0.4),
     cancelAfterMs: random.chance(mix.cancelShare) ? upTo(random.pick([0.1, 5])) : null,
+    ...(random.chance(0.2) && { move: { afterMs: upTo(random.pick([0.1, 5])), delayMs: upTo(random.pick([0, 5])) } }),
+    inTransaction: random.chance(0.25),
   }))
   const options = {
     maxAttempts: mix.maxAttempts,
+    maxCrashes: random.pick([3, 3, 4]),
     maxJobs: mix.maxJobs,
+    ...(random.chance(0.5) && { maxDelayedJobs: mix.maxJobs }),
     keepFailedMs: keepMs,
     leaseMs: mix.lease * electionTimeoutMs,
     retryAfterMs: electionTimeoutMs / 2,

@@ -1,5 +1,5 @@
 /**
- * Capacity enforces `maxJobs` for the jobs that one Queue object adds. It estimates the length of the queue from the
+ * Capacity enforces one limit for the jobs that one Queue object adds. It estimates the number of jobs from the
  * last count of each partition and the jobs added since, and counts again in the background.
  *
  * Invariants:
@@ -10,6 +10,7 @@ import { OverloadedError } from '../base/errors.js'
 import type { Runtime } from '../base/runtime.js'
 import { waitAtMost } from '../base/waiting.js'
 import { type Partition, partitionsOf } from '../kv/partitions.js'
+import { tallyQueues } from './counting.js'
 import type { QueueRecords } from './records.js'
 
 const countEveryMs = 10_000
@@ -17,11 +18,27 @@ const countFullEveryMs = 1000
 /** The jobs are also counted after this many were added, or after a sixteenth of the free capacity if that is more. */
 const countEveryJobs = 1000
 const maxWaitMs = 250
+/** Above this many jobs the intervals grow in proportion, so that counting takes a constant share of the time. */
+const largeCount = 100_000
+/** A process with many queues postpones further counts while this many are running on one store. */
+const maxRecounts = 16
+const recountingByStore = new WeakMap<object, Set<Capacity>>()
+
+const kinds = {
+  all: {
+    counters: ['due', 'delayed'],
+    advice: 'jobs, delayed ones included: try again later, add workers, raise `maxJobs`, or set `maxDelayedJobs`',
+  },
+  due: { counters: ['due'], advice: 'jobs that are due: try again later, add workers, or raise `maxJobs`' },
+  delayed: { counters: ['delayed'], advice: 'delayed jobs: cancel some of them, or raise `maxDelayedJobs`' },
+} as const
 
 export class Capacity {
   readonly #records: QueueRecords
   readonly #runtime: Runtime
+  readonly #kind: keyof typeof kinds
   readonly #maxJobs: number
+  readonly #recounting: Set<Capacity>
   /** The last count of each partition. */
   readonly #counts = new Map<number, number>()
   /** The partitions whose count is in flight. */
@@ -31,10 +48,13 @@ export class Capacity {
   #countedAtMs = Number.NEGATIVE_INFINITY
   #addedSinceCount = 0
 
-  constructor(records: QueueRecords, runtime: Runtime, maxJobs: number) {
+  constructor(records: QueueRecords, runtime: Runtime, kind: keyof typeof kinds, maxJobs: number) {
     this.#records = records
     this.#runtime = runtime
-    this.#maxJobs = maxJobs
+    this.#kind = kind
+    this.#maxJobs = Math.ceil(maxJobs)
+    this.#recounting = recountingByStore.get(records.kv) ?? new Set()
+    recountingByStore.set(records.kv, this.#recounting)
   }
 
   get #free(): number {
@@ -48,14 +68,16 @@ export class Capacity {
     const free = this.#free
     // Workers may have completed jobs meanwhile, so a job is not rejected because of an old count.
     const maxAgeMs = free > 0 ? countEveryMs : this.#addedSinceCount > 0 ? 0 : countFullEveryMs
-    const isOld = this.#runtime.nowMs() - this.#countedAtMs >= maxAgeMs
-    if (this.#recount === null && (isOld || this.#addedSinceCount >= Math.max(countEveryJobs, free / 16)))
-      this.#recount = this.#countAll()
+    const isOld =
+      this.#runtime.nowMs() - this.#countedAtMs >= maxAgeMs * Math.max(1, (this.#maxJobs - free) / largeCount)
     // A low limit is cheap to check, so it also holds for the first job of a process.
-    if (free <= 0 || (this.#counts.size === 0 && this.#maxJobs <= countEveryJobs)) await this.#recount
+    const mustWait = free <= 0 || (this.#counts.size === 0 && this.#maxJobs <= countEveryJobs)
+    const isDue = this.#recount === null && (isOld || this.#addedSinceCount >= Math.max(countEveryJobs, free / 16))
+    if (isDue && (mustWait || this.#recounting.size < maxRecounts)) this.#recount = this.#countAll()
+    if (mustWait) await this.#recount
     if (this.#free <= 0)
       throw new OverloadedError(
-        `Queue "${this.#records.name}" has reached its limit of ${this.#maxJobs} jobs: try again later, add workers, or raise \`maxJobs\``,
+        `Queue "${this.#records.name}" has reached its limit of ${this.#maxJobs} ${kinds[this.#kind].advice}`,
       )
     this.#addedSinceCount++
   }
@@ -76,16 +98,22 @@ export class Capacity {
     }
     this.#addedSinceCount = 0
     const counts = Promise.all(partitions.filter(({ id }) => !this.#counting.has(id)).map((each) => this.#count(each)))
+    this.#recounting.add(this)
     await waitAtMost(this.#runtime, maxWaitMs, counts)
+    this.#recounting.delete(this)
     this.#recount = null
   }
 
   async #count(partition: Partition): Promise<void> {
     this.#counting.add(partition.id)
     try {
-      const counts = this.#records.jobPrefixes.map((prefix) => partition.count({ prefix, limit: this.#maxJobs }))
-      const [plain, tracked] = await Promise.all(counts)
-      this.#counts.set(partition.id, plain! + tracked!)
+      const [{ kv, prefix }, { counters }] = [this.#records, kinds[this.#kind]]
+      // Due times are rounded up, so a job that was just added must not pass for a delayed one.
+      const options = { prefix, counters, wallClockMs: Math.ceil(this.#runtime.wallClockMs()), limit: this.#maxJobs }
+      const [tally] = await tallyQueues(kv, [partition], options)
+      let count = 0
+      for (const counter of counters) count += tally?.[counter] ?? 0
+      this.#counts.set(partition.id, count)
     } catch {
       // The estimate stays. If the store is closed or refuses the queue's keys, the write of the job reports that.
     }

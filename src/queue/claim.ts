@@ -9,17 +9,20 @@
  * 3. Each claim expires by itself, so a group that is unavailable affects no job in another group.
  */
 import { inBackground } from '../base/background.js'
-import { ClosedError, ConditionFailedError, LeaseLostError } from '../base/errors.js'
+import { ClosedError, ConditionFailedError, InvalidArgumentError, LeaseLostError } from '../base/errors.js'
 import { HeldTime, selfCheckingSignal } from '../base/held-time.js'
 import { isTransient, retry } from '../base/retry.js'
 import type { Cancel, Runtime } from '../base/runtime.js'
 import { sharedController } from '../base/signals.js'
 import { pause } from '../base/waiting.js'
-import type { BatchOperation, Fence, KeyValue } from '../kv/kv.js'
+import type { Fence, KeyValue } from '../kv/kv.js'
 import { describeJob, jobError } from './errors.js'
-import { countedAttempts, excuse, type Outcome, type Outcomes, type Settings } from './outcomes.js'
+import type { Settings } from './options.js'
+import type { Outcome, Outcomes } from './outcomes.js'
 import { type JobKey, type JobRecord, publicIdOf, type QueueRecords } from './records.js'
+import type { Rivals } from './rivals.js'
 import type { Candidate } from './search.js'
+import type { WriteBatcher } from './write-batcher.js'
 
 export interface ClaimContext {
   readonly records: QueueRecords
@@ -28,8 +31,8 @@ export interface ClaimContext {
   readonly outcomes: Outcomes
   /** Aborts when the worker closes. */
   readonly closing: AbortSignal
-  /** Returns a string that no other claim has. */
-  readonly newNonce: () => string
+  readonly rivals: Rivals
+  readonly batcher: WriteBatcher
   /** Reports an error to the application. */
   readonly report: (error: unknown) => void
 }
@@ -37,46 +40,42 @@ export interface ClaimContext {
 export const retryDelayMs = 200
 const heldFraction = 0.9
 const renewalsPerLease = 3
-const crashMessage = 'Its worker died or was blocked for longer than `leaseMs`'
 
-/** Resolves to null if another worker was faster, or if the job has used up its attempts and is dead-lettered now. */
-export async function claimJob(context: ClaimContext, job: Candidate): Promise<Claim | null> {
-  const { records, runtime, settings, outcomes, closing: signal } = context
-  const entry = await records.read<JobRecord>(job.key, { signal })
-  if (entry?.revision !== job.revision) return null
+const isUnclaimed = (records: QueueRecords, { key, id, revision }: Candidate) => [
+  { key, revision },
+  { key: records.claimPrefix + id, absent: true },
+]
+
+/** Writes an outcome for a job without running it, unless another worker is faster. */
+export async function settleJob(context: ClaimContext, job: Candidate, [then, ...smaller]: Outcome): Promise<void> {
+  const { records, closing: signal } = context
+  try {
+    await records.kv.txn({ if: isUnclaimed(records, job), then }, { signal })
+  } catch (error) {
+    if (!(error instanceof InvalidArgumentError) || smaller.length === 0) throw error
+    await settleJob(context, job, smaller)
+  }
+}
+
+/** Resolves to null if another worker was faster. */
+export async function claimJob(context: ClaimContext, job: Candidate, previous: JobRecord): Promise<Claim | null> {
+  const { records, runtime, settings, rivals, batcher, closing: signal } = context
   const claimKey = records.claimPrefix + job.id
-  const isUnclaimed = [
-    { key: job.key, revision: job.revision },
-    { key: claimKey, absent: true },
-  ]
-  let previous = entry.value
-  const cleanup: BatchOperation[] = []
-  if (job.isInterrupted) {
-    const aloneKey = records.alonePrefix + job.id
-    const wasAlone = (await records.read(aloneKey, { signal }))?.value === job.revision
-    previous = wasAlone ? { ...previous, error: crashMessage, errorDetails: undefined } : excuse(previous)
-    cleanup.push({ delete: aloneKey })
-  }
-  if (countedAttempts(previous) >= settings.maxAttempts) {
-    const then = [...outcomes.deadLettered(job, { error: crashMessage, ...previous }), ...cleanup]
-    await records.kv.txn({ if: isUnclaimed, then }, { signal })
-    return null
-  }
-
   const record = { ...previous, attempts: previous.attempts + 1 }
-  const nonce = Buffer.from(context.newNonce())
-  const then = [records.put(job.key, record), { put: claimKey, value: nonce, ttlMs: settings.leaseMs }, ...cleanup]
+  const nonce = rivals.newNonce()
+  const then = [records.put(job.key, record), { put: claimKey, value: nonce, ttlMs: settings.leaseMs }]
   const since = new HeldTime(runtime)
-  // Closing stops the retries but not a request in flight, or its job would stay claimed and then be a suspect.
+  // Closing stops the retries but not a request in flight, or its job would stay claimed and then count as interrupted.
   const { succeeded, revision, results } = await retry(
     { runtime, idempotent: true, delayMs: retryDelayMs, signal },
-    () => records.kv.txn({ if: isUnclaimed, then, else: [{ get: claimKey }] }),
+    () => batcher.write(job.id, { if: isUnclaimed(records, job), then, else: [{ get: claimKey }] }),
   )
   if (succeeded) return new Claim(context, job, record, revision, since)
   const found = results[0] as KeyValue | undefined
+  if (found === undefined) return null
+  rivals.onClaimSeen(found.value)
   // An earlier request may have succeeded without its response arriving.
-  const isOwn = found !== undefined && Buffer.compare(found.value, nonce) === 0
-  return isOwn ? new Claim(context, job, record, found.revision, since) : null
+  return nonce.equals(found.value) ? new Claim(context, job, record, found.revision, since) : null
 }
 
 export class Claim {
@@ -89,7 +88,9 @@ export class Claim {
   #cancelTimer: Cancel = () => {}
   #isRenewing = true
   #isLost = false
-  #hasMarker = false
+  /** Whether the last renewal is in flight, or has found the store unavailable. */
+  #isRenewalPending = false
+  #isCutOff = false
 
   constructor(
     context: ClaimContext,
@@ -129,6 +130,11 @@ export class Claim {
     return this.#isLost
   }
 
+  /** Whether the claim was lost because the store was unreachable, which says nothing against the job. */
+  get isCutOff(): boolean {
+    return this.#isCutOff
+  }
+
   get #remainingMs(): number {
     return this.#context.settings.leaseMs * heldFraction - this.#since.elapsedMs
   }
@@ -152,6 +158,8 @@ export class Claim {
   #lose(): void {
     if (this.#isLost) return
     this.#isLost = true
+    // A blocked event loop tries no renewal, or notices the loss late.
+    this.#isCutOff = this.#isRenewalPending && this.#since.elapsedMs < this.#context.settings.leaseMs
     const error = new LeaseLostError(
       `${this.description} may run again, because its worker could not renew the claim within \`leaseMs\` (${this.#context.settings.leaseMs} ms): the event loop was blocked, or the store was unreachable`,
     )
@@ -168,6 +176,7 @@ export class Claim {
   async #renew(): Promise<void> {
     if (this.isAborted) return
     const { records, runtime, settings } = this.#context
+    this.#isRenewalPending = true
     const since = new HeldTime(runtime)
     const options = { fence: this.guard, ttlMs: settings.leaseMs, timeoutMs: Math.max(1, this.#remainingMs) }
     try {
@@ -176,54 +185,49 @@ export class Claim {
       if (!this.#isRenewing || this.isAborted) return
       // The claim is still valid, so no other worker can have changed the job.
       if (error instanceof ConditionFailedError) return this.cancel()
+      this.#isRenewalPending = isTransient(error, { idempotent: true })
       return error instanceof ClosedError ? this.abort(error) : this.#renewLater(retryDelayMs)
     }
     this.#since = since
+    this.#isRenewalPending = false
     this.#renewLater(settings.leaseMs / renewalsPerLease - since.elapsedMs)
   }
 
-  /** Records whether the attempt has its process to itself. Only then does a crash count against the job. */
-  async markAlone(isAlone: boolean, timeoutMs: number): Promise<void> {
-    const { records, settings } = this.#context
-    const key = records.alonePrefix + this.job.id
-    this.#hasMarker = true
-    // The TTL removes a marker that a worker of 0.1.0 leaves behind.
-    const operation = isAlone ? records.put(key, this.guard.revision, settings.keepFailedMs) : { delete: key }
-    // If the store is unavailable the job runs anyway, and a crash may be judged by the previous state of the marker.
-    await records.kv.batch([operation], { fence: this.guard, timeoutMs }).catch(() => {})
-  }
-
   /**
-   * Writes the outcome and deletes the claim. An empty outcome leaves the job interrupted. The write is repeated until
-   * the store responds, or until the claim has expired and the worker is closing.
+   * Writes the outcome and deletes the claim. An empty outcome leaves the job interrupted, and so does one that the store
+   * refuses. The write is repeated until the store responds, or until the claim has expired and the worker is closing.
+   * Resolves to whether the outcome is known to be recorded.
    */
-  async finish(outcome: Outcome): Promise<void> {
-    const { records, runtime, closing, report } = this.#context
+  async finish(outcome: Outcome): Promise<boolean> {
+    const { records, runtime, batcher, closing, report } = this.#context
     this.#stopRenewing()
-    const cleanup: BatchOperation[] = [{ delete: records.claimPrefix + this.job.id }]
-    const marker = this.#hasMarker ? [{ delete: records.alonePrefix + this.job.id }] : []
-    const alternatives = [...outcome.map((operations) => [...operations, ...cleanup, ...marker]), cleanup]
     let isInDoubt = false
-    while (alternatives.length > 0) {
+    for (let index = 0, isRetry = false; index <= outcome.length; isRetry = true) {
+      const write = {
+        if: [this.guard],
+        then: [...(outcome[index] ?? []), { delete: records.claimPrefix + this.job.id }],
+      }
       try {
-        await records.kv.batch(alternatives[0]!, { fence: this.guard })
-        return
-      } catch (error) {
-        if (error instanceof ClosedError) return
-        const isExpired = this.#remainingMs <= 0
+        // A batch may have waited for another job, whose key a transaction has locked.
+        const { succeeded } = await (isRetry ? records.kv.txn(write) : batcher.write(this.job.id, write))
         // The job was cancelled or has another worker, or an earlier request succeeded without its response arriving.
-        if (error instanceof ConditionFailedError)
-          return isExpired && !isInDoubt ? this.#loseUnlessAborted() : undefined
-        if (isTransient(error, { idempotent: true })) {
-          if (isExpired && closing.aborted) return this.#loseUnlessAborted()
+        if (!succeeded && this.#remainingMs <= 0 && !isInDoubt) this.#loseUnlessAborted()
+        return succeeded && index < outcome.length
+      } catch (error) {
+        if (error instanceof ClosedError) break
+        if (!isTransient(error, { idempotent: true })) {
+          index++
+          report(error)
+        } else if (this.#remainingMs <= 0 && closing.aborted) {
+          this.#loseUnlessAborted()
+          break
+        } else {
           isInDoubt ||= !isTransient(error, { idempotent: false })
           await pause(runtime, retryDelayMs)
-        } else {
-          alternatives.shift()
-          report(error)
         }
       }
     }
+    return false
   }
 
   #loseUnlessAborted(): void {

@@ -1,7 +1,8 @@
 /** The errors of queues, and the conversion of whatever a job handler throws into text. */
 import { inspect } from 'node:util'
-import { messageOf, QuorateError, type QuorateErrorOptions } from '../base/errors.js'
+import { isError, messageOf, QuorateError, type QuorateErrorOptions } from '../base/errors.js'
 import { printable } from '../base/printable.js'
+import type { JobRecord } from './records.js'
 
 /**
  * A job handler throws this error to fail the job without further attempts. Code: `UNRECOVERABLE`.
@@ -41,10 +42,12 @@ export interface Failure {
 
 const maxMessageLength = 1000
 const maxDetailsLength = 4000
+const maxCauseDepth = 4
+const maxAggregated = 5
 
 /** Never throws, even for a value whose getters or proxy traps do. */
 export function failureOf(thrown: unknown): Failure {
-  const error = messageOf(thrown).slice(0, maxMessageLength)
+  const error = reasonOf(thrown, maxCauseDepth).slice(0, maxMessageLength)
   if (typeof thrown !== 'object' || thrown === null) return { error }
   try {
     const errorDetails = inspect(thrown, { depth: 3, maxStringLength: 500 }).slice(0, maxDetailsLength)
@@ -52,4 +55,31 @@ export function failureOf(thrown: unknown): Failure {
   } catch {
     return { error }
   }
+}
+
+/** Returns the message of a thrown value, followed by those of its causes that it does not quote. It is never empty. */
+function reasonOf(thrown: unknown, depth: number): string {
+  const message = messageOf(thrown).slice(0, maxMessageLength)
+  try {
+    if (!isError(thrown)) return message || inspect(thrown)
+    const { name, code, cause, errors } = thrown as Error & { code?: unknown; errors?: unknown }
+    const nested = depth === 0 ? [] : [...(Array.isArray(errors) ? errors.slice(0, maxAggregated) : []), cause]
+    const reasons = new Set(nested.flatMap((each) => (each && each !== thrown ? [reasonOf(each, depth - 1)] : [])))
+    const causes = [...reasons].filter((reason) => !message.includes(reason)).join('; ')
+    if (message === '') return causes || (typeof code === 'string' ? `${name} ${code}` : `${name} without a message`)
+    return causes === '' ? message : `${message} (${causes})`
+  } catch {
+    return message || 'an unprintable value was thrown'
+  }
+}
+
+/** Returns why a job has failed. Earlier releases stored an empty message for some errors, which the details replace. */
+export function storedReason({ error, errorDetails = '' }: JobRecord): string {
+  const summary = () =>
+    errorDetails
+      .replace(/^\s+at .*$/gm, '')
+      .replace(/\s+/g, ' ')
+      .trim()
+      .slice(0, maxMessageLength)
+  return error || summary() || 'The error had no message, or was too large for the store'
 }

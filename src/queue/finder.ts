@@ -8,24 +8,25 @@
  * 1. Each partition is searched by itself. One that does not respond delays the others by `maxRoundMs`, and then not
  *    again until its request has timed out.
  * 2. A candidate is only a hint. The claim decides who gets the job, so a stale or missing candidate costs only time.
- * 3. The finder never writes.
  */
 import { inBackground } from '../base/background.js'
 import type { Cancel, Runtime } from '../base/runtime.js'
 import { waitAtMost } from '../base/waiting.js'
 import type { Watch, WatchPut } from '../kv/kv.js'
-import { type Partition, partitionOf, partitionsOf } from '../kv/partitions.js'
-import { compareJobs, type JobKey, type QueueRecords } from './records.js'
-import { type Candidate, candidateOf, type SearchResult, searchPartition } from './search.js'
+import { partitionOf, partitionsOf } from '../kv/partitions.js'
+import { compareJobs, type JobKey, parkedPriority, type QueueRecords } from './records.js'
+import type { Rivals } from './rivals.js'
+import { type Candidate, candidateOf, type SearchRequest, type SearchResult, searchPartition } from './search.js'
 
 export interface FinderOptions {
   readonly records: QueueRecords
   readonly runtime: Runtime
+  readonly rivals: Rivals
   readonly concurrency: number
   /** Stops the finder. */
   readonly signal: AbortSignal
-  /** Whether the worker is already claiming or running the job with this key. */
-  readonly isHeld: (key: string) => boolean
+  /** The jobs that the worker is already claiming or running, by key. */
+  readonly held: ReadonlyMap<string, unknown>
   /** Called when `next` may have a job. */
   readonly onChange: () => void
   /** Called when a search has failed. Returns the delay before the next one. */
@@ -41,15 +42,18 @@ export const pollIntervalMs = 5000
 const refreshIntervalMs = 100
 const sweepIntervalMs = 1000
 const maxRoundMs = 250
-const maxSpread = 1000
+/** After a search has met large jobs, searches read only keys for this long. */
+const keysOnlyMs = 10_000
+const maxSearchLimit = 4000
 const minSearchLimit = 50
+const minTakenForValues = 5
 /** When this many jobs cannot be claimed, the cause is not in the jobs, and trying the rest of them is pointless. */
 const maxPostponed = 1000
 
 export class JobFinder {
   readonly #options: FinderOptions
   #candidates: Candidate[] = []
-  /** The partitions whose search is in flight, with the jobs that the watch has reported there meanwhile. */
+  /** The partitions whose search is in flight, with the jobs that were held or reported since it began. */
   readonly #searching = new Map<number, Set<string>>()
   /** For each partition, the number of overdue claims. It gets no further ones. */
   readonly #blocked = new Map<number, number>()
@@ -62,8 +66,9 @@ export class JobFinder {
   #searchAtMs = 0
   #sweepAtMs = 0
   #cancelTimer: Cancel = () => {}
-  /** The number of candidates among which one is chosen at random. It exceeds 1 only while workers collide. */
-  #spread = 1
+  #keysOnlyUntilMs = 0
+  /** The number of candidates that were taken since the last round of searches began. */
+  #taken = 0
 
   constructor(options: FinderOptions) {
     this.#options = options
@@ -90,22 +95,31 @@ export class JobFinder {
   #pick(): Candidate | undefined {
     const candidates = this.#candidates
     while (candidates.length > 0) {
-      let index = Math.floor(this.#options.runtime.random() * Math.min(Math.floor(this.#spread), candidates.length))
-      while (candidates[index]!.priority !== candidates[0]!.priority) index >>= 1
-      const [candidate] = candidates.splice(index, 1) as [Candidate]
-      if (!this.#isExcluded(candidate.key) && !this.#blocked.has(candidate.partition)) return candidate
+      const [candidate] = candidates.splice(this.#options.rivals.isContended ? this.#bestIndex() : 0, 1) as [Candidate]
+      if (this.#isExcluded(candidate.key) || this.#blocked.has(candidate.partition)) continue
+      this.#taken++
+      // A search in flight may still see the job as unclaimed.
+      this.#searching.get(candidate.partition)?.add(candidate.key)
+      return candidate
     }
     return undefined
   }
 
-  readonly #isExcluded = (key: string): boolean => this.#options.isHeld(key) || this.#postponed.has(key)
-
-  /** Widens the spread while more than about one claim in eight is lost to other workers. */
-  onClaim(isWon: boolean): void {
-    this.#spread = isWon
-      ? Math.max(1, this.#spread * 0.97)
-      : Math.min(this.#spread * 1.25, this.#hasBacklog ? maxSpread : this.#candidates.length + 1)
+  /** Among the most urgent candidates, chooses the first of this worker's share, or else the one closest to it. */
+  #bestIndex(): number {
+    const candidates = this.#candidates
+    let best = 0
+    for (let index = 0; candidates[index]?.priority === candidates[0]!.priority; index++) {
+      const affinity = this.#affinityOf(candidates[index]!)
+      if (affinity > 0) return index
+      if (affinity > candidates[best]!.affinity!) best = index
+    }
+    return best
   }
+
+  readonly #affinityOf = (job: Candidate): number => (job.affinity ??= this.#options.rivals.affinityOf(job))
+
+  readonly #isExcluded = (key: string): boolean => this.#options.held.has(key) || this.#postponed.has(key)
 
   /** Skips a job that could not be claimed. */
   postpone(key: string, delayMs: number): void {
@@ -138,9 +152,9 @@ export class JobFinder {
   }
 
   async #searchAll(): Promise<void> {
-    const { records, runtime, concurrency, signal, onChange } = this.#options
+    const { records, runtime, rivals, concurrency, signal, onChange } = this.#options
     const nowMs = runtime.nowMs()
-    const isSweep = nowMs >= this.#sweepAtMs
+    const isSweep = !this.#hasBacklog || nowMs >= this.#sweepAtMs
     if (isSweep) this.#sweepAtMs = nowMs + sweepIntervalMs
     this.#usableUntilMs = Math.min(this.#searchAtMs, nowMs) + refreshIntervalMs
     this.#searchAtMs = runtime.isManual && isSweep ? Number.POSITIVE_INFINITY : nowMs + pollIntervalMs
@@ -149,12 +163,16 @@ export class JobFinder {
       else this.#searchAtMs = Math.min(this.#searchAtMs, untilMs)
 
     const all = partitionsOf(records.kv)
-    const limit = Math.max(minSearchLimit, Math.ceil((4 * concurrency + this.#spread) / all.length))
+    const share = Math.max(minSearchLimit, Math.ceil((6 * concurrency) / all.length))
+    const limit = Math.min(share * rivals.countWorkers(), maxSearchLimit)
+    // A worker with slow jobs would use few of the values, and rather reads each one when it claims the job.
+    const readsValues = this.#hasBacklog && this.#taken >= minTakenForValues && nowMs >= this.#keysOnlyUntilMs
+    this.#taken = 0
     const partitions = all.filter(({ id }) => !this.#searching.has(id) && !this.#blocked.has(id))
     // Results are applied together, or the first to arrive would overtake more urgent jobs of another partition.
     let arrived: (() => readonly JobKey[])[] | null = []
     const searches = partitions.map(async (partition) => {
-      const apply = await this.#search(partition, limit, isSweep)
+      const apply = await this.#search({ partition, limit, isSweep, readsValues })
       if (arrived !== null) return void arrived.push(apply)
       if (apply().length > 0) this.#hasBacklog = true
       onChange()
@@ -165,6 +183,7 @@ export class JobFinder {
     this.#usableUntilMs = null
     if (cutoff !== undefined) {
       this.#candidates = this.#candidates.filter((candidate) => compareJobs(candidate, cutoff) <= 0)
+      if (rivals.isContended) this.#keepShare(cutoff)
       this.#enterBacklog(runtime.nowMs() + refreshIntervalMs)
     } else {
       this.#hasBacklog = false
@@ -174,15 +193,17 @@ export class JobFinder {
   }
 
   /** Resolves to a function that replaces the partition's candidates, and returns where the search was cut off. */
-  async #search(partition: Partition, limit: number, isSweep: boolean): Promise<() => readonly JobKey[]> {
-    const { records, runtime, signal, onError } = this.#options
-    const reported = new Set<string>()
+  async #search(request: Pick<SearchRequest, 'partition' | 'limit' | 'isSweep' | 'readsValues'>) {
+    const { partition, isSweep } = request
+    const { records, runtime, rivals, signal, onError } = this.#options
+    const reported = new Set(this.#options.held.keys())
     this.#searching.set(partition.id, reported)
     let result: SearchResult | undefined
     let delayMs: number
     try {
       const [wallClockMs, isExcluded] = [runtime.wallClockMs(), this.#isExcluded]
-      result = await searchPartition({ records, partition, wallClockMs, limit, isSweep, isExcluded, signal })
+      result = await searchPartition({ ...request, records, rivals, wallClockMs, isExcluded, signal })
+      if (result.hasLargeValues) this.#keysOnlyUntilMs = runtime.nowMs() + keysOnlyMs
       delayMs = result.nextDueMs - runtime.wallClockMs()
     } catch (error) {
       delayMs = onError(error)
@@ -191,11 +212,24 @@ export class JobFinder {
       this.#searching.delete(partition.id)
       this.#searchAtMs = Math.min(this.#searchAtMs, runtime.nowMs() + delayMs)
       const isKept = (old: Candidate) =>
-        old.partition !== partition.id || reported.has(old.key) || (old.isInterrupted && !isSweep)
+        old.partition !== partition.id || reported.has(old.key) || (old.version > 1 && !isSweep)
       const found = result?.candidates.filter(({ key }) => !reported.has(key)) ?? []
       this.#candidates = this.#candidates.filter(isKept).concat(found).sort(compareJobs)
       return result?.cutoffs ?? []
     }
+  }
+
+  /**
+   * Drops the candidates that other workers will take before the next search. More urgent jobs stay, and a worker whose
+   * share is running out keeps some jobs of the slower workers.
+   */
+  #keepShare(cutoff: JobKey): void {
+    const affinities = this.#candidates.map(this.#affinityOf).sort((one, other) => other - one)
+    const lowest = Math.min(
+      0,
+      affinities[Math.min(this.#options.concurrency, minSearchLimit) + minSearchLimit] ?? -Infinity,
+    )
+    this.#candidates = this.#candidates.filter((job) => job.priority < cutoff.priority || job.affinity! >= lowest)
   }
 
   #enterBacklog(searchAtMs: number): void {
@@ -227,7 +261,7 @@ export class JobFinder {
   }
 
   async #consume(watch: Watch): Promise<void> {
-    const { records, runtime } = this.#options
+    const { records, runtime, rivals } = this.#options
     let lastDeletedId: string | undefined
     for await (const event of watch) {
       if (event.type === 'bookmark') continue
@@ -235,26 +269,29 @@ export class JobFinder {
       const key = Buffer.from(event.key).toString()
       const job = records.parse(key)
       if (job === undefined) {
+        if (!key.startsWith(records.claimPrefix)) continue
+        if (event.type === 'put') rivals.onClaimSeen(event.value)
         // A claim that disappears without its job has expired, or was given up.
-        const isClaimGone = event.type === 'delete' && key.startsWith(records.claimPrefix)
-        if (isClaimGone && key.slice(records.claimPrefix.length) !== lastDeletedId) this.sweep()
+        else if (key.slice(records.claimPrefix.length) !== lastDeletedId) this.sweep()
         continue
       }
       const index = this.#candidates.findIndex((candidate) => candidate.key === key)
       if (index >= 0) this.#candidates.splice(index, 1)
       if (event.type === 'delete') lastDeletedId = job.id
-      else if (event.version === 1) this.#onAdded(job, event)
+      // A transaction that replaces a tracked job may rewrite it in place.
+      else if (event.version === 1 || (key.startsWith(records.trackedPrefix) && !records.isStarted(event)))
+        this.#onAdded(job, event)
     }
   }
 
-  #onAdded(job: JobKey, { revision }: WatchPut): void {
+  #onAdded(job: JobKey, event: WatchPut): void {
     const { records, runtime, concurrency, onChange } = this.#options
     const delayMs = job.dueMs - runtime.wallClockMs()
-    if (delayMs > 0) return this.#searchAt(runtime.nowMs() + delayMs)
+    if (delayMs > 0 || job.priority === parkedPriority) return this.#searchAt(runtime.nowMs() + Math.max(0, delayMs))
     const partition = partitionOf(records.kv, job.key).id
     this.#searching.get(partition)?.add(job.key)
     const index = this.#candidates.findLastIndex((candidate) => compareJobs(candidate, job) <= 0) + 1
-    this.#candidates.splice(index, 0, candidateOf(job, partition, revision, false))
+    this.#candidates.splice(index, 0, candidateOf(job, partition, event))
     if (this.#candidates.length > 4 * Math.max(concurrency, minSearchLimit)) this.#enterBacklog(runtime.nowMs())
     onChange()
   }

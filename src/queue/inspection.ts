@@ -1,18 +1,15 @@
 /**
- * Reads the state of queues and jobs, and waits for results. It never writes.
+ * Reads the state of jobs, and waits for results. It never writes.
  *
- * A job moves between keys, and these functions read one key after another. Counts and lists are therefore not
+ * A job moves between keys, and these functions read one key after another. Lists are therefore not
  * point-in-time snapshots. The calls for one job read again until they see a state that the job really had.
  */
 import { ClosedError, CompactedError, InvalidArgumentError } from '../base/errors.js'
-import { fullStore } from '../base/options/option-kinds.js'
-import { checkArgument, checkOptions, noOptions, optionTable } from '../base/options/options.js'
 import { retry } from '../base/retry.js'
-import { type Runtime, systemRuntime } from '../base/runtime.js'
-import type { WaitOptions } from '../kv/kv.js'
+import type { Runtime } from '../base/runtime.js'
+import type { KeyValue, WaitOptions } from '../kv/kv.js'
 import { partitionOf } from '../kv/partitions.js'
-import type { Store } from '../kv/store.js'
-import { describeJob, jobError } from './errors.js'
+import { describeJob, jobError, storedReason } from './errors.js'
 import {
   type CompletedStatus,
   formatDue,
@@ -20,52 +17,48 @@ import {
   type JobRecord,
   parsePlainId,
   publicIdOf,
-  QueueRecords,
-  queuesPrefix,
+  type QueueRecords,
   type StatusRecord,
 } from './records.js'
-import type { JobCounts, JobInfo, JobState, QueueSummary } from './types.js'
+import type { JobInfo, JobState } from './types.js'
 
 export interface Queued {
   readonly job: JobKey
   readonly record: JobRecord
-  readonly version: number
-  readonly revision: number
+  readonly entry: KeyValue
 }
 
 /** Where a job is. */
 export type Location = Queued | { readonly failed: JobRecord } | { readonly completed: CompletedStatus }
 
-/** Finds a job by its stored id. Only the job's own partition is read. */
-export async function locate(records: QueueRecords, id: string, options: WaitOptions): Promise<Location | undefined> {
+export type Read = (key: string) => Promise<KeyValue | undefined>
+
+/** Finds a job by its stored id. Every key on which the result depends is read with `read`. */
+export async function locate(
+  records: QueueRecords,
+  id: string,
+  options: WaitOptions,
+  read: Read = (key) => records.kv.get(key, options),
+): Promise<Location | undefined> {
   const plainId = parsePlainId(id)
-  const firstKey = plainId?.dueMs === undefined ? undefined : `${records.plainPrefix}${formatDue(plainId.dueMs)}/${id}`
-  const unmoved = firstKey === undefined ? undefined : await readJob(records, firstKey, options)
-  if (unmoved !== undefined) return unmoved
-  const readFailed = async () => {
-    const entry = await records.read<JobRecord>(records.failedPrefix + id, options)
-    return entry && { failed: entry.value }
-  }
-  // The job may be dead-lettered or retried between two reads, so `failed/` is read before and after the others.
-  for (let missingKey: string | undefined; ; ) {
-    const failed = await readFailed()
-    if (failed !== undefined) return failed
-    const status = (await records.read<StatusRecord>(records.statusPrefix + id, options))?.value
+  let key = plainId?.dueMs === undefined ? undefined : `${records.plainPrefix}${formatDue(plainId.dueMs)}/${id}`
+  /** A status record or a scan that names such a key again is out of date. */
+  const missingKeys = new Set<string | undefined>([undefined])
+  // The job may be dead-lettered, retried or moved between two reads, so it is absent only after a second pass.
+  for (let misses = 0; ; ) {
+    const entry = key === undefined ? undefined : await read(key)
+    if (entry !== undefined) return { job: records.parse(key!)!, record: records.decode(entry), entry }
+    missingKeys.add(key)
+    const [statusEntry, failed] = await Promise.all([read(records.statusPrefix + id), read(records.failedPrefix + id)])
+    if (failed !== undefined) return { failed: records.decode(failed) }
+    const status = statusEntry && records.decode<StatusRecord>(statusEntry)
     if (status !== undefined && !('key' in status)) return { completed: status }
-    const key = status?.key ?? (plainId && (await findPlainKey(records, id, options)))
-    if (key === undefined || key === missingKey) return readFailed()
-    const queued = await readJob(records, key, options)
-    if (queued !== undefined) return queued
-    missingKey = key
+    key = status?.key ?? (plainId && misses === 0 ? await findPlainKey(records, id, options) : undefined)
+    if (missingKeys.has(key) && ++misses === 2) return undefined
   }
 }
 
-async function readJob(records: QueueRecords, key: string, options: WaitOptions): Promise<Queued | undefined> {
-  const entry = await records.read<JobRecord>(key, options)
-  return entry && { job: records.parse(key)!, record: entry.value, version: entry.version, revision: entry.revision }
-}
-
-/** A retry moves a job to a later key, so the scan cannot miss it. */
+/** A retry moves a job to a later key, so the scan cannot miss it. It reads only the job's shard. */
 async function findPlainKey(records: QueueRecords, id: string, options: WaitOptions): Promise<string | undefined> {
   const partition = partitionOf(records.kv, id)
   for await (const entry of partition.scan({ ...options, prefix: records.plainPrefix, keysOnly: true })) {
@@ -76,7 +69,8 @@ async function findPlainKey(records: QueueRecords, id: string, options: WaitOpti
 }
 
 function infoOf(id: string, state: JobState, record: JobRecord, dueMs?: number): JobInfo {
-  const { data, attempts, tracking, error, errorDetails, failedMs } = record
+  const { data, attempts, tracking, errorDetails, failedMs } = record
+  const error = state === 'failed' || record.error !== undefined ? storedReason(record) : undefined
   const optional = Object.entries({ dueMs, error, errorDetails, failedMs }).filter(([, value]) => value !== undefined)
   return {
     id: publicIdOf(id),
@@ -101,8 +95,8 @@ export async function getJob(records: QueueRecords, runtime: Runtime, id: string
   if (location === undefined) return undefined
   if ('failed' in location) return infoOf(id, 'failed', location.failed)
   if ('completed' in location) return completedInfoOf(id, location.completed)
-  const { job, record, version } = location
-  const isClaimed = version > 1 && (await records.kv.get(records.claimPrefix + id, options)) !== undefined
+  const { job, record, entry } = location
+  const isClaimed = entry.version > 1 && (await records.kv.get(records.claimPrefix + id, options)) !== undefined
   return infoOf(id, stateOf(job, isClaimed, runtime.wallClockMs()), record, job.dueMs)
 }
 
@@ -112,6 +106,9 @@ async function claimedIds(records: QueueRecords, options: WaitOptions): Promise<
     ids.add(key.slice(records.claimPrefix.length))
   return ids
 }
+
+/** After this many unwanted delayed jobs, a new request for the next lane is cheaper than reading on. */
+const maxDelayedInRow = 100
 
 /** Lists the jobs in one state, or in all of them. */
 export async function* listJobs(
@@ -124,10 +121,20 @@ export async function* listJobs(
   if (state !== 'failed' && state !== 'completed') {
     const claimed = await claimedIds(records, options)
     for (const prefix of records.jobPrefixes)
-      for await (const { key, value } of scan(prefix)) {
-        const job = records.parse(key)!
-        const found = stateOf(job, claimed.has(job.id), runtime.wallClockMs())
-        if (state === undefined || found === state) yield infoOf(job.id, found, value as JobRecord, job.dueMs)
+      for (let gte: string | null = prefix; gte !== null; ) {
+        const entries: AsyncIterable<{ key: string; value: unknown }> = records.json.scan({ ...options, prefix, gte })
+        let delayedInRow = 0
+        gte = null
+        for await (const { key, value } of entries) {
+          const job = records.parse(key)!
+          const found = stateOf(job, claimed.has(job.id), runtime.wallClockMs())
+          delayedInRow = found === 'delayed' ? delayedInRow + 1 : 0
+          if (state === undefined || found === state) yield infoOf(job.id, found, value as JobRecord, job.dueMs)
+          else if (delayedInRow >= maxDelayedInRow && records.endOfLane(job) > key) {
+            gte = records.endOfLane(job)
+            break
+          }
+        }
       }
   }
   if (state === undefined || state === 'failed')
@@ -137,62 +144,6 @@ export async function* listJobs(
     for await (const { key, value } of scan(records.statusPrefix))
       if (!('key' in (value as StatusRecord)))
         yield completedInfoOf(key.slice(records.statusPrefix.length), value as CompletedStatus)
-}
-
-export async function countJobs(records: QueueRecords, runtime: Runtime, options: WaitOptions): Promise<JobCounts> {
-  const { kv, json, plainPrefix, trackedPrefix, failedPrefix } = records
-  const nowMs = runtime.wallClockMs()
-  const firstDelayed = plainPrefix + formatDue(Math.floor(nowMs) + 1)
-  let [claimed, due, delayed, failed] = await Promise.all([
-    claimedIds(records, options),
-    kv.count({ ...options, prefix: plainPrefix, lt: firstDelayed }),
-    kv.count({ ...options, prefix: plainPrefix, gte: firstDelayed }),
-    kv.count({ ...options, prefix: failedPrefix }),
-  ])
-  let oldestDueMs = nowMs
-  for await (const key of json.keys({ ...options, prefix: plainPrefix, lt: firstDelayed })) {
-    const { id, dueMs } = records.parse(key)!
-    if (claimed.has(id)) continue
-    oldestDueMs = dueMs
-    break
-  }
-  // Tracked jobs are ordered by priority first, so no range holds exactly those that are due.
-  for await (const key of json.keys({ ...options, prefix: trackedPrefix })) {
-    const { id, dueMs } = records.parse(key)!
-    if (dueMs > nowMs) delayed++
-    else due++
-    if (!claimed.has(id)) oldestDueMs = Math.min(oldestDueMs, dueMs)
-  }
-  const running = claimed.size
-  return { waiting: Math.max(0, due - running), delayed, running, failed, oldestWaitingMs: nowMs - oldestDueMs }
-}
-
-/**
- * Resolves to the name and the counts of every queue that has waiting, delayed, running or failed jobs, in the order of
- * their keys. `timeoutMs` applies to each request.
- *
- * @example
- * for (const { name, waiting } of await listQueues(node.kv)) console.log(name, waiting)
- */
-export async function listQueues(kv: Store, rawOptions: WaitOptions = noOptions): Promise<QueueSummary[]> {
-  checkArgument('kv', kv, fullStore)
-  const { signal, timeoutMs } = checkOptions(optionTable.inspectQueue, rawOptions)
-  const summaries: QueueSummary[] = []
-  for (let gte: Buffer | undefined = Buffer.from(queuesPrefix); gte !== undefined; ) {
-    const keys: AsyncIterable<Uint8Array> = kv.keys({ signal, timeoutMs, prefix: queuesPrefix, gte, limit: 1 })
-    gte = undefined
-    for await (const bytes of keys) {
-      const key = Buffer.from(bytes)
-      const end = key.indexOf('/', queuesPrefix.length)
-      // The application may have keys of its own under the prefix. "0" is the character after the slash.
-      gte = end < 0 ? Buffer.concat([key, Buffer.of(0)]) : Buffer.concat([key.subarray(0, end), Buffer.from('0')])
-      if (end < 0) continue
-      const name = key.toString('utf8', queuesPrefix.length, end)
-      const counts = await countJobs(new QueueRecords(kv, name), systemRuntime, { signal, timeoutMs })
-      if (counts.waiting + counts.delayed + counts.running + counts.failed > 0) summaries.push({ name, ...counts })
-    }
-  }
-  return summaries
 }
 
 /** Waits until a job has ended, and resolves to its result. The caller limits the wait with `signal`. */
@@ -217,13 +168,14 @@ export async function awaitResult(records: QueueRecords, runtime: Runtime, id: s
         `${description} does not exist: it was never added, was cancelled, or has completed and its result is not kept`,
       )
     if ('completed' in location) return resultOf(location.completed)
-    if ('failed' in location) throw jobError('QUEUE_JOB_FAILED', `${description} has failed: ${location.failed.error}`)
+    if ('failed' in location)
+      throw jobError('QUEUE_JOB_FAILED', `${description} has failed: ${storedReason(location.failed)}`)
     if (!location.record.tracking?.keepResultMs) throw notKept()
     try {
       // The event carries the result, which may expire before it could be read.
       const { value: event } = await watch[Symbol.asyncIterator]().next()
       if (event === undefined) throw new ClosedError('The store is closed')
-      const status = event.type === 'put' ? (records.json.decode(event).value as StatusRecord) : undefined
+      const status = event.type === 'put' ? records.decode<StatusRecord>(event) : undefined
       if (status !== undefined && !('key' in status)) return resultOf(status)
     } catch (error) {
       if (!(error instanceof CompactedError)) throw error

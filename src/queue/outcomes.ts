@@ -1,14 +1,12 @@
 /** Decides what happens to a job after an attempt, and returns the writes for that. It does no I/O. */
 import { messageOf } from '../base/errors.js'
-import type { ResolvedOptions } from '../base/options/option-kinds.js'
+import { withDefaults } from '../base/options/options.js'
 import { backoff } from '../base/retry.js'
 import type { Runtime } from '../base/runtime.js'
-import type { BatchOperation } from '../kv/kv.js'
+import type { BatchOperation, KeyValue } from '../kv/kv.js'
 import type { Failure } from './errors.js'
+import type { Settings } from './options.js'
 import { type CompletedStatus, type JobKey, type JobRecord, maxJobBytes, type QueueRecords } from './records.js'
-import type { QueueOptions } from './types.js'
-
-export type Settings = ResolvedOptions<Omit<QueueOptions, 'runtime' | 'keepResultMs'>>
 
 /**
  * The writes of an outcome, followed by smaller alternatives. They are used if the store refuses the writes, because its
@@ -17,13 +15,25 @@ export type Settings = ResolvedOptions<Omit<QueueOptions, 'runtime' | 'keepResul
 export type Outcome = readonly (readonly BatchOperation[])[]
 
 /** The number of attempts that count against `maxAttempts`. */
-export function countedAttempts({ attempts, excused = 0 }: JobRecord): number {
+function countedAttempts({ attempts, excused = 0 }: JobRecord): number {
   return attempts - excused
 }
 
 /** Returns the record with its last attempt no longer counted. */
-export function excuse(record: JobRecord): JobRecord {
+function excuse(record: JobRecord): JobRecord {
   return { ...record, excused: Math.min((record.excused ?? 0) + 1, record.attempts) }
+}
+
+/** Decodes a job that has no claim. If its last attempt was interrupted, that counts as a crash and not as a failure. */
+export function recordOf(records: QueueRecords, entry: KeyValue): JobRecord {
+  const record = records.decode(entry)
+  return records.isStarted(entry) ? { ...excuse(record), crashes: (record.crashes ?? 0) + 1 } : record
+}
+
+/** Returns a record with its error in full, shortened and left out. */
+function withShorterErrors(record: JobRecord): JobRecord[] {
+  const short = { ...record, error: record.error?.slice(0, 50), errorDetails: undefined }
+  return [record, short, { ...short, error: undefined, failedMs: undefined }]
 }
 
 export class Outcomes {
@@ -54,15 +64,29 @@ export class Outcomes {
 
   /** Reschedules the job with exponential backoff, or dead-letters it. */
   failed(job: JobKey, record: JobRecord, { error, errorDetails, isUnrecoverable }: Failure): Outcome {
-    const { maxAttempts, retryAfterMs, maxRetryAfterMs } = this.#settings
+    const { maxAttempts, retryAfterMs, maxRetryAfterMs } = this.#settingsOf(record)
     const counted = countedAttempts(record)
+    const failed = { ...record, crashes: undefined, error, errorDetails }
+    if (isUnrecoverable || counted >= maxAttempts) return this.#deadLettered(job, failed)
     const dueMs = this.#runtime.wallClockMs() + backoff(counted - 1, retryAfterMs, maxRetryAfterMs)
-    return [
-      { ...record, error, errorDetails },
-      { ...record, error: error.slice(0, 50), errorDetails: undefined },
-    ].map((failed) =>
-      isUnrecoverable || counted >= maxAttempts ? this.deadLettered(job, failed) : this.#requeued(job, dueMs, failed),
-    )
+    return withShorterErrors(failed).map((each) => this.#requeued(job, dueMs, each))
+  }
+
+  /** Dead-letters a job that must not start again. Returns null for any other job. */
+  exhausted(job: JobKey, record: JobRecord): Outcome | null {
+    const { maxAttempts, maxCrashes } = this.#settingsOf(record)
+    const { crashes = 0 } = record
+    if (crashes < maxCrashes) return countedAttempts(record) < maxAttempts ? null : this.#deadLettered(job, record)
+    const error = `Interrupted ${crashes} times: its worker died, was blocked or cut off for longer than \`leaseMs\`, or could not record the outcome`
+    return this.#deadLettered(job, { ...record, error, errorDetails: undefined })
+  }
+
+  #settingsOf({ tracking }: JobRecord): Settings {
+    const retries = tracking?.retries
+    if (retries === undefined) return this.#settings
+    // The worker's limit must not shorten the first delay that the job has asked for.
+    const maxRetryAfterMs = Math.max(this.#settings.maxRetryAfterMs, retries.retryAfterMs ?? 0)
+    return withDefaults({ ...this.#settings, maxRetryAfterMs }, retries)
   }
 
   /** Returns the job to its place in the queue, without counting the attempt. */
@@ -70,14 +94,16 @@ export class Outcomes {
     return [this.#requeued(job, job.dueMs, excuse(record))]
   }
 
-  deadLettered(job: JobKey, record: JobRecord): BatchOperation[] {
+  #deadLettered(job: JobKey, record: JobRecord): Outcome {
     const records = this.#records
-    const failed = { ...record, failedMs: this.#runtime.wallClockMs() }
-    return [...records.dequeue(job), records.put(records.failedPrefix + job.id, failed, this.#settings.keepFailedMs)]
+    return withShorterErrors({ ...record, failedMs: this.#runtime.wallClockMs() }).map((failed) => [
+      ...records.dequeue(job),
+      records.put(records.failedPrefix + job.id, failed, this.#settings.keepFailedMs),
+    ])
   }
 
   /** The delete resets the version even if the key stays the same. */
   #requeued(job: JobKey, dueMs: number, record: JobRecord): BatchOperation[] {
-    return [{ delete: job.key }, ...this.#records.enqueue(job.id, dueMs, record)]
+    return [{ delete: job.key }, ...this.#records.enqueue(job.id, dueMs, record, this.#runtime.wallClockMs())]
   }
 }

@@ -3,7 +3,7 @@
  * The key layout is in `records.ts`.
  *
  * Invariants:
- * 1. A job stays in the queue until it is completed, dead-lettered or cancelled. Each of these is one atomic write.
+ * 1. A job stays in the queue until it is completed, dead-lettered, cancelled or replaced, each by one atomic write.
  * 2. A call for one job needs only the group of that job.
  * 3. The queue and its workers take all time and randomness from the queue's `Runtime`.
  */
@@ -23,27 +23,20 @@ import { oneLine } from '../base/printable.js'
 import { type Runtime, runtimeOf } from '../base/runtime.js'
 import { linkSignals } from '../base/signals.js'
 import { yieldInLoops } from '../base/yielding.js'
-import type { BatchOperation, PutOperation, WaitOptions } from '../kv/kv.js'
+import type { BatchOperation, WaitOptions } from '../kv/kv.js'
 import type { Store } from '../kv/store.js'
-import type { Transaction } from '../kv/transaction.js'
-import { Capacity } from './capacity.js'
-import { describeJob } from './errors.js'
-import { awaitResult, countJobs, getJob, listJobs, locate } from './inspection.js'
-import { Outcomes, type Settings } from './outcomes.js'
-import { Placement } from './placement.js'
-import {
-  checkJobId,
-  type JobRecord,
-  maxJobBytes,
-  maxPriority,
-  newJobId,
-  publicIdOf,
-  QueueRecords,
-  storedIdOf,
-  type Tracking,
-} from './records.js'
+import { countJobs } from './counting.js'
+import { asPartOf, type Edit, editJob, moveOf, removalOf } from './edits.js'
+import { describeJob, storedReason } from './errors.js'
+import { awaitResult, getJob, listJobs, locate, type Queued, type Read } from './inspection.js'
+import { checkRange, dueTimeOf, type Settings, settingsOf } from './options.js'
+import { Outcomes } from './outcomes.js'
+import { Producer } from './producer.js'
+import { type JobRecord, publicIdOf, QueueRecords, storedIdOf } from './records.js'
 import type {
   AddOptions,
+  ChangeJobOptions,
+  DueOptions,
   FailedJob,
   Job,
   JobCounts,
@@ -56,28 +49,7 @@ import type {
 } from './types.js'
 import { QueueWorker, type WorkerContext } from './worker.js'
 
-const dayMs = 86_400_000
-const defaults: Settings = {
-  maxAttempts: 10,
-  retryAfterMs: 1000,
-  maxRetryAfterMs: 3_600_000,
-  maxJobs: 100_000,
-  keepFailedMs: 30 * dayMs,
-  leaseMs: 10_000,
-  jobTimeoutMs: Number.POSITIVE_INFINITY,
-}
-/** The longest TTL that the store accepts. */
-const maxTtlMs = 3650 * dayMs
-/** The worker learns of a cancellation through a watch, so the key need not last. */
-const cancelledTtlMs = 1000
 const states: readonly string[] = ['waiting', 'delayed', 'running', 'failed', 'completed']
-
-interface NewJob {
-  readonly id: string
-  readonly operations: readonly PutOperation[]
-  /** If one of these keys exists, the job is a duplicate. */
-  readonly duplicateKeys: readonly string[]
-}
 
 /**
  * A durable work queue. All processes that open a queue with the same name on the same store share its jobs. `Data` and
@@ -94,10 +66,8 @@ export class Queue<Data = unknown, Result = unknown> {
   readonly #kv: Store
   readonly #runtime: Runtime
   readonly #settings: Settings
-  readonly #keepResultMs: number | undefined
   readonly #records: QueueRecords
-  readonly #capacity: Capacity
-  readonly #placement: Placement
+  readonly #producer: Producer
 
   /**
    * Opens the queue with this name. Nothing is sent to the store until the queue is used.
@@ -111,25 +81,19 @@ export class Queue<Data = unknown, Result = unknown> {
       throw new InvalidArgumentError(
         `Expected the queue name to be a non-empty string without slashes or braces, got ${describe(name)}`,
       )
-    const { runtime = runtimeOf(kv), keepResultMs, ...settings } = takeOptions(optionTable.queue, options)
-    for (const [option, value] of Object.entries(settings)) if (value !== undefined) checkRange(option, value, 1)
-    checkRange('keepResultMs', keepResultMs ?? 0, 0, maxTtlMs)
+    const { runtime = runtimeOf(kv), ...given } = takeOptions(optionTable.queue, options)
     this.name = name
     this.#kv = kv
     this.#runtime = runtime
-    const given = withDefaults(defaults, settings)
-    const [keepFailedMs, leaseMs] = [Math.min(given.keepFailedMs, maxTtlMs), Math.min(given.leaseMs, maxTtlMs)]
-    this.#settings = { ...given, keepFailedMs, leaseMs }
-    this.#keepResultMs = keepResultMs
+    this.#settings = settingsOf(given)
     this.#records = new QueueRecords(kv, name)
-    this.#capacity = new Capacity(this.#records, runtime, Math.ceil(this.#settings.maxJobs))
-    this.#placement = new Placement(this.#records, runtime)
-    rememberOptions(this, { ...given, keepResultMs })
+    this.#producer = new Producer(this.#records, runtime, this.#settings)
+    rememberOptions(this, withDefaults(this.#settings, given))
   }
 
   /**
    * Adds a job, and resolves to its id once the job is durable. If a job with the same `id` exists, the call changes
-   * nothing and resolves to that id.
+   * nothing and resolves to that id, unless it has `replace`. Use `tryAdd` to learn whether the job was a duplicate.
    *
    * With `transaction`, it resolves once the job is among the transaction's writes, and the id is valid only if that
    * run of the function commits. If the job is rejected, the transaction fails, even if the function catches the error.
@@ -146,31 +110,25 @@ export class Queue<Data = unknown, Result = unknown> {
    */
   async add(data: Data, rawOptions: AddOptions = noOptions): Promise<string> {
     const options = checkOptions(optionTable.addJob, rawOptions, this)
-    const { transaction, signal, timeoutMs } = options
-    if (transaction !== undefined)
-      return transaction.view(this.#records.json).include(this.#addWithin(transaction, data, options))
-    const { id, operations, duplicateKeys } = await this.#prepareJob(data, options)
-    const isNew = duplicateKeys.map((key) => ({ key, absent: true }))
-    await this.#placement.observe(storedIdOf(id), this.#kv.txn({ if: isNew, then: operations }, { signal, timeoutMs }))
-    return id
+    return asPartOf(this.#records, options, async () => {
+      const job = this.#producer.prepare(data, options)
+      await this.#producer.write(job, options)
+      return job.id
+    })
   }
 
-  /** The jobs are counted outside the transaction, which would otherwise conflict with every change of the queue. */
-  async #addWithin(transaction: Transaction, data: Data, options: AddOptions): Promise<string> {
-    if (options.signal !== undefined || options.timeoutMs !== undefined)
-      throw new InvalidArgumentError(
-        'With `transaction`, `signal` and `timeoutMs` cannot stop the commit: pass them to `kv.transaction()` instead',
-      )
-    const { id, operations, duplicateKeys } = await this.#prepareJob(data, options)
-    if (duplicateKeys.length > 0) {
-      // Two concurrent calls in one transaction would both find the id free.
-      const added = addedIds.get(transaction) ?? new Set()
-      if (added.has(duplicateKeys[0]!)) return id
-      addedIds.set(transaction, added.add(duplicateKeys[0]!))
-      if (await transaction.view(this.#records.json).hasAny(duplicateKeys)) return id
-    }
-    for (const { put, value } of operations) transaction.put(put, value)
-    return id
+  /**
+   * Like `add` with an `id`, but resolves to whether the job was added. False means that it is a duplicate: a job with
+   * this id is queued, is dead-lettered, or has its result kept.
+   *
+   * @throws InvalidArgumentError if `id` is missing. Otherwise it rejects as `add` does.
+   * @example
+   * const isNew = await mails.tryAdd({ to: 'bob@example.org' }, { id: 'welcome-bob' })
+   * if (!isNew) console.log('Bob already has a welcome mail')
+   */
+  async tryAdd(data: Data, rawOptions: Omit<AddOptions, 'replace'> & { readonly id: string }): Promise<boolean> {
+    const options = takeOptions(optionTable.tryAddJob, rawOptions, this)
+    return asPartOf(this.#records, options, () => this.#producer.write(this.#producer.prepare(data, options), options))
   }
 
   /**
@@ -183,51 +141,13 @@ export class Queue<Data = unknown, Result = unknown> {
    * const addJob = await mails.operations({ to: 'ada@example.org' }, { near: key })
    * await kv.batch([{ put: key, value: 'paid' }, ...addJob])
    */
-  async operations(data: Data, options: Omit<AddOptions, 'transaction' | 'id'> = noOptions): Promise<BatchOperation[]> {
-    return [...(await this.#prepareJob(data, checkOptions(optionTable.jobOperations, options, this))).operations]
-  }
-
-  async #prepareJob(data: Data, options: AddOptions): Promise<NewJob> {
-    const { delayMs = 0, near, signal, timeoutMs } = options
-    checkRange('delayMs', delayMs, 0)
-    // `operations` does not pass these two to the store, which would check them.
-    checkRange('timeoutMs', Math.min(timeoutMs ?? 0, 1e14), 0)
-    if (signal?.aborted) throw signal.reason
-    if (options.id !== undefined) checkJobId(options.id, near)
-    const records = this.#records
-    const tracking = this.#trackingOf(options)
-    const dueMs = this.#runtime.wallClockMs() + delayMs
-    const newId = () => newJobId(this.#runtime, near, tracking === undefined ? dueMs : undefined)
-    const id = options.id ?? (near === undefined ? this.#placement.choose(newId) : newId())
-    const storedId = storedIdOf(id)
-    const operations = records.enqueue(storedId, dueMs, { data, attempts: 0, tracking })
-    const bytes = operations[0]!.value.length
-    if (bytes > maxJobBytes)
-      throw new InvalidArgumentError(
-        `The job is ${bytes} bytes as JSON, but the limit is ${maxJobBytes}: store large data elsewhere and put a reference in the job`,
-      )
-    await this.#capacity.reserve()
-    const duplicateKeys =
-      options.id === undefined ? [] : [records.statusPrefix + storedId, records.failedPrefix + storedId]
-    return { id, operations, duplicateKeys }
-  }
-
-  /** Returns undefined for a plain job. */
-  #trackingOf(options: AddOptions): Tracking | undefined {
-    const {
-      id,
-      priority = 0,
-      jobTimeoutMs,
-      keepResultMs = this.#keepResultMs ?? (id === undefined ? 0 : dayMs),
-    } = options
-    if (!Number.isInteger(priority) || Math.abs(priority) > maxPriority)
-      throw new InvalidArgumentError(
-        `Expected \`priority\` to be an integer from -${maxPriority} to ${maxPriority}, got ${priority}`,
-      )
-    checkRange('jobTimeoutMs', jobTimeoutMs ?? 1, 1)
-    checkRange('keepResultMs', keepResultMs, 0, maxTtlMs)
-    const isPlain = id === undefined && priority === 0 && jobTimeoutMs === undefined && keepResultMs === 0
-    return isPlain ? undefined : { priority, jobTimeoutMs, keepResultMs }
+  async operations(
+    data: Data,
+    rawOptions: Omit<AddOptions, 'transaction' | 'id' | 'replace'> = noOptions,
+  ): Promise<BatchOperation[]> {
+    const job = this.#producer.prepare(data, checkOptions(optionTable.jobOperations, rawOptions, this))
+    await job.capacity.reserve()
+    return [...job.operations]
   }
 
   /**
@@ -237,24 +157,49 @@ export class Queue<Data = unknown, Result = unknown> {
    * @example
    * const id = await mails.add({ to: 'ada@example.org' }, { delayMs: 86_400_000 })
    * await mails.cancel(id)
+   * await kv.transaction(async (tx) => {
+   *   tx.delete('users/bob')
+   *   await mails.cancel('welcome-bob', { transaction: tx })
+   * })
    */
-  async cancel(id: string, rawOptions: WaitOptions = noOptions): Promise<boolean> {
-    const options = this.#checkCall(id, rawOptions)
+  async cancel(id: string, rawOptions: ChangeJobOptions = noOptions): Promise<boolean> {
+    const options = checkOptions(optionTable.cancelJob, rawOptions)
+    return asPartOf(this.#records, options, () =>
+      this.#editQueued(id, options, async (queued) => removalOf(this.#records, queued.job.id, queued)),
+    )
+  }
+
+  /**
+   * Gives a waiting or delayed job another due time, and resolves to whether there was one. The job keeps its id, data,
+   * options and attempts. A running job is left alone. `timeoutMs` applies to each request.
+   *
+   * @throws InvalidArgumentError unless exactly one of `runAt` and `delayMs` is given.
+   * @example
+   * const id = await mails.add({ to: 'ada@example.org' }, { delayMs: 86_400_000 })
+   * await mails.reschedule(id, { runAt: new Date('2040-01-01T09:00:00Z') })
+   */
+  async reschedule(id: string, rawOptions: DueOptions & ChangeJobOptions): Promise<boolean> {
+    const options = checkOptions(optionTable.rescheduleJob, rawOptions, this)
     const records = this.#records
-    for (;;) {
-      const location = await locate(records, storedIdOf(id), options)
-      if (location === undefined || !('job' in location)) return false
-      const { job, version, revision } = location
-      const then = records.dequeue(job)
-      // A worker of 0.1.0 is fenced by its claim, so that it cannot put the job back.
-      if (version > 1)
-        then.push(
-          { delete: records.claimPrefix + job.id },
-          { delete: records.alonePrefix + job.id },
-          records.put(records.cancelledPrefix + job.id, revision, cancelledTtlMs),
-        )
-      if ((await this.#kv.txn({ if: [{ key: job.key, revision }], then }, options)).succeeded) return true
-    }
+    return asPartOf(records, options, () => {
+      if (options.runAt === undefined && options.delayMs === undefined)
+        throw new InvalidArgumentError('Expected `runAt` or `delayMs`: pass `delayMs: 0` to make the job due now')
+      const wallClockMs = this.#runtime.wallClockMs()
+      const dueMs = dueTimeOf(options, wallClockMs)
+      return this.#editQueued(id, options, async (queued, read) => {
+        const isRunning = queued.entry.version > 1 && (await read(records.claimPrefix + queued.job.id)) !== undefined
+        return isRunning ? null : moveOf(records, queued, dueMs, wallClockMs)
+      })
+    })
+  }
+
+  #editQueued(id: string, options: ChangeJobOptions, edit: (queued: Queued, read: Read) => ReturnType<Edit>) {
+    checkArgument('id', id, string)
+    const { signal, timeoutMs } = options
+    return editJob(this.#records, storedIdOf(id), options, async (read) => {
+      const location = await locate(this.#records, storedIdOf(id), { signal, timeoutMs }, read)
+      return location !== undefined && 'job' in location ? edit(location, read) : null
+    })
   }
 
   /**
@@ -330,14 +275,14 @@ export class Queue<Data = unknown, Result = unknown> {
   }
 
   /**
-   * Resolves to the number of jobs in each state, and the age of the oldest waiting job. It reads the keys of all jobs.
+   * Resolves to the number of jobs in each state, and the age of the oldest waiting job. The store visits every job.
    *
    * @example
    * const { waiting, failed } = await mails.counts()
    */
   async counts(options: WaitOptions = noOptions): Promise<JobCounts> {
     const { signal, timeoutMs } = checkOptions(optionTable.inspectQueue, options)
-    return countJobs(this.#records, this.#runtime, { signal, timeoutMs })
+    return countJobs(this.#records, this.#runtime.wallClockMs(), { signal, timeoutMs })
   }
 
   /**
@@ -376,8 +321,8 @@ export class Queue<Data = unknown, Result = unknown> {
   async *failed(rawOptions: WaitOptions = noOptions): AsyncGenerator<FailedJob<Data>, void, void> {
     const options = checkOptions(optionTable.viewScan, rawOptions, this)
     for await (const { key, value } of this.#kv.view<JobRecord<Data>>(this.#records.failedPrefix).scan(options)) {
-      const { data, attempts: attempt, error = '', failedMs = 0 } = value
-      yield { id: publicIdOf(key), data, attempt, error, failedMs }
+      const { data, attempts: attempt, failedMs = 0 } = value
+      yield { id: publicIdOf(key), data, attempt, error: storedReason(value), failedMs }
     }
   }
 
@@ -389,14 +334,15 @@ export class Queue<Data = unknown, Result = unknown> {
    */
   async retry(id: string, rawOptions: RetryJobOptions = noOptions): Promise<boolean> {
     checkArgument('id', id, string)
-    const { delayMs = 0, ...options } = checkOptions(optionTable.retryJob, rawOptions, this)
-    checkRange('delayMs', delayMs, 0)
+    const { delayMs, runAt, ...options } = checkOptions(optionTable.retryJob, rawOptions, this)
+    const wallClockMs = this.#runtime.wallClockMs()
+    const dueMs = dueTimeOf({ delayMs, runAt }, wallClockMs)
     const records = this.#records
     const key = records.failedPrefix + storedIdOf(id)
-    const entry = await records.read<JobRecord>(key, options)
+    const entry = await records.json.get(key, options)
     if (entry === undefined) return false
-    const { data, tracking } = entry.value
-    const puts = records.enqueue(storedIdOf(id), this.#runtime.wallClockMs() + delayMs, { data, attempts: 0, tracking })
+    const { data, tracking } = entry.value as JobRecord
+    const puts = records.enqueue(storedIdOf(id), dueMs, { data, attempts: 0, tracking }, wallClockMs)
     const request = { if: [{ key, revision: entry.revision }], then: [{ delete: key }, ...puts] }
     return (await this.#kv.txn(request, options)).succeeded
   }
@@ -410,9 +356,6 @@ export class Queue<Data = unknown, Result = unknown> {
 
 yieldInLoops(Queue.prototype)
 
-/** The status keys of the jobs that each transaction has added with an id. */
-const addedIds = new WeakMap<Transaction, Set<string>>()
-
 /** Returns the default `onError`, which emits a process warning unless the message repeats the previous one. */
 function warningEmitter(queue: string): (error: unknown) => void {
   let previous = ''
@@ -424,9 +367,4 @@ function warningEmitter(queue: string): (error: unknown) => void {
     if (message !== previous) process.emitWarning(oneLine(message), { code: 'QUORATE_QUEUE' })
     previous = message
   }
-}
-
-function checkRange(name: string, value: number, min: number, max = 1e14): void {
-  if (!(value >= min && value <= max))
-    throw new InvalidArgumentError(`Expected \`${name}\` to be a number from ${min} to ${max}, got ${value}`)
 }

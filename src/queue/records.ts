@@ -3,41 +3,50 @@
  * except those of claims.
  *
  *     ready/DUE/ID           a plain job; DUE is when it becomes due (15 digits, milliseconds since the Unix epoch)
- *     jobs/PRIORITY/DUE/ID   a tracked job: one with an id of the caller's, a priority, a timeout or a kept result
+ *     jobs/PRIORITY/DUE/ID   a tracked job: one with an id of the caller's or options of its own, or one that was moved
  *     status/ID              the current key of a tracked job, or its result
  *     taken/ID               a worker's claim on a job, which expires unless the worker renews it
- *     alone/ID               marks an attempt that has its process to itself; the value is the revision of the job
+ *     alone/ID               a marker with a TTL that only workers of 0.2.0 use
  *     cancelled/ID           tells the worker of a running job to stop; the value is the revision of the job
  *     failed/ID              a dead-lettered job
  *
+ * A lane is a range of jobs that sort by due time. The plain jobs are one lane. Each priority has two: the second holds
+ * the jobs with retry options of their own, whose DUE has an offset. Delayed jobs with a priority are parked under one
+ * reserved priority until they are due, so they take two lanes, however many priorities they have.
+ *
  * Invariants:
  * 1. A stored id contains a `{tag}`, so all keys of a job are in one shard.
- * 2. Only a claim rewrites a job in place. A job with version 1 is therefore unclaimed, and a job with a higher version
- *    and no claim was interrupted.
+ * 2. A claim rewrites a job in place. A job with version 1 is therefore unclaimed, and a job with a higher version, an
+ *    attempt and no claim was interrupted.
  * 3. Workers of the release that has only plain jobs share `ready/`, `taken/` and `failed/`. They never see a tracked
  *    job, whose options they would ignore.
+ * 4. 0.2.0 can read and cancel every job. To its workers, a job in a second lane is never due.
  */
 import { InvalidArgumentError } from '../base/errors.js'
 import { describe } from '../base/options/messages.js'
 import type { Runtime } from '../base/runtime.js'
-import type { BatchOperation, PutOperation, ReadOptions } from '../kv/kv.js'
+import type { BatchOperation, KeyValue, PutOperation } from '../kv/kv.js'
 import { formatTag, hasTag, tagOfString } from '../kv/sharding.js'
 import type { Store } from '../kv/store.js'
-import type { View, ViewEntry } from '../kv/view.js'
+import type { View } from '../kv/view.js'
+import type { AddOptions } from './types.js'
 
 /** The options that make a job a tracked one. */
 export interface Tracking {
   readonly priority: number
   readonly jobTimeoutMs?: number | undefined
   readonly keepResultMs: number
+  readonly retries?: Pick<AddOptions, 'maxAttempts' | 'retryAfterMs' | 'maxRetryAfterMs'> | undefined
 }
 
 export interface JobRecord<Data = unknown> {
   readonly data: Data
   /** How many attempts have been started. */
   readonly attempts: number
-  /** How many of them do not count against `maxAttempts`, because they ended through no fault of the job. */
+  /** How many of them do not count against `maxAttempts`, because they were interrupted or released. */
   readonly excused?: number | undefined
+  /** How many attempts were interrupted since the last one that failed. */
+  readonly crashes?: number | undefined
   readonly tracking?: Tracking | undefined
   readonly error?: string | undefined
   readonly errorDetails?: string | undefined
@@ -63,15 +72,21 @@ export interface JobKey {
   /** The stored id; see `storedIdOf`. */
   readonly id: string
   readonly priority: number
+  /** Whether the job is in the second lane of its priority. */
+  readonly hasOwnRetries: boolean
   readonly dueMs: number
 }
 
 export const queuesPrefix = 'queues/'
 export const maxPriority = 2 ** 21
+/** It sorts first, so a search moves the parked jobs before it reads the lanes to which they go. */
+export const parkedPriority = -4_000_000
 /** This is below the store's limit for a value, which leaves space for the error of an attempt. */
 export const maxJobBytes = 1_000_000
 
 const dueDigits = 15
+/** It exceeds every due time. */
+const secondLaneOffsetMs = 5e14
 const priorityDigits = 7
 /** Makes every priority a positive number of seven digits. */
 const priorityOffset = 5_000_000
@@ -83,7 +98,6 @@ export class QueueRecords {
   readonly trackedPrefix: string
   readonly statusPrefix: string
   readonly claimPrefix: string
-  readonly alonePrefix: string
   readonly cancelledPrefix: string
   readonly failedPrefix: string
   /** Encodes and decodes the values. Its keys are those of the store. */
@@ -98,7 +112,6 @@ export class QueueRecords {
     this.trackedPrefix = `${this.prefix}jobs/`
     this.statusPrefix = `${this.prefix}status/`
     this.claimPrefix = `${this.prefix}taken/`
-    this.alonePrefix = `${this.prefix}alone/`
     this.cancelledPrefix = `${this.prefix}cancelled/`
     this.failedPrefix = `${this.prefix}failed/`
     this.json = kv.view('')
@@ -109,8 +122,18 @@ export class QueueRecords {
     return [this.plainPrefix, this.trackedPrefix]
   }
 
-  read<Value>(key: string, options?: ReadOptions): Promise<ViewEntry<Value> | undefined> {
-    return this.json.get(key, options) as Promise<ViewEntry<Value> | undefined>
+  decode<Value = JobRecord>(entry: KeyValue): Value {
+    return this.json.decode(entry).value as Value
+  }
+
+  /** Whether a job is running or was interrupted. An import or a transaction can rewrite a new job in place too. */
+  isStarted(entry: KeyValue): boolean {
+    try {
+      return entry.version > 1 && this.decode(entry).attempts > 0
+    } catch {
+      // The claim reports an unreadable job.
+      return false
+    }
   }
 
   /** The explicit TTL keeps the key from expiring with the other puts of a caller's batch. */
@@ -118,17 +141,27 @@ export class QueueRecords {
     return { put: key, value: this.json.encode(value), ttlMs }
   }
 
-  /** Returns the prefix of the tracked jobs with a priority. Within it, keys sort by due time. */
+  /** Returns the prefix of the tracked jobs with a priority. */
   priorityPrefix(priority: number): string {
     return `${this.trackedPrefix}${priority + priorityOffset}/`
   }
 
+  /** Returns the key at which the jobs with a due time begin, in the lane of a job. */
+  positionInLane({ key, priority, hasOwnRetries }: JobKey, dueMs: number): string {
+    const prefix = key.startsWith(this.plainPrefix) ? this.plainPrefix : this.priorityPrefix(priority)
+    return prefix + formatDue(dueMs, hasOwnRetries)
+  }
+
+  endOfLane(job: JobKey): string {
+    return this.positionInLane(job, secondLaneOffsetMs - 1)
+  }
+
   /** Returns the writes that put a job into the queue. The first is that of the job itself. */
-  enqueue(id: string, dueMs: number, record: JobRecord): PutOperation[] {
-    const { tracking } = record
-    const prefix = tracking === undefined ? this.plainPrefix : this.priorityPrefix(tracking.priority)
-    const key = `${prefix}${formatDue(dueMs)}/${id}`
-    if (tracking === undefined) return [this.put(key, record)]
+  enqueue(id: string, dueMs: number, record: JobRecord, wallClockMs: number): PutOperation[] {
+    if (record.tracking === undefined) return [this.put(`${this.plainPrefix}${formatDue(dueMs)}/${id}`, record)]
+    const { priority, retries } = record.tracking
+    const prefix = this.priorityPrefix(priority !== 0 && dueMs > wallClockMs ? parkedPriority : priority)
+    const key = `${prefix}${formatDue(dueMs, retries !== undefined)}/${id}`
     const status: PendingStatus = { key }
     return [this.put(key, record), this.put(this.statusPrefix + id, status)]
   }
@@ -148,12 +181,9 @@ export class QueueRecords {
       start = this.trackedPrefix.length + priorityDigits + 1
       priority = Number(key.slice(this.trackedPrefix.length, start - 1)) - priorityOffset || 0
     } else if (!key.startsWith(this.plainPrefix)) return undefined
-    return {
-      key,
-      id: key.slice(start + dueDigits + 1),
-      priority,
-      dueMs: Number(key.slice(start, start + dueDigits)) || 0,
-    }
+    const due = Number(key.slice(start, start + dueDigits)) || 0
+    const id = key.slice(start + dueDigits + 1)
+    return { key, id, priority, hasOwnRetries: due >= secondLaneOffsetMs, dueMs: due % secondLaneOffsetMs }
   }
 }
 
@@ -162,8 +192,8 @@ export function isAttemptKey(key: string): boolean {
   return /^queues\/[^/{}]+\/(?:taken|alone|cancelled)\/[^{]*\{/.test(key)
 }
 
-export function formatDue(dueMs: number): string {
-  return String(Math.ceil(dueMs)).padStart(dueDigits, '0')
+export function formatDue(dueMs: number, hasOwnRetries = false): string {
+  return String(Math.ceil(dueMs) + (hasOwnRetries ? secondLaneOffsetMs : 0)).padStart(dueDigits, '0')
 }
 
 /** The order in which jobs start. */
@@ -171,14 +201,10 @@ export function compareJobs(one: JobKey, other: JobKey): number {
   return one.priority - other.priority || one.dueMs - other.dueMs
 }
 
-/**
- * Generates a job id that has the tag of `near`. Without `near`, the random part of the id is its tag. The id of a
- * plain job ends with its due time, from which its key can be derived without a status record.
- */
-export function newJobId(runtime: Runtime, near: string | undefined, plainDueMs: number | undefined): string {
+/** The id of a plain job ends with its due time, from which its key can be derived without a status record. */
+export function newJobId(runtime: Runtime, tag: string, plainDueMs: number | undefined): string {
   const random = Buffer.from(runtime.randomBytes(12)).toString('hex')
-  const suffix = plainDueMs === undefined ? 't' : Math.ceil(plainDueMs)
-  return `${near === undefined ? formatTag(random) : formatTag(tagOfNear(near)) + random}-${suffix}`
+  return `${formatTag(tag)}${random}-${plainDueMs === undefined ? 't' : Math.ceil(plainDueMs)}`
 }
 
 /** Returns undefined unless the id can be that of a plain job. Ids from 0.1.0 have no due time. */
@@ -187,7 +213,7 @@ export function parsePlainId(id: string): { readonly dueMs: number | undefined }
   return match === null ? undefined : { dueMs: match[1] === undefined ? undefined : Number(match[1]) }
 }
 
-function tagOfNear(near: string): string {
+export function tagOfNear(near: string): string {
   const tag = tagOfString(near)
   if (tag !== undefined) return tag
   throw new InvalidArgumentError(

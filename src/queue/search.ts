@@ -1,25 +1,38 @@
-/** Reads the jobs of one partition that a worker may start: those that are due and unclaimed, most urgent first. */
-
-import type { KeyValue } from '../kv/kv.js'
+/**
+ * Reads the jobs of one partition that a worker may start: those that are due and unclaimed, most urgent first. On the
+ * way, it moves parked jobs that have become due to the lanes of their priorities.
+ *
+ * Invariant: the delayed jobs of a lane cost at most one page, however many there are.
+ */
+import { asBuffer } from '../base/bytes.js'
+import { isTransient } from '../base/retry.js'
+import type { KeyLike, KeyValue } from '../kv/kv.js'
 import type { Partition } from '../kv/partitions.js'
-import type { JobKey, JobRecord, QueueRecords } from './records.js'
+import { nextStart, readPage } from './pages.js'
+import { type JobKey, parkedPriority, type QueueRecords } from './records.js'
+import type { Rivals } from './rivals.js'
 
 /** A job that was due and unclaimed when the worker saw it. */
 export interface Candidate extends JobKey {
   readonly partition: number
+  readonly version: number
   readonly revision: number
-  /** Whether the last attempt ended without an outcome. */
-  readonly isInterrupted: boolean
+  /** The job with its value, which saves the claim a read. Large jobs are not kept in memory. */
+  readonly entry: KeyValue | undefined
+  /** The cached result of `Rivals.affinityOf`. */
+  affinity: number | undefined
 }
 
 export interface SearchRequest {
   readonly records: QueueRecords
+  readonly rivals: Rivals
   readonly partition: Partition
   readonly wallClockMs: number
-  /** The maximum number of new jobs to collect, for plain and for tracked jobs each. */
+  /** The number of new jobs to collect, for plain and for tracked jobs each. */
   readonly limit: number
-  /** Whether to look for interrupted jobs too, which costs a read for each running job. */
+  /** Whether to look for interrupted jobs too, which reads the claims of the running ones. */
   readonly isSweep: boolean
+  readonly readsValues: boolean
   readonly isExcluded: (key: string) => boolean
   readonly signal: AbortSignal
 }
@@ -30,72 +43,121 @@ export interface SearchResult {
   readonly cutoffs: JobKey[]
   /** When the next delayed job becomes due. */
   nextDueMs: number
+  /** Whether the values were too large to be worth reading with the keys. */
+  hasLargeValues: boolean
 }
 
-/** After this many delayed jobs in a row, a new request for the next priority is cheaper than reading on. */
-const maxDelayedInRow = 50
+/** The size of a page at the start of a lane, which may hold only delayed jobs. */
+const firstPageEntries = 16
+const maxPageEntries = 1000
+const maxKeptValueBytes = 16_384
 /** The maximum number of running or interrupted jobs that a search passes. */
 const maxStarted = 30_000
 
 export async function searchPartition(request: SearchRequest): Promise<SearchResult> {
-  const result: SearchResult = { candidates: [], cutoffs: [], nextDueMs: Number.POSITIVE_INFINITY }
+  const nextDueMs = Number.POSITIVE_INFINITY
+  const result: SearchResult = { candidates: [], cutoffs: [], nextDueMs, hasLargeValues: false }
   const started: Candidate[] = []
   await Promise.all(request.records.jobPrefixes.map((prefix) => searchRange(request, prefix, result, started)))
-  if (request.isSweep && started.length > 0) result.candidates.push(...(await interruptedOf(request, started)))
+  if (request.isSweep && started.length > 0) result.candidates.push(...(await unclaimedOf(request, started)))
   return result
 }
 
 async function searchRange(request: SearchRequest, prefix: string, result: SearchResult, started: Candidate[]) {
-  const { records, partition, wallClockMs, limit, isExcluded, signal } = request
+  const { records, partition, wallClockMs, limit, readsValues, isExcluded, signal } = request
+  const isPlain = prefix === records.plainPrefix
   let collected = 0
-  for (let gte: string | null = prefix; gte !== null; ) {
-    const entries = partition.scan({ prefix, gte, keysOnly: true, pageEntries: 2 * limit, signal })
-    let delayedInRow = 0
-    gte = null
-    for await (const { key, version, revision } of entries) {
-      const job = records.parse(Buffer.from(key).toString())!
-      if (job.dueMs > wallClockMs) {
-        result.nextDueMs = Math.min(result.nextDueMs, job.dueMs)
-        if (prefix === records.plainPrefix) return
-        if (++delayedInRow < maxDelayedInRow) continue
-        gte = records.priorityPrefix(job.priority + 1)
-        break
-      }
-      delayedInRow = 0
-      if (isExcluded(job.key)) continue
-      const candidate = candidateOf(job, partition.id, revision, version > 1)
-      if (version > 1) {
-        if (started.push(candidate) >= maxStarted) return
-        continue
-      }
-      result.candidates.push(candidate)
-      if (++collected === limit) return void result.cutoffs.push(job)
+  /** Returns whether enough jobs have been collected. */
+  const collect = (job: JobKey, entry: KeyValue): boolean => {
+    if (job.dueMs > wallClockMs) result.nextDueMs = Math.min(result.nextDueMs, job.dueMs)
+    if (job.dueMs > wallClockMs || isExcluded(job.key)) return false
+    const found = entry.version > 1 ? started : result.candidates
+    found.push(candidateOf(job, partition.id, entry))
+    return entry.version === 1 && ++collected >= limit
+  }
+  const fullEntries = Math.ceil(1.5 * limit)
+  let pageEntries = isPlain && readsValues ? fullEntries : firstPageEntries
+  let gte: KeyLike = prefix
+  let lt: string | undefined
+  while (started.length < maxStarted) {
+    const options = { prefix, gte, lt, keysOnly: !readsValues || result.hasLargeValues, signal }
+    const page = await readPage(partition, options, Math.min(pageEntries, maxPageEntries))
+    result.hasLargeValues ||= page.isLarge
+    const jobs = page.entries.map((entry) => jobOf(records, entry))
+    const isToPromote = ({ priority, dueMs }: JobKey) => priority === parkedPriority && dueMs <= wallClockMs
+    const stop = jobs.findIndex((job, index) => isToPromote(job) || collect(job, page.entries[index]!))
+    const [job, entry] = [jobs.at(stop), page.entries[stop] ?? page.last]
+    if (job === undefined || entry === undefined) return
+    if (stop < 0 && job.dueMs <= wallClockMs) {
+      gte = nextStart(entry)
+      pageEntries = fullEntries
+      continue
     }
+    if (isToPromote(job)) for (const left of await promote(request, job, result)) collect(jobOf(records, left), left)
+    else if (stop >= 0) {
+      result.cutoffs.push(job)
+      if (job.hasOwnRetries) return
+      // The second lane of this priority may have older jobs.
+      lt = records.priorityPrefix(job.priority + 1)
+      collected = 0
+    }
+    if (isPlain) return
+    gte = nextStart(entry, records.endOfLane(job))
+    // 0.2.0 did not park delayed jobs, so there may be many short lanes.
+    pageEntries = stop < 0 && jobs[0]!.priority !== job.priority ? 2 * pageEntries : firstPageEntries
   }
 }
 
-export function candidateOf(job: JobKey, partition: number, revision: number, isInterrupted: boolean): Candidate {
-  return { key: job.key, id: job.id, priority: job.priority, dueMs: job.dueMs, partition, revision, isInterrupted }
-}
-
-/** The claim of a job that has just ended is gone too, so the job is read again after its claim. */
-async function interruptedOf({ records, signal }: SearchRequest, started: readonly Candidate[]): Promise<Candidate[]> {
-  const read = (keys: string[]) => records.kv.getMany(keys, { signal })
-  const claims = await read(started.map(({ id }) => records.claimPrefix + id))
-  const unclaimed = started.filter((_, index) => claims[index] === undefined)
-  const jobs = await read(unclaimed.map(({ key }) => key))
-  return unclaimed.flatMap((candidate, index) => {
-    const job = jobs[index]
-    // A repeated import rewrites jobs too.
-    return job?.revision === candidate.revision ? [{ ...candidate, isInterrupted: hasStarted(records, job) }] : []
+/**
+ * Moves a page of due jobs out of a lane of parked jobs, starting at `first`. Resolves to those that stay: a worker of
+ * 0.2.0 has started them there, or they have a fault that their claim will report.
+ */
+async function promote(request: SearchRequest, first: JobKey, result: SearchResult): Promise<KeyValue[]> {
+  const { records, partition, wallClockMs, signal } = request
+  const range = { gte: first.key, lt: records.positionInLane(first, Math.floor(wallClockMs) + 1), signal }
+  const [due, delayed] = await Promise.all([
+    readPage(partition, range, maxPageEntries),
+    readPage(partition, { gte: range.lt, lt: records.endOfLane(first), keysOnly: true, signal }, 1),
+  ])
+  if (delayed.last !== undefined) result.nextDueMs = Math.min(result.nextDueMs, jobOf(records, delayed.last).dueMs)
+  const staying: KeyValue[] = []
+  const moves = due.entries.map(async (entry) => {
+    if (records.isStarted(entry)) return void staying.push(entry)
+    const { key, id, dueMs } = jobOf(records, entry)
+    try {
+      const then = [{ delete: key }, ...records.enqueue(id, dueMs, records.decode(entry), wallClockMs)]
+      await records.kv.txn({ if: [{ key, revision: entry.revision }], then }, { signal })
+      if (due.last !== undefined) result.nextDueMs = wallClockMs
+    } catch (error) {
+      if (isTransient(error, { idempotent: true })) throw error
+      staying.push(entry)
+    }
   })
+  await Promise.all(moves)
+  return staying
 }
 
-function hasStarted(records: QueueRecords, job: KeyValue): boolean {
-  try {
-    return (records.json.decode(job).value as JobRecord).attempts > 0
-  } catch {
-    // The claim reports an unreadable job.
-    return false
+function jobOf(records: QueueRecords, { key }: KeyValue): JobKey {
+  return records.parse(asBuffer(key).toString())!
+}
+
+export function candidateOf(job: JobKey, partition: number, stored: KeyValue): Candidate {
+  const { key, id, priority, hasOwnRetries, dueMs } = job
+  const { version, revision, value } = stored
+  const entry = value.length > 0 && value.length <= maxKeptValueBytes ? stored : undefined
+  return { key, id, priority, hasOwnRetries, dueMs, partition, version, revision, entry, affinity: undefined }
+}
+
+/** The claim of a job that has just ended is gone too, so the job is read again after the claims. */
+async function unclaimedOf(request: SearchRequest, started: readonly Candidate[]): Promise<Candidate[]> {
+  const { records, rivals, partition, signal } = request
+  const claimed = new Set<string>()
+  for await (const { key, value } of partition.scan({ prefix: records.claimPrefix, signal })) {
+    claimed.add(asBuffer(key).toString().slice(records.claimPrefix.length))
+    rivals.onClaimSeen(value)
   }
+  const unclaimed = started.filter(({ id }) => !claimed.has(id))
+  const keys = unclaimed.map(({ key }) => key)
+  const jobs = await records.kv.getMany(keys, { signal })
+  return unclaimed.filter(({ revision }, index) => jobs[index]?.revision === revision)
 }

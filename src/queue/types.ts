@@ -6,19 +6,27 @@ import type { Transaction } from '../kv/transaction.js'
 /** The options of `new Queue()`. */
 export interface QueueOptions {
   /**
-   * How many times a job may fail before it is dead-lettered (see `Queue.failed`). The death of a worker counts only if
-   * the job was running alone. Default: 10.
+   * How many times a job may fail before it is dead-lettered (see `Queue.failed`). Like the two delays of retries, it is
+   * applied by this object's workers, to the jobs that have none of their own. Default: 10.
    */
   readonly maxAttempts?: number | undefined
+  /**
+   * How many attempts in a row may be interrupted, for example by the death of their process, before this object's
+   * workers dead-letter the job. They do not count against `maxAttempts`. At least 3. Default: 5.
+   */
+  readonly maxCrashes?: number | undefined
   /** The delay before the first retry, in milliseconds. It doubles with each further failure. Default: 1000. */
   readonly retryAfterMs?: number | undefined
   /** The longest delay between two attempts, in milliseconds. Default: one hour. */
   readonly maxRetryAfterMs?: number | undefined
   /**
-   * The maximum number of jobs in the queue. When it is reached, `add` rejects with `OverloadedError`. The limit is
-   * approximate, because the jobs are counted only periodically. Default: 100,000.
+   * The maximum number of jobs that are waiting or running. If it is given without `maxDelayedJobs`, it includes the
+   * delayed jobs. When it is reached, `add` rejects with `OverloadedError`. The limit is approximate, because the jobs
+   * are counted only periodically. Default: 100,000.
    */
   readonly maxJobs?: number | undefined
+  /** A separate limit for the jobs that are not due yet. Default: 10,000,000, unless `maxJobs` is given. */
+  readonly maxDelayedJobs?: number | undefined
   /** How long dead-lettered jobs are kept, in milliseconds. No job is kept beyond ten years. Default: 30 days. */
   readonly keepFailedMs?: number | undefined
   /**
@@ -37,13 +45,35 @@ export interface QueueOptions {
   readonly runtime?: Runtime | undefined
 }
 
+/** When a job becomes due. Only one of the two may be given. */
+export interface DueOptions {
+  /** The job becomes due after this many milliseconds. Default: 0. */
+  readonly delayMs?: number | undefined
+  /** The job becomes due at this time, as a Date or in milliseconds since the Unix epoch. A past time means now. */
+  readonly runAt?: Date | number | undefined
+}
+
+/** The options of the calls that add, move or cancel a job. */
+export interface ChangeJobOptions extends WaitOptions {
+  /**
+   * Makes the change part of this transaction: it takes effect exactly if the transaction commits. The transaction's
+   * `signal` and `timeoutMs` apply, so passing either here as well is rejected with InvalidArgumentError.
+   */
+  readonly transaction?: Transaction | undefined
+}
+
 /** The options of `Queue.add`. */
-export interface AddOptions extends WaitOptions {
+export interface AddOptions extends DueOptions, ChangeJobOptions {
   /**
    * The id of the job, of 1 to 500 characters. Nothing is added while a job with this id is in the queue, is
    * dead-lettered, or has its result kept. A `{tag}` in the id chooses the shard. Default: a generated id.
    */
   readonly id?: string | undefined
+  /**
+   * Whether the job replaces the one with its `id`, in whatever state that is. A running job is cancelled. The new job
+   * inherits nothing from the old one. Default: false.
+   */
+  readonly replace?: boolean | undefined
   /** Jobs with a lower number start first: an integer from -2,097,152 to 2,097,152. Default: 0. */
   readonly priority?: number | undefined
   /**
@@ -56,25 +86,24 @@ export interface AddOptions extends WaitOptions {
    * `keepResultMs`, or else one day for a job with an `id` and 0 for others.
    */
   readonly keepResultMs?: number | undefined
-  /** The job becomes due after this many milliseconds. Default: 0. */
-  readonly delayMs?: number | undefined
   /**
    * A key with a `{tag}`. The job is stored in that key's shard, so that both can be written in one `batch` or
    * `txn`. Default: a random shard.
    */
   readonly near?: string | undefined
+  /** How many times this job may fail before it is dead-lettered. Default: the `maxAttempts` of the worker's queue. */
+  readonly maxAttempts?: number | undefined
+  /** The delay before this job's first retry, in milliseconds. Default: the `retryAfterMs` of the worker's queue. */
+  readonly retryAfterMs?: number | undefined
   /**
-   * Adds the job as part of this transaction: it exists exactly if the transaction commits. The transaction's `signal`
-   * and `timeoutMs` apply, so passing either here as well is rejected with InvalidArgumentError.
+   * The longest delay between two attempts of this job, in milliseconds. Default: the `maxRetryAfterMs` of the worker's
+   * queue, or the job's `retryAfterMs` if that is longer.
    */
-  readonly transaction?: Transaction | undefined
+  readonly maxRetryAfterMs?: number | undefined
 }
 
 /** The options of `Queue.retry`. A `fence` must be in the job's shard. */
-export interface RetryJobOptions extends FenceOptions {
-  /** The job becomes due after this many milliseconds. Default: 0. */
-  readonly delayMs?: number | undefined
-}
+export interface RetryJobOptions extends DueOptions, FenceOptions {}
 
 /** A job, as its handler receives it. */
 export interface Job<Data> {
@@ -103,7 +132,7 @@ export interface JobScope {
 
 /** A dead-lettered job: one that has used up its attempts. */
 export interface FailedJob<Data> extends Job<Data> {
-  /** The error message of the last attempt. `Queue.get` also has its stack and cause. */
+  /** The error message of the last attempt, followed by those of its causes. `Queue.get` also has the stack. */
   readonly error: string
   /** When the job was dead-lettered, in milliseconds since the Unix epoch. */
   readonly failedMs: number
@@ -112,7 +141,7 @@ export interface FailedJob<Data> extends Job<Data> {
 /**
  * The state of a job:
  * - `waiting`: it is due, and no worker has claimed it.
- * - `delayed`: it is not due yet, because of `delayMs` or the backoff after a failure.
+ * - `delayed`: it is not due yet, because of `delayMs`, `runAt` or the backoff after a failure.
  * - `running`: a worker has claimed it.
  * - `failed`: it is dead-lettered.
  * - `completed`: it has succeeded, and its result is still kept.
@@ -133,7 +162,7 @@ export interface JobInfo<Data = unknown, Result = unknown> {
   readonly priority?: number
   /** When a job that is in the queue became or becomes due. */
   readonly dueMs?: number
-  /** The error message of the last failed attempt. */
+  /** The error message of the last failed attempt, followed by those of its causes. */
   readonly error?: string
   /** The stack, cause and properties of the value that the last failed attempt threw. */
   readonly errorDetails?: string

@@ -4,46 +4,46 @@
  * Invariants:
  * 1. A handler runs only in a slot. Waiting for the store holds a slot for at most `maxStallMs`, so a group that is
  *    unavailable cannot use up the slots.
- * 2. An attempt counts against the job if its handler fails or times out, or if it is interrupted while it runs alone.
- *    Any other interruption only makes the job a suspect (isolation.ts).
+ * 2. An attempt counts against `maxAttempts` if its handler fails or times out, and against `maxCrashes` if it ends
+ *    without an outcome. A suspect waits for its turn (suspects.ts) without a slot or a claim, so it delays no other job.
  * 3. A worker without jobs writes nothing.
  */
 import { inBackground, notify, warnOfFailure } from '../base/background.js'
 import { ClosedError, InvalidArgumentError } from '../base/errors.js'
 import { checkOptions, noOptions, optionTable } from '../base/options/options.js'
 import { scopeMark } from '../base/options/refusals.js'
-import { backoff, isTransient } from '../base/retry.js'
+import { isTransient } from '../base/retry.js'
 import { keepProcessAlive, systemRuntime } from '../base/runtime.js'
 import { linkSignals, sharedController, whenAborted } from '../base/signals.js'
-import { overdue, pause, waitAtMost } from '../base/waiting.js'
+import { pause, waitAtMost } from '../base/waiting.js'
 import { yieldInLoops } from '../base/yielding.js'
 import type { WaitOptions } from '../kv/kv.js'
-import { type Claim, type ClaimContext, claimJob, retryDelayMs } from './claim.js'
+import { type Claim, type ClaimContext, claimJob, retryDelayMs, settleJob } from './claim.js'
 import { failureOf, jobError } from './errors.js'
 import { JobFinder, pollIntervalMs } from './finder.js'
-import { type Isolation, isolationOf, type Occupant } from './isolation.js'
-import type { Outcome } from './outcomes.js'
+import { type Outcome, recordOf } from './outcomes.js'
 import { publicIdOf } from './records.js'
+import { Rivals } from './rivals.js'
 import type { Candidate } from './search.js'
+import { suspectCrashes, suspectsOf } from './suspects.js'
 import type { Job, JobScope } from './types.js'
+import { WriteBatcher } from './write-batcher.js'
 
-export interface WorkerContext extends Omit<ClaimContext, 'closing' | 'newNonce' | 'report'> {
+export interface WorkerContext extends Omit<ClaimContext, 'closing' | 'rivals' | 'batcher' | 'report'> {
   readonly run: (job: Job<unknown>, scope: JobScope) => unknown
   readonly onError: (error: unknown) => void
 }
 
 const maxStallMs = 1000
 const releaseTimeoutMs = 2000
-/** How long a suspect may keep its process to itself. The time doubles with each attempt that was not counted. */
-const firstIsolationMs = 30_000
-const maxIsolationMs = 3_600_000
 
 /** A job that the worker is claiming, running or finishing. */
 interface Task {
   done?: Promise<void>
   claim?: Claim
-  /** Set while the task holds a slot. */
-  slot?: Occupant | undefined
+  hasSlot?: boolean
+  /** Set if the job is a suspect whose turn has come. */
+  endTurn?: () => void
   /** Ends the wait for a slot or for the handler. */
   abandon?: () => void
 }
@@ -54,10 +54,9 @@ export class QueueWorker implements AsyncDisposable {
   readonly #concurrency: number
   readonly #closing = sharedController()
   readonly #finder: JobFinder
-  readonly #isolation: Isolation
   /** By the key of the job. */
   readonly #tasks = new Map<string, Task>()
-  /** The tasks whose claim succeeded after they had given up their slot. Each function takes a new one. */
+  /** The tasks that have given up their slot, and need one again. Each function takes it. */
   readonly #resumable = new Set<() => void>()
   #usedSlots = 0
 
@@ -65,19 +64,17 @@ export class QueueWorker implements AsyncDisposable {
   constructor(context: WorkerContext, concurrency: number, signal?: AbortSignal) {
     const { records, runtime, onError } = context
     const closing = this.#closing.signal
-    const workerId = Buffer.from(runtime.randomBytes(12)).toString('base64url')
-    let claims = 0
-    const newNonce = () => `${workerId} ${++claims}`
-    this.#context = { ...context, closing, newNonce, report: (error) => notify(() => onError(error)) }
+    const [rivals, batcher] = [new Rivals(runtime), new WriteBatcher(records.kv, runtime)]
+    this.#context = { ...context, closing, rivals, batcher, report: (error) => notify(() => onError(error)) }
     this.#concurrency = concurrency
-    this.#isolation = isolationOf(runtime)
     this.#finder = new JobFinder({
       records,
       runtime,
+      rivals,
       concurrency,
       signal: closing,
       onChange: this.#dispatch,
-      isHeld: (key) => this.#tasks.has(key),
+      held: this.#tasks,
       onError: (error) => this.#handleError(error),
     })
     if (signal?.aborted) this.#stop()
@@ -166,7 +163,7 @@ export class QueueWorker implements AsyncDisposable {
 
   /** Starts as many jobs as possible. */
   readonly #dispatch = (): void => {
-    while (this.#usedSlots < this.#concurrency && this.#isolation.admits(this.#dispatch)) {
+    while (this.#usedSlots < this.#concurrency) {
       const [resume] = this.#resumable
       if (resume !== undefined) {
         this.#resumable.delete(resume)
@@ -177,89 +174,101 @@ export class QueueWorker implements AsyncDisposable {
       if (candidate === undefined) return
       const task: Task = {}
       this.#tasks.set(candidate.key, task)
-      this.#takeSlot(task, candidate)
+      this.#takeSlot(task)
       task.done = this.#process(task, candidate).catch(warnOfFailure)
     }
   }
 
-  #takeSlot(task: Task, { isInterrupted }: Candidate): void {
+  #takeSlot(task: Task): void {
     this.#usedSlots++
-    task.slot = this.#isolation.enter(isInterrupted)
+    task.hasSlot = true
   }
 
   #freeSlot(task: Task): void {
-    const { slot } = task
-    if (slot === undefined) return
-    task.slot = undefined
+    if (!task.hasSlot) return
+    task.hasSlot = false
     this.#usedSlots--
-    this.#isolation.leave(slot)
     this.#dispatch()
+  }
+
+  /** Afterwards the task holds a slot, unless the worker is closing. */
+  async #regainSlot(task: Task): Promise<void> {
+    if (this.#closing.signal.aborted) return
+    await new Promise<void>((resolve) => {
+      const resume = () => resolve(this.#takeSlot(task))
+      this.#resumable.add(resume)
+      task.abandon = () => resolve(void this.#resumable.delete(resume))
+      this.#dispatch()
+    })
   }
 
   async #process(task: Task, candidate: Candidate): Promise<void> {
     let isAvailableAgain = false
     try {
       const claim = await this.#claim(task, candidate)
-      this.#finder.onClaim(claim !== null)
-      if (claim === null) return
-      const outcome = await (candidate.isInterrupted ? this.#runSuspect(task, claim) : this.#run(task, claim, false))
-      const finished = claim.finish(outcome)
-      // A suspect keeps the process until its outcome is durable, or the next job's crash would count against it.
-      if (candidate.isInterrupted) await waitAtMost(this.#context.runtime, maxStallMs, finished)
+      // Searches have skipped a suspect for as long as it waited.
+      isAvailableAgain = task.endTurn !== undefined
+      if (claim === null) return this.#context.rivals.onClaimLost()
+      task.claim = claim
+      if (!task.hasSlot) await this.#regainSlot(task)
+      const finished = claim.finish(await this.#run(task, claim))
       this.#freeSlot(task)
-      await finished
-      isAvailableAgain = claim.isAborted
+      // A suspect keeps its turn until its outcome is durable, or the next suspect's crash would count against it.
+      if (task.endTurn !== undefined) await waitAtMost(this.#context.runtime, maxStallMs, finished).then(task.endTurn)
+      isAvailableAgain = !(await finished) || claim.isAborted
     } catch (error) {
       this.#finder.postpone(candidate.key, this.#handleError(error))
     } finally {
       this.#tasks.delete(candidate.key)
+      task.endTurn?.()
       this.#freeSlot(task)
       if (isAvailableAgain) this.#finder.sweep()
     }
   }
 
-  /** If the result is a claim, the task holds a slot, unless it was abandoned. */
+  /** Resolves to null if another worker was faster, or if the job must not start again and is dead-lettered now. */
   async #claim(task: Task, candidate: Candidate): Promise<Claim | null> {
-    const claiming = claimJob(this.#context, candidate)
-    let claim = await waitAtMost(this.#context.runtime, maxStallMs, claiming)
-    if (claim === overdue) {
-      const unblock = this.#finder.block(candidate.partition)
+    const context = this.#context
+    const { records, runtime, settings, outcomes, closing: signal } = context
+    const entry = candidate.entry ?? (await this.#await(task, candidate, records.kv.get(candidate.key, { signal })))
+    if (entry?.revision !== candidate.revision) return null
+    const record = recordOf(records, entry)
+    const outcome = outcomes.exhausted(candidate, record)
+    if (outcome !== null) return this.#await(task, candidate, settleJob(context, candidate, outcome)).then(() => null)
+    const { crashes = 0 } = record
+    if (crashes >= suspectCrashes) {
+      // `#dispatch` is still running, and would recurse for each suspect.
+      await Promise.resolve()
       this.#freeSlot(task)
-      claim = await claiming.finally(unblock)
+      const isFinal = crashes + 1 >= settings.maxCrashes
+      // While new jobs keep crashing the process, it does not live long enough to start a final attempt.
+      if (isFinal) await pause(runtime, settings.leaseMs, signal)
+      task.endTurn = await suspectsOf(runtime).takeTurn(isFinal, signal)
+      await this.#regainSlot(task)
     }
-    if (claim === null) return null
-    task.claim = claim
-    if (task.slot === undefined && !this.#closing.signal.aborted)
-      await new Promise<void>((resolve) => {
-        const resume = () => resolve(this.#takeSlot(task, candidate))
-        this.#resumable.add(resume)
-        task.abandon = () => resolve(void this.#resumable.delete(resume))
-        this.#dispatch()
-      })
-    return claim
+    return this.#await(task, candidate, claimJob(context, candidate, record))
   }
 
-  /** Runs a job whose last attempt was interrupted, alone in the process if possible. */
-  async #runSuspect(task: Task, claim: Claim): Promise<Outcome> {
-    const { runtime } = this.#context
-    const { slot } = task
-    const limitMs = backoff((claim.record.excused ?? 1) - 1, firstIsolationMs, maxIsolationMs)
-    if (slot === undefined || !(await this.#isolation.drain(slot, limitMs))) {
-      if (slot !== undefined) this.#isolation.share(slot)
-      return this.#run(task, claim, false)
+  /** Waits for a request. Once it is overdue, the task gives up its slot, and the worker avoids the partition. */
+  async #await<Result>(task: Task, { partition }: Candidate, request: Promise<Result>): Promise<Result> {
+    let unblock: (() => void) | undefined
+    const cancel = this.#context.runtime.schedule(maxStallMs, () => {
+      unblock = this.#finder.block(partition)
+      this.#freeSlot(task)
+    })
+    try {
+      return await request
+    } finally {
+      cancel()
+      unblock?.()
     }
-    await claim.markAlone(true, maxStallMs)
-    const cancel = runtime.schedule(limitMs, () =>
-      inBackground(claim.markAlone(false, maxStallMs).then(() => this.#isolation.share(slot))),
-    )
-    return this.#run(task, claim, true).finally(cancel)
   }
 
   /** Calls the handler, and resolves to the outcome when it settles, times out or is abandoned. */
-  async #run(task: Task, claim: Claim, isAlone: boolean): Promise<Outcome> {
+  async #run(task: Task, claim: Claim): Promise<Outcome> {
     const { runtime, settings, outcomes, run } = this.#context
     const { job, record, guard } = claim
-    if (task.slot === undefined || claim.isAborted) return outcomes.released(job, record)
+    if (!task.hasSlot || claim.isAborted) return outcomes.released(job, record)
     const scope = {
       guard,
       get signal() {
@@ -271,7 +280,8 @@ export class QueueWorker implements AsyncDisposable {
     let cancelTimeout = () => {}
     const outcome = await new Promise<Outcome>((resolve) => {
       const fail = (error: unknown) => resolve(outcomes.failed(job, record, failureOf(error)))
-      task.abandon = () => resolve(outcomes.released(job, record))
+      const release = () => resolve(outcomes.released(job, record))
+      task.abandon = release
       if (Number.isFinite(timeoutMs))
         cancelTimeout = runtime.schedule(timeoutMs, () => {
           const error = jobError('QUEUE_JOB_TIMEOUT', `${claim.description} took longer than ${timeoutMs} ms`)
@@ -284,7 +294,7 @@ export class QueueWorker implements AsyncDisposable {
       handler().then(
         (result) => resolve(outcomes.completed(job, record, result)),
         // After the loss of the claim, the rejection is probably the response to the signal.
-        (error: unknown) => (claim.isLost && !isAlone ? resolve([]) : fail(error)),
+        (error: unknown) => (claim.isCutOff ? release() : claim.isLost ? resolve([]) : fail(error)),
       )
     })
     cancelTimeout()

@@ -3,14 +3,14 @@
  *
  * Invariants:
  * 1. A count reads every group, so it runs only on demand, one at a time, and its result is reused for a while.
- * 2. A read never rejects, and ends within the timeout.
+ * 2. A read never rejects, and waits only briefly. A longer count goes on, and the previous result stands in for it.
  * 3. The number of reported queues is limited.
  */
 import { messageOf } from '../base/errors.js'
-import { systemRuntime as runtime } from '../base/runtime.js'
-import { linkSignals } from '../base/signals.js'
+import { type Runtime, runtimeOf } from '../base/runtime.js'
+import { overdue, waitAtMost } from '../base/waiting.js'
 import type { Store } from '../kv/store.js'
-import { listQueues } from '../queue/inspection.js'
+import { listQueues } from '../queue/counting.js'
 import type { QueueSummary } from '../queue/types.js'
 
 export interface QueueReport {
@@ -25,8 +25,13 @@ export interface QueueReport {
 export const jobStates = ['waiting', 'delayed', 'running', 'failed'] as const
 
 const maxQueues = 100
-const timeoutMs = 2000
-const maxAgeMs = 5000
+const maxWaitMs = 2000
+/** This is less than `maxWaitMs`, so that the first read during an outage reports it. */
+const requestTimeoutMs = 1800
+/** A result is reused for a multiple of the time that its count took, within these limits. */
+const reuse = { factor: 20, minMs: 5000, maxMs: 120_000 }
+/** An older result does not stand in for a running count. */
+const maxAgeMs = 600_000
 
 export function failedReport(queuesFailure: string): QueueReport {
   return { queues: [], moreQueues: 0, queuesFailure }
@@ -34,32 +39,38 @@ export function failedReport(queuesFailure: string): QueueReport {
 
 export class QueueCounter {
   readonly #kv: Store
-  #report: Promise<QueueReport> | undefined
-  #expiresAtMs = 0
+  readonly #runtime: Runtime
+  #counting: Promise<QueueReport> | undefined
+  #last: { readonly report: QueueReport; readonly startMs: number; readonly reuseMs: number } | undefined
 
   constructor(kv: Store) {
     this.#kv = kv
+    this.#runtime = runtimeOf(kv)
   }
 
-  read(): Promise<QueueReport> {
-    if (this.#report === undefined || runtime.nowMs() >= this.#expiresAtMs) {
-      this.#expiresAtMs = runtime.nowMs() + maxAgeMs
-      this.#report = this.#count()
-    }
-    return this.#report
+  async read(): Promise<QueueReport> {
+    const last = this.#last
+    const ageMs = this.#runtime.nowMs() - (last?.startMs ?? 0)
+    if (last !== undefined && ageMs < last.reuseMs) return last.report
+    this.#counting ??= this.#count()
+    const report = await waitAtMost(this.#runtime, maxWaitMs, this.#counting)
+    if (report !== overdue) return report
+    return last !== undefined && ageMs < maxAgeMs ? last.report : failedReport('The count has not finished yet')
   }
 
   async #count(): Promise<QueueReport> {
-    const reason = () => new Error(`The count did not finish within ${timeoutMs} ms`)
-    const { signal, release } = linkSignals([], { runtime, timeoutMs, reason })
-    try {
-      const all = await listQueues(this.#kv, { signal })
-      all.sort((one, other) => other.oldestWaitingMs - one.oldestWaitingMs || other.failed - one.failed)
-      return { queues: all.slice(0, maxQueues), moreQueues: Math.max(all.length - maxQueues, 0), queuesFailure: null }
-    } catch (error) {
-      return failedReport(messageOf(error))
-    } finally {
-      release()
-    }
+    const startMs = this.#runtime.nowMs()
+    const report = await listQueues(this.#kv, { timeoutMs: requestTimeoutMs }).then(reportOf, (error: unknown) =>
+      failedReport(messageOf(error)),
+    )
+    const costMs = report.queuesFailure === null ? this.#runtime.nowMs() - startMs : 0
+    this.#last = { report, startMs, reuseMs: Math.min(Math.max(reuse.factor * costMs, reuse.minMs), reuse.maxMs) }
+    this.#counting = undefined
+    return report
   }
+}
+
+function reportOf(all: QueueSummary[]): QueueReport {
+  all.sort((one, other) => other.oldestWaitingMs - one.oldestWaitingMs || other.failed - one.failed)
+  return { queues: all.slice(0, maxQueues), moreQueues: Math.max(all.length - maxQueues, 0), queuesFailure: null }
 }

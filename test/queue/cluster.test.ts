@@ -5,7 +5,9 @@ import { createTask, type TaskContext } from 'node-cron'
 import { openLocal, openNode } from '../../src/index.js'
 import { cronCoordinator } from '../../src/plugins/cron.js'
 import { Queue } from '../../src/queue/index.js'
+import { QueueCounter } from '../../src/status/queues.js'
 import { MemoryNetwork } from '../../src/transport/memory.js'
+import { tcp } from '../../src/transport/tcp.js'
 import { until } from '../support/conditions.js'
 import { withTempDirectory } from '../support/directories.js'
 import { releasedBuild } from '../support/released-build.js'
@@ -127,6 +129,61 @@ describe('a queue that the released code shares', () => {
       expect(runs).to.have.members(['tracked', 'old'])
     })
   })
+})
+
+describe('a queue that a client of 0.2.0 shares', () => {
+  it('has each job done once by either, except that jobs with retry options wait for a new worker', async function () {
+    const released = await releasedBuild(this, '170a57d')
+    await withTempDirectory(async (location) => {
+      const transport = tcp({ listen: '127.0.0.1:0' })
+      await using node = await openNode({ id: 'a', location, transport, bootstrap: true })
+      await using client = await released.openNode({
+        role: 'client',
+        transport: released.tcp(),
+        seeds: [transport.address],
+      })
+      const [old, queue] = [new released.Queue<string>(client.kv, 'work'), new Queue<string>(node.kv, 'work')]
+      const addMany = (to: typeof queue, name: string, options: (at: number) => object) =>
+        Promise.all(Array.from({ length: 60 }, (_, at) => to.add(`${name} ${at}`, options(at))))
+      const mixed = (at: number) => ({ priority: at % 3, delayMs: 20 * (at % 2) })
+      const runs: string[] = []
+      const run = ({ data }: { data: string }) => runs.push(data) && data
+
+      await addMany(queue, 'own', (at) => ({ maxAttempts: 1, id: `own ${at}` }))
+      const parked = await addMany(queue, 'parked', () => ({ priority: 1, delayMs: 1e9 }))
+      await addMany(queue, 'new', mixed)
+      expect(await queue.reschedule(await old.add('moved', { delayMs: 1e9 }), { delayMs: 0 })).to.equal(true)
+      const first = old.work(run, { concurrency: 8 })
+      await until(() => runs.length >= 61)
+      await first.close()
+      expect(runs.filter((data) => !/^(new|moved)/.test(data))).to.deep.equal([])
+      await old.add('duplicate', { id: 'own 1' })
+      expect(await Promise.all(['own 0', ...parked].map((id) => old.cancel(id)))).not.to.include(false)
+
+      await addMany(old, 'stored', mixed)
+      await using _worker = queue.work(run, { concurrency: 8 })
+      expect(await old.result('own 1')).to.equal('own 1')
+      await until(async () => (await queue.count()) === 0)
+      await using _oldWorker = old.work(run, { concurrency: 8 })
+      await Promise.all([addMany(old, 'one', mixed), addMany(queue, 'other', mixed)])
+      await until(async () => (await queue.count()) === 0)
+      expect([runs.length, new Set(runs).size]).to.deep.equal([300, 300])
+    })
+  })
+})
+
+describe('the metrics of 1,000 queues', () => {
+  it('count every queue', () =>
+    withTempDirectory(async (location) => {
+      const transport = new MemoryNetwork().transport('a')
+      const bootstrap = { nodes: [{ id: 'a', address: 'a' }], groups: 2 }
+      await using node = await openNode({ id: 'a', location, transport, bootstrap })
+      const queues = Array.from({ length: 1000 }, (_, at) => new Queue(node.kv, `tenant ${at}`))
+      await Promise.all(queues.flatMap((queue) => [queue.add(1), queue.add(2, { id: queue.name, delayMs: 1e9 })]))
+      const { queues: reported, ...rest } = await new QueueCounter(node.kv).read()
+      expect(rest).to.deep.equal({ moreQueues: 900, queuesFailure: null })
+      for (const queue of reported) expect(queue).to.include({ waiting: 1, delayed: 1 })
+    }))
 })
 
 describe('repeating jobs', () => {

@@ -1,7 +1,9 @@
 /** Tests which attempts count against a job when workers die, stall or close, and what an idle queue costs. */
 import { expect } from 'chai'
+import { InvalidArgumentError } from '../../src/index.js'
 import { listPartitions } from '../../src/kv/partitions.js'
 import { type Job, type JobScope, Queue, type QueueOptions, type ScanOptions } from '../../src/queue/index.js'
+import { openMemory } from '../../src/testing/index.js'
 import { failureOf } from '../support/conditions.js'
 import { all, type Simulation, simulate } from './support/simulation.js'
 
@@ -43,7 +45,7 @@ describe('a job that crashes its process', () => {
   it('is the only one that is dead-lettered, in its own queue and in others', () =>
     simulate(async (simulation) => {
       const { runtime, kv, until } = simulation
-      const options = { maxAttempts: 2 }
+      const options = { maxAttempts: 1 }
       const queues = ['images', 'mails'].map((name) => new Queue<string>(kv, name, { runtime }))
       await queues[0]!.add('poison')
       for (const queue of queues) for (const name of 'abc') await queue.add(`${queue.name} ${name}`)
@@ -66,44 +68,133 @@ describe('a job that crashes its process', () => {
         await until(async () => process.isFrozen() || (await isEmpty()))
         await runtime.sleep(11_000)
       }
-      expect(companions.map(({ length }) => length)).to.deep.equal([6, 0, 0])
+      expect(companions.map(({ length }) => length)).to.deep.equal([6, 6, 0, 0, 0])
       expect(done).to.have.length(6)
       const failed = (await Promise.all(queues.map((queue) => all(queue.failed())))).flat()
-      expect(failed.map(({ data, attempt }) => [data, attempt])).to.deep.equal([['poison', 3]])
+      expect(failed.map(({ data, attempt }) => [data, attempt])).to.deep.equal([['poison', 5]])
       expect(failed[0]!.error).to.include('worker died')
       expect(await kv.count({ prefix: 'queues/' })).to.equal(1)
     }))
 
-  it('is not blamed on a suspect that ran for so long that other jobs started beside it', () =>
+  it('starts counting again after an attempt that has merely failed', () =>
     simulate(async (simulation) => {
       const { runtime, kv, until } = simulation
       const queue = new Queue<string>(kv, 'work', { runtime })
-      const options = { maxAttempts: 1 }
-      const id = await queue.add('long', { id: 'long' })
-      const first = startProcess(simulation, ['work'], options, (_job, _scope, { freeze }) => freeze())
-      await until(first.isFrozen)
-      const startsMs: number[] = []
-      const second = startProcess(simulation, ['work'], options, async ({ data }, _scope, { freeze, sleep }) => {
-        startsMs.push(runtime.nowMs())
-        await (data === 'poison' ? freeze() : queue.add('poison').then(() => sleep(100_000)))
-      })
-      await until(second.isFrozen)
-      expect(startsMs[1]! - startsMs[0]!).to.be.within(30_000, 30_200)
-      startProcess(simulation, ['work'], options, () => 'done')
+      const id = await queue.add('job', { id: 'job' })
+      const run: Handler = ({ attempt }, _scope, { freeze }) =>
+        attempt === 3 ? Promise.reject('no') : attempt === 6 ? 'done' : freeze()
+      const start = () => startProcess(simulation, ['work'], { maxCrashes: 3 }, run)
+      for (let crash = 0; crash < 4; crash++) await until(start().isFrozen)
+      start()
       expect(await queue.result(id)).to.equal('done')
     }))
+})
 
-  it('waits for the running jobs of the next process, but not for one that never ends', () =>
+describe('interrupted jobs', () => {
+  /** Interrupts three jobs, and resolves to the seconds at which they and a new job then start in another process. */
+  const startsAfter = (crashes: number, durationMs: number) =>
     simulate(async (simulation) => {
       const { runtime, kv, until } = simulation
       const queue = new Queue<string>(kv, 'work', { runtime })
-      await queue.add('suspect')
-      await until(startProcess(simulation, ['work'], {}, (_job, _scope, { freeze }) => freeze()).isFrozen)
-      await queue.add('endless')
-      const startsMs = new Map<string, number>()
-      startProcess(simulation, ['work'], {}, ({ data }) => new Promise(() => startsMs.set(data, runtime.nowMs())))
-      await until(() => startsMs.size === 2)
-      expect(startsMs.get('suspect')! - startsMs.get('endless')!).to.be.closeTo(30_000, 200)
+      for (let job = 0; job < 3; job++) await queue.add('old')
+      for (let crash = 0; crash < crashes; crash++) {
+        let started = 0
+        const run: Handler = (_job, _scope, { freeze }) => (++started === 3 ? freeze() : new Promise(() => {}))
+        await until(startProcess(simulation, ['work'], {}, run).isFrozen)
+        await runtime.sleep(11_000)
+      }
+      const startMs = runtime.nowMs()
+      const starts: Record<string, number[]> = { old: [], new: [] }
+      startProcess(simulation, ['work'], {}, ({ data }, _scope, { sleep }) => {
+        starts[data]!.push(Math.round((runtime.nowMs() - startMs) / 1000))
+        return sleep(durationMs)
+      })
+      for (const delayMs of [1000, 12_000]) await queue.add('new', { delayMs })
+      await until(async () => (await queue.count()) === 0)
+      expect(starts['new'], 'the other jobs').to.deep.equal([1, 12])
+      return starts['old']
+    })
+
+  it('run together after one interruption', async () => {
+    expect(await startsAfter(1, 5000)).to.deep.equal([0, 0, 0])
+  })
+
+  it('take turns after two, but wait at most 30 s for each other', async () => {
+    expect(await startsAfter(2, 5000)).to.deep.equal([0, 5, 10])
+    expect(await startsAfter(2, 100_000)).to.deep.equal([0, 30, 60])
+  })
+
+  it('start their final attempts after one claim period, and never together', async () => {
+    expect(await startsAfter(4, 50_000)).to.deep.equal([10, 60, 110])
+  })
+
+  it('leave all slots to other jobs while they wait, and do not delay `close`', () =>
+    simulate(async ({ runtime, kv, until }) => {
+      const queue = new Queue<string>(kv, 'work', { runtime })
+      await Promise.all(Array.from({ length: 200 }, () => queue.add('suspect')))
+      const suspect = JSON.stringify({ data: 'suspect', attempts: 2, excused: 1, crashes: 1 })
+      await Promise.all((await all(kv.keys({ prefix: 'queues/' }))).map((key) => kv.put(key, suspect)))
+      await Promise.all(Array.from({ length: 200 }, () => queue.add('other')))
+      const runs: string[] = []
+      const worker = queue.work(({ data }) => runs.push(data) && runtime.sleep(data === 'other' ? 0 : 20_000), {
+        concurrency: 2,
+      })
+      await until(() => runs.length === 201)
+      await worker.close()
+      expect(runtime.nowMs()).to.be.below(21_000)
+      expect(await queue.counts()).to.include({ waiting: 199, running: 0 })
+    }))
+
+  it('are not suspected, and run at full concurrency, after any number of outages that their worker survives', async () => {
+    await using store = await openMemory()
+    const queue = new Queue(store.kv, 'work', { maxAttempts: 1 })
+    for (let job = 0; job < 10; job++) await queue.add(job)
+    const worker = queue.work(
+      (_job, { signal }) => new Promise((_, reject) => signal.addEventListener('abort', reject)),
+      {
+        concurrency: 10,
+        onError() {},
+      },
+    )
+    await store.advance(1000)
+    for (let outage = 0; outage < 6; outage++) {
+      store.disconnect()
+      await store.advance(15_000)
+      store.reconnect()
+      await store.advance(2000)
+      expect(await queue.counts(), `outage ${outage}`).to.include({ running: 10 })
+    }
+    await Promise.all([worker.close({ timeoutMs: 0 }), store.advance(3000)])
+  })
+})
+
+describe('an outcome that the store refuses', () => {
+  it('is recorded without its error, so that the attempts of the job stay limited', () =>
+    simulate(async ({ runtime, connect }) => {
+      const queue = new Queue(connect(runtime, { maxValueBytes: 200 }), 'work', { runtime, maxAttempts: 2 })
+      const id = await queue.add('x'.repeat(175))
+      let runs = 0
+      await using _worker = queue.work(() => Promise.reject(new Error(`run ${++runs}`)), { onError() {} })
+      await runtime.sleep(120_000)
+      const { state, error } = (await queue.get(id))!
+      expect([runs, state]).to.deep.equal([2, 'failed'])
+      expect(error).to.include('too large')
+    }))
+
+  it('counts as a crash if no form of it can be recorded', () =>
+    simulate(async ({ runtime, kv }) => {
+      const queue = new Queue(kv, 'work', { runtime })
+      const id = await queue.add('job', { id: 'job' })
+      const txn = kv.txn.bind(kv)
+      kv.txn = async (request, options) => {
+        if (request.then!.some((each) => 'put' in each && `${each.put}`.includes('/status/')))
+          throw new InvalidArgumentError('refused')
+        return txn(request, options)
+      }
+      let runs = 0
+      await using _worker = queue.work(() => runs++, { onError() {} })
+      expect(`${await failureOf(queue.result(id))}`).to.include('could not record the outcome')
+      expect(runs).to.equal(5)
     }))
 })
 
@@ -141,6 +232,20 @@ describe('a worker that stalls for longer than its lease', () => {
     }
     expect(await stall(obey, false)).to.deep.equal({ result: 'again', attempts: 2, errors: ['LEASE_LOST'] })
   })
+
+  it('dead-letters a job that blocks it every time', () =>
+    simulate(async (simulation) => {
+      const { runtime, kv } = simulation
+      const queue = new Queue<string>(kv, 'work', { runtime })
+      startProcess(simulation, ['work'], {}, async (_job, { signal }, { freeze, resume }) => {
+        runtime.schedule(12_000, resume)
+        await freeze()
+        signal.throwIfAborted()
+      })
+      expect(`${await failureOf(queue.result(await queue.add('job', { id: 'job' })))}`).to.include(
+        'Interrupted 5 times',
+      )
+    }))
 })
 
 describe('a worker', () => {

@@ -44,6 +44,24 @@ describe('a job id', () => {
       expect((await all(queue.list())).map(({ data }) => data)).to.deep.equal([10])
     }))
 
+  it('tells `tryAdd` of a duplicate, and is free if only its status record is left', () =>
+    simulate(async ({ runtime, kv }) => {
+      const queue = new Queue(kv, 'work', { runtime })
+      const alone = () => queue.tryAdd(1, { id: 'a' })
+      const within = () => kv.transaction((transaction) => queue.tryAdd(1, { id: 'a', transaction }))
+      for (const tryAdd of [alone, alone, within]) {
+        expect(await Promise.all([tryAdd(), tryAdd(), tryAdd()])).to.have.members([true, false, false])
+        expect([await queue.add(2, { id: 'a' }), (await queue.get('a'))!.data, await queue.count()]).to.deep.equal([
+          'a',
+          1,
+          1,
+        ])
+        await kv.clear({ prefix: 'queues/work/jobs/' })
+      }
+      for (const options of [undefined, {}, { id: 'a', replace: true }])
+        expect(await failureOf(queue.tryAdd(1, options as never))).to.include({ code: 'INVALID_ARGUMENT' })
+    }))
+
   it('is checked, as are the other options of a job', () =>
     simulate(async ({ runtime, kv }) => {
       const queue = new Queue(kv, 'work', { runtime })
@@ -53,6 +71,10 @@ describe('a job id', () => {
         ...[0.5, Number.NaN, 2 ** 21 + 1].map((priority) => ({ priority })),
         { jobTimeoutMs: 0 },
         { keepResultMs: -1 },
+        ...['maxAttempts', 'retryAfterMs', 'maxRetryAfterMs'].map((name) => ({ [name]: 0 })),
+        ...[new Date(Number.NaN), -1, 1e15, '2040-01-01' as never].map((runAt) => ({ runAt })),
+        { runAt: 1, delayMs: 1 },
+        { replace: true },
       ])
         expect(await failureOf(queue.add(1, options)), JSON.stringify(options)).to.include({ code: 'INVALID_ARGUMENT' })
       expect(await failureOf(all(queue.list({ state: 'active' as never })))).to.include({ code: 'INVALID_ARGUMENT' })
@@ -75,6 +97,29 @@ describe('priorities', () => {
       await until(() => runs.length === 125)
       const plain = (length: number) => Array.from({ length }, () => 'plain')
       expect(runs).to.deep.equal(['-1', '0', ...plain(8), 'urgent', ...plain(112), '2', '10'])
+    }))
+
+  it('order delayed jobs once they are due, and jobs with and without retry options by age', () =>
+    simulate(async ({ runtime, kv, until }) => {
+      const queue = new Queue<string>(kv, 'work', { runtime })
+      const addMany = (data: string, options: object) =>
+        Promise.all(Array.from({ length: 120 }, () => queue.add(data, options)))
+      await addMany('older', { priority: 1, maxAttempts: 2 })
+      await addMany('newer', { priority: 1 })
+      await addMany('last', { priority: 2, delayMs: 10 })
+      await queue.add('second', { priority: -1, delayMs: 20 })
+      await queue.add('first', { priority: -2, delayMs: 30, maxAttempts: 2 })
+      await runtime.sleep(100)
+      const runs: string[] = []
+      await using _worker = queue.work(({ data }) => runs.push(data))
+      await until(() => runs.length === 362)
+      expect(runs.filter((data, at) => data !== runs[at - 1])).to.deep.equal([
+        'first',
+        'second',
+        'older',
+        'newer',
+        'last',
+      ])
     }))
 
   it('hold when a worker uses up its candidates faster than it can search', () =>
@@ -158,6 +203,49 @@ describe('a failed attempt', () => {
       await worker.close()
       await queue.retry(id)
       expect(await queue.get(id)).to.include({ state: 'waiting', attempts: 0, priority: 3 })
+    }))
+
+  it("follows the job's retry options, and the worker's for the rest", () =>
+    simulate(async ({ runtime, kv, until }) => {
+      const producer = new Queue<number>(kv, 'work', { runtime, maxAttempts: 1 })
+      const options = [
+        {},
+        { maxAttempts: 1 },
+        { retryAfterMs: 9000 },
+        { maxAttempts: 4, maxRetryAfterMs: 3000, priority: 1 },
+      ]
+      for (const [job, each] of options.entries()) await producer.add(job, each)
+      const starts = options.map((): number[] => [])
+      const queue = new Queue<number>(kv, 'work', { runtime, maxAttempts: 3, maxRetryAfterMs: 2000 })
+      await using _worker = queue.work(({ data }) =>
+        Promise.reject(starts[data]!.push(Math.round(runtime.nowMs() / 1000))),
+      )
+      await until(async () => (await queue.counts()).failed === 4)
+      expect(starts).to.deep.equal([[0, 1, 3], [0], [0, 9, 18], [0, 1, 3, 6]])
+    }))
+
+  it('has a reason in every list, with its causes', () =>
+    simulate(async ({ runtime, kv, until }) => {
+      const refused = new AggregateError([new Error('refused ::1'), new Error('refused 127.0.0.1')])
+      const circular = new Error('outer', { cause: new Error('inner') })
+      Object.assign(circular.cause as Error, { cause: circular })
+      const cases: [unknown, string][] = [
+        [refused, 'refused ::1; refused 127.0.0.1'],
+        [new TypeError('fetch failed', { cause: refused }), 'fetch failed (refused ::1; refused 127.0.0.1)'],
+        [new Error('saving: full', { cause: new Error('full') }), 'saving: full'],
+        [Object.assign(new Error(), { code: 'EPIPE' }), 'Error EPIPE'],
+        [circular, 'outer (inner (outer (inner (outer))))'],
+        ['', "''"],
+      ]
+      const queue = new Queue<number>(kv, 'work', { runtime, maxAttempts: 1 })
+      for (const at of cases.keys()) await queue.add(at, { id: `${at}` })
+      const errorDetails = 'AggregateError\n    at connect (net.js)\n  [errors]: [ Error: refused ]'
+      await kv.put('queues/work/failed/#{old}', JSON.stringify({ data: 0, attempts: 1, error: '', errorDetails }))
+      await using _worker = queue.work(({ data }) => Promise.reject(cases[data]![0]))
+      await until(async () => (await queue.count()) === 0)
+      const reasons = [...cases.map(([, reason]) => reason), 'AggregateError [errors]: [ Error: refused ]']
+      for (const jobs of [await all(queue.failed()), await all(queue.list({ state: 'failed' }))])
+        expect(jobs.map(({ error }) => error)).to.deep.equal(reasons)
     }))
 
   it('keeps the data of the job, whatever the handler has done to it', () =>

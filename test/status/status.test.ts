@@ -113,7 +113,7 @@ describe('the status of a cluster', () => {
       // The page is served anyway.
       expect((await textOf(url)).text)
         .to.include('The locks could not be read')
-        .and.include('The queues could not be read: The count did not finish within 2000 ms')
+        .and.include('The queues could not be read: The deadline passed')
     })
     const error = await failureOf(first.ready({ timeoutMs: 0 }))
     expect(error).to.include({ code: 'TIMEOUT' })

@@ -1,10 +1,13 @@
 /** Injected bugs in the queue. Each violates one of Q1 to Q9. */
 import { LeaseLostError } from '../../../src/base/errors.js'
 import { Claim } from '../../../src/queue/claim.js'
-import { Isolation } from '../../../src/queue/isolation.js'
+import { Suspects } from '../../../src/queue/suspects.js'
+import { WriteBatcher } from '../../../src/queue/write-batcher.js'
 import { KvClient } from '../../../src/shard/client/kv-client.js'
 import { jobOutputPrefix, queuePrefix } from '../checks/job-ledger.js'
 import type { NodeMutation } from './mutation.js'
+
+const isQueueKey = (key: unknown) => String(key).startsWith(queuePrefix)
 
 export const queueMutations: readonly NodeMutation[] = [
   {
@@ -36,9 +39,9 @@ export const queueMutations: readonly NodeMutation[] = [
     plan: 'lostClaims',
     description: 'An attempt records its outcome although the job was cancelled or claimed again (Q4)',
     inject: (seams) => {
-      seams.replace(KvClient, 'batch', (batch) => {
-        return function (operations, options) {
-          return batch.call(this, operations, String(options?.fence?.key).startsWith(queuePrefix) ? {} : options)
+      seams.replace(WriteBatcher, 'write', (write) => {
+        return function (id, request) {
+          return write.call(this, id, request.else === undefined ? { then: request.then } : request)
         }
       })
     },
@@ -57,12 +60,24 @@ export const queueMutations: readonly NodeMutation[] = [
     },
   },
   {
-    name: 'suspect-shares-its-process',
-    plan: 'crashingJobs',
-    description: 'Other jobs start beside an interrupted job, so that their crashes count against it (Q7)',
+    name: 'job-edit-unconditional',
+    plan: 'lostClaims',
+    description: 'A job is moved, replaced or cancelled although it has changed since it was read (Q4, Q5)',
     inject: (seams) => {
-      seams.replace(Isolation, 'admits', () => () => true)
-      seams.replace(Isolation, 'drain', () => async () => true)
+      seams.replace(KvClient, 'txn', (txn) => {
+        return function (request, options) {
+          const isEdit = options !== undefined && request.if?.some(({ key, revision }) => revision && isQueueKey(key))
+          return txn.call(this, isEdit ? { then: request.then } : request, options)
+        }
+      })
+    },
+  },
+  {
+    name: 'suspects-run-together',
+    plan: 'crashingJobs',
+    description: 'Suspects take no turns, so that the crashes of one can dead-letter another (Q7)',
+    inject: (seams) => {
+      seams.replace(Suspects, 'takeTurn', () => async () => () => {})
     },
   },
 ]

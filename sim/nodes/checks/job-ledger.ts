@@ -2,18 +2,22 @@
  * The job ledger holds what the queue's clients and handlers did, and compares it with the log. All keys of a job are
  * in one shard, so their revisions order everything that happened to it.
  *
- * - Q1: An acknowledged job is in the log, and a rejected one is not. A job leaves the queue only because its handler
- *   returned, it was dead-lettered, or a client cancelled it.
+ * - Q1: An acknowledged job is in the log, and a rejected or duplicate one is not. A transaction adds its job exactly
+ *   if it commits. A job leaves the queue only because its handler returned, it was dead-lettered, or a client
+ *   cancelled or replaced it. Its due time changes only for a retry, or because a client has moved it.
  * - Q3: A fenced write takes effect only between the claim of its attempt and the next change of the job.
  * - Q4: Each call of a handler has a claim of its own. A job that has left the queue never returns, and an acknowledged
  *   cancellation is in the log. Only the latest attempt records an outcome.
- * - Q5: Nothing is added while a job with the same id is in the queue, is dead-lettered or has its result kept.
+ * - Q5: Nothing is added while a job with the same id is in the queue, is dead-lettered or has its result kept,
+ *   except by `replace`, which removes that job in the same write.
  * - Q6: `result` reports how a job with that id has ended, and returns the value of the attempt that completed it.
- * - Q7: A job is dead-lettered only after an UnrecoverableError, or after `maxAttempts` attempts that failed or were
- *   interrupted while they ran alone. It is not retried after that many recorded failures.
+ * - Q7: A job is dead-lettered only after an UnrecoverableError, `maxAttempts` failures or `maxCrashes` interruptions
+ *   in a row, and does not start again after them. Its final attempt runs beside no other suspect.
  * - Q8: At the end, the store holds no key of the queue.
  */
 import type { CompletedStatus, JobRecord } from '../../../src/queue/records.js'
+import { suspectCrashes } from '../../../src/queue/suspects.js'
+import type { PlannedJob, PlannedQueue } from '../queue-plan.js'
 import type { NodeInvariants } from './checker.js'
 import type { Effect } from './effects.js'
 
@@ -21,6 +25,8 @@ export const queueName = 'work'
 export const queuePrefix = `queues/${queueName}/`
 /** Followed by a stored id, this is the key that a job's handler writes. It sorts before all workload keys. */
 export const jobOutputPrefix = 'a-job/'
+/** Followed by the number of a job, this is the key that the transaction writes which adds the job. */
+export const jobReceiptPrefix = 'a-job-receipt/'
 
 /** Names an attempt. Handlers write and return this name. The data of a job is its number in the plan. */
 export const attemptName = (job: number, attempt: number) => `${job}/${attempt}`
@@ -30,14 +36,15 @@ export interface HandlerRun {
   /** `stopped` means that the handler threw because its signal had aborted. */
   ending?: 'return' | 'throw' | 'unrecoverable' | 'stopped'
   hasTimedOut?: boolean
-  /** Whether another handler ran in the same process, while neither signal had aborted. */
-  wasShared?: boolean
+  /** The attempts that were running in the same process when this one started, and whose signal had not aborted. */
+  beside?: readonly string[]
 }
 
 /** What the clients did with one stored id. */
 interface Calls {
   cancelsRequested: number
   cancelsAcknowledged: number
+  movesRequested: number
   /** The values that `result` returned, and the codes of its errors. */
   readonly results: string[]
 }
@@ -48,27 +55,31 @@ interface QueuedJob {
   readonly record: JobRecord<number>
   /** The revision of its claim, or null if no attempt has started since it was added or put back. */
   readonly claim: number | null
-  /** Whether the current attempt follows an interrupted one. */
-  readonly isSuspect: boolean
 }
 
 /** The writes of one revision to the keys of one id, by the part of the key that follows the queue's prefix. */
-type Change = Partial<Record<'status' | 'alone' | 'cancelled' | 'failed' | 'output', Effect>> & { jobs: Effect[] }
+type Change = Partial<Record<'status' | 'cancelled' | 'failed' | 'output', Effect>> & { jobs: Effect[] }
 
 export class JobLedger {
   /** By the name of the attempt. */
   readonly runs = new Map<string, HandlerRun>()
-  /** By the number of the job: the stored id of each acknowledged one, and null for each rejected one. */
-  readonly adds = new Map<number, string | null>()
+  /** By the number of the job: what its producer was told. */
+  readonly adds = new Map<number, 'added' | 'rejected' | { duplicateOf: string }>()
   readonly #calls = new Map<string, Calls>()
 
   constructor(
     readonly checker: NodeInvariants,
-    readonly maxAttempts: number,
+    readonly options: PlannedQueue['options'],
+    readonly jobs: readonly PlannedJob[],
   ) {}
 
+  get maxCrashes(): number {
+    return this.options.maxCrashes ?? 5
+  }
+
   callsOf(id: string): Calls {
-    if (!this.#calls.has(id)) this.#calls.set(id, { cancelsRequested: 0, cancelsAcknowledged: 0, results: [] })
+    if (!this.#calls.has(id))
+      this.#calls.set(id, { cancelsRequested: 0, cancelsAcknowledged: 0, movesRequested: 0, results: [] })
     return this.#calls.get(id)!
   }
 
@@ -91,16 +102,25 @@ export class JobLedger {
       histories.set(id, history)
     }
     const added = new Set([...histories.values()].flatMap(({ added }) => [...added]))
-    for (const [job, id] of this.adds) {
-      if (id === null && added.has(job)) checker.violation('Q1', `Job ${job} was rejected, but is in the log`)
-      if (id === null || added.has(job)) continue
-      // Only a job with an id of the caller's can be a duplicate.
-      if (!histories.has(id)) checker.violation('Q1', `Job ${job} was acknowledged as ${id}, but is not in the log`)
-      checker.reach('job-duplicate')
+    for (const [job, told] of this.adds) {
+      if (added.has(job) !== (told === 'added') || (typeof told === 'object' && !histories.has(told.duplicateOf)))
+        checker.violation('Q1', `The producer of job ${job} was told ${JSON.stringify(told)}, but the log disagrees`)
+      if (typeof told === 'object') checker.reach('job-duplicate')
     }
-    const claimed = new Set([...histories.values()].flatMap(({ claimed }) => [...claimed]))
-    for (const name of this.runs.keys())
+    for (const [job, { inTransaction }] of this.jobs.entries()) {
+      if (inTransaction && added.has(job) !== checker.writes.has(jobReceiptPrefix + job))
+        checker.violation('Q1', `The transaction of job ${job} has taken effect in part`)
+      if (inTransaction && added.has(job)) checker.reach('job-in-transaction')
+    }
+    const claimed = new Map([...histories.values()].flatMap(({ claimed }) => [...claimed]))
+    for (const [name, { beside = [] }] of this.runs) {
       if (!claimed.has(name)) checker.violation('Q4', `Attempt ${name} ran without a claim`)
+      for (const other of beside) {
+        const crashes = [claimed.get(name)!, claimed.get(other)!]
+        if (Math.min(...crashes) >= suspectCrashes && Math.max(...crashes) + 1 >= this.maxCrashes)
+          checker.violation('Q7', `The suspects ${name} and ${other} ran together, in a final attempt`)
+      }
+    }
     const keys = this.keys()
     if (keys.length > 0) checker.violation('Q8', `These keys of the queue remain: ${keys}`)
   }
@@ -128,9 +148,9 @@ function changesById(writes: ReadonlyMap<string, readonly Effect[]>): Map<string
 
 /** Replays the changes of one stored id. Several jobs can have that id, one after another. */
 class JobHistory {
-  /** The numbers of the jobs that were added, and the names of the attempts that were claimed. */
+  /** The numbers of the jobs that were added, and for each claimed attempt, the interruptions in a row before it. */
   readonly added = new Set<number>()
-  readonly claimed = new Set<string>()
+  readonly claimed = new Map<string, number>()
   readonly #ledger: JobLedger
   readonly #id: string
   /** The values and error codes that `result` may report. */
@@ -138,11 +158,9 @@ class JobHistory {
   #job: QueuedJob | null = null
   #hasStatus = false
   #isDeadLettered = false
-  /** The revision of the claim that was last marked as running alone. */
-  #aloneClaim: number | null = null
-  /** The attempts of the current job that may count against `maxAttempts`, and those that must. */
-  #countable = 0
   #failures = 0
+  #crashes = 0
+  #moves = 0
   #cancellations = 0
 
   constructor(ledger: JobLedger, id: string) {
@@ -165,72 +183,95 @@ class JobHistory {
   }
 
   apply(revision: number, change: Change): void {
-    const { jobs, status, alone, failed, output } = change
+    const { jobs, status, failed, output } = change
     if (output !== undefined && output.value !== this.#attempt)
       this.#fail('Q3', `attempt ${output.value} wrote revision ${revision}, while the claim was ${this.#attempt}`)
     const put = jobs.find(({ value }) => value !== null)
-    if (put !== undefined) this.#onPut(put, jobs)
+    if (put !== undefined) this.#onPut(put, change)
     else if (jobs.length > 0) this.#onRemoved(change)
     else if (failed?.value || status?.value) this.#fail('Q4', `revision ${revision} records an outcome without a job`)
     if (status !== undefined) this.#hasStatus = status.value !== null
     if (failed !== undefined) this.#isDeadLettered = failed.value !== null
-    if (alone?.value) this.#aloneClaim = Number(alone.value)
   }
 
-  #onPut({ key, value, version, revision }: Effect, jobs: readonly Effect[]): void {
-    const { checker, maxAttempts } = this.#ledger
+  get #maxAttempts(): number {
+    const { jobs, options } = this.#ledger
+    return jobs[this.#job!.record.data]!.options.maxAttempts ?? options.maxAttempts
+  }
+
+  #onPut({ key, value, version, revision }: Effect, { jobs, failed }: Change): void {
+    const { checker, maxCrashes } = this.#ledger
     const record = JSON.parse(value!) as JobRecord<number>
     const before = this.#job
     const isClaim = version > 1 && record.attempts > 0
-    if (record.attempts === 0) {
-      if (before !== null || this.#hasStatus || this.#isDeadLettered || this.added.has(record.data))
+    const leavesOldKey = before !== null && !jobs.some((effect) => effect.key === before.key)
+    if (!this.added.has(record.data)) {
+      const isInUse = before !== null || this.#hasStatus || this.#isDeadLettered
+      const leavesOldJob = leavesOldKey || (this.#isDeadLettered && failed === undefined)
+      if (this.#ledger.jobs[record.data]!.options.replace ? leavesOldJob : isInUse)
         this.#fail('Q5', `job ${record.data} was added at revision ${revision}, although the id was in use`)
+      if (isInUse) checker.reach('job-replaced')
       this.added.add(record.data)
-      this.#countable = this.#failures = 0
+      this.#failures = this.#crashes = 0
     } else if (
       before?.record.data !== record.data ||
-      !jobs.some((effect) => effect.key === before.key) ||
+      leavesOldKey ||
       record.attempts !== before.record.attempts + (isClaim ? 1 : 0)
     ) {
       this.#fail('Q4', `revision ${revision} writes ${value}, but the queue had ${JSON.stringify(before)}`)
     } else if (isClaim) {
-      this.claimed.add(attemptName(record.data, record.attempts))
-      if (before.claim !== null) checker.reach('job-interrupted')
-      this.#endAttempt()
+      if (before.claim !== null) this.#onInterrupted()
+      if (this.#crashes >= maxCrashes) this.#fail('Q7', `it starts again after ${this.#crashes} interruptions`)
+      this.claimed.set(attemptName(record.data, record.attempts), this.#crashes)
+    } else if (before.claim === null || (record.crashes ?? 0) > this.#crashes) {
+      if (before.claim !== null) this.#onInterrupted()
+      const hasSameDueTime = key.split('/').at(-2) === before.key.split('/').at(-2)
+      if (!hasSameDueTime) this.#moves++
+      checker.reach(hasSameDueTime ? 'job-promoted' : 'job-moved')
     } else if (record.excused !== before.record.excused) {
       checker.reach('job-released')
     } else {
       if (this.#run.ending === 'unrecoverable' && !this.#run.hasTimedOut)
         this.#fail('Q7', `attempt ${this.#attempt} is retried after an UnrecoverableError`)
-      if (++this.#failures >= maxAttempts) this.#fail('Q7', `it is retried after ${this.#failures} failures`)
+      if (this.#onFailed() >= this.#maxAttempts) this.#fail('Q7', `it is retried after ${this.#failures} failures`)
       checker.reach('job-retried')
-      this.#endAttempt()
     }
-    this.#job = { key, record, claim: isClaim ? revision : null, isSuspect: isClaim && before?.claim !== null }
+    this.#job = { key, record, claim: isClaim ? revision : null }
   }
 
-  /** Counts the current attempt, if there is one and the queue may hold it against the job. */
-  #endAttempt(): void {
-    const { claim, isSuspect } = this.#job!
-    if (claim === null) return
-    const { ending, hasTimedOut, wasShared } = this.#run
-    // A handler that stops is recorded as failed, even if the write of the marker did not succeed.
-    const wasAlone = isSuspect && !wasShared && (this.#aloneClaim === claim || ending === 'stopped')
-    if (ending === 'throw' || ending === 'unrecoverable' || hasTimedOut || wasAlone) this.#countable++
+  #onInterrupted(): void {
+    this.#crashes++
+    this.#ledger.checker.reach('job-interrupted')
+  }
+
+  /** Counts a recorded failure, and returns their number. */
+  #onFailed(): number {
+    const { ending, hasTimedOut } = this.#run
+    if (ending !== 'throw' && ending !== 'unrecoverable' && !hasTimedOut)
+      this.#fail('Q7', `attempt ${this.#attempt} is recorded as failed, but its ending was ${ending}`)
+    this.#crashes = 0
+    return ++this.#failures
   }
 
   #onRemoved({ status, cancelled, failed }: Change): void {
-    const { checker, maxAttempts } = this.#ledger
+    const { checker, maxCrashes } = this.#ledger
     const attempt = this.#attempt
     if (failed?.value) {
       const { attempts, error } = JSON.parse(failed.value) as JobRecord
       if (attempts !== this.#job!.record.attempts)
         this.#fail('Q4', `attempt ${attempts} dead-letters the job, while the claim was ${attempt}`)
-      this.#endAttempt()
-      if (this.#countable < maxAttempts && this.#run.ending !== 'unrecoverable')
-        this.#fail('Q7', `it is dead-lettered ("${error}"), but only ${this.#countable} of ${attempts} attempts count`)
+      const hasCrashed = error?.includes('died')
+      if (hasCrashed && attempt !== null) this.#onInterrupted()
+      const isEarly = hasCrashed
+        ? this.#crashes < maxCrashes
+        : this.#onFailed() < this.#maxAttempts && this.#run.ending !== 'unrecoverable'
+      if (isEarly)
+        this.#fail(
+          'Q7',
+          `it is dead-lettered ("${error}") after ${this.#failures} failures and ${this.#crashes} crashes`,
+        )
       this.#results.add('QUEUE_JOB_FAILED')
-      checker.reach(error?.includes('died') ? 'job-dead-lettered-by-crashes' : 'job-dead-lettered')
+      checker.reach(hasCrashed ? 'job-dead-lettered-by-crashes' : 'job-dead-lettered')
     } else if (cancelled?.value || attempt === null) {
       this.#cancellations++
       this.#results.add('QUEUE_JOB_CANCELLED')
@@ -247,7 +288,8 @@ class JobHistory {
   }
 
   checkCalls(): void {
-    const { cancelsRequested, cancelsAcknowledged, results } = this.#ledger.callsOf(this.#id)
+    const { cancelsRequested, cancelsAcknowledged, movesRequested, results } = this.#ledger.callsOf(this.#id)
+    if (this.#moves > movesRequested) this.#fail('Q1', 'a due time has changed without a call')
     if (this.#cancellations > cancelsRequested) this.#fail('Q1', 'a job has disappeared without an outcome')
     if (this.#cancellations < cancelsAcknowledged) this.#fail('Q4', 'an acknowledged cancellation is not in the log')
     for (const result of results)

@@ -10,6 +10,7 @@
  * - X5: The balances sum to 0 in every audit and every backup.
  * - X9: After a call, the entries that it has read or returned have the version and the revision of their writes.
  */
+
 import { toLatin1 } from '../../../src/base/bytes.js'
 import type { KeyValue } from '../../../src/kv/kv.js'
 import { checkSerializability, describeAnomaly } from '../../serializability/check.js'
@@ -17,6 +18,7 @@ import type { TransactionRecord } from '../../serializability/history.js'
 import { accountPrefix } from '../transaction-plan.js'
 import type { World } from '../world.js'
 import type { CommitOrder, StoreState, Writes } from './commit-order.js'
+import { queuePrefix } from './job-ledger.js'
 import { type ProgramRun, parseBalance } from './program-run.js'
 
 export interface Call {
@@ -80,6 +82,8 @@ export class TransactionLedger {
 
   #onCommit(writes: Writes): void {
     const { commitOrder, violation } = this.#environment
+    // The job ledger checks the transactions of the queue.
+    if ([...writes].some(([key]) => key.startsWith(queuePrefix))) return
     const description = describeWrites(writes)
     const found = this.#returned.get(description)
     if (found === undefined) return violation('X3', `A commit writes ${description}, which no function has written`)

@@ -1,5 +1,6 @@
 /**
- * The producers and workers of one queue. Producers add jobs, cancel them and wait for their results. Workers are closed
+ * The producers and workers of one queue. Producers add, replace, move and cancel jobs, also in transactions, and wait
+ * for their results. Workers are closed
  * and started again, and some of their handlers keep making fenced writes after their signal has aborted. The job
  * ledger (`job-ledger.ts`) compares all of this with the log.
  *
@@ -22,8 +23,15 @@ import type { Store } from '../../../src/kv/store.js'
 import { UnrecoverableError } from '../../../src/queue/errors.js'
 import { Queue } from '../../../src/queue/queue.js'
 import { storedIdOf } from '../../../src/queue/records.js'
-import type { Job, JobScope } from '../../../src/queue/types.js'
-import { attemptName, type HandlerRun, JobLedger, jobOutputPrefix, queueName } from '../checks/job-ledger.js'
+import type { ChangeJobOptions, Job, JobScope } from '../../../src/queue/types.js'
+import {
+  attemptName,
+  type HandlerRun,
+  JobLedger,
+  jobOutputPrefix,
+  jobReceiptPrefix,
+  queueName,
+} from '../checks/job-ledger.js'
 import { leaseDrift } from '../plan.js'
 import type { PlannedFault } from '../planned-events.js'
 import { keepMs, type PlannedJob, type PlannedQueue, type PlannedWorker } from '../queue-plan.js'
@@ -42,8 +50,8 @@ interface Application {
   readonly process: SimulatedProcess
   readonly kv: Store
   readonly queue: Queue<number, string>
-  /** The handlers that are running, with their signals. */
-  readonly running: Map<HandlerRun, AbortSignal>
+  /** The signals of the running handlers, by the name of the attempt. */
+  readonly running: Map<string, AbortSignal>
   /** For each worker that has not finished closing, the function that closes it. */
   readonly workers: Set<() => void>
   /** The number of producers whose calls have not ended. */
@@ -67,7 +75,7 @@ export class NodeQueues {
     this.#environment = environment
     this.#plan = plan
     const { world, checker, home } = environment
-    this.ledger = new JobLedger(checker, plan.options.maxAttempts)
+    this.ledger = new JobLedger(checker, plan.options, environment.plan.jobs ?? [])
     for (const worker of plan.workers) this.#keepWorking(home(worker.client), worker)
     for (const [number, job] of (environment.plan.jobs ?? []).entries())
       world.schedule(job.atUs, () =>
@@ -154,25 +162,43 @@ export class NodeQueues {
   readonly #onError = (error: unknown): void => {
     const expected = [OutcomeUnknownError, UnavailableError, OverloadedError, ClosedError]
     if (expected.some((kind) => error instanceof kind)) return
+    if (error instanceof QuorateError && error.code === 'WRONG_PROTOCOL') return
     this.#environment.violation('Q9', `A queue operation failed with an unexpected error: ${describeError(error)}`)
   }
 
-  async #produce({ queue, process }: Application, job: PlannedJob, number: number): Promise<void> {
+  async #produce({ kv, queue, process }: Application, job: PlannedJob, number: number): Promise<void> {
     if (this.#isStopped) return
     const { checker, trace } = this.#environment
-    const { options, cancelAfterMs } = job
-    const id = await queue.add(number, options).catch((error: unknown) => {
-      if (!(error instanceof OutcomeUnknownError)) this.ledger.adds.set(number, null)
+    const { cancelAfterMs, move, inTransaction } = job
+    const { timeoutMs, replace, ...options } = job.options
+    const change = <Result>(call: (scope: ChangeJobOptions) => Promise<Result>) =>
+      inTransaction ? kv.transaction((transaction) => call({ transaction }), { timeoutMs }) : call({ timeoutMs })
+    const add = async (scope: ChangeJobOptions) => {
+      const { id } = options
+      const added =
+        id === undefined || replace
+          ? { id: await queue.add(number, { ...options, ...scope, replace }), isNew: true }
+          : { id, isNew: await queue.tryAdd(number, { ...options, ...scope, id }) }
+      if (added.isNew) scope.transaction?.put(jobReceiptPrefix + number, added.id)
+      return added
+    }
+    const { id, isNew } = await change(add).catch((error: unknown) => {
+      if (!(error instanceof OutcomeUnknownError)) this.ledger.adds.set(number, 'rejected')
       checker.reach(error instanceof OutcomeUnknownError ? 'job-in-doubt' : 'job-rejected')
       throw error
     })
     trace(process.name, 'job-added', `${number} as ${id}`)
-    this.ledger.adds.set(number, storedIdOf(id))
+    this.ledger.adds.set(number, isNew ? 'added' : { duplicateOf: storedIdOf(id) })
     const calls = this.ledger.callsOf(storedIdOf(id))
     const cancel = async (delayMs: number) => {
       await pause(process, delayMs)
       calls.cancelsRequested++
-      if (await queue.cancel(id, { timeoutMs: options.timeoutMs })) calls.cancelsAcknowledged++
+      if (await change((scope) => queue.cancel(id, scope))) calls.cancelsAcknowledged++
+    }
+    const reschedule = async ({ afterMs, delayMs }: NonNullable<typeof move>) => {
+      await pause(process, afterMs)
+      calls.movesRequested++
+      await change((scope) => queue.reschedule(id, { ...scope, delayMs }))
     }
     const awaitResult = async () => {
       try {
@@ -189,6 +215,7 @@ export class NodeQueues {
     }
     await Promise.all([
       cancelAfterMs !== null && cancel(cancelAfterMs).catch(this.#onError),
+      move !== undefined && reschedule(move).catch(this.#onError),
       options.keepResultMs !== undefined && awaitResult().catch(this.#onError),
     ])
   }
@@ -241,8 +268,8 @@ export class NodeQueues {
     trace(process.name, 'job-started', name)
     if (this.ledger.runs.has(name)) violation('Q4', `Attempt ${name} runs twice`)
     this.ledger.runs.set(name, run)
-    for (const [other, signal] of running) if (!signal.aborted) other.wasShared = run.wasShared = true
-    running.set(run, scope.signal)
+    run.beside = [...running].filter(([, signal]) => !signal.aborted).map(([other]) => other)
+    running.set(name, scope.signal)
     // Claims assume bounded clock drift.
     if (plan.clockDrift <= leaseDrift) this.#pollSignal(process, job, run, scope.signal)
     const { jobTimeoutMs } = planned.options
@@ -253,7 +280,7 @@ export class NodeQueues {
     const ending = planned.endings[job.attempt - 1] ?? planned.endings.at(-1)!
     if (ending === 'poison' && !isStopped && process.alive)
       inflict({ kind: 'kill', atUs: 0, node: 0, group: 0, amount: 0, durationUs: pollIntervalUs }, home)
-    running.delete(run)
+    running.delete(name)
     run.ending = isStopped ? 'stopped' : ending === 'poison' ? 'return' : ending
     trace(process.name, 'job-ended', `${name} ${run.ending}`)
     if (run.ending === 'return') return name

@@ -224,7 +224,7 @@ const queueCall: Refusals = {
   ...noCompression,
   ...noExpiry,
   ...refuse(['prefix'], 'the name of the queue determines its keys'),
-  ...refuse(['backoff'], 'use `retryAfterMs` and `maxRetryAfterMs` of `new Queue()`'),
+  ...refuse(['backoff'], 'use `retryAfterMs` and `maxRetryAfterMs` of `add()` or `new Queue()`'),
   ...queueSettings,
 }
 const newJob: Refusals = {
@@ -235,6 +235,13 @@ const newJob: Refusals = {
     'to add a job only once, pass an `id` to `add()`',
   ),
 }
+const addJob: Refusals = {
+  ...newJob,
+  ...refuse(['overwrite'], 'use `replace` of `add()`'),
+  ...refuse(['fence'], 'pass the `operations` of the job to a fenced `batch`', hasType('bigint')),
+  ...refuse(['guard', 'handle'], 'pass the `operations` of the job to a fenced `batch`', isPartOfScope),
+}
+const jobCall: Refusals = { ...noSelection, ...noFence, ...noCondition, ...noDelay }
 
 /** How a call is named in errors, and the foreign options that it refuses. */
 export interface CallRules {
@@ -427,20 +434,13 @@ const table: { readonly [Call in keyof typeof options]: CallRules } = {
     refuse(['delayMs'], 'it belongs to `add()`; the delay of a retry is `retryAfterMs`', is(0)),
     refuse(['limit'], 'use `maxJobs`'),
   ),
-  addJob: entry(
-    'add()',
-    newJob,
-    refuse(['fence'], 'pass the `operations` of the job to a fenced `batch`', hasType('bigint')),
-    refuse(['guard', 'handle'], 'pass the `operations` of the job to a fenced `batch`', isPartOfScope),
-  ),
+  addJob: entry('add()', addJob),
+  tryAddJob: entry('tryAdd()', addJob),
+  cancelJob: entry('queue.cancel()', jobCall),
+  rescheduleJob: entry('queue.reschedule()', jobCall, queueCall),
   jobOperations: entry('operations()', newJob),
   countJobs: entry('queue.count()', rangeCall, refuse(['prefix', ...bounds], 'it counts all jobs')),
-  inspectQueue: entry('queue.get(), queue.result(), queue.cancel(), queue.counts(), listQueues()', {
-    ...noSelection,
-    ...noFence,
-    ...noCondition,
-    ...noDelay,
-  }),
+  inspectQueue: entry('queue.get(), queue.result(), queue.counts(), listQueues()', jobCall),
   listJobs: entry('queue.list()', noSelection, noOrder, refuse(['id'], 'use `queue.get()`')),
   retryJob: entry('retry()', newJob, refuse(['guard', 'handle'], 'pass the guard as `fence`', isPartOfScope)),
   work: entry('work()', queueCall, noFence, noLimit),

@@ -47,6 +47,7 @@ function hasMethods(value: unknown, ...names: readonly string[]): boolean {
 
 export const anything: Kind = { expected: 'given', accepts: () => true }
 export const number: Kind = { expected: 'a number', type: 'number', accepts: rejectAll }
+export const time: Kind = { expected: 'a Date or a number', type: 'number', accepts: types.isDate }
 export const string: Kind = { expected: 'a string', type: 'string', accepts: rejectAll }
 export const boolean: Kind = { expected: 'true or false', type: 'boolean', accepts: rejectAll }
 export const callback: Kind = { expected: 'a function', type: 'function', accepts: rejectAll }

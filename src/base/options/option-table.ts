@@ -32,6 +32,7 @@ import {
   stringOrNull,
   stringOrStrings,
   strings,
+  time,
   transaction,
   transport,
 } from './option-kinds.js'
@@ -155,7 +156,17 @@ const tcpSecurity = shape({
   insecureAllowPlain: boolean,
 })
 
-const newJob = { ...wait, delayMs: number, near: string, priority: number, jobTimeoutMs: number, keepResultMs: number }
+const due = { delayMs: number, runAt: time }
+const retries = { maxAttempts: number, retryAfterMs: number, maxRetryAfterMs: number }
+const newJob = {
+  ...wait,
+  ...due,
+  ...retries,
+  near: string,
+  priority: number,
+  jobTimeoutMs: number,
+  keepResultMs: number,
+}
 
 /** The options of each call or family of calls. Each entry is its own object, because it identifies the call. */
 export const options = {
@@ -330,22 +341,25 @@ export const options = {
   output: shape({ ...viewScan }),
 
   queue: shape({
-    maxAttempts: number,
-    retryAfterMs: number,
-    maxRetryAfterMs: number,
+    ...retries,
+    maxCrashes: number,
     maxJobs: number,
+    maxDelayedJobs: number,
     keepFailedMs: number,
     leaseMs: number,
     runtime,
     keepResultMs: number,
     jobTimeoutMs: number,
   }),
-  addJob: shape({ ...newJob, id: string, transaction }),
+  addJob: shape({ ...newJob, id: string, transaction, replace: boolean }),
+  tryAddJob: shape({ ...newJob, id: required(string), transaction }),
+  cancelJob: shape({ ...wait, transaction }),
+  rescheduleJob: shape({ ...wait, ...due, transaction }),
   jobOperations: shape({ ...newJob }),
   inspectQueue: shape({ ...wait }),
   listJobs: shape({ ...wait, state: string, limit: number }),
   countJobs: shape({ ...read, limit: number }),
-  retryJob: shape({ ...fenced, delayMs: number }),
+  retryJob: shape({ ...fenced, ...due }),
   work: shape({ concurrency: number, onError: callback, signal }),
 
   level: shape({

@@ -5,7 +5,7 @@
  */
 import { checkOptions, noOptions, optionTable } from '../../base/options/options.js'
 import { yieldInLoops } from '../../base/yielding.js'
-import type { KeyLike, LifetimeOptions } from '../kv.js'
+import type { KeyLike, KeyValue, LifetimeOptions } from '../kv.js'
 import type { TransactionScanOptions } from '../transaction.js'
 import type { BufferedTransaction } from '../transactions/buffered-transaction.js'
 import type { ViewFormat } from './format.js'
@@ -86,8 +86,8 @@ export class AttemptView<Value, Key, Indexes, Input> implements TransactionView<
     return this.#attempt.include(work)
   }
 
-  async hasAny(keys: readonly Key[]): Promise<boolean> {
-    return (await this.#attempt.getManyForWrite(this.#format.keysOf(keys))).some((entry) => entry !== undefined)
+  async getForWrite(key: Key): Promise<KeyValue | undefined> {
+    return (await this.#attempt.getManyForWrite([this.#format.keyOf(key)]))[0]
   }
 
   #keyToWrite(key: Key): KeyLike {

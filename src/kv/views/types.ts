@@ -2,6 +2,7 @@
 import type { QuorateError } from '../../base/errors.js'
 import type { ClearOptions } from '../extended-kv.js'
 import type {
+  KeyValue,
   LifetimeOptions,
   ReadOptions,
   ScanOptions,
@@ -287,6 +288,6 @@ export interface TransactionView<Value, Key = string, Indexes = unknown, Input =
   increment(key: Key, by?: number | bigint, options?: LifetimeOptions): Promise<{ readonly value: bigint }>
   /** @internal Makes the commit wait for `work`, and fail if it fails. */
   include<Result>(work: Promise<Result>): Promise<Result>
-  /** @internal Resolves to whether one of the keys exists. Included work may call it after the function has returned. */
-  hasAny(keys: readonly Key[]): Promise<boolean>
+  /** @internal Reads a key without decoding it. Included work may call it after the function has returned. */
+  getForWrite(key: Key): Promise<KeyValue | undefined>
 }

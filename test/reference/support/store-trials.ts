@@ -29,7 +29,13 @@ const ofStores = (methods: string) => listed(`(kv|view|indexed).(${methods})`)
 const partBounds = each('key prefix gt gte lt lte', ['q'])
 const encodings = each('keyEncoding valueEncoding', 'utf8', 'json')
 const firstPage = { cursor: [null, ''] }
-const jobSamples = { ...each('jobTimeoutMs keepResultMs', minuteMs), delayMs: [1], near: ['{tag}'] }
+const jobSamples = {
+  ...each('maxAttempts retryAfterMs maxRetryAfterMs', 2),
+  runAt: [1, new Date('2200-01-01')],
+  ...each('jobTimeoutMs keepResultMs', minuteMs),
+  delayMs: [1],
+  near: ['{tag}'],
+}
 
 function watching(ownerOf: (f: Fixture) => Options, samples: Record<string, unknown[]>): Trial {
   return {
@@ -44,15 +50,16 @@ function watching(ownerOf: (f: Fixture) => Options, samples: Record<string, unkn
 }
 
 /** Runs a job that fails once. A job that an option delays is only expected to wait. */
-async function runQueue(kv: Store, { queue: settings = {}, add = {}, work = {}, isBatch = false }: Options) {
+async function runQueue(kv: Store, { queue: settings = {}, add = {}, work = {}, isBatch, isTried }: Options) {
   const queue = new Queue(kv, newName(), { retryAfterMs: 1, ...settings })
   if (isBatch) await kv.batch(await queue.operations('data', add))
   else if (add.transaction) await kv.transaction((transaction) => queue.add('data', { transaction }))
-  else await queue.add('data', add)
+  else if (isTried) expect(await queue.tryAdd('data', { id: 'job', ...add })).to.equal(true)
+  else await queue.add('data', { ...('replace' in add && { id: 'job' }), ...add })
   const errors: unknown[] = []
   let attempts = 0
-  const isDelayed = (add.delayMs ?? settings.retryAfterMs) > minuteMs
-  const fails = settings.maxAttempts === 1 || 'keepFailedMs' in settings
+  const isDelayed = (add.delayMs ?? add.retryAfterMs ?? settings.retryAfterMs) > minuteMs || add.runAt > Date.now()
+  const fails = (add.maxAttempts ?? settings.maxAttempts) === 1 || 'keepFailedMs' in settings
   const handle = () => {
     if (++attempts === 1 || fails) throw new Error('The attempt fails')
   }
@@ -62,6 +69,19 @@ async function runQueue(kv: Store, { queue: settings = {}, add = {}, work = {}, 
     const { delayed, failed } = await queue.counts()
     return isDelayed ? delayed === 1 : fails ? failed === 1 : attempts === 2 && (await queue.count()) === 0
   })
+}
+
+/** Changes a delayed job. */
+function changeTrial(change: (queue: Queue, id: string, options: Options) => Promise<boolean>): Trial {
+  return {
+    samples: () => ({ ...jobSamples, transaction: ['a new one'] }),
+    async run(options, { kv }) {
+      const queue = new Queue(kv, newName())
+      const id = await queue.add('data', { delayMs: minuteMs })
+      const within = () => kv.transaction((transaction) => change(queue, id, { transaction }))
+      expect(await (options.transaction ? within() : change(queue, id, options))).to.equal(true)
+    },
+  }
 }
 
 export const storeTrials: Trials = {
@@ -150,7 +170,8 @@ export const storeTrials: Trials = {
 
   'new Queue': {
     samples: () => ({
-      ...each('maxAttempts retryAfterMs maxRetryAfterMs maxJobs', 2),
+      ...each('maxAttempts retryAfterMs maxRetryAfterMs maxJobs maxDelayedJobs', 2),
+      maxCrashes: [3],
       ...each('keepFailedMs leaseMs keepResultMs jobTimeoutMs', minuteMs),
     }),
     run: (options, f) => runQueue(f.kv, { queue: { maxAttempts: 2, ...options } }),
@@ -159,11 +180,19 @@ export const storeTrials: Trials = {
     samples: () => ({ ...jobSamples, transaction: ['a new one'] }),
     run: (add, f) => runQueue(f.kv, { add }),
   },
+  'queue.tryAdd': {
+    samples: () => ({ ...jobSamples, transaction: ['a new one'] }),
+    run: (add, f) => runQueue(f.kv, { add, isTried: true }),
+  },
+  'queue.reschedule': changeTrial((queue, id, options) =>
+    queue.reschedule(id, { ...options, ...((options.runAt ?? options.delayMs) === undefined && { delayMs: 0 }) }),
+  ),
+  'queue.cancel': changeTrial((queue, id, options) => queue.cancel(id, options)),
   'queue.operations': { samples: () => jobSamples, run: (add, f) => runQueue(f.kv, { add, isBatch: true }) },
   'queue.work': { samples: () => ({ onError: [nothing] }), run: (work, f) => runQueue(f.kv, { work }) },
-  'queue.get, result, cancel, counts and listQueues': {
+  'queue.get, result, counts and listQueues': {
     async run(options, f) {
-      await listed('queue.(get|cancel|counts)').run(options, f)
+      await listed('queue.(get|counts)').run(options, f)
       await listQueues(f.node.kv, options)
       await using _worker = f.queue.work(() => 7)
       expect(await f.queue.result(await f.queue.add('data', { id: newName() }), options)).to.equal(7)

@@ -1,0 +1,87 @@
+/**
+ * Changes a job by its id, by itself or as part of a caller's transaction.
+ *
+ * Invariants:
+ * 1. The writes of an edit take effect only if every key that it has read is unchanged. Otherwise it runs again.
+ * 2. In a transaction, the edits of one job run in the order of their calls, even if the function does not await them.
+ */
+import { InvalidArgumentError } from '../base/errors.js'
+import type { BatchOperation, Compare } from '../kv/kv.js'
+import type { Transaction } from '../kv/transaction.js'
+import type { Location, Queued, Read } from './inspection.js'
+import { recordOf } from './outcomes.js'
+import type { QueueRecords } from './records.js'
+import type { ChangeJobOptions } from './types.js'
+
+/** Reads keys of a job, and resolves to the writes that change it, or to null if it stays as it is. */
+export type Edit = (read: Read) => Promise<readonly BatchOperation[] | null>
+
+/** The worker learns of a cancellation through a watch, so the key need not last. */
+const cancelledTtlMs = 1000
+/** For each transaction, the last edit of each job. */
+const lastEdits = new WeakMap<Transaction, Map<string, Promise<boolean>>>()
+
+/** Runs a call. If it has a transaction, the commit waits for the call, and fails with it. */
+export function asPartOf<Result>(records: QueueRecords, options: ChangeJobOptions, call: () => Promise<Result>) {
+  const { transaction, signal, timeoutMs } = options
+  if (transaction === undefined) return call()
+  const checkedCall = async () => {
+    if (signal === undefined && timeoutMs === undefined) return call()
+    throw new InvalidArgumentError(
+      'With `transaction`, `signal` and `timeoutMs` cannot stop the commit: pass them to `kv.transaction()` instead',
+    )
+  }
+  return transaction.view(records.json).include(checkedCall())
+}
+
+/** Resolves to whether the edit has changed the job. */
+export async function editJob(records: QueueRecords, id: string, options: ChangeJobOptions, edit: Edit) {
+  const { transaction, signal, timeoutMs } = options
+  if (transaction !== undefined) return editWithin(records, id, transaction, edit)
+  for (;;) {
+    const conditions = new Map<string, Compare>()
+    const then = await edit(async (key) => {
+      const entry = await records.kv.get(key, { signal, timeoutMs })
+      conditions.set(key, entry === undefined ? { key, absent: true } : { key, revision: entry.revision })
+      return entry
+    })
+    if (then === null) return false
+    if ((await records.kv.txn({ if: [...conditions.values()], then }, { signal, timeoutMs })).succeeded) return true
+  }
+}
+
+function editWithin(records: QueueRecords, id: string, transaction: Transaction, edit: Edit): Promise<boolean> {
+  const view = transaction.view(records.json)
+  const run = async () => {
+    const writes = await edit((key) => view.getForWrite(key))
+    for (const write of writes ?? [])
+      if ('put' in write) transaction.put(write.put, write.value, { ttlMs: write.ttlMs })
+      else transaction.delete(write.delete)
+    return writes !== null
+  }
+  const edits = lastEdits.get(transaction) ?? new Map<string, Promise<boolean>>()
+  const result = edits.get(records.prefix + id)?.then(run) ?? run()
+  lastEdits.set(transaction, edits.set(records.prefix + id, result))
+  return result
+}
+
+/** Returns the writes that remove a job in any state, and stop it if it is running. */
+export function removalOf(records: QueueRecords, id: string, location: Location): BatchOperation[] {
+  if ('failed' in location) return [{ delete: records.failedPrefix + id }]
+  if ('completed' in location) return [{ delete: records.statusPrefix + id }]
+  const { job, entry } = location
+  if (!records.isStarted(entry)) return records.dequeue(job)
+  const cancelled = records.put(records.cancelledPrefix + id, entry.revision, cancelledTtlMs)
+  // A worker of 0.1.0 is fenced by its claim, so that it cannot put the job back.
+  return [...records.dequeue(job), { delete: records.claimPrefix + id }, cancelled]
+}
+
+/** Returns the writes that give an unclaimed job another due time. */
+export function moveOf(records: QueueRecords, { job, entry }: Queued, dueMs: number, wallClockMs: number) {
+  const record = recordOf(records, entry)
+  // A plain job gets a status record, because its key no longer follows from its id.
+  const tracking = record.tracking ?? { priority: 0, keepResultMs: 0 }
+  const puts = records.enqueue(job.id, dueMs, { ...record, tracking }, wallClockMs)
+  // A transaction would rewrite the key in place, which looks like a claim.
+  return puts[0]!.put === job.key ? [] : [{ delete: job.key }, ...puts]
+}

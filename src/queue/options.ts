@@ -1,0 +1,74 @@
+/** Checks the values of the options of queues and jobs, and fills in their defaults. */
+import { InvalidArgumentError } from '../base/errors.js'
+import { describe } from '../base/options/messages.js'
+import type { ResolvedOptions } from '../base/options/option-kinds.js'
+import { withDefaults } from '../base/options/options.js'
+import { maxPriority, type Tracking } from './records.js'
+import { suspectCrashes } from './suspects.js'
+import type { AddOptions, DueOptions, QueueOptions } from './types.js'
+
+type Optional = 'keepResultMs' | 'maxDelayedJobs'
+
+/** Without `maxDelayedJobs`, the delayed jobs count against `maxJobs`. */
+export type Settings = ResolvedOptions<Omit<QueueOptions, 'runtime' | Optional>> & Pick<QueueOptions, Optional>
+
+const dayMs = 86_400_000
+/** The longest TTL that the store accepts. */
+const maxTtlMs = 3650 * dayMs
+const defaultMaxDelayedJobs = 10_000_000
+const defaults: Settings = {
+  maxAttempts: 10,
+  maxCrashes: 5,
+  retryAfterMs: 1000,
+  maxRetryAfterMs: 3_600_000,
+  maxJobs: 100_000,
+  keepFailedMs: 30 * dayMs,
+  leaseMs: 10_000,
+  jobTimeoutMs: Number.POSITIVE_INFINITY,
+}
+
+export function settingsOf({ keepResultMs, ...options }: Omit<QueueOptions, 'runtime'>): Settings {
+  const given = withDefaults(defaults, options)
+  checkRange('maxCrashes', given.maxCrashes, suspectCrashes + 1)
+  checkPositive(options)
+  checkRange('keepResultMs', keepResultMs ?? 0, 0, maxTtlMs)
+  const { maxDelayedJobs = options.maxJobs === undefined ? defaultMaxDelayedJobs : undefined } = options
+  const [keepFailedMs, leaseMs] = [Math.min(given.keepFailedMs, maxTtlMs), Math.min(given.leaseMs, maxTtlMs)]
+  return { ...given, keepFailedMs, leaseMs, keepResultMs, maxDelayedJobs }
+}
+
+/** Returns undefined for a plain job. */
+export function trackingOf(options: AddOptions, defaultKeepResultMs: number | undefined): Tracking | undefined {
+  const { id, priority = 0, jobTimeoutMs, maxAttempts, retryAfterMs, maxRetryAfterMs } = options
+  const { keepResultMs = defaultKeepResultMs ?? (id === undefined ? 0 : dayMs) } = options
+  const hasOwnRetries = (maxAttempts ?? retryAfterMs ?? maxRetryAfterMs) !== undefined
+  if ((id ?? jobTimeoutMs) === undefined && priority === 0 && keepResultMs === 0 && !hasOwnRetries) return undefined
+  if (!Number.isInteger(priority) || Math.abs(priority) > maxPriority)
+    throw new InvalidArgumentError(
+      `Expected \`priority\` to be an integer from -${maxPriority} to ${maxPriority}, got ${priority}`,
+    )
+  const retries = hasOwnRetries ? { maxAttempts, retryAfterMs, maxRetryAfterMs } : undefined
+  checkPositive({ jobTimeoutMs, ...retries })
+  checkRange('keepResultMs', keepResultMs, 0, maxTtlMs)
+  return { priority, jobTimeoutMs, keepResultMs, retries }
+}
+
+/** A time in the past becomes the present, so that the job does not overtake those that are waiting. */
+export function dueTimeOf({ runAt, delayMs }: DueOptions, wallClockMs: number): number {
+  checkRange('delayMs', delayMs ?? 0, 0)
+  if (runAt === undefined) return wallClockMs + (delayMs ?? 0)
+  if (delayMs !== undefined) throw new InvalidArgumentError('Expected either `runAt` or `delayMs`, got both')
+  if (Number(runAt) >= 0 && Number(runAt) <= 1e14) return Math.max(Number(runAt), wallClockMs)
+  throw new InvalidArgumentError(
+    `Expected \`runAt\` to be a valid Date, or from 0 to ${1e14} milliseconds since the Unix epoch, got ${describe(Number(runAt))}`,
+  )
+}
+
+function checkPositive(options: Readonly<Record<string, number | undefined>>): void {
+  for (const [name, value] of Object.entries(options)) checkRange(name, value ?? 1, 1)
+}
+
+export function checkRange(name: string, value: number, min: number, max = 1e14): void {
+  if (!(value >= min && value <= max))
+    throw new InvalidArgumentError(`Expected \`${name}\` to be a number from ${min} to ${max}, got ${value}`)
+}
