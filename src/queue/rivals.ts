@@ -43,24 +43,23 @@ export class Rivals {
     this.#contendedUntilMs = this.#runtime.nowMs() + memoryMs
   }
 
-  /** Without contention, a worker keeps the exact order of the queue. */
+  /** A worker without rivals keeps the exact order of the queue, although it loses the claims of cancelled jobs. */
   get isContended(): boolean {
-    return this.#runtime.nowMs() < this.#contendedUntilMs
+    return this.#seenAtMs.size > 0 && this.#runtime.nowMs() < this.#contendedUntilMs
   }
 
   /** Forgets the workers that have stopped claiming, and returns among how many the jobs are divided. */
   countWorkers(): number {
     const oldestMs = this.#runtime.nowMs() - memoryMs
     for (const [seed, seenAtMs] of this.#seenAtMs) if (seenAtMs < oldestMs) this.#seenAtMs.delete(seed)
-    return this.isContended ? 1 + Math.max(1, this.#seenAtMs.size) : 1
+    return this.isContended ? 1 + this.#seenAtMs.size : 1
   }
 
   /** Returns a positive number for a job of this worker's share. A run of jobs stays together, to be claimed in one batch. */
   affinityOf({ id }: JobKey): number {
     const jobHash = fnv1aOfLatin1(id, 0, id.length)
     const hash = id.startsWith(runMark, 1) ? fnv1aOfLatin1(id, 0, id.indexOf('}')) : jobHash
-    // A rival whose claims have not been seen yet is left half of the jobs.
-    let best = this.#seenAtMs.size === 0 ? 2 ** 31 : 0
+    let best = 0
     for (const seed of this.#seenAtMs.keys()) best = Math.max(best, mix(hash ^ seed))
     // The fraction makes the workers that help with another's run start at different jobs.
     return mix(hash ^ this.#seed) - best + mix(jobHash ^ this.#seed) / 2 ** 32

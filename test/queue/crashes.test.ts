@@ -3,6 +3,7 @@ import { expect } from 'chai'
 import { InvalidArgumentError } from '../../src/index.js'
 import { listPartitions } from '../../src/kv/partitions.js'
 import { type Job, type JobScope, Queue, type QueueOptions, type ScanOptions } from '../../src/queue/index.js'
+import { suspectsOf } from '../../src/queue/suspects.js'
 import { openMemory } from '../../src/testing/index.js'
 import { failureOf } from '../support/conditions.js'
 import { all, type Simulation, simulate } from './support/simulation.js'
@@ -127,6 +128,17 @@ describe('interrupted jobs', () => {
   it('start their final attempts after one claim period, and never together', async () => {
     expect(await startsAfter(4, 50_000)).to.deep.equal([10, 60, 110])
   })
+
+  it('run no final attempt beside a long suspect, whichever starts first', () =>
+    simulate(async ({ runtime }) => {
+      const run = async (isFinal: boolean) => {
+        const endTurn = await suspectsOf(runtime).takeTurn(isFinal, new AbortController().signal)
+        await runtime.sleep(100_000).then(endTurn)
+        return Math.round(runtime.nowMs() / 1000)
+      }
+      expect(await Promise.all([false, true].map(run))).to.deep.equal([100, 200])
+      expect(await Promise.all([true, false].map(run))).to.deep.equal([300, 400])
+    }))
 
   it('leave all slots to other jobs while they wait, and do not delay `close`', () =>
     simulate(async ({ runtime, kv, until }) => {

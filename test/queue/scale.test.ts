@@ -144,6 +144,17 @@ describe('a backlog', () => {
     expect(many.lostClaims).to.equal(0)
   })
 
+  it('keeps its order with a single worker, even if a job is cancelled just before its claim', () =>
+    simulate(async ({ runtime, kv, until }) => {
+      const queue = new Queue<number>(kv, 'work', { runtime })
+      const jobs = Array.from({ length: 100 }, (_, at) => at)
+      for (const job of jobs) await queue.add(job, { id: `${job}` })
+      const runs: number[] = []
+      await using _worker = queue.work(({ data }) => runs.push(data) === 1 && queue.cancel('1'))
+      await until(() => runs.length === 99)
+      expect(runs).to.deep.equal(jobs.filter((job) => job !== 1))
+    }))
+
   it('is divided among competing workers', async () => {
     expect((await costsOf(1920, [8, 8, 8], () => ({ near: '{tenant}' }))).lostClaims).to.be.below(0.25)
   })

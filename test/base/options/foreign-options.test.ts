@@ -143,7 +143,7 @@ describe('the options of other calls', () => {
       ['toFolder', { compress: true }, 'yourself'],
       ['toFolder', { force: true }, '`overwrite`'],
       ['queue.operations', { id: 'order-7' }, '`add()`'],
-      ['queue.add', { maxAttempts: 1 }, 'new Queue'],
+      ['queue.add', { maxJobs: 1 }, 'new Queue'],
       ['queue.add', { fence: guard }, '`batch`'],
     ]
     for (const [name, options, place] of refusals) {

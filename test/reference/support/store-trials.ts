@@ -54,7 +54,7 @@ async function runQueue(kv: Store, { queue: settings = {}, add = {}, work = {}, 
   const queue = new Queue(kv, newName(), { retryAfterMs: 1, ...settings })
   if (isBatch) await kv.batch(await queue.operations('data', add))
   else if (add.transaction) await kv.transaction((transaction) => queue.add('data', { transaction }))
-  else if (isTried) expect(await queue.tryAdd('data', { id: 'job', ...add })).to.equal(true)
+  else if (isTried) expect(await queue.tryAdd('data', { ...add, id: add.id ?? '{tag} job' })).to.equal(true)
   else await queue.add('data', { ...('replace' in add && { id: 'job' }), ...add })
   const errors: unknown[] = []
   let attempts = 0
