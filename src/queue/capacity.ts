@@ -68,12 +68,12 @@ export class Capacity {
     const free = this.#free
     // Workers may have completed jobs meanwhile, so a job is not rejected because of an old count.
     const maxAgeMs = free > 0 ? countEveryMs : this.#addedSinceCount > 0 ? 0 : countFullEveryMs
-    const isOld =
-      this.#runtime.nowMs() - this.#countedAtMs >= maxAgeMs * Math.max(1, (this.#maxJobs - free) / largeCount)
+    const scale = Math.max(1, (this.#maxJobs - free) / largeCount)
+    const isOld = this.#runtime.nowMs() - this.#countedAtMs >= maxAgeMs * scale
     // A low limit is cheap to check, so it also holds for the first job of a process.
     const mustWait = free <= 0 || (this.#counts.size === 0 && this.#maxJobs <= countEveryJobs)
-    const isDue = this.#recount === null && (isOld || this.#addedSinceCount >= Math.max(countEveryJobs, free / 16))
-    if (isDue && (mustWait || this.#recounting.size < maxRecounts)) this.#recount = this.#countAll()
+    const needsCount = this.#recount === null && (isOld || this.#addedSinceCount >= Math.max(countEveryJobs, free / 16))
+    if (needsCount && (mustWait || this.#recounting.size < maxRecounts)) this.#recount = this.#countAll()
     if (mustWait) await this.#recount
     if (this.#free <= 0)
       throw new OverloadedError(

@@ -9,7 +9,7 @@ import { InvalidArgumentError } from '../base/errors.js'
 import type { BatchOperation, Compare } from '../kv/kv.js'
 import type { Transaction } from '../kv/transaction.js'
 import type { Location, Queued, Read } from './inspection.js'
-import { recordOf } from './outcomes.js'
+import { decodeUnclaimed } from './outcomes.js'
 import type { QueueRecords } from './records.js'
 import type { ChangeJobOptions } from './types.js'
 
@@ -22,7 +22,11 @@ const cancelledTtlMs = 1000
 const lastEdits = new WeakMap<Transaction, Map<string, Promise<boolean>>>()
 
 /** Runs a call. If it has a transaction, the commit waits for the call, and fails with it. */
-export function asPartOf<Result>(records: QueueRecords, options: ChangeJobOptions, call: () => Promise<Result>) {
+export function withOptionalTransaction<Result>(
+  records: QueueRecords,
+  options: ChangeJobOptions,
+  call: () => Promise<Result>,
+) {
   const { transaction, signal, timeoutMs } = options
   if (transaction === undefined) return call()
   const checkedCall = async () => {
@@ -78,7 +82,7 @@ export function removalOf(records: QueueRecords, id: string, location: Location)
 
 /** Returns the writes that give an unclaimed job another due time. */
 export function moveOf(records: QueueRecords, { job, entry }: Queued, dueMs: number, wallClockMs: number) {
-  const record = recordOf(records, entry)
+  const record = decodeUnclaimed(records, entry)
   // A plain job gets a status record, because its key no longer follows from its id.
   const tracking = record.tracking ?? { priority: 0, keepResultMs: 0 }
   const puts = records.enqueue(job.id, dueMs, { ...record, tracking }, wallClockMs)

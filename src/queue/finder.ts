@@ -75,13 +75,17 @@ export class JobFinder {
     options.signal.addEventListener('abort', () => this.#cancelTimer())
   }
 
+  /** With a backlog, the next search begins when fewer candidates than this are left. */
+  get #refillBelow(): number {
+    return Math.min(this.#options.concurrency, minSearchLimit)
+  }
+
   /** Removes and returns the next candidate. If there is none, `onChange` is called when it is worth asking again. */
   next(): Candidate | undefined {
-    const { runtime, concurrency, onChange } = this.#options
+    const { runtime, onChange } = this.#options
     const nowMs = runtime.nowMs()
     const isPaused = this.#postponed.size >= maxPostponed
-    const isRunningOut =
-      this.#hasBacklog && !isPaused && this.#candidates.length < Math.min(concurrency, minSearchLimit)
+    const isRunningOut = this.#hasBacklog && !isPaused && this.#candidates.length < this.#refillBelow
     if (this.#usableUntilMs === null && (nowMs >= this.#searchAtMs || isRunningOut)) inBackground(this.#searchAll())
     if (this.#usableUntilMs !== null && nowMs > this.#usableUntilMs) return undefined
     const candidate = isPaused ? undefined : this.#pick()
@@ -165,7 +169,7 @@ export class JobFinder {
     const all = partitionsOf(records.kv)
     const share = Math.max(minSearchLimit, Math.ceil((6 * concurrency) / all.length))
     const limit = Math.min(share * rivals.countWorkers(), maxSearchLimit)
-    // A worker with slow jobs would use few of the values, and rather reads each one when it claims the job.
+    // A worker with slow jobs would use few of the values, so it reads each one when it claims the job.
     const readsValues = this.#hasBacklog && this.#taken >= minTakenForValues && nowMs >= this.#keysOnlyUntilMs
     this.#taken = 0
     const partitions = all.filter(({ id }) => !this.#searching.has(id) && !this.#blocked.has(id))
@@ -196,8 +200,8 @@ export class JobFinder {
   async #search(request: Pick<SearchRequest, 'partition' | 'limit' | 'isSweep' | 'readsValues'>) {
     const { partition, isSweep } = request
     const { records, runtime, rivals, signal, onError } = this.#options
-    const reported = new Set(this.#options.held.keys())
-    this.#searching.set(partition.id, reported)
+    const changedKeys = new Set(this.#options.held.keys())
+    this.#searching.set(partition.id, changedKeys)
     let result: SearchResult | undefined
     let delayMs: number
     try {
@@ -212,8 +216,8 @@ export class JobFinder {
       this.#searching.delete(partition.id)
       this.#searchAtMs = Math.min(this.#searchAtMs, runtime.nowMs() + delayMs)
       const isKept = (old: Candidate) =>
-        old.partition !== partition.id || reported.has(old.key) || (old.version > 1 && !isSweep)
-      const found = result?.candidates.filter(({ key }) => !reported.has(key)) ?? []
+        old.partition !== partition.id || changedKeys.has(old.key) || (old.version > 1 && !isSweep)
+      const found = result?.candidates.filter(({ key }) => !changedKeys.has(key)) ?? []
       this.#candidates = this.#candidates.filter(isKept).concat(found).sort(compareJobs)
       return result?.cutoffs ?? []
     }
@@ -225,10 +229,7 @@ export class JobFinder {
    */
   #keepShare(cutoff: JobKey): void {
     const affinities = this.#candidates.map(this.#affinityOf).sort((one, other) => other - one)
-    const lowest = Math.min(
-      0,
-      affinities[Math.min(this.#options.concurrency, minSearchLimit) + minSearchLimit] ?? -Infinity,
-    )
+    const lowest = Math.min(0, affinities[this.#refillBelow + minSearchLimit] ?? Number.NEGATIVE_INFINITY)
     this.#candidates = this.#candidates.filter((job) => job.priority < cutoff.priority || job.affinity! >= lowest)
   }
 

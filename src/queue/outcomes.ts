@@ -25,7 +25,7 @@ function excuse(record: JobRecord): JobRecord {
 }
 
 /** Decodes a job that has no claim. If its last attempt was interrupted, that counts as a crash and not as a failure. */
-export function recordOf(records: QueueRecords, entry: KeyValue): JobRecord {
+export function decodeUnclaimed(records: QueueRecords, entry: KeyValue): JobRecord {
   const record = records.decode(entry)
   return records.isStarted(entry) ? { ...excuse(record), crashes: (record.crashes ?? 0) + 1 } : record
 }

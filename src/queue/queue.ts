@@ -26,7 +26,7 @@ import { yieldInLoops } from '../base/yielding.js'
 import type { BatchOperation, WaitOptions } from '../kv/kv.js'
 import type { Store } from '../kv/store.js'
 import { countJobs } from './counting.js'
-import { asPartOf, type Edit, editJob, moveOf, removalOf } from './edits.js'
+import { type Edit, editJob, moveOf, removalOf, withOptionalTransaction } from './edits.js'
 import { describeJob, storedReason } from './errors.js'
 import { awaitResult, getJob, listJobs, locate, type Queued, type Read } from './inspection.js'
 import { checkRange, dueTimeOf, type Settings, settingsOf } from './options.js'
@@ -110,7 +110,7 @@ export class Queue<Data = unknown, Result = unknown> {
    */
   async add(data: Data, rawOptions: AddOptions = noOptions): Promise<string> {
     const options = checkOptions(optionTable.addJob, rawOptions, this)
-    return asPartOf(this.#records, options, async () => {
+    return withOptionalTransaction(this.#records, options, async () => {
       const job = this.#producer.prepare(data, options)
       await this.#producer.write(job, options)
       return job.id
@@ -128,7 +128,9 @@ export class Queue<Data = unknown, Result = unknown> {
    */
   async tryAdd(data: Data, rawOptions: Omit<AddOptions, 'replace'> & { readonly id: string }): Promise<boolean> {
     const options = takeOptions(optionTable.tryAddJob, rawOptions, this)
-    return asPartOf(this.#records, options, () => this.#producer.write(this.#producer.prepare(data, options), options))
+    return withOptionalTransaction(this.#records, options, () =>
+      this.#producer.write(this.#producer.prepare(data, options), options),
+    )
   }
 
   /**
@@ -164,7 +166,7 @@ export class Queue<Data = unknown, Result = unknown> {
    */
   async cancel(id: string, rawOptions: ChangeJobOptions = noOptions): Promise<boolean> {
     const options = checkOptions(optionTable.cancelJob, rawOptions)
-    return asPartOf(this.#records, options, () =>
+    return withOptionalTransaction(this.#records, options, () =>
       this.#editQueued(id, options, async (queued) => removalOf(this.#records, queued.job.id, queued)),
     )
   }
@@ -181,7 +183,7 @@ export class Queue<Data = unknown, Result = unknown> {
   async reschedule(id: string, rawOptions: DueOptions & ChangeJobOptions): Promise<boolean> {
     const options = checkOptions(optionTable.rescheduleJob, rawOptions, this)
     const records = this.#records
-    return asPartOf(records, options, () => {
+    return withOptionalTransaction(records, options, () => {
       if (options.runAt === undefined && options.delayMs === undefined)
         throw new InvalidArgumentError('Expected `runAt` or `delayMs`: pass `delayMs: 0` to make the job due now')
       const wallClockMs = this.#runtime.wallClockMs()

@@ -21,7 +21,7 @@ import type { WaitOptions } from '../kv/kv.js'
 import { type Claim, type ClaimContext, claimJob, retryDelayMs, settleJob } from './claim.js'
 import { failureOf, jobError } from './errors.js'
 import { JobFinder, pollIntervalMs } from './finder.js'
-import { type Outcome, recordOf } from './outcomes.js'
+import { decodeUnclaimed, type Outcome } from './outcomes.js'
 import { publicIdOf } from './records.js'
 import { Rivals } from './rivals.js'
 import type { Candidate } from './search.js'
@@ -230,11 +230,13 @@ export class QueueWorker implements AsyncDisposable {
   async #claim(task: Task, candidate: Candidate): Promise<Claim | null> {
     const context = this.#context
     const { records, runtime, settings, outcomes, closing: signal } = context
-    const entry = candidate.entry ?? (await this.#await(task, candidate, records.kv.get(candidate.key, { signal })))
+    const entry =
+      candidate.entry ?? (await this.#awaitStore(task, candidate, records.kv.get(candidate.key, { signal })))
     if (entry?.revision !== candidate.revision) return null
-    const record = recordOf(records, entry)
+    const record = decodeUnclaimed(records, entry)
     const outcome = outcomes.exhausted(candidate, record)
-    if (outcome !== null) return this.#await(task, candidate, settleJob(context, candidate, outcome)).then(() => null)
+    if (outcome !== null)
+      return this.#awaitStore(task, candidate, settleJob(context, candidate, outcome)).then(() => null)
     const { crashes = 0 } = record
     if (crashes >= suspectCrashes) {
       // `#dispatch` is still running, and would recurse for each suspect.
@@ -246,11 +248,11 @@ export class QueueWorker implements AsyncDisposable {
       task.endTurn = await suspectsOf(runtime).takeTurn(isFinal, signal)
       await this.#regainSlot(task)
     }
-    return this.#await(task, candidate, claimJob(context, candidate, record))
+    return this.#awaitStore(task, candidate, claimJob(context, candidate, record))
   }
 
   /** Waits for a request. Once it is overdue, the task gives up its slot, and the worker avoids the partition. */
-  async #await<Result>(task: Task, { partition }: Candidate, request: Promise<Result>): Promise<Result> {
+  async #awaitStore<Result>(task: Task, { partition }: Candidate, request: Promise<Result>): Promise<Result> {
     let unblock: (() => void) | undefined
     const cancel = this.#context.runtime.schedule(maxStallMs, () => {
       unblock = this.#finder.block(partition)
