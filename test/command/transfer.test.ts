@@ -277,7 +277,7 @@ describe('quorate import', () => {
       const rows = await store.kv.view('c/').getMany(['1', '2'])
       expect(rows.map((row) => row?.value)).to.deep.equal([
         { id: '1', name: 'new' },
-        { id: '2', name: 'Zoë;\nB' },
+        { id: '2', name: 'Zoë;\r\nB' },
       ])
     }))
 

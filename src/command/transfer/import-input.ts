@@ -15,6 +15,7 @@ import { unlessAborted } from '../../base/signals.js'
 import { defaultLimits } from '../../kv/limits.js'
 import type { JobInput } from '../../mapreduce/api/input.js'
 import { defineJob, type InputRecord } from '../../mapreduce/api/job.js'
+import type { CsvReadOptions } from '../../mapreduce/formats/csv.js'
 import { RecordReader } from '../../mapreduce/formats/entries.js'
 import { resolvePosition } from '../../mapreduce/plan/input-position.js'
 import { planFiles } from '../../mapreduce/plan/plan-files.js'
@@ -174,6 +175,7 @@ export class ImportInput {
   /** Visits the valid entries in input order, and resolves to the number of bad records that were skipped. */
   async #eachEntry(visit: (entry: Entry, number: number, locate: () => Promise<string>) => unknown): Promise<number> {
     const { skipBadRecords } = this.#options
+    const readOptions: CsvReadOptions = { keepsLineBreaks: true, keyColumn: this.#options.csv?.column }
     let records = 0
     let skipped = 0
     for (const split of this.#splits) {
@@ -182,7 +184,8 @@ export class ImportInput {
       const onWarning = (text: string) => void warnings.push([reader.positionOf(undefined)!, text])
       const bytes = await split.read(0, split.length)
       // The only warning about lines concerns their encoding, which is an error here.
-      const reader: RecordReader = new RecordReader(bytes, this.#kind, this.#kind === 'csv' ? onWarning : undefined)
+      const listener = this.#kind === 'csv' ? onWarning : undefined
+      const reader: RecordReader = new RecordReader(bytes, this.#kind, listener, readOptions)
       /** The record that is being visited. Without one, an error comes from the reader. */
       let current: InputRecord | undefined
       const locate = () => resolvePosition(reader.positionOf(current)!, split)

@@ -39,6 +39,7 @@ export const filledCells = ({ cells }: Row): number => cells.filter((cell) => ce
 export const usedWidth = ({ cells }: Row): number => cells.findLastIndex((cell) => cell !== '') + 1
 const isNumeric = (cell: string): boolean => /^[-+]?\d[\d.,:/ -]*$/.test(cell)
 const hasNumbers = ({ cells }: Row): boolean => cells.some(isNumeric)
+const differs = (row: Row, cells: readonly string[]): boolean => cells.some((cell, at) => cell !== row.cells[at])
 const isComment = ({ cells }: Row): boolean =>
   /^#(?:[\s#]|$)/.test(cells[0]!) && (cells[0] !== '#' || cells.length === 1)
 
@@ -129,17 +130,44 @@ export function looksLikeData({ cells }: Row, below: readonly Row[]): boolean {
     numbers.every((cell, at) => at === 0 || cell.localeCompare(numbers[at - 1]!, 'en', { numeric: true }) > 0)
   if (numbers.length > 0)
     return isNumeric(cells[0]!) || !(isSeries || numbers.every((cell) => /^(?:19|20)\d\d$/.test(cell)))
-  const others = below.filter((row) => row.cells.join() !== cells.join())
+  const others = below.filter((row) => differs(row, cells))
   return cells.some((cell, at) => cell !== '' && others.some((row) => row.cells[at] === cell))
 }
+
+/** Whether a cell of the header occurs again in its column, or has the form of the numbers, codes or addresses there. */
+export function resemblesRows({ rows, header }: Table): boolean {
+  const { cells } = rows[header]!
+  const below = rows.slice(header + 1, header + 21).filter((row) => differs(row, cells))
+  const isLikeColumn = (cell: string, at: number): boolean =>
+    /[\d@]|:\/\//.test(cell) && 2 * below.filter((row) => formOf(row.cells[at]) === formOf(cell)).length > below.length
+  return looksLikeData(rows[header]!, below) || cells.some(isLikeColumn)
+}
+
+function formOf(cell = ''): string {
+  if (/\w@\w|:\/\//.test(cell)) return 'address'
+  return /^(?:19|20)\d\d$/.test(cell) ? 'year' : cell.replace(/\p{L}+/gu, 'a').replace(/\d+/g, '0')
+}
+
+/** Returns another separator that divides every row as evenly. For one column, rarer separators count too. */
+export function rivalSeparator(sample: Buffer, rules: RulesAndSeparator, table: Table): string | undefined {
+  const { cells = [], start } = table.rows[table.header] ?? {}
+  return [...separators, ...(cells.length === 1 ? ':^~\x01' : '')].find((separator) => {
+    if (separator === table.separator || !cells.some((cell) => cell.includes(separator))) return false
+    const rows = sampleOf(sample.subarray(start), { ...rules, separator }).filter(filledCells)
+    const width = rows[0]?.cells.length ?? 0
+    return rows.length > 1 && width >= Math.max(2, cells.length) && rows.every((row) => row.cells.length === width)
+  })
+}
+
+export const noHeaderWarning =
+  'this row is used as the header, but looks like data: if the file has no header, set `columns`'
 
 export function headerWarning({ rows, header }: Table, knowsComments: boolean): string | undefined {
   const row = rows[header]!
   if (rows.slice(0, header).some((above) => filledCells(above) > 0 && !(knowsComments && isComment(above))))
     return 'this row is used as the header, and the rows above it are skipped: override with `headerLine`'
   // Years and other integers are common column names, but rarely for the first column.
-  if (row.cells.some((cell, at) => isNumeric(cell) && (at === 0 || /[.,]/.test(cell))))
-    return 'this row is used as the header, but looks like data: if the file has no header, set `columns`'
+  if (row.cells.some((cell, at) => isNumeric(cell) && (at === 0 || /[.,]/.test(cell)))) return noHeaderWarning
   if (knowsComments && isComment(row) && !hasNumbers(rows[header + 1] ?? row))
     return "this row is used as the header, but looks like a comment: if it is one, set `comment: '#'`"
   return undefined

@@ -13,8 +13,13 @@ import {
   filledCells,
   findTable,
   headerWarning,
+  noHeaderWarning,
   noSeparator,
+  resemblesRows,
+  rivalSeparator,
   sampleBytes,
+  sampleOf,
+  usedWidth,
   withNarrowHeader,
 } from './csv-header.js'
 import { RowParser } from './csv-parser.js'
@@ -29,6 +34,8 @@ const minWiderRows = 3
 export interface CsvLayout extends CsvRules {
   /** The cells of the header, or the caller's names for the columns. */
   readonly header: readonly string[]
+  /** The cells of the header, if the caller's names replace them. */
+  readonly replacedHeader?: readonly string[] | undefined
   /** Undefined if the file has no header, or if the line is not known. */
   readonly headerLine?: number | undefined
   readonly extraCells?: CsvOptions['extraCells']
@@ -40,6 +47,8 @@ export interface DetectedCsv {
   readonly headerStart: number
   readonly headerEnd: number
   readonly warnings: readonly string[]
+  /** Warnings that apply unless the job confirms the header by naming one of its columns. */
+  readonly doubts?: readonly string[] | undefined
 }
 
 /**
@@ -62,9 +71,11 @@ export function detectHeader(head: Buffer, options: CsvOptions, isVersion1 = fal
   const sample = (): Buffer => head.subarray(start, start + sampleBytes)
   // A header that the caller points to may look like a comment.
   let table = findTable(sample(), headerLine === undefined ? rules : { ...rules, comment: '' })
+  const rival = isVersion1 || options.separator !== undefined ? undefined : rivalSeparator(sample(), rules, table)
+  const doubts = rival ? [`the rows also fit the separator ${JSON.stringify(rival)}: set \`separator\``] : []
   if (columns !== undefined && headerLine === undefined) {
     const layout = { ...rules, separator: table.separator, header: columns }
-    return { layout, headerStart: start, headerEnd: start, warnings: [] }
+    return { layout, headerStart: start, headerEnd: start, warnings: columns.length > 1 ? doubts : [] }
   }
   if (headerLine !== undefined) table = { ...table, header: table.rows.findIndex((row) => filledCells(row) > 0) }
   else if (!isVersion1) {
@@ -75,17 +86,21 @@ export function detectHeader(head: Buffer, options: CsvOptions, isVersion1 = fal
   const row = table.rows[table.header]
   if (row === undefined) return undefined
   const warning = headerLine === undefined ? headerWarning(table, !isVersion1) : undefined
+  if (headerLine === undefined && warning === undefined && resemblesRows(table))
+    doubts.push(`${noHeaderWarning}; otherwise confirm with \`headerLine\``)
   const headerStart = start + row.start
   return {
     layout: {
       ...rules,
       separator: table.separator,
       header: columns ?? row.cells,
+      replacedHeader: columns && row.cells,
       headerLine: countLineEnds(head.subarray(0, headerStart)) + 1,
     },
     headerStart,
     headerEnd: start + row.end,
     warnings: warning === undefined ? [] : [warning],
+    doubts,
   }
 }
 
@@ -102,8 +117,21 @@ export function detectCsv(head: Buffer, tail: Buffer, options: CsvOptions): Dete
     warnings.push(
       `later rows have more cells than this header: they are read as column_${layout.header.length + 1} and so on; override with \`columns\` or \`extraCells\``,
     )
+  if (extraCells !== 'fail' && options.columns === undefined && mayHaveRowNames(sample, layout))
+    warnings.push(`every row has one more cell than this header: ${rowNamesAdvice(layout)}`)
   return { ...found, layout: { ...layout, extraCells }, warnings }
 }
+
+/** R writes a unique name before each row, and nothing for it in the header. */
+function mayHaveRowNames(sample: Buffer, layout: CsvLayout): boolean {
+  const rows = sampleOf(sample, layout).filter(filledCells)
+  const width = layout.header.length + 1
+  const names = new Set(rows.filter(({ cells }) => cells.length === width).map(({ cells }) => cells[0]))
+  return names.size === rows.length && rows.some((row) => usedWidth(row) === width)
+}
+
+export const rowNamesAdvice = ({ headerLine = 1 }: CsvLayout): string =>
+  `if the first column has no name, as in a table from R, name all columns with \`columns\` and set \`headerLine: ${headerLine}\``
 
 function startOfLine(text: Buffer, line: number): number {
   let start = 0

@@ -18,6 +18,8 @@ export interface CsvDialect {
   /** The empty string if cells are never quoted. */
   readonly quote: string
   readonly escape: CsvEscape
+  /** By default, a line break in a cell becomes \n, so that it does not depend on the system that saved the file. */
+  readonly keepsLineBreaks?: boolean | undefined
 }
 
 // These are plain numbers because every byte of a file is compared with them.
@@ -209,10 +211,9 @@ export class RowParser {
     return false
   }
 
-  /** Also normalizes line breaks, so that they do not depend on the system that saved the file. */
   #unescape(text: string, isInQuotes: boolean): string {
-    const { quote, escape: style } = this.#dialect
-    const normalized = text.includes('\r') ? text.replace(/\r\n?/g, '\n') : text
+    const { quote, escape: style, keepsLineBreaks } = this.#dialect
+    const normalized = !keepsLineBreaks && text.includes('\r') ? text.replace(/\r\n?/g, '\n') : text
     if (style === '"') return normalized.replaceAll(quote + quote, () => quote)
     return normalized.replace(/\\(.)|(["'`])\2/gs, (match, escaped: string | undefined) => {
       if (escaped === undefined) return isInQuotes && match[0] === quote ? quote : match

@@ -3,13 +3,21 @@
  *
  * Invariants:
  * 1. A row becomes an object that maps the names in the header to its cells. Every cell is a string.
- * 2. A row that is not empty is a record, a warning or an error, unless the caller has declared it a comment.
+ * 2. A row is a record, a warning or an error, unless it is a declared comment, or empty and narrower than the header.
  */
 import { Buffer, isUtf8 } from 'node:buffer'
-import { type CsvLayout, describeLayout, detectCsv, detectHeader, headBytes, tailBytes } from './csv-layout.js'
+import {
+  type CsvLayout,
+  describeLayout,
+  detectCsv,
+  detectHeader,
+  headBytes,
+  rowNamesAdvice,
+  tailBytes,
+} from './csv-layout.js'
 import { maxCells, type RowParser } from './csv-parser.js'
 import { type RowKind, RowReader } from './csv-rows.js'
-import { type Entry, invalidRecord } from './entry.js'
+import { type Entry, invalidRecord, type ReadOptions } from './entry.js'
 import { heapExcess, safeBytes } from './record-size.js'
 import { type MapRecord, SplitRecord } from './records.js'
 
@@ -28,7 +36,14 @@ export interface CsvPieceLayout extends CsvLayout {
   readonly rowsStart?: number
   /** The warnings about the layout, and the offset of the header, at which they are reported. */
   readonly warnings?: readonly string[]
+  readonly doubts?: readonly string[] | undefined
   readonly headerStart?: number
+}
+
+/** An import stores cells as they are. It reads all columns, and names only the one with the keys. */
+export type CsvReadOptions = ReadOptions & {
+  readonly keepsLineBreaks?: boolean
+  readonly keyColumn?: string | undefined
 }
 
 const kindWarnings: Partial<Record<RowKind, string>> = {
@@ -66,7 +81,14 @@ export async function readCsv(entry: Entry, known: CsvPieceLayout | undefined, m
   entry.guesses = describeLayout(layout)
   entry.at = layout.headerStart ?? 0
   for (const warning of layout.warnings ?? []) entry.warn(warning)
-  const reader = new RowReader(entry.text, layout, layout.header.length)
+  const { fields, keyColumn, keepsLineBreaks }: CsvReadOptions = entry.options
+  if (!layout.header.some((name) => name === keyColumn || fields?.includes(name)))
+    for (const doubt of layout.doubts ?? []) entry.warn(doubt)
+  const reader = new RowReader(
+    entry.text,
+    keepsLineBreaks ? { ...layout, keepsLineBreaks } : layout,
+    layout.header.length,
+  )
   const rows = new RowValues(entry, layout)
   for (reader.end = layout.rowsStart ?? 0; reader.end < entry.text.length; )
     await mapRows(entry, layout, reader, rows, map)
@@ -103,8 +125,8 @@ function reportKind(entry: Entry, { comment }: CsvLayout, kind: RowKind, { fault
 function detectLayout(text: Buffer): CsvPieceLayout {
   const found = detectCsv(text.subarray(0, headBytes), text.subarray(-tailBytes), {})
   if (found === undefined) throw invalidRecord('no row looks like a header: set `headerLine`, `columns` or `quote`')
-  const { layout, headerStart, headerEnd, warnings } = found
-  return { ...layout, headerStart, rowsStart: headerEnd, warnings }
+  const { layout, headerStart, headerEnd, warnings, doubts } = found
+  return { ...layout, headerStart, rowsStart: headerEnd, warnings, doubts }
 }
 
 /** Removes the preamble of protocol 1 from an entry, and returns the layout that it describes. */
@@ -120,6 +142,11 @@ function readVersion1Preamble(entry: Entry): CsvPieceLayout | undefined {
   return { ...layout, headerLine: undefined, warnings, rowsStart: warnings.length > 0 ? headerEnd - headerStart : 0 }
 }
 
+/** Undoes what can differ in a repeated header: a byte order mark hides quotes, and an import keeps line breaks. */
+const asName = (cell: string): string => cell.replace(/^"(.*)"$/s, '$1').replace(/\r\n?/g, '\n')
+/** A hash of 11 bits that ignores the case of letters. */
+const hashOf = (cell: string): number => (cell === '' ? 0 : ((cell.length & 15) << 7) | (cell.charCodeAt(0) & 0x5f))
+
 /** Converts rows to objects, and reports the rows that do not fit the header. */
 class RowValues {
   readonly #entry: Entry
@@ -127,6 +154,10 @@ class RowValues {
   #names: readonly string[]
   /** The indexes of the columns that the job reads. */
   readonly #columns: readonly number[]
+  /** The header as the file has it, its names in lower case, and the hashes of the cells that may start a header. */
+  readonly #header: readonly string[]
+  readonly #headerNames: ReadonlySet<string>
+  readonly #headerHashes = new Uint8Array(2 ** 11)
 
   constructor(entry: Entry, layout: CsvLayout) {
     this.#entry = entry
@@ -135,6 +166,10 @@ class RowValues {
     const selected = entry.options.fields?.map((field) => names.indexOf(field))
     this.#names = names
     this.#columns = selected === undefined || selected.includes(-1) ? [...names.keys()] : selected
+    this.#header = (layout.replacedHeader ?? layout.header).map(asName)
+    this.#headerNames = new Set(this.#header.map((name) => name.toLowerCase()))
+    for (const name of this.#header)
+      for (const cell of [name, `"${name}"`, name.replaceAll('\n', '\r\n')]) this.#headerHashes[hashOf(cell)] = 1
   }
 
   /** Returns whether a row of `length` bytes can be decoded, and rejects it otherwise. */
@@ -161,11 +196,14 @@ class RowValues {
     const entry = this.#entry
     const { header, extraCells, comment } = this.#layout
     const first = row.cell(0)
-    if (first === header[0] && header.length > 1 && header.every((name, index) => row.cell(index) === name)) {
-      entry.warn('the header is repeated, as in concatenated files: this row is skipped')
-      return undefined
-    }
-    if (first === '' && !row.hasContent(1)) return undefined
+    // Spreadsheets pad a table with empty rows, but only a program that means a row of nulls quotes its cells.
+    if (first === '' && !row.hasContent(1)) {
+      if (row.count < header.length) return undefined
+      if (!row.hasQuotes) {
+        entry.warn('rows whose cells are all empty are skipped: to keep a row of nulls, write "" in one of its cells')
+        return undefined
+      }
+    } else if (this.#headerHashes[hashOf(first)] === 1 && this.#isRepeatedHeader(row)) return undefined
     const value: Record<string, string> = {}
     const names = this.#names
     for (const index of this.#columns) {
@@ -178,8 +216,10 @@ class RowValues {
     else if (row.count > header.length && extraCells !== 'ignore' && row.hasContent(header.length)) {
       if (extraCells === 'keep') this.#addExtraCells(row, value)
       else {
+        const isShifted =
+          row.count === header.length + 1 && entry.records === 0 && this.#layout.headerLine !== undefined
         entry.reject(
-          `the row has ${row.count} cells, but the header has ${header.length}: to read such rows, set \`extraCells: 'keep'\``,
+          `the row has ${row.count} cells, but the header has ${header.length}: ${isShifted ? `${rowNamesAdvice(this.#layout)}; if the extra cell is the last one` : 'to read such rows'}, set \`extraCells: 'keep'\``,
         )
         return undefined
       }
@@ -191,6 +231,20 @@ class RowValues {
     else if (first.startsWith('# ') && comment === undefined && header.length > 1)
       entry.warn("the row looks like a comment, but has the header's width: to skip it, set `comment: '#'`")
     return value
+  }
+
+  /** Warns about a row that consists mostly of the header's names. Only an exact copy of several names is not data. */
+  #isRepeatedHeader(row: RowParser): boolean {
+    if (!this.#headerNames.has(asName(row.cell(0)).toLowerCase())) return false
+    const cells = this.#header.map((_, index) => asName(row.cell(index)))
+    const isCopy = cells.length > 1 && cells.every((cell, index) => cell === this.#header[index])
+    const names = new Set(cells.filter((cell) => cell !== '' && this.#headerNames.has(cell.toLowerCase())))
+    if (isCopy) this.#entry.warn('the header is repeated, as in concatenated files: this row is skipped')
+    else if (2 * names.size > cells.length)
+      this.#entry.warn(
+        'the row looks like another header, but is read as data, and later rows keep the first column names: if files were concatenated, pass them separately',
+      )
+    return isCopy
   }
 
   #addExtraCells(row: RowParser, value: Record<string, string>): void {

@@ -42,10 +42,10 @@ export async function* divideCsv(
     )
   if (found === undefined) return yield { start: 0, length: size }
   if (isVersion1) return yield* divideAsVersion1(file, head, found, splitBytes, options)
-  const { layout, headerStart, headerEnd, warnings } = found
+  const { layout, headerStart, headerEnd, warnings, doubts } = found
   const later = encodePreamble({ format: 'csv', ...layout })
   // The first piece includes the header, so that the task can check its encoding and report warnings at its position.
-  let header = encodePreamble({ format: 'csv', ...layout, headerStart, rowsStart: headerEnd, warnings })
+  let header = encodePreamble({ format: 'csv', ...layout, headerStart, rowsStart: headerEnd, warnings, doubts })
   let start = textStart
   for await (const end of pieceEnds(file, textStart + headerEnd, splitBytes, layout, false)) {
     yield { start, length: end - start, header }
