@@ -7,7 +7,9 @@
  */
 import { resolve } from 'node:path'
 import { InvalidArgumentError } from '../base/errors.js'
+import type { RecordKind } from '../mapreduce/api/data-formats.js'
 import { type FileState, listFiles } from '../mapreduce/plan/file-sources.js'
+import { checkTables } from '../mapreduce/plan/file-tables.js'
 import type { Channel } from './channel.js'
 import { HadoopFiles, originOf } from './hadoop-files.js'
 
@@ -17,7 +19,12 @@ const maxTaskBytes = 128 * 1024 * 1024
 export const fileCostBytes = 64 * 1024
 
 /** @throws InvalidArgumentError `INPUT_UNREADABLE` */
-export async function listInput(channel: Channel, paths: readonly string[], signal: AbortSignal): Promise<FileState[]> {
+export async function listInput(
+  channel: Channel,
+  paths: readonly string[],
+  records: RecordKind,
+  signal: AbortSignal,
+): Promise<FileState[]> {
   const files: FileState[] = []
   // Local paths are listed together if possible, because that decides which symbolic links are followed.
   for (const group of paths.some(originOf) ? paths.map((path) => [path]) : [paths]) {
@@ -32,6 +39,7 @@ export async function listInput(channel: Channel, paths: readonly string[], sign
         { cause },
       )
     })
+    await checkTables(listed, group.map(inside), records, fileSystem)
     for (const file of listed) {
       if (file.isReadOnce)
         throw new InvalidArgumentError(

@@ -145,7 +145,7 @@ async function runJob({ job, jobId, driver, progress, directory, url, signal, ..
   // Attempts that Spark has given up may still write, so they stay out of the directory that becomes the output.
   const partsDirectory = `${temporary}-parts`
   try {
-    const files = await listInput(channel, paths, signal)
+    const files = await listInput(channel, paths, records, signal)
     await starting
     // The driver removes these when it stops. It must not empty a local directory that this process may be committing.
     for (const path of isLocalOutput ? [`file://${partsDirectory}`] : [temporary, partsDirectory])

@@ -24,18 +24,27 @@ type Row = Record<string, unknown>
 /** Returns the next value of a field, and moves the cursors of the columns below it. */
 type Read = () => unknown
 
-class RowRecord implements InputRecord {
+export class RowRecord implements InputRecord {
   readonly key: string
   readonly keyBytes: Uint8Array
   /** The number of rows in the file before this one. */
   readonly offset: number
   readonly value: Row
+  readonly #schema: SchemaTree
 
-  constructor({ key, keyBytes }: Entry, offset: number, value: Row) {
+  constructor({ key, keyBytes }: Entry, offset: number, value: Row, schema: SchemaTree) {
     this.key = key
     this.keyBytes = keyBytes
     this.offset = offset
     this.value = value
+    this.#schema = schema
+  }
+
+  /** Whether a field, such as `price` or `sizes.0`, is stored as a 32-bit float. */
+  isFloat32(field: string): boolean {
+    const holder = (node: SchemaTree): SchemaTree =>
+      node.children.filter(({ path }) => `${field}.`.startsWith(`${path.join('.')}.`)).map(holder)[0] ?? node
+    return leavesOf(holder(this.#schema)).some(({ element }) => element.type === 'FLOAT')
   }
 
   get text(): string {
@@ -59,7 +68,8 @@ export async function readParquet(entry: Entry, attachment: Buffer | undefined, 
     const key = before === undefined ? entry.key : `${entry.key} (row ${before + 1})`
     return formatPosition({ key, text: record?.text ?? '' })
   }
-  const { schema, groups, start } = layoutOf(entry.text, attachment)
+  const { schema, groups, start, warning } = layoutOf(entry.text, attachment)
+  if (warning !== undefined) entry.warn(warning)
   const root = parquetSchema({ schema })
   const { columns, constants } = selectFields(root, entry)
   const leaves = new Map(leavesOf(root).map((leaf, index) => [leaf, index]))
@@ -90,7 +100,7 @@ export async function readParquet(entry: Entry, attachment: Buffer | undefined, 
       current = undefined
       assembler.listBytes = 0
       try {
-        current = new RowRecord(entry, offset, read())
+        current = new RowRecord(entry, offset, read(), root)
       } catch (cause) {
         if (cause instanceof InvalidArgumentError) throw cause
         throw invalidRecord(`the row does not match the file's Parquet schema: ${messageOf(cause)}`, cause)

@@ -26,6 +26,8 @@ export interface FileState extends FileSource {
   readonly modifiedMs: number
   /** Distinguishes a file that has grown from a file that has replaced it. */
   readonly inode: number
+  /** A warning that the tasks report if they read the file as Parquet. */
+  readonly warning?: string | undefined
 }
 
 /** The number of directory entries that are read or sorted in one step. */

@@ -24,6 +24,7 @@ import type { FilePiece } from '../formats/preamble.js'
 import { TimeSlice } from '../util/time-slice.js'
 import { unreadable } from './file-access.js'
 import { type FileSource, type FileState, listFiles } from './file-sources.js'
+import { checkTables } from './file-tables.js'
 import { OpenFile } from './open-file.js'
 import { FilesSplit, type Piece } from './split-files.js'
 import { checkTaskCount, type InputPlan, type LatestFile, type PlanOptions } from './splits.js'
@@ -60,6 +61,7 @@ export async function planFiles(
 ): Promise<InputPlan> {
   checkReadingOptions(options, fileOptions)
   const files = await listFiles(paths, fileOptions.stream, outputDirectory, options.signal)
+  await checkTables(files, paths, options.records)
   for (const { index, size, modifiedMs } of fileOptions.latest ?? []) {
     const file = files[index]
     // The digest later verifies that it is the same file.
@@ -137,7 +139,7 @@ export async function spooled(file: FileState, options: PlanOptions, fileOptions
     unreadable(path, cause),
   )
   const { size, mtimeMs, ino } = await stat(copy)
-  return { path, copy, size, modifiedMs: mtimeMs, inode: ino }
+  return { path, copy, size, modifiedMs: mtimeMs, inode: ino, warning: file.warning }
 }
 
 /** The caller's options reach a task only through a preamble, so even a small file then needs one. */
@@ -153,10 +155,10 @@ export async function* divideFile(
 ): AsyncGenerator<FilePiece> {
   const { splitBytes, records, signal } = options
   // A task detects the format of a small file itself, so the planner does not have to open it.
-  const isSmall = state.size <= splitBytes && !needsPreamble(fileOptions)
+  const isSmall = state.size <= splitBytes && !needsPreamble(fileOptions) && state.warning === undefined
   if (isSmall || state.size === 0 || records === 'whole') return yield { start: 0, length: state.size }
   yield* OpenFile.use(state, signal, async function* (file) {
-    for await (const piece of divideRecords(file, options, fileOptions)) {
+    for await (const piece of divideRecords(file, options, fileOptions, state.warning)) {
       if (piece.length <= maxRecordBytes) yield piece
       else yield* await (await import('./large-piece.js')).withoutLongLine(file, piece, options)
     }
@@ -167,13 +169,15 @@ async function* divideRecords(
   file: OpenFile,
   options: PlanOptions,
   fileOptions: ReadingOptions,
+  warning: string | undefined,
 ): AsyncGenerator<FilePiece> {
   const { splitBytes, records, isVersion1 } = options
   if (records === 'lines') return yield* divideLines(file, splitBytes)
   const format = chooseFormat(detectFormat(await file.read(0, detectionBytes), file.path), records, fileOptions)
   if (isVersion1 && format !== (records === 'csv' ? 'csv' : 'json')) requireUpgrade(`Reading ${file.path}`)
   if (format === 'csv') return yield* (await import('./divide-csv.js')).divideCsv(file, options, fileOptions.csv)
-  if (format === 'parquet') return yield* await (await import('./divide-parquet.js')).divideParquet(file, splitBytes)
+  if (format === 'parquet')
+    return yield* await (await import('./divide-parquet.js')).divideParquet(file, splitBytes, warning)
   yield* (await import('./divide-json.js')).divideJson(file, options, format === 'jsonl')
 }
 

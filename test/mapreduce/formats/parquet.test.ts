@@ -1,7 +1,7 @@
 /** Tests Parquet input with files that pyarrow, DuckDB and Spark wrote (test/fixtures/input/generate.py). */
 import { readdirSync, readFileSync } from 'node:fs'
 import { mkdir, writeFile } from 'node:fs/promises'
-import { join } from 'node:path'
+import { dirname, join } from 'node:path'
 import { Readable } from 'node:stream'
 import { gzipSync } from 'node:zlib'
 import { expect } from 'chai'
@@ -9,6 +9,7 @@ import { RecordReader } from '../../../src/mapreduce/formats/entries.js'
 import { partitionColumns } from '../../../src/mapreduce/formats/partition-columns.js'
 import { type FileOptions, planFiles } from '../../../src/mapreduce/plan/plan-files.js'
 import type { HeldSplit } from '../../../src/mapreduce/plan/splits.js'
+import { failureOf } from '../../support/conditions.js'
 import { withTempDirectory } from '../../support/directories.js'
 import { errorsOf, readBothWays, readFile } from '../support/read-file.js'
 
@@ -24,11 +25,16 @@ const pageRows = Array.from({ length: 60 }, (_, id) => ({
 }))
 
 /** Returns the rows of files or of a stream. */
-async function rowsOf(paths: string[], fileOptions: FileOptions, fields?: string[]): Promise<unknown[]> {
+async function rowsOf(
+  paths: string[],
+  fileOptions: FileOptions,
+  fields?: string[],
+  warn?: (text: string) => void,
+): Promise<unknown[]> {
   const options = { splitBytes: 1000, maxTasks: 100, records: 'csv', signal: new AbortController().signal } as const
   const rows: unknown[] = []
   for (const split of (await planFiles(paths, undefined, options, fileOptions)).splits as HeldSplit[]) {
-    const reader = new RecordReader(await split.read(0, split.length), 'csv', undefined, { ...job, fields })
+    const reader = new RecordReader(await split.read(0, split.length), 'csv', warn, { ...job, fields })
     await reader.each(({ value }) => void rows.push(value))
   }
   return rows
@@ -137,6 +143,36 @@ describe('Parquet files', () => {
     const columns = { a: '2', city: 'a/b: é+', none: null, e: '', 'k=': '5%=%FF' }
     expect(Object.fromEntries(partitionColumns(path))).to.deep.equal(columns)
   })
+
+  const tables = { 'Delta Lake': '_delta_log/0.json', Hudi: '.hoodie/1.commit', Iceberg: 'metadata/v1.metadata.json' }
+  for (const [format, marker] of Object.entries(tables))
+    it(`are refused in a table of ${format}, or read with a warning if each is named`, () =>
+      withTempDirectory(async (directory) => {
+        const names = [
+          't/data/k=1/a.parquet',
+          't/data/k=1/b.parquet',
+          `t/${marker}`,
+          'data/c.parquet',
+          'metadata/c.json',
+        ]
+        const paths = names.map((name) => join(directory, name))
+        for (const path of paths) {
+          await mkdir(dirname(path), { recursive: true })
+          await writeFile(path, fixture('duckdb'))
+        }
+        for (const path of ['.', 't', 't/data/k=1', 't/**/*.parquet']) {
+          const error = await failureOf(rowsOf([join(directory, path)], { directory }))
+          expect(error).to.include({ code: 'INPUT_UNREADABLE' })
+          expect(String(error)).to.include(`the ${format} table`)
+        }
+        const warnings: string[] = []
+        const allowed = [...paths.slice(0, 2), join(directory, 'data')]
+        expect(await rowsOf(allowed, { directory }, undefined, (text) => warnings.push(text))).to.have.length(6)
+        expect(warnings).to.have.length(1)
+        expect(warnings[0]).to.include(`the ${format} table`)
+        const whole = { splitBytes: 1e6, maxTasks: 1, records: 'whole', signal: new AbortController().signal } as const
+        expect((await planFiles([directory], undefined, whole, { directory })).splits).to.have.length(1)
+      }))
 
   it('decode only the fields of the job, if they have all of them', async () => {
     const read = async (name: string, fields: string[]) =>
