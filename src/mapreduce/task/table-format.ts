@@ -5,6 +5,7 @@
  * Invariants:
  * 1. Each part starts with the header, even if it has no rows, so that every file can be read alone.
  * 2. A spreadsheet runs no cell of CSV output as a formula. Such a cell gets an apostrophe, unless it is a number.
+ *    So does each part of a cell that becomes a cell in a spreadsheet that splits at semicolons or tabs.
  */
 import { isBytes } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
@@ -72,15 +73,24 @@ function textOf(value: unknown, key: JobKey): string {
 /** Spreadsheets skip leading whitespace, and some also accept the full-width forms of these characters. */
 const formula = /^[\s\p{Cc}\p{Cf}]*[-+=@－＋＝＠]|^[\t\r]/u
 const number = /^[-+](?:[\d.,]+(?:e[-+]?\d+)?)?$/i
+/** A spreadsheet that does not split at commas sees no opening quote, and so divides a cell into these parts. */
+const laterParts = /(?<=[;\t\r\n])[^;\t\r\n]+/g
+/** To such a spreadsheet, the cells `-1` and `5+A(1)` are one formula that starts with the number -1,5. */
+const joinedFormula = /^[-+][^,]*,[\d\se]*[-+*/^&%<>=].*[(|!]/i
+
+function safePart(part: string): string {
+  return formula.test(part.replaceAll('"', '')) && !(number.test(part) && /\d/.test(part)) ? `'${part}` : part
+}
 
 function csvCell(text: string): string {
   const safe = formula.test(text) && !number.test(text) ? `'${text}` : text
   // A spreadsheet may also split at semicolons or tabs, and readers trim cells that are not quoted.
-  return /[",;\t\r\n]|^\s|\s$/.test(safe) ? `"${safe.replaceAll('"', '""')}"` : safe
+  return /[",;\t\r\n]|^\s|\s$/.test(safe) ? `"${safe.replace(laterParts, safePart).replaceAll('"', '""')}"` : safe
 }
 
 function csvLine(cells: readonly string[]): string {
-  return `${cells.map(csvCell).join(',') || '""'}\n`
+  const line = `${cells.map(csvCell).join(',') || '""'}\n`
+  return joinedFormula.test(line) ? `'${line}` : line
 }
 
 function tsvLine(cells: readonly string[]): string {
