@@ -75,9 +75,10 @@ export class Filter {
     const findings = new ColumnFindings()
     for (const [name, sum] of Object.entries(this.#counters.sums()))
       if (!findings.add(name)) this.#report(counterLine(name, sum))
-    const { error } = findings
+    const { error, warnings } = findings
     if (error !== undefined && !isPart) throw new InvalidArgumentError(error, 'TASK_FAILED')
     if (error !== undefined) this.warn(error)
+    for (const warning of warnings) this.warn(warning)
     return 0
   }
 }

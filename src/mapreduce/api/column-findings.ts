@@ -1,6 +1,6 @@
 /**
  * What the map tasks of the built-in jobs find out about the columns of their input, and the conclusions that need all
- * of the input: that no record has a column, or that its numbers were read with the wrong decimal mark.
+ * of the input: that no record has a column, that its decimal mark was mistaken, or that a filter cannot match it.
  *
  * Invariant: a finding travels as a reserved counter, so it counts exactly when its attempt does, and survives a
  * takeover. The conclusions therefore do not depend on how the input was split.
@@ -12,8 +12,20 @@ import type { TaskContext } from './job.js'
  * - `other`: a record that lacks a wanted column has this one.
  * - `.`, `,`: a cell is a number only with this decimal mark.
  * - `.?`, `,?`: a cell such as `1.200` or `1,200` was read with a decimal point, but is a number with either mark.
+ * - `like`, `unlike`: a cell could, or could not, match an operand of this kind in `where`.
  */
-export type Finding = 'present' | 'absent' | 'other' | '.' | ',' | '.?' | ',?'
+export type Finding = 'present' | 'absent' | 'other' | '.' | ',' | ',?' | Warned | `${'like' | 'unlike'} ${ValueKind}`
+export type ValueKind = 'number' | 'time' | 'boolean' | 'null' | 'list or object' | 'text'
+type Warned = '.?' | keyof typeof problems
+
+/** The findings that one cell proves, with the end of their warning. */
+const problems = {
+  bytes: 'as bytes, which `where` compares as text but keys show in hexadecimal: write the column as strings',
+  zone: 'and either that or the time in `where` has no time zone, so zones are ignored: write the time as the column does',
+  'other time': 'which is not written like the time in `where`, and never equals it: convert the column to ISO 8601',
+  'text order':
+    'which `where` orders as text, and not as a number or date: write dates as 2026-03-01, or quote the value to confirm',
+}
 
 const separator = '\u0001'
 export const maxListedColumns = 50
@@ -61,11 +73,17 @@ export class ColumnFindings {
   }
 
   get warnings(): string[] {
-    return [...this.#columns]
-      .filter(([, found]) => found['.?'] !== undefined && found['.'] === undefined)
-      .map(
-        ([column, found]) =>
-          `The point in ${found['.?']} is read as a decimal mark, but no cell of the column ${JSON.stringify(column)} confirms that: set \`decimal: '.'\`, or \`decimal: ','\` if it separates thousands`,
-      )
+    return [...this.#columns].flatMap(([column, found]) =>
+      Object.entries(found).flatMap(([finding, example]) => {
+        const name = JSON.stringify(column)
+        if (finding === '.?' && found['.'] === undefined)
+          return `The point in ${example} is read as a decimal mark, but no cell of the column ${name} confirms that: set \`decimal: '.'\`, or \`decimal: ','\` if it separates thousands`
+        if (finding in problems)
+          return `The column ${name} has ${example}, ${problems[finding as keyof typeof problems]}`
+        const kind = /^unlike (.*)/.exec(finding)?.[1]
+        if (kind === undefined || `like ${kind}` in found) return []
+        return `The ${kind} in \`where\` cannot equal the cells of the column ${name}, such as ${example}: ${kind === 'null' ? 'to test for null, leave the value out' : 'write the value as the column does'}`
+      }),
+    )
   }
 }

@@ -9,6 +9,7 @@
 
 import { InvalidArgumentError } from '../../base/errors.js'
 import { jsonText } from '../../base/values/json-text.js'
+import { exactText } from '../../base/values/raw-text.js'
 import { type Finding, listColumns, maxListedColumns, report } from '../api/column-findings.js'
 import type { InputRecord, TaskContext } from '../api/job.js'
 import { excerptOf } from '../formats/records.js'
@@ -34,14 +35,17 @@ export class Column {
       this.#isPresent = true
       this.report('present')
     }
+    if (cell instanceof Uint8Array && !this.#reported.has('bytes') && readableText(cell))
+      this.report('bytes', record, readableText(cell))
     return cell
   }
 
   /** Reports a finding once per task, with the cell that shows it. */
-  report(finding: Finding, record?: InputRecord, cell?: string): void {
+  report(finding: Finding, record?: InputRecord, cell?: unknown): void {
     if (this.#reported.has(finding)) return
     this.#reported.add(finding)
-    report(this.#context, finding, this.name, record && `${JSON.stringify(cell)} of ${shortened(record.key)}`)
+    const shown = JSON.stringify(cellText(cell).slice(0, 50))
+    report(this.#context, finding, this.name, record && `${shown} of ${shortened(record.key)}`)
   }
 
   #noteAbsence(record: InputRecord): void {
@@ -87,6 +91,12 @@ function namesOf(value: unknown): string[] {
 
 function shortened(path: string): string {
   return path.length > 70 ? `…${path.slice(-70)}` : path
+}
+
+/** Decodes bytes that are printable UTF-8. Some writers of Parquet store text without marking it as text. */
+export function readableText(bytes: Uint8Array): string | undefined {
+  const text = exactText(bytes)
+  return typeof text === 'string' && !/[^\P{Cc}\s]/u.test(text) ? text : undefined
 }
 
 /** Formats a cell as a key: a string as it is, a date in ISO 8601, and anything else as JSON. */

@@ -1,5 +1,5 @@
 /** Tests the built-in jobs `aggregate` and `count-by`, and CSV output, through the programming interface. */
-import { mkdtemp, writeFile } from 'node:fs/promises'
+import { mkdtemp, readFile, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect } from 'chai'
 import {
@@ -15,6 +15,7 @@ import { SeededRandom } from '../../../src/testing/seeded-random.js'
 import { newSeed } from '../../support/seed.js'
 import { RunnerCluster, readParts } from '../support/cluster.js'
 
+type Contents = string | readonly (string | Uint8Array)[]
 type More = Partial<Pick<JobOptions, 'engine' | 'reducers' | 'splitBytes' | 'skipBadRecords'>>
 
 describe('the built-in jobs over columns', () => {
@@ -25,13 +26,13 @@ describe('the built-in jobs over columns', () => {
   after(() => cluster.close())
 
   /** Writes the files 0, 1 and so on, and returns the options of a job over them. */
-  async function jobOver(texts: string | readonly string[], more: More = {}) {
+  async function jobOver(texts: Contents, more: More = {}) {
     const directory = await mkdtemp(join(cluster.directory, 'input-'))
     for (const [name, text] of [texts].flat().entries()) await writeFile(join(directory, `${name}`), text)
     return { input: fromFiles(directory), engine: 'inline', reducers: 1, maxAttempts: 1, ...more } as const
   }
 
-  async function aggregate(texts: string | readonly string[], params: AggregateParams, more?: More) {
+  async function aggregate(texts: Contents, params: AggregateParams, more?: More) {
     const options = {
       ...(await jobOver(texts, more)),
       job: 'aggregate',
@@ -141,6 +142,52 @@ describe('the built-in jobs over columns', () => {
     expect(await failureOf(aggregate(text, { where: 'zip>5' }))).to.include('"N/A" in the column "zip" is not a number')
   })
 
+  const json = (...cells: unknown[]) => cells.map((n) => `${JSON.stringify({ n })}\n`).join('')
+  /** Expects the number of records that meet a condition, and its only warning. Each file is a task. */
+  async function expectCount(texts: Contents, where: string, count: number, warning = /^$/) {
+    const { rows, warnings } = await aggregate(texts, { where }, typeof texts === 'string' ? {} : { splitBytes: 1 })
+    expect(rows, where).to.deep.equal([[count]])
+    expect(warnings.join('\n'), where).to.match(warning)
+  }
+
+  it('aggregate compares times by their meaning', async () => {
+    const utc = json('2025-01-01T00:00Z', '2026-03-01T12:00:00.000Z', '2026-03-01 12:00:00.000000001+00', 'infinity')
+    await expectCount(utc, 'n>2026-03-01 12:00', 2)
+    await expectCount(utc, 'n=2026-03-02T01:30+13:30', 1)
+    await expectCount(utc, 'n<=2026-03-01', 3)
+    await expectCount(utc, 'n=2026-03', 2)
+    await expectCount(utc, 'n<9999-12-31T23:59:59Z', 3)
+    await expectCount(utc, 'n="2026-03-01"', 0)
+    await expectCount(json('2026-03-01T10:59Z', '2026-03-01 11:01Z', '2026-03-01T11:30Z'), 'n>2026-03-01T12:00+01', 2)
+    await expectCount(json('9:30', '12:00:00.000', '13:00'), 'n<=12:00', 2)
+    await expectCount(json('2026-03-01'), 'n>=2026-03-01T00:00:00', 1)
+    await expectCount(json('2026-03-01T12:00-05:00'), 'n=2026-03-01T17:00Z', 1)
+    await expectCount(json('2026-03-01T12:00-05:00'), 'n=2026-03-01T12:00', 1, /no time zone/)
+    await expectCount(json('2026-03-01T12:00'), 'n=2026-03-01T12:00+01:00', 1, /no time zone/)
+    await expectCount(json('2026-03-01', '03/01/2026'), 'n=2026-03-01', 1, /"03\/01\/2026".*ISO 8601/)
+    for (const cell of ['03/01/2026', 1772366400, '12:00'])
+      expect(await failureOf(aggregate(json(cell), { where: 'n>2026-01-01' }))).to.include('is not a date or time')
+  })
+
+  it('aggregate warns of a filter that cannot mean what it says', async () => {
+    await expectCount(json('12/31/2025'), 'n>01/01/2026', 1, /orders as text/)
+    await expectCount(json('12/31/2025'), 'n>"01/01/2026"', 1)
+    await expectCount(json(true, 'TRUE', 'False'), 'n=True', 2)
+    await expectCount(json(true), 'n!=yes', 1, /cannot equal/)
+    await expectCount(json('a', null), 'n=null', 0, /leave the value out/)
+    for (const [value, cell] of Object.entries({ 1: true, '01067': 1067, $5: '5', a: ['a'], true: 't' }))
+      await expectCount(json(cell), `n=${value}`, 0, /cannot equal the cells of the column "n"/)
+    await expectCount(json(1), 'n!=N/A', 1)
+    await expectCount([json('N/A'), json(4)], 'n=5', 0)
+  })
+
+  it('aggregate filters the 32-bit floats and the unmarked text of Parquet', async () => {
+    const file = [await readFile(new URL('../../../../test/fixtures/input/filters.parquet', import.meta.url))]
+    for (const where of ['float=0.1', 'float>0.1', 'list.0=0.1']) await expectCount(file, where, 1)
+    await expectCount(file, 'double=0.1', 0)
+    for (const where of ['city=Oslo', 'city=4f736c6f']) await expectCount(file, where, 1, /"Oslo".*hexadecimal/)
+  })
+
   it('aggregate fails at a cell that is not a number, or skips its record', async () => {
     const text = column('N/A', '1', '2')
     expect(await failureOf(aggregate(text, { sum: 'n' }))).to.include(
@@ -208,6 +255,8 @@ describe('the built-in jobs over columns', () => {
       '=A("b")': `"'=A(""b"")"`,
       '@a': "'@a",
       'a,b': '"a,b"',
+      'b;=1;-5; @a;-': `"b;'=1;-5;' @a;'-"`,
+      'c\n=1\t+A1\r"=1': `"c\n'=1\t'+A1\r'""=1"`,
     }
     const text = Object.keys(cells)
       .map((cell) => `${JSON.stringify({ '=k': cell, n: -1.5 })}\n`)
@@ -219,6 +268,9 @@ describe('the built-in jobs over columns', () => {
     expect(await written('aggregate', { by: '=k', sum: 'n' }, text, 'csv')).to.equal(`'=k,sum_n\n${rows(-1.5)}`)
     expect(await written('count-by', { column: '=k' }, text, 'csv', { engine: 'threads' })).to.equal(
       `key,value\n${rows(1)}`,
+    )
+    expect(await written('aggregate', { by: ['a', 'b'] }, 'a,b\n-1,5+A(1)\n-2,2026-03-01\n', 'csv')).to.equal(
+      "a,b,count\n'-1,5+A(1),1\n-2,2026-03-01,1\n",
     )
     expect(await failureOf(written('sort', undefined, 'a\n', 'csv'))).to.include('formats its own output')
   })
