@@ -3,14 +3,13 @@
  * nodes with three replicas per group run in this process, on an in-memory network that counts bytes. See
  * bench/README.md for the method and results.
  */
-import { readdirSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { fromJob, fromKv, type JobOptions, openNode, toArray, toKv } from 'quorate'
 import { MemoryNetwork } from 'quorate/transport/memory'
 import { Workspace } from '../scripts/workspace.js'
 import { SeededRandom } from '../src/testing/seeded-random.js'
+import { compareCosts } from './job-costs.js'
 
-const rounds = 3
 const wordsOfRecord = 100
 const orders = ['combine', 'none', 'reduce']
 const jobs = Object.fromEntries(orders.map((order) => [order, new URL(`./jobs/counted.js?${order}`, import.meta.url)]))
@@ -44,46 +43,13 @@ variants.set('two jobs, through the store', async () => {
   await run({ input: fromKv({ prefix: 'between/' }) })
 })
 
-/** The CPU time of this process and of its task processes, both running and ended. It needs Linux. */
-function cpuSecondsWithChildren(): number {
-  const times = readdirSync('/proc').flatMap((pid) => {
-    try {
-      // After the name come the parent's id, and later the times of the process and of its ended children, in 10 ms.
-      const fields = readFileSync(`/proc/${pid}/stat`, 'utf8').split(') ').at(-1)!.split(' ')
-      return [pid, fields[1]].includes(String(process.pid)) ? fields.slice(11, 15) : []
-    } catch {
-      // The entry is not a process, or the process has just ended.
-      return []
-    }
-  })
-  return times.reduce((sum, time) => sum + Number(time), 0) / 100
-}
-
 try {
   const random = new SeededRandom(1)
   // Each record is 1 KB.
   const record = () => Array.from({ length: wordsOfRecord }, () => `word-${random.integer(1000, 9999)}`).join(' ')
   for (let megabyte = 0; megabyte < Number(process.argv[2] ?? 50); megabyte++)
     await Promise.all(Array.from({ length: 1000 }, (_, at) => node.kv.put(`record/${megabyte}/${at}`, record())))
-  const costs: { variant: string; cpuSeconds: number; megabytes: number }[] = []
-  for (let round = 0; round < rounds; round++) {
-    for (const [variant, act] of variants) {
-      const before = { cpuSeconds: cpuSecondsWithChildren(), sentBytes: network.counters.sentBytes }
-      await act()
-      costs.push({
-        variant,
-        cpuSeconds: cpuSecondsWithChildren() - before.cpuSeconds,
-        megabytes: (network.counters.sentBytes - before.sentBytes) / 1e6,
-      })
-    }
-  }
-  for (const variant of variants.keys()) {
-    const own = costs
-      .filter((cost) => cost.variant === variant)
-      .sort((left, right) => left.cpuSeconds - right.cpuSeconds)
-    const { cpuSeconds, megabytes } = own[rounds >> 1]!
-    console.log(`${variant}: ${cpuSeconds.toFixed(1)} s of CPU, ${megabytes.toFixed(1)} MB between nodes`)
-  }
+  await compareCosts(variants, network)
 } finally {
   await Promise.all(nodes.map((each) => each.close()))
   await workspace.close()

@@ -71,6 +71,7 @@ const slow = [
   'cluster/check/requested-checks',
   'command/transfer',
   'mapreduce/engine',
+  'mapreduce/store/cluster',
   'engine/storage/directory/upgrade',
   'base/options/foreign-options',
   'base/options/odd-values',

@@ -1,7 +1,7 @@
 /** One process of the shop: a quorate node, an HTTP server on loopback, and a shipping worker. See README.md. */
 import { createServer, type IncomingMessage } from 'node:http'
 import { json } from 'node:stream/consumers'
-import { InvalidArgumentError, openNode } from 'quorate'
+import { fromKv, InvalidArgumentError, openNode, toKv } from 'quorate'
 import { tcp } from 'quorate/transport/tcp'
 import { openShop, ShopError } from './shop.js'
 
@@ -17,13 +17,24 @@ const nodes = NODES.split(',').map((entry) => {
   return { id, address }
 })
 const { address } = nodes.find(({ id }) => id === NODE_ID)!
-const node = await openNode({ id: NODE_ID, location: DATA, transport: tcp({ listen: address }), bootstrap: { nodes } })
+const jobs = { spending: new URL('./spending.js', import.meta.url) }
+const transport = tcp({ listen: address })
+const node = await openNode({ id: NODE_ID, location: DATA, transport, bootstrap: { nodes }, jobs })
 await node.ready({ timeoutMs: Number.POSITIVE_INFINITY })
 
 const shop = openShop(node.kv)
 // If a new release declares another index, this builds it. Otherwise each call costs one read.
-await Promise.all([shop.users.buildIndexes(), shop.orders.buildIndexes()])
+await Promise.all([shop.users.buildIndexes(), shop.orders.buildIndexes(), shop.spending.buildIndexes()])
 const worker = SHIPPERS === '0' ? undefined : shop.startShipping(Number(SHIPPERS))
+
+/** A request that arrives while the job is running, in any process, waits for the same job. */
+async function rebuildSpending() {
+  const output = toKv(shop.spending, { mode: 'replace' })
+  const { stats } = await node
+    .mapReduce({ id: 'spending', job: 'spending', input: fromKv(shop.orders), output })
+    .result()
+  return { orders: stats.inputRecords, users: stats.outputPairs }
+}
 
 async function handle(request: IncomingMessage): Promise<unknown> {
   const { pathname, searchParams: query } = new URL(request.url!, 'http://localhost')
@@ -42,6 +53,10 @@ async function handle(request: IncomingMessage): Promise<unknown> {
       return shop.placeOrder(body)
     case 'GET /orders':
       return shop.ordersOf(query.get('user') ?? '', query.get('cursor'), Number(query.get('limit') ?? 20))
+    case 'POST /spending':
+      return rebuildSpending()
+    case 'GET /spending':
+      return shop.spending.indexes.amount.page({ reverse: true, limit: 10, cursor: query.get('cursor') })
     default:
       throw new SyntaxError(`Unknown request: ${request.method} ${pathname}`)
   }

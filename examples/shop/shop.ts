@@ -4,6 +4,7 @@
  */
 import { type Store, UniqueIndexError } from 'quorate'
 import { Queue } from 'quorate/queue'
+import { type Order, type OrderRequest, ordersView, spendingView } from './views.js'
 
 export interface User {
   readonly name: string
@@ -13,19 +14,6 @@ export interface User {
 export interface Product {
   readonly price: number
   readonly stock: number
-}
-
-export interface OrderRequest {
-  /** The customer's client chooses the id, so that it can repeat a request whose response was lost. */
-  readonly id: string
-  readonly user: string
-  readonly product: string
-  readonly quantity: number
-}
-
-export interface Order extends OrderRequest {
-  readonly total: number
-  readonly status: 'paid' | 'shipped'
 }
 
 /** The request breaks a rule of the shop, and nothing was changed. */
@@ -38,11 +26,8 @@ export function openShop(kv: Store) {
   const users = kv.view<User>('shop/users/').withUniqueIndex('email', ({ email }) => email.toLowerCase())
   const balances = kv.view<number>('shop/balances/')
   const products = kv.view<Product>('shop/products/')
-  const orders = kv
-    .view<Order>('shop/orders/')
-    .withKeyParts<[user: string, placed: Date, id: string]>()
-    .withUniqueIndex('id', ({ id }) => id)
-    .withIndex('status', ({ status }) => status)
+  const orders = ordersView(kv)
+  const spending = spendingView(kv)
   const shipments = new Queue<{ order: string }>(kv, 'shipments', { leaseMs: 3000 })
 
   /** A new user gets a starting balance. */
@@ -117,6 +102,7 @@ export function openShop(kv: Store) {
     balances,
     products,
     orders,
+    spending,
     shipments,
     register,
     restock,

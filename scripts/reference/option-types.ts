@@ -191,12 +191,20 @@ export interface MapReduce {
   join: q.JoinDefinition<unknown, unknown, unknown>
   /** `fromFiles` */
   fromFiles: q.FromFilesOptions
+  /** `node.jobs` */
+  jobs: q.WaitOptions
   /** `fromKv` */
   fromKv: Argument<typeof q.fromKv, 0>
+  /** `fromKv` with a view */
+  fromView: q.ViewRange & q.InputSnapshotOptions
+  /** `fromKv` with several inputs */
+  fromSeveral: q.InputSnapshotOptions
   /** `fromJob` */
   fromJob: q.FromJobOptions
   /** `toFolder` */
   toFolder: Argument<typeof q.toFolder, 1>
+  /** `toKv` with a view */
+  toView: q.ToViewOptions
   /** `toKv` */
   toKv: Argument<typeof q.toKv, 0>
   /** `toArray` */

@@ -6,7 +6,7 @@
  * |---|---|
  * | 1 | the initial formats |
  * | 2 | the methods with which replicas are compared; transactions over any keys; heartbeats that waive the promise |
- * | 3 | KV requests through a relay; pins |
+ * | 3 | KV requests through a relay; pins; jobs with views, ranges or an id |
  *
  * The cluster map records the latest version that each node supports, and the cluster's version, which is the highest
  * that all nodes support. The cluster's version never decreases.
@@ -47,6 +47,9 @@ export const relayProtocolVersion = 3
 
 /** The version that `kv.snapshot()` needs. */
 export const pinProtocolVersion = 3
+
+/** The version from which a job may have views, ranges, a snapshot or an id. */
+export const storeJobProtocolVersion = 3
 
 /** The version from which a commit may contain predictions, and ranges for its leader to check. */
 export const sharedCommitProtocolVersion = 3

@@ -6,6 +6,7 @@ import type { Commands } from './command.js'
 import { compile } from './compile.js'
 import { get, put, remove, scan, watch } from './data.js'
 import { indexes } from './indexes.js'
+import { jobs } from './jobs/jobs.js'
 import { map } from './jobs/map-filter.js'
 import { reduce } from './jobs/reduce-filter.js'
 import { run } from './jobs/run.js'
@@ -35,6 +36,7 @@ export const commands: Commands = {
   queues,
   failed,
   run,
+  jobs,
   map,
   reduce,
   backup,

@@ -40,6 +40,7 @@ import type { Snapshot } from './snapshot.js'
 import { OpenSnapshot } from './snapshots/open-snapshot.js'
 import type { Transaction, TransactionOptions } from './transaction.js'
 import { BufferedTransaction } from './transactions/buffered-transaction.js'
+import { type ViewDeclaration, viewDeclaration } from './views/declaration.js'
 import { Follower, type FollowSource } from './views/follow.js'
 import { type CodecName, ViewFormat } from './views/format.js'
 import { buildIndexes } from './views/index-build.js'
@@ -129,6 +130,11 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
     this.#writes = this.#set === undefined ? kv : new IndexedWrites(this.#set)
     this.prefix = prefix
     this.indexes = lookupsOf(this.#set) as typeof this.indexes
+  }
+
+  /** @internal */
+  get [viewDeclaration](): ViewDeclaration {
+    return { kv: this.#kv, format: this.#format, indexes: this.#set?.declared ?? [] }
   }
 
   /**

@@ -5,6 +5,9 @@ export type { QuorateError, QuorateErrorOptions } from '../base/errors.js'
 export type { PartialOptions } from '../base/options/option-kinds.js'
 export type { Cancel, Runtime } from '../base/runtime.js'
 export type * from '../kv/kv.js'
+export type * from '../kv/store.js'
+export type * from '../kv/transaction.js'
+export type * from '../kv/view.js'
 export type {
   Channel,
   MessageHandler,
@@ -35,10 +38,10 @@ export {
   fromFiles,
   fromItems,
   fromJob,
-  fromKv,
   type InputFormat,
   type InputItem,
   type JobInput,
+  type KeySource,
 } from './api/input.js'
 export {
   type Counter,
@@ -48,12 +51,13 @@ export {
   type JobDefinition,
   type JobKey,
   type MapContext,
+  type RecordOf,
   type ReduceContext,
   type TaskContext,
 } from './api/job.js'
 export { JobHandle } from './api/job-handle.js'
 export type { JobOptions } from './api/job-options.js'
-export type { JobResult, JobStats } from './api/job-result.js'
+export type { JobResult, JobStats, JobSummary } from './api/job-result.js'
 export { defineJoin, type JoinDefinition, type JoinKey, type JoinSides } from './api/join.js'
 export {
   type ArrayOutput,
@@ -67,13 +71,17 @@ export {
   type OutputFile,
   type PartInfo,
   type ResultOf,
+  type ToViewOptions,
   toArray,
   toFolder,
   toKv,
+  type ViewOutput,
+  type ViewResult,
 } from './api/output.js'
 export { type ParseNumberOptions, parseNumber } from './api/parse-number.js'
 export type * from './api/registered-jobs.js'
 export type { PeerAddress, Placement } from './api/runner-context.js'
+export { type FromKvOptions, fromKv, type InputSnapshotOptions } from './api/store-input.js'
 export {
   type ClaimTiming,
   type CoordinatorTiming,
@@ -81,6 +89,7 @@ export {
   type JobTiming,
   type RecordTiming,
 } from './api/timing.js'
+export type { AnyView, KeyOfView, ValueOfView, ViewFactory, ViewRecord, ViewSignature } from './api/views.js'
 export type { Committed, Manifest } from './output/manifest.js'
 export { OutputReader, type OutputScanOptions, openOutput } from './output/open-output.js'
 export { JobRunner, type JobStatus } from './runner.js'

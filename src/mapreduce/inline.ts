@@ -4,6 +4,7 @@
  *
  * Invariant: if the job's functions depend only on their arguments, the output is byte for byte that of a cluster.
  */
+
 import { copyFile, mkdir, rename, rm, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { bytesToValue } from '../base/values/value-codec.js'
@@ -12,9 +13,11 @@ import { recordsOf } from './api/job.js'
 import { stagesOf } from './api/job-options.js'
 import type { JobResult } from './api/job-result.js'
 import { limits } from './api/limits.js'
+import { sourcesOf } from './api/store-input.js'
 import type { JobContext } from './coordinator/coordinator-options.js'
 import { JobProgress } from './coordinator/job-progress.js'
 import { type TaskId, taskName } from './coordinator/task-state.js'
+import { sourceOfSplit, targetOf } from './coordinator/task-work.js'
 import { failureOf } from './plan/input-position.js'
 import { mapsByShard, type StoreWithPlacement } from './plan/placement.js'
 import { planInput } from './plan/plan-input.js'
@@ -22,6 +25,7 @@ import { type InputPlan, type Split, stageOf } from './plan/splits.js'
 import { Sampling } from './shuffle/key-ranges.js'
 import { runChainedTask } from './task/chained-task.js'
 import { toFailure } from './task/failure.js'
+import { checkViews, describeViews } from './task/job-views.js'
 import { loadJob } from './task/run-task.js'
 import { type MapTaskResult, type ReduceRun, runMapTask, runReduceTask, totalsOf } from './task/task.js'
 import { scanRange } from './worker/fetch.js'
@@ -35,13 +39,14 @@ export async function runInline(context: JobContext, signal: AbortSignal): Promi
   const stages = await Promise.all(
     stagesOf(checked).map(async (stage, at) => {
       const job = await loadJob(referenceTo(context.jobs, stage).url, stage.job)
-      const byShards = at === 0 && checked.input.kind === 'kv' && mapsByShard(context)
+      const byShards = at === 0 && sourcesOf(checked.input).length > 0 && mapsByShard(context)
       const parts = Array.from({ length: stage.reducers }, (): ReduceRun[] => [])
       return { job, params: bytesToValue(stage.params), byShards, parts }
     }),
   )
   const first = stages[0]!
   const last = stages.at(-1)!
+  checkViews(checked, { ...(await describeViews(first.job)), writes: (await describeViews(last.job)).writes })
   const sink = context.makeSink(last.job.keys ?? 'text')
   let plan: InputPlan | undefined
   let committed = false
@@ -80,12 +85,13 @@ export async function runInline(context: JobContext, signal: AbortSignal): Promi
     const waiting: Split[] = [...plan.splits]
     const common = { attempt: 1, directory, compress, keepBytes: 1024 * 1024 }
     const mapSplit = async (map: number, split: Split, splitPoints: readonly Uint8Array[] | undefined) => {
-      const { bytes, next } = await readSplit(split, context, signal)
+      const { bytes, next } = await readSplit(split, { ...context, snapshot: plan!.snapshot }, signal)
       const stage = stages[stageOf(split)]!
       const task = {
         ...common,
         ...stage,
         records,
+        source: split.kind === 'range' ? (sourceOfSplit(checked, split) ?? null) : undefined,
         splitPoints,
         skipBadRecords,
         partitions: stage.parts.length,
@@ -124,7 +130,15 @@ export async function runInline(context: JobContext, signal: AbortSignal): Promi
     for (const [part, runs] of last.parts.entries()) {
       const taskId = `reduce-${part}`
       const result = await runAttempt({ kind: 'reduce', id: part }, () =>
-        runReduceTask({ ...common, ...last, taskId, fileName: taskId, runs, output: sink.format }),
+        runReduceTask({
+          ...common,
+          ...last,
+          taskId,
+          fileName: taskId,
+          runs,
+          output: sink.format,
+          target: targetOf(checked),
+        }),
       )
       const path = join(sinkDirectory, `collected-${part}`)
       if ('bytes' in result.output) await writeFile(path, result.output.bytes, { flag: 'wx' })

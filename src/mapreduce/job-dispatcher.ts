@@ -8,28 +8,29 @@
  * 2. A client hands a job over at once if everything that the job needs is in the store.
  */
 
-import { join } from 'node:path'
-import { ClosedError, messageOf } from '../base/errors.js'
-import { type LinkedSignal, linkSignals, whenAborted } from '../base/signals.js'
+import { ClosedError, InvalidArgumentError, messageOf, RefusedError } from '../base/errors.js'
+import { storeJobProtocolVersion } from '../base/protocol.js'
+import { retry } from '../base/retry.js'
+import { type LinkedSignal, linkSignals, sharedController, whenAborted } from '../base/signals.js'
 import { JobCancelledError } from './api/errors.js'
 import type { JobEvent, JobEvents } from './api/events.js'
+import { type CheckedOptions, isGeneratedId } from './api/job-options.js'
 import type { JobResult } from './api/job-result.js'
 import type { RunnerContext } from './api/runner-context.js'
 import { Coordinator } from './coordinator/coordinator.js'
 import type { JobContext } from './coordinator/coordinator-options.js'
+import { createSink } from './create-sink.js'
 import { runInline } from './inline.js'
-import { ArraySink } from './output/array-sink.js'
-import { DirectorySink } from './output/directory-sink.js'
-import { KvSink } from './output/kv-sink.js'
-import type { Sink } from './output/sink.js'
 import { Method } from './protocol/methods.js'
 import type { JobSpec } from './protocol/record-messages.js'
 import { heartbeatRequest } from './protocol/task-messages.js'
-import { JobMovedError, JobRecord, type OrphanedJob, type RecordOptions } from './record/job-record.js'
-import { canRunAnywhere, canRunHere, jobOf, specOf } from './record/job-spec.js'
-import { cancelRemoteJob, followRemoteJob, handOverJob } from './remote-job.js'
+import { latestRun, reserveRun } from './record/job-ids.js'
+import { JobMovedError, JobRecord, type OrphanedJob, type RecordOptions, recordKey } from './record/job-record.js'
+import { canRunAnywhere, canRunHere, jobOf, needsModule, specOf } from './record/job-spec.js'
+import { cancelRemoteJob, followRemoteJob, handOverJob, unknownJob } from './remote-job.js'
 import { otherPeers } from './runner-options.js'
-import type { JobRun, RunningJobs } from './running-jobs.js'
+import type { JobObserver, JobRun, RunningJobs } from './running-jobs.js'
+import { storeRetry } from './util/store-retry.js'
 import { coordinatorDirectory } from './worker/job-directories.js'
 import type { WorkerService } from './worker/worker-service.js'
 
@@ -42,8 +43,11 @@ export class JobDispatcher {
   readonly #context: RunnerContext
   readonly #jobs: RunningJobs
   readonly #service: WorkerService
+  /** Makes this node take a job over if it has no coordinator. */
+  readonly #monitor: (jobId: string) => void
 
-  constructor(context: RunnerContext, jobs: RunningJobs, service: WorkerService) {
+  constructor(context: RunnerContext, jobs: RunningJobs, service: WorkerService, monitor: (jobId: string) => void) {
+    this.#monitor = monitor
     this.#context = context
     this.#jobs = jobs
     this.#service = service
@@ -52,7 +56,7 @@ export class JobDispatcher {
   /** Starts a job that a client hands over, unless it is running already. Returns whether this node has the job. */
   acceptHandover(jobId: string, spec: JobSpec): boolean {
     if (this.#jobs.get(jobId) !== undefined) return true
-    if (this.#jobs.isClosed || this.#jobs.isFull || !canRunAnywhere(spec)) return false
+    if (this.#jobs.isClosed || this.#jobs.isFull || !canRunAnywhere(spec) || !this.#hasModuleFor(spec)) return false
     this.#jobs.launch(jobId, jobOf(spec), { hasRemoteCaller: true })
     return true
   }
@@ -60,7 +64,7 @@ export class JobDispatcher {
   /** Continues a job whose coordinator is gone, if this node can run it. Resolves to false to be called again later. */
   async takeOver(jobId: string, orphan: OrphanedJob, previousCoordinator: string): Promise<boolean> {
     if (this.#jobs.isClosed || this.#jobs.get(jobId) !== undefined || this.#jobs.isFull) return false
-    if (!(await canRunHere(orphan.spec))) return true
+    if (!this.#hasModuleFor(orphan.spec) || !(await canRunHere(orphan.spec))) return true
     const record = await JobRecord.takeOver(this.#recordOptions(jobId), orphan)
     if (record === undefined) return false
     if (this.#jobs.isClosed) await record.release()
@@ -68,10 +72,60 @@ export class JobDispatcher {
     return true
   }
 
+  #hasModuleFor(spec: JobSpec): boolean {
+    return !needsModule(spec) || Object.hasOwn(this.#context.jobs, spec.job)
+  }
+
+  /** Runs a job that has an `id`, or follows the one that is already running under it. */
+  async startOrAttach(job: CheckedOptions, observer: JobObserver): Promise<JobResult> {
+    const { kv, runtime } = this.#context
+    const { events, controller } = observer
+    // The handle's signal does not stop the search, because a cancellation must reach a job that is running.
+    const signal = this.#jobs.closing
+    await this.#requireProtocol(job, signal)
+    if (!('transaction' in kv)) throw new InvalidArgumentError('`id` needs a store with transactions')
+    const reserve = () => reserveRun(this.#context, specOf(job), signal)
+    const { jobId, isNew } = await retry({ ...storeRetry, runtime, signal }, reserve)
+    if (!isNew) {
+      this.#monitor(jobId)
+      return this.follow(jobId, events, controller)
+    }
+    try {
+      this.#jobs.checkCapacity()
+      return await this.#jobs.launch(jobId, job, { hasRemoteCaller: false }, observer).result
+    } catch (error) {
+      // The reservation is still in its first version if no coordinator has begun the job.
+      if (!this.#jobs.isClosed) await kv.delete(recordKey(jobId, 'options'), { ifVersion: 1 }).catch(() => {})
+      throw error
+    }
+  }
+
+  /** Follows the latest run of the job with a generated or a chosen id. */
+  async find(id: string, { events, controller }: JobObserver): Promise<JobResult> {
+    const { kv, runtime } = this.#context
+    const latest = () => latestRun(kv, id)
+    const jobId = (await retry({ ...storeRetry, runtime, signal: this.#jobs.closing }, latest)) ?? id
+    if (!isGeneratedId(jobId)) throw unknownJob(id)
+    if (otherPeers(this.#context).length === 0) this.#monitor(jobId)
+    return this.follow(jobId, events, controller)
+  }
+
+  /** Older nodes could neither run such a job's tasks nor read its record. */
+  async #requireProtocol({ id, input, output }: CheckedOptions, signal: AbortSignal): Promise<void> {
+    if (id === undefined && input.kind !== 'ranges' && output.kind !== 'view') return
+    const wanted = storeJobProtocolVersion
+    if (((await this.#context.placement?.protocolVersion?.(signal, wanted)) ?? wanted) < wanted)
+      throw new RefusedError(
+        'WRONG_PROTOCOL',
+        `A job with a view, a range, a snapshot or an id needs protocol version ${wanted}: upgrade all nodes first`,
+      )
+  }
+
   /** Chooses where the job runs: in this thread, on a node that it is handed over to, or coordinated from here. */
   async execute(run: JobRun, stop: LinkedSignal): Promise<JobResult> {
-    const { peers, prepareDirectory } = this.#context
+    const { peers, prepareDirectory, placement } = this.#context
     const { jobId, job, events, hasRemoteCaller } = run
+    if (!hasRemoteCaller) await this.#requireProtocol(job, stop.signal)
     if (job.engine === 'inline') {
       await prepareDirectory?.()
       return runInline(this.#contextOf(run), stop.signal)
@@ -84,15 +138,17 @@ export class JobDispatcher {
       if (address !== undefined) return this.follow(jobId, events, stop, address)
     }
     if (prepareDirectory !== undefined) await prepareDirectory()
-    // A client that has handed a job over reads the result from the record, even if this is the only node.
-    const needsRecord = others.length > 0 || hasRemoteCaller || job.detached
+    // Clients find a job by its record, even if this is the only node.
+    const isCluster = others.length > 0 || hasRemoteCaller || placement !== undefined
+    const needsRecord = isCluster || job.detached || job.output.kind === 'view'
     return this.#coordinate(run, needsRecord ? spec : undefined, stop)
   }
 
-  #contextOf(run: JobRun): JobContext {
+  #contextOf(run: JobRun, record?: JobRecord, moved?: AbortSignal): JobContext {
     const { jobId, job, events } = run
     const directory = coordinatorDirectory(this.#context.nodeDirectory, jobId)
-    const makeSink = (keys: 'text' | 'bytes') => createSink(this.#context, run, directory, keys)
+    const makeSink = (keys: 'text' | 'bytes') =>
+      createSink({ ...this.#context, jobId, job, directory, record, moved }, keys)
     return { ...this.#context, jobId, job, directory, makeSink, emit: (event) => events.emit(event) }
   }
 
@@ -102,13 +158,14 @@ export class JobDispatcher {
    */
   async #coordinate(run: JobRun, spec: JobSpec | undefined, stop: LinkedSignal): Promise<JobResult> {
     const { jobId, hasRemoteCaller, previousCoordinator } = run
-    const coordination = linkSignals([stop.signal])
-    const onMoved = (): void => coordination.abort(new JobMovedError(jobId))
+    const moved = sharedController()
+    const coordination = linkSignals([stop.signal, moved.signal])
+    const onMoved = (): void => moved.abort(new JobMovedError(jobId))
     const stopWaiting = this.#whenClosed(onMoved)
     if (run.record !== undefined) run.record.onMoved = onMoved
     const record = run.record ?? (spec && JobRecord.begin(this.#recordOptions(jobId), spec, onMoved))
     const coordinator = new Coordinator({
-      ...this.#contextOf(run),
+      ...this.#contextOf(run, record, moved.signal),
       record,
       hasRemoteCaller,
       previousCoordinator,
@@ -179,22 +236,5 @@ export class JobDispatcher {
     if (!this.#jobs.isClosed) return whenAborted(this.#jobs.closing, listener)
     listener()
     return () => {}
-  }
-}
-
-/** Creates the sink that receives a job's output. `directory` is the job's temporary directory on this node. */
-function createSink(context: RunnerContext, run: JobRun, directory: string, keys: 'text' | 'bytes'): Sink {
-  const { jobId, record } = run
-  const { job, output } = run.job
-  switch (output.kind) {
-    case 'folder':
-      return new DirectorySink(output, { name: job, id: jobId, directory, epoch: record?.epoch ?? 1 })
-    case 'array':
-      return new ArraySink(output, { directory: join(directory, 'parts'), jobId, keys })
-    case 'kv': {
-      const lock = { ...context, prefix: output.prefix, generation: jobId, job, timing: context.timing.claim }
-      const isContinued = record !== undefined && record.journal.length > 0
-      return new KvSink(output, { lock, directory: join(directory, 'parts'), jobId, keys, isContinued })
-    }
   }
 }

@@ -2,11 +2,13 @@
  * Assembles the two roles of a node: WorkerService runs tasks for any coordinator, and JobDispatcher runs the jobs that
  * are started on this node or taken over by it. JobRunner loads this module, and so most of MapReduce, on demand.
  */
+
 import { whenAborted } from '../base/signals.js'
 import type { RunnerContext } from './api/runner-context.js'
 import { JobDispatcher } from './job-dispatcher.js'
 import { serveJobRequests } from './job-requests.js'
 import { Takeovers } from './record/takeovers.js'
+import { otherPeers } from './runner-options.js'
 import type { RunningJobs } from './running-jobs.js'
 import { clearNodeDirectory, removeNodeDirectory } from './worker/leftovers.js'
 import { WorkerService } from './worker/worker-service.js'
@@ -34,7 +36,9 @@ export function startRoles(context: RunnerContext, jobs: RunningJobs): JobRoles 
     onEnd: (jobId) => takeovers.forget(jobId),
     localFilesOf: async (jobId, taskId) => jobs.get(jobId)?.coordinator?.filesOf(taskId, true),
   })
-  const dispatcher = new JobDispatcher(context, jobs, service)
+  const monitor = (jobId: string) =>
+    otherPeers(context).length === 0 ? takeovers.checkNow(jobId) : takeovers.recordHeartbeat(jobId, '')
+  const dispatcher = new JobDispatcher(context, jobs, service, monitor)
   const takeovers: Takeovers = new Takeovers(context, dispatcher.takeOver.bind(dispatcher))
   // The store is searched for orphaned jobs only if there is a sign that the cluster runs jobs.
   void leftovers.then(

@@ -9,7 +9,7 @@ import { InvalidArgumentError, OutcomeUnknownError } from '../base/errors.js'
 import { retry } from '../base/retry.js'
 import { linkSignals } from '../base/signals.js'
 import { pause } from '../base/waiting.js'
-import { JobFailedError } from './api/errors.js'
+import { JobCancelledError, JobFailedError } from './api/errors.js'
 import type { JobEvent } from './api/events.js'
 import type { JobResult } from './api/job-result.js'
 import type { PeerAddress, RunnerContext } from './api/runner-context.js'
@@ -24,8 +24,8 @@ import {
   startReply,
   startRequest,
 } from './protocol/record-messages.js'
-import { readOutcome } from './record/job-outcome.js'
-import { readRecord } from './record/job-record.js'
+import { encodeError, readOutcome, withJob } from './record/job-outcome.js'
+import { JobRecord, type OrphanedJob, readRecord } from './record/job-record.js'
 import { storeRetry } from './util/store-retry.js'
 
 interface FollowOptions extends RunnerContext {
@@ -37,6 +37,9 @@ interface FollowOptions extends RunnerContext {
 export const followWaitMs = 2000
 /** A job that has just started may not be in the store yet. After this time without a record, the nodes are asked. */
 const recordGraceMs = 2000
+
+export const unknownJob = (jobId: string) =>
+  new InvalidArgumentError(`There is no job ${jobId}, or its result is no longer kept`, 'UNKNOWN_JOB')
 
 /** Asks each node in turn to coordinate a job. Resolves to the address of the first that accepts, if any does. */
 export async function handOverJob(
@@ -108,8 +111,7 @@ export async function followRemoteJob(
           'The node that coordinated the job is gone, and no other node knows the job: run it again',
           jobId,
         )
-      if (isUnknownToAll)
-        throw new InvalidArgumentError(`There is no job ${jobId}, or its result is no longer kept`, 'UNKNOWN_JOB')
+      if (isUnknownToAll) throw unknownJob(jobId)
       // If the job has ended just now, the next read of its record shows that.
       isUnknownToAll = !(await isRunningOnAnyNode(options, signal))
       if (!isUnknownToAll) lastSeenMs = runtime.nowMs()
@@ -199,6 +201,7 @@ export async function cancelRemoteJob(
   const { signal, release } = linkSignals([], { runtime, timeoutMs, reason: () => undefined })
   const sendCancel = ({ address }: { readonly address: string }): Promise<unknown> =>
     messenger.request(address, RecordMethod.cancel, payload, { timeoutMs: timeoutMs / 2, signal }).catch(() => {})
+  const takeoverDeadlineMs = runtime.nowMs() + timing.record.claimMs + 2 * timing.nodeTimeoutMs
   try {
     for (let hasBroadcast = false; !signal.aborted; ) {
       const record = await readRecord(kv, jobId, signal).catch(() => undefined)
@@ -210,6 +213,9 @@ export async function cancelRemoteJob(
         hasBroadcast = true
       } else if (record !== undefined && (record.orphan === undefined || record.orphan.spec.input.kind === 'process'))
         return undefined
+      // No node may ever be able to continue the job, which would then keep its id and its view for a week.
+      else if (record?.orphan && !record.orphan.spec.commit && runtime.nowMs() > takeoverDeadlineMs)
+        await endOrphan(options, record.orphan, reason).catch(() => {})
       // If another node takes the job over, the next iteration sends the request to that node.
       await pause(runtime, timing.heartbeatMs / 4)
     }
@@ -219,4 +225,10 @@ export async function cancelRemoteJob(
   throw new OutcomeUnknownError(
     `No node could be reached to cancel job ${jobId}, so it may still be running: cancel it again later`,
   )
+}
+
+async function endOrphan(options: FollowOptions, orphan: OrphanedJob, reason: string): Promise<void> {
+  const { timing, messenger, jobId } = options
+  const record = await JobRecord.takeOver({ ...options, timing: timing.record, address: messenger.address }, orphan)
+  await record?.end(withJob(encodeError(new JobCancelledError(jobId, new Error(reason))), orphan.spec))
 }

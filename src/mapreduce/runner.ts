@@ -11,20 +11,23 @@ import { existsSync } from 'node:fs'
 import { inBackground } from '../base/background.js'
 import { ClosedError, InvalidArgumentError } from '../base/errors.js'
 import { onDemand } from '../base/on-demand.js'
-import { describe } from '../base/options/messages.js'
+import { noOptions, optionTable, takeOptions } from '../base/options/options.js'
+import type { WaitOptions } from '../kv/kv.js'
 import { JobCancelledError } from './api/errors.js'
 import { holdStream } from './api/input.js'
 import { JobHandle } from './api/job-handle.js'
-import { checkJob, isOnlyInProcess, type JobOptions, rejectCyclicKeys } from './api/job-options.js'
+import { checkJob, checkJobId, checkKeys, isOnlyInProcess, type JobOptions } from './api/job-options.js'
+import type { JobSummary } from './api/job-result.js'
 import type { JobOutput } from './api/output.js'
 import type { JobName, NeededParams } from './api/registered-jobs.js'
 import type { RunnerContext } from './api/runner-context.js'
 import type { JobRoles } from './job-roles.js'
 import { Method, RecordMethod } from './protocol/methods.js'
-import { createContext, type JobRunnerOptions, otherPeers } from './runner-options.js'
-import { maxRunningJobs, type ObservedJob, RunningJobs } from './running-jobs.js'
+import { createContext, type JobRunnerOptions } from './runner-options.js'
+import { type ObservedJob, RunningJobs } from './running-jobs.js'
 
 const loadRoles = onDemand(() => import('./job-roles.js'))
+const loadList = onDemand(() => import('./record/list-jobs.js'))
 
 /** The status of a running job, as reported by the node that coordinates it. */
 export interface JobStatus {
@@ -101,15 +104,14 @@ export class JobRunner {
     options: JobOptions<Output, Name> & NeededParams<Name>,
   ): JobHandle<Output> {
     const checked = checkJob(options)
-    if (this.#jobs.isClosed) throw new ClosedError('The node is closed')
-    if (this.#jobs.isFull)
-      throw new InvalidArgumentError(`${maxRunningJobs} jobs are already running from this node: wait for one to end`)
-    if (checked.input.kind === 'kv' && checked.output.kind === 'kv')
-      rejectCyclicKeys(checked.input.prefix, checked.output.prefix)
+    this.#jobs.checkCapacity()
+    checkKeys(checked, this.#context.kv)
     if (checked.detached && (checked.engine === 'inline' || isOnlyInProcess(checked.input)))
       throw new InvalidArgumentError(
-        'A job that reads a stream or a list, or runs inline, cannot be detached: read files or keys, and leave `engine` out',
+        'A job that reads a stream or a list, or runs inline, cannot be detached or have an `id`: read files or keys, and leave `engine` out',
       )
+    if (checked.id !== undefined)
+      return createHandle(checked.id, this.#jobs.startOrAttach(checked.id, checked)) as JobHandle<Output>
     const jobId = Buffer.from(this.#context.runtime.randomBytes(16)).toString('hex')
     const job = this.#jobs.launch(jobId, checked, { hasRemoteCaller: false })
     inBackground(job.ended.then(holdStream(checked.input)))
@@ -124,19 +126,34 @@ export class JobRunner {
    * @example
    * const { jobId } = runner.run({ job: 'word-count', input: fromFiles('texts'), output: toFolder('counts') })
    * const { counters } = await runner.job(jobId).result()
-   * @throws InvalidArgumentError if `jobId` is not 32 hexadecimal digits
+   * @throws InvalidArgumentError if `jobId` is not a string of 1 to 200 characters
    * @throws ClosedError if the runner is closed
    */
   job(jobId: string): JobHandle {
-    if (typeof jobId !== 'string' || !/^[0-9a-f]{32}$/.test(jobId))
-      throw new InvalidArgumentError(`Expected \`jobId\` to be the id of a job, got ${describe(jobId)}`)
+    checkJobId('jobId', jobId)
     if (this.#jobs.isClosed) throw new ClosedError('The node is closed')
-    const running = this.#jobs.get(jobId)
-    // A job that this node has taken over may move again, so it is followed through its record like a remote one.
-    if (running?.isStartedHere) return createHandle(jobId, running)
-    if (running === undefined && otherPeers(this.#context).length === 0)
-      this.#whenStarted(({ takeovers }) => takeovers.checkNow(jobId))
-    return createHandle(jobId, this.#jobs.observe(jobId))
+    return createHandle(jobId, this.#jobs.find(jobId))
+  }
+
+  /**
+   * Lists the jobs of all nodes that are running, and then those that ended in the last ten minutes.
+   *
+   * @example
+   * for (const { jobId, state } of await runner.jobs()) console.log(jobId, state)
+   * @throws UnavailableError `TIMEOUT` if one of its reads of the store takes longer than `timeoutMs`
+   */
+  async jobs(options: WaitOptions = noOptions): Promise<JobSummary[]> {
+    const wait = takeOptions(optionTable.jobs, options)
+    const { kv, nodeId } = this.#context
+    const recorded = await (await loadList()).listJobs(kv, wait)
+    const running = recorded.filter(({ progress }) => progress !== undefined)
+    // A job has no record at first, and may never get one in a local store.
+    for (const [jobId, job] of this.#jobs.started()) {
+      if (running.some((each) => each.jobId === jobId)) continue
+      const { phase = 'map', done = 0, total = 0 } = this.#jobs.find(jobId).events.progress ?? {}
+      running.push({ jobId, job, state: 'running', coordinator: nodeId, progress: { phase, done, total } })
+    }
+    return [...running, ...recorded.filter(({ jobId }) => !running.some((each) => each.jobId === jobId))]
   }
 
   /**
@@ -146,9 +163,16 @@ export class JobRunner {
    * for (const { job, phase, done, total } of runner.running()) console.log(`${job}: ${phase} ${done}/${total}`)
    */
   running(): JobStatus[] {
-    return this.#jobs.entries().map(([jobId, { name, startedMs, events }]) => {
+    return this.#jobs.entries().map(([jobId, { name, id = jobId, startedMs, events }]) => {
       const { phase = 'map', done = 0, total = 0 } = events.progress ?? {}
-      return { jobId, job: name, phase, done, total, elapsedMs: Math.round(this.#context.runtime.nowMs() - startedMs) }
+      return {
+        jobId: id,
+        job: name,
+        phase,
+        done,
+        total,
+        elapsedMs: Math.round(this.#context.runtime.nowMs() - startedMs),
+      }
     })
   }
 

@@ -4,7 +4,7 @@
  *
  * Invariant: a job is listed, and can be cancelled, from the call that starts it, while its dispatcher may still load.
  */
-import { ClosedError } from '../base/errors.js'
+import { ClosedError, InvalidArgumentError } from '../base/errors.js'
 import { type LinkedSignal, linkSignals, sharedController, whenAborted } from '../base/signals.js'
 import { yieldTick } from '../base/waiting.js'
 import { JobCancelledError, JobFailedError } from './api/errors.js'
@@ -15,20 +15,24 @@ import type { RunnerContext } from './api/runner-context.js'
 import type { Coordinator } from './coordinator/coordinator.js'
 import type { JobRecord } from './record/job-record.js'
 
-export const maxRunningJobs = 64
+const maxRunningJobs = 64
 
 const keptEndedJobs = 8
 
-/** What a JobHandle needs of a job, wherever the job runs. */
-export interface ObservedJob {
+export interface JobObserver {
   readonly events: JobEvents
   /** Aborting it with a JobCancelledError cancels the job. */
   readonly controller: AbortController
+}
+
+/** What a JobHandle needs of a job, wherever the job runs. */
+export interface ObservedJob extends JobObserver {
   readonly result: Promise<JobResult>
 }
 
 export interface RunningJob extends ObservedJob {
   readonly name: string
+  readonly id: string | undefined
   readonly startedMs: number
   /** Resolves when `result` has settled, and never rejects. */
   readonly ended: Promise<unknown>
@@ -57,13 +61,18 @@ export interface JobRun extends JobOrigin {
 /** The part of JobDispatcher that runs a job, or follows it on another node. */
 interface Dispatcher {
   execute(run: JobRun, stop: LinkedSignal): Promise<JobResult>
-  follow(jobId: string, events: JobEvents, stop: AbortController): Promise<JobResult>
+  startOrAttach(job: CheckedOptions, observer: JobObserver): Promise<JobResult>
+  find(id: string, observer: JobObserver): Promise<JobResult>
 }
+
+const newObserver = (): JobObserver => ({ events: new JobEvents(), controller: sharedController() })
 
 export class RunningJobs {
   readonly #context: RunnerContext
   readonly #dispatcher: () => Promise<Dispatcher>
   readonly #jobs = new Map<string, RunningJob>()
+  /** The jobs that callers on this node have started or attached to by their `id`. */
+  readonly #byId = new Map<string, ObservedJob & { readonly name: string }>()
   /** The events of the jobs that ended last, because a follower may not have fetched all of them yet. */
   readonly #endedEvents = new Map<string, JobEvents>()
   /** Aborted on close, which detaches this node from the jobs that continue without it. */
@@ -87,6 +96,13 @@ export class RunningJobs {
     return this.#jobs.size >= maxRunningJobs
   }
 
+  /** Throws if a caller on this node cannot start another job. */
+  checkCapacity(): void {
+    if (this.#isClosed) throw new ClosedError('The node is closed')
+    if (this.isFull)
+      throw new InvalidArgumentError(`${maxRunningJobs} jobs are already running from this node: wait for one to end`)
+  }
+
   get(jobId: string): RunningJob | undefined {
     return this.#jobs.get(jobId)
   }
@@ -104,30 +120,56 @@ export class RunningJobs {
     this.#jobs.delete(jobId)
   }
 
-  /** Follows a job through its record, wherever it runs. */
-  observe(jobId: string): ObservedJob {
-    const { runtime } = this.#context
-    const events = new JobEvents()
-    const controller = sharedController()
-    const startedMs = runtime.nowMs()
-    const result = this.#dispatcher().then((dispatcher) => dispatcher.follow(jobId, events, controller))
-    const finish = (outcome: 'succeeded' | 'failed'): void =>
-      events.emit({ type: 'job-finished', outcome, elapsedMs: runtime.nowMs() - startedMs })
-    result.then(
-      () => finish('succeeded'),
-      () => finish('failed'),
-    )
-    return { events, result, controller }
+  /** Returns the names of the jobs that callers on this node have started, by the ids of their handles. */
+  started(): [jobId: string, name: string][] {
+    const unnamed = this.entries().filter(([, { id, isStartedHere }]) => isStartedHere && id === undefined)
+    return [...unnamed, ...this.#byId].map(([jobId, { name }]) => [jobId, name])
   }
 
-  launch(jobId: string, job: CheckedOptions, origin: JobOrigin): RunningJob {
+  /** A job that this node has taken over may move again, so it is followed through its record like a remote one. */
+  find(id: string): ObservedJob {
+    const running = this.#jobs.get(id)
+    if (running?.isStartedHere) return running
+    return this.#byId.get(id) ?? this.#observe((dispatcher, observer) => dispatcher.find(id, observer))
+  }
+
+  startOrAttach(id: string, job: CheckedOptions): ObservedJob {
+    const observed = this.#observe((dispatcher, observer) => dispatcher.startOrAttach(job, observer))
+    const { signal } = job
+    const cancel = (): void => observed.controller.abort(new JobCancelledError(id, signal?.reason))
+    if (signal?.aborted) cancel()
+    const stopListening = signal && whenAborted(signal, cancel)
+    const isFirst = !this.#byId.has(id)
+    if (isFirst) this.#byId.set(id, { ...observed, name: job.job })
+    const forget = (): void => {
+      stopListening?.()
+      if (isFirst) this.#byId.delete(id)
+    }
+    observed.result.then(forget, forget)
+    return observed
+  }
+
+  #observe(follow: (dispatcher: Dispatcher, observer: JobObserver) => Promise<JobResult>): ObservedJob {
     const { runtime } = this.#context
-    const events = new JobEvents()
-    const controller = sharedController()
+    const observer = newObserver()
+    const startedMs = runtime.nowMs()
+    const result = this.#dispatcher().then((dispatcher) => follow(dispatcher, observer))
+    const finish = (outcome: 'succeeded' | 'failed' | 'cancelled'): void =>
+      observer.events.emit({ type: 'job-finished', outcome, elapsedMs: runtime.nowMs() - startedMs })
+    result.then(
+      () => finish('succeeded'),
+      (error) => finish(error instanceof JobCancelledError ? 'cancelled' : 'failed'),
+    )
+    return { ...observer, result }
+  }
+
+  launch(jobId: string, job: CheckedOptions, origin: JobOrigin, { events, controller } = newObserver()): RunningJob {
+    const { runtime } = this.#context
     // The job starts in a later tick, so that a caller who iterates over the handle at once sees every event.
     const result = yieldTick(runtime).then(() => this.#run({ ...origin, jobId, job, events }, controller))
     const running: RunningJob = {
       name: job.job,
+      id: job.id,
       startedMs: runtime.nowMs(),
       events,
       controller,
@@ -183,8 +225,9 @@ export class RunningJobs {
   async close(): Promise<void> {
     this.#isClosed = true
     const reason = new ClosedError('The node is closed')
-    for (const [jobId, { controller, isStartedHere, isDetached }] of this.#jobs)
-      if (isStartedHere && !isDetached) controller.abort(new JobCancelledError(jobId, reason))
+    for (const [jobId, { controller, isStartedHere, isDetached, coordinator }] of this.#jobs)
+      if (isStartedHere && !isDetached && !coordinator?.isWriting)
+        controller.abort(new JobCancelledError(jobId, reason))
     this.#closing.abort(reason)
     await Promise.all([...this.#jobs.values()].map(({ ended }) => ended))
   }

@@ -75,7 +75,7 @@ function placementOf(base: NodeBase): Placement {
     get shards() {
       return router.shards
     },
-    protocolVersion: (signal) => awaitProtocolVersion(base, signal),
+    protocolVersion: (signal, wanted = jobProtocolVersion) => awaitProtocolVersion(base, wanted, signal),
     isScattered: () => router.dataGroups.some(isMissingOnSomeNode),
     holdersOf: (shard) => router.membersOf(router.groupOf(shard)),
     scan: (shard, options) => client.scanShard(shard, options),
@@ -83,10 +83,10 @@ function placementOf(base: NodeBase): Placement {
 }
 
 /** A cluster's version rises only a moment after its last node has started or upgraded, so this waits briefly for it. */
-async function awaitProtocolVersion({ router, keeper, runtime }: NodeBase, signal: AbortSignal): Promise<number> {
+async function awaitProtocolVersion({ router, keeper, runtime }: NodeBase, wanted: number, signal: AbortSignal) {
   const deadlineMs = runtime.nowMs() + versionWaitMs
   let version = router.protocolVersion
-  while (version < jobProtocolVersion && runtime.nowMs() < deadlineMs) {
+  while (version < wanted && runtime.nowMs() < deadlineMs) {
     await pause(runtime, versionPollMs, signal)
     version = protocolVersionOf(await keeper.latest({ timeoutMs: versionWaitMs, signal }).catch(() => router.map))
   }

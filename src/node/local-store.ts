@@ -20,11 +20,11 @@ import type { BackupSummary, RestoreInput } from '../backup/restore.js'
 import { checkOptions, noOptions, optionTable } from '../base/options/options.js'
 import { queueMicrotask, systemRuntime } from '../base/runtime.js'
 import { yieldInLoops } from '../base/yielding.js'
-import type { KV } from '../kv/kv.js'
+import type { KV, WaitOptions } from '../kv/kv.js'
 import type { Store } from '../kv/store.js'
 import type { Locks, NamedLock } from '../lock/index.js'
 import { clearQueueEntries, defaultPrefix } from '../lock/queue-entries.js'
-import type { JobHandle, JobName, JobOptions, JobOutput, NeededParams } from '../mapreduce/index.js'
+import type { JobHandle, JobName, JobOptions, JobOutput, JobSummary, NeededParams } from '../mapreduce/index.js'
 import { assembleLocal, type LocalParts, openLocalEngine } from './assemble-local.js'
 import { checkLocalValues } from './check-values.js'
 import type { LocalOptions } from './options.js'
@@ -96,6 +96,11 @@ export class LocalStore extends EventEmitter<LocalEvents> {
    */
   job(jobId: string): JobHandle {
     return this.#parts.runner.job(jobId)
+  }
+
+  /** Lists the jobs that are running, and the detached ones that ended in the last ten minutes. See `Node.jobs`. */
+  jobs(options?: WaitOptions): Promise<JobSummary[]> {
+    return this.#parts.runner.jobs(options)
   }
 
   /**

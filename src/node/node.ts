@@ -15,7 +15,15 @@ import type { GroupStatus } from '../engine/group-status.js'
 import type { WaitOptions } from '../kv/kv.js'
 import type { Store } from '../kv/store.js'
 import type { Locks, NamedLock } from '../lock/index.js'
-import type { JobHandle, JobName, JobOptions, JobOutput, JobRunner, NeededParams } from '../mapreduce/index.js'
+import type {
+  JobHandle,
+  JobName,
+  JobOptions,
+  JobOutput,
+  JobRunner,
+  JobSummary,
+  NeededParams,
+} from '../mapreduce/index.js'
 import type { KvClient } from '../shard/client/kv-client.js'
 import type { ClusterContext } from '../shard/router.js'
 import { type ClusterStatus, statusOfCluster } from '../status/cluster-status.js'
@@ -112,8 +120,8 @@ export class Node extends EventEmitter<NodeEvents> {
 
   /**
    * Returns a handle for a job that any node has started, to follow its progress, await its result or cancel it. A
-   * result is kept for ten minutes, but in a cluster of one node only if the job is `detached`. The output of `toArray`
-   * is kept only if it is small, or if the node that started the job is gone.
+   * result is kept for ten minutes. The output of `toArray` is kept only if it is small, if the job has an `id`, or if
+   * the node that started the job is gone.
    *
    * @throws InvalidArgumentError if `jobId` is not a valid job id. If no such job exists, `result()` rejects with the
    * code `UNKNOWN_JOB`.
@@ -123,6 +131,17 @@ export class Node extends EventEmitter<NodeEvents> {
    */
   job(jobId: string): JobHandle {
     return this.#parts.runner.job(jobId)
+  }
+
+  /**
+   * Lists the MapReduce jobs of the cluster that are running, and then those that ended in the last ten minutes.
+   *
+   * @throws UnavailableError `TIMEOUT` if one of its reads of the store takes longer than `timeoutMs`.
+   * @example
+   * for (const { jobId, state } of await node.jobs()) if (state === 'running') await node.job(jobId).cancel()
+   */
+  jobs(options?: WaitOptions): Promise<JobSummary[]> {
+    return this.#parts.runner.jobs(options)
   }
 
   /**

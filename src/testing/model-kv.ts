@@ -72,6 +72,7 @@ import { defaultLimits } from '../kv/limits.js'
 import { shardOf } from '../kv/sharding.js'
 import type { Snapshot, SnapshotOptions } from '../kv/snapshot.js'
 import { openSnapshot, type SnapshotContext } from '../kv/snapshots/open-snapshot.js'
+import { type SnapshotBackend, snapshotBackend } from '../kv/snapshots/source.js'
 import type { ClearOptions, ManyUpdater, Store } from '../kv/store.js'
 import type { TransactionFunction, TransactionOptions } from '../kv/transaction.js'
 import { runTransaction } from '../kv/transactions/run-transaction.js'
@@ -375,6 +376,11 @@ export class ModelKV implements Store {
 
   snapshot(options: SnapshotOptions = {}): Promise<Snapshot> {
     return openSnapshot(this.#snapshotContext, options)
+  }
+
+  /** @internal */
+  get [snapshotBackend](): SnapshotBackend {
+    return this.#snapshotContext.snapshots
   }
 
   get #snapshotContext(): SnapshotContext {

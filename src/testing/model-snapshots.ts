@@ -62,6 +62,7 @@ export function modelSnapshots({ store, network, call, scan, count }: ModelSnaps
         const cursor = withCursor ? encodeCursor(modelClusterId, 1, new Map([[0, store.revision]])) : null
         return sourceOf({ clusterId: modelClusterId, id, range, cursor, pins: [] }, holder)
       }),
+    open: (description) => sourceOf(description, {}),
     adopt: async (description, options) => {
       const source = sourceOf(description, {})
       await source.renew(options)

@@ -5,7 +5,8 @@ import { fileURLToPath } from 'node:url'
 import { expect } from 'chai'
 import { openNode, type Page, type Store } from 'quorate'
 import { tcp } from 'quorate/transport/tcp'
-import { type Order, type OrderRequest, openShop, revenue } from '../../examples/shop/shop.js'
+import { openShop, revenue } from '../../examples/shop/shop.js'
+import type { Order, OrderRequest } from '../../examples/shop/views.js'
 import { freeAddresses } from '../../scripts/workspace.js'
 import { collect } from '../integration/transactions/support.js'
 import { killChild, spawnChild, watchOutput } from '../support/child.js'
@@ -122,6 +123,11 @@ describe('the example shop', function () {
         await until(async () => (await shop.shipments.count()) === 0, 'all shipments', undefined, 50)
         await checkBooks(client.kv)
         expect(await shop.orders.indexes.status.count({ prefix: 'shipped' })).to.equal(orders.length)
+
+        expect((await send(1, '/spending', {})).body).to.deep.equal({ orders: orders.length, users: 4 })
+        const spent = customers.map((id) => sum(orders.map(({ user, total }) => (user === id ? total : 0))))
+        const best = (await send(2, '/spending')).body as Page<{ value: number }>
+        expect(best.entries.map(({ value }) => value)).to.deep.equal(spent.sort((left, right) => right - left))
 
         const listed: string[] = []
         for (let cursor: string | undefined = ''; cursor !== undefined; ) {

@@ -194,10 +194,9 @@ describe('the bundle', function () {
   it('names classes and methods in stack traces, and points to a readable line', async () => {
     const stack = await outputOf(`${imports}
       const store = await quorate.openLocal({ location: 'data' })
-      try { store.job('x') } catch ({ stack }) { console.log(stack) }
-      await store.close()`)
-    const [, url, line] =
-      /^InvalidArgumentError: .*\n +at JobRunner\.job \((.*):(\d+):\d+\)\n +at LocalStore\.job /.exec(stack)!
-    expect(readFileSync(new URL(url!), 'utf8').split('\n')[Number(line) - 1]).to.match(/^\s*if \(typeof jobId/)
+      await store.close()
+      try { store.job('x') } catch ({ stack }) { console.log(stack) }`)
+    const [, url, line] = /^ClosedError: .*\n +at JobRunner\.job \((.*):(\d+):\d+\)\n +at LocalStore\.job /.exec(stack)!
+    expect(readFileSync(new URL(url!), 'utf8').split('\n')[Number(line) - 1]).to.match(/^\s*if \(this.#jobs.isClosed/)
   })
 })

@@ -2,6 +2,7 @@ import { readFileSync } from 'node:fs'
 import { writeFile } from 'node:fs/promises'
 import { expect } from 'chai'
 import { freeAddresses } from '../../scripts/workspace.js'
+import { fromKv, toArray } from '../../src/index.js'
 import { main, shell } from '../command/support.js'
 import { readParts } from '../mapreduce/support/cluster.js'
 import { endOf, spawnChild, watchOutput } from '../support/child.js'
@@ -39,6 +40,8 @@ const cases: readonly Case[] = [
   ['lock NEW --local local --try --ttl-ms 3600000 --key-prefix locks/ -- true', /^$/],
   [`locks --key-prefix quorate/lock/ --json ${cluster}`, /"name":"held"/],
   ...onBoth('indexes people/ --drop name --json', /"dropped"/),
+  [`jobs --cancel endless --json ${cluster}`, /"cancelled"/],
+  ['jobs --follow short --seeds SEED', /^short: 1 pairs/],
   ...onBoth('queues --json', /"name":"mails"/),
   ...onBoth('failed mails --limit 1 --json', /"id":"first"/),
   [
@@ -100,6 +103,15 @@ describe('the flags of the reference', () => {
     await site.node.locks.acquire('held', { ttlMs: 3_600_000 })
     empty = (await site.open('empty')).address
     await writeFile('job.mjs', jobModule)
+    const job = { input: fromKv({ prefix: 'shop/' }), output: toArray(), reducers: 1 }
+    await site.node.mapReduce({ ...job, id: 'short', job: 'word-count' }).result()
+    // The values are not JSON, so this job waits for its next attempt.
+    site.node.mapReduce({
+      ...job,
+      id: 'endless',
+      job: 'aggregate',
+      backoff: { initialMs: 3_600_000, maxMs: 3_600_000 },
+    })
   })
   after(() => site.close())
 

@@ -44,6 +44,7 @@ const refused: readonly Case[] = [
     'indexes',
     'indexes people/ --drop name',
     'queues',
+    'jobs',
     'failed mails',
   ].map((line): Case => [line, outside]),
   ...[

@@ -75,7 +75,7 @@ const layerRules: Readonly<Record<string, LayerRule>> = {
     packages: ['node:events', '@msgpack/msgpack'],
   },
   mapreduce: {
-    sources: ['base', 'kv/kv.ts', 'kv/reserved-keys.ts', 'transport', 'lock'],
+    sources: ['base', 'kv', 'transport', 'lock'],
     packages: [
       'node:',
       '@msgpack/msgpack',

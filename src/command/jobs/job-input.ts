@@ -27,7 +27,7 @@ export async function storeInputOf(
     )
   const misplaced = Object.keys(inputOptions).find((name) => cliOptions[name] !== undefined)
   if (misplaced !== undefined) throw new InvalidArgumentError(`--${misplaced} applies to files, and not to --prefix`)
-  const { fromKv } = await import('../../mapreduce/api/input.js')
+  const { fromKv } = await import('../../mapreduce/api/store-input.js')
   return fromKv({ prefix })
 }
 

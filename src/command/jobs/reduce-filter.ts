@@ -20,6 +20,7 @@ import {
   safeBytes,
   stringBytes,
 } from '../../mapreduce/formats/record-size.js'
+import { ExternalSort } from '../../mapreduce/shuffle/external-sort.js'
 import { ValuesOnce } from '../../mapreduce/shuffle/merge.js'
 import { SortedGroups } from '../../mapreduce/shuffle/sorted-values.js'
 import { type Group, groupsOf, reduceGroups } from '../../mapreduce/task/group-loop.js'
@@ -28,7 +29,6 @@ import { withTableFormat } from '../../mapreduce/task/table-format.js'
 import { compareTextByBytes } from '../../mapreduce/util/key-order.js'
 import type { Command } from '../command.js'
 import { integerOption } from '../options.js'
-import { ExternalSort } from './external-sort.js'
 import { Filter, failureAt, filterOptions, withTemporaryDirectory } from './filter.js'
 import { findJob } from './find-job.js'
 import { decodeKey, decodeValue } from './pair-lines.js'

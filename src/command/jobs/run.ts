@@ -163,7 +163,7 @@ async function runJob(current: Run): Promise<string | number> {
     ? runWithSpark(current, options, submitOptions)
     : runWithEngine(current, options))
   const result = { ...finished, warnings: finished.warnings.map((warning) => withFlags(warning, run.options)) }
-  if (out !== undefined) return cliOptions['json'] === undefined ? describe(result, out) : JSON.stringify(result)
+  if (out !== undefined) return cliOptions['json'] === undefined ? describeResult(result, out) : JSON.stringify(result)
   for (const warning of result.warnings) process.stderr.write(`quorate run: ${oneLine(warning)}\n`)
   await print(join(directory, 'result'), signal)
   return 0
@@ -258,12 +258,12 @@ async function print(directory: string, signal: AbortSignal): Promise<void> {
   await pipeline(read, process.stdout, { end: false, signal })
 }
 
-function describe({ stats, counters, warnings }: JobResult, out: string): string {
+export function describeResult({ stats, counters, warnings }: Omit<JobResult, 'output'>, out: string): string {
   const { inputRecords, outputPairs, elapsedMs } = stats
   const records = inputRecords === 1 ? 'record' : 'records'
   const lines = [
     `${out}: ${outputPairs} pairs from ${inputRecords} ${records}, in ${(elapsedMs / 1000).toFixed(1)} s`,
-    ...Object.entries(counters).map(([name, sum]) => `  ${name}: ${sum}`),
+    ...Object.entries(counters).map(([name, sum]) => `  ${oneLine(name)}: ${sum}`),
     ...warnings.map((warning) => `  ${oneLine(warning)}`),
   ]
   return lines.join('\n')

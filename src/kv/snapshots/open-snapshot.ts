@@ -12,7 +12,7 @@ import { yieldInLoops } from '../../base/yielding.js'
 import { keyBytes, listOf } from '../calls/kv-arguments.js'
 import { keysOf, valuesOf } from '../calls/kv-conveniences.js'
 import { checkBounds, copyScanOptions, rangeOf, throwOnIteration } from '../calls/ranges.js'
-import { type KeyExpiry, pinGraceMs } from '../codec/pin-protocol.js'
+import type { KeyExpiry } from '../codec/pin-protocol.js'
 import { contains, encloses, isEmptyRange, type TextRange, textRangeOf } from '../footprint.js'
 import type { KeyLike, KeyValue, ReadOptions, ScanOptions } from '../kv.js'
 import type { WriteLimits } from '../limits.js'
@@ -22,11 +22,11 @@ import {
   decodeSnapshotId,
   encodeSnapshotId,
   rangesOf,
+  renewalMs,
   type SnapshotBackend,
   type SnapshotSource,
 } from './source.js'
 
-const renewalMs = pinGraceMs / 6
 const closeTimeoutMs = 1000
 
 export interface SnapshotContext {

@@ -1,15 +1,21 @@
 /** What a snapshot needs from its store, and the id with which another process adopts it. */
 import { crc32 } from 'node:zlib'
 import { InvalidArgumentError, UnavailableError } from '../../base/errors.js'
-import type { KeyExpiry } from '../codec/pin-protocol.js'
+import { type KeyExpiry, pinGraceMs } from '../codec/pin-protocol.js'
 import { isEmptyRange, type TextRange } from '../footprint.js'
 import type { KeyValue, ReadOptions, ScanOptions, WaitOptions } from '../kv.js'
 import { indexPrefix } from '../reserved-keys.js'
 
+/** How often a reader renews its snapshot. */
+export const renewalMs = pinGraceMs / 6
+
+/** With `parts`, a snapshot has only those parts of the range, and no indexes. */
+export type SnapshotRange = TextRange & { readonly parts?: readonly TextRange[] }
+
 export interface SnapshotDescription {
   readonly clusterId: string
   readonly id: string
-  readonly range: TextRange
+  readonly range: SnapshotRange
   readonly cursor: string | null
   readonly pins: readonly (readonly [group: number, index: number, shards: readonly number[]])[]
 }
@@ -19,7 +25,7 @@ export interface SnapshotSource {
   readonly description: SnapshotDescription
   getMany(keys: readonly Uint8Array[], options: ReadOptions): Promise<(KeyValue | undefined)[]>
   expiries(keys: readonly Uint8Array[], options: ReadOptions): Promise<(KeyExpiry | undefined)[]>
-  scan(options: ScanOptions): AsyncIterable<KeyValue>
+  scan(options: ScanOptions, onlyShard?: number): AsyncIterable<KeyValue>
   count(options: ScanOptions): Promise<number>
   renew(options: WaitOptions): Promise<void>
   release(options: WaitOptions): Promise<void>
@@ -30,16 +36,28 @@ export interface SnapshotBackend {
   readonly isSupported: boolean
   /** With `groups`, the snapshot may be limited to their shards. A read of another one fails as if it were lost. */
   take(
-    range: TextRange,
+    range: SnapshotRange,
     withCursor: boolean,
     options: WaitOptions,
     groups?: ReadonlySet<number>,
   ): Promise<SnapshotSource>
   adopt(description: SnapshotDescription, options: WaitOptions): Promise<SnapshotSource>
+  /** Like `adopt`, but sends nothing. The reader does not keep the snapshot alive unless it renews it. */
+  open(description: SnapshotDescription): SnapshotSource
+}
+
+/** The name of a store's getter for its backend. */
+export const snapshotBackend = Symbol.for('quorate.snapshots')
+
+/** Throws InvalidArgumentError for another implementation of `KV`. */
+export function snapshotsOf(kv: object): SnapshotBackend {
+  if (snapshotBackend in kv) return kv[snapshotBackend] as SnapshotBackend
+  throw new InvalidArgumentError('This store has no snapshots: pass `snapshot: false`')
 }
 
 /** Returns what a snapshot of a range contains: the range itself, and the indexes of the views within it. */
-export function rangesOf(range: TextRange): TextRange[] {
+export function rangesOf(range: SnapshotRange): TextRange[] {
+  if (range.parts !== undefined) return [...range.parts]
   if (isEmptyRange(range)) return []
   const indexesEnd = `${indexPrefix.slice(0, -1)}0`
   return [range, { gte: indexPrefix + range.gte, lt: range.lt === null ? indexesEnd : indexPrefix + range.lt }]

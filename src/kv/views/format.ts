@@ -71,6 +71,12 @@ export class ViewFormat<Value, Key> {
     return this.#encodedPrefix
   }
 
+  describeCodec(): { readonly codec: CodecName | 'custom'; readonly hasSchema: boolean } {
+    const inner = this.values instanceof SchemaCodec ? this.values.codec : this.values
+    const codec = (Object.keys(codecs) as CodecName[]).find((name) => codecs[name] === inner) ?? 'custom'
+    return { codec, hasSchema: inner !== this.values }
+  }
+
   keyOf(key: unknown): KeyLike {
     if (!this.hasParts) {
       checkArgument('key', key, string)

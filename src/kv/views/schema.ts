@@ -12,7 +12,7 @@ import type { SchemaIssue, SchemaOptions, StandardSchema, ValueCodec } from './t
 const maxShownIssues = 5
 
 export class SchemaCodec<Value> implements ValueCodec<Value> {
-  readonly #codec: ValueCodec<unknown>
+  readonly codec: ValueCodec<unknown>
   readonly #schema: StandardSchema<unknown, Value>['~standard']
   readonly #upgrade: (stored: unknown) => unknown
 
@@ -22,13 +22,13 @@ export class SchemaCodec<Value> implements ValueCodec<Value> {
       throw new InvalidArgumentError(
         `Expected \`schema\` to be a Standard Schema, such as one of zod, Valibot or ArkType, got ${describe(schema)}`,
       )
-    this.#codec = codec instanceof SchemaCodec ? codec.#codec : codec
+    this.codec = codec instanceof SchemaCodec ? codec.codec : codec
     this.#schema = schema['~standard']
     this.#upgrade = upgrade ?? ((stored) => stored)
   }
 
   decode(bytes: Uint8Array): Value {
-    return this.#validate(this.#upgrade(this.#codec.decode(bytes)))
+    return this.#validate(this.#upgrade(this.codec.decode(bytes)))
   }
 
   /** Stores the output, with its defaults and without unknown fields. A schema that converts needs its input instead. */
@@ -37,7 +37,7 @@ export class SchemaCodec<Value> implements ValueCodec<Value> {
     let problem = 'the schema or `upgrade` changes it again'
     for (const form of [output, input]) {
       try {
-        const bytes = toBytes(this.#codec.encode(form))
+        const bytes = toBytes(this.codec.encode(form))
         const read = this.decode(Buffer.from(bytes))
         if (isDeepStrictEqual(read, output) || isDeepStrictEqual(this.#storedForm(read), this.#storedForm(output)))
           return bytes
@@ -53,7 +53,7 @@ export class SchemaCodec<Value> implements ValueCodec<Value> {
 
   /** Removes what no view keeps, such as an undefined property. */
   #storedForm(value: unknown): unknown {
-    return this.#codec.decode(asBuffer(toBytes(this.#codec.encode(value))))
+    return this.codec.decode(asBuffer(toBytes(this.codec.encode(value))))
   }
 
   #validate(value: unknown): Value {

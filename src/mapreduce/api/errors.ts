@@ -64,7 +64,8 @@ export interface JobFailure {
  * The job failed, and none of its output is visible. The codes are:
  * - `TASK_FAILED`: a task failed `maxAttempts` times. See `attempts`.
  * - `NO_WORKERS`: no node could run the job.
- * - `OUTPUT_FAILED`: the output could not be written.
+ * - `OUTPUT_FAILED`: the output could not be written. The message says if a view may hold a part of it.
+ * - `SNAPSHOT_LOST`, `JOB_CHANGED`: the job would have had to start over more than `maxAttempts` times.
  * - `TOO_MANY_BAD_RECORDS`: more records failed than `skipBadRecords` allows.
  * - `COORDINATOR_LOST`: no node could continue the job, or its coordinator died `maxAttempts` times.
  * - `JOB_TIMEOUT`: the job took longer than `timeoutMs`.

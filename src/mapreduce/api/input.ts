@@ -2,6 +2,7 @@
  * The inputs of a job as the caller describes them: files and directories, keys in the store, a list, or another job.
  * The plan directory turns these descriptions into splits.
  */
+
 import type { Interface } from 'node:readline'
 import { Readable } from 'node:stream'
 import { InvalidArgumentError } from '../../base/errors.js'
@@ -11,6 +12,7 @@ import { checkArgument, noOptions, optionTable, takeOptions } from '../../base/o
 import { rememberOptions } from '../../base/options/refusals.js'
 import type { KeyLike } from '../../kv/kv.js'
 import type { JobName, NeededParams, ParamsOf } from './registered-jobs.js'
+import type { ViewSignature } from './views.js'
 
 /** An item for `fromItems`. A plain string or byte array gets its index in the list as its key. */
 export type InputItem = string | Uint8Array | { readonly key: string; readonly value: string | Uint8Array }
@@ -70,6 +72,22 @@ export interface FromFilesOptions extends CsvOptions {
   readonly inputFormat?: InputFormat | undefined
 }
 
+/** One view or range that `fromKv` reads. */
+export interface KeySource {
+  /** Its name, if it is one of several. */
+  readonly name: string | undefined
+  /** The prefix of the view or range. */
+  readonly prefix: Uint8Array
+  /** The first key of the store that may belong to it. */
+  readonly from: Uint8Array
+  /** The first key beyond it, if there is one. */
+  readonly to: Uint8Array | undefined
+  /** Undefined for a range that is not decoded. */
+  readonly view: ViewSignature | undefined
+  /** @internal The store of the caller's view. */
+  readonly store?: object
+}
+
 /** The input of a job. Create it with `fromFiles`, `fromKv`, `fromItems` or `fromJob`. */
 export type JobInput =
   | {
@@ -87,6 +105,7 @@ export type JobInput =
       readonly inputFormat?: InputFormat | undefined
     }
   | { readonly kind: 'kv'; readonly prefix: KeyLike }
+  | { readonly kind: 'ranges'; readonly sources: readonly KeySource[]; readonly snapshot: boolean | undefined }
   | { readonly kind: 'items'; readonly items: Iterable<InputItem> | AsyncIterable<InputItem> }
   | ({ readonly kind: 'job' } & FromJobOptions<string>)
 
@@ -207,24 +226,6 @@ function checkEncoding(encoding: string): void {
 
 function isStream(value: unknown): value is ByteStream {
   return typeof value === 'object' && value !== null && Symbol.asyncIterator in value
-}
-
-/**
- * Reads all keys in the store that start with a prefix. Each key and its value is one record.
- *
- * Each task scans its own key range from the node that it runs on. The scan is not a snapshot: if a key is written
- * while the job runs, the job may see either the old or the new value.
- *
- * @example
- * await node.kv.put('docs/1', 'to be or not to be')
- * const job = node.mapReduce({ job: 'word-count', input: fromKv({ prefix: 'docs/' }), output: toArray() })
- * console.log((await job.result()).output.pairs.length) // 4
- */
-export function fromKv(options: {
-  /** The prefix of the keys to read. Required. */
-  readonly prefix: KeyLike
-}): JobInput {
-  return rememberOptions({ kind: 'kv', prefix: takeOptions(optionTable.fromKv, options).prefix }, options)
 }
 
 /**

@@ -1,6 +1,5 @@
 /** The options with which a caller starts a job, their defaults and their validation. */
 import { isDeepStrictEqual } from 'node:util'
-import { commonLength, toBytes } from '../../base/bytes.js'
 import { InvalidArgumentError, messageOf } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
 import {
@@ -14,17 +13,23 @@ import {
 import { rememberedOptions } from '../../base/options/refusals.js'
 import { checkValue } from '../../base/values/value-check.js'
 import { valueToBytes } from '../../base/values/value-codec.js'
-import type { KeyLike } from '../../kv/kv.js'
 import type { FromJobOptions, JobInput } from './input.js'
 import { isJobName } from './job.js'
 import { limits } from './limits.js'
 import type { JobOutput } from './output.js'
 import type { JobName, ParamsOf } from './registered-jobs.js'
+import { overlap, sourceOf, sourcesOf } from './store-input.js'
 
 /** The options with which a job is started. */
 export interface JobOptions<Output extends JobOutput = JobOutput, Name extends string = JobName> {
   /** The name under which the nodes have registered the job's module, or the name of a built-in job. */
   readonly job: Name
+  /**
+   * An id of up to 200 characters. If a job with this id is running, the call attaches to it instead of starting
+   * another, or fails with `JOB_ID_IN_USE` if its job, params, input or output differ. A job with an id is `detached`.
+   * Default: a generated id.
+   */
+  readonly id?: string | undefined
   /** The input, created by `fromFiles`, `fromKv`, `fromItems` or `fromJob`. */
   readonly input: JobInput
   /** The output, created by `toFolder`, `toKv` or `toArray`. */
@@ -110,6 +115,7 @@ export interface Stage {
 
 /** The validated options, with defaults applied. */
 export interface CheckedOptions extends Stage {
+  readonly id?: string | undefined
   /** The jobs that precede this one in its chain, in the order in which they run. */
   readonly before: readonly Stage[]
   /** The input of the first job. */
@@ -164,7 +170,7 @@ function checkChain(options: FromJobOptions<string>): Stage & Pick<CheckedOption
   for (; input?.kind === 'job'; input = input.input)
     if (before.unshift(checkStage(input)) === limits.maxStages)
       throw new InvalidArgumentError(`A chain can have at most ${limits.maxStages} jobs`)
-  if (!['files', 'kv', 'items'].includes(input?.kind))
+  if (!['files', 'kv', 'ranges', 'items'].includes(input?.kind))
     throw new InvalidArgumentError('`input` must be created by fromFiles, fromKv, fromItems or fromJob')
   const bytes = before.reduce((sum, { params }) => sum + params.length, last.params.length)
   if (bytes > limits.maxParamsBytes)
@@ -215,7 +221,7 @@ function checkJobWideOptions(part: JobInput | JobOutput, role: string, job: JobO
 export function checkJob(unchecked: JobOptions<JobOutput, string>): CheckedOptions {
   const options = takeOptions(optionTable.job, unchecked)
   const chain = checkChain(options)
-  const outputKinds: unknown[] = ['folder', 'kv', 'array']
+  const outputKinds: unknown[] = ['folder', 'kv', 'view', 'array']
   if (!outputKinds.includes(options.output?.kind))
     throw new InvalidArgumentError('`output` must be created by toFolder, toKv or toArray')
   checkParts(options)
@@ -228,8 +234,13 @@ export function checkJob(unchecked: JobOptions<JobOutput, string>): CheckedOptio
     )
   // The job's record holds only finite numbers. `maxMs` caps the delays anyway.
   for (const name of ['initialMs', 'factor'] as const) backoff[name] = Math.min(backoff[name], Number.MAX_VALUE)
+  const { id, detached = id !== undefined } = options
+  if (id !== undefined) checkJobId('id', id)
+  if (id !== undefined && !detached)
+    throw new InvalidArgumentError('A job with an `id` outlives its caller, so `detached` cannot be false')
   return {
     ...chain,
+    ...(id && { id }),
     output: options.output,
     splitBytes: checkInteger('splitBytes', options.splitBytes, 8 * 1024 * 1024, 1, limits.maxSplitBytes / 2),
     taskTimeoutMs: checkInteger('taskTimeoutMs', options.taskTimeoutMs, 600_000, 1, 7 * 86_400_000),
@@ -241,7 +252,7 @@ export function checkJob(unchecked: JobOptions<JobOutput, string>): CheckedOptio
         ? undefined
         : checkInteger('backupAfterMs', options.backupAfterMs, 0, 0, 7 * 86_400_000),
     compress: options.compress ?? false,
-    detached: options.detached ?? false,
+    detached,
     engine: options.engine ?? 'threads',
     signal: options.signal,
     timeoutMs:
@@ -249,21 +260,33 @@ export function checkJob(unchecked: JobOptions<JobOutput, string>): CheckedOptio
   }
 }
 
-/** Rejects a job that would read the keys that it writes. */
-export function rejectCyclicKeys(input: KeyLike, output: KeyLike): void {
-  const [inputBytes, outputBytes] = [toBytes(input), toBytes(output)]
-  const common = commonLength(inputBytes, outputBytes)
-  if (common === inputBytes.length || common === outputBytes.length) {
+export const isGeneratedId = (id: string): boolean => /^[0-9a-f]{32}$/.test(id)
+
+export function checkJobId(name: string, id: unknown): void {
+  if (typeof id !== 'string' || id === '' || id.length > limits.maxNameLength || !id.isWellFormed())
+    throw new InvalidArgumentError(
+      `Expected \`${name}\` to be the id of a job, a string of 1 to ${limits.maxNameLength} characters, got ${describe(id)}`,
+    )
+}
+
+/** Rejects a job that would read the keys that it writes, or whose views belong to another store. */
+export function checkKeys({ input, output }: CheckedOptions, kv: object): void {
+  const sources = sourcesOf(input)
+  if ('prefix' in output && sources.some((source) => overlap(source, sourceOf({ prefix: output.prefix }))))
     throw new InvalidArgumentError(
       'The input and output prefixes overlap: a job cannot read its own output',
       'CYCLIC_INPUT',
     )
-  }
+  const stores = [...sources.map(({ store }) => store), output.kind === 'view' ? output.declaration?.kv : undefined]
+  if (stores.some((store = kv) => store !== kv))
+    throw new InvalidArgumentError(
+      'A view belongs to another store: create it from the `kv` of the node that starts the job',
+    )
 }
 
 /** Whether only the process that starts a job can read its input. */
 export function isOnlyInProcess(input: CheckedOptions['input']): boolean {
-  if (input.kind === 'kv') return false
+  if (input.kind === 'kv' || input.kind === 'ranges') return false
   if (input.kind === 'items' || input.stream !== undefined) return true
   // These paths refer to something different in each process.
   return input.paths.some((path) => /^\/(?:dev\/stdin$|dev\/fd\/|proc\/self\/)/.test(path))

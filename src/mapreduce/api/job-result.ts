@@ -47,6 +47,22 @@ export interface JobResult<Output extends JobOutput = JobOutput> {
   readonly warnings: readonly string[]
 }
 
+/** A job in the list of `jobs()`. */
+export interface JobSummary {
+  /** The job's `id`, or else its generated id. Pass it to `job()`. */
+  readonly jobId: string
+  /** The name of the job. It is undefined if a node of 0.2.0 has ended the job. */
+  readonly job: string | undefined
+  /** A job is `waiting` while it has no coordinator, and `writing` once it has begun to change its output view. */
+  readonly state: 'running' | 'waiting' | 'writing' | 'succeeded' | 'failed' | 'cancelled'
+  /** The id of the node or client that coordinates the job. */
+  readonly coordinator?: string | undefined
+  /** The finished tasks of the current phase, a second or two ago. It is undefined once the job has ended. */
+  readonly progress?: { readonly phase: 'map' | 'reduce'; readonly done: number; readonly total: number } | undefined
+  /** Why the job failed or was cancelled. */
+  readonly error?: { readonly code: string; readonly message: string } | undefined
+}
+
 /** What every successful attempt adds to the statistics of its job. */
 export interface TaskTotals {
   readonly inputBytes: number

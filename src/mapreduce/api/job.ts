@@ -7,10 +7,12 @@
  * 1. Nothing in this file runs user code. Definitions are only validated.
  * 2. The keys of a job are either all strings or all bytes. They are always ordered by their bytes (UTF-8 for strings).
  */
+
 import { types } from 'node:util'
 import { InvalidArgumentError, messageOf } from '../../base/errors.js'
 import { checkPart, partTable } from '../../base/options/options.js'
 import type { RecordKind } from './data-formats.js'
+import type { AnyView, KeyOfView, ValueOfView, ViewFactory, ViewRecord } from './views.js'
 
 /** A key that a job emits and receives in `reduce`: a string, or bytes if the job sets `keys: 'bytes'`. */
 export type JobKey = string | Uint8Array
@@ -33,11 +35,22 @@ export interface InputRecord {
   /**
    * The parsed content. With `input: 'csv'`, it is an object that maps column names to strings. With `input: 'json'`,
    * it is the parsed value, and with `input: 'parquet'` the row as an object. With `fromJob`, it is the value that the
-   * previous job produced.
+   * previous job produced. From a view, `key` and `value` are decoded, as in `ViewRecord`.
    */
   // biome-ignore lint/suspicious/noExplicitAny: only the job's author knows what a file contains.
   readonly value?: any
+  /** The name of the record's input, if `fromKv` has several. */
+  readonly source?: string | undefined
+  /** @internal Whether `key` and `value` are those of a view. */
+  readonly isDecoded?: boolean
 }
+
+/** The type of the records of a job, given what its `reads` returns. */
+export type RecordOf<Reads> = unknown extends Reads
+  ? InputRecord
+  : Reads extends AnyView
+    ? ViewRecord<ValueOfView<Reads>, KeyOfView<Reads>>
+    : { [Name in keyof Reads]: ViewRecord<ValueOfView<Reads[Name]>, KeyOfView<Reads[Name]>, Name> }[keyof Reads]
 
 /** A named sum over the whole job. Only attempts whose results were used contribute to it. */
 export interface Counter {
@@ -67,16 +80,23 @@ export interface MapContext<Key extends JobKey, Value, Params = unknown> extends
 }
 
 /** The context that is passed to `reduce`. */
-export interface ReduceContext<Key extends JobKey, Out, Params = unknown> extends TaskContext<Params> {
+export interface ReduceContext<Key, Out, Params = unknown> extends TaskContext<Params> {
   /**
    * Adds a pair to the output, in addition to or instead of a returned value. Pairs appear in the output in the order
-   * in which they are emitted.
+   * in which they are emitted. If the output is a view with composite keys, the key is an array of parts.
    */
   readonly emit: (key: Key, value: Out) => void
 }
 
 /** The functions and settings of a job, as passed to `defineJob`. */
-export interface JobDefinition<Key extends JobKey = string, Value = unknown, Out = Value, Params = unknown> {
+export interface JobDefinition<
+  Key extends JobKey = string,
+  Value = unknown,
+  Out = Value,
+  Params = unknown,
+  Reads = unknown,
+  Writes = unknown,
+> {
   // An optional method cannot be undefined, and a function type checks its parameters more strictly than `map` and
   // `reduce` do. The optional functions are therefore properties that have the type of a method.
   /** The job's name. It must equal the name under which the nodes register the module. */
@@ -87,6 +107,17 @@ export interface JobDefinition<Key extends JobKey = string, Value = unknown, Out
    * the store or item of a list is one record.
    */
   readonly input?: 'lines' | 'files' | 'csv' | 'json' | 'parquet' | 'auto' | undefined
+  /**
+   * Declares the view that the job reads, or an object with a view for each named input of `fromKv`. It brings a schema
+   * or a custom codec into the task processes, and gives the records their types. The prefix is that of the view that
+   * `fromKv` gets.
+   */
+  readonly reads?: ((kv: ViewFactory) => Reads) | undefined
+  /**
+   * Declares the view that the job writes with `toKv`, with its codec, schema and indexes. If it has indexes, a node
+   * that coordinates the job for another process loads the job's module into its own.
+   */
+  readonly writes?: ((kv: ViewFactory) => Writes) | undefined
   /**
    * Whether integers beyond 2^53 in JSON or Parquet, such as 64-bit ids, arrive as bigints. Otherwise they are rounded
    * to numbers, and the result has a warning. Default: false.
@@ -103,7 +134,7 @@ export interface JobDefinition<Key extends JobKey = string, Value = unknown, Out
    * Emits pairs for one input record. It may be asynchronous. It is called at least once for each record, and exactly
    * once if no task is repeated.
    */
-  map(record: InputRecord, context: MapContext<Key, Value, Params>): void | Promise<void>
+  map(record: RecordOf<Reads>, context: MapContext<Key, Value, Params>): void | Promise<void>
   /**
    * Merges two values of a key before they are sent to `reduce`. It must be associative. It is called any number of
    * times, with values in the order in which they were emitted. For sums, counts and similar jobs, it is the most
@@ -124,7 +155,7 @@ export interface JobDefinition<Key extends JobKey = string, Value = unknown, Out
   reduce(
     key: Key,
     values: Iterable<Value>,
-    context: ReduceContext<Key, Out, Params>,
+    context: ReduceContext<Key | KeyOfView<Writes>, Out, Params>,
     // biome-ignore lint/suspicious/noConfusingVoidType: a reduce that only emits returns nothing.
   ): Out | undefined | void | Promise<Out | undefined | void>
   /**
@@ -153,12 +184,14 @@ export interface JobDefinition<Key extends JobKey = string, Value = unknown, Out
 const marker = Symbol.for('quorate.mapreduce.job')
 
 /** A validated job definition, which is the default export of a job's module. */
-export type Job<Key extends JobKey = string, Value = unknown, Out = Value, Params = unknown> = JobDefinition<
-  Key,
-  Value,
-  Out,
-  Params
->
+export type Job<
+  Key extends JobKey = string,
+  Value = unknown,
+  Out = Value,
+  Params = unknown,
+  Reads = unknown,
+  Writes = unknown,
+> = JobDefinition<Key, Value, Out, Params, Reads, Writes>
 
 /** A job with any type parameters. */
 // biome-ignore lint/suspicious/noExplicitAny: a job's functions are contravariant, so only any matches every job.
@@ -192,9 +225,14 @@ export function isJobName(name: unknown): name is string {
  *   },
  * })
  */
-export function defineJob<Key extends JobKey = string, Value = unknown, Out = Value, Params = unknown>(
-  definition: JobDefinition<Key, Value, Out, Params>,
-): Job<Key, Value, Out, Params> {
+export function defineJob<
+  Key extends JobKey = string,
+  Value = unknown,
+  Out = Value,
+  Params = unknown,
+  Reads = unknown,
+  Writes = unknown,
+>(definition: JobDefinition<Key, Value, Out, Params, Reads, Writes>): Job<Key, Value, Out, Params, Reads, Writes> {
   const reject = (reason: string): never => {
     throw new InvalidArgumentError(`Invalid job definition: ${reason}`, 'INVALID_JOB')
   }
@@ -209,7 +247,7 @@ export function defineJob<Key extends JobKey = string, Value = unknown, Out = Va
     if (typeof definition[required] !== 'function') reject(`${required} is not a function`)
   if (types.isGeneratorFunction(definition.map))
     reject('map is a generator: use a normal function that calls emit for each pair')
-  for (const optional of ['combine', 'sortValues', 'partition', 'format', 'fields'] as const) {
+  for (const optional of ['combine', 'sortValues', 'partition', 'format', 'fields', 'reads', 'writes'] as const) {
     if (definition[optional] !== undefined && typeof definition[optional] !== 'function')
       reject(`${optional} is not a function`)
   }
@@ -226,12 +264,14 @@ export function defineJob<Key extends JobKey = string, Value = unknown, Out = Va
     Key,
     Value,
     Out,
-    Params
+    Params,
+    Reads,
+    Writes
   >
 }
 
 /** Returns how a job's input is divided into records: as the job specifies, or else by the default for the source. */
-export function recordsOf(input: AnyJob['input'], source: 'files' | 'kv' | 'items'): RecordKind {
+export function recordsOf(input: AnyJob['input'], source: 'files' | 'kv' | 'ranges' | 'items'): RecordKind {
   const isFile = source === 'files'
   if (input === 'json') return isFile ? 'json-file' : 'json'
   if (input === undefined) return isFile ? 'lines' : 'whole'

@@ -3,9 +3,11 @@
  *
  * Invariant: for each key, the records of the right side are held in memory and those of the left side are streamed.
  */
+
 import { InvalidArgumentError, messageOf } from '../../base/errors.js'
 import { checkPart, partTable } from '../../base/options/options.js'
-import { defineJob, type InputRecord, type Job, type JobDefinition } from './job.js'
+import type { KeyParts } from '../../kv/view.js'
+import { defineJob, type Job, type JobDefinition, type RecordOf } from './job.js'
 import { joinMark } from './join-mark.js'
 
 /**
@@ -15,26 +17,28 @@ import { joinMark } from './join-mark.js'
 export type JoinKey = string | number | bigint | undefined
 
 /** The settings that all joins share. */
-export interface JoinSides<Out>
+export interface JoinSides<Out, Reads = unknown>
   extends Pick<
-    JobDefinition<string, unknown, Out>,
-    'name' | 'input' | 'exactNumbers' | 'format' | 'sorted' | 'unordered'
+    JobDefinition<string, unknown, Out, unknown, Reads>,
+    'name' | 'input' | 'exactNumbers' | 'format' | 'sorted' | 'unordered' | 'reads' | 'writes'
   > {
   /** Returns the join key of a record on the left side, or undefined for any other record. */
-  left(record: InputRecord): JoinKey
+  left(record: RecordOf<Reads>): JoinKey
   /**
    * Returns the join key of a record on the right side, or undefined for any other record. The right records of a key
    * are held in memory, so this should be the side with fewer records per key.
    */
-  right(record: InputRecord): JoinKey
+  right(record: RecordOf<Reads>): JoinKey
+  /** Returns the key of a result of `join`. A view needs a different one for each result. Default: the join key. */
+  outputKey?: { method(result: Out, joinKey: string): string | KeyParts }['method'] | undefined
 }
 
 /**
  * The definition of a join. `join` is called for each pair of a left and a right record with the same key, and returns
- * their output; undefined adds nothing. It receives the `value` of CSV, JSON and Parquet records, and the `text` of all
- * others. `Left` and `Right` are the types of these arguments.
+ * their output; undefined adds nothing. It receives the `value` of view, CSV, JSON and Parquet records, and the `text`
+ * of all others. `Left` and `Right` are the types of these arguments.
  */
-export type JoinDefinition<Left, Right, Out> = JoinSides<Out> &
+export type JoinDefinition<Left, Right, Out, Reads = unknown> = JoinSides<Out, Reads> &
   (
     | {
         /** An inner join, the default: only records that have a match are joined. */
@@ -73,8 +77,8 @@ type TaggedRecord = readonly [side: number, record: unknown]
  *   join: (order, customer) => `${customer.name}: ${order.amount}`,
  * })
  */
-export function defineJoin<Left, Right, Out = unknown>(
-  definition: JoinDefinition<Left, Right, Out>,
+export function defineJoin<Left, Right, Out = unknown, Reads = unknown>(
+  definition: JoinDefinition<Left, Right, Out, Reads>,
 ): Job<string, readonly [side: number, record: unknown], Out> {
   const reject = (reason: string): never => {
     throw new InvalidArgumentError(`Invalid join definition: ${reason}`, 'INVALID_JOB')
@@ -84,7 +88,7 @@ export function defineJoin<Left, Right, Out = unknown>(
   } catch (error) {
     reject(messageOf(error))
   }
-  const { left, right, join, keep = 'inner', ...job } = definition
+  const { left, right, join, outputKey, keep = 'inner', ...job } = definition as JoinDefinition<Left, Right, Out>
   for (const [name, value] of Object.entries({ left, right, join }))
     if (typeof value !== 'function') reject(`${name} is not a function`)
   if (!['inner', 'left', 'full'].includes(keep)) reject(`keep must be "inner", "left" or "full", got "${keep}"`)
@@ -101,7 +105,7 @@ export function defineJoin<Left, Right, Out = unknown>(
         if (key !== undefined)
           emit(typeof key === 'number' || typeof key === 'bigint' ? `${key}` : key, [
             side,
-            hasValues ? record.value : record.text,
+            hasValues || record.isDecoded ? record.value : record.text,
           ])
     },
     sortValues: ([side]) => side,
@@ -109,7 +113,7 @@ export function defineJoin<Left, Right, Out = unknown>(
       const rightRecords: unknown[] = []
       const add = (leftValue: unknown, rightValue: unknown): void => {
         const result = joined(leftValue, rightValue, key)
-        if (result !== undefined) emit(key, result)
+        if (result !== undefined) emit(outputKey ? (outputKey(result, key) as string) : key, result)
       }
       let isRightOnly = true
       for (const [side, record] of values) {

@@ -6,6 +6,10 @@ export const limits = {
   maxReducers: 10_000,
   /** The most jobs in one chain. */
   maxStages: 32,
+  /** The most views and ranges in one input. */
+  maxSources: 16,
+  /** The length of the name of an input, and of a job's `id`. */
+  maxNameLength: 200,
   maxParamsBytes: 1024 * 1024,
   /** The most segments in the output of one map task. */
   maxSegments: 10_000,

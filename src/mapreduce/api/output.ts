@@ -1,12 +1,15 @@
 /**
  * The outputs of a job as the caller describes them, and their results. The sinks in the output directory write them.
  */
+
 import { toBytes } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
 import { noOptions, optionTable, takeOptions } from '../../base/options/options.js'
 import { rememberOptions } from '../../base/options/refusals.js'
 import type { KeyLike } from '../../kv/kv.js'
+import { declarationOf, type ViewDeclaration } from '../../kv/views/declaration.js'
 import type { JobKey } from './job.js'
+import { type AnyView, signatureOf, type ViewSignature } from './views.js'
 
 /** An output to a directory, created by `toFolder`. */
 export interface FolderOutput {
@@ -43,6 +46,24 @@ export interface KvOutput {
   readonly overwrite: boolean
 }
 
+/** The options of `toKv(view)`. */
+export interface ToViewOptions {
+  /** `merge` keeps the view's other keys, and `replace` deletes them. Required. */
+  readonly mode: 'merge' | 'replace'
+}
+
+/** An output to a view, created by `toKv`. */
+export interface ViewOutput extends ToViewOptions {
+  /** Identifies the kind of output. */
+  readonly kind: 'view'
+  /** The prefix of the view. */
+  readonly prefix: Uint8Array
+  /** The view's codec and indexes. */
+  readonly view: ViewSignature
+  /** @internal Only the process that starts the job has it. */
+  readonly declaration?: ViewDeclaration
+}
+
 /** An output to an array, created by `toArray`. */
 export interface ArrayOutput<Key extends JobKey = JobKey, Value = unknown> {
   /** Identifies the kind of output. */
@@ -54,7 +75,7 @@ export interface ArrayOutput<Key extends JobKey = JobKey, Value = unknown> {
 }
 
 /** The output of a job. Create it with `toFolder`, `toKv` or `toArray`. */
-export type JobOutput = FolderOutput | KvOutput | ArrayOutput
+export type JobOutput = FolderOutput | KvOutput | ViewOutput | ArrayOutput
 
 /**
  * Writes the output to a directory, which appears atomically when the job succeeds.
@@ -89,6 +110,22 @@ export function toFolder(
 }
 
 /**
+ * Writes the output as ordinary keys of a view, with its codec and its indexes. The view is unchanged until the whole
+ * output is computed and checked. It is then written in many transactions, and another node finishes that after a crash.
+ *
+ * If the view has indexes, a schema or a custom codec, the job must declare it in `writes`, or it fails with
+ * `INVALID_JOB`. It fails with `OUTPUT_FAILED` if it emits a key twice or would violate a unique index, and with
+ * OutputExistsError while another job writes the view.
+ *
+ * @throws InvalidArgumentError if `mode` is missing, or if the view overlaps `quorate/`.
+ * @example
+ * const words = node.kv.view<number>('words/')
+ * const output = toKv(words, { mode: 'replace' })
+ * await node.mapReduce({ job: 'word-count', input: fromFiles('texts'), output }).result()
+ * console.log((await words.get('whale'))?.value) // 1
+ */
+export function toKv(view: AnyView, options: ToViewOptions): ViewOutput
+/**
  * Writes the output to the store, from which `openOutput` reads it. A single conditional write makes the output visible
  * when the job succeeds.
  *
@@ -106,11 +143,31 @@ export function toKv(options: {
   readonly prefix: KeyLike
   /** Replaces an existing output. Default: false. */
   readonly overwrite?: boolean | undefined
-}): KvOutput {
+}): KvOutput
+export function toKv(
+  options: Pick<KvOutput, 'prefix'> & { overwrite?: boolean | undefined },
+  viewOptions?: ToViewOptions,
+) {
+  const declaration = declarationOf(options)
+  if (declaration !== undefined) return toView(declaration, viewOptions ?? noOptions)
+  if (typeof viewOptions === 'object') throw new InvalidArgumentError('toKv takes a second argument only after a view')
   const { prefix, overwrite = false } = takeOptions(optionTable.toKv, options)
   if (toBytes(prefix).length === 0)
     throw new InvalidArgumentError('toKv needs a non-empty prefix that is used only for this output')
-  return rememberOptions({ kind: 'kv', prefix, overwrite }, options)
+  return rememberOptions<KvOutput>({ kind: 'kv', prefix, overwrite }, options)
+}
+
+function toView(declaration: ViewDeclaration, options: Partial<ToViewOptions>): ViewOutput {
+  const { mode } = takeOptions(optionTable.toView, options)
+  const { prefix } = declaration.format
+  if (mode !== 'merge' && mode !== 'replace')
+    throw new InvalidArgumentError(
+      "toKv(view) needs `mode: 'merge'`, which keeps the view's other keys, or `mode: 'replace'`, which deletes them",
+    )
+  if ('quorate/'.startsWith(prefix) || prefix.startsWith('quorate/'))
+    throw new InvalidArgumentError(`A job cannot write the view "${prefix}", which overlaps the store's own "quorate/"`)
+  const view = signatureOf(declaration, 'writes')
+  return rememberOptions({ kind: 'view', prefix: toBytes(prefix), view, mode, declaration }, options)
 }
 
 /**
@@ -172,6 +229,14 @@ export interface KvResult {
   readonly pairs: number
 }
 
+/** The result of `toKv(view)`. */
+export interface ViewResult {
+  /** Identifies the kind of output. */
+  readonly kind: 'view'
+  /** The number of keys that the job has written. */
+  readonly pairs: number
+}
+
 /** The result of `toArray`. */
 export interface ArrayResult<Key extends JobKey = JobKey, Value = unknown> {
   /** Identifies the kind of output. */
@@ -180,7 +245,7 @@ export interface ArrayResult<Key extends JobKey = JobKey, Value = unknown> {
   readonly pairs: readonly (readonly [Key, Value])[]
 }
 
-export type OutputResult = FolderResult | KvResult | ArrayResult
+export type OutputResult = FolderResult | KvResult | ViewResult | ArrayResult
 
 /** The type of the result that belongs to a type of output. */
 export type ResultOf<Output extends JobOutput> = Output extends FolderOutput
@@ -189,4 +254,4 @@ export type ResultOf<Output extends JobOutput> = Output extends FolderOutput
     ? KvResult
     : Output extends ArrayOutput<infer Key, infer Value>
       ? ArrayResult<Key, Value>
-      : never
+      : ViewResult

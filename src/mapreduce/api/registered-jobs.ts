@@ -27,7 +27,9 @@ export type JobName = [keyof RegisteredJobs] extends [never] ? string : keyof Re
 
 /** The type of a job's `params`. */
 export type ParamsOf<Name extends string> = Name extends keyof RegisteredJobs
-  ? RegisteredJobs[Name] extends { readonly default: JobDefinition<infer _Key, infer _Value, infer _Out, infer Params> }
+  ? RegisteredJobs[Name] extends {
+      readonly default: JobDefinition<infer _Key, infer _Value, infer _Out, infer Params, infer _Reads, infer _Writes>
+    }
     ? Params
     : unknown
   : Name extends 'aggregate'

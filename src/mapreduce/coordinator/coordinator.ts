@@ -7,15 +7,18 @@
  * 1. The output is committed only when every reduce is done.
  * 2. However the job ends, its nodes are notified, its temporary files are removed, and an uncommitted output is rolled
  *    back.
+ * 3. A result comes from one snapshot and one version of the job. If either is gone, the job starts over.
  */
+
 import { rm } from 'node:fs/promises'
-import { isDeepStrictEqual } from 'node:util'
+import { join } from 'node:path'
 import { inBackground } from '../../base/background.js'
 import { ControlLoop } from '../../base/control-loop.js'
 import { ClosedError, InvalidArgumentError, messageOf, QuorateError, UnavailableError } from '../../base/errors.js'
-import { isTransient } from '../../base/retry.js'
-import { sharedController } from '../../base/signals.js'
+import { isTransient, retry } from '../../base/retry.js'
+import { linkSignals, sharedController } from '../../base/signals.js'
 import type { Sender } from '../../transport/rpc/messenger.js'
+import type { RecordKind } from '../api/data-formats.js'
 import { JobFailedError } from '../api/errors.js'
 import { recordsOf } from '../api/job.js'
 import { stagesOf } from '../api/job-options.js'
@@ -28,11 +31,14 @@ import { planInput } from '../plan/plan-input.js'
 import { digestOf } from '../plan/split-files.js'
 import type { InputPlan, Split, SplitFiles } from '../plan/splits.js'
 import { Method } from '../protocol/methods.js'
-import { endRequest, type Report } from '../protocol/task-messages.js'
-import { encodeError, encodeRejection, encodeResult } from '../record/job-outcome.js'
+import { endRequest, type Outcome, type Report } from '../protocol/task-messages.js'
+import { encodeError, encodeRejection, encodeResult, withJob } from '../record/job-outcome.js'
 import { JobMovedError, unrecordedWarning } from '../record/job-record.js'
+import { jobChangedCode } from '../task/job-version.js'
+import { checkViews } from '../task/job-views.js'
 import type { JobDescription } from '../task/run-task.js'
 import { describeDiskFull } from '../util/disk-full.js'
+import { storeRetry } from '../util/store-retry.js'
 import type { CoordinatorOptions } from './coordinator-options.js'
 import type { SchedulingContext } from './dispatcher.js'
 import { JobProgress } from './job-progress.js'
@@ -58,19 +64,19 @@ interface Execution {
 export class Coordinator {
   readonly #options: CoordinatorOptions
   readonly #nodes: WorkerNodes
-  readonly #progress: JobProgress
-  /** Defined if another node coordinated the job before. */
-  readonly #recovery: Recovery | undefined
+  #progress: JobProgress
+  /** Defined if another node coordinated the job before, until the job starts over. */
+  #recovery: Recovery | undefined
+  /** The reason for each time that the job has started over. */
+  #restarts: readonly string[]
   /** Aborted when the job ends on this node, for any reason. */
   readonly #stopped = sharedController()
-  /** How the first usable node described the job. All other nodes must agree with it. */
-  #description: JobDescription | undefined
   #onDescribed: (description: JobDescription) => void = () => {}
   /** Rejects the promise that `#run` is waiting for. */
   #fail: (error: unknown) => void = () => {}
   /** The sink, until its output is committed. */
   #sink: Sink | undefined
-  #plan: InputPlan | undefined
+  #plan: (InputPlan & { readonly records: RecordKind }) | undefined
   #execution: Execution | undefined
   readonly #loop: ControlLoop
 
@@ -78,14 +84,21 @@ export class Coordinator {
     this.#options = options
     this.#loop = new ControlLoop(options.runtime, () => this.#tick())
     const { record } = options
-    if (record !== undefined && record.epoch > 1) this.#recovery = new Recovery(options, record)
+    const recovery = record !== undefined && record.epoch > 1 ? new Recovery(options, record) : undefined
+    this.#recovery = recovery
+    this.#restarts = record?.history.restarts ?? []
     this.#progress = new JobProgress(options, this.#recovery?.elapsedMs ?? 0)
     this.#nodes = new WorkerNodes(options, {
-      onFirstContact: async (node) => this.#recovery?.adopt(node),
-      onUsable: (node, description) => this.#onNodeUsable(node, description),
+      onFirstContact: async (node) => recovery?.adopt(node),
+      onUsable: (_node, description) => this.#onNodeUsable(description),
       onLost: (node) => this.#onNodeLost(node),
       onAttempts: (node, attempts, sentMs) => this.#execution?.scheduler.reconcile(node, attempts, sentMs),
     })
+  }
+
+  /** Whether the job has begun to change its output view, and so can no longer be cancelled. */
+  get isWriting(): boolean {
+    return this.#options.record?.commit !== undefined
   }
 
   /**
@@ -93,7 +106,7 @@ export class Coordinator {
    * @throws JobMovedError if another node has taken the job over
    */
   async run(signal: AbortSignal): Promise<JobResult> {
-    const { record, hasRemoteCaller, directory, jobId } = this.#options
+    const { record, hasRemoteCaller, directory, jobId, job } = this.#options
     let result: JobResult
     try {
       result = await this.#run(signal)
@@ -111,12 +124,11 @@ export class Coordinator {
       await this.#cleanUp(reason instanceof JobMovedError ? undefined : async () => encodeError(reason))
       throw reason
     }
-    await this.#cleanUp(() => encodeResult(result, hasRemoteCaller))
+    await this.#cleanUp(() => encodeResult(result, hasRemoteCaller || job.id !== undefined))
     return result
   }
 
   async #run(signal: AbortSignal): Promise<JobResult> {
-    const { job, makeSink, record } = this.#options
     const aborted = new Promise<never>((_, reject) => {
       const onAbort = (): void => {
         this.#stopped.abort(signal.reason)
@@ -127,13 +139,32 @@ export class Coordinator {
     })
     aborted.catch(() => {})
     if (this.#hasDiedTooOften) return this.#giveUp()
+    // The heartbeats also make the other nodes watch over this coordinator.
     this.#nodes.start()
+    if (this.isWriting) return this.#finishWriting()
     this.#tick()
+    for (;;) {
+      const round = linkSignals([this.#stopped.signal])
+      try {
+        return await this.#compute(round.signal, aborted)
+      } catch (error) {
+        if (!(error instanceof UnavailableError && ['SNAPSHOT_LOST', jobChangedCode].includes(error.code))) throw error
+        round.abort(error)
+        const committed = await this.#startOver(error)
+        if (committed !== undefined) return this.#resultFromJournal(committed)
+      }
+    }
+  }
+
+  /** Runs the tasks and commits their output. `signal` aborts when the job ends or starts over. */
+  async #compute(signal: AbortSignal, aborted: Promise<never>): Promise<JobResult> {
+    const { job, makeSink, record } = this.#options
     const described = new Promise<JobDescription>((resolve, reject) => {
       this.#onDescribed = resolve
       this.#fail = reject
     })
     const description = await Promise.race([described, aborted])
+    checkViews(job, description)
     const sink = makeSink(description.keys)
     this.#sink = sink
     // This is awaited even if the job is cancelled, because the rollback removes only what exists by then.
@@ -147,10 +178,13 @@ export class Coordinator {
     })
     allDone.catch(() => {})
     if (this.#recovery !== undefined) await Promise.race([this.#recover(this.#recovery, planned, sink), aborted])
-    await this.#startTasks(planned, sink, sinkDirectory, onAllDone)
+    await this.#startTasks(planned, sink, sinkDirectory, signal, onAllDone)
     await Promise.race([allDone, aborted])
     await planned.plan.check?.()
+    // Writing a view may take long, and needs no snapshot.
+    if (planned.plan.snapshot !== undefined) await planned.plan.close()
     this.#progress.stats.checkFindings(this.#options.jobId)
+    this.#warnOfVersions()
     // The commit needs ownership of the job, and a node that has to finish it needs the complete journal.
     if (job.output.kind !== 'array') await record?.flush().catch(ignoreTransient)
     signal.throwIfAborted()
@@ -159,18 +193,79 @@ export class Coordinator {
     return this.#progress.result(output, planned.table.maps.length)
   }
 
+  #warnOfVersions(): void {
+    const { warnings } = this.#progress.stats
+    const others = this.#nodes.all.filter(({ hasOtherVersion }) => hasOtherVersion).map(({ id }) => id)
+    if (others.length > 0) warnings.push(`Nodes with another version of the job were not used: ${others.join(', ')}`)
+    for (const reason of new Set(this.#restarts)) warnings.push(`The job started over. ${reason}`)
+  }
+
+  /** Discards all work. Resolves to the output instead, if a previous coordinator has committed it. */
+  async #startOver(cause: UnavailableError): Promise<OutputResult | undefined> {
+    const { job, jobId, record } = this.#options
+    const execution = this.#execution
+    this.#execution = undefined
+    execution?.scheduler.stop()
+    await execution?.collector.stop()
+    const sink = this.#sink ?? (await this.#openSink())
+    if (sink.committed !== undefined) return sink.committed
+    const reason = cause.message.replace(/\. Take a new one.*/, '').slice(0, 300)
+    if (this.#restarts.length >= job.maxAttempts) {
+      const remedy = cause.code === jobChangedCode ? '' : ' or `tuning.oldVersionBytes`, or pass `snapshot: false`'
+      const message = `${reason}. The job has already started over ${job.maxAttempts} times: raise \`maxAttempts\`${remedy}`
+      throw new JobFailedError(cause.code, message, jobId, {}, { cause })
+    }
+    this.#restarts = [...this.#restarts, reason]
+    this.#recovery?.ignoreInventories()
+    this.#recovery = undefined
+    this.#progress = new JobProgress(this.#options, this.#progress.elapsedMs)
+    record?.restart(this.#restarts)
+    await this.#flush()
+    const [leftover] = await sink.abort()
+    if (leftover !== undefined) throw new JobFailedError('OUTPUT_FAILED', leftover, jobId)
+    await rm(join(this.#options.directory, 'parts'), { recursive: true, force: true })
+    this.#sink = undefined
+    // Any other plan stays valid, and a stream could not be read again.
+    if (this.#plan?.snapshot !== undefined) {
+      await this.#plan.close()
+      this.#plan = undefined
+    }
+    record?.note({ version: undefined })
+    this.#nodes.reset()
+    return undefined
+  }
+
+  #flush(): Promise<void> {
+    const { record, runtime } = this.#options
+    return retry({ ...storeRetry, runtime, signal: this.#stopped.signal }, async () => record?.flush())
+  }
+
+  /** Opens the sink without a description of the job, to find, finish or roll back the work of a predecessor. */
+  async #openSink(): Promise<Sink> {
+    this.#sink = this.#options.makeSink('text')
+    await this.#sink.prepare(this.#stopped.signal)
+    return this.#sink
+  }
+
+  /** Writes the output that a previous coordinator has staged, and had begun to write. */
+  async #finishWriting(): Promise<JobResult> {
+    const sink = await this.#openSink()
+    for (const entry of this.#recovery!.journal)
+      if (entry.kind === 'reduced' && entry.outcome.kind === 'reduced')
+        await sink.restore!(entry.taskId, { ...entry.outcome, bytes: entry.outcome.length })
+    return this.#resultFromJournal(await sink.commit(this.#stopped.signal))
+  }
+
   /** A single death never ends a job, whatever its `maxAttempts`: one is no sign that the job is the cause. */
   get #hasDiedTooOften(): boolean {
     const { record, job } = this.#options
-    return (record?.history.deaths ?? 0) >= Math.max(2, job.maxAttempts)
+    return !this.isWriting && (record?.history.deaths ?? 0) >= Math.max(2, job.maxAttempts)
   }
 
-  /** Ends the job without loading it on any node. The sink is opened only to find a commit, or to roll it back. */
+  /** Ends the job without loading it on any node. */
   async #giveUp(): Promise<JobResult> {
-    const { makeSink, record, jobId } = this.#options
-    const sink = makeSink('text')
-    this.#sink = sink
-    await sink.prepare(this.#stopped.signal)
+    const { record, jobId } = this.#options
+    const sink = await this.#openSink()
     if (sink.committed !== undefined) return this.#resultFromJournal(sink.committed)
     const message = `The node that coordinated the job died ${record?.history.deaths} times before the same task could finish, so the job may be the cause: check its memory use, or raise \`maxAttempts\``
     throw new JobFailedError('COORDINATOR_LOST', message, jobId)
@@ -178,7 +273,8 @@ export class Coordinator {
 
   /** Divides the input into splits, or rebuilds the plan of a previous coordinator, and records a new plan. */
   async #planJob(description: JobDescription, sink: Sink, signal: AbortSignal): Promise<PlannedJob> {
-    const { job, record } = this.#options
+    const { job, jobId, record } = this.#options
+    const { version } = description
     const records = recordsOf(description.input, job.input.kind)
     const planOptions = {
       splitBytes: job.splitBytes,
@@ -187,20 +283,24 @@ export class Coordinator {
       byShards: mapsByShard(this.#options),
       signal: this.#stopped.signal,
     }
-    const plan = await planInput(this.#options, planOptions, this.#recovery?.plan)
+    if (this.#plan !== undefined && this.#plan.records !== records)
+      throw new JobFailedError(jobChangedCode, 'The new version of the job has another `input`: run it again', jobId)
+    const plan = this.#plan ?? { ...(await planInput(this.#options, planOptions, this.#recovery?.plan)), records }
     this.#plan = plan
     signal.throwIfAborted()
     const planned = new PlannedJob(this.#options, {
       plan,
       records,
       output: sink.format,
+      run: version === undefined ? undefined : { version, restarts: this.#restarts.length },
       isSorted: description.sorted ?? false,
       splitPoints: this.#recovery?.splitPoints,
     })
     if (record !== undefined && this.#recovery?.plan === undefined) {
       record.append({ ...describePlan(plan), elapsedMs: this.#progress.elapsedMs })
       // The next coordinator can use finished tasks only if it has their plan.
-      if (job.detached) await record.flush().catch(ignoreTransient)
+      if (plan.snapshot !== undefined) await this.#flush()
+      else if (job.detached) await record.flush().catch(ignoreTransient)
       else record.flushSoon()
     }
     return planned
@@ -212,10 +312,15 @@ export class Coordinator {
     await recovery.restore(planned, sink, this.#progress)
   }
 
-  async #startTasks(planned: PlannedJob, sink: Sink, sinkDirectory: string, onAllDone: () => void): Promise<void> {
+  async #startTasks(
+    planned: PlannedJob,
+    sink: Sink,
+    sinkDirectory: string,
+    signal: AbortSignal,
+    onAllDone: () => void,
+  ) {
     const options = this.#options
     const nodes = this.#nodes
-    const { signal } = this.#stopped
     const context: SchedulingContext = { options, planned, nodes, signal, progress: this.#progress, fail: this.#fail }
     const canBeTakenOver = options.record !== undefined && describePlan(planned.plan).isLasting
     const copies = canBeTakenOver ? new OutputCopies(options, nodes, signal) : undefined
@@ -235,10 +340,13 @@ export class Coordinator {
   #resultFromJournal(output: OutputResult): JobResult {
     this.#sink = undefined
     let maps = this.#recovery?.plan?.splits ?? 0
+    // A map whose output was lost has several entries.
+    const outcomes = new Map<string, Outcome>()
     for (const entry of this.#recovery?.journal ?? []) {
       if (entry.kind === 'mapped') maps += entry.remainder.length
-      if ('outcome' in entry) this.#progress.count(entry.outcome)
+      if ('outcome' in entry) outcomes.set(`${entry.kind} ${entry.taskId}`, entry.outcome)
     }
+    for (const outcome of outcomes.values()) this.#progress.count(outcome)
     return this.#progress.result(output, maps)
   }
 
@@ -248,7 +356,7 @@ export class Coordinator {
    */
   async #cleanUp(encodeOutcome: (() => Promise<Uint8Array[]>) | undefined): Promise<void> {
     const { warnings } = this.#progress.stats
-    const { directory, record, jobId } = this.#options
+    const { directory, record, jobId, job } = this.#options
     this.#stopped.abort(this.#stopped.signal.reason ?? new UnavailableError(`Job ${jobId} has ended`))
     this.#execution?.scheduler.stop()
     this.#loop.close()
@@ -260,9 +368,11 @@ export class Coordinator {
     const sinkClosed = hasMoved ? this.#sink?.leave?.() : this.#sink?.abort().then((left) => warnings.push(...left))
     // If the outcome cannot be recorded, only later readers miss it: the caller on this node still gets it.
     const recorded = encodeOutcome?.()
-      .then((values) => record?.end(values).catch((error) => record.end(encodeRejection(error))))
+      .then((values) =>
+        record?.end(withJob(values, job)).catch((error) => record.end(withJob(encodeRejection(error), job))),
+      )
       .catch(() => {})
-    for (const step of await Promise.allSettled([this.#plan?.close(), sinkClosed, recorded, ...notifications]))
+    for (const step of await Promise.allSettled([this.#plan?.close(hasMoved), sinkClosed, recorded, ...notifications]))
       if (step.status === 'rejected') warnings.push(`The cleanup after the job is incomplete: ${String(step.reason)}`)
     await rm(directory, { recursive: true, force: true, maxRetries: 5, retryDelay: 50 }).catch((error) => {
       warnings.push(`The job's temporary files could not be removed: ${String(error)}`)
@@ -275,20 +385,14 @@ export class Coordinator {
     const payload = endRequest.encode({ jobId })
     // This node may hold persisted attempts even if it has not become usable yet.
     const mayHoldData = ({ state, session, address }: WorkerNode): boolean =>
-      state === 'usable' || (state === 'lost' && session > 1) || address === messenger.address
+      state === 'usable' || session > 1 || address === messenger.address
     return (this.#hasDiedTooOften ? peers() : this.#nodes.all.filter(mayHoldData)).map(({ address }) =>
       messenger.request(address, Method.end, payload, { timeoutMs: timing.nodeTimeoutMs }).catch(() => {}),
     )
   }
 
-  #onNodeUsable(node: WorkerNode, description: JobDescription): void {
-    if (this.#description === undefined) {
-      this.#description = description
-      this.#onDescribed(description)
-    } else if (!isDeepStrictEqual(description, this.#description)) {
-      // The node has another version of the job, whose results would be incompatible.
-      node.state = 'unsuitable'
-    }
+  #onNodeUsable(description: JobDescription): void {
+    this.#onDescribed(description)
     this.#execution?.copies?.repair()
     this.#execution?.scheduler.schedule()
   }
@@ -305,13 +409,16 @@ export class Coordinator {
   #tick(): void {
     if (this.#stopped.signal.aborted) return
     const { timing, jobId, job } = this.#options
-    if (this.#nodes.noneHasJob) {
+    const isIdle = this.#nodes.idleMs > timing.noWorkersTimeoutMs
+    if ((this.#nodes.noneHasJob || isIdle) && this.#nodes.all.some(({ hasOtherVersion }) => hasOtherVersion)) {
+      this.#fail(new UnavailableError('No node has the version of the job with which it began', jobChangedCode))
+    } else if (this.#nodes.noneHasJob) {
       const loadError = this.#nodes.all.find((node) => node.loadError !== undefined)?.loadError
       const names = stagesOf(job).map((stage) => stage.job)
       const missing = `${names.length === 1 ? 'a job' : 'all of the jobs'} ${names.join(', ')}`
       const message = `No node has ${missing}: register each job in \`jobs\` on a node whose \`workers\` is not 0`
       this.#fail(loadError ?? new InvalidArgumentError(message, 'UNKNOWN_JOB'))
-    } else if (this.#nodes.idleMs > timing.noWorkersTimeoutMs) {
+    } else if (isIdle) {
       const message = `No node that could run the job has responded for ${timing.noWorkersTimeoutMs} ms: check that the nodes are up and reachable, and that this is not a client with restricted permissions`
       this.#fail(new JobFailedError('NO_WORKERS', message, jobId))
     }

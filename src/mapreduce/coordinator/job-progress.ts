@@ -85,6 +85,6 @@ export class JobProgress {
 
   result(output: OutputResult, maps: number): JobResult {
     const { jobId, job } = this.#context
-    return this.stats.result(jobId, output, maps, job.reducers, this.#msSince(this.#startedMs))
+    return this.stats.result(job.id ?? jobId, output, maps, job.reducers, this.#msSince(this.#startedMs))
   }
 }

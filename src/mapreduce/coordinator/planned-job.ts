@@ -12,7 +12,7 @@ import type { InputPlan } from '../plan/splits.js'
 import { Sampling } from '../shuffle/key-ranges.js'
 import { digestOfWork } from '../worker/worker-job.js'
 import type { CoordinatorOptions } from './coordinator-options.js'
-import type { MapTask, Task } from './task-state.js'
+import type { Task } from './task-state.js'
 import { TaskTable } from './task-table.js'
 import { type JobState, jobOfTask, mapWork } from './task-work.js'
 
@@ -20,6 +20,7 @@ export interface JobLayout {
   readonly plan: InputPlan
   readonly records: RecordKind
   readonly output: OutputFormat
+  readonly run: JobState['run']
   readonly isSorted: boolean
   /** The split points that a previous coordinator chose, if any. */
   readonly splitPoints: readonly Uint8Array[] | undefined
@@ -29,6 +30,7 @@ export class PlannedJob implements JobState {
   readonly jobId: string
   readonly job: CheckedOptions
   readonly plan: InputPlan
+  readonly run: JobState['run']
   readonly table: TaskTable
   readonly records: RecordKind
   readonly output: OutputFormat
@@ -40,6 +42,7 @@ export class PlannedJob implements JobState {
     this.jobId = jobId
     this.job = job
     this.plan = layout.plan
+    this.run = layout.run
     this.records = layout.records
     this.output = layout.output
     const table = new TaskTable({
@@ -85,8 +88,8 @@ export class PlannedJob implements JobState {
     this.#sampling = undefined
   }
 
-  /** The digest of the input that an attempt of this map would get now. */
-  inputDigestOf(task: MapTask): Uint8Array {
-    return digestOfWork(mapWork(this, task))
+  /** The digest of the input that an attempt of this task would get now. */
+  inputDigestOf(task: Task): Uint8Array {
+    return digestOfWork(task.kind === 'map' ? mapWork(this, task) : task, this.run?.restarts)
   }
 }

@@ -21,7 +21,7 @@ import type { JobRecord } from '../record/job-record.js'
 import type { CoordinatorOptions } from './coordinator-options.js'
 import type { JobProgress } from './job-progress.js'
 import type { PlannedJob } from './planned-job.js'
-import type { MapTask, ReduceTask } from './task-state.js'
+import type { MapTask, ReduceTask, Task } from './task-state.js'
 import type { TaskTable } from './task-table.js'
 import type { WorkerNode, WorkerNodes } from './worker-nodes.js'
 
@@ -41,7 +41,7 @@ function toSplit({ from, to, maxBytes, prefixBytes, shard }: Planned['ranges'][n
 }
 
 /** Returns the journal entry from which another coordinator can rebuild the same plan. */
-export function describePlan({ splits, source }: InputPlan): Omit<Planned, 'elapsedMs'> {
+export function describePlan({ splits, source, snapshot }: InputPlan): Omit<Planned, 'elapsedMs'> {
   const ranges = splits.filter((split) => split.kind === 'range')
   const isLasting = source?.isLasting ?? !splits.some(({ kind }) => kind === 'held')
   return {
@@ -51,6 +51,7 @@ export function describePlan({ splits, source }: InputPlan): Omit<Planned, 'elap
     ranges: ranges.map(toRange),
     splits: splits.length,
     isLasting,
+    snapshot,
   }
 }
 
@@ -99,7 +100,7 @@ export class Recovery {
       after = page.next
     }
     const isUsed = this.#acceptsInventories && attempts.length > 0
-    node.session = isUsed ? session : session + 1
+    node.session = isUsed ? session : Math.max(session + 1, node.session)
     if (isUsed) this.#inventories.push({ node, attempts })
   }
 
@@ -116,6 +117,11 @@ export class Recovery {
     const isMissing = ({ id, state }: WorkerNode): boolean => state === 'pending' && id !== previousCoordinator
     const polling = { runtime, delayMs: timing.heartbeatMs / 10, timeoutMs: timing.nodeTimeoutMs, signal }
     await pollUntil(polling, () => !nodes.all.some(isMissing))
+    this.ignoreInventories()
+  }
+
+  /** Makes the nodes that respond from now on discard their work. */
+  ignoreInventories(): void {
     this.#acceptsInventories = false
   }
 
@@ -164,7 +170,7 @@ export class Recovery {
       .filter(({ node }) => node.state === 'usable')
       .flatMap(({ node, attempts }) => attempts.map((attempt) => ({ node, ...attempt })))
     for (const { kind, taskId, attempt } of held) table.reserveAttempt(kind, taskId, attempt)
-    const hasSameInput = (task: MapTask, input: Uint8Array): boolean =>
+    const hasSameInput = (task: Task, input: Uint8Array): boolean =>
       Buffer.compare(planned.inputDigestOf(task), input) === 0
     for (const { node, kind, taskId, attempt, input, outcome } of held) {
       const task = kind === 'map' ? (table.find(kind, taskId) as MapTask | undefined) : undefined
@@ -179,7 +185,7 @@ export class Recovery {
       if (
         task?.state !== 'waiting' ||
         planned.awaitsSplitPoints(task) ||
-        (task.kind === 'map' && !hasSameInput(task, input))
+        ((task.kind === 'map' || planned.run?.restarts) && !hasSameInput(task, input))
       )
         continue
       table.resume(task, attempt, node.id, node.session, nowMs)

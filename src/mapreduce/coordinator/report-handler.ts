@@ -5,12 +5,15 @@
  * 1. A report may arrive any number of times, and takes effect once.
  * 2. Only the report of a task's current or speculative attempt counts. Any other report is stale.
  */
+
 import { InvalidArgumentError, UnavailableError } from '../../base/errors.js'
 import { copyBytes } from '../../base/values/byte-builder.js'
+import { isSnapshotLost } from '../../kv/snapshots/source.js'
 import type { Sender } from '../../transport/rpc/messenger.js'
 import { fixedRange, type Split } from '../plan/splits.js'
 import type { Outcome, Report } from '../protocol/task-messages.js'
 import { JobMovedError } from '../record/job-record.js'
+import { jobChangedCode } from '../task/job-version.js'
 import type { SchedulingContext } from './dispatcher.js'
 import type { OutputCopies } from './output-copies.js'
 import type { PartCollector } from './part-collector.js'
@@ -22,6 +25,8 @@ import { jobOfTask } from './task-work.js'
 
 /** `accepted`: the node must keep the attempt's output. `stale`: it may delete the output. */
 export type Verdict = 'accepted' | 'stale'
+
+type Failed = Outcome & { kind: 'failed' }
 
 /** A reduce that lost an input waits this long before its next attempt, so that a dead node is detected first. */
 const lostInputDelayMs = 200
@@ -64,7 +69,7 @@ export class ReportHandler {
     const task = this.#table.current(kind, taskId, attempt, from.nodeId, session)
     const hasOutput = task?.state === 'running' && outcome.kind !== 'failed' && !planned.awaitsSplitPoints(task)
     if (hasOutput && this.#copies !== undefined && from.address === options.messenger.address) {
-      const input = task.kind === 'map' ? planned.inputDigestOf(task) : new Uint8Array(0)
+      const input = planned.inputDigestOf(task)
       await this.#copies.add({ kind, taskId, attempt, input, outcome })
     }
     return this.apply(from, report)
@@ -111,14 +116,19 @@ export class ReportHandler {
       try {
         remainder = await this.#splitRemainder(task as MapTask, outcome.next)
       } catch (error) {
+        if (isSnapshotLost(error)) this.#context.fail(error)
         // The node will send its report again.
         current.isReported = false
         throw error
       }
-      if (task.current !== current) return 'stale'
+      if (task.current !== current || hasEnded(options.jobId, signal)) return 'stale'
     }
     freeWorker()
-    if (outcome.kind === 'failed') this.#onFailed(task, outcome)
+    // A failure with a position comes from the job's code, whatever its `code`.
+    const ownCode = outcome.kind === 'failed' && outcome.at === undefined && outcome.code
+    if (ownCode === jobChangedCode && node !== undefined) nodes.markLost(node)
+    else if (ownCode === 'SNAPSHOT_LOST') this.#context.fail(new UnavailableError((outcome as Failed).message, ownCode))
+    else if (outcome.kind === 'failed') this.#onFailed(task, outcome)
     else if (outcome.kind === 'mapped') this.#onMapped(task as MapTask, outcome, remainder)
     else this.#collector.add(task as ReduceTask, outcome)
     this.#scheduler.schedule()
@@ -173,7 +183,7 @@ export class ReportHandler {
     progress.emitProgress('map', this.#table.mapsDone, this.#table.maps.length)
   }
 
-  #onFailed(task: Task, outcome: Outcome & { kind: 'failed' }): void {
+  #onFailed(task: Task, outcome: Failed): void {
     const { options, nodes } = this.#context
     const table = this.#table
     const { lostMap } = outcome

@@ -4,10 +4,12 @@
  * Invariant: a task that reduces (a reduce, or a map of a later job in a chain) gets the runs of the stage directly
  * before its own, and no others.
  */
+
 import { toBytes } from '../../base/bytes.js'
 import type { OutputFormat, RecordKind } from '../api/data-formats.js'
 import type { CheckedOptions, Stage } from '../api/job-options.js'
-import { type Split, shardOf, stageOf } from '../plan/splits.js'
+import { overlap } from '../api/store-input.js'
+import { type InputPlan, type Split, shardOf, stageOf } from '../plan/splits.js'
 import type { MapWork, ReduceWork, TaskRequest, TaskWork } from '../protocol/task-messages.js'
 import type { MapTask, ScheduledAttempt, Task } from './task-state.js'
 import type { TaskTable } from './task-table.js'
@@ -16,6 +18,8 @@ import type { TaskTable } from './task-table.js'
 export interface JobState {
   readonly jobId: string
   readonly job: CheckedOptions
+  readonly plan: Pick<InputPlan, 'snapshot'>
+  readonly run: TaskRequest['run']
   readonly table: TaskTable
   readonly records: RecordKind
   readonly output: OutputFormat
@@ -32,6 +36,15 @@ export function outputPrefixOf({ output }: CheckedOptions): Uint8Array | undefin
   return output.kind === 'kv' ? toBytes(output.prefix) : undefined
 }
 
+export function targetOf({ output }: CheckedOptions): ReduceWork['target'] {
+  return output.kind === 'view' ? { name: undefined, prefix: output.prefix, view: output.view } : undefined
+}
+
+export function sourceOfSplit({ input }: CheckedOptions, split: Split): MapWork['source'] {
+  if (input.kind !== 'ranges' || split.kind !== 'range') return undefined
+  return input.sources.find((source) => overlap(source, split.range))
+}
+
 export function requestFor(state: JobState, task: Task, { session, number: attempt }: ScheduledAttempt): TaskRequest {
   const { jobId, job } = state
   const { job: name, params } = jobOfTask(job, task)
@@ -46,12 +59,14 @@ export function requestFor(state: JobState, task: Task, { session, number: attem
     outputPrefix: outputPrefixOf(job),
     work: workOf(state, task),
     settings: job.compress || job.detached || job.skipBadRecords > 0 ? job : undefined,
+    run: state.run,
   }
 }
 
 function workOf(state: JobState, task: Task): TaskWork {
   const { job, table, output } = state
-  if (task.kind === 'reduce') return { kind: 'reduce', ...reduceWork(table, job.before.length, task.id, output) }
+  if (task.kind === 'reduce')
+    return { kind: 'reduce', ...reduceWork(table, job.before.length, task.id, output), target: targetOf(job) }
   if (task.split.kind !== 'part') return mapWork(state, task)
   const { stage, part } = task.split
   return {
@@ -66,7 +81,7 @@ function reduceWork(table: TaskTable, stage: number, part: number, output: Outpu
 }
 
 /** The part of a map's request that is the same in every attempt. */
-export function mapWork({ job, records, splitPoints }: JobState, task: MapTask): MapWork {
+export function mapWork({ job, records, splitPoints, plan }: JobState, task: MapTask): MapWork {
   const stageJob = jobOfTask(job, task)
   return {
     kind: 'map',
@@ -74,6 +89,8 @@ export function mapWork({ job, records, splitPoints }: JobState, task: MapTask):
     records,
     input: inputOf(task.split),
     splitPoints: stageJob === job ? splitPoints : undefined,
+    source: sourceOfSplit(job, task.split),
+    snapshot: plan.snapshot,
   }
 }
 

@@ -7,12 +7,15 @@
  *    another incarnation. From then on, nothing that it did in that session counts.
  * 2. A lost node is still polled, and returns in a new session when it responds.
  * 3. Peers that join while the job runs are used.
+ * 4. All usable nodes have the same version of the job: this node's if it runs tasks, or else the first to respond.
  */
 
+import { isDeepStrictEqual } from 'node:util'
 import { ControlLoop } from '../../base/control-loop.js'
 import { QuorateError } from '../../base/errors.js'
 import { JobFailedError } from '../api/errors.js'
 import { stagesOf } from '../api/job-options.js'
+import type { PeerAddress } from '../api/runner-context.js'
 import { Method } from '../protocol/methods.js'
 import { describeReply, describeRequest, heartbeatReply, heartbeatRequest } from '../protocol/task-messages.js'
 import type { JobDescription } from '../task/run-task.js'
@@ -37,6 +40,8 @@ export interface WorkerNode {
   notBeforeMs: number
   /** The error that keeps the node from loading the job, although the job is registered there. */
   loadError: QuorateError | undefined
+  /** Whether the node is unsuitable only because its job differs from that of the run. */
+  hasOtherVersion?: boolean
 }
 
 interface NodeListener {
@@ -59,6 +64,10 @@ export class WorkerNodes {
   readonly #cancels = new Map<string, () => void>()
   readonly #loop: ControlLoop
   #lastUsableMs: number
+  /** How the first usable node described the job. All other nodes must agree with it. */
+  #description: JobDescription | undefined
+  /** This node's latest request to itself. */
+  #ownPoll: Promise<void> | undefined
 
   constructor(options: CoordinatorOptions, listener: NodeListener) {
     this.#options = options
@@ -75,6 +84,16 @@ export class WorkerNodes {
   stop(): void {
     this.#loop.close()
     for (const cancel of this.#cancels.values()) cancel()
+  }
+
+  /** Ends all sessions, which discards all work, and chooses the version of the job again. */
+  reset(): void {
+    this.#description = undefined
+    this.#lastUsableMs = this.#options.runtime.nowMs()
+    for (const node of this.all) {
+      this.markLost(node)
+      this.#add(node)
+    }
   }
 
   get all(): readonly WorkerNode[] {
@@ -102,34 +121,38 @@ export class WorkerNodes {
       const known = this.#nodes.get(id)
       if (known?.address === address) continue
       // A node may return at another address. For this job, that is the next session of the same node.
-      if (known !== undefined) {
-        this.#cancels.get(id)?.()
-        this.markLost(known)
-      }
-      const session = (known?.session ?? 0) + 1
-      const node: WorkerNode = {
-        id,
-        address,
-        state: 'pending',
-        workers: 0,
-        incarnation: '',
-        session,
-        lastHeardMs: 0,
-        missedRequests: 0,
-        running: 0,
-        notBeforeMs: 0,
-        loadError: undefined,
-      }
-      this.#nodes.set(id, node)
-      this.#poll(node)
+      if (known !== undefined) this.markLost(known)
+      this.#add({ id, address })
     }
     this.#loop.wakeWithin(timing.heartbeatMs * 2)
+  }
+
+  #add({ id, address }: PeerAddress): void {
+    this.#cancels.get(id)?.()
+    const session = (this.#nodes.get(id)?.session ?? 0) + 1
+    const node: WorkerNode = {
+      id,
+      address,
+      state: 'pending',
+      workers: 0,
+      incarnation: '',
+      session,
+      lastHeardMs: 0,
+      missedRequests: 0,
+      running: 0,
+      notBeforeMs: 0,
+      loadError: undefined,
+    }
+    this.#nodes.set(id, node)
+    this.#poll(node)
   }
 
   #poll(node: WorkerNode): void {
     const { runtime, timing } = this.#options
     const usable = node.state === 'usable'
-    void (usable ? this.#heartbeat(node) : this.#describe(node)).finally(() => {
+    const poll = usable ? this.#heartbeat(node) : this.#describe(node)
+    if (node.id === this.#options.nodeId) this.#ownPoll = poll
+    void poll.finally(() => {
       if (this.#loop.signal.aborted || this.#nodes.get(node.id) !== node) return
       // An unsuitable node can get the job only by restarting, so it is polled less often.
       const delayMs = node.state === 'unsuitable' ? timing.heartbeatMs * 10 : timing.heartbeatMs
@@ -147,33 +170,38 @@ export class WorkerNodes {
     const jobs = stagesOf(this.#options.job).map(({ job }) => job)
     // The response may have to wait for a task process to load the job.
     const requestOptions = { timeoutMs: timing.nodeTimeoutMs * 2 }
-    const request = async (job: string) =>
+    const send = async (job: string, isDetailed?: true) =>
       describeReply.decode(
-        await messenger.request(address, Method.describe, describeRequest.encode({ job }), requestOptions),
+        await messenger.request(address, Method.describe, describeRequest.encode({ job, isDetailed }), requestOptions),
       )
+    const request = (job: string) =>
+      send(job, true).catch((error) => (error.code === 'MALFORMED' ? send(job) : Promise.reject(error)))
     const first = await request(jobs[0]!)
     let { job } = first
     for (const name of jobs.slice(1)) {
       const { job: next } = await request(name)
-      job = job && next && { ...job, keys: next.keys, sorted: next.sorted }
+      const version = job?.version && `${job.version} ${next?.version}`
+      job = job && next && { ...job, keys: next.keys, sorted: next.sorted, writes: next.writes, version }
     }
     return { ...first, job: job && (await this.#origins.admits(address)) ? job : undefined }
   }
 
   async #describe(node: WorkerNode): Promise<void> {
-    const { runtime } = this.#options
+    const { runtime, nodeId } = this.#options
     try {
       const reply = await this.#requestDescription(node)
+      if (this.#description === undefined && node.id !== nodeId) await this.#ownPoll
       if (this.#loop.signal.aborted || this.#nodes.get(node.id) !== node) return
       node.lastHeardMs = runtime.nowMs()
       node.missedRequests = 0
       node.incarnation = reply.incarnation
       node.workers = reply.workers
-      if (reply.job === undefined || reply.workers === 0) {
+      node.hasOtherVersion = reply.job !== undefined && !this.#admits(reply.job)
+      if (reply.job === undefined || reply.workers === 0 || node.hasOtherVersion) {
         node.state = 'unsuitable'
         return
       }
-      if (node.state === 'pending') await this.#listener.onFirstContact(node)
+      if (node.state !== 'lost') await this.#listener.onFirstContact(node)
       if (this.#loop.signal.aborted || this.#nodes.get(node.id) !== node) return
       node.state = 'usable'
       node.loadError = undefined
@@ -190,6 +218,16 @@ export class WorkerNodes {
       else return
       node.state = 'unsuitable'
     }
+  }
+
+  #admits(description: JobDescription): boolean {
+    if (this.#description !== undefined) return isDeepStrictEqual(description, this.#description)
+    const { record } = this.#options
+    const { version = '' } = description
+    if (version !== (record?.history.version ?? version)) return false
+    this.#description = description
+    record?.note({ version })
+    return true
   }
 
   async #heartbeat(node: WorkerNode): Promise<void> {

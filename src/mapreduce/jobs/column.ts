@@ -45,14 +45,15 @@ export class Column {
     if (this.#reported.has(finding)) return
     this.#reported.add(finding)
     const shown = JSON.stringify(cellText(cell).slice(0, 50))
-    report(this.#context, finding, this.name, record && `${shown} of ${shortened(record.key)}`)
+    report(this.#context, finding, this.name, record && `${shown} of ${shortened(String(record.key))}`)
   }
 
   #noteAbsence(record: InputRecord): void {
     const { key, value } = record
     if (key === this.#sparseFile && isObject(value) && !Array.isArray(value)) return
     // A CSV column without a name in the header is left out of the rows in which it is empty.
-    const mayBeAbsent = isObject(value) && (/^\s*\{/.test(excerptOf(record)) || /^column_\d+$/.test(this.name))
+    const mayBeAbsent =
+      isObject(value) && (record.isDecoded || /^\s*\{/.test(excerptOf(record)) || /^column_\d+$/.test(this.name))
     if (!mayBeAbsent)
       throw new InvalidArgumentError(
         `The record has no column ${JSON.stringify(this.name)}; its columns are: ${listColumns(namesOf(value))}`,

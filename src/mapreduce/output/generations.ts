@@ -32,6 +32,11 @@ export async function deleteGeneration(
   // The caller may have been paused since it last read the manifest.
   const { current, claim: lock } = (await readManifest(kv, prefix, signal)).manifest
   if (generation === current?.generation || generation === lock?.generation) return
+  await deletePairs(kv, prefix, generation, signal)
+}
+
+/** Only the job that holds the lock may delete the pairs of its generation in this way. */
+export async function deletePairs(kv: KV, prefix: KeyLike, generation: string, signal?: AbortSignal): Promise<void> {
   const keys: Uint8Array[] = []
   const flush = async (): Promise<void> => {
     await Promise.all(keys.splice(0).map((key) => kv.delete(key, { signal })))

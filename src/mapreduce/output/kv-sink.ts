@@ -16,7 +16,7 @@ import { isTransient, retry } from '../../base/retry.js'
 import { JobFailedError } from '../api/errors.js'
 import type { KvOutput, KvResult, PartInfo } from '../api/output.js'
 import { storeRetry } from '../util/store-retry.js'
-import { deleteGeneration, generationPrefix, refuseForeignKeys, sweepGenerations } from './generations.js'
+import { deleteGeneration, deletePairs, generationPrefix, refuseForeignKeys, sweepGenerations } from './generations.js'
 import { readManifest } from './manifest.js'
 import { OutputLock, type OutputLockOptions } from './output-lock.js'
 import { readPairs } from './pair-file.js'
@@ -40,6 +40,7 @@ export class KvSink implements Sink {
   readonly #jobId: string
   readonly #writes = new PQueue({ concurrency: maxWritesInFlight })
   readonly #isContinued: boolean
+  readonly #hasStartedOver: boolean
   #lock: OutputLock | undefined
   committed: KvResult | undefined
   #pairs = 0
@@ -54,6 +55,7 @@ export class KvSink implements Sink {
       keys: 'text' | 'bytes'
       /** Whether an earlier coordinator of the job has already locked the prefix. */
       isContinued?: boolean
+      hasStartedOver?: boolean
     },
   ) {
     this.#output = output
@@ -62,6 +64,7 @@ export class KvSink implements Sink {
     this.#jobId = options.jobId
     this.#keys = options.keys
     this.#isContinued = options.isContinued ?? false
+    this.#hasStartedOver = options.hasStartedOver ?? false
   }
 
   async prepare(signal: AbortSignal): Promise<string> {
@@ -72,6 +75,9 @@ export class KvSink implements Sink {
     await mkdir(this.#directory, { recursive: true })
     await writeFile(join(this.#directory, markerName), toBytes(prefix))
     this.#lock = await OutputLock.take(this.#lockOptions, this.#output.overwrite, signal)
+    // A coordinator may have died while it discarded these pairs in order to start over.
+    if (this.#hasStartedOver && !this.#isContinued)
+      await retry({ ...storeRetry, runtime, signal }, () => deletePairs(kv, prefix, this.#jobId, signal))
     await this.#sweep(signal)
     return this.#directory
   }

@@ -3,7 +3,8 @@
  *
  * Invariants of every sink:
  * 1. It receives each part as a complete, verified file, and accepts a part successfully at most once.
- * 2. Nothing is visible before `commit`, which makes the whole output visible atomically or not at all.
+ * 2. Nothing is visible before `commit`, which makes the whole output visible atomically or not at all. Only a
+ *    view is written gradually (view-sink.ts).
  * 3. After `abort`, nothing that the job wrote is left.
  */
 import type { OutputFormat } from '../api/data-formats.js'

@@ -3,19 +3,27 @@
  *
  * Invariant: no result depends on the reported holders of a shard. A scan finds its shard wherever it is.
  */
+
 import { InvalidArgumentError } from '../../base/errors.js'
 import type { KV } from '../../kv/kv.js'
+import { decodeSnapshotId, snapshotsOf } from '../../kv/snapshots/source.js'
 import type { Placement } from '../api/runner-context.js'
 
 export interface StoreWithPlacement {
   readonly kv: KV
   readonly placement?: Placement | undefined
+  /** The id of a snapshot that is read in place of the store. */
+  readonly snapshot?: string | undefined
 }
 
 export type Scanner = Pick<KV, 'scan'>
 
 /** Returns a scanner for one shard, or for the whole store if `shard` is undefined. */
-export function scannerOf({ kv, placement }: StoreWithPlacement, shard: number | undefined): Scanner {
+export function scannerOf({ kv, placement, snapshot }: StoreWithPlacement, shard: number | undefined): Scanner {
+  if (snapshot !== undefined) {
+    const source = snapshotsOf(kv).open(decodeSnapshotId(snapshot))
+    return { scan: (options = {}) => source.scan(options, shard) }
+  }
   if (shard === undefined) return kv
   if (placement === undefined || shard >= placement.shards)
     throw new InvalidArgumentError(`The store of this node has no shard ${shard}`)

@@ -5,14 +5,17 @@
  * 1. A coordinator that takes over a job arrives at the same splits as its predecessor, or fails.
  * 2. The splits of the later jobs in a chain follow those of the input.
  */
+
 import { InvalidArgumentError } from '../../base/errors.js'
 import { jobProtocolVersion } from '../../base/protocol.js'
 import type { CheckedOptions } from '../api/job-options.js'
 import type { RunnerContext } from '../api/runner-context.js'
+import { sourcesOf } from '../api/store-input.js'
 import { type FileOptions, planFiles, requireUpgrade } from './plan-files.js'
 import { planItems } from './plan-items.js'
 import { planKeys } from './plan-keys.js'
 import { planOutput } from './plan-output.js'
+import { planRanges } from './plan-ranges.js'
 import type { EarlierPlan, InputPlan, PartSplit, PlanOptions } from './splits.js'
 
 interface PlanContext extends RunnerContext {
@@ -52,9 +55,11 @@ async function planSource(context: PlanContext, options: PlanOptions, earlier?: 
       const fileOptions: FileOptions = { ...input, latest: earlier?.latest, earlierDigest: earlier?.digest, directory }
       return requireSameFiles(await planFiles(input.paths, outputDirectory, options, fileOptions), earlier)
     }
+    case 'ranges':
     case 'kv': {
-      const keyOptions = { ...options, placement, runtime, earlier: earlier?.ranges }
-      return (await planOutput(kv, input.prefix, keyOptions)) ?? planKeys(kv, input.prefix, keyOptions)
+      const keyOptions = { ...options, placement, runtime, earlier: earlier?.ranges, snapshot: earlier?.snapshot }
+      if (input.kind === 'ranges') return planRanges(kv, input, keyOptions)
+      return (await planOutput(kv, input.prefix, keyOptions)) ?? planKeys(kv, sourcesOf(input), keyOptions)
     }
     case 'items':
       return planItems(input.items, directory, options)

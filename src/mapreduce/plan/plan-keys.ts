@@ -14,11 +14,12 @@
  */
 
 import PQueue from 'p-queue'
-import { commonLength, prefixEnd, toBytes } from '../../base/bytes.js'
+import { commonLength, prefixEnd } from '../../base/bytes.js'
 import { retry } from '../../base/retry.js'
 import type { Runtime } from '../../base/runtime.js'
 import { copyBytes } from '../../base/values/byte-builder.js'
-import type { KeyLike, KV } from '../../kv/kv.js'
+import type { KV } from '../../kv/kv.js'
+import { isSnapshotLost } from '../../kv/snapshots/source.js'
 import { limits } from '../api/limits.js'
 import type { Placement } from '../api/runner-context.js'
 import { storeRetry } from '../util/store-retry.js'
@@ -35,35 +36,37 @@ const shardConcurrency = 16
 export interface KeyPlanOptions extends PlanOptions {
   readonly runtime: Runtime
   readonly placement?: Placement | undefined
+  readonly snapshot?: string | undefined
   /** The ranges that an earlier coordinator of the job planned. They are reused, because the keys may have changed. */
   readonly earlier?: readonly RangeSplit[] | undefined
 }
 
-export async function planKeys(kv: KV, prefix: KeyLike, options: KeyPlanOptions): Promise<InputPlan> {
-  const { runtime, signal, placement } = options
+export async function planKeys(kv: KV, sources: readonly KeyRange[], options: KeyPlanOptions): Promise<InputPlan> {
+  const { runtime, signal, placement, snapshot } = options
   const maxBytes = Math.min(options.splitBytes, limits.maxSplitBytes)
-  const from = toBytes(prefix)
-  const whole = { from, to: prefixEnd(from) }
+  const onTransient = (error: unknown) => {
+    if (isSnapshotLost(error)) throw error
+  }
   const plan = async (range: KeyRange, wanted: number, shard?: number): Promise<RangeSplit[]> => {
-    const ranges = await retry({ ...storeRetry, runtime, signal }, () =>
-      divideRange(scannerOf({ kv, placement }, shard), range, wanted, signal),
+    const ranges = await retry({ ...storeRetry, runtime, signal, onTransient }, () =>
+      divideRange(scannerOf({ kv, placement, snapshot }, shard), range, wanted, signal),
     )
     return ranges.map((part) => ({ kind: 'range', range: part, maxBytes, shard }))
   }
-  const planShards = async (shards: readonly (number | undefined)[], wanted: number): Promise<RangeSplit[]> => {
+  const planShards = async (whole: KeyRange, shards: readonly (number | undefined)[], wanted: number) => {
     const queue = new PQueue({ concurrency: shardConcurrency })
     const planned = queue.addAll(shards.map((shard) => () => plan(whole, wanted, shard)))
     return (await planned.finally(() => queue.clear())).flat() as RangeSplit[]
   }
-  const planAll = async (): Promise<RangeSplit[]> => {
+  const planAll = async (whole: KeyRange): Promise<RangeSplit[]> => {
     if (!options.byShards || placement === undefined) return plan(whole, initialRanges)
-    const nonEmpty = await planShards([...Array(placement.shards).keys()], 1)
+    const nonEmpty = await planShards(whole, [...Array(placement.shards).keys()], 1)
     // Keys with a `{tag}` may be concentrated in a few shards, which are then divided further.
     const wanted = Math.floor(initialRanges / nonEmpty.length)
-    return wanted > 1 ? planShards(nonEmpty.map(shardOf), wanted) : nonEmpty
+    return wanted > 1 ? planShards(whole, nonEmpty.map(shardOf), wanted) : nonEmpty
   }
   return {
-    splits: options.earlier ?? (await planAll()),
+    splits: options.earlier ?? (await Promise.all(sources.map(planAll))).flat(),
     divide: (range, shard) => plan(range, furtherRanges, shard),
     close: async () => {},
   }

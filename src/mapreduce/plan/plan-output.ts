@@ -4,10 +4,12 @@
  *
  * Invariant: everything that is read belongs to one generation. If another generation replaces it, the job fails.
  */
+
 import { toBytes } from '../../base/bytes.js'
 import { CorruptionError, InvalidArgumentError } from '../../base/errors.js'
 import { retry } from '../../base/retry.js'
 import type { KeyLike, KV } from '../../kv/kv.js'
+import { sourceOf } from '../api/store-input.js'
 import { generationPrefix } from '../output/generations.js'
 import { type Committed, outputReplaced, readManifest } from '../output/manifest.js'
 import { storeRetry } from '../util/store-retry.js'
@@ -30,7 +32,7 @@ export async function planOutput(kv: KV, prefix: KeyLike, options: KeyPlanOption
   const base = generationPrefix(prefix, current.generation)
   const [first] = options.earlier ?? []
   if (first !== undefined && Buffer.compare(first.range.from, base) !== 0) throw outputReplaced()
-  const plan = await planKeys(kv, base, options)
+  const plan = await planKeys(kv, [sourceOf({ prefix: base })], options)
   const asOutputSplits = (splits: InputPlan['splits']): RangeSplit[] =>
     splits.map((split) => ({ ...(split as RangeSplit), prefixBytes: base.length }))
   return {
@@ -44,7 +46,7 @@ export async function planOutput(kv: KV, prefix: KeyLike, options: KeyPlanOption
   }
 }
 
-async function committedAt(kv: KV, prefix: KeyLike, signal: AbortSignal): Promise<Committed | undefined> {
+export async function committedAt(kv: KV, prefix: KeyLike, signal: AbortSignal): Promise<Committed | undefined> {
   try {
     const { current, claim: lock } = (await readManifest(kv, prefix, signal)).manifest
     if (current === undefined && lock !== undefined)

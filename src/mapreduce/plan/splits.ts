@@ -96,12 +96,14 @@ export interface InputPlan {
    * can be read again (`isLasting`).
    */
   readonly source?: { readonly digest: Uint8Array; readonly isLasting: boolean; readonly latest: readonly LatestFile[] }
+  /** The id of the snapshot that the tasks read. */
+  readonly snapshot?: string
   /** Divides the remainder of a range after a task stopped early. */
   divide(range: KeyRange, shard?: number): Promise<readonly RangeSplit[]>
   /** Throws if the input may have changed while it was read. It is called before the output is committed. */
   check?(): Promise<void>
-  /** Releases the plan's resources. */
-  close(): Promise<void>
+  /** Releases the plan's resources, except those that the next coordinator needs if the job has moved. */
+  close(hasMoved?: boolean): Promise<void>
 }
 
 export interface PlanOptions {
@@ -136,4 +138,5 @@ export interface EarlierPlan {
   /** The total number of splits. */
   readonly splits: number
   readonly isLasting: boolean
+  readonly snapshot?: string | undefined
 }

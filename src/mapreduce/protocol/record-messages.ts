@@ -30,7 +30,20 @@ import {
   trailing,
   variants,
 } from '../util/schema.js'
-import { attempt, jobId, jobName, nodeId, outcome, session, shard, splitPoints, taskId } from './task-messages.js'
+import {
+  attempt,
+  jobId,
+  jobName,
+  nodeId,
+  outcome,
+  session,
+  shard,
+  snapshotId,
+  splitPoints,
+  taskId,
+  viewReference,
+  viewSignature,
+} from './task-messages.js'
 
 const path = text(32_768)
 const epoch = integer(1, 1_000_000)
@@ -64,11 +77,19 @@ const spec = fields({
     kv: fields({ prefix: bytes(maxKeyBytes) }),
     /** The input exists only in the process that started the job. */
     process: fields({}),
+    ranges: fields({
+      sources: list(
+        fields({ ...viewReference, from: bytes(maxKeyBytes), to: optional(bytes(maxKeyBytes)) }),
+        limits.maxSources,
+      ),
+      snapshot: optional(flag),
+    }),
   }),
   output: variants({
     folder: fields({ path, overwrite: flag, format: optional(choice('text', 'tsv', 'json', 'csv')) }),
     kv: fields({ prefix: bytes(maxKeyBytes), overwrite: flag }),
     array: fields({ maxBytes: integer() }),
+    view: fields({ prefix: bytes(maxKeyBytes), view: viewSignature, mode: choice('merge', 'replace') }),
   }),
   splitBytes: integer(1, limits.maxSplitBytes),
   taskTimeoutMs: integer(1),
@@ -82,6 +103,9 @@ const spec = fields({
   /** The host name and the working directory that the job's paths refer to. */
   host: text(256),
   cwd: path,
+  id: trailing(text(limits.maxNameLength)),
+  /** How far the output has got into its view. Once this is set, the job needs neither its input nor its tasks. */
+  commit: trailing(choice('writing', 'written')),
 })
 export type JobSpec = Shaped<typeof spec>
 export const specMessage = new Message('job options', spec, 200_000)
@@ -110,6 +134,7 @@ const journalEntry = variants({
     /** Whether another node can read the input again. */
     isLasting: flag,
     elapsedMs,
+    snapshot: trailing(snapshotId),
   }),
   /** The split points of a sorted job. This entry precedes those of all its maps. */
   sampled: fields({ splitPoints, elapsedMs }),

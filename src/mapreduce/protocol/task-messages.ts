@@ -18,9 +18,11 @@
  * identifies nodes by id, and the receiver looks up their addresses in its own list of peers. Paths are sent only to
  * nodes that may read the files anyway (`SplitFiles`).
  */
+
 import { outputFormats, recordKinds } from '../api/data-formats.js'
 import { causeLimits } from '../api/errors.js'
 import { limits } from '../api/limits.js'
+import { viewCodecs } from '../api/views.js'
 import { maxKeyBytes } from '../shuffle/buffered-pairs.js'
 import { maxSampledKeys, maxSplitPointBytes } from '../shuffle/key-ranges.js'
 import {
@@ -51,7 +53,20 @@ const kind = choice('map', 'reduce')
 
 export const shard = integer(0, 0xffff)
 
-export const describeRequest = new Message('describe', fields({ job: jobName }))
+export const viewSignature = fields({
+  codec: choice(...viewCodecs),
+  hasSchema: flag,
+  hasParts: flag,
+  indexes: list(text(maxKeyBytes), 500),
+})
+const namedView = { name: optional(text(limits.maxNameLength)), view: optional(viewSignature) }
+export const viewReference = { ...namedView, prefix: bytes(maxKeyBytes) }
+export const snapshotId = text(4 * 1024 * 1024)
+/** The versions of the jobs of a chain, separated by spaces. */
+export const jobVersion = text(128 * limits.maxStages)
+
+/** `isDetailed` requests the fields from `version` on. A node with protocol 2 refuses it, and is asked without it. */
+export const describeRequest = new Message('describe', fields({ job: jobName, isDetailed: trailing(flag) }))
 export const describeReply = new Message(
   'describe reply',
   fields({
@@ -64,6 +79,10 @@ export const describeReply = new Message(
         keys: choice('text', 'bytes'),
         sorted: trailing(flag),
         unordered: trailing(flag),
+        version: trailing(jobVersion),
+        parses: trailing(text(20)),
+        reads: trailing(list(fields(namedView), 100)),
+        writes: trailing(list(fields(namedView), 1)),
       }),
     ),
   }),
@@ -128,13 +147,18 @@ const reduceFields = {
   runs: list(runReference, limits.maxRuns),
   /** Whether each map read a single shard. */
   byShards: trailing(flag),
+  /** The view for which the pairs are encoded. */
+  target: trailing(fields(viewReference)),
 }
 
 const reduceWork = fields(reduceFields)
 export type ReduceWork = Shaped<typeof reduceWork>
 const before = trailing(fields({ job: jobName, params: bytes(limits.maxParamsBytes), ...reduceFields }))
 
-export const taskWork = variants({ map: fields({ ...mapFields, before }), reduce: reduceWork })
+/** The view or range to which the keys belong, and the snapshot from which they are read. */
+const keyOrigin = { source: trailing(fields(viewReference)), snapshot: trailing(snapshotId) }
+
+export const taskWork = variants({ map: fields({ ...mapFields, before, ...keyOrigin }), reduce: reduceWork })
 export type TaskWork = Shaped<typeof taskWork>
 export type MapWork = Extract<TaskWork, { readonly kind: 'map' }>
 
@@ -164,6 +188,8 @@ export const taskRequest = new Message(
         detached: trailing(flag),
       }),
     ),
+    /** The version of the job, and how often it has started over. Only a node that has reported a version gets it. */
+    run: trailing(fields({ version: jobVersion, restarts: integer() })),
   }),
   limits.maxRuns * 8,
 )

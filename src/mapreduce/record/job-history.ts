@@ -9,8 +9,19 @@
 import type { AttemptRecord } from '../api/errors.js'
 import { limits } from '../api/limits.js'
 import type { JournalEntry } from '../protocol/record-messages.js'
-import { attempt, jobName, nodeId, taskId } from '../protocol/task-messages.js'
-import { choice, fields, finite, integer, list, Message, optional, type Shaped, text } from '../util/schema.js'
+import { attempt, jobName, jobVersion, nodeId, taskId } from '../protocol/task-messages.js'
+import {
+  choice,
+  fields,
+  finite,
+  integer,
+  list,
+  Message,
+  optional,
+  type Shaped,
+  text,
+  trailing,
+} from '../util/schema.js'
 
 /** Older failures are dropped. They belong to tasks that have most likely succeeded since. */
 const maxFailures = 100
@@ -38,7 +49,15 @@ const history = fields({
   /** The ids of the first unfinished map and reduce at the time of the last death. */
   stalledAt: text(100),
 })
-export type JobHistory = Shaped<typeof history>
+/** These fields are in a further key, because nodes of 0.2.0 would reject them in the first. */
+const run = fields({
+  /** The version that all tasks use. It is empty if their nodes report none. */
+  version: trailing(jobVersion),
+  /** The reason for each time that the job has started over. */
+  restarts: trailing(list(text(maxTextLength), 1000)),
+})
+export const runMessage = new Message('job run', run, 2000)
+export type JobHistory = Shaped<typeof history> & Shaped<typeof run>
 export const historyMessage = new Message('job history', history, 2000)
 
 export const emptyHistory: JobHistory = {

@@ -6,11 +6,11 @@
  * 2. The pairs of a `toArray` job are stored in pieces that fit any store, and are encoded in time slices. If no caller
  *    on another node is known to wait for them, they are stored only if they are small.
  */
-import { InvalidArgumentError, messageOf, QuorateError, UnavailableError } from '../../base/errors.js'
+import { InvalidArgumentError, messageOf, QuorateError, RefusedError, UnavailableError } from '../../base/errors.js'
 import { bytesToValue, valueToBytes } from '../../base/values/value-codec.js'
 import type { KeyValue, KV } from '../../kv/kv.js'
 import { JobCancelledError, JobFailedError, OutputExistsError, TaskError } from '../api/errors.js'
-import type { JobResult } from '../api/job-result.js'
+import type { JobResult, JobSummary } from '../api/job-result.js'
 import type { ArrayResult } from '../api/output.js'
 import { TimeSlice } from '../util/time-slice.js'
 import { recordKey } from './job-record.js'
@@ -26,6 +26,9 @@ type Pairs = ArrayResult['pairs']
 type Piece = (Uint8Array | null)[]
 
 interface StoredOutcome {
+  /** The name and the `id` of the job, for the list of jobs. */
+  readonly job?: string
+  readonly id?: string
   /** The result, without the pairs of an array output. */
   readonly result?: JobResult
   /** The number of keys that hold the pairs. Undefined if the pairs were not stored. */
@@ -83,7 +86,14 @@ export function encodeRejection(error: unknown): Uint8Array[] {
 
 export function encodeError(error: unknown): Uint8Array[] {
   const { code, message } = error instanceof QuorateError ? error : { code: 'JOB_FAILED', message: messageOf(error) }
-  const known = [JobFailedError, JobCancelledError, OutputExistsError, InvalidArgumentError, UnavailableError]
+  const known = [
+    JobFailedError,
+    JobCancelledError,
+    OutputExistsError,
+    InvalidArgumentError,
+    UnavailableError,
+    RefusedError,
+  ]
   const kind = known.find((kind) => error instanceof kind)?.name ?? ''
   const failure =
     error instanceof JobFailedError
@@ -91,6 +101,18 @@ export function encodeError(error: unknown): Uint8Array[] {
       : {}
   const reason = error instanceof JobCancelledError ? messageOf(error.cause) : message
   return [valueToBytes({ error: { kind, code, message: reason, ...failure } } satisfies StoredOutcome)]
+}
+
+/** Adds the job's name and `id` to an encoded outcome. */
+export function withJob([head, ...pieces]: Uint8Array[], { job, id }: { job: string; id?: string | undefined }) {
+  return [valueToBytes({ ...(bytesToValue(head!) as StoredOutcome), job, id }), ...pieces]
+}
+
+export function summarizeOutcome(jobId: string, end: KeyValue): JobSummary {
+  const { id = jobId, job, error } = bytesToValue(end.value) as StoredOutcome
+  if (error === undefined) return { jobId: id, job, state: 'succeeded' }
+  const { code, message } = error
+  return { jobId: id, job, state: code === 'JOB_CANCELLED' ? 'cancelled' : 'failed', error: { code, message } }
 }
 
 /**
@@ -129,6 +151,7 @@ function errorOf(
   if (kind === OutputExistsError.name) return new OutputExistsError(message)
   if (kind === InvalidArgumentError.name) return new InvalidArgumentError(message, code)
   if (kind === UnavailableError.name) return new UnavailableError(message, code)
+  if (kind === RefusedError.name) return new RefusedError(code, message)
   // This is the attempt that the message quotes.
   const quoted = attempts?.find(({ at }) => typeof at === 'string') ?? attempts?.[0]
   const options = quoted && {

@@ -5,6 +5,7 @@
  *     quorate/job/{id}/options    the job's options and its epoch, which counts its coordinators
  *     quorate/job/{id}/journal/n  the plan and the finished tasks, in chronological order
  *     quorate/job/{id}/history    the failed attempts, and the deaths of coordinators (job-history.ts)
+ *     quorate/job/{id}/run        the version of the job, and why it has started over
  *     quorate/job/{id}/end        the job's result or error
  *
  * Invariants:
@@ -17,7 +18,7 @@
 
 import { messageOf } from '../../base/errors.js'
 import { isTransient, retry } from '../../base/retry.js'
-import type { Compare, KeyValue, KV, TxnOperation } from '../../kv/kv.js'
+import type { Compare, KeyValue, KV, TxnOperation, WaitOptions } from '../../kv/kv.js'
 import { jobRecordPrefix as prefix } from '../../kv/reserved-keys.js'
 import type { StoreContext } from '../api/runner-context.js'
 import type { RecordTiming } from '../api/timing.js'
@@ -29,18 +30,18 @@ import {
   specMessage,
 } from '../protocol/record-messages.js'
 import { storeRetry } from '../util/store-retry.js'
-import { emptyHistory, historyMessage, type JobHistory, withDeath } from './job-history.js'
+import { emptyHistory, historyMessage, type JobHistory, runMessage, withDeath } from './job-history.js'
 
 const dayMs = 86_400_000
 /** A detached job waits a week for a node. The eighth day covers keys that were last rewritten a day earlier. */
-const detachedKeepMs = 8 * dayMs
+export const detachedKeepMs = 8 * dayMs
 
 /** Once a piece of the journal exceeds this size, new entries go into the next piece. */
 const pieceBytes = 64 * 1024
 /** The limit on the bytes that one write rewrites only to extend their time to live. */
 const refreshBytes = 512 * 1024
 
-export type RecordKey = 'claim' | 'options' | 'history' | 'end' | `end/${number}` | `journal/${string}`
+export type RecordKey = 'claim' | 'options' | 'history' | 'run' | 'end' | `end/${number}` | `journal/${string}`
 
 export function recordKey(jobId: string, name: RecordKey): string {
   return `${prefix}{${jobId}}/${name}`
@@ -80,6 +81,7 @@ export class JobRecord {
   readonly #pieces: Piece[] = []
   #spec: JobSpec
   #specWrittenMs = Number.NEGATIVE_INFINITY
+  #writtenSpec: JobSpec | undefined
   #history = emptyHistory
   #writtenHistory = emptyHistory
   /** The revision of the owner key, or 0 if that key does not exist yet. */
@@ -127,8 +129,9 @@ export class JobRecord {
         writtenMs: Number.NEGATIVE_INFINITY,
       })
     }
-    const stored = await options.kv.get(record.#key('history'))
+    const [stored, run] = await options.kv.getMany([record.#key('history'), record.#key('run')])
     if (stored !== undefined) record.#history = historyMessage.decode(stored.value)
+    if (run !== undefined) record.note(runMessage.decode(run.value))
     if (record.#history.releasedEpoch !== spec.epoch) record.note(withDeath(record.#history, record.journal))
     // The death is in the store before the job gets a chance to kill this node too.
     if (!(await record.#writeAsOwner([]))) return undefined
@@ -152,6 +155,33 @@ export class JobRecord {
   /** Changes the history. It is written together with the journal. */
   note(change: Partial<JobHistory>): void {
     this.#history = { ...this.#history, ...change }
+  }
+
+  /** Empties the journal, because the job starts over. */
+  restart(restarts: readonly string[]): void {
+    this.note({ restarts, version: undefined, failures: [] })
+    this.#rewritePieces(() => [])
+  }
+
+  get commit(): JobSpec['commit'] {
+    return this.#spec.commit
+  }
+
+  /** Records how far the output has got into its view. The job is then detached, so that some node finishes it. */
+  advance(commit: NonNullable<JobSpec['commit']>): void {
+    const { input, detached } = this.#spec
+    const lasting = input.kind === 'process' ? ({ kind: 'ranges', sources: [], snapshot: false } as const) : input
+    this.#spec = { ...this.#spec, commit, input: lasting, detached: true, timeoutMs: undefined }
+    if (!detached) this.#rewritePieces(({ entries }) => entries)
+  }
+
+  /** The pieces are new objects, so that a write in flight does not mark them as written. */
+  #rewritePieces(entriesOf: (piece: Piece) => JournalEntry[]): void {
+    for (const [at, piece] of this.#pieces.entries()) {
+      const entries = entriesOf(piece)
+      const isDirty = piece.isDirty || entries !== piece.entries
+      this.#pieces[at] = { ...piece, entries, isDirty, writtenMs: Number.NEGATIVE_INFINITY }
+    }
   }
 
   #key(name: RecordKey): string {
@@ -266,11 +296,15 @@ export class JobRecord {
       { put: ownerKey, value: ownerMessage.encode({ nodeId, address, epoch: this.epoch }), ttlMs: claimMs },
     ]
     const isDue = (writtenMs: number): boolean => nowMs - writtenMs > Math.min(keepMs / 2, dayMs)
-    const writesSpec = isDue(this.#specWrittenMs)
-    if (writesSpec) then.push({ put: this.#key('options'), value: specMessage.encode(this.#spec), ttlMs: keepMs })
+    const spec = this.#spec
+    const writesSpec = spec !== this.#writtenSpec || isDue(this.#specWrittenMs)
+    if (writesSpec) then.push({ put: this.#key('options'), value: specMessage.encode(spec), ttlMs: keepMs })
     const history = this.#history
     if (history !== (writesSpec ? emptyHistory : this.#writtenHistory))
-      then.push({ put: this.#key('history'), value: historyMessage.encode(history), ttlMs: keepMs })
+      then.push(
+        { put: this.#key('history'), value: historyMessage.encode(history), ttlMs: keepMs },
+        { put: this.#key('run'), value: runMessage.encode(history), ttlMs: keepMs },
+      )
     const written: [Piece, number][] = []
     let bytes = 0
     for (const piece of this.#pieces) {
@@ -286,6 +320,7 @@ export class JobRecord {
     if (!succeeded) return false
     this.#ownerRevision = revision
     if (writesSpec) this.#specWrittenMs = nowMs
+    this.#writtenSpec = spec
     this.#writtenHistory = history
     for (const [piece, entries] of written) {
       piece.writtenMs = nowMs
@@ -341,7 +376,7 @@ export class JobRecord {
     const ttlMs = timing.keepMs
     const [head, ...pieces] = end
     for (const [index, value] of pieces.entries()) await kv.put(this.#key(`end/${index}`), value, { ttlMs })
-    const obsolete = ['claim', 'options', 'history', ...this.#pieces.map(({ name }) => name)] as const
+    const obsolete = ['claim', 'options', 'history', 'run', ...this.#pieces.map(({ name }) => name)] as const
     const then: TxnOperation[] = obsolete.map((name) => ({ delete: this.#key(name) }))
     if (head !== undefined) then.push({ put: this.#key('end'), value: head, ttlMs })
     const ownerKey = this.#key('claim')
@@ -355,10 +390,10 @@ export class JobRecord {
   }
 }
 
-/** Yields the ids of all jobs that are running or have lost their coordinator. */
-export async function* recordedJobs(kv: KV, signal: AbortSignal): AsyncGenerator<string> {
-  const pattern = /\{([0-9a-f]{32})\}\/options$/
-  for await (const key of kv.keys({ prefix, signal })) {
+/** Yields the ids of the jobs that have one of these keys: by default, those that have not ended. */
+export async function* recordedJobs(kv: KV, wait: WaitOptions, names = 'options'): AsyncGenerator<string> {
+  const pattern = new RegExp(`\\{([0-9a-f]{32})\\}/(?:${names})$`)
+  for await (const key of kv.keys({ ...wait, prefix })) {
     const jobId = pattern.exec(Buffer.from(key).toString())?.[1]
     if (jobId !== undefined) yield jobId
   }
@@ -371,9 +406,14 @@ export interface RecordedJob {
   readonly end: KeyValue | undefined
 }
 
-export async function readRecord(kv: KV, jobId: string, signal?: AbortSignal): Promise<RecordedJob> {
+export async function readRecord(
+  kv: KV,
+  jobId: string,
+  signal?: AbortSignal,
+  timeoutMs?: number,
+): Promise<RecordedJob> {
   const keys = (['claim', 'options', 'end'] as const).map((name) => recordKey(jobId, name))
-  const [owner, spec, end] = await kv.getMany(keys, { signal })
+  const [owner, spec, end] = await kv.getMany(keys, { signal, timeoutMs })
   return {
     owner: owner === undefined ? undefined : ownerMessage.decode(owner.value),
     orphan: spec === undefined ? undefined : { spec: specMessage.decode(spec.value), specRevision: spec.revision },

@@ -32,6 +32,7 @@ export function specOf({ input, output, engine: _engine, signal: _signal, ...job
 
 function inputOf(input: CheckedOptions['input']): JobSpec['input'] {
   if (input.kind === 'kv') return { kind: 'kv', prefix: toBytes(input.prefix) }
+  if (input.kind === 'ranges') return input
   if (input.kind === 'items' || isOnlyInProcess(input)) return { kind: 'process' }
   const { paths, encoding, csv, inputFormat } = input
   const layout = csv && { ...csv, separator: csv.separator, headerLine: csv.headerLine, columns: csv.columns }
@@ -44,6 +45,7 @@ export function jobOf({
   epoch: _epoch,
   host: _host,
   cwd: _cwd,
+  commit: _commit,
   ...job
 }: JobSpec): CheckedOptions {
   if (input.kind === 'process')
@@ -54,8 +56,13 @@ export function jobOf({
 /**
  * Whether any node can run the job, because it reads only from the store and writes only to the store or its result.
  */
-export function canRunAnywhere({ input, output }: JobSpec): boolean {
-  return input.kind === 'kv' && output.kind !== 'folder'
+export function canRunAnywhere({ input, output, commit }: JobSpec): boolean {
+  return commit !== undefined || ((input.kind === 'kv' || input.kind === 'ranges') && output.kind !== 'folder')
+}
+
+/** Whether a coordinator needs the job's module, for the index functions of the output. */
+export function needsModule({ output }: Pick<CheckedOptions, 'output'>): boolean {
+  return output.kind === 'view' && output.view.indexes.length > 0
 }
 
 /** Whether this node has access to the files that the job reads and writes. */

@@ -56,7 +56,7 @@ export class Takeovers {
     this.#cancelScan = runtime.schedule(delayMs, async () => {
       this.#cancelScan = undefined
       try {
-        for await (const jobId of recordedJobs(kv, this.#checks.signal))
+        for await (const jobId of recordedJobs(kv, { signal: this.#checks.signal }))
           if (!this.#monitored.has(jobId)) this.recordHeartbeat(jobId, '')
       } catch {
         // The store is not available yet.

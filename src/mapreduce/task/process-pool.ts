@@ -10,12 +10,14 @@
  * 5. A task's timer starts when its job is loaded. The task after a timeout needs a new process, so on a busy machine
  *    one timeout would otherwise cause the next.
  */
+
 import PQueue from 'p-queue'
 import { inBackground } from '../../base/background.js'
 import { isBytes } from '../../base/bytes.js'
 import { ClosedError, OverloadedError, QuorateError } from '../../base/errors.js'
 import { type Cancel, type Runtime, systemRuntime } from '../../base/runtime.js'
 import { linkSignals, sharedController, whenAborted } from '../../base/signals.js'
+import { jobChangedCode } from './job-version.js'
 import type { ProcessRequest } from './process-main.js'
 import type { Task, TaskResponse } from './run-task.js'
 import { cannotStart, TaskProcess } from './task-process.js'
@@ -91,6 +93,7 @@ export class ProcessPool {
 
   async #runInProcess(task: Task, { timeoutMs, signal, isTraced }: RunOptions): Promise<TaskResponse> {
     signal.throwIfAborted()
+    const mayBeOutdated = this.#idle.length > 0
     let child: TaskProcess
     try {
       child = this.#take()
@@ -112,6 +115,11 @@ export class ProcessPool {
     try {
       const response = await child.run({ task, isTraced, maxResidentBytes: this.#maxResidentBytes(task) }, onLoaded)
       signal.throwIfAborted()
+      if (response?.kind === 'failed' && response.failure.code === jobChangedCode) {
+        child.kill()
+        // A new process loads the files as they are now.
+        if (mayBeOutdated) return this.#runInProcess(task, { timeoutMs, signal, isTraced })
+      }
       if (response !== undefined) return response
       if (timeoutMessage === undefined) return { kind: 'failed', failure: child.crash() }
       return { kind: 'failed', failure: child.withPosition({ code: 'TASK_TIMEOUT', message: timeoutMessage }) }

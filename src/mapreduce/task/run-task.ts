@@ -6,14 +6,17 @@
  * 1. An exception in user code is returned as a response.
  * 2. Responses are copied. They are small, because a task keeps at most `keepBytes` of output in memory.
  */
+
 import { isBytes } from '../../base/bytes.js'
-import { InvalidArgumentError, messageOf } from '../../base/errors.js'
+import { InvalidArgumentError, messageOf, QuorateError } from '../../base/errors.js'
 import { bytesToValue } from '../../base/values/value-codec.js'
 import { type AnyJob, describedInput, isJob } from '../api/job.js'
 import { readSplitFiles } from '../plan/split-files.js'
 import type { SplitFiles } from '../plan/splits.js'
 import { type ReduceBefore, runChainedTask } from './chained-task.js'
 import { type Failure, toFailure } from './failure.js'
+import { jobChangedCode, type SourceCache, versionOf } from './job-version.js'
+import { type DescribedViews, describeViews } from './job-views.js'
 import { loadDefault } from './load-module.js'
 import {
   type MapTaskOptions,
@@ -31,10 +34,13 @@ export interface JobReference {
   readonly name: string
   /** The parameters, encoded as MessagePack. */
   readonly params: Uint8Array
+  /** The versions of the jobs of the run, one of which the module must have. */
+  readonly version?: string | undefined
 }
 
 /** What a coordinator needs to know about a job without loading its module. */
-export interface JobDescription {
+export interface JobDescription extends DescribedViews {
+  readonly version?: string | undefined
   readonly input: ReturnType<typeof describedInput>
   readonly keys: 'text' | 'bytes'
   readonly sorted?: boolean | undefined
@@ -97,6 +103,9 @@ function describeJob({ input, keys = 'text', sorted, unordered }: AnyJob): JobDe
   return { input: describedInput(input), keys, sorted: sorted || undefined, unordered: unordered || undefined }
 }
 
+/** A process keeps the modules that it has loaded, whatever happens to their files. */
+const loadedSources: SourceCache = new Map()
+
 interface TaskHooks {
   /** Wraps each job, to record its position. */
   readonly track: (job: AnyJob) => AnyJob
@@ -105,8 +114,12 @@ interface TaskHooks {
 }
 
 async function run(task: Task, { track, onLoaded }: TaskHooks): Promise<TaskResponse> {
-  const load = async ({ url, name, params }: JobReference) => {
-    return { job: track(await loadJob(url, name)), params: bytesToValue(params), ownsThread: true }
+  const load = async ({ url, name, params, version }: JobReference) => {
+    const job = await loadJob(url, name).finally(async () => {
+      if (version?.split(' ').includes(await versionOf(name, url, loadedSources)) === false)
+        throw new QuorateError(jobChangedCode, `The files of job ${name} have changed on this node`, true)
+    })
+    return { job: track(job), params: bytesToValue(params), ownsThread: true }
   }
   const loaded = await load(task.job)
   if (task.kind === 'chained') {
@@ -117,7 +130,7 @@ async function run(task: Task, { track, onLoaded }: TaskHooks): Promise<TaskResp
   onLoaded()
   switch (task.kind) {
     case 'describe':
-      return { kind: 'described', description: describeJob(loaded.job) }
+      return { kind: 'described', description: { ...describeJob(loaded.job), ...(await describeViews(loaded.job)) } }
     case 'map': {
       const { split: source, ...options } = task.options
       const split = isBytes(source) ? source : readSplitFiles(source)

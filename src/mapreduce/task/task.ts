@@ -14,10 +14,13 @@ import { asBuffer, isBytes } from '../../base/bytes.js'
 import { messageOf } from '../../base/errors.js'
 import { systemRuntime } from '../../base/runtime.js'
 import { yieldTick } from '../../base/waiting.js'
+import { copyBytes } from '../../kv/calls/kv-arguments.js'
+import type { ViewFormat } from '../../kv/views/format.js'
 import type { OutputFormat, RecordKind } from '../api/data-formats.js'
 import type { AnyJob, JobKey, TaskContext } from '../api/job.js'
 import type { TaskTotals } from '../api/job-result.js'
 import { RecordReader, type RecordSource, readOptionsOf } from '../formats/entries.js'
+import { ViewRecords } from '../formats/view-records.js'
 import { KeySample } from '../shuffle/key-ranges.js'
 import { MapBuffer, requireKey, type SegmentIndex } from '../shuffle/map-buffer.js'
 import { closeFiles, MergedGroups, reduceFanIn } from '../shuffle/merge.js'
@@ -26,6 +29,7 @@ import { CorruptRunError, type RunSource } from '../shuffle/run-reader.js'
 import { SortedGroups } from '../shuffle/sorted-values.js'
 import { StrayWork, warnOfLateEmit } from '../shuffle/stray-work.js'
 import { groupsOf, reduceGroups } from './group-loop.js'
+import { formatOf, parsesBytes, type ViewReference } from './job-views.js'
 import { type Emit, lineWriter, pairWriter } from './pair-writers.js'
 import { RecordLoop } from './record-loop.js'
 import { startTable } from './table-format.js'
@@ -52,6 +56,8 @@ export interface MapTaskOptions extends TaskOptions {
   /** The encoded entries of the split, or a function that creates another source of records. */
   readonly split: Uint8Array | ((warn: (text: string) => void) => RecordSource)
   readonly records: RecordKind
+  /** Set if the entries are keys of the store. It is null for a plain prefix. */
+  readonly source?: ViewReference | null | undefined
   readonly partitions: number
   /** The size limit of the map buffer. */
   readonly memoryBytes: number
@@ -87,6 +93,8 @@ export interface ReduceTaskOptions extends TaskOptions {
    * `format` function writes if it has one.
    */
   readonly output: OutputFormat
+  /** The view for which the pairs are encoded. */
+  readonly target?: ViewReference | undefined
 }
 
 export interface ReduceTaskResult {
@@ -144,7 +152,8 @@ function makeContext(options: TaskOptions, counters: TaskCounters): TaskContext 
  * Runs a map task: calls `map` for every record of the split, then groups, combines, sorts and partitions the pairs.
  */
 export async function runMapTask(options: MapTaskOptions): Promise<MapTaskResult> {
-  const { job } = options
+  const { job, source, split } = options
+  const format = source?.view && !parsesBytes(job) ? await formatOf(job, 'reads', source) : undefined
   const counters = new TaskCounters()
   const segments: { data: TaskBytes; index: SegmentIndex }[] = []
   let spilledBytes = 0
@@ -180,13 +189,21 @@ export async function runMapTask(options: MapTaskOptions): Promise<MapTaskResult
   }
   const context = { ...makeContext(options, counters), emit: sample === undefined ? buffer.emit : emitSample }
   const warn = (text: string): void => counters.warn(`${records.positionOf(undefined)}: ${text}`)
-  const records = isBytes(options.split)
-    ? new RecordReader(options.split, options.records, warn, readOptionsOf(job, options.params))
-    : options.split(warn)
+  // A stored value is a record and not a file, so its format is not detected.
+  const kind = source !== undefined && job.input === 'auto' ? 'json' : options.records
+  const records: RecordSource = !isBytes(split)
+    ? split(warn)
+    : format
+      ? new ViewRecords(split, format)
+      : new RecordReader(split, kind, warn, readOptionsOf(job, options.params))
   const loop = new RecordLoop({ ...options, context, warn: (text) => counters.warn(text) })
   const tracksOrigins = hasOrigins(job, options.byShards)
+  const beforeMap = (record: { readonly keyBytes: Uint8Array; source?: string | undefined }): void => {
+    if (tracksOrigins) buffer.setOrigin(record.keyBytes)
+    if (source?.name !== undefined) record.source = source.name
+  }
   try {
-    await loop.run(records, tracksOrigins ? (record) => buffer.setOrigin(record.keyBytes) : undefined)
+    await loop.run(records, tracksOrigins || source?.name !== undefined ? beforeMap : undefined)
     await yieldToEventLoop()
     buffer.end()
     const warning = await stray?.settle(() => buffer.wasLate)
@@ -207,7 +224,8 @@ export async function runMapTask(options: MapTaskOptions): Promise<MapTaskResult
 
 /** Runs a reduce task: merges the runs of its partition and calls `reduce` for each key. */
 export async function runReduceTask(options: ReduceTaskOptions): Promise<ReduceTaskResult> {
-  const { job } = options
+  const { job, target } = options
+  const format = target && (await formatOf(job, 'writes', target))
   const counters = new TaskCounters()
   const opened: number[] = []
   const files = new Map<string, number>()
@@ -235,8 +253,9 @@ export async function runReduceTask(options: ReduceTaskOptions): Promise<ReduceT
       reduceFanIn(sources, () => join(options.directory, `${options.fileName}-merge-${merges++}`), opened),
     )
     const merged = job.sortValues === undefined ? merging : new SortedGroups(merging)
-    const write =
-      options.output === 'pairs'
+    const write = format
+      ? entryWriter(format, output)
+      : options.output === 'pairs'
         ? pairWriter(job, output)
         : lineWriter(startTable(options, output), output, options.output)
     let hasEnded = false
@@ -258,6 +277,15 @@ export async function runReduceTask(options: ReduceTaskOptions): Promise<ReduceT
   } finally {
     output.close()
     closeFiles(opened)
+  }
+}
+
+/** Writes pairs as the keys and values that a view would store. A single part needs no array. */
+function entryWriter(format: ViewFormat<unknown, unknown>, output: TaskOutput): Emit {
+  const write = pairWriter({ keys: 'bytes' } as AnyJob, output)
+  return (key, value) => {
+    const stored = format.keyOf(format.hasParts && !Array.isArray(key) ? [key] : key)
+    write(copyBytes(stored, 'a key'), format.encode(value))
   }
 }
 

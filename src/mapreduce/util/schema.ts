@@ -149,7 +149,7 @@ export class Message<T> {
 
   /** @throws CorruptionError `MALFORMED` */
   decode(payload: Uint8Array): T {
-    scanMessagePack(payload, { maxDepth: 8, maxElements: this.#maxElements, allowMaps: false })
+    scanMessagePack(payload, { maxDepth: 9, maxElements: this.#maxElements, allowMaps: false })
     let wire: unknown
     try {
       wire = decode(payload)

@@ -118,11 +118,12 @@ export async function scanRange(
   // The store has no empty key, so an empty lower bound means no bound.
   const { prefixBytes } = range
   const scanOptions = { gte: range.from.length === 0 ? undefined : range.from, lt: range.to }
-  for await (const { key: fullKey, value: stored } of scanLocalReplicas(
-    scannerOf(store, range.shard),
-    scanOptions,
-    signal,
-  )) {
+  const scanner = scannerOf(store, range.shard)
+  // A snapshot is read from this node's replicas anyway.
+  const entries = store.snapshot
+    ? scanner.scan({ ...scanOptions, signal })
+    : scanLocalReplicas(scanner, scanOptions, signal)
+  for await (const { key: fullKey, value: stored } of entries) {
     if (range.maxBytes !== undefined && builder.length >= range.maxBytes)
       return { bytes: builder.take(), next: fullKey }
     const key = prefixBytes === undefined ? fullKey : fullKey.subarray(prefixBytes)

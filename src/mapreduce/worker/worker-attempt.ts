@@ -52,11 +52,12 @@ interface WorkerAttemptOptions extends WorkerContext {
 export function referenceTo(
   jobs: Readonly<Record<string, URL>>,
   { job: name, params }: Pick<TaskRequest, 'job' | 'params'>,
+  version?: string,
 ): JobReference {
   const url = Object.hasOwn(jobs, name) ? jobs[name] : undefined
   if (url === undefined)
     throw new InvalidArgumentError(`This node has no job ${name}: register it in \`jobs\``, 'UNKNOWN_JOB')
-  return { url: url.href, name, params }
+  return { url: url.href, name, params, version }
 }
 
 export class WorkerAttempt {
@@ -104,12 +105,14 @@ export class WorkerAttempt {
     }
   }
 
-  async #prepareMap({ partitions, records, splitPoints, input, before }: MapWork, files?: SplitFiles): Promise<Task> {
+  async #prepareMap(work: MapWork, files?: SplitFiles): Promise<Task> {
+    const { partitions, records, splitPoints, input, before, source = 'from' in input ? null : undefined } = work
     const { jobs, request, taskMemoryBytes: memoryBytes } = this.#options
-    const job = referenceTo(jobs, request)
+    const job = referenceTo(jobs, request, request.run?.version)
     const options = {
       ...this.#taskOptions,
       records,
+      source,
       partitions,
       splitPoints,
       memoryBytes,
@@ -118,19 +121,19 @@ export class WorkerAttempt {
     }
     if (before !== undefined) {
       const { runs } = await this.#fetchRuns(before)
-      const reduce = { job: referenceTo(jobs, before), runs, byShards: before.byShards }
+      const reduce = { job: referenceTo(jobs, before, job.version), runs, byShards: before.byShards }
       return { kind: 'chained', job, options, before: reduce }
     }
-    const split = files ?? (await this.#read(input))
+    const split = files ?? (await this.#read(work))
     return { kind: 'map', job, options: { ...options, split } }
   }
 
-  async #read(input: MapWork['input']): Promise<Uint8Array<ArrayBuffer>> {
+  async #read({ input, snapshot }: MapWork): Promise<Uint8Array<ArrayBuffer>> {
     const { job, request, signal } = this.#options
     if (input.kind === 'part')
       throw new InvalidArgumentError('The request for a task of a chain does not name the previous job')
     if (input.kind === 'split') return fetchSplit(this.#options, job.coordinator.address, { ...request, ...input })
-    const { bytes, next } = await scanRange(this.#options, input, signal)
+    const { bytes, next } = await scanRange({ ...this.#options, snapshot }, input, signal)
     this.#scannedBytes = bytes.length
     this.#next = next
     return bytes
@@ -164,8 +167,8 @@ export class WorkerAttempt {
     const { jobs, job, name, request, signal } = this.#options
     const response = await this.#inProcess(async () => {
       const { runs } = await this.#fetchRuns(work)
-      const options = { ...this.#taskOptions, runs, output: work.output, byShards: work.byShards }
-      return { kind: 'reduce', job: referenceTo(jobs, request), options }
+      const options = { ...this.#taskOptions, runs, output: work.output, byShards: work.byShards, target: work.target }
+      return { kind: 'reduce', job: referenceTo(jobs, request, request.run?.version), options }
     })
     if (response.kind !== 'reduced') return failureIn(response, work)
     const { output, ...result } = response.result

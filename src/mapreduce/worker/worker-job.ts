@@ -20,7 +20,7 @@ import { sharedController } from '../../base/signals.js'
 import { valueToBytes } from '../../base/values/value-codec.js'
 import type { Sender } from '../../transport/rpc/messenger.js'
 import { type HeldAttempt, maxConcurrentCopies } from '../protocol/record-messages.js'
-import type { Outcome, TaskWork } from '../protocol/task-messages.js'
+import type { MapWork, Outcome } from '../protocol/task-messages.js'
 import { collect } from './collect.js'
 import type { FetchContext } from './fetch.js'
 import { outputFilesOf, persistAttempt } from './persisted-attempts.js'
@@ -36,15 +36,17 @@ interface RunningAttempt extends AttemptName {
 
 /**
  * A digest that identifies the input of a map, and the partitioning of its output, within a job. It covers the names of
- * the input's fields, and persisted attempts store it.
+ * the input's fields, and persisted attempts store it. It changes when the job starts over.
  */
-export function digestOfWork(work: TaskWork): Uint8Array {
+export function digestOfWork(work: MapWork | { readonly kind: 'reduce' }, restarts = 0): Uint8Array {
   // Fields without a value are left out, because they are not sent.
   const input = work.kind === 'map' && [
     Object.entries(work.input).filter(([, value]) => value !== undefined),
     work.splitPoints,
   ]
-  return createHash('sha256').update(valueToBytes(input)).digest()
+  return createHash('sha256')
+    .update(valueToBytes(restarts === 0 ? input : [input, restarts]))
+    .digest()
 }
 
 export class WorkerJob {
@@ -86,6 +88,11 @@ export class WorkerJob {
     this.#lastHeardMs = options.nowMs
     this.outputPrefix = options.outputPrefix
     this.outputs = new TaskOutputs(options.directory, options.budget)
+  }
+
+  /** Resolves once the attempts of earlier sessions are gone. */
+  get cleared(): Promise<void> {
+    return this.#clearing
   }
 
   get closed(): boolean {

@@ -9,6 +9,7 @@
  * 4. Jobs, attempts and memory are bounded. A request beyond the limits gets an OverloadedError.
  * 5. The output of an attempt that the coordinator does not need is removed.
  */
+
 import { join } from 'node:path'
 import { ControlLoop } from '../../base/control-loop.js'
 import { ClosedError, CorruptionError, InvalidArgumentError, OverloadedError, QuorateError } from '../../base/errors.js'
@@ -40,6 +41,7 @@ import {
   taskRequest,
 } from '../protocol/task-messages.js'
 import { isRecorded } from '../record/job-record.js'
+import { jobChangedCode, versionOf } from '../task/job-version.js'
 import { loadTimeoutMs, ProcessPool } from '../task/process-pool.js'
 import type { JobDescription } from '../task/run-task.js'
 import { storeRetry } from '../util/store-retry.js'
@@ -86,7 +88,7 @@ export class WorkerService {
     this.#budget = new MemoryBudget(options.outputMemoryBytes)
     this.#restored = this.#restore()
     const { messenger } = options
-    messenger.handle(Method.describe, (_from, payload) => this.#describe(describeRequest.decode(payload).job))
+    messenger.handle(Method.describe, (_from, payload) => this.#describe(describeRequest.decode(payload)))
     messenger.handle(Method.origins, (_from, payload) => {
       const { jobs } = originsRequest.decode(payload)
       const replaced = jobs.filter((name) => options.jobs[name]?.href !== builtInJobs[name]?.href)
@@ -144,18 +146,23 @@ export class WorkerService {
     return (await this.#jobs.get(jobId)?.link(name, path)) ?? false
   }
 
-  async #describe(name: string): Promise<Uint8Array> {
+  async #describe({ job: name, isDetailed }: Parameters<typeof describeRequest.encode>[0]): Promise<Uint8Array> {
     this.#loop.signal.throwIfAborted()
     const { incarnation, workers, jobs } = this.#options
-    const known = workers > 0 && Object.hasOwn(jobs, name)
-    return describeReply.encode({ incarnation, workers, job: known ? await this.#description(name) : undefined })
+    if (workers === 0 || !Object.hasOwn(jobs, name))
+      return describeReply.encode({ incarnation, workers, job: undefined })
+    // The files are read each time, because a deployment may replace them while the node runs.
+    const version = await versionOf(name, jobs[name]!.href)
+    const { parses, reads, writes, ...job } = await this.#description(name, version)
+    const details = isDetailed && { version, parses, reads, writes }
+    return describeReply.encode({ incarnation, workers, job: { ...job, ...details } })
   }
 
-  #description(name: string): Promise<JobDescription> {
-    let description = this.#descriptions.get(name)
+  #description(name: string, version: string): Promise<JobDescription> {
+    let description = this.#descriptions.get(version)
     if (description === undefined) {
       const pool = this.#pool.load < this.#options.workers ? this.#pool : this.#describer
-      const job = referenceTo(this.#options.jobs, { job: name, params: valueToBytes(null) })
+      const job = referenceTo(this.#options.jobs, { job: name, params: valueToBytes(null) }, version)
       const options = { timeoutMs: loadTimeoutMs, signal: this.#loop.signal }
       description = pool
         .run(async () => ({ kind: 'describe', job }), options)
@@ -164,14 +171,15 @@ export class WorkerService {
           const failure = response.kind === 'failed' ? response.failure : undefined
           if (failure?.code === 'INVALID_JOB') throw new InvalidArgumentError(failure.message, failure.code)
           // On a busy machine, the next try may succeed.
-          if (failure?.code === 'TASK_TIMEOUT') throw new QuorateError(failure.code, failure.message, true)
+          if (failure?.code === 'TASK_TIMEOUT' || failure?.code === jobChangedCode)
+            throw new QuorateError(failure.code, failure.message, true)
           throw new InvalidArgumentError(
             `The module of job ${name} cannot be loaded: ${failure?.message}`,
             'INVALID_JOB',
           )
         })
-      this.#descriptions.set(name, description)
-      description.catch(() => this.#descriptions.delete(name))
+      this.#descriptions.set(version, description)
+      description.catch(() => this.#descriptions.delete(version))
     }
     return description
   }
@@ -203,15 +211,19 @@ export class WorkerService {
     return this.#jobFor(from, request).copy(request.held, this.#options)
   }
 
-  #task(from: Sender, request: TaskRequest): Uint8Array {
+  async #task(from: Sender, request: TaskRequest): Promise<Uint8Array> {
     const { jobs, incarnation } = this.#options
     referenceTo(jobs, request)
-    const job = this.#jobFor(from, { ...request, isDetached: request.settings?.detached ?? false })
+    const findJob = () => this.#jobFor(from, { ...request, isDetached: request.settings?.detached ?? false })
+    // A job that starts over uses the same names for its attempts, in a new session.
+    await findJob().cleared
+    const job = findJob()
     const name: AttemptName = { kind: request.work.kind, taskId: request.taskId, attempt: request.attempt }
     if (!job.hasAttempt(name)) {
       // The task is not queued: the coordinator may know of a free node, and the tasks of other jobs may take long.
       if (this.#pool.load >= this.#options.workers) throw new OverloadedError('Every task process is busy')
-      job.start(name, digestOfWork(request.work), (signal) => this.#attempt(job, name, request, signal))
+      const input = digestOfWork(request.work, request.run?.restarts)
+      job.start(name, input, (signal) => this.#attempt(job, name, request, signal))
     }
     return taskReply.encode({ incarnation })
   }

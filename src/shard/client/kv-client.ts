@@ -61,6 +61,7 @@ import type {
 import { listPartitions, type Partition, type Partitioned } from '../../kv/partitions.js'
 import type { Snapshot, SnapshotOptions } from '../../kv/snapshot.js'
 import { openSnapshot } from '../../kv/snapshots/open-snapshot.js'
+import { type SnapshotBackend, snapshotBackend } from '../../kv/snapshots/source.js'
 import type { ClearOptions, ManyUpdater, Store } from '../../kv/store.js'
 import type { TransactionFunction, TransactionOptions } from '../../kv/transaction.js'
 import { runTransaction } from '../../kv/transactions/run-transaction.js'
@@ -262,6 +263,10 @@ export class KvClient implements Store, Partitioned {
 
   snapshot(options: SnapshotOptions = noOptions): Promise<Snapshot> {
     return openSnapshot(this.#transactions, options)
+  }
+
+  get [snapshotBackend](): SnapshotBackend {
+    return this.#transactions.snapshots
   }
 
   /** Whether every node of the cluster runs a release with snapshots. */

@@ -260,6 +260,7 @@ export const calls: readonly Call[] = [
     { job: 'word-count', engine: 'inline', input, output: quorate.toArray() },
   ]),
   method('store.job', (f) => f.store, undefined, ['no id']),
+  method('store.jobs', (f) => f.store, table.jobs, [{}]),
   plain('defineJob', quorate.defineJob, partTable.definition, [{ name: 'job', map: nothing, reduce: nothing }]),
   plain('defineJoin', quorate.defineJoin, partTable.join, [
     { name: 'j', left: nothing, right: nothing, join: nothing },
@@ -268,6 +269,9 @@ export const calls: readonly Call[] = [
   plain('fromItems', quorate.fromItems, undefined, [['item']]),
   plain('fromJob', quorate.fromJob, table.fromJob, [{ job: 'job', input }]),
   plain('fromKv', quorate.fromKv, table.fromKv, [{ prefix: 'a' }]),
+  plain('fromKv(view)', quorate.fromKv, table.fromView, (f) => [f.kv.view('a/'), {}]),
+  plain('fromKv(inputs)', quorate.fromKv, table.fromSeveral, [{ input }, {}]),
+  plain('toKv(view)', quorate.toKv, table.toView, (f) => [f.kv.view('a/'), { mode: 'merge' }]),
   plain('toFolder', quorate.toFolder, table.toFolder, ['folder', {}]),
   plain('toKv', quorate.toKv, table.toKv, [{ prefix: 'a' }]),
   plain('toArray', quorate.toArray, table.toArray, [{}]),

@@ -138,7 +138,7 @@ describe('the options of other calls', () => {
       ['cluster.restore', { overwrite: true }, 'empty'],
       ['cluster.moveShard', { fence: guard }, 'writes of keys'],
       ['store.mapReduce', { limit: 10 }, 'scan()'],
-      ['fromKv', { gte: 'a' }, 'scan()'],
+      ['fromKv', { limit: 1 }, 'scan()'],
       ['toKv', { ttlMs: 1000 }, 'put()'],
       ['toFolder', { compress: true }, 'yourself'],
       ['toFolder', { force: true }, '`overwrite`'],

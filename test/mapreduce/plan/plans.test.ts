@@ -7,7 +7,9 @@ import { expect } from 'chai'
 import { prefixEnd } from '../../../src/base/bytes.js'
 import { InvalidArgumentError, type QuorateError } from '../../../src/base/errors.js'
 import { systemRuntime } from '../../../src/base/runtime.js'
-import { rejectCyclicKeys } from '../../../src/mapreduce/api/job-options.js'
+import { checkJob, checkKeys } from '../../../src/mapreduce/api/job-options.js'
+import { toKv } from '../../../src/mapreduce/api/output.js'
+import { fromKv, sourceOf } from '../../../src/mapreduce/api/store-input.js'
 import { RecordReader } from '../../../src/mapreduce/formats/entries.js'
 import { fromFiles } from '../../../src/mapreduce/index.js'
 import { fingerprintOf, planFiles as planFilesIn } from '../../../src/mapreduce/plan/plan-files.js'
@@ -73,6 +75,9 @@ function slowItems<Item>(make: (item: number) => Item): { items: Item[]; ticksBe
   }
   return { items: items as unknown as Item[], ticksBefore, stop: () => clearImmediate(immediate) }
 }
+
+const rejectCyclicKeys = (input: string, output: string) =>
+  checkKeys(checkJob({ job: 'sort', input: fromKv({ prefix: input }), output: toKv({ prefix: output }) }), {})
 
 describe('planning a large input', () => {
   it('yields to the event loop', async () => {
@@ -287,7 +292,7 @@ describe('splits of keys', () => {
         for (const splitBytes of [1, 500, 1_000_000]) {
           const found = await keysOf(
             kv,
-            await planKeys(kv, 'doc/', { ...options({ splitBytes }), runtime: systemRuntime }),
+            await planKeys(kv, [sourceOf({ prefix: 'doc/' })], { ...options({ splitBytes }), runtime: systemRuntime }),
           )
           expect(found.keys, `seed ${seed}`).to.deep.equal([...keys].sort())
           if (what === 'paths' && splitBytes === 1_000_000) expect(found.tasks).to.be.within(8, 60)
@@ -298,7 +303,10 @@ describe('splits of keys', () => {
 
   it('can cover the whole store', async () => {
     const kv = await makeKv(['a', 'b\xff', '\xff\xff', '\x00'])
-    const found = await keysOf(kv, await planKeys(kv, '', { ...options(), runtime: systemRuntime }))
+    const found = await keysOf(
+      kv,
+      await planKeys(kv, [sourceOf({ prefix: '' })], { ...options(), runtime: systemRuntime }),
+    )
     expect(found.keys).to.deep.equal(['\x00', 'a', 'b\xff', '\xff\xff'])
   })
 

@@ -113,6 +113,10 @@ export class JobCluster {
     return [...this.#members.keys()]
   }
 
+  get addresses(): readonly string[] {
+    return [...this.#members.values()].map(({ options }) => options.listen)
+  }
+
   /** Starts a job on a member and returns its id. Calls must not overlap. */
   async run(id: string, job: SentJob): Promise<string> {
     const { child } = this.#members.get(id)!

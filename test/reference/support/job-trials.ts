@@ -31,7 +31,7 @@ export async function runJob(store: Options, options: Options): Promise<void> {
   expect((await handle.result()).stats.outputPairs).to.be.above(0)
   if (!job.detached) return
   // Another node must be able to read the options, and a later caller the result.
-  startRequest.decode(startRequest.encode({ jobId: handle.jobId, spec: specOf(checkJob(job)) }))
+  startRequest.decode(startRequest.encode({ jobId: '0'.repeat(32), spec: specOf(checkJob(job)) }))
   await store.job(handle.jobId).result()
 }
 
@@ -47,7 +47,8 @@ export async function fileOf(f: Fixture, format = 'csv'): Promise<string> {
 
 /** Writes the definition to a module, and runs that. */
 function defining(define: string, required: Options, optional: Options): Trial {
-  const all = { name: 'own', format: () => 'line\n', ...required, ...optional }
+  const view = (kv: Options) => kv.view('r', 'text')
+  const all = { name: 'own', reads: view, writes: view, format: () => 'line\n', ...required, ...optional }
   return {
     samples: () => Object.fromEntries(Object.keys(all).map((name) => [name, [all[name]]])),
     async run(options, f) {
@@ -58,7 +59,8 @@ function defining(define: string, required: Options, optional: Options): Trial {
       const library = new URL('../../../src/mapreduce/index.js', import.meta.url)
       await writeFile(own, `import { ${define} } from '${library}'\nexport default ${define}({ ${fields} })`)
       await using store = await openLocal({ location: newPath(f), jobs: { own }, shards: 1 })
-      const input = fromFiles(await fileOf(f, options.input))
+      await store.kv.put('r1', 'a,b\n1,2\n')
+      const input = options.reads ? fromKv(view(store.kv)) : fromFiles(await fileOf(f, options.input))
       await runJob(store, { job: 'own', engine: 'inline', input, output: toFolder(newPath(f)), params: options.keys })
     },
   }
@@ -105,6 +107,7 @@ export const jobTrials: Trials = {
       ...stageSamples,
       ...each('splitBytes maxAttempts skipBadRecords', 1000),
       ...each('taskTimeoutMs backupAfterMs', minuteMs),
+      id: ['daily', 'x'.repeat(200)],
       output: [toArray()],
       backoff: [{}],
     }),
@@ -122,7 +125,11 @@ export const jobTrials: Trials = {
     },
     { fields: () => ['a'], combine: () => 1, sortValues: () => 1, partition: () => 0 },
   ),
-  defineJoin: defining('defineJoin', { left: () => 'key', right: () => 'key', join: () => 1 }, {}),
+  defineJoin: defining(
+    'defineJoin',
+    { left: () => 'key', right: () => 'key', join: () => 1 },
+    { outputKey: () => 'key' },
+  ),
   fromFiles: {
     samples: () => ({
       encoding: ['windows-1252'],
@@ -139,9 +146,21 @@ export const jobTrials: Trials = {
       }),
   },
   fromKv: {
-    samples: () => ({ prefix: ['r', Buffer.from('r')] }),
-    run: (options, f) => runJob(f.store, { input: fromKv(options) }),
+    samples: () => ({ prefix: ['r', Buffer.from('r')], ...each('gt gte', 'a'), ...each('lt lte', 'z') }),
+    run: (options, f) => runJob(f.store, { input: fromKv({ prefix: 'r', ...options }) }),
   },
+  'fromKv with a view': {
+    samples: () => ({ ...each('prefix gt gte', ''), ...each('lt lte', 'z') }),
+    run: (options, f) => runJob(f.store, { input: fromKv(f.store.kv.view('r', 'text'), options) }),
+  },
+  'fromKv with several inputs': {
+    run: (options, f) => runJob(f.store, { input: fromKv({ one: wordCount.input }, options) }),
+  },
+  'toKv with a view': {
+    run: (options, f) =>
+      runJob(f.store, { output: toKv(f.store.kv.view(`${newName()}/`), { mode: 'merge', ...options }) }),
+  },
+  'node.jobs': listed('store.jobs'),
   fromJob: {
     samples: () => ({ ...stageSamples, params: [{}] }),
     run: (options, f) => runJob(f.store, { job: 'aggregate', input: fromJob({ ...wordCount, ...options }) }),

@@ -61,11 +61,15 @@ export class ClusterSnapshots implements SnapshotBackend {
     return new ClusterSource(this.#context, this.#taker, { clusterId, id, range, cursor, pins }, holder)
   }
 
+  open(description: SnapshotDescription): ClusterSource {
+    return new ClusterSource(this.#context, this.#taker, description, this.#taker.newId())
+  }
+
   async adopt(description: SnapshotDescription, options: WaitOptions): Promise<SnapshotSource> {
     const remaining = stepOptions(this.#context, options)
     await awaitProtocolVersion(this.#context, pinProtocolVersion, 'Snapshots', remaining)
     if (description.clusterId !== this.#context.router.map.clusterId) throw badSnapshotId('it belongs to another store')
-    const source = new ClusterSource(this.#context, this.#taker, description, this.#taker.newId())
+    const source = this.open(description)
     try {
       await source.renew(remaining())
       await source.probe(remaining())
@@ -112,7 +116,7 @@ class ClusterSource implements SnapshotSource {
   readonly expiries: SnapshotSource['expiries'] = (keys, options) =>
     this.#read(PinnedForm.expiries, keys, readKeyExpiry, options)
 
-  readonly scan: SnapshotSource['scan'] = (options) => scanGroups(options, this.#scanSource(options))
+  readonly scan: SnapshotSource['scan'] = (options, shard) => scanGroups(options, this.#scanSource(options, shard))
 
   readonly count: SnapshotSource['count'] = (options) => countGroups(options, this.#scanSource(options))
 
@@ -136,7 +140,7 @@ class ClusterSource implements SnapshotSource {
     return results
   }
 
-  #scanSource(options: ReadOptions): ScanSource {
+  #scanSource(options: ReadOptions, onlyShard?: number): ScanSource {
     const { limits, router } = this.#context
     const shardsByGroup: ScanSource['shardsByGroup'] = (range) => {
       const groups = new Map<number, number[]>()
@@ -144,7 +148,7 @@ class ClusterSource implements SnapshotSource {
       const whole = rangesOf(this.description.range).find((each) => encloses(each, textRangeOf(range)))!
       const only = shardOfRange(range.gte, range.lt, router.shards)
       for (const shard of only === undefined ? shardsOfRange(whole, router.shards) : [only])
-        getOrCreate(groups, this.#groupOf(shard), () => []).push(shard)
+        if (shard === (onlyShard ?? shard)) getOrCreate(groups, this.#groupOf(shard), () => []).push(shard)
       return groups
     }
     return { limits, shardsByGroup, fetch: (group, request) => this.#groups.get(group)!.page(request, options) }

@@ -5,10 +5,10 @@
  */
 import { appendFileSync, openSync } from 'node:fs'
 import { join } from 'node:path'
-import type { AnyJob, JobKey } from '../../mapreduce/api/job.js'
-import { MapBuffer, type Segment } from '../../mapreduce/shuffle/map-buffer.js'
-import { closeFiles, MergedGroups, reduceFanIn } from '../../mapreduce/shuffle/merge.js'
-import type { RunSource } from '../../mapreduce/shuffle/run-reader.js'
+import type { AnyJob, JobKey } from '../api/job.js'
+import { MapBuffer, type Segment } from './map-buffer.js'
+import { closeFiles, MergedGroups, reduceFanIn } from './merge.js'
+import type { RunSource } from './run-reader.js'
 
 export class ExternalSort {
   readonly #directory: string

@@ -1,0 +1,134 @@
+/**
+ * `fromKv` describes keys of the store as the input of a job: a view, a range, or several of them.
+ *
+ * Invariants:
+ * 1. The sources of an input are disjoint and in key order, so a key has one source and the input has one order.
+ * 2. A prefix alone keeps the form that nodes of every release understand.
+ */
+import { toBytes } from '../../base/bytes.js'
+import { InvalidArgumentError } from '../../base/errors.js'
+import { describe } from '../../base/options/messages.js'
+import { isObject } from '../../base/options/option-kinds.js'
+import { noOptions, optionTable, takeOptions } from '../../base/options/options.js'
+import { rememberOptions } from '../../base/options/refusals.js'
+import { rangeOf } from '../../kv/calls/ranges.js'
+import type { KeyLike, ScanOptions } from '../../kv/kv.js'
+import type { ViewRange } from '../../kv/view.js'
+import { declarationOf } from '../../kv/views/declaration.js'
+import type { JobInput, KeySource } from './input.js'
+import { limits } from './limits.js'
+import { type AnyView, type KeyOfView, signatureOf } from './views.js'
+
+/** The option that all forms of `fromKv` have. */
+export interface InputSnapshotOptions {
+  /** Reads the whole input at one point in time. Default: true if the input has a view, and otherwise false. */
+  readonly snapshot?: boolean | undefined
+}
+
+/** A range of the store for `fromKv`. Set `prefix` or at least one bound. */
+export interface FromKvOptions
+  extends InputSnapshotOptions,
+    Pick<ScanOptions, 'prefix' | 'gt' | 'gte' | 'lt' | 'lte'> {}
+
+/**
+ * Reads a view, or a range of it, at one point in time. Each entry is one record, with its decoded `key` and `value`.
+ *
+ * If the view has a schema or a custom codec, the job must declare it in `reads`, or it fails with `INVALID_JOB`.
+ *
+ * @throws InvalidArgumentError if an option is invalid.
+ * @example
+ * const orders = node.kv.view<{ total: number }>('orders/').withKeyParts<[placed: Date, id: string]>()
+ * const input = fromKv(orders, { gte: [new Date('2026-05-01')], lt: [new Date('2026-05-02')] })
+ */
+export function fromKv<Source extends AnyView>(
+  view: Source,
+  options?: ViewRange<KeyOfView<Source>> & InputSnapshotOptions,
+): JobInput
+/**
+ * Reads up to 16 views or results of `fromKv` together, as for a join. Each record has its input's name as `source`.
+ *
+ * @throws InvalidArgumentError if two of them overlap.
+ * @example
+ * const input = fromKv({ orders: fromKv(kv.view('orders/'), { prefix: '2026-' }), customers: kv.view('customers/') })
+ */
+export function fromKv(inputs: Readonly<Record<string, AnyView | JobInput>>, options?: InputSnapshotOptions): JobInput
+/**
+ * Reads a range of the store without decoding it. Each key and its value is one record. Without `snapshot`, the job may
+ * see either value of a key that is written while it runs.
+ *
+ * @throws InvalidArgumentError if there is neither a prefix nor a bound.
+ * @example
+ * await node.kv.put('docs/1', 'to be or not to be')
+ * const job = node.mapReduce({ job: 'word-count', input: fromKv({ prefix: 'docs/' }), output: toArray() })
+ * console.log((await job.result()).output.pairs.length) // 4
+ */
+export function fromKv(options: FromKvOptions): JobInput
+export function fromKv(input: object, options: ViewRange<unknown> & InputSnapshotOptions = noOptions): JobInput {
+  const view = declarationOf(input)
+  if (view !== undefined) {
+    const { snapshot, ...range } = takeOptions(optionTable.fromView, options)
+    const source = { ...sourceOf(view.format.withPrefix(range), view.format.prefix), store: view.kv }
+    const sources = [{ ...source, view: signatureOf(view, 'reads') }]
+    return rememberOptions({ kind: 'ranges', sources, snapshot }, options)
+  }
+  if (isObject(input) && !('prefix' in input) && Object.values(input).some(isStoreInput))
+    return rememberOptions(
+      fromSeveral(input, takeOptions<InputSnapshotOptions>(optionTable.fromSeveral, options)),
+      options,
+    )
+  if (isObject(options) && options !== noOptions)
+    throw new InvalidArgumentError('fromKv takes the options of a range in its first argument')
+  const { snapshot, prefix, ...bounds } = takeOptions(optionTable.fromKv, input as FromKvOptions)
+  const hasBounds = Object.values(bounds).some((bound) => bound !== undefined)
+  if (prefix === undefined && !hasBounds)
+    throw new InvalidArgumentError('fromKv needs a view, or a range with a `prefix` or a bound')
+  if (prefix !== undefined && !hasBounds && !snapshot) return rememberOptions({ kind: 'kv', prefix }, input)
+  return rememberOptions({ kind: 'ranges', sources: [sourceOf({ ...bounds, prefix })], snapshot }, input)
+}
+
+function isStoreInput(value: unknown): boolean {
+  return declarationOf(value) !== undefined || ['kv', 'ranges'].includes((value as JobInput)?.kind)
+}
+
+function fromSeveral(inputs: object, { snapshot }: InputSnapshotOptions): JobInput {
+  const sources = Object.entries(inputs).map(([name, each]): KeySource => {
+    const input: JobInput = declarationOf(each) ? fromKv(each as AnyView) : each
+    const [source, further] = isStoreInput(input) ? sourcesOf(input) : []
+    if (source === undefined || further !== undefined)
+      throw new InvalidArgumentError(`Expected \`${name}\` to be a view, or one range of fromKv, got ${describe(each)}`)
+    if (input.kind === 'ranges' && input.snapshot !== undefined && input.snapshot !== snapshot)
+      throw new InvalidArgumentError('`snapshot` applies to the whole input: pass it to the outer fromKv')
+    return { ...source, name }
+  })
+  if (sources.length > limits.maxSources || sources.some(({ name }) => name!.length > limits.maxNameLength))
+    throw new InvalidArgumentError(
+      `fromKv takes up to ${limits.maxSources} inputs, with names of up to ${limits.maxNameLength} characters`,
+    )
+  for (const source of sources) {
+    const other = sources.find((each) => each !== source && overlap(each, source))
+    if (other !== undefined)
+      throw new InvalidArgumentError(
+        `The inputs \`${source.name}\` and \`${other.name}\` overlap: read those keys once, and use each record twice`,
+      )
+  }
+  return { kind: 'ranges', sources: sources.sort((left, right) => Buffer.compare(left.from, right.from)), snapshot }
+}
+
+export function sourceOf(range: FromKvOptions, prefix: KeyLike = range.prefix ?? ''): KeySource {
+  const { gte, lt } = rangeOf(range)
+  return { name: undefined, prefix: toBytes(prefix), from: gte, to: lt ?? undefined, view: undefined }
+}
+
+/** Returns the ranges of the store that an input reads. */
+export function sourcesOf(input: JobInput): readonly KeySource[] {
+  return input.kind === 'ranges' ? input.sources : input.kind === 'kv' ? [sourceOf({ prefix: input.prefix })] : []
+}
+
+/** Whether some key lies in all of the ranges. */
+export function overlap(...ranges: readonly Pick<KeySource, 'from' | 'to'>[]): boolean {
+  return ranges.every(({ from }) => ranges.every(({ to }) => to === undefined || Buffer.compare(from, to) < 0))
+}
+
+export function readsSnapshot(input: JobInput): boolean {
+  return input.kind === 'ranges' && (input.snapshot ?? input.sources.some(({ view }) => view !== undefined))
+}

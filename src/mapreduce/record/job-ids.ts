@@ -1,0 +1,57 @@
+/**
+ * Maps the `id` that an application gives a job to the generated ids of its runs. A run's id is a hash of that `id`
+ * followed by its start time, so its record is found by a scan, and no state of one run is mistaken for another's.
+ *
+ * Invariant: an `id` has at most one run that has not ended.
+ */
+import { createHash } from 'node:crypto'
+import { asBuffer } from '../../base/bytes.js'
+import { InvalidArgumentError } from '../../base/errors.js'
+import type { ExtendedKV } from '../../kv/extended-kv.js'
+import type { KV } from '../../kv/kv.js'
+import { jobRecordPrefix } from '../../kv/reserved-keys.js'
+import type { Transaction } from '../../kv/transaction.js'
+import { isGeneratedId } from '../api/job-options.js'
+import type { RunnerContext } from '../api/runner-context.js'
+import { type JobSpec, specMessage } from '../protocol/record-messages.js'
+import { recordKey } from './job-record.js'
+
+const hashOf = (id: string): string => createHash('sha256').update(id).digest('hex').slice(0, 20)
+
+/** Returns the generated id of the latest recorded run with this id, which may itself be a generated one. */
+export async function latestRun(store: KV | Transaction, id: string): Promise<string | undefined> {
+  if (isGeneratedId(id) && (await store.get(recordKey(id, 'options')))) return id
+  for await (const key of store.keys({ prefix: `${jobRecordPrefix}{${hashOf(id)}`, reverse: true, limit: 1 }))
+    return /\{(.*)\}/.exec(asBuffer(key).toString())![1]
+  return undefined
+}
+
+/**
+ * Finds the running job with the spec's id, or reserves a new run. A reservation is a record that expires soon, unless
+ * a coordinator rewrites it.
+ * @throws InvalidArgumentError `JOB_ID_IN_USE` if the running job computes something else
+ */
+export function reserveRun({ kv, runtime, timing }: RunnerContext, spec: JobSpec, signal: AbortSignal) {
+  const reserve = async (tx: Transaction): Promise<{ readonly jobId: string; readonly isNew: boolean }> => {
+    const latest = await latestRun(tx, spec.id!)
+    const running = latest && (await tx.get(recordKey(latest, 'options')))
+    if (running) {
+      requireSameWork(specMessage.decode(running.value), spec)
+      return { jobId: latest, isNew: false }
+    }
+    const time = Math.max(Math.floor(runtime.wallClockMs()), Number.parseInt(latest?.slice(20) ?? '0', 16) + 1)
+    const jobId = hashOf(spec.id!) + time.toString(16).padStart(12, '0')
+    tx.put(recordKey(jobId, 'options'), specMessage.encode(spec), { ttlMs: timing.coordinatorTimeoutMs })
+    return { jobId, isNew: true }
+  }
+  return (kv as ExtendedKV).transaction(reserve, { signal })
+}
+
+function requireSameWork(running: JobSpec, wanted: JobSpec): void {
+  for (const name of ['job', 'params', 'before', 'input', 'output'] as const)
+    if (Buffer.compare(specMessage.encode(running), specMessage.encode({ ...running, [name]: wanted[name] })) !== 0)
+      throw new InvalidArgumentError(
+        `The running job ${JSON.stringify(wanted.id)} differs in \`${name === 'before' ? 'input' : name}\`: choose another id, or follow or cancel that job with \`job(id)\``,
+        'JOB_ID_IN_USE',
+      )
+}
