@@ -58,7 +58,8 @@ async function planSource(context: PlanContext, options: PlanOptions, earlier?: 
     case 'ranges':
     case 'kv': {
       const keyOptions = { ...options, placement, runtime, earlier: earlier?.ranges, snapshot: earlier?.snapshot }
-      if (input.kind === 'ranges') return planRanges(kv, input, keyOptions)
+      const slots = Math.max(1, context.peers().length) * Math.max(1, context.workers)
+      if (input.kind === 'ranges') return planRanges(kv, input, { ...keyOptions, slots })
       return (await planOutput(kv, input.prefix, keyOptions)) ?? planKeys(kv, sourcesOf(input), keyOptions)
     }
     case 'items':

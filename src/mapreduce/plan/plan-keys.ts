@@ -28,6 +28,7 @@ import { type InputPlan, type KeyRange, type PlanOptions, type RangeSplit, shard
 
 /** The initial number of ranges: enough for a dozen nodes, with some to spare for load balancing. */
 const initialRanges = 48
+const rangesPerSlot = 6
 /** The number of ranges into which the remainder of a range is divided. */
 const furtherRanges = 8
 
@@ -37,6 +38,8 @@ export interface KeyPlanOptions extends PlanOptions {
   readonly runtime: Runtime
   readonly placement?: Placement | undefined
   readonly snapshot?: string | undefined
+  /** An estimate of how many tasks run at a time. Fewer ranges cost less, and give `combine` more to merge. */
+  readonly slots?: number
   /** The ranges that an earlier coordinator of the job planned. They are reused, because the keys may have changed. */
   readonly earlier?: readonly RangeSplit[] | undefined
 }
@@ -44,6 +47,7 @@ export interface KeyPlanOptions extends PlanOptions {
 export async function planKeys(kv: KV, sources: readonly KeyRange[], options: KeyPlanOptions): Promise<InputPlan> {
   const { runtime, signal, placement, snapshot } = options
   const maxBytes = Math.min(options.splitBytes, limits.maxSplitBytes)
+  const wantedRanges = Math.min(initialRanges, rangesPerSlot * (options.slots ?? initialRanges))
   const onTransient = (error: unknown) => {
     if (isSnapshotLost(error)) throw error
   }
@@ -59,10 +63,10 @@ export async function planKeys(kv: KV, sources: readonly KeyRange[], options: Ke
     return (await planned.finally(() => queue.clear())).flat() as RangeSplit[]
   }
   const planAll = async (whole: KeyRange): Promise<RangeSplit[]> => {
-    if (!options.byShards || placement === undefined) return plan(whole, initialRanges)
+    if (!options.byShards || placement === undefined) return plan(whole, wantedRanges)
     const nonEmpty = await planShards(whole, [...Array(placement.shards).keys()], 1)
     // Keys with a `{tag}` may be concentrated in a few shards, which are then divided further.
-    const wanted = Math.floor(initialRanges / nonEmpty.length)
+    const wanted = Math.floor(wantedRanges / nonEmpty.length)
     return wanted > 1 ? planShards(whole, nonEmpty.map(shardOf), wanted) : nonEmpty
   }
   return {
@@ -142,8 +146,10 @@ export async function divideRange(
   boundaries.sort(Buffer.compare)
   const ranges: KeyRange[] = []
   let from = range.from
-  for (const boundary of boundaries) {
-    if (Buffer.compare(boundary, from) <= 0) continue
+  // One level of the trie can have up to 256 branches.
+  const step = Math.max(1, Math.floor((boundaries.length + 1) / wanted))
+  for (const [at, boundary] of boundaries.entries()) {
+    if ((at + 1) % step !== 0 || Buffer.compare(boundary, from) <= 0) continue
     ranges.push({ from, to: boundary })
     from = boundary
   }

@@ -4,7 +4,7 @@
  * Invariants:
  * 1. The splits of an input, in order, are the whole input. Each record is in exactly one split.
  * 2. Splits depend on the input, on `splitBytes` and on whether they are planned by shard, but never on which node
- *    holds which data.
+ *    holds which data. Those of views and ranges also depend on the number of workers.
  * 3. A split can be read any number of times.
  */
 

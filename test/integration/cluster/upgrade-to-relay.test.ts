@@ -3,7 +3,7 @@
 import { createWriteStream } from 'node:fs'
 import { join } from 'node:path'
 import { expect } from 'chai'
-import type { Node, Transaction } from '../../../src/index.js'
+import { fromKv, type Node, type Transaction, toArray } from '../../../src/index.js'
 import { shell } from '../../command/support.js'
 import { CheckedWorkload, SharedState } from '../../support/checked-workload.js'
 import { forkChild, killChild } from '../../support/child.js'
@@ -96,7 +96,7 @@ describe(`a cluster of a real build of ${commit}`, () => {
       expect([`${(await kv.get('hot'))!.value}`, await kv.count({ prefix })]).to.deep.equal(['120', 60])
     }))
 
-  it('has no snapshots while an old node remains, but runs reports and exports as before', () =>
+  it('has no snapshots while an old node remains, but runs reports, exports and jobs as before', () =>
     ProxiedCluster.run(ids, async (cluster) => {
       await Promise.all(ids.map((id) => cluster.start(id, id === 'c' ? old : currentBuild)))
       const { kv } = await cluster.openClient()
@@ -110,6 +110,15 @@ describe(`a cluster of a real build of ${commit}`, () => {
       const command = `quorate export - --prefix k --seeds ${cluster.addressOf('a')}`
       const { out } = await withTempDirectory((directory) => shell(directory, command))
       expect(out).to.equal('{"key":"key","value":"value"}\n')
+      const job = { job: 'word-count', input: fromKv({ prefix: 'k' }), output: toArray(), reducers: 1 }
+      const [a, c] = [cluster.nodes.get('a')!, cluster.nodes.get('c')!]
+      const overView = failureOf(a.mapReduce({ ...job, input: fromKv(a.kv.view('k', 'text')) }).result())
+      // Each release follows a job that the other coordinates.
+      for (const handle of [c.job(a.mapReduce(job).jobId), a.job(c.mapReduce(job).jobId)])
+        expect((await handle.result()).output).to.deep.include({ pairs: [['value', 1]] })
+      expect((await a.jobs()).map(({ job }) => job)).to.have.members(['word-count', undefined])
+      expect(await overView).to.have.property('code', 'WRONG_PROTOCOL')
+      expect(cluster.refusals).to.deep.equal([])
       await restart(cluster, 'c', currentBuild)
       await using snapshot = await kv.snapshot({ ...patient, withCursor: true })
       await kv.delete('key')

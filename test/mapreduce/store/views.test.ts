@@ -114,8 +114,11 @@ describe('jobs over views', () => {
       const { orders, customers } = inputViews(store.kv, tenant)
       await orders.clear()
       await customers.put('7', name)
-      for (const [at, [cents, number]] of pairs.entries())
-        await orders.put([new Date(at + 1), '7'], { cents: BigInt(cents!), number: number! })
+      await Promise.all(
+        pairs.map(([cents, number], at) =>
+          orders.put([new Date(at + 1), '7'], { cents: BigInt(cents!), number: number! }),
+        ),
+      )
       const output = toKv(invoicesView(store.kv, tenant), { mode })
       return store.mapReduce({ job: 'invoices', input: fromKv({ orders, customers }), output, ...quick }).result()
     }
