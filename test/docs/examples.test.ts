@@ -60,7 +60,7 @@ describe('the code blocks of the documentation', () => {
     // One page registers the types of its jobs, which restricts the names on all pages of this shared program.
     modules.set(
       'jobs.ts',
-      "export {}\ndeclare module 'quorate/mapreduce' { interface RegisteredJobs { 'visits-by-owner': import('quorate').Job } }",
+      "export {}\ndeclare module 'quorate/mapreduce' { interface RegisteredJobs { totals: import('quorate').Job } }",
     )
     modules.set('wrong.mjs', "import { openNode } from 'quorate'\nawait openNode({ idd: 'a' })\n")
     const found = diagnostics(modules)

@@ -119,7 +119,7 @@ export function toFolder(
  *
  * @throws InvalidArgumentError if `mode` is missing, or if the view overlaps `quorate/`.
  * @example
- * const words = node.kv.view<number>('words/')
+ * const words = node.kv.view<number>('frequencies/')
  * const output = toKv(words, { mode: 'replace' })
  * await node.mapReduce({ job: 'word-count', input: fromFiles('texts'), output }).result()
  * console.log((await words.get('whale'))?.value) // 1

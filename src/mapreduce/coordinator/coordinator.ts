@@ -35,10 +35,10 @@ import { endRequest, type Outcome, type Report } from '../protocol/task-messages
 import { encodeError, encodeRejection, encodeResult, withJob } from '../record/job-outcome.js'
 import { JobMovedError, unrecordedWarning } from '../record/job-record.js'
 import { jobChangedCode } from '../task/job-version.js'
-import { checkViews } from '../task/job-views.js'
 import type { JobDescription } from '../task/run-task.js'
 import { describeDiskFull } from '../util/disk-full.js'
 import { storeRetry } from '../util/store-retry.js'
+import { checkViews } from './check-views.js'
 import type { CoordinatorOptions } from './coordinator-options.js'
 import type { SchedulingContext } from './dispatcher.js'
 import { JobProgress } from './job-progress.js'
@@ -183,8 +183,7 @@ export class Coordinator {
     await planned.plan.check?.()
     // Writing a view may take long, and needs no snapshot.
     if (planned.plan.snapshot !== undefined) await planned.plan.close()
-    this.#progress.stats.checkFindings(this.#options.jobId)
-    this.#warnOfVersions()
+    this.#addWarnings()
     // The commit needs ownership of the job, and a node that has to finish it needs the complete journal.
     if (job.output.kind !== 'array') await record?.flush().catch(ignoreTransient)
     signal.throwIfAborted()
@@ -193,7 +192,9 @@ export class Coordinator {
     return this.#progress.result(output, planned.table.maps.length)
   }
 
-  #warnOfVersions(): void {
+  /** Throws if the input as a whole shows that the result is wrong. */
+  #addWarnings(): void {
+    this.#progress.stats.checkFindings(this.#options.jobId)
     const { warnings } = this.#progress.stats
     const others = this.#nodes.all.filter(({ hasOtherVersion }) => hasOtherVersion).map(({ id }) => id)
     if (others.length > 0) warnings.push(`Nodes with another version of the job were not used: ${others.join(', ')}`)
@@ -211,9 +212,10 @@ export class Coordinator {
     if (sink.committed !== undefined) return sink.committed
     const reason = cause.message.replace(/\. Take a new one.*/, '').slice(0, 300)
     if (this.#restarts.length >= job.maxAttempts) {
-      const remedy = cause.code === jobChangedCode ? '' : ' or `tuning.oldVersionBytes`, or pass `snapshot: false`'
+      const hasChanged = cause.code === jobChangedCode
+      const remedy = hasChanged ? '' : ' or `tuning.oldVersionBytes`, or pass `snapshot: false`'
       const message = `${reason}. The job has already started over ${job.maxAttempts} times: raise \`maxAttempts\`${remedy}`
-      throw new JobFailedError(cause.code, message, jobId, {}, { cause })
+      throw new JobFailedError(hasChanged ? jobChangedCode : 'SNAPSHOT_LOST', message, jobId, {}, { cause })
     }
     this.#restarts = [...this.#restarts, reason]
     this.#recovery?.ignoreInventories()
@@ -347,6 +349,8 @@ export class Coordinator {
       if ('outcome' in entry) outcomes.set(`${entry.kind} ${entry.taskId}`, entry.outcome)
     }
     for (const outcome of outcomes.values()) this.#progress.count(outcome)
+    // Only this journal is certainly complete.
+    if (this.isWriting) this.#addWarnings()
     return this.#progress.result(output, maps)
   }
 

@@ -11,6 +11,7 @@
  */
 
 import { isDeepStrictEqual } from 'node:util'
+import { inBackground } from '../../base/background.js'
 import { ControlLoop } from '../../base/control-loop.js'
 import { QuorateError } from '../../base/errors.js'
 import { JobFailedError } from '../api/errors.js'
@@ -152,7 +153,7 @@ export class WorkerNodes {
     const usable = node.state === 'usable'
     const poll = usable ? this.#heartbeat(node) : this.#describe(node)
     if (node.id === this.#options.nodeId) this.#ownPoll = poll
-    void poll.finally(() => {
+    const rescheduled = poll.finally(() => {
       if (this.#loop.signal.aborted || this.#nodes.get(node.id) !== node) return
       // An unsuitable node can get the job only by restarting, so it is polled less often.
       const delayMs = node.state === 'unsuitable' ? timing.heartbeatMs * 10 : timing.heartbeatMs
@@ -161,6 +162,7 @@ export class WorkerNodes {
         runtime.schedule(delayMs, () => this.#poll(node)),
       )
     })
+    inBackground(rescheduled)
   }
 
   /** Requests the description of the job. A chain has the input of its first job and the output of its last. */

@@ -1,7 +1,7 @@
 /**
  * Rebuilds the views of a job in the process that needs them, from the job's `reads` and `writes` or from a signature.
  *
- * Invariant: a job starts only if its declarations match the views that its caller has passed (`checkViews`).
+ * Invariant: a job starts only if its declarations match the views that its caller has passed (check-views.ts).
  */
 import { asBuffer } from '../../base/bytes.js'
 import { InvalidArgumentError, messageOf } from '../../base/errors.js'
@@ -11,15 +11,13 @@ import { declarationOf, type ViewDeclaration } from '../../kv/views/declaration.
 import type { CodecName, ViewFormat } from '../../kv/views/format.js'
 import type { KeySource } from '../api/input.js'
 import type { AnyJob } from '../api/job.js'
-import type { CheckedOptions } from '../api/job-options.js'
-import { sourcesOf } from '../api/store-input.js'
-import { signatureOf, type ViewFactory, type ViewSignature } from '../api/views.js'
+import { signatureOf, type ViewFactory } from '../api/views.js'
 
-type Use = 'reads' | 'writes'
+export type Use = 'reads' | 'writes'
 
 /** A view or range, without its bounds. Only one of several inputs has a name. */
 export type ViewReference = Pick<KeySource, 'name' | 'prefix' | 'view'>
-type NamedView = Omit<ViewReference, 'prefix'>
+export type NamedView = Omit<ViewReference, 'prefix'>
 
 /** What a coordinator knows of a job's views. */
 export interface DescribedViews {
@@ -29,7 +27,8 @@ export interface DescribedViews {
   readonly writes?: readonly NamedView[] | undefined
 }
 
-const invalidJob = (message: string, cause?: unknown) => new InvalidArgumentError(message, 'INVALID_JOB', { cause })
+export const invalidJob = (message: string, cause?: unknown) =>
+  new InvalidArgumentError(message, 'INVALID_JOB', { cause })
 
 /** Returns the declared views by name. The code of views is loaded only for a job that has some. */
 export async function declaredViews(job: AnyJob, use: Use): Promise<Map<string | undefined, ViewDeclaration>> {
@@ -65,42 +64,4 @@ export async function formatOf(job: AnyJob, use: Use, reference: ViewReference):
   const values = (await declaredViews(job, use)).get(reference.name)?.format.values ?? (codec as CodecName)
   const { ViewFormat } = await import('../../kv/views/format.js')
   return new ViewFormat(asBuffer(reference.prefix).toString(), values, hasParts)
-}
-
-/** @throws InvalidArgumentError `INVALID_JOB` if tasks would not read or write the views as the caller's own do */
-export function checkViews({ job, before, input, output }: CheckedOptions, described: DescribedViews): void {
-  const { parses, reads = [], writes = [] } = described
-  const first = before[0]?.job ?? job
-  const sources = sourcesOf(input)
-  for (const { view } of parses === undefined ? [] : sources)
-    if (view !== undefined && (parses === 'json' || hasFunctions(view) || view.codec === 'msgpack'))
-      throw invalidJob(
-        `Job ${first} parses stored bytes (\`input: '${parses}'\`), which would bypass the view: leave \`input\` out, or pass \`fromKv({ prefix })\``,
-      )
-  checkDeclared(first, 'reads', reads, sources)
-  if (output.kind === 'view') checkDeclared(job, 'writes', writes, [{ ...output, name: undefined }])
-}
-
-function checkDeclared(job: string, use: Use, declared: readonly NamedView[], given: readonly ViewReference[]): void {
-  for (const { name, view } of declared) {
-    const found = describeView(given.find((each) => each.name === name)?.view)
-    if (found !== describeView(view))
-      throw invalidJob(
-        `Job ${job} ${use} ${describeView(view)}${name === undefined ? '' : ` as \`${name}\``}, but got ${found}: pass the view that \`${use}\` declares`,
-      )
-  }
-  for (const { name, prefix, view } of given)
-    if (view !== undefined && hasFunctions(view) && !declared.some((each) => each.name === name))
-      throw invalidJob(
-        `"${asBuffer(prefix)}" is ${describeView(view)}, whose functions cannot be sent to another process: declare it in the definition of job ${job} too, as \`${use}: (kv) => ${name === undefined ? 'kv.view(…)' : `({ ${name}: kv.view(…) })`}\`, or pass a view without functions`,
-      )
-}
-
-const hasFunctions = ({ codec, hasSchema, indexes }: ViewSignature): boolean =>
-  codec === 'custom' || hasSchema || indexes.length > 0
-
-function describeView(view: ViewSignature | undefined): string {
-  if (view === undefined) return 'no such view'
-  const features = [`${view.codec} codec`, view.hasSchema && 'schema', view.hasParts && 'key parts', ...view.indexes]
-  return `a view (${features.filter(Boolean).join(', ')})`
 }

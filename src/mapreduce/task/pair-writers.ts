@@ -10,6 +10,7 @@ import { jsonText } from '../../base/values/json-text.js'
 import { exactText, quote, RawText } from '../../base/values/raw-text.js'
 import { checkValue, checkWellFormed, isByteArray } from '../../base/values/value-check.js'
 import { formatValue, writeValue } from '../../base/values/value-codec.js'
+import type { ViewFormat } from '../../kv/views/format.js'
 import type { OutputFormat } from '../api/data-formats.js'
 import type { AnyJob, JobKey } from '../api/job.js'
 import { keyTooLarge, maxKeyBytes } from '../shuffle/buffered-pairs.js'
@@ -78,7 +79,7 @@ export function escapeCell(text: Text): Text {
 const cellEscapes: Readonly<Record<string, string>> = { '\t': '\\t', '\n': '\\n', '\r': '\\r', '\\': '\\\\' }
 
 /** Writes pairs for the store, an array or the next job, each as `keyLength varint, key, valueLength varint, value`. */
-export function pairWriter(job: AnyJob, output: TaskOutput): Emit {
+export function pairWriter(job: Pick<AnyJob, 'keys'>, output: TaskOutput): Emit {
   const { builder } = output
   return (key, value) => {
     requireKey(key, job.keys === 'bytes')
@@ -96,6 +97,16 @@ export function pairWriter(job: AnyJob, output: TaskOutput): Emit {
     builder.prefixLength(start)
     writeValue(builder, value)
     output.endPair()
+  }
+}
+
+/** Writes pairs as the keys and values that a view would store. A single part needs no array. */
+export function entryWriter(format: ViewFormat<unknown, unknown>, output: TaskOutput): Emit {
+  const write = pairWriter({ keys: format.hasParts ? 'bytes' : 'text' }, output)
+  return (key, value) => {
+    if (key instanceof RawText) throw notAString(key, 'INVALID_KEY')
+    if (value instanceof RawText) throw notAString(value, 'INVALID_VALUE')
+    write(format.keyOf(format.hasParts && !Array.isArray(key) ? [key] : key), format.encode(value))
   }
 }
 

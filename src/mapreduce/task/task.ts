@@ -14,8 +14,6 @@ import { asBuffer, isBytes } from '../../base/bytes.js'
 import { messageOf } from '../../base/errors.js'
 import { systemRuntime } from '../../base/runtime.js'
 import { yieldTick } from '../../base/waiting.js'
-import { copyBytes } from '../../kv/calls/kv-arguments.js'
-import type { ViewFormat } from '../../kv/views/format.js'
 import type { OutputFormat, RecordKind } from '../api/data-formats.js'
 import type { AnyJob, JobKey, TaskContext } from '../api/job.js'
 import type { TaskTotals } from '../api/job-result.js'
@@ -30,7 +28,7 @@ import { SortedGroups } from '../shuffle/sorted-values.js'
 import { StrayWork, warnOfLateEmit } from '../shuffle/stray-work.js'
 import { groupsOf, reduceGroups } from './group-loop.js'
 import { formatOf, parsesBytes, type ViewReference } from './job-views.js'
-import { type Emit, lineWriter, pairWriter } from './pair-writers.js'
+import { type Emit, entryWriter, lineWriter, pairWriter } from './pair-writers.js'
 import { RecordLoop } from './record-loop.js'
 import { startTable } from './table-format.js'
 import { TaskCounters } from './task-counters.js'
@@ -277,15 +275,6 @@ export async function runReduceTask(options: ReduceTaskOptions): Promise<ReduceT
   } finally {
     output.close()
     closeFiles(opened)
-  }
-}
-
-/** Writes pairs as the keys and values that a view would store. A single part needs no array. */
-function entryWriter(format: ViewFormat<unknown, unknown>, output: TaskOutput): Emit {
-  const write = pairWriter({ keys: 'bytes' } as AnyJob, output)
-  return (key, value) => {
-    const stored = format.keyOf(format.hasParts && !Array.isArray(key) ? [key] : key)
-    write(copyBytes(stored, 'a key'), format.encode(value))
   }
 }
 

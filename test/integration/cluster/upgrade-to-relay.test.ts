@@ -116,8 +116,8 @@ describe(`a cluster of a real build of ${commit}`, () => {
       // Each release follows a job that the other coordinates.
       for (const handle of [c.job(a.mapReduce(job).jobId), a.job(c.mapReduce(job).jobId)])
         expect((await handle.result()).output).to.deep.include({ pairs: [['value', 1]] })
-      expect((await a.jobs()).map(({ job }) => job)).to.have.members(['word-count', undefined])
       expect(await overView).to.have.property('code', 'WRONG_PROTOCOL')
+      expect((await a.jobs()).map(({ job }) => job)).to.have.members(['word-count', undefined])
       expect(cluster.refusals).to.deep.equal([])
       await restart(cluster, 'c', currentBuild)
       await using snapshot = await kv.snapshot({ ...patient, withCursor: true })

@@ -146,8 +146,8 @@ export const jobTrials: Trials = {
       }),
   },
   fromKv: {
-    samples: () => ({ prefix: ['r', Buffer.from('r')], ...each('gt gte', 'a'), ...each('lt lte', 'z') }),
-    run: (options, f) => runJob(f.store, { input: fromKv({ prefix: 'r', ...options }) }),
+    samples: () => ({ prefix: ['r', Buffer.from('r')], ...each('gt gte', 'r'), ...each('lt lte', 's') }),
+    run: (options, f) => runJob(f.store, { input: fromKv({ prefix: 'r', gt: 'r', ...options }) }),
   },
   'fromKv with a view': {
     samples: () => ({ ...each('prefix gt gte', ''), ...each('lt lte', 'z') }),
