@@ -122,7 +122,7 @@ describe(`a cluster of a real build of ${commit}`, () => {
       await restart(cluster, 'c', currentBuild)
       await using snapshot = await kv.snapshot({ ...patient, withCursor: true })
       await kv.delete('key')
-      expect(await snapshot.count()).to.equal(1)
+      expect(await snapshot.count({ prefix: 'k' })).to.equal(1)
       await using watch = (await cluster.openClient({}, old)).kv.watch({ cursor: snapshot.cursor })
       expect((await watch[Symbol.asyncIterator]().next()).value).to.include({ type: 'delete' })
     }))
