@@ -25,8 +25,7 @@ export interface SnapshotSource {
   readonly description: SnapshotDescription
   getMany(keys: readonly Uint8Array[], options: ReadOptions): Promise<(KeyValue | undefined)[]>
   expiries(keys: readonly Uint8Array[], options: ReadOptions): Promise<(KeyExpiry | undefined)[]>
-  /** A task of a job may read a single shard. It copies the entries by itself, so they need not be copies. */
-  scan(options: ScanOptions, task?: { readonly shard: number | undefined }): AsyncIterable<KeyValue>
+  scan(options: ScanOptions, onlyShard?: number): AsyncIterable<KeyValue>
   count(options: ScanOptions): Promise<number>
   renew(options: WaitOptions): Promise<void>
   release(options: WaitOptions): Promise<void>

@@ -232,6 +232,7 @@ export class Coordinator {
       await this.#plan.close()
       this.#plan = undefined
     }
+    // A node that has responded in the meantime may have set the version again.
     record?.note({ version: undefined })
     this.#nodes.reset()
     return undefined

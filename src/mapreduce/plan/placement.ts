@@ -22,7 +22,7 @@ export type Scanner = Pick<KV, 'scan'>
 export function scannerOf({ kv, placement, snapshot }: StoreWithPlacement, shard: number | undefined): Scanner {
   if (snapshot !== undefined) {
     const source = snapshotsOf(kv).open(decodeSnapshotId(snapshot))
-    return { scan: (options = {}) => source.scan(options, { shard }) }
+    return { scan: (options = {}) => source.scan(options, shard) }
   }
   if (shard === undefined) return kv
   if (placement === undefined || shard >= placement.shards)

@@ -168,8 +168,9 @@ export class JobRecord {
   }
 
   /** Records how far the output has got into its view. The job is then detached, so that some node finishes it. */
-  advance(commit: NonNullable<JobSpec['commit']>): void {
+  setCommitState(commit: NonNullable<JobSpec['commit']>): void {
     const { input, detached } = this.#spec
+    // No node takes over a job whose input is in another process, but the input is no longer needed.
     const lasting = input.kind === 'process' ? ({ kind: 'ranges', sources: [], snapshot: false } as const) : input
     this.#spec = { ...this.#spec, commit, input: lasting, detached: true, timeoutMs: undefined }
     if (!detached) this.#rewritePieces(({ entries }) => entries)

@@ -145,8 +145,8 @@ export class ViewSink implements Sink {
   async #write(signal: AbortSignal): Promise<void> {
     const { record, jobId, directory, moved } = this.#options
     let isChanged = record?.commit !== undefined
-    const advance = async (commit: 'writing' | 'written') => {
-      record?.advance(commit)
+    const setCommitState = async (commit: 'writing' | 'written') => {
+      record?.setCommitState(commit)
       await this.#retry(signal, async () => record?.flush())
     }
     try {
@@ -156,9 +156,9 @@ export class ViewSink implements Sink {
       await this.#writer.load(paths, directory)
       if (!isChanged) signal.throwIfAborted()
       isChanged = true
-      await advance('writing')
+      await setCommitState('writing')
       await this.#writer.write({ key: this.#lockKey, revision: this.#lockRevision! })
-      await advance('written')
+      await setCommitState('written')
     } catch (cause) {
       moved?.throwIfAborted()
       if (!isChanged) signal.throwIfAborted()

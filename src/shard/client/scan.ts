@@ -7,7 +7,7 @@
  * 2. A group's next page is requested only when its previous page is consumed, so memory holds one page per group.
  * 3. Each page is a consistent, linearizable view of its group. A scan as a whole is not a point-in-time snapshot.
  */
-import { asBuffer, commonLength, keyAfter } from '../../base/bytes.js'
+import { commonLength, keyAfter } from '../../base/bytes.js'
 import { checkPageEntries, copyScanOptions, limitOf, rangeOf } from '../../kv/calls/ranges.js'
 import { type ScanEntry, ScanForm, type ScanPage, type ScanRequest } from '../../kv/codec/kv-protocol.js'
 import type { KeyRange } from '../../kv/codec/range-index.js'
@@ -123,8 +123,6 @@ class GroupCursor {
 
 export interface ScanSource {
   readonly limits: Limits
-  /** Whether entries are views of their page instead of copies. A reader that keeps one then keeps the whole page. */
-  readonly sharesPages?: boolean
   /** Returns the shards that may contain keys of a range, by group. `shards` restricts the result to those shards. */
   readonly shardsByGroup: (range: KeyRange, shards?: readonly number[]) => ShardsByGroup
   /** Fetches one page. Rejects with ShardsMovedError if another group owns one of the shards. */
@@ -155,7 +153,6 @@ export async function* scanGroups(options: ScanOptions, source: ScanSource): Asy
   const { reverse = false, keysOnly = false, signal } = options
   const found = pagesOf(options, source, keysOnly ? ScanForm.keys : ScanForm.entries)
   if (found === null) return
-  const own = source.sharesPages ? asBuffer : copyOf
   let cursors: readonly GroupCursor[] = found.pages.map((pages) => new GroupCursor(pages))
   for (let remaining = found.limit; remaining > 0; remaining--) {
     if (signal?.aborted) throw signal.reason
@@ -174,11 +171,10 @@ export async function* scanGroups(options: ScanOptions, source: ScanSource): Asy
     if (best === undefined) return
     const { key, value, version, revision } = best.head!
     best.advance()
-    yield { key: own(key), value: own(value), version, revision }
+    yield { key: Buffer.from(key), value: Buffer.from(value), version, revision }
   }
 }
 
-const copyOf = (bytes: Uint8Array): Buffer => Buffer.from(bytes)
 const needsPage = (cursor: GroupCursor): boolean => cursor.needsPage
 
 async function filled(cursors: readonly GroupCursor[], limit: number): Promise<GroupCursor[]> {

@@ -116,8 +116,7 @@ class ClusterSource implements SnapshotSource {
   readonly expiries: SnapshotSource['expiries'] = (keys, options) =>
     this.#read(PinnedForm.expiries, keys, readKeyExpiry, options)
 
-  readonly scan: SnapshotSource['scan'] = (options, task) =>
-    scanGroups(options, { ...this.#scanSource(options, task?.shard), sharesPages: task !== undefined })
+  readonly scan: SnapshotSource['scan'] = (options, shard) => scanGroups(options, this.#scanSource(options, shard))
 
   readonly count: SnapshotSource['count'] = (options) => countGroups(options, this.#scanSource(options))
 
