@@ -24,8 +24,8 @@ import { runInline } from './inline.js'
 import { Method } from './protocol/methods.js'
 import type { JobSpec } from './protocol/record-messages.js'
 import { heartbeatRequest } from './protocol/task-messages.js'
-import { latestRun, reserveRun } from './record/job-ids.js'
-import { JobMovedError, JobRecord, type OrphanedJob, type RecordOptions, recordKey } from './record/job-record.js'
+import { dropReservation, latestRun, reserveRun } from './record/job-ids.js'
+import { JobMovedError, JobRecord, type OrphanedJob, type RecordOptions } from './record/job-record.js'
 import { canRunAnywhere, canRunHere, jobOf, needsModule, specOf } from './record/job-spec.js'
 import { cancelRemoteJob, followRemoteJob, handOverJob, unknownJob } from './remote-job.js'
 import { otherPeers } from './runner-options.js'
@@ -94,8 +94,7 @@ export class JobDispatcher {
       this.#jobs.checkCapacity()
       return await this.#jobs.launch(jobId, job, { hasRemoteCaller: false }, observer).result
     } catch (error) {
-      // The reservation is still in its first version if no coordinator has begun the job.
-      if (!this.#jobs.isClosed) await kv.delete(recordKey(jobId, 'options'), { ifVersion: 1 }).catch(() => {})
+      if (!this.#jobs.isClosed) await dropReservation(this.#context, jobId).catch(() => {})
       throw error
     }
   }

@@ -47,6 +47,14 @@ export function reserveRun({ kv, runtime, timing }: RunnerContext, spec: JobSpec
   return (kv as ExtendedKV).transaction(reserve, { signal })
 }
 
+/** Frees the id of a run that has not begun. A record that a coordinator has written has a longer TTL, and stays. */
+export async function dropReservation({ kv, timing }: RunnerContext, jobId: string): Promise<void> {
+  const key = recordKey(jobId, 'options')
+  const entry = await kv.get(key)
+  if (entry?.version === 1 && ((await kv.ttlMs(key)) ?? 0) <= timing.coordinatorTimeoutMs)
+    await kv.delete(key, { ifRevision: entry.revision })
+}
+
 function requireSameWork(running: JobSpec, wanted: JobSpec): void {
   for (const name of ['job', 'params', 'before', 'input', 'output'] as const)
     if (Buffer.compare(specMessage.encode(running), specMessage.encode({ ...running, [name]: wanted[name] })) !== 0)
