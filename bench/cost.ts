@@ -68,7 +68,7 @@ const healthyNetwork = {
   flipRate: 0,
 }
 
-/** A cluster with the default options, except that it has one group for each node. */
+/** A cluster with the default options. */
 class SimulatedCluster {
   readonly #world = new World(1)
   readonly #network = new SimulatedNetwork(this.#world, healthyNetwork, () => {})
@@ -80,7 +80,7 @@ class SimulatedCluster {
     const environment: NodeEnvironment = {
       world: this.#world,
       network: this.#network,
-      options: () => ({ bootstrap: { nodes: ids.map((id) => ({ id, address: `sim-${id}` })), groups: size } }),
+      options: () => ({ bootstrap: { nodes: ids.map((id) => ({ id, address: `sim-${id}` })) } }),
       violation: (_invariant, message) => this.#world.fail(new Error(message)),
       hasCorruptData: () => false,
       count: () => {},

@@ -11,7 +11,7 @@ import type { Figures, GrowthArgument, ScenarioName } from './growth-process.js'
 import type { CellOptions, CellResult } from './load.js'
 import type { LoadProcessStatus } from './load-process.js'
 import type { GrowthName } from './options.js'
-import { forkLoad, memberNames, until } from './systems.js'
+import { forkLoad, memberNames, untilElected } from './systems.js'
 
 const factors = [1, 10, 100] as const
 
@@ -35,9 +35,9 @@ const scenarios: Record<GrowthName, Scenario> = {
   queue: { what: 'keys used as a queue, 90 % of them deleted', typicalSize: 5000, measure: inProcess('queue') },
   expiring: { what: 'keys that expire at the same time', typicalSize: 1000, measure: inProcess('expiring') },
   files: { what: 'small input files of a job', typicalSize: 500, measure: inProcess('files') },
-  watches: { what: 'watches of a client, 64 groups', typicalSize: 100, measure: inProcess('watches', 64) },
-  clients: { what: 'clients of a cluster', typicalSize: 4, measure: inProcess('clients', 3) },
-  puts: { what: 'concurrent puts of one client', typicalSize: 500, measure: inProcess('puts', 3) },
+  watches: { what: 'watches of a client, 64 groups', typicalSize: 100, measure: inProcess('watches', { groups: 64 }) },
+  clients: { what: 'clients of a cluster', typicalSize: 4, measure: inProcess('clients', {}) },
+  puts: { what: 'concurrent puts of one client', typicalSize: 500, measure: inProcess('puts', {}) },
   groups: { what: 'groups of a cluster', typicalSize: 5, measure: measureGroups },
   values: { what: 'bytes in each value, 64 callers, busy processors', typicalSize: 1000, measure: measureValues },
 }
@@ -53,7 +53,7 @@ interface Cluster {
 async function startCluster(
   workspace: Workspace,
   directory: string,
-  groups: number,
+  groups?: number,
   addresses?: readonly string[],
 ): Promise<Cluster> {
   const used = addresses ?? (await freeAddresses(memberNames.length))
@@ -64,10 +64,7 @@ async function startCluster(
     ),
   )
   const statuses = () => Promise.all(members.map((member) => member.call<LoadProcessStatus>('status')))
-  await until('a leader in every group', async () => {
-    const led = (await statuses()).reduce((sum, { groupsLed }) => sum + groupsLed, 0)
-    return led === groups ? true : undefined
-  })
+  await untilElected(members)
   return {
     addresses: used,
     terms: async () => Math.max(...(await statuses()).map(({ terms }) => terms)),
@@ -75,10 +72,10 @@ async function startCluster(
   }
 }
 
-/** Runs a scenario of growth-process.ts. If `groups` is positive, it first starts a cluster with that many groups. */
-function inProcess(scenario: ScenarioName, groups = 0): Scenario['measure'] {
+/** Runs a scenario of growth-process.ts. With `bootstrap`, it first starts a cluster. */
+function inProcess(scenario: ScenarioName, bootstrap?: { groups?: number }): Scenario['measure'] {
   return async (workspace, directory, size) => {
-    const cluster = groups === 0 ? undefined : await startCluster(workspace, directory, groups)
+    const cluster = bootstrap && (await startCluster(workspace, directory, bootstrap.groups))
     const argument: GrowthArgument = { scenario, size, directory, seeds: cluster?.addresses ?? [] }
     const child = await workspace.fork(scenario, new URL('./growth-process.js', import.meta.url), { argument })
     const figures = await child.call<Figures>('measure')
@@ -105,7 +102,7 @@ async function measureGroups(workspace: Workspace, directory: string, groups: nu
 
 /** Measures puts while two busy threads compete for the CPUs. */
 async function measureValues(workspace: Workspace, directory: string, valueBytes: number): Promise<Figures> {
-  const cluster = await startCluster(workspace, directory, 3)
+  const cluster = await startCluster(workspace, directory)
   const client = await forkLoad(workspace, 'client', { system: 'quorate-client', seeds: cluster.addresses })
   const put = (durationMs: number) =>
     client.call<CellResult>('measure', {

@@ -6,7 +6,7 @@
  */
 import { spawn } from 'node:child_process'
 import { createHash } from 'node:crypto'
-import { closeSync, mkdirSync, openSync, rmSync, writeSync } from 'node:fs'
+import { closeSync, linkSync, mkdirSync, openSync, rmSync, writeSync } from 'node:fs'
 import { loadavg } from 'node:os'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
@@ -24,6 +24,10 @@ interface Variant {
 }
 
 interface Comparison {
+  /** It takes long, so it runs only if the command names it. */
+  readonly isOptional?: true
+  /** The variants have different inputs or jobs, so their outputs are not compared. */
+  readonly outputsDiffer?: true
   /** Writes the input. */
   prepare(directory: string, bytes: number): void
   /** The first variant is the baseline for the others. */
@@ -69,6 +73,8 @@ function text(): () => string {
   return () => `${Array.from({ length: 10 }, () => words[next(next(words.length) + 1)]).join(' ')}\n`
 }
 
+const quorateRun = `${process.execPath} ${fileURLToPath(new URL('../bundle/command/main.js', import.meta.url))} run`
+
 const comparisons: Readonly<Record<string, Comparison>> = {
   sort: {
     prepare(directory, bytes) {
@@ -113,11 +119,11 @@ const comparisons: Readonly<Record<string, Comparison>> = {
     },
   },
   spark: {
+    isOptional: true,
     prepare: (directory, bytes) => write(join(directory, 'text'), bytes, text()),
     variants(directory) {
-      const main = fileURLToPath(new URL('../bundle/command/main.js', import.meta.url))
       const job = fileURLToPath(new URL('../examples/jobs/word-count.js', import.meta.url))
-      const run = `${process.execPath} ${main} run ${job} ${directory}/text --out $OUT >/dev/null`
+      const run = `${quorateRun} ${job} ${directory}/text --out $OUT >/dev/null`
       const master = `--master 'local[*]' --conf spark.ui.enabled=false`
       const script = fileURLToPath(new URL('../../bench/jobs/words.py', import.meta.url))
       const submit = `SPARK_LOCAL_IP=127.0.0.1 "\${SPARK_HOME:+$SPARK_HOME/bin/}spark-submit" ${master} ${script}`
@@ -129,7 +135,24 @@ const comparisons: Readonly<Record<string, Comparison>> = {
       ]
     },
   },
+  memory: {
+    isOptional: true,
+    outputsDiffer: true,
+    prepare(directory, bytes) {
+      write(join(directory, 'once'), bytes, text())
+      mkdirSync(join(directory, 'ten-times'))
+      for (let link = 0; link < 10; link++) linkSync(join(directory, 'once'), join(directory, 'ten-times', `${link}`))
+    },
+    variants: (directory) =>
+      ['word-count', 'sort', 'grep ab'].flatMap((job) =>
+        ['once', 'ten-times'].map((input) => ({
+          name: `${job}, ${input}`,
+          command: `${quorateRun} ${job} ${directory}/${input} --workers 2 --out $OUT >/dev/null`,
+        })),
+      ),
+  },
   files: {
+    outputsDiffer: true,
     prepare(directory, bytes) {
       const line = text()
       mkdirSync(join(directory, 'small'))
@@ -191,7 +214,8 @@ function median(values: readonly number[]): number {
 }
 
 const megabytes = Number(process.argv[2] ?? 200)
-const selected = process.argv[3]?.split(',') ?? Object.keys(comparisons).filter((name) => name !== 'spark')
+const selected =
+  process.argv[3]?.split(',') ?? Object.keys(comparisons).filter((name) => !comparisons[name]!.isOptional)
 if (!(megabytes > 0) || selected.some((name) => comparisons[name] === undefined))
   throw new Error(`usage: node dist/bench/jobs.js [MB] [${Object.keys(comparisons).join(',')}] [ROUNDS]`)
 const workspace = new Workspace('quorate-jobs')
@@ -200,7 +224,7 @@ try {
   for (const name of selected) {
     const directory = join(workspace.directory, name)
     mkdirSync(directory)
-    const { prepare, variants } = comparisons[name]!
+    const { prepare, variants, outputsDiffer } = comparisons[name]!
     prepare(directory, megabytes * 1e6)
     const costs = new Map<string, Cost[]>()
     const contents = new Set<string>()
@@ -208,8 +232,7 @@ try {
       for (const variant of variants(directory)) {
         const out = join(directory, 'out')
         costs.set(variant.name, [...(costs.get(variant.name) ?? []), await timed(variant.command, out)])
-        // The two variants of `files` read different text, so their outputs cannot be compared.
-        if (round === 0 && name !== 'files') contents.add(await hashOutput(out))
+        if (round === 0 && !outputsDiffer) contents.add(await hashOutput(out))
         rmSync(out, { recursive: true })
       }
     }

@@ -46,6 +46,7 @@ export type LoadProcessArgument =
 
 /** The result of the `status` command of a quorate node. */
 export interface LoadProcessStatus {
+  /** The cluster's groups that have shards. */
   readonly groups: number
   readonly groupsLed: number
   /** Whether the node runs on a worker thread. */
@@ -196,7 +197,7 @@ if (argument.system === 'etcd') {
       const { appliedIndex, receiving } = groups[0] ?? { appliedIndex: 0, receiving: null }
       const groupsLed = groups.filter(({ role }) => role === 'leader').length
       return {
-        groups: groups.length,
+        groups: node.cluster.groups().length - empty.length,
         groupsLed,
         thread,
         terms: all.reduce((sum, { term }) => sum + term, 0),

@@ -1,12 +1,12 @@
 /**
- * Measures scaling out by putting the same load on a three-node cluster and on a larger one, each with one group per
- * node. It reports throughput, latency and CPU time per put. Both clusters stay running, and their cells alternate.
+ * Measures scaling out by putting the same load on a three-node cluster and on a larger one, with default options.
+ * It reports throughput, latency and CPU time per put. Both clusters stay running, and their cells alternate.
  */
 import { type ChildHandle, freeAddresses, type Workspace } from '../scripts/workspace.js'
 import type { CellOptions, CellResult } from './load.js'
 import type { LoadProcessStatus } from './load-process.js'
 import { markdownTable, median } from './report.js'
-import { forkLoad, until } from './systems.js'
+import { forkLoad, untilElected } from './systems.js'
 
 export interface NodesCell extends CellResult {
   readonly nodes: number
@@ -37,13 +37,9 @@ async function startCluster(workspace: Workspace, size: number): Promise<Cluster
       id,
       location: `${workspace.directory}/${id}`,
       nodes,
-      groups: size,
     })
   const members = await Promise.all(nodes.map(start))
-  await until('an election in every group', async () => {
-    const statuses = await Promise.all(members.map((member) => member.call<LoadProcessStatus>('status')))
-    return statuses.reduce((sum, { groupsLed }) => sum + groupsLed, 0) === size ? true : undefined
-  })
+  await untilElected(members)
   const client = await forkLoad(workspace, `${size}-client`, { system: 'quorate-client', seeds: addresses })
   await client.call('preload')
   return { members, client }

@@ -39,7 +39,6 @@ export async function measureSnapshots(
       id,
       location: `${workspace.directory}/${id}`,
       nodes,
-      groups: 1,
       tuning,
     })
   const members = new Map<string, ChildHandle>()

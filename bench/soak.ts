@@ -5,9 +5,8 @@
 import { setTimeout as sleep } from 'node:timers/promises'
 import { type ChildHandle, freeAddresses, type Workspace } from '../scripts/workspace.js'
 import type { CellOptions, CellResult } from './load.js'
-import type { LoadProcessStatus } from './load-process.js'
 import type { MemoryStatus } from './memory.js'
-import { forkLoad, memberNames, until } from './systems.js'
+import { forkLoad, memberNames, untilElected } from './systems.js'
 
 export interface SoakSample {
   readonly minute: number
@@ -44,12 +43,7 @@ export async function soak(
     ),
   )
   const client = await forkLoad(workspace, 'client', { system: 'quorate-client', seeds: addresses })
-  await until('an election in every group', async () => {
-    const statuses = await Promise.all(members.map((member) => member.call<LoadProcessStatus>('status')))
-    return statuses.reduce((sum, { groupsLed }) => sum + groupsLed, 0) === (statuses[0]!.groups || -1)
-      ? true
-      : undefined
-  })
+  await untilElected(members)
   await client.call('preload', keys)
   onKeys()
   const samples: SoakSample[] = []

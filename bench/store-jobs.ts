@@ -15,7 +15,7 @@ const orders = ['combine', 'none', 'reduce']
 const jobs = Object.fromEntries(orders.map((order) => [order, new URL(`./jobs/counted.js?${order}`, import.meta.url)]))
 const workspace = new Workspace('quorate-store-jobs')
 const network = new MemoryNetwork({ seed: 1 })
-const bootstrap = { nodes: [...'abcdef'].map((id) => ({ id, address: id })), groups: 2 }
+const bootstrap = { nodes: [...'abcdef'].map((id) => ({ id, address: id })) }
 const nodes = await Promise.all(
   bootstrap.nodes.map(({ id }) =>
     openNode({

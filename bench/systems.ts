@@ -82,6 +82,16 @@ export async function until<Result>(
   throw new Error(`Timed out after ${deadlineMs} ms waiting for ${what}`, { cause: failure })
 }
 
+/** Waits until every group with shards has a leader, and returns how many of them each member leads. */
+export function untilElected(members: readonly ChildHandle[]): Promise<number[]> {
+  return until('an election in every group', async () => {
+    const statuses = await Promise.all(members.map((member) => member.call<LoadProcessStatus>('status')))
+    const led = statuses.map(({ groupsLed }) => groupsLed)
+    const total = led.reduce((sum, count) => sum + count)
+    return total > 0 && total === statuses[0]!.groups ? led : undefined
+  })
+}
+
 /**
  * Three quorate nodes with two load sources: a separate client process, and callers inside the node that leads the
  * fewest groups.
@@ -123,11 +133,7 @@ export async function quorateSystem(
         ...security,
         ...timeout,
       })
-      const led = await until('an election in every group', async () => {
-        const all = await statuses()
-        const counts = all.map(({ groupsLed }) => groupsLed)
-        return counts.reduce((sum, count) => sum + count) === (groups ?? (all[0]!.groups || -1)) ? counts : undefined
-      })
+      const led = await untilElected(members)
       return [
         { system: name, process: client },
         // Ties go to the last node, because under load the leaders co-locate on the first of the tied nodes.

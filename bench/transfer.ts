@@ -1,5 +1,5 @@
 /**
- * Measures write stalls during planned leadership transfers, on three nodes with one group and four callers that write
+ * Measures write stalls during planned leadership transfers, on three nodes with four callers that write
  * continuously. The stall is the longest gap between two responses around a transfer.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
@@ -9,6 +9,7 @@ import { freeAddresses, type Workspace } from '../scripts/workspace.js'
 import { forkLoad, memberNames } from './systems.js'
 
 const callers = 4
+/** By default, this group has all shards. */
 const group = 1
 /** The pause around each transfer, which is long enough for the new leader to catch up. */
 const pauseMs = 200
@@ -18,7 +19,7 @@ export async function measureTransfers(workspace: Workspace, transfers: number):
   const addresses = await freeAddresses(memberNames.length)
   const nodes = memberNames.map((id, position) => ({ id, address: addresses[position]! }))
   const start = (id: string) =>
-    forkLoad(workspace, id, { system: 'quorate-node', id, location: `${workspace.directory}/${id}`, nodes, groups: 1 })
+    forkLoad(workspace, id, { system: 'quorate-node', id, location: `${workspace.directory}/${id}`, nodes })
   const members = await Promise.all(memberNames.map(start))
   const client = await openNode({ role: 'client', transport: tcp(), seeds: addresses })
   let isStopped = false
