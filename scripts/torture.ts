@@ -88,9 +88,8 @@ async function main(): Promise<number> {
   else {
     print(`${summary.rounds} rounds in ${summary.seconds.toFixed(0)} s: ${JSON.stringify(summary.faults)}`)
     for (const fault of summary.leftOut) print(`NOT RUN: ${fault}`)
-    print(
-      `${summary.operations} operations, ${summary.unknownOutcomes} of unknown outcome; every history linearizable: ${summary.violations.length === 0}`,
-    )
+    const verdict = summary.violations.length === 0 ? '; every history is linearizable' : ''
+    print(`${summary.operations} operations, ${summary.unknownOutcomes} of unknown outcome${verdict}`)
     const { workerThread, callingThread } = summary.starts
     print(`${workerThread} nodes started on a worker thread, ${callingThread} in the calling thread`)
     print(`${summary.transactions} transactions committed`)

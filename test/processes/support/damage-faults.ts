@@ -54,9 +54,24 @@ const stateOf = ({ options }: NodeProcess): string => join(options.location, 'st
 const copiesOf = ({ valueMarker }: ColdEntry, tables: readonly Table[]) =>
   tables.flatMap((table) => occurrencesOf(table, valueMarker).map((value) => ({ table, value })))
 
+/** A running node may compact a table before it is damaged. A missing table that the node still uses is a failure. */
+function despiteCompaction(inflict: Inflict): Inflict {
+  return async (context, victim) => {
+    for (;;) {
+      try {
+        return await inflict(context, victim)
+      } catch (error) {
+        const { code, path = '' } = error as NodeJS.ErrnoException
+        const isMissingTable = code === 'ENOENT' && path.endsWith('.ldb')
+        if (!isMissingTable || (await liveTables(stateOf(victim))).includes(path)) throw error
+      }
+    }
+  }
+}
+
 /** Damages the table of a random cold key. `change` returns a description. */
 function inTable(change: (entry: StoredEntry, context: FaultContext) => Promise<string | null>): Inflict {
-  return async (context, victim) => {
+  return despiteCompaction(async (context, victim) => {
     const tables = await readTables(stateOf(victim))
     // One of two copies may have been left behind by a move or a snapshot, so single copies are preferred. If every key
     // has two, all shards are recording their history, which precedes the values in a table.
@@ -71,7 +86,7 @@ function inTable(change: (entry: StoredEntry, context: FaultContext) => Promise<
       return { description, isLive: async () => (await liveTables(stateOf(victim))).includes(copy!.table.path) }
     }
     throw new Error(`No table of ${victim.id} holds a cold key`)
-  }
+  })
 }
 
 const flipInValue = inTable(({ value }, { random }) => flipBit(value, random))
@@ -131,7 +146,11 @@ async function killDuringRepair({ damages }: FaultContext, victim: NodeProcess):
   const watcher = watch(victim.options.location, () => {
     if (existsSync(setAside)) killed ??= victim.kill()
   })
-  await until(() => killed !== undefined, `${victim.id} sets its state aside`).finally(() => watcher.close())
+  // No repair follows if a compaction had read the block before it was damaged, and then deleted its table.
+  const { discarded } = damages
+  const isOver = () => killed !== undefined || damages.discarded > discarded
+  await until(isOver, `${victim.id} sets its state aside`).finally(() => watcher.close())
+  if (killed === undefined) return
   await killed
   if (existsSync(setAside)) damages.killsDuringRepair++
   await victim.start()
