@@ -6,6 +6,7 @@
 import { existsSync, readdirSync } from 'node:fs'
 import { dirname, join, posix } from 'node:path'
 import { expect } from 'chai'
+import { headlineFiles } from '../../bench/ycsb/headline.js'
 import { allPages, linkTargets, pages, read, root, withoutBlocks } from './support/pages.js'
 
 const directories = ['src', 'sim', 'test', 'scripts', 'bench', 'examples', 'docs']
@@ -110,20 +111,7 @@ describe('the documentation', () => {
     expect(pages.filter((page) => page !== 'README.md' && !listed.includes(page))).to.deep.equal([])
   })
 
-  it('has the figures of the benchmark in the README', () => {
-    /** The cells of a workload's row of figures, as the numbers with which they start. */
-    const rowOf = (page: string, workload: string) =>
-      new RegExp(`^\\| ${workload}[ :].*\\d \\|$`, 'm')
-        .exec(read(page))![0]
-        .split('|')
-        .slice(2, -1)
-        .map((cell) => Number.parseFloat(cell.replaceAll(',', '')))
-    for (const workload of ['load', ...'ABCDEF']) {
-      const [quorate, , , etcd, , , ratio] = rowOf('bench/README.md', workload)
-      const rates = [quorate!, etcd!].map((rate) =>
-        rate < 1000 ? Math.round(rate / 10) * 10 : Math.round(rate / 100) * 100,
-      )
-      expect(rowOf('README.md', workload), workload).to.deep.equal([...rates, ratio])
-    }
+  it('has the tables and the chart that `npm run docs` generates from the saved benchmark results', () => {
+    for (const [path, text] of Object.entries(headlineFiles())) expect(read(path), path).to.equal(text)
   })
 })
