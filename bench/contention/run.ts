@@ -44,10 +44,14 @@ export async function measureOverload(workspace: Workspace, options: BenchOption
     await closedLoop(64, options.settleSeconds * 1000)
     const endThrottling = throttle(await system.processIds())
     try {
-      let peak = await closedLoop(64, 8000)
-      // A queue that takes longer than the measurement cannot raise the rate, and its last calls may time out.
-      for (const callers of [256, 1024, 4096])
-        if (callers < 8 * peak) peak = Math.max(peak, await closedLoop(callers, 8000))
+      const durationMs = 8000
+      let peak = await closedLoop(64, durationMs)
+      for (const callers of [256, 1024, 4096]) {
+        const expectedLatencyMs = (1000 * callers) / peak
+        // So many callers would only wait longer, and the last of them may time out.
+        if (expectedLatencyMs >= durationMs) break
+        peak = Math.max(peak, await closedLoop(callers, durationMs))
+      }
       const loop = { name, callsPerSecond: 10 * peak, timeoutMs: 10_000, warmUpMs: 20_000, durationMs: 20_000 }
       const { started, succeeded } = await client.call<OpenLoopResult>('open-loop', loop)
       rows.push([name, rate([peak]), rate([started]), rate([succeeded]), (succeeded / peak).toFixed(2)])
