@@ -4,7 +4,11 @@
  */
 import { join } from 'node:path'
 import { expect } from 'chai'
+import { protocol } from '../../../src/base/protocol.js'
+import { systemRuntime } from '../../../src/base/runtime.js'
+import { describeCluster } from '../../../src/cluster/bootstrap/seeds.js'
 import { type Node, openNode, type QuorateError, RefusedError } from '../../../src/index.js'
+import { Messenger } from '../../../src/transport/rpc/messenger.js'
 import { tcp } from '../../../src/transport/tcp.js'
 import { failureOf, until } from '../../support/conditions.js'
 import { freePorts, withTempDirectory } from '../../support/directories.js'
@@ -62,6 +66,24 @@ class MixedCluster {
       seeds: this.addresses,
       requestTimeoutMs: 30_000,
     })
+  }
+
+  /**
+   * Waits until the cluster map lists `version` as the highest that a node supports. A node announces its version in
+   * the background, so it may serve calls before that.
+   */
+  async announced(id: string, version: number): Promise<void> {
+    const clusterId = Buffer.from(this.nodes.get(id)!.status().clusterId, 'hex')
+    const messenger = new Messenger({ transport: tcp(), runtime: systemRuntime, clusterId, nodeId: 'observer' })
+    await messenger.open()
+    try {
+      await until(async () => {
+        const { nodes } = await describeCluster(messenger, [this.addresses[ids.indexOf(id)]!], systemRuntime, 30_000)
+        return nodes.find((node) => node.id === id)?.maxProtocolVersion === version
+      }, `${id} to announce protocol version ${version}`)
+    } finally {
+      await messenger.close()
+    }
   }
 
   /** Waits until every replica has applied all that there is. */
@@ -163,18 +185,19 @@ describe('an upgrade to a future release', () => {
   it('a node that is downgraded too late reports it, keeps its data intact, and serves after a new upgrade', async () => {
     await withMixedCluster(async (cluster, directory) => {
       const next = await makeNextRelease(join(directory, 'next'))
-      const first = await cluster.restart('n1', next)
-      await first.kv.put('a', '1')
-      await until(() => first.status().state === 'member')
+      await (await cluster.restart('n1', next)).kv.put('a', '1')
+      await cluster.announced('n1', protocol.latest + 1)
       // While the others support only this release's version, there is a way back.
       await (await cluster.restart('n1', thisRelease)).kv.put('a', '2')
+      await cluster.announced('n1', protocol.latest)
       await (await cluster.restart('n1', next)).kv.put('a', '3')
+      await cluster.announced('n1', protocol.latest + 1)
       await cluster.stop('n1')
       for (const id of ['n2', 'n3']) await (await cluster.restart(id, next)).kv.put('a', '4')
       await until(async () => {
         await cluster.nodes.get('n2')!.kv.put('a', '5')
         return next.newEntries() > 0
-      })
+      }, 'a log entry of the next release')
       expect(cluster.failures).to.deep.equal([])
       const back = await cluster.start('n1', thisRelease)
       await until(() => codeOf(back.status().failure) === 'WRONG_PROTOCOL')
