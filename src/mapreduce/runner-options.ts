@@ -4,6 +4,7 @@ import { InvalidArgumentError } from '../base/errors.js'
 import { describe } from '../base/options/messages.js'
 import type { PartialOptions } from '../base/options/option-kinds.js'
 import { optionTable, takeOptions, withDefaults } from '../base/options/options.js'
+import { replaceUnusable } from '../base/options/unusable-values.js'
 import type { Resources } from '../base/resources.js'
 import { availableResources } from '../base/resources.js'
 import { type Runtime, systemRuntime } from '../base/runtime.js'
@@ -110,25 +111,20 @@ export function createContext(
   location?: string,
 ): RunnerContext & { readonly messenger: Loopback } {
   const options = takeOptions(optionTable.jobRunner, rawOptions)
-  const { kv, placement, nodeId, peers, workers, taskHeapBytes = options.threadHeapBytes, taskMemoryBytes } = options
+  const { kv, placement, nodeId, peers, workers, taskMemoryBytes } = options
   if (nodeId === '' || !nodeId.isWellFormed())
     throw new InvalidArgumentError(
       `Expected \`nodeId\` to be a non-empty string of well-formed Unicode, got ${describe(nodeId)}`,
     )
   checkTaskOptions(options)
-  checkSize('threadHeapBytes', options.threadHeapBytes, minTaskHeapBytes)
+  checkSize('threadHeapBytes', options.threadHeapBytes, 1)
   if (options.threadHeapBytes !== undefined && options.taskHeapBytes !== undefined)
     throw new InvalidArgumentError('`threadHeapBytes` is the earlier name of `taskHeapBytes`: set only one of them')
   checkSize('outputMemoryBytes', options.outputMemoryBytes, 0)
-  const timing = withDefaults(defaultJobTiming, options.timing)
-  const { record, claim, ...intervals } = timing
-  for (const [name, value] of Object.entries({ ...intervals, ...record, ...claim })) {
-    // With 0, a job would be abandoned, or its record would expire, as soon as it has started.
-    const min = ['coordinatorTimeoutMs', 'nodeTimeoutMs', 'claimMs', 'keepMs'].includes(name) ? 1 : 0
-    if (!(value >= min)) throw new InvalidArgumentError(`\`${name}\` must be a number of at least ${min}, got ${value}`)
-    if (name in record && Number.isFinite(value) && value > maxTtlMs)
-      throw new InvalidArgumentError(`\`${name}\` is a TTL, so it must be at most ten years or Infinity, got ${value}`)
-  }
+  let { taskHeapBytes = options.threadHeapBytes } = options
+  if (taskHeapBytes !== undefined && taskHeapBytes < minTaskHeapBytes)
+    taskHeapBytes = replaceUnusable('threadHeapBytes', taskHeapBytes, minTaskHeapBytes, 'leaves no room for a task')
+  const timing = timingOf(options.timing)
   const jobs = { ...builtInJobs, ...options.jobs }
   const { temporaryFolder, runtime = systemRuntime } = options
   const formerDirectory = nodeDirectoryOf(temporaryFolder, nodeId)
@@ -148,6 +144,27 @@ export function createContext(
     ...taskSizes({ workers, taskHeapBytes, taskMemoryBytes }, availableResources()),
     outputMemoryBytes: options.outputMemoryBytes ?? 16 * mebibyte,
     timing,
+  }
+}
+
+function timingOf(options: JobRunnerOptions['timing']): Required<JobTiming> {
+  const { record, claim, ...intervals } = withDefaults(defaultJobTiming, options)
+  const times = { ...intervals, ...record, ...claim }
+  for (const [name, value] of Object.entries(times))
+    if (!(value >= 0)) throw new InvalidArgumentError(`\`${name}\` must be a number of at least 0, got ${value}`)
+  const defaults = { ...defaultJobTiming, ...defaultJobTiming.record }
+  const timeout = (name: keyof typeof times & keyof typeof defaults): number =>
+    times[name] < 1 ? replaceUnusable(name, times[name], defaults[name], 'would expire at once') : times[name]
+  const ttl = (name: keyof typeof record): number =>
+    Number.isFinite(times[name]) && times[name] > maxTtlMs
+      ? replaceUnusable(name, times[name], maxTtlMs, 'exceeds the longest TTL')
+      : timeout(name)
+  return {
+    ...intervals,
+    coordinatorTimeoutMs: timeout('coordinatorTimeoutMs'),
+    nodeTimeoutMs: timeout('nodeTimeoutMs'),
+    record: { claimMs: ttl('claimMs'), keepMs: ttl('keepMs') },
+    claim,
   }
 }
 

@@ -20,7 +20,7 @@ export function checkNodeValues(options: NodeOptions): void {
     )
   for (const seed of seeds) checkAddress(seed)
   if (options.role === 'client') return
-  for (const name of ['maxInflightBytes', 'maxAppendBytes', 'maxUncommittedBytes', 'snapshotBytesPerSecond'] as const)
+  for (const name of ['maxInflightBytes', 'maxAppendBytes', 'maxUncommittedBytes'] as const)
     if (tuning?.[name] === 0) throw new InvalidArgumentError(`Expected \`${name}\` to be greater than 0, got 0`)
   if (options.rejoinIfCorrupt && options.openDatabase !== undefined)
     throw new InvalidArgumentError(

@@ -9,6 +9,7 @@ import { rememberOptions } from '../../base/options/refusals.js'
 import type { KeyLike } from '../../kv/kv.js'
 import { declarationOf, type ViewDeclaration } from '../../kv/views/declaration.js'
 import type { JobKey } from './job.js'
+import { setsOptions } from './store-input.js'
 import { type AnyView, signatureOf, type ViewSignature } from './views.js'
 
 /** An output to a directory, created by `toFolder`. */
@@ -85,8 +86,9 @@ export type JobOutput = FolderOutput | KvOutput | ViewOutput | ArrayOutput
  * written in the order in which it returns or emits them. A part is therefore sorted unless `reduce` emits other keys.
  *
  * The directory must be empty or not exist, or the job fails with OutputExistsError. With `overwrite`, it may also hold
- * the output of an earlier job, but nothing else. It cannot be the working directory. With the default `format`,
- * `text`, a key that contains a space cannot be parsed back.
+ * hidden files, which stay, and the output of an earlier job. Other files in that output are moved aside with a warning.
+ * It cannot have subdirectories, or be the working directory. With the default `format`, `text`, a key that contains a
+ * space cannot be parsed back.
  *
  * @throws InvalidArgumentError if the path is empty or an option is invalid.
  * @example
@@ -129,8 +131,8 @@ export function toKv(view: AnyView, options: ToViewOptions): ViewOutput
  * Writes the output to the store, from which `openOutput` reads it. A single conditional write makes the output visible
  * when the job succeeds.
  *
- * The prefix is for this output alone, and only one job at a time can write to it. The job fails with
- * OutputExistsError if the prefix holds other keys instead of an output, or holds an output and `overwrite` is not set.
+ * Give the output a prefix of its own, because other keys there cause a warning. The job fails with OutputExistsError
+ * while another job writes to the prefix, or if it holds an output and `overwrite` is not set.
  * If the job emits a key twice, the later value is kept.
  *
  * @throws InvalidArgumentError if the prefix is empty.
@@ -150,7 +152,7 @@ export function toKv(
 ) {
   const declaration = declarationOf(options)
   if (declaration !== undefined) return toView(declaration, viewOptions ?? noOptions)
-  if (typeof viewOptions === 'object') throw new InvalidArgumentError('toKv takes a second argument only after a view')
+  if (setsOptions(viewOptions)) throw new InvalidArgumentError('toKv takes a second argument only after a view')
   const { prefix, overwrite = false } = takeOptions(optionTable.toKv, options)
   if (toBytes(prefix).length === 0)
     throw new InvalidArgumentError('toKv needs a non-empty prefix that is used only for this output')

@@ -76,14 +76,18 @@ export function fromKv(input: object, options: ViewRange<unknown> & InputSnapsho
       fromSeveral(input, takeOptions<InputSnapshotOptions>(optionTable.fromSeveral, options)),
       options,
     )
-  if (isObject(options) && options !== noOptions)
-    throw new InvalidArgumentError('fromKv takes the options of a range in its first argument')
+  if (setsOptions(options)) throw new InvalidArgumentError('fromKv takes the options of a range in its first argument')
   const { snapshot, prefix, ...bounds } = takeOptions(optionTable.fromKv, input as FromKvOptions)
   const hasBounds = Object.values(bounds).some((bound) => bound !== undefined)
   if (prefix === undefined && !hasBounds)
     throw new InvalidArgumentError('fromKv needs a view, or a range with a `prefix` or a bound')
   if (prefix !== undefined && !hasBounds && !snapshot) return rememberOptions({ kind: 'kv', prefix }, input)
   return rememberOptions({ kind: 'ranges', sources: [sourceOf({ ...bounds, prefix })], snapshot }, input)
+}
+
+/** Whether ignoring an argument would lose an option. `Array.map` passes an index, and a wrapper may pass `{}`. */
+export function setsOptions(argument: unknown): boolean {
+  return isObject(argument) && Object.values(argument).some((value) => value !== undefined)
 }
 
 function isStoreInput(value: unknown): boolean {

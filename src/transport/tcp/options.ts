@@ -2,6 +2,7 @@
 import { InvalidArgumentError } from '../../base/errors.js'
 import { string } from '../../base/options/option-kinds.js'
 import { checkArgument } from '../../base/options/options.js'
+import { replaceUnusable } from '../../base/options/unusable-values.js'
 import type { Runtime } from '../../base/runtime.js'
 import type { Address } from '../transport.js'
 import type { ConnectionLimits, TcpRefusal } from './connection.js'
@@ -76,12 +77,13 @@ const limitNames = [
 
 /** Validates all limits, and returns those of a connection, with defaults applied. */
 export function connectionLimits(options: TcpOptions): ConnectionLimits {
-  for (const name of limitNames) {
+  for (const name of limitNames)
     if (!((options[name] ?? 0) >= 0))
       throw new InvalidArgumentError(`Expected \`${name}\` to be 0 or more, got ${options[name]}`)
-    if (options[name] === 0 && name.endsWith('TimeoutMs'))
-      throw new InvalidArgumentError(`A \`${name}\` of 0 would close healthy connections: use Infinity for no limit`)
-  }
+  const timeout = (name: keyof TcpOptions & `${string}TimeoutMs`, defaultMs: number): number =>
+    options[name] === 0
+      ? replaceUnusable(name, 0, defaultMs, 'would close healthy connections')
+      : (options[name] ?? defaultMs)
   const maxFrameBytes = options.maxFrameBytes ?? 1024 * 1024
   if (!(maxFrameBytes >= 1024 && maxFrameBytes <= 0x7fffffff))
     throw new InvalidArgumentError(`Expected \`maxFrameBytes\` to be from 1024 to 2^31-1, got ${maxFrameBytes}`)
@@ -89,9 +91,9 @@ export function connectionLimits(options: TcpOptions): ConnectionLimits {
     maxFrameBytes,
     // The queue must fit at least one frame, or the largest frames could never be sent.
     maxQueueBytes: Math.max(maxFrameBytes + 4, options.maxQueueBytes ?? 32 * 1024 * 1024),
-    handshakeTimeoutMs: options.handshakeTimeoutMs ?? 5000,
-    frameTimeoutMs: options.frameTimeoutMs ?? 10_000,
-    silenceTimeoutMs: options.silenceTimeoutMs ?? 10_000,
+    handshakeTimeoutMs: timeout('handshakeTimeoutMs', 5000),
+    frameTimeoutMs: timeout('frameTimeoutMs', 10_000),
+    silenceTimeoutMs: timeout('silenceTimeoutMs', 10_000),
     pingIntervalMs: options.pingIntervalMs ?? 2000,
   }
 }
