@@ -307,6 +307,14 @@ describe('quorate import', () => {
       expect(await readdir(directory)).to.have.length(cases.length)
     }))
 
+  it('skips a row of quoted empty cells with a warning', () =>
+    withTempDirectory(async (directory) => {
+      await writeFile(join(directory, 'rows'), '"id","name"\n"1","a"\n"",""\n')
+      const { out, error } = await shell(directory, 'quorate import rows --key id --local data')
+      expect(out).to.include('1 key imported')
+      expect(error).to.match(/:3: .+ are skipped/)
+    }))
+
   it('refuses a line that it could store only by guessing', () => {
     const refusals = {
       '[{"key":"a","value":""}]': 'expected one object',

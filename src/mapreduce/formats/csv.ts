@@ -199,6 +199,10 @@ class RowValues {
     // Spreadsheets pad a table with empty rows, but only a program that means a row of nulls quotes its cells.
     if (first === '' && !row.hasContent(1)) {
       if (row.count < header.length) return undefined
+      if ((entry.options as CsvReadOptions).keyColumn !== undefined) {
+        entry.warn('rows whose cells are all empty have no key, and are skipped')
+        return undefined
+      }
       if (!row.hasQuotes) {
         entry.warn('rows whose cells are all empty are skipped: to keep a row of nulls, write "" in one of its cells')
         return undefined

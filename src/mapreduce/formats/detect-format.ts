@@ -10,6 +10,8 @@ export const detectionBytes = 16 * 1024
 // biome-ignore lint/suspicious/noControlCharactersInRegex: see above.
 const jsonStart = /^[\s\x1e]*(?:\{\s*(?:"[^\n]*"\s*:|\}\s*(?:$|[{\n]))|\[\s*(?:\{\s*["}]|\[\s*["\d[{-]|\]\s*$))/
 const arrayOfScalars = /^\s*\[\s*(?:"[^"\n]*"|-?[\d.]+|true|false|null)\s*(?:,|\]\s*$)/
+/** A line that opens an object or an array, or is one scalar. A string may continue beyond the sample. */
+const mayStartJson = /^(?:[{[]|(?:"(?:[^"\\]|\\.)*["\\]?|-?\d[\d.eE+-]*|true|false|null)\s*$)/
 
 export function hasJsonExtension(path: string): boolean {
   return /\.(?:json|jsonl|ndjson)(?:\.gz|\.zst)?$/i.test(path)
@@ -32,6 +34,25 @@ export function detectFormat(head: Buffer, path: string): DataFormat {
   if (/^"?[\w-]+"?\s*$/.test(lines[0] ?? '')) return 'csv'
   const objects = lines.filter((line) => /^\{"[^"]*":.*\}\s*$/.test(line))
   return objects.length > 1 && objects.length * 2 > lines.length ? 'json' : 'csv'
+}
+
+/**
+ * Detects the format of a stored value. Unlike a file, it is JSON unless it cannot be, and is a table by its key or by
+ * its first lines. A damaged JSON value must stay a bad record, instead of becoming a header without rows.
+ */
+export function detectValueFormat(value: Buffer, key: string, warn: (text: string) => void): DataFormat {
+  if (value[0] === 0x7b) return 'json'
+  const sample = value.toString('utf8', 0, detectionBytes).trim()
+  if (/^\[\s*\{/.test(sample))
+    warn(
+      "a stored array is one record: to read its items, store JSON Lines; to confirm, read a view or set `input: 'json'`",
+    )
+  const [first = '', second] = sample.split('\n', 2)
+  if (mayStartJson.test(first) || detectFormat(value, key) === 'json') return 'json'
+  if (/\.[ct]sv(?:\.gz|\.zst)?$/i.test(key)) return 'csv'
+  if (![...',;\t|'].some((separator) => first.includes(separator) && second?.includes(separator))) return 'json'
+  warn("the value is not JSON, and is read as CSV: to confirm, end its key with .csv or set `input: 'csv'`")
+  return 'csv'
 }
 
 /** Chooses the format in which a file is divided: what the caller and the job have said, or else the detected one. */

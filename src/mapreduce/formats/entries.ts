@@ -19,7 +19,7 @@ import { ByteBuilder, copyBytes } from '../../base/values/byte-builder.js'
 import type { RecordKind } from '../api/data-formats.js'
 import type { AnyJob, InputRecord } from '../api/job.js'
 import { readCsv } from './csv.js'
-import { type DataFormat, detectFormat, isParquet } from './detect-format.js'
+import { type DataFormat, detectFormat, detectValueFormat, isParquet } from './detect-format.js'
 import { Entry, invalidRecord, type ReadOptions } from './entry.js'
 import { readJson } from './json.js'
 import { readLines } from './lines.js'
@@ -68,6 +68,8 @@ export class RecordReader {
   readonly #kind: RecordKind
   readonly #warn: (text: string) => void
   readonly #options: ReadOptions
+  /** A split may hold thousands of similar values, so each warning about their format is given once. */
+  readonly #valueWarnings = new Set<string>()
   #entry: Entry | undefined
   /** The number of records in the entries that were read completely. */
   records = 0
@@ -144,10 +146,20 @@ export class RecordReader {
       entry.setFileText(decoded)
     }
     if (kind === 'lines') return readLines(entry, map)
-    const format = kind !== 'csv' ? 'json' : entry.offset === 0 ? detectFormat(entry.text, entry.key) : 'csv'
+    const format = this.#formatOf(entry)
     if (entry.text.length > 0) this.#requireFormat(format)
     if (format === 'csv') return readCsv(entry, undefined, mapRow)
     return readJson(entry, { shape: kind === 'json' || entry.offset > 0 ? 'values' : 'file' }, mapRow)
+  }
+
+  #formatOf(entry: Entry): DataFormat {
+    if (this.#kind === 'csv') return entry.offset === 0 ? detectFormat(entry.text, entry.key) : 'csv'
+    const isStoredValue = this.#kind === 'json' && this.#options.input === 'auto'
+    if (!isStoredValue) return 'json'
+    return detectValueFormat(entry.text, entry.key, (text) => {
+      if (!this.#valueWarnings.has(text)) entry.warn(text)
+      this.#valueWarnings.add(text)
+    })
   }
 
   #requireFormat(format: DataFormat): void {

@@ -187,7 +187,7 @@ export async function runMapTask(options: MapTaskOptions): Promise<MapTaskResult
   }
   const context = { ...makeContext(options, counters), emit: sample === undefined ? buffer.emit : emitSample }
   const warn = (text: string): void => counters.warn(`${records.positionOf(undefined)}: ${text}`)
-  // A stored value is a record and not a file, so its format is not detected.
+  // A stored value is a record and not a file, so an array in it is not divided.
   const kind = source !== undefined && job.input === 'auto' ? 'json' : options.records
   const records: RecordSource = !isBytes(split)
     ? split(warn)

@@ -174,6 +174,43 @@ describe('Parquet files', () => {
         expect((await planFiles([directory], undefined, whole, { directory })).splits).to.have.length(1)
       }))
 
+  const path = 'data/k=a%20b/a.parquet'
+  const delta = (...commits: object[]) => commits.map((commit, at) => [`_delta_log/${9 + at}.json`, commit] as const)
+  const iceberg = (current: number, ...snapshots: object[]) =>
+    [
+      ['metadata/v9.metadata.json', {}],
+      ['metadata/v10.metadata.json', { 'current-snapshot-id': current, snapshots }],
+    ] as const
+  const snapshot = (id: number, parent?: number, operation = 'append') => ({
+    'snapshot-id': id,
+    'sequence-number': id,
+    'parent-snapshot-id': parent,
+    summary: { operation },
+  })
+  for (const [history, isCurrent, metadata] of [
+    ['Delta Lake has removed only other files', true, delta({ add: { path } }, { remove: { path: 'a.parquet' } })],
+    ['Delta Lake has removed them', false, delta({ add: { path } }, { remove: { path } })],
+    ['Delta Lake has deleted some of their rows', false, delta({ add: { path, deletionVector: {} } })],
+    ['Delta Lake has not committed them', false, delta({ add: { path: 'a.parquet' } })],
+    ['Iceberg has only appended', true, iceberg(2, snapshot(1), snapshot(2, 1))],
+    ['Iceberg has overwritten rows', false, iceberg(2, snapshot(1), snapshot(2, 1, 'overwrite'))],
+    ['Iceberg has rolled back', false, iceberg(1, snapshot(1), snapshot(2, 1))],
+    ['Iceberg has replaced the table', false, iceberg(2, snapshot(1), snapshot(2))],
+    ['Iceberg has expired a snapshot', false, iceberg(2, snapshot(2))],
+  ] as const)
+    it(`are ${isCurrent ? 'read with a warning' : 'refused'} if ${history}`, () =>
+      withTempDirectory(async (directory) => {
+        const texts = metadata.map(([name, content]) => [name, JSON.stringify(content)] as const)
+        for (const [name, content] of [...texts, [decodeURI(path), fixture('duckdb')] as const]) {
+          await mkdir(dirname(join(directory, name)), { recursive: true })
+          await writeFile(join(directory, name), content)
+        }
+        const warnings: string[] = []
+        const rows = rowsOf([join(directory, 'data')], { directory }, undefined, (text) => warnings.push(text))
+        if (isCurrent) expect([(await rows).length, warnings.length]).to.deep.equal([2, 1])
+        else expect(await failureOf(rows)).to.include({ code: 'INPUT_UNREADABLE' })
+      }))
+
   it('decode only the fields of the job, if they have all of them', async () => {
     const read = async (name: string, fields: string[]) =>
       (await readFile(fixture(name), 'csv', { job: { ...job, fields } })).values

@@ -7,6 +7,7 @@ import {
   type AggregateRow,
   type FolderFormat,
   fromFiles,
+  fromKv,
   type JobOptions,
   toArray,
   toFolder,
@@ -165,8 +166,38 @@ describe('the built-in jobs over columns', () => {
     await expectCount(json('2026-03-01T12:00-05:00'), 'n=2026-03-01T12:00', 1, /no time zone/)
     await expectCount(json('2026-03-01T12:00'), 'n=2026-03-01T12:00+01:00', 1, /no time zone/)
     await expectCount(json('2026-03-01', '03/01/2026'), 'n=2026-03-01', 1, /"03\/01\/2026".*ISO 8601/)
-    for (const cell of ['03/01/2026', 1772366400, '12:00'])
+    for (const cell of ['03/01/2026', 1772366400, '12:00', '2026-3-1', '20', 'N/A'])
       expect(await failureOf(aggregate(json(cell), { where: 'n>2026-01-01' }))).to.include('is not a date or time')
+  })
+
+  it('aggregate orders a cell that is not a time as text, with a warning, where that is meaningful', async () => {
+    await expectCount(json('2025', '2026-01', '2026-05', '2026-03-02_a'), 'n>=2026-03-01', 2, /orders as text/)
+    await expectCount(json('2026-03-01 11:00:00 CET'), 'n>2026-03-01 10:00', 1, /orders as text/)
+    await expectCount(json('2009-10', '2012-13'), 'n>=2010-11', 1, /orders as text/)
+    await expectCount(json('09:30', '45:10'), 'n>10:00', 1, /orders as text/)
+    await expectCount(json('2026-01-01', 'never'), 'n<2026-03-01', 1, /"never"/)
+    expect(await failureOf(aggregate(json('09:30 PM'), { where: 'n>10:00' }))).to.include('is not a date or time')
+  })
+
+  it('aggregate reads a stored value as CSV only if it is a table and cannot be JSON', async () => {
+    const { kv, runner } = cluster.first
+    const cases: [key: string, value: string, count: number, warning: RegExp][] = [
+      ['a.csv', 'city\nRome\nOslo\n', 2, /^$/],
+      ['b', '"id","city"\n1,Rome\n2,Oslo\n', 2, /read as CSV/],
+      ['c.csv', '"a,b"\n"c,d"', 2, /^$/],
+      ['d.csv', '7', 1, /^$/],
+      ['e', '[{"a":1},\n{"a":2}]', 1, /array is one record/],
+      ['f', 'not, JSON', 0, /Skipped/],
+    ]
+    for (const [prefix, value, count, warning] of cases) {
+      await kv.put(prefix, value)
+      const options = { job: 'aggregate', params: { count: true }, engine: 'inline', skipBadRecords: 1 } as const
+      const { stats, warnings } = await runner
+        .run({ ...options, input: fromKv({ prefix }), output: toArray() })
+        .result()
+      expect(stats.inputRecords, prefix).to.equal(count)
+      expect(warnings.join(), prefix).to.match(warning)
+    }
   })
 
   it('aggregate warns of a filter that cannot mean what it says', async () => {

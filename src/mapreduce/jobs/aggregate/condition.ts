@@ -15,7 +15,7 @@ import { type DecimalMark, readingsOf, readingWith } from '../../util/number-tex
 import { cellText, readableText } from '../column.js'
 import { add, type Decimal, parseDecimal } from './decimal.js'
 import type { NumberColumn } from './number-column.js'
-import { isTime, timeOrder } from './times.js'
+import { isTime, sortsLike, timeOrder } from './times.js'
 
 export interface Condition {
   readonly column: string
@@ -63,7 +63,7 @@ export function parseCondition(text: string, decimal: DecimalMark | undefined): 
   const compare = number
     ? numberComparison(number, isEquality)
     : isTimed
-      ? timeComparison(operand, isEquality)
+      ? timeComparison(operand, isEquality, accepts)
       : textComparison(operand, isEquality, isQuoted)
   const isHex = /^(?:[\da-f]{2})+$/.test(operand)
   /** Whether a cell could have matched. `amount!=N/A` is meaningful even if all cells are numbers. */
@@ -109,18 +109,26 @@ function numberComparison([units, scale]: Decimal, isEquality: boolean): Compare
   }
 }
 
-function timeComparison(operand: string, isEquality: boolean): Compare {
+function timeComparison(operand: string, isEquality: boolean, accepts: (order: number) => boolean): Compare {
   const orderOf = timeOrder(operand)
   return (cell, reader, record) => {
     const text = cellText(cell)
     const order = orderOf(text, () => reader.report('zone', record, text))
-    if (order === undefined && !isEquality)
+    if (order !== undefined) return order
+    const hasDigits = /\d/.test(text)
+    if (isEquality) {
+      if (hasDigits) reader.report('other time', record, text)
+      return undefined
+    }
+    const textOrder = text < operand ? -1 : 1
+    // A placeholder such as `N/A` may be left out like a null, but must never count as a time in the range.
+    if (hasDigits ? !sortsLike(text, operand) : accepts(textOrder))
       throw new InvalidArgumentError(
         `${quote(text)} in the column ${quote(reader.name)} is not a date or time like ${quote(operand)}: convert the column to ISO 8601, or quote the value in \`where\` to compare text`,
         'INVALID_VALUE',
       )
-    if (order === undefined && /\d/.test(text)) reader.report('other time', record, text)
-    return order
+    reader.report('text order', record, text)
+    return textOrder
   }
 }
 

@@ -25,6 +25,15 @@ function parseTime(text: string) {
 export const isTime = (text: string): boolean => period.test(text) || parseTime(text) !== undefined
 
 /**
+ * Whether a cell that is not a valid time begins with the same fields as the operand, at the same widths, so that its
+ * text order is meaningful. Examples are `2025`, the season `2012-13` and the duration `45:10`.
+ */
+export function sortsLike(cell: string, operand: string): boolean {
+  const [shorter, longer] = [cell, operand].map((text) => text.replace(/\d/g, '0')).sort() as [string, string]
+  return longer.startsWith(shorter) && longer[shorter.length] !== '0' && !/\d ?[ap]\.?m\b/i.test(cell)
+}
+
+/**
  * Returns a function that orders a cell relative to a time, and returns undefined for a cell that is not such a time.
  * It calls `onZone` if the order may depend on a time zone that one side lacks.
  */
