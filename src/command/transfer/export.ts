@@ -1,12 +1,13 @@
 /**
  * `quorate export` writes the application's keys as JSON Lines. It reads a prefix from a snapshot. For the whole
- * store, or during an upgrade, it converts a backup as that arrives.
+ * store, during an upgrade, or after the loss of the snapshot, it converts a backup as that arrives.
  *
  * Invariants:
  * 1. A file is complete or absent (backup.ts). A stream that was cut short ends inside a line, so no reader accepts it.
  * 2. Memory use is bounded by a few blocks of entries.
  */
 
+import { stat } from 'node:fs/promises'
 import { PassThrough, type Writable } from 'node:stream'
 import { pipeline } from 'node:stream/promises'
 import type { WriteStream } from 'node:tty'
@@ -19,15 +20,16 @@ import { systemRuntime } from '../../base/runtime.js'
 import { unlessAborted } from '../../base/signals.js'
 import type { SavedEntry } from '../../kv/codec/saved-entry.js'
 import type { WaitOptions } from '../../kv/kv.js'
+import { defaultLimits } from '../../kv/limits.js'
 import type { OpenSnapshot } from '../../kv/snapshots/open-snapshot.js'
 import type { Store } from '../../kv/store.js'
 import { chunksOf } from '../../kv/views/chunks.js'
 import { isAttemptKey } from '../../queue/records.js'
 import type { KvClient } from '../../shard/client/kv-client.js'
-import { backUp, writeOutput } from '../backup.js'
+import { backUp, isStandardOutput, writeOutput } from '../backup.js'
 import { checkStoreOptions, storeOptions, withKv } from '../client.js'
 import type { Command } from '../command.js'
-import { timeoutOf } from '../options.js'
+import { type CliOptions, timeoutOf } from '../options.js'
 import { countOf, showProgress, warn } from '../terminal.js'
 import { formatEntry, isOwnKey, ownPrefix } from './entry-lines.js'
 import { describeView, listIndexedViews, viewOfCatalog } from './indexes.js'
@@ -43,34 +45,50 @@ export const exportKeys: Command = {
   ],
   async run([file], cliOptions) {
     checkStoreOptions(cliOptions)
-    const timeout = timeoutOf(cliOptions)
     const prefix = Buffer.from(cliOptions['prefix'] ?? '')
     if (isOwnKey(prefix))
       throw new InvalidArgumentError(`The keys under ${ownPrefix} are never exported: use quorate scan to see them`)
-    const selection = new Selection(prefix)
-    const { isStandard } = await writeOutput(file!, 'export', async (writable, signal) => {
-      const write = (blocks: Blocks) => pipeline(textOf(blocks, selection, writable), writable, { signal })
-      const fromSnapshot = async (kv: Store) => {
-        if (!(kv as KvClient).hasSnapshots) return false
-        const whole = signalOf({ ...timeout, signal }, systemRuntime, 'The export did not finish')
-        await write(snapshotBlocks(kv, prefix, selection, { signal: whole.signal })).finally(whole.release)
-        return true
-      }
-      if (prefix.length > 0 && (await unlessAborted(withKv(cliOptions, fromSnapshot), signal))) return
-      const backup = new PassThrough()
-      const reading = backUp(cliOptions, backup, { ...timeout, signal }, 'backupUnrecorded').catch(
-        (error) => void backup.destroy(error),
-      )
-      try {
-        await write(backupBlocks(backup))
-      } finally {
-        backup.destroy()
-        await reading
-      }
-    }).finally(() => showProgress(''))
-    for (const warning of selection.warnings()) warn('export', warning)
-    return isStandard ? 0 : `${file}: ${countOf(selection.keys, 'key')} exported`
+    // The range of a snapshot cannot be longer than a key.
+    const prefersSnapshot = prefix.length > 0 && prefix.length <= defaultLimits.maxKeyBytes
+    return exportTo(file!, prefix, cliOptions, prefersSnapshot).catch(async (error) => {
+      if (error?.code !== 'SNAPSHOT_LOST' || (await isStream(file!))) throw error
+      warn('export', 'the snapshot was lost, so the export starts again from a backup')
+      return exportTo(file!, prefix, cliOptions, false)
+    })
   },
+}
+
+/** What has been written to a stream cannot be taken back. */
+async function isStream(file: string): Promise<boolean> {
+  const found = await stat(file).catch(() => undefined)
+  return file === '-' || found?.isFile() === false || isStandardOutput(found)
+}
+
+async function exportTo(file: string, prefix: Buffer, cliOptions: CliOptions, prefersSnapshot: boolean) {
+  const timeout = timeoutOf(cliOptions)
+  const selection = new Selection(prefix)
+  const { isStandard } = await writeOutput(file, 'export', async (writable, signal) => {
+    const write = (blocks: Blocks) => pipeline(textOf(blocks, selection, writable), writable, { signal })
+    const fromSnapshot = async (kv: Store) => {
+      if (!(kv as KvClient).hasSnapshots) return false
+      const whole = signalOf({ ...timeout, signal }, systemRuntime, 'The export did not finish')
+      await write(snapshotBlocks(kv, prefix, selection, { signal: whole.signal })).finally(whole.release)
+      return true
+    }
+    if (prefersSnapshot && (await unlessAborted(withKv(cliOptions, fromSnapshot), signal))) return
+    const backup = new PassThrough()
+    const reading = backUp(cliOptions, backup, { ...timeout, signal }, 'backupUnrecorded').catch(
+      (error) => void backup.destroy(error),
+    )
+    try {
+      await write(backupBlocks(backup))
+    } finally {
+      backup.destroy()
+      await reading
+    }
+  }).finally(() => showProgress(''))
+  for (const warning of selection.warnings()) warn('export', warning)
+  return isStandard ? 0 : `${file}: ${countOf(selection.keys, 'key')} exported`
 }
 
 type Blocks = AsyncIterable<readonly SavedEntry[]>
