@@ -11,6 +11,25 @@ import { InvalidArgumentError } from './errors.js'
 /** The entries of a data directory that belong to the store. The application may keep other files beside them. */
 export const storeEntries: readonly string[] = ['log', 'state', 'local', 'quorate-copies', 'owner']
 
+/** The names that LevelDB, the Raft log and upgrades use. A file system may ignore their case. */
+const databaseNames =
+  /^(?:\d+\.(?:log|ldb|sst|dbtmp)|MANIFEST-\d+|CURRENT|LOCK|LOG(?:\.old)?|segment-\d+|journal|copy|whole|corrupt-.*)$/i
+
+/**
+ * Whether a store never replaces or deletes the file `name` in one of its `storeEntries`. It removes the files of `log`
+ * and `local` by their names, but the other entries as a whole.
+ */
+export function isLeftAlone(entry: string, name: string): boolean {
+  return (entry === 'log' || entry === 'local') && !databaseNames.test(name)
+}
+
+export function warnOfSharedDirectory(path: string): void {
+  process.emitWarning(
+    `quorate: ${path} is in the directory of a database, which deletes files with names like 1.log, and loses data if another program removes its own: keep other files elsewhere`,
+    { code: 'QUORATE_DIRECTORY' },
+  )
+}
+
 /** Links can form a cycle. This is Linux's limit. */
 const maxLinks = 40
 
@@ -38,20 +57,31 @@ export function* enclosingPaths(path: string): Generator<string> {
     for (let next = start; dirname(next) !== next; next = dirname(next)) yield next
 }
 
-/** Throws InvalidArgumentError if the path is among a store's own files, or among the temporary files of jobs. */
+/**
+ * Throws InvalidArgumentError if the path is among a store's own files, or among the temporary files of jobs. It only
+ * warns if the path is in the directory of a database that leaves it alone.
+ */
 export function refuseReservedPath(path: string): void {
-  const reserved = [...enclosingPaths(path)].find(isReserved)
-  if (reserved !== undefined)
+  const paths = [...enclosingPaths(path)]
+  let guest: string | undefined
+  for (const [index, reserved] of paths.entries()) {
+    if (!isReserved(reserved)) continue
+    guest = paths[index - 1] ?? ''
+    if (dirname(guest) === reserved && isDatabase(reserved) && isLeftAlone(basename(reserved), basename(guest)))
+      continue
     throw new InvalidArgumentError(
       `${path} cannot be used, because ${reserved} is reserved for quorate's own files: choose a path outside it`,
     )
+  }
+  if (guest !== undefined) warnOfSharedDirectory(guest)
 }
+
+const isDatabase = (path: string) => orUndefined(() => existsSync(join(path, 'CURRENT')))
 
 function isReserved(path: string): boolean {
   const [parent, name] = [dirname(path), basename(path)]
   if (basename(parent) === 'quorate-jobs' && /^(?:node|store)-/.test(name)) return true
-  const hasDatabase = (database: string) => orUndefined(() => existsSync(join(parent, database, 'CURRENT')))
-  return storeEntries.includes(name) && ['log', 'local'].some(hasDatabase)
+  return storeEntries.includes(name) && ['log', 'local'].some((database) => isDatabase(join(parent, database)))
 }
 
 /** A path that cannot be examined is treated as absent. The call that then uses the path reports the cause. */

@@ -171,7 +171,9 @@ async function runJob({ job, jobId, driver, progress, directory, url, signal, ..
     for (const [part, { path, bytes, pairs, checksum }] of (await stages.reduce()).entries())
       await sink.accept(part, path, { bytes, pairs, checksum }, signal)
     signal.throwIfAborted()
-    return { output: await sink.commit(signal), maps }
+    const output = await sink.commit(signal)
+    progress.stats.addWarningsOf(sink)
+    return { output, maps }
   } catch (error) {
     await sink.abort()
     // The driver may have crashed.

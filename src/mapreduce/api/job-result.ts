@@ -128,6 +128,11 @@ export class StatsCollector {
     for (const warning of warnings) addWarning(this.warnings, warning)
   }
 
+  /** Adds the warnings of the job's plan or sink. Unlike those of tasks, they are few, so none is dropped. */
+  addWarningsOf(source: { readonly warnings?: readonly string[] } | undefined): void {
+    this.warnings.push(...(source?.warnings ?? []))
+  }
+
   /** Builds the job's result. It shares `warnings` with this collector, so that cleanup can still add to it. */
   result(jobId: string, output: JobResult['output'], maps: number, reducers: number, elapsedMs: number): JobResult {
     const { totals, counters, warnings } = this

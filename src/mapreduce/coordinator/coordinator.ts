@@ -188,6 +188,8 @@ export class Coordinator {
     if (job.output.kind !== 'array') await record?.flush().catch(ignoreTransient)
     signal.throwIfAborted()
     const output = await sink.commit(this.#stopped.signal)
+    this.#progress.stats.addWarningsOf(planned.plan)
+    this.#progress.stats.addWarningsOf(sink)
     this.#sink = undefined
     return this.#progress.result(output, planned.table.maps.length)
   }
@@ -341,6 +343,7 @@ export class Coordinator {
 
   /** The result of a job whose previous coordinator committed the output and died before it could record that. */
   #resultFromJournal(output: OutputResult): JobResult {
+    this.#progress.stats.addWarningsOf(this.#sink)
     this.#sink = undefined
     let maps = this.#recovery?.plan?.splits ?? 0
     // A map whose output was lost has several entries.

@@ -5,7 +5,7 @@
  * Invariants:
  * 1. The directory appears through a single rename, after every file and the sibling directory are synced to disk.
  * 2. An existing output is not touched before that, and only with `overwrite`. It is renamed away first, so readers may
- *    briefly see no output, but never a mixture. Nothing but an output or an empty directory is replaced.
+ *    briefly see no output, but never a mixture. output-directory.ts decides what may be replaced.
  * 3. No key ever becomes part of a path.
  * 4. A symbolic link is preserved, and the output is written to its target. A path that a rename cannot replace is
  *    rejected before any work is done.
@@ -37,6 +37,7 @@ export class DirectorySink implements Sink {
   readonly #epoch: number
   #files: OutputFile[] = []
   committed: FolderResult | undefined
+  readonly warnings: string[] = []
 
   constructor(output: FolderOutput, job: { name: string; id: string; directory: string; epoch?: number }) {
     this.#name = resolve(output.path)
@@ -75,7 +76,7 @@ export class DirectorySink implements Sink {
       const earlier = siblings(this.#path, this.#jobId, epoch)
       await ignoreMissing(rename(earlier.temporary, temporary))
       if (!(await exists(this.#path))) await ignoreMissing(rename(earlier.replaced, this.#path))
-      else await removeOutput(earlier.replaced)
+      else this.warnings.push(...(await removeOutput(earlier.replaced, this.#path)))
     }
     // Parts that were in flight when the previous coordinator died are collected again, possibly under other names.
     for (const name of await readdir(temporary).catch(() => []))
@@ -123,7 +124,7 @@ export class DirectorySink implements Sink {
       throw error
     }
     await syncPath(dirname(this.#path))
-    await removeOutput(this.#replaced)
+    this.warnings.push(...(await removeOutput(this.#replaced, this.#path)))
     return { kind: 'folder', path: this.#name, files: this.#files }
   }
 
@@ -185,7 +186,7 @@ export async function recoverDirectoryOutput(directory: string): Promise<void> {
     // If the process died between the two renames of an overwrite, the previous output is restored.
     if (!(await exists(path))) await ignoreMissing(rename(replaced, path))
     await rm(temporary, { recursive: true, force: true })
-    await removeOutput(replaced)
+    await removeOutput(replaced, path)
   }
 }
 

@@ -3,7 +3,7 @@
  * manifest (manifest.ts) names the one generation that readers see.
  *
  * Invariants:
- * 1. A prefix gets its first output only while it holds none of the application's keys.
+ * 1. A prefix gets its first output only while none of the application's keys could be taken for a generation's.
  * 2. Only the keys of a generation are deleted, and only if the manifest names it neither as visible nor as locked.
  */
 
@@ -54,20 +54,32 @@ export async function sweepGenerations(kv: KV, prefix: KeyLike, signal: AbortSig
     if (generation !== undefined) await deleteGeneration(kv, prefix, generation, signal)
 }
 
+/** Returns the first key with the prefix that does not have the form of an output's keys. */
+export async function findForeignKey(kv: KV, prefix: KeyLike, signal: AbortSignal): Promise<Uint8Array | undefined> {
+  for await (const { key, generation } of contentsOf(kv, prefix, toBytes(prefix), signal))
+    if (generation === undefined && Buffer.compare(key, manifestKey(prefix)) !== 0) return key
+  return undefined
+}
+
 /**
- * Throws OutputExistsError if the prefix holds keys that no job wrote. An output that already has such keys beside it
- * may be replaced, which leaves them unchanged.
+ * Throws OutputExistsError if a sweep could delete a key that no job wrote. The application's other keys with the prefix
+ * are never changed, and only cause the returned warning.
  */
-export async function refuseForeignKeys(kv: KV, prefix: KeyLike, signal: AbortSignal): Promise<void> {
-  for await (const { key, generation } of contentsOf(kv, prefix, toBytes(prefix), signal)) {
-    // A job writes the manifest before any other key, so a manifest that is missing now proves that the key is foreign.
+export async function checkForeignKeys(kv: KV, prefix: KeyLike, signal: AbortSignal): Promise<string[]> {
+  const holds = (key: Uint8Array) =>
+    `The output prefix ${printableKey(toBytes(prefix))} holds the key ${printableKey(key)}, which is not part of an output at that prefix`
+  const foreign = await findForeignKey(kv, prefix, signal)
+  for await (const { key, generation } of contentsOf(kv, prefix, dataPrefix(prefix), signal)) {
+    if (generation === undefined) continue
     const { manifest, version } = await readManifest(kv, prefix, signal)
-    if (manifest.current !== undefined) return
-    if (version === 0 || (generation === undefined && Buffer.compare(key, manifestKey(prefix)) !== 0))
-      throw new OutputExistsError(
-        `The output prefix ${printableKey(toBytes(prefix))} holds the key ${printableKey(key)}, which is not part of an output at that prefix: choose an unused prefix`,
-      )
+    if (manifest.current !== undefined) break
+    // A job writes the manifest before any other key, so a manifest that is missing now proves that the key is foreign.
+    // One that a failed job has left proves nothing, if the application uses the prefix too.
+    if (version === 0 || (foreign !== undefined && generation !== manifest.claim?.generation))
+      throw new OutputExistsError(`${holds(key)}: choose an unused prefix`)
   }
+  if (foreign === undefined) return []
+  return [`${holds(foreign)}. Scans of the prefix also return the output's internal keys: choose an unused prefix`]
 }
 
 /** Yields the keys that start with `within`, but only the first of each generation. It only ever moves forward. */

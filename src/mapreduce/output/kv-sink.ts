@@ -16,7 +16,7 @@ import { isTransient, retry } from '../../base/retry.js'
 import { JobFailedError } from '../api/errors.js'
 import type { KvOutput, KvResult, PartInfo } from '../api/output.js'
 import { storeRetry } from '../util/store-retry.js'
-import { deleteGeneration, deletePairs, generationPrefix, refuseForeignKeys, sweepGenerations } from './generations.js'
+import { checkForeignKeys, deleteGeneration, deletePairs, generationPrefix, sweepGenerations } from './generations.js'
 import { readManifest } from './manifest.js'
 import { OutputLock, type OutputLockOptions } from './output-lock.js'
 import { readPairs } from './pair-file.js'
@@ -43,6 +43,7 @@ export class KvSink implements Sink {
   readonly #hasStartedOver: boolean
   #lock: OutputLock | undefined
   committed: KvResult | undefined
+  warnings: readonly string[] = []
   #pairs = 0
   #bytes = 0
 
@@ -69,7 +70,8 @@ export class KvSink implements Sink {
 
   async prepare(signal: AbortSignal): Promise<string> {
     const { kv, prefix, runtime } = this.#lockOptions
-    if (!this.#isContinued) await retry({ ...storeRetry, runtime, signal }, () => refuseForeignKeys(kv, prefix, signal))
+    if (!this.#isContinued)
+      this.warnings = await retry({ ...storeRetry, runtime, signal }, () => checkForeignKeys(kv, prefix, signal))
     else if (await this.#findCommitted(signal)) return ''
     // The prefix is recorded first, so that the keys can be found even if all nodes crash.
     await mkdir(this.#directory, { recursive: true })

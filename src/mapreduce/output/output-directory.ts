@@ -1,10 +1,13 @@
 /**
  * The files of an output directory: their names, the proof that a job wrote them, and their removal.
  *
- * Invariant: an output is never removed recursively, so nothing else that is in its directory can be lost.
+ * Invariants:
+ * 1. Only the files that a job wrote are deleted.
+ * 2. A new output inherits only hidden files. Any other may derive from the old output, and would be read with the new.
+ * 3. No subdirectory or link is ever moved, because it may lead to a store or to another output.
  */
 import type { Dirent } from 'node:fs'
-import { lstat, readdir, readFile, rm, rmdir } from 'node:fs/promises'
+import { lstat, readdir, readFile, rename, rm, rmdir } from 'node:fs/promises'
 import { join } from 'node:path'
 import { messageOf } from '../../base/errors.js'
 import { isWorkingDirectory, refuseReservedPath } from '../../base/owned-paths.js'
@@ -35,8 +38,10 @@ function isOutputFile(entry: Dirent): boolean {
   return entry.isFile() && /^(?:_SUCCESS|part-\d+|collected-[\d-]+|\.(?:_SUCCESS|part-\d+)\.crc)$/.test(entry.name)
 }
 
+const isHidden = ({ name }: Dirent): boolean => name.startsWith('.')
+
 /**
- * Throws unless a new output may take the place of `path`, and returns whether an earlier output is there. The links in
+ * Throws unless a new output may take the place of `path`, and returns whether the directory has files. The links in
  * `path` must have been resolved.
  */
 export async function checkReplaceable(path: string, overwrite: boolean): Promise<boolean> {
@@ -49,7 +54,7 @@ export async function checkReplaceable(path: string, overwrite: boolean): Promis
     if (cause.code === 'ENOENT') return []
     throw refusal(`cannot be examined (${messageOf(cause)})`, { cause })
   })
-  const foreign = entries.find((entry) => !isOutputFile(entry)) ?? (await findUnlisted(path, entries))
+  const foreign = entries.find((entry) => !entry.isFile()) ?? (await findForeignFile(path, entries))
   if (foreign !== undefined)
     throw refusal(`is not empty, and ${JSON.stringify(foreign.name)} in it is not part of a job's output`)
   refuseReservedPath(path)
@@ -58,16 +63,30 @@ export async function checkReplaceable(path: string, overwrite: boolean): Promis
   return entries.length > 0
 }
 
-async function findUnlisted(path: string, entries: readonly Dirent[]): Promise<Dirent | undefined> {
+/** Finds a file that shows that the directory is not, or not only, the place of quorate's output. */
+async function findForeignFile(path: string, entries: readonly Dirent[]): Promise<Dirent | undefined> {
   const success = await readSuccess(path)
-  if (success === undefined) return entries[0]
+  if (success === undefined) return entries.find((entry) => !isHidden(entry) || isOutputFile(entry))
   const listed = new Set(success.files.map((file) => file?.name))
-  return entries.find(({ name }) => name.startsWith('part-') && !listed.has(name))
+  return entries.find(({ name }) => /^part-\d+$/.test(name) && !listed.has(name))
 }
 
-/** Removes an output that has been renamed away. If anything else has entered the directory, that stays in it. */
-export async function removeOutput(path: string): Promise<void> {
-  for (const entry of await readdir(path, { withFileTypes: true }).catch(() => []))
-    if (isOutputFile(entry)) await rm(join(path, entry.name), { force: true })
-  await rmdir(path).catch(() => {})
+/**
+ * Removes an output that has been renamed from `path` to `replaced`, and moves its hidden files back. Anything else
+ * stays in `replaced`, and is reported in the returned warnings. It can be repeated after a crash.
+ */
+export async function removeOutput(replaced: string, path: string): Promise<string[]> {
+  const kept: string[] = []
+  for (const entry of await readdir(replaced, { withFileTypes: true }).catch(() => [])) {
+    const [from, to] = [join(replaced, entry.name), join(path, entry.name)]
+    const keep = () => kept.push(entry.name)
+    if (isOutputFile(entry)) await rm(from, { force: true })
+    else if (isHidden(entry) && !(await lstat(to).catch(() => false))) await rename(from, to).catch(keep)
+    else keep()
+  }
+  await rmdir(replaced).catch(() => {})
+  if (kept.length === 0) return []
+  return [
+    `The replaced output held files that no job wrote, such as ${JSON.stringify(kept[0])}. They are now in ${replaced}, until you delete it: keep such files outside the output`,
+  ]
 }

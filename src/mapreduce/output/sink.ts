@@ -20,6 +20,8 @@ export interface Sink {
   prepare(signal: AbortSignal): Promise<string>
   /** Set by `prepare` if an earlier coordinator of the job has already committed the output. */
   readonly committed?: OutputResult | undefined
+  /** Warnings for the job's result. They are complete once the output is committed. */
+  readonly warnings?: readonly string[]
   /** Reuses a part that an earlier coordinator of the job stored. Returns false if the part is no longer there. */
   restore?(part: number, info: PartInfo): Promise<boolean>
   /** Takes over a complete, verified part from a file in the directory that `prepare` returned. */

@@ -7,10 +7,11 @@
 
 import { toBytes } from '../../base/bytes.js'
 import { CorruptionError, InvalidArgumentError } from '../../base/errors.js'
+import { printableKey } from '../../base/printable.js'
 import { retry } from '../../base/retry.js'
 import type { KeyLike, KV } from '../../kv/kv.js'
 import { sourceOf } from '../api/store-input.js'
-import { generationPrefix } from '../output/generations.js'
+import { findForeignKey, generationPrefix } from '../output/generations.js'
 import { type Committed, outputReplaced, readManifest } from '../output/manifest.js'
 import { storeRetry } from '../util/store-retry.js'
 import { type KeyPlanOptions, planKeys } from './plan-keys.js'
@@ -35,7 +36,12 @@ export async function planOutput(kv: KV, prefix: KeyLike, options: KeyPlanOption
   const plan = await planKeys(kv, [sourceOf({ prefix: base })], options)
   const asOutputSplits = (splits: InputPlan['splits']): RangeSplit[] =>
     splits.map((split) => ({ ...(split as RangeSplit), prefixBytes: base.length }))
+  const foreign = await withRetry(() => findForeignKey(kv, prefix, signal))
+  const warnings = foreign && [
+    `The input prefix holds a job's output, so its other keys, such as ${printableKey(foreign)}, were not read: give the output a prefix of its own`,
+  ]
   return {
+    warnings: warnings ?? [],
     splits: asOutputSplits(plan.splits),
     divide: async (range, shard) => asOutputSplits(await plan.divide(range, shard)),
     check: async () => {

@@ -98,6 +98,8 @@ export interface InputPlan {
   readonly source?: { readonly digest: Uint8Array; readonly isLasting: boolean; readonly latest: readonly LatestFile[] }
   /** The id of the snapshot that the tasks read. */
   readonly snapshot?: string
+  /** Warnings about the input as a whole, for the job's result. */
+  readonly warnings?: readonly string[]
   /** Divides the remainder of a range after a task stopped early. */
   divide(range: KeyRange, shard?: number): Promise<readonly RangeSplit[]>
   /** Throws if the input may have changed while it was read. It is called before the output is committed. */

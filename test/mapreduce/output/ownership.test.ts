@@ -6,13 +6,14 @@ import { tmpdir } from 'node:os'
 import { dirname, join } from 'node:path'
 import { expect } from 'chai'
 import { systemRuntime } from '../../../src/base/runtime.js'
-import { fromItems, openLocal, openOutput, toFolder, toKv } from '../../../src/index.js'
+import { fromItems, fromKv, openLocal, openOutput, toArray, toFolder, toKv } from '../../../src/index.js'
 import type { JobOutput } from '../../../src/mapreduce/api/output.js'
 import { DirectorySink } from '../../../src/mapreduce/output/directory-sink.js'
 import { sweepGenerations } from '../../../src/mapreduce/output/generations.js'
 import { OutputLock } from '../../../src/mapreduce/output/output-lock.js'
 import { HadoopSink } from '../../../src/spark/hadoop-sink.js'
 import { releasedBuild } from '../../support/released-build.js'
+import { withWarnings } from '../../support/warnings.js'
 
 describe('what a job may delete', () => {
   const original = process.cwd()
@@ -64,7 +65,13 @@ describe('what a job may delete', () => {
 
   it('refuses a new path that a store would clear, and accepts one beside it', async () => {
     await symlink('data/db/quorate-copies', 'dangling')
-    for (const path of ['data/db/local/copy', 'data/db/log', 'dangling/out', 'scratch/quorate-jobs/node-a/out'])
+    for (const path of [
+      'data/db/local/copy',
+      'data/db/log',
+      'data/db/log/out',
+      'dangling/out',
+      'scratch/quorate-jobs/node-a/out',
+    ])
       await expectRefusal(toFolder(path), 'is reserved', 'INVALID_ARGUMENT')
     await run(toFolder('data/db/report'))
   })
@@ -95,7 +102,7 @@ describe('what a job may delete', () => {
     for (const path of ['hadoop/part-00000', 'cycle']) await expectRefusal(over(path), 'is not a directory')
   })
 
-  for (const added of ['notes.txt', 'part-00007', 'collected-1/notes.txt'])
+  for (const added of ['.store/notes.txt', 'part-00007', 'collected-1/notes.txt'])
     it(`keeps an output to which ${added} is added during or before the job`, async () => {
       await run(toFolder('out'))
       const error = await run(over('out'), () => write(`out/${added}`)).catch((thrown) => thrown)
@@ -105,13 +112,56 @@ describe('what a job may delete', () => {
       expect(await readdir('.')).to.have.members(['data', 'out', 'scratch'])
     })
 
+  it('keeps hidden files in the directory, with or without an earlier output', async () => {
+    for (const name of ['.gitkeep', '.DS_Store']) {
+      await write(`out/${name}`)
+      await expectRefusal(toFolder('out'), 'set `overwrite`')
+      expect((await run(over('out'))).warnings).to.deep.equal([])
+    }
+    expect(await readdir('out')).to.have.members(['.gitkeep', '.DS_Store', '_SUCCESS', 'part-00000'])
+    expect(await readdir('.')).to.have.members(['data', 'out', 'scratch'])
+  })
+
+  for (const engine of ['inline', 'threads'] as const) {
+    const runOn = (output: JobOutput, input = fromItems(['new'])) =>
+      store.mapReduce({ ...job, engine, input, output }).result()
+
+    it(`moves other files out of an output that it replaces, and says where they are (${engine})`, async () => {
+      await run(toFolder('out'))
+      await rename('out/part-00000', 'out/part-00000.txt')
+      const { jobId, warnings } = await runOn(over('out'))
+      expect(await readdir('out')).to.have.members(['_SUCCESS', 'part-00000'])
+      expect(await readdir(`.out.${jobId}.old`)).to.deep.equal(['part-00000.txt'])
+      expect(warnings.join()).to.include(`.out.${jobId}.old`)
+    })
+
+    it(`writes and reads an output beside other keys, with a warning (${engine})`, async () => {
+      expect((await runOn(toKv({ prefix: 'top10' }))).warnings).to.deep.equal([])
+      const keys = ['top1-title', 'top1data/x']
+      for (const key of keys) await store.kv.put(key, 'mine')
+      expect((await runOn(toKv({ prefix: 'top1' }))).warnings.join()).to.include('top1-title')
+      expect(await store.kv.getMany(keys)).not.to.include(undefined)
+      for (const prefix of ['top1', 'top10']) expect(await (await openOutput(store.kv, prefix)).get('new')).to.equal(1)
+      expect((await runOn(toArray(), fromKv({ prefix: 'top1' }))).warnings.join()).to.match(/top1-title.*not read/)
+      expect((await runOn(toArray(), fromKv({ prefix: 'top10' }))).warnings).to.deep.equal([])
+    })
+  }
+
+  it('warns of a path in the directory of a database that leaves it alone', () =>
+    withWarnings('QUORATE_DIRECTORY', async (messages) => {
+      await run(toFolder('data/db/local/report'))
+      expect(messages[0]).to.include('report')
+    }))
+
   it('keeps a foreign file in an output that a crashed job had renamed away', async () => {
     await run(toFolder('out'))
     await rename('out', `.out.${id}.old`)
     await write(`.out.${id}.old/notes.txt`)
     await run(toFolder('out'))
+    for (const path of [`.out.${id}.old/.moved`, `.out.${id}.old/.both`, 'out/.both']) await write(path)
     await new DirectorySink(over('out'), { name: 'test', id, directory: 'job', epoch: 2 }).prepare()
-    expect(await readdir(`.out.${id}.old`)).to.deep.equal(['notes.txt'])
+    expect(await readdir(`.out.${id}.old`)).to.have.members(['notes.txt', '.both'])
+    expect(await readdir('out')).to.include('.moved')
   })
 
   it('fills an empty directory, and replaces an output that has checksums of Hadoop', async () => {
@@ -124,18 +174,19 @@ describe('what a job may delete', () => {
     expect(await readdir('.')).to.have.members(['data', 'out', 'scratch'])
   })
 
-  for (const key of ['ada', 'zoe', `data/${id}/avatar`])
-    it(`refuses a prefix that holds the application's key ${key}`, async () => {
-      await store.kv.put(`users/${key}`, 'mine')
-      for (const overwrite of [false, true]) await expectRefusal(toKv({ prefix: 'users/', overwrite }), `users/${key}`)
-      expect(await store.kv.count({ prefix: 'users/' })).to.equal(1)
-    })
+  const avatar = `users/data/${id}/avatar`
+
+  it("refuses a prefix that holds an application's key that a sweep would delete", async () => {
+    await store.kv.put(avatar, 'mine')
+    for (const overwrite of [false, true]) await expectRefusal(toKv({ prefix: 'users/', overwrite }), avatar)
+    expect(await store.kv.count({ prefix: 'users/' })).to.equal(1)
+  })
 
   it('refuses a prefix that the application has used since a job failed there', async () => {
     const output = toKv({ prefix: 'users/' })
     await run(output, () => Promise.reject(new Error('no input'))).catch(() => {})
-    await store.kv.put('users/zoe', 'mine')
-    await expectRefusal(output, 'users/zoe')
+    for (const key of ['users/zoe', avatar]) await store.kv.put(key, 'mine')
+    await expectRefusal(output, avatar)
   })
 
   it('replaces an output and keeps the keys beside it', async () => {

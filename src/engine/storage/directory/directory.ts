@@ -17,7 +17,13 @@ import { closeSync, constants, fstatSync, openSync, readdirSync, readFileSync, r
 import { rm, stat, writeFile } from 'node:fs/promises'
 import { join, resolve } from 'node:path'
 import { CorruptionError, InvalidArgumentError, messageOf, QuorateError, RefusedError } from '../../../base/errors.js'
-import { orUndefined, refuseReservedPath, storeEntries } from '../../../base/owned-paths.js'
+import {
+  isLeftAlone,
+  orUndefined,
+  refuseReservedPath,
+  storeEntries,
+  warnOfSharedDirectory,
+} from '../../../base/owned-paths.js'
 import { systemRuntime } from '../../../base/runtime.js'
 import { type LevelDbBuild, loadBinding } from '../leveldb/binding.js'
 import { removeCheckpoint } from '../leveldb/checkpoint.js'
@@ -81,7 +87,7 @@ export async function openDirectory({
       'Expected `location` to be the path of the data directory: a non-empty string without NUL characters',
     )
   if (openDatabase !== undefined) return { location, openDatabase, close: async () => {} }
-  const directory = lockDirectory(location, lock)
+  const directory = lockDirectory(location, lock, kind)
   try {
     const { leveldb } = await loadBinding()
     // Remove the checkpoints that a crash left behind.
@@ -99,11 +105,11 @@ export async function openDirectory({
 }
 
 /** Locks the directory. The few short calls are synchronous, so that `process.chdir` cannot run between them. */
-export function lockDirectory(location: string, lock: LockFile = lockFile): OwnedDirectory {
+export function lockDirectory(location: string, lock: LockFile = lockFile, kind?: DirectoryKind): OwnedDirectory {
   try {
     for (let attempt = 1; attempt <= maxAttempts; attempt++) {
       const path = resolve(location)
-      refuseForeignFiles(path)
+      refuseForeignFiles(path, kind)
       createPrivateDirectory(path)
       const realPath = realpathSync(path)
       const file = join(realPath, ownerFile)
@@ -166,28 +172,35 @@ export function toOpenError(location: string, cause: unknown): QuorateError {
 }
 
 /**
- * Keeps a new store from adopting another program's files, such as an application's own `log` directory.
+ * Keeps a new store from adopting another program's files, such as an application's own `state` directory.
  *
- * Invariant: a store starts with nothing in its subdirectories, so it may later replace or delete what it finds there.
+ * Invariant: a store starts with no file in its subdirectories that it may later replace or delete.
  *
  * Throws unless `location` is a data directory already, or can become one. It changes nothing.
  */
-function refuseForeignFiles(location: string): void {
+function refuseForeignFiles(location: string, kind: DirectoryKind | undefined): void {
   const namesIn = (entry: string) => orUndefined(() => readdirSync(join(location, entry))) ?? []
   // A mounted volume or a checked-out directory is rarely quite empty.
   const isContent = (name: string) => name !== 'lost+found' && !name.startsWith('.')
-  const used = storeEntries.find((entry) => namesIn(entry).some(isContent))
+  const files = storeEntries.flatMap((entry) =>
+    namesIn(entry)
+      .filter(isContent)
+      .map((name) => [entry, name] as const),
+  )
   // This is read second, because a process that is creating the store at the same time writes it first.
   const owner = orUndefined(() => readFileSync(join(location, 'owner'), 'latin1'))
   if (owner === '' || owner?.startsWith('quorate ')) return
   // 0.1.0-preview wrote no `owner` file.
   if (['log', 'local'].flatMap(namesIn).some((name) => /^(?:CURRENT|LOCK|MANIFEST-\d+)$/.test(name))) return
   refuseReservedPath(location)
+  // The name of the other kind's database would keep the store from opening.
+  const used = files.find(([entry, name]) => kind === undefined || entry === kind.guard || !isLeftAlone(entry, name))
   if (used !== undefined)
     throw new RefusedError(
       'WRONG_FOLDER',
-      `${location} is incomplete or not a data directory, and a new store would take over its "${used}": use an empty directory`,
+      `${location} is incomplete or not a data directory, and a new store would take over its "${join(...used)}": use an empty directory`,
     )
+  if (files[0] !== undefined) warnOfSharedDirectory(join(location, ...files[0]))
 }
 
 /** An empty file, which LevelDB ignores. It exists from the opening of the directory until it is closed. */

@@ -5,6 +5,7 @@ import { expect } from 'chai'
 import { DataDirectory } from '../../../../src/engine/storage/directory/data-directory.js'
 import { openLocal } from '../../../../src/index.js'
 import { withTempDirectory } from '../../../support/directories.js'
+import { withWarnings } from '../../../support/warnings.js'
 
 const asNode = async (location: string) => (await DataDirectory.open(location, undefined, 1024 * 1024)).close()
 const asLocal = async (location: string) => (await openLocal({ location })).close()
@@ -15,7 +16,15 @@ async function write(path: string): Promise<void> {
 }
 
 describe('a new data directory', () => {
-  for (const file of ['log/journal', 'local/copy/notes', 'state/running', 'quorate-copies/monday'])
+  for (const file of [
+    'log/journal',
+    'log/20260301.log',
+    'log/segment-1',
+    'state/notes',
+    'local/copy/notes',
+    'state/running',
+    'quorate-copies/monday',
+  ])
     it(`is refused and unchanged if it holds ${file}`, () =>
       withTempDirectory(async (location) => {
         await write(join(location, file))
@@ -24,6 +33,23 @@ describe('a new data directory', () => {
         expect(await readFile(join(location, file), 'utf8')).to.equal('mine')
         expect(await readdir(location)).to.have.length(1)
       }))
+
+  for (const [file, open, openOther] of [
+    ['log/app.log', asNode, asLocal],
+    ['local/notes', asLocal, asNode],
+  ] as const)
+    it(`keeps ${file} beside its database, and warns once`, () =>
+      withTempDirectory((location) =>
+        withWarnings('QUORATE_DIRECTORY', async (messages) => {
+          await write(join(location, file))
+          expect(await openOther(location).catch((error) => error)).to.include({ code: 'WRONG_FOLDER' })
+          expect(await readdir(location)).to.have.length(1)
+          await open(location)
+          await open(location)
+          expect(await readFile(join(location, file), 'utf8')).to.equal('mine')
+          expect(messages).to.have.length(1)
+        }),
+      ))
 
   it('may hold other files and newly mounted volumes', () =>
     withTempDirectory(async (location) => {
