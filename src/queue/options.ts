@@ -1,8 +1,11 @@
 /** Checks the values of the options of queues and jobs, and fills in their defaults. */
+
+import { warnOnce } from '../base/background.js'
 import { InvalidArgumentError } from '../base/errors.js'
 import { describe } from '../base/options/messages.js'
 import type { ResolvedOptions } from '../base/options/option-kinds.js'
 import { withDefaults } from '../base/options/options.js'
+import { formatDateMs } from '../base/runtime.js'
 import { maxPriority, type Tracking } from './records.js'
 import { suspectCrashes } from './suspects.js'
 import type { AddOptions, DueOptions, QueueOptions } from './types.js'
@@ -58,10 +61,21 @@ export function dueTimeOf({ runAt, delayMs }: DueOptions, wallClockMs: number): 
   checkRange('delayMs', delayMs ?? 0, 0)
   if (runAt === undefined) return wallClockMs + (delayMs ?? 0)
   if (delayMs !== undefined) throw new InvalidArgumentError('Expected either `runAt` or `delayMs`, got both')
+  if (looksLikeSeconds(Number(runAt), wallClockMs))
+    warnOnce(
+      'QUORATE_RUN_AT',
+      '`runAt` looks like Unix seconds, but counts milliseconds, so the job is due now: multiply the time by 1000',
+      `${Number(runAt)} means ${formatDateMs(Number(runAt))}`,
+    )
   if (Number(runAt) >= 0 && Number(runAt) <= 1e14) return Math.max(Number(runAt), wallClockMs)
   throw new InvalidArgumentError(
     `Expected \`runAt\` to be a valid Date, or from 0 to ${1e14} milliseconds since the Unix epoch, got ${describe(Number(runAt))}`,
   )
+}
+
+/** As seconds, these are the years 2001 to 2286. As milliseconds, they are in 1970, where a test's clock may be too. */
+function looksLikeSeconds(runAtMs: number, wallClockMs: number): boolean {
+  return runAtMs >= 1e9 && runAtMs < 1e10 && wallClockMs > 1e11
 }
 
 function checkPositive(options: Readonly<Record<string, number | undefined>>): void {
