@@ -4,6 +4,8 @@
  * Invariant: whatever an open store needs to serve, repair or back up its data is loaded when it opens, because a
  * deployment may later replace the package's files. Only jobs are loaded afterwards.
  */
+
+import { detached } from './detached.js'
 import { messageOf, QuorateError } from './errors.js'
 import { cannotLoad } from './package-files.js'
 
@@ -15,12 +17,14 @@ export function onDemand<Module>(load: () => Promise<Module>): () => Promise<Mod
   let loading: Promise<Module> | undefined
   return () => {
     if (loading !== undefined) return loading
-    const started = load()
-      .catch((cause) => {
-        loading = undefined
-        throw new QuorateError('NOT_INSTALLED', cannotLoad(messageOf(cause)), false, { cause })
-      })
-      .finally(() => pendingImports.delete(started))
+    const started: Promise<Module> = detached(() =>
+      load()
+        .catch((cause) => {
+          loading = undefined
+          throw new QuorateError('NOT_INSTALLED', cannotLoad(messageOf(cause)), false, { cause })
+        })
+        .finally(() => pendingImports.delete(started)),
+    )
     pendingImports.add(started)
     loading = started
     return started

@@ -1,14 +1,18 @@
 /**
- * Gives the methods of a public class what every call of an application needs: a trace span (tracing.ts), the caller in
- * the stack of its error (caller-frames.ts), and a turn for the event loop in a long loop (yielding.ts).
+ * Gives the methods of a public class what every call of an application needs: a check for ignored arguments
+ * (surplus-arguments.ts), a trace span (tracing.ts), the caller in the stack of its error (caller-frames.ts), and a turn
+ * for the event loop in a long loop (yielding.ts).
  */
+
 import { rethrowToCaller } from './caller-frames.js'
+import { type Method, surplusCheckOf } from './surplus-arguments.js'
 import { type Subject, tracing } from './tracing.js'
 import { countCall, yielding } from './yielding.js'
 
 interface PublicMethods<Name> {
   /** Without a subject, a trace shows the calls that the methods make instead of the methods. */
   readonly subject?: Subject
+  /** The methods that `only` and `except` leave out get just the check of their arguments. */
   readonly only?: readonly Name[]
   readonly except?: readonly Name[]
 }
@@ -27,28 +31,59 @@ function prepareIterator(iterator: AsyncIterator<unknown>): void {
   iterator.next = countCall() ? () => publicResult(next()) : () => next().catch(rethrowToCaller)
 }
 
+/** Replaces a method, and keeps its name and its `length`, from which test runners decide whether to pass a callback. */
+export function replaceMethod(methods: object, name: PropertyKey, call: Method): void {
+  const method: Method = Reflect.get(methods, name)
+  Object.defineProperties(call, { name: { value: method.name }, length: { value: method.length } })
+  Object.defineProperty(methods, name, { value: call, configurable: true, writable: true })
+}
+
+function methodsOf<Methods extends object>(methods: Methods): [keyof Methods, Method][] {
+  return (Reflect.ownKeys(methods) as (keyof Methods)[]).flatMap((name) => {
+    const { value } = Object.getOwnPropertyDescriptor(methods, name)!
+    return typeof value === 'function' && name !== 'constructor' ? [[name, value]] : []
+  })
+}
+
+/** Gives the methods of a prototype just the check of their arguments. */
+export function checkedMethods<Methods extends object>(
+  methods: Methods,
+  except: readonly (keyof Methods)[] = [],
+): void {
+  for (const [name, method] of methodsOf(methods)) {
+    if (except.includes(name)) continue
+    const check = surplusCheckOf(methods, method)
+    replaceMethod(methods, name, function (this: unknown, ...args) {
+      check(args)
+      return method.apply(this, args)
+    })
+  }
+}
+
 /** Wraps the methods of a prototype. */
 export function publicMethods<Methods extends object>(
   methods: Methods,
   options: PublicMethods<keyof Methods> = {},
 ): void {
-  const { subject, only = Reflect.ownKeys(methods), except = [] } = options
-  for (const name of only) {
-    const method: unknown = Object.getOwnPropertyDescriptor(methods, name)!.value
-    if (typeof method !== 'function' || name === 'constructor' || except.includes(name as keyof Methods)) continue
+  const { subject, only, except = [] } = options
+  const selected = methodsOf(methods).filter(([name]) => (only?.includes(name) ?? true) && !except.includes(name))
+  const names = selected.map(([name]) => name)
+  checkedMethods(methods, names)
+  for (const [name, method] of selected) {
+    const check = surplusCheckOf(methods, method)
     const prepare = idempotentMethods.includes(name) ? yielding : publicResult
     const trace = (target: unknown, args: unknown[]) =>
       tracing.tracer!.call({ subject: subject!, name: method.name, target, args }, (bound) =>
         method.apply(target, bound),
       )
-    const call = function (this: unknown, ...args: unknown[]): unknown {
+    replaceMethod(methods, name, function (this: unknown, ...args) {
+      check(args)
       const result =
         tracing.tracer === undefined || subject === undefined ? method.apply(this, args) : trace(this, args)
       if (result instanceof Promise) return prepare(result)
-      if (typeof result?.next === 'function' && result !== this) prepareIterator(result)
+      const iterator = result as AsyncIterator<unknown> | undefined
+      if (typeof iterator?.next === 'function' && result !== this) prepareIterator(iterator)
       return result
-    }
-    Object.defineProperties(call, { name: { value: method.name }, length: { value: method.length } })
-    Object.defineProperty(methods, name, { value: call })
+    })
   }
 }

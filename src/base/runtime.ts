@@ -7,9 +7,11 @@
  * installs later for its own tests therefore do not stop its store. `afterTick` and `queueMicrotask`, which are all that
  * the store in memory needs, work even if the fake timers were installed first.
  */
+
 import { randomBytes } from 'node:crypto'
 import { performance } from 'node:perf_hooks'
 import { scheduler } from 'node:timers/promises'
+import { detached } from './detached.js'
 
 const { clearInterval, clearTimeout, setImmediate, setInterval, setTimeout } = globalThis
 const { now: wallClockMs } = Date
@@ -68,14 +70,14 @@ export interface Runtime {
 /** The longest delay that a Node.js timer accepts. With a longer delay, the timer fires immediately. */
 const longestTimerMs = 2 ** 31 - 1
 
-/** The real clock, random source and event loop. Its timers do not keep the process alive. */
+/** The real clock, random source and event loop. Its timers keep neither the process nor a caller's context alive. */
 export const systemRuntime: Runtime = {
   nowMs,
   wallClockMs,
   random: () => Math.random(),
   randomBytes: (length) => new Uint8Array(randomBytes(length)),
   defer: (task) => {
-    setImmediate(task)
+    detached(() => setImmediate(task))
   },
   schedule: (delayMs, task) => {
     if (delayMs > longestTimerMs) {
@@ -84,7 +86,7 @@ export const systemRuntime: Runtime = {
       })
       return () => cancel()
     }
-    const timer = setTimeout(task, delayMs)
+    const timer = detached(() => setTimeout(task, delayMs))
     timer.unref()
     return () => clearTimeout(timer)
   },
@@ -106,6 +108,6 @@ export const runtimeOf = (store: object): Runtime => storeRuntimes.get(store) ??
  * `await`.
  */
 export function keepProcessAlive(): Cancel {
-  const timer = setInterval(() => {}, 0x7fffffff)
+  const timer = detached(() => setInterval(() => {}, 0x7fffffff))
   return () => clearInterval(timer)
 }

@@ -7,6 +7,8 @@
  * 1. At most `maxCallsPerTick` calls settle in the tick in which they were made.
  * 2. Only results are delayed. Every call starts at once, so it copies its arguments and keeps its order.
  */
+
+import { detached } from './detached.js'
 import { afterTick } from './runtime.js'
 
 const maxCallsPerTick = 1000
@@ -20,7 +22,7 @@ function resetCalls(): void {
 
 /** Counts a call, and returns whether its result must wait for the next tick. */
 export function countCall(): boolean {
-  if (calls++ === 0) tickEnd = afterTick().then(resetCalls, resetCalls)
+  if (calls++ === 0) tickEnd = detached(() => afterTick().then(resetCalls, resetCalls))
   return isYielding()
 }
 

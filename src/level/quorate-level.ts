@@ -10,6 +10,7 @@
  *    whole iteration is not, so there are neither implicit nor explicit snapshots.
  * 4. `close` waits for the operations in flight. It leaves the store open, because the database does not own it.
  */
+
 import {
   type AbstractBatchOperation,
   type AbstractChainedBatch,
@@ -31,10 +32,12 @@ import {
   type ShapeOf,
 } from '../base/options/options.js'
 import { rememberOptions } from '../base/options/refusals.js'
+import { checkSurplus } from '../base/surplus-arguments.js'
 import type { Fence, FenceOptions, KV, PutOptions, ReadOptions, WaitOptions, WriteOptions } from '../kv/kv.js'
 import { opensTag, tagOf } from '../kv/sharding.js'
 import { splitByTag, type Write, writeAcrossShards, writeAtomically } from './batch.js'
 import { toLevelError } from './errors.js'
+import { checkedLevelMethods } from './ignored-arguments.js'
 import { type EncodedRange, LevelIterator, rangeWithin } from './iterator.js'
 import type {
   LevelBatchOptions,
@@ -110,6 +113,7 @@ export class QuorateLevel<KDefault = string, VDefault = string> extends Abstract
 
   /** Throws `InvalidArgumentError` if an option is invalid, or if `prefix` does not agree with `spread`. */
   constructor(kv: KV, options: QuorateLevelOptions<KDefault, VDefault> = noOptions) {
+    checkSurplus('new QuorateLevel', 2, arguments)
     checkArgument('kv', kv, store)
     pickOptions<Omit<QuorateLevelOptions<KDefault, VDefault>, keyof AbstractOpenOptions>>(optionTable.level, options)
     const {
@@ -368,6 +372,8 @@ export class QuorateLevel<KDefault = string, VDefault = string> extends Abstract
     }
   }
 }
+
+checkedLevelMethods(QuorateLevel.prototype)
 
 /** @internal */
 type Implements<Api, _Implementation extends Api> = Api

@@ -5,10 +5,12 @@
  * abstract-level merges a batch's options into every operation each time the batch is passed to the parent level. By
  * then, each original operation already carries these options, so they are cleared from the batch.
  */
+
 import { type AbstractLevel, AbstractSublevel } from 'abstract-level'
 import { optionTable, pickOptions } from '../base/options/options.js'
 import { rememberedOptions, rememberOptions } from '../base/options/refusals.js'
 import type { PutOptions } from '../kv/kv.js'
+import { checkedLevelMethods } from './ignored-arguments.js'
 import { checkedRange } from './range-options.js'
 
 export type AnyLevel = AbstractLevel<Buffer | Uint8Array | string, unknown, unknown>
@@ -59,3 +61,5 @@ export class Sublevel extends AbstractSublevel<AnyLevel, Buffer | Uint8Array | s
     return new Sublevel(this as unknown as AnyLevel, name, options)
   }
 }
+
+checkedLevelMethods(Sublevel.prototype)

@@ -19,6 +19,7 @@ import { retry } from '../base/retry.js'
 import type { Runtime } from '../base/runtime.js'
 import { linkSignals, unlessAborted } from '../base/signals.js'
 import { type HandleContext, HeldLock } from './handle.js'
+import type { KnownEntry, KnownQueue } from './known-queue.js'
 import type { LegacyRecords } from './legacy-records.js'
 import {
   blockerOf,
@@ -39,6 +40,8 @@ export interface LockContext extends HandleContext {
   readonly legacyRecords: LegacyRecords
   readonly sharedReads: SharedReads
   readonly window: CallWindow
+  /** Whether the application listens for the positions of waiters. */
+  wantsPositions(): boolean
   /** Returns the current session for this TTL, and starts one if necessary. */
   session(ttlMs: number): Session
   /** Tracks a background task until it ends, so that `close` can wait for it. The task must not reject. */
@@ -61,6 +64,11 @@ interface OwnEntry {
   readonly key: string
   readonly revision: number
 }
+
+/** A queue of up to this many entries is scanned at each step, which costs little more than reading single keys. */
+const maxShortLength = 8
+const firstCheckKeys = 64
+const laterCheckKeys = 1024
 
 /** Thrown internally when someone else has deleted this acquisition's queue entry. */
 const entryDeleted = new Error('The lock queue entry was deleted')
@@ -128,8 +136,8 @@ export class Acquisition {
   }
 
   async #runInSession(session: Session, signal: AbortSignal): Promise<HeldLock | null> {
-    const { runtime, legacyRecords } = this.#context
-    const { name, permits, mayWait } = this.#request
+    const { runtime, legacyRecords, sharedReads } = this.#context
+    const { name, mode, permits, mayWait } = this.#request
     const queue = this.#queuePrefix(permits === undefined ? 'lock' : 'door')
     if (!mayWait && (await this.#isTaken(queue, signal))) return null
     const id = session.newEntryId()
@@ -140,7 +148,7 @@ export class Acquisition {
     try {
       let entry = await this.#awaitWrite(pendingEntry, signal)
       const [isUnblocked, legacyKey] = await Promise.all([
-        this.#waitUntilUnblocked(queue, entry, signal),
+        sharedReads.withKnown(queue, (known) => this.#waitUntilUnblocked(queue, known, { ...entry, mode }, signal)),
         this.#send(() => legacyRecords.blockingKey(name, signal), signal),
       ])
       if (!isUnblocked) return null
@@ -226,18 +234,42 @@ export class Acquisition {
   }
 
   /** Waits until no entry ahead blocks this one. Resolves to false if one does and this acquisition may not wait. */
-  async #waitUntilUnblocked(queue: string, own: OwnEntry, signal: AbortSignal): Promise<boolean> {
+  async #waitUntilUnblocked(queue: string, known: KnownQueue, own: KnownEntry, signal: AbortSignal): Promise<boolean> {
+    const { mayWait } = this.#request
+    known.add(own)
+    // Behind a known blocker the scan is put off, so that it also serves the waiters that arrive meanwhile.
+    const canPutOffScan = mayWait && known.length > maxShortLength && !this.#context.wantsPositions()
+    if (!canPutOffScan || known.blockersOf(own, 1).length === 0) await this.#readEntries(queue, signal)
     for (;;) {
-      const entries = await this.#readEntries(queue, signal)
-      const index = entries.findIndex(({ key, revision }) => key === own.key && revision === own.revision)
-      if (index < 0) throw entryDeleted
-      const blocker = blockerOf(this.#request.mode, entries.slice(0, index))
-      if (blocker === undefined) return true
-      if (!this.#request.mayWait) return false
-      this.#emitWaiting(index)
+      if (!known.has(own)) throw entryDeleted
+      // Each waiter watches its nearest blocker, so that a release wakes only one of them.
+      const [blocker] = known.blockersOf(own, 1)
+      if (blocker === undefined) {
+        if (known.isCompleteFor(own)) return true
+        await this.#readEntries(queue, signal)
+        continue
+      }
+      if (!mayWait) return false
+      const ahead = known.countAhead(own)
+      // No entry can be inserted ahead of this one.
+      const isNext = ahead === 1 && known.isCompleteFor(own)
+      this.#emitWaiting(ahead)
       await this.#waitUntilDeleted(blocker.key, signal)
-      // No entry can be inserted ahead of this one, so if there was only one ahead, there is none now.
-      if (index === 1) return true
+      known.remove(blocker)
+      if (isNext) return true
+      await (known.length > maxShortLength ? this.#checkBlockers(known, own, signal) : this.#readEntries(queue, signal))
+    }
+  }
+
+  /** Reads this entry and its blockers, the nearest first, until one of the blockers exists or none is left. */
+  async #checkBlockers(known: KnownQueue, own: KnownEntry, signal: AbortSignal): Promise<void> {
+    for (let limit = firstCheckKeys; ; limit = laterCheckKeys) {
+      const entries = [own, ...known.blockersOf(own, limit)]
+      const keys = entries.map(({ key }) => key)
+      const found = await this.#send(() => this.#context.kv.getMany(keys, { signal }), signal)
+      const gone = entries.filter(({ revision }, index) => found[index]?.revision !== revision)
+      for (const entry of gone) known.remove(entry)
+      if (gone.length < limit) return
     }
   }
 

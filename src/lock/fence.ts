@@ -4,10 +4,12 @@
  * A resource that is able to should instead store the highest token itself, next to the data, and compare tokens
  * atomically with each write.
  */
+
 import { ConditionFailedError, InvalidArgumentError } from '../base/errors.js'
 import { describe } from '../base/options/messages.js'
 import { store } from '../base/options/option-kinds.js'
 import { checkArgument, checkOptions, noOptions, optionTable } from '../base/options/options.js'
+import { checkSurplus } from '../base/surplus-arguments.js'
 import type { KV, WaitOptions } from '../kv/kv.js'
 
 /** Checks fencing tokens on behalf of a resource that cannot check them itself. Create one with `createFence`. */
@@ -35,12 +37,14 @@ export interface TokenFence {
  * })
  */
 export function createFence(kv: KV, resource: string): TokenFence {
+  checkSurplus('createFence', 2, arguments)
   checkArgument('kv', kv, store)
   if (typeof resource !== 'string' || resource === '')
     throw new InvalidArgumentError(`Expected \`resource\` to be a non-empty string, got ${describe(resource)}`)
   const key = `quorate/fence/${resource}`
   return {
     async check(token, rawOptions = noOptions) {
+      checkSurplus('fence.check', 2, arguments)
       const options = checkOptions(optionTable.wait, rawOptions)
       if (typeof token !== 'bigint')
         throw new InvalidArgumentError(

@@ -6,6 +6,8 @@
  * 2. A handle that is lost or released stays that way. A handle that is read after its lease has expired reports the
  *    loss, even if no timer has fired yet.
  */
+
+import { detached } from '../base/detached.js'
 import { InvalidArgumentError } from '../base/errors.js'
 import { selfCheckingSignal } from '../base/held-time.js'
 import { checkOptions, noOptions, optionTable } from '../base/options/options.js'
@@ -104,8 +106,11 @@ export class HeldLock implements LockHandle, SessionHandle {
     if (this.#lostError !== null) return this.#lostError
     this.#lostError = new LockLostError(this.name, this.token, why, { cause })
     this.#session.handles.delete(this)
-    this.#lost?.abort(this.#lostError)
-    this.#context.emit('lost', this.#lostError)
+    // Any caller may be the first to notice that the shared lease has expired.
+    detached(() => {
+      this.#lost?.abort(this.#lostError)
+      this.#context.emit('lost', this.#lostError!)
+    })
     return this.#lostError
   }
 

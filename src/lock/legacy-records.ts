@@ -8,7 +8,9 @@
  * 2. A process of such a build keeps its record for as long as it renews it. That process does not see the locks of
  *    this build.
  */
+
 import { Decoder } from '@msgpack/msgpack'
+import { detached } from '../base/detached.js'
 import type { KeyValue, KV } from '../kv/kv.js'
 
 const guardPrefix = 'quorate/guard/'
@@ -32,10 +34,12 @@ export class LegacyRecords {
 
   /** Resolves to the key of the record that still blocks this lock, if there is one. */
   async blockingKey(name: string, signal: AbortSignal): Promise<string | undefined> {
-    this.#found ??= this.#expireAll().catch((error: unknown) => {
-      this.#found = null
-      throw error
-    })
+    this.#found ??= detached(() =>
+      this.#expireAll().catch((error: unknown) => {
+        this.#found = null
+        throw error
+      }),
+    )
     const found = await this.#found
     const key = this.#prefix + name
     if (!found.has(key)) return undefined

@@ -15,6 +15,7 @@ import { rememberOptions } from '../base/options/refusals.js'
 import { publicMethods, publicResult } from '../base/public-calls.js'
 import { queueMicrotask, runtimeOf } from '../base/runtime.js'
 import { linkSignals, sharedController } from '../base/signals.js'
+import { checkSurplus } from '../base/surplus-arguments.js'
 import { traced } from '../base/tracing.js'
 import { waitAtMost } from '../base/waiting.js'
 import type { KV, WaitOptions } from '../kv/kv.js'
@@ -61,6 +62,7 @@ const defaultCloseTimeoutMs = 2_000
  * }
  */
 export function createLocks(kv: KV, options: LocksOptions = noOptions): Locks {
+  checkSurplus('createLocks', 2, arguments)
   checkArgument('kv', kv, store)
   return new KVLocks(kv, takeOptions(optionTable.locks, options))
 }
@@ -110,6 +112,7 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
       sharedReads: new SharedReads(kv),
       window: new CallWindow(runtime),
       emit: (event, ...data) => this.#emitLater(event, ...data),
+      wantsPositions: () => this.listenerCount('waiting') > 0,
       session: (sessionTtlMs) => this.#session(sessionTtlMs),
       trackTask: (task) => {
         this.#tasks.add(task)
@@ -286,15 +289,26 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
   }
 
   #named(target: Target, inspect: (options: WaitOptions) => Promise<LockInspection>): NamedLock {
+    const locks = this
     return {
       name: target.name,
-      acquire: (options = noOptions) => publicResult(this.#wait(target, options)),
-      tryAcquire: (options = noOptions) => publicResult(this.#try(target, options)),
-      run: async (callback, options = noOptions) => {
-        checkArgument('callback', callback, isCallback)
-        return publicResult(this.#run(target, options, (handle) => callback(scopeOf(handle))))
+      acquire(options = noOptions) {
+        checkSurplus('lock.acquire', 1, arguments)
+        return publicResult(locks.#wait(target, options))
       },
-      inspect: (options = noOptions) => publicResult(inspect(options)),
+      tryAcquire(options = noOptions) {
+        checkSurplus('lock.tryAcquire', 1, arguments)
+        return publicResult(locks.#try(target, options))
+      },
+      async run(callback, options = noOptions) {
+        checkSurplus('lock.run', 2, arguments)
+        checkArgument('callback', callback, isCallback)
+        return publicResult(locks.#run(target, options, (handle) => callback(scopeOf(handle))))
+      },
+      inspect(options = noOptions) {
+        checkSurplus('lock.inspect', 1, arguments)
+        return publicResult(inspect(options))
+      },
     }
   }
 

@@ -98,7 +98,6 @@ export function parseEntry(queue: string, { key, revision, value }: KeyValue): Q
 
 /** Returns the entry that a waiter behind `ahead` must wait for, or undefined if the waiter holds the lock. */
 export function blockerOf(mode: LockMode, ahead: readonly QueueEntry[]): QueueEntry | undefined {
-  // Choosing the last one makes each waiter watch a different entry, so that a release wakes only one of them.
   return mode === 'exclusive' ? ahead.at(-1) : ahead.findLast((entry) => entry.mode === 'exclusive')
 }
 

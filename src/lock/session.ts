@@ -11,7 +11,9 @@
  * The lease is deliberately renewed on this event loop: a process whose event loop is stuck loses its locks instead of
  * holding them forever.
  */
+
 import { setMaxListeners } from 'node:events'
+import { detached } from '../base/detached.js'
 import { ConditionFailedError, LeaseLostError, OutcomeUnknownError } from '../base/errors.js'
 import { HeldTime } from '../base/held-time.js'
 import { retry } from '../base/retry.js'
@@ -175,7 +177,7 @@ export class Session {
   #countEntry(): void {
     this.#entryCount++
     this.#cancelIdleClose()
-    if (!this.#isMonitoring) void this.#monitor()
+    if (!this.#isMonitoring) void detached(() => this.#monitor())
   }
 
   /** Records that one entry no longer exists. */

@@ -1,10 +1,13 @@
 /**
- * SharedReads lets concurrent callers share one scan of a lock's queue. Without it, a thousand callers that arrive
- * together would each read a thousand entries.
+ * SharedReads lets concurrent callers share one scan of a lock's queue, and what they know of it. Without it, a thousand
+ * callers that arrive together would each read a thousand entries.
  *
  * Invariant: the scan that serves a call starts after that call, so it includes everything that was written before.
  */
+
+import { getOrCreate } from '../base/get-or-create.js'
 import type { KV, ScanOptions } from '../kv/kv.js'
+import { KnownQueue } from './known-queue.js'
 import { parseEntry, type QueueEntry } from './queue-entries.js'
 import { ignore } from './waiting.js'
 
@@ -18,9 +21,21 @@ export class SharedReads {
   readonly #kv: KV
   /** The scan in flight for each queue prefix. */
   readonly #scans = new Map<string, Scan>()
+  readonly #known = new Map<string, { readonly entries: KnownQueue; waiters: number }>()
 
   constructor(kv: KV) {
     this.#kv = kv
+  }
+
+  /** Lends a waiter the known entries of a queue, which every `read` updates. They are dropped with the last waiter. */
+  async withKnown<Result>(queue: string, wait: (known: KnownQueue) => Promise<Result>): Promise<Result> {
+    const known = getOrCreate(this.#known, queue, () => ({ entries: new KnownQueue(), waiters: 0 }))
+    known.waiters++
+    try {
+      return await wait(known.entries)
+    } finally {
+      if (--known.waiters === 0) this.#known.delete(queue)
+    }
   }
 
   /** Reads the entries of a queue, without their values. */
@@ -32,7 +47,8 @@ export class SharedReads {
   }
 
   #start(queue: string): Promise<QueueEntry[]> {
-    const scan: Scan = { entries: readEntries(this.#kv, queue, { keysOnly: true }), next: null }
+    const read = () => readEntries(this.#kv, queue, { keysOnly: true })
+    const scan: Scan = { entries: this.#known.get(queue)?.entries.learnFrom(read) ?? read(), next: null }
     this.#scans.set(queue, scan)
     const onSettled = () => {
       if (scan.next === null) this.#scans.delete(queue)

@@ -1,5 +1,6 @@
 /** Helpers for the lifetime of a node or local store: keeping the process alive, emitting events, and closing. */
 
+import { detached } from '../base/detached.js'
 import { type Cancel, keepProcessAlive, queueMicrotask, type Runtime, systemRuntime } from '../base/runtime.js'
 
 export type Closer = () => Promise<void> | void
@@ -28,7 +29,7 @@ export function keepAlive(runtime: Runtime): Cancel {
  */
 export function emitSafely(emit: () => void): void {
   try {
-    emit()
+    detached(emit)
   } catch (error) {
     queueMicrotask(() => {
       throw error

@@ -1,8 +1,10 @@
 /** `openLocal` loads the storage engine, and opens a LocalStore on it. */
+
 import { rethrowToCaller } from '../base/caller-frames.js'
+import { detached } from '../base/detached.js'
 import { onDemand } from '../base/on-demand.js'
 import { optionTable, takeOptions } from '../base/options/options.js'
-import { traced } from '../base/tracing.js'
+import { checkSurplus } from '../base/surplus-arguments.js'
 import { withAbsoluteLocation } from './absolute-paths.js'
 import type { LocalStore } from './local-store.js'
 import type { LocalOptions } from './options.js'
@@ -27,8 +29,9 @@ const loadStore = onDemand(() => import('./local-store.js'))
  * await store.close()
  */
 export async function openLocal(rawOptions: LocalOptions): Promise<LocalStore> {
+  checkSurplus('openLocal', 1, arguments)
   const options = withAbsoluteLocation(takeOptions(optionTable.local, rawOptions))
   checkPermissionModel()
   const { openLocalStore } = await loadStore()
-  return traced('internal', 'openLocal', undefined, () => openLocalStore(options)).catch(rethrowToCaller)
+  return detached(() => openLocalStore(options)).catch(rethrowToCaller)
 }

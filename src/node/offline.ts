@@ -1,9 +1,11 @@
 /** The public functions that work on backups and on closed data directories. Each loads its code when it is called. */
+
 import { Stream, type Writable } from 'node:stream'
 import type { BackupSummary, RestoreInput } from '../backup/restore.js'
 import type { SalvageOptions, SalvageSummary } from '../backup/salvage/salvage.js'
 import { onDemand } from '../base/on-demand.js'
 import { noOptions, optionTable, takeOptions } from '../base/options/options.js'
+import { checkSurplus } from '../base/surplus-arguments.js'
 import type { FolderInspection, FolderOptions, Recovery, RecoveryOptions } from '../cluster/recovery.js'
 import { absolute, withAbsoluteLocation } from './absolute-paths.js'
 
@@ -25,6 +27,7 @@ function deferError(stream: unknown): void {
  * const { entries } = await verifyBackup('./backup')
  */
 export async function verifyBackup(input: RestoreInput): Promise<BackupSummary> {
+  checkSurplus('verifyBackup', 1, arguments)
   deferError(input)
   const source = absolute(input)
   return (await loadRestore()).verifyBackup(source)
@@ -50,6 +53,7 @@ export async function salvageLocal(
   writable: Writable,
   options: SalvageOptions = noOptions,
 ): Promise<SalvageSummary> {
+  checkSurplus('salvageLocal', 3, arguments)
   deferError(writable)
   const path = absolute(location)
   return (await loadSalvage()).salvageLocal(path, writable, options)
@@ -63,6 +67,7 @@ export async function salvageLocal(
  * const { findings } = await checkLocal('./local-data', { onFinding: ({ message }) => console.error(message) })
  */
 export async function checkLocal(location: string, options: SalvageOptions = noOptions): Promise<SalvageSummary> {
+  checkSurplus('checkLocal', 2, arguments)
   const path = absolute(location)
   return (await loadSalvage()).checkLocal(path, options)
 }
@@ -78,6 +83,7 @@ export async function checkLocal(location: string, options: SalvageOptions = noO
  * const { groups, missing } = await inspectFolder({ location: './node-data' })
  */
 export async function inspectFolder(options: FolderOptions): Promise<FolderInspection> {
+  checkSurplus('inspectFolder', 1, arguments)
   const checked = withAbsoluteLocation(takeOptions(optionTable.directory, options))
   return (await loadRecovery()).inspectFolder(checked)
 }
@@ -96,6 +102,7 @@ export async function inspectFolder(options: FolderOptions): Promise<FolderInspe
  * const { newClusterId } = await recoverFromQuorumLoss({ location: './node-data' })
  */
 export async function recoverFromQuorumLoss(options: RecoveryOptions): Promise<Recovery> {
+  checkSurplus('recoverFromQuorumLoss', 1, arguments)
   const checked = withAbsoluteLocation(takeOptions(optionTable.recovery, options))
   return (await loadRecovery()).recoverFromQuorumLoss(checked)
 }

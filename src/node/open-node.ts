@@ -7,11 +7,12 @@
 
 import { resolve } from 'node:path'
 import { rethrowToCaller } from '../base/caller-frames.js'
+import { detached } from '../base/detached.js'
 import { InvalidArgumentError } from '../base/errors.js'
 import { onDemand } from '../base/on-demand.js'
 import { optionTable, takeOptions } from '../base/options/options.js'
 import { systemRuntime } from '../base/runtime.js'
-import { traced } from '../base/tracing.js'
+import { checkSurplus } from '../base/surplus-arguments.js'
 import { ModuleTransport } from '../transport/module.js'
 import { isPortable, transportsInUse } from '../transport/portable.js'
 import { withAbsoluteLocation } from './absolute-paths.js'
@@ -54,7 +55,8 @@ export const loadForSimulation = () => Promise.all([load.checks(), load.client()
  * await node.close()
  */
 export function openNode(rawOptions: NodeOptions): Promise<Node> {
-  return traced('internal', 'openNode', undefined, () => open(rawOptions)).catch(rethrowToCaller)
+  checkSurplus('openNode', 1, arguments)
+  return detached(() => open(rawOptions)).catch(rethrowToCaller)
 }
 
 async function open(rawOptions: NodeOptions): Promise<Node> {

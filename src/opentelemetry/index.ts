@@ -2,8 +2,10 @@
  * The entry point `quorate/opentelemetry`: reports calls, lock waits and jobs as OpenTelemetry spans. It is the only
  * entry point that needs `@opentelemetry/api`.
  */
+
 import type { TracerProvider } from '@opentelemetry/api'
 import { noOptions, optionTable, takeOptions } from '../base/options/options.js'
+import { checkSurplus } from '../base/surplus-arguments.js'
 import { tracing } from '../base/tracing.js'
 import { api, loadApi } from './api.js'
 import { SpanTracer } from './span-tracer.js'
@@ -31,6 +33,7 @@ export interface TracingOptions {
  * disableTracing()
  */
 export function enableTracing(options: TracingOptions = noOptions): () => void {
+  checkSurplus('enableTracing', 1, arguments)
   const { includeKeys = false, tracerProvider } = takeOptions(optionTable.tracing, options)
   loadApi()
   const tracer = new SpanTracer((tracerProvider as TracerProvider | undefined) ?? api.trace, includeKeys)

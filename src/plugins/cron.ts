@@ -2,12 +2,14 @@
  * The entry point `quorate/cron`: runs each occurrence of a node-cron schedule in only one process. It does not import
  * node-cron.
  */
+
 import { randomUUID } from 'node:crypto'
 import { OverloadedError } from '../base/errors.js'
 import { number, store, string } from '../base/options/option-kinds.js'
 import { checkArgument } from '../base/options/options.js'
 import { retry } from '../base/retry.js'
 import { systemRuntime } from '../base/runtime.js'
+import { checkSurplus } from '../base/surplus-arguments.js'
 import type { KV } from '../kv/kv.js'
 
 export type * from '../kv/kv.js'
@@ -38,10 +40,12 @@ const maxAttempts = 3
  * process.once('SIGTERM', () => task.destroy())
  */
 export function cronCoordinator(kv: KV, prefix = 'cron/'): RunCoordinator {
+  checkSurplus('cronCoordinator', 2, arguments)
   checkArgument('kv', kv, store)
   checkArgument('prefix', prefix, string)
   return {
     async shouldRun(key, ttlMs) {
+      checkSurplus('coordinator.shouldRun', 2, arguments)
       checkArgument('key', key, string)
       checkArgument('ttlMs', ttlMs, number)
       const claimId = randomUUID()

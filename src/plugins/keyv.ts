@@ -4,11 +4,13 @@
  * Invariant: the adapter has no `hasMany`. Keyv 6 adds the namespace to the keys only of an adapter that lacks one of
  * its methods. With `hasMany`, stored keys would no longer be found, and two Keyv instances could not share an adapter.
  */
+
 import { EventEmitter } from 'node:events'
 import { fullStore, number, records, string, strings } from '../base/options/option-kinds.js'
 import { checkArgument } from '../base/options/options.js'
 import { publicMethods } from '../base/public-calls.js'
 import { systemRuntime } from '../base/runtime.js'
+import { checkSurplus } from '../base/surplus-arguments.js'
 import type { Store } from '../kv/store.js'
 import type { View } from '../kv/view.js'
 import { storeTtlMs } from './expiry.js'
@@ -48,6 +50,7 @@ export class KeyvStore extends EventEmitter {
   #isUsedByKeyv6 = false
 
   constructor(kv: Store, prefix = 'keyv/') {
+    checkSurplus('new KeyvStore', 2, arguments)
     super()
     checkArgument('kv', kv, fullStore)
     checkArgument('prefix', prefix, string)

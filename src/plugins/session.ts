@@ -2,9 +2,12 @@
  * The entry point `quorate/session`: a session store for express-session. It does not import express-session. The
  * caller passes the module in, so that only one copy of its `Store` class is loaded.
  */
+
 import { fullStore, callback as isFunction, string } from '../base/options/option-kinds.js'
 import { checkArgument } from '../base/options/options.js'
+import { checkedMethods } from '../base/public-calls.js'
 import { queueMicrotask } from '../base/runtime.js'
+import { checkSurplus } from '../base/surplus-arguments.js'
 import type { Store } from '../kv/store.js'
 import { type SessionRecord, SessionRecords } from './session-records.js'
 
@@ -39,6 +42,7 @@ type Callback<Result> = (error?: unknown, result?: Result) => void
  * const middleware = session({ store, secret: 'replace this secret', resave: false, saveUninitialized: false })
  */
 export function sessionStore<Base extends object>(session: SessionModule<Base>, kv: Store, prefix = 'sessions/'): Base {
+  checkSurplus('sessionStore', 3, arguments)
   checkArgument('session.Store', session?.Store, isFunction)
   checkArgument('kv', kv, fullStore)
   checkArgument('prefix', prefix, string)
@@ -90,6 +94,7 @@ export function sessionStore<Base extends object>(session: SessionModule<Base>, 
       callBackWith(sessions.clear(), callback)
     }
   }
+  checkedMethods(QuorateSessions.prototype)
   return new QuorateSessions() as unknown as Base
 }
 

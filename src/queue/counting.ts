@@ -6,11 +6,13 @@
  *    queues nor many jobs take many requests.
  * 2. Counts are not a point-in-time snapshot.
  */
+
 import { isUtf8 } from 'node:buffer'
 import { asBuffer } from '../base/bytes.js'
 import { fullStore } from '../base/options/option-kinds.js'
 import { checkArgument, checkOptions, noOptions, optionTable } from '../base/options/options.js'
 import { runtimeOf } from '../base/runtime.js'
+import { checkSurplus } from '../base/surplus-arguments.js'
 import type { KeyValue, ScanOptions, WaitOptions } from '../kv/kv.js'
 import { type Partition, partitionsOf } from '../kv/partitions.js'
 import type { Store } from '../kv/store.js'
@@ -151,6 +153,7 @@ export async function countJobs(records: QueueRecords, wallClockMs: number, opti
  * for (const { name, waiting } of await listQueues(node.kv)) console.log(name, waiting)
  */
 export async function listQueues(kv: Store, rawOptions: WaitOptions = noOptions): Promise<QueueSummary[]> {
+  checkSurplus('listQueues', 2, arguments)
   checkArgument('kv', kv, fullStore)
   const { signal, timeoutMs } = checkOptions(optionTable.inspectQueue, rawOptions)
   const options = { prefix: queuesPrefix, wallClockMs: runtimeOf(kv).wallClockMs(), signal, timeoutMs }

@@ -5,16 +5,22 @@
  * 1. The writes of an edit take effect only if every key that it has read is unchanged. Otherwise it runs again.
  * 2. In a transaction, the edits of one job run in the order of their calls, even if the function does not await them.
  */
+
 import { InvalidArgumentError } from '../base/errors.js'
+import type { Runtime } from '../base/runtime.js'
 import type { BatchOperation, Compare } from '../kv/kv.js'
 import type { Transaction } from '../kv/transaction.js'
 import type { Location, Queued, Read } from './inspection.js'
+import { JobTurns } from './job-turns.js'
 import { decodeUnclaimed } from './outcomes.js'
 import type { QueueRecords } from './records.js'
 import type { ChangeJobOptions } from './types.js'
 
 /** Reads keys of a job, and resolves to the writes that change it, or to null if it stays as it is. */
 export type Edit = (read: Read) => Promise<readonly BatchOperation[] | null>
+
+/** Whether repeating an edit writes nothing, as with `cancel`, or writes each time, as with `reschedule`. */
+export type EditKind = 'once' | 'each time'
 
 /** The worker learns of a cancellation through a watch, so the key need not last. */
 const cancelledTtlMs = 1000
@@ -38,19 +44,41 @@ export function withOptionalTransaction<Result>(
   return transaction.view(records.json).include(checkedCall())
 }
 
-/** Resolves to whether the edit has changed the job. */
-export async function editJob(records: QueueRecords, id: string, options: ChangeJobOptions, edit: Edit) {
-  const { transaction, signal, timeoutMs } = options
-  if (transaction !== undefined) return editWithin(records, id, transaction, edit)
-  for (;;) {
+export class JobEditor {
+  readonly #records: QueueRecords
+  readonly #turns: JobTurns
+
+  constructor(records: QueueRecords, runtime: Runtime) {
+    this.#records = records
+    this.#turns = new JobTurns(records, runtime)
+  }
+
+  /** Resolves to whether the edit has changed the job. */
+  async edit(id: string, kind: EditKind, options: ChangeJobOptions, edit: Edit): Promise<boolean> {
+    if (options.transaction !== undefined) return editWithin(this.#records, id, options.transaction, edit)
+    // Of a burst of such edits one wins, and the second attempts of the others find nothing left to do.
+    for (let attempts = 0; kind === 'once' && attempts < 2 && !this.#turns.isTaken(id); attempts++) {
+      const outcome = await this.#attempt(options, edit)
+      if (outcome !== 'conflict') return outcome
+    }
+    return this.#turns.run(id, options, async () => {
+      for (;;) {
+        const outcome = await this.#attempt(options, edit)
+        if (outcome !== 'conflict') return outcome
+      }
+    })
+  }
+
+  async #attempt({ signal, timeoutMs }: ChangeJobOptions, edit: Edit): Promise<boolean | 'conflict'> {
+    const { kv } = this.#records
     const conditions = new Map<string, Compare>()
     const then = await edit(async (key) => {
-      const entry = await records.kv.get(key, { signal, timeoutMs })
+      const entry = await kv.get(key, { signal, timeoutMs })
       conditions.set(key, entry === undefined ? { key, absent: true } : { key, revision: entry.revision })
       return entry
     })
     if (then === null) return false
-    if ((await records.kv.txn({ if: [...conditions.values()], then }, { signal, timeoutMs })).succeeded) return true
+    return (await kv.txn({ if: [...conditions.values()], then }, { signal, timeoutMs })).succeeded || 'conflict'
   }
 }
 

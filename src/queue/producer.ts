@@ -12,7 +12,7 @@ import type { Runtime } from '../base/runtime.js'
 import { tracing } from '../base/tracing.js'
 import type { PutOperation } from '../kv/kv.js'
 import { Capacity } from './capacity.js'
-import { editJob, removalOf } from './edits.js'
+import { JobEditor, removalOf } from './edits.js'
 import { locate, type Read } from './inspection.js'
 import { checkRange, dueTimeOf, type Settings, trackingOf } from './options.js'
 import { Placement } from './placement.js'
@@ -34,6 +34,7 @@ export class Producer {
   readonly #due: Capacity
   readonly #delayed: Capacity
   readonly #placement: Placement
+  readonly #editor: JobEditor
   readonly #batcher: WriteBatcher
 
   constructor(records: QueueRecords, runtime: Runtime, { maxJobs, maxDelayedJobs, keepResultMs }: Settings) {
@@ -43,6 +44,7 @@ export class Producer {
     this.#due = new Capacity(records, runtime, maxDelayedJobs === undefined ? 'all' : 'due', maxJobs)
     this.#delayed = maxDelayedJobs === undefined ? this.#due : new Capacity(records, runtime, 'delayed', maxDelayedJobs)
     this.#placement = new Placement(records, runtime)
+    this.#editor = new JobEditor(records, runtime)
     this.#batcher = new WriteBatcher(records.kv, runtime)
   }
 
@@ -84,7 +86,7 @@ export class Producer {
       if ((await this.#placement.observe(id, writing)).succeeded) return true
     }
     const isNew = async (read: Read) => (await Promise.all(idKeys.map(read))).every((entry) => entry === undefined)
-    return editJob(records, id, options, async (read) => {
+    return this.#editor.edit(id, replace ? 'each time' : 'once', options, async (read) => {
       const isFree = transaction !== undefined && !replace && (await isNew(read))
       const location = isFree ? undefined : await locate(records, id, { signal, timeoutMs }, read)
       if (location !== undefined && !replace) return null

@@ -7,6 +7,8 @@
  * 2. A call for one job needs only the group of that job.
  * 3. The queue and its workers take all time and randomness from the queue's `Runtime`.
  */
+
+import { detached } from '../base/detached.js'
 import { InvalidArgumentError, LeaseLostError, messageOf, UnavailableError } from '../base/errors.js'
 import { describe } from '../base/options/messages.js'
 import { callback, fullStore, string } from '../base/options/option-kinds.js'
@@ -23,10 +25,11 @@ import { oneLine } from '../base/printable.js'
 import { publicMethods } from '../base/public-calls.js'
 import { type Runtime, runtimeOf } from '../base/runtime.js'
 import { linkSignals } from '../base/signals.js'
+import { checkSurplus } from '../base/surplus-arguments.js'
 import type { BatchOperation, WaitOptions } from '../kv/kv.js'
 import type { Store } from '../kv/store.js'
 import { countJobs } from './counting.js'
-import { type Edit, editJob, moveOf, removalOf, withOptionalTransaction } from './edits.js'
+import { type Edit, type EditKind, JobEditor, moveOf, removalOf, withOptionalTransaction } from './edits.js'
 import { describeJob, storedReason } from './errors.js'
 import { awaitResult, getJob, listJobs, locate, type Queued, type Read } from './inspection.js'
 import { checkRange, dueTimeOf, type Settings, settingsOf } from './options.js'
@@ -67,6 +70,7 @@ export class Queue<Data = unknown, Result = unknown> {
   readonly #runtime: Runtime
   readonly #settings: Settings
   readonly #records: QueueRecords
+  readonly #editor: JobEditor
   readonly #producer: Producer
 
   /**
@@ -75,6 +79,7 @@ export class Queue<Data = unknown, Result = unknown> {
    * @throws InvalidArgumentError if `name` is empty or contains a slash or a brace, or if an option is invalid.
    */
   constructor(kv: Store, name: string, options: QueueOptions = {}) {
+    checkSurplus('new Queue', 3, arguments)
     checkArgument('kv', kv, fullStore)
     checkArgument('name', name, string)
     if (!/^[^/{}]+$/.test(name))
@@ -87,6 +92,7 @@ export class Queue<Data = unknown, Result = unknown> {
     this.#runtime = runtime
     this.#settings = settingsOf(given)
     this.#records = new QueueRecords(kv, name)
+    this.#editor = new JobEditor(this.#records, runtime)
     this.#producer = new Producer(this.#records, runtime, this.#settings)
     rememberOptions(this, withDefaults(this.#settings, given))
   }
@@ -167,7 +173,7 @@ export class Queue<Data = unknown, Result = unknown> {
   async cancel(id: string, rawOptions: ChangeJobOptions = noOptions): Promise<boolean> {
     const options = checkOptions(optionTable.cancelJob, rawOptions)
     return withOptionalTransaction(this.#records, options, () =>
-      this.#editQueued(id, options, async (queued) => removalOf(this.#records, queued.job.id, queued)),
+      this.#editQueued(id, 'once', options, async (queued) => removalOf(this.#records, queued.job.id, queued)),
     )
   }
 
@@ -188,17 +194,22 @@ export class Queue<Data = unknown, Result = unknown> {
         throw new InvalidArgumentError('Expected `runAt` or `delayMs`: pass `delayMs: 0` to make the job due now')
       const wallClockMs = this.#runtime.wallClockMs()
       const dueMs = dueTimeOf(options, wallClockMs)
-      return this.#editQueued(id, options, async (queued, read) => {
+      return this.#editQueued(id, 'each time', options, async (queued, read) => {
         const isRunning = queued.entry.version > 1 && (await read(records.claimPrefix + queued.job.id)) !== undefined
         return isRunning ? null : moveOf(records, queued, dueMs, wallClockMs)
       })
     })
   }
 
-  #editQueued(id: string, options: ChangeJobOptions, edit: (queued: Queued, read: Read) => ReturnType<Edit>) {
+  #editQueued(
+    id: string,
+    kind: EditKind,
+    options: ChangeJobOptions,
+    edit: (queued: Queued, read: Read) => ReturnType<Edit>,
+  ) {
     checkArgument('id', id, string)
     const { signal, timeoutMs } = options
-    return editJob(this.#records, storedIdOf(id), options, async (read) => {
+    return this.#editor.edit(storedIdOf(id), kind, options, async (read) => {
       const location = await locate(this.#records, storedIdOf(id), { signal, timeoutMs }, read)
       return location !== undefined && 'job' in location ? edit(location, read) : null
     })
@@ -311,7 +322,7 @@ export class Queue<Data = unknown, Result = unknown> {
     const [records, runtime, settings] = [this.#records, this.#runtime, this.#settings]
     const outcomes = new Outcomes(records, runtime, settings)
     const context = { records, runtime, settings, outcomes, run: run as WorkerContext['run'], onError }
-    return new QueueWorker(context, concurrency, signal)
+    return detached(() => new QueueWorker(context, concurrency, signal))
   }
 
   /**

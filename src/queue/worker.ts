@@ -7,9 +7,11 @@
  * 2. An attempt counts against `maxAttempts` if its handler fails or times out, and against `maxCrashes` if it ends
  *    without an outcome. A suspect waits for its turn (suspects.ts) without a slot or a claim, so it delays no other job.
  * 3. A worker without jobs writes nothing.
+ * 4. Each attempt starts in an empty asynchronous context, so it inherits nothing from a caller or another job.
  */
 
 import { inBackground, notify, warnOfFailure } from '../base/background.js'
+import { detached } from '../base/detached.js'
 import { ClosedError, InvalidArgumentError } from '../base/errors.js'
 import { checkOptions, noOptions, optionTable } from '../base/options/options.js'
 import { scopeMark } from '../base/options/refusals.js'
@@ -67,7 +69,13 @@ export class QueueWorker implements AsyncDisposable {
     const { records, runtime, onError } = context
     const closing = this.#closing.signal
     const [rivals, batcher] = [new Rivals(runtime), new WriteBatcher(records.kv, runtime)]
-    this.#context = { ...context, closing, rivals, batcher, report: (error) => notify(() => onError(error)) }
+    this.#context = {
+      ...context,
+      closing,
+      rivals,
+      batcher,
+      report: (error) => notify(() => detached(() => onError(error))),
+    }
     this.#concurrency = concurrency
     this.#finder = new JobFinder({
       records,
@@ -297,7 +305,7 @@ export class QueueWorker implements AsyncDisposable {
         })
       // The record is written again after a failure, so the handler must not be able to change its data.
       const handler = async () => run({ id, data: structuredClone(record.data), attempt }, scope)
-      const handled = span === undefined ? handler() : span.run(handler).catch(span.rethrow)
+      const handled = detached(() => (span === undefined ? handler() : span.run(handler).catch(span.rethrow)))
       handled.then(
         (result) => resolve(outcomes.completed(job, record, result)),
         // After the loss of the claim, the rejection is probably the response to the signal.

@@ -13,6 +13,7 @@ import { describe } from '../base/options/messages.js'
 import { string } from '../base/options/option-kinds.js'
 import { checkArgument, optionTable, takeOptions } from '../base/options/options.js'
 import { systemRuntime } from '../base/runtime.js'
+import { checkSurplus } from '../base/surplus-arguments.js'
 import type { WaitOptions } from '../kv/kv.js'
 import type { LockInspection, Locks } from '../lock/index.js'
 import type { ClusterStatus } from './cluster-status.js'
@@ -89,6 +90,7 @@ interface Reply {
  * process.once('SIGTERM', () => server.close())
  */
 export function statusHandler(node: StatusSource, options: StatusHandlerOptions = {}): StatusHandler {
+  checkSurplus('statusHandler', 2, arguments)
   const { path = '' } = takeOptions(optionTable.statusHandler, options)
   checkArgument('path', path, string)
   if (typeof node?.status !== 'function')

@@ -8,6 +8,7 @@
  */
 
 import { channel } from 'node:diagnostics_channel'
+import { detached } from '../base/detached.js'
 import { messageOf } from '../base/errors.js'
 import { failureFields, type NoticeFields, type ReportNotice } from '../base/notice-fields.js'
 import { oneLine } from '../base/printable.js'
@@ -94,7 +95,7 @@ export class Notices {
   readonly report: ReportNotice = (level, text, fields) => {
     const notice: Notice = { level, text: oneLine(text), atMs: this.#runtime.wallClockMs(), ...fields }
     if (level !== 'info') this.#warningsAndErrors = [...this.#warningsAndErrors.slice(1 - maxKeptNotices), notice]
-    this.#sink({ ...notice, nodeId: this.nodeId })
+    detached(() => this.#sink({ ...notice, nodeId: this.nodeId }))
   }
 
   /** Reports the leader of a group, if it has changed. */

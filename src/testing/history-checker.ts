@@ -17,6 +17,8 @@
  *    subset of its optional writes (those with an unknown outcome).
  * 3. Exhausting the search budget is reported as a failure, never as a pass.
  */
+
+import { checkSurplus } from '../base/surplus-arguments.js'
 import type { Operation } from './history.js'
 import {
   initialState,
@@ -52,6 +54,7 @@ export type CheckResult =
  * if (!result.ok) console.error(result.key, result.message)
  */
 export function checkHistory(operations: readonly Operation[], options: CheckOptions = {}): CheckResult {
+  checkSurplus('checkHistory', 2, arguments)
   const byKey = new Map<string, Operation[]>()
   for (const operation of operations) {
     const list = byKey.get(operation.key)
@@ -74,6 +77,7 @@ export function checkHistory(operations: readonly Operation[], options: CheckOpt
  * assertLinearizable(history.operations)
  */
 export function assertLinearizable(operations: readonly Operation[], options: CheckOptions = {}): void {
+  checkSurplus('assertLinearizable', 2, arguments)
   const result = checkHistory(operations, options)
   if (!result.ok)
     throw new Error(

@@ -14,9 +14,12 @@
  * 3. Any error that the recorder does not recognize is recorded as `unknown`, never as a definite outcome. The checker
  *    allows such an operation to have taken effect or not.
  */
+
 import { isBytes } from '../base/bytes.js'
 import { ConditionFailedError, InvalidArgumentError, OverloadedError, UnavailableError } from '../base/errors.js'
+import { checkedMethods } from '../base/public-calls.js'
 import { type Runtime, systemRuntime } from '../base/runtime.js'
+import { checkSurplus } from '../base/surplus-arguments.js'
 import { getOrPut, keysOf, update, valuesOf } from '../kv/calls/kv-conveniences.js'
 import type {
   BatchOperation,
@@ -124,6 +127,7 @@ export class History {
   #lastMs = 0
 
   constructor(options: { readonly runtime?: Runtime | undefined } = {}) {
+    checkSurplus('new History', 1, arguments)
     this.#runtime = options.runtime ?? systemRuntime
   }
 
@@ -173,6 +177,8 @@ export class History {
   }
 }
 
+checkedMethods(History.prototype)
+
 /**
  * Wraps a KV so that every operation of this client is recorded in `history`.
  *
@@ -193,6 +199,7 @@ export class History {
  * assertLinearizable(history.operations)
  */
 export function recordHistory(kv: KV, history: History, client: string): KV {
+  checkSurplus('recordHistory', 3, arguments)
   const clock = { nowMs: () => history.now() }
   const recordRead = (operation: Operation, entry: KeyValue | undefined) => {
     operation.ret = history.now()
@@ -434,5 +441,6 @@ export function recordHistory(kv: KV, history: History, client: string): KV {
     update: (key, change, options = {}) => update({ kv: recorded, runtime: clock }, key, change, options),
     count: (options) => kv.count(options),
   }
+  checkedMethods(recorded)
   return recorded
 }

@@ -9,7 +9,9 @@ import { InvalidArgumentError } from '../base/errors.js'
 import { describe } from '../base/options/messages.js'
 import type { PartialOptions } from '../base/options/option-kinds.js'
 import { checkTimeout, noOptions, optionTable, takeOptions } from '../base/options/options.js'
+import { checkedMethods } from '../base/public-calls.js'
 import { setRuntimeOf } from '../base/runtime.js'
+import { checkSurplus } from '../base/surplus-arguments.js'
 import { limitsOf, type WriteLimits } from '../kv/limits.js'
 import type { Store } from '../kv/store.js'
 import { createLocks, type Locks, type LocksOptions, type NamedLock } from '../lock/index.js'
@@ -45,6 +47,7 @@ export interface MemoryOptions {
  * console.log(await store.kv.get('session')) // undefined
  */
 export async function openMemory(rawOptions: MemoryOptions = noOptions): Promise<MemoryStore> {
+  checkSurplus('openMemory', 1, arguments)
   const options = takeOptions(optionTable.memory, rawOptions)
   const { shards, requestTimeoutMs = 0 } = options
   checkTimeout('requestTimeoutMs', requestTimeoutMs)
@@ -143,3 +146,5 @@ export class MemoryStore {
     return this.close()
   }
 }
+
+checkedMethods(MemoryStore.prototype)

@@ -18,9 +18,11 @@
 import { ClosedError, LeaseLostError, OutcomeUnknownError, UnavailableError } from '../base/errors.js'
 import type { PartialOptions, ResolvedOptions } from '../base/options/option-kinds.js'
 import { checkOptions, checkTimeout, optionTable, withDefaults } from '../base/options/options.js'
+import { rememberOptions } from '../base/options/refusals.js'
 import { publicMethods } from '../base/public-calls.js'
 import type { Cancel, Runtime } from '../base/runtime.js'
 import { linkSignals, whenAborted } from '../base/signals.js'
+import { checkSurplus } from '../base/surplus-arguments.js'
 import { checkSignal, copyBytes, expiryOf, incrementBy } from '../kv/calls/kv-arguments.js'
 import {
   type ConvenienceOptions,
@@ -35,8 +37,8 @@ import { checkPageEntries, copyScanOptions, limitOf } from '../kv/calls/ranges.j
 import { type CheckedTransaction, StoreArguments } from '../kv/calls/store-arguments.js'
 import { touch, updateMany } from '../kv/calls/store-calls.js'
 import { clear } from '../kv/clear.js'
-import { LeaseAction } from '../kv/codec/command.js'
 import type { WantedLifetime } from '../kv/codec/expiry.js'
+import { LeaseAction } from '../kv/codec/expiry.js'
 import type { HistoryEvent } from '../kv/codec/watch-protocol.js'
 import {
   HistoryMissingError,
@@ -192,6 +194,7 @@ export class ModelKV implements Store {
   readonly #closed = new AbortController()
 
   constructor(options: ModelKVOptions) {
+    checkSurplus('new ModelKV', 1, arguments)
     this.store = options.store ?? new ModelStore()
     this.faults = withDefaults(reliableFaults, options.faults)
     this.#options = {
@@ -206,6 +209,7 @@ export class ModelKV implements Store {
       maxBatchBytes: options.maxBatchBytes ?? defaultLimits.maxBatchBytes,
       shards: options.shards ?? 64,
     }
+    rememberOptions(this, { requestTimeoutMs: this.#options.requestTimeoutMs })
     this.#arguments = new StoreArguments(this, this.#options, this.#options)
     this.#watches = new WatchHub({
       runtime: options.runtime,

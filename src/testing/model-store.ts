@@ -12,6 +12,8 @@
  */
 
 import { InvalidArgumentError } from '../base/errors.js'
+import { checkedMethods } from '../base/public-calls.js'
+import { checkSurplus } from '../base/surplus-arguments.js'
 import { conditionError, fenceError, notANumberError, outOfRangeError } from '../kv/calls/write-errors.js'
 import type { WantedLifetime } from '../kv/codec/expiry.js'
 import { type KeyCondition, maxResultBytes, StepKind, type Transaction } from '../kv/codec/transaction.js'
@@ -120,6 +122,7 @@ export class ModelStore {
       readonly keptWrites?: number | undefined
     } = {},
   ) {
+    checkSurplus('new ModelStore', 1, arguments)
     this.#onWrite = options.onWrite
     this.#keptWrites = options.keptWrites ?? keptWrites
   }
@@ -337,6 +340,8 @@ export class ModelStore {
     return result
   }
 }
+
+checkedMethods(ModelStore.prototype)
 
 function toKeyValue(key: string, entry: Entry): KeyValue {
   return { key: keyBytes(key), value: entry.value.slice(), version: entry.version, revision: entry.revision }

@@ -6,6 +6,9 @@
  * passes BigCrush.
  */
 
+import { checkedMethods } from '../base/public-calls.js'
+import { checkSurplus } from '../base/surplus-arguments.js'
+
 /** Hashes a string to 32 bits, using FNV-1a with a final avalanche step. */
 function hash32(input: string, start: number): number {
   let hash = (0x811c9dc5 ^ start) >>> 0
@@ -27,6 +30,7 @@ export class SeededRandom {
   #counter = 1
 
   constructor(seed: number, name = '') {
+    checkSurplus('new SeededRandom', 2, arguments)
     const label = `${seed}/${name}`
     this.#a = hash32(label, 1)
     this.#b = hash32(label, 2)
@@ -94,3 +98,5 @@ export class SeededRandom {
     return bytes
   }
 }
+
+checkedMethods(SeededRandom.prototype, ['uint32', 'next'])

@@ -11,7 +11,9 @@
  */
 
 import { pendingImports } from '../base/on-demand.js'
+import { checkedMethods } from '../base/public-calls.js'
 import { afterTick, type Cancel, type Runtime } from '../base/runtime.js'
+import { checkSurplus } from '../base/surplus-arguments.js'
 import { isYielding } from '../base/yielding.js'
 import { SeededRandom } from './seeded-random.js'
 
@@ -61,6 +63,7 @@ export class SimulatedRuntime implements Runtime {
   #driving = false
 
   constructor(options: { readonly seed: number }) {
+    checkSurplus('new SimulatedRuntime', 1, arguments)
     this.seed = options.seed
     this.#random = new SeededRandom(options.seed, 'runtime')
   }
@@ -263,6 +266,11 @@ export class SimulatedRuntime implements Runtime {
   }
 }
 
+/** The package itself calls these, millions of times in a simulation. */
+const runtimeMethods = ['nowMs', 'wallClockMs', 'random', 'randomBytes', 'defer', 'schedule'] as const
+
+checkedMethods(SimulatedRuntime.prototype, runtimeMethods)
+
 function isBefore(left: SimulatedEvent, right: SimulatedEvent): boolean {
   return left.timeMs < right.timeMs || (left.timeMs === right.timeMs && left.sequence < right.sequence)
 }
@@ -287,6 +295,7 @@ export class SimulatedProcess implements Runtime {
 
   /** Use `SimulatedRuntime.process` to create one. A `clockRate` of 1.05 makes the clock run five percent fast. */
   constructor(runtime: SimulatedRuntime, random: SeededRandom, clockRate: number) {
+    checkSurplus('new SimulatedProcess', 3, arguments)
     this.#runtime = runtime
     this.#random = random
     this.#clockRate = clockRate
@@ -370,3 +379,5 @@ export class SimulatedProcess implements Runtime {
     else task()
   }
 }
+
+checkedMethods(SimulatedProcess.prototype, runtimeMethods)

@@ -8,10 +8,12 @@
  * 3. The fixture's network has no faults. A lossless adapter may lose frames only through what a test does. A lossy
  *    adapter only has to deliver a frame that is sent often enough.
  */
+
 import assert from 'node:assert/strict'
 import { createHash } from 'node:crypto'
 import { setFlagsFromString } from 'node:v8'
 import { runInNewContext } from 'node:vm'
+import { checkSurplus } from '../base/surplus-arguments.js'
 import type { Address, PeerState, Transport } from '../transport/transport.js'
 
 /** What the suite needs from an adapter. */
@@ -112,6 +114,7 @@ class TestEndpoint {
  * })
  */
 export function transportSuite(options: TransportSuiteOptions): void {
+  checkSurplus('transportSuite', 1, arguments)
   const timeoutMs = options.patienceMs ?? 10_000
 
   async function until(description: string, condition: () => boolean, onPoll?: () => void): Promise<void> {

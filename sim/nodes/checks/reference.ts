@@ -28,7 +28,6 @@ import {
   type CommandResult,
   CommandStatus,
   CommandType,
-  LeaseAction,
   lockedVersion,
   metaGroup,
   readBatch,
@@ -36,6 +35,7 @@ import {
 } from '../../../src/kv/codec/command.js'
 import { readNumbers, StepOutcome } from '../../../src/kv/codec/commit-step.js'
 import type { WantedLifetime } from '../../../src/kv/codec/expiry.js'
+import { LeaseAction } from '../../../src/kv/codec/expiry.js'
 import { ExpiryKind, isExpiryEntry, readExpiryEntry } from '../../../src/kv/codec/expiry-entry.js'
 import { decodeInteger } from '../../../src/kv/codec/integer.js'
 import type { ShardOwner } from '../../../src/kv/codec/kv-protocol.js'

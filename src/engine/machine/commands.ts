@@ -15,10 +15,10 @@ import {
   type CommandResult,
   CommandStatus,
   CommandType,
-  LeaseAction,
   lockedVersion,
   readLeaseAction,
 } from '../../kv/codec/command.js'
+import { LeaseAction } from '../../kv/codec/expiry.js'
 import { decodeInteger, formatInteger, isInteger, parseInteger } from '../../kv/codec/integer.js'
 import { maxResultBytes, readTransaction, runTransaction } from '../../kv/codec/transaction.js'
 import type { Slot } from '../storage/state/record-table.js'

@@ -5,8 +5,9 @@
 
 import { toLatin1 } from '../../base/bytes.js'
 import { CorruptionError } from '../../base/errors.js'
-import { type CommandInBatch, CommandType, LeaseAction, readLeaseAction } from '../../kv/codec/command.js'
+import { type CommandInBatch, CommandType, readLeaseAction } from '../../kv/codec/command.js'
 import { partsOf, readStep } from '../../kv/codec/commit-step.js'
+import { LeaseAction } from '../../kv/codec/expiry.js'
 import { ReplyStatus } from '../../kv/codec/kv-protocol.js'
 import { readTransaction } from '../../kv/codec/transaction.js'
 import type { KvMachine } from '../machine/kv-machine.js'

@@ -11,6 +11,8 @@
  * 3. A lease that is lost in one shard is lost in all of them.
  * 4. Any check after the lease's time has passed finds it lost, even if the timers have not fired yet.
  */
+
+import { detached } from '../../base/detached.js'
 import {
   ClosedError,
   InvalidArgumentError,
@@ -23,8 +25,7 @@ import { describe } from '../../base/options/messages.js'
 import { checkOptions, noOptions, optionTable } from '../../base/options/options.js'
 import { publicMethods } from '../../base/public-calls.js'
 import type { Cancel, Runtime } from '../../base/runtime.js'
-import { LeaseAction } from '../codec/command.js'
-import { leaseIdBytes, maxTtlMs } from '../codec/expiry.js'
+import { LeaseAction, leaseIdBytes, maxTtlMs } from '../codec/expiry.js'
 import type { Lease, LeaseOptions, WaitOptions } from '../kv.js'
 
 const minTtlMs = 100
@@ -194,7 +195,7 @@ export class LeaseHandle implements Lease {
     this.#stopTimers()
     this.#lostError =
       cause instanceof LeaseLostError ? cause : new LeaseLostError('The lease could not be renewed in time', { cause })
-    this.#controller.abort(this.#lostError)
+    detached(() => this.#controller.abort(this.#lostError))
   }
 
   #stopTimers(): void {

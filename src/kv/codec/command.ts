@@ -18,7 +18,7 @@ import { CorruptionError } from '../../base/errors.js'
 import type { WriteLimits } from '../limits.js'
 import { shardOf, shardOfLatin1 } from '../sharding.js'
 import { partsOf, readStep, StepAction } from './commit-step.js'
-import { checkTtl, leaseIdBytes, readExpiry, type WantedLifetime, writeExpiry } from './expiry.js'
+import { checkTtl, LeaseAction, leaseIdBytes, readExpiry, type WantedLifetime, writeExpiry } from './expiry.js'
 import { integerBytes } from './integer.js'
 import { readTransaction } from './transaction.js'
 
@@ -326,10 +326,6 @@ function checkValue(value: Uint8Array | null | undefined, { maxValueBytes }: Wri
   if (value != null && value.length > maxValueBytes)
     throw new CorruptionError(`A value of ${value.length} bytes exceeds the limit of ${maxValueBytes}`, 'MALFORMED')
 }
-
-/** The actions of a lease command. `grant` is followed by the lease's TTL. */
-export const LeaseAction = { renew: 0, revoke: 1, grant: 2 } as const
-export type LeaseAction = (typeof LeaseAction)[keyof typeof LeaseAction]
 
 /** Encodes a lease action as the value of a command. */
 export function encodeLeaseAction(action: LeaseAction, ttlMs: number): Uint8Array {

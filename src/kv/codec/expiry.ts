@@ -45,3 +45,7 @@ export function checkTtl(ttlMs: number): number {
     throw new CorruptionError(`A time to live of ${ttlMs} ms is outside the range from 1 to ${maxTtlMs}`, 'MALFORMED')
   return ttlMs
 }
+
+/** The actions of a lease command. `grant` is followed by the lease's TTL. */
+export const LeaseAction = { renew: 0, revoke: 1, grant: 2 } as const
+export type LeaseAction = (typeof LeaseAction)[keyof typeof LeaseAction]

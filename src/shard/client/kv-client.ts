@@ -11,6 +11,7 @@ import { asBuffer } from '../../base/bytes.js'
 import { ClosedError, RefusedError } from '../../base/errors.js'
 import type { NodeId } from '../../base/node-id.js'
 import { checkOptions, noOptions, optionTable } from '../../base/options/options.js'
+import { rememberOptions } from '../../base/options/refusals.js'
 import { publicMethods } from '../../base/public-calls.js'
 import { createDeferred } from '../../base/waiting.js'
 import type { TransactionRecovery } from '../../engine/service/expiry.js'
@@ -97,6 +98,7 @@ export class KvClient implements Store, Partitioned {
     this.#joined.promise.catch(() => {})
     this.#sender = new OperationSender(options)
     const { runtime, router, limits, requestTimeoutMs } = options
+    rememberOptions(this, { requestTimeoutMs })
     this.#arguments = new StoreArguments(this, limits, router)
     this.#reads = new ClientReads(options, this.#sender)
     this.#writes = new ClientWrites(options, this.#sender, this.#arguments, this.#closing.signal)

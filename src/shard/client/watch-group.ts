@@ -9,6 +9,8 @@
  *    Before that, the group is queried for its current revisions, which also ends the long poll that is waiting there.
  * 3. A watch whose buffer is full is suspended until the buffer has been consumed. It then returns as a newcomer.
  */
+
+import { detached } from '../../base/detached.js'
 import { RefusedError } from '../../base/errors.js'
 import { backoff, isTransient } from '../../base/retry.js'
 import { pause } from '../../base/waiting.js'
@@ -69,7 +71,7 @@ export class WatchGroup {
   add(watch: WatchSubscriber, positions: Positions | null): void {
     this.#suspended.delete(watch)
     this.#waiting.set(watch, positions)
-    void this.#admitWaiting()
+    void detached(() => this.#admitWaiting())
   }
 
   /** Returns a watch's position in a shard, or undefined if it is not known yet. */
@@ -197,8 +199,7 @@ export class WatchGroup {
     this.#isPolling = true
     const { runtime } = this.#hub
     while (this.#activeCount > 0) {
-      for (const [watch, positions] of this.#admitted) this.#activate(watch, positions)
-      this.#admitted.clear()
+      this.#activateAdmitted()
       const waitMs = this.#waitMs
       const sentAtMs = runtime.nowMs()
       const page = await this.#poll({ positions: this.#pollPositions(), maxBytes: pageBytes, waitMs })
@@ -209,6 +210,12 @@ export class WatchGroup {
       this.#handlePage(page)
     }
     this.#isPolling = false
+  }
+
+  /** A variable of the suspended loop would keep the last watch in memory after it is closed. */
+  #activateAdmitted(): void {
+    for (const [watch, positions] of this.#admitted) this.#activate(watch, positions)
+    this.#admitted.clear()
   }
 
   #pollPositions(): { shard: number; after: number; highest: number }[] {

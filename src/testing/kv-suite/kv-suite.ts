@@ -7,6 +7,8 @@
  * 2. No test sleeps for a fixed time.
  * 3. Results are compared byte by byte, so an implementation may return any subclass of Uint8Array.
  */
+
+import { checkSurplus } from '../../base/surplus-arguments.js'
 import type { ScanOptions } from '../../kv/kv.js'
 import { declareCalls } from './calls.js'
 import { bytes, collect, encoder, join, type KvFixture, type KvManifest, type TestContext, text } from './context.js'
@@ -48,6 +50,7 @@ let testCount = 0
  * })
  */
 export function kvSuite(options: KvSuiteOptions): void {
+  checkSurplus('kvSuite', 1, arguments)
   const { describe, it, name, manifest, create } = options
 
   const test = (title: string, body: (context: TestContext) => Promise<void>) => {

@@ -7,11 +7,10 @@ import {
   CommandType,
   checkBatch,
   encodeLeaseAction,
-  LeaseAction,
   metaShard,
   stampEntry,
 } from '../../../src/kv/codec/command.js'
-import { leaseIdBytes, maxLeaseKeys } from '../../../src/kv/codec/expiry.js'
+import { LeaseAction, leaseIdBytes, maxLeaseKeys } from '../../../src/kv/codec/expiry.js'
 import { ExpiryKind, encodeExpiryEntry, readExpiryEntry } from '../../../src/kv/codec/expiry-entry.js'
 import { encodeTransaction, type Step, StepKind } from '../../../src/kv/codec/transaction.js'
 import { defaultLimits } from '../../../src/kv/limits.js'

@@ -2,6 +2,7 @@
  * A fixture for expiry tests: a state machine on a real LevelDB, led by a replica without a log or peers, with a clock
  * that the test advances manually.
  */
+
 import { join } from 'node:path'
 import { Writer } from '../../../src/base/codec.js'
 import { type Cancel, type Runtime, systemRuntime } from '../../../src/base/runtime.js'
@@ -17,12 +18,11 @@ import {
   type CommandResult,
   CommandType,
   encodeLeaseAction,
-  type LeaseAction,
   stampEntry,
   writeBatchHeader,
   writeCommand,
 } from '../../../src/kv/codec/command.js'
-import type { WantedLifetime } from '../../../src/kv/codec/expiry.js'
+import type { LeaseAction, WantedLifetime } from '../../../src/kv/codec/expiry.js'
 import { shardOf } from '../../../src/kv/sharding.js'
 import { until } from '../../support/conditions.js'
 import { withTempDirectory } from '../../support/directories.js'

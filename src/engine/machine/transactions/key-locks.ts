@@ -7,8 +7,10 @@
  * 2. A shard that the group does not serve has no locks here.
  * 3. Waiters are called only by `wake`, never while an entry is being applied.
  */
+
 import { toLatin1 } from '../../../base/bytes.js'
-import { type CommandInBatch, CommandType, LeaseAction, readLeaseAction } from '../../../kv/codec/command.js'
+import { type CommandInBatch, CommandType, readLeaseAction } from '../../../kv/codec/command.js'
+import { LeaseAction } from '../../../kv/codec/expiry.js'
 import { readTransaction, StepKind } from '../../../kv/codec/transaction.js'
 import { type Access, AccessTable, accessOf, contains, type TextRange } from '../../../kv/footprint.js'
 import type { StateStore } from '../../storage/state/state-store.js'

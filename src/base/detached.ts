@@ -1,0 +1,36 @@
+/**
+ * Starts work outside the application's `AsyncLocalStorage` contexts, which also hold the active trace span. Node.js
+ * gives every timer, socket and promise the context of its creator. Work that outlives a call, or serves other callers
+ * too, would otherwise act as the request that happened to start it, and keep that request in memory.
+ *
+ * Invariant: no code of the application runs directly in `root`, where `enterWith` would change it for all later work.
+ */
+import { AsyncResource } from 'node:async_hooks'
+
+/** Where a resource keeps its contexts: one property for each storage before Node.js 24, and one for all since. */
+const contextProperties: readonly unknown[] = ['kResourceStore', 'context_frame']
+
+const createResource = () => new AsyncResource('quorate', { requireManualDestroy: true })
+
+/**
+ * The package may be imported during a request, and Node.js has no public way to create an empty context. If it renames
+ * the properties, background work gets the context of the import, and still never that of a later caller.
+ */
+function createRoot(): AsyncResource {
+  const resource = createResource()
+  for (const key of Object.getOwnPropertySymbols(resource))
+    if (contextProperties.includes(key.description)) Reflect.set(resource, key, undefined)
+  return resource
+}
+
+const root = createRoot()
+
+/** Calls `work` at once, in an empty context of its own. A caller that awaits the result keeps its context. */
+export function detached<Result>(work: () => Result): Result {
+  const resource = root.runInAsyncScope(createResource)
+  try {
+    return resource.runInAsyncScope(work)
+  } finally {
+    resource.emitDestroy()
+  }
+}

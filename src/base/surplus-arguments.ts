@@ -1,0 +1,103 @@
+/**
+ * Reports an options object or a function that a public call has no parameter for, which JavaScript would drop silently.
+ *
+ * Invariants:
+ * 1. What a call receives because it serves as a callback passes silently, as far as it can be recognized: an index and
+ *    its collection, the name of a signal, an event, an error or a test's context.
+ * 2. The rest causes a warning, because it may be harmless, as in `.then(close)`. Only a call that merely names a lock
+ *    is refused: its caller would rely on work that never ran, or on a lock that it never got.
+ * 3. A call without surplus arguments pays for one comparison.
+ */
+
+import { warnOnce } from './background.js'
+import { InvalidArgumentError } from './errors.js'
+import { shareableNames } from './options/foreign-options.js'
+import { optionTable } from './options/options.js'
+
+export type Method = (...args: unknown[]) => unknown
+type Check = (args: ArrayLike<unknown>) => void
+
+export const ignoredArgumentCode = 'QUORATE_IGNORED_ARGUMENT'
+
+/** The methods that name a lock, each with the method of its result that takes it. */
+const lockTakers = new Map([
+  ['lock', 'run'],
+  ['semaphore', 'run'],
+  ['election', 'campaign'],
+])
+
+/** The first statement of a public function or constructor, which passes its `arguments`. */
+export function checkSurplus(call: string, parameters: number, args: ArrayLike<unknown>): void {
+  if (args.length > parameters) reportSurplus(call, parameters, args)
+}
+
+function reportSurplus(call: string, parameters: number, args: ArrayLike<unknown>): void {
+  if (isIteration(args)) return
+  for (let index = parameters; index < args.length; index++) {
+    const isFunction = typeof args[index] === 'function'
+    const names = optionNamesOf(args[index])
+    if (!isFunction && names.length === 0) continue
+    const method = call.split('.').at(-1)!
+    const taker = lockTakers.get(method)
+    // The `map` of a stream passes `{ signal }` to its callback.
+    if (taker !== undefined && (isFunction || names.some((name) => name !== 'signal' && name in optionTable.run)))
+      throw new InvalidArgumentError(
+        `${method}() only names a lock, and cannot use ${isFunction ? 'the function' : 'the options'} in argument ${index + 1}: call \`${taker}\` on its result`,
+      )
+    return warnOfIgnored(call, index, args[index])
+  }
+}
+
+export function warnOfIgnored(call: string, index: number, value: unknown): void {
+  const what = typeof value === 'function' ? 'never calls the function' : 'ignores the options'
+  warnOnce(
+    ignoredArgumentCode,
+    `${call}() ${what} in argument ${index + 1}: remove it. To use the call as a callback, wrap it in an arrow function`,
+  )
+}
+
+/** Whether these are the item, the key and the collection that `map` and `forEach` pass. */
+function isIteration({ length, 0: item, 1: key, 2: collection }: ArrayLike<unknown>): boolean {
+  if (length !== 3 || typeof collection !== 'object' || collection === null) return false
+  if (Symbol.iterator in collection) return true
+  return typeof key === 'string' && key in collection && Reflect.get(collection, key) === item
+}
+
+/** An instance of a class counts as options only by the names that the package knows. No getter is called. */
+function optionNamesOf(value: unknown): string[] {
+  if (typeof value !== 'object' || Object.prototype.toString.call(value) !== '[object Object]') return []
+  const prototype = Object.getPrototypeOf(value)
+  const isPlain = prototype === null || Object.getPrototypeOf(prototype) === null
+  return Object.entries(Object.getOwnPropertyDescriptors(value))
+    .filter(([, property]) => property.enumerable && (property.get ?? property.value) !== undefined)
+    .flatMap(([name]) => (isPlain || shareableNames.has(name) ? [name] : []))
+}
+
+/**
+ * Counts the parameters in a method's source, because `length` ends at the first one with a default. The count is
+ * infinite with a rest parameter, and if an application's compiler has rewritten or hidden the parameters.
+ */
+function countParameters(method: Method): number {
+  const source = String(method).replace(/\/\/.*|\/\*[\s\S]*?\*\/|'[^']*'|"[^"]*"/g, '')
+  if (/^(async )?[\w$]+\s*=>|(?<![#.\w])arguments[.[]|\[native code\]/.test(source)) return Number.POSITIVE_INFINITY
+  let [list, depth] = ['', 0]
+  for (const character of source.slice(source.indexOf('(') + 1)) {
+    if (depth === 0 && character === ')')
+      return list.includes('...') ? Number.POSITIVE_INFINITY : list.split(',').filter((each) => each.trim()).length
+    if (depth === 0) list += character
+    if ('([{'.includes(character)) depth++
+    else if (')]}'.includes(character)) depth--
+  }
+  return Number.POSITIVE_INFINITY
+}
+
+/** Returns the check for a method of a prototype. It counts the parameters only once it has to. */
+export function surplusCheckOf(prototype: object, method: Method): Check {
+  const call = `${prototype.constructor.name}.${method.name}`
+  let [parameters, isCounted] = [method.length, false]
+  return (args) => {
+    if (args.length <= parameters) return
+    if (!isCounted) [parameters, isCounted] = [countParameters(method), true]
+    checkSurplus(call, parameters, args)
+  }
+}
