@@ -42,7 +42,7 @@ export interface EngineTuning extends Timers {
    * The bytes of old versions that each group keeps in memory for `kv.snapshot()`. Beyond that, the oldest snapshots
    * fail with `SNAPSHOT_LOST`. Default: 64 MiB.
    */
-  readonly oldVersionBytes: number
+  readonly oldVersionBytes?: number
   /**
    * A shard forgets a client's session after this many milliseconds of log time without a write, and then refuses
    * retries of that client's earlier writes. It must be longer than the timeout of any write. Default: 10 minutes.
@@ -62,9 +62,9 @@ export interface EngineTuning extends Timers {
 }
 
 /** The tuning without the timers, which all nodes of a cluster agree on. */
-export type EngineLimits = Omit<EngineTuning, keyof Timers>
+export type EngineLimits = Omit<Required<EngineTuning>, keyof Timers>
 
-export const defaultTuning: EngineTuning = {
+export const defaultTuning: Required<EngineTuning> = {
   ...defaultTimers,
   maxInflightBytes: 8 * 1024 * 1024,
   maxAppendBytes: 128 * 1024,

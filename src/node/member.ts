@@ -79,7 +79,7 @@ export interface MemberEnvironment {
 
 /** The options of a member with their defaults applied, and the callbacks through which its components report. */
 interface MemberSettings extends StartupSettings, MemberEnvironment {
-  readonly tuning: EngineTuning
+  readonly tuning: Required<EngineTuning>
   /** The timers that the options specify. They apply only when a cluster is bootstrapped. */
   readonly configuredTimers: PartialOptions<Timers>
   readonly limits: Limits
@@ -153,7 +153,7 @@ export async function openMember(options: MemberOptions, environment: MemberEnvi
   return member
 }
 
-function tuningOf(overrides: PartialOptions<EngineTuning> | undefined): EngineTuning {
+function tuningOf(overrides: PartialOptions<EngineTuning> | undefined): Required<EngineTuning> {
   const tuning = withDefaults(defaultTuning, overrides)
   return { ...tuning, historyKeepMs: Math.min(tuning.historyKeepMs, maxHistoryKeepMs) }
 }
