@@ -6,13 +6,14 @@
 import { spawnSync } from 'node:child_process'
 import { isListed } from './test-suites.mjs'
 
-const manualTest = 'test/docs/run-examples.test.ts'
+const manuals = ['docs/run-examples', 'compatibility/manual']
 
 /** The tests of every change to the product. As in test-suites.mjs, an entry is the beginning of a path in `test/`. */
 const product = [
   'sim/',
   'processes/torture',
   'integration/cluster/upgrade-from-release',
+  'compatibility/types',
   'package/',
   'base/options/',
   'reference/',
@@ -34,7 +35,7 @@ const allExcept = (list) => (/** @type {string} */ file) => !isListed(list, file
 const rules = [
   [
     /^src\/(?:raft|kv|engine|shard|cluster|snapshot|backup|transport|node)\//,
-    allExcept([...jobs, 'spark/', 'status/page', 'status/prometheus', 'docs/run-examples']),
+    allExcept([...jobs, 'spark/', 'status/page', 'status/prometheus', ...manuals]),
   ],
   [/^src\/mapreduce\/(?:coordinator|record|worker)\//, only([...product, ...jobs])],
   [/^src\/(?:mapreduce|command\/jobs)\//, only([...product, ...jobs, 'command/', 'spark/'])],
@@ -43,9 +44,10 @@ const rules = [
   [/^src\/command\//, only([...product, 'command/'])],
   [/^src\/level\//, only([...product, 'level/'])],
   // The reference is generated, so it changes whenever a public declaration does.
-  [/^docs\/reference\//, only(['docs/', 'reference/'])],
+  [/^docs\/reference\//, only(['docs/', 'reference/', ...manuals])],
   [/^(?:docs\/.*|README|CHANGELOG)\.md$/, only([])],
   [/^test\/.*\.test\.ts$/, (file, path) => file === path],
+  [/^test\/compatibility\//, only(['compatibility/'])],
 ]
 
 /**
@@ -58,7 +60,7 @@ export function selectByChanges(slowFiles, paths) {
   return slowFiles.flatMap((file) => {
     if (paths.some((path) => rules.find(([pattern]) => pattern.test(path))?.[1](file, path) ?? true)) return [{ file }]
     // The title of a page's test is its path.
-    return file === manualTest && pages.length > 0 ? [{ file, grep: ` (?:${pages.join('|')})$` }] : []
+    return isListed(manuals, file) && pages.length > 0 ? [{ file, grep: ` (?:${pages.join('|')})$` }] : []
   })
 }
 

@@ -16,7 +16,7 @@ concurrency:
 jobs:
   linux:
     runs-on: ubuntu-latest
-    timeout-minutes: 45
+    timeout-minutes: 60
     # .ci/run installs Debian's packages as root, and some tests mount a file system.
     container:
       image: node:20-bookworm

@@ -40,7 +40,7 @@ describe('npm test -- --changed', () => {
 
   it("selects a layer's own tests, the simulators, the torture and the package for a change to any layer", () => {
     for (const layer of readdirSync(join(root, 'src'))) {
-      const expected = new RegExp(`^test/(?:${layer}/|sim/|processes/torture|package/)`)
+      const expected = new RegExp(`^test/(?:${layer}/|sim/|processes/torture|package/|compatibility/types)`)
       const selected = select(`src/${layer}/a.ts`).map(({ file }) => file)
       expect(selected, layer).to.include.members(slow.filter((file) => expected.test(file)))
     }
@@ -53,6 +53,7 @@ describe('npm test -- --changed', () => {
     ['src/command/jobs/a.ts', 'mapreduce/faults', 'status/page'],
     ['src/command/backup.ts', 'command/backup', 'mapreduce/faults'],
     ['docs/reference/options.md', 'docs/tsdoc-examples', 'processes/torture'],
+    ['test/compatibility/exceptions.ts', 'compatibility/manual', 'docs/run-examples'],
   ] as const)
     it(`selects ${selected} but not ${omitted} for ${path}`, () => {
       expect(namesFor(path)).to.include(selected).and.not.include(omitted)
@@ -60,10 +61,11 @@ describe('npm test -- --changed', () => {
     })
 
   it('selects only the blocks of the changed pages, unless the reference has changed', () => {
-    const [manual, ...others] = select('docs/locks.md', 'README.md')
+    const [manual, ...others] = select('docs/locks.md', 'README.md').toSorted((a, b) => a.file.localeCompare(b.file))
     const matching = pages.filter((page) => new RegExp(manual!.grep!).test(`running the examples ${page}`))
     expect(matching).to.have.members(['docs/locks.md', 'README.md'])
-    expect(others).to.deep.equal([])
+    expect(others).to.deep.equal([{ file: 'test/docs/run-examples.test.ts', grep: manual!.grep }])
+    expect(manual!.file).to.equal('test/compatibility/manual.test.ts')
     expect(select('docs/locks.md', 'docs/reference/options.md')).to.deep.include({ file: manual!.file })
   })
 

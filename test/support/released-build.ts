@@ -1,8 +1,9 @@
 /**
- * Builds a released commit from the repository's history, for tests that run it beside the current code. The sources
- * are transpiled without type checks, use the installed dependencies, and are cached in `node_modules/.cache`.
+ * Names the released commits, and takes them from the repository's history for tests that compare them with the current
+ * code. A build is transpiled without type checks, uses the installed dependencies, and is cached in
+ * `node_modules/.cache`.
  *
- * Invariant: a build appears in the cache complete or not at all, even if several test files make it at the same time.
+ * Invariant: a directory appears in the cache complete or not at all, even if several test files make it at once.
  */
 import { execFile } from 'node:child_process'
 import { existsSync } from 'node:fs'
@@ -20,6 +21,18 @@ const run = promisify(execFile)
 const repository = fileURLToPath(new URL('../../../', import.meta.url))
 const cache = join(repository, 'node_modules', '.cache', 'quorate-releases')
 
+/** The commit of each release, oldest first. */
+export const releaseCommits = {
+  '0.1.0-preview': '5accc0d',
+  '0.1.0': 'a44f664',
+  '0.2.0': '170a57d',
+  '0.3.0': '0c16b7a',
+} as const
+
+export type Release = keyof typeof releaseCommits
+export const allReleases = Object.keys(releaseCommits) as Release[]
+export const lastRelease = allReleases.at(-1)!
+
 export const currentBuild = { ...index, Queue, MemoryNetwork, tcp }
 
 /** The entry points of a build. They have today's types, so a released build may lack newer members. */
@@ -32,13 +45,7 @@ export interface ReleasedBuild extends Build {
 
 /** Imports the build of a commit. The test is not run if the commit is unavailable, as in a shallow clone. */
 export async function releasedBuild(context: Mocha.Context, commit: string): Promise<ReleasedBuild> {
-  const directory = join(cache, commit)
-  if (!existsSync(directory)) {
-    await run('git', ['cat-file', '-e', `${commit}^{commit}`], { cwd: repository }).catch(() =>
-      notRun(context, `git does not find commit ${commit}`),
-    )
-    await build(commit, directory)
-  }
+  await releasedFiles(context, commit, { paths: ['src', 'package.json'], prepare: transpile })
   return loadRelease(commit)
 }
 
@@ -49,28 +56,45 @@ export async function loadRelease(commit: string): Promise<ReleasedBuild> {
   return Object.assign({ load }, ...(await Promise.all(entryPoints.map(load))))
 }
 
-async function build(commit: string, directory: string): Promise<void> {
-  const { default: ts } = await import('typescript')
-  const compilerOptions = { target: ts.ScriptTarget.ES2023, module: ts.ModuleKind.ES2022, verbatimModuleSyntax: true }
+export interface Extract {
+  /** Distinguishes the extracts of one commit in the cache. Change it when you change the other fields. */
+  readonly name?: string
+  readonly paths: readonly string[]
+  /** Adds derived files to the directory. */
+  readonly prepare?: (directory: string) => void | Promise<void>
+}
+
+/** Returns a cached directory with files of a commit. The test is not run if the commit is unavailable. */
+export async function releasedFiles(context: Mocha.Context, commit: string, extract: Extract): Promise<string> {
+  const directory = join(cache, extract.name === undefined ? commit : `${commit}-${extract.name}`)
+  if (existsSync(directory)) return directory
+  await run('git', ['cat-file', '-e', `${commit}^{commit}`], { cwd: repository }).catch(() =>
+    notRun(context, `git does not find commit ${commit}`),
+  )
   await mkdir(cache, { recursive: true })
   const draft = await mkdtemp(`${directory}-`)
   try {
-    await run('git', ['archive', '--output', join(draft, 'sources.tar'), commit, 'src', 'package.json'], {
-      cwd: repository,
-    })
+    await run('git', ['archive', '--output', join(draft, 'sources.tar'), commit, ...extract.paths], { cwd: repository })
     await run('tar', ['-xf', 'sources.tar'], { cwd: draft })
-    for (const file of await readdir(join(draft, 'src'), { recursive: true })) {
-      if (!file.endsWith('.ts') || file.endsWith('.d.ts')) continue
-      const { outputText } = ts.transpileModule(await readFile(join(draft, 'src', file), 'utf8'), { compilerOptions })
-      const target = join(draft, 'dist/src', file.replace(/\.ts$/, '.js'))
-      await mkdir(dirname(target), { recursive: true })
-      await writeFile(target, outputText)
-    }
+    await extract.prepare?.(draft)
     await rename(draft, directory).catch((error: unknown) => {
       // Another process may have finished first.
       if (!existsSync(directory)) throw error
     })
   } finally {
     await rm(draft, { recursive: true, force: true })
+  }
+  return directory
+}
+
+async function transpile(directory: string): Promise<void> {
+  const { default: ts } = await import('typescript')
+  const compilerOptions = { target: ts.ScriptTarget.ES2023, module: ts.ModuleKind.ES2022, verbatimModuleSyntax: true }
+  for (const file of await readdir(join(directory, 'src'), { recursive: true })) {
+    if (!file.endsWith('.ts') || file.endsWith('.d.ts')) continue
+    const { outputText } = ts.transpileModule(await readFile(join(directory, 'src', file), 'utf8'), { compilerOptions })
+    const target = join(directory, 'dist/src', file.replace(/\.ts$/, '.js'))
+    await mkdir(dirname(target), { recursive: true })
+    await writeFile(target, outputText)
   }
 }

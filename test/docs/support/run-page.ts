@@ -18,6 +18,11 @@ import type { HostRequest } from './script-host.js'
 const manualPorts = /\b(?:700[1-9]|808\d)\b/g
 const hostProgram = fileURLToPath(new URL('./script-host.js', import.meta.url))
 
+export const setupFileOf = (page: string): string =>
+  `test/docs/setups/${page.replace(/^docs\//, '').replace(/\.md$/, '.mjs')}`
+export const setupOf = (page: string): string =>
+  existsSync(join(root, setupFileOf(page))) ? read(setupFileOf(page)) : ''
+
 /** Removes the types of a TypeScript block, and translates `await using`, which Node.js 20 does not have. */
 function toJavaScript({ language, code }: CodeBlock): string {
   if (language === 'js') return code
@@ -29,12 +34,10 @@ function toJavaScript({ language, code }: CodeBlock): string {
  * Runs a page in a new directory of the reader's project, and rejects with the page and line of the first block that
  * fails or prints something else than the page says.
  */
-export async function runPage(project: string, page: string, text = read(page)) {
+export async function runPage(project: string, page: string, text = read(page), setup = setupOf(page)) {
   const directory = mkdtempSync(join(project, 'page-'))
   // Pages name files of the installed package by a relative path.
   symlinkSync(join(project, 'node_modules'), join(directory, 'node_modules'))
-  const setupFile = `test/docs/setups/${page.replace(/^docs\//, '').replace(/\.md$/, '.mjs')}`
-  const setup = existsSync(join(root, setupFile)) ? read(setupFile) : ''
   const written = [...new Set(`${text} ${setup}`.match(manualPorts))].sort()
   const [nodePort, ...ports] = await freePorts(written.length + 1)
   const withFreePorts = (code: string) => code.replace(manualPorts, (port) => String(ports[written.indexOf(port)]))
@@ -59,7 +62,7 @@ export async function runPage(project: string, page: string, text = read(page)) 
   }
 
   try {
-    if (setup !== '') await runScript('.setup.mjs', withFreePorts(setup), setupFile)
+    if (setup !== '') await runScript('.setup.mjs', withFreePorts(setup), setupFileOf(page))
     for (const block of codeBlocksOf(withFreePorts(text))) {
       const place = `${page}:${block.line}`
       if (block.file !== undefined) save(block.file, block.code)
