@@ -70,8 +70,15 @@ describe('a burst on one lock', () => {
     const { kv, locks } = world.client('client')
     const holder = await runtime.settle(locks.acquire('a'))
     const check = ({ token }: LockHandle) => expect(world.record('a').holder?.token).to.equal(Number(token))
-    const all = burst(40, () => locks.withLock('a', {}, check))
-    await runtime.advance(500)
+    // The next waiter is in another process, so this one does not learn of the deletion through a watch.
+    const clients = [locks, world.client('other').locks]
+    // With a listener, each waiter scans the queue on arrival, and never again.
+    locks.on('waiting', nothing)
+    const all = burst(40, async (index) => {
+      await runtime.sleep(20 * index)
+      await clients[index % 2]!.withLock('a', {}, check)
+    })
+    await runtime.advance(1000)
     await runtime.settle(kv.delete(`quorate/lock/{quorate/lock/a}##lock/${world.record('a').waiters[20]!.id}x`))
     await runtime.settle(Promise.all([all, holder.release()]))
   })
