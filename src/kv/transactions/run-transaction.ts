@@ -21,11 +21,29 @@ import { copy, entryOf, resultOf } from '../calls/kv-conveniences.js'
 import type { CommandFence } from '../codec/command.js'
 import type { FenceOptions, KeyLike, KeyValue, LifetimeOptions, Updater, ValueLike } from '../kv.js'
 import type { Transaction, TransactionFunction, TransactionOptions } from '../transaction.js'
-import { type Conflict, notShared, type Remaining, type TransactionBackend } from './backend.js'
+import {
+  type AttemptFootprint,
+  type Committed,
+  type Conflict,
+  type Coordinator,
+  notShared,
+  type Remaining,
+  type TransactionBackend,
+} from './backend.js'
 import { BufferedTransaction } from './buffered-transaction.js'
 import { SnapshotReads } from './snapshot-reads.js'
 
 type Outcome<Result> = { readonly result: Result } | { readonly error: unknown }
+type Verdict = Conflict | Committed | null
+
+/** A run of the function that has ended. */
+interface Run<Result> {
+  readonly attempt: BufferedTransaction
+  readonly outcome: Outcome<Result>
+  readonly footprint: AttemptFootprint
+  readonly startMs: number
+  readonly runMs: number
+}
 
 /** A timer may fire a little before the clock reaches its time. */
 const timerSlackMs = 2
@@ -42,76 +60,139 @@ export async function runTransaction<Result>(
 ): Promise<Result> {
   const options = checkOptions(optionTable.runTransaction, rawOptions)
   checkArgument('run', run, callback)
-  const { runtime } = backend
-  const { readOnly = false, signal, timeoutMs = backend.requestTimeoutMs } = options
-  if (!(timeoutMs >= 0))
-    throw new InvalidArgumentError(`Expected \`timeoutMs\` to be a number of at least 0, got ${describe(timeoutMs)}`)
-  // With a single shard, the fence may be any key.
-  const fence = fenceOf(options.fence, 0, 1, backend.limits)
-  const deadlineMs = runtime.nowMs() + timeoutMs
-  const remaining: Remaining = () => {
-    if (signal?.aborted) throw signal.reason
-    const remainingMs = deadlineMs - runtime.nowMs()
-    if (remainingMs <= 0) throw new UnavailableError('The deadline passed before the transaction committed', 'TIMEOUT')
-    return { signal, timeoutMs: remainingMs }
-  }
-  const remainingForFunction = () => ({ signal, timeoutMs: remaining().timeoutMs! + readSlackMs })
-  const coordinator = backend.begin(remaining, { timeoutMs, readOnly, sharedKey })
-  const conflicts = { count: 0, name: undefined as string | undefined }
-  let outcome: Outcome<Result>
-  let pinned = null as SnapshotReads | null
-  let snapshots = 0
-  try {
-    const started = coordinator.start()
-    if (started !== null) await started
-    for (;;) {
-      remaining()
-      const startMs = runtime.nowMs()
-      const attempt = new BufferedTransaction(backend, pinned ?? coordinator, remaining, readOnly)
-      try {
-        outcome = { result: await resultOf(backend, runAttempt(attempt, run, fence), remainingForFunction) }
-      } catch (error) {
-        outcome = { error }
-      }
-      const footprint = attempt.end()
-      // If the call has ended, the function's error says best what it was waiting for.
-      if ('error' in outcome && isTimeout(outcome.error) && runtime.nowMs() >= deadlineMs - timerSlackMs)
-        throw outcome.error
-      remaining()
-      const runMs = runtime.nowMs() - startMs
-      const effect = 'result' in outcome ? footprint : { ...footprint, writes: [] }
-      const mustCommit = effect.writes.length > 0 || (coordinator.isSharing && effect.reads.length > 0)
-      const verdict =
-        attempt.conflict ??
-        pinned?.conflict ??
-        (await (mustCommit ? coordinator.commit(effect, runMs) : attempt.validate(footprint)))
-      if (verdict === null) break
-      if ('revision' in verdict) {
-        attempt.onCommitted(verdict)
-        break
-      }
-      tracing.tracer?.onConflict(attempt, verdict.name === undefined ? undefined : fromLatin1(verdict.name))
-      conflicts.count++
-      conflicts.name = verdict.name ?? conflicts.name
-      if (sharedKey === undefined) backend.onConflict?.()
-      const attemptMs = runtime.nowMs() - startMs
-      const wantsSnapshot = readOnly && (pinned !== null || (snapshots === 0 && footprint.ranges.length > 0))
-      inBackground(pinned?.snapshot.close())
-      pinned = null
-      if (wantsSnapshot && snapshots++ < maxSnapshots)
-        pinned = await SnapshotReads.take(backend, snapshots === 1 ? footprint : null, remaining)
-      if (pinned === null)
-        await coordinator.awaitTurn(footprint, attemptMs, verdict.mustRunAlone ? Number.POSITIVE_INFINITY : runMs)
-    }
-  } catch (error) {
-    const isStarved = conflicts.count > 0 && sharedKey === undefined && !signal?.aborted
-    throw isStarved && isTimeout(error) ? conflictError(conflicts, error) : error
-  } finally {
-    inBackground(pinned?.snapshot.close())
-    coordinator.end()
-  }
+  const outcome = await new TransactionCall(backend, run, options, sharedKey).settle()
   if ('error' in outcome) throw outcome.error
   return outcome.result
+}
+
+/** One call, across all its attempts. */
+class TransactionCall<Result> {
+  readonly #backend: TransactionBackend
+  readonly #function: TransactionFunction<Result>
+  readonly #signal: AbortSignal | undefined
+  readonly #deadlineMs: number
+  readonly #fence: CommandFence | undefined
+  readonly #isReadOnly: boolean
+  readonly #isUpdate: boolean
+  readonly #coordinator: Coordinator
+  readonly #conflicts = { count: 0, name: undefined as string | undefined }
+  /** The snapshot that serves the current attempt, if any. */
+  #pinned: SnapshotReads | null = null
+  #snapshots = 0
+
+  constructor(
+    backend: TransactionBackend,
+    run: TransactionFunction<Result>,
+    { readOnly = false, signal, timeoutMs = backend.requestTimeoutMs, fence }: TransactionOptions,
+    sharedKey: string | undefined,
+  ) {
+    if (!(timeoutMs >= 0))
+      throw new InvalidArgumentError(`Expected \`timeoutMs\` to be a number of at least 0, got ${describe(timeoutMs)}`)
+    this.#backend = backend
+    this.#function = run
+    this.#signal = signal
+    this.#deadlineMs = backend.runtime.nowMs() + timeoutMs
+    // With a single shard, the fence may be any key.
+    this.#fence = fenceOf(fence, 0, 1, backend.limits)
+    this.#isReadOnly = readOnly
+    this.#isUpdate = sharedKey !== undefined
+    this.#coordinator = backend.begin(this.#remaining, { timeoutMs, readOnly, sharedKey })
+  }
+
+  readonly #remaining: Remaining = () => {
+    const signal = this.#signal
+    if (signal?.aborted) throw signal.reason
+    const timeoutMs = this.#deadlineMs - this.#backend.runtime.nowMs()
+    if (timeoutMs <= 0) throw new UnavailableError('The deadline passed before the transaction committed', 'TIMEOUT')
+    return { signal, timeoutMs }
+  }
+
+  /** Resolves to the outcome of the first run without a conflict. */
+  async settle(): Promise<Outcome<Result>> {
+    try {
+      const started = this.#coordinator.start()
+      if (started !== null) await started
+      for (;;) {
+        const run = await this.#runOnce()
+        const verdict = await this.#verdictOf(run)
+        if (verdict === null) return run.outcome
+        if ('revision' in verdict) {
+          run.attempt.onCommitted(verdict)
+          return run.outcome
+        }
+        this.#recordConflict(run, verdict)
+        await this.#prepareRetry(run, verdict)
+      }
+    } catch (error) {
+      throw this.#explain(error)
+    } finally {
+      this.#unpin()
+      this.#coordinator.end()
+    }
+  }
+
+  /** Runs the function. Rejects only if the call has timed out or was aborted. */
+  async #runOnce(): Promise<Run<Result>> {
+    const backend = this.#backend
+    const remaining = this.#remaining
+    const withSlack = () => ({ signal: this.#signal, timeoutMs: remaining().timeoutMs! + readSlackMs })
+    remaining()
+    const startMs = backend.runtime.nowMs()
+    const attempt = new BufferedTransaction(backend, this.#pinned ?? this.#coordinator, remaining, this.#isReadOnly)
+    let outcome: Outcome<Result>
+    try {
+      outcome = { result: await resultOf(backend, runAttempt(attempt, this.#function, this.#fence), withSlack) }
+    } catch (error) {
+      outcome = { error }
+    }
+    const footprint = attempt.end()
+    const endMs = backend.runtime.nowMs()
+    // If the call has ended, the function's error says best what it was waiting for.
+    if ('error' in outcome && isTimeout(outcome.error) && endMs >= this.#deadlineMs - timerSlackMs) throw outcome.error
+    remaining()
+    return { attempt, outcome, footprint, startMs, runMs: endMs - startMs }
+  }
+
+  /** Commits or validates a run. Null means that its reads were consistent, and that there was nothing to commit. */
+  #verdictOf({ attempt, outcome, footprint, runMs }: Run<Result>): Verdict | Promise<Verdict> {
+    const conflict = attempt.conflict ?? this.#pinned?.conflict
+    if (conflict) return conflict
+    const effect = 'result' in outcome ? footprint : { ...footprint, writes: [] }
+    // A sharing call may have read writes that are not stored yet, and that the next call overwrites in the same log
+    // entry. Only a commit at its position between the two can check such reads, so it needs one even without writes.
+    const mustCommit = effect.writes.length > 0 || (this.#coordinator.isSharing && effect.reads.length > 0)
+    return mustCommit ? this.#coordinator.commit(effect, runMs) : attempt.validate(footprint)
+  }
+
+  #recordConflict({ attempt }: Run<Result>, { name }: Conflict): void {
+    tracing.tracer?.onConflict(attempt, name === undefined ? undefined : fromLatin1(name))
+    this.#conflicts.count++
+    this.#conflicts.name = name ?? this.#conflicts.name
+    if (!this.#isUpdate) this.#backend.onConflict?.()
+  }
+
+  /** Protects the next run from another conflict: with a snapshot if the call may use one, and otherwise with a turn. */
+  async #prepareRetry({ footprint, startMs, runMs }: Run<Result>, { mustRunAlone }: Conflict): Promise<void> {
+    const attemptMs = this.#backend.runtime.nowMs() - startMs
+    const isFirst = this.#snapshots === 0
+    const wantsSnapshot = this.#isReadOnly && (isFirst ? footprint.ranges.length > 0 : this.#pinned !== null)
+    this.#unpin()
+    if (wantsSnapshot && this.#snapshots++ < maxSnapshots)
+      this.#pinned = await SnapshotReads.take(this.#backend, isFirst ? footprint : null, this.#remaining)
+    if (this.#pinned === null)
+      await this.#coordinator.awaitTurn(footprint, attemptMs, mustRunAlone ? Number.POSITIVE_INFINITY : runMs)
+  }
+
+  #unpin(): void {
+    inBackground(this.#pinned?.snapshot.close())
+    this.#pinned = null
+  }
+
+  /** Reports the timeout of a transaction that has had conflicts as `CONFLICT`. */
+  #explain(error: unknown): unknown {
+    const isStarved = this.#conflicts.count > 0 && !this.#isUpdate && !this.#signal?.aborted
+    return isStarved && isTimeout(error) ? conflictError(this.#conflicts, error) : error
+  }
 }
 
 /** Runs an `update` in the shared commits of its key. Resolves to null if it had no effect, and must go on alone. */
