@@ -29,6 +29,8 @@ export interface WindowCall {
   admit(): Promise<void> | null
   /** Sends a request, once the call is admitted. */
   send<Result>(request: () => Promise<Result>): Promise<Result>
+  /** The time that the call has spent outside the store, from its admission to the start of its latest request. */
+  ownMs(): number
   /** Called once, when the call ends for any reason. */
   end(): void
 }
@@ -41,6 +43,8 @@ interface Call {
   requests: number
   busySinceMs: number
   storeMs: number
+  idleSinceMs: number
+  ownMs: number
   /** The size of the window when the call sent its first request. */
   windowSize: number
   isStuck: boolean
@@ -88,6 +92,8 @@ export class CallWindow {
       requests: 0,
       busySinceMs: 0,
       storeMs: 0,
+      idleSinceMs: startMs,
+      ownMs: 0,
       windowSize: 0,
       isStuck: false,
       hasFailed: false,
@@ -99,9 +105,13 @@ export class CallWindow {
       return admitted
     }
     const send = async <Result>(request: () => Promise<Result>) => {
-      if (admit() !== null) await admitted
+      const mustWait = admit() !== null
+      if (mustWait) await admitted
       admitted = null
-      if (call.requests++ === 0) this.#occupy(call)
+      if (call.requests++ === 0) {
+        this.#occupy(call)
+        if (!mustWait) call.ownMs += call.busySinceMs - call.idleSinceMs
+      }
       try {
         return await request()
       } catch (error) {
@@ -111,7 +121,7 @@ export class CallWindow {
         if (--call.requests === 0) this.#vacate(call)
       }
     }
-    return { admit, send, end: () => this.#end(call) }
+    return { admit, send, ownMs: () => call.ownMs, end: () => this.#end(call) }
   }
 
   #enqueue(call: Call): Promise<void> {
@@ -156,7 +166,8 @@ export class CallWindow {
   }
 
   #vacate(call: Call): void {
-    call.storeMs += this.#runtime.nowMs() - call.busySinceMs
+    call.idleSinceMs = this.#runtime.nowMs()
+    call.storeMs += call.idleSinceMs - call.busySinceMs
     this.#busy.delete(call)
     // A call that goes on sends its next request within a tick, and then takes its capacity back.
     if (this.#waitingCalls > 0) this.#runtime.defer(() => this.#runtime.defer(() => this.#admit()))

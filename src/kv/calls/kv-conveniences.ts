@@ -26,7 +26,9 @@ import type {
   WaitOptions,
   WriteResult,
 } from '../kv.js'
-import type { Turn, Turns } from './turns.js'
+import { type Turn, type Turns, writesOf } from './turns.js'
+
+const maxTurnMs = 1000
 
 /** What the composed calls need from a KV implementation. */
 export interface ConvenienceOptions {
@@ -144,10 +146,12 @@ export async function repeatInTurns<State, Result>(
   share?: () => Promise<{ readonly done: Result } | null>,
 ): Promise<Result> {
   let mayShare = share !== undefined
-  let turn: Turn | undefined = turns?.isContended(keys) ? turns.join(keys) : undefined
+  let turn: Turn | undefined
+  let lost: { readonly current: State } | undefined
   try {
-    for (let lost: { readonly current: State } | undefined; ; turn ??= turns?.join(keys)) {
-      const waiting = turn?.wait()
+    for (let isContended = turns?.isContended(keys); ; isContended = true) {
+      if (isContended && (turn === undefined || turn.hasEnded)) turn = turns?.join(writesOf(keys))
+      const waiting = turn?.waiting
       if (waiting) await (awaitWithin?.(waiting, next, 'the earlier updates of the key had finished') ?? waiting)
       if (mayShare && sharing?.shouldShare(keys[0]!, Boolean(waiting))) {
         mayShare = false
@@ -157,6 +161,7 @@ export async function repeatInTurns<State, Result>(
         if (shared !== null) return shared.done
         continue
       }
+      turn?.endAfter(maxTurnMs)
       const outcome = await attempt(waiting || lost === undefined ? await read() : lost.current)
       if ('done' in outcome) return outcome.done
       lost = outcome

@@ -1,6 +1,6 @@
 /**
  * Reservations order the calls that contend for the same keys, so that they run one after another and none starves. A
- * leader keeps reservations for transactions, and a client keeps them for its own `update` calls.
+ * leader keeps reservations for the transactions of all clients.
  *
  * Invariants:
  * 1. A reservation is granted when no conflicting reservation with an earlier ticket is left. Tickets are totally
@@ -78,10 +78,6 @@ export class Reservation implements Access {
     this.writes = writes
     this.ranges = ranges
     this.#options = options
-  }
-
-  get hasEnded(): boolean {
-    return this.#hasEnded
   }
 
   /**

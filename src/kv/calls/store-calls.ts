@@ -31,8 +31,8 @@ export async function touch(
   key: KeyLike,
   options: FenceOptions & LifetimeOptions,
 ): Promise<boolean> {
-  // It takes no turns, because it would then wait for the functions of other calls.
-  const alone = { ...context, turns: undefined, sharing: undefined }
+  // It shares no commit, because it would then wait for the functions of other calls.
+  const alone = { ...context, turns: context.turns?.forTouch, sharing: undefined }
   return (await update(alone, key, (current) => current?.value, options)) !== undefined
 }
 

@@ -1,66 +1,86 @@
 /**
- * Turns queues the `update` and `updateMany` calls of one client that contend for a key. Without a queue, all callers
- * that lose a compare-and-set retry at once, and n calls take n²/2 attempts. An `update` that has waited here goes on
- * in a shared commit, if it can.
+ * Turns queues the calls of one client that contend for a key and commit alone. Without a queue, all callers that lose
+ * an attempt retry at once, and n calls take n²/2 attempts.
  *
  * Invariants:
- * 1. A call joins the queue when it has lost an attempt, or when others are already queued for one of its keys. Calls
- *    without contention pay only for one test.
- * 2. A turn is limited in time, so a function that hangs, or that itself updates the key, delays the others only once.
+ * 1. Turns affect only the order of attempts, never their results.
+ * 2. A call limits its turn before it runs the application's function, so a function that hangs, or that itself
+ *    updates the key, delays the others only once.
  */
 import { toBytes, toLatin1 } from '../../base/bytes.js'
-import type { Runtime } from '../../base/runtime.js'
-import { type Access, accessOf } from '../footprint.js'
+import type { Cancel, Runtime } from '../../base/runtime.js'
+import { type Access, accessOf, contains } from '../footprint.js'
 import type { KeyLike } from '../kv.js'
-import { type Reservation, Reservations } from './reservations.js'
+import { type KeyAccess, KeyOrder } from './key-order.js'
 
-const maxTurnMs = 1000
+export interface Turn {
+  /** Null once the turn has begun. Until then, a promise that resolves when it begins. */
+  waiting: Promise<void> | null
+  hasEnded: boolean
+  /** Ends the turn after a time, unless this is called again before. */
+  endAfter(delayMs: number): void
+  end(): void
+}
 
 export class Turns {
-  readonly #reservations: Reservations
-  #tickets = 0
+  readonly #runtime: Pick<Runtime, 'schedule'>
+  readonly #order = new KeyOrder()
+  #forTouch: Turns | undefined
 
   constructor(runtime: Pick<Runtime, 'schedule'>) {
-    this.#reservations = new Reservations(runtime)
+    this.#runtime = runtime
+  }
+
+  /** A separate queue, in which `touch` waits for no function of the application. */
+  get forTouch(): Turns {
+    this.#forTouch ??= new Turns(this.#runtime)
+    return this.#forTouch
   }
 
   /** Whether calls are queued for one of these keys. */
   isContended(keys: readonly KeyLike[]): boolean {
-    return this.#reservations.size > 0 && this.#reservations.findEarlier(writesOf(keys), null) !== undefined
+    return !this.#order.isEmpty && keys.some((key) => this.#order.has(nameOf(key)))
   }
 
   /** Joins the queue. The caller must call `end`. */
-  join(keys: readonly KeyLike[]): Turn {
-    const ticket = { number: ++this.#tickets, owner: '' }
-    const access = writesOf(keys)
-    let reservation: Reservation | undefined
-    const wait = () => {
-      const current =
-        reservation === undefined || reservation.hasEnded ? this.#reservations.add(ticket, access) : reservation
-      reservation = current
-      let isGranted = false
-      const granted = new Promise<void>((resolve) =>
-        current.whenGranted(() => {
-          isGranted = true
-          current.expireAfter(maxTurnMs)
-          resolve()
-        }),
-      )
-      return isGranted ? null : granted
+  join(access: Access): Turn {
+    let begin: () => void
+    let cancelTimer: Cancel | undefined
+    const turn: Turn = {
+      waiting: new Promise((resolve) => {
+        begin = resolve
+      }),
+      hasEnded: false,
+      endAfter: (delayMs) => {
+        cancelTimer?.()
+        if (!turn.hasEnded) cancelTimer = this.#runtime.schedule(delayMs, turn.end)
+      },
+      end: () => {
+        turn.hasEnded = true
+        cancelTimer?.()
+        leave()
+      },
     }
-    return { wait, end: () => reservation?.release() }
+    const leave = this.#order.enter(withBoundsAsKeys(access), () => {
+      turn.waiting = null
+      begin()
+    })
+    return turn
   }
 }
 
-export interface Turn {
-  /** Returns null if it is this call's turn, and otherwise a promise that resolves when it is. */
-  wait(): Promise<void> | null
-  end(): void
-}
+const nameOf = (key: KeyLike) => toLatin1(toBytes(key))
 
-function writesOf(keys: readonly KeyLike[]): Access {
-  return accessOf(
-    [],
-    keys.map((key) => toLatin1(toBytes(key))),
-  )
+/** Returns the access of a call that writes these keys. */
+export const writesOf = (keys: readonly KeyLike[]): Access => accessOf([], keys.map(nameOf))
+
+/**
+ * If two ranges have a bound in common, one encloses the other, so calls that each write into their own range conflict.
+ * Such bounds count as written keys, under names that are not Latin-1. Other conflicts of ranges are left to the leader.
+ */
+function withBoundsAsKeys({ reads, writes, ranges }: Access): KeyAccess {
+  const bounds = ranges
+    .filter((range) => writes.some(({ name }) => contains(range, name)))
+    .flatMap(({ gte, lt }) => [{ name: `≥${gte}` }, { name: `≤${lt ?? ''}` }])
+  return { reads, writes: [...writes, ...bounds] }
 }

@@ -10,6 +10,7 @@ import { CallWindow } from '../../../base/call-window.js'
 import { sharedCommitProtocolVersion } from '../../../base/protocol.js'
 import type { Runtime } from '../../../base/runtime.js'
 import type { AwaitWithin, UpdateSharing } from '../../../kv/calls/kv-conveniences.js'
+import { Turns } from '../../../kv/calls/turns.js'
 import type { KeyLike } from '../../../kv/kv.js'
 import type { Limits } from '../../../kv/limits.js'
 import type { CallOptions, Coordinator, Remaining, TransactionBackend } from '../../../kv/transactions/backend.js'
@@ -55,7 +56,12 @@ export class ClusterTransactions implements TransactionBackend, UpdateSharing {
     this.resolver = new Resolver(requests, runtime)
     const twoPhaseCommit = new TwoPhaseCommit({ runtime, requests, resolver: this.resolver, awaitWithin })
     const context = { ...options, requests, twoPhaseCommit, tickets: { highest: 0 } }
-    this.#context = { ...context, queues: new CommitQueues(context), window: new CallWindow(runtime) }
+    this.#context = {
+      ...context,
+      queues: new CommitQueues(context),
+      turns: new Turns(runtime),
+      window: new CallWindow(runtime),
+    }
   }
 
   onConflict(): void {

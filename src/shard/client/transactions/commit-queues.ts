@@ -1,22 +1,27 @@
 /**
  * CommitQueues lets the contending calls of one client share a log write. A queue works in rounds: it reads the keys of
- * its calls, lets their functions run one after another on each other's writes, and has their commits sent together.
+ * its calls, lets their functions run on each other's writes, and has their commits sent together.
  *
  * Invariants:
  * 1. Nothing here affects the result of a call. Each call sends its own commit, and the state machine checks its reads.
  * 2. A round waits a limited time for a function, and holds back finished calls for no longer than `maxRoundMs`.
  * 3. A queue that has had a conflict reserves its keys with a new ticket for each round, so processes take turns.
  * 4. A call shares only a read that has not been sent yet, so the read is linearizable for it too.
+ * 5. Within a round, a function waits only for those that it conflicts with. A queue whose calls are no longer
+ *    connected by conflicts is divided, so that unrelated keys do not wait for each other's rounds.
+ * 6. The work for a round does not depend on the number of calls that wait behind it.
  */
 import { inBackground } from '../../../base/background.js'
 import { fromLatin1, toLatin1 } from '../../../base/bytes.js'
 import { UnavailableError } from '../../../base/errors.js'
 import { createDeferred, yieldTick } from '../../../base/waiting.js'
+import { KeyOrder } from '../../../kv/calls/key-order.js'
 import type { AwaitWithin } from '../../../kv/calls/kv-conveniences.js'
 import { maxReservationMs } from '../../../kv/codec/transaction-protocol.js'
 import { accessOf, type Footprint, type Ticket } from '../../../kv/footprint.js'
-import type { KeyState, Remaining } from '../../../kv/transactions/backend.js'
+import type { AttemptFootprint, KeyState, Remaining } from '../../../kv/transactions/backend.js'
 import { Contender, type ContenderOptions } from './contender.js'
+import { relatedCalls } from './related-calls.js'
 
 const maxRoundMs = 50
 /** The limit for the footprints of a round, by `bytesOf`. */
@@ -24,6 +29,8 @@ export const maxRoundBytes = 1024 * 1024
 const keyOverheadBytes = 512
 /** A queue stops reserving after this many rounds without a conflict. */
 const reservedRounds = 8
+/** Keys stay in one queue while calls connect them this often. Queues that part too early conflict with each other. */
+const divideIntervalMs = 250
 
 export interface CommitQueuesOptions extends ContenderOptions {
   readonly awaitWithin: AwaitWithin
@@ -43,12 +50,15 @@ export class Round {
   readonly closed = createDeferred()
   ticket: Ticket | null = null
   hasConflict = false
+  /** Numbers the predictions, in their `index`. */
+  #predictions = 0
 
-  /** Returns a key that is no longer as a run before this round has read it. */
-  findChange({ reads }: Footprint): string | undefined {
-    return reads.find(({ name, revision }) => {
+  /** Returns a key that is no longer as a run has read it. */
+  findChange({ reads }: AttemptFootprint): string | undefined {
+    return reads.find(({ name, revision, index, isPredicted }) => {
       const state = this.states.get(name)
-      return state !== undefined && (state.isPredicted || (state.entry?.revision ?? 0) !== revision)
+      if (state?.isPredicted) return !isPredicted || state.index !== index
+      return state !== undefined && (state.entry?.revision ?? 0) !== revision
     })?.name
   }
 
@@ -57,7 +67,7 @@ export class Round {
     for (const { name, value } of writes) {
       const version = (this.states.get(name)?.entry?.version ?? 0) + 1
       const entry = value === null ? undefined : { key: fromLatin1(name), value, version, revision: 0 }
-      this.states.set(name, { entry, group: 0, index: 0, isPredicted: true })
+      this.states.set(name, { entry, group: 0, index: ++this.#predictions, isPredicted: true })
     }
   }
 }
@@ -87,9 +97,16 @@ export class QueuedCall {
 
 interface Queue {
   readonly id: number
-  calls: QueuedCall[]
-  /** The keys that led to this queue when they were last written. */
-  names: Set<string>
+  /** The waiting calls in their order, and those of the last round until the next begins. */
+  readonly calls: Set<QueuedCall>
+  /** The number of those calls that write each key. */
+  readonly writers: Map<string, number>
+  /** The footprints of the calls that were served since `dividedAtMs`. */
+  served: Footprint[]
+  dividedAtMs: number
+  roundsToReserve: number
+  /** The most writers of one key in a round. Only a few slow functions fit, and the reads for the others are wasted. */
+  maxWriters: number
   /** The results of the reads of those keys that began after the last round. */
   recent: Map<string, KeyState>
   onJoin?: () => void
@@ -141,56 +158,108 @@ export class CommitQueues {
       const other = this.#byWrittenKey.get(name)
       if (other !== undefined && (queue === undefined || other.id < queue.id)) queue = other
     }
-    if (queue === undefined) {
-      queue = { id: ++this.#lastId, calls: [], names: new Set(), recent: new Map() }
-      inBackground(this.#serve(queue))
+    this.#add(queue ?? this.#open(reservedRounds), call)
+  }
+
+  #open(roundsToReserve: number): Queue {
+    const queue: Queue = {
+      id: ++this.#lastId,
+      calls: new Set(),
+      writers: new Map(),
+      served: [],
+      dividedAtMs: this.#options.runtime.nowMs(),
+      roundsToReserve,
+      maxWriters: Number.POSITIVE_INFINITY,
+      recent: new Map(),
     }
-    for (const { name } of writes) {
+    inBackground(this.#serve(queue))
+    return queue
+  }
+
+  #add(queue: Queue, call: QueuedCall): void {
+    for (const { name } of call.footprint.writes) {
       this.#byWrittenKey.set(name, queue)
-      queue.names.add(name)
+      addTo(queue.writers, name, 1)
     }
-    queue.calls.push(call)
+    queue.calls.add(call)
     queue.onJoin?.()
+  }
+
+  #remove(queue: Queue, call: QueuedCall): void {
+    queue.calls.delete(call)
+    for (const { name } of call.footprint.writes) {
+      const writers = addTo(queue.writers, name, -1)
+      if (writers === 0 && this.#byWrittenKey.get(name) === queue) this.#byWrittenKey.delete(name)
+    }
   }
 
   async #serve(queue: Queue): Promise<void> {
     const { runtime, awaitWithin } = this.#options
-    let roundsToReserve = reservedRounds
+    let served: QueuedCall[] = []
     do {
       // The calls that one response has woken all join in the same tick.
       await yieldTick(runtime)
       const startMs = runtime.nowMs()
-      const round = new Round()
-      queue.calls = queue.calls.filter(({ hasEnded }) => !hasEnded)
-      this.#dropUnusedKeys(queue)
-      let bytes = 0
-      const calls = queue.calls.filter(({ footprint }) => {
-        bytes += bytesOf(footprint)
-        return bytes <= maxRoundBytes
-      })
-      const contender = roundsToReserve-- > 0 ? new Contender(this.#options) : null
-      if (contender === null) for (const [name, state] of queue.recent) round.states.set(name, state)
-      // A call that needs what has failed here meets the same error itself.
-      await this.#prepare(round, calls, contender).catch(() => {})
-      queue.calls.splice(0, await this.#run(round, calls))
-      queue.recent = new Map()
-      contender?.release()
-      if (round.hasConflict) roundsToReserve = reservedRounds
-      if (queue.calls.length > 0 || calls.length < 2) continue
+      for (const call of served) this.#remove(queue, call)
+      if (startMs >= queue.dividedAtMs + divideIntervalMs) this.#divide(queue)
+      served = await this.#serveRound(queue)
+      if (queue.calls.size > served.length || served.length < 2) continue
       // Callers in a loop come back after their next read, and would otherwise all have to lose a conflict first.
       const joined = createDeferred()
       queue.onJoin = joined.resolve
       const timeoutMs = maxRoundMs + Math.min(runtime.nowMs() - startMs, 10 * maxRoundMs)
       await awaitWithin(joined.promise, () => ({ timeoutMs }), 'a call joined').catch(() => {})
-    } while (queue.calls.length > 0)
-    this.#dropUnusedKeys(queue)
+    } while (queue.calls.size > served.length)
+    for (const call of served) this.#remove(queue, call)
   }
 
-  #dropUnusedKeys(queue: Queue): void {
-    const names = namesOf(queue.calls, 'writes')
-    for (const name of queue.names)
-      if (!names.has(name) && this.#byWrittenKey.get(name) === queue) this.#byWrittenKey.delete(name)
-    queue.names = names
+  /** Moves each set of related calls, except the first, to a queue of its own. */
+  #divide(queue: Queue): void {
+    for (const call of queue.calls) if (call.hasEnded) this.#remove(queue, call)
+    for (const calls of relatedCalls([...queue.calls], queue.served).slice(1)) {
+      const own = this.#open(queue.roundsToReserve)
+      for (const call of calls) {
+        this.#remove(queue, call)
+        this.#add(own, call)
+      }
+    }
+    queue.served = []
+    queue.dividedAtMs = this.#options.runtime.nowMs()
+  }
+
+  /** Resolves to the calls that have had their turn, when their commits have ended. */
+  async #serveRound(queue: Queue): Promise<QueuedCall[]> {
+    const round = new Round()
+    const calls = this.#nextCalls(queue)
+    if (calls.length === 0) return calls
+    const contender = queue.roundsToReserve-- > 0 ? new Contender(this.#options) : null
+    if (contender === null) for (const [name, state] of queue.recent) round.states.set(name, state)
+    // A call that needs what has failed here meets the same error itself.
+    await this.#prepare(round, calls, contender).catch(() => {})
+    const served = await this.#run(round, calls)
+    contender?.release()
+    queue.recent = new Map()
+    for (const { footprint } of served) queue.served.push(footprint)
+    queue.maxWriters = 2 * (served.length < calls.length ? served.length : queue.maxWriters)
+    if (round.hasConflict) queue.roundsToReserve = reservedRounds
+    return served
+  }
+
+  #nextCalls(queue: Queue): QueuedCall[] {
+    const calls: QueuedCall[] = []
+    const writers = new Map<string, number>()
+    let bytes = 0
+    for (const call of queue.calls) {
+      if (call.hasEnded) {
+        this.#remove(queue, call)
+        continue
+      }
+      bytes += bytesOf(call.footprint)
+      const hasTooManyWriters = call.footprint.writes.some(({ name }) => addTo(writers, name, 1) > queue.maxWriters)
+      if (bytes > maxRoundBytes || hasTooManyWriters) break
+      calls.push(call)
+    }
+    return calls
   }
 
   /** Waits until other processes have had their turn, and reads the keys that the calls are expected to read. */
@@ -207,28 +276,48 @@ export class CommitQueues {
     for (const [at, name] of reads.entries()) round.states.set(name, states[at]!)
   }
 
-  /** Gives the calls their turns until the round's time is up. Resolves to their number when their commits have ended. */
-  async #run(round: Round, calls: readonly QueuedCall[]): Promise<number> {
+  /** Gives the calls their turns until the round's time is up, and waits for their commits. */
+  async #run(round: Round, calls: readonly QueuedCall[]): Promise<QueuedCall[]> {
     const { runtime } = this.#options
+    const order = new KeyOrder()
+    const served: QueuedCall[] = []
+    const running = new Set<QueuedCall>()
     const commits: Promise<void>[] = []
-    let count = 0
-    let limit = calls.length
-    let cancelTimer = runtime.schedule(maxRoundMs, () => {
-      const { runMs, ran } = calls[count]!
-      limit = 0
+    const allRan = createDeferred()
+    let isOpen = true
+    const close = () => {
+      isOpen = false
       round.closed.resolve()
-      cancelTimer = runtime.schedule(maxRoundMs + 2 * runMs, () => ran.resolve(false))
-    })
-    for (; count < limit; count++) {
-      const { turn, ran, ended } = calls[count]!
-      turn.resolve(round)
-      if (await ran.promise) commits.push(ended.promise)
+      for (const { runMs, ran } of running)
+        timers.push(runtime.schedule(maxRoundMs + 2 * runMs, () => ran.resolve(false)))
     }
-    cancelTimer()
-    round.closed.resolve()
+    const timers = [runtime.schedule(maxRoundMs, close)]
+    const giveTurn = async (call: QueuedCall, leave: () => void) => {
+      served.push(call)
+      running.add(call)
+      call.turn.resolve(round)
+      if (await call.ran.promise) commits.push(call.ended.promise)
+      running.delete(call)
+      if (isOpen) leave()
+      if (running.size === 0) allRan.resolve()
+    }
+    for (const call of calls) {
+      const leave = order.enter(call.footprint, () => inBackground(giveTurn(call, () => leave())))
+    }
+    await allRan.promise
+    for (const cancel of timers) cancel()
+    close()
     await Promise.all(commits)
-    return count
+    return served
   }
+}
+
+/** Changes the count of a key, and returns it. A count of 0 is not stored. */
+function addTo(counts: Map<string, number>, name: string, change: number): number {
+  const count = (counts.get(name) ?? 0) + change
+  if (count === 0) counts.delete(name)
+  else counts.set(name, count)
+  return count
 }
 
 function namesOf(calls: readonly QueuedCall[], kind: 'reads' | 'writes'): Set<string> {

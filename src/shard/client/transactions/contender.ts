@@ -38,6 +38,11 @@ interface GroupAccess extends Access {
   readonly ranges: TextRange[]
 }
 
+/** How long a call stays first in line, if its last attempt took `attemptMs`. */
+export function holdMsFor(attemptMs: number): number {
+  return Math.min(Math.max(Math.ceil(2 * attemptMs), minReservationMs), maxReservationMs)
+}
+
 export class Contender {
   readonly ticket: Ticket
   readonly #options: ContenderOptions
@@ -56,7 +61,7 @@ export class Contender {
 
   async awaitTurn(access: Access, attemptMs: number, remaining: Remaining): Promise<void> {
     const { runtime } = this.#options
-    const holdMs = Math.min(Math.max(Math.ceil(2 * attemptMs), minReservationMs), maxReservationMs)
+    const holdMs = holdMsFor(attemptMs)
     this.#version++
     let status: number = ReservationStatus.waiting
     // Every round asks all groups, so that the reservations that are granted already do not expire.

@@ -5,11 +5,14 @@
  * Invariants:
  * 1. What a run has read in a round is always checked by a commit, even if the run has no writes.
  * 2. A call that goes on alone never shares again, so it keeps its ticket and cannot starve.
+ * 3. Conflicting writers that go on alone wait in their client, and only the first asks the leader. Waiting at the
+ *    leader takes repeated requests, whose number would grow with the square of a burst.
  */
 import { toLatin1 } from '../../../base/bytes.js'
 import type { CallWindow, WindowCall } from '../../../base/call-window.js'
 import { OutcomeUnknownError } from '../../../base/errors.js'
 import { sharedCommitProtocolVersion, transactionProtocolVersion } from '../../../base/protocol.js'
+import type { Turn, Turns } from '../../../kv/calls/turns.js'
 import { Consistency } from '../../../kv/codec/kv-protocol.js'
 import type { Footprint } from '../../../kv/footprint.js'
 import type { KeyValue, ScanOptions } from '../../../kv/kv.js'
@@ -38,11 +41,11 @@ import {
   QueuedCall,
   type Round,
 } from './commit-queues.js'
-import { Contender } from './contender.js'
+import { Contender, holdMsFor } from './contender.js'
 import type { TwoPhaseCommit } from './two-phase-commit.js'
 import { validateReads } from './validation.js'
 
-/** A call goes on alone after this many rounds, or if its function takes longer than this. */
+/** A call goes on alone after this many rounds, or if its function spends longer than this on its own work. */
 const maxRounds = 3
 const maxSharedRunMs = 250
 
@@ -52,6 +55,7 @@ export interface CoordinatorContext extends ClientContext, CommitQueuesOptions {
   readonly shardsByGroup: ScanSource['shardsByGroup']
   readonly twoPhaseCommit: TwoPhaseCommit
   readonly queues: CommitQueues
+  readonly turns: Turns
   readonly window: CallWindow
 }
 
@@ -61,6 +65,7 @@ export class ClusterCoordinator implements Coordinator {
   readonly #sharedKey: string | undefined
   readonly #window: WindowCall
   #contender: Contender | null = null
+  #turn: Turn | null = null
   #queued: QueuedCall | null = null
   /** The round in which it is this call's turn. */
   #round: Round | null = null
@@ -68,6 +73,8 @@ export class ClusterCoordinator implements Coordinator {
   #isTurnUnused = false
   #roundsLeft: number
   #hasSentCommit = false
+  /** The part of the window's `ownMs` that belongs to earlier runs of the function. */
+  #earlierOwnMs = 0
 
   constructor(context: CoordinatorContext, remaining: Remaining, { timeoutMs, readOnly, sharedKey }: CallOptions) {
     this.#context = context
@@ -140,6 +147,9 @@ export class ClusterCoordinator implements Coordinator {
     }
     const round = this.#round
     if (round !== null && this.#fitsRound(footprint)) {
+      // Functions run side by side if their last runs had no conflict, but this time they may have used other keys.
+      const name = round.findChange(footprint)
+      if (name !== undefined) return { name }
       round.add(footprint)
       this.#queued!.ran.resolve(true)
       await awaitWithin(round.closed.promise, this.#remaining, 'the commit was sent')
@@ -168,8 +178,22 @@ export class ClusterCoordinator implements Coordinator {
     this.#queued?.end()
     if (this.#sharedKey !== undefined) throw notShared
     this.#roundsLeft = 0
+    // If a round has stopped the function before its writes, the run before tells better what it needs.
+    const wasStopped = !Number.isFinite(runMs) && footprint.writes.length === 0
+    return this.#awaitTurnAlone((wasStopped && this.#queued?.footprint) || footprint, attemptMs)
+  }
+
+  async #awaitTurnAlone(footprint: Footprint, attemptMs: number): Promise<void> {
+    const { turns, awaitWithin } = this.#context
+    if (footprint.writes.length > 0) this.#turn ??= turns.join(footprint)
+    if (this.#turn?.waiting) {
+      // The call ahead may be waiting for what this one has reserved for an earlier run without writes.
+      this.#contender?.release()
+      await awaitWithin(this.#turn.waiting, this.#remaining, 'the earlier calls had finished')
+    }
     this.#contender ??= new Contender(this.#context)
-    return this.#contender.awaitTurn(footprint, attemptMs, this.#remaining)
+    await this.#contender.awaitTurn(footprint, attemptMs, this.#remaining)
+    this.#turn?.endAfter(holdMsFor(attemptMs))
   }
 
   #contendedKey({ reads, writes }: Footprint): string | undefined {
@@ -179,7 +203,9 @@ export class ClusterCoordinator implements Coordinator {
 
   #mayShare(footprint: Footprint, runMs: number): boolean {
     const isSupported = hasProtocolVersion(this.#context, sharedCommitProtocolVersion)
-    return isSupported && this.#roundsLeft > 0 && runMs <= maxSharedRunMs && this.#fitsRound(footprint)
+    // Waiting for admission and for reads does not count: it is longest in a burst, when sharing is needed most.
+    const isQuick = Number.isFinite(runMs) && this.#window.ownMs() - this.#earlierOwnMs <= maxSharedRunMs
+    return isSupported && this.#roundsLeft > 0 && isQuick && this.#fitsRound(footprint)
   }
 
   /** A scan would not see the writes of the round, and a prediction cannot be prepared in another group. */
@@ -194,8 +220,9 @@ export class ClusterCoordinator implements Coordinator {
     const { queues, awaitWithin } = this.#context
     return this.#window.send(async () => {
       this.#roundsLeft--
+      this.#earlierOwnMs = this.#window.ownMs()
       this.#queued?.end()
-      this.#queued = new QueuedCall(footprint, runMs)
+      this.#queued = new QueuedCall(footprint, Math.min(runMs, maxSharedRunMs))
       queues.join(this.#queued)
       this.#round = await awaitWithin(this.#queued.turn.promise, this.#remaining, 'the earlier calls had finished')
     })
@@ -204,6 +231,7 @@ export class ClusterCoordinator implements Coordinator {
   end(): void {
     this.#queued?.end()
     this.#contender?.release()
+    this.#turn?.end()
     this.#window.end()
   }
 }
