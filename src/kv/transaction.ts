@@ -24,8 +24,8 @@ export interface Transactional<Within> {
  * these are assigned only at the commit. Writes are buffered in memory until the function returns.
  *
  * A call beyond a limit throws InvalidArgumentError (`KEY_TOO_LARGE`, `VALUE_TOO_LARGE`, `TOO_MANY_OPERATIONS` or
- * `BATCH_TOO_LARGE`). A call after the function has returned throws ClosedError. If the function returns before its
- * reads have ended, a transaction with writes rejects with InvalidArgumentError `READ_NOT_AWAITED`.
+ * `BATCH_TOO_LARGE`). A call after the function has returned throws ClosedError. If the function returns before a read
+ * has ended, and a write follows that read, the transaction rejects with InvalidArgumentError `READ_NOT_AWAITED`.
  */
 export interface Transaction {
   /**

@@ -68,8 +68,8 @@ export interface AttemptReads {
 export interface Coordinator extends AttemptReads {
   /** Resolves when the function can run for the first time. Returns null if it can do so now. */
   start(): Promise<void> | null
-  /** Whether the attempt reads what other calls are about to commit. It must then commit too, even without writes. */
-  readonly isSharing?: boolean
+  /** Whether only a commit can check these reads, because they were made among the calls of a shared commit. */
+  needsCommit?(footprint: AttemptFootprint): boolean
   /** `runMs` is how long the function took. */
   commit(footprint: AttemptFootprint, runMs: number): Promise<Conflict | Committed>
   /**

@@ -6,10 +6,12 @@
  * 1. Every stored key or range that influences a result is in the footprint before the function sees that result.
  * 2. A key is fetched at most once, so repeated reads of it agree.
  * 3. The footprint stays within the limits, so no node can refuse it as too large.
- * 4. A function that returns before its reads have ended commits nothing, because its writes may be incomplete.
+ * 4. A run commits nothing if it writes after a response that its function did not wait for, because such writes may
+ *    be incomplete.
  * 5. A function cannot go on reading for ever from a state that never existed.
  */
 
+import { warnOnce } from '../../base/background.js'
 import { fromLatin1, toLatin1 } from '../../base/bytes.js'
 import { ClosedError, InvalidArgumentError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
@@ -73,6 +75,7 @@ export class BufferedTransaction implements Transaction {
   #bytes = 0
   #readCalls = 0
   #validateAtCalls = minLoopReads
+  #hasLateWrite = false
   #hasReturned = false
   #hasEnded = false
 
@@ -195,6 +198,7 @@ export class BufferedTransaction implements Transaction {
 
   async #fetch(name: string): Promise<KeyValue | undefined> {
     const { entry, group, index, isPredicted } = await this.#coordinator.read(fromLatin1(name))
+    this.#pending.onResponse()
     const fingerprint = isPredicted ? entry && fingerprintOf(entry) : undefined
     this.#reads.push({ name, revision: entry?.revision ?? 0, fingerprint, group, index, isPredicted })
     if (entry === undefined || !isPredicted) return entry
@@ -229,6 +233,7 @@ export class BufferedTransaction implements Transaction {
     if (plan.limit === Number.POSITIVE_INFINITY && this.#writesIn(plan).length === 0) {
       const scanned = this.#addRange(plan)
       const count = await this.#coordinator.count(storeOptionsOf(plan, plan.limit), (page) => scanned.pages.push(page))
+      this.#pending.onResponse()
       scanned.lt = plan.lt
       return count
     }
@@ -279,6 +284,7 @@ export class BufferedTransaction implements Transaction {
     writes.sort((one, other) => (isBefore(one.name, other.name) ? 1 : -1))
     const options = storeOptionsOf(plan, plan.limit + writes.length)
     for await (const entry of this.#coordinator.scan(options, (page) => pages.push(page))) {
+      this.#pending.onResponse()
       const name = toLatin1(entry.key)
       let isOverwritten = false
       while (writes.length > 0 && !isBefore(name, writes.at(-1)!.name)) {
@@ -288,6 +294,7 @@ export class BufferedTransaction implements Transaction {
       }
       if (!isOverwritten) yield [name, entry]
     }
+    this.#pending.onResponse()
     for (const write of writes.reverse())
       if (write.value !== null) yield [write.name, bufferedEntry(write, plan.keysOnly)!]
   }
@@ -361,6 +368,7 @@ export class BufferedTransaction implements Transaction {
     const before = this.#writes.get(write.name)
     this.#reserve(before === undefined ? 1 : 0, bytesOf(write) - (before === undefined ? 0 : bytesOf(before)))
     this.#writes.set(write.name, write)
+    this.#hasLateWrite ||= this.#pending.hasLateResponse
   }
 
   #nameOf(key: KeyLike): string {
@@ -418,11 +426,17 @@ export class BufferedTransaction implements Transaction {
   /** Waits for the calls that the function has left behind, and then runs the deferred work. */
   async finish(): Promise<void> {
     const hasLeftReads = await this.#pending.settle(this.#backend.runtime)
-    // The code that awaited those reads may have thrown, or may now be waiting for something else before it writes.
-    if (hasLeftReads && this.#writes.size > 0)
+    // The code that awaited those reads writes. Some of it may have thrown, or may now be waiting for something else.
+    if (hasLeftReads && this.#hasLateWrite)
       throw new InvalidArgumentError(
         'The function of the transaction returned before its reads had ended, so nothing was written: await every read, for example with `for...of` or `Promise.all` instead of `forEach`',
         'READ_NOT_AWAITED',
+      )
+    // A prefetch, or the loser of a `Promise.race`, looks the same as a forgotten step that has not written yet.
+    if (hasLeftReads && this.#writes.size > 0)
+      warnOnce(
+        'QUORATE_READ_NOT_AWAITED',
+        'the function of a transaction returned before its reads had ended. The transaction commits even if the code after such a read throws or has more to write: await every read, for example with `for...of` or `Promise.all` instead of `forEach`',
       )
     this.#hasReturned = true
     for (const work of this.#deferred) await work()
@@ -485,6 +499,9 @@ function bytesOf({ name, value }: BufferedWrite): number {
  * those calls has then run too.
  */
 class PendingCalls {
+  /** Whether the store has responded to a read after the function, and the calls that it need not await, had ended. */
+  hasLateResponse = false
+  #isOverdue = false
   readonly #writes: Promise<unknown>[] = []
   #begunReads = 0
   #endedReads = 0
@@ -498,6 +515,10 @@ class PendingCalls {
     if (++this.#endedReads === this.#begunReads) this.#onReadsEnded?.()
   }
 
+  onResponse(): void {
+    this.hasLateResponse = this.#isOverdue
+  }
+
   /** Adds a call that will write, and that the function need not await. If it fails, `settle` rejects. */
   addWrite(work: Promise<unknown>): void {
     work.catch(() => {})
@@ -509,7 +530,8 @@ class PendingCalls {
     const awaitedReads = this.#endedReads
     let endedReads: number
     do {
-      if (this.#writes.length > 0) await Promise.all(this.#writes.splice(0))
+      while (this.#writes.length > 0) await Promise.all(this.#writes.splice(0))
+      this.#isOverdue = true
       if (this.#endedReads < this.#begunReads)
         await new Promise<void>((resolve) => {
           this.#onReadsEnded = resolve

@@ -160,7 +160,7 @@ class TransactionCall<Result> {
     const effect = 'result' in outcome ? footprint : { ...footprint, writes: [] }
     // A sharing call may have read writes that are not stored yet, and that the next call overwrites in the same log
     // entry. Only a commit at its position between the two can check such reads, so it needs one even without writes.
-    const mustCommit = effect.writes.length > 0 || (this.#coordinator.isSharing && effect.reads.length > 0)
+    const mustCommit = effect.writes.length > 0 || this.#coordinator.needsCommit?.(effect)
     return mustCommit ? this.#coordinator.commit(effect, runMs) : attempt.validate(footprint)
   }
 

@@ -188,6 +188,7 @@ export class OperationSender {
 
   #flushRoute(route: GroupRoute): void {
     const wasFull = route.isFull
+    if (!wasFull) this.#pending.onNoBacklog(route.group)
     const taken = route.take()
     this.#redirect(route, taken)
     const { writes, reads, singles } = taken

@@ -51,6 +51,8 @@ export class PendingOperations {
   #reads = 0
   #nextId = 0
   /** A lower bound on all deadlines. Before this time, `expireAll` need not scan the operations. */
+  /** The groups for which a write has timed out since they last had no backlog. */
+  readonly #overloadedGroups = new Set<number>()
   #firstDeadlineMs = Number.POSITIVE_INFINITY
   #isClosed = false
   #closeReason: { readonly cause?: unknown } = {}
@@ -136,18 +138,26 @@ export class PendingOperations {
 
   /** Fails those of the operations whose deadline has passed. */
   expire(operations: readonly Operation[], nowMs: number): void {
-    for (const operation of operations)
-      if (operation.deadlineMs <= nowMs && !operation.settled)
-        this.fail(operation, expiredError(operation, this.#options.waitReason(operation)))
+    for (const operation of operations) {
+      if (operation.deadlineMs > nowMs || operation.settled) continue
+      if (operation.kind === 'write') this.#overloadedGroups.add(operation.group)
+      this.fail(operation, expiredError(operation, this.#options.waitReason(operation)))
+    }
+  }
+
+  /** Called when no writes are waiting for a group's window. */
+  onNoBacklog(group: number): void {
+    this.#overloadedGroups.delete(group)
   }
 
   /**
    * Refuses the unsent writes that have spent half of their time in a queue and have less than `neededMs` left, if a
-   * later one has more. Under overload, every write would otherwise be sent just before its deadline.
+   * later one has more. Under overload, every write would otherwise be sent just before its deadline. `neededMs` is
+   * only a cautious estimate, so nothing is refused until a write of this backlog has really timed out.
    */
   shed(writes: readonly WriteOperation[], nowMs: number, neededMs: number): void {
     const isLate = ({ startedMs, deadlineMs }: Operation) => deadlineMs - nowMs < Math.min(neededMs, nowMs - startedMs)
-    if (isLate(writes.at(-1)!)) return
+    if (!this.#overloadedGroups.has(writes[0]!.group) || isLate(writes.at(-1)!)) return
     for (const write of writes)
       if (isLate(write) && !write.uncertain && !write.settled)
         this.fail(write, new OverloadedError(`Group ${write.group} gets more writes than it can serve in time`))

@@ -1,8 +1,11 @@
 /** The calls of `kv.transaction()` behave the same on a node, a client, a local store and the model. */
+
+import { once } from 'node:events'
 import { mkdtemp, rm } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { expect } from 'chai'
+import { forgetWarnings } from '../../../src/base/background.js'
 import { systemRuntime } from '../../../src/base/runtime.js'
 import { openLocal, type Store, type Transaction } from '../../../src/index.js'
 import { ModelKV } from '../../../src/testing/index.js'
@@ -320,33 +323,43 @@ describe('transaction', () => {
         expect((await failureOf(tx.get(`${p}a`))).code).to.equal('CLOSED')
       })
 
-      it('writes nothing if its function returns before its reads end, whatever follows those reads', async () => {
-        const view = kv.view(p)
-        const reads: ((tx: Transaction) => Promise<unknown>)[] = [
-          (tx) => tx.get(`${p}a`),
-          (tx) => tx.view(view).getMany(['a', 'b']),
-          (tx) => tx.view(view).get('cached'),
-          (tx) => tx.count({ prefix: p }),
-          (tx) => collect(tx.view(view).keys()),
-          (tx) => tx.increment(`${p}a`).then(() => tx.get(`${p}b`)),
-        ]
-        const steps: ((tx: Transaction, read: Promise<unknown>) => Promise<unknown>)[] = [
-          (tx, read) => read.then(() => tx.get(`${p}c`)).then(() => tx.put(`${p}stock`, '')),
-          // This step decides against its own write, and the function never learns that.
-          (tx, read) => Promise.all([tx.put(`${p}order`, ''), read]),
-        ]
-        for (const read of reads)
-          for (const step of steps) {
-            let running: Promise<unknown> | undefined
-            const call = kv.transaction(async (tx) => {
-              await tx.get(`${p}cached`)
-              running = step(tx, read(tx))
-            })
-            expect((await failureOf(call)).code, `${read} ${step}`).to.equal('READ_NOT_AWAITED')
-            // A rejection of the step would be unhandled in an application.
-            await running
-          }
+      const leftReads: ((tx: Transaction) => Promise<unknown>)[] = [
+        (tx) => tx.get(`${p}a`),
+        (tx) => tx.view(kv.view(p)).getMany(['a', 'b']),
+        (tx) => tx.get(`${p}cached`).then(() => tx.get(`${p}b`)),
+        (tx) => tx.count({ prefix: p }),
+        (tx) => collect(tx.view(kv.view(p)).keys()),
+        (tx) => tx.increment(`${p}a`).then(() => tx.get(`${p}b`)),
+      ]
+
+      it('writes nothing if a write follows a read that its function has not awaited', async () => {
+        for (const read of leftReads) {
+          let running: Promise<unknown> | undefined
+          const call = kv.transaction(async (tx) => {
+            await tx.get(`${p}cached`)
+            tx.put(`${p}order`, '')
+            running = read(tx).then(() => tx.put(`${p}stock`, ''))
+          })
+          expect((await failureOf(call)).code, `${read}`).to.equal('READ_NOT_AWAITED')
+          // A rejection of the step would be unhandled in an application.
+          await running
+        }
         expect(await stored()).to.deep.equal([])
+      })
+
+      it('commits with a warning if no write had to wait for such a read', async () => {
+        const afterCachedRead = (tx: Transaction) => tx.get(`${p}cached`).then(() => tx.put(`${p}stock`, ''))
+        for (const read of [...leftReads, afterCachedRead]) {
+          forgetWarnings()
+          const warned = once(process, 'warning')
+          await kv.transaction(async (tx) => {
+            await tx.get(`${p}cached`)
+            return [tx.put(`${p}order`, `${read}`), read(tx)]
+          })
+          expect(text((await kv.get(`${p}order`))!.value)).to.equal(`${read}`)
+          expect((await warned)[0].code).to.equal('QUORATE_READ_NOT_AWAITED')
+        }
+        expect(await stored()).to.include('stock=')
       })
 
       it('allows a read that is left behind if nothing is written, and a scan that is left between entries', async () => {

@@ -174,6 +174,45 @@ describe('contending calls of one process', () => {
       expect(numberOf(await kv.get('hot'))).to.equal(2)
     }))
 
+  it('do not repeat an update that has thrown on a stored value', () =>
+    withClient(async ({ kv }) => {
+      await many(10, () => kv.transaction(addOne))
+      let runs = 0
+      const change = async () => {
+        if (++runs > 1) return 'repeated'
+        await kv.put('hot', 'changed')
+        throw new Error('refused')
+      }
+      expect((await failureOf(kv.update('hot', change))).message).to.equal('refused')
+    }))
+
+  it('show an update no value that was overwritten before it began', () =>
+    withClient(async ({ kv }) => {
+      for (const _ of upTo(12)) await many(10, () => kv.transaction(addOne))
+      await kv.transaction((tx) => tx.get('hot'))
+      await kv.put('hot', '999')
+      const seen: number[] = []
+      await kv.update('hot', (entry) => void seen.push(numberOf(entry)))
+      expect(seen).to.deep.equal([999])
+    }))
+
+  it('send no commit that a function beside them has outdated', () =>
+    withClient(async ({ kv }) => {
+      await many(10, () => kv.transaction(addOne))
+      let commits = 0
+      seams.replace(TransactionRequests, 'step', (step) => {
+        return function (...parameters) {
+          commits++
+          return step.apply(this, parameters)
+        }
+      })
+      // These functions only read the key at first, and all write it in their turn.
+      const follow = (at: number) =>
+        kv.transaction(async (tx) => (numberOf(await tx.get('hot')) > 10 ? addOne(tx) : tx.put(`own/${at}`, '')))
+      await Promise.all([kv.transaction(addOne), many(10, follow)])
+      expect([numberOf(await kv.get('hot')), commits]).to.deep.equal([21, 11])
+    }))
+
   it('pass a function that hangs in its turn, which ends at its own deadline', () =>
     withClient(async ({ cluster: { runtime }, kv }) => {
       const startMs = runtime.nowMs()

@@ -14,6 +14,18 @@ const calls: Record<string, [bytesPerMs: number, call: (scene: Scene, at: number
   locks: [30, async ({ locks }, at) => (await locks.acquire(`lock ${at}`, { timeoutMs })).release()],
 }
 
+describe('a backlog of writes that the cluster can serve in time', () => {
+  it('loses no write to newer ones, even after an earlier timeout', () =>
+    withClient(async ({ kv, uplink, cluster, timed }) => {
+      uplink.bytesPerMs = 4000
+      expect((await kv.put('key', value, { timeoutMs: 0 }).catch((error) => error)).code).to.equal('TIMEOUT')
+      const burst = timed(Promise.all(Array.from({ length: 1500 }, () => kv.put('key', value))))
+      const newer = cluster.runtime.sleep(4000).then(() => kv.put('key', 'newer'))
+      const [burstMs] = await Promise.all([burst, newer])
+      expect(burstMs).to.be.above(0.75 * timeoutMs)
+    }, 'a'))
+})
+
 describe('ten times the load that a cluster can serve', function () {
   this.timeout(120_000)
   for (const [name, [bytesPerMs, call]] of Object.entries(calls))

@@ -77,15 +77,18 @@ export class QueuedCall {
   /** The footprint and the duration of the function's last run. */
   readonly footprint: Footprint
   readonly runMs: number
+  /** Whether the round must not start from a read that may be older than this call. */
+  readonly needsFreshRead: boolean
   readonly turn = createDeferred<Round>()
   /** Resolves to true when the call has added its writes to the round, or to false if the round goes on without it. */
   readonly ran = createDeferred<boolean>()
   readonly ended = createDeferred()
   hasEnded = false
 
-  constructor(footprint: Footprint, runMs: number) {
+  constructor(footprint: Footprint, runMs: number, needsFreshRead: boolean) {
     this.footprint = footprint
     this.runMs = runMs
+    this.needsFreshRead = needsFreshRead
   }
 
   end(): void {
@@ -233,7 +236,8 @@ export class CommitQueues {
     const calls = this.#nextCalls(queue)
     if (calls.length === 0) return calls
     const contender = queue.roundsToReserve-- > 0 ? new Contender(this.#options) : null
-    if (contender === null) for (const [name, state] of queue.recent) round.states.set(name, state)
+    if (contender === null && !calls.some(({ needsFreshRead }) => needsFreshRead))
+      for (const [name, state] of queue.recent) round.states.set(name, state)
     // A call that needs what has failed here meets the same error itself.
     await this.#prepare(round, calls, contender).catch(() => {})
     const served = await this.#run(round, calls)

@@ -3,7 +3,8 @@
  * decides how the call waits for contended keys: in a queue that shares commits, or alone with its own ticket.
  *
  * Invariants:
- * 1. What a run has read in a round is always checked by a commit, even if the run has no writes.
+ * 1. What a run has read in a round is checked by a commit, even if the run has no writes. The exception is an
+ *    `update` that has seen a stored entry: that read was made during the call, and is linearizable by itself.
  * 2. A call that goes on alone never shares again, so it keeps its ticket and cannot starve.
  * 3. Conflicting writers that go on alone wait in their client, and only the first asks the leader. Waiting at the
  *    leader takes repeated requests, whose number would grow with the square of a burst.
@@ -94,8 +95,9 @@ export class ClusterCoordinator implements Coordinator {
     return this.#join({ reads: [key], writes: [key], ranges: [] }, 0)
   }
 
-  get isSharing(): boolean {
-    return this.#round !== null
+  needsCommit(footprint: AttemptFootprint): boolean {
+    if (this.#round === null || footprint.reads.length === 0) return false
+    return this.#sharedKey === undefined || footprint.reads.length > 1 || hasPredictions(footprint)
   }
 
   async read(key: Uint8Array): Promise<KeyState> {
@@ -222,7 +224,7 @@ export class ClusterCoordinator implements Coordinator {
       this.#roundsLeft--
       this.#earlierOwnMs = this.#window.ownMs()
       this.#queued?.end()
-      this.#queued = new QueuedCall(footprint, Math.min(runMs, maxSharedRunMs))
+      this.#queued = new QueuedCall(footprint, Math.min(runMs, maxSharedRunMs), this.#sharedKey !== undefined)
       queues.join(this.#queued)
       this.#round = await awaitWithin(this.#queued.turn.promise, this.#remaining, 'the earlier calls had finished')
     })
