@@ -29,10 +29,15 @@ export interface WindowCall {
   admit(): Promise<void> | null
   /** Sends a request, once the call is admitted. */
   send<Result>(request: () => Promise<Result>): Promise<Result>
-  /** The time that the call has spent outside the store, from its admission to the start of its latest request. */
+  /** The time that the call has spent on its own work, up to its latest request. */
   ownMs(): number
   /** Called once, when the call ends for any reason. */
   end(): void
+}
+
+/** A time that is infinite until it has come. */
+interface Instant {
+  ms: number
 }
 
 interface Call {
@@ -43,7 +48,8 @@ interface Call {
   requests: number
   busySinceMs: number
   storeMs: number
-  idleSinceMs: number
+  /** Null while the call waits for admission or for the store. */
+  ownWorkSince: Instant | null
   ownMs: number
   /** The size of the window when the call sent its first request. */
   windowSize: number
@@ -69,6 +75,9 @@ export class CallWindow {
   /** The calls that have spent half of their time waiting. They would often fail, so they use only spare capacity. */
   #late = new CallQueue()
   readonly #waitingByKey = new Map<string, Set<Call>>()
+  #openCalls = 0
+  /** The result of `#afterBacklog` for this tick. */
+  #backlogEnd: Instant | null = null
   #size = firstSize
   /** How long a call takes with the smallest window. A slow network or disk is no reason to admit fewer calls. */
   #unloadedMs = 0
@@ -85,6 +94,7 @@ export class CallWindow {
   /** `within` limits the wait for admission by the call's deadline and signal. */
   begin(timeoutMs: number, within: (admitted: Promise<void>) => Promise<void>, key?: string): WindowCall {
     const startMs = this.#runtime.nowMs()
+    this.#openCalls++
     const call: Call = {
       key,
       timeoutMs,
@@ -92,7 +102,7 @@ export class CallWindow {
       requests: 0,
       busySinceMs: 0,
       storeMs: 0,
-      idleSinceMs: startMs,
+      ownWorkSince: this.#afterBacklog(startMs),
       ownMs: 0,
       windowSize: 0,
       isStuck: false,
@@ -105,13 +115,11 @@ export class CallWindow {
       return admitted
     }
     const send = async <Result>(request: () => Promise<Result>) => {
-      const mustWait = admit() !== null
-      if (mustWait) await admitted
+      if (call.ownWorkSince !== null) call.ownMs += Math.max(this.#runtime.nowMs() - call.ownWorkSince.ms, 0)
+      call.ownWorkSince = null
+      if (admit() !== null) await admitted
       admitted = null
-      if (call.requests++ === 0) {
-        this.#occupy(call)
-        if (!mustWait) call.ownMs += call.busySinceMs - call.idleSinceMs
-      }
+      if (call.requests++ === 0) this.#occupy(call)
       try {
         return await request()
       } catch (error) {
@@ -122,6 +130,26 @@ export class CallWindow {
       }
     }
     return { admit, send, ownMs: () => call.ownMs, end: () => this.#end(call) }
+  }
+
+  /**
+   * Returns when a call's own work begins to count. Even a call without any takes up to three ticks to send its next
+   * request, and in a burst those ticks are long, because all the other calls run in them.
+   */
+  #afterBacklog(nowMs: number): Instant {
+    if (this.#openCalls <= minSize) return { ms: nowMs }
+    if (this.#backlogEnd !== null) return this.#backlogEnd
+    const runtime = this.#runtime
+    const end = { ms: Number.POSITIVE_INFINITY }
+    const reach = () => {
+      end.ms = runtime.nowMs()
+    }
+    this.#backlogEnd = end
+    runtime.defer(() => {
+      this.#backlogEnd = null
+      runtime.defer(() => runtime.defer(() => runtime.defer(reach)))
+    })
+    return end
   }
 
   #enqueue(call: Call): Promise<void> {
@@ -166,8 +194,9 @@ export class CallWindow {
   }
 
   #vacate(call: Call): void {
-    call.idleSinceMs = this.#runtime.nowMs()
-    call.storeMs += call.idleSinceMs - call.busySinceMs
+    const nowMs = this.#runtime.nowMs()
+    call.ownWorkSince = this.#afterBacklog(nowMs)
+    call.storeMs += nowMs - call.busySinceMs
     this.#busy.delete(call)
     // A call that goes on sends its next request within a tick, and then takes its capacity back.
     if (this.#waitingCalls > 0) this.#runtime.defer(() => this.#runtime.defer(() => this.#admit()))
@@ -175,6 +204,7 @@ export class CallWindow {
 
   #end(call: Call): void {
     const { storeMs, timeoutMs } = call
+    this.#openCalls--
     this.#dequeue(call)
     this.#busy.delete(call)
     if (storeMs > 0 && !call.hasFailed) {

@@ -29,6 +29,8 @@ import type {
 import { type Turn, type Turns, writesOf } from './turns.js'
 
 const maxTurnMs = 1000
+/** An update that has lost this often to other processes joins a commit queue, which reserves the key. */
+const maxLosses = 3
 
 /** What the composed calls need from a KV implementation. */
 export interface ConvenienceOptions {
@@ -49,8 +51,8 @@ export interface ConvenienceOptions {
 
 /** Lets the contending updates of a key share commits, with each other and with transactions. */
 export interface UpdateSharing {
-  /** Whether an update should share. `hasWaited` means that it has had to wait for another update of the key. */
-  shouldShare(key: KeyLike, hasWaited: boolean): boolean
+  /** Whether an update should share. `isHeldUp` means that it has waited for another update, or keeps losing. */
+  shouldShare(key: KeyLike, isHeldUp: boolean): boolean
   /** Resolves to null if the update had no effect, and must go on alone. */
   update(
     key: KeyLike,
@@ -149,11 +151,12 @@ export async function repeatInTurns<State, Result>(
   let turn: Turn | undefined
   let lost: { readonly current: State } | undefined
   try {
-    for (let isContended = turns?.isContended(keys); ; isContended = true) {
+    for (let losses = 0; ; losses++) {
+      const isContended = losses > 0 || turns?.isContended(keys)
       if (isContended && (turn === undefined || turn.hasEnded)) turn = turns?.join(writesOf(keys))
       const waiting = turn?.waiting
       if (waiting) await (awaitWithin?.(waiting, next, 'the earlier updates of the key had finished') ?? waiting)
-      if (mayShare && sharing?.shouldShare(keys[0]!, Boolean(waiting))) {
+      if (mayShare && sharing?.shouldShare(keys[0]!, Boolean(waiting) || losses >= maxLosses)) {
         mayShare = false
         turn?.end()
         turn = lost = undefined

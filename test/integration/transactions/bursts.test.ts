@@ -76,6 +76,22 @@ describe('a burst on one key', () => {
       expect(numberOf(await kv.get('hot'))).to.equal(1000)
     }, 'a'))
 
+  it('shares commits although its calls keep the event loop busy', () =>
+    withClient(async ({ kv, cluster: { runtime } }) => {
+      const nowMs = runtime.nowMs.bind(runtime)
+      let busyMs = 0
+      runtime.nowMs = () => nowMs() + busyMs
+      operations = 0
+      await many(60, () =>
+        kv.transaction(async (tx) => {
+          await addOne(tx)
+          busyMs += 10
+        }),
+      )
+      // A call that commits alone would also reserve, read again and release.
+      expect(operations).to.be.below(4 * 60)
+    }, 'a'))
+
   for (const workMs of [100, 400])
     it(`commits the functions of ${workMs} ms that fit into the timeout, and rejects the others then`, () =>
       withClient(async ({ kv, cluster, timed }) => {

@@ -72,9 +72,9 @@ export class ClusterTransactions implements TransactionBackend, UpdateSharing {
     return new ClusterCoordinator(this.#context, remaining, options)
   }
 
-  shouldShare(key: KeyLike, hasWaited: boolean): boolean {
+  shouldShare(key: KeyLike, isHeldUp: boolean): boolean {
     const { queues } = this.#context
-    if (hasWaited) return hasProtocolVersion(this.#context, sharedCommitProtocolVersion)
+    if (isHeldUp) return hasProtocolVersion(this.#context, sharedCommitProtocolVersion)
     return !queues.isEmpty && queues.has(toLatin1(toBytes(key)))
   }
 
