@@ -54,8 +54,9 @@ describe('a burst on one key', () => {
     it(`takes a few operations for each ${name}, which runs in its caller's context`, () =>
       withClient(async ({ kv, cluster }) => {
         const context = new AsyncLocalStorage<number>()
-        let foreignRuns = 0
+        let [runs, foreignRuns] = [0, 0]
         const work = (at: number) => () => {
+          runs++
           if (context.getStore() !== at) foreignRuns++
           return cluster.runtime.sleep(20)
         }
@@ -63,6 +64,7 @@ describe('a burst on one key', () => {
         operations = 0
         await many(100, (at) => context.run(at, call, kv, work(at), at)).finally(() => context.disable())
         expect(operations / 100).to.be.at.most(limit)
+        expect(runs / 100).to.be.at.most(3)
         expect(foreignRuns).to.equal(0)
       }, 'a'))
 
@@ -105,6 +107,29 @@ describe('a burst on one key', () => {
         expect(numberOf(await kv.get('hot'))).to.be.above(7500 / workMs)
       }, 'a'))
 
+  it('sends one commit after a round has stopped a function that uses a revision', () =>
+    withClient(async ({ kv }) => {
+      let runs = 0
+      await many(50, () => kv.transaction(async (tx) => tx.put('hot', `${runs++} ${(await tx.get('hot'))?.revision}`)))
+      expect(runs).to.be.at.most(3 * 50)
+    }, 'a'))
+
+  it('does not starve a slower update of another process', () =>
+    withClient(async ({ kv, cluster }) => {
+      let [runs, isRunning] = [0, true]
+      const loops = many(4, async () => {
+        while (isRunning) await kv.transaction(addOne)
+      })
+      await cluster.node('a').kv.update('hot', async (entry) => {
+        isRunning = ++runs < 10
+        await cluster.runtime.sleep(50)
+        return next(entry)
+      })
+      isRunning = false
+      await loops
+      expect(runs).to.be.at.most(6)
+    }, 'a'))
+
   it('passes a function that commits alone and hangs in its turn', () =>
     withClient(async ({ kv }) => {
       const hanging = gate()
@@ -120,7 +145,7 @@ describe('a burst on one key', () => {
 describe('a transaction over many contended keys', () => {
   const keys = [...'0123456789']
 
-  /** Keeps three callers busy on each key, and returns the rate of the last key during `disturb`, relative to before. */
+  /** Keeps a backlog on each key, and returns the rate of the last key during `disturb`, relative to before. */
   async function relativeRate(
     scene: Scene,
     lastWorkMs: number,
@@ -128,11 +153,13 @@ describe('a transaction over many contended keys', () => {
   ) {
     const { runtime } = scene.cluster
     let [commits, isRunning] = [0, true]
-    const loops = many(3 * keys.length, async (at) => {
+    const loops = many(8 * keys.length, async (at) => {
       const key = keys[at % keys.length]!
       const isLast = key === keys.at(-1)
+      // A wide transaction joins the oldest queue, which must be a slow one.
+      if (isLast) await runtime.sleep(300)
       while (isRunning) {
-        await scene.kv.transaction((tx) => addOne(tx, key).then(() => runtime.sleep(isLast ? lastWorkMs : 100)))
+        await scene.kv.transaction((tx) => addOne(tx, key).then(() => runtime.sleep(isLast ? lastWorkMs : 200)))
         if (isLast) commits++
       }
     })
@@ -151,7 +178,7 @@ describe('a transaction over many contended keys', () => {
 
   it('does not tie a quick key to slow ones for long', () =>
     withClient(async (scene) => {
-      const rate = await relativeRate(scene, 5, async (measure) => {
+      const rate = await relativeRate(scene, 10, async (measure) => {
         await restock(scene)
         await scene.cluster.runtime.sleep(1000)
         return measure()
@@ -161,7 +188,7 @@ describe('a transaction over many contended keys', () => {
 
   it('lets their functions run side by side, even if it is repeated constantly', () =>
     withClient(async (scene) => {
-      const rate = await relativeRate(scene, 100, async (measure) => {
+      const rate = await relativeRate(scene, 200, async (measure) => {
         let commits: number | undefined
         const measuring = measure().then(async () => {
           commits = await measure()

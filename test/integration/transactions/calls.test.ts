@@ -1,6 +1,5 @@
 /** The calls of `kv.transaction()` behave the same on a node, a client, a local store and the model. */
 
-import { once } from 'node:events'
 import { mkdtemp, rm } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -12,6 +11,7 @@ import { ModelKV } from '../../../src/testing/index.js'
 import { TestCluster } from '../../support/cluster.js'
 import { until } from '../../support/conditions.js'
 import { fc } from '../../support/fast-check.js'
+import { withWarnings } from '../../support/warnings.js'
 import { collect, failureOf, gate, text } from './support.js'
 
 const limits = { maxBatchOperations: 400, maxBatchBytes: 100_000 }
@@ -351,13 +351,15 @@ describe('transaction', () => {
         const afterCachedRead = (tx: Transaction) => tx.get(`${p}cached`).then(() => tx.put(`${p}stock`, ''))
         for (const read of [...leftReads, afterCachedRead]) {
           forgetWarnings()
-          const warned = once(process, 'warning')
-          await kv.transaction(async (tx) => {
-            await tx.get(`${p}cached`)
-            return [tx.put(`${p}order`, `${read}`), read(tx)]
+          await withWarnings('QUORATE_READ_NOT_AWAITED', async (warnings) => {
+            await kv.transaction(async (tx) => {
+              await tx.get(`${p}cached`)
+              return [tx.put(`${p}order`, `${read}`), read(tx)]
+            })
+            expect(text((await kv.get(`${p}order`))!.value)).to.equal(`${read}`)
+            await new Promise(process.nextTick)
+            expect(warnings).to.have.length(1)
           })
-          expect(text((await kv.get(`${p}order`))!.value)).to.equal(`${read}`)
-          expect((await warned)[0].code).to.equal('QUORATE_READ_NOT_AWAITED')
         }
         expect(await stored()).to.include('stock=')
       })

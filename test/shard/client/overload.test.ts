@@ -19,10 +19,10 @@ describe('a backlog of writes that the cluster can serve in time', () => {
     withClient(async ({ kv, uplink, cluster, timed }) => {
       uplink.bytesPerMs = 4000
       expect((await kv.put('key', value, { timeoutMs: 0 }).catch((error) => error)).code).to.equal('TIMEOUT')
-      const burst = timed(Promise.all(Array.from({ length: 1500 }, () => kv.put('key', value))))
+      const burst = timed(Promise.all(Array.from({ length: 1780 }, () => kv.put('key', value))))
       const newer = cluster.runtime.sleep(4000).then(() => kv.put('key', 'newer'))
       const [burstMs] = await Promise.all([burst, newer])
-      expect(burstMs).to.be.above(0.75 * timeoutMs)
+      expect(burstMs).to.be.above(0.85 * timeoutMs)
     }, 'a'))
 })
 
