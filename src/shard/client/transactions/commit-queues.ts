@@ -13,6 +13,7 @@
  */
 import { inBackground } from '../../../base/background.js'
 import { fromLatin1, toLatin1 } from '../../../base/bytes.js'
+import { detached } from '../../../base/detached.js'
 import { UnavailableError } from '../../../base/errors.js'
 import { createDeferred, yieldTick } from '../../../base/waiting.js'
 import { KeyOrder } from '../../../kv/calls/key-order.js'
@@ -175,7 +176,7 @@ export class CommitQueues {
       maxWriters: Number.POSITIVE_INFINITY,
       recent: new Map(),
     }
-    inBackground(this.#serve(queue))
+    inBackground(detached(() => this.#serve(queue)))
     return queue
   }
 
