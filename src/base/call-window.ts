@@ -35,9 +35,9 @@ export interface WindowCall {
   end(): void
 }
 
-/** A time that is infinite until it has come. */
+/** A time that is undefined until it has come. */
 interface Instant {
-  ms: number
+  ms: number | undefined
 }
 
 interface Call {
@@ -115,7 +115,7 @@ export class CallWindow {
       return admitted
     }
     const send = async <Result>(request: () => Promise<Result>) => {
-      if (call.ownWorkSince !== null) call.ownMs += Math.max(this.#runtime.nowMs() - call.ownWorkSince.ms, 0)
+      if (call.ownWorkSince?.ms !== undefined) call.ownMs += this.#runtime.nowMs() - call.ownWorkSince.ms
       call.ownWorkSince = null
       if (admit() !== null) await admitted
       admitted = null
@@ -140,7 +140,7 @@ export class CallWindow {
     if (this.#openCalls <= minSize) return { ms: nowMs }
     if (this.#backlogEnd !== null) return this.#backlogEnd
     const runtime = this.#runtime
-    const end = { ms: Number.POSITIVE_INFINITY }
+    const end: Instant = { ms: undefined }
     const reach = () => {
       end.ms = runtime.nowMs()
     }

@@ -121,12 +121,12 @@ export function withCopiedFence<Options extends FenceOptions>(options: Options):
   return options.fence == null ? options : { ...options, fence: { ...options.fence, key: copy(options.fence.key) } }
 }
 
-/** Resolves to the result of a caller's function, waiting within the call's deadline if the result is a promise. */
-export async function resultOf<Result>(
+/** Returns the result of a caller's function, waiting within the call's deadline if the result is a promise. */
+export function resultOf<Result>(
   { awaitWithin }: Pick<ConvenienceOptions, 'awaitWithin'>,
   result: Result | PromiseLike<Result>,
   next: () => WaitOptions,
-): Promise<Result> {
+): Result | PromiseLike<Result> {
   const isPending = typeof (result as PromiseLike<Result> | null | undefined)?.then === 'function'
   if (awaitWithin === undefined || !isPending) return result
   return awaitWithin(result as PromiseLike<Result>, next, 'the callback returned a value')

@@ -60,9 +60,7 @@ export async function runTransaction<Result>(
 ): Promise<Result> {
   const options = checkOptions(optionTable.runTransaction, rawOptions)
   checkArgument('run', run, callback)
-  const outcome = await new TransactionCall(backend, run, options, sharedKey).settle()
-  if ('error' in outcome) throw outcome.error
-  return outcome.result
+  return await new TransactionCall(backend, run, options, sharedKey).settle()
 }
 
 /** One call, across all its attempts. */
@@ -107,18 +105,19 @@ class TransactionCall<Result> {
     return { signal, timeoutMs }
   }
 
-  /** Resolves to the outcome of the first run without a conflict. */
-  async settle(): Promise<Outcome<Result>> {
+  /** Settles with the outcome of the first run without a conflict. */
+  async settle(): Promise<Result> {
+    let run: Run<Result>
     try {
       const started = this.#coordinator.start()
       if (started !== null) await started
       for (;;) {
-        const run = await this.#runOnce()
+        run = await this.#runOnce()
         const verdict = await this.#verdictOf(run)
-        if (verdict === null) return run.outcome
+        if (verdict === null) break
         if ('revision' in verdict) {
           run.attempt.onCommitted(verdict)
-          return run.outcome
+          break
         }
         this.#recordConflict(run, verdict)
         await this.#prepareRetry(run, verdict)
@@ -129,6 +128,8 @@ class TransactionCall<Result> {
       this.#unpin()
       this.#coordinator.end()
     }
+    if ('error' in run.outcome) throw run.outcome.error
+    return run.outcome.result
   }
 
   /** Runs the function. Rejects only if the call has timed out or was aborted. */

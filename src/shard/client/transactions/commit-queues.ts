@@ -105,7 +105,7 @@ interface Queue {
   readonly calls: Set<QueuedCall>
   /** The number of those calls that write each key. */
   readonly writers: Map<string, number>
-  /** The footprints of the calls that were served since `dividedAtMs`. */
+  /** The footprints of the calls with several keys that were served since `dividedAtMs`. */
   served: Footprint[]
   dividedAtMs: number
   roundsToReserve: number
@@ -137,6 +137,7 @@ export class CommitQueues {
   /** Reads a key for a call. If a queue has the key, one read serves the calls of this tick, and the next round. */
   read(key: Uint8Array, remaining: Remaining): Promise<KeyState> {
     const readAlone = () => this.#options.requests.read(key, remaining())
+    if (this.isEmpty) return readAlone()
     const name = toLatin1(key)
     const queue = this.#byWrittenKey.get(name)
     if (queue === undefined) return readAlone()
@@ -244,7 +245,7 @@ export class CommitQueues {
     const served = await this.#run(round, calls)
     contender?.release()
     queue.recent = new Map()
-    for (const { footprint } of served) queue.served.push(footprint)
+    for (const { footprint } of served) if (hasSeveralKeys(footprint)) queue.served.push(footprint)
     queue.maxWriters = 2 * (served.length < calls.length ? served.length : queue.maxWriters)
     if (round.hasConflict) queue.roundsToReserve = reservedRounds
     return served
@@ -315,6 +316,10 @@ export class CommitQueues {
     await Promise.all(commits)
     return served
   }
+}
+
+function hasSeveralKeys({ reads, writes }: Footprint): boolean {
+  return [...reads, ...writes].some(({ name }, _, keys) => name !== keys[0]!.name)
 }
 
 /** Changes the count of a key, and returns it. A count of 0 is not stored. */

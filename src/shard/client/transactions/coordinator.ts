@@ -100,12 +100,19 @@ export class ClusterCoordinator implements Coordinator {
     return this.#sharedKey === undefined || footprint.reads.length > 1 || hasPredictions(footprint)
   }
 
-  async read(key: Uint8Array): Promise<KeyState> {
-    const states = this.#round?.states
-    const state =
-      states?.get(toLatin1(key)) ?? (await this.#window.send(() => this.#context.queues.read(key, this.#remaining)))
-    if (states?.has(toLatin1(key)) === false) states.set(toLatin1(key), state)
+  read(key: Uint8Array): Promise<KeyState> {
+    return this.#round === null ? this.#fetch(key) : this.#readInRound(this.#round, key)
+  }
+
+  async #readInRound({ states }: Round, key: Uint8Array): Promise<KeyState> {
+    const name = toLatin1(key)
+    const state = states.get(name) ?? (await this.#fetch(key))
+    if (!states.has(name)) states.set(name, state)
     return state
+  }
+
+  #fetch(key: Uint8Array): Promise<KeyState> {
+    return this.#window.send(() => this.#context.queues.read(key, this.#remaining))
   }
 
   scan(options: ScanOptions, onPage: (position: PagePosition) => void): AsyncIterable<KeyValue> {

@@ -135,11 +135,20 @@ export class TwoPhaseCommit {
   }
 
   /** Resolves to the result of the commit, or to the refusal that prevented it. */
-  async #run(run: Run, { parts, scanned, toPrepare }: Plan): Promise<StepResult> {
+  #run(run: Run, plan: Plan): Promise<StepResult> {
+    if (plan.toPrepare.length > 0) return this.#runBothPhases(run, plan)
+    const { ticket, remaining, home } = run
+    const { parts, scanned } = plan
+    return this.#options.requests.step(
+      home,
+      { action: StepAction.commit, ticket, prepared: null, parts, scanned },
+      remaining(),
+    )
+  }
+
+  async #runBothPhases(run: Run, { parts, toPrepare }: Plan): Promise<StepResult> {
     const { runtime, requests, resolver } = this.#options
     const { ticket, remaining, home } = run
-    if (toPrepare.length === 0)
-      return requests.step(home, { action: StepAction.commit, ticket, prepared: null, parts, scanned }, remaining())
     const id = toLatin1(runtime.randomBytes(transactionIdBytes))
     const generation = this.#generations.get(home) ?? 0
     const shards = toPrepare.map(({ shard }) => shard)
