@@ -30,17 +30,3 @@ export function warnOfFailure(error: unknown): void {
   }
   process.emitWarning(`quorate: background work failed: ${message}`, { code: backgroundWarningCode, detail })
 }
-
-const reported = new Set<string>()
-
-/** Reports a likely mistake of the application, once for each `message`. Values that vary belong in `detail`. */
-export function warnOnce(code: string, message: string, detail?: string): void {
-  if (reported.has(message)) return
-  process.emitWarning(`quorate: ${message}`, { code, detail })
-  reported.add(message)
-}
-
-/** @internal Lets a test see a warning again. */
-export function forgetWarnings(): void {
-  reported.clear()
-}

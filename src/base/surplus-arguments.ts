@@ -9,10 +9,10 @@
  * 3. A call without surplus arguments pays for one comparison.
  */
 
-import { warnOnce } from './background.js'
 import { InvalidArgumentError } from './errors.js'
 import { shareableNames } from './options/foreign-options.js'
 import { optionTable } from './options/options.js'
+import { warnOnce } from './warn-once.js'
 
 export type Method = (...args: unknown[]) => unknown
 type Check = (args: ArrayLike<unknown>) => void

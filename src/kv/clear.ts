@@ -22,7 +22,7 @@ export async function clear(kv: ExtendedKV, callOptions: ClearOptions): Promise<
     optionTable.clear,
     callOptions,
   )
-  checkSelectors(callOptions)
+  checkSelectors(callOptions, 'store')
   const bounds = { prefix, gt, gte, lt, lte }
   if (Object.values(bounds).every((bound) => bound === undefined))
     throw new InvalidArgumentError(

@@ -47,7 +47,8 @@ export interface ExtendedKV extends KV {
    * indexes of the views that lie wholly within the range, unless it stops at its `limit`.
    *
    * `{ prefix: '' }` deletes everything, including locks. A call without a prefix or bound rejects with
-   * InvalidArgumentError, and so does a prefix, bound or limit that is present but undefined.
+   * InvalidArgumentError, and so does an undefined prefix or bound that leaves the range open or is its only bound.
+   * Any other undefined prefix or bound causes a warning.
    *
    * @example
    * const deleted = await kv.clear({ prefix: 'cache/' })

@@ -16,6 +16,7 @@ import { callback, list, record, string } from '../base/options/option-kinds.js'
 import { checkArgument, checkOptions, checkSelectors, noOptions, optionTable } from '../base/options/options.js'
 import { publicMethods } from '../base/public-calls.js'
 import { runtimeOf } from '../base/runtime.js'
+import { stepOptions, withCopiedFence } from './calls/kv-conveniences.js'
 import { checkRangeOptions } from './calls/ranges.js'
 import type { ExtendedKV } from './extended-kv.js'
 import type {
@@ -23,6 +24,7 @@ import type {
   DecodingWatch,
   DeleteResult,
   FenceOptions,
+  KeyLike,
   KeyValue,
   KV,
   LifetimeOptions,
@@ -48,7 +50,8 @@ import { lookupsOf } from './views/index-lookup.js'
 import { type IndexDeclaration, IndexSet } from './views/index-set.js'
 import { IndexedWrites, type ViewWrites } from './views/indexed-writes.js'
 import { readViewPage } from './views/paging.js'
-import { SchemaCodec } from './views/schema.js'
+import { SchemaCodec, type UpdateCheck } from './views/schemas/schema-codec.js'
+import { validatorOf } from './views/schemas/validation.js'
 import { dropIndexes } from './views/stored-indexes.js'
 import { AttemptView } from './views/transaction-view.js'
 import type {
@@ -74,6 +77,7 @@ import type {
   ViewWatch,
   ViewWatchOptions,
 } from './views/types.js'
+import { ignoresArguments } from './views/user-functions.js'
 
 export type * from './views/types.js'
 
@@ -154,6 +158,8 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
    * A write that does not match it rejects with InvalidArgumentError `INVALID_VALUE`, and a read with
    * `UNREADABLE_VALUE`. It replaces an earlier schema. Declare it before the indexes, so that they get its type.
    *
+   * Every read runs the schema, so put a conversion such as hashing into `withInput`.
+   *
    * @example
    * import { z } from 'zod'
    *
@@ -165,20 +171,46 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
     schema: StandardSchema<Written, Read>,
     options: SchemaOptions = noOptions,
   ): View<Read, Key, Indexes, Written> {
-    const codec = new SchemaCodec<Read>(this.#format.values, schema, checkOptions(optionTable.withSchema, options))
-    return new View<Read, Key, Indexes, Written>(
-      this.#kv,
-      this.prefix,
-      codec,
-      this.#format.hasParts,
-      this.#set?.declared,
-    )
+    const { upgrade } = checkOptions(optionTable.withSchema, options)
+    const { values } = this.#format
+    if (values instanceof SchemaCodec && values.declaration.convertInput)
+      throw new InvalidArgumentError('A new schema would remove the conversion: call `withSchema` before `withInput`')
+    return this.#withCodec<Read, Written>(new SchemaCodec(values, { schema, upgrade, prefix: this.prefix }))
   }
 
   /**
-   * Returns a view that also maintains a secondary index. `indexKeyOf` receives a value as it would be read back and its
-   * key, and returns the index key: one part, an array of parts, or undefined or null to leave the value out. It must
-   * depend only on its arguments. If you change what it returns, give the index a new name.
+   * Returns a view whose writes first pass through a synchronous Standard Schema, which converts them once. Only its
+   * output is stored, and reads do not run it. Write a value that you have read through the original view: this one
+   * refuses an update that would convert a field again, with InvalidArgumentError `INVALID_VALUE`.
+   *
+   * Throws InvalidArgumentError unless `withSchema` has declared the stored values. It replaces an earlier conversion.
+   *
+   * @example
+   * import { z } from 'zod'
+   *
+   * const prices = kv.view('prices/').withSchema(z.int())
+   * await prices.withInput(z.number().transform((euros) => Math.round(euros * 100))).put('tea', 19.99)
+   * console.log((await prices.get('tea'))?.value) // 1999
+   */
+  withInput<Written>(schema: StandardSchema<Written, unknown>): View<Value, Key, Indexes, Written> {
+    const convertInput = validatorOf(schema)
+    const { values } = this.#format
+    if (!(values instanceof SchemaCodec))
+      throw new InvalidArgumentError(
+        'The view has no schema for its stored values: call `withSchema` before `withInput`',
+      )
+    return this.#withCodec<Value, Written>(new SchemaCodec(values, { ...values.declaration, convertInput }))
+  }
+
+  #withCodec<Read, Written>(codec: ValueCodec<Read>): View<Read, Key, Indexes, Written> {
+    return new View(this.#kv, this.prefix, codec, this.#format.hasParts, this.#set?.declared)
+  }
+
+  /**
+   * Returns a view that also maintains a secondary index. `indexKeyOf` receives a value as it would be read back, and
+   * its key if it declares a second parameter without a default. It returns the index key: one part, an array of parts,
+   * or undefined or null to leave the value out. It must be synchronous, and depend only on its arguments. If you change
+   * what it returns, give the index a new name.
    *
    * If the view already has data, call `buildIndexes`. Throws InvalidArgumentError if the name is empty or taken, or if
    * the view's prefix overlaps `quorate/index/`.
@@ -376,7 +408,20 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
 
   /** Like `kv.put`: encodes the value and writes it. */
   async put(key: Key, value: Input, options?: PutOptions): Promise<WriteResult> {
-    return this.#writes.put(this.#format.keyOf(key), this.encode(value), options)
+    const own = this.#format.keyOf(key)
+    const { bytes, checkUpdate, isConverted } = this.#format.prepare(value)
+    // A condition on the current value shows that the caller has read it.
+    if (isConverted && checkUpdate && (options?.ifRevision || options?.ifVersion))
+      return this.#putChecked(own, bytes, checkUpdate, checkOptions(optionTable.put, options, own))
+    return this.#writes.put(own, bytes, options)
+  }
+
+  async #putChecked(key: KeyLike, bytes: Uint8Array, check: UpdateCheck, options: PutOptions): Promise<WriteResult> {
+    const next = stepOptions({ runtime: runtimeOf(this.#kv) }, withCopiedFence({ ...options }))
+    const { signal, timeoutMs, ifVersion, ifRevision } = next()
+    const current = await this.#kv.get(key, { signal, timeoutMs })
+    if (current?.version === ifVersion || current?.revision === ifRevision) check(current?.value)
+    return this.#writes.put(key, bytes, next())
   }
 
   /** Like `kv.delete`: deletes a key of the view. */
@@ -413,7 +458,7 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
   ): Promise<ViewEntry<Value, Key> | undefined> {
     checkArgument('change', change, callback)
     const changed = async (current: KeyValue | undefined) =>
-      this.#encodeChange(await change(this.#format.decodeFound(current)))
+      this.#encodeChange(await change(this.#format.decodeFound(current)), current, change)
     return this.#format.decodeFound(await this.#writes.update(this.#format.keyOf(key), changed, options))
   }
 
@@ -436,14 +481,21 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
     const changed = async (current: readonly (KeyValue | undefined)[]) => {
       const values = await change(current.map((entry) => this.#format.decodeFound(entry)))
       checkArgument('the result of change', values, list)
-      return values.map((value) => this.#encodeChange(value))
+      return values.map((value, at) => this.#encodeChange(value, current[at], change))
     }
     const own = keys.map((key) => this.#format.keyOf(key))
     return (await this.#writes.updateMany(own, changed, options)).map((entry) => this.#format.decodeFound(entry))
   }
 
-  #encodeChange(value: Input | null | undefined): Uint8Array | null | undefined {
-    return value == null ? (value as null | undefined) : this.encode(value)
+  #encodeChange(
+    value: Input | null | undefined,
+    current: KeyValue | undefined,
+    change: object,
+  ): Uint8Array | null | undefined {
+    if (value == null) return value as null | undefined
+    const { bytes, checkUpdate } = this.#format.prepare(value)
+    if (checkUpdate !== undefined && !ignoresArguments(change)) checkUpdate(current?.value)
+    return bytes
   }
 
   /** Like `kv.batch`: atomically writes several keys of one shard. */
@@ -525,14 +577,14 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
   }
 
   /**
-   * Deletes all keys of the view, or of a range within it, and resolves to the number deleted. It is not atomic. A
-   * prefix, bound or limit that is present but undefined rejects with InvalidArgumentError.
+   * Deletes all keys of the view, or of a range within it, and resolves to the number deleted. It is not atomic. It
+   * treats an undefined prefix or bound as `kv.clear` does.
    */
   async clear(options: ViewClearOptions<Key> = {}): Promise<number> {
     const range = this.#format.withPrefix(
       checkOptions(this.#format.hasParts ? optionTable.partsClear : optionTable.clear, options),
     )
-    checkSelectors(options)
+    checkSelectors(options, 'view')
     return this.#writes.clear(range)
   }
 

@@ -1,11 +1,11 @@
 /** Checks the values of the options of queues and jobs, and fills in their defaults. */
 
-import { warnOnce } from '../base/background.js'
 import { InvalidArgumentError } from '../base/errors.js'
 import { describe } from '../base/options/messages.js'
 import type { ResolvedOptions } from '../base/options/option-kinds.js'
 import { withDefaults } from '../base/options/options.js'
 import { formatDateMs } from '../base/runtime.js'
+import { warnOnce } from '../base/warn-once.js'
 import { maxPriority, type Tracking } from './records.js'
 import { suspectCrashes } from './suspects.js'
 import type { AddOptions, DueOptions, QueueOptions } from './types.js'

@@ -77,6 +77,7 @@ import { openSnapshot, type SnapshotContext } from '../kv/snapshots/open-snapsho
 import { type SnapshotBackend, snapshotBackend } from '../kv/snapshots/source.js'
 import type { ClearOptions, ManyUpdater, Store } from '../kv/store.js'
 import type { TransactionFunction, TransactionOptions } from '../kv/transaction.js'
+import { type OrderingBackend, orderingBackend } from '../kv/transactions/backend.js'
 import { runTransaction } from '../kv/transactions/run-transaction.js'
 import { type ValueCodec, View } from '../kv/view.js'
 import { WatchStream } from '../shard/client/watch.js'
@@ -385,6 +386,11 @@ export class ModelKV implements Store {
   /** @internal */
   get [snapshotBackend](): SnapshotBackend {
     return this.#snapshotContext.snapshots
+  }
+
+  /** @internal */
+  get [orderingBackend](): OrderingBackend {
+    return this.#options
   }
 
   get #snapshotContext(): SnapshotContext {

@@ -1,7 +1,7 @@
 /** Tests the warning for a `runAt` in Unix seconds. */
 import { expect } from 'chai'
-import { forgetWarnings } from '../../src/base/background.js'
 import { afterTick } from '../../src/base/runtime.js'
+import { forgetWarnings } from '../../src/base/warn-once.js'
 import { type DueOptions, Queue } from '../../src/queue/index.js'
 import { openMemory } from '../../src/testing/index.js'
 import { withWarnings } from '../support/warnings.js'

@@ -25,7 +25,7 @@ import { each, minuteMs, nothing } from './support/trial.js'
 const sections = [...readSections('options.md')].filter(([, rows]) => rows.length > 0)
 const trials = { ...storeTrials, ...jobTrials, ...nodeTrials, ...transportTrials }
 
-const range = ['prefix', 'gt', 'gte', 'lt', 'lte', 'limit']
+const range = ['prefix', 'gt', 'gte', 'lt', 'lte']
 const refusingUndefined: Readonly<Record<string, readonly string[]>> = {
   tcp: ['secret', 'tls'],
   'transport.secure': ['secret', 'tls'],

@@ -1,4 +1,5 @@
 /** Collects process warnings for tests that expect them. */
+import { forgetWarnings } from '../../src/base/warn-once.js'
 
 export type Warning = Error & { readonly code?: string }
 
@@ -8,6 +9,7 @@ export async function withWarnings(code: string, run: (messages: readonly string
   const collect = (warning: Warning) => {
     if (warning.code === code) messages.push(warning.message)
   }
+  forgetWarnings()
   const others = process.listeners('warning')
   process.removeAllListeners('warning').on('warning', collect)
   try {

@@ -8,7 +8,9 @@
  *    own properties. It contains no foreign option, so none reaches an inner call that would honour it.
  * 4. Checking a plain object of the call's own options allocates no memory.
  */
+
 import { InvalidArgumentError } from '../errors.js'
+import { warnOnce } from '../warn-once.js'
 import { type CallRules, callsWith, rulesOf, shareableNames } from './foreign-options.js'
 import { describe, likelyName } from './messages.js'
 import { isObject, isOfKind, type Kind, type PartialOptions, type Shape } from './option-kinds.js'
@@ -67,18 +69,23 @@ export function takeOptions<Options extends object>(
 }
 
 /**
- * Refuses a selector that is present but undefined, which would turn a misspelt variable into deleting too much. It
- * needs the caller's own object, because a copy has no such options. Throws InvalidArgumentError.
+ * Checks the range of a `clear`, in which a misspelt variable would delete too much. An undefined selector is refused if
+ * it is the only bound, or if the call would reach an end of the store or both ends of a view. Otherwise it may mean an
+ * open end, and causes a warning. It needs the caller's own object, because a copy has no such options.
  */
-export function checkSelectors(options: object): void {
-  for (const name of ['key', 'keys'])
-    if (name in options && Reflect.get(options, name) === undefined)
-      throw new InvalidArgumentError(`\`${name}\` is not an option of clear(): use \`delete\` or \`batch\``)
-  for (const name of ['prefix', 'gt', 'gte', 'lt', 'lte', 'limit'])
-    if (name in options && Reflect.get(options, name) === undefined)
-      throw new InvalidArgumentError(
-        `\`${name}\` is undefined, so clear() could delete more than you intend: pass a value, or leave the option out`,
-      )
+export function checkSelectors(options: object, scope: 'store' | 'view'): void {
+  const named = ['key', 'keys', 'gt', 'gte', 'lt', 'lte', 'prefix'].filter((name) => name in options)
+  const unset = named.filter((name) => Reflect.get(options, name) === undefined)
+  if (unset.length === 0) return
+  const bounds = named.filter((name) => name !== 'prefix')
+  const problem = unset[0]!.startsWith('key')
+    ? `\`${unset[0]}\` is not an option of clear(): use \`delete\` or \`batch\``
+    : `\`${unset[0]}\` is undefined, so clear() could delete more than you intend: pass a value, or leave the option out`
+  const has = (name: string) => Reflect.get(options, name) !== undefined
+  const [hasStart, hasEnd] = [['prefix', 'gt', 'gte'].some(has), ['prefix', 'lt', 'lte'].some(has)]
+  const isConfined = scope === 'store' ? hasStart && hasEnd : hasStart || hasEnd
+  if (!isConfined || (bounds.length === 1 && unset.includes(bounds[0]!))) throw new InvalidArgumentError(problem)
+  warnOnce('QUORATE_OPTION', problem)
 }
 
 /** Validates an object that belongs to a single call, and rejects every unknown name. Throws InvalidArgumentError. */

@@ -3,7 +3,7 @@
  * entries. Only the application has the functions that compute those entries (docs/internals/indexes.md).
  *
  * Invariant: a reset index is `building`, so lookups reject until `buildIndexes()` has visited every key. Its entries
- * stay and writers maintain them, so a unique index still protects the values that it lists.
+ * stay and writers maintain them, and writers check a unique index that was ready against the values too.
  */
 import { randomUUID } from 'node:crypto'
 import { toLatin1 } from '../../base/bytes.js'
@@ -11,7 +11,7 @@ import { RefusedError } from '../../base/errors.js'
 import { printableKey } from '../../base/printable.js'
 import type { KV, WaitOptions } from '../../kv/kv.js'
 import { indexPrefix } from '../../kv/reserved-keys.js'
-import { currentRecords, emptyCatalog, parseCatalog } from '../../kv/views/catalog.js'
+import { currentRecords, emptyCatalog, type IndexRecord, isEnforced, parseCatalog } from '../../kv/views/catalog.js'
 
 const root = Buffer.from(indexPrefix)
 const catalogKeyOf = (view: Uint8Array) => Buffer.concat([root, view, Buffer.of(0)])
@@ -48,12 +48,16 @@ async function listViewsUnder(kv: KV, prefix: Uint8Array, wait: WaitOptions): Pr
 
 /** Marks the indexes of a view as unbuilt. A new `resetId` also fails a build that has already passed some keys. */
 export async function resetIndexes(kv: KV, view: Uint8Array, wait: WaitOptions): Promise<void> {
-  const reset = { state: 'building', resetId: randomUUID() }
+  const resetId = randomUUID()
+  const reset = (index: IndexRecord): IndexRecord => {
+    const wasReady = isEnforced(index) || undefined
+    return { ...index, state: 'building', resetId, isProvisional: undefined, wasReady }
+  }
   await kv.update(
     catalogKeyOf(view),
     (entry) => {
       const catalog = parseCatalog(entry) ?? emptyCatalog
-      const indexes = catalog.indexes.map((index) => (index.state === 'dropping' ? index : { ...index, ...reset }))
+      const indexes = catalog.indexes.map((index) => (index.state === 'dropping' ? index : reset(index)))
       return JSON.stringify({ ...catalog, indexes })
     },
     wait,

@@ -11,7 +11,6 @@
  * 5. A function cannot go on reading for ever from a state that never existed.
  */
 
-import { warnOnce } from '../../base/background.js'
 import { fromLatin1, toLatin1 } from '../../base/bytes.js'
 import { ClosedError, InvalidArgumentError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
@@ -19,6 +18,7 @@ import { checkOptions, noOptions, optionTable } from '../../base/options/options
 import { publicMethods } from '../../base/public-calls.js'
 import type { Runtime } from '../../base/runtime.js'
 import { yieldTick } from '../../base/waiting.js'
+import { warnOnce } from '../../base/warn-once.js'
 import { yielding } from '../../base/yielding.js'
 import { expiryOf, incrementBy, keyBytes, leasesOf, listOf, valueBytes } from '../calls/kv-arguments.js'
 import { keysOf } from '../calls/kv-conveniences.js'
@@ -72,6 +72,7 @@ export class BufferedTransaction implements Transaction {
   /** The work that starts when the function has returned and the included work has finished. */
   readonly #deferred: (() => Promise<void>)[] = []
   #pendingRevisions: Map<string, PendingRevision> | undefined
+  #writeObservers: ((name: string) => void)[] | undefined
   #bytes = 0
   #readCalls = 0
   #validateAtCalls = minLoopReads
@@ -181,6 +182,12 @@ export class BufferedTransaction implements Transaction {
   /** Returns the attempt's last write of a key, if there is one. `name` is the key as a Latin-1 string. */
   written(name: string): BufferedWrite | undefined {
     return this.#writes.get(name)
+  }
+
+  /** Reports the name of each write: those so far at once, and later ones as they are made. */
+  observeWrites(observer: (name: string) => void): void {
+    for (const name of this.#writes.keys()) observer(name)
+    this.#writeObservers = [...(this.#writeObservers ?? []), observer]
   }
 
   /** Resolves to whether the store has a key with this prefix, ignoring the attempt's own writes. */
@@ -369,6 +376,7 @@ export class BufferedTransaction implements Transaction {
     this.#reserve(before === undefined ? 1 : 0, bytesOf(write) - (before === undefined ? 0 : bytesOf(before)))
     this.#writes.set(write.name, write)
     this.#hasLateWrite ||= this.#pending.hasLateResponse
+    if (this.#writeObservers !== undefined) for (const observer of this.#writeObservers) observer(write.name)
   }
 
   #nameOf(key: KeyLike): string {

@@ -30,6 +30,8 @@ export interface IndexRecord extends IndexKind {
   readonly state: 'building' | 'ready' | 'dropping'
   /** A first write has created it, and no build has confirmed it. It refuses no writer. */
   readonly isProvisional?: true | undefined
+  /** It was ready until an import or a `kv.clear`, so the application relies on it although it is incomplete. */
+  readonly wasReady?: true | undefined
   /** Why a `dropping` index is incomplete, if nobody has dropped it. Its entries stay, and a build revives it. */
   readonly failure?: string | undefined
   /** How often it has failed. */
@@ -45,7 +47,7 @@ export interface Catalog {
 
 export const emptyCatalog: Catalog = { lastId: 0, indexes: [] }
 
-export function parseCatalog(entry: KeyValue | undefined): Catalog | undefined {
+export function parseCatalog(entry: Pick<KeyValue, 'key' | 'value'> | undefined): Catalog | undefined {
   if (entry === undefined) return undefined
   try {
     const catalog = JSON.parse(asBuffer(entry.value).toString()) as Catalog
@@ -64,6 +66,12 @@ export const isLive = ({ state }: IndexRecord): boolean => state !== 'dropping'
 /** Whether an index refuses the writers that do not declare it, until it is dropped. */
 export const isRequired = ({ state, isProvisional }: IndexRecord): boolean => state === 'ready' && !isProvisional
 
+/** Whether an index has been complete, and has not been dropped since. It must then go on refusing all duplicates. */
+export const isEnforced = (record: IndexRecord): boolean =>
+  isCurrent(record) && (record.state === 'ready' || record.isProvisional === true || record.wasReady === true)
+
+const isCurrent = (record: IndexRecord): boolean => isLive(record) || record.failure !== undefined
+
 export const isSameKind = (one: IndexKind, other: IndexKind): boolean =>
   one.name === other.name && one.isUnique === other.isUnique && one.isMulti === other.isMulti
 
@@ -73,16 +81,20 @@ export const isSameRecord = (one: IndexRecord, other: IndexRecord): boolean =>
 /** Returns the live and the failed records, which the writers that declare them maintain. Their names are distinct. */
 export function currentRecords({ indexes }: Catalog): IndexRecord[] {
   return indexes.filter(
-    (record) =>
-      (isLive(record) || record.failure !== undefined) &&
-      indexes.findLast(({ name }) => name === record.name) === record,
+    (record) => isCurrent(record) && indexes.findLast(({ name }) => name === record.name) === record,
   )
+}
+
+/** Whether a catalog can be a later state of another one, as opposed to a new catalog after a `kv.clear`. */
+export function descendsFrom({ lastId, indexes }: Catalog, earlier: Catalog): boolean {
+  const isKnown = (record: IndexRecord) => earlier.indexes.some((each) => isSameRecord(each, record))
+  return lastId >= earlier.lastId && indexes.every((record) => record.id > earlier.lastId || isKnown(record))
 }
 
 export function withRecords(
   catalog: Catalog,
   kinds: readonly IndexKind[],
-  fields: Pick<IndexRecord, 'state' | 'isProvisional'>,
+  fields: Omit<IndexRecord, keyof IndexKind | 'id'>,
   runtime: Runtime,
 ): Catalog {
   const nonce = asBuffer(runtime.randomBytes(6)).toString('base64url')
@@ -104,7 +116,10 @@ export function withFields(catalog: Catalog, records: readonly IndexRecord[], fi
 }
 
 /** The status page shows `failure`, so it must contain no key or value. */
+export const failureFields = (failure: string, failures: number) =>
+  ({ state: 'dropping', failure, failures, resetId: `failure ${failures}` }) as const
+
 export function withFailure(catalog: Catalog, records: readonly IndexRecord[], failure: string): Catalog {
   const failures = Math.max(0, ...records.map((record) => record.failures ?? 0)) + 1
-  return withFields(catalog, records, { state: 'dropping', failure, failures, resetId: `failure ${failures}` })
+  return withFields(catalog, records, failureFields(failure, failures))
 }

@@ -12,12 +12,14 @@ import { checkArgument } from '../../base/options/options.js'
 import { checkValue } from '../../base/values/value-check.js'
 import { bytesToValue, valueToBytes } from '../../base/values/value-codec.js'
 import { copyBytes } from '../calls/kv-arguments.js'
+import { copy } from '../calls/kv-conveniences.js'
 import { limitOf } from '../calls/ranges.js'
-import type { KeyLike, KeyValue, ScanOptions } from '../kv.js'
+import type { KeyLike, KeyValue, ScanOptions, ValueLike } from '../kv.js'
 import { copyEntry } from '../transactions/prediction.js'
 import { type Bounds, decodeParts, encodeParts, rangeOfParts } from './key-parts.js'
-import { SchemaCodec } from './schema.js'
+import { type Encoded, SchemaCodec } from './schemas/schema-codec.js'
 import type { UnreadableOptions, ValueCodec, ViewEntry, ViewScanOptions } from './types.js'
+import { synchronous } from './user-functions.js'
 
 type StoreBounds = Pick<ScanOptions, keyof Bounds>
 
@@ -129,10 +131,17 @@ export class ViewFormat<Value, Key> {
   }
 
   encode(value: unknown): Uint8Array {
+    return this.prepare(value).bytes
+  }
+
+  /** Encodes a value that may have been derived from the stored one. */
+  prepare(value: unknown): Encoded {
     try {
-      const encoded = this.values.encode(value as Value)
+      if (this.values instanceof SchemaCodec) return this.values.prepare(value)
+      const encoded = synchronous<ValueLike>(this.values.encode(value as Value), "the codec's `encode`")
       checkArgument('the result of encode', encoded, bytes)
-      return toBytes(encoded)
+      // An application's codec may reuse its buffer for the next value of a batch.
+      return { bytes: toBytes(this.values === msgpack ? encoded : copy(encoded)) }
     } catch (cause) {
       if (cause instanceof InvalidArgumentError && cause.code === 'INVALID_VALUE') throw cause
       throw new InvalidArgumentError(`The value cannot be encoded: ${messageOf(cause)}`, 'INVALID_ARGUMENT', { cause })

@@ -6,12 +6,13 @@
  * 1. An index is in the catalog before its build lists the keys, so every key is indexed by the build or by its writer.
  * 2. A build writes an entry only in a transaction that has read the current value, and the catalog with the index.
  * 3. A build refuses writers only through its progress keys, which expire. It makes indexes required only as it ends.
+ * 4. No index becomes required before a build has visited every value. A provisional one may have been bypassed.
  */
 import { fromLatin1, toLatin1 } from '../../base/bytes.js'
 import { QuorateError } from '../../base/errors.js'
 import { noOptions } from '../../base/options/options.js'
 import type { Cancel, Runtime } from '../../base/runtime.js'
-import type { WaitOptions } from '../kv.js'
+import type { KeyValue, WaitOptions } from '../kv.js'
 import type { Transaction } from '../transaction.js'
 import type { BufferedTransaction } from '../transactions/buffered-transaction.js'
 import {
@@ -19,6 +20,7 @@ import {
   currentRecords,
   emptyCatalog,
   type IndexRecord,
+  isEnforced,
   isLive,
   isRequired,
   isSameRecord,
@@ -26,10 +28,11 @@ import {
   withFields,
   withRecords,
 } from './catalog.js'
-import { chunksOf, runStep, type Step } from './chunks.js'
-import { progressKeyOf, ttlMarginMs } from './index-layout.js'
+import { chunksOf, keysPerDelete, runStep, type Step } from './chunks.js'
+import { listedName, progressKeyOf, ttlMarginMs } from './index-layout.js'
 import { addEntry, entriesFor, type IndexEntry, keyOfEntry, readListedName } from './index-maintenance.js'
 import type { IndexSet, MaintainedIndex } from './index-set.js'
+import { ListedValues } from './listed-values.js'
 import { changeCatalog, deleteLeftovers, dropIndexes } from './stored-indexes.js'
 import type { BuildIndexesOptions } from './types.js'
 
@@ -99,15 +102,13 @@ class IndexBuild {
 
   async #build(): Promise<void> {
     const set = this.#set
-    const filled = this.#indexes.filter(({ state }) => this.#isRepair || state === 'building')
-    if (filled.length > 0) await this.#visit(set.format.encodedPrefix, (tx, keys) => this.#addMissing(tx, filled, keys))
-    for (const index of filled.filter((each) => this.#mayHaveLeftovers(each)))
-      await this.#visit(index.base, (tx, keys) =>
-        deleteLeftovers(tx, keys, (name, listed) => set.counts(index, name.slice(index.base.length), listed)),
-      )
+    await this.#visit(set.kv.keys({ ...this.#wait, prefix: set.format.prefix }), keysPerStep, (tx, keys) =>
+      this.#addMissing(tx, keys),
+    )
+    for (const index of this.#indexes) if (this.#mayHaveLeftovers(index)) await this.#deleteLeftovers(index)
     const { indexes } = await this.#changeCatalog((catalog, tx) => {
       for (const record of this.#checked(catalog)) tx.delete(progressKeyOf(set.root, record))
-      return withFields(catalog, this.#indexes, { state: 'ready', isProvisional: undefined })
+      return withFields(catalog, this.#indexes, { state: 'ready', isProvisional: undefined, wasReady: undefined })
     })
     const isReplaced = ({ name, id }: IndexRecord) => this.#indexes.some((each) => each.name === name && each.id > id)
     if (indexes.some(isReplaced)) await dropIndexes(set.kv, set.root, isReplaced, this.#wait)
@@ -163,27 +164,42 @@ class IndexBuild {
     })
   }
 
-  /** Runs `step` over all keys with a prefix, in one transaction for each chunk. */
-  async #visit(prefix: string, step: Step<void>): Promise<void> {
+  /** Runs `step` over keys, in one transaction for each chunk. */
+  async #visit(all: AsyncIterable<Uint8Array>, chunkKeys: number, step: Step<void>): Promise<void> {
     const set = this.#set
     const check = async (tx: Transaction) => this.#checked(set.parse(await tx.get(set.catalogKey)) ?? emptyCatalog)
-    for await (const chunk of chunksOf(set.kv.keys({ ...this.#wait, prefix: fromLatin1(prefix) }), keysPerStep)) {
+    for await (const chunk of chunksOf(all, chunkKeys)) {
       await runStep(set.kv, chunk, this.#wait, (tx, keys) => Promise.all([check(tx), step(tx, keys)]))
       this.#visitedKeys += chunk.length
     }
   }
 
-  async #addMissing(
-    tx: BufferedTransaction,
-    indexes: readonly MaintainedIndex[],
-    keys: readonly Uint8Array[],
-  ): Promise<void> {
+  /** Only the entries that look like leftovers enter a transaction, which must read their values again. */
+  async #deleteLeftovers(index: MaintainedIndex): Promise<void> {
     const set = this.#set
-    const values = await tx.getMany(keys)
-    const entries = indexes.flatMap((index) =>
-      keys
-        .map(toLatin1)
-        .flatMap((name, at) => entriesFor(tx, set, index, name, set.positionsOf(index, name, values[at]?.value))),
+    const wait = this.#wait
+    const counts = (entry: KeyValue, listed: KeyValue | undefined) =>
+      set.counts(index, toLatin1(entry.key).slice(index.base.length), listedName(entry), listed?.value)
+    async function* suspects() {
+      const values = new ListedValues(set, index)
+      for await (const entries of chunksOf(set.kv.scan({ ...wait, prefix: fromLatin1(index.base) }), keysPerStep)) {
+        const listed = await values.fetch(entries, (name) => set.kv.get(fromLatin1(name), wait))
+        for (const [at, entry] of entries.entries()) if (!counts(entry, listed[at])) yield entry.key
+      }
+    }
+    const chunkKeys = index.isMulti ? keysPerDelete : keysPerStep
+    await this.#visit(suspects(), chunkKeys, (tx, keys) => deleteLeftovers(tx, keys, counts))
+  }
+
+  async #addMissing(tx: BufferedTransaction, keys: readonly Uint8Array[]): Promise<void> {
+    const set = this.#set
+    const values = (await tx.getMany(keys)).filter((entry) => entry !== undefined)
+    const entries = this.#indexes.flatMap((index) =>
+      values.flatMap(({ key, value }) => {
+        const name = toLatin1(key)
+        if (!this.#isRepair && isEnforced(index) && set.isCounter(index, name, value)) return []
+        return entriesFor(tx, set, index, name, set.positionsToStore(index, name, value))
+      }),
     )
     const areRight = await Promise.all(entries.map((entry) => this.#isRight(tx, entry)))
     // The value may have a lease, which only its holder can use, so these entries are permanent.
@@ -199,7 +215,7 @@ class IndexBuild {
     return ttlMs === Number.POSITIVE_INFINITY || ttlMs > (await ttlOf(fromLatin1(entry.name))) + ttlMarginMs / 2
   }
 
-  #mayHaveLeftovers({ resetId }: IndexRecord): boolean {
-    return this.#isRepair || resetId !== undefined
+  #mayHaveLeftovers({ resetId, isProvisional }: IndexRecord): boolean {
+    return this.#isRepair || resetId !== undefined || isProvisional === true
   }
 }

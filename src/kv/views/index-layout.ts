@@ -36,6 +36,10 @@ export function renewalKeyOf(name: string, revision: number): Buffer {
   return fromLatin1(`${rootOf(viewPrefixOf(name))}\xff\xff${hash}`)
 }
 
+/** Returns a temporary key that orders the writes of a shared commit. */
+export const sequenceKeyOf = (root: string, id: Uint8Array): Buffer =>
+  fromLatin1(`${root}\xff\xfe${Buffer.from(id).toString('base64url')}`)
+
 export function isEntryName(name: string): boolean {
   if (!name.startsWith(indexPrefix)) return false
   const start = name.indexOf('\0') + 1

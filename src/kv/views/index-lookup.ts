@@ -9,20 +9,23 @@
 
 import { fromLatin1, toLatin1 } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
+import { getOrCreate } from '../../base/get-or-create.js'
 import { checkOptions, noOptions, optionTable } from '../../base/options/options.js'
 import { publicMethods } from '../../base/public-calls.js'
 import { limitOf } from '../calls/ranges.js'
-import { contains } from '../footprint.js'
-import type { KeyValue, ReadOptions, ScanOptions, WaitOptions } from '../kv.js'
+import type { KeyValue, ReadOptions, WaitOptions } from '../kv.js'
 import { OpenSnapshot } from '../snapshots/open-snapshot.js'
 import { BufferedTransaction, bufferedEntry } from '../transactions/buffered-transaction.js'
 import { checkBoundTypes } from './bound-types.js'
 import { type Catalog, currentRecords, emptyCatalog, isSameRecord } from './catalog.js'
 import { chunksOf } from './chunks.js'
+import { findEmptyIndexes, type ValueSource } from './first-write.js'
+import { uniquePositionOf } from './index-function.js'
 import { listedName } from './index-layout.js'
-import { trackedWrites } from './index-maintenance.js'
-import { type IndexDeclaration, type IndexSet, type MaintainedIndex, uniquePositionOf } from './index-set.js'
-import { rangeOfParts } from './key-parts.js'
+import type { IndexDeclaration, IndexSet, MaintainedIndex } from './index-set.js'
+import { type Bounds, rangeOfParts } from './key-parts.js'
+import { ListedValues } from './listed-values.js'
+import { OwnEntries } from './own-entries.js'
 import { type Positioned, type PositionScan, readPage } from './paging.js'
 import type { Page, PageOptions, UniqueViewIndex, UnreadableOptions, ViewEntry, ViewScanOptions } from './types.js'
 
@@ -30,10 +33,8 @@ type Entry = ViewEntry<unknown, unknown>
 type LookupOptions = ViewScanOptions<unknown> & UnreadableOptions<unknown>
 
 /** The reads of a lookup: those of an attempt, or those of the store with the options of the call. */
-interface Source {
+interface Source extends ValueSource {
   get(key: Uint8Array): Promise<KeyValue | undefined>
-  scan(options: ScanOptions): AsyncIterable<KeyValue>
-  hasStored(prefix: string): Promise<boolean>
 }
 
 /** The number of values that a scan fetches at a time. */
@@ -73,7 +74,7 @@ class IndexLookup implements UniqueViewIndex<Entry, unknown> {
       const read = { ...options, readOnly: true }
       found = await kv.transaction((tx) => this.#get(BufferedTransaction.of(tx, kv), position), read)
     }
-    if (found === undefined) await this.#checkTypes([indexKey], options)
+    if (found === undefined) await this.#checkTypes({ prefix: indexKey }, options)
     return format.decodeFound(found)
   }
 
@@ -94,31 +95,32 @@ class IndexLookup implements UniqueViewIndex<Entry, unknown> {
   }
 
   async #get(source: Source, position: string): Promise<KeyValue | undefined> {
-    const own = this.#ownWrites().find((write) => this.#set.positionsOfWrite(this.#index, write).has(position))
+    const own = this.#own?.at(position)[0]?.write
     const live = await this.#readyIndex(source)
     if (own !== undefined) return bufferedEntry(own)
     const listed = live && (await source.get(fromLatin1(live.base + position)))
     return listed && this.#verify(live!, listed, await source.get(fromLatin1(listedName(listed))))?.[1]
   }
 
-  #ownWrites() {
-    return this.#attempt === undefined ? [] : trackedWrites(this.#attempt, this.#set)
+  get #own(): OwnEntries | undefined {
+    return this.#attempt && OwnEntries.of(this.#attempt, this.#set, this.#index)
   }
 
-  /** It reads outside the attempt, which would otherwise conflict with the writers of the sampled entries. */
-  #checkTypes(bounds: readonly unknown[], { signal, timeoutMs, consistency }: ReadOptions): Promise<void> {
+  /** It reads outside the attempt, which would otherwise conflict with the writers of the entries that it sees. */
+  #checkTypes(bounds: Bounds, { signal, timeoutMs, consistency }: ReadOptions): Promise<void> {
     const set = this.#set
     const catalog = set.cachedCatalog ?? emptyCatalog
     return checkBoundTypes(set, this.#index, bounds, {
       catalog,
       base: this.#indexIn(catalog)?.base,
       scan: (range) => set.kv.scan({ ...range, signal, timeoutMs, consistency }),
-      written: () => this.#ownWrites().flatMap((write) => [...set.positionsOfWrite(this.#index, write).values()]),
+      own: this.#own,
     })
   }
 
   async *scan(options: LookupOptions = noOptions): AsyncGenerator<Entry, void, void> {
-    for await (const [, entry] of this.#scan(options)) yield this.#set.format.decode(entry)
+    const values = new ListedValues(this.#set, this.#index)
+    for await (const [, entry] of this.#scan(options)) yield values.decode(entry)
   }
 
   async count(options: LookupOptions = noOptions): Promise<number> {
@@ -139,7 +141,12 @@ class IndexLookup implements UniqueViewIndex<Entry, unknown> {
     const options = checkOptions(shape as typeof optionTable.page, rawOptions)
     const scope = `${format.encodedPrefix}\0${toLatin1(Buffer.from(this.#index.name))}`
     const scan = (range: PositionScan) => this.#hits(range, options)
-    return readPage({ ...rangeOfParts(options), scope, base: '', scan }, format, options)
+    return readPage(
+      { ...rangeOfParts(options), scope, base: '', scan },
+      format,
+      options,
+      new ListedValues(this.#set, this.#index),
+    )
   }
 
   #sourceOf({ signal, timeoutMs, consistency, onPosition }: ReadOptions): Source {
@@ -166,19 +173,15 @@ class IndexLookup implements UniqueViewIndex<Entry, unknown> {
   /** Merges the stored entries with the attempt's writes from before the iteration began. */
   async *#merged(range: PositionScan, options: LookupOptions): AsyncGenerator<Positioned, void, void> {
     const isBefore = ([one]: Positioned, [other]: Positioned) => (range.reverse ? one > other : one < other)
-    const writes = this.#ownWrites()
-    const written = new Set(writes.map(({ name }) => name))
+    const isWritten = this.#own?.writtenSoFar()
+    const entries = new Map<object, KeyValue>()
     // The next one is at the end.
-    const own = writes
-      .flatMap((write) =>
-        [...this.#set.positionsOfWrite(this.#index, write).keys()]
-          .filter((position) => contains(range, position))
-          .map((position): Positioned => [position, bufferedEntry(write)!]),
-      )
-      .sort((one, other) => (isBefore(one, other) ? 1 : -1))
+    const own = (this.#own?.within(range) ?? [])
+      .map(({ position, write }): Positioned => [position, getOrCreate(entries, write, () => bufferedEntry(write)!)])
+      .reverse()
     for await (const hit of this.#stored(range, options)) {
       while (own.length > 0 && isBefore(own.at(-1)!, hit)) yield own.pop()!
-      if (!written.has(toLatin1(hit[1].key))) yield hit
+      if (!isWritten?.(toLatin1(hit[1].key))) yield hit
     }
     yield* own.reverse()
   }
@@ -186,15 +189,16 @@ class IndexLookup implements UniqueViewIndex<Entry, unknown> {
   async *#stored(range: PositionScan, options: LookupOptions): AsyncGenerator<Positioned, void, void> {
     const source = this.#sourceOf(options)
     const live = await this.#readyIndex(source)
-    await this.#checkTypes([options.prefix, options.gt, options.gte, options.lt, options.lte], options)
+    await this.#checkTypes(options, options)
     if (live === undefined) return
     const [gte, lt] = [range.gte, range.lt].map((bound) => fromLatin1(live.base + bound))
     // The scan has no limit, because some entries may be leftovers.
     const entries = source.scan({ gte, lt, reverse: range.reverse, pageEntries: options.pageEntries })
+    const listed = new ListedValues(this.#set, this.#index, this.#attempt)
     for await (const chunk of chunksOf(entries, Math.min(range.limit, chunkEntries))) {
       const [current, values] = await Promise.all([
         this.#readyIndex(source),
-        Promise.all(chunk.map((listed) => source.get(fromLatin1(listedName(listed))))),
+        listed.fetch(chunk, (name) => source.get(fromLatin1(name))),
       ])
       if (current === undefined || !isSameRecord(current, live) || current.resetId !== live.resetId)
         throw this.#set.notReadyError(live, 'was dropped or rebuilt during the scan')
@@ -220,12 +224,12 @@ class IndexLookup implements UniqueViewIndex<Entry, unknown> {
     return this.#set.indexesIn(catalog).find(({ name }) => name === this.#index.name)
   }
 
-  /** Resolves to undefined if the view is empty and has no catalog yet. Its first write will create the index. */
+  /** Resolves to undefined if the view has no catalog yet, and nothing to list. Its first write will create the index. */
   async #readyIndex(source: Source): Promise<MaintainedIndex | undefined> {
     const set = this.#set
     let catalog = set.parse(await source.get(set.catalogKey))
     if (catalog === undefined) {
-      if (!(await source.hasStored(set.format.prefix))) return undefined
+      if ((await findEmptyIndexes(source, set)).includes(this.#index)) return undefined
       // The first write may have happened between the two reads.
       catalog = set.parse(await source.get(set.catalogKey)) ?? emptyCatalog
     }

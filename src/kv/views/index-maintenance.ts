@@ -7,17 +7,19 @@
  * 2. An entry is only a hint: it stops counting when the key that it lists is known to lack its position.
  * 3. An entry of a unique index is deleted only for the key that it lists, and replaced only if it no longer counts.
  * 4. A write that lacks a live index is refused, or marks the index as failed in the same commit.
+ * 5. A write that takes a key of a unique index rules out a duplicate, or is refused, or warns.
  */
 import { fromLatin1, toLatin1 } from '../../base/bytes.js'
 import { InvalidArgumentError, UniqueIndexError } from '../../base/errors.js'
-import { getOrCreate } from '../../base/get-or-create.js'
 import { copyBytes } from '../calls/kv-arguments.js'
 import { keepExpiry } from '../footprint.js'
 import type { KeyLike, LifetimeOptions } from '../kv.js'
 import type { BufferedWrite } from '../transactions/backend.js'
-import { BufferedTransaction } from '../transactions/buffered-transaction.js'
-import { type Catalog, emptyCatalog, isLive, isRequired, withFailure, withRecords } from './catalog.js'
+import type { BufferedTransaction } from '../transactions/buffered-transaction.js'
+import { type Catalog, emptyCatalog, isEnforced, isLive, isRequired, withFailure } from './catalog.js'
+import { openCatalog, prepareCatalog } from './first-write.js'
 import { describeParts } from './format.js'
+import { findHolders } from './incomplete-indexes.js'
 import { entryTtlMs, listedName, progressKeyOf } from './index-layout.js'
 import type { IndexSet, MaintainedIndex, Positions } from './index-set.js'
 
@@ -29,14 +31,10 @@ export interface IndexEntry {
   readonly name: string
 }
 
-/** The most values that a write reads in place of a unique index that has become incomplete. */
-const maxScannedValues = 10_000
+const mayAcceptDuplicates = 'is not built, so writes can create duplicates: call `buildIndexes()` on the view'
 
 /** The names that each attempt writes through indexed views, with the indexes of the view that did so last. */
 const tracked = new WeakMap<BufferedTransaction, Map<string, IndexSet>>()
-
-/** The result of `prepareCatalog` for each view. */
-const prepared = new WeakMap<IndexSet, Promise<unknown>>()
 
 /** Announces a write through an indexed view, and returns its name. Throws ClosedError if the function has returned. */
 export function track(attempt: BufferedTransaction, set: IndexSet, key: KeyLike): string {
@@ -58,12 +56,9 @@ export function track(attempt: BufferedTransaction, set: IndexSet, key: KeyLike)
   return name
 }
 
-/** Returns what the attempt has written so far through any indexed view with the prefix of this one. */
-export function trackedWrites(attempt: BufferedTransaction, { format }: IndexSet): BufferedWrite[] {
-  return [...(tracked.get(attempt) ?? [])].flatMap(([name, set]) =>
-    set.format.prefix === format.prefix ? (attempt.written(name) ?? []) : [],
-  )
-}
+/** Returns the indexes of the view through which the attempt has last written a key, if it has. */
+export const trackedSetOf = (attempt: BufferedTransaction, name: string): IndexSet | undefined =>
+  tracked.get(attempt)?.get(name)
 
 async function maintain(attempt: BufferedTransaction, set: IndexSet, writes: readonly BufferedWrite[]): Promise<void> {
   if (!attempt.hasRead(set.root)) await prepareCatalog(set)
@@ -75,8 +70,9 @@ async function maintain(attempt: BufferedTransaction, set: IndexSet, writes: rea
   await admitWriter(attempt, set, catalog)
   const removed: IndexEntry[] = []
   const added: (readonly [IndexEntry, LifetimeOptions])[] = []
+  warnOfAbsentIndexes(set, catalog, writes)
   for (const index of set.indexesIn(catalog)) {
-    const claimed = new Map<string, IndexEntry>()
+    const claimed: IndexEntry[] = []
     for (const [at, write] of writes.entries()) {
       const { name } = write
       // A value that cannot be indexed must not prevent its own replacement. Its entries stay behind.
@@ -86,13 +82,12 @@ async function maintain(attempt: BufferedTransaction, set: IndexSet, writes: rea
         if (!after.has(position) && fits(attempt, index, position)) removed.push({ index, position, name })
       for (const entry of entriesFor(attempt, set, index, name, after)) {
         const isNew = !before?.has(entry.position)
-        if (isNew) claimed.set(entry.position, entry)
+        if (isNew) claimed.push(entry)
         // An entry that stays is written again, because the write replaces the value's expiry.
         if (isNew || write.expiry !== keepExpiry) added.push([entry, entryExpiryOf(write)])
       }
     }
-    if (index.isUnique && index.isProvisional && index.state !== 'ready' && claimed.size > 0)
-      await checkAllValues(attempt, set, index, claimed)
+    if (index.isUnique && index.state !== 'ready' && claimed.length > 0) await checkValues(attempt, set, index, claimed)
   }
   // Fetch in one round trip what the loops then read in order.
   const unique = [...removed, ...added.map(([entry]) => entry)].filter(({ index }) => index.isUnique)
@@ -132,44 +127,40 @@ async function admitWriter(attempt: BufferedTransaction, set: IndexSet, catalog:
   attempt.put(set.catalogKey, JSON.stringify(withFailure(catalog, lacking, failure)))
 }
 
-/** Enforces a unique index by scanning the values. A writer has ignored the index, so some of them have no entry. */
-async function checkAllValues(
+function warnOfAbsentIndexes(set: IndexSet, catalog: Catalog, writes: readonly BufferedWrite[]): void {
+  const maintained = set.indexesIn(catalog)
+  if (maintained.length === set.declared.length || writes.every(({ value }) => value === null)) return
+  for (const index of set.declared)
+    if (index.isUnique && !maintained.some(({ name }) => name === index.name)) set.warn(index, mayAcceptDuplicates)
+}
+
+/** Checks new keys of an incomplete unique index against the values, if the application relies on it. */
+async function checkValues(
   attempt: BufferedTransaction,
   set: IndexSet,
   index: MaintainedIndex,
-  claimed: ReadonlyMap<string, IndexEntry>,
+  claimed: readonly IndexEntry[],
 ): Promise<void> {
-  let count = 0
-  for await (const { key, value } of attempt.scan({ prefix: set.format.prefix })) {
-    if (++count > maxScannedValues)
-      throw set.notReadyError(index, 'is incomplete, and cannot rule out a duplicate: call `buildIndexes()`')
-    const name = toLatin1(key)
-    for (const position of set.positionsOf(index, name, value).keys())
-      if ((claimed.get(position)?.name ?? name) !== name) throw duplicateError(set, claimed.get(position)!, key)
-  }
+  const holders = isEnforced(index) ? await findHolders(set, index) : null
+  if (holders === null && index.isProvisional)
+    throw set.notReadyError(index, 'is incomplete, and cannot rule out a duplicate: call `buildIndexes()`')
+  if (holders === null) return set.warn(index, mayAcceptDuplicates)
+  set.warn(index, 'is incomplete, so writes read the whole view: call `buildIndexes()` on it')
+  for (const entry of claimed)
+    for (const holder of holders.get(entry.position) ?? []) await checkHolder(attempt, set, entry, holder)
 }
 
-/**
- * Creates the catalog in a transaction of its own, once per view. Otherwise all concurrent first writes would scan the
- * view and write the catalog, and would have to take turns. If it fails, they do so, and report their own errors.
- */
-export function prepareCatalog(set: IndexSet): Promise<unknown> | undefined {
-  const { kv } = set
-  if (set.cachedCatalog !== undefined) return undefined
-  return getOrCreate(prepared, set, () =>
-    kv.transaction((tx) => openCatalog(BufferedTransaction.of(tx, kv), set)).catch(() => {}),
-  )
-}
-
-/** Reads the catalog, or creates it. The indexes of an empty view are complete at once, and others need a build. */
-async function openCatalog(attempt: BufferedTransaction, set: IndexSet): Promise<Catalog> {
-  const found = set.parse(await attempt.peek(set.root))
-  if (found !== undefined) return found
-  const catalog = (await attempt.hasStored(set.format.prefix))
-    ? emptyCatalog
-    : withRecords(emptyCatalog, set.declared, { state: 'ready', isProvisional: true }, attempt.runtime)
-  attempt.put(set.catalogKey, JSON.stringify(catalog))
-  return catalog
+/** Throws UniqueIndexError if another key still has the position of an entry. */
+async function checkHolder(
+  attempt: BufferedTransaction,
+  set: IndexSet,
+  entry: IndexEntry,
+  holder: string,
+): Promise<void> {
+  if (holder === entry.name) return
+  // Neither copies the value, so its positions are computed once for all entries.
+  const { value } = attempt.written(holder) ?? (await attempt.stored(holder)) ?? {}
+  if (set.counts(entry.index, entry.position, holder, value)) throw duplicateError(set, entry, fromLatin1(holder))
 }
 
 /** Writes an entry. Throws UniqueIndexError if another key holds its position. */
@@ -179,10 +170,9 @@ export async function addEntry(
   entry: IndexEntry,
   expiry: LifetimeOptions,
 ): Promise<void> {
-  const { index, position, name } = entry
+  const { index, name } = entry
   const holder = index.isUnique ? await readListedName(attempt, entry) : undefined
-  const held = holder === undefined || holder === name ? undefined : await attempt.get(fromLatin1(holder))
-  if (set.counts(index, position, held)) throw duplicateError(set, entry, held!.key)
+  if (holder !== undefined) await checkHolder(attempt, set, entry, holder)
   attempt.put(keyOfEntry(entry), fromLatin1(set.relativeName(name)), expiry)
 }
 

@@ -1,29 +1,36 @@
 /**
  * IndexSet holds the indexes that a view declares, matches them with the catalog, and computes where they list a value.
  *
- * Invariants:
- * 1. The positions of a value in an index depend only on its key and its stored bytes.
- * 2. The cached catalog only says which keys to read. No result depends on it unless the same call has read it too.
+ * Invariant: the positions of a value in an index depend only on its key and its stored bytes.
  */
-import { types } from 'node:util'
-import { fromLatin1, toLatin1 } from '../../base/bytes.js'
+
+import { fromLatin1 } from '../../base/bytes.js'
 import { InvalidArgumentError, messageOf, RefusedError, UnavailableError } from '../../base/errors.js'
 import { getOrCreate } from '../../base/get-or-create.js'
 import { describe } from '../../base/options/messages.js'
 import { callback, string } from '../../base/options/option-kinds.js'
 import { checkArgument } from '../../base/options/options.js'
+import { warnOnce } from '../../base/warn-once.js'
+import { parseInteger } from '../codec/integer.js'
 import type { ExtendedKV } from '../extended-kv.js'
 import type { KeyWrite } from '../footprint.js'
 import type { KeyValue } from '../kv.js'
 import { indexPrefix } from '../reserved-keys.js'
-import { type Catalog, currentRecords, type IndexKind, type IndexRecord, isSameKind, parseCatalog } from './catalog.js'
+import { type Catalog, currentRecords, type IndexKind, type IndexRecord, isSameKind } from './catalog.js'
+import { cacheCatalog, cachedCatalogOf } from './catalog-cache.js'
 import type { ViewFormat } from './format.js'
+import {
+  computePositions,
+  confirmPositions,
+  type IndexDeclaration,
+  type IndexedValue,
+  type Positions,
+  takesKey,
+} from './index-function.js'
 import { baseOf, rootOf } from './index-layout.js'
-import { encodeParts, escapeBraces } from './key-parts.js'
+import { escapeBraces } from './key-parts.js'
 
-export interface IndexDeclaration extends IndexKind {
-  readonly indexKeyOf: (value: never, key: never) => unknown
-}
+export type { IndexDeclaration, Positions }
 
 /** A declared index that the catalog lists as building, ready or failed. */
 export interface MaintainedIndex extends IndexDeclaration, IndexRecord {
@@ -31,13 +38,7 @@ export interface MaintainedIndex extends IndexDeclaration, IndexRecord {
   readonly base: string
 }
 
-/** The index keys of a value, by position. */
-export type Positions = ReadonlyMap<string, unknown>
-
 const noPositions: Positions = new Map()
-/** The catalog cache belongs to the store, because applications often create a new view for each request. */
-const catalogs = new WeakMap<object, Map<string, { readonly text: string; readonly catalog: Catalog }>>()
-const maxCachedCatalogs = 10_000
 
 export class IndexSet {
   readonly kv: ExtendedKV
@@ -47,6 +48,8 @@ export class IndexSet {
   readonly catalogKey: Buffer
   readonly #matched = new WeakMap<Catalog, MaintainedIndex[]>()
   readonly #written = new WeakMap<KeyWrite, Map<string, Positions>>()
+  /** The results of the multi-value indexes, each of whose entries asks for the same value again. */
+  readonly #computed = new WeakMap<Uint8Array, Map<string, Positions | Error>>()
 
   /** Throws InvalidArgumentError if a declaration is invalid, or if a view with this prefix cannot have indexes. */
   constructor(kv: ExtendedKV, format: ViewFormat<unknown, unknown>, declared: readonly IndexDeclaration[]) {
@@ -69,19 +72,18 @@ export class IndexSet {
   }
 
   get cachedCatalog(): Catalog | undefined {
-    return catalogs.get(this.kv)?.get(this.root)?.catalog
+    return cachedCatalogOf(this.kv, this.root)?.catalog
+  }
+
+  /** The declared unique indexes that this process has seen enforced, and that have vanished with their catalog. */
+  get erasedIndexes(): readonly IndexDeclaration[] {
+    const erased = cachedCatalogOf(this.kv, this.root)?.erased
+    return this.declared.filter(({ name, isUnique }) => isUnique && erased?.includes(name))
   }
 
   /** Parses and caches the catalog. If it has not changed, the result is the same object as before. */
-  parse(entry: KeyValue | undefined): Catalog | undefined {
-    const cache = getOrCreate(catalogs, this.kv, () => new Map())
-    const text = entry && toLatin1(entry.value)
-    if (cache.get(this.root)?.text !== text) {
-      cache.delete(this.root)
-      if (text !== undefined) cache.set(this.root, { text, catalog: parseCatalog(entry) })
-      if (cache.size > maxCachedCatalogs) cache.delete(cache.keys().next().value!)
-    }
-    return cache.get(this.root)?.catalog
+  parse(entry: Pick<KeyValue, 'key' | 'value'> | undefined): Catalog | undefined {
+    return cacheCatalog(this.kv, this.root, entry)
   }
 
   declarationOf(record: IndexRecord): IndexDeclaration | undefined {
@@ -101,19 +103,43 @@ export class IndexSet {
   /** Returns where an index lists a value. Throws InvalidArgumentError if it cannot be decoded or indexed. */
   positionsOf(index: IndexDeclaration, name: string, value: Uint8Array | null | undefined): Positions {
     if (value == null) return noPositions
+    const compute = () => this.#apply(index, name, value, (subject) => computePositions(index, subject))
+    if (!index.isMulti) return compute()
+    const known = getOrCreate(this.#computed, value, () => new Map<string, Positions | Error>())
+    const result = getOrCreate(known, `${index.name}\0${name}`, () => {
+      try {
+        return compute()
+      } catch (error) {
+        return error as Error
+      }
+    })
+    if (result instanceof Error) throw result
+    return result
+  }
+
+  /** Like `positionsOf`, for a value whose entries will be written. It also throws if the result does not repeat. */
+  positionsToStore(index: IndexDeclaration, name: string, value: Uint8Array | null | undefined): Positions {
+    if (value == null) return noPositions
+    const positions = this.positionsOf(index, name, value)
+    if (!this.#apply(index, name, value, (subject) => confirmPositions(index, subject, positions)))
+      this.warn(
+        index,
+        `has a function with an optional second parameter, which ${takesKey(index) ? 'receives' : 'does not receive'} the key. Declare it as \`(value)\` or \`(value, key)\`, and repair the index if ${takesKey(index) ? '0.2.0' : '0.3.0'} has written it`,
+      )
+    return positions
+  }
+
+  #apply<Result>(index: IndexKind, name: string, value: Uint8Array, run: (subject: IndexedValue) => Result): Result {
     const key = fromLatin1(name)
-    // The value is copied, because a codec may return its argument, and the function may modify that.
-    const decoded = this.format.decodeValue(key, Buffer.from(value))
-    const suffix = index.isUnique ? '' : escapeBraces(this.relativeName(name))
     try {
-      const result = index.indexKeyOf(decoded as never, this.format.relativeKey(key) as never)
-      const indexKeys = index.isMulti ? (result ?? []) : [result]
-      if (!Array.isArray(indexKeys) && !types.isSet(indexKeys))
-        throw new TypeError(`Expected an array or a set of index keys, got ${describe(result)}`)
-      const positions = new Map<string, unknown>()
-      for (const each of indexKeys) if (each != null) positions.set(uniquePositionOf(each) + suffix, each)
-      return positions
+      return run({
+        // The value is copied, because a codec may return its argument, and the function may modify that.
+        value: () => this.format.decodeValue(key, Buffer.from(value)),
+        key: () => this.format.relativeKey(key),
+        suffix: index.isUnique ? '' : escapeBraces(this.relativeName(name)),
+      })
     } catch (cause) {
+      if (cause instanceof InvalidArgumentError && cause.code === 'UNREADABLE_VALUE') throw cause
       const message = `The function of the ${this.describe(index)} failed for the key ${this.format.describeKey(key)}`
       throw new InvalidArgumentError(`${message}: ${messageOf(cause)}`, 'INVALID_ARGUMENT', { cause })
     }
@@ -128,16 +154,20 @@ export class IndexSet {
     }
   }
 
-  /** Whether an entry counts. It does unless the value that it lists certainly lacks its position. */
-  counts(index: IndexDeclaration, position: string, listed: KeyValue | undefined): boolean {
-    if (listed === undefined) return false
-    return this.knownPositionsOf(index, toLatin1(listed.key), listed.value)?.has(position) ?? true
+  /** Whether a key is a counter beside the records, such as the last id, for which the function is not written. */
+  isCounter(index: IndexDeclaration, name: string, value: Uint8Array): boolean {
+    return parseInteger(value) !== null && this.knownPositionsOf(index, name, value) === undefined
   }
 
-  /** The result is cached, or a transaction that alternates writes and lookups would decode n²/2 values. */
+  /** Whether an entry counts. It does unless the value that it lists certainly lacks its position. */
+  counts(index: IndexDeclaration, position: string, name: string, value: Uint8Array | null | undefined): boolean {
+    return value != null && (this.knownPositionsOf(index, name, value)?.has(position) ?? true)
+  }
+
+  /** The result is cached, because the prefetch, the lookups and the commit of an attempt all need it. */
   positionsOfWrite(index: IndexDeclaration, write: KeyWrite): Positions {
     const known = getOrCreate(this.#written, write, () => new Map())
-    return getOrCreate(known, index.name, () => this.positionsOf(index, write.name, write.value))
+    return getOrCreate(known, index.name, () => this.positionsToStore(index, write.name, write.value))
   }
 
   relativeName(name: string): string {
@@ -146,6 +176,10 @@ export class IndexSet {
 
   describe({ name, isUnique }: IndexKind): string {
     return `${isUnique ? 'unique ' : ''}index ${JSON.stringify(name)} of the view ${JSON.stringify(this.format.prefix)}`
+  }
+
+  warn(index: IndexKind, problem: string): void {
+    warnOnce('QUORATE_INDEX', `the ${this.describe(index)} ${problem}`)
   }
 
   mismatchError(record: IndexRecord): RefusedError {
@@ -159,11 +193,4 @@ export class IndexSet {
   notReadyError(index: IndexKind, reason: string): UnavailableError {
     return new UnavailableError(`The ${this.describe(index)} ${reason}`, 'INDEX_NOT_READY')
   }
-}
-
-/** The zero byte ends the index key, and sorts before any further part. Throws InvalidArgumentError. */
-export function uniquePositionOf(indexKey: unknown): string {
-  const encoded = encodeParts(indexKey)
-  if (encoded === '') throw new InvalidArgumentError('Expected an index key to have at least one part, got none')
-  return `${encoded}\0`
 }

@@ -5,6 +5,7 @@
  * Invariants:
  * 1. Each call has the options, conditions, results and errors of the store's call of the same name.
  * 2. The view's keys share a shard and are written before any entry, so the transaction's revision is theirs.
+ * 3. Concurrent calls for one key take effect in the same order as the store's calls would.
  */
 
 import { fromLatin1, toLatin1 } from '../../base/bytes.js'
@@ -29,14 +30,18 @@ import type {
   Updater,
   ValueLike,
   ValueSource,
+  WaitOptions,
   WriteOptions,
   WriteResult,
 } from '../kv.js'
 import { tagOf } from '../sharding.js'
+import type { Transaction } from '../transaction.js'
 import { BufferedTransaction } from '../transactions/buffered-transaction.js'
 import { chunksOf, forEachChunk, keysPerDelete, runStep } from './chunks.js'
-import { prefetchEntries, prepareCatalog, track } from './index-maintenance.js'
+import { prepareCatalog } from './first-write.js'
+import { prefetchEntries, track } from './index-maintenance.js'
 import type { IndexSet } from './index-set.js'
+import { type OrderedWrite, WriteOrder } from './write-order.js'
 
 export type ViewWrites = Pick<
   ExtendedKV,
@@ -48,7 +53,10 @@ type ChangeOptions = FenceOptions & LifetimeOptions
 /** It must await `check`, which tests the fence and the conditions, if it writes. */
 type Body<Result> = (attempt: BufferedTransaction, current: Entries, check: () => Promise<void>) => Promise<Result>
 
+type Committed<Result> = readonly [Result, BufferedTransaction]
+
 const bytesPerDeletedKey = 4096
+const overtaken = new Error('Another write of the key comes first')
 
 export class IndexedWrites implements ViewWrites {
   readonly #kv: ExtendedKV
@@ -182,7 +190,9 @@ export class IndexedWrites implements ViewWrites {
     fencesReads = false,
   ): Promise<Entries> {
     const { ttlMs, lease } = options
-    const { current, values, revision } = await this.#run(keys, options, async (attempt, current, check) => {
+    const order = WriteOrder.of(this.#kv)
+    let mustYield = true
+    const { names, next, prepare, run } = this.#plan(keys, options, async (attempt, current, check) => {
       if (fencesReads) await check()
       const changes = await change(current)
       if (changes.length !== keys.length)
@@ -192,8 +202,18 @@ export class IndexedWrites implements ViewWrites {
         if (value === null) attempt.delete(keys[at]!)
         else if (value !== undefined) attempt.put(keys[at]!, value, { ttlMs, lease })
       }
-      if (values.some((value) => value !== undefined)) await check()
+      if (values.every((value) => value === undefined)) return { current, values }
+      // The store would have sent the pending writes already, so this call would lose against them, and read again.
+      if (mustYield && order.hasPendingWrites(names)) throw overtaken
+      await check()
       return { current, values }
+    })
+    await prepare?.()
+    const [{ current, values }, { revision }] = await this.#kv.transaction(run, next()).catch(async (error) => {
+      if (error !== overtaken) throw error
+      mustYield = false
+      await order.awaitPendingWrites(names, next)
+      return this.#kv.transaction(run, next())
     })
     return current.map((entry, at) => {
       const value = values[at]
@@ -202,58 +222,68 @@ export class IndexedWrites implements ViewWrites {
     })
   }
 
-  /**
-   * Runs the transaction of a call whose options have been checked, and adds the revision to its result. `writeAhead`
-   * makes the writes that depend on no read, so that their entries are fetched together with the keys.
-   */
+  /** Runs a call that the store would send at once, and adds the revision to its result. */
   async #run<Result extends object>(
     keys: readonly KeyLike[],
     options: PutOptions,
     body: Body<Result>,
     writeAhead?: (attempt: BufferedTransaction) => void,
   ): Promise<Result & { readonly revision: number }> {
-    const { signal, timeoutMs, ifVersion, ifRevision } = options
+    const [result, { revision }] = await WriteOrder.of(this.#kv).write(this.#plan(keys, options, body, writeAhead))
+    return { ...result, revision }
+  }
+
+  /**
+   * Returns the transaction of a call whose options have been checked. `writeAhead` makes the writes that depend on no
+   * read, so that their entries are fetched together with the keys.
+   */
+  #plan<Result>(
+    keys: readonly KeyLike[],
+    options: PutOptions,
+    body: Body<Result>,
+    writeAhead?: (attempt: BufferedTransaction) => void,
+  ): OrderedWrite<Committed<Result>> {
+    const { ifVersion, ifRevision } = options
     this.#arguments.checkConditions(options)
     expiryOf(options)
     this.#arguments.leases(options)
     const fence = this.#arguments.fence(options, 0)
-    await this.#checkOneShard(fence === undefined ? keys : [...keys, fence.key], { signal, timeoutMs })
-    const [result, committed] = await this.#kv.transaction(
-      async (tx) => {
-        const attempt = BufferedTransaction.of(tx, this.#kv)
-        await prepareCatalog(this.#set)
-        const names = keys.map((key) => track(attempt, this.#set, key))
-        writeAhead?.(attempt)
-        // The catalog is needed later, and fetching it now saves a round trip.
-        const [current] = await Promise.all([
-          writeAhead ? Promise.all(names.map(async (name) => attempt.stored(name))) : attempt.getMany(keys),
-          attempt.peek(this.#set.root),
-          writeAhead &&
-            prefetchEntries(
-              attempt,
-              this.#set,
-              names.map((name) => attempt.written(name)!),
-            ),
-        ])
-        const entry = current[0] ?? { version: 0, revision: 0 }
-        const check = async () => {
-          if (fence !== undefined) await attempt.checkFence(fence)
-          // Asking for the revision would keep the call from sharing a commit.
-          if ((ifVersion ?? entry.version) !== entry.version || (ifRevision != null && ifRevision !== entry.revision))
-            throw conditionError(fromLatin1(names[0]!), options, entry)
-        }
-        return [await body(attempt, current, check), attempt] as const
-      },
-      { signal, timeoutMs },
-    )
-    return { ...result, revision: committed.revision }
+    const names = keys.map((key) => toLatin1(copyBytes(key, 'a key')))
+    const next = WriteOrder.of(this.#kv).stepOptions(options)
+    const inOneShard = fence === undefined ? keys : [...keys, fence.key]
+    const prepare = inOneShard.length === 1 ? undefined : () => this.#checkOneShard(inOneShard, next)
+    const run = async (tx: Transaction) => {
+      const attempt = BufferedTransaction.of(tx, this.#kv)
+      await prepareCatalog(this.#set)
+      for (const key of keys) track(attempt, this.#set, key)
+      writeAhead?.(attempt)
+      // The catalog is needed later, and fetching it now saves a round trip.
+      const [current] = await Promise.all([
+        writeAhead ? Promise.all(names.map(async (name) => attempt.stored(name))) : attempt.getMany(keys),
+        attempt.peek(this.#set.root),
+        writeAhead &&
+          prefetchEntries(
+            attempt,
+            this.#set,
+            names.map((name) => attempt.written(name)!),
+          ),
+      ])
+      const entry = current[0] ?? { version: 0, revision: 0 }
+      const check = async () => {
+        if (fence !== undefined) await attempt.checkFence(fence)
+        // Asking for the revision would keep the call from sharing a commit.
+        if ((ifVersion ?? entry.version) !== entry.version || (ifRevision != null && ifRevision !== entry.revision))
+          throw conditionError(fromLatin1(names[0]!), options, entry)
+      }
+      return [await body(attempt, current, check), attempt] as const
+    }
+    return { names, root: this.#set.root, next, prepare, run }
   }
 
   /** Keys with different tags may still share a shard. Only the store knows, and it refuses before it sends anything. */
-  async #checkOneShard(keys: readonly KeyLike[], options: FenceOptions): Promise<void> {
-    if (keys.length === 1) return
+  async #checkOneShard(keys: readonly KeyLike[], next: () => WaitOptions): Promise<void> {
     const byTag = new Map(keys.map((key) => copyBytes(key, 'a key')).map((key) => [toLatin1(tagOf(key) ?? key), key]))
-    if (byTag.size > 1) await this.#kv.txn({ if: [...byTag.values()].map((key) => ({ key, absent: true })) }, options)
+    if (byTag.size > 1) await this.#kv.txn({ if: [...byTag.values()].map((key) => ({ key, absent: true })) }, next())
   }
 }
 

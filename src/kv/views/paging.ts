@@ -66,6 +66,7 @@ export async function readPage<Value, Key>(
   listing: Listing,
   format: ViewFormat<Value, Key>,
   { limit = defaultLimit, cursor: text, reverse = false, onUnreadable }: Selection<Key>,
+  decoder: Pick<ViewFormat<Value, Key>, 'decode'> = format,
 ): Promise<Page<ViewEntry<Value, Key>>> {
   if (!Number.isSafeInteger(limit) || limit < 1)
     throw new InvalidArgumentError(`Expected \`limit\` to be an integer of at least 1, got ${describe(limit)}`)
@@ -89,7 +90,7 @@ export async function readPage<Value, Key>(
   const entries: ViewEntry<Value, Key>[] = []
   for (const [, entry] of found.slice(0, limit)) {
     try {
-      entries.push(format.decode(entry))
+      entries.push(decoder.decode(entry))
     } catch (error) {
       await format.reportUnreadable(error, entry, { onUnreadable })
     }

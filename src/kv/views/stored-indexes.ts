@@ -13,6 +13,7 @@ import { textRangeOf } from '../footprint.js'
 import type { FenceOptions, KeyValue, KV, ScanOptions, WaitOptions } from '../kv.js'
 import { rangesOf } from '../snapshots/source.js'
 import type { Transaction } from '../transaction.js'
+import type { BufferedTransaction } from '../transactions/buffered-transaction.js'
 import {
   type Catalog,
   currentRecords,
@@ -22,6 +23,7 @@ import {
   parseCatalog,
   withFields,
 } from './catalog.js'
+import { cacheCatalog } from './catalog-cache.js'
 import { chunksOf, forEachChunk, keysPerDelete, runStep } from './chunks.js'
 import { baseOf, entriesOf, listedName, progressKeyOf, viewPrefixOf } from './index-layout.js'
 
@@ -84,18 +86,21 @@ export async function* listIndexes(kv: KV, prefix: string, wait: WaitOptions): A
 }
 
 /** Changes a catalog in a transaction, and resolves to the result. */
-export function changeCatalog(
+export async function changeCatalog(
   kv: ExtendedKV,
   root: string,
   wait: WaitOptions,
   change: (catalog: Catalog, tx: Transaction) => Catalog,
 ): Promise<Catalog> {
-  return kv.transaction(async (tx) => {
-    const before = parseCatalog(await tx.get(fromLatin1(root))) ?? emptyCatalog
+  const key = fromLatin1(root)
+  const catalog = await kv.transaction(async (tx) => {
+    const before = parseCatalog(await tx.get(key)) ?? emptyCatalog
     const after = change(before, tx)
-    if (JSON.stringify(after) !== JSON.stringify(before)) tx.put(fromLatin1(root), JSON.stringify(after))
+    if (JSON.stringify(after) !== JSON.stringify(before)) tx.put(key, JSON.stringify(after))
     return after
   }, wait)
+  if (catalog.lastId > 0) cacheCatalog(kv, root, { key, value: Buffer.from(JSON.stringify(catalog)) })
+  return catalog
 }
 
 /** Makes all writers ignore the selected indexes, and resolves to their records. */
@@ -136,14 +141,14 @@ export async function dropIndexes(
 
 /** Deletes those of the entries that do not count, given the value that they list. */
 export async function deleteLeftovers(
-  tx: Transaction,
+  tx: BufferedTransaction,
   keys: readonly Uint8Array[],
-  counts: (entryName: string, listed: KeyValue) => boolean = () => true,
+  counts: (entry: KeyValue, listed: KeyValue) => boolean = () => true,
 ): Promise<void> {
   const entries = (await tx.getMany(keys)).filter((entry) => entry !== undefined)
-  const values = await tx.getMany(entries.map((entry) => fromLatin1(listedName(entry))))
-  for (const [at, { key }] of entries.entries())
-    if (values[at] === undefined || !counts(toLatin1(key), values[at])) tx.delete(key)
+  const values = await Promise.all(entries.map((entry) => tx.peek(listedName(entry))))
+  for (const [at, entry] of entries.entries())
+    if (values[at] === undefined || !counts(entry, values[at])) tx.delete(entry.key)
 }
 
 /** Deletes the entries and the catalog of a view that has been cleared. What a later write needs of them stays. */

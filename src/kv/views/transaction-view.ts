@@ -3,6 +3,8 @@
  *
  * Invariant: a write of an indexed view is tracked before it is buffered, so none is committed without its entries.
  */
+
+import { toBytes, toLatin1 } from '../../base/bytes.js'
 import { checkOptions, noOptions, optionTable } from '../../base/options/options.js'
 import { publicMethods } from '../../base/public-calls.js'
 import type { KeyLike, KeyValue, LifetimeOptions } from '../kv.js'
@@ -13,6 +15,7 @@ import { lookupsOf } from './index-lookup.js'
 import { track } from './index-maintenance.js'
 import type { IndexSet } from './index-set.js'
 import { readViewPage } from './paging.js'
+import type { UpdateCheck } from './schemas/schema-codec.js'
 import type {
   Page,
   PageOptions,
@@ -22,6 +25,9 @@ import type {
   ViewEntry,
   ViewIndexes,
 } from './types.js'
+
+/** The attempts that have scanned a view, and so may have read any of its values. */
+const scanning = new WeakSet<BufferedTransaction>()
 
 export class AttemptView<Value, Key, Indexes, Input> implements TransactionView<Value, Key, Indexes, Input> {
   readonly indexes: ViewIndexes<ViewEntry<Value, Key>, Indexes, unknown>
@@ -47,6 +53,7 @@ export class AttemptView<Value, Key, Indexes, Input> implements TransactionView<
   scan(
     options: TransactionViewScanOptions<Key> & UnreadableOptions<Key> = noOptions,
   ): AsyncGenerator<ViewEntry<Value, Key>, void, void> {
+    scanning.add(this.#attempt)
     return this.#format.decodeScan(this.#attempt, () => checkOptions(optionTable.transactionValueScan, options))
   }
 
@@ -59,6 +66,7 @@ export class AttemptView<Value, Key, Indexes, Input> implements TransactionView<
   }
 
   async page(options: PageOptions<Key> = noOptions): Promise<Page<ViewEntry<Value, Key>>> {
+    scanning.add(this.#attempt)
     return readViewPage(this.#attempt, this.#format, checkOptions(optionTable.transactionPage, options))
   }
 
@@ -67,7 +75,17 @@ export class AttemptView<Value, Key, Indexes, Input> implements TransactionView<
   }
 
   put(key: Key, value: Input, options?: LifetimeOptions): void {
-    this.#attempt.put(this.#keyToWrite(key), this.#format.encode(value), options)
+    const own = this.#keyToWrite(key)
+    const { bytes, checkUpdate, isConverted = false } = this.#format.prepare(value)
+    if (checkUpdate !== undefined) this.#checkIfRead(toLatin1(toBytes(own)), checkUpdate, isConverted)
+    this.#attempt.put(own, bytes, options)
+  }
+
+  /** A put of a key that the function may have read is an update. If the check fails, so does the transaction. */
+  #checkIfRead(name: string, check: UpdateCheck, isConverted: boolean): void {
+    const attempt = this.#attempt
+    if (attempt.hasRead(name) || attempt.written(name) || (isConverted && scanning.has(attempt)))
+      attempt.include(attempt.peek(name).then((current) => check(current?.value))).catch(() => {})
   }
 
   delete(key: Key): void {

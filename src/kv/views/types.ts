@@ -200,7 +200,8 @@ export interface BuildIndexesOptions extends WaitOptions {
  * `Read` is the type of the options that control a read, which are absent within a transaction.
  *
  * Every call rejects with UnavailableError `INDEX_NOT_READY` if the index has not been built, and with
- * InvalidArgumentError `INDEX_KEY_TYPE` if a part of its key or bound has a type that the stored keys lack.
+ * InvalidArgumentError `INDEX_KEY_TYPE` if it compares a date with strings, or a bound with numbers or times of another
+ * type. Any other type that the stored keys lack causes a warning.
  */
 export interface ViewIndex<Entry, IndexKey, Read = ReadOptions> {
   /**

@@ -65,6 +65,7 @@ import { openSnapshot } from '../../kv/snapshots/open-snapshot.js'
 import { type SnapshotBackend, snapshotBackend } from '../../kv/snapshots/source.js'
 import type { ClearOptions, ManyUpdater, Store } from '../../kv/store.js'
 import type { TransactionFunction, TransactionOptions } from '../../kv/transaction.js'
+import { notShared, type OrderingBackend, orderingBackend } from '../../kv/transactions/backend.js'
 import { runTransaction } from '../../kv/transactions/run-transaction.js'
 import { type ValueCodec, View } from '../../kv/view.js'
 import { ClientReads } from './client-reads.js'
@@ -245,21 +246,35 @@ export class KvClient implements Store, Partitioned {
     return updateMany(this.#conveniences, keys, change, options)
   }
 
-  async transaction<Result>(
+  transaction<Result>(run: TransactionFunction<Result>, options: TransactionOptions = noOptions): Promise<Result> {
+    return this.#transaction(run, options)
+  }
+
+  get [orderingBackend](): OrderingBackend {
+    const { runtime, requestTimeoutMs } = this.#options
+    const share: OrderingBackend['share'] = (run, options, key) =>
+      this.#transactions.shouldShare(key, true) ? this.#transaction(run, options, key) : Promise.reject(notShared)
+    return { runtime, requestTimeoutMs, share }
+  }
+
+  async #transaction<Result>(
     run: TransactionFunction<Result>,
-    options: TransactionOptions = noOptions,
+    options: TransactionOptions,
+    sharedKey?: string,
   ): Promise<Result> {
     this.#closing.signal.throwIfAborted()
     const { runtime } = this.#options
     const counter = this.metrics.kinds.transaction
     const startedMs = runtime.nowMs()
+    let isRepeated = false
     try {
-      return await runTransaction(this.#transactions, run, options)
+      return await runTransaction(this.#transactions, run, options, sharedKey)
     } catch (error) {
-      counter.countError(error)
+      isRepeated = error === notShared
+      if (!isRepeated) counter.countError(error)
       throw error
     } finally {
-      counter.durations.record(runtime.nowMs() - startedMs)
+      if (!isRepeated) counter.durations.record(runtime.nowMs() - startedMs)
     }
   }
 

@@ -1,8 +1,10 @@
 /** Indexes when releases differ, builds fail and views are deleted, on a model store in simulated time. */
 import { expect } from 'chai'
+import { resetIndexes } from '../../../src/command/transfer/indexes.js'
 import type { Store } from '../../../src/index.js'
 import { listIndexes } from '../../../src/kv/views/stored-indexes.js'
 import { simulate } from '../../queue/support/simulation.js'
+import { withWarnings } from '../../support/warnings.js'
 import { collect, failureOf, keysOf, outcomeOf, storedEntries } from './support.js'
 
 const oldOf = (kv: Store, prefix = 'n/') => kv.view<number>(prefix).withIndex('sign', (value) => value >= 0)
@@ -104,6 +106,71 @@ describe('the first write to a view', () => {
       await fill(kv.view('n/'), 10_000)
       expect(await outcomeOf(view.put('d', -4))).to.equal('INDEX_NOT_READY')
       await view.put('c', -3)
+    }))
+})
+
+describe('a unique index that has been built', () => {
+  const usersOf = (kv: Store) =>
+    kv.view<{ email: string }>('users/').withUniqueIndex('email', ({ email }) => email.toLowerCase())
+  const signUp = (kv: Store, key: string, email = 'ada') => outcomeOf(usersOf(kv).put(key, { email }))
+
+  it('works in every process after a clear, beside a counter', () =>
+    simulate(async ({ kv, connect, runtime }) => {
+      await usersOf(connect(runtime)).buildIndexes()
+      await kv.clear({ prefix: 'users/' })
+      await kv.increment('users/last-id')
+      expect(await usersOf(kv).indexes.email.get('ada')).to.equal(undefined)
+      expect([await signUp(kv, '1'), await signUp(kv, '2')]).to.deep.equal(['ok', 'NOT_UNIQUE'])
+      await usersOf(kv).buildIndexes()
+      expect(await usersOf(kv).indexes.email.get('ada')).to.include({ key: '1' })
+    }))
+
+  it('covers the values that were loaded after a clear, in a process that has seen it built', () =>
+    simulate(async ({ kv, connect, runtime }) => {
+      await usersOf(kv).buildIndexes()
+      await connect(runtime).clear({ prefix: '' })
+      await kv.view('users/').put('loaded', { email: 'ada' })
+      expect([await signUp(kv, '1'), await signUp(kv, '1', 'bob')]).to.deep.equal(['NOT_UNIQUE', 'ok'])
+      expect(await signUp(connect(runtime), '2')).to.equal('NOT_UNIQUE')
+      expect(await outcomeOf(usersOf(kv).indexes.email.get('ada'))).to.equal('INDEX_NOT_READY')
+    }))
+
+  const events: Record<string, [(kv: Store) => Promise<unknown>, string]> = {
+    'a clear and a load': [
+      (kv) => kv.clear({ prefix: 'users/' }).then(() => kv.view('users/').put('loaded', { email: 'eve' })),
+      'NOT_UNIQUE',
+    ],
+    'a large import': [
+      (kv) => fill(kv.view('users/old '), 10_001).then(() => resetIndexes(kv, Buffer.from('users/'), {})),
+      'NOT_UNIQUE',
+    ],
+    'a drop': [(kv) => usersOf(kv).dropIndex('email'), 'ok'],
+  }
+  for (const [name, [event, second]] of Object.entries(events))
+    it(`warns once that it is incomplete after ${name}, and refuses no right write`, () =>
+      withWarnings('QUORATE_INDEX', (warnings) =>
+        simulate(async ({ kv, connect, runtime }) => {
+          const operator = connect(runtime)
+          await signUp(operator, 'first', 'bob')
+          await event(operator)
+          expect([await signUp(kv, '1'), await signUp(kv, '2')]).to.deep.equal(['ok', second])
+          expect(warnings).to.have.length(1)
+          expect(warnings[0]).to.include('can create duplicates')
+        }),
+      ))
+
+  it('reads the view once for a burst of writes after an import', () =>
+    simulate(async ({ kv }) => {
+      let calls = 0
+      const view = newOf(kv, 'n/', () => calls++)
+      await view.buildIndexes()
+      await fill(kv.view('n/'), 200)
+      await resetIndexes(kv, Buffer.from('n/'), {})
+      const outcomes = await Promise.all(
+        Array.from({ length: 100 }, (_, at) => outcomeOf(view.put(`+${at}`, 150 + at))),
+      )
+      expect(outcomes).to.deep.equal([...Array(50).fill('NOT_UNIQUE'), ...Array(50).fill('ok')])
+      expect(calls).to.be.below(1500)
     }))
 })
 

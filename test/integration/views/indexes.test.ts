@@ -354,7 +354,7 @@ describe('indexes', () => {
       const users = usersOf(local, prefix)
       // A step with this many keys exceeds the limit of the local store.
       await fill(local.view(prefix), 70)
-      await users.put('copy', { email: '1' })
+      await local.view(prefix).put('copy', { email: '1' })
       expect(await failureOf(users.buildIndexes())).to.include({ code: 'NOT_UNIQUE', holder: '1' })
       expect(await codeOf(users.indexes.email.get('1'))).to.equal('INDEX_NOT_READY')
       await users.delete('copy')
@@ -419,6 +419,7 @@ describe('indexes', () => {
       const { local, prefix } = stores
       const users = usersOf(local, prefix)
       await fill(users, 3)
+      await users.buildIndexes()
       await local.delete(users.keyOf('0'))
       await local.view<User>(prefix).put('1', { email: 'new', city: 'new' })
       expect(await users.indexes.email.get('1')).to.equal(undefined)

@@ -4,6 +4,7 @@ import { expect } from 'chai'
 import * as v from 'valibot'
 import { z } from 'zod'
 import type { KeyPart, View } from '../../../src/index.js'
+import { withWarnings } from '../../support/warnings.js'
 import { collect, failureOf, keysOf, outcomeOf, storedEntries, useStores } from './support.js'
 
 describe('typed views', () => {
@@ -154,46 +155,52 @@ describe('typed views', () => {
     expect(await outcomeOf(plain.withIndex('guest', () => 'ada').indexes.guest.count())).to.equal('INDEX_MISMATCH')
   })
 
-  describe('refuse a bound', () => {
-    const viewOf = (suffix = '') =>
+  describe('notice a bound', () => {
+    const viewOf = () =>
       stores.kv
-        .view<[KeyPart, KeyPart]>(stores.prefix + suffix, 'msgpack')
+        .view<[KeyPart, KeyPart]>(stores.prefix, 'msgpack')
         .withUniqueIndex('unique', (parts) => parts)
         .withIndex('secondary', (parts) => parts)
 
-    it('of each type that no stored key has', async () => {
-      const parts = ['{a', 1, -1n, true, new Date(0), Uint8Array.of(1)]
-      for (const [at, stored] of parts.entries()) {
-        const view = viewOf(`${at}`)
-        const { unique, secondary } = view.indexes
-        expect(await secondary.count({ gte: [1] })).to.equal(0)
-        await view.put('{key|', [stored, stored])
-        for (const part of parts) {
-          const calls = [
-            unique.get([stored, part]),
-            unique.page({ lt: [part] }),
-            secondary.count({ gte: [stored, part] }),
-          ]
-          expect(await Promise.all(calls.map(outcomeOf))).to.deep.equal(
-            Array(3).fill(part === stored ? 'ok' : 'INDEX_KEY_TYPE'),
-          )
+    it('of each type that no stored key has, and refuse it where the result is certainly wrong', () =>
+      withWarnings('QUORATE_INDEX', async (warnings) => {
+        const parts = ['{a', '2030-01-01', 1, -1n, true, new Date(0), Uint8Array.of(1)]
+        const quantities = [1, 2, 3, 5].map((at) => parts[at])
+        for (const [at, stored] of parts.entries()) {
+          const view = stores.kv.view<KeyPart>(stores.prefix + at, 'msgpack').withIndex('part', (part) => [1, part])
+          const index = view.indexes.part
+          expect(await index.count({ gte: [1] })).to.equal(0)
+          await view.put('{key|', stored)
+          for (const part of parts.filter((each) => each.constructor !== stored.constructor)) {
+            const isDateAsText = part instanceof Date && typeof stored === 'string'
+            const isMisordered = isDateAsText || (quantities.includes(part) && quantities.includes(stored))
+            const calls = [index.count({ prefix: [1, part] }), index.page({ lt: [1, part] })]
+            expect(await Promise.all(calls.map(outcomeOf))).to.deep.equal(
+              [isDateAsText, isMisordered].map((isRefused) => (isRefused ? 'INDEX_KEY_TYPE' : 'ok')),
+            )
+          }
+          expect(await index.count({ prefix: [1, stored] })).to.equal(1)
+          const own = warnings.filter((text) => text.includes(view.prefix))
+          expect(own).to.have.length(typeof stored === 'string' ? 4 : 5)
         }
-      }
-    })
+      }))
 
-    it('unless another key or the transaction has its type, also in a large index', async () => {
-      const view = viewOf()
-      await view.transaction(async (within) => {
-        for (let at = 0; at < 1100; at++) within.put(`${at}`, ['age', at])
-        expect(await outcomeOf(within.indexes.unique.get(['age', '1']))).to.equal('INDEX_KEY_TYPE')
-      })
-      expect(await outcomeOf(view.indexes.unique.get(['age', '1']))).to.equal('INDEX_KEY_TYPE')
-      await view.transaction(async (within) => {
-        within.put('name', ['name', 'Ada'])
-        expect(await within.indexes.unique.get(['age', '1'])).to.equal(undefined)
-      })
-      expect(await view.indexes.unique.get(['zip', '1'])).to.equal(undefined)
-      expect(await view.indexes.unique.count({ gte: ['name', 'A'] })).to.equal(1)
-    })
+    it('only among the keys with the same earlier parts, including those of the transaction', () =>
+      withWarnings('QUORATE_INDEX', async (warnings) => {
+        const view = viewOf()
+        const date = new Date(0)
+        await view.transaction(async (within) => {
+          within.put('a', ['mail', 'ada'])
+          expect(await outcomeOf(within.indexes.unique.get(['mail', date]))).to.equal('INDEX_KEY_TYPE')
+        })
+        expect(await outcomeOf(view.indexes.unique.get(['mail', date]))).to.equal('INDEX_KEY_TYPE')
+        for (const id of [42, date]) expect(await view.indexes.unique.get(['forge', id])).to.equal(undefined)
+        await view.transaction(async (within) => {
+          within.put('b', ['mail', new Date(1)])
+          expect(await within.indexes.unique.get(['mail', date])).to.equal(undefined)
+        })
+        expect(await view.indexes.secondary.count({ gte: ['mail', date] })).to.equal(1)
+        expect(warnings).to.deep.equal([])
+      }))
   })
 })

@@ -1,9 +1,11 @@
 /**
  * Two releases of an application on real nodes, each with this library and with 170a57d, in random orders of builds,
- * failures, rollbacks and writes. The second release adds a unique index, whose state a model predicts.
+ * failures, rollbacks, clears, imports and writes. The second release adds a unique index, whose state a
+ * model predicts.
  */
 import { expect } from 'chai'
 import { z } from 'zod'
+import { resetIndexes } from '../../../src/command/transfer/indexes.js'
 import type { Store } from '../../../src/index.js'
 import { fc } from '../../support/fast-check.js'
 import { ProxiedCluster } from '../../support/proxied-cluster.js'
@@ -28,14 +30,21 @@ const action = fc.constantFrom(
   'start',
   'rollback',
   'destroy',
+  'clear',
+  'bypass',
+  'import',
 )
 type Write = typeof write extends fc.Arbitrary<infer Value> ? Value : never
 
 class Application {
   readonly data = new Map<string, User>()
-  /** `lapsed` was provisional until the first release wrote. */
+  /** `lapsed` was complete until the first release wrote, or its catalog was erased. */
   state: 'no catalog' | 'absent' | 'provisional' | 'lapsed' | 'failed' | 'ready' = 'no catalog'
+  /** Whether the index has vanished with the catalog while it was enforced. */
+  isErased = false
   onIndex = () => {}
+  readonly kv
+  readonly plain
   readonly current
   readonly old
 
@@ -49,6 +58,8 @@ class Application {
       }
       return [first, typed.withUniqueIndex('handle', handleOf)] as const
     }
+    this.kv = kv
+    this.plain = kv.view<User>(prefix)
     this.current = releasesOf(kv)
     this.old = releasesOf(oldKv)
   }
@@ -61,8 +72,12 @@ class Application {
     return outcome
   }
 
+  restores({ release, isOld }: Pick<Write, 'release' | 'isOld'>) {
+    return this.isErased && this.state === 'absent' && release === 1 && !isOld
+  }
+
   allowedOutcomes({ key, user, release, isOld }: Write) {
-    const { state } = this
+    const state = this.restores({ release, isOld }) ? 'lapsed' : this.state
     const isTaken = (field: 'email' | 'handle') =>
       [...this.data].some(([other, value]) => other !== key && value[field] === user?.[field])
     if (release === 0 && (state === 'ready' || (state === 'provisional' && isOld))) return ['INDEX_MISMATCH']
@@ -79,6 +94,7 @@ class Application {
     if (this.state === 'no catalog')
       this.state = change.release === 0 ? 'absent' : change.isOld ? 'ready' : 'provisional'
     else if (this.state === 'provisional' && change.release === 0 && outcome === 'ok') this.state = 'lapsed'
+    else if (this.restores(change) && outcome === 'ok') this.state = 'lapsed'
   }
 
   get hasDuplicates() {
@@ -86,7 +102,25 @@ class Application {
   }
 
   afterBuild(outcome: unknown) {
-    this.state = outcome === 'ok' ? 'ready' : this.state === 'lapsed' ? 'lapsed' : 'failed'
+    if (outcome === 'ok') this.state = 'ready'
+    else if (this.state !== 'lapsed' && this.state !== 'provisional') this.state = 'failed'
+  }
+
+  async erase(deleted: Promise<number>) {
+    expect(await deleted).to.equal(this.data.size)
+    this.data.clear()
+    this.isErased ||= ['provisional', 'lapsed', 'ready'].includes(this.state)
+    this.state = 'no catalog'
+  }
+
+  /** Stores a value without entries. Returns a write of another key that has the same handle. */
+  async putUnindexed(): Promise<Write> {
+    const free = (field: 'email' | 'handle') =>
+      [0, 1, 2, 3, 4].find((value) => [...this.data.values()].every((user) => user[field] !== value))!
+    const user = { email: free('email'), handle: free('handle') }
+    await this.plain.put('a', user)
+    this.data.set('a', user)
+    return { key: 'b', user: { ...user, email: free('email') }, release: 1, isOld: false }
   }
 
   async run(name: string, change: Write) {
@@ -100,7 +134,9 @@ class Application {
       this.afterBuild(outcome)
     } else if (name === 'race') {
       const builds = Promise.all([outcomeOf(second.buildIndexes()), outcomeOf(second.buildIndexes())])
-      expect(await this.send(change)).to.be.oneOf(['ok', 'NOT_UNIQUE', 'INDEX_MISMATCH'])
+      const outcome = await this.send(change)
+      expect(outcome).to.be.oneOf(['ok', 'NOT_UNIQUE', 'INDEX_MISMATCH'])
+      if (this.state === 'provisional' && change.release === 0 && outcome === 'ok') this.state = 'lapsed'
       expect(['ok', 'NOT_UNIQUE']).to.include.members(await builds)
       this.afterBuild((await builds).includes('ok') ? 'ok' : 'failed')
     } else if (name === 'abort') {
@@ -112,14 +148,33 @@ class Application {
       if (this.state === 'no catalog') this.state = 'absent'
     } else if (name === 'rollback') {
       if (await (change.isOld ? this.old[0] : first).dropIndex('handle')) this.state = 'absent'
-    } else {
-      expect(await first.destroy()).to.equal(this.data.size)
-      this.data.clear()
-      this.state = 'no catalog'
+    } else if (name === 'destroy') await this.erase(first.destroy())
+    else await this.runWithoutIndexes(name, { ...change, release: 1, isOld: false })
+  }
+
+  async runWithoutIndexes(name: string, change: Write) {
+    const { kv, plain } = this
+    if (name === 'clear') {
+      await this.erase(kv.clear({ prefix: plain.prefix }))
+      await plain.increment('last id')
+      await this.write(change)
+      await plain.delete('last id')
+    } else if (name === 'bypass' && this.state === 'provisional') {
+      // The email index may be built already, and then only a repair would find the value.
+      await this.current[0].dropIndex('email')
+      const duplicate = await this.putUnindexed()
+      await this.run('build', change)
+      await this.write(duplicate)
+    } else if (name === 'import' && this.state === 'ready') {
+      const duplicate = await this.putUnindexed()
+      await resetIndexes(kv, Buffer.from(plain.prefix), {})
+      await this.write(duplicate)
+      await this.run('build', change)
     }
   }
 
   async check() {
+    if (this.state !== 'no catalog' && this.state !== 'absent') this.isErased = false
     const isReady = ['no catalog', 'provisional', 'ready'].includes(this.state)
     if (isReady) expect(this.hasDuplicates).to.equal(false)
     expect(await collect(this.current[0].keys())).to.have.members([...this.data.keys()])
@@ -162,9 +217,13 @@ describe('two releases of an application', () => {
         const tour: [string, Write][] = [
           ['write', by(1, 'a', 0)],
           ['write', by(0, 'b', 1)],
-          ...['rollback', 'build', 'destroy', 'build'].map((name): [string, Write] => [name, by(1, 'a', 0)]),
+          ...['rollback', 'build', 'destroy', 'build', 'clear', 'bypass', 'import', 'destroy'].map(
+            (name): [string, Write] => [name, by(1, 'a', 0)],
+          ),
+          ['write', by(0, 'a', 0)],
+          ['write', by(1, 'b', 1)],
         ]
-        await fc.assert(property, { numRuns: 20, examples: [[tour]] })
+        await fc.assert(property, { numRuns: 20, endOnFailure: true, examples: [[tour]] })
         expect(states).to.have.length(6)
       })
     })

@@ -6,6 +6,7 @@ import { encodeParts } from '../../../src/kv/views/key-parts.js'
 import { QuorateLevel } from '../../../src/level/index.js'
 import { ModelKV } from '../../../src/testing/index.js'
 import { fc } from '../../support/fast-check.js'
+import { withWarnings } from '../../support/warnings.js'
 import { collect, failureOf, keysOf, useStores } from './support.js'
 
 describe('views', () => {
@@ -22,16 +23,30 @@ describe('views', () => {
     const store = { clear: (range: object) => kv.clear({ gte: prefix, ...range }) }
     const targets: { clear(range: object): Promise<unknown> }[] = [plain, indexed, parts, sublevel, level, store]
     for (const target of targets)
-      for (const name of ['prefix', 'gt', 'gte', 'lt', 'lte', 'limit', 'key', 'keys'])
+      for (const name of ['prefix', 'gt', 'gte', 'lt', 'lte', 'key', 'keys'])
         for (const shared of [{}, { label: 'an option of another call' }])
           expect((await failureOf(target.clear({ [name]: undefined, ...shared }))).message).to.include(
             `\`${name}\` is `,
           )
     for (const [at, target] of targets.slice(0, 4).entries()) {
-      await target.clear({ signal: undefined, reverse: undefined })
+      await target.clear({ signal: undefined, reverse: undefined, limit: undefined })
       expect(await kv.count({ prefix })).to.equal(3 - at)
     }
   })
+
+  it('clear a range with an undefined limit, or with a warning if it has an open end', () =>
+    withWarnings('QUORATE_OPTION', async (warnings) => {
+      const { local: kv, prefix } = stores
+      const view = kv.view(prefix)
+      for (const key of 'abcd') await view.put(key, 1)
+      expect(await kv.clear({ prefix: `${prefix}a`, limit: undefined })).to.equal(1)
+      expect(warnings).to.deep.equal([])
+      expect((await failureOf(kv.clear({ prefix, lt: undefined }))).code).to.equal('INVALID_ARGUMENT')
+      expect(await view.clear({ gte: undefined, lt: 'c' })).to.equal(1)
+      expect(await kv.clear({ prefix: `${prefix}c`, gte: undefined, lt: undefined })).to.equal(1)
+      expect(await kv.clear({ prefix: undefined, gte: prefix, lt: `${prefix}z` })).to.equal(1)
+      expect(warnings).to.have.length(2)
+    }))
 
   it('keep the cursor of a watch before an event that they cannot decode, and before the rest of its batch', async () => {
     const { kv, prefix } = stores
