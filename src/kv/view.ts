@@ -619,7 +619,7 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
       get cursor() {
         return watch.cursor
       },
-      close: () => watch.close(),
+      close: watch.close.bind(watch),
       [Symbol.asyncIterator]: events,
       [Symbol.asyncDispose]: () => watch.close(),
     }

@@ -10,10 +10,12 @@
 
 import { existsSync } from 'node:fs'
 import { inBackground } from '../base/background.js'
+import { detached } from '../base/detached.js'
 import { ClosedError, InvalidArgumentError } from '../base/errors.js'
 import { onDemand } from '../base/on-demand.js'
 import { noOptions, optionTable, takeOptions } from '../base/options/options.js'
 import { publicMethods } from '../base/public-calls.js'
+import { checkSurplus } from '../base/surplus-arguments.js'
 import type { WaitOptions } from '../kv/kv.js'
 import { JobCancelledError } from './api/errors.js'
 import { holdStream } from './api/input.js'
@@ -65,6 +67,7 @@ export class JobRunner {
    * @throws InvalidArgumentError if an option is invalid, with the code `INVALID_JOB` for an entry of `jobs`
    */
   constructor(options: JobRunnerOptions, location?: string) {
+    checkSurplus('new JobRunner', 2, arguments)
     const context = createContext(options, location)
     const { messenger, timing, peers, hasJobs } = context
     this.#context = context
@@ -81,7 +84,7 @@ export class JobRunner {
 
   async #start(): Promise<JobRoles> {
     if (this.#isStopped && this.#roles === undefined) throw new ClosedError('The node is closed')
-    this.#roles ??= loadRoles().then(({ startRoles }) => startRoles(this.#context, this.#jobs))
+    this.#roles ??= detached(() => loadRoles().then(({ startRoles }) => startRoles(this.#context, this.#jobs)))
     return this.#roles
   }
 
@@ -108,14 +111,19 @@ export class JobRunner {
     const checked = checkJob(options)
     this.#jobs.checkCapacity()
     checkKeys(checked, this.#context.kv)
-    if (checked.detached && (checked.engine === 'inline' || isOnlyInProcess(checked.input)))
+    const runsCallersCode = checked.engine === 'inline' || isOnlyInProcess(checked.input)
+    if (checked.detached && runsCallersCode)
       throw new InvalidArgumentError(
         'A job that reads a stream or a list, or runs inline, cannot be detached or have an `id`: read files or keys, and leave `engine` out',
       )
     if (checked.id !== undefined)
-      return createHandle(checked.id, this.#jobs.startOrAttach(checked.id, checked)) as JobHandle<Output>
+      return createHandle(
+        checked.id,
+        detached(() => this.#jobs.startOrAttach(checked.id!, checked)),
+      ) as JobHandle<Output>
     const jobId = Buffer.from(this.#context.runtime.randomBytes(16)).toString('hex')
-    const job = this.#jobs.launch(jobId, checked, { hasRemoteCaller: false })
+    const launch = () => this.#jobs.launch(jobId, checked, { hasRemoteCaller: false })
+    const job = runsCallersCode ? launch() : detached(launch)
     inBackground(job.ended.then(holdStream(checked.input)))
     return createHandle(jobId, job) as JobHandle<Output>
   }

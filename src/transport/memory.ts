@@ -23,7 +23,9 @@ import {
   takeOptions,
   withDefaults,
 } from '../base/options/options.js'
+import { checkedMethods } from '../base/public-calls.js'
 import { type Runtime, systemRuntime } from '../base/runtime.js'
+import { checkSurplus } from '../base/surplus-arguments.js'
 import type { Address, FrameHandler, PeerStateHandler, Transport } from './transport.js'
 
 /** The faults of a link between two endpoints, in one direction. Probabilities range from 0 to 1. */
@@ -156,6 +158,7 @@ export class MemoryNetwork {
   #faults: LinkFaults
 
   constructor(rawOptions: MemoryNetworkOptions = noOptions) {
+    checkSurplus('new MemoryNetwork', 1, arguments)
     const options = takeOptions(optionTable.network, rawOptions)
     this.runtime = options.runtime ?? systemRuntime
     this.#random = seededRandom(options.seed ?? 1)
@@ -385,6 +388,8 @@ export class MemoryNetwork {
     else target.deliverNextTick(deliver)
   }
 }
+
+checkedMethods(MemoryNetwork.prototype)
 
 class MemoryTransport implements Transport {
   readonly address: Address

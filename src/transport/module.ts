@@ -2,9 +2,11 @@
  * `transportFromModule` names an application's adapter by its module, so that a member can load it in the engine's
  * thread. Anywhere else the module is loaded in the calling thread, and this object delegates to the adapter.
  */
+
 import { InvalidArgumentError, messageOf } from '../base/errors.js'
 import { describe } from '../base/options/messages.js'
 import { transport as transportKind } from '../base/options/option-kinds.js'
+import { checkSurplus } from '../base/surplus-arguments.js'
 import { markPortable, type TransportCopy } from './portable.js'
 import { minFrameBytes } from './rpc/frame.js'
 import type {
@@ -131,6 +133,7 @@ const members = Object.getOwnPropertyDescriptors(ModuleTransport.prototype)
  * const transport = transportFromModule(new URL('./websocket.js', import.meta.url), { listen: '127.0.0.1:7001' })
  */
 export function transportFromModule(url: URL | string, options?: unknown): Transport {
+  checkSurplus('transportFromModule', 2, arguments)
   // A drive letter would pass for a scheme.
   if (!URL.canParse(String(url)) || /^\w:/.test(String(url)))
     throw new InvalidArgumentError(

@@ -18,10 +18,13 @@
  */
 
 import type { Socket } from 'node:net'
+import { detached } from '../base/detached.js'
 import { InvalidArgumentError } from '../base/errors.js'
 import { noOptions, optionTable, takeOptions } from '../base/options/options.js'
 import { rememberOptions } from '../base/options/refusals.js'
+import { checkedMethods } from '../base/public-calls.js'
 import { type Cancel, systemRuntime } from '../base/runtime.js'
+import { checkSurplus } from '../base/surplus-arguments.js'
 import { markPortable, type TransportCopy, type TransportHandle } from './portable.js'
 import { Acceptor } from './tcp/acceptor.js'
 import { TcpCounters } from './tcp/connection.js'
@@ -61,14 +64,15 @@ export class TcpTransport implements Transport {
   readonly #sweepIntervalMs: number
   /** Incremented by each `open` and `close`, so that an `open` in progress can detect that it was superseded. */
   #generation = 0
-  #opening: Promise<void> = Promise.resolve()
-  #closing: Promise<void> = Promise.resolve()
+  #opening: Promise<void> = detached(() => Promise.resolve())
+  #closing = this.#opening
   #cancelSweep: Cancel | null = null
   #sweepScheduledAtMs = 0
   #plainOptions: TcpOptions
   #copy: TransportCopy | null = null
 
   constructor(options: TcpOptions = noOptions) {
+    checkSurplus('new TcpTransport', 1, arguments)
     const checked = takeOptions(optionTable.tcp, options)
     rejectUndefinedCredentials(options)
     this.#endpoint = new Endpoint(checked, this.counters, () => this.#scheduleSweep())
@@ -164,7 +168,7 @@ export class TcpTransport implements Transport {
     if (this.#endpoint.state !== 'closed' || this.#copy !== null)
       return Promise.reject(new InvalidArgumentError('The transport is already open: create one for each node'))
     this.#endpoint.state = 'opening'
-    this.#opening = this.#open(++this.#generation, onFrame, use, this.#closing)
+    this.#opening = detached(() => this.#open(++this.#generation, onFrame, use, this.#closing))
     return this.#opening
   }
 
@@ -262,6 +266,8 @@ export class TcpTransport implements Transport {
   }
 }
 
+checkedMethods(TcpTransport.prototype, ['send'])
+
 const members = Object.getOwnPropertyDescriptors(TcpTransport.prototype)
 
 /**
@@ -274,5 +280,6 @@ const members = Object.getOwnPropertyDescriptors(TcpTransport.prototype)
  * const clientTransport = tcp()
  */
 export function tcp(options: TcpOptions = noOptions): TcpTransport {
+  checkSurplus('tcp', 1, arguments)
   return new TcpTransport(options)
 }

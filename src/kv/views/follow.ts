@@ -5,8 +5,10 @@
  * 1. Every load begins with `reset` and ends with `loaded`. A load that fails, and a gap in the history, start a new one.
  * 2. There is no cursor during a load, because a consumer that resumed from it would miss entries.
  */
+
 import { inBackground } from '../../base/background.js'
 import { CompactedError } from '../../base/errors.js'
+import { checkedMethods } from '../../base/public-calls.js'
 import { backoff, isTransient } from '../../base/retry.js'
 import type { Runtime } from '../../base/runtime.js'
 import { type LinkedSignal, linkSignals, whenAborted } from '../../base/signals.js'
@@ -105,3 +107,5 @@ export class Follower<Value, Key> implements ViewFollower<Value, Key> {
     return this.close()
   }
 }
+
+checkedMethods(Follower.prototype)

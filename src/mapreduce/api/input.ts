@@ -10,6 +10,7 @@ import { describe } from '../../base/options/messages.js'
 import { iterable } from '../../base/options/option-kinds.js'
 import { checkArgument, noOptions, optionTable, takeOptions } from '../../base/options/options.js'
 import { rememberOptions } from '../../base/options/refusals.js'
+import { checkSurplus } from '../../base/surplus-arguments.js'
 import type { KeyLike } from '../../kv/kv.js'
 import type { JobName, NeededParams, ParamsOf } from './registered-jobs.js'
 import type { ViewSignature } from './views.js'
@@ -134,6 +135,7 @@ export interface FromJobOptions<Name extends string = JobName> {
  * await node.mapReduce({ job: 'word-count', input: matches, output: toFolder('counts') }).result()
  */
 export function fromJob<Name extends JobName = JobName>(options: FromJobOptions<Name> & NeededParams<Name>): JobInput {
+  checkSurplus('fromJob', 1, arguments)
   const stage = takeOptions(optionTable.fromJob, options as FromJobOptions<string>)
   return rememberOptions({ ...stage, kind: 'job' }, options)
 }
@@ -158,6 +160,7 @@ export function fromFiles(
   paths: string | readonly string[] | ByteStream,
   options: FromFilesOptions = noOptions,
 ): JobInput {
+  checkSurplus('fromFiles', 2, arguments)
   const { encoding, inputFormat, ...layout } = takeOptions(optionTable.fromFiles, options)
   const csv = checkCsv(layout)
   if (encoding !== undefined) checkEncoding(encoding)
@@ -240,6 +243,7 @@ function isStream(value: unknown): value is ByteStream {
  * const input = fromItems(['first text', { key: 'second', value: 'second text' }])
  */
 export function fromItems(items: Iterable<InputItem> | AsyncIterable<InputItem>): JobInput {
+  checkSurplus('fromItems', 1, arguments)
   checkArgument('items', items, iterable)
   if (typeof items === 'string')
     throw new InvalidArgumentError(

@@ -2,6 +2,7 @@
 
 import { rethrowToCaller } from '../../base/caller-frames.js'
 import { publicMethods } from '../../base/public-calls.js'
+import { checkSurplus } from '../../base/surplus-arguments.js'
 import { yielding } from '../../base/yielding.js'
 import type { JobEvent, JobEvents } from './events.js'
 import type { JobResult } from './job-result.js'
@@ -28,6 +29,7 @@ export class JobHandle<Output extends JobOutput = JobOutput> implements AsyncIte
     result: Promise<JobResult<Output>>
     cancel: (reason: unknown) => void
   }) {
+    checkSurplus('new JobHandle', 1, arguments)
     this.jobId = options.jobId
     this.#events = options.events
     this.#result = options.result

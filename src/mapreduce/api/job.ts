@@ -11,6 +11,7 @@
 import { types } from 'node:util'
 import { InvalidArgumentError, messageOf } from '../../base/errors.js'
 import { checkPart, partTable } from '../../base/options/options.js'
+import { checkSurplus } from '../../base/surplus-arguments.js'
 import type { RecordKind } from './data-formats.js'
 import type { AnyView, KeyOfView, ValueOfView, ViewFactory, ViewRecord } from './views.js'
 
@@ -233,6 +234,7 @@ export function defineJob<
   Reads = unknown,
   Writes = unknown,
 >(definition: JobDefinition<Key, Value, Out, Params, Reads, Writes>): Job<Key, Value, Out, Params, Reads, Writes> {
+  checkSurplus('defineJob', 1, arguments)
   const reject = (reason: string): never => {
     throw new InvalidArgumentError(`Invalid job definition: ${reason}`, 'INVALID_JOB')
   }

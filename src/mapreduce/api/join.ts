@@ -6,6 +6,7 @@
 
 import { InvalidArgumentError, messageOf } from '../../base/errors.js'
 import { checkPart, partTable } from '../../base/options/options.js'
+import { checkSurplus } from '../../base/surplus-arguments.js'
 import type { KeyParts } from '../../kv/view.js'
 import { defineJob, type Job, type JobDefinition, type RecordOf } from './job.js'
 import { joinMark } from './join-mark.js'
@@ -80,6 +81,7 @@ type TaggedRecord = readonly [side: number, record: unknown]
 export function defineJoin<Left, Right, Out = unknown, Reads = unknown>(
   definition: JoinDefinition<Left, Right, Out, Reads>,
 ): Job<string, readonly [side: number, record: unknown], Out> {
+  checkSurplus('defineJoin', 1, arguments)
   const reject = (reason: string): never => {
     throw new InvalidArgumentError(`Invalid join definition: ${reason}`, 'INVALID_JOB')
   }

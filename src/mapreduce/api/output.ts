@@ -6,6 +6,7 @@ import { toBytes } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
 import { noOptions, optionTable, takeOptions } from '../../base/options/options.js'
 import { rememberOptions } from '../../base/options/refusals.js'
+import { checkSurplus } from '../../base/surplus-arguments.js'
 import type { KeyLike } from '../../kv/kv.js'
 import { declarationOf, type ViewDeclaration } from '../../kv/views/declaration.js'
 import type { JobKey } from './job.js'
@@ -103,6 +104,7 @@ export function toFolder(
     readonly format?: FolderFormat | undefined
   } = noOptions,
 ): FolderOutput {
+  checkSurplus('toFolder', 2, arguments)
   if (typeof path !== 'string' || path === '' || path.includes('\0'))
     throw new InvalidArgumentError('toFolder needs the path of a directory, as a non-empty string')
   const { overwrite = false, format = 'text' } = takeOptions(optionTable.toFolder, options)
@@ -150,6 +152,7 @@ export function toKv(
   options: Pick<KvOutput, 'prefix'> & { overwrite?: boolean | undefined },
   viewOptions?: ToViewOptions,
 ) {
+  checkSurplus('toKv', 2, arguments)
   const declaration = declarationOf(options)
   if (declaration !== undefined) return toView(declaration, viewOptions ?? noOptions)
   if (setsOptions(viewOptions)) throw new InvalidArgumentError('toKv takes a second argument only after a view')
@@ -187,6 +190,7 @@ export function toArray<Key extends JobKey = JobKey, Value = unknown>(
     readonly maxBytes?: number | undefined
   } = noOptions,
 ): ArrayOutput<Key, Value> {
+  checkSurplus('toArray', 1, arguments)
   const { maxBytes = 64 * 1024 * 1024 } = takeOptions(optionTable.toArray, options)
   if (!Number.isSafeInteger(maxBytes) || maxBytes < 0)
     throw new InvalidArgumentError(`maxBytes must be a non-negative integer, got ${maxBytes}`)

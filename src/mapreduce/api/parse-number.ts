@@ -3,10 +3,12 @@
  *
  * Invariant: it never guesses. Text that can mean two numbers is an error unless the caller names the decimal mark.
  */
+
 import { InvalidArgumentError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
 import { string } from '../../base/options/option-kinds.js'
 import { checkPart, noOptions } from '../../base/options/options.js'
+import { checkSurplus } from '../../base/surplus-arguments.js'
 import { quote } from '../../base/values/raw-text.js'
 import { type DecimalMark, readingsOf, readingWith } from '../util/number-text.js'
 
@@ -33,6 +35,7 @@ const optionShape = { decimal: string }
  * console.log(parseNumber('1.200', { decimal: ',' })) // 1200
  */
 export function parseNumber(cell: unknown, options: ParseNumberOptions = noOptions): number {
+  checkSurplus('parseNumber', 2, arguments)
   if (options !== noOptions) checkPart(optionShape, options, '')
   const decimal = checkDecimal(options.decimal)
   if (typeof cell === 'number' && Number.isFinite(cell)) return cell

@@ -5,12 +5,14 @@
  * 1. The sources of an input are disjoint and in key order, so a key has one source and the input has one order.
  * 2. A prefix alone keeps the form that nodes of every release understand.
  */
+
 import { toBytes } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
 import { isObject } from '../../base/options/option-kinds.js'
 import { noOptions, optionTable, takeOptions } from '../../base/options/options.js'
 import { rememberOptions } from '../../base/options/refusals.js'
+import { checkSurplus } from '../../base/surplus-arguments.js'
 import { rangeOf } from '../../kv/calls/ranges.js'
 import type { KeyLike, ScanOptions } from '../../kv/kv.js'
 import type { ViewRange } from '../../kv/view.js'
@@ -64,6 +66,7 @@ export function fromKv(inputs: Readonly<Record<string, AnyView | JobInput>>, opt
  */
 export function fromKv(options: FromKvOptions): JobInput
 export function fromKv(input: object, options: ViewRange<unknown> & InputSnapshotOptions = noOptions): JobInput {
+  checkSurplus('fromKv', 2, arguments)
   const view = declarationOf(input)
   if (view !== undefined) {
     const { snapshot, ...range } = takeOptions(optionTable.fromView, options)

@@ -3,10 +3,13 @@
  *
  * Invariant: only a committed generation is ever read.
  */
+
 import { toBytes } from '../../base/bytes.js'
 import { UnavailableError } from '../../base/errors.js'
 import { bytes, store } from '../../base/options/option-kinds.js'
 import { checkArgument, checkOptions, noOptions, optionTable } from '../../base/options/options.js'
+import { checkedMethods } from '../../base/public-calls.js'
+import { checkSurplus } from '../../base/surplus-arguments.js'
 import { bytesToValue } from '../../base/values/value-codec.js'
 import type { KeyLike, KV, ReadOptions } from '../../kv/kv.js'
 import type { JobKey } from '../api/job.js'
@@ -40,6 +43,7 @@ export class OutputReader<Value = unknown> {
   #committed: Committed
 
   constructor(kv: KV, prefix: KeyLike, committed: Committed) {
+    checkSurplus('new OutputReader', 3, arguments)
     this.#kv = kv
     this.#prefix = prefix
     this.#committed = committed
@@ -122,6 +126,8 @@ export class OutputReader<Value = unknown> {
   }
 }
 
+checkedMethods(OutputReader.prototype)
+
 /**
  * Opens the output that a job with `output: toKv({ prefix })` has committed.
  *
@@ -136,6 +142,7 @@ export async function openOutput<Value = unknown>(
   prefix: KeyLike,
   rawOptions: ReadOptions = noOptions,
 ): Promise<OutputReader<Value>> {
+  checkSurplus('openOutput', 3, arguments)
   checkArgument('kv', kv, store)
   checkArgument('prefix', prefix, bytes)
   const options = checkOptions(optionTable.openOutput, rawOptions, prefix)

@@ -12,11 +12,13 @@
  *    inputs.
  * 2. The same sequence of emits always produces the same bytes.
  */
+
 import { Buffer } from 'node:buffer'
 import { crc32 } from 'node:zlib'
 import { fnv1a } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
+import { checkSurplus } from '../../base/surplus-arguments.js'
 import { ByteBuilder } from '../../base/values/byte-builder.js'
 import { quote, RawText } from '../../base/values/raw-text.js'
 import { checkedCopy, checkValue, isByteArray, unpairedSurrogate } from '../../base/values/value-check.js'
@@ -77,7 +79,11 @@ export class MapBuffer {
     const [pairs, ...runs] = this.#builders
     this.#buffered = createBufferedPairs(job, byShards, pairs!)
     this.#runs = new Runs(options, runs)
-    this.emit = (key, value) => this.#add(key, value)
+    const buffer = this
+    this.emit = function (key, value) {
+      checkSurplus('emit', 2, arguments)
+      buffer.#add(key, value)
+    }
   }
 
   /** The number of pairs emitted so far. */

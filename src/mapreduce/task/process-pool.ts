@@ -14,6 +14,7 @@
 import PQueue from 'p-queue'
 import { inBackground } from '../../base/background.js'
 import { isBytes } from '../../base/bytes.js'
+import { detached } from '../../base/detached.js'
 import { ClosedError, OverloadedError, QuorateError } from '../../base/errors.js'
 import { type Cancel, type Runtime, systemRuntime } from '../../base/runtime.js'
 import { linkSignals, sharedController, whenAborted } from '../../base/signals.js'
@@ -143,10 +144,13 @@ export class ProcessPool {
       idle.cancelExpiry()
       if (idle.child.isAlive) return idle.child
     }
-    const child = new TaskProcess(this.#options.taskHeapBytes, this.#options.entry)
-    this.#processes.add(child)
-    inBackground(child.ended.then(() => this.#processes.delete(child)))
-    return child
+    // The process goes on to serve other jobs.
+    return detached(() => {
+      const child = new TaskProcess(this.#options.taskHeapBytes, this.#options.entry)
+      this.#processes.add(child)
+      inBackground(child.ended.then(() => this.#processes.delete(child)))
+      return child
+    })
   }
 
   /** Kills all processes, including those that are running a task, and waits until they have ended. Idempotent. */

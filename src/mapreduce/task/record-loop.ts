@@ -8,6 +8,7 @@
  */
 
 import { messageOf, QuorateError } from '../../base/errors.js'
+import { checkSurplus } from '../../base/surplus-arguments.js'
 import { checkedCopy } from '../../base/values/value-check.js'
 import { skippedCounter } from '../api/counters.js'
 import type { AnyJob, InputRecord, JobKey, MapContext } from '../api/job.js'
@@ -74,7 +75,8 @@ export class RecordLoop {
     const { job, context } = this.#options
     const pending: [JobKey, unknown][] = []
     let isDone = false
-    const emit = (key: JobKey, value: unknown): void => {
+    function emit(key: JobKey, value: unknown): void {
+      checkSurplus('emit', 2, arguments)
       // The pair is copied, because `map` may modify it after the call.
       if (isDone) return context.emit(key, value)
       requireKey(key, job.keys === 'bytes')

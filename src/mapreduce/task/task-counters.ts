@@ -2,6 +2,7 @@
 
 import { InvalidArgumentError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
+import { checkSurplus } from '../../base/surplus-arguments.js'
 import { quote } from '../../base/values/raw-text.js'
 import { checkWellFormed } from '../../base/values/value-check.js'
 import { warningPrefix } from '../api/counters.js'
@@ -25,7 +26,9 @@ export class TaskCounters {
       this.#sums.set(name, 0)
     }
     return {
-      add: (amount) => {
+      add: (...args) => {
+        checkSurplus('counter.add', 1, args)
+        const amount = args[0]
         if (!Number.isFinite(amount))
           throw new InvalidArgumentError(`Counter ${name}: ${describe(amount)} is not a finite number`)
         const sum = (this.#sums.get(name) ?? 0) + amount

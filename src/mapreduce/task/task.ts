@@ -13,6 +13,7 @@ import { join } from 'node:path'
 import { asBuffer, isBytes } from '../../base/bytes.js'
 import { messageOf } from '../../base/errors.js'
 import { systemRuntime } from '../../base/runtime.js'
+import { checkSurplus } from '../../base/surplus-arguments.js'
 import { yieldTick } from '../../base/waiting.js'
 import type { OutputFormat, RecordKind } from '../api/data-formats.js'
 import type { AnyJob, JobKey, TaskContext } from '../api/job.js'
@@ -142,7 +143,10 @@ function makeContext(options: TaskOptions, counters: TaskCounters): TaskContext 
     params: options.params,
     taskId: options.taskId,
     attempt: options.attempt,
-    counter: (name) => counters.counter(name),
+    counter(name) {
+      checkSurplus('counter', 1, arguments)
+      return counters.counter(name)
+    },
   }
 }
 
@@ -258,7 +262,8 @@ export async function runReduceTask(options: ReduceTaskOptions): Promise<ReduceT
         : lineWriter(startTable(options, output), output, options.output)
     let hasEnded = false
     let wasLate = false
-    const emit: Emit = (key, value) => {
+    const emit: Emit = function (key, value) {
+      checkSurplus('emit', 2, arguments)
       if (!hasEnded) return write(key, value)
       if (!wasLate) warnOfLateEmit()
       wasLate = true

@@ -12,6 +12,7 @@
 
 import { join } from 'node:path'
 import { ControlLoop } from '../../base/control-loop.js'
+import { detached } from '../../base/detached.js'
 import { ClosedError, CorruptionError, InvalidArgumentError, OverloadedError, QuorateError } from '../../base/errors.js'
 import { backoff, pollUntil, retry } from '../../base/retry.js'
 import { copyBytes } from '../../base/values/byte-builder.js'
@@ -164,20 +165,22 @@ export class WorkerService {
       const pool = this.#pool.load < this.#options.workers ? this.#pool : this.#describer
       const job = referenceTo(this.#options.jobs, { job: name, params: valueToBytes(null) }, version)
       const options = { timeoutMs: loadTimeoutMs, signal: this.#loop.signal }
-      description = pool
-        .run(async () => ({ kind: 'describe', job }), options)
-        .then((response) => {
-          if (response.kind === 'described') return response.description
-          const failure = response.kind === 'failed' ? response.failure : undefined
-          if (failure?.code === 'INVALID_JOB') throw new InvalidArgumentError(failure.message, failure.code)
-          // On a busy machine, the next try may succeed.
-          if (failure?.code === 'TASK_TIMEOUT' || failure?.code === jobChangedCode)
-            throw new QuorateError(failure.code, failure.message, true)
-          throw new InvalidArgumentError(
-            `The module of job ${name} cannot be loaded: ${failure?.message}`,
-            'INVALID_JOB',
-          )
-        })
+      description = detached(() =>
+        pool
+          .run(async () => ({ kind: 'describe', job }), options)
+          .then((response) => {
+            if (response.kind === 'described') return response.description
+            const failure = response.kind === 'failed' ? response.failure : undefined
+            if (failure?.code === 'INVALID_JOB') throw new InvalidArgumentError(failure.message, failure.code)
+            // On a busy machine, the next try may succeed.
+            if (failure?.code === 'TASK_TIMEOUT' || failure?.code === jobChangedCode)
+              throw new QuorateError(failure.code, failure.message, true)
+            throw new InvalidArgumentError(
+              `The module of job ${name} cannot be loaded: ${failure?.message}`,
+              'INVALID_JOB',
+            )
+          }),
+      )
       this.#descriptions.set(version, description)
       description.catch(() => this.#descriptions.delete(version))
     }

@@ -16,6 +16,7 @@
 
 import { connect as dialPlain, type Socket } from 'node:net'
 import { notify } from '../../base/background.js'
+import { detached } from '../../base/detached.js'
 import { backoff, jitter } from '../../base/retry.js'
 import type { Cancel } from '../../base/runtime.js'
 import type { Address } from '../transport.js'
@@ -109,7 +110,7 @@ export class Dialer {
     let target: Target
     try {
       target = parseAddress(route.address)
-      socket = credentials === null ? dialPlain(target) : credentials.dial(target)
+      socket = detached(() => (credentials === null ? dialPlain(target) : credentials.dial(target)))
       // If the system rejects a keepalive delay that was set earlier, as Wine does, the connection attempt fails.
       socket.setNoDelay(true).once('connect', () => socket.setKeepAlive(true, 10_000))
     } catch {
