@@ -74,6 +74,8 @@ export class BufferedTransaction implements Transaction {
   #pendingRevisions: Map<string, PendingRevision> | undefined
   #writeObservers: ((name: string) => void)[] | undefined
   #bytes = 0
+  /** Replicas do not count bounds against `maxBatchBytes`. Those beyond this allowance count here, to limit a request. */
+  #freeBoundBytes = 4 * 1024 * 1024
   #readCalls = 0
   #validateAtCalls = minLoopReads
   #hasLateWrite = false
@@ -317,7 +319,10 @@ export class BufferedTransaction implements Transaction {
         'TOO_MANY_OPERATIONS',
       )
     checkBounds({ gte, lt }, this.#backend.limits)
-    this.#reserve(1, gte.length + (lt?.length ?? 0))
+    const bytes = gte.length + (lt?.length ?? 0)
+    const free = Math.min(bytes, this.#freeBoundBytes)
+    this.#reserve(1, bytes - free)
+    this.#freeBoundBytes -= free
     const scanned: ScannedRange = { gte, lt: gte, pages: [] }
     this.#ranges.push(scanned)
     return scanned

@@ -313,13 +313,14 @@ describe('a transaction that scans and writes', () => {
       expect((await failureOf(kv.transaction(run, { timeoutMs: 500 }))).message).to.include('"seats/busy"')
     }))
 
-  it('counts the bounds of its ranges towards the size limit', () =>
+  it('commits the longest ranges together with the most bytes', () =>
     withClient(async ({ kv }) => {
       const run = async (tx: Transaction) => {
         for (const at of upTo(4)) tx.put(`large/${at}`, Buffer.alloc(1024 * 1024 - 100))
-        await tx.count({ prefix: 'p'.repeat(1000) })
+        await many(256, (at) => tx.count({ prefix: `${at}/`.padEnd(4000, 'p') }))
       }
-      expect((await failureOf(kv.transaction(run))).code).to.equal('BATCH_TOO_LARGE')
+      await kv.transaction(run)
+      expect(await kv.count({ prefix: 'large/' })).to.equal(4)
     }))
 
   it('commits the most and longest ranges over several groups', () => {
