@@ -68,7 +68,12 @@ export function publishTo(logger: Logger | undefined): NoticeSink {
 
 /** Loggers disagree about the position of a second argument, and some have a `child` that takes a name. */
 function withFields(logger: Logger & { child?: unknown }, fields: object): Logger {
-  return ('levels' in logger && typeof logger.child === 'function' && logger.child(fields)) || logger
+  if (!('levels' in logger) || typeof logger.child !== 'function') return logger
+  try {
+    return logger.child(fields) || logger
+  } catch {
+    return logger
+  }
 }
 
 export class Notices {

@@ -47,7 +47,8 @@ describe('the log of a node', () => {
   })
 
   it('is one string for any other logger, whatever its `child` does', () => {
-    for (const others of [{}, { child: (name: string) => name.trim() }, { levels: {}, child() {} }]) {
+    const child = (name: string) => name.trim()
+    for (const others of [{}, { child }, { levels: {}, child }, { levels: {}, child() {} }]) {
       const calls: unknown[] = []
       reportCorruption({ ...others, error: (...args: unknown[]) => calls.push(args) })
       expect(calls).to.deep.equal([[corruptionLine]])
