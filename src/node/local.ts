@@ -31,7 +31,7 @@ const loadStore = onDemand(() => import('./local-store.js'))
 export async function openLocal(rawOptions: LocalOptions): Promise<LocalStore> {
   checkSurplus('openLocal', 1, arguments)
   const options = withAbsoluteLocation(takeOptions(optionTable.local, rawOptions))
-  checkPermissionModel()
+  checkPermissionModel('local', options)
   const { openLocalStore } = await loadStore()
   return detached(() => openLocalStore(options)).catch(rethrowToCaller)
 }

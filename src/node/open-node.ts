@@ -73,7 +73,7 @@ async function open(rawOptions: NodeOptions): Promise<Node> {
 }
 
 async function openMember(options: MemberOptions): Promise<Node> {
-  checkPermissionModel()
+  checkPermissionModel('member', options)
   const threaded = usesThread(options) ? await load.threaded() : undefined
   // Another node may have taken the transport meanwhile. The messenger of the calling thread then refuses it.
   const opened = transportsInUse.has(options.transport) ? undefined : await threaded?.openOnThread(options)
