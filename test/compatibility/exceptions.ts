@@ -48,11 +48,6 @@ export const typeExceptions: readonly TypeException[] = [
     reason: 'The listeners of later releases rely on a node id, which a messenger of the preview does not pass.',
   },
   {
-    until: '0.1.0-preview',
-    breaks: ['DatabaseReader.getSync: was removed'],
-    reason: 'The snapshots of a custom database no longer need this method.',
-  },
-  {
     until: '0.1.0',
     breaks: ['CoordinatorTiming.backupAfterMs: is now optional', 'JobTiming.record: is now optional'],
     reason: 'Programs of the preview construct these types without the members. `defaultJobTiming` still has both.',

@@ -80,6 +80,8 @@ export interface DatabaseReader {
 
 /** A consistent view for several iterators. It blocks writes as an open iterator does, so close it promptly. */
 export interface DatabaseSnapshot {
+  /** Reads one key. An implementation may omit it, because quorate does not call it. */
+  getSync?(key: Uint8Array): Uint8Array | undefined
   /** Opens an iterator over a range of keys, as of the time of the snapshot. */
   iterate(range: DatabaseRange): DatabaseIterator
   /** Closes the snapshot and all its iterators. */
