@@ -74,13 +74,14 @@ export function takeOptions<Options extends object>(
  * open end, and causes a warning. It needs the caller's own object, because a copy has no such options.
  */
 export function checkSelectors(options: object, scope: 'store' | 'view'): void {
-  const named = ['key', 'keys', 'gt', 'gte', 'lt', 'lte', 'prefix'].filter((name) => name in options)
+  for (const name of ['key', 'keys'])
+    if (name in options && Reflect.get(options, name) === undefined)
+      throw new InvalidArgumentError(`\`${name}\` is not an option of clear(): use \`delete\` or \`batch\``)
+  const named = ['gt', 'gte', 'lt', 'lte', 'prefix'].filter((name) => name in options)
   const unset = named.filter((name) => Reflect.get(options, name) === undefined)
   if (unset.length === 0) return
   const bounds = named.filter((name) => name !== 'prefix')
-  const problem = unset[0]!.startsWith('key')
-    ? `\`${unset[0]}\` is not an option of clear(): use \`delete\` or \`batch\``
-    : `\`${unset[0]}\` is undefined, so clear() could delete more than you intend: pass a value, or leave the option out`
+  const problem = `\`${unset[0]}\` is undefined, so clear() could delete more than you intend: pass a value, or leave the option out`
   const has = (name: string) => Reflect.get(options, name) !== undefined
   const [hasStart, hasEnd] = [['prefix', 'gt', 'gte'].some(has), ['prefix', 'lt', 'lte'].some(has)]
   const isConfined = scope === 'store' ? hasStart && hasEnd : hasStart || hasEnd

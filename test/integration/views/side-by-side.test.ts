@@ -133,6 +133,8 @@ class Application {
       expect(outcome).to.equal(this.hasDuplicates ? 'NOT_UNIQUE' : 'ok')
       this.afterBuild(outcome)
     } else if (name === 'race') {
+      // The model could not tell whether the write or a build has brought back an erased index.
+      if (this.restores(change)) return this.write(change)
       const builds = Promise.all([outcomeOf(second.buildIndexes()), outcomeOf(second.buildIndexes())])
       const outcome = await this.send(change)
       expect(outcome).to.be.oneOf(['ok', 'NOT_UNIQUE', 'INDEX_MISMATCH'])
