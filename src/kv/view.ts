@@ -173,7 +173,7 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
   ): View<Read, Key, Indexes, Written> {
     const { upgrade } = checkOptions(optionTable.withSchema, options)
     const { values } = this.#format
-    if (values instanceof SchemaCodec && values.declaration.convertInput)
+    if (this.#format.convertsInput)
       throw new InvalidArgumentError('A new schema would remove the conversion: call `withSchema` before `withInput`')
     return this.#withCodec<Read, Written>(new SchemaCodec(values, { schema, upgrade, prefix: this.prefix }))
   }

@@ -82,7 +82,8 @@ export function checkSelectors(options: object, scope: 'store' | 'view'): void {
   if (unset.length === 0) return
   const bounds = named.filter((name) => name !== 'prefix')
   const problem = `\`${unset[0]}\` is undefined, so clear() could delete more than you intend: pass a value, or leave the option out`
-  const has = (name: string) => Reflect.get(options, name) !== undefined
+  // An empty prefix or lower bound excludes no key.
+  const has = (name: string) => (Reflect.get(options, name) ?? '').length !== 0
   const [hasStart, hasEnd] = [['prefix', 'gt', 'gte'].some(has), ['prefix', 'lt', 'lte'].some(has)]
   const isConfined = scope === 'store' ? hasStart && hasEnd : hasStart || hasEnd
   if (!isConfined || (bounds.length === 1 && unset.includes(bounds[0]!))) throw new InvalidArgumentError(problem)

@@ -73,6 +73,11 @@ export class ViewFormat<Value, Key> {
     return this.#encodedPrefix
   }
 
+  /** Whether the view comes from `withInput`. */
+  get convertsInput(): boolean {
+    return this.values instanceof SchemaCodec && this.values.declaration.convertInput !== undefined
+  }
+
   describeCodec(): { readonly codec: CodecName | 'custom'; readonly hasSchema: boolean } {
     const inner = this.values instanceof SchemaCodec ? this.values.codec : this.values
     const codec = (Object.keys(codecs) as CodecName[]).find((name) => codecs[name] === inner) ?? 'custom'

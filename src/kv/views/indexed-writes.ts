@@ -128,12 +128,13 @@ export class IndexedWrites implements ViewWrites {
     const options = checkOptions(optionTable.getOrPut, rawOptions, key)
     let content: ValueLike | Promise<ValueLike> | undefined = typeof value === 'function' ? undefined : copy(value)
     let created = false
-    const [entry] = await this.#change([key], options, async ([current]) => {
+    const create: ManyUpdater = async ([current]) => {
       created = current === undefined
       if (!created) return [undefined]
       content ??= Promise.resolve((value as () => ValueLike | Promise<ValueLike>)()).then(copy)
       return [await content]
-    })
+    }
+    const [entry] = await this.#change([key], options, create, { onlyIfAbsent: true })
     return { ...entry!, created }
   }
 
@@ -153,7 +154,7 @@ export class IndexedWrites implements ViewWrites {
     // The store reports an empty list.
     if (listOf(keys, 'keys').length === 0) return this.#kv.updateMany(keys, change, options)
     checkDistinct(keys)
-    return this.#change(keys, checkOptions(optionTable.change, options, keys), change, true)
+    return this.#change(keys, checkOptions(optionTable.change, options, keys), change, { fencesReads: true })
   }
 
   async touch(key: KeyLike, options: ChangeOptions = noOptions): Promise<boolean> {
@@ -187,7 +188,7 @@ export class IndexedWrites implements ViewWrites {
     keys: readonly KeyLike[],
     options: ChangeOptions,
     change: ManyUpdater,
-    fencesReads = false,
+    { fencesReads = false, onlyIfAbsent = false } = {},
   ): Promise<Entries> {
     const { ttlMs, lease } = options
     const order = WriteOrder.of(this.#kv)
@@ -209,6 +210,9 @@ export class IndexedWrites implements ViewWrites {
       return { current, values }
     })
     await prepare?.()
+    // A transaction would run again after a later `delete`, and bring the key back.
+    const found = onlyIfAbsent ? await this.#kv.get(keys[0]!, next()) : undefined
+    if (found !== undefined) return [found]
     const [{ current, values }, { revision }] = await this.#kv.transaction(run, next()).catch(async (error) => {
       if (error !== overtaken) throw error
       mustYield = false

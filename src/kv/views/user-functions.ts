@@ -1,9 +1,10 @@
 /** Checks for the functions that a view needs to be synchronous and repeatable: schemas, codecs and index functions. */
 import { types } from 'node:util'
-import { parseDateMs, systemRuntime } from '../../base/runtime.js'
-import { leavesOf } from './value-contents.js'
+import { formatDateMs, parseDateMs, systemRuntime } from '../../base/runtime.js'
+import { leavesOf, mapLeaves } from './value-contents.js'
 
-const recentMs = 1000
+const recentMs = 2000
+const maxSeconds = 1e11
 const clockTickMs = 1.1
 
 /** Returns a result unless it is a promise, whose rejection would otherwise end the process. Throws a TypeError. */
@@ -17,15 +18,29 @@ export function synchronous<Result>(result: Result | PromiseLike<unknown>, subje
 export const ignoresArguments = (run: object): boolean =>
   /^(async)?\s*\(\s*\)\s*=>/.test(Function.prototype.toString.call(run))
 
-/** Whether a value contains the current time: as a date, in ISO 8601 format or in milliseconds. */
+/** Whether a value contains the current time: as a date, in ISO 8601 format, or in Unix seconds or milliseconds. */
 export function containsCurrentTime(value: unknown): boolean {
   const nowMs = systemRuntime.wallClockMs()
-  return leavesOf(value).some(([, leaf]) => Math.abs(timeMsOf(leaf) - nowMs) < recentMs)
+  return leavesOf(value).some(([, leaf]) => isRecent(leaf, nowMs))
 }
+
+/** Returns a copy in which each current time is a minute earlier. */
+export function withEarlierTimes(value: unknown): unknown {
+  const nowMs = systemRuntime.wallClockMs()
+  return mapLeaves(value, (leaf) => {
+    if (!isRecent(leaf, nowMs)) return leaf
+    const earlierMs = timeMsOf(leaf) - 60_000
+    if (typeof leaf === 'number') return leaf < maxSeconds ? earlierMs / 1000 : earlierMs
+    return formatDateMs(earlierMs)
+  })
+}
+
+const isRecent = (leaf: unknown, nowMs: number): boolean => Math.abs(timeMsOf(leaf) - nowMs) < recentMs
 
 function timeMsOf(leaf: unknown): number {
   if (typeof leaf === 'string' && leaf[10] === 'T') return parseDateMs(leaf)
-  return typeof leaf === 'number' || types.isDate(leaf) ? Number(leaf) : Number.NaN
+  if (typeof leaf === 'number') return leaf < maxSeconds ? 1000 * leaf : leaf
+  return types.isDate(leaf) ? Number(leaf) : Number.NaN
 }
 
 /**

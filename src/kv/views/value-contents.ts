@@ -75,6 +75,17 @@ export function leavesOf(value: unknown): (readonly [path: string, leaf: unknown
   return leaves
 }
 
+/** Returns a string that is equal for equal leaves. */
+export const textOfLeaf = (leaf: unknown): string =>
+  `${typeof leaf} ${String(types.isDate(leaf) ? leaf.getTime() : leaf)}`
+
+/** Copies the plain objects and arrays of a value, and replaces everything else in them. */
+export function mapLeaves(value: unknown, replace: (leaf: unknown) => unknown): unknown {
+  if (Array.isArray(value)) return value.map((item) => mapLeaves(item, replace))
+  if (!isPlainObject(value)) return replace(value)
+  return Object.fromEntries(Object.entries(value as Fields).map(([name, field]) => [name, mapLeaves(field, replace)]))
+}
+
 /** Whether a value may have content that `isSame` cannot see: in a closure, a promise or a private field. */
 export function hasHiddenContent(value: unknown): boolean {
   let isHidden = false

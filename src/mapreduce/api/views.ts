@@ -40,7 +40,7 @@ export interface ViewSignature {
   readonly hasSchema: boolean
   /** Whether the keys are arrays of parts. */
   readonly hasParts: boolean
-  /** The kind and name of each index. It is empty for a view that is only read. */
+  /** The kind and name of each index, and `withInput` if the view has it. It is empty for a view that is only read. */
   readonly indexes: readonly string[]
 }
 
@@ -48,5 +48,6 @@ export function signatureOf({ format, indexes }: ViewDeclaration, use: 'reads' |
   const names = (use === 'reads' ? [] : indexes).map(
     ({ name, isUnique, isMulti }) => `${isUnique ? 'unique ' : ''}${isMulti ? 'multi-' : ''}index "${name}"`,
   )
+  if (use === 'writes' && format.convertsInput) names.push('withInput')
   return { ...format.describeCodec(), hasParts: format.hasParts, indexes: names.sort() }
 }

@@ -158,9 +158,55 @@ describe('a schema', () => {
       .transform(({ euros, token: _token, ...rest }) => ({ ...rest, cents: euros * 100, isAdmin: false }))
     await viewOf(schema).put('a', { euros: 2, plan: 'free', token: 'secret', isAdmin: true })
     expect(await stored())
-      .to.include({ euros: 2, plan: 'free', isAdmin: false })
-      .and.not.have.property('token')
+      .to.include({ euros: 2, plan: 'free' })
+      .and.not.have.any.keys('token', 'isAdmin')
     expect((await failureOf(viewOf(schema).update('a', renamed))).message).to.include('value.cents')
+  })
+
+  test('keeps a renamed field that equals its default, and the items that it filters out', async () => {
+    const item = z.object({ title: z.string(), note: z.string().optional(), isHidden: z.boolean() })
+    const schema = z
+      .object({
+        code: z.enum(['EUR', 'USD']).default('EUR'),
+        on: z.boolean().default(true),
+        euros: z.number().default(2),
+        items: z.array(item),
+        price: cents,
+      })
+      .transform(({ code, on, euros, items, price }) => ({
+        currency: code,
+        isOn: on,
+        fee: euros * 100,
+        price,
+        items: items.filter(({ isHidden }) => !isHidden),
+      }))
+    const items = [
+      { title: 'draft', isHidden: true },
+      { title: 'public', note: 'new', isHidden: false },
+    ]
+    const input = { code: 'EUR', on: true, euros: 2, price: 1, items }
+    await viewOf(schema).put('a', input)
+    expect(await stored()).to.deep.equal(input)
+  })
+
+  test('needs no trial for each field that it renames', async () => {
+    let calls = 0
+    const input = Object.fromEntries(Array.from({ length: 30 }, (_, at) => [`field ${at}`, at]))
+    const schema = z.record(z.string(), z.number()).transform((fields) => ++calls && Object.values(fields))
+    await viewOf(schema).put('a', input)
+    expect(calls).to.be.below(6)
+  })
+
+  test('warns if it inserts the time in seconds at each read', async () => {
+    const seconds = Math.ceil(Date.now() / 1000) + 0.9
+    const schema = z.object({ at: z.number().default(() => seconds) })
+    await Promise.all(
+      [viewOf(schema), kv.view('m/').withSchema(schema.transform(({ at }) => ({ time: at })))].map((view) =>
+        view.put('a', {}),
+      ),
+    )
+    expect(await warned()).to.have.length(1)
+    expect(warnings[0]).to.include('"m/" seems to insert the current time')
   })
 
   test('strips a large value with a bounded number of validations', async () => {

@@ -42,6 +42,7 @@ describe('views', () => {
       expect(await kv.clear({ prefix: `${prefix}a`, limit: undefined })).to.equal(1)
       expect(warnings).to.deep.equal([])
       expect((await failureOf(kv.clear({ prefix, lt: undefined }))).code).to.equal('INVALID_ARGUMENT')
+      expect((await failureOf(view.clear({ gte: '', lt: undefined }))).code).to.equal('INVALID_ARGUMENT')
       expect(await view.clear({ gte: undefined, lt: 'c' })).to.equal(1)
       expect(await kv.clear({ prefix: `${prefix}c`, gte: undefined, lt: undefined })).to.equal(1)
       expect(await kv.clear({ prefix: undefined, gte: prefix, lt: `${prefix}z` })).to.equal(1)

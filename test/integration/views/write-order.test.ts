@@ -51,6 +51,16 @@ describe('concurrent writes of one key through an indexed view', () => {
       expect(await views[0]!.get('a')).to.include({ value: 1, version: 600 })
     }))
 
+  it('do not bring back a key that is deleted after a getOrPut has found it', () =>
+    simulate(async ({ connect, runtime }) => {
+      const view = indexed(connect(runtime, { faults: { minimumDelayMs: 10, maximumDelayMs: 20 } }).view('n/'))
+      for (let round = 0; round < 20; round++) {
+        await view.put('a', 1)
+        await Promise.all([view.getOrPut('a', 2), view.delete('a')])
+        expect(await view.get('a')).to.equal(undefined)
+      }
+    }))
+
   it('end by their own deadlines and signals while they wait, and do not wait for an update', () =>
     simulate(async ({ connect, runtime }) => {
       const view = indexed(connect(runtime, { faults: { minimumDelayMs: 100, maximumDelayMs: 100 } }).view('n/'))

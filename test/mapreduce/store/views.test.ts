@@ -4,6 +4,7 @@ import { mkdtemp, rm, writeFile } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { expect } from 'chai'
+import { z } from 'zod'
 import { fromItems, fromKv, type JobInput, type LocalStore, openLocal, toArray, toKv } from '../../../src/index.js'
 import { openMemory } from '../../../src/testing/index.js'
 import { inputViews, invoicesView } from '../../fixtures/jobs/invoices.js'
@@ -87,6 +88,7 @@ describe('jobs over views', () => {
       [fromKv({ orders }), { engine: 'inline' }, /schema.*`reads: \(kv\) => \(\{ orders/],
       [fromKv(plain), { output: toKv(ledgerView(store.kv), { mode: 'merge' }) }, /index "amount".*`writes:/],
       [fromKv({ orders, customers: plain }), { job: 'invoices' }, /as `customers`, but got a view \(json codec\)/],
+      [fromKv(plain), { output: toKv(plain.withSchema(z.int()).withInput(z.int()), { mode: 'merge' }) }, /withInput/],
       [fromKv(orders), { job: 'sort' }, /would bypass the view/],
     ] as const) {
       const error = await failureOf(read(input, options))

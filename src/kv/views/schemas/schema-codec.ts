@@ -10,7 +10,7 @@ import { toBytes } from '../../../base/bytes.js'
 import { InvalidArgumentError, messageOf } from '../../../base/errors.js'
 import { warnOnce } from '../../../base/warn-once.js'
 import type { SchemaOptions, StandardSchema, ValueCodec } from '../types.js'
-import { containsCurrentTime, letClockAdvance, synchronous } from '../user-functions.js'
+import { containsCurrentTime, letClockAdvance, synchronous, withEarlierTimes } from '../user-functions.js'
 import { findLoss, hasHiddenContent, isSame, leavesOf } from '../value-contents.js'
 import { type InputReader, StoredInput } from './stored-input.js'
 import { findAlteredField } from './untouched-fields.js'
@@ -46,11 +46,13 @@ interface Candidate {
 
 const warnings = {
   input:
-    'converts values at each read, so their input is stored as it was written, and a value that was read must not be written back. To convert once, on writing, move the conversion to `withInput`',
+    'converts values at each read, so their unconverted input is stored, and a value that was read must not be written back. To convert once, on writing, move the conversion to `withInput`',
+  clock:
+    'seems to insert the current time at each read. Store the time under the name that the schema reads, or set it in `withInput`',
   inexact:
     "has accepted a value that is read back in another form, as a date is in JSON. Convert it before you write it, or declare the field's type",
 }
-const warnedSchemas = { input: new WeakSet<object>(), inexact: new WeakSet<object>() }
+const warnedSchemas = { input: new WeakSet<object>(), clock: new WeakSet<object>(), inexact: new WeakSet<object>() }
 /** The schemas that have returned the current time, and have still returned the same a millisecond later. */
 const clockFreeSchemas = new WeakSet<object>()
 
@@ -82,10 +84,17 @@ export class SchemaCodec<Value> implements ValueCodec<Value> {
     const mayReadClock = isChanged && !clockFreeSchemas.has(schema) && containsCurrentTime(output)
     if (mayReadClock) letClockAdvance()
     const { bytes, isInput } = this.#chooseForm(converted, output)
-    if (mayReadClock) clockFreeSchemas.add(schema)
+    if (mayReadClock) this.#checkSlowClock(bytes)
     if (!isChanged) return { bytes }
     const isConverted = isInput || this.declaration.convertInput !== undefined
     return { bytes, isConverted, checkUpdate: (current) => current && this.#checkUpdate(current, input, output) }
+  }
+
+  /** A time in seconds has survived the pause. If it comes from the stored value, it follows a change of that. */
+  #checkSlowClock(bytes: Uint8Array): void {
+    clockFreeSchemas.add(this.declaration.schema)
+    const earlier = () => this.#validate(withEarlierTimes(this.#upgraded(Buffer.from(bytes))))
+    if (holds(() => containsCurrentTime(earlier()))) this.#warn('clock')
   }
 
   #converted(input: unknown): unknown {

@@ -4,9 +4,8 @@
  *
  * Invariant: the position of an item in its array does not matter, because an update may insert, remove and sort items.
  */
-import { types } from 'node:util'
 import { getOrCreate } from '../../../base/get-or-create.js'
-import { type Fields, isPlainObject, isSame, leavesOf, pathOf } from '../value-contents.js'
+import { type Fields, isPlainObject, isSame, leavesOf, pathOf, textOfLeaf } from '../value-contents.js'
 import { holds, type Validate } from './validation.js'
 
 export interface Update {
@@ -43,7 +42,7 @@ function censusOf(value: unknown): Census {
   const census: Census = new Map()
   for (const [path, leaf] of leavesOf(value)) {
     const counts = getOrCreate(census, path, () => new Map<string, number>())
-    const text = `${typeof leaf} ${String(types.isDate(leaf) ? leaf.getTime() : leaf)}`
+    const text = textOfLeaf(leaf)
     counts.set(text, (counts.get(text) ?? 0) + 1)
   }
   return census
