@@ -19,8 +19,8 @@ import type { ChangeJobOptions } from './types.js'
 /** Reads keys of a job, and resolves to the writes that change it, or to null if it stays as it is. */
 export type Edit = (read: Read) => Promise<readonly BatchOperation[] | null>
 
-/** Whether repeating an edit writes nothing, as with `cancel`, or writes each time, as with `reschedule`. */
-export type EditKind = 'once' | 'each time'
+/** An edit that only creates an absent job can run beside others of its kind. */
+type EditKind = 'create' | 'change'
 
 /** The worker learns of a cancellation through a watch, so the key need not last. */
 const cancelledTtlMs = 1000
@@ -56,17 +56,16 @@ export class JobEditor {
   /** Resolves to whether the edit has changed the job. */
   async edit(id: string, kind: EditKind, options: ChangeJobOptions, edit: Edit): Promise<boolean> {
     if (options.transaction !== undefined) return editWithin(this.#records, id, options.transaction, edit)
-    // Of a burst of such edits one wins, and the second attempts of the others find nothing left to do.
-    for (let attempts = 0; kind === 'once' && attempts < 2 && !this.#turns.isTaken(id); attempts++) {
-      const outcome = await this.#attempt(options, edit)
-      if (outcome !== 'conflict') return outcome
+    const repeat = async (maxAttempts: number) => {
+      let outcome: boolean | 'conflict' = 'conflict'
+      for (let attempts = 0; attempts < maxAttempts && outcome === 'conflict'; attempts++)
+        outcome = await this.#attempt(options, edit)
+      return outcome
     }
-    return this.#turns.run(id, options, async () => {
-      for (;;) {
-        const outcome = await this.#attempt(options, edit)
-        if (outcome !== 'conflict') return outcome
-      }
-    })
+    // Of a burst of creations one wins, and the second attempts of the others find nothing left to do.
+    const shared = kind === 'create' ? await this.#turns.run(id, 'shared', options, () => repeat(2)) : 'conflict'
+    if (shared !== 'conflict') return shared
+    return (await this.#turns.run(id, 'exclusive', options, () => repeat(Number.POSITIVE_INFINITY))) === true
   }
 
   async #attempt({ signal, timeoutMs }: ChangeJobOptions, edit: Edit): Promise<boolean | 'conflict'> {

@@ -86,7 +86,7 @@ export class Producer {
       if ((await this.#placement.observe(id, writing)).succeeded) return true
     }
     const isNew = async (read: Read) => (await Promise.all(idKeys.map(read))).every((entry) => entry === undefined)
-    return this.#editor.edit(id, replace ? 'each time' : 'once', options, async (read) => {
+    return this.#editor.edit(id, replace ? 'change' : 'create', options, async (read) => {
       const isFree = transaction !== undefined && !replace && (await isNew(read))
       const location = isFree ? undefined : await locate(records, id, { signal, timeoutMs }, read)
       if (location !== undefined && !replace) return null

@@ -29,7 +29,7 @@ import { checkSurplus } from '../base/surplus-arguments.js'
 import type { BatchOperation, WaitOptions } from '../kv/kv.js'
 import type { Store } from '../kv/store.js'
 import { countJobs } from './counting.js'
-import { type Edit, type EditKind, JobEditor, moveOf, removalOf, withOptionalTransaction } from './edits.js'
+import { type Edit, JobEditor, moveOf, removalOf, withOptionalTransaction } from './edits.js'
 import { describeJob, storedReason } from './errors.js'
 import { awaitResult, getJob, listJobs, locate, type Queued, type Read } from './inspection.js'
 import { checkRange, dueTimeOf, type Settings, settingsOf } from './options.js'
@@ -173,7 +173,7 @@ export class Queue<Data = unknown, Result = unknown> {
   async cancel(id: string, rawOptions: ChangeJobOptions = noOptions): Promise<boolean> {
     const options = checkOptions(optionTable.cancelJob, rawOptions)
     return withOptionalTransaction(this.#records, options, () =>
-      this.#editQueued(id, 'once', options, async (queued) => removalOf(this.#records, queued.job.id, queued)),
+      this.#editQueued(id, options, async (queued) => removalOf(this.#records, queued.job.id, queued)),
     )
   }
 
@@ -194,22 +194,17 @@ export class Queue<Data = unknown, Result = unknown> {
         throw new InvalidArgumentError('Expected `runAt` or `delayMs`: pass `delayMs: 0` to make the job due now')
       const wallClockMs = this.#runtime.wallClockMs()
       const dueMs = dueTimeOf(options, wallClockMs)
-      return this.#editQueued(id, 'each time', options, async (queued, read) => {
+      return this.#editQueued(id, options, async (queued, read) => {
         const isRunning = queued.entry.version > 1 && (await read(records.claimPrefix + queued.job.id)) !== undefined
         return isRunning ? null : moveOf(records, queued, dueMs, wallClockMs)
       })
     })
   }
 
-  #editQueued(
-    id: string,
-    kind: EditKind,
-    options: ChangeJobOptions,
-    edit: (queued: Queued, read: Read) => ReturnType<Edit>,
-  ) {
+  #editQueued(id: string, options: ChangeJobOptions, edit: (queued: Queued, read: Read) => ReturnType<Edit>) {
     checkArgument('id', id, string)
     const { signal, timeoutMs } = options
-    return this.#editor.edit(storedIdOf(id), kind, options, async (read) => {
+    return this.#editor.edit(storedIdOf(id), 'change', options, async (read) => {
       const location = await locate(this.#records, storedIdOf(id), { signal, timeoutMs }, read)
       return location !== undefined && 'job' in location ? edit(location, read) : null
     })

@@ -42,6 +42,11 @@ describe('a burst on one job', () => {
     expect(await queue().get('job')).to.include({ data: calls - 1 })
     await Promise.all([burst(10, replace), queue().cancel('job')])
     expect(await queue().get('job')).to.equal(undefined)
+    await replace(1)
+    await Promise.all([queue().cancel('job'), replace(2)])
+    expect(await queue().get('job')).to.include({ data: 2 })
+    await Promise.all([burst(2, replace), queue().cancel('job'), queue().add(3, { id: 'job' })])
+    expect(await queue().get('job')).to.include({ data: 3 })
   })
 
   it("ends waiting calls by their signal, their timeout or the store's, and serves later ones", async () => {

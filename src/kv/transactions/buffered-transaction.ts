@@ -6,8 +6,8 @@
  * 1. Every stored key or range that influences a result is in the footprint before the function sees that result.
  * 2. A key is fetched at most once, so repeated reads of it agree.
  * 3. The footprint stays within the limits, so no node can refuse it as too large.
- * 4. A run commits nothing if it writes after a response that its function did not wait for, because such writes may
- *    be incomplete.
+ * 4. A run commits nothing if it writes after a response that its function did not wait for, or to the key of that
+ *    response, because such writes may be incomplete or wrong.
  * 5. A function cannot go on reading for ever from a state that never existed.
  */
 
@@ -78,7 +78,7 @@ export class BufferedTransaction implements Transaction {
   #freeBoundBytes = 4 * 1024 * 1024
   #readCalls = 0
   #validateAtCalls = minLoopReads
-  #hasLateWrite = false
+  #hasSuspectWrite = false
   #hasReturned = false
   #hasEnded = false
 
@@ -208,6 +208,8 @@ export class BufferedTransaction implements Transaction {
   async #fetch(name: string): Promise<KeyValue | undefined> {
     const { entry, group, index, isPredicted } = await this.#coordinator.read(fromLatin1(name))
     this.#pending.onResponse()
+    // The function has probably computed that write from the promise of this read.
+    this.#hasSuspectWrite ||= this.#pending.hasLateResponse && this.#writes.has(name)
     const fingerprint = isPredicted ? entry && fingerprintOf(entry) : undefined
     this.#reads.push({ name, revision: entry?.revision ?? 0, fingerprint, group, index, isPredicted })
     if (entry === undefined || !isPredicted) return entry
@@ -380,7 +382,7 @@ export class BufferedTransaction implements Transaction {
     const before = this.#writes.get(write.name)
     this.#reserve(before === undefined ? 1 : 0, bytesOf(write) - (before === undefined ? 0 : bytesOf(before)))
     this.#writes.set(write.name, write)
-    this.#hasLateWrite ||= this.#pending.hasLateResponse
+    this.#hasSuspectWrite ||= this.#pending.hasLateResponse
     if (this.#writeObservers !== undefined) for (const observer of this.#writeObservers) observer(write.name)
   }
 
@@ -440,7 +442,7 @@ export class BufferedTransaction implements Transaction {
   async finish(): Promise<void> {
     const hasLeftReads = await this.#pending.settle(this.#backend.runtime)
     // The code that awaited those reads writes. Some of it may have thrown, or may now be waiting for something else.
-    if (hasLeftReads && this.#hasLateWrite)
+    if (hasLeftReads && this.#hasSuspectWrite)
       throw new InvalidArgumentError(
         'The function of the transaction returned before its reads had ended, so nothing was written: await every read, for example with `for...of` or `Promise.all` instead of `forEach`',
         'READ_NOT_AWAITED',

@@ -25,6 +25,7 @@ type StoreBounds = Pick<ScanOptions, keyof Bounds>
 
 const json: ValueCodec<unknown> = {
   encode(value) {
+    if (value instanceof Promise) throw new TypeError('it is a promise: await it first')
     const encoded = JSON.stringify(value) as string | undefined
     if (encoded === undefined) throw new TypeError(`JSON cannot represent a value of type ${typeof value}`)
     return encoded

@@ -13,7 +13,7 @@
  *    predecessor that was only slow finds nothing to commit.
  */
 
-import { access, mkdir, readdir, readFile, rename, rm, rmdir, stat, writeFile } from 'node:fs/promises'
+import { access, chmod, mkdir, readdir, readFile, rename, rm, rmdir, stat, writeFile } from 'node:fs/promises'
 import { basename, dirname, join, resolve } from 'node:path'
 import { syncPath } from '../../base/files.js'
 import { realPathOf } from '../../base/owned-paths.js'
@@ -108,7 +108,13 @@ export class DirectorySink implements Sink {
     await syncPath(this.#temporary)
     // Anything may have been put there while the job ran.
     const isReplacing = await checkReplaceable(this.#path, this.#overwrite)
-    if (isReplacing) await ignoreMissing(rename(this.#path, this.#replaced))
+    if (isReplacing) {
+      // The hidden files that stay may rely on the directory's permissions. Some file systems have none to set.
+      await stat(this.#path)
+        .then(({ mode }) => chmod(this.#temporary, mode | 0o700))
+        .catch(() => {})
+      await ignoreMissing(rename(this.#path, this.#replaced))
+    }
     try {
       // On Windows, a rename cannot replace an empty directory.
       await ignoreMissing(rmdir(this.#path))

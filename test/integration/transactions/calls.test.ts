@@ -347,6 +347,16 @@ describe('transaction', () => {
         expect(await stored()).to.deep.equal([])
       })
 
+      it('writes nothing that was computed from the promise of a read', async () => {
+        const view = kv.view(p)
+        const increment = view.transaction((within) =>
+          within.put('a', (Reflect.get(within.get('a'), 'value') ?? 0) + 1),
+        )
+        expect((await failureOf(increment)).code).to.equal('READ_NOT_AWAITED')
+        expect((await failureOf(view.put('b', view.get('a')))).message).to.include('await it first')
+        expect(await stored()).to.deep.equal([])
+      })
+
       it('commits with a warning if no write had to wait for such a read', async () => {
         const afterCachedRead = (tx: Transaction) => tx.get(`${p}cached`).then(() => tx.put(`${p}stock`, ''))
         for (const read of [...leftReads, afterCachedRead]) {

@@ -1,7 +1,7 @@
 /** Tests that jobs delete only what a job wrote. Each test has a temporary directory as its working directory. */
 
 import { existsSync } from 'node:fs'
-import { mkdir, mkdtemp, readdir, readFile, rename, rm, symlink, writeFile } from 'node:fs/promises'
+import { chmod, mkdir, mkdtemp, readdir, readFile, rename, rm, stat, symlink, writeFile } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { dirname, join } from 'node:path'
 import { expect } from 'chai'
@@ -115,8 +115,10 @@ describe('what a job may delete', () => {
   it('keeps hidden files in the directory, with or without an earlier output', async () => {
     for (const name of ['.gitkeep', '.DS_Store']) {
       await write(`out/${name}`)
+      await chmod('out', 0o700)
       await expectRefusal(toFolder('out'), 'set `overwrite`')
       expect((await run(over('out'))).warnings).to.deep.equal([])
+      expect((await stat('out')).mode & 0o777).to.equal(0o700)
     }
     expect(await readdir('out')).to.have.members(['.gitkeep', '.DS_Store', '_SUCCESS', 'part-00000'])
     expect(await readdir('.')).to.have.members(['data', 'out', 'scratch'])

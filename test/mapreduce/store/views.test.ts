@@ -88,7 +88,11 @@ describe('jobs over views', () => {
       [fromKv({ orders }), { engine: 'inline' }, /schema.*`reads: \(kv\) => \(\{ orders/],
       [fromKv(plain), { output: toKv(ledgerView(store.kv), { mode: 'merge' }) }, /index "amount".*`writes:/],
       [fromKv({ orders, customers: plain }), { job: 'invoices' }, /as `customers`, but got a view \(json codec\)/],
-      [fromKv(plain), { output: toKv(plain.withSchema(z.int()).withInput(z.int()), { mode: 'merge' }) }, /withInput/],
+      [
+        fromKv(plain),
+        { output: toKv(store.kv.view('out/').withSchema(z.int()).withInput(z.int()), { mode: 'merge' }) },
+        /withInput/,
+      ],
       [fromKv(orders), { job: 'sort' }, /would bypass the view/],
     ] as const) {
       const error = await failureOf(read(input, options))

@@ -6,9 +6,11 @@
  * 1. A call enters the lines of all its keys at once, so calls never wait for each other in a cycle.
  * 2. Entering and leaving take amortized constant time for each key, however many calls are waiting.
  */
-import type { Access } from '../footprint.js'
 
-export type KeyAccess = Pick<Access, 'reads' | 'writes'>
+export interface KeyAccess {
+  readonly reads: readonly { readonly name: string }[]
+  readonly writes: readonly { readonly name: string }[]
+}
 
 interface Waiter {
   /** The number of lines in which the call is not first. */
