@@ -11,7 +11,7 @@ export function checkedRange<Options>(call: 'levelIterator' | 'levelClear', opti
   if (options == null) return options
   try {
     pickOptions<object>(optionTable[call], options)
-    if (call === 'levelClear') checkSelectors(options, 'view')
+    if (call === 'levelClear') checkSelectors(options, 'level')
   } catch (error) {
     throw toLevelError(error, undefined)
   }

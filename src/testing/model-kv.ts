@@ -23,7 +23,8 @@ import { publicMethods } from '../base/public-calls.js'
 import type { Cancel, Runtime } from '../base/runtime.js'
 import { linkSignals, whenAborted } from '../base/signals.js'
 import { checkSurplus } from '../base/surplus-arguments.js'
-import { checkSignal, copyBytes, expiryOf, incrementBy } from '../kv/calls/kv-arguments.js'
+import { copyBytes } from '../kv/calls/copies.js'
+import { checkSignal, expiryOf, incrementBy } from '../kv/calls/kv-arguments.js'
 import {
   type ConvenienceOptions,
   getOrPut,

@@ -20,11 +20,11 @@ const notOptions = [
   'ConditionFailedError NoticeFields',
   // Interfaces that an adapter implements, and the arguments that it receives.
   'Database DatabaseCopy DatabaseOptions DatabaseRange DatabaseReader Identity KV KvFixture MessengerFace Placement',
-  'Transport TransportFixture',
+  'DatabaseSnapshot Transport TransportFixture',
   // Members that exist only for the compiler, and the parts of a key.
   'ArrayOutput MemberId NodeId Key',
   // These are accepted only through `PartialOptions`.
-  'CoordinatorTiming JobTiming',
+  'CoordinatorTiming EngineTuning JobTiming',
 ].flatMap((line) => line.split(' '))
 
 const path = `${root}application.ts`

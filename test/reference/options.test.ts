@@ -12,6 +12,7 @@ import { inspect } from 'node:util'
 import { expect } from 'chai'
 import { unusableValueCode } from '../../src/base/options/unusable-values.js'
 import { systemRuntime } from '../../src/base/runtime.js'
+import { forgetWarnings } from '../../src/base/warn-once.js'
 import { InvalidArgumentError, JobFailedError, type Lease } from '../../src/index.js'
 import { failureOf, useFixture } from '../base/options/fixture.js'
 import { sized } from '../support/thorough.js'
@@ -113,6 +114,7 @@ describe('the options of the reference', () => {
       // An overflowing timer, or a failure in the background, shows only as a warning.
       let warning: Error | undefined
       const onWarning = (found: Error) => (warning = found)
+      forgetWarnings()
       process.on('warning', onWarning)
       const error = (await failureOf(() => trial.run({ [name]: value }, fixture()))) ?? warning
       process.off('warning', onWarning)

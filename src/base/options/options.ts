@@ -73,7 +73,7 @@ export function takeOptions<Options extends object>(
  * it is the only bound, or if the call would reach an end of the store or both ends of a view. Otherwise it may mean an
  * open end, and causes a warning. It needs the caller's own object, because a copy has no such options.
  */
-export function checkSelectors(options: object, scope: 'store' | 'view'): void {
+export function checkSelectors(options: object, scope: 'store' | 'view' | 'level'): void {
   for (const name of ['key', 'keys'])
     if (name in options && Reflect.get(options, name) === undefined)
       throw new InvalidArgumentError(`\`${name}\` is not an option of clear(): use \`delete\` or \`batch\``)
@@ -86,7 +86,9 @@ export function checkSelectors(options: object, scope: 'store' | 'view'): void {
   const has = (name: string) => (Reflect.get(options, name) ?? '').length !== 0
   const [hasStart, hasEnd] = [['prefix', 'gt', 'gte'].some(has), ['prefix', 'lt', 'lte'].some(has)]
   const isConfined = scope === 'store' ? hasStart && hasEnd : hasStart || hasEnd
-  if (!isConfined || (bounds.length === 1 && unset.includes(bounds[0]!))) throw new InvalidArgumentError(problem)
+  // abstract-level takes an undefined bound for the key "undefined", so it is never an open end.
+  if (scope === 'level' || !isConfined || (bounds.length === 1 && unset.includes(bounds[0]!)))
+    throw new InvalidArgumentError(problem)
   warnOnce('QUORATE_OPTION', problem)
 }
 

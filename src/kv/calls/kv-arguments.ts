@@ -1,12 +1,3 @@
-/**
- * Converts single arguments of KV calls to bytes, copies them, and checks them against the limits before anything is
- * sent. store-arguments.ts combines these checks for the calls of a store.
- *
- * Invariants:
- * 1. Arguments that pass these checks also pass `checkBatch` on a node with the same limits.
- * 2. The results share no memory with the caller.
- */
-import { isBytes, toBytes } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
 import { record } from '../../base/options/option-kinds.js'
@@ -35,21 +26,8 @@ import type {
 } from '../kv.js'
 import type { WriteLimits } from '../limits.js'
 import { shardOf } from '../sharding.js'
+import { copyBytes } from './copies.js'
 import { LeaseHandle } from './lease-handle.js'
-
-/** Copies the bytes of a key, value or range bound. The caller may reuse its buffer while a retry still needs them. */
-export function copyBytes(input: KeyLike | ValueLike, what: string): Buffer {
-  if (typeof input !== 'string') {
-    if (isBytes(input)) return Buffer.from(toBytes(input))
-    throw new InvalidArgumentError(`Expected ${what} of type string or Uint8Array, got ${describe(input)}`)
-  }
-  // A lone surrogate has no UTF-8 encoding, so different strings would map to the same bytes.
-  if (!input.isWellFormed())
-    throw new InvalidArgumentError(
-      `Expected ${what} of well-formed Unicode, got a string with half of a surrogate pair`,
-    )
-  return Buffer.from(input)
-}
 
 export function keyBytes(key: KeyLike, { maxKeyBytes }: WriteLimits): Uint8Array {
   const bytes = copyBytes(key, 'a key')

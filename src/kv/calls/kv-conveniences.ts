@@ -4,7 +4,7 @@
  * Invariant: each call is exactly as atomic as the transaction that it ends with. Whatever it read earlier becomes a
  * condition of that transaction.
  */
-import { isBytes, toBytes } from '../../base/bytes.js'
+import { toBytes } from '../../base/bytes.js'
 import { InvalidArgumentError, UnavailableError } from '../../base/errors.js'
 import { callback } from '../../base/options/option-kinds.js'
 import { checkArgument, checkOptions, optionTable } from '../../base/options/options.js'
@@ -21,11 +21,11 @@ import type {
   TxnOperationResult,
   TxnRequest,
   Updater,
-  ValueLike,
   ValueSource,
   WaitOptions,
   WriteResult,
 } from '../kv.js'
+import { copy } from './copies.js'
 import { type Turn, type Turns, writesOf } from './turns.js'
 
 const maxTurnMs = 1000
@@ -260,11 +260,6 @@ export async function* keysOf(entries: AsyncIterable<KeyValue>): AsyncGenerator<
 /** Implements `KV.values`. */
 export async function* valuesOf(entries: AsyncIterable<KeyValue>): AsyncGenerator<Uint8Array, void, void> {
   for await (const { value } of entries) yield value
-}
-
-/** Copies bytes, so that the caller cannot change them any more. Any other input is returned unchanged. */
-export function copy<Input extends ValueLike | undefined>(input: Input): Input {
-  return isBytes(input) ? (Buffer.from(toBytes(input)) as Uint8Array as Input) : input
 }
 
 /** Builds the entry that a put has written. */

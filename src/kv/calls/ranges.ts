@@ -6,8 +6,7 @@ import type { KeyRange } from '../codec/range-index.js'
 import type { TextRange } from '../footprint.js'
 import type { KeyLike, ScanOptions, WatchOptions } from '../kv.js'
 import type { Limits } from '../limits.js'
-import { copyBytes } from './kv-arguments.js'
-import { copy } from './kv-conveniences.js'
+import { copy, copyBytes } from './copies.js'
 
 /** Combines the bounds of a scan into one half-open range. Throws InvalidArgumentError. */
 export function rangeOf(options: Pick<ScanOptions, 'prefix' | 'gt' | 'gte' | 'lt' | 'lte'>): KeyRange {

@@ -11,10 +11,10 @@ import { callback, list } from '../../base/options/option-kinds.js'
 import { checkArgument, checkOptions, optionTable } from '../../base/options/options.js'
 import type { ManyUpdater } from '../extended-kv.js'
 import type { FenceOptions, KeyLike, KeyValue, LifetimeOptions, TxnOperation, WriteResult } from '../kv.js'
-import { copyBytes, listOf } from './kv-arguments.js'
+import { copy, copyBytes } from './copies.js'
+import { listOf } from './kv-arguments.js'
 import {
   type ConvenienceOptions,
-  copy,
   entryOf,
   repeatInTurns,
   resultOf,

@@ -11,7 +11,7 @@
  */
 import { fromLatin1, toLatin1 } from '../../base/bytes.js'
 import { InvalidArgumentError, UniqueIndexError } from '../../base/errors.js'
-import { copyBytes } from '../calls/kv-arguments.js'
+import { copyBytes } from '../calls/copies.js'
 import { keepExpiry } from '../footprint.js'
 import type { KeyLike, LifetimeOptions } from '../kv.js'
 import type { BufferedWrite } from '../transactions/backend.js'

@@ -9,7 +9,8 @@ import fs from 'node:fs'
 import { syncBuiltinESMExports } from 'node:module'
 import { DataDirectory } from '../../../src/engine/storage/directory/data-directory.js'
 import { Level } from '../../../src/engine/storage/leveldb/level.js'
-import { type OnUpgrade, openLocal } from '../../../src/index.js'
+import type { OnUpgrade } from '../../../src/index.js'
+import { openLocalStore } from '../../../src/node/local-store.js'
 
 export type Kind = 'node' | 'local'
 type AnyFunction = (this: unknown, ...parameters: unknown[]) => unknown
@@ -39,8 +40,9 @@ Level.prototype.batch = function () {
 
 /** Opens and closes a data directory, which upgrades it. A node's replicas are not started. */
 export async function openAndClose(location: string, kind: Kind, onUpgrade: OnUpgrade = () => {}): Promise<void> {
+  // `openLocal` would leave the context that carries the hooks.
   const opened = await (kind === 'local'
-    ? openLocal({ location, onUpgrade })
+    ? openLocalStore({ location, onUpgrade })
     : DataDirectory.open(location, undefined, 1024 * 1024, onUpgrade))
   await opened.close()
 }
