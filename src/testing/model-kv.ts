@@ -37,6 +37,7 @@ import { LeaseHandle, type LeaseHandleOptions } from '../kv/calls/lease-handle.j
 import { checkPageEntries, copyScanOptions, limitOf } from '../kv/calls/ranges.js'
 import { type CheckedTransaction, StoreArguments } from '../kv/calls/store-arguments.js'
 import { touch, updateMany } from '../kv/calls/store-calls.js'
+import type { Turns } from '../kv/calls/turns.js'
 import { clear } from '../kv/clear.js'
 import type { WantedLifetime } from '../kv/codec/expiry.js'
 import { LeaseAction } from '../kv/codec/expiry.js'
@@ -92,7 +93,7 @@ import {
   ModelStore,
   modelKey,
 } from './model-store.js'
-import { type ModelTransactionOptions, modelCoordinator } from './model-transactions.js'
+import { type ModelTransactionOptions, modelCoordinator, modelTurns } from './model-transactions.js'
 
 /**
  * The faults of the network between one client and the store. Probabilities range from 0 to 1 and apply per request.
@@ -189,6 +190,7 @@ export class ModelKV implements Store {
   /** The number of requests that this client has sent, including retries. */
   requestsSent = 0
   readonly #options: ResolvedOptions<Omit<ModelKVOptions, 'faults' | 'store'>>
+  readonly #turns: Turns
   readonly #arguments: StoreArguments
   readonly #watches: WatchHub
   /** Callbacks that end the waiting polls when a new watch starts, because those polls do not cover it. */
@@ -212,6 +214,7 @@ export class ModelKV implements Store {
       shards: options.shards ?? 64,
     }
     rememberOptions(this, { requestTimeoutMs: this.#options.requestTimeoutMs })
+    this.#turns = modelTurns(this.#options.runtime)
     this.#arguments = new StoreArguments(this, this.#options, this.#options)
     this.#watches = new WatchHub({
       runtime: options.runtime,
@@ -373,6 +376,7 @@ export class ModelKV implements Store {
       kv: this,
       store: this.store,
       runtime,
+      turns: this.#turns,
       call: (kind, wait, execute) => this.#call(kind, wait, execute),
       resolveExpiry: (requested) => this.#resolveExpiry(requested),
     }
@@ -419,7 +423,7 @@ export class ModelKV implements Store {
   }
 
   get #conveniences(): ConvenienceOptions {
-    return { kv: this, ...this.#options, check: this.#arguments.checkTxn }
+    return { kv: this, ...this.#options, check: this.#arguments.checkTxn, turns: this.#turns }
   }
 
   async count(options: ScanOptions = {}): Promise<number> {

@@ -8,6 +8,7 @@ import { fromLatin1 } from '../base/bytes.js'
 import type { Runtime } from '../base/runtime.js'
 import { pause } from '../base/waiting.js'
 import type { LeaseHandle } from '../kv/calls/lease-handle.js'
+import { type Turn, Turns } from '../kv/calls/turns.js'
 import type { WantedLifetime } from '../kv/codec/expiry.js'
 import { StepKind } from '../kv/codec/transaction.js'
 import { contains, keepExpiry, type TextRange } from '../kv/footprint.js'
@@ -16,22 +17,41 @@ import type { AttemptFootprint, Conflict, Coordinator, Remaining } from '../kv/t
 import { type ModelLifetime, type ModelStore, modelKey } from './model-store.js'
 
 const maxBackoffMs = 200
+const maxTurnTicks = 50
 
 export interface ModelTransactionOptions {
   readonly kv: Pick<KV, 'scan' | 'count'>
   readonly store: ModelStore
   readonly runtime: Runtime
+  readonly turns: Turns
   /** Runs `execute` at the store, through the simulated network. */
   readonly call: <Result>(kind: 'read' | 'write', options: WaitOptions, execute: () => Result) => Promise<Result>
   readonly resolveExpiry: (requested: WantedLifetime) => ModelLifetime | undefined
 }
 
+/** A turn ends after a number of ticks. With a timer, it would block the others for as long as the clock stands still. */
+export function modelTurns(runtime: Runtime): Turns {
+  return new Turns({
+    schedule(_delayMs, end) {
+      let isCancelled = false
+      const countDown = (ticks: number) => {
+        if (!isCancelled) runtime.defer(() => (ticks === 0 ? end() : countDown(ticks - 1)))
+      }
+      countDown(maxTurnTicks)
+      return () => {
+        isCancelled = true
+      }
+    },
+  })
+}
+
 export function modelCoordinator(options: ModelTransactionOptions, remaining: Remaining): Coordinator {
-  const { kv, store, runtime, call } = options
+  const { kv, store, runtime, turns, call } = options
   /** A scan is taken to begin at the call, which can only cause more conflicts than its true position. */
   const now = () => ({ group: 0, index: store.revision, shards: [0] })
   // If no time passes during an attempt, none is needed for the next. A clock that stands still then blocks nothing.
   let backoffMs = 0
+  let turn: Turn | undefined
   return {
     start: () => null,
     read: (key) => call('read', remaining(), () => ({ entry: store.read(key), ...now() })),
@@ -49,11 +69,15 @@ export function modelCoordinator(options: ModelTransactionOptions, remaining: Re
         await lease?.attach(0, remaining())
       return call('write', remaining(), () => findConflict(store, footprint) ?? write(options, footprint))
     },
-    awaitTurn: (_footprint, attemptMs) => {
+    awaitTurn: async (footprint, attemptMs) => {
+      turn?.end()
       backoffMs = Math.min(2 * Math.max(backoffMs, attemptMs), maxBackoffMs)
-      return pause(runtime, runtime.random() * backoffMs, remaining().signal)
+      await pause(runtime, runtime.random() * backoffMs, remaining().signal)
+      turn = turns.join(footprint)
+      await turn.waiting
+      turn.endAfter(attemptMs)
     },
-    end: () => {},
+    end: () => turn?.end(),
   }
 }
 
