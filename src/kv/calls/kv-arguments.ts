@@ -1,3 +1,11 @@
+/**
+ * Converts single arguments of KV calls to bytes, copies them, and checks them against the limits before anything is
+ * sent. store-arguments.ts combines these checks for the calls of a store.
+ *
+ * Invariants:
+ * 1. Arguments that pass these checks also pass `checkBatch` on a node with the same limits.
+ * 2. The results share no memory with the caller.
+ */
 import { InvalidArgumentError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
 import { record } from '../../base/options/option-kinds.js'
