@@ -5,7 +5,7 @@
  * Invariants:
  * 1. Each call has the options, conditions, results and errors of the store's call of the same name.
  * 2. The view's keys share a shard and are written before any entry, so the transaction's revision is theirs.
- * 3. Concurrent calls for one key take effect in the same order as the store's calls would.
+ * 3. The puts, deletes, increments and batches of one key take effect in the order of their calls, as the store's do.
  */
 
 import { fromLatin1, toLatin1 } from '../../base/bytes.js'

@@ -53,8 +53,10 @@ describe('concurrent writes of one key through an indexed view', () => {
 
   it('do not bring back a key that is deleted after a getOrPut has found it', () =>
     simulate(async ({ connect, runtime }) => {
-      const view = indexed(connect(runtime, { faults: { minimumDelayMs: 10, maximumDelayMs: 20 } }).view('n/'))
-      for (let round = 0; round < 20; round++) {
+      const kv = connect(runtime, { faults: { minimumDelayMs: 10, maximumDelayMs: 20 } })
+      // With a unique index, the delete would need another read, and would rarely commit first.
+      const view = kv.view<number>('n/').withIndex('value', (value) => value)
+      for (let round = 0; round < 50; round++) {
         await view.put('a', 1)
         await Promise.all([view.getOrPut('a', 2), view.delete('a')])
         expect(await view.get('a')).to.equal(undefined)
