@@ -34,9 +34,10 @@ async function hasSpareCapacity() {
 
 /**
  * Runs the files in order: always `min` at a time, and up to `max` while the processor has spare capacity.
- * @param {string[]} files
+ * @template File
+ * @param {File[]} files
  * @param {{ min: number, max: number }} lanes
- * @param {(file: string, lane: number) => Promise<void>} run
+ * @param {(file: File, lane: number) => Promise<void>} run
  */
 export async function runInLanes(files, { min, max }, run) {
   /** @type {Map<number, Promise<void>>} */

@@ -216,10 +216,12 @@ export const isSimulated = (file) => isListed(simulated, file)
 /** @param {string} file */
 export const dependsOnRuntime = (file) => isListed(runtime, file)
 
-/** @param {string[]} files */
-export function longestFirst(files) {
+/** @param {Selection[]} selections */
+export function longestFirst(selections) {
   const order = [...thorough, ...slow, ...long, '']
-  return files.toSorted((a, b) => positionIn(order, a) - positionIn(order, b) || a.localeCompare(b))
+  return selections.toSorted(
+    ({ file: a }, { file: b }) => positionIn(order, a) - positionIn(order, b) || a.localeCompare(b),
+  )
 }
 
 /**

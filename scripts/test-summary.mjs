@@ -22,8 +22,20 @@ import { suiteOf } from './test-suites.mjs'
 export const sumOf = (results, field) => results.reduce((sum, result) => sum + result[field], 0)
 
 /** @param {FileResult[]} results */
+const filesOf = (results) => [...new Set(results.map(({ file }) => file))]
+
+/** @param {FileResult[]} results */
+function printRepetitions(results) {
+  for (const file of filesOf(results)) {
+    const runs = results.filter((result) => result.file === file)
+    const failed = runs.filter(({ failures }) => failures > 0)
+    if (runs.length > 1) console.log(`REPEATED: ${file} failed in ${failed.length} of ${runs.length} runs`)
+  }
+}
+
+/** @param {FileResult[]} results */
 function printCost(results) {
-  if (results.length > 1) {
+  if (filesOf(results).length > 1) {
     console.log('The most expensive files, in CPU time:')
     for (const { file, cpuSeconds } of results.toSorted((a, b) => b.cpuSeconds - a.cpuSeconds).slice(0, 20))
       console.log(`${cpuSeconds.toFixed(1).padStart(7)} s  ${file}`)
@@ -38,7 +50,7 @@ function printCost(results) {
  * @param {string[]} allFiles
  */
 function printOmissions(results, allFiles) {
-  const ran = results.map(({ file }) => file)
+  const ran = filesOf(results)
   const suites = allFiles.filter((file) => !ran.includes(file)).map(suiteOf)
   const counts = [
     ...['quick', 'slow', 'thorough'].map((name) => [`${name} files`, suites.filter((suite) => suite === name).length]),
@@ -63,5 +75,6 @@ export function printSummary(results, allFiles) {
     console.log(`FAILED: ${command} ${file}\n${output.slice(start < 0 ? -4000 : start)}`)
   }
   for (const title of results.flatMap(({ notRun }) => notRun)) console.log(`NOT RUN: ${title}`)
+  printRepetitions(results)
   printOmissions(results, allFiles)
 }

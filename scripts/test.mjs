@@ -11,6 +11,7 @@
  *     npm test -- --part=NAME                   one part of the release check
  *     npm test -- --skip-build                  the quick suite on the existing build
  *     npm test -- test/raft test/base/a.test.ts these directories and files, of either suite
+ *     npm test -- --repeat 20 FILE              each selected file 20 times, side by side; every run must pass
  *
  * Other arguments go to mocha, for example `--grep lock`.
  *
@@ -37,9 +38,7 @@ import { printSummary, sumOf } from './test-summary.mjs'
 const root = resolve(dirname(fileURLToPath(import.meta.url)), '..')
 const require = createRequire(import.meta.url)
 const cores = Math.min(availableParallelism(), 8)
-/** Simulations keep a core busy. Many of the other files mostly wait, so more of them may fit on one. */
-const simulatedLanes = { min: cores, max: cores }
-const realTimeLanes = { min: cores, max: Math.min(2 * cores, 8) }
+const maxRepeat = 10_000
 /**
  * How long a process may live after its last test. The reporter's watchdog fires earlier, but it cannot run while the
  * event loop is blocked or after Node.js has begun to exit.
@@ -72,6 +71,12 @@ function build() {
   return steps.every((args) => spawnSync(process.execPath, args, { cwd: root, stdio: 'inherit' }).status === 0)
 }
 
+/** @param {string} text */
+function parseRepeat(text) {
+  if (/^[1-9]\d*$/.test(text) && Number(text) <= maxRepeat) return Number(text)
+  throw new Error(`--repeat needs the number of runs, an integer from 1 to ${maxRepeat}, got "${text}"`)
+}
+
 /**
  * Separates this command's flags and the named test files from the arguments for mocha.
  * @param {string[]} args
@@ -82,9 +87,15 @@ function parseArguments(args, all) {
   const flags = new Map()
   const named = []
   const mochaArgs = []
+  let repeat = 1
   for (const [position, argument] of args.entries()) {
+    if (args[position - 1] === '--repeat') continue
+    const [name = '', value] = argument.split(/=(.*)/)
+    if (name === '--repeat') {
+      repeat = parseRepeat(value ?? args[position + 1] ?? '')
+      continue
+    }
     if (/^--(?:full|skip-quick|skip-build|thorough|runtime|(?:changed|part)(?:=.*)?)$/.test(argument)) {
-      const [name, value] = argument.split(/=(.*)/)
       flags.set(name, value)
       continue
     }
@@ -101,7 +112,7 @@ function parseArguments(args, all) {
     if (matches.length === 0) throw new Error(`No test file was found at ${argument}`)
     named.push(...matches)
   }
-  return { flags, named: [...new Set(named)], mochaArgs }
+  return { flags, named: [...new Set(named)], mochaArgs, repeat }
 }
 
 /**
@@ -219,18 +230,22 @@ async function runFile({ file, grep }, { mochaArgs, lane, isAlone }) {
 
 /**
  * @param {Selection[]} selections
- * @param {string[]} mochaArgs
+ * @param {{ mochaArgs: string[], repeat: number }} options
  */
-async function runFiles(selections, mochaArgs) {
-  const byFile = new Map(selections.map((selection) => [selection.file, selection]))
-  const files = longestFirst([...byFile.keys()])
+async function runFiles(selections, { mochaArgs, repeat }) {
+  const runs = longestFirst(selections).flatMap((selection) => Array.from({ length: repeat }, () => selection))
   /** @type {Awaited<ReturnType<typeof runFile>>[]} */
   const results = []
-  const run = async (/** @type {string} */ file, /** @type {number} */ lane) => {
-    if (!isInterrupted) results.push(await runFile(byFile.get(file), { mochaArgs, lane, isAlone: files.length === 1 }))
+  const run = async (/** @type {Selection} */ selection, /** @type {number} */ lane) => {
+    if (!isInterrupted) results.push(await runFile(selection, { mochaArgs, lane, isAlone: runs.length === 1 }))
   }
-  const realTime = files.filter((file) => !isSimulated(file))
-  const simulated = files.filter(isSimulated)
+  const realTime = runs.filter(({ file }) => !isSimulated(file))
+  const simulated = runs.filter(({ file }) => isSimulated(file))
+  // Repeated runs overlap even on one core, because competing for the processor is what reveals a race.
+  const min = repeat > 1 ? Math.max(cores, 2) : cores
+  // Simulations keep a core busy. Many of the other files mostly wait, so more of them may fit on one.
+  const simulatedLanes = { min, max: min }
+  const realTimeLanes = { min, max: Math.min(2 * cores, 8) }
   await Promise.all([runInLanes(realTime, realTimeLanes, run), runInLanes(simulated, simulatedLanes, run)])
   return results
 }
@@ -249,7 +264,7 @@ async function main() {
       isInterrupted = true
       for (const mocha of running) mocha.kill(signal)
     })
-  const results = await runFiles(selections, options.mochaArgs)
+  const results = await runFiles(selections, options)
   printSummary(results, all)
   const passes = sumOf(results, 'passes')
   return { passes, failures: Math.max(sumOf(results, 'failures'), isInterrupted || passes === 0 ? 1 : 0) }

@@ -96,6 +96,39 @@ describe('the summary', () => {
     expect(ending).to.deep.equal(['0 passed, 1 failed', 1])
   })
 
+  describe('of repeated runs', () => {
+    it('counts every run, and fails if a single one fails', () => {
+      const failsOnce = `
+        import { mkdirSync } from 'node:fs'
+        it('fails in the first run', () => {
+          try { mkdirSync('first-run') } catch { return }
+          throw new Error('a race')
+        })`
+      const { stdout, ending } = test(failsOnce, '--repeat', '3')
+      expect(stdout).to.include(`REPEATED: ${sample} failed in 1 of 3 runs`)
+      expect(ending).to.deep.equal(['2 passed, 1 failed', 1])
+    })
+
+    it('comes from runs that overlap, each in its own lane', () => {
+      const meets = `
+        import { existsSync, mkdirSync } from 'node:fs'
+        import { setTimeout } from 'node:timers/promises'
+        it('meets the other run', async () => {
+          mkdirSync('lane-' + process.env.QUORATE_TEST_LANE)
+          while (!existsSync('lane-0') || !existsSync('lane-1')) await setTimeout(10, null, { ref: false })
+        })`
+      expect(test(meets, '--repeat=2').ending).to.deep.equal(['2 passed, 0 failed', 0])
+    })
+
+    it('reports a failure if the number of runs is missing or invalid', () => {
+      for (const flag of ['--repeat', `--repeat ${sample}`, '--repeat 0', '--repeat=1.5', '--repeat=10001']) {
+        const { stderr, ending } = test(variants, ...flag.split(' '))
+        expect(stderr, flag).to.include('--repeat needs the number of runs')
+        expect(ending, flag).to.deep.equal(['0 passed, 1 failed', 1])
+      }
+    })
+  })
+
   describe('of the release check', () => {
     it('counts the thorough tests of a part, and names the other parts', () => {
       const { stdout, ending } = check(variants)
