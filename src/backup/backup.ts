@@ -14,7 +14,7 @@ import type { Runtime } from '../base/runtime.js'
 import { type LinkedSignal, linkSignals } from '../base/signals.js'
 import { recordPrefixLength } from '../engine/storage/state/state-layout.js'
 import { backupIdBytes } from '../kv/codec/restore-entry.js'
-import type { SnapshotRecord } from '../snapshot/messages.js'
+import type { TransferRecord } from '../snapshot/messages.js'
 import { BackupEncoder, type BackupHead } from './format.js'
 
 /** The progress of a backup or a restore: the number of entries processed so far, and their size. */
@@ -36,15 +36,15 @@ export interface BackupOptions {
 }
 
 /** One group's part of a point-in-time snapshot. It can be read once. */
-export interface SnapshotPart {
-  /** Resolves to the next records of a `GroupSnapshot`, or to null after the last one. */
-  next(signal: AbortSignal): Promise<readonly SnapshotRecord[] | null>
+export interface BackupPart {
+  /** Resolves to the next records of a `GroupBackup`, or to null after the last one. */
+  next(signal: AbortSignal): Promise<readonly TransferRecord[] | null>
   close(): void
 }
 
 /** A store that can take a point-in-time snapshot of itself. */
 export interface BackupSource extends Omit<BackupHead, 'id'> {
-  takeSnapshot(signal: AbortSignal): Promise<readonly SnapshotPart[]>
+  openBackupParts(signal: AbortSignal): Promise<readonly BackupPart[]>
 }
 
 /** Combines the signal and the timeout of a backup or a restore. `failure` begins the message of the timeout. */
@@ -102,7 +102,7 @@ async function* blocksOf(
     inBackground(Promise.resolve(onProgress?.({ ...progress })))
     return block
   }
-  const parts = await source.takeSnapshot(signal)
+  const parts = await source.openBackupParts(signal)
   try {
     const encoder = new BackupEncoder()
     const { clusterId, shards } = source

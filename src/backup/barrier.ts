@@ -33,7 +33,7 @@ import { LeaderMethod } from '../shard/leader-messages.js'
 import { Leaders } from '../shard/leaders.js'
 import type { ClusterContext } from '../shard/router.js'
 import { RestoreInProgressError } from './backup.js'
-import { RemoteSnapshot } from './remote-snapshot.js'
+import { RemoteBackupPart } from './remote-backup-part.js'
 
 /** How long each leader has to make its checkpoint. That takes milliseconds, or longer on a busy disk. */
 const holdTimeoutMs = 10_000
@@ -51,27 +51,27 @@ interface GroupBarrier {
   readonly index: number
 }
 
-export interface ClusterSnapshotOptions extends ClusterContext {
+export interface BarrierOptions extends ClusterContext {
   /** Ensures that the router has the latest cluster map. */
   readonly refreshMap: (signal: AbortSignal) => Promise<unknown>
 }
 
 /** Takes a snapshot, retrying until an attempt is valid. Resolves to a reader for each group's part. */
-export async function takeSnapshot(options: ClusterSnapshotOptions, signal: AbortSignal): Promise<RemoteSnapshot[]> {
+export async function openBackupParts(options: BarrierOptions, signal: AbortSignal): Promise<RemoteBackupPart[]> {
   const leaders = new Leaders(options)
   const { runtime } = options
   const endMs = runtime.nowMs() + retryTimeoutMs
   for (let barrierTimeoutMs = firstBarrierTimeoutMs; ; barrierTimeoutMs = laterBarrierTimeoutMs) {
-    const snapshots: RemoteSnapshot[] = []
+    const parts: RemoteBackupPart[] = []
     try {
       for (const barrier of await placeBarriers(leaders, options, barrierTimeoutMs, signal))
-        snapshots.push(new RemoteSnapshot({ ...options, ...barrier }))
-      if (options.router.protocolVersion >= transactionProtocolVersion) await settleTransactions(snapshots, signal)
-      for (const snapshot of snapshots) await snapshot.open(signal)
-      await Promise.all(snapshots.map((snapshot) => snapshot.verified(signal)))
-      return snapshots
+        parts.push(new RemoteBackupPart({ ...options, ...barrier }))
+      if (options.router.protocolVersion >= transactionProtocolVersion) await settleTransactions(parts, signal)
+      for (const part of parts) await part.open(signal)
+      await Promise.all(parts.map((part) => part.verified(signal)))
+      return parts
     } catch (error) {
-      for (const snapshot of snapshots) snapshot.close()
+      for (const part of parts) part.close()
       signal.throwIfAborted()
       if (error instanceof RestoreInProgressError) throw error
       if (!isTransient(error, { idempotent: false }) || runtime.nowMs() >= endMs) throw error
@@ -85,14 +85,14 @@ export async function takeSnapshot(options: ClusterSnapshotOptions, signal: Abor
  * A commit is sent only after the responses to all its prepares, and is forgotten only after the responses to all its
  * resolves. The barriers hold those responses, so a transaction is in the snapshot completely or not at all.
  */
-async function settleTransactions(snapshots: readonly RemoteSnapshot[], signal: AbortSignal): Promise<void> {
-  const unfinished = await Promise.all(snapshots.map((snapshot) => snapshot.settle(null, signal)))
+async function settleTransactions(parts: readonly RemoteBackupPart[], signal: AbortSignal): Promise<void> {
+  const unfinished = await Promise.all(parts.map((part) => part.settle(null, signal)))
   const committed = new Set(unfinished.flatMap((each) => each.committed))
   await Promise.all(
     unfinished.map(
       ({ prepared }, at) =>
         prepared.length > 0 &&
-        snapshots[at]!.settle(
+        parts[at]!.settle(
           prepared.filter((id) => committed.has(id)),
           signal,
         ),
@@ -102,7 +102,7 @@ async function settleTransactions(snapshots: readonly RemoteSnapshot[], signal: 
 
 async function placeBarriers(
   leaders: Leaders,
-  { runtime, router, refreshMap }: ClusterSnapshotOptions,
+  { runtime, router, refreshMap }: BarrierOptions,
   barrierTimeoutMs: number,
   signal: AbortSignal,
 ): Promise<GroupBarrier[]> {

@@ -6,7 +6,7 @@ import { encodeRestoreEntry, RestoreAction, RestoreOutcome } from '../kv/codec/r
 import { LeaderMethod } from '../shard/leader-messages.js'
 import { type LeaderResult, Leaders } from '../shard/leaders.js'
 import { type BackupOptions, type BackupProgress, writeBackup } from './backup.js'
-import { type ClusterSnapshotOptions, takeSnapshot } from './barrier.js'
+import { type BarrierOptions, openBackupParts } from './barrier.js'
 import type { RestoreInput } from './input.js'
 import { type BackupSummary, restoreBackup } from './restore.js'
 
@@ -17,10 +17,10 @@ const settleMs = 3000
 const settlePollMs = 20
 
 export class ClusterBackups {
-  readonly #options: ClusterSnapshotOptions
+  readonly #options: BarrierOptions
   #isBackingUp = false
 
-  constructor(options: ClusterSnapshotOptions) {
+  constructor(options: BarrierOptions) {
     this.#options = options
   }
 
@@ -38,7 +38,7 @@ export class ClusterBackups {
         get shards() {
           return router.shards
         },
-        takeSnapshot: (signal: AbortSignal) => takeSnapshot(this.#options, signal),
+        openBackupParts: (signal: AbortSignal) => openBackupParts(this.#options, signal),
       }
       return await writeBackup(writable, source, options, runtime)
     } finally {

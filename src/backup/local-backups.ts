@@ -18,9 +18,9 @@ import { SizeRecord, sizeKey } from '../engine/storage/state/state-layout.js'
 import { readRecord } from '../engine/storage/state/stored-record.js'
 import { CommandStatus, stampEntry } from '../kv/codec/command.js'
 import { readSavedEntry } from '../kv/codec/saved-entry.js'
-import type { SnapshotRecord } from '../snapshot/messages.js'
-import { type BackupOptions, type BackupProgress, isRevision, type SnapshotPart, writeBackup } from './backup.js'
-import { GroupSnapshot } from './group-snapshot.js'
+import type { TransferRecord } from '../snapshot/messages.js'
+import { type BackupOptions, type BackupPart, type BackupProgress, isRevision, writeBackup } from './backup.js'
+import { GroupBackup } from './group-backup.js'
 import type { RestoreInput } from './input.js'
 import { type BackupSummary, restoreBackup, withBackupFile } from './restore.js'
 
@@ -35,7 +35,7 @@ export function backupLocal(
   const { id: clusterId, shards } = engine.identity
   return writeBackup(
     writable,
-    { clusterId, shards, takeSnapshot: () => takeLocalSnapshot(engine, runtime) },
+    { clusterId, shards, openBackupParts: () => openLocalBackupParts(engine, runtime) },
     options,
     runtime,
   ).catch((error: unknown) => {
@@ -43,18 +43,18 @@ export function backupLocal(
   })
 }
 
-async function takeLocalSnapshot(engine: LocalEngine, runtime: Runtime): Promise<SnapshotPart[]> {
+async function openLocalBackupParts(engine: LocalEngine, runtime: Runtime): Promise<BackupPart[]> {
   const { reader: checkpoint, release } = await engine.checkpoint()
-  const snapshot = await GroupSnapshot.open({ checkpoint, group: localGroup, runtime }).catch((error: unknown) => {
+  const backup = await GroupBackup.open({ checkpoint, group: localGroup, runtime }).catch((error: unknown) => {
     release()
     throw error
   })
   const close = () => {
-    inBackground(snapshot.close())
+    inBackground(backup.close())
     release()
   }
   try {
-    snapshot.finish()
+    backup.finish()
   } catch (error) {
     close()
     throw error
@@ -72,7 +72,7 @@ async function takeLocalSnapshot(engine: LocalEngine, runtime: Runtime): Promise
           sizes.verify(checkpoint, localGroup)
           return null
         }
-        const page = await snapshot.read(after, chunkBytes)
+        const page = await backup.read(after, chunkBytes)
         after = page.records.at(-1)?.[0] ?? after
         isFinished = page.isLast
         sizes.add(page.records)
@@ -127,8 +127,8 @@ class SizeCheck {
     this.#sizes = Array.from({ length: shards }, () => ({ keys: 0, bytes: 0 }))
   }
 
-  /** Counts records of a `GroupSnapshot`. */
-  add(records: readonly SnapshotRecord[]): void {
+  /** Counts records of a `GroupBackup`. */
+  add(records: readonly TransferRecord[]): void {
     for (const [recordKey, record] of records) {
       if (isRevision(recordKey)) continue
       const { key, value } = readSavedEntry(new Reader(record))

@@ -16,20 +16,20 @@ import type { Cancel } from '../base/runtime.js'
 import { pause } from '../base/waiting.js'
 import type { Engine } from '../engine/engine.js'
 import { hasShard } from '../engine/machine/moves.js'
+import type { HeldState } from '../engine/raft-snapshots.js'
 import { isFit } from '../engine/service/corrupt-replica.js'
 import { isRestoring } from '../engine/service/restore-gate.js'
 import type { Ownership } from '../engine/service/shard-gate.js'
-import type { HeldState } from '../engine/snapshots.js'
 import { isBarrierEntry, readBarrierEntry } from '../kv/codec/barrier-entry.js'
 import { CommandStatus, metaGroup, stampEntry } from '../kv/codec/command.js'
 import { isRestoreEntry, RestoreAction, RestoreOutcome, readRestoreEntry } from '../kv/codec/restore-entry.js'
 import { shardOf } from '../kv/sharding.js'
 import { decodeLeaderRequest, encodeLeaderResponse, LeaderMethod } from '../shard/leader-messages.js'
 import type { ClusterContext } from '../shard/router.js'
-import { SnapshotErrorCode } from '../snapshot/messages.js'
-import { type SnapshotCapture, SnapshotSender } from '../snapshot/sender.js'
+import { RaftSnapshotErrorCode } from '../snapshot/messages.js'
+import { type RaftSnapshotCapture, RaftSnapshotSender } from '../snapshot/sender.js'
 import { verifiedReads } from '../snapshot/verified-reads.js'
-import { GroupSnapshot } from './group-snapshot.js'
+import { GroupBackup } from './group-backup.js'
 import { BackupMethod, decodeSettleRequest, encodeUnfinished, settleMethod } from './messages.js'
 
 /** How long a checkpoint is held until the first request for its snapshot. Placing the barriers takes much less. */
@@ -48,7 +48,7 @@ const catchUpPollMs = 5
 const verificationWaitMs = 2000
 
 export interface BackupServiceOptions extends ClusterContext {
-  readonly engine: Pick<Engine, 'host' | 'snapshots'>
+  readonly engine: Pick<Engine, 'host' | 'raftSnapshots'>
   readonly chunkBytes: number
 }
 
@@ -57,7 +57,7 @@ interface VerifiedState extends HeldState {
   readonly verified: Promise<void>
   readonly heldAtMs: number
   /** The state at the barrier, once it has been requested. */
-  snapshot?: Promise<GroupSnapshot>
+  backup?: Promise<GroupBackup>
 }
 
 interface Hold {
@@ -67,7 +67,7 @@ interface Hold {
 
 export class BackupService {
   readonly #options: BackupServiceOptions
-  readonly #sender: SnapshotSender
+  readonly #sender: RaftSnapshotSender
   /** The held checkpoints, by peer and group. */
   readonly #holds = new Map<string, Hold>()
   #isClosed = false
@@ -75,7 +75,7 @@ export class BackupService {
   constructor(options: BackupServiceOptions) {
     this.#options = options
     const { messenger } = options
-    this.#sender = new SnapshotSender({
+    this.#sender = new RaftSnapshotSender({
       ...options,
       idleMs,
       maxSessionMs,
@@ -94,7 +94,7 @@ export class BackupService {
     if (replica?.isCurrent !== true) return encodeLeaderResponse({ isLeader: false, leader: replica?.leaderNode ?? '' })
     if (isRestoring(replica, this.#options.router.restore))
       return encodeLeaderResponse({ isLeader: true, isDone: false, version: 0, index: 0 })
-    const state = await engine.snapshots.hold(group).catch((cause: unknown) => {
+    const state = await engine.raftSnapshots.hold(group).catch((cause: unknown) => {
       // The disk may be full, for example. The error is transient: space may be freed, or another node may become the
       // leader.
       throw new UnavailableError(`Could not make a checkpoint of group ${group}: ${messageOf(cause)}`, 'UNAVAILABLE', {
@@ -114,8 +114,8 @@ export class BackupService {
     const close = () => {
       state.close()
       inBackground(
-        held.snapshot?.then(
-          (snapshot) => snapshot.close(),
+        held.backup?.then(
+          (backup) => backup.close(),
           () => {},
         ),
       )
@@ -165,33 +165,33 @@ export class BackupService {
     const state = this.#holds.get(name)?.state
     if (state === undefined) throw notHeld()
     try {
-      const snapshot = await this.#snapshotAt(state, index)
+      const backup = await this.#backupAt(state, index)
       if (this.#holds.get(name)?.state !== state) throw notHeld()
       const { shards } = this.#options.router
-      if (committed !== null) snapshot.settle(shards, new Set(committed))
-      return encodeUnfinished(snapshot.unfinished(shards))
+      if (committed !== null) backup.settle(shards, new Set(committed))
+      return encodeUnfinished(backup.unfinished(shards))
     } catch (error) {
       throw explain(error, state)
     }
   }
 
-  async #capture(name: string, index: number): Promise<SnapshotCapture> {
+  async #capture(name: string, index: number): Promise<RaftSnapshotCapture> {
     const state = this.#take(name)
     if (state === undefined) throw notHeld()
     const { runtime, router } = this.#options
     const { replica, verified, heldAtMs, close } = state
     try {
-      const snapshot = await this.#snapshotAt(state, index)
-      if (snapshot.unfinished(router.shards).prepared.length > 0)
-        throw snapshotUnavailable('Transactions are in progress, and only a release that has them can back them up')
-      snapshot.finish()
+      const backup = await this.#backupAt(state, index)
+      if (backup.unfinished(router.shards).prepared.length > 0)
+        throw partUnavailable('Transactions are in progress, and only a release that has them can back them up')
+      backup.finish()
       const { configuration, term } = replica.core
       const { read, ready } = verifiedReads({
         replica,
         runtime,
         verified,
         isAllowed: () => isFit(replica, false),
-        read: (after, maxBytes) => snapshot.read(after, maxBytes),
+        read: (after, maxBytes) => backup.read(after, maxBytes),
       })
       await ready(Math.max(heldAtMs + verificationWaitMs - runtime.nowMs(), 0))
       return { index, term, configuration, read, close }
@@ -202,43 +202,41 @@ export class BackupService {
   }
 
   /** Returns the state at exactly `index`, the position of a barrier that was placed after the checkpoint was made. */
-  async #snapshotAt(state: VerifiedState, index: number): Promise<GroupSnapshot> {
-    state.snapshot ??= this.#build(state, index)
-    const snapshot = await state.snapshot
-    if (snapshot.state.index !== index)
-      throw snapshotUnavailable(
+  async #backupAt(state: VerifiedState, index: number): Promise<GroupBackup> {
+    state.backup ??= this.#build(state, index)
+    const backup = await state.backup
+    if (backup.state.index !== index)
+      throw partUnavailable(
         `The checkpoint of group ${state.replica.group} does not lead to the backup barrier at index ${index}`,
       )
-    return snapshot
+    return backup
   }
 
-  async #build(state: HeldState, index: number): Promise<GroupSnapshot> {
+  async #build(state: HeldState, index: number): Promise<GroupBackup> {
     const { checkpoint, replica } = state
-    const snapshot = await GroupSnapshot.open({ checkpoint, group: replica.group, runtime: this.#options.runtime })
+    const backup = await GroupBackup.open({ checkpoint, group: replica.group, runtime: this.#options.runtime })
     try {
-      await this.#replay(state, snapshot, index)
+      await this.#replay(state, backup, index)
     } catch (error) {
-      await snapshot.close()
+      await backup.close()
       throw error
     }
     state.releaseLog()
-    return snapshot
+    return backup
   }
 
-  async #replay({ replica }: HeldState, snapshot: GroupSnapshot, index: number): Promise<void> {
+  async #replay({ replica }: HeldState, backup: GroupBackup, index: number): Promise<void> {
     const { runtime } = this.#options
     const isOver = () => replica.core.commitIndex >= index || replica.stopped || this.#isClosed
     await pollUntil({ runtime, delayMs: catchUpPollMs, timeoutMs: catchUpMs }, isOver)
     if (replica.core.commitIndex < index)
-      throw snapshotUnavailable(
-        `The replica of group ${replica.group} did not reach the backup barrier at index ${index}`,
-      )
-    const isReached = await snapshot.state.advanceTo(index, {
+      throw partUnavailable(`The replica of group ${replica.group} did not reach the backup barrier at index ${index}`)
+    const isReached = await backup.state.advanceTo(index, {
       read: (...range) => replica.readCommitted(...range),
       pace: () => pause(runtime, 0),
     })
     if (!isReached)
-      throw snapshotUnavailable(`The log of group ${replica.group} was compacted before the backup could read it`)
+      throw partUnavailable(`The log of group ${replica.group} was compacted before the backup could read it`)
   }
 
   /** Releases all checkpoints and stops reading from them. */
@@ -253,19 +251,19 @@ export class BackupService {
  * Creates the error for a failure that repeating the request cannot fix: the backup needs a new checkpoint and a new
  * barrier.
  */
-function snapshotUnavailable(message: string): UnavailableError {
-  return new UnavailableError(message, SnapshotErrorCode.none)
+function partUnavailable(message: string): UnavailableError {
+  return new UnavailableError(message, RaftSnapshotErrorCode.none)
 }
 
 function notHeld(): UnavailableError {
-  return snapshotUnavailable('The checkpoint for this backup is no longer held')
+  return partUnavailable('The checkpoint for this backup is no longer held')
 }
 
 /** Reports corruption. Unless this is the last copy, the backup can then start again at another replica. */
 function explain(error: unknown, { replica }: HeldState): unknown {
   if (!(error instanceof CorruptionError)) return error
   replica.reportCorruption(error)
-  return replica.corruption?.isLastCopy ? error : snapshotUnavailable(error.message)
+  return replica.corruption?.isLastCopy ? error : partUnavailable(error.message)
 }
 
 /** Returns the shards that a restore entry affects. A barrier entry affects none. */

@@ -37,7 +37,7 @@ export interface CompactionInput {
   /** A backup or a checkpoint in progress needs the entries after this index; Infinity if none does. */
   readonly heldAfter?: number
   /** The size in bytes of the largest snapshot that is being sent or was sent recently; 0 if there is none. */
-  readonly snapshotBytes: number
+  readonly raftSnapshotBytes: number
   readonly limits: CompactionLimits
 }
 
@@ -57,7 +57,7 @@ export function decideCompaction({
   flushedIndex,
   neededAfter,
   heldAfter = Number.POSITIVE_INFINITY,
-  snapshotBytes,
+  raftSnapshotBytes,
   limits,
 }: CompactionInput): CompactionDecision {
   const { maxBytes, maxEntries } = limits
@@ -65,7 +65,7 @@ export function decideCompaction({
   let target = Math.max(table.indexBeforeLast(maxBytes / 2), lastIndex - Math.floor(maxEntries / 2))
   if (neededAfter < target) {
     const twiceTheLimit = Math.max(table.indexBeforeLast(2 * maxBytes), lastIndex - 2 * maxEntries)
-    target = Math.max(neededAfter, Math.min(twiceTheLimit, table.indexBeforeLast(snapshotBytes)))
+    target = Math.max(neededAfter, Math.min(twiceTheLimit, table.indexBeforeLast(raftSnapshotBytes)))
   }
   if (heldAfter < target) target = Math.max(heldAfter, Math.min(target, table.indexBeforeLast(maxHeldBytes)))
   const isWorthwhile = (from: number, to: number) =>
@@ -78,7 +78,7 @@ export function decideCompaction({
   }
 }
 
-/** Reports which part of a group's log snapshot transfers and backups still need. `Snapshots` implements it. */
+/** Reports which part of a group's log snapshot transfers and backups still need. `RaftSnapshots` implements it. */
 export interface LogRetention {
   /** The index after which receivers of a snapshot need the log; Infinity if there are none. */
   neededAfter(group: number): number
@@ -93,7 +93,7 @@ export interface CompactionOptions {
   readonly core: Consensus
   readonly log: LogStore
   readonly store: StateStore
-  readonly snapshots: LogRetention
+  readonly raftSnapshots: LogRetention
   readonly limits: CompactionLimits
 }
 
@@ -120,7 +120,7 @@ export class Compaction {
 
   /** Returns the log's new base if it is time to compact, and otherwise null. It is cheap to call. */
   plan(): LogBase | null {
-    const { group, core, log, store, snapshots, limits } = this.#options
+    const { group, core, log, store, raftSnapshots, limits } = this.#options
     const table = log.table(group)
     const { flushedIndex } = store
     const { lastIndex } = core
@@ -143,8 +143,8 @@ export class Compaction {
       flushedIndex,
       limits,
       neededAfter: this.#neededAfter(),
-      heldAfter: snapshots.heldAfter(group),
-      snapshotBytes: snapshots.sentBytes(group),
+      heldAfter: raftSnapshots.heldAfter(group),
+      raftSnapshotBytes: raftSnapshots.sentBytes(group),
     })
     if (flush) store.flushSoon()
     return compactTo === null ? null : this.#baseAt(compactTo)
@@ -160,8 +160,8 @@ export class Compaction {
    * for a snapshot needs none of the current entries.
    */
   #neededAfter(): number {
-    const { group, core, snapshots } = this.#options
-    let neededAfter = snapshots.neededAfter(group)
+    const { group, core, raftSnapshots } = this.#options
+    let neededAfter = raftSnapshots.neededAfter(group)
     for (const { matchIndex, state, isActive } of core.progress()) {
       if (isActive && state !== 'snapshot') neededAfter = Math.min(neededAfter, matchIndex)
     }

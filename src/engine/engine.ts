@@ -25,10 +25,10 @@ import { type GroupStatus, statusOf } from './group-status.js'
 import { Host } from './host.js'
 import { Incarnations } from './incarnations.js'
 import { NodeAddresses } from './node-addresses.js'
+import { RaftSnapshots } from './raft-snapshots.js'
 import type { Replica } from './replica.js'
 import { ReplicaLoader } from './replica-loader.js'
 import { type InitialRestore, isRestoring } from './service/restore-gate.js'
-import { Snapshots } from './snapshots.js'
 import type { DataDirectory } from './storage/directory/data-directory.js'
 import type { ReplicaRecord } from './storage/directory/identity.js'
 import { CorruptFileError } from './storage/leveldb/database.js'
@@ -54,7 +54,7 @@ export interface EngineOptions extends NodeContext {
 
 export class Engine {
   readonly host: Host
-  readonly snapshots: Snapshots
+  readonly raftSnapshots: RaftSnapshots
   readonly load: CallerLoad
   readonly addresses: NodeAddresses
   /** Creates and destroys replicas while the node runs. */
@@ -100,7 +100,7 @@ export class Engine {
     this.load = new CallerLoad(runtime, () =>
       this.host.replicas.reduce((sum, { machine }) => sum + machine.operations, 0),
     )
-    this.snapshots = new Snapshots({
+    this.raftSnapshots = new RaftSnapshots({
       ...context,
       checkpoints: new StateCheckpoints({
         get database() {
@@ -125,7 +125,7 @@ export class Engine {
       deleteData: (group) => this.#deleteData(group),
       onFailure: onStorageFailure,
     })
-    const { host, snapshots, incarnations } = this
+    const { host, raftSnapshots, incarnations } = this
     const verifier = new StateVerifier({
       ...context,
       onCorruptFiles: (files) => this.repairs.declareCorruptFiles(files),
@@ -138,7 +138,7 @@ export class Engine {
         group,
       })
     }
-    const parts = { ...context, host, snapshots, incarnations, verifier, onFailure, onRebuilt }
+    const parts = { ...context, host, raftSnapshots, incarnations, verifier, onFailure, onRebuilt }
     this.#corruptLogs = new CorruptLogs({ ...parts, onFound: () => this.corruptionCounts.found++ })
     this.repairs = new Repairs({
       ...parts,
@@ -180,7 +180,7 @@ export class Engine {
       this.#options.onFailure(error, record.group)
       return null
     }
-    this.snapshots.started()
+    this.raftSnapshots.started()
     this.#corruptLogs.watch(replica)
     if (this.#loaded === null) this.host.add(replica)
     else this.#loaded.push(replica)
@@ -191,7 +191,7 @@ export class Engine {
     const replica = this.host.replica(group)
     this.#corruptLogs.beforeStop(group)
     if (replica !== undefined) await this.host.remove(replica)
-    await this.snapshots.stop(group)
+    await this.raftSnapshots.stop(group)
     await this.#loader.close(group)
   }
 
@@ -214,7 +214,7 @@ export class Engine {
   }
 
   #statusOf(replica: Replica): GroupStatus {
-    return statusOf(replica, this.snapshots.receiving(replica.group) ?? null)
+    return statusOf(replica, this.raftSnapshots.receiving(replica.group) ?? null)
   }
 
   /** Returns the replicas that were found corrupt and are not fully replaced yet, sorted by group. */
@@ -222,7 +222,7 @@ export class Engine {
     const failures = this.#corruptLogs.failures()
     for (const [group, { error, isLastCopy }] of this.repairs.states) {
       if (failures.some((failure) => failure.group === group)) continue
-      const stage = this.snapshots.receiving(group) === undefined ? 'corrupt' : 'catching-up'
+      const stage = this.raftSnapshots.receiving(group) === undefined ? 'corrupt' : 'catching-up'
       failures.push({ group, error, stage, ...(isLastCopy && { isLastCopy }) })
     }
     return failures.sort(({ group: one }, { group: other }) => one - other)
@@ -249,7 +249,7 @@ export class Engine {
     try {
       await this.#verifier.close()
       await this.incarnations.close()
-      await this.snapshots.close()
+      await this.raftSnapshots.close()
       await this.host.stop()
     } finally {
       // Close the stores even if the log failed: their timers must not fire after the data directory is closed.

@@ -15,8 +15,8 @@ import type { StateVerifier } from './corruption/state-verifier.js'
 import type { Host } from './host.js'
 import { KvMachine } from './machine/kv-machine.js'
 import { decodeRecord } from './machine/records/records.js'
+import type { RaftSnapshots } from './raft-snapshots.js'
 import { Replica } from './replica.js'
-import type { Snapshots } from './snapshots.js'
 import type { ReplicaRecord } from './storage/directory/identity.js'
 import type { Database } from './storage/leveldb/database.js'
 import type { LoadedLog, LogStore } from './storage/log/log-store.js'
@@ -36,7 +36,7 @@ export interface ReplicaLoaderOptions extends NodeContext {
   readonly limits: EngineLimits
   readonly timers: EngineTimers
   readonly host: Host
-  readonly snapshots: Snapshots
+  readonly raftSnapshots: RaftSnapshots
   /** Called when the state of a replica that is still loading cannot be written. */
   readonly onFailure: (error: unknown) => void
 }

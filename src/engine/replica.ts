@@ -25,8 +25,8 @@ import {
   type LeadershipEvidence,
   type Output,
 } from '../raft/types.js'
-import type { SnapshotManifest, SnapshotRecord } from '../snapshot/messages.js'
-import type { SnapshotCapture } from '../snapshot/sender.js'
+import type { RaftSnapshotManifest, TransferRecord } from '../snapshot/messages.js'
+import type { RaftSnapshotCapture } from '../snapshot/sender.js'
 import { Compaction, type CompactionLimits, type LogRetention } from './compaction.js'
 import type { KvMachine } from './machine/kv-machine.js'
 import { LogClock } from './machine/log-clock.js'
@@ -52,8 +52,8 @@ export interface ReplicaHost {
   fail(replica: Replica, error: unknown): void
 }
 
-/** What a replica needs from the node's `Snapshots`. */
-export interface ReplicaSnapshots extends LogRetention {
+/** What a replica needs from the node's `RaftSnapshots`. */
+export interface ReplicaRaftSnapshots extends LogRetention {
   /** Starts fetching a snapshot that the leader has offered to the replica. */
   offered(replica: Replica, request: InstallRequest): void
 }
@@ -95,7 +95,7 @@ export interface ReplicaOptions {
   readonly timers: EngineTimers
   readonly runtime: Runtime
   readonly host: ReplicaHost
-  readonly snapshots: ReplicaSnapshots
+  readonly raftSnapshots: ReplicaRaftSnapshots
   readonly repairs: ReplicaRepairs
   readonly verifier: ReplicaVerifier
 }
@@ -291,7 +291,7 @@ export class Replica implements ServedReplica {
   settle(output: Output): void {
     for (const request of output.fetch) void this.#fetch(request)
     this.#pending.settle(output, this.appliedIndex)
-    if (output.install !== null) this.#options.snapshots.offered(this, output.install)
+    if (output.install !== null) this.#options.raftSnapshots.offered(this, output.install)
     if (this.core.role === 'leader') return
     if (this.machine.watches.size > 0) this.machine.watches.end('not-leader')
     this.machine.moves.end()
@@ -412,7 +412,7 @@ export class Replica implements ServedReplica {
    * Captures the state in a database checkpoint as a snapshot, for a replica that can no longer catch up from the log.
    * Returns undefined if there is nothing to send yet.
    */
-  capture(checkpoint: DatabaseReader): Omit<SnapshotCapture, 'close'> | undefined {
+  capture(checkpoint: DatabaseReader): Omit<RaftSnapshotCapture, 'close'> | undefined {
     const { index, read } = captureState(checkpoint, this.group)
     const term = this.core.termAt(index)
     const configuration = this.core.configurationAt(index)
@@ -450,7 +450,7 @@ export class Replica implements ServedReplica {
     return this.#store.beginStaging()
   }
 
-  stage(records: readonly SnapshotRecord[]): Promise<void> {
+  stage(records: readonly TransferRecord[]): Promise<void> {
     return this.#store.stage(records)
   }
 
@@ -463,7 +463,7 @@ export class Replica implements ServedReplica {
    * Replaces the state with the staged snapshot if the snapshot is ahead of it, and moves the log to match. Resolves to
    * whether the snapshot was installed.
    */
-  install({ index, term, configuration }: SnapshotManifest): Promise<boolean> {
+  install({ index, term, configuration }: RaftSnapshotManifest): Promise<boolean> {
     this.#isStaging = false
     return this.#store.install(index, encodeOrigin({ index, term, configuration }), () => {
       if (this.#stopped) return
@@ -486,7 +486,7 @@ export class Replica implements ServedReplica {
    * Replaces a corrupt state with the staged snapshot, which may be behind it as long as the log reaches back to the
    * snapshot. Resolves to whether it did. The replica has then stopped, and must be loaded again.
    */
-  async replaceState({ index, term, configuration }: SnapshotManifest): Promise<boolean> {
+  async replaceState({ index, term, configuration }: RaftSnapshotManifest): Promise<boolean> {
     if (this.#stopped || index < this.core.firstIndex - 1) {
       this.abandonInstall()
       return false

@@ -21,14 +21,14 @@ import type { Election } from './election.js'
 import { invariant } from './invariant.js'
 import { isMember } from './quorum.js'
 import type { ReplicaState, Transitions } from './state.js'
-import type { AppendReply, AppendRequest, Heartbeat, SnapshotOffer } from './types.js'
+import type { AppendReply, AppendRequest, Heartbeat, RaftSnapshotOffer } from './types.js'
 
 export class Following {
   readonly #state: ReplicaState
   readonly #election: Election
   readonly #transitions: Transitions
   /** The latest snapshot offer that has not been acknowledged. */
-  #offer: SnapshotOffer | null = null
+  #offer: RaftSnapshotOffer | null = null
 
   constructor(state: ReplicaState, election: Election, transitions: Transitions) {
     this.#state = state
@@ -100,7 +100,7 @@ export class Following {
   }
 
   #reply(
-    message: AppendRequest | SnapshotOffer,
+    message: AppendRequest | RaftSnapshotOffer,
     outcome: Pick<AppendReply, 'accepted' | 'matchIndex' | 'conflictTerm' | 'conflictIndex'>,
   ): AppendReply {
     const { id, term } = this.#state
@@ -120,7 +120,7 @@ export class Following {
     }
   }
 
-  #reject(message: AppendRequest | SnapshotOffer, conflictTerm: number, conflictIndex: number): void {
+  #reject(message: AppendRequest | RaftSnapshotOffer, conflictTerm: number, conflictIndex: number): void {
     this.#state.sendOnceDurable(this.#reply(message, { accepted: false, matchIndex: 0, conflictTerm, conflictIndex }))
   }
 
@@ -128,7 +128,7 @@ export class Following {
    * Handles the notice that the leader's log starts after an index that this replica may lack. Returns false if the
    * sender cannot be the leader.
    */
-  onSnapshotOffer(message: SnapshotOffer): boolean {
+  onSnapshotOffer(message: RaftSnapshotOffer): boolean {
     if (!this.#isLeader(message.from)) return false
     this.#followLeader(message.from)
     const { log, commitIndex, outbox } = this.#state
@@ -159,7 +159,7 @@ export class Following {
    * Acknowledges exactly the offered index. Beyond it, the installed snapshot may contain entries from a later leader
    * that the sender of the offer does not know about.
    */
-  #acceptOffer(offer: SnapshotOffer): void {
+  #acceptOffer(offer: RaftSnapshotOffer): void {
     this.#offer = null
     this.#state.commitUpTo(offer.snapshotIndex)
     this.#state.sendOnceDurable(
@@ -172,7 +172,7 @@ export class Following {
    * reply carries no session or sequence number. If the sender became leader again in the reply's term, it would
    * mistake the numbers of its earlier leadership for current ones (hazards D2.21, n17).
    */
-  rejectAppend(message: AppendRequest | SnapshotOffer): void {
+  rejectAppend(message: AppendRequest | RaftSnapshotOffer): void {
     this.#reject({ ...message, session: 0, sequence: 0 }, 0, this.#state.log.lastIndex + 1)
   }
 

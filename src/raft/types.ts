@@ -160,7 +160,7 @@ export interface HeartbeatReply extends Envelope {
  * repeats the offer every heartbeat interval. Once the follower holds `snapshotIndex`, it sends an accepting append
  * reply with that match index.
  */
-export interface SnapshotOffer extends Envelope {
+export interface RaftSnapshotOffer extends Envelope {
   readonly type: 'snapshot-offer'
   /** The index after which the sender's log starts. The snapshot to fetch must reach at least this index. */
   readonly snapshotIndex: number
@@ -185,7 +185,7 @@ export type MessageNow =
   | AppendRequest
   | Heartbeat
   | HeartbeatReply
-  | SnapshotOffer
+  | RaftSnapshotOffer
   | TimeoutNow
 /**
  * Messages that may be sent only once the persist work of this drain and of all earlier drains is durable. If this

@@ -1,5 +1,5 @@
 /**
- * ChunkPuller fetches a group's state from another node's `SnapshotSender`, for a replica or for a backup.
+ * ChunkPuller fetches a group's state from another node's `RaftSnapshotSender`, for a replica or for a backup.
  *
  * Invariants:
  * 1. Chunks are returned in order. Each is verified by its checksum, and against the totals of the chunks before it.
@@ -18,15 +18,15 @@ import {
   encodeChunkRequest,
   encodeOpen,
   initialTotals,
-  type SnapshotChunk,
-  SnapshotErrorCode,
-  type SnapshotManifest,
-  type SnapshotMethod,
-  type SnapshotTotals,
+  type RaftSnapshotChunk,
+  RaftSnapshotErrorCode,
+  type RaftSnapshotManifest,
+  type RaftSnapshotMethod,
+  type RaftSnapshotTotals,
 } from './messages.js'
 
 export interface PullPolicy {
-  readonly methods: Readonly<Record<keyof typeof SnapshotMethod, string>>
+  readonly methods: Readonly<Record<keyof typeof RaftSnapshotMethod, string>>
   /**
    * Returns how long to wait for a response before a request is resent, given the number of earlier resends. A late
    * response is still accepted.
@@ -44,11 +44,11 @@ export interface PullPolicy {
 
 const closeTimeoutMs = 1000
 /** Error codes for which resending the request cannot help. */
-const permanentCodes: ReadonlySet<string> = new Set(Object.values(SnapshotErrorCode))
+const permanentCodes: ReadonlySet<string> = new Set(Object.values(RaftSnapshotErrorCode))
 
 export class ChunkPuller {
   /** The totals of the chunks that have been consumed. */
-  totals: SnapshotTotals = { records: 0, bytes: 0, checksum: 0 }
+  totals: RaftSnapshotTotals = { records: 0, bytes: 0, checksum: 0 }
   /** The encoded size of the latest chunk. */
   chunkBytes = 0
   readonly #context: NodeContext
@@ -67,9 +67,9 @@ export class ChunkPuller {
     return this.#session !== null
   }
 
-  async open(group: number, minIndex: number, signal: AbortSignal): Promise<SnapshotManifest> {
+  async open(group: number, minIndex: number, signal: AbortSignal): Promise<RaftSnapshotManifest> {
     const { methods, closesLateSession } = this.#policy
-    const onLate = closesLateSession ? ({ session }: SnapshotManifest) => this.#closeSession(session) : undefined
+    const onLate = closesLateSession ? ({ session }: RaftSnapshotManifest) => this.#closeSession(session) : undefined
     const manifest = await this.request(methods.open, encodeOpen(group, minIndex), signal, decodeManifest, onLate)
     this.#session = manifest.session
     this.totals = initialTotals(manifest)
@@ -77,7 +77,7 @@ export class ChunkPuller {
   }
 
   /** Fetches the first chunk that has not been consumed. */
-  fetch(signal: AbortSignal): Promise<SnapshotChunk> {
+  fetch(signal: AbortSignal): Promise<RaftSnapshotChunk> {
     const session = this.#session!
     return this.request(this.#policy.methods.chunk, encodeChunkRequest(session, this.#sequence), signal, (bytes) => {
       this.chunkBytes = bytes.length
@@ -85,7 +85,7 @@ export class ChunkPuller {
     })
   }
 
-  consume({ sequence, totals }: SnapshotChunk): void {
+  consume({ sequence, totals }: RaftSnapshotChunk): void {
     this.#sequence = sequence + 1
     this.totals = totals
   }

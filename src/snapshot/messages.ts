@@ -13,20 +13,20 @@ import { CorruptionError } from '../base/errors.js'
 import { decodeConfiguration, encodeConfiguration } from '../raft/message-codec.js'
 import type { Configuration } from '../raft/types.js'
 
-export const SnapshotMethod = { open: 'snapshot-open', chunk: 'snapshot-chunk', close: 'snapshot-close' } as const
+export const RaftSnapshotMethod = { open: 'snapshot-open', chunk: 'snapshot-chunk', close: 'snapshot-close' } as const
 
 /**
  * `none`: the node has no snapshot of the group that reaches the requested index. `gone`: the session is unknown, has
  * expired, or has passed the requested chunk.
  */
-export const SnapshotErrorCode = { none: 'NO_SNAPSHOT', gone: 'SNAPSHOT_GONE' } as const
+export const RaftSnapshotErrorCode = { none: 'NO_SNAPSHOT', gone: 'SNAPSHOT_GONE' } as const
 
 const version = 1
 
-export type SnapshotRecord = readonly [key: Uint8Array, value: Uint8Array]
+export type TransferRecord = readonly [key: Uint8Array, value: Uint8Array]
 
 /** Describes a snapshot. */
-export interface SnapshotManifest {
+export interface RaftSnapshotManifest {
   /** Identifies the transfer to one receiver at the sender. */
   readonly session: number
   readonly group: number
@@ -39,18 +39,18 @@ export interface SnapshotManifest {
 }
 
 /** The progress of a transfer. */
-export interface SnapshotTotals {
+export interface RaftSnapshotTotals {
   readonly records: number
   readonly bytes: number
   /** The running checksum over the manifest and all records so far. */
   readonly checksum: number
 }
 
-export interface SnapshotChunk {
+export interface RaftSnapshotChunk {
   readonly sequence: number
-  readonly records: readonly SnapshotRecord[]
+  readonly records: readonly TransferRecord[]
   /** The totals up to and including this chunk, verified against the received data. */
-  readonly totals: SnapshotTotals
+  readonly totals: RaftSnapshotTotals
   readonly isLast: boolean
 }
 
@@ -65,7 +65,7 @@ export function decodeOpen(bytes: Uint8Array): { group: number; minIndex: number
   return open
 }
 
-export function encodeManifest({ session, group, index, term, configuration }: SnapshotManifest): Uint8Array {
+export function encodeManifest({ session, group, index, term, configuration }: RaftSnapshotManifest): Uint8Array {
   return new Writer()
     .u8(version)
     .u32(session)
@@ -76,7 +76,7 @@ export function encodeManifest({ session, group, index, term, configuration }: S
     .finish()
 }
 
-export function decodeManifest(bytes: Uint8Array): SnapshotManifest {
+export function decodeManifest(bytes: Uint8Array): RaftSnapshotManifest {
   const reader = readVersioned(bytes)
   const session = reader.u32()
   const group = reader.varint()
@@ -93,7 +93,7 @@ function readVersioned(bytes: Uint8Array): Reader {
 }
 
 /** Returns the totals before the first chunk. */
-export function initialTotals(manifest: SnapshotManifest): SnapshotTotals {
+export function initialTotals(manifest: RaftSnapshotManifest): RaftSnapshotTotals {
   return { records: 0, bytes: 0, checksum: crc32(encodeManifest(manifest)) }
 }
 
@@ -116,10 +116,10 @@ export function decodeChunkRequest(bytes: Uint8Array): { session: number; sequen
 export function encodeChunk(
   session: number,
   sequence: number,
-  records: readonly SnapshotRecord[],
-  before: SnapshotTotals,
+  records: readonly TransferRecord[],
+  before: RaftSnapshotTotals,
   isLast: boolean,
-): { bytes: Uint8Array; totals: SnapshotTotals } {
+): { bytes: Uint8Array; totals: RaftSnapshotTotals } {
   const content = new Writer(64 * 1024)
   let bytes = before.bytes
   for (const [key, value] of records) {
@@ -147,8 +147,8 @@ export function decodeChunk(
   bytes: Uint8Array,
   session: number,
   sequence: number,
-  before: SnapshotTotals,
-): SnapshotChunk {
+  before: RaftSnapshotTotals,
+): RaftSnapshotChunk {
   const reader = new Reader(bytes)
   if (reader.u32() !== crc32(bytes.subarray(4)))
     throw new CorruptionError(`Snapshot chunk ${sequence} has a wrong checksum`)
@@ -160,7 +160,7 @@ export function decodeChunk(
   const totals = { records: reader.varint(), bytes: reader.varint(), checksum: reader.u32() }
   const count = reader.count(2)
   const start = reader.position
-  const records: SnapshotRecord[] = []
+  const records: TransferRecord[] = []
   let size = before.bytes
   for (let remaining = count; remaining > 0; remaining--) {
     const key = reader.bytes()

@@ -1,5 +1,5 @@
 /**
- * SnapshotReceiver fetches the snapshots that this node's replicas need, and installs them.
+ * RaftSnapshotReceiver fetches the snapshots that this node's replicas need, and installs them.
  *
  * Invariants:
  * 1. Each group has at most one transfer. It keeps pulling from the node that holds the snapshot, even if the leader
@@ -22,26 +22,31 @@ import { backoff } from '../base/retry.js'
 import { pause } from '../base/waiting.js'
 import type { NodeContext } from '../transport/rpc/node-context.js'
 import { ChunkPuller, type PullPolicy } from './chunk-puller.js'
-import { type SnapshotChunk, type SnapshotManifest, SnapshotMethod, type SnapshotRecord } from './messages.js'
+import {
+  type RaftSnapshotChunk,
+  type RaftSnapshotManifest,
+  RaftSnapshotMethod,
+  type TransferRecord,
+} from './messages.js'
 
 /** The destination of a group's snapshot. */
-export interface SnapshotTarget {
+export interface RaftSnapshotTarget {
   /** The state's applied index. A snapshot is useful only if it is ahead of this. */
   readonly appliedIndex: number
   /** Prepares to stage a snapshot. */
   begin(): Promise<void>
   /** Stores part of the snapshot without making it visible. */
-  stage(records: readonly SnapshotRecord[]): Promise<void>
+  stage(records: readonly TransferRecord[]): Promise<void>
   /**
    * Replaces the state with the staged snapshot. Resolves to false if the state has overtaken the snapshot. Throws
    * CorruptionError if the staged data is not a snapshot at the manifest's index.
    */
-  install(manifest: SnapshotManifest): Promise<boolean>
+  install(manifest: RaftSnapshotManifest): Promise<boolean>
   /** Deletes the staged data. */
   discard(): void
 }
 
-export interface SnapshotReceiverOptions extends NodeContext {
+export interface RaftSnapshotReceiverOptions extends NodeContext {
   /** The rate limit for all of this node's transfers together. */
   readonly maxBytesPerSecond: number
   /** Returns how long to yield to callers after storing a chunk took `workMs`. Default: as long as it took. */
@@ -75,7 +80,7 @@ export interface TransferStatus {
 
 interface Transfer {
   readonly group: number
-  readonly target: SnapshotTarget
+  readonly target: RaftSnapshotTarget
   readonly from: NodeId
   readonly minIndex: number
   readonly controller: AbortController
@@ -86,8 +91,9 @@ interface Transfer {
 
 const maxRepeatMs = 2000
 
-export class SnapshotReceiver {
-  readonly #options: Required<Omit<SnapshotReceiverOptions, 'onRetry'>> & Pick<SnapshotReceiverOptions, 'onRetry'>
+export class RaftSnapshotReceiver {
+  readonly #options: Required<Omit<RaftSnapshotReceiverOptions, 'onRetry'>> &
+    Pick<RaftSnapshotReceiverOptions, 'onRetry'>
   readonly #transfers = new Map<number, Transfer>()
   readonly #notBeforeMs = new Map<number, number>()
   readonly #queue: PQueue
@@ -95,7 +101,7 @@ export class SnapshotReceiver {
   readonly #policy: PullPolicy
   #isClosed = false
 
-  constructor(options: SnapshotReceiverOptions) {
+  constructor(options: RaftSnapshotReceiverOptions) {
     this.#options = {
       maxTransfers: 2,
       repeatMs: 500,
@@ -106,7 +112,7 @@ export class SnapshotReceiver {
     }
     const { maxTransfers, repeatMs, giveUpMs } = this.#options
     const resendMs = (resends: number) => backoff(resends, repeatMs, maxRepeatMs)
-    this.#policy = { methods: SnapshotMethod, resendMs, giveUpMs }
+    this.#policy = { methods: RaftSnapshotMethod, resendMs, giveUpMs }
     this.#queue = new PQueue({ concurrency: maxTransfers })
     this.#pacer = new Pacer(options.runtime, options.maxBytesPerSecond)
   }
@@ -123,7 +129,7 @@ export class SnapshotReceiver {
    * Handles a member's offer of a snapshot at `minIndex` or later, by fetching it unless a transfer is in progress. The
    * offer must be repeated for as long as the snapshot is needed.
    */
-  offer(group: number, from: NodeId, minIndex: number, target: SnapshotTarget): void {
+  offer(group: number, from: NodeId, minIndex: number, target: RaftSnapshotTarget): void {
     const { runtime } = this.#options
     if (this.#isClosed || this.#transfers.has(group) || runtime.nowMs() < (this.#notBeforeMs.get(group) ?? 0)) return
     const controller = new AbortController()
@@ -187,7 +193,7 @@ export class SnapshotReceiver {
     }
   }
 
-  async #open({ group, from, minIndex, puller, controller }: Transfer): Promise<SnapshotManifest> {
+  async #open({ group, from, minIndex, puller, controller }: Transfer): Promise<RaftSnapshotManifest> {
     const manifest = await puller.open(group, minIndex, controller.signal)
     if (manifest.group !== group || manifest.index < minIndex)
       throw new UnavailableError(`Node ${from} offered a snapshot of another group, or an older one than requested`)
@@ -195,7 +201,7 @@ export class SnapshotReceiver {
   }
 
   /** Fetches all chunks in order. The next chunk is fetched while the previous one is stored. */
-  async #pull(transfer: Transfer, manifest: SnapshotManifest): Promise<void> {
+  async #pull(transfer: Transfer, manifest: RaftSnapshotManifest): Promise<void> {
     const { target, controller } = transfer
     const { runtime, pauseMsAfter } = this.#options
     await this.#store(transfer, () => target.begin())
@@ -221,7 +227,7 @@ export class SnapshotReceiver {
   }
 
   /** The previous chunk counts against the rate limit while the next one is fetched. */
-  async #chunk({ puller, controller: { signal } }: Transfer): Promise<SnapshotChunk> {
+  async #chunk({ puller, controller: { signal } }: Transfer): Promise<RaftSnapshotChunk> {
     const [, chunk] = await Promise.all([this.#pacer.consume(puller.chunkBytes, signal), puller.fetch(signal)])
     if (chunk.isLast) await this.#pacer.consume(puller.chunkBytes, signal)
     return chunk

@@ -1,5 +1,5 @@
 /**
- * SnapshotSender serves snapshots of this node's groups to the replicas that need them, one chunk per request.
+ * RaftSnapshotSender serves snapshots of this node's groups to the replicas that need them, one chunk per request.
  *
  * Invariants:
  * 1. A snapshot shows a group's state at one point in time, regardless of later writes. It is served whether or not
@@ -25,15 +25,15 @@ import {
   encodeChunk,
   encodeManifest,
   initialTotals,
-  SnapshotErrorCode,
-  type SnapshotManifest,
-  SnapshotMethod,
-  type SnapshotRecord,
-  type SnapshotTotals,
+  RaftSnapshotErrorCode,
+  type RaftSnapshotManifest,
+  RaftSnapshotMethod,
+  type RaftSnapshotTotals,
+  type TransferRecord,
 } from './messages.js'
 
 /** A group's state at one point in time. */
-export interface SnapshotCapture {
+export interface RaftSnapshotCapture {
   readonly index: number
   readonly term: number
   readonly configuration: Configuration
@@ -44,20 +44,20 @@ export interface SnapshotCapture {
   read(
     after: Uint8Array | null,
     maxBytes: number,
-  ): Promise<{ readonly records: readonly SnapshotRecord[]; readonly isLast: boolean }>
+  ): Promise<{ readonly records: readonly TransferRecord[]; readonly isLast: boolean }>
   /** Releases the capture. */
   close(): void
 }
 
-export interface SnapshotSenderOptions {
+export interface RaftSnapshotSenderOptions {
   readonly messenger: RequestMessenger
   readonly runtime: Runtime
   /**
    * Captures a group's state at `minIndex` or later for a peer. Rejects with a retryable error if this node has none.
    */
-  readonly capture: (group: number, minIndex: number, peer: string) => Promise<SnapshotCapture>
-  /** The request method names. Default: `SnapshotMethod`, which replicas use. */
-  readonly methods?: Readonly<Record<keyof typeof SnapshotMethod, string>>
+  readonly capture: (group: number, minIndex: number, peer: string) => Promise<RaftSnapshotCapture>
+  /** The request method names. Default: `RaftSnapshotMethod`, which replicas use. */
+  readonly methods?: Readonly<Record<keyof typeof RaftSnapshotMethod, string>>
   readonly chunkBytes: number
   /** Returns how long to yield to callers after a chunk that took `workMs`. Default: as long as it took. */
   readonly pauseMsAfter?: (workMs: number) => number
@@ -74,13 +74,13 @@ export interface SnapshotSenderOptions {
 interface Position {
   readonly sequence: number
   readonly after: Uint8Array | null
-  readonly totals: SnapshotTotals
+  readonly totals: RaftSnapshotTotals
 }
 
 interface Session {
-  readonly manifest: SnapshotManifest
+  readonly manifest: RaftSnapshotManifest
   readonly peer: string
-  readonly capture: SnapshotCapture
+  readonly capture: RaftSnapshotCapture
   readonly startedMs: number
   usedMs: number
   /** The position of the next chunk. */
@@ -93,8 +93,8 @@ interface Session {
 
 const noReply = new Uint8Array(0)
 
-export class SnapshotSender {
-  readonly #options: Required<SnapshotSenderOptions>
+export class RaftSnapshotSender {
+  readonly #options: Required<RaftSnapshotSenderOptions>
   readonly #sessions = new Map<number, Session>()
   /** The sessions that are being opened, by peer, group and index. */
   readonly #opening = new Map<string, Promise<Uint8Array>>()
@@ -103,10 +103,10 @@ export class SnapshotSender {
   #nextSession: number
   readonly #loop: ControlLoop
 
-  constructor(options: SnapshotSenderOptions) {
+  constructor(options: RaftSnapshotSenderOptions) {
     this.#loop = new ControlLoop(options.runtime, () => this.#expire())
     this.#options = {
-      methods: SnapshotMethod,
+      methods: RaftSnapshotMethod,
       pauseMsAfter: (workMs) => workMs,
       maxSessions: 8,
       idleMs: 30_000,
@@ -169,7 +169,7 @@ export class SnapshotSender {
     const { index, term, configuration } = capture
     const session = this.#nextSession
     this.#nextSession = (session + 1) % 0x1_0000_0000
-    const manifest: SnapshotManifest = { session, group, index, term, configuration }
+    const manifest: RaftSnapshotManifest = { session, group, index, term, configuration }
     const nowMs = runtime.nowMs()
     const next: Position = { sequence: 0, after: null, totals: initialTotals(manifest) }
     this.#sessions.set(session, {
@@ -250,6 +250,6 @@ export class SnapshotSender {
 function goneError(session: number): UnavailableError {
   return new UnavailableError(
     `Snapshot transfer ${session} is unknown, has expired, or has passed this chunk`,
-    SnapshotErrorCode.gone,
+    RaftSnapshotErrorCode.gone,
   )
 }

@@ -9,8 +9,8 @@
 import { CorruptionError, UnavailableError } from '../base/errors.js'
 import type { Runtime } from '../base/runtime.js'
 import { waitAtMost } from '../base/waiting.js'
-import { SnapshotErrorCode } from './messages.js'
-import type { SnapshotCapture } from './sender.js'
+import { RaftSnapshotErrorCode } from './messages.js'
+import type { RaftSnapshotCapture } from './sender.js'
 
 export interface VerifiedReadsOptions {
   readonly replica: { readonly group: number; reportCorruption(error: CorruptionError): void }
@@ -19,11 +19,11 @@ export interface VerifiedReadsOptions {
   readonly verified: Promise<void>
   /** Whether the replica's state may still be sent. */
   readonly isAllowed: () => boolean
-  readonly read: SnapshotCapture['read']
+  readonly read: RaftSnapshotCapture['read']
 }
 
 export interface VerifiedReads {
-  readonly read: SnapshotCapture['read']
+  readonly read: RaftSnapshotCapture['read']
   /** Waits for the verification, for at most `timeoutMs`, and rejects like `read`. */
   ready(timeoutMs: number): Promise<unknown>
 }
@@ -54,7 +54,9 @@ export function verifiedReads({ replica, runtime, verified, isAllowed, read }: V
       if (isAllowed()) throw error
       cause = error
     }
-    throw new UnavailableError(`The replica of group ${replica.group} is corrupt`, SnapshotErrorCode.none, { cause })
+    throw new UnavailableError(`The replica of group ${replica.group} is corrupt`, RaftSnapshotErrorCode.none, {
+      cause,
+    })
   }
   return {
     ready: (timeoutMs) => guard(() => wait(timeoutMs)),

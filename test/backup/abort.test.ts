@@ -3,7 +3,7 @@ import { PassThrough } from 'node:stream'
 import { expect } from 'chai'
 import { Seams } from '../../sim/nodes/seams.js'
 import { BackupMethod } from '../../src/backup/messages.js'
-import { Snapshots } from '../../src/engine/snapshots.js'
+import { RaftSnapshots } from '../../src/engine/raft-snapshots.js'
 import { Messenger } from '../../src/transport/rpc/messenger.js'
 import { TestCluster } from '../support/cluster.js'
 import { failureOf, until } from '../support/conditions.js'
@@ -15,7 +15,7 @@ describe('a backup that is aborted while it opens a snapshot', () => {
     const seams = new Seams()
     const controller = new AbortController()
     const counts = { held: 0, closed: 0 }
-    seams.replace(Snapshots, 'hold', (hold) => {
+    seams.replace(RaftSnapshots, 'hold', (hold) => {
       return async function (...args) {
         const state = await hold.apply(this, args)
         counts.held++

@@ -25,7 +25,7 @@ function decide(
   more: {
     flushedIndex?: number
     neededAfter?: number
-    snapshotBytes?: number
+    raftSnapshotBytes?: number
     maxBytes?: number
     maxEntries?: number
   } = {},
@@ -33,7 +33,7 @@ function decide(
   const {
     flushedIndex = lastIndex,
     neededAfter = Number.POSITIVE_INFINITY,
-    snapshotBytes = 0,
+    raftSnapshotBytes = 0,
     maxBytes = 1e9,
     maxEntries = 1e9,
   } = more
@@ -44,7 +44,7 @@ function decide(
     lastIndex,
     flushedIndex,
     neededAfter,
-    snapshotBytes,
+    raftSnapshotBytes,
     limits: { maxBytes, maxEntries },
   })
   expect(flush).to.equal(flushedIndex < lastIndex)
@@ -72,11 +72,11 @@ describe('decideCompaction', () => {
     expect(decide(0, 250, { maxBytes: 1000, neededAfter: 20 })).to.equal(50)
     expect(decide(0, 250, { maxEntries: 100, neededAfter: 20 })).to.equal(50)
     // Who gets a snapshot that is larger than that must find the log that follows it.
-    expect(decide(0, 250, { maxBytes: 1000, neededAfter: 20, snapshotBytes: 2300 })).to.equal(20)
-    expect(decide(0, 250, { maxBytes: 1000, neededAfter: 20, snapshotBytes: 2100 })).to.equal(40)
-    expect(decide(0, 250, { maxBytes: 1000, neededAfter: 20, snapshotBytes: 500 })).to.equal(50)
-    expect(decide(0, 250, { maxEntries: 100, neededAfter: 20, snapshotBytes: 2100 })).to.equal(40)
-    expect(decide(0, 250, { maxBytes: 1000, snapshotBytes: 1e6 })).to.equal(200)
+    expect(decide(0, 250, { maxBytes: 1000, neededAfter: 20, raftSnapshotBytes: 2300 })).to.equal(20)
+    expect(decide(0, 250, { maxBytes: 1000, neededAfter: 20, raftSnapshotBytes: 2100 })).to.equal(40)
+    expect(decide(0, 250, { maxBytes: 1000, neededAfter: 20, raftSnapshotBytes: 500 })).to.equal(50)
+    expect(decide(0, 250, { maxEntries: 100, neededAfter: 20, raftSnapshotBytes: 2100 })).to.equal(40)
+    expect(decide(0, 250, { maxBytes: 1000, raftSnapshotBytes: 1e6 })).to.equal(200)
   })
 
   it('skips a compaction that would free little', () => {

@@ -8,7 +8,7 @@ import { openLevel } from '../../src/engine/storage/leveldb/open-level.js'
 import { shardOf } from '../../src/kv/sharding.js'
 import { decodeMessage } from '../../src/raft/message-codec.js'
 import { EntryKind } from '../../src/raft/types.js'
-import type { SnapshotManifest, SnapshotRecord } from '../../src/snapshot/messages.js'
+import type { RaftSnapshotManifest, TransferRecord } from '../../src/snapshot/messages.js'
 import { until } from '../support/conditions.js'
 import { withTempDirectory } from '../support/directories.js'
 import { CrashBudget, crashAfter } from './support/crashing-database.js'
@@ -18,8 +18,8 @@ const members = ['a', 'b', 'c']
 const tuning = { flushAfterMs: 20 }
 
 interface Snapshot {
-  readonly manifest: SnapshotManifest
-  readonly records: readonly SnapshotRecord[]
+  readonly manifest: RaftSnapshotManifest
+  readonly records: readonly TransferRecord[]
 }
 
 /** Terms of a log: entries up to `common` are of term 1 everywhere. */

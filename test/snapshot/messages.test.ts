@@ -11,11 +11,11 @@ import {
   encodeManifest,
   encodeOpen,
   initialTotals,
-  type SnapshotManifest,
-  type SnapshotRecord,
+  type RaftSnapshotManifest,
+  type TransferRecord,
 } from '../../src/snapshot/messages.js'
 
-const manifest: SnapshotManifest = {
+const manifest: RaftSnapshotManifest = {
   session: 0xfedcba98,
   group: 7,
   index: 2 ** 40,
@@ -23,13 +23,13 @@ const manifest: SnapshotManifest = {
   configuration: { voters: ['a', 'b#5'], learners: ['c'], votersOutgoing: ['a'] },
 }
 
-const records: SnapshotRecord[] = [
+const records: TransferRecord[] = [
   [Buffer.from('key'), Buffer.from('value')],
   [Buffer.from([0, 0xff]), Buffer.alloc(0)],
   [Buffer.alloc(0), Buffer.alloc(300, 7)],
 ]
 
-function plain(found: readonly SnapshotRecord[]): string[] {
+function plain(found: readonly TransferRecord[]): string[] {
   return found.map(([key, value]) => `${Buffer.from(key).toString('hex')}=${Buffer.from(value).toString('hex')}`)
 }
 

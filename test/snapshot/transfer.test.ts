@@ -4,9 +4,17 @@
  */
 import { expect } from 'chai'
 import { UnavailableError } from '../../src/base/errors.js'
-import type { SnapshotManifest, SnapshotRecord } from '../../src/snapshot/messages.js'
-import { SnapshotReceiver, type SnapshotReceiverOptions, type SnapshotTarget } from '../../src/snapshot/receiver.js'
-import { type SnapshotCapture, SnapshotSender, type SnapshotSenderOptions } from '../../src/snapshot/sender.js'
+import type { RaftSnapshotManifest, TransferRecord } from '../../src/snapshot/messages.js'
+import {
+  RaftSnapshotReceiver,
+  type RaftSnapshotReceiverOptions,
+  type RaftSnapshotTarget,
+} from '../../src/snapshot/receiver.js'
+import {
+  type RaftSnapshotCapture,
+  RaftSnapshotSender,
+  type RaftSnapshotSenderOptions,
+} from '../../src/snapshot/sender.js'
 import { World } from '../transport/support/simulated-nodes.js'
 
 const group = 4
@@ -16,7 +24,7 @@ const configuration = { voters: ['a', 'b', 'c'], learners: [], votersOutgoing: [
 /** A state from which snapshots are captured. */
 class Source {
   index = 100
-  records: SnapshotRecord[] = Array.from({ length: 200 }, (_, at) => [
+  records: TransferRecord[] = Array.from({ length: 200 }, (_, at) => [
     Buffer.from(`key ${1000 + at}`),
     Buffer.from(`value ${at}`.repeat(10)),
   ])
@@ -25,7 +33,7 @@ class Source {
   open = 0
   reads = 0
 
-  capture(): SnapshotCapture {
+  capture(): RaftSnapshotCapture {
     const { index, records } = this
     this.captures++
     this.open++
@@ -49,10 +57,10 @@ class Source {
 }
 
 /** A state that a snapshot will replace. */
-class Target implements SnapshotTarget {
+class Target implements RaftSnapshotTarget {
   appliedIndex = 5
-  staged: SnapshotRecord[] = []
-  installed: { manifest: SnapshotManifest; records: SnapshotRecord[] }[] = []
+  staged: TransferRecord[] = []
+  installed: { manifest: RaftSnapshotManifest; records: TransferRecord[] }[] = []
   discarded = 0
   staging = 0
   failure: Error | null = null
@@ -63,7 +71,7 @@ class Target implements SnapshotTarget {
     this.staged = []
   }
 
-  async stage(records: readonly SnapshotRecord[]): Promise<void> {
+  async stage(records: readonly TransferRecord[]): Promise<void> {
     this.staging++
     await this.gate
     if (this.failure !== null) throw this.failure
@@ -71,7 +79,7 @@ class Target implements SnapshotTarget {
     this.staging--
   }
 
-  async install(manifest: SnapshotManifest): Promise<boolean> {
+  async install(manifest: RaftSnapshotManifest): Promise<boolean> {
     this.installed.push({ manifest, records: this.staged })
     this.appliedIndex = manifest.index
     return true
@@ -85,7 +93,7 @@ class Target implements SnapshotTarget {
 
 interface Peer {
   readonly source: Source
-  readonly sender: SnapshotSender
+  readonly sender: RaftSnapshotSender
 }
 
 class Transfers {
@@ -94,16 +102,16 @@ class Transfers {
   readonly retries: unknown[] = []
   readonly failures: unknown[] = []
   readonly peers = new Map<string, Peer>()
-  receiver!: SnapshotReceiver
+  receiver!: RaftSnapshotReceiver
 
   constructor(seed = 1) {
     this.world = new World(seed)
   }
 
-  async sender(name: string, options: Partial<SnapshotSenderOptions> = {}): Promise<Peer> {
+  async sender(name: string, options: Partial<RaftSnapshotSenderOptions> = {}): Promise<Peer> {
     const { messenger } = await this.world.node(name, { nodeId: name })
     const source = new Source()
-    const sender = new SnapshotSender({
+    const sender = new RaftSnapshotSender({
       messenger,
       runtime: this.world.runtime,
       chunkBytes,
@@ -114,9 +122,9 @@ class Transfers {
     return { source, sender }
   }
 
-  async start(options: Partial<SnapshotReceiverOptions> = {}): Promise<void> {
+  async start(options: Partial<RaftSnapshotReceiverOptions> = {}): Promise<void> {
     const { messenger } = await this.world.node('z', { nodeId: 'z' })
-    this.receiver = new SnapshotReceiver({
+    this.receiver = new RaftSnapshotReceiver({
       messenger,
       runtime: this.world.runtime,
       nodeId: 'z',
@@ -159,7 +167,7 @@ async function withTransfers(run: (transfers: Transfers) => Promise<void>): Prom
   }
 }
 
-function texts(records: readonly SnapshotRecord[]): string[] {
+function texts(records: readonly TransferRecord[]): string[] {
   return records.map(([key, value]) => `${Buffer.from(key)}=${Buffer.from(value)}`)
 }
 
@@ -379,7 +387,7 @@ describe('a snapshot transfer', () => {
     }))
 })
 
-describe('SnapshotSender', () => {
+describe('RaftSnapshotSender', () => {
   it("hazard R19: limits the number of sessions, and replaces a peer's session when it opens another", () =>
     withTransfers(async (transfers) => {
       const { source, sender } = await transfers.sender('a', { maxSessions: 2 })
@@ -432,7 +440,7 @@ describe('SnapshotSender', () => {
       const source = new Source()
       const capture = source.capture()
       let reads = 0
-      const read: SnapshotCapture['read'] = async (after, maxBytes) =>
+      const read: RaftSnapshotCapture['read'] = async (after, maxBytes) =>
         reads++ === 0 ? { records: [], isLast: false } : capture.read(after, maxBytes)
       await transfers.sender('a', { capture: async () => ({ ...capture, read }) })
       await transfers.start()

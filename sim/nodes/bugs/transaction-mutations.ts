@@ -2,7 +2,7 @@
  * Injected bugs in transactions over any keys: in two-phase commit and its recovery, in locks and validation, and where
  * transactions meet expiry, moves, snapshots and backups.
  */
-import { GroupSnapshot } from '../../../src/backup/group-snapshot.js'
+import { GroupBackup } from '../../../src/backup/group-backup.js'
 import { Reader, Writer } from '../../../src/base/codec.js'
 import { ExpiryIndex } from '../../../src/engine/machine/expiry-index.js'
 import { KvMachine } from '../../../src/engine/machine/kv-machine.js'
@@ -186,7 +186,7 @@ export const transactionMutations: readonly NodeMutation[] = [
     plan: 'backedUpTransfers',
     description: 'A backup lacks the prepared writes of a transaction that has committed (B1, X5)',
     inject: (seams) => {
-      seams.replace(GroupSnapshot, 'settle', (settle) => {
+      seams.replace(GroupBackup, 'settle', (settle) => {
         return function (shards) {
           settle.call(this, shards, new Set())
         }

@@ -14,7 +14,7 @@
 import { Writable } from 'node:stream'
 import { isDeepStrictEqual } from 'node:util'
 import { readBackup } from '../../../src/backup/format.js'
-import { RemoteSnapshot } from '../../../src/backup/remote-snapshot.js'
+import { RemoteBackupPart } from '../../../src/backup/remote-backup-part.js'
 import { toLatin1 } from '../../../src/base/bytes.js'
 import { ClosedError, OverloadedError, UnavailableError } from '../../../src/base/errors.js'
 import { pause } from '../../../src/base/waiting.js'
@@ -69,9 +69,9 @@ export class NodeBackups {
   constructor(environment: BackupsEnvironment, seams: Seams) {
     this.#environment = environment
     const { world, plan } = environment
-    const onOpened = ({ group, index }: RemoteSnapshot, process: SimulatedProcess) =>
+    const onOpened = ({ group, index }: RemoteBackupPart, process: SimulatedProcess) =>
       this.#barriers.get(process)?.set(group, index)
-    seams.replace(RemoteSnapshot, 'open', (open) => {
+    seams.replace(RemoteBackupPart, 'open', (open) => {
       return function (signal) {
         if (world.current !== null) onOpened(this, world.current)
         return open.call(this, signal)

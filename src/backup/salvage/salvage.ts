@@ -18,7 +18,7 @@ import { verifyFiles } from '../../engine/storage/leveldb/corruption/verify-file
 import { isIndexKey, recordPrefixLength, valuePrefix } from '../../engine/storage/state/state-layout.js'
 import { isIntact } from '../../engine/storage/state/stored-record.js'
 import { type SavedEntry, writeSavedEntry } from '../../kv/codec/saved-entry.js'
-import type { SnapshotRecord } from '../../snapshot/messages.js'
+import type { TransferRecord } from '../../snapshot/messages.js'
 import { type BackupOptions, type BackupProgress, checkDestination, signalOf, writeBackup } from '../backup.js'
 import { DamagedState } from './damaged-state.js'
 import { Findings, type SalvageFinding } from './findings.js'
@@ -43,7 +43,7 @@ export interface SalvageSummary extends BackupProgress {
 
 const sliceBytes = 256 * 1024
 const sliceSteps = 2048
-/** Marks the record that carries the revision (group-snapshot.ts). The keys of entries do not matter here. */
+/** Marks the record that carries the revision (group-backup.ts). The keys of entries do not matter here. */
 const revisionKey = new Uint8Array(recordPrefixLength)
 const entryKey = new Uint8Array(0)
 
@@ -90,7 +90,7 @@ async function salvage(
     const state = new DamagedState(await DamagedDatabase.open(source.database, context, pause), location, findings)
     const keys = new KeySalvage(state, findings)
     const { database } = source
-    const slices = (async function* (): AsyncGenerator<SnapshotRecord[], void> {
+    const slices = (async function* (): AsyncGenerator<TransferRecord[], void> {
       yield* slicesOf(keys.entries(), pause)
       if (isThorough) {
         yield* slicesOf(checkInternalRecords(state), pause)
@@ -102,7 +102,7 @@ async function salvage(
       yield [[revisionKey, new Writer(8).varint(keys.revision).finish()]]
     })()
     const part = { next: async () => (await slices.next()).value ?? null, close: () => {} }
-    const head = { clusterId: state.id, shards: state.shards, takeSnapshot: async () => [part] }
+    const head = { clusterId: state.id, shards: state.shards, openBackupParts: async () => [part] }
     const progress = await writeBackup(writable, head, { signal, onProgress: options.onProgress }, systemRuntime)
     const { lost, doubtful, range } = findings.counts
     return { ...progress, isComplete: lost + doubtful + range === 0, findings: findings.counts }
@@ -119,8 +119,8 @@ async function salvage(
 async function* slicesOf(
   steps: Iterable<SavedEntry | null>,
   pause: () => Promise<void>,
-): AsyncGenerator<SnapshotRecord[], void> {
-  let slice: SnapshotRecord[] = []
+): AsyncGenerator<TransferRecord[], void> {
+  let slice: TransferRecord[] = []
   let [bytes, count] = [0, 0]
   for (const entry of steps) {
     if (entry !== null) {

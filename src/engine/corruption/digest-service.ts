@@ -15,7 +15,7 @@ import type { Cancel } from '../../base/runtime.js'
 import { pause, yieldTick } from '../../base/waiting.js'
 import type { NodeContext } from '../../transport/rpc/node-context.js'
 import type { CallerLoad } from '../caller-load.js'
-import type { HeldState, Snapshots } from '../snapshots.js'
+import type { HeldState, RaftSnapshots } from '../raft-snapshots.js'
 import type { ReplicaFailure } from './corrupt-state.js'
 import { type DigestEnvironment, DigestJob } from './digest-job.js'
 import {
@@ -38,7 +38,7 @@ const maxCheckpoints = 2
 
 export interface DigestServiceOptions extends FileVerificationOptions, NodeContext {
   readonly engine: FileVerificationOptions['engine'] & {
-    readonly snapshots: Snapshots
+    readonly raftSnapshots: RaftSnapshots
     readonly load: CallerLoad
     failedReplicas(): ReplicaFailure[]
   }
@@ -116,7 +116,7 @@ export class DigestService {
       throw new OverloadedError(`The node is already computing ${maxCheckpoints} digests`)
     this.#checkpoints++
     try {
-      const held = await this.#options.engine.snapshots.hold(group, { isFresh: true })
+      const held = await this.#options.engine.raftSnapshots.hold(group, { isFresh: true })
       const close = () => {
         this.#checkpoints--
         held.close()

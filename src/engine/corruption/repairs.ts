@@ -20,8 +20,8 @@ import { backoff } from '../../base/retry.js'
 import type { NodeContext } from '../../transport/rpc/node-context.js'
 import type { Host } from '../host.js'
 import type { Incarnations } from '../incarnations.js'
+import type { RaftSnapshots } from '../raft-snapshots.js'
 import type { Replica } from '../replica.js'
-import type { Snapshots } from '../snapshots.js'
 import type { DataDirectory } from '../storage/directory/data-directory.js'
 import type { CorruptFile } from '../storage/leveldb/database.js'
 import { CorruptFileError } from '../storage/leveldb/database.js'
@@ -34,7 +34,7 @@ import { affects, errorOfFile, type StateVerifier } from './state-verifier.js'
 export interface RepairsOptions extends NodeContext {
   readonly directory: DataDirectory
   readonly host: Host
-  readonly snapshots: Snapshots
+  readonly raftSnapshots: RaftSnapshots
   readonly incarnations: Incarnations
   readonly verifier: StateVerifier
   /** Called once for each state that is found corrupt. */
@@ -196,11 +196,11 @@ export class Repairs {
   }
 
   #add(group: number, state: CorruptState): void {
-    const { host, snapshots, onFound } = this.#options
+    const { host, raftSnapshots, onFound } = this.#options
     this.#states.set(group, state)
     const replica = host.replica(group)
     state.isLastCopy = replica !== undefined && this.#isLastCopy(replica, state, this.#surveys.unanswered(replica))
-    inBackground(snapshots.stop(group))
+    inBackground(raftSnapshots.stop(group))
     // Waiting watches would otherwise be answered only at their timeout.
     if (!state.isLastCopy) replica?.machine.watches.end('stopped')
     this.#loop.wakeWithin(0)
@@ -261,7 +261,7 @@ export class Repairs {
     state.hasHadSource = true
     // The nodes of the majority may have left the group since.
     if (state.sources?.every((node) => !survey.has(node))) state.sources = undefined
-    if (state.verification === 'done' && !this.#replacement.isExpected) this.#fetchSnapshot(replica, state, sound)
+    if (state.verification === 'done' && !this.#replacement.isExpected) this.#fetchRaftSnapshot(replica, state, sound)
   }
 
   /** Finds out whether the damage is in a file, which a snapshot in the same database would not remove. */
@@ -279,14 +279,14 @@ export class Repairs {
     return [...survey.values()].every((health) => (health === null ? state.isLastCopy : health < better))
   }
 
-  #fetchSnapshot(replica: Replica, state: CorruptState, sound: readonly NodeId[]): void {
-    const { runtime, snapshots, incarnations, onRebuilt } = this.#options
+  #fetchRaftSnapshot(replica: Replica, state: CorruptState, sound: readonly NodeId[]): void {
+    const { runtime, raftSnapshots, incarnations, onRebuilt } = this.#options
     const { group } = replica
     const sources = sound.filter((node) => state.sources?.includes(node) ?? true)
     const nowMs = runtime.nowMs()
-    if (sources.length === 0 || nowMs < state.nextAttemptMs || snapshots.receiving(group) !== undefined) return
+    if (sources.length === 0 || nowMs < state.nextAttemptMs || raftSnapshots.receiving(group) !== undefined) return
     state.nextAttemptMs = nowMs + backoff(state.attempts, passIntervalMs, maxAttemptDelayMs)
-    snapshots.fetchReplacement(replica, sources[state.attempts++ % sources.length]!, () =>
+    raftSnapshots.fetchReplacement(replica, sources[state.attempts++ % sources.length]!, () =>
       incarnations.restart(group, async () => {
         await this.forget(group)
         onRebuilt(group)

@@ -1,5 +1,5 @@
 /**
- * RemoteSnapshot fetches a group's state at its barrier, chunk by chunk, from the node that holds it.
+ * RemoteBackupPart fetches a group's state at its barrier, chunk by chunk, from the node that holds it.
  *
  * Invariants:
  * 1. Only one chunk at a time is in memory or in flight.
@@ -9,7 +9,7 @@ import { CorruptionError, UnavailableError } from '../base/errors.js'
 import type { NodeId } from '../base/node-id.js'
 import type { ClusterContext } from '../shard/router.js'
 import { ChunkPuller, type PullPolicy } from '../snapshot/chunk-puller.js'
-import type { SnapshotRecord } from '../snapshot/messages.js'
+import type { TransferRecord } from '../snapshot/messages.js'
 import {
   BackupMethod,
   decodeUnfinished,
@@ -18,7 +18,7 @@ import {
   type UnfinishedTransactions,
 } from './messages.js'
 
-export interface RemoteSnapshotOptions extends ClusterContext {
+export interface RemoteBackupPartOptions extends ClusterContext {
   readonly group: number
   readonly node: NodeId
   readonly index: number
@@ -37,14 +37,14 @@ const policy: PullPolicy = {
   closesLateSession: true,
 }
 
-export class RemoteSnapshot {
+export class RemoteBackupPart {
   readonly group: number
   /** The log index of the group's barrier. */
   readonly index: number
   readonly #node: NodeId
   readonly #puller: ChunkPuller
 
-  constructor(options: RemoteSnapshotOptions) {
+  constructor(options: RemoteBackupPartOptions) {
     this.group = options.group
     this.index = options.index
     this.#node = options.node
@@ -75,7 +75,7 @@ export class RemoteSnapshot {
   }
 
   /** Resolves to the next records, or to null after the last one. */
-  async next(signal: AbortSignal): Promise<readonly SnapshotRecord[] | null> {
+  async next(signal: AbortSignal): Promise<readonly TransferRecord[] | null> {
     if (!this.#puller.isOpen) return null
     const chunk = await this.#explained(this.#puller.fetch(signal), signal)
     this.#puller.consume(chunk)

@@ -1,5 +1,5 @@
 /**
- * GroupSnapshot reads the keys of one group, as they were at one log index, from a `ReplayedState`.
+ * GroupBackup reads the keys of one group, as they were at one log index, from a `ReplayedState`.
  *
  * Invariants:
  * 1. Reading can restart from any key, because nothing is kept between pages.
@@ -22,7 +22,7 @@ import type { StatePage } from '../engine/storage/state/state-capture.js'
 import { isIndexKey, recordPrefixLength, shardOfRecord, valueKeyOf } from '../engine/storage/state/state-layout.js'
 import type { StateStore } from '../engine/storage/state/state-store.js'
 import { type SavedExpiry, writeSavedEntry } from '../kv/codec/saved-entry.js'
-import { SnapshotErrorCode } from '../snapshot/messages.js'
+import { RaftSnapshotErrorCode } from '../snapshot/messages.js'
 import { RestoreInProgressError } from './backup.js'
 import type { UnfinishedTransactions } from './messages.js'
 
@@ -30,7 +30,7 @@ const maxSkippedRecords = 8
 /** The prefix of the store's internal keys, which sort after all shards of the key space. */
 const internalKeysPrefix = '\xff\xfe'
 
-export class GroupSnapshot {
+export class GroupBackup {
   readonly state: ReplayedState
   readonly #store: StateStore
   readonly #machine: KvMachine
@@ -41,8 +41,8 @@ export class GroupSnapshot {
     this.#machine = state.machine
   }
 
-  static async open(options: ReplayedStateOptions): Promise<GroupSnapshot> {
-    return new GroupSnapshot(await ReplayedState.open(options))
+  static async open(options: ReplayedStateOptions): Promise<GroupBackup> {
+    return new GroupBackup(await ReplayedState.open(options))
   }
 
   /** Lists the unfinished transactions. `shards` is the store's number of shards. */
@@ -73,7 +73,7 @@ export class GroupSnapshot {
     if (this.#machine.restoration.isOpen) throw new RestoreInProgressError()
     for (const [shard, { phase }] of this.#machine.ownerships)
       if (phase === OwnershipPhase.leaving)
-        throw new UnavailableError(`Shard ${shard} is being moved`, SnapshotErrorCode.none)
+        throw new UnavailableError(`Shard ${shard} is being moved`, RaftSnapshotErrorCode.none)
     this.#machine.saveShards()
   }
 

@@ -1,5 +1,5 @@
 /**
- * Snapshots sends and receives the snapshots of this node's replicas. It connects src/snapshot to the replicas and the
+ * RaftSnapshots sends and receives the snapshots of this node's replicas. It connects src/snapshot to the replicas and the
  * messenger.
  *
  * Invariants:
@@ -17,16 +17,16 @@
 import { CorruptionError, UnavailableError } from '../base/errors.js'
 import { type NodeId, nodeOf } from '../base/node-id.js'
 import type { InstallRequest } from '../raft/types.js'
-import { SnapshotErrorCode } from '../snapshot/messages.js'
-import { SnapshotReceiver, type SnapshotTarget, type TransferStatus } from '../snapshot/receiver.js'
-import { type SnapshotCapture, SnapshotSender } from '../snapshot/sender.js'
+import { RaftSnapshotErrorCode } from '../snapshot/messages.js'
+import { RaftSnapshotReceiver, type RaftSnapshotTarget, type TransferStatus } from '../snapshot/receiver.js'
+import { type RaftSnapshotCapture, RaftSnapshotSender } from '../snapshot/sender.js'
 import { verifiedReads } from '../snapshot/verified-reads.js'
 import type { NodeContext } from '../transport/rpc/node-context.js'
-import type { Replica, ReplicaSnapshots } from './replica.js'
+import type { Replica, ReplicaRaftSnapshots } from './replica.js'
 import { captureState } from './storage/state/state-capture.js'
 import type { CheckpointHandle, StateCheckpoints } from './storage/state/state-checkpoints.js'
 
-export interface SnapshotsOptions extends NodeContext {
+export interface RaftSnapshotsOptions extends NodeContext {
   /** Returns this node's replica of a group, if it has a running one. */
   readonly replicaOf: (group: number) => Replica | undefined
   readonly checkpoints: StateCheckpoints
@@ -58,18 +58,18 @@ export interface HeldState {
 /** A snapshot that a peer requests this soon after its previous one counts as another attempt at the same transfer. */
 const retryWindowMs = 10_000
 
-export class Snapshots implements ReplicaSnapshots {
-  readonly #options: SnapshotsOptions
+export class RaftSnapshots implements ReplicaRaftSnapshots {
+  readonly #options: RaftSnapshotsOptions
   readonly #retained = new Set<RetainedLog>()
   /** For each replica and peer, when the last verified snapshot was closed. */
   readonly #verifiedTransfers = new WeakMap<Replica, Map<NodeId, number>>()
-  readonly #sender: SnapshotSender
-  readonly #receiver: SnapshotReceiver
+  readonly #sender: RaftSnapshotSender
+  readonly #receiver: RaftSnapshotReceiver
 
-  constructor(options: SnapshotsOptions) {
+  constructor(options: RaftSnapshotsOptions) {
     this.#options = options
-    this.#sender = new SnapshotSender({ ...options, capture: (...request) => this.#capture(...request) })
-    this.#receiver = new SnapshotReceiver(options)
+    this.#sender = new RaftSnapshotSender({ ...options, capture: (...request) => this.#capture(...request) })
+    this.#receiver = new RaftSnapshotReceiver(options)
   }
 
   /** The number of snapshots that this node is sending. */
@@ -148,15 +148,15 @@ export class Snapshots implements ReplicaSnapshots {
     }
   }
 
-  async #capture(group: number, minIndex: number, peer: NodeId): Promise<SnapshotCapture> {
+  async #capture(group: number, minIndex: number, peer: NodeId): Promise<RaftSnapshotCapture> {
     const replica = this.#options.replicaOf(group)
     if (replica === undefined || replica.stopped || replica.corruption !== null)
-      throw new UnavailableError(`Group ${group} is not served by this node`, SnapshotErrorCode.none)
+      throw new UnavailableError(`Group ${group} is not served by this node`, RaftSnapshotErrorCode.none)
     // A checkpoint contains only what has been flushed.
     const missing = (index: number) =>
       new UnavailableError(
         `The state of group ${group} on this node reaches index ${index}, but index ${minIndex} was requested`,
-        SnapshotErrorCode.none,
+        RaftSnapshotErrorCode.none,
       )
     if (replica.flushedIndex < minIndex) throw missing(replica.flushedIndex)
     const retained: RetainedLog = { group, index: replica.flushedIndex, isHeld: true }
@@ -172,7 +172,7 @@ export class Snapshots implements ReplicaSnapshots {
       )
       const capture = replica.capture(use.reader)
       if (capture === undefined || replica.stopped)
-        throw new UnavailableError(`Group ${group} has no snapshot to send yet`, SnapshotErrorCode.none)
+        throw new UnavailableError(`Group ${group} has no snapshot to send yet`, RaftSnapshotErrorCode.none)
       if (capture.index < minIndex) throw missing(capture.index)
       retained.index = capture.index
       retained.isHeld = false
@@ -195,7 +195,7 @@ export class Snapshots implements ReplicaSnapshots {
       close()
       if (!(error instanceof CorruptionError)) throw error
       replica.reportCorruption(error)
-      throw new UnavailableError(error.message, SnapshotErrorCode.none, { cause: error })
+      throw new UnavailableError(error.message, RaftSnapshotErrorCode.none, { cause: error })
     }
   }
 
@@ -216,7 +216,7 @@ export class Snapshots implements ReplicaSnapshots {
   }
 }
 
-function targetOf(replica: Replica): SnapshotTarget {
+function targetOf(replica: Replica): RaftSnapshotTarget {
   return {
     get appliedIndex() {
       return replica.appliedIndex
