@@ -139,7 +139,7 @@ async function write(directory: string, kind: string, isKilled: boolean): Promis
 
 /**
  * Completes one move, and leaves two unfinished. The leaders stop at a chosen step, as if they hung there: their
- * proposals of that step and of the later ones are dropped. The file paths are those of a44f664 and 170a57d.
+ * proposals of that step and of the later ones are dropped. The file paths are those of 0.1.0 and 0.2.0.
  */
 async function interruptMoves({ kv, cluster }: Node): Promise<FixtureContent['moves']> {
   const { Replica } = await load('engine/replica.js')

@@ -1,6 +1,6 @@
 /**
  * Measures the first open of a data directory of an earlier release: its duration, the event loop delay, the most disk
- * space in use, and how soon that space is free again. `RELEASE` is a44f664 (the default) or 5accc0d.
+ * space in use, and how soon that space is free again. `RELEASE` is 0.1.0 (the default) or 0.1.0-preview.
  *
  *     node dist/scripts/upgrade-speed.js [MEGABYTES] [VALUE_BYTES] [RELEASE] [DIRECTORY]
  */
@@ -19,9 +19,9 @@ const shards = 64
 /** The old state counts as deleted when the directory's size has not changed for this long. */
 const settledMs = 5000
 const [megabytes = 300, valueBytes = 100] = process.argv.slice(2, 4).map(Number)
-const [release = 'a44f664', parent = tmpdir()] = process.argv.slice(4)
-const version = ['5accc0d', 'a44f664'].indexOf(release) + 1
-if (version === 0) throw new Error(`Expected the release to be 5accc0d or a44f664, not ${release}`)
+const [release = '0.1.0', parent = tmpdir()] = process.argv.slice(4)
+const version = ['0.1.0-preview', '0.1.0'].indexOf(release) + 1
+if (version === 0) throw new Error(`Expected the release to be 0.1.0-preview or 0.1.0, not ${release}`)
 
 /** Writes the records of a local store as the release did. The values are incompressible. */
 async function writeOldStore(location: string, count: number): Promise<void> {

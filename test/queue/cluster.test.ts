@@ -14,7 +14,7 @@ import { MemoryNetwork } from '../../src/transport/memory.js'
 import { tcp } from '../../src/transport/tcp.js'
 import { until } from '../support/conditions.js'
 import { withTempDirectory } from '../support/directories.js'
-import { releasedBuild } from '../support/released-build.js'
+import { releaseCommits, releasedBuild } from '../support/released-build.js'
 import { all } from './support/simulation.js'
 
 describe('a queue in a cluster', () => {
@@ -98,7 +98,7 @@ describe('a queue in a cluster', () => {
 })
 
 describe('a queue that the released code shares', () => {
-  for (const release of ['a44f664', '170a57d'] as const)
+  for (const release of [releaseCommits['0.1.0'], releaseCommits['0.2.0']] as const)
     it(`has a job with a trace context done by a worker of ${release}`, async function () {
       const released = await releasedBuild(this, release)
       await withTempDirectory(async (location) => {
@@ -116,7 +116,7 @@ describe('a queue that the released code shares', () => {
     })
 
   it('has its jobs done by either, and the released workers run no cancelled or tracked job', async function () {
-    const released = await releasedBuild(this, 'a44f664')
+    const released = await releasedBuild(this, releaseCommits['0.1.0'])
     await withTempDirectory(async (location) => {
       await using store = await openLocal({ location })
       const options = { retryAfterMs: 3_000_000 }
@@ -154,7 +154,7 @@ describe('a queue that the released code shares', () => {
 
 describe('a queue that a client of 0.2.0 shares', () => {
   it('has each job done once by either, except that jobs with retry options wait for a new worker', async function () {
-    const released = await releasedBuild(this, '170a57d')
+    const released = await releasedBuild(this, releaseCommits['0.2.0'])
     await withTempDirectory(async (location) => {
       const transport = tcp({ listen: '127.0.0.1:0' })
       await using node = await openNode({ id: 'a', location, transport, bootstrap: true })

@@ -9,11 +9,11 @@ import { expect } from 'chai'
 import type { FixtureContent } from '../../scripts/make-folder-fixture.js'
 import type { KV, LocalStore, Node, OnUpgrade } from '../../src/index.js'
 import { unpackDirectory } from './directory-archive.js'
-import { type Build, currentBuild } from './released-build.js'
+import { type Build, currentBuild, releaseCommits } from './released-build.js'
 
 /** The releases whose directories need a migration. */
-export const releases = ['5accc0d', 'a44f664'] as const
-export type ReleasedCommit = (typeof releases)[number] | '170a57d'
+export const releases = [releaseCommits['0.1.0-preview'], releaseCommits['0.1.0']] as const
+export type ReleasedCommit = (typeof releases)[number] | (typeof releaseCommits)['0.2.0']
 
 export const releaseFixtures = [
   'cluster-closed',
@@ -36,7 +36,7 @@ export function contentOf(name: ReleaseFixture, commit: ReleasedCommit): Fixture
 export async function unpackRelease(
   name: ReleaseFixture,
   directory: string,
-  commit: ReleasedCommit = '5accc0d',
+  commit: ReleasedCommit = releaseCommits['0.1.0-preview'],
 ): Promise<FixtureContent> {
   await unpackDirectory(readFileSync(fixturePath(commit, `${name}.folder`)), directory)
   return contentOf(name, commit)

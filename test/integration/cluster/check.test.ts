@@ -10,7 +10,7 @@ import { flipBitInTables, listTables, tablesOf, withLevel } from '../../engine/s
 import { TestCluster, withCluster } from '../../support/cluster.js'
 import { failureOf, until } from '../../support/conditions.js'
 import { freePorts, withTempDirectory } from '../../support/directories.js'
-import { type Build, currentBuild, releasedBuild } from '../../support/released-build.js'
+import { type Build, currentBuild, releaseCommits, releasedBuild } from '../../support/released-build.js'
 
 describe('cluster.check', () => {
   it('works right after the bootstrap, and leaves the store empty for scans, backups and a restore', () =>
@@ -75,8 +75,8 @@ describe('cluster.check', () => {
         expect((await readFile(table)).includes(value.subarray(40)), table).to.equal(false)
     }))
 
-  it('is refused while a node runs a44f664, and the background check starts after its upgrade', async function () {
-    const old = await releasedBuild(this, 'a44f664')
+  it('is refused while a node runs 0.1.0, and the background check starts after its upgrade', async function () {
+    const old = await releasedBuild(this, releaseCommits['0.1.0'])
     await withTempDirectory(async (directory) => {
       const nodes = (await freePorts(2)).map((port, at) => ({ id: `n${at}`, address: `127.0.0.1:${port}` }))
       const start = (build: Build, at: number, options = {}) => {

@@ -3,7 +3,7 @@ import { createWriteStream } from 'node:fs'
 import { expect } from 'chai'
 import type { MemberOptions, Node } from '../../../src/index.js'
 import { until } from '../../support/conditions.js'
-import { type Build, currentBuild, releasedBuild } from '../../support/released-build.js'
+import { type Build, currentBuild, releaseCommits, releasedBuild } from '../../support/released-build.js'
 import { type Site, withSite } from '../../support/site.js'
 
 const ids = ['a', 'b', 'c']
@@ -93,7 +93,7 @@ describe('a cluster with the default groups', () => {
       await expectKeys(a)
     }))
 
-  for (const commit of ['a44f664', '170a57d'])
+  for (const commit of [releaseCommits['0.1.0'], releaseCommits['0.2.0']])
     describe(`beside release ${commit}`, () => {
       let old: Build
       before(async function () {
@@ -118,8 +118,8 @@ describe('a cluster with the default groups', () => {
           }
         }))
 
-      // a44f664 has no `restoreFrom`.
-      for (const holder of commit === '170a57d' ? ['old', 'new'] : [])
+      // 0.1.0 has no `restoreFrom`.
+      for (const holder of commit === releaseCommits['0.2.0'] ? ['old', 'new'] : [])
         it(`bootstraps from a backup that only the ${holder} release has`, () =>
           withSite(async (site) => {
             const restoreFrom = site.location('backup')

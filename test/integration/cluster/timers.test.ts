@@ -63,7 +63,7 @@ describe('timers of a cluster', () => {
       await until(() => /or different options/.test(a.status().waitingFor?.[0]?.reason ?? ''))
     }))
 
-  it('are adopted from a node after an upgrade from 5accc0d, and leases are unused until all nodes agree', () =>
+  it('are adopted from a node after an upgrade from 0.1.0-preview, and leases are unused until all nodes agree', () =>
     withWarnings((warnings) =>
       withTempDirectory(async (directory) => {
         await unpackRelease('cluster-closed', directory)

@@ -1,5 +1,5 @@
 /**
- * Upgrades a cluster of a real build of a44f664 one node at a time, on real directories and sockets. A client of each
+ * Upgrades a cluster of a real build of 0.1.0 one node at a time, on real directories and sockets. A client of each
  * build runs a checked workload throughout, while snapshots, shards and backups pass between the builds.
  */
 import { createWriteStream } from 'node:fs'
@@ -17,7 +17,13 @@ import { CheckedWorkload, SharedState } from '../../support/checked-workload.js'
 import { failureOf, until } from '../../support/conditions.js'
 import { agreedDigest, DigestCaller } from '../../support/digests.js'
 import { freePorts, withTempDirectory } from '../../support/directories.js'
-import { type Build, currentBuild, type ReleasedBuild, releasedBuild } from '../../support/released-build.js'
+import {
+  type Build,
+  currentBuild,
+  type ReleasedBuild,
+  releaseCommits,
+  releasedBuild,
+} from '../../support/released-build.js'
 
 const ids = ['a', 'b', 'c']
 const groups = [1, 2]
@@ -25,7 +31,7 @@ const compactLogEntries = 20
 const tuning = { compactLogEntries, flushAfterMs: 200 }
 const patient = { timeoutMs: 60_000 }
 
-/** The classes of a44f664 that the test observes or overrides. */
+/** The classes of 0.1.0 that the test observes or overrides. */
 interface OldModules {
   readonly Gathering: { readonly prototype: { placeOf(): string | undefined } }
   readonly StateStore: { readonly prototype: { install(...parameters: unknown[]): Promise<boolean> } }
@@ -198,7 +204,7 @@ class MixedCluster {
     }
   }
 
-  /** Writes and reads with a client of a44f664 that has never seen an earlier protocol version. */
+  /** Writes and reads with a client of 0.1.0 that has never seen an earlier protocol version. */
   async checkLateClient(): Promise<void> {
     const seeds = this.#members.map(({ address }) => address)
     const client = await this.#old.openNode({ role: 'client', seeds, transport: this.#old.tcp() })
@@ -221,7 +227,7 @@ class MixedCluster {
     expect(await refusal()).to.have.property('code', 'WRONG_PROTOCOL')
   }
 
-  /** A client of a44f664 reads and writes keys that transactions keep locking, and never sees half of one. */
+  /** A client of 0.1.0 reads and writes keys that transactions keep locking, and never sees half of one. */
   async checkOldClientBesideTransactions(): Promise<void> {
     const [old, kv] = [this.clients.get(this.#old)!.kv, this.clients.get(currentBuild)!.kv]
     const keys = Array.from({ length: 6 }, (_, at) => `counter ${at}`)
@@ -253,11 +259,11 @@ class MixedCluster {
   }
 }
 
-describe('a cluster of a real build of a44f664', () => {
+describe('a cluster of a real build of 0.1.0', () => {
   it('is upgraded one node at a time under load, and a node goes back only with an empty directory', async function () {
     // All nodes and clients share one event loop, so the duration depends on the load of the machine.
     this.timeout(600_000)
-    const old = await releasedBuild(this, 'a44f664')
+    const old = await releasedBuild(this, releaseCommits['0.1.0'])
     await withTempDirectory(async (directory) => {
       const cluster = new MixedCluster(old, directory, await freePorts(ids.length))
       try {

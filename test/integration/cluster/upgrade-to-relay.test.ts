@@ -1,4 +1,4 @@
-/** Runs a real build of 170a57d, which has no relays or snapshots, beside this build on real directories and sockets. */
+/** Runs a real build of 0.2.0, which has no relays or snapshots, beside this build on real directories and sockets. */
 
 import { createWriteStream } from 'node:fs'
 import { join } from 'node:path'
@@ -11,9 +11,9 @@ import { failureOf, until } from '../../support/conditions.js'
 import { withTempDirectory } from '../../support/directories.js'
 import { ProxiedCluster, patient } from '../../support/proxied-cluster.js'
 import { unpackRelease, withStores } from '../../support/release-directories.js'
-import { type Build, currentBuild, releasedBuild } from '../../support/released-build.js'
+import { type Build, currentBuild, releaseCommits, releasedBuild } from '../../support/released-build.js'
 
-const commit = '170a57d'
+const commit = releaseCommits['0.2.0']
 const ids = ['a', 'b', 'c']
 
 async function lead({ cluster }: Node, leader: string): Promise<void> {

@@ -23,7 +23,7 @@ import {
 import { TestCluster } from '../../support/cluster.js'
 import { failureOf, until } from '../../support/conditions.js'
 import { isStock } from '../../support/leveldb-build.js'
-import { releasedBuild } from '../../support/released-build.js'
+import { releaseCommits, releasedBuild } from '../../support/released-build.js'
 import { quickTimers } from '../../support/timers.js'
 
 const count = 60
@@ -280,7 +280,7 @@ describe('a corrupt record on one replica of three', () => {
     }))
 
   it('is invisible to a client of the last release', async function () {
-    const released = await releasedBuild(this, 'a44f664')
+    const released = await releasedBuild(this, releaseCommits['0.1.0'])
     await withScene({ usesTcp: true }, async (scene) => {
       const seeds = scene.cluster.addresses
       await using client = await released.openNode({ role: 'client', transport: released.tcp(), seeds })

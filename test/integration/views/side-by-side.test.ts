@@ -1,5 +1,5 @@
 /**
- * Two releases of an application on real nodes, each with this library and with 170a57d, in random orders of builds,
+ * Two releases of an application on real nodes, each with this library and with 0.2.0, in random orders of builds,
  * failures, rollbacks, clears, imports and writes. The second release adds a unique index, whose state a
  * model predicts.
  */
@@ -9,7 +9,7 @@ import { resetIndexes } from '../../../src/command/transfer/indexes.js'
 import type { Store } from '../../../src/index.js'
 import { fc } from '../../support/fast-check.js'
 import { ProxiedCluster } from '../../support/proxied-cluster.js'
-import { currentBuild, releasedBuild } from '../../support/released-build.js'
+import { currentBuild, releaseCommits, releasedBuild } from '../../support/released-build.js'
 import { collect, keysOf, outcomeOf } from './support.js'
 
 const User = z.looseObject({ email: z.number(), handle: z.number(), plan: z.string().default('free') })
@@ -127,7 +127,7 @@ class Application {
     const [first, second] = this.current
     if (name === 'write') await this.write(change)
     else if (name === 'build') {
-      // A failed build of 170a57d releases nobody, and it cannot confirm a provisional index.
+      // A failed build of 0.2.0 releases nobody, and it cannot confirm a provisional index.
       const isOld = change.isOld && !this.hasDuplicates && this.state !== 'provisional'
       const outcome = await outcomeOf((isOld ? this.old[1] : second).buildIndexes({ repair: change.release === 0 }))
       expect(outcome).to.equal(this.hasDuplicates ? 'NOT_UNIQUE' : 'ok')
@@ -193,11 +193,11 @@ class Application {
 }
 
 describe('two releases of an application', () => {
-  for (const nodes of ['this release', '170a57d'])
+  for (const nodes of ['this release', '0.2.0'])
     it(`agree with a model through builds, failures and rollbacks, on nodes of ${nodes}`, async function () {
-      const old = await releasedBuild(this, '170a57d')
+      const old = await releasedBuild(this, releaseCommits['0.2.0'])
       await ProxiedCluster.run([...'abc'], async (cluster) => {
-        await Promise.all([...'abc'].map((id) => cluster.start(id, nodes === '170a57d' ? old : currentBuild)))
+        await Promise.all([...'abc'].map((id) => cluster.start(id, nodes === '0.2.0' ? old : currentBuild)))
         const [client, oldClient] = [await cluster.openClient(), await cluster.openClient({}, old)]
         const states = new Set<string>()
         let runs = 0

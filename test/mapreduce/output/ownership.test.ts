@@ -12,7 +12,7 @@ import { DirectorySink } from '../../../src/mapreduce/output/directory-sink.js'
 import { sweepGenerations } from '../../../src/mapreduce/output/generations.js'
 import { OutputLock } from '../../../src/mapreduce/output/output-lock.js'
 import { HadoopSink } from '../../../src/spark/hadoop-sink.js'
-import { releasedBuild } from '../../support/released-build.js'
+import { releaseCommits, releasedBuild } from '../../support/released-build.js'
 import { withWarnings } from '../../support/warnings.js'
 
 describe('what a job may delete', () => {
@@ -226,7 +226,7 @@ describe('what a job may delete', () => {
 
   it("replaces the outputs of a released build, including one among the application's keys", async function () {
     this.timeout(120_000)
-    const old = await releasedBuild(this, 'a44f664')
+    const old = await releasedBuild(this, releaseCommits['0.1.0'])
     const earlier = await old.openLocal({ location: 'old', workers: 1 })
     await earlier.kv.put('users/ada', 'mine')
     for (const output of [old.toFolder('out'), old.toKv({ prefix: 'users/' })])

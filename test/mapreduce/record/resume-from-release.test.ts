@@ -1,4 +1,4 @@
-/** Tests that a job which a real build of a44f664 began keeps its plan, and that such a build can read today's pieces. */
+/** Tests that a job which a real build of 0.1.0 began keeps its plan, and that such a build can read today's pieces. */
 import { createHash } from 'node:crypto'
 import { existsSync } from 'node:fs'
 import { mkdir, readFile, realpath, writeFile } from 'node:fs/promises'
@@ -10,7 +10,7 @@ import type { HeldSplit, InputPlan } from '../../../src/mapreduce/plan/splits.js
 import { start } from '../../command/support.js'
 import { endOf } from '../../support/child.js'
 import { freePorts, withTempDirectory } from '../../support/directories.js'
-import { currentBuild, type ReleasedBuild, releasedBuild } from '../../support/released-build.js'
+import { currentBuild, type ReleasedBuild, releaseCommits, releasedBuild } from '../../support/released-build.js'
 import { readFile as readRecords } from '../support/read-file.js'
 
 const rows = Array.from({ length: 300 }, (_, id) => ({ id, town: `town ${id % 3}` }))
@@ -22,7 +22,7 @@ describe('a job that the previous release began', () => {
   let old: ReleasedBuild
   before(async function () {
     this.timeout(120_000)
-    old = await releasedBuild(this, 'a44f664')
+    old = await releasedBuild(this, releaseCommits['0.1.0'])
   })
 
   const files: [string, RecordKind, string][] = [

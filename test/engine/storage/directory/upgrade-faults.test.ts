@@ -25,7 +25,7 @@ import {
   unpackRelease,
   withStores,
 } from '../../../support/release-directories.js'
-import { type Build, releasedBuild } from '../../../support/released-build.js'
+import { type Build, releaseCommits, releasedBuild } from '../../../support/released-build.js'
 import { newSeed } from '../../../support/seed.js'
 import { checkShardSizes, expectSameRecords, raftLogsOf, recordsOf } from '../../support/upgrade-records.js'
 import { type Kind, openAndClose, openInSteps } from '../../support/upgrade-steps.js'
@@ -181,7 +181,10 @@ describe('an upgrade that is killed', () => {
             await checkCompletes(location, `after step ${step}`)
             phases.push(found.isMigrated)
           }
-          const minSteps = { '5accc0d': { node: 19, local: 9 }, a44f664: { node: 4, local: 1 } }[commit][kind]
+          const minSteps = {
+            [releaseCommits['0.1.0-preview']]: { node: 19, local: 9 },
+            [releaseCommits['0.1.0']]: { node: 4, local: 1 },
+          }[commit][kind]
           expect(phases.indexOf(true), 'steps before the commit').to.be.above(minSteps)
         }))
     }
@@ -208,10 +211,10 @@ describe('an upgrade that is killed', () => {
   }
 
   for (const [name, kind] of fixtures) {
-    it(`lets a44f664 open the directory until the migration has committed: ${name}`, async function () {
-      const old = await releasedBuild(this, 'a44f664')
+    it(`lets 0.1.0 open the directory until the migration has committed: ${name}`, async function () {
+      const old = await releasedBuild(this, releaseCommits['0.1.0'])
       await withTempDirectory(async (directory) => {
-        const content = await unpackRelease(name, join(directory, 'killed'), 'a44f664')
+        const content = await unpackRelease(name, join(directory, 'killed'), releaseCommits['0.1.0'])
         let outcomes = ''
         for await (const { root } of killedAtEachStep(name, kind, join(directory, 'killed')))
           outcomes += (await checkGoingBack(old, name, root, content)) ? 'opened ' : 'refused '
@@ -221,17 +224,17 @@ describe('an upgrade that is killed', () => {
   }
 })
 
-describe('the migration of a directory of a44f664 on a full disk', () => {
+describe('the migration of a directory of 0.1.0 on a full disk', () => {
   for (const [name, kind] of fixtures) {
     it(`fails cleanly at any step, and succeeds once there is space: ${name}`, async function () {
-      const old = await releasedBuild(this, 'a44f664')
+      const old = await releasedBuild(this, releaseCommits['0.1.0'])
       await withSmallDisk(this, async (disk) => {
         const root = join(disk.location, 'fixture')
         const location = locationsOf(name, root)[0]!
-        const { checkCompletes } = await undisturbed(name, kind, 'a44f664')
+        const { checkCompletes } = await undisturbed(name, kind, releaseCommits['0.1.0'])
         let failures = 0
         for (let step = 1, isFull = true; isFull; step++) {
-          const content = await unpackRelease(name, root, 'a44f664')
+          const content = await unpackRelease(name, root, releaseCommits['0.1.0'])
           isFull = false
           const error = await failureOf(
             openInSteps(location, kind, step, () => {
@@ -255,9 +258,9 @@ describe('the migration of a directory of a44f664 on a full disk', () => {
   }
 
   it('fails in the middle of a large copy, and leaves a directory that both releases open', async function () {
-    const old = await releasedBuild(this, 'a44f664')
+    const old = await releasedBuild(this, releaseCommits['0.1.0'])
     await withSmallDisk(this, async (disk) => {
-      const content = await unpackRelease('local-closed', disk.location, 'a44f664')
+      const content = await unpackRelease('local-closed', disk.location, releaseCommits['0.1.0'])
       await addValues(disk.location, 100, 10, 100_000)
       await withLevel(join(disk.location, 'local'), async () => {})
       await disk.fill(5 * mebibyte)
@@ -275,7 +278,7 @@ describe('the migration of a directory of a44f664 on a full disk', () => {
   ] as const) {
     it(`says how much space it needs, and that is enough: ${shape}`, function () {
       return withSmallDisk(this, async (disk) => {
-        const content = await unpackRelease('local-closed', disk.location, 'a44f664')
+        const content = await unpackRelease('local-closed', disk.location, releaseCommits['0.1.0'])
         await addValues(disk.location, count, keyBytes, valueBytes)
         await withLevel(join(disk.location, 'local'), async () => {})
         await disk.fill(mebibyte)
@@ -292,7 +295,7 @@ describe('the migration of a directory of a44f664 on a full disk', () => {
 describe('the disk space of a migrated directory', () => {
   it('is free again once the old state has been deleted in the background', () =>
     withTempDirectory(async (directory) => {
-      await unpackRelease('local-closed', directory, 'a44f664')
+      await unpackRelease('local-closed', directory, releaseCommits['0.1.0'])
       await addValues(directory, 50, 10, 100_000)
       const database = join(directory, 'local')
       const sizeOf = (name: string) => statSync(join(database, name), { throwIfNoEntry: false })?.size ?? 0
@@ -301,7 +304,7 @@ describe('the disk space of a migrated directory', () => {
     }))
 })
 
-describe('the copy of a directory of 5accc0d on a full disk', () => {
+describe('the copy of a directory of 0.1.0-preview on a full disk', () => {
   /** Expects the upgrade to fail and to leave the directory unchanged. */
   async function expectRefusal(directory: string): Promise<string> {
     const error = await failureOf(openLocal({ location: directory }))

@@ -35,6 +35,7 @@ import {
   unpackRelease,
   withStores,
 } from '../../../support/release-directories.js'
+import { releaseCommits } from '../../../support/released-build.js'
 import { checkShardSizes, expectSameRecords, recordsOf, valuesOf } from '../../support/upgrade-records.js'
 import { openAndClose } from '../../support/upgrade-steps.js'
 
@@ -166,7 +167,8 @@ for (const commit of releases) {
               old.identities.map((text) => (kind === 'local' ? `4c03${text.slice(4)}` : `04${text.slice(2)}`)),
             )
             // The copy of a log is not reported if its identity is still in the write-ahead log.
-            const copies = commit === '5accc0d' ? { local: 'local ', node: '(log )?state ' }[kind] : ''
+            const copies =
+              commit === releaseCommits['0.1.0-preview'] ? { local: 'local ', node: '(log )?state ' }[kind] : ''
             const migrations = { local: 'local', node: 'state log' }[kind]
             expect(passesOf(reports).join(' ')).to.match(new RegExp(`^${copies}${migrations}$`))
             // Without snapshots and leftovers of moves, the fixture would be incomplete.
@@ -222,16 +224,16 @@ for (const commit of releases) {
   })
 }
 
-describe('a data directory of release 170a57d', () => {
+describe('a data directory of release 0.2.0', () => {
   for (const name of releaseFixtures) {
     it(`opens with all its data, and needs no migration: ${name}`, () =>
       withTempDirectory(async (directory) =>
-        checkAgain(name, directory, await unpackRelease(name, directory, '170a57d')),
+        checkAgain(name, directory, await unpackRelease(name, directory, releaseCommits['0.2.0'])),
       ))
   }
 })
 
-for (const commit of ['a44f664', '170a57d'] as const) {
+for (const commit of [releaseCommits['0.1.0'], releaseCommits['0.2.0']] as const) {
   describe(`the backups, queues and moves of release ${commit}`, () => {
     it('restores its backup', () =>
       checkBackup(fixturePath(commit, 'cluster.backup'), contentOf('cluster-closed', commit)))
@@ -268,7 +270,7 @@ for (const commit of ['a44f664', '170a57d'] as const) {
   })
 }
 
-describe('the copy of a data directory of release 5accc0d', () => {
+describe('the copy of a data directory of release 0.1.0-preview', () => {
   for (const name of ['cluster-killed', 'local-killed'] as const) {
     it(`changes only the identity record: ${name}`, () =>
       withTempDirectory(async (directory) => {
