@@ -69,10 +69,10 @@ export async function openOnThread(options: MemberOptions): Promise<Node | strin
   }
 }
 
-function assemble(thread: EngineThread, { address, location, snapshot }: Opened, options: MemberOptions): Node {
+function assemble(thread: EngineThread, { address, location, report }: Opened, options: MemberOptions): Node {
   const { link } = thread
-  const { id, state } = snapshot.facts
-  const router = new Router(snapshot.routes.map)
+  const { id, state } = report.facts
+  const router = new Router(report.routes.map)
   let isBootstrapping = state === 'founding'
   let routesSequence = 0
   const onRoutes = ({ map, addresses, sequence }: Routes) => {
@@ -83,7 +83,7 @@ function assemble(thread: EngineThread, { address, location, snapshot }: Opened,
     else if (map !== undefined) router.update(map)
     router.addressBook = addresses
   }
-  onRoutes(snapshot.routes)
+  onRoutes(report.routes)
   const onRefused = (refusal: Refusal) => emitSafely(() => node.emit('refused', refusal))
   const client: KvClient = createKvClient(options, {
     runtime,
@@ -112,7 +112,7 @@ function assemble(thread: EngineThread, { address, location, snapshot }: Opened,
       checkState: checkStateProxy(link, ownChecks),
       createHealth: (runningJobs) => {
         link.serve({ runningJobs })
-        health = new ThreadedHealth({ link, router, snapshot, runningJobs, onRoutes })
+        health = new ThreadedHealth({ link, router, report, runningJobs, onRoutes })
         return health
       },
       closers: [
@@ -162,8 +162,8 @@ function closeEngine(thread: EngineThread, health?: ThreadedHealth): Promise<voi
       reject(error)
     }
     link.serve({
-      closed: (snapshot, error) => {
-        health?.adopt(snapshot)
+      closed: (report, error) => {
+        health?.adopt(report)
         if (error === null) resolve()
         else reject(restoreError(error))
       },

@@ -23,7 +23,7 @@ import { NodeHealth } from '../health.js'
 import { type Member, openMember } from '../member.js'
 import type { MemberOptions } from '../options.js'
 import { cloneError } from './cloned-errors.js'
-import type { ApplicationLink, Routes, Snapshot } from './messages.js'
+import type { ApplicationLink, EngineReport, Routes } from './messages.js'
 
 /** How long the status for a peer waits for the application's list of jobs. After that it has the previous list. */
 const jobsTimeoutMs = 100
@@ -77,8 +77,8 @@ export class EngineService {
     this.#serveClient(member)
     this.#serveCluster(member)
     this.#serveHealth(member, health)
-    const snapshot = this.#snapshot(router, health)
-    link.notify('opened', { address: messenger.address, location: directory.location, snapshot })
+    const report = this.#engineReport(router, health)
+    link.notify('opened', { address: messenger.address, location: directory.location, report })
     if (this.#earlyFailure !== null) this.#fail(this.#earlyFailure, undefined)
     // Later events go in a later message, so that the application can add its listeners first.
     link.flush()
@@ -149,18 +149,18 @@ export class EngineService {
 
   #serveHealth(member: Member, health: NodeHealth): void {
     const link = this.#link
-    const snapshot = () => this.#snapshot(member.router, health)
+    const report = () => this.#engineReport(member.router, health)
     serveStatus(member.messenger, () => this.#statusForPeer(health))
     link.serve({
-      snapshot,
-      measure: () => ({ snapshot: snapshot(), ...health.measurements() }),
+      report,
+      measure: () => ({ report: report(), ...health.measurements() }),
       hasPolledGroups: () => health.hasPolledGroups(),
       reportRefusal: (refusal) => this.#notices.reportRefusal(refusal),
       beginClosing: () => health.close(),
       close: () =>
         void member.close().then(
-          () => link.notify('closed', snapshot(), null),
-          (error: unknown) => link.notify('closed', snapshot(), cloneError(error)),
+          () => link.notify('closed', report(), null),
+          (error: unknown) => link.notify('closed', report(), cloneError(error)),
         ),
     })
   }
@@ -173,7 +173,7 @@ export class EngineService {
     return health.measuredStatus()
   }
 
-  #snapshot(router: Router, health: NodeHealth): Snapshot {
+  #engineReport(router: Router, health: NodeHealth): EngineReport {
     const { failure, ...facts } = health.facts()
     const routes = { map: router.map, addresses: router.addressBook, sequence: ++this.#routesSequence }
     return { facts, failure: cloneError(failure), whyWaiting: health.whyWaiting(), routes }

@@ -41,7 +41,7 @@ export interface ThreadData {
 }
 
 /** The engine's part of the node's status. */
-export interface Snapshot {
+export interface EngineReport {
   readonly facts: Omit<NodeFacts, 'failure'>
   readonly failure: ClonedError
   readonly whyWaiting: string | undefined
@@ -59,7 +59,7 @@ export interface Routes {
 export interface Opened {
   readonly address: Address
   readonly location: string
-  readonly snapshot: Snapshot
+  readonly report: EngineReport
 }
 
 export interface EngineFunctions {
@@ -90,8 +90,8 @@ export interface EngineFunctions {
   hearCheck(announcement: Announcement): void
   refreshChecks(timeoutMs: number | undefined, signal: AbortSignal): Promise<void>
   reportRefusal(refusal: Refusal): void
-  snapshot(): Snapshot
-  measure(signal: AbortSignal): Pick<MeasuredStatus, 'metrics'> & { readonly snapshot: Snapshot }
+  report(): EngineReport
+  measure(signal: AbortSignal): Pick<MeasuredStatus, 'metrics'> & { readonly report: EngineReport }
   hasPolledGroups(): boolean
   /** Does nothing. As a query, it waits for everything that was requested before. */
   settle(): void
@@ -113,7 +113,7 @@ export interface ApplicationFunctions {
   loaded(): void
   opened(opened: Opened): void
   failedToOpen(error: ClonedError): void
-  closed(snapshot: Snapshot, error: ClonedError | null): void
+  closed(report: EngineReport, error: ClonedError | null): void
   reply(requestId: number, status: ReplyStatus, body: Uint8Array, from: Address): void
   /** The node has joined its cluster, so the client may send. */
   released(): void

@@ -22,12 +22,12 @@ import { type NoticeSink, Notices } from '../../status/notices.js'
 import type { Health } from '../health.js'
 import { restoreError } from './cloned-errors.js'
 import { queryTimeoutMs } from './engine-thread.js'
-import type { EngineLink, Routes, Snapshot } from './messages.js'
+import type { EngineLink, EngineReport, Routes } from './messages.js'
 
 export interface ThreadedHealthOptions {
   readonly link: EngineLink
   readonly router: Router
-  readonly snapshot: Snapshot
+  readonly report: EngineReport
   readonly runningJobs: () => readonly JobStatus[]
   readonly onRoutes: (routes: Routes) => void
 }
@@ -42,13 +42,13 @@ export class ThreadedHealth implements Health {
   readonly #options: ThreadedHealthOptions
   /** The last failure of each group's replica. */
   readonly #replicaFailures = new Map<number, unknown>()
-  #snapshot: Snapshot
-  #snapshotAtMs = Number.NEGATIVE_INFINITY
+  #report: EngineReport
+  #reportAtMs = Number.NEGATIVE_INFINITY
   #isClosed = false
 
   constructor(options: ThreadedHealthOptions) {
     this.#options = options
-    this.#snapshot = options.snapshot
+    this.#report = options.report
   }
 
   fail(error: unknown, corruptGroup?: number): void {
@@ -57,29 +57,29 @@ export class ThreadedHealth implements Health {
   }
 
   /** Adopts the engine's state. The routes come with it, so that `cluster.nodes()` agrees with the status. */
-  adopt(snapshot: Snapshot): void {
+  adopt(report: EngineReport): void {
     // The answer to a query overtakes the responses to earlier calls.
-    if (snapshot.routes.sequence < this.#snapshot.routes.sequence) return
-    this.#snapshot = snapshot
-    this.#options.onRoutes(snapshot.routes)
+    if (report.routes.sequence < this.#report.routes.sequence) return
+    this.#report = report
+    this.#options.onRoutes(report.routes)
   }
 
   /** Logs the death of the engine's thread, and shows its replicas as stopped. */
   recordDeath(error: unknown, sink: NoticeSink): void {
-    const { facts } = this.#snapshot
+    const { facts } = this.#report
     const notices = new Notices(systemRuntime, sink, facts.troubles)
     notices.nodeId = facts.id
     notices.reportFailure(error)
     const stopped = { role: 'follower', leader: null, live: null, silent: [], isStopped: true } as const
     const groups = facts.groups.map((group) => ({ ...group, ...stopped }))
     const whyWaiting = `this node has stopped serving: ${messageOf(error)}`
-    this.#snapshot = { ...this.#snapshot, whyWaiting, facts: { ...facts, groups, troubles: notices.warningsAndErrors } }
+    this.#report = { ...this.#report, whyWaiting, facts: { ...facts, groups, troubles: notices.warningsAndErrors } }
   }
 
   #refresh(timeoutMs: number): void {
-    const snapshot = this.#options.link.query('snapshot', timeoutMs)
-    if (snapshot !== undefined) this.adopt(snapshot)
-    this.#snapshotAtMs = systemRuntime.nowMs()
+    const report = this.#options.link.query('report', timeoutMs)
+    if (report !== undefined) this.adopt(report)
+    this.#reportAtMs = systemRuntime.nowMs()
   }
 
   status(): NodeStatus {
@@ -92,13 +92,13 @@ export class ThreadedHealth implements Health {
     const { signal, release } = linkSignals([], { runtime: systemRuntime, timeoutMs: queryTimeoutMs, reason })
     const measured = await this.#options.link.call('measure', [], signal).catch(() => undefined)
     release()
-    if (measured !== undefined) this.adopt(measured.snapshot)
+    if (measured !== undefined) this.adopt(measured.report)
     return { ...this.#lastStatus(), ...(measured?.metrics && { metrics: measured.metrics }) }
   }
 
   #lastStatus(): NodeStatus {
     const { router, runningJobs } = this.#options
-    const { failureScope: _scope, ...engineFacts } = this.#snapshot.facts
+    const { failureScope: _scope, ...engineFacts } = this.#report.facts
     const facts: NodeFacts = {
       ...engineFacts,
       ...this.#failureFacts(),
@@ -110,7 +110,7 @@ export class ThreadedHealth implements Health {
 
   #failureFacts(): Pick<NodeFacts, 'failure' | 'failureScope'> {
     if (this.failure !== null) return { failure: this.failure, failureScope: 'node' }
-    const { facts, failure: cloned } = this.#snapshot
+    const { facts, failure: cloned } = this.#report
     if (facts.failureScope !== 'replica') return { failure: null }
     const failure = restoreError(cloned)
     const reported = [...this.#replicaFailures.values()].find((each) => messageOf(each) === messageOf(failure))
@@ -118,8 +118,8 @@ export class ThreadedHealth implements Health {
   }
 
   whyWaiting(): string | undefined {
-    if (systemRuntime.nowMs() - this.#snapshotAtMs > reasonMaxAgeMs) this.#refresh(reasonTimeoutMs)
-    return this.#snapshot.whyWaiting
+    if (systemRuntime.nowMs() - this.#reportAtMs > reasonMaxAgeMs) this.#refresh(reasonTimeoutMs)
+    return this.#report.whyWaiting
   }
 
   hasPolledGroups(): boolean {
