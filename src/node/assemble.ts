@@ -44,11 +44,11 @@ export function assembleNode(base: NodeBase, options: CommonOptions): Node {
   const locks = createNodeLocks(client, { ...options.locks, runtime })
   closers.unshift(() => locks.close())
   const peers = () => router.currentNodes()
-  const placement = placementOf(base)
+  const placement = placementOf(base, () => health.status().state === 'founding')
   const runner = new JobRunner({ messenger, kv: client, nodeId, runtime, peers, placement, ...tasks }, location)
   closers.unshift(() => runner.close())
   const { requestTimeoutMs = defaultRequestTimeoutMs } = options
-  const health = base.createHealth(() => runner.running())
+  const health: Health = base.createHealth(() => runner.running())
   const whyWaiting = () => health.whyWaiting()
   const administration = { ...base, requestTimeoutMs, whyWaiting }
   const checks = new RequestedChecks({ ...administration, state: base.checkState })
@@ -68,21 +68,25 @@ export function assembleNode(base: NodeBase, options: CommonOptions): Node {
 }
 
 /** Describes to the job planner which nodes hold each shard, so that map tasks can run next to their input. */
-function placementOf(base: NodeBase): Placement {
-  const { router, client } = base
+function placementOf(base: NodeBase, isBootstrapping: () => boolean): Placement {
+  const { router, client, keeper } = base
   const isMissingOnSomeNode = (group: number): boolean => router.membersOf(group).length < router.map.nodes.length
   return {
     get shards() {
       return router.shards
     },
-    protocolVersion: (signal, wanted = jobProtocolVersion) => awaitProtocolVersion(base, wanted, signal),
+    protocolVersion: async (signal, wanted = jobProtocolVersion) => {
+      // A cluster has no version before its bootstrap has ended. A read waits for that, or says who is missing.
+      if (router.protocolVersion < wanted && isBootstrapping()) await keeper.latest({ signal })
+      return awaitProtocolVersion(base, wanted, signal)
+    },
     isScattered: () => router.dataGroups.some(isMissingOnSomeNode),
     holdersOf: (shard) => router.membersOf(router.groupOf(shard)),
     scan: (shard, options) => client.scanShard(shard, options),
   }
 }
 
-/** A cluster's version rises only a moment after its last node has started or upgraded, so this waits briefly for it. */
+/** A cluster's version rises only a moment after its last node has been upgraded, so this waits briefly for it. */
 async function awaitProtocolVersion({ router, keeper, runtime }: NodeBase, wanted: number, signal: AbortSignal) {
   const deadlineMs = runtime.nowMs() + versionWaitMs
   let version = router.protocolVersion

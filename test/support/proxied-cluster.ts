@@ -94,8 +94,6 @@ export class ProxiedCluster {
     const ids = this.#members.map(({ id }) => id)
     const bootstrap = { ...this.optionsOf(ids[0]!).bootstrap, replicas: 1 }
     const nodes = await Promise.all(ids.map((id) => this.start(id, currentBuild, { bootstrap, ...overridesOf(id) })))
-    // Relays need the latest protocol version, which a cluster reaches a moment after its start. Transactions await it.
-    await Promise.all(nodes.map(({ kv }) => kv.transaction((tx) => tx.get('key'))))
     for (const id of ids.slice(1)) await nodes[0]!.cluster.drain(id, patient)
     return nodes
   }

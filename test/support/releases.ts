@@ -17,6 +17,8 @@ export interface Release {
 export interface NextRelease extends Release {
   /** Returns the number of log entries in the new format that its leaders have written. */
   readonly newEntries: () => number
+  /** Imports one of its modules by the path below `src`. */
+  readonly load: (file: string) => Promise<Record<string, unknown>>
 }
 
 const compiled = fileURLToPath(new URL('../../src/', import.meta.url))
@@ -63,5 +65,5 @@ export async function makeNextRelease(directory: string, writesFrom = protocol.l
     typeof Index,
     typeof Tcp,
   ]
-  return { openNode, tcp, newEntries: () => counterOf[counter]! }
+  return { openNode, tcp, load, newEntries: () => counterOf[counter]! }
 }

@@ -6,6 +6,7 @@
 import { Writer } from '../../base/codec.js'
 import { RefusedError, UnavailableError } from '../../base/errors.js'
 import type { NodeId } from '../../base/node-id.js'
+import { protocol } from '../../base/protocol.js'
 import type { BootstrapRecord } from '../../engine/storage/directory/bootstrap-records.js'
 import type { ClusterNode } from '../../shard/map/cluster-map.js'
 import type { Address } from '../../transport/transport.js'
@@ -39,6 +40,8 @@ export interface BindingsOptions {
   /** Whether this node is joining and is not in the map yet. */
   readonly isJoining: () => boolean
   readonly clusterId: () => string
+  /** The protocol version of the cluster in which this node is active. */
+  readonly protocolVersion: () => number
   /** The list by which this node took part in the bootstrap; null if it joined or was recovered. */
   readonly bootstrapRecord: () => BootstrapRecord | null
   /** The id of the list with which this data directory was initialized, if there was one. */
@@ -118,7 +121,7 @@ export class Bindings {
 
   /** Handles `agree`. */
   handleAgree(from: Address, request: Uint8Array): Uint8Array {
-    const { waiting, clusterId, bootstrapRecord, nodes } = this.#options
+    const { waiting, clusterId, protocolVersion, bootstrapRecord, nodes } = this.#options
     const { nodeId } = this.#read(from, request)
     const own = waiting()
     const known = { nodes: nodes(nodeId) }
@@ -128,6 +131,7 @@ export class Bindings {
         ...known,
         directoryId: own.directoryId,
         firstDirectoryId: own.firstDirectoryId,
+        protocolVersion: protocol.latest,
       })
     const none = { listId: '', map: new Uint8Array(0) }
     return encodeAgreement({
@@ -135,6 +139,7 @@ export class Bindings {
       ...known,
       clusterId: clusterId(),
       bootstrapRecord: bootstrapRecord() ?? none,
+      protocolVersion: protocolVersion(),
     })
   }
 

@@ -2,6 +2,7 @@
 
 import { Reader, Writer } from '../../base/codec.js'
 import type { NodeId } from '../../base/node-id.js'
+import { firstProtocolVersion } from '../../base/protocol.js'
 import type { BootstrapRecord } from '../../engine/storage/directory/bootstrap-records.js'
 import type { ClusterNode } from '../../shard/map/cluster-map.js'
 
@@ -31,7 +32,14 @@ export interface BootstrapRequest {
  * - `waiting`, with the responder's directory id and that of the first member (0 until it is ready for a decision).
  * - `active`, with the cluster in which the responder is active and its bootstrap list (empty if it joined).
  */
-export type Agreement = { readonly nodes: readonly ClusterNode[] } & (
+export type Agreement = {
+  readonly nodes: readonly ClusterNode[]
+  /**
+   * The latest version that a waiting responder supports, or the version of an active one's cluster. Releases up to
+   * 0.3.0 neither send nor read it. They begin every cluster at the first version, so that is what they count as.
+   */
+  readonly protocolVersion: number
+} & (
   | { readonly kind: 'waiting'; readonly directoryId: number; readonly firstDirectoryId: number }
   | { readonly kind: 'active'; readonly clusterId: string; readonly bootstrapRecord: BootstrapRecord }
 )
@@ -52,23 +60,28 @@ export function decodeBootstrapRequest(bytes: Uint8Array): BootstrapRequest {
 export function encodeAgreement(agreement: Agreement): Uint8Array {
   const writer = new Writer(512).varint(agreement.nodes.length)
   for (const { id, address } of agreement.nodes) writer.text(id).text(address)
-  if (agreement.kind === 'waiting')
-    return writer.u8(AgreeResponse.waiting).u32(agreement.directoryId).u32(agreement.firstDirectoryId).finish()
-  const { clusterId, bootstrapRecord: record } = agreement
-  return writer.u8(AgreeResponse.active).text(clusterId).text(record.listId).bytes(record.map).finish()
+  if (agreement.kind === 'waiting') {
+    writer.u8(AgreeResponse.waiting).u32(agreement.directoryId).u32(agreement.firstDirectoryId)
+  } else {
+    const { clusterId, bootstrapRecord: record } = agreement
+    writer.u8(AgreeResponse.active).text(clusterId).text(record.listId).bytes(record.map)
+  }
+  return writer.u8(agreement.protocolVersion).finish()
 }
 
+/** Ignores trailing bytes, as every release does, so that a later one can append fields. */
 export function decodeAgreement(bytes: Uint8Array): Agreement {
   const reader = new Reader(bytes)
   const nodes: ClusterNode[] = []
   for (let remaining = reader.count(2); remaining > 0; remaining--)
     nodes.push({ id: reader.text(), address: reader.text() })
-  if (reader.u8() === AgreeResponse.waiting)
-    return { kind: 'waiting', nodes, directoryId: reader.u32(), firstDirectoryId: reader.u32() }
-  return {
-    kind: 'active',
-    nodes,
-    clusterId: reader.text(),
-    bootstrapRecord: { listId: reader.text(), map: Buffer.from(reader.bytes()) },
-  }
+  const state =
+    reader.u8() === AgreeResponse.waiting
+      ? { kind: 'waiting' as const, directoryId: reader.u32(), firstDirectoryId: reader.u32() }
+      : {
+          kind: 'active' as const,
+          clusterId: reader.text(),
+          bootstrapRecord: { listId: reader.text(), map: Buffer.from(reader.bytes()) },
+        }
+  return { ...state, nodes, protocolVersion: reader.remaining > 0 ? reader.u8() : firstProtocolVersion }
 }

@@ -12,7 +12,7 @@
  * - `agree` asks for the cluster id. The first member (by node id) decides it once all members have bound each other
  *   and know its directory id. The cluster id is derived from the list and that directory id, so two clusters
  *   bootstrapped from the same list differ. The others become active when they learn the decision, from the first
- *   member or from a peer that has it.
+ *   member or from a peer that has it. The decision includes the protocol version at which the cluster begins.
  *
  * Invariants:
  * 1. An initial member's replicas become active only after every other initial member has bound its directory id, and
@@ -30,12 +30,15 @@
  *    member made with the lost one.
  * 5. Lists must match among waiting nodes. An active node answers every node of its cluster, whatever list that node
  *    has now, and refuses other nodes that have a different list, because they may mean another cluster.
+ * 6. Only the first member computes the protocol version, and the others adopt it. Each might compute another one,
+ *    because a waiting node can be restarted with another release.
  */
 
 import { createHash } from 'node:crypto'
 import { Reader } from '../../base/codec.js'
 import { CorruptionError, QuorateError } from '../../base/errors.js'
 import type { NodeId } from '../../base/node-id.js'
+import { protocol } from '../../base/protocol.js'
 import { backoff, jitter } from '../../base/retry.js'
 import type { Runtime } from '../../base/runtime.js'
 import { sharedController } from '../../base/signals.js'
@@ -119,7 +122,7 @@ export interface BootstrapProtocolOptions {
  *   The map is encoded.
  */
 export type BootstrapOutcome =
-  | { readonly kind: 'bootstrapped'; readonly clusterId: string }
+  | { readonly kind: 'bootstrapped'; readonly clusterId: string; readonly protocolVersion: number }
   | { readonly kind: 'other-list'; readonly record: BootstrapRecord }
   | { readonly kind: 'known'; readonly map: Uint8Array }
 
@@ -349,7 +352,22 @@ export class BootstrapProtocol {
     }
     if (!this.#hasAllBindings) return
     const clusterId = this.#isFirst ? this.#ownDecision(listId, directoryId) : this.#learnedDecision(listId)
-    if (clusterId !== null) this.#end({ kind: 'bootstrapped', clusterId })
+    if (clusterId === null) return
+    const protocolVersion = this.#decidedVersion(clusterId) ?? this.#commonVersion()
+    this.#end({ kind: 'bootstrapped', clusterId, protocolVersion })
+  }
+
+  /** The protocol version that the active members of a cluster report; null if there is none yet (invariant 6). */
+  #decidedVersion(clusterId: string): number | null {
+    const versions = this.#peers.flatMap(({ agreement }) =>
+      agreement?.kind === 'active' && agreement.clusterId === clusterId ? [agreement.protocolVersion] : [],
+    )
+    return versions.length === 0 ? null : Math.max(...versions)
+  }
+
+  /** The highest protocol version that all initial members support. All peers have responded, and are waiting. */
+  #commonVersion(): number {
+    return Math.min(protocol.latest, ...this.#peers.map(({ agreement }) => agreement!.protocolVersion))
   }
 
   /** Whether an active peer reports a cluster that does not contain this initial member. */

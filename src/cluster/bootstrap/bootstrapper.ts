@@ -9,7 +9,7 @@
 import { checkMemberVersion } from '../../base/protocol.js'
 import type { BootstrapRecord } from '../../engine/storage/directory/bootstrap-records.js'
 import type { Identity, PendingAdmission } from '../../engine/storage/directory/identity.js'
-import { protocolVersionOf } from '../../shard/map/cluster-map.js'
+import { protocolVersionOf, withVersionAtLeast } from '../../shard/map/cluster-map.js'
 import { hasInitialLayout, makeClusterMap } from '../../shard/map/initial-map.js'
 import { decodeClusterMap, encodeClusterMap } from '../../shard/map/map-codec.js'
 import type { Refusal } from '../../transport/rpc/messenger.js'
@@ -108,6 +108,7 @@ export class Bootstrapper {
       isPersisting: () => this.#isPersisting,
       isJoining: () => this.#isJoining(),
       clusterId: () => this.#identity.clusterId,
+      protocolVersion: () => router.protocolVersion,
       bootstrapRecord: () => this.#bootstrapRecord,
       listId: () => this.#bootstrapRecord?.listId ?? this.#identity.originId,
       directoryIdOf: (nodeId) => router.node(nodeId)?.directoryId,
@@ -196,13 +197,14 @@ export class Bootstrapper {
       return this.run(next, signal, onDone)
     }
     if (outcome.kind === 'bootstrapped') {
-      const { clusterId } = outcome
-      const map = { ...router.map, clusterId }
+      const { clusterId, protocolVersion } = outcome
+      const map = withVersionAtLeast({ ...router.map, clusterId }, protocolVersion)
+      checkMemberVersion(`cluster ${clusterId}`, protocolVersionOf(map))
       const records = initialReplicas(map, nodeId)
       const identity = { ...this.#identity, clusterId }
       await directory.assign(identity, encodeClusterMap(map), records, null, {
         listId,
-        map: encodeClusterMap({ ...map, clusterId: listId }),
+        map: encodeClusterMap({ ...router.map, clusterId: listId }),
       })
       this.#identity = identity
       router.replace(map)

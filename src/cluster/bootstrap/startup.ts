@@ -20,7 +20,7 @@
 import { identifyBackup } from '../../backup/restore.js'
 import { CorruptionError, InvalidArgumentError, RefusedError } from '../../base/errors.js'
 import { memberId } from '../../base/node-id.js'
-import { checkMemberVersion } from '../../base/protocol.js'
+import { checkMemberVersion, protocol } from '../../base/protocol.js'
 import type { Runtime } from '../../base/runtime.js'
 import type { Timers } from '../../base/timers.js'
 import type { DataDirectory } from '../../engine/storage/directory/data-directory.js'
@@ -209,7 +209,7 @@ async function initializeForBootstrap(
   // No peer can distinguish this directory from an earlier, lost one, whose cluster other nodes may have joined. A
   // random cluster id keeps the two apart.
   const clusterId = Buffer.from(runtime.randomBytes(8)).toString('hex')
-  const map = { ...initialMap, clusterId }
+  const map = { ...initialMap, clusterId, protocolVersion: protocol.latest }
   const identity: Identity = {
     nodeId,
     clusterId,

@@ -57,7 +57,7 @@ export class RequestedChecks {
     }
   }
 
-  /** Refreshes the map. The version of a cluster rises only a moment after its last node has started or upgraded. */
+  /** Refreshes the map. The version of a cluster rises only a moment after its last node has been upgraded. */
   async #awaitProtocolVersion(signal: AbortSignal): Promise<void> {
     const { runtime, router, keeper, requestTimeoutMs, whyWaiting } = this.#options
     const deadlineMs = runtime.nowMs() + requestTimeoutMs

@@ -19,7 +19,7 @@ export function hasProtocolVersion({ sender, router }: GateContext, version: num
   return !sender.isPaused && router.protocolVersion >= version
 }
 
-/** A cluster's version rises only a moment after its last node has started or upgraded, so the call waits for it. */
+/** A cluster's version rises only a moment after its last node has been upgraded, so the call waits for it. */
 export async function awaitProtocolVersion(
   context: GateContext,
   version: number,

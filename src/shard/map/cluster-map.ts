@@ -193,6 +193,11 @@ export function protocolVersionOf({ protocolVersion = firstProtocolVersion }: Cl
   return protocolVersion
 }
 
+/** Raises the cluster's protocol version, and never lowers it. */
+export function withVersionAtLeast(map: ClusterMap, protocolVersion: number): ClusterMap {
+  return protocolVersion > protocolVersionOf(map) ? { ...map, protocolVersion } : map
+}
+
 /** Whether shards may move to a group: it is a data group that has started and is not closing. */
 export function acceptsShards({ id, beginsOn, isClosing }: ClusterGroup): boolean {
   return id !== metaGroup && beginsOn === undefined && !isClosing

@@ -7,7 +7,13 @@ import { InvalidArgumentError } from '../../base/errors.js'
 import type { NodeId } from '../../base/node-id.js'
 import { checkMemberVersion, firstProtocolVersion } from '../../base/protocol.js'
 import { onlyTimers, type Timers } from '../../base/timers.js'
-import { type ClusterGroup, type ClusterMap, type MapNode, protocolVersionOf } from './cluster-map.js'
+import {
+  type ClusterGroup,
+  type ClusterMap,
+  type MapNode,
+  protocolVersionOf,
+  withVersionAtLeast,
+} from './cluster-map.js'
 import { initialSizeOf, withGroupCountForNodes } from './group-count.js'
 import { maxNodes } from './map-checks.js'
 import { fillReplicas } from './replica-placement.js'
@@ -160,5 +166,5 @@ function withProtocolVersion(map: ClusterMap): ClusterMap {
   const protocolVersion = Math.min(
     ...map.nodes.map(({ maxProtocolVersion = firstProtocolVersion }) => maxProtocolVersion),
   )
-  return protocolVersion > protocolVersionOf(map) ? { ...map, protocolVersion } : map
+  return withVersionAtLeast(map, protocolVersion)
 }

@@ -3,6 +3,7 @@
  * Directories are in-memory objects, and the network drops and delays messages.
  */
 import { expect } from 'chai'
+import { protocol } from '../../../src/base/protocol.js'
 import { Bindings } from '../../../src/cluster/bootstrap/bindings.js'
 import { BootstrapProtocol, deriveClusterId } from '../../../src/cluster/bootstrap/bootstrap.js'
 import type { BootstrapRecord } from '../../../src/engine/storage/directory/bootstrap-records.js'
@@ -18,6 +19,7 @@ interface Folder {
   listId: string
   /** The cluster that it takes part in, and as what. */
   clusterId: string | null
+  protocolVersion?: number
   role: 'waiting' | 'founder' | 'joined'
 }
 
@@ -78,6 +80,7 @@ class World {
       isPersisting: () => isDeciding,
       isJoining: () => false,
       clusterId: () => own.clusterId!,
+      protocolVersion: () => own.protocolVersion ?? 1,
       bootstrapRecord: foundation,
       listId: () => own.listId,
       directoryIdOf: () => 0,
@@ -123,6 +126,7 @@ class World {
           own.role = 'joined'
         } else if (outcome.kind === 'bootstrapped') {
           own.clusterId = outcome.clusterId
+          own.protocolVersion = outcome.protocolVersion
           own.role = 'founder'
         } else own.listId = outcome.record.listId
         isDeciding = false
@@ -213,6 +217,17 @@ describe('bootstrap', () => {
     await world.end()
   })
 
+  it('takes the decided protocol version, even if a peer of an earlier release reports none', async () => {
+    const world = new World(2, 3)
+    const active = { listId: 'list', clusterId: 'list', role: 'founder' } as const
+    world.folders.set('n1', { ...active, incarnation: 10, bindings: new Map(), protocolVersion: protocol.latest })
+    world.folders.set('n2', { ...active, incarnation: 20, bindings: new Map() })
+    for (const id of world.ids) await world.start(id)
+    await world.runtime.advance(2000)
+    expect(world.folders.get('n3')).to.include({ role: 'founder', protocolVersion: protocol.latest })
+    await world.end()
+  })
+
   it('stops waiting for an initial member that was removed, even the first one', async () => {
     for (const gone of ['n1', 'n2']) {
       const world = new World(4, 3)
@@ -273,7 +288,7 @@ describe('bootstrap', () => {
     await world.start('n1')
     const late = world.servers.get('n1')!.bindResponder('n2', async () => {
       await world.runtime.sleep(2000)
-      return { kind: 'waiting', nodes: [], directoryId: 20, firstDirectoryId: 0 }
+      return { kind: 'waiting', nodes: [], directoryId: 20, firstDirectoryId: 0, protocolVersion: 1 }
     })
     await world.start('n2')
     expect(await world.runtime.settle(late)).to.equal(null)

@@ -8,8 +8,7 @@ import { HostLoad, type LoadOptions, type LoadRecords, type LoopName } from './h
 
 subscribe('quorate', (message) => notify((message as DiagnosticsMessage).text))
 const node = await openHostNode(childArgument<HostNodeOptions>())
-// A new cluster takes a moment to reach the protocol version for transactions, which a short timeout would not allow.
-await node.kv.transaction(() => {})
+await node.ready()
 let load: HostLoad
 
 serve(

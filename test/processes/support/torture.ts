@@ -155,8 +155,6 @@ export async function runTorture(options: TortureOptions): Promise<TortureSummar
       })
       const ledger = new Ledger()
       const clients = await Promise.all([cluster.client(), cluster.client()])
-      // A new cluster takes a moment to reach the protocol version that transactions need.
-      await Promise.all(clients.map(({ kv }) => kv.transaction(() => {})))
       const checks = new Checks(clients[1], checkCounts)
       const coldKeys = new ColdKeys(new SeededRandom(seed, `cold keys of cluster ${epoch}`))
       // Every fault runs once before any is repeated.
