@@ -9,7 +9,8 @@
  * | 3 | KV requests through a relay; pins; predictions and ranges in commits; jobs with views, ranges or an id |
  *
  * The cluster map records the latest version that each node supports, and the cluster's version, which is the highest
- * that all nodes support. The cluster's version never decreases.
+ * that all nodes support. The cluster's version never decreases. A new cluster begins at the version on which its
+ * initial members agree (cluster/bootstrap/bootstrap.ts).
  *
  * **To change a format** (a command, record, message or method, or a field of one), add a version to the table, raise
  * `latest`, and follow these rules:
@@ -26,6 +27,9 @@
  * no longer need to upgrade to it directly.
  */
 import { RefusedError } from './errors.js'
+
+/** The version in `package.json`. That file is not read, because an application's bundle may lack it. */
+export const release: string = '0.4.0'
 
 /** The range of protocol versions that this build supports. */
 export const protocol: { readonly oldest: number; readonly latest: number } = { oldest: 1, latest: 3 }

@@ -7,11 +7,10 @@
  * 2. The exit code is 0 for success, 1 for failure and 2 for a usage error. A command that runs a program exits with
  *    that program's code, and `check` exits with 3 if corruption remains.
  */
-import { readFileSync } from 'node:fs'
 import { inspect, type ParseArgsConfig, parseArgs } from 'node:util'
 import { InvalidArgumentError, isError, messageOf } from '../base/errors.js'
-import { packageFileUrl } from '../base/package-files.js'
 import { oneLine, printable } from '../base/printable.js'
+import { release } from '../base/protocol.js'
 import { withFlags } from './flag-names.js'
 import { Stopped } from './interruption.js'
 import { type CliOptions, valueSeparator } from './options.js'
@@ -50,7 +49,7 @@ export async function runCommand(commands: Commands, argv: readonly string[], ou
   const [name = '', ...rest] = argv
   if (name === 'help' && rest.length > 0) return runCommand(commands, [rest[0]!, '--help'], output)
   if (name === '--version') {
-    output.out(JSON.parse(readFileSync(packageFileUrl('package.json'), 'utf8')).version)
+    output.out(release)
     return 0
   }
   const command = Object.hasOwn(commands, name) ? commands[name] : undefined

@@ -20,13 +20,16 @@ function describeGroup(entry: GroupEntry): string[] {
 async function describeStatus(status: ClusterStatus): Promise<string> {
   const { describeNode } = await import('../status/cluster-status.js')
   const { describeChecks } = await import('../status/corruption.js')
-  const { clusterId, nodes, groups, moves, checks, problems, warnings = [] } = status
+  const { describeReleases } = await import('../status/releases.js')
+  const { clusterId, protocolVersion, nodes, groups, moves, checks, problems, warnings = [] } = status
   const verdict = warnings.length === 0 ? 'the cluster is healthy' : 'the cluster is serving, with the warnings above'
   return [
     `cluster ${clusterId}`,
     ...nodes.map((node) => `node ${node.id} at ${node.address}: ${describeNode(node)}`),
     ...groups.flatMap(describeGroup),
     ...moves.map(({ from, to, shards }) => `${shards} shards have yet to move from group ${from} to group ${to}`),
+    ...describeReleases(nodes),
+    ...(protocolVersion === undefined ? [] : [`protocol version ${protocolVersion}`]),
     ...(checks === undefined ? [] : describeChecks(checks)),
     ...warnings.map((warning) => `warning: ${warning}`),
     ...(problems.length === 0 ? [verdict] : problems),
@@ -37,7 +40,8 @@ async function describeStatus(status: ClusterStatus): Promise<string> {
 
 export const status: Command = {
   usage: '--seeds <address>,…',
-  summary: 'Prints the nodes, groups, warnings and problems of a cluster. Exits with 1 if there are problems.',
+  summary:
+    'Prints the nodes, groups, releases, warnings and problems of a cluster. Exits with 1 if there are problems.',
   options: {
     seeds: seedsOption,
     'timeout-ms': 'wait this many milliseconds for a seed, and for each node',

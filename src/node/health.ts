@@ -6,6 +6,7 @@
  * 2. A failure of the node is permanent. The failure of a corrupt replica ends when the replica is replaced.
  */
 import { messageOf } from '../base/errors.js'
+import { protocol, release } from '../base/protocol.js'
 import type { Cancel } from '../base/runtime.js'
 import { onlyTimers } from '../base/timers.js'
 import type { Bootstrapper } from '../cluster/bootstrap/bootstrapper.js'
@@ -109,11 +110,15 @@ export class NodeHealth implements Health {
     const { map } = router
     const groups = (member?.engine.status() ?? []).map((status) => ({ ...status, wanted: map.replicas }))
     const waitingFor = member?.bootstrapper.waitingFor ?? []
+    const clusterId = member?.bootstrapper.clusterId ?? map.clusterId
     return {
       id,
       role: member === null ? 'client' : 'member',
       state: member?.membership.state ?? 'client',
-      clusterId: member?.bootstrapper.clusterId ?? map.clusterId,
+      clusterId,
+      release,
+      maxProtocolVersion: protocol.latest,
+      ...(clusterId !== '' && { protocolVersion: router.protocolVersion }),
       ...(this.#isClosed && { isClosed: true }),
       ...(groups.length === 0 && waitingFor.length === 0 && this.#cutOff()),
       ...(router.node(id)?.isDrained && { drain: groups.length > 0 ? 'draining' : 'drained' }),

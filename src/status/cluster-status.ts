@@ -28,6 +28,7 @@ import {
   shortageOf,
 } from './findings.js'
 import type { DrainState, MeasuredStatus, NodeStatus, Replication } from './node-status.js'
+import { inferRelease } from './releases.js'
 
 const defaultTimeoutMs = 2000
 const earlierRelease = 'it runs an earlier release'
@@ -88,6 +89,11 @@ export interface MoveEntry {
 export interface ClusterStatus {
   /** The id of the cluster. */
   readonly clusterId: string
+  /**
+   * The protocol version that the cluster uses, which determines its features. It rises when all members support a
+   * higher one. Absent while the cluster is bootstrapping.
+   */
+  readonly protocolVersion?: number
   /** Every member of the cluster, whether or not it responds. */
   readonly nodes: readonly NodeEntry[]
   /** Every group, with its leader and its replicas. */
@@ -156,8 +162,11 @@ export async function statusOfCluster(source: ClusterStatusSource, options: Wait
     ...healthOfGroup(id, members, nodes),
   }))
   const checks = mergeChecks(nodes.flatMap(({ status }) => status?.checks ?? []))
+  // The version never falls, so the highest report is the most recent one.
+  const versions = [ownStatus, ...nodes.map(({ status }) => status)].flatMap((status) => status?.protocolVersion ?? [])
   return {
     clusterId: map.clusterId,
+    ...(versions.length > 0 && { protocolVersion: Math.max(...versions) }),
     nodes,
     groups,
     moves: movesOf(map),
@@ -173,8 +182,11 @@ async function queryNode(
   { timeoutMs = defaultTimeoutMs, signal }: WaitOptions,
 ): Promise<NodeEntry> {
   const outcome = await askNode(source, { id, address }, { ...statusQuery, timeoutMs, signal })
-  // The fields beyond those of PeerStatus are only displayed.
-  if (outcome.failure === undefined) return { id, address, status: outcome.response as NodeReport }
+  if (outcome.failure === undefined) {
+    // The fields beyond those of PeerStatus are only displayed.
+    const report = outcome.response as NodeReport
+    return { id, address, status: { ...report, ...inferRelease(report) } }
+  }
   const silence = outcome.failure === 'unsupported' ? earlierRelease : messageOf(outcome.error)
   return { id, address, status: null, silence, ...(outcome.failure === 'forbidden' && { isForbidden: true }) }
 }

@@ -27,6 +27,11 @@ const onlyLeader = 'Only the leader reports this.'
 
 const health = {
   node_info: gauge('Always 1. The labels are the id of this node and its membership state.', 'node', 'state'),
+  build_info: gauge(
+    'Always 1. The labels are the release that this node runs, and the highest protocol version that it supports.',
+    'release',
+    'protocol',
+  ),
   node_ready: gauge('Whether the node is ready to serve requests. This is the result of the probe `/ready`.'),
   node_live: gauge(
     'Whether the node runs. 0 means that it must be restarted. This is the result of the probe `/live`.',
@@ -42,6 +47,7 @@ const health = {
   ),
   relay_forwarded_requests_total: counter('Number of requests that this member has forwarded as a relay.'),
   relay_dropped_requests_total: counter('Number of requests that this member could not forward. Their senders retry.'),
+  cluster_protocol_version: gauge('The protocol version that the cluster uses. Absent while it is bootstrapping.'),
   cluster_restoring: gauge('Whether a restore is running or was interrupted.'),
   cluster_leaderless_groups: gauge('Number of groups for which this node knows no leader.'),
   cluster_wanted_replicas: gauge('Number of replicas that each group should have: the replication factor.'),

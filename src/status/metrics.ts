@@ -7,7 +7,7 @@ import { family, type Sample, single } from './prometheus.js'
 export function toMetrics(status: NodeStatus): string {
   const { id, state, groups, jobs, logWrites, problems, failure, drain, replication } = status
   const { warnings = [], restoring = [], leaderless = [], failedReplicas = [], certificates = [] } = status
-  const { brokenLinks = [], relayRequests } = status
+  const { brokenLinks = [], relayRequests, release = '', maxProtocolVersion = '', protocolVersion } = status
   const relayedLinks = brokenLinks.filter(({ relay }) => relay !== null).length
   const isReady = notReadyReasons(status).length === 0
   const perGroup = (value: (group: NodeStatus['groups'][number]) => number): Sample<'group'>[] =>
@@ -17,6 +17,7 @@ export function toMetrics(status: NodeStatus): string {
     ledGroups.map((group) => [{ group: group.group }, value(group)])
   return [
     family('node_info', [[{ node: id, state }, 1]]),
+    family('build_info', [[{ release, protocol: maxProtocolVersion }, 1]]),
     family('node_ready', single(Number(isReady))),
     family('node_failed', single(Number(failure !== null))),
     family('node_problems', single(problems.length)),
@@ -31,6 +32,7 @@ export function toMetrics(status: NodeStatus): string {
     ]),
     family('relay_forwarded_requests_total', single(relayRequests?.forwarded)),
     family('relay_dropped_requests_total', single(relayRequests?.dropped)),
+    family('cluster_protocol_version', single(protocolVersion)),
     family('cluster_restoring', single(Number(restoring.length > 0))),
     family(
       'cluster_leaderless_groups',

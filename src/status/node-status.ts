@@ -55,6 +55,15 @@ export interface NodeStatus {
   readonly state: MembershipState | 'client'
   /** The id of the cluster. It is empty while the cluster is bootstrapping. */
   readonly clusterId: string
+  /** The release of quorate that the node runs, such as `'0.4.0'`. */
+  readonly release?: string
+  /** The highest protocol version that the node's release supports. */
+  readonly maxProtocolVersion?: number
+  /**
+   * The cluster's protocol version, as far as this node knows. Absent while the cluster is bootstrapping, and for nodes
+   * up to 0.3.0.
+   */
+  readonly protocolVersion?: number
   /**
    * A description of each problem that this node knows of, such as "group 2 has 2 of 3 replicas: c does not respond".
    * Only the leader of a group reports its missing replicas. Empty while the node is healthy.

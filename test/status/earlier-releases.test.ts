@@ -43,6 +43,14 @@ describe('the status of a cluster with nodes of an earlier release', () => {
     expect(problems.join()).to.include('too few nodes')
   })
 
+  it('has the highest protocol version that a node reports, and the release that it names', async () => {
+    const extras = { a: { protocolVersion: 3 }, b: { protocolVersion: 4, release: '9.0.0' } } as Record<string, object>
+    const { protocolVersion, nodes } = await statusWith((id) =>
+      Buffer.from(JSON.stringify({ ...JSON.parse(String(reportOf(id))), ...extras[id] })),
+    )
+    expect([protocolVersion, nodes[1]!.status!.release]).to.deep.equal([4, '9.0.0'])
+  })
+
   it('does not show a node that refuses a restricted client as dead, even if it leads', async () => {
     for (const refusing of ids) {
       const { groups, problems, warnings } = await statusWith((id) => (id === refusing ? forbidden : reportOf(id)))

@@ -1,0 +1,141 @@
+/** Tests the protocol version at which a new cluster begins, and how the status names it and each node's release. */
+import { readFileSync } from 'node:fs'
+import { join } from 'node:path'
+import { expect } from 'chai'
+import { Seams } from '../../../sim/nodes/seams.js'
+import { packageFileUrl } from '../../../src/base/package-files.js'
+import { protocol } from '../../../src/base/protocol.js'
+import { MapKeeper } from '../../../src/cluster/map-keeper.js'
+import { fromKv, type MemberOptions, type Node, toArray } from '../../../src/index.js'
+import { toMetrics } from '../../../src/status/metrics.js'
+import { toPage } from '../../../src/status/page.js'
+import { describeReleases } from '../../../src/status/releases.js'
+import { failureOf, until } from '../../support/conditions.js'
+import { freePorts, withTempDirectory } from '../../support/directories.js'
+import { currentBuild, releaseCommits, releasedBuild } from '../../support/released-build.js'
+import { makeNextRelease, type Release } from '../../support/releases.js'
+
+const { version: thisRelease } = JSON.parse(readFileSync(packageFileUrl('package.json'), 'utf8'))
+const ids = ['a', 'b', 'c']
+const job = { job: 'sort', id: 'report', input: fromKv({ prefix: 'k' }), output: toArray() }
+const patient = { timeoutMs: 60_000 }
+
+type Start = (id: string, build?: Release, options?: Partial<MemberOptions>) => Promise<Node>
+
+function withMembers(members: string[], test: (start: Start, directory: string) => Promise<void>): Promise<void> {
+  return withTempDirectory(async (directory) => {
+    const ports = await freePorts(members.length)
+    const nodes = members.map((id, at) => ({ id, address: `127.0.0.1:${ports[at]}` }))
+    const opened: Node[] = []
+    const start: Start = async (id, { openNode, tcp } = currentBuild, options = {}) => {
+      const transport = tcp({ listen: nodes[members.indexOf(id)]!.address })
+      const node = await openNode({ id, location: join(directory, id), transport, bootstrap: { nodes }, ...options })
+      opened.push(node)
+      return node
+    }
+    try {
+      await test(start, directory)
+      expect(opened.flatMap((node) => node.status().failure ?? [])).to.deep.equal([])
+    } finally {
+      await Promise.all(opened.map((node) => node.close()))
+    }
+  })
+}
+
+async function useAllFeatures(node: Node): Promise<void> {
+  await node.kv.transaction((tx) => tx.put('key', 'value'), patient)
+  await using snapshot = await node.kv.snapshot(patient)
+  expect(String((await snapshot.get('key'))?.value)).to.equal('value')
+}
+
+describe('the first protocol version of a cluster', () => {
+  const seams = new Seams()
+  afterEach(() => seams.remove())
+  /** The seam reaches only the engines that run in this thread. */
+  const inThisThread = { thread: false }
+  const suppressAnnouncements = (keeper = MapKeeper) => seams.replace(keeper, 'changeAndAnnounce', () => async () => {})
+
+  it('is the latest when a member is ready, and the loss of that member takes no feature away', () =>
+    withMembers(ids, async (start) => {
+      const [a, , c] = await Promise.all(ids.map((id) => start(id)))
+      await c!.ready()
+      expect(c!.status().protocolVersion).to.equal(protocol.latest)
+      await c!.close()
+      await useAllFeatures(a!)
+    }))
+
+  for (const members of [['a'], ids])
+    it(`needs no announcement from any of ${members.length} members, also after a restart`, () =>
+      withMembers(members, async (start) => {
+        suppressAnnouncements()
+        for (let round = 0; round < 2; round++) {
+          const nodes = await Promise.all(members.map((id) => start(id, currentBuild, inThisThread)))
+          await Promise.all(nodes.map((node) => node.ready()))
+          for (const node of nodes) expect(node.status().protocolVersion).to.equal(protocol.latest)
+          await useAllFeatures(nodes[0]!)
+          await Promise.all(nodes.map((node) => node.close()))
+        }
+      }))
+
+  for (const upgraded of [ids, ['a', 'b'], ['b', 'c']])
+    it(`is the highest that all support if ${upgraded.join(', ')} run the next release`, () =>
+      withMembers(ids, async (start, directory) => {
+        const next = await makeNextRelease(join(directory, 'next'))
+        suppressAnnouncements()
+        suppressAnnouncements((await next.load('cluster/map-keeper.js')).MapKeeper as typeof MapKeeper)
+        const buildOf = (id: string) => (upgraded.includes(id) ? next : currentBuild)
+        const nodes = await Promise.all(ids.map((id) => start(id, buildOf(id), inThisThread)))
+        await Promise.all(nodes.map((node) => node.ready()))
+        const expected = upgraded === ids ? protocol.latest + 1 : protocol.latest
+        for (const node of nodes) expect(node.status().protocolVersion).to.equal(expected)
+        await useAllFeatures(nodes[0]!)
+      }))
+
+  it('is unknown during the bootstrap, where a job names the missing member instead of asking for an upgrade', () =>
+    withMembers(ids, async (start) => {
+      const a = await start('a', currentBuild, { requestTimeoutMs: 200 })
+      expect(a.status()).to.include({ release: thisRelease }).and.not.to.have.property('protocolVersion')
+      expect(await a.clusterStatus()).not.to.have.property('protocolVersion')
+      expect(toMetrics(a.status())).not.to.match(/^quorate_cluster_protocol_version/m)
+      const error = await failureOf(a.mapReduce(job).result())
+      expect(error).to.include({ code: 'TIMEOUT' })
+      expect((error as Error).message).to.include('waiting for initial member b')
+    }))
+
+  const earlier = [
+    ['0.1.0', 1],
+    ['0.2.0', 2],
+    ['0.3.0', 3],
+  ] as const
+  for (const [release, version] of earlier)
+    for (const oldId of ['a', 'c'])
+      it(`suits an initial member ${oldId} of ${release}, whose release the status names`, async function () {
+        const old = await releasedBuild(this, releaseCommits[release])
+        await withMembers(ids, async (start) => {
+          const nodes = await Promise.all(ids.map((id) => start(id, id === oldId ? old : currentBuild)))
+          await Promise.all(nodes.map(({ kv, id }) => kv.put(id, 'value', patient)))
+          const b = nodes[1]!
+          await until(() => b.status().protocolVersion === version)
+
+          const status = await b.clusterStatus(patient)
+          expect(status.protocolVersion).to.equal(version)
+          expect(status.nodes.map(({ status }) => [status?.release, status?.maxProtocolVersion])).to.deep.equal(
+            ids.map((id) => (id === oldId ? [release, version] : [thisRelease, protocol.latest])),
+          )
+          expect(describeReleases(status.nodes)).to.have.members([
+            `release ${release}: ${oldId}`,
+            `release ${thisRelease}: ${ids.filter((id) => id !== oldId).join(', ')}`,
+          ])
+          expect(toMetrics(b.status()))
+            .to.include(`quorate_build_info{release="${thisRelease}",protocol="${protocol.latest}"} 1\n`)
+            .and.include(`quorate_cluster_protocol_version ${version}\n`)
+          expect(toPage({ ...status, nodeId: 'b', locks: [], moreLocks: 0, locksFailure: null }, '', 0))
+            .to.include(`<td>${release}</td>`)
+            .and.include(`uses protocol version ${version}.`)
+
+          await nodes[ids.indexOf(oldId)]!.close()
+          await start(oldId)
+          await useAllFeatures(b)
+        })
+      })
+})
