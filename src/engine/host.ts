@@ -16,6 +16,7 @@ import { Histogram } from '../base/histogram.js'
 import { type MemberId, type NodeId, nodeOf } from '../base/node-id.js'
 import type { Cancel, Runtime } from '../base/runtime.js'
 import type { Timers } from '../base/timers.js'
+import { explainViolation, InvariantError } from '../raft/invariant.js'
 import type { Message, MessageAfterPersist, Role } from '../raft/types.js'
 import type { MessengerFace } from '../transport/rpc/messenger.js'
 import { NextWrite } from './next-write.js'
@@ -202,8 +203,11 @@ export class Host implements ReplicaHost {
   /** Stops one replica permanently and reports the error. */
   fail(replica: Replica, error: unknown): void {
     if (replica.stopped) return
+    const isViolation = error instanceof InvariantError
+    if (isViolation) replica.discardChanges()
     replica.stop()
-    this.#options.onFailure(error, replica)
+    const failure = isViolation ? explainViolation(error, `The replica of group ${replica.group}`) : error
+    this.#options.onFailure(failure, replica)
   }
 
   #cycle(): void {
@@ -228,6 +232,7 @@ export class Host implements ReplicaHost {
     const output = replica.core.drain()
     for (const message of output.sendNow) this.#raftMessenger.send(replica, message)
     if (output.persist !== null) {
+      replica.assertWritable(output.persist)
       this.#nextWrite.add(replica.group, output.persist)
       // Drop acknowledgements of entries that were truncated before being written: they would cover entries that were
       // never on disk.

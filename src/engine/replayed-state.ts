@@ -7,7 +7,9 @@
  * 2. Memory holds only the changes between the checkpoint and the index. Everything else is read from the checkpoint's
  *    files, and never from the caches of the running replica.
  */
+
 import type { Runtime } from '../base/runtime.js'
+import { InvariantError } from '../raft/invariant.js'
 import { type Entry, EntryKind } from '../raft/types.js'
 import { KvMachine } from './machine/kv-machine.js'
 import { decodeRecord } from './machine/records/records.js'
@@ -87,6 +89,8 @@ export class ReplayedState {
 
   /** Applies the next log entry. */
   apply({ index, kind, data }: Entry): void {
+    if (index !== this.index + 1)
+      throw new InvariantError(`Entry ${index} must not be replayed directly after entry ${this.index}`)
     if (kind === EntryKind.command) this.machine.apply(data)
     this.store.advance(index)
   }

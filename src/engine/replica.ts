@@ -7,12 +7,15 @@
  * 2. Entries are applied in time slices of a few milliseconds, and applying pauses while the state store is congested.
  * 3. If applying an entry fails, nothing more is flushed, because the state in memory may hold half of the entry.
  * 4. A replica whose state is corrupt still takes part in consensus (corruption/repairs.ts).
+ * 5. Entries leave the start of the log only after their effects have been flushed.
+ * 6. After a violated invariant, no further flush starts. A restart continues from the last flush and the log.
  */
 
 import { CorruptionError } from '../base/errors.js'
 import { type MemberId, nodeOf } from '../base/node-id.js'
 import type { Runtime } from '../base/runtime.js'
 import type { CommandResult } from '../kv/codec/command.js'
+import { InvariantError } from '../raft/invariant.js'
 import { votersOf } from '../raft/quorum.js'
 import {
   type Assent,
@@ -24,6 +27,7 @@ import {
   type InstallRequest,
   type LeadershipEvidence,
   type Output,
+  type PersistWork,
 } from '../raft/types.js'
 import type { RaftSnapshotManifest, TransferRecord } from '../snapshot/messages.js'
 import type { RaftSnapshotCapture } from '../snapshot/sender.js'
@@ -361,7 +365,15 @@ export class Replica implements ServedReplica {
   /** Returns the log's new base if it is time to compact, and otherwise null. It is cheap to call. */
   planCompaction(): LogBase | null {
     // The snapshot that replaces a corrupt state may be older than that state, and needs the log after it.
-    return this.#stopped || (this.#isStaging && this.corruption !== null) ? null : this.#compaction.plan()
+    if (this.#stopped || (this.#isStaging && this.corruption !== null)) return null
+    const base = this.#compaction.plan()
+    if (base !== null) this.#store.assertFlushed(base.index, 'Compacting the log')
+    return base
+  }
+
+  /** Throws InvariantError if writing the work would discard entries that the state on disk still needs. */
+  assertWritable({ reset }: PersistWork): void {
+    if (reset !== null) this.#store.assertFlushed(reset.index, 'Resetting the log to a Raft snapshot')
   }
 
   /** Has the log compacted up to an applied index, because entries up to it were found corrupt. */
@@ -379,7 +391,16 @@ export class Replica implements ServedReplica {
     else wait.then(resume, (error: unknown) => this.#options.host.fail(this, error))
   }
 
+  /** Throws InvariantError unless the entry at `index` is the next one, and committed. */
+  assertApplicable(index: number): void {
+    if (index !== this.appliedIndex + 1)
+      throw new InvariantError(`Entry ${index} must not be applied directly after entry ${this.appliedIndex}`)
+    if (index > this.core.commitIndex)
+      throw new InvariantError(`Entry ${index} must not be applied while the commit index is ${this.core.commitIndex}`)
+  }
+
   #applyEntry({ kind, index, term, data }: Entry): void {
+    this.assertApplicable(index)
     const results = kind === EntryKind.command ? this.#execute(data) : []
     // A leader's clock starts at its first read. Its no-op starts it, so that recovery need not wait for a write.
     if (kind !== EntryKind.command && this.isLeader) this.logTimeMs()
@@ -465,6 +486,11 @@ export class Replica implements ServedReplica {
    */
   install({ index, term, configuration }: RaftSnapshotManifest): Promise<boolean> {
     this.#isStaging = false
+    const committedTerm = index <= this.core.commitIndex ? this.core.termAt(index) : undefined
+    if (committedTerm !== undefined && committedTerm !== term) {
+      const message = `A Raft snapshot of term ${term} contradicts the committed entry ${index} of term ${committedTerm}`
+      return Promise.reject(new InvariantError(message))
+    }
     return this.#store.install(index, encodeOrigin({ index, term, configuration }), () => {
       if (this.#stopped) return
       this.machine.invalidate()
@@ -496,6 +522,11 @@ export class Replica implements ServedReplica {
       this.stop()
     }
     return this.#store.install(index, encodeOrigin({ index, term, configuration }), onInstalled, true)
+  }
+
+  /** Prevents all further flushes, including the one at closing, because the state in memory cannot be trusted. */
+  discardChanges(): void {
+    this.#store.discardChanges()
   }
 
   /** Fails every pending request and refuses new ones. */

@@ -13,6 +13,7 @@ import { existsSync } from 'node:fs'
 import { join } from 'node:path'
 import { CorruptionError, RefusedError, storageFailure } from '../../base/errors.js'
 import type { Runtime } from '../../base/runtime.js'
+import { explainViolation, InvariantError } from '../../raft/invariant.js'
 import { KvMachine } from '../machine/kv-machine.js'
 import { decodeRecord } from '../machine/records/records.js'
 import type { ReplicaSource } from '../service/served-replica.js'
@@ -108,8 +109,13 @@ export class LocalEngine implements ReplicaSource {
     this.#directory = directory
     this.#database = database
     const onFailure = (error: unknown) => {
+      this.#store.discardChanges()
+      const { location } = directory
+      const isViolation = error instanceof InvariantError
       // Report the error first, so that callers know the cause when the replica fails their requests.
-      options.onFailure(explainCorruption(error, directory.location))
+      options.onFailure(
+        isViolation ? explainViolation(error, `The store in ${location}`) : explainCorruption(error, location),
+      )
       this.#replica.stop()
     }
     this.#store = new StateStore({

@@ -144,6 +144,7 @@ export class LocalReplica implements ServedReplica {
   /** Called when the flush in flight has finished. */
   flushed(): void {
     if (this.#stopped) return
+    this.#options.store.assertFlushed(this.appliedIndex, 'Acknowledging a write')
     const applied = this.#applied
     const reads = this.#reads
     this.#applied = []

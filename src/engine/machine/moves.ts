@@ -224,6 +224,7 @@ export class Moves {
     const { shards, history, expiries } = this.#options
     const { revision, forgottenMs, historyUntilMs } = state
     shards.enter(shard, { revision, expiryWatermark: state.expiryWatermark, forgottenMs, historyUntilMs })
+    shards.assertRevisionReaches(shard, revision)
     shards.setOwnership(shard, { ...initialOwnership, epoch, offered: epoch, offsetMs: state.timeMs - timeMs })
     expiries.invalidateShard(shard)
     history.adopt(shard, state.blocks)

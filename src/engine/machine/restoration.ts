@@ -17,7 +17,7 @@ import { restoreKey } from './records/records.js'
 import { RestorePhase, RestoreRecord } from './records/restore-record.js'
 import { OwnershipPhase } from './records/shard-ownership.js'
 import { ValueRecord } from './records/value-record.js'
-import { offsetOf, type ShardStates } from './shard-states.js'
+import { offsetOf, raiseRevision, type ShardStates } from './shard-states.js'
 import type { Values } from './values.js'
 import type { WatchHistory } from './watch/history.js'
 
@@ -110,10 +110,9 @@ export class Restoration {
     this.#save(new RestoreRecord(id, RestorePhase.done))
     for (const number of numbers) {
       const shard = shards.get(number)
-      shard.revision = Math.max(shard.revision, revision)
+      raiseRevision(shard, revision)
       // Restored keys are not in the history, so a watch that started earlier must learn that it missed events.
       shard.historyUntilMs = 0
-      shard.dirty = true
       history.drop(number)
     }
   }

@@ -8,12 +8,20 @@
  * 3. No metadata is written for a shard that the group does not serve.
  * 4. Log time is the highest timestamp of the applied entries, and never decreases. Each shard has its own time, which
  *    advances with log time (moves.ts).
+ * 5. A shard's epoch never decreases, and its ownership skips no phase of a move.
  */
 
+import { InvariantError } from '../../raft/invariant.js'
 import type { StateRecord } from '../storage/state/record-table.js'
 import type { StateStore } from '../storage/state/state-store.js'
 import { ownershipKey, RecordType, shardPrefix, timeKey } from './records/records.js'
-import { OwnershipRecord, type ShardOwnership } from './records/shard-ownership.js'
+import {
+  canFollow,
+  describeOwnership,
+  OwnershipPhase,
+  OwnershipRecord,
+  type ShardOwnership,
+} from './records/shard-ownership.js'
 import { ShardRecord } from './records/shard-record.js'
 import { TimeRecord } from './records/time-record.js'
 
@@ -21,7 +29,10 @@ export interface ShardState {
   readonly shard: number
   /** Null if the group has had the shard since bootstrap, or has never had it. */
   ownership: ShardOwnership | null
+  /** Change it only with `incrementRevision` and `raiseRevision`. */
   revision: number
+  /** The highest revision that the shard has had here. It equals `revision`, unless a bug has lowered that. */
+  highestRevision: number
   expiryWatermark: number
   forgottenMs: number
   historyUntilMs: number
@@ -82,6 +93,7 @@ export class ShardStates {
       shard,
       ownership,
       revision,
+      highestRevision: revision,
       expiryWatermark,
       forgottenMs,
       historyUntilMs,
@@ -123,7 +135,22 @@ export class ShardStates {
     this.#ownerships = record.ownerships
   }
 
+  /** Throws InvariantError unless a step of a move can lead from the shard's ownership to `next`. */
+  assertTransition(shard: number, next: ShardOwnership): void {
+    const current = this.ownershipOf(shard)
+    if (current !== null && !canFollow(current, next))
+      throw new InvariantError(
+        `Shard ${shard} must not go from ${describeOwnership(current)} to ${describeOwnership(next)}`,
+      )
+  }
+
+  /** Throws InvariantError if the shard is behind a revision that it had in another group. */
+  assertRevisionReaches(shard: number, earlierRevision: number): void {
+    assertRevision(this.get(shard), earlierRevision)
+  }
+
   setOwnership(shard: number, ownership: ShardOwnership): void {
+    this.assertTransition(shard, ownership)
     this.#modifyOwnership(({ ownerships }) => ownerships.set(shard, ownership))
     const state = this.#shards.get(shard)
     if (state !== undefined) state.ownership = ownership
@@ -150,6 +177,7 @@ export class ShardStates {
   save(): void {
     for (const [shard, state] of this.#shards) {
       if (!state.dirty) continue
+      assertRevision(state, state.highestRevision)
       state.dirty = false
       this.#store.set(
         shardPrefix(shard, RecordType.shard),
@@ -162,10 +190,25 @@ export class ShardStates {
   }
 }
 
-/** Increments the shard's revision, and returns the new value. */
+/** Returns the revision for a write. Every command, commit and expiry calls it before it changes a key. */
 export function incrementRevision(state: ShardState): number {
+  const { ownership } = state
+  if (ownership !== null && ownership.phase !== OwnershipPhase.serving)
+    throw new InvariantError(`Shard ${state.shard} must not be written while it is ${describeOwnership(ownership)}`)
+  raiseRevision(state, state.revision + 1)
+  return state.revision
+}
+
+/** Raises the shard's revision to `revision`, unless it is higher already. */
+export function raiseRevision(state: ShardState, revision: number): void {
+  assertRevision(state, state.highestRevision)
+  if (revision > state.revision) state.revision = state.highestRevision = revision
   state.dirty = true
-  return ++state.revision
+}
+
+function assertRevision({ shard, revision }: ShardState, earlierRevision: number): void {
+  if (revision < earlierRevision)
+    throw new InvariantError(`The revision of shard ${shard} must not fall from ${earlierRevision} to ${revision}`)
 }
 
 /** Returns how far the shard's time is ahead of its group's log time, in milliseconds. */

@@ -15,7 +15,11 @@ const immediate = { ...systemRuntime, defer: queueMicrotask }
 
 export class SimulatedEngines extends World {
   readonly engines = new Map<string, Engine>()
-  readonly #directories: DataDirectory[] = []
+  readonly directories: DataDirectory[] = []
+  /** A test that expects a failure replaces this. */
+  onFailure = (error: unknown): void => {
+    throw error
+  }
   #groups: number[] = []
   #sequence = 0
 
@@ -26,7 +30,7 @@ export class SimulatedEngines extends World {
     this.#groups = Array.from({ length: groups }, (_, index) => index + 1)
     for (const nodeId of ids) {
       const directory = await DataDirectory.open(join(location, nodeId), memoryDatabases(immediate), 0)
-      this.#directories.push(directory)
+      this.directories.push(directory)
       for (const group of this.#groups)
         await directory.storeReplica({ group, incarnation: 0, initialMembers: ids, isPendingDeletion: false })
       const engine = await Engine.open({
@@ -37,9 +41,7 @@ export class SimulatedEngines extends World {
         tuning: defaultTuning,
         timers: { ...defaultTimers, isSharedBy: () => true },
         router: { addressOf: (id) => id },
-        onFailure: (error) => {
-          throw error
-        },
+        onFailure: (error) => this.onFailure(error),
         onStatus: () => {},
       })
       this.engines.set(nodeId, engine)
@@ -87,7 +89,7 @@ export class SimulatedEngines extends World {
 
   override async close(): Promise<void> {
     for (const engine of this.engines.values()) await this.runtime.settle(engine.close())
-    for (const directory of this.#directories) await directory.close()
+    for (const directory of this.directories) await directory.close()
     await super.close()
   }
 }

@@ -54,6 +54,29 @@ export const initialOwnership: ShardOwnership = {
 /** Returns the epoch of the first move after `epoch`. */
 export const epochAfter = (epoch: number): number => epoch + 2 - (epoch % 2)
 
+/**
+ * The phases that can follow each phase. Any phase can end in a refusal: after a recovery from the loss of a quorum, a
+ * group may learn from one that it has missed a move.
+ */
+const nextPhases: Readonly<Record<OwnershipPhase, readonly OwnershipPhase[]>> = {
+  [OwnershipPhase.serving]: [OwnershipPhase.leaving, OwnershipPhase.refused],
+  [OwnershipPhase.leaving]: [OwnershipPhase.serving, OwnershipPhase.gone, OwnershipPhase.refused],
+  [OwnershipPhase.gone]: [OwnershipPhase.arriving, OwnershipPhase.refused],
+  [OwnershipPhase.arriving]: [OwnershipPhase.serving, OwnershipPhase.refused],
+  [OwnershipPhase.refused]: [OwnershipPhase.arriving],
+}
+
+/** Whether one step of a move can lead from `current` to `next`. */
+export function canFollow(current: ShardOwnership, next: ShardOwnership): boolean {
+  return next.epoch >= current.epoch && (next.phase === current.phase || nextPhases[current.phase].includes(next.phase))
+}
+
+/** Describes an ownership for an error message. */
+export function describeOwnership({ phase, epoch }: ShardOwnership): string {
+  const [name] = Object.entries(OwnershipPhase).find(([, value]) => value === phase)!
+  return `"${name}" in epoch ${epoch}`
+}
+
 /** Returns the owner of a shard that this group does not serve. */
 export function currentOwner({ phase, epoch, group }: ShardOwnership): ShardOwner {
   // The source still owns an arriving shard. After a refusal it resumes serving, or has never stopped.

@@ -14,11 +14,13 @@
  * 6. A snapshot is staged in the standby area (area-pair.ts) and becomes the state in one synced batch, but only if it
  *    is ahead of the state. The state never moves backwards, except to repair it.
  */
+
 import { Writer } from '../../../base/codec.js'
 import { CorruptionError, QuorateError, storageFailure } from '../../../base/errors.js'
 import { jitter } from '../../../base/retry.js'
 import type { Runtime } from '../../../base/runtime.js'
 import { yieldTick } from '../../../base/waiting.js'
+import { InvariantError, invariant } from '../../../raft/invariant.js'
 import type { Database } from '../leveldb/database.js'
 import { writeU64 } from '../leveldb/u64.js'
 import { AreaPair } from './area-pair.js'
@@ -48,7 +50,7 @@ export interface StateOwner {
   beforeFlush(): void
   /** Called after a flush. The log up to `flushedIndex` is no longer needed. */
   onFlushed(): void
-  /** Called when a write fails. The contents of the disk are unknown, so the group must stop. */
+  /** Called when a flush or another write fails. The contents of the disk are unknown, so the group must stop. */
   onFailure(error: unknown): void
   /** Called when a read finds the database corrupt, before the reader gets the error. */
   onCorruption?(error: CorruptionError): void
@@ -262,9 +264,31 @@ export class StateStore {
 
   /** Records that all entries up to `index` have been applied. Call it only between entries. */
   advance(index: number): void {
+    if (index < this.#appliedIndex)
+      throw new InvariantError(`The applied index must not fall from ${this.#appliedIndex} to ${index}`)
+    invariant(this.#installing === null, 'No entry may be applied while a Raft snapshot is being installed')
     this.#appliedIndex = index
+    this.#scheduleFlush()
+  }
+
+  /** Throws InvariantError unless the state is durable up to `index`. `action` names what depends on that. */
+  assertFlushed(index: number, action: string): void {
+    if (index > this.#flushedIndex)
+      throw new InvariantError(
+        `${action} needs a state that is flushed up to index ${index}, not ${this.#flushedIndex}`,
+      )
+  }
+
+  /** Throws InvariantError unless this node's log is durable up to `index`, which is about to be flushed. */
+  assertLogged(index: number): void {
+    const { durableIndex } = this.#options.owner
+    if (index > durableIndex)
+      throw new InvariantError(`A flush needs a log that is durable up to index ${index}, not ${durableIndex}`)
+  }
+
+  #scheduleFlush(): void {
     if (this.#isFull) this.#due = true
-    else if (index !== this.#flushedIndex && this.#cancelTimer === null && !this.#options.isReadOnly) {
+    else if (this.#appliedIndex !== this.#flushedIndex && this.#cancelTimer === null && !this.#options.isReadOnly) {
       const { runtime, flushAfterMs } = this.#options
       this.#cancelTimer = runtime.schedule(jitter(runtime, flushAfterMs, 1, 0.75), () => this.#onTimer())
     }
@@ -304,17 +328,24 @@ export class StateStore {
       return this.#fail(error)
     }
     this.#flushing = this.#flush(this.#table.freeze(), this.#appliedIndex).then(
-      () => {
-        this.#flushing = null
-        this.#options.owner.onFlushed()
-        // Start the timer for the changes that arrived during the flush.
-        this.advance(this.#appliedIndex)
-      },
+      () => this.#finishFlush(),
       (error: unknown) => {
         this.#flushing = null
         this.#fail(error)
       },
     )
+  }
+
+  /** Nothing awaits a background flush, so an error must reach the owner instead of rejecting the flush's promise. */
+  #finishFlush(): void {
+    this.#flushing = null
+    try {
+      this.#options.owner.onFlushed()
+    } catch (error) {
+      return this.#fail(error)
+    }
+    // Changes may have arrived during the flush.
+    this.#scheduleFlush()
   }
 
   async #flush(slots: readonly Slot[], appliedIndex: number): Promise<void> {
@@ -334,6 +365,7 @@ export class StateStore {
       await (this.#isUrgent ? yieldTick(this.#options.runtime) : pace())
     }
     batch.put(prefix + appliedKey, writeU64(new Writer(8), appliedIndex).finish())
+    this.assertLogged(appliedIndex)
     await batch.write()
     this.#flushedIndex = appliedIndex
     this.#table.thaw()
@@ -379,7 +411,7 @@ export class StateStore {
    * state or read from it.
    */
   async install(index: number, origin: Uint8Array, onInstalled: () => void, isRepair = false): Promise<boolean> {
-    if (this.#installing !== null) throw new Error('Another snapshot is already being installed')
+    invariant(this.#installing === null, 'Only one Raft snapshot may be installed at a time')
     let done = () => {}
     this.#installing = new Promise((resolve) => {
       done = resolve
