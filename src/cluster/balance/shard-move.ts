@@ -44,61 +44,42 @@ const stepPauseMs = 10
 /** The moves of a group share a verification of its files for this long, because it reads those of all its shards. */
 const verifiedForMs = 60_000
 
+/** A move that the source group has offered, and its progress. */
+interface Move {
+  readonly context: ShardMoveContext
+  /** The leader of the source group. */
+  readonly replica: Replica
+  readonly shard: number
+  readonly to: number
+  readonly epoch: number
+  /** The keys that have been written since the move began, or since they were last taken. */
+  readonly changed: ChangedKeys
+  nextPart: number
+  sentBytes: number
+  /** How long the shard was frozen. */
+  heldMs: number
+  isInstalled: boolean
+}
+
 /** Moves a shard from the group that `replica` leads to the group `to`. Rejects if the move is abandoned. */
 export async function moveShard(context: ShardMoveContext, replica: Replica, shard: number, to: number): Promise<void> {
   const { runtime, steps, pacer } = context
-  const { machine, group } = replica
+  const { machine } = replica
   const startedMs = runtime.nowMs()
   const ownership = machine.ownershipOf(shard) ?? initialOwnership
   const epoch = await steps.commit(replica, shard, ownership.epoch, { action: MoveAction.offer, group: to })
   const changed = machine.exports.track(shard)
-  let bytes = 0
-  let heldMs = 0
-  let isDone = false
-  let part = 0
-  const send = async (records: readonly MovedRecord[]) => {
-    if ((await steps.request(to, shard, epoch, { action: MoveAction.fill, part, records })) !== null)
-      throw new MoveAborted()
-    part++
-    bytes += sizeOf(records)
-  }
-  // Until the shard is frozen, the map may redirect or cancel the move.
-  const checkWanted = () => {
-    if (assignmentOf(context.router.map, shard).target !== to) throw new MoveAborted()
-  }
-  const sendIfWanted = (records: readonly MovedRecord[]) => {
-    checkWanted()
-    return send(records)
-  }
-  const handOver = async () => {
-    const last = await sendChanges(context, replica, shard, changed, sendIfWanted)
-    checkWanted()
-    if (changed.isInvalidated) throw new MoveAborted()
-    const frozenMs = runtime.nowMs()
-    await steps.commit(replica, shard, epoch, { action: MoveAction.freeze, group: to })
-    // The shard cannot change from here on, so what is read now is complete.
-    const state = machine.exports.metadata(shard)
-    if (changed.isInvalidated || !replica.isServing) throw new MoveAborted()
-    const remaining = [...new Set([...last, ...machine.exports.takeChanges(changed)])].map((key) =>
-      machine.exports.movedRecord(key),
-    )
-    const [final = [], ...before] = batchesOf(remaining, lastPartBytes).reverse()
-    for (const records of before) await send(records)
-    const refusal = await steps.request(to, shard, epoch, { action: MoveAction.install, part, records: final, state })
-    heldMs = runtime.nowMs() - frozenMs
-    if (refusal !== null) throw new MoveAborted()
-    bytes += sizeOf(final)
-    isDone = true
-  }
+  const progress = { nextPart: 0, sentBytes: 0, heldMs: 0, isInstalled: false }
+  const move: Move = { context, replica, shard, to, epoch, changed, ...progress }
   try {
-    await announceArrival(context, to, shard, epoch, group)
-    await copyRecords(context, replica, shard, to, changed, sendIfWanted)
+    await announceArrival(move)
+    await copyRecords(move)
     // Damage to a file may have hidden records from the copy, and the move would make their loss permanent.
     await replica.verify('files', verifiedForMs)
     await replica.verifyShard(shard)
     await machine.history.load()
     await context.refreshMap().catch(ignoreExpectedFailure)
-    await pacer.handOver(handOver)
+    await pacer.handOver(() => handOver(move))
     await steps.commit(replica, shard, epoch, { action: MoveAction.release })
   } catch (error) {
     // The other group refuses a step that it cannot read as `MALFORMED`.
@@ -107,21 +88,12 @@ export async function moveShard(context: ShardMoveContext, replica: Replica, sha
   } finally {
     machine.exports.untrack(changed)
     machine.moves.delays.delete(shard)
-    const outcome = isDone ? 'moved' : 'given-up'
-    const durationMs = runtime.nowMs() - startedMs
-    const endedAtMs = Math.floor(runtime.wallClockMs())
-    context.onEnded({ shard, from: group, to, epoch, endedAtMs, outcome, bytes, durationMs, heldMs })
+    context.onEnded(reportOf(move, startedMs))
   }
 }
 
 /** Announces the shard to the target group. Waits while that group still purges records from an earlier ownership. */
-async function announceArrival(
-  context: ShardMoveContext,
-  to: number,
-  shard: number,
-  epoch: number,
-  group: number,
-): Promise<void> {
+async function announceArrival({ context, replica: { group }, shard, to, epoch }: Move): Promise<void> {
   const { runtime, steps, signal } = context
   await pollUntil({ runtime, delayMs: stepPauseMs, signal }, async () => {
     const refusal = await steps
@@ -136,20 +108,16 @@ async function announceArrival(
 }
 
 /** Sends the shard's records in parts. The next part is read while the previous one commits. */
-async function copyRecords(
-  { pacer }: MoveContext,
-  { machine }: Replica,
-  shard: number,
-  to: number,
-  changed: ChangedKeys,
-  send: (records: MovedRecord[]) => Promise<void>,
-): Promise<void> {
+async function copyRecords(move: Move): Promise<void> {
+  const { shard, to, changed } = move
+  const { pacer } = move.context
+  const { machine } = move.replica
   let records: MovedRecord[] = []
   let bytes = 0
   let sending = Promise.resolve()
   const sendNext = async (part: MovedRecord[]) => {
     await sending
-    sending = pacer.part(to, sizeOf(part), () => send(part))
+    sending = pacer.part(to, sizeOf(part), () => sendIfWanted(move, part))
     // The promise is awaited after the next part has been read, and must not count as unhandled until then.
     sending.catch(() => {})
   }
@@ -166,47 +134,112 @@ async function copyRecords(
   await sending
 }
 
+/** Catches up with the writes, freezes the shard, and installs it in the target group. */
+async function handOver(move: Move): Promise<void> {
+  const { replica, shard, to, epoch, changed } = move
+  const { runtime, steps } = move.context
+  const { machine } = replica
+  const unsentKeys = await sendChanges(move)
+  checkWanted(move)
+  if (changed.isInvalidated) throw new MoveAborted()
+
+  const frozenMs = runtime.nowMs()
+  await steps.commit(replica, shard, epoch, { action: MoveAction.freeze, group: to })
+  // The shard cannot change from here on, so what is read now is complete.
+  const state = machine.exports.metadata(shard)
+  if (changed.isInvalidated || !replica.isServing) throw new MoveAborted()
+  const remainingKeys = new Set([...unsentKeys, ...machine.exports.takeChanges(changed)])
+  const remaining = [...remainingKeys].map((key) => machine.exports.movedRecord(key))
+  const [final = [], ...before] = batchesOf(remaining, lastPartBytes).reverse()
+  for (const records of before) await sendPart(move, records)
+
+  const install = { action: MoveAction.install, part: move.nextPart, records: final, state }
+  const refusal = await steps.request(to, shard, epoch, install)
+  move.heldMs = runtime.nowMs() - frozenMs
+  if (refusal !== null) throw new MoveAborted()
+  move.sentBytes += sizeOf(final)
+  move.isInstalled = true
+}
+
 /** Sends changed records in rounds until few are left, and resolves to the keys that remain to be sent. */
-async function sendChanges(
-  { runtime }: MoveContext,
-  { machine }: Replica,
-  shard: number,
-  changed: ChangedKeys,
-  send: (records: MovedRecord[]) => Promise<void>,
-): Promise<readonly string[]> {
-  const { delays } = machine.moves
-  const slowDown = () => delays.set(shard, Math.min(2 * (delays.get(shard) ?? 0.5), maxDelayMs))
-  let before = Number.POSITIVE_INFINITY
+async function sendChanges(move: Move): Promise<readonly string[]> {
+  const { runtime } = move.context
+  let previousBytes = Number.POSITIVE_INFINITY
   for (;;) {
     const startedMs = runtime.nowMs()
-    const keys = machine.exports.takeChanges(changed)
-    let records: MovedRecord[] = []
-    let bytes = 0
-    let all = 0
-    for (const key of keys) {
-      const moved = machine.exports.movedRecord(key)
-      records.push(moved)
-      bytes += movedBytes(moved)
-      if (bytes < ((delays.get(shard) ?? 0) < largePartDelayMs ? minPartBytes : lastPartBytes)) continue
-      all += bytes
-      const waiting = changed.keys.size
-      await send(records)
-      // Throttle during the round too, because otherwise each round could be longer than the one before.
-      if (all > lastPartBytes && changed.keys.size - waiting >= records.length) slowDown()
-      records = []
-      bytes = 0
-    }
-    all += bytes
-    if (all <= freezeThresholdBytes) return keys
-    if (records.length > 0) await send(records)
-    if (all > before / 2) {
-      const delayMs = delays.get(shard) ?? 0
+    const keys = move.replica.machine.exports.takeChanges(move.changed)
+    const { roundBytes, rest } = await sendFullParts(move, keys)
+    if (roundBytes <= freezeThresholdBytes) return keys
+    if (rest.length > 0) await sendIfWanted(move, rest)
+    if (roundBytes > previousBytes / 2) {
+      const delayMs = writeDelayMs(move)
       // With large values the remainder may never become small. One wait for it is then no worse than the throttling.
       if (runtime.nowMs() - startedMs <= (delayMs < maxDelayMs ? delayMs : maxFrozenMs)) return []
-      slowDown()
+      slowDownWrites(move)
     }
-    before = all
+    previousBytes = roundBytes
   }
+}
+
+/** Sends the records of one round, except the `rest` that fills no part. `roundBytes` is the size of all of them. */
+async function sendFullParts(
+  move: Move,
+  keys: readonly string[],
+): Promise<{ roundBytes: number; rest: MovedRecord[] }> {
+  const { replica, changed } = move
+  let records: MovedRecord[] = []
+  let partBytes = 0
+  let roundBytes = 0
+  for (const key of keys) {
+    const moved = replica.machine.exports.movedRecord(key)
+    records.push(moved)
+    partBytes += movedBytes(moved)
+    if (partBytes < (writeDelayMs(move) < largePartDelayMs ? minPartBytes : lastPartBytes)) continue
+    roundBytes += partBytes
+    const changedBefore = changed.keys.size
+    await sendIfWanted(move, records)
+    // Throttle during the round too, because otherwise each round could be longer than the one before.
+    if (roundBytes > lastPartBytes && changed.keys.size - changedBefore >= records.length) slowDownWrites(move)
+    records = []
+    partBytes = 0
+  }
+  return { roundBytes: roundBytes + partBytes, rest: records }
+}
+
+function writeDelayMs({ replica, shard }: Move): number {
+  return replica.machine.moves.delays.get(shard) ?? 0
+}
+
+/** Doubles the delay of each write to the shard, starting at one millisecond. */
+function slowDownWrites(move: Move): void {
+  const doubledMs = Math.max(2 * writeDelayMs(move), 1)
+  move.replica.machine.moves.delays.set(move.shard, Math.min(doubledMs, maxDelayMs))
+}
+
+/** Until the shard is frozen, the map may redirect or cancel the move. */
+function checkWanted({ context, shard, to }: Move): void {
+  if (assignmentOf(context.router.map, shard).target !== to) throw new MoveAborted()
+}
+
+function sendIfWanted(move: Move, records: readonly MovedRecord[]): Promise<void> {
+  checkWanted(move)
+  return sendPart(move, records)
+}
+
+async function sendPart(move: Move, records: readonly MovedRecord[]): Promise<void> {
+  const { context, shard, to, epoch, nextPart: part } = move
+  const refusal = await context.steps.request(to, shard, epoch, { action: MoveAction.fill, part, records })
+  if (refusal !== null) throw new MoveAborted()
+  move.nextPart++
+  move.sentBytes += sizeOf(records)
+}
+
+function reportOf(move: Move, startedMs: number): MoveReport {
+  const { context, replica, shard, to, epoch, sentBytes: bytes, heldMs } = move
+  const outcome = move.isInstalled ? 'moved' : 'given-up'
+  const durationMs = context.runtime.nowMs() - startedMs
+  const endedAtMs = Math.floor(context.runtime.wallClockMs())
+  return { shard, from: replica.group, to, epoch, endedAtMs, outcome, bytes, durationMs, heldMs }
 }
 
 /**
