@@ -2,6 +2,8 @@
 import { toLatin1 } from '../base/bytes.js'
 import { InvalidArgumentError } from '../base/errors.js'
 import { printable } from '../base/printable.js'
+import type { WaitOptions } from '../kv/kv.js'
+import type { Store } from '../kv/store.js'
 import type { IndexSummary } from '../kv/views/stored-indexes.js'
 import { storeOptions, withKv } from './client.js'
 import type { Command } from './command.js'
@@ -28,32 +30,43 @@ export const indexes: Command = {
     const wait = timeoutOf(cliOptions)
     if (drop !== undefined && pattern === '')
       throw new InvalidArgumentError('Expected the prefix of a view with --drop')
-    const { listIndexes, markDropped } = await import('../kv/views/stored-indexes.js')
-    const { rootOf } = await import('../kv/views/index-layout.js')
-    const literals = pattern.split('*')
-    const source = literals.map((text) => text.replace(/\W/g, '\\$&')).join('.*')
-    const matcher = new RegExp(`^${source}${drop === undefined ? '' : '$'}`, 's')
+    const show = (value: object, text: string) => print(printable(json ? JSON.stringify(value) : text))
     return withKv(cliOptions, async (kv) => {
-      const views = new Set<string>()
-      for await (const index of listIndexes(kv, literals[0]!, wait)) {
-        if (!matcher.test(index.view)) continue
-        if (drop === undefined) await print(printable(json ? JSON.stringify(index) : describeIndex(index)))
-        else if (index.name === drop) views.add(index.view)
-      }
-      if (drop === undefined) return 0
-      if (views.size === 0) throw new Error(`No view ${JSON.stringify(pattern)} has the index ${JSON.stringify(drop)}`)
-      // Writers are released in all views before the slow part begins.
-      for (const view of views)
-        await markDropped(kv, rootOf(toLatin1(Buffer.from(view))), ({ name }) => name === drop, wait)
-      for (const view of views) {
-        await kv.view(view).dropIndex(drop, wait)
-        await print(
-          printable(json ? JSON.stringify({ view, name: drop, state: 'dropped' }) : `${view}  ${drop}  dropped`),
-        )
+      if (drop === undefined) {
+        for await (const index of matchingIndexes(kv, `${pattern}*`, wait)) await show(index, describeIndex(index))
+      } else {
+        for await (const view of dropIndexes(kv, pattern, drop, wait))
+          await show({ view, name: drop, state: 'dropped' }, `${view}  ${drop}  dropped`)
       }
       return 0
     })
   },
+}
+
+/** Yields the indexes of the views whose whole prefix matches the pattern, in which `*` stands for any text. */
+async function* matchingIndexes(kv: Store, pattern: string, wait: WaitOptions): AsyncGenerator<IndexSummary> {
+  const { listIndexes } = await import('../kv/views/stored-indexes.js')
+  const literals = pattern.split('*')
+  const escaped = literals.map((text) => text.replace(/\W/g, '\\$&'))
+  const matcher = new RegExp(`^${escaped.join('.*')}$`, 's')
+  for await (const index of listIndexes(kv, literals[0]!, wait)) if (matcher.test(index.view)) yield index
+}
+
+/** Drops an index from all matching views, and yields the prefix of each when it is done. */
+async function* dropIndexes(kv: Store, pattern: string, name: string, wait: WaitOptions): AsyncGenerator<string> {
+  const { markDropped } = await import('../kv/views/stored-indexes.js')
+  const { rootOf } = await import('../kv/views/index-layout.js')
+  const views = new Set<string>()
+  for await (const index of matchingIndexes(kv, pattern, wait)) if (index.name === name) views.add(index.view)
+  if (views.size === 0) throw new Error(`No view ${JSON.stringify(pattern)} has the index ${JSON.stringify(name)}`)
+
+  // Writers are released in all views before the slow part begins.
+  for (const view of views)
+    await markDropped(kv, rootOf(toLatin1(Buffer.from(view))), (index) => index.name === name, wait)
+  for (const view of views) {
+    await kv.view(view).dropIndex(name, wait)
+    yield view
+  }
 }
 
 function describeIndex({ view, name, isUnique, isMulti, state, visitedKeys, failure }: IndexSummary): string {

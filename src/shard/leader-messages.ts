@@ -1,6 +1,6 @@
 /**
- * The requests that are sent to the leader of a group, and their responses (docs/internals/wire-format.md): hold a
- * snapshot of the group, propose an entry, and take part in a shard move.
+ * The requests that are sent to the leader of a group, and their responses (docs/internals/wire-format.md): hold the
+ * group's state for a backup, propose an entry, and take part in a shard move.
  */
 import { Reader, Writer } from '../base/codec.js'
 import { CorruptionError } from '../base/errors.js'

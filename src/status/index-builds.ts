@@ -35,8 +35,11 @@ export class IndexBuildFinder {
   }
 
   async read(): Promise<IndexBuildReport> {
-    if (runtime.nowMs() >= this.#nextSearchMs)
-      await new Promise<void>((resolve) => this.#search().finally(runtime.schedule(timeoutMs, resolve)).then(resolve))
+    if (runtime.nowMs() < this.#nextSearchMs) return this.#report
+    await new Promise<void>((resolve) => {
+      const cancelTimeout = runtime.schedule(timeoutMs, resolve)
+      void this.#search().finally(cancelTimeout).then(resolve)
+    })
     return this.#report
   }
 
@@ -46,8 +49,11 @@ export class IndexBuildFinder {
     const indexBuilds: IndexSummary[] = []
     let count = 0
     try {
-      for await (const index of listIndexes(this.#kv, '', { timeoutMs }))
-        if (['building', 'failed'].includes(index.state) && ++count <= maxBuilds) indexBuilds.push(index)
+      for await (const index of listIndexes(this.#kv, '', { timeoutMs })) {
+        if (index.state !== 'building' && index.state !== 'failed') continue
+        count++
+        if (count <= maxBuilds) indexBuilds.push(index)
+      }
       this.#report = { indexBuilds, moreIndexBuilds: count - indexBuilds.length, indexesFailure: null }
       this.#nextSearchMs = startMs + 10 * (runtime.nowMs() - startMs - cheapSearchMs)
     } catch (error) {

@@ -85,7 +85,7 @@ export class MemberMeter {
       this.#nextBaseline = reading
     }
     const rateIntervalMs = Math.max(Math.round(reading.atMs - this.#baseline.atMs), 1)
-    // A shard's counter restarts after a snapshot or a move.
+    // A shard's counter restarts after a Raft snapshot or a move.
     const rateOf = (count: number, before = 0) => ((count < before ? count : count - before) * 1000) / rateIntervalMs
     const shardRates: ShardRate[] = []
     const groups = host.replicas.map((replica): GroupMetrics => {

@@ -2,6 +2,7 @@
 import { InvalidArgumentError, QuorateError } from '../../base/errors.js'
 import { printable } from '../../base/printable.js'
 import type { JobHandle, JobSummary } from '../../mapreduce/index.js'
+import type { Node } from '../../node/node.js'
 import { seedsOption, withClient } from '../client.js'
 import type { Command } from '../command.js'
 import { timeoutOf } from '../options.js'
@@ -29,21 +30,26 @@ export const jobs: Command = {
       const lineOf = (job: JobSummary) => (json ? JSON.stringify(job) : describeJob(job))
       if (follow !== undefined) return followJob(node.job(follow), json !== undefined)
       const listed = await node.jobs(timeoutOf(cliOptions))
-      if (cancel === undefined) {
-        for (const job of listed) await print(lineOf(job))
-        return 0
-      }
-      const running = listed.find(({ jobId, progress }) => jobId === cancel && progress !== undefined)
-      if (running === undefined) throw new QuorateError('UNKNOWN_JOB', `No job with the id ${cancel} is running`, false)
-      const job = node.job(cancel)
-      await job.cancel(new Error('Cancelled with `quorate jobs`'))
-      const state = await job.result().then(
-        () => 'succeeded' as const,
-        (error) => (error.code === 'JOB_CANCELLED' ? ('cancelled' as const) : Promise.reject(error)),
-      )
-      return lineOf({ jobId: cancel, job: running.job, state })
+      if (cancel !== undefined) return lineOf(await cancelJob(node, cancel, listed))
+      for (const job of listed) await print(lineOf(job))
+      return 0
     })
   },
+}
+
+/** Cancels a running job, and resolves to how it ended. It may still succeed before the cancellation reaches it. */
+async function cancelJob(node: Node, jobId: string, listed: readonly JobSummary[]): Promise<JobSummary> {
+  const running = listed.find((each) => each.jobId === jobId && each.progress !== undefined)
+  if (running === undefined) throw new QuorateError('UNKNOWN_JOB', `No job with the id ${jobId} is running`, false)
+  const handle = node.job(jobId)
+  await handle.cancel(new Error('Cancelled with `quorate jobs`'))
+  try {
+    await handle.result()
+    return { jobId, job: running.job, state: 'succeeded' }
+  } catch (error) {
+    if ((error as QuorateError).code !== 'JOB_CANCELLED') throw error
+    return { jobId, job: running.job, state: 'cancelled' }
+  }
 }
 
 async function followJob(job: JobHandle, asJson: boolean): Promise<string> {
