@@ -101,54 +101,10 @@ export class ChunkPuller {
     decode: (bytes: Uint8Array) => T,
     onLate?: (response: T) => void,
   ): Promise<T> {
-    const { runtime, messenger } = this.#context
-    const { resendMs, retryMs, giveUpMs, isFinal } = this.#policy
     return new Promise((resolve, reject) => {
       signal.throwIfAborted()
-      const endMs = runtime.nowMs() + giveUpMs
-      const requests = new AbortController()
-      let cancelTimer = () => {}
-      let resends = 0
-      let cause: unknown
-      let hasFailed = false
-      const stop = () => {
-        cancelTimer()
-        unsubscribe()
-        requests.abort()
-      }
-      const fail = (error: unknown) => {
-        hasFailed = true
-        stop()
-        reject(error)
-      }
-      const resendAfter = (delayMs: number) => {
-        cancelTimer()
-        cancelTimer = runtime.schedule(delayMs, () => {
-          if (runtime.nowMs() < endMs) return inBackground(send())
-          const message = `Node ${this.#node} has stopped sending the snapshot: no valid response for ${giveUpMs} ms`
-          fail(new UnavailableError(message, 'UNAVAILABLE', { cause }))
-        })
-      }
-      const send = async () => {
-        resendAfter(resendMs(resends++))
-        let reply: Uint8Array | undefined
-        try {
-          // An unknown address is a transient error, because it may become known.
-          const address = requireAddress(this.#context, this.#node)
-          const options = { timeoutMs: giveUpMs, signal: onLate === undefined ? requests.signal : undefined }
-          reply = await messenger.request(address, method, payload, options)
-          if (hasFailed) onLate?.(decode(reply))
-          if (!requests.signal.aborted) resolve(decode(reply))
-          stop()
-        } catch (error) {
-          if (requests.signal.aborted) return
-          cause = error
-          if (!isRetryable(error) || (reply === undefined && isFinal?.(error))) fail(error)
-          else if (retryMs !== undefined) resendAfter(retryMs)
-        }
-      }
-      const unsubscribe = whenAborted(signal, () => fail(signal.reason))
-      inBackground(send())
+      const call = { node: this.#node, method, payload, decode, onLate, resolve, reject }
+      new RepeatedRequest<T>(this.#context, this.#policy, call).start(signal)
     })
   }
 
@@ -161,6 +117,98 @@ export class ChunkPuller {
   #closeSession(session: number): void {
     const request = encodeChunkRequest(session, 0)
     inBackground(notifyNode(this.#context, this.#node, this.#policy.methods.close, request, closeTimeoutMs))
+  }
+}
+
+interface Call<Response> {
+  readonly node: NodeId
+  readonly method: string
+  readonly payload: Uint8Array
+  readonly decode: (bytes: Uint8Array) => Response
+  readonly onLate: ((response: Response) => void) | undefined
+  readonly resolve: (response: Response) => void
+  readonly reject: (error: unknown) => void
+}
+
+/** One call of `ChunkPuller.request`. Several copies of the request may be in flight, and the first response wins. */
+class RepeatedRequest<Response> {
+  readonly #context: NodeContext
+  readonly #policy: PullPolicy
+  readonly #call: Call<Response>
+  readonly #deadlineMs: number
+  /** Aborted when the call has resolved or rejected. */
+  readonly #settled = new AbortController()
+  #cancelTimer = () => {}
+  #unsubscribe = () => {}
+  #resends = 0
+  #lastError: unknown
+  #hasFailed = false
+
+  constructor(context: NodeContext, policy: PullPolicy, call: Call<Response>) {
+    this.#context = context
+    this.#policy = policy
+    this.#call = call
+    this.#deadlineMs = context.runtime.nowMs() + policy.giveUpMs
+  }
+
+  start(signal: AbortSignal): void {
+    this.#unsubscribe = whenAborted(signal, () => this.#fail(signal.reason))
+    inBackground(this.#send())
+  }
+
+  async #send(): Promise<void> {
+    const { node, method, payload, onLate } = this.#call
+    const { resendMs, giveUpMs } = this.#policy
+    this.#resendAfter(resendMs(this.#resends++))
+    let reply: Uint8Array | undefined
+    try {
+      // An unknown address is a transient error, because it may become known.
+      const address = requireAddress(this.#context, node)
+      const options = { timeoutMs: giveUpMs, signal: onLate === undefined ? this.#settled.signal : undefined }
+      reply = await this.#context.messenger.request(address, method, payload, options)
+      this.#onReply(reply)
+    } catch (error) {
+      this.#onError(error, reply !== undefined)
+    }
+  }
+
+  /** Throws CorruptionError if the reply is not valid. */
+  #onReply(reply: Uint8Array): void {
+    const { decode, onLate, resolve } = this.#call
+    if (this.#hasFailed) onLate?.(decode(reply))
+    if (this.#settled.signal.aborted) return
+    resolve(decode(reply))
+    this.#stop()
+  }
+
+  #onError(error: unknown, isFromDecoding: boolean): void {
+    if (this.#settled.signal.aborted) return
+    const { isFinal, retryMs } = this.#policy
+    this.#lastError = error
+    if (!isRetryable(error) || (!isFromDecoding && isFinal?.(error))) this.#fail(error)
+    else if (retryMs !== undefined) this.#resendAfter(retryMs)
+  }
+
+  #resendAfter(delayMs: number): void {
+    const { runtime } = this.#context
+    this.#cancelTimer()
+    this.#cancelTimer = runtime.schedule(delayMs, () => {
+      if (runtime.nowMs() < this.#deadlineMs) return inBackground(this.#send())
+      const message = `Node ${this.#call.node} has stopped sending the snapshot: no valid response for ${this.#policy.giveUpMs} ms`
+      this.#fail(new UnavailableError(message, 'UNAVAILABLE', { cause: this.#lastError }))
+    })
+  }
+
+  #fail(error: unknown): void {
+    this.#hasFailed = true
+    this.#stop()
+    this.#call.reject(error)
+  }
+
+  #stop(): void {
+    this.#cancelTimer()
+    this.#unsubscribe()
+    this.#settled.abort()
   }
 }
 

@@ -86,48 +86,51 @@ export class Commands {
     if (type === CommandType.lease) return this.#executeLeaseCommand(shard, command)
     const slot = this.#values.slot(command.keyText)
     const before = slot.record as ValueRecord | null
-    const version = before?.version ?? 0
-    const revision = before?.revision ?? 0
-    if (
-      (command.ifVersion !== undefined && command.ifVersion !== version) ||
-      (command.ifRevision !== undefined && command.ifRevision !== revision)
-    ) {
-      return { status: CommandStatus.conditionFailed, version, revision }
-    }
+    if (!meetsConditions(command, before)) return refusalFor(before, CommandStatus.conditionFailed)
     switch (type) {
-      case CommandType.put: {
-        const { lifetime: expiry } = command
-        const refusal = this.#writer.attachRefusal(shard, command, before)
-        if (refusal !== null) return refusal
-        const nextRevision = incrementRevision(shard)
-        const value = command.valueBytes <= maxTextBytes ? command.valueText : command.value!
-        this.#writer.write(
-          shard,
-          slot,
-          new ValueRecord(version + 1, nextRevision, value, this.#writer.resolveExpiry(shard, expiry)),
-          nextRevision,
-        )
-        return { status: CommandStatus.ok, version: version + 1, revision: nextRevision }
-      }
+      case CommandType.put:
+        return this.#put(shard, command, slot)
       case CommandType.delete:
-        if (before === null) return { status: CommandStatus.absent, version: 0, revision: shard.revision }
-        return this.#writer.delete(shard, slot)
-      case CommandType.increment: {
-        const current = before === null ? 0n : parseInteger(before.value)
-        if (current === null) return { status: CommandStatus.notANumber, version, revision }
-        const sum = current + decodeInteger(command.value!)
-        if (!isInteger(sum)) return { status: CommandStatus.outOfRange, version, revision }
-        const refusal = before === null ? this.#writer.attachRefusal(shard, command, before) : null
-        if (refusal !== null) return refusal
-        const body = formatInteger(sum)
-        const expiry = before === null ? this.#writer.resolveExpiry(shard, command.lifetime) : before.expiry
-        const nextRevision = incrementRevision(shard)
-        this.#writer.write(shard, slot, new ValueRecord(version + 1, nextRevision, body, expiry), nextRevision)
-        return { status: CommandStatus.ok, version: version + 1, revision: nextRevision, body }
-      }
+        return this.#delete(shard, slot)
+      case CommandType.increment:
+        return this.#increment(shard, command, slot)
       default:
         return type satisfies never
     }
+  }
+
+  #put(shard: ShardState, command: CommandInBatch, slot: Slot): CommandResult {
+    const before = slot.record as ValueRecord | null
+    const refusal = this.#writer.attachRefusal(shard, command, before)
+    if (refusal !== null) return refusal
+    const version = (before?.version ?? 0) + 1
+    const revision = incrementRevision(shard)
+    const value = command.valueBytes <= maxTextBytes ? command.valueText : command.value!
+    const expiry = this.#writer.resolveExpiry(shard, command.lifetime)
+    this.#writer.write(shard, slot, new ValueRecord(version, revision, value, expiry), revision)
+    return { status: CommandStatus.ok, version, revision }
+  }
+
+  #delete(shard: ShardState, slot: Slot): CommandResult {
+    if (slot.record === null) return { status: CommandStatus.absent, version: 0, revision: shard.revision }
+    return this.#writer.delete(shard, slot)
+  }
+
+  /** The command's TTL or lease applies only if it creates the key. An existing counter keeps its own. */
+  #increment(shard: ShardState, command: CommandInBatch, slot: Slot): CommandResult {
+    const before = slot.record as ValueRecord | null
+    const current = before === null ? 0n : parseInteger(before.value)
+    if (current === null) return refusalFor(before, CommandStatus.notANumber)
+    const sum = current + decodeInteger(command.value!)
+    if (!isInteger(sum)) return refusalFor(before, CommandStatus.outOfRange)
+    const refusal = before === null ? this.#writer.attachRefusal(shard, command, before) : null
+    if (refusal !== null) return refusal
+    const version = (before?.version ?? 0) + 1
+    const revision = incrementRevision(shard)
+    const body = formatInteger(sum)
+    const expiry = before === null ? this.#writer.resolveExpiry(shard, command.lifetime) : before.expiry
+    this.#writer.write(shard, slot, new ValueRecord(version, revision, body, expiry), revision)
+    return { status: CommandStatus.ok, version, revision, body }
   }
 
   #transact(shard: ShardState, { value }: CommandInBatch, session: SessionRecord): CommandResult {
@@ -179,4 +182,15 @@ export class Commands {
         return action satisfies never
     }
   }
+}
+
+function meetsConditions({ ifVersion, ifRevision }: CommandInBatch, current: ValueRecord | null): boolean {
+  if (ifVersion !== undefined && ifVersion !== (current?.version ?? 0)) return false
+  return ifRevision === undefined || ifRevision === (current?.revision ?? 0)
+}
+
+/** Returns the result of a command that was refused because of a key's current record. */
+function refusalFor(current: ValueRecord | null, status: CommandStatus): CommandResult {
+  const { version, revision } = current ?? absentKey
+  return { status, version, revision }
 }

@@ -26,7 +26,7 @@ import { Barriers } from './barriers.js'
 import { Commands } from './commands.js'
 import { ExpiryIndex } from './expiry-index.js'
 import { KeyWriter } from './key-writer.js'
-import { Moves, movedResult } from './moves.js'
+import { isHeld, Moves, movedResult } from './moves.js'
 import { PageReader } from './page-reader.js'
 import { Pins } from './pins/pins.js'
 import { RecordType, shardPrefix } from './records/records.js'
@@ -182,20 +182,26 @@ export class KvMachine {
       this.recentWrites.clear()
       return [this.restoration.apply(entry, this.#shards.advance(entry.stampMs))]
     }
-    if (isMoveEntry(data)) {
-      const entry = readMoveEntry(data)
-      const wasServed = this.serves(entry.shard)
-      const result = this.moves.apply(entry, this.#shards.advance(entry.stampMs))
-      const isPurge = entry.action === MoveAction.purge || entry.action === MoveAction.purged
-      if (!isHeld(this.ownershipOf(entry.shard))) this.pins.onShardLeft(entry.shard, isPurge)
-      if (wasServed !== this.serves(entry.shard)) {
-        this.locks.invalidateShard(entry.shard)
-        this.recentWrites.clear()
-      }
-      if (this.#shards.ownershipOf(entry.shard)?.phase === OwnershipPhase.leaving)
-        this.watches.endShardPolls(entry.shard)
-      return [result]
+    return isMoveEntry(data) ? this.#applyMove(data) : this.#applyBatch(data)
+  }
+
+  /** Applies a step of a move, and updates the parts that depend on which shards the group serves. */
+  #applyMove(data: Uint8Array): CommandResult[] {
+    const entry = readMoveEntry(data)
+    const { shard, action } = entry
+    const wasServed = this.serves(shard)
+    const result = this.moves.apply(entry, this.#shards.advance(entry.stampMs))
+    const isPurge = action === MoveAction.purge || action === MoveAction.purged
+    if (!isHeld(this.ownershipOf(shard))) this.pins.onShardLeft(shard, isPurge)
+    if (wasServed !== this.serves(shard)) {
+      this.locks.invalidateShard(shard)
+      this.recentWrites.clear()
     }
+    if (this.#shards.ownershipOf(shard)?.phase === OwnershipPhase.leaving) this.watches.endShardPolls(shard)
+    return [result]
+  }
+
+  #applyBatch(data: Uint8Array): CommandResult[] {
     const batch = readBatch(data)
     const timeMs = this.#shards.advance(batch.stampMs)
     const session = toLatin1(batch.session)
@@ -338,9 +344,4 @@ export class KvMachine {
   sessions(shard: number): AsyncGenerator<KeyedRecord, void> {
     return this.#store.records(shardPrefix(shard, RecordType.session), shardPrefix(shard, RecordType.session + 1))
   }
-}
-
-/** Whether the group serves a shard, or still holds it until its move is decided. */
-function isHeld(ownership: ShardOwnership | null): boolean {
-  return ownership === null || ownership.phase === OwnershipPhase.serving || ownership.phase === OwnershipPhase.leaving
 }

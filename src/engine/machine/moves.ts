@@ -25,7 +25,7 @@
 
 import { CorruptionError } from '../../base/errors.js'
 import { type CommandResult, CommandStatus } from '../../kv/codec/command.js'
-import { MoveAction, type MovedRecord, type MovedShard, type MoveEntry } from '../../kv/codec/move-entry.js'
+import { MoveAction, type MovedRecord, type MoveEntry } from '../../kv/codec/move-entry.js'
 import { shardOfLatin1 } from '../../kv/sharding.js'
 import type { StateStore } from '../storage/state/state-store.js'
 import type { ExpiryIndex } from './expiry-index.js'
@@ -62,6 +62,8 @@ export const MoveRefusal = {
   unclean: 2,
 } as const
 
+type StepOf<Action extends keyof typeof MoveAction> = MoveEntry & { readonly action: (typeof MoveAction)[Action] }
+
 export class Moves {
   readonly #options: MovesOptions
   /** For each arriving shard, the requests that wait until it is installed or refused. */
@@ -89,114 +91,161 @@ export class Moves {
     return result
   }
 
+  /**
+   * `stored` is null if the shard has never moved into or out of this group. A source then has it since bootstrap, and
+   * a destination has never had it.
+   */
   #applyStep(entry: MoveEntry, stored: ShardOwnership | null, timeMs: number): CommandResult {
-    const { shard, epoch } = entry
-    const { shards, isRestoring } = this.#options
     const ownership = stored ?? initialOwnership
-    const { phase } = ownership
-    const isSameEpoch = ownership.epoch === epoch
     switch (entry.action) {
-      case MoveAction.offer: {
-        if (phase !== OwnershipPhase.serving || !isSameEpoch || isRestoring()) return refused(MoveRefusal.outdated)
-        const offered = epochAfter(Math.max(ownership.epoch, ownership.offered))
-        shards.setOwnership(shard, { ...ownership, offered })
-        return succeeded(offered)
-      }
-      case MoveAction.freeze: {
-        if (phase === OwnershipPhase.leaving && isSameEpoch) return succeeded(epoch)
-        if (phase !== OwnershipPhase.serving || ownership.offered !== epoch || isRestoring())
-          return refused(MoveRefusal.outdated)
-        shards.setOwnership(shard, { ...ownership, phase: OwnershipPhase.leaving, epoch, group: entry.group })
-        return succeeded(epoch)
-      }
-      case MoveAction.resume:
-        if (phase === OwnershipPhase.leaving && isSameEpoch) {
-          shards.setOwnership(shard, {
-            ...ownership,
-            phase: OwnershipPhase.serving,
-            epoch: epoch + 1,
-            offered: epoch + 1,
-          })
-          // Expiry entries were ignored while the shard was frozen, so it must be scanned again.
-          this.#options.expiries.invalidateShard(shard)
-        }
-        return succeeded(epoch)
-      case MoveAction.release:
-        if (phase === OwnershipPhase.leaving && isSameEpoch) {
-          this.#leave(shard)
-          shards.setOwnership(shard, { ...initialOwnership, phase: OwnershipPhase.gone, epoch, group: ownership.group })
-        }
-        return succeeded(epoch)
+      case MoveAction.offer:
+        return this.#offer(entry, ownership)
       case MoveAction.arrive:
         return this.#arrive(entry, entry.group, stored)
       case MoveAction.fill:
-        if (phase !== OwnershipPhase.arriving || !isSameEpoch || entry.part > ownership.parts)
-          return refused(MoveRefusal.outdated)
-        if (entry.part === ownership.parts) {
-          this.#put(shard, entry.records)
-          shards.setOwnership(shard, { ...ownership, parts: ownership.parts + 1 })
-        }
-        return succeeded(epoch)
+        return this.#fill(entry, ownership)
+      case MoveAction.freeze:
+        return this.#freeze(entry, entry.group, ownership)
       case MoveAction.install:
-        if (wasInstalled(ownership, epoch)) return succeeded(epoch)
-        if (phase !== OwnershipPhase.arriving || !isSameEpoch || entry.part !== ownership.parts)
-          return refused(MoveRefusal.outdated)
-        this.#put(shard, entry.records)
-        this.#install(shard, epoch, entry.state, timeMs)
-        return succeeded(epoch)
-      case MoveAction.refuse: {
-        if (stored !== null && wasInstalled(ownership, epoch)) return refused(MoveRefusal.installed)
-        if (stored !== null && ownership.epoch > epoch) return refused(MoveRefusal.outdated)
-        const isClean =
-          stored === null || (phase === OwnershipPhase.arriving ? ownership.parts === 0 : ownership.isClean)
-        shards.setOwnership(shard, {
-          ...initialOwnership,
-          phase: OwnershipPhase.refused,
-          epoch,
-          group: entry.group,
-          isClean,
-        })
-        return succeeded(epoch)
-      }
+        return this.#install(entry, ownership, timeMs)
+      case MoveAction.refuse:
+        return this.#refuse(entry, entry.group, stored)
+      case MoveAction.release:
+        return this.#release(entry, ownership)
+      case MoveAction.resume:
+        return this.#resume(entry, ownership)
       case MoveAction.purge:
-        if (isRelinquished(ownership) && isSameEpoch) this.#purge(shard, entry.keys)
-        return succeeded(epoch)
+        return this.#purge(entry, ownership)
       case MoveAction.purged:
-        if (isRelinquished(ownership) && isSameEpoch && !ownership.isClean) {
-          shards.setOwnership(shard, { ...ownership, isClean: true })
-          this.#options.values.purged(shard)
-        }
-        return succeeded(epoch)
-      case MoveAction.close: {
-        const hasNoShards =
-          [...shards.ownerships.values()].every(isRelinquished) &&
-          entry.shards.every((each) => shards.ownershipOf(each))
-        if (!hasNoShards) return refused(MoveRefusal.outdated)
-        shards.close()
-        return succeeded(epoch)
-      }
+        return this.#finishPurge(entry, ownership)
+      case MoveAction.close:
+        return this.#close(entry)
       default:
         return entry satisfies never
     }
   }
 
-  #arrive({ shard, epoch }: MoveEntry, group: number, ownership: ShardOwnership | null): CommandResult {
+  /** Each offer gets a new epoch, so that a move that was abandoned can no longer freeze the shard. */
+  #offer({ shard, epoch }: MoveEntry, ownership: ShardOwnership): CommandResult {
     const { shards, isRestoring } = this.#options
-    const arriving = { ...initialOwnership, phase: OwnershipPhase.arriving, epoch, group }
+    if (!isAt(ownership, OwnershipPhase.serving, epoch) || isRestoring()) return refused(MoveRefusal.outdated)
+    const offered = epochAfter(Math.max(ownership.epoch, ownership.offered))
+    shards.setOwnership(shard, { ...ownership, offered })
+    return succeeded(offered)
+  }
+
+  #arrive({ shard, epoch }: MoveEntry, source: number, stored: ShardOwnership | null): CommandResult {
+    const { shards, isRestoring } = this.#options
     if (isRestoring() || shards.isClosed) return refused(MoveRefusal.outdated)
-    if (ownership?.phase === OwnershipPhase.arriving && ownership.epoch === epoch) return succeeded(epoch)
-    const canArrive = ownership === null || ownership.phase === OwnershipPhase.arriving || isRelinquished(ownership)
-    if (!canArrive || (ownership !== null && ownership.epoch >= epoch)) return refused(MoveRefusal.outdated)
-    const isClean =
-      ownership === null || (ownership.phase === OwnershipPhase.arriving ? ownership.parts === 0 : ownership.isClean)
-    if (isClean) {
-      shards.setOwnership(shard, arriving)
-      return succeeded(epoch)
+    if (stored !== null) {
+      if (isAt(stored, OwnershipPhase.arriving, epoch)) return succeeded(epoch)
+      if (isHeld(stored) || stored.epoch >= epoch) return refused(MoveRefusal.outdated)
+      if (hasRecords(stored)) return this.#requirePurge(shard, stored)
     }
-    // An earlier move was abandoned. Mark its parts for purging.
+    shards.setOwnership(shard, { ...initialOwnership, phase: OwnershipPhase.arriving, epoch, group: source })
+    return succeeded(epoch)
+  }
+
+  #requirePurge(shard: number, ownership: ShardOwnership): CommandResult {
+    // An earlier move was abandoned. Its parts are purged only once it counts as refused.
     if (ownership.phase === OwnershipPhase.arriving)
-      shards.setOwnership(shard, { ...ownership, phase: OwnershipPhase.refused, parts: 0, isClean: false })
+      this.#options.shards.setOwnership(shard, {
+        ...ownership,
+        phase: OwnershipPhase.refused,
+        parts: 0,
+        isClean: false,
+      })
     return refused(MoveRefusal.unclean)
+  }
+
+  #fill({ shard, epoch, part, records }: StepOf<'fill'>, ownership: ShardOwnership): CommandResult {
+    if (!isAt(ownership, OwnershipPhase.arriving, epoch) || part > ownership.parts) return refused(MoveRefusal.outdated)
+    // A repeated part must not overwrite the records of later ones.
+    if (part < ownership.parts) return succeeded(epoch)
+    this.#put(shard, records)
+    this.#options.shards.setOwnership(shard, { ...ownership, parts: part + 1 })
+    return succeeded(epoch)
+  }
+
+  #freeze({ shard, epoch }: MoveEntry, destination: number, ownership: ShardOwnership): CommandResult {
+    const { shards, isRestoring } = this.#options
+    if (isAt(ownership, OwnershipPhase.leaving, epoch)) return succeeded(epoch)
+    const isLatestOffer = ownership.phase === OwnershipPhase.serving && ownership.offered === epoch
+    if (!isLatestOffer || isRestoring()) return refused(MoveRefusal.outdated)
+    shards.setOwnership(shard, { ...ownership, phase: OwnershipPhase.leaving, epoch, group: destination })
+    return succeeded(epoch)
+  }
+
+  #install(step: StepOf<'install'>, ownership: ShardOwnership, timeMs: number): CommandResult {
+    const { shards, history, expiries } = this.#options
+    const { shard, epoch, part, records, state } = step
+    if (wasInstalled(ownership, epoch)) return succeeded(epoch)
+    const hasEarlierParts = isAt(ownership, OwnershipPhase.arriving, epoch) && part === ownership.parts
+    if (!hasEarlierParts) return refused(MoveRefusal.outdated)
+    this.#put(shard, records)
+    shards.enter(shard, state)
+    shards.assertRevisionReaches(shard, state.revision)
+    shards.setOwnership(shard, { ...initialOwnership, epoch, offered: epoch, offsetMs: state.timeMs - timeMs })
+    expiries.invalidateShard(shard)
+    history.adopt(shard, state.blocks)
+    return succeeded(epoch)
+  }
+
+  /** The refusal is recorded even if nothing has arrived, because the move's other steps may still be in flight. */
+  #refuse({ shard, epoch }: MoveEntry, source: number, stored: ShardOwnership | null): CommandResult {
+    const { shards } = this.#options
+    if (stored !== null && wasInstalled(stored, epoch)) return refused(MoveRefusal.installed)
+    if (stored !== null && stored.epoch > epoch) return refused(MoveRefusal.outdated)
+    const isClean = stored === null || !hasRecords(stored)
+    shards.setOwnership(shard, { ...initialOwnership, phase: OwnershipPhase.refused, epoch, group: source, isClean })
+    return succeeded(epoch)
+  }
+
+  /** Drops the shard's state in memory. Its records stay until they are purged. */
+  #release({ shard, epoch }: MoveEntry, ownership: ShardOwnership): CommandResult {
+    const { shards, history, expiries } = this.#options
+    if (!isAt(ownership, OwnershipPhase.leaving, epoch)) return succeeded(epoch)
+    shards.drop(shard)
+    expiries.invalidateShard(shard)
+    history.leave(shard)
+    shards.setOwnership(shard, { ...initialOwnership, phase: OwnershipPhase.gone, epoch, group: ownership.group })
+    return succeeded(epoch)
+  }
+
+  #resume({ shard, epoch }: MoveEntry, ownership: ShardOwnership): CommandResult {
+    const { shards, expiries } = this.#options
+    if (!isAt(ownership, OwnershipPhase.leaving, epoch)) return succeeded(epoch)
+    shards.setOwnership(shard, { ...ownership, phase: OwnershipPhase.serving, epoch: epoch + 1, offered: epoch + 1 })
+    // Expiry entries were ignored while the shard was frozen, so it must be scanned again.
+    expiries.invalidateShard(shard)
+    return succeeded(epoch)
+  }
+
+  #purge({ shard, epoch, keys }: StepOf<'purge'>, ownership: ShardOwnership): CommandResult {
+    const { store, values } = this.#options
+    // A late purge must not delete the keys of a shard that has returned.
+    if (!isRelinquished(ownership) || ownership.epoch !== epoch) return succeeded(epoch)
+    for (const key of keys) {
+      if (key.charCodeAt(0) === RecordType.value) values.purge(shard, key.slice(1))
+      else store.set(shardKeyPrefix(shard) + key, null)
+    }
+    return succeeded(epoch)
+  }
+
+  #finishPurge({ shard, epoch }: MoveEntry, ownership: ShardOwnership): CommandResult {
+    const { shards, values } = this.#options
+    if (!isRelinquished(ownership) || ownership.epoch !== epoch || ownership.isClean) return succeeded(epoch)
+    shards.setOwnership(shard, { ...ownership, isClean: true })
+    values.purged(shard)
+    return succeeded(epoch)
+  }
+
+  #close({ epoch, shards: initialShards }: StepOf<'close'>): CommandResult {
+    const { shards } = this.#options
+    const hasUnmovedShard = initialShards.some((shard) => shards.ownershipOf(shard) === null)
+    if (hasUnmovedShard || ![...shards.ownerships.values()].every(isRelinquished)) return refused(MoveRefusal.outdated)
+    shards.close()
+    return succeeded(epoch)
   }
 
   #put(shard: number, records: readonly MovedRecord[]): void {
@@ -210,32 +259,6 @@ export class Moves {
       // Copy the bytes, so that the record does not keep the whole entry in memory.
       store.set(name, value && decodeRecord(name, Uint8Array.prototype.slice.call(value)))
     }
-  }
-
-  #purge(shard: number, keys: readonly string[]): void {
-    const { store, values } = this.#options
-    for (const key of keys) {
-      if (key.charCodeAt(0) === RecordType.value) values.purge(shard, key.slice(1))
-      else store.set(shardKeyPrefix(shard) + key, null)
-    }
-  }
-
-  #install(shard: number, epoch: number, state: MovedShard, timeMs: number): void {
-    const { shards, history, expiries } = this.#options
-    const { revision, forgottenMs, historyUntilMs } = state
-    shards.enter(shard, { revision, expiryWatermark: state.expiryWatermark, forgottenMs, historyUntilMs })
-    shards.assertRevisionReaches(shard, revision)
-    shards.setOwnership(shard, { ...initialOwnership, epoch, offered: epoch, offsetMs: state.timeMs - timeMs })
-    expiries.invalidateShard(shard)
-    history.adopt(shard, state.blocks)
-  }
-
-  /** Drops the shard's in-memory state. */
-  #leave(shard: number): void {
-    const { shards, history, expiries } = this.#options
-    shards.drop(shard)
-    expiries.invalidateShard(shard)
-    history.leave(shard)
   }
 
   /** Registers a callback for when an arriving shard is installed or refused. A later `wake` calls it. */
@@ -258,6 +281,20 @@ export class Moves {
     this.#waiting.clear()
     this.wake()
   }
+}
+
+function isAt(ownership: ShardOwnership, phase: OwnershipPhase, epoch: number): boolean {
+  return ownership.phase === phase && ownership.epoch === epoch
+}
+
+/** Whether the group may have records of the shard. */
+function hasRecords({ phase, parts, isClean }: ShardOwnership): boolean {
+  return phase === OwnershipPhase.arriving ? parts > 0 : !isClean
+}
+
+/** Whether the group serves a shard, or still holds it until its move is decided. */
+export function isHeld(ownership: ShardOwnership | null): boolean {
+  return ownership === null || ownership.phase === OwnershipPhase.serving || ownership.phase === OwnershipPhase.leaving
 }
 
 /** Whether the group has released or refused the shard. Some of its records may remain. */

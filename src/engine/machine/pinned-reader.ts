@@ -14,6 +14,7 @@ import type { KeyExpiry } from '../../kv/codec/pin-protocol.js'
 import { contains, type TextRange, textRangeOf } from '../../kv/footprint.js'
 import type { KvMachine } from './kv-machine.js'
 import type { Page } from './page-content.js'
+import type { UnfinishedRead } from './page-reader.js'
 import type { OldVersion, OldVersions, Pin } from './pins/pin.js'
 import type { ValueRecord } from './records/value-record.js'
 
@@ -22,6 +23,9 @@ const afterAllKeys = '\u0100'
 /** The size of the reads that pass over keys that did not exist at the pin. */
 const skipEntries = 1000
 const noValue = new Uint8Array(0)
+
+/** The bound between the part of a range that a read has covered and the rest. It is null if there is no rest. */
+type Edge = string | null
 
 export class PinnedReader {
   readonly #machine: KvMachine
@@ -75,22 +79,30 @@ export class PinnedReader {
       const current = await pages.read(shards, shardCount, rest)
       while (pins.open.includes(this.#pin) && !this.prepare()) await yieldTick(runtime)
       if (!pins.open.includes(this.#pin)) return null
-      const { gte, lt } = textRangeOf(rest)
-      // The edge divides the part of the range that this round covers from the rest. It is null if there is no rest.
-      const edgeAfter = (name: string) => (reverse ? name : `${name}\0`)
-      const upTo = (edge: string | null) => (reverse ? { gte: edge ?? gte, lt } : { gte, lt: edge ?? lt })
-      let edge: string | null = null
-      if ('rest' in current) edge = toLatin1(reverse ? current.rest.lt! : current.rest.gte)
-      else if (current.more) edge = edgeAfter(toLatin1(current.last!))
-      const limit = Math.max(rest.maxEntries, 1)
-      const versions = this.#versionsIn(upTo(edge), reverse, limit)
-      if (versions.length === limit) edge = edgeAfter(versions.at(-1)!.name)
-      const found = 'rest' in current ? [] : current.entries
-      const own = versions.filter(({ shard }) => shards.includes(shard))
-      const page = pageOf(versions.length === 0 ? found : merged(found, own, upTo(edge), rest), request, edge !== null)
+      const { entries, edge } = this.#overlay(current, shards, rest)
+      const page = pageOf(entries, request, edge !== null)
       if (page.count > 0 || edge === null) return page
-      rest = { ...rest, [reverse ? 'lt' : 'gte']: fromLatin1(edge), maxEntries: Math.min(8 * limit, skipEntries) }
+      // No key before the edge existed at the pin, so continue behind it with a larger read.
+      const maxEntries = Math.min(8 * Math.max(rest.maxEntries, 1), skipEntries)
+      rest = { ...rest, [reverse ? 'lt' : 'gte']: fromLatin1(edge), maxEntries }
     }
+  }
+
+  /** Lays the old versions over a read of the current state, as far as both are complete. */
+  #overlay(
+    current: Page | UnfinishedRead,
+    shards: readonly number[],
+    request: ScanRequest,
+  ): { entries: Iterable<ScanEntry>; edge: Edge } {
+    const { reverse } = request
+    const found = 'rest' in current ? [] : current.entries
+    const readEdge = edgeOf(current, reverse)
+    const limit = Math.max(request.maxEntries, 1)
+    const versions = this.#versionsIn(rangeUpTo(request, readEdge), reverse, limit)
+    if (versions.length === 0) return { entries: found, edge: readEdge }
+    const edge = versions.length === limit ? edgeAfter(versions.at(-1)!.name, reverse) : readEdge
+    const own = versions.filter(({ shard }) => shards.includes(shard))
+    return { entries: merged(found, own, rangeUpTo(request, edge), request), edge }
   }
 
   /** Returns the first old versions of a range, in the direction of the scan. */
@@ -101,6 +113,20 @@ export class PinnedReader {
     for (const version of found.flat()) if (!first.has(version.name)) first.set(version.name, version)
     return [...first.values()].sort((one, other) => (one.name < other.name !== reverse ? -1 : 1)).slice(0, limit)
   }
+}
+
+function edgeOf(read: Page | UnfinishedRead, reverse: boolean): Edge {
+  if ('rest' in read) return toLatin1(reverse ? read.rest.lt! : read.rest.gte)
+  return read.more ? edgeAfter(toLatin1(read.last!), reverse) : null
+}
+
+function edgeAfter(name: string, reverse: boolean): Edge {
+  return reverse ? name : `${name}\0`
+}
+
+function rangeUpTo(request: ScanRequest, edge: Edge): TextRange {
+  const { gte, lt } = textRangeOf(request)
+  return request.reverse ? { gte: edge ?? gte, lt } : { gte, lt: edge ?? lt }
 }
 
 /** Yields the entries of a range, with the old versions in place of the current ones. */

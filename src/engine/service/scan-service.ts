@@ -39,6 +39,16 @@ interface PageRead {
   readonly isTruncated: boolean
 }
 
+/** A request for one page. */
+interface PageCall {
+  readonly replica: ServedReplica
+  readonly request: ScanRequest
+  readonly head: RequestHead
+  readonly reply: ReplyTo
+  /** The applied index at which an earlier part of the request's range was found empty. */
+  readonly firstIndex?: number
+}
+
 export class ScanService {
   readonly #context: ServiceContext
   readonly #reads: ReadService
@@ -52,7 +62,7 @@ export class ScanService {
   }
 
   scan(replica: ServedReplica, payload: Uint8Array, head: RequestHead, reply: ReplyTo): void {
-    this.#readPage(replica, this.limited(readScanRequest(new Reader(payload))), head, reply)
+    this.#readPage({ replica, request: this.limited(readScanRequest(new Reader(payload))), head, reply })
   }
 
   /** Checks a request, and reduces its page to this node's limits. */
@@ -76,15 +86,9 @@ export class ScanService {
     else reply(ReplyStatus.overloaded, emptyBody)
   }
 
-  /** `firstIndex` is the applied index at which an earlier part of the request's range was found empty. */
-  #readPage(
-    replica: ServedReplica,
-    request: ScanRequest,
-    head: RequestHead,
-    reply: ReplyTo,
-    firstIndex?: number,
-  ): void {
-    const retry = () => this.#readPage(replica, request, head, reply, firstIndex)
+  #readPage(call: PageCall): void {
+    const { replica, request, head, reply } = call
+    const retry = () => this.#readPage(call)
     if (this.#scans >= maxScans) return this.#wait(reply, retry)
     const requested = (request.shards ?? []).map((shard) => ({ shard }))
     if (!this.#context.gate.ownsAll(replica, requested, head, reply, retry)) return
@@ -99,23 +103,8 @@ export class ScanService {
       else if (this.#context.gate.ownsAll(replica, requested, head, reply, retry))
         read = this.#startPage(replica, request, head)
       if (read === null) return this.#endScan()
-      const { page, isTruncated } = read
-      // A transaction must validate its range from the earliest state that it has seen any of.
-      const appliedIndex =
-        head.consistency === Consistency.tracked ? (firstIndex ?? read.appliedIndex) : read.appliedIndex
-      const replied = page.then((found) => {
-        if (found === null) reply(ReplyStatus.stopped, emptyBody)
-        else if (found instanceof CorruptionError) {
-          replica.reportCorruption(found)
-          replyCorrupt(replica, reply)
-        } else if ('rest' in found) {
-          const rest = request.reverse ? { ...request, lt: found.rest.lt } : { ...request, gte: found.rest.gte }
-          this.#readPage(replica, rest, head, reply, appliedIndex)
-        } else if (isTruncated && found.count === 0) this.#awaitFirstKey(replica, request, reply, retry)
-        else {
-          const page = isTruncated ? { ...found, more: true } : found
-          reply(ReplyStatus.done, (writer) => writeScanPage(writer, page, appliedIndex))
-        }
+      const replied = read.page.then((found) => {
+        this.#finishPage(call, read, found)
         this.#endScan()
       })
       inBackground(replied)
@@ -124,8 +113,28 @@ export class ScanService {
     if (!isAnswered && replica.isCurrent) speculative = this.#startPage(replica, request, head)
   }
 
+  /** Replies with the outcome of a read, or continues the call if the read has found no key yet. */
+  #finishPage(call: PageCall, read: PageRead, found: Awaited<PageRead['page']>): void {
+    const { replica, request, head, reply, firstIndex = read.appliedIndex } = call
+    if (found === null) return reply(ReplyStatus.stopped, emptyBody)
+    if (found instanceof CorruptionError) {
+      replica.reportCorruption(found)
+      return replyCorrupt(replica, reply)
+    }
+    // A transaction must validate its range from the earliest state that it has seen any of.
+    const appliedIndex = head.consistency === Consistency.tracked ? firstIndex : read.appliedIndex
+    if ('rest' in found) {
+      const rest = request.reverse ? { ...request, lt: found.rest.lt } : { ...request, gte: found.rest.gte }
+      return this.#readPage({ ...call, request: rest, firstIndex: appliedIndex })
+    }
+    if (read.isTruncated && found.count === 0) return this.#awaitFirstKey(call)
+    const page = read.isTruncated ? { ...found, more: true } : found
+    reply(ReplyStatus.done, (writer) => writeScanPage(writer, page, appliedIndex))
+  }
+
   /** An empty page would end the scan, so a scan whose first key is locked waits for that lock. */
-  #awaitFirstKey(replica: ServedReplica, request: ScanRequest, reply: ReplyTo, retry: () => void): void {
+  #awaitFirstKey(call: PageCall): void {
+    const { replica, request, reply } = call
     let awaited: Lock | undefined
     const find = () => {
       const lock = this.#firstLockIn(replica, request)
@@ -133,7 +142,7 @@ export class ScanService {
       return lock?.holder === awaited?.holder ? lock : undefined
     }
     this.#context.contention.awaitUnlocked(replica, find, (isUnlocked) =>
-      isUnlocked ? retry() : reply(ReplyStatus.overloaded, encodeLocked([0])),
+      isUnlocked ? this.#readPage(call) : reply(ReplyStatus.overloaded, encodeLocked([0])),
     )
   }
 

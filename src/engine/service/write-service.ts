@@ -26,7 +26,7 @@ import {
   StepMark,
   StepOutcome,
 } from '../../kv/codec/commit-step.js'
-import { ReplyStatus, type RequestHead, writeResults } from '../../kv/codec/kv-protocol.js'
+import { ReplyStatus, type RequestHead, type ShardOwners, writeResults } from '../../kv/codec/kv-protocol.js'
 import { type EndReservation, firstLock } from './contention.js'
 import { findUnreadable, readOrReport, replyCorrupt } from './corrupt-replica.js'
 import { RangeCheck } from './range-check.js'
@@ -42,28 +42,26 @@ export class WriteService {
   }
 
   write(replica: ServedReplica, payload: Uint8Array, head: RequestHead, reply: ReplyTo): void {
-    const { ownership, limits, runtime } = this.#context
+    const { ownership, limits, runtime, gate } = this.#context
     const { commands } = checkBatch(payload, ownership.shards, limits)
-    // The client may have learned of the cluster's new version before this node.
-    const isTooNew = ({ value }: CommandInBatch) => protocolVersionOfStep(readStep(value!)) > ownership.protocolVersion
-    if (ownership.protocolVersion < sharedCommitProtocolVersion && commands.filter(isStep).some(isTooNew))
-      return reply(ReplyStatus.overloaded, emptyBody)
-    if (this.#context.gate.waitsForMove(replica, commands, head, () => this.write(replica, payload, head, reply)))
-      return
-    const owners = this.#context.gate.ownersOf(replica, commands)
-    if (owners !== null) {
-      // If the log records that these shards have moved, the state machine refuses their commands individually, and the
-      // other commands need not be sent again.
-      const hasOwnedShards = commands.some(({ shard }) => !owners.has(shard))
-      const isRecorded = [...owners.keys()].every((shard) => replica.machine.ownershipOf(shard) !== null)
-      if (!hasOwnedShards || !isRecorded) return this.#context.gate.redirect(replica, owners, head, reply)
-    }
+    if (this.#needsNewerProtocol(commands)) return reply(ReplyStatus.overloaded, emptyBody)
+    if (gate.waitsForMove(replica, commands, head, () => this.write(replica, payload, head, reply))) return
+    const owners = gate.ownersOf(replica, commands)
+    if (owners !== null && !canApplyPartly(replica, commands, owners))
+      return gate.redirect(replica, owners, head, reply)
     const unreadable = replica.isOnlyCopy ? findUnreadable(replica, commands) : -1
     if (unreadable >= 0) return replyCorrupt(replica, reply, unreadable)
     const { delays } = replica.machine.moves
     const delayMs = delays.size === 0 ? 0 : Math.max(...commands.map(({ shard }) => delays.get(shard) ?? 0))
     if (delayMs > 0) runtime.schedule(delayMs, () => this.#propose(replica, payload, commands, reply))
     else if (!this.#waitsForLocks(replica, payload, commands, reply)) this.#propose(replica, payload, commands, reply)
+  }
+
+  /** The client may have learned of the cluster's new version before this node. */
+  #needsNewerProtocol(commands: readonly CommandInBatch[]): boolean {
+    const { protocolVersion } = this.#context.ownership
+    if (protocolVersion >= sharedCommitProtocolVersion) return false
+    return commands.filter(isStep).some(({ value }) => protocolVersionOfStep(readStep(value!)) > protocolVersion)
   }
 
   /**
@@ -108,28 +106,43 @@ export class WriteService {
 
   /** Marks the commit steps in place, right before they are proposed. Returns the key of each marked conflict. */
   #markSteps(replica: ServedReplica, commands: readonly CommandInBatch[]): (string | null)[] {
+    const rangeCheck = new RangeCheck(replica, commands, this.#context.ownership.shards)
+    return commands.map((command) => (isStep(command) ? this.#markStep(replica, command, rangeCheck) : null))
+  }
+
+  /**
+   * Writes into a step what only the leader knows, so that all replicas refuse it alike: that it is meant for another
+   * group, or conflicts with a reservation or a write to a range that it has scanned. Returns the contended key.
+   */
+  #markStep(replica: ServedReplica, command: CommandInBatch, rangeCheck: RangeCheck): string | null {
     const { machine, group } = replica
     const { ownership, contention } = this.#context
-    const rangeCheck = new RangeCheck(replica, commands, ownership.shards)
-    return commands.map((command) => {
-      if (!isStep(command)) return null
-      const encoded = command.value!
-      encoded[0] = StepMark.none
-      const step = readStep(encoded)
-      if (step.action !== StepAction.commit && step.action !== StepAction.prepare) return null
-      const scanned = step.action === StepAction.commit ? step.scanned : undefined
-      let isForeign = scanned !== undefined && scanned.group !== group
-      let name: string | null = null
-      for (const { shard, footprint } of partsOf(step, command.shard)) {
-        // The state machine knows the owner of a shard only once the shard has moved.
-        isForeign ||= machine.ownershipOf(shard) === null && ownership.groupOf(shard) !== group
-        name ??= contention.findReserved(replica, footprint, step.ticket) ?? null
-      }
-      if (scanned !== undefined && !isForeign) name ??= rangeCheck.findChange(command, scanned.ranges)
-      if (isForeign || name !== null) encoded[0] = isForeign ? StepMark.foreign : StepMark.conflict
-      return name
-    })
+    const encoded = command.value!
+    encoded[0] = StepMark.none
+    const step = readStep(encoded)
+    if (step.action !== StepAction.commit && step.action !== StepAction.prepare) return null
+    const scanned = step.action === StepAction.commit ? step.scanned : undefined
+    let isForeign = scanned !== undefined && scanned.group !== group
+    let contendedKey: string | null = null
+    for (const { shard, footprint } of partsOf(step, command.shard)) {
+      // The state machine knows the owner of a shard only once the shard has moved.
+      isForeign ||= machine.ownershipOf(shard) === null && ownership.groupOf(shard) !== group
+      contendedKey ??= contention.findReserved(replica, footprint, step.ticket) ?? null
+    }
+    if (scanned !== undefined && !isForeign) contendedKey ??= rangeCheck.findChange(command, scanned.ranges)
+    if (isForeign) encoded[0] = StepMark.foreign
+    else if (contendedKey !== null) encoded[0] = StepMark.conflict
+    return contendedKey
   }
+}
+
+/**
+ * Whether to propose a batch although other groups own some of its shards. If the log records that these have moved,
+ * the state machine refuses their commands individually, and the other commands need not be sent again.
+ */
+function canApplyPartly({ machine }: ServedReplica, commands: readonly CommandInBatch[], owners: ShardOwners): boolean {
+  const hasOwnedShards = commands.some(({ shard }) => !owners.has(shard))
+  return hasOwnedShards && [...owners.keys()].every((shard) => machine.ownershipOf(shard) !== null)
 }
 
 /** The result of a marked step is that of its first copy, which may have committed. */

@@ -141,7 +141,9 @@ export class Pins {
   versionsOf(pin: Pin): OldVersions[] | null {
     const kept = this.open.slice(this.open.indexOf(pin)).map(({ versions }) => versions)
     const lists = [pin.point.committed, ...kept].filter(({ bytes }) => bytes > 0)
-    return lists.reduce((left, list) => left - list.index(left), versionsPerSlice) > 0 ? lists : null
+    let budget = versionsPerSlice
+    for (const list of lists) budget -= list.index(budget)
+    return budget > 0 ? lists : null
   }
 
   /** A shard that has left stays readable until it is purged, but its transactions are resolved elsewhere. */
@@ -154,20 +156,24 @@ export class Pins {
 
   /** Ends the pins whose holders are gone, and those that keep too much. */
   enforceLimits(timeMs: number): void {
-    if (this.isDue(timeMs)) {
-      this.#dueMs = Number.POSITIVE_INFINITY
-      for (const { holders } of this.open)
-        for (const [holder, untilMs] of holders)
-          if (untilMs < timeMs) holders.delete(holder)
-          else this.#dueMs = Math.min(this.#dueMs, untilMs)
-      this.#endWhere(({ holders }) => holders.size === 0, `no process has kept it open for ${pinGraceMs / 1000} s`)
-    }
+    if (this.isDue(timeMs)) this.#expireHolders(timeMs)
     const { maxBytes } = this.#options
     while (this.bytes > maxBytes) {
       // Ending a snapshot of a quiet range would free too little.
       const oldest = this.open.find(({ versions }) => 2 * versions.bytes * this.open.length > maxBytes)
       this.#endWhere((pin) => pin === oldest, `the keys that have changed since take more than ${maxBytes} bytes`)
     }
+  }
+
+  #expireHolders(timeMs: number): void {
+    this.#dueMs = Number.POSITIVE_INFINITY
+    for (const { holders } of this.open) {
+      for (const [holder, untilMs] of holders) {
+        if (untilMs < timeMs) holders.delete(holder)
+        else this.#dueMs = Math.min(this.#dueMs, untilMs)
+      }
+    }
+    this.#endWhere(({ holders }) => holders.size === 0, `no process has kept it open for ${pinGraceMs / 1000} s`)
   }
 
   #endWhere(matches: (pin: Pin) => boolean, reason: string): void {
@@ -177,6 +183,7 @@ export class Pins {
       this.ended.set(pin.id, reason)
       if (this.ended.size > maxPins) this.ended.delete(this.ended.keys().next().value!)
       if (at === 0) continue
+      // Older pins read through this pin's versions, so they inherit them (invariant 2).
       for (const version of pin.versions.all) this.preserve(version, at)
       for (const [name, untilMs] of pin.versions.leases) this.open[at - 1]!.versions.addLease(name, untilMs)
     }
