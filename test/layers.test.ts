@@ -16,6 +16,7 @@ import {
   openingViolations,
   purityViolations,
   type SourceFile,
+  snapshotNameViolations,
 } from './support/source-rules.js'
 
 const root = fileURLToPath(new URL('../..', import.meta.url))
@@ -58,6 +59,12 @@ describe('the structure of the source', () => {
     const names = sources.flatMap(({ text }) => text.match(/(?<=^(?:export )?(?:abstract )?class )\w+/gm) ?? [])
     expect(names).to.include('Membership')
     expect(names.filter((name, at) => names.indexOf(name) !== at)).to.deep.equal([])
+  })
+
+  it('names the kind of every snapshot other than that of kv.snapshot()', () => {
+    expect(sources.flatMap(snapshotNameViolations)).to.deep.equal([])
+    const text = 'export async function takeSnapshot() {}'
+    expect(snapshotNameViolations({ path: 'backup/new.ts', text })).to.have.length(1)
   })
 
   it('spreads no object literal, which would hide a misspelled property from the compiler', () => {

@@ -35,14 +35,14 @@ export interface BackupOptions {
   readonly onProgress?: ((progress: BackupProgress) => void) | undefined
 }
 
-/** One group's part of a point-in-time snapshot. It can be read once. */
+/** One group's part of a point-in-time backup. It can be read once. */
 export interface BackupPart {
   /** Resolves to the next records of a `GroupBackup`, or to null after the last one. */
   next(signal: AbortSignal): Promise<readonly TransferRecord[] | null>
   close(): void
 }
 
-/** A store that can take a point-in-time snapshot of itself. */
+/** A store that can be backed up at one point in time. */
 export interface BackupSource extends Omit<BackupHead, 'id'> {
   openBackupParts(signal: AbortSignal): Promise<readonly BackupPart[]>
 }

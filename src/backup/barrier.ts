@@ -1,8 +1,8 @@
 /**
- * Takes a point-in-time snapshot of a whole cluster, without relying on clocks.
+ * Fixes the point in time for a backup of a whole cluster, without relying on clocks.
  *
  * 1. The leader of each group makes a checkpoint of its state, and retains the log after it.
- * 2. A barrier entry is committed in each group's log. Everything before it belongs to the snapshot. From then on the
+ * 2. A barrier entry is committed in each group's log. Everything before it belongs to the backup. From then on the
  *    group continues to write, but holds its responses (src/engine/machine/barriers.ts).
  * 3. When every group has its barrier, a second entry in each log releases the responses.
  * 4. A group's state at its barrier is its checkpoint plus the log up to the barrier. The writes that a transaction has
@@ -10,12 +10,12 @@
  * 5. The state is fetched while the cluster operates normally, and only after the leader has verified it. If one is
  *    corrupt, the procedure starts over.
  *
- * Why the snapshot is consistent: suppose that a read or write saw something after its group's barrier, and got its
+ * Why the backup is consistent: suppose that a read or write saw something after its group's barrier, and got its
  * response before another write began. That response was sent after step 2 had completed in every group, so the other
  * write also comes after the barrier of its own group.
  *
  * Invariants:
- * 1. The snapshot is valid only if every group's barrier was still open when step 3 ended it. A leader that has waited
+ * 1. The backup is valid only if every group's barrier was still open when step 3 ended it. A leader that has waited
  *    too long abandons its barrier, and the procedure then starts over.
  * 2. Every shard is in a group that has a barrier. A group that was created in the meantime may own a shard by now, so
  *    the procedure then starts over.
@@ -56,7 +56,7 @@ export interface BarrierOptions extends ClusterContext {
   readonly refreshMap: (signal: AbortSignal) => Promise<unknown>
 }
 
-/** Takes a snapshot, retrying until an attempt is valid. Resolves to a reader for each group's part. */
+/** Places the barriers, retrying until an attempt is valid. Resolves to a reader for each group's part. */
 export async function openBackupParts(options: BarrierOptions, signal: AbortSignal): Promise<RemoteBackupPart[]> {
   const leaders = new Leaders(options)
   const { runtime } = options
@@ -83,7 +83,7 @@ export async function openBackupParts(options: BarrierOptions, signal: AbortSign
 
 /**
  * A commit is sent only after the responses to all its prepares, and is forgotten only after the responses to all its
- * resolves. The barriers hold those responses, so a transaction is in the snapshot completely or not at all.
+ * resolves. The barriers hold those responses, so a transaction is in the backup completely or not at all.
  */
 async function settleTransactions(parts: readonly RemoteBackupPart[], signal: AbortSignal): Promise<void> {
   const unfinished = await Promise.all(parts.map((part) => part.settle(null, signal)))

@@ -4,7 +4,7 @@
  * Invariants:
  * 1. Reading can restart from any key, because nothing is kept between pages.
  * 2. It contains exactly the shards that the group serves at that index, so each shard appears once over all groups. A
- *    shard that is frozen for a move may already belong to another group, so no snapshot is possible then.
+ *    shard that is frozen for a move may already belong to another group, so no backup is possible then.
  */
 
 import { fromLatin1, toLatin1 } from '../base/bytes.js'
@@ -66,7 +66,7 @@ export class GroupBackup {
   }
 
   /**
-   * Completes the snapshot after the last entry has been applied. Throws UnavailableError if a shard is between two
+   * Completes the backup after the last entry has been applied. Throws UnavailableError if a shard is between two
    * groups, or the group is being restored.
    */
   finish(): void {

@@ -1,5 +1,5 @@
 /**
- * The requests for fetching a group snapshot from the node that holds it. Apart from `settle`, the protocol is the same
+ * The requests for fetching a backup part from the node that holds it. Apart from `settle`, the protocol is the same
  * as for Raft snapshots (docs/internals/wire-format.md).
  */
 import { Reader, Writer } from '../base/codec.js'
@@ -7,7 +7,7 @@ import { readFlag, readIds, writeIds } from '../kv/codec/commit-step.js'
 
 export const BackupMethod = { open: 'backup-open', chunk: 'backup-chunk', close: 'backup-close' } as const
 
-/** Asks for the unfinished transactions of a group's snapshot, or tells it which of them have committed. */
+/** Asks for the unfinished transactions of a backup part, or tells it which of them have committed. */
 export const settleMethod = 'backup-settle'
 
 export interface SettleRequest {
@@ -17,7 +17,7 @@ export interface SettleRequest {
   readonly committed: readonly string[] | null
 }
 
-/** The ids of the transactions with prepared writes in a snapshot, and of those with a commit record. */
+/** The ids of the transactions with prepared writes in a backup part, and of those with a commit record. */
 export interface UnfinishedTransactions {
   readonly prepared: readonly string[]
   readonly committed: readonly string[]

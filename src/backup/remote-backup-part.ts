@@ -93,7 +93,7 @@ export class RemoteBackupPart {
     })
   }
 
-  /** Lets the node release the snapshot. */
+  /** Lets the node release the backup part. */
   close(): void {
     this.#puller.close()
   }

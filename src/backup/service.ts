@@ -5,9 +5,9 @@
  * Invariants:
  * 1. It proposes only barrier and restore entries, and none that a state machine could reject as malformed.
  * 2. A checkpoint is held for one backup of one peer. It is released when that backup finishes, fails or goes silent.
- * 3. A group snapshot is sent like a Raft snapshot (src/snapshot/sender.ts): in checksummed chunks, using at most half
+ * 3. A backup part is sent like a Raft snapshot (src/snapshot/sender.ts): in checksummed chunks, using at most half
  *    of the time.
- * 4. A snapshot that has prepared writes is not sent until they are settled.
+ * 4. A backup part that has prepared writes is not sent until they are settled.
  */
 import { inBackground } from '../base/background.js'
 import { CorruptionError, messageOf, RefusedError, UnavailableError } from '../base/errors.js'
@@ -32,7 +32,7 @@ import { verifiedReads } from '../snapshot/verified-reads.js'
 import { GroupBackup } from './group-backup.js'
 import { BackupMethod, decodeSettleRequest, encodeUnfinished, settleMethod } from './messages.js'
 
-/** How long a checkpoint is held until the first request for its snapshot. Placing the barriers takes much less. */
+/** How long a checkpoint is held until the first request for its backup part. Placing the barriers takes much less. */
 const holdMs = 30_000
 /** The backup fails if its writable accepts nothing for this long. */
 const idleMs = 600_000
@@ -42,8 +42,8 @@ const maxSessions = 1024
 const catchUpMs = 5000
 const catchUpPollMs = 5
 /**
- * For this long after the checkpoint, opening a snapshot waits for its verification. If opening fails, a backup of any
- * release starts again at another replica.
+ * For this long after the checkpoint, opening a backup part waits for its verification. If opening fails, a backup of
+ * any release starts again at another replica.
  */
 const verificationWaitMs = 2000
 

@@ -1,6 +1,6 @@
 /**
- * CallerLoad estimates how busy callers keep a node, so that bulk work (shard moves, purges and snapshots) can run at
- * full speed on an idle node and yield on a busy one.
+ * CallerLoad estimates how busy callers keep a node, so that bulk work (shard moves, purges and Raft snapshots) can run
+ * at full speed on an idle node and yield on a busy one.
  *
  * It counts operations instead of measuring CPU time, which would include the bulk work itself and which a simulation
  * cannot reproduce.

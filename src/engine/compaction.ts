@@ -6,15 +6,15 @@
  * 1. The log is never compacted beyond the index up to which the state is durable.
  * 2. A log over a limit is compacted to half of that limit, so that a follower that was briefly away can still catch up
  *    from the log.
- * 3. Entries that live followers or snapshot receivers still need are kept longer, up to twice the limit or the size of
- *    the snapshot, whichever is larger. A slow follower must not fill the disk, so it gets another snapshot. The
- *    receiver of a large snapshot must find the subsequent entries in the log, or it would be sent snapshots forever
- *    (hazard D6.48).
+ * 3. Entries that live followers or Raft snapshot receivers still need are kept longer, up to twice the limit or the
+ *    size of the Raft snapshot, whichever is larger. A slow follower must not fill the disk, so it gets another Raft
+ *    snapshot. The receiver of a large Raft snapshot must find the subsequent entries in the log, or it would be sent
+ *    Raft snapshots forever (hazard D6.48).
  * 4. Entries that a backup is about to read, or that follow a checkpoint in progress, are always kept up to
  *    `maxHeldBytes`. Both take seconds, and could otherwise never succeed with a small limit.
  * 5. A compaction that would free little is skipped, because each one costs a write.
  * 6. Corrupt entries are compacted as soon as the state has been flushed past them, even if a follower still needs
- *    them. That follower gets a snapshot.
+ *    them. That follower gets a Raft snapshot.
  */
 import type { Consensus } from '../raft/types.js'
 import type { LogBase, LogStore } from './storage/log/log-store.js'
@@ -32,11 +32,11 @@ export interface CompactionInput {
   readonly lastIndex: number
   /** The index up to which the state is durable. */
   readonly flushedIndex: number
-  /** Followers or snapshot receivers still need the entries after this index; Infinity if none does. */
+  /** Followers or Raft snapshot receivers still need the entries after this index; Infinity if none does. */
   readonly neededAfter: number
   /** A backup or a checkpoint in progress needs the entries after this index; Infinity if none does. */
   readonly heldAfter?: number
-  /** The size in bytes of the largest snapshot that is being sent or was sent recently; 0 if there is none. */
+  /** The size in bytes of the largest Raft snapshot that is being sent or was sent recently; 0 if there is none. */
   readonly raftSnapshotBytes: number
   readonly limits: CompactionLimits
 }
@@ -78,13 +78,13 @@ export function decideCompaction({
   }
 }
 
-/** Reports which part of a group's log snapshot transfers and backups still need. `RaftSnapshots` implements it. */
+/** Reports the part of a group's log that Raft snapshots and backups still need. `RaftSnapshots` implements it. */
 export interface LogRetention {
-  /** The index after which receivers of a snapshot need the log; Infinity if there are none. */
+  /** The index after which receivers of a Raft snapshot need the log; Infinity if there are none. */
   neededAfter(group: number): number
   /** The index after which a backup or a checkpoint in progress needs the log; Infinity if none does. */
   heldAfter(group: number): number
-  /** The size in bytes of the largest snapshot that this node is sending or sent recently; 0 if there is none. */
+  /** The size in bytes of the largest Raft snapshot that this node is sending or sent recently; 0 if there is none. */
   sentBytes(group: number): number
 }
 
@@ -156,8 +156,8 @@ export class Compaction {
   }
 
   /**
-   * Returns the index after which live followers and snapshot receivers need the log. A follower that is still waiting
-   * for a snapshot needs none of the current entries.
+   * Returns the index after which live followers and Raft snapshot receivers need the log. A follower that is still
+   * waiting for a Raft snapshot needs none of the current entries.
    */
   #neededAfter(): number {
     const { group, core, raftSnapshots } = this.#options

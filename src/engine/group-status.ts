@@ -14,7 +14,7 @@ export interface GroupStatus extends Omit<RaftStatus, 'id' | 'leader'> {
   readonly group: number
   /** The node that leads the group; null if no leader is known. */
   readonly leader: NodeId | null
-  /** The snapshot that this replica is fetching; null if it needs none. */
+  /** The Raft snapshot that this replica is fetching; null if it needs none. */
   readonly receiving: TransferStatus | null
   /**
    * The nodes that count towards a majority. During a membership change this includes the nodes that are leaving,
@@ -39,7 +39,7 @@ export interface GroupStatus extends Omit<RaftStatus, 'id' | 'leader'> {
   readonly isCorrupt?: true
 }
 
-/** Builds a replica's status. `receiving` is the snapshot that the replica is fetching. */
+/** Builds a replica's status. `receiving` is the Raft snapshot that the replica is fetching. */
 export function statusOf(replica: Replica, receiving: TransferStatus | null): GroupStatus {
   const { core, group, appliedIndex, member, stopped } = replica
   const { id: _id, leader, ...status } = core.status()

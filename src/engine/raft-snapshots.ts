@@ -1,17 +1,17 @@
 /**
- * RaftSnapshots sends and receives the snapshots of this node's replicas. It connects src/snapshot to the replicas and the
- * messenger.
+ * RaftSnapshots sends and receives the Raft snapshots of this node's replicas. It connects src/snapshot to the replicas
+ * and the messenger.
  *
  * Invariants:
- * 1. An outgoing snapshot is a group's state at one point in time, with the log's term and configuration at that index.
- *    It is read from a checkpoint of the state database.
- * 2. The log after that index is retained from before the checkpoint is started until the snapshot has been sent. The
- *    limits of compaction apply only once the checkpoint exists, because one that the log has outrun is useless.
- * 3. A replica's snapshot is read only from checkpoints that were started after the replica was. Older ones may contain
- *    the half-deleted data of an earlier incarnation.
- * 4. A corrupt state sends no snapshot, and a snapshot is completed only after the group's files and keys are verified.
- *    A peer that asks again at once shares the verification of its previous snapshot. Otherwise the log could outrun
- *    every attempt during its verification (hazard D6.48).
+ * 1. An outgoing Raft snapshot is a group's state at one point in time, with the log's term and configuration at that
+ *    index. It is read from a checkpoint of the state database.
+ * 2. The log after that index is retained from before the checkpoint is started until the Raft snapshot has been sent.
+ *    The limits of compaction apply only once the checkpoint exists, because one that the log has outrun is useless.
+ * 3. A replica's Raft snapshot is read only from checkpoints that were started after the replica was. Older ones may
+ *    contain the half-deleted data of an earlier incarnation.
+ * 4. A corrupt state sends no Raft snapshot, and a Raft snapshot is completed only after the group's files and keys are
+ *    verified. A peer that asks again at once shares the verification of its previous Raft snapshot. Otherwise the log
+ *    could outrun every attempt during its verification (hazard D6.48).
  */
 
 import { CorruptionError, UnavailableError } from '../base/errors.js'
@@ -37,7 +37,7 @@ export interface RaftSnapshotsOptions extends NodeContext {
   readonly onFailure: (group: number, error: unknown) => void
 }
 
-/** Retains a group's log after `index`, for a snapshot that is being sent or is about to be. */
+/** Retains a group's log after `index`, for a Raft snapshot that is being sent or is about to be. */
 interface RetainedLog {
   readonly group: number
   index: number
@@ -55,13 +55,15 @@ export interface HeldState {
   close(): void
 }
 
-/** A snapshot that a peer requests this soon after its previous one counts as another attempt at the same transfer. */
+/**
+ * A Raft snapshot that a peer requests this soon after its previous one counts as another attempt at the same transfer.
+ */
 const retryWindowMs = 10_000
 
 export class RaftSnapshots implements ReplicaRaftSnapshots {
   readonly #options: RaftSnapshotsOptions
   readonly #retained = new Set<RetainedLog>()
-  /** For each replica and peer, when the last verified snapshot was closed. */
+  /** For each replica and peer, when the last verified Raft snapshot was closed. */
   readonly #verifiedTransfers = new WeakMap<Replica, Map<NodeId, number>>()
   readonly #sender: RaftSnapshotSender
   readonly #receiver: RaftSnapshotReceiver
@@ -72,12 +74,12 @@ export class RaftSnapshots implements ReplicaRaftSnapshots {
     this.#receiver = new RaftSnapshotReceiver(options)
   }
 
-  /** The number of snapshots that this node is sending. */
+  /** The number of Raft snapshots that this node is sending. */
   get sending(): number {
     return this.#sender.sessions
   }
 
-  /** Returns the status of the snapshot that a group's replica is fetching; undefined if there is none. */
+  /** Returns the status of the Raft snapshot that a group's replica is fetching; undefined if there is none. */
   receiving(group: number): TransferStatus | undefined {
     return this.#receiver.status(group)
   }
@@ -105,7 +107,10 @@ export class RaftSnapshots implements ReplicaRaftSnapshots {
       this.#receiver.offer(replica.group, nodeOf(from), index, targetOf(replica))
   }
 
-  /** Starts fetching a snapshot in place of a replica's corrupt state. The replica stops when it has been installed. */
+  /**
+   * Starts fetching a Raft snapshot in place of a replica's corrupt state. The replica stops when it has been
+   * installed.
+   */
   fetchReplacement(replica: Replica, from: NodeId, onInstalled: () => void): void {
     this.#receiver.offer(replica.group, from, Math.max(replica.core.firstIndex - 1, 1), {
       ...targetOf(replica),
@@ -172,7 +177,7 @@ export class RaftSnapshots implements ReplicaRaftSnapshots {
       )
       const capture = replica.capture(use.reader)
       if (capture === undefined || replica.stopped)
-        throw new UnavailableError(`Group ${group} has no snapshot to send yet`, RaftSnapshotErrorCode.none)
+        throw new UnavailableError(`Group ${group} has no Raft snapshot to send yet`, RaftSnapshotErrorCode.none)
       if (capture.index < minIndex) throw missing(capture.index)
       retained.index = capture.index
       retained.isHeld = false
@@ -204,7 +209,7 @@ export class RaftSnapshots implements ReplicaRaftSnapshots {
     this.#options.checkpoints.retire()
   }
 
-  /** Called when a group's replica stops. Cancels the sending, staging and installing of its snapshots. */
+  /** Called when a group's replica stops. Cancels the sending, staging and installing of its Raft snapshots. */
   async stop(group: number): Promise<void> {
     this.#sender.drop(group)
     await this.#receiver.cancel(group)

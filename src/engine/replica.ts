@@ -58,7 +58,7 @@ export interface ReplicaHost {
 
 /** What a replica needs from the node's `RaftSnapshots`. */
 export interface ReplicaRaftSnapshots extends LogRetention {
-  /** Starts fetching a snapshot that the leader has offered to the replica. */
+  /** Starts fetching a Raft snapshot that the leader has offered to the replica. */
   offered(replica: Replica, request: InstallRequest): void
 }
 
@@ -348,7 +348,7 @@ export class Replica implements ServedReplica {
   async #applyFromLog(): Promise<void> {
     const first = this.appliedIndex + 1
     const entries = await this.#options.log.read(this.group, first, this.#lastApplicable, applyReadBytes)
-    // A snapshot may be replacing the state in the meantime (hazard D6.47). Applying resumes after the install.
+    // A Raft snapshot may be replacing the state in the meantime (hazard D6.47). Applying resumes after the install.
     if (this.#stopped || this.#store.isInstalling || this.appliedIndex >= first) return
     for (const entry of entries) {
       // The core has truncated the log from here on, in memory but perhaps not yet on disk. The entries that replace
@@ -364,7 +364,7 @@ export class Replica implements ServedReplica {
 
   /** Returns the log's new base if it is time to compact, and otherwise null. It is cheap to call. */
   planCompaction(): LogBase | null {
-    // The snapshot that replaces a corrupt state may be older than that state, and needs the log after it.
+    // The Raft snapshot that replaces a corrupt state may be older than that state, and needs the log after it.
     if (this.#stopped || (this.#isStaging && this.corruption !== null)) return null
     const base = this.#compaction.plan()
     if (base !== null) this.#store.assertFlushed(base.index, 'Compacting the log')
@@ -430,8 +430,8 @@ export class Replica implements ServedReplica {
   }
 
   /**
-   * Captures the state in a database checkpoint as a snapshot, for a replica that can no longer catch up from the log.
-   * Returns undefined if there is nothing to send yet.
+   * Captures the state in a database checkpoint as a Raft snapshot, for a replica that can no longer catch up from the
+   * log. Returns undefined if there is nothing to send yet.
    */
   capture(checkpoint: DatabaseReader): Omit<RaftSnapshotCapture, 'close'> | undefined {
     const { index, read } = captureState(checkpoint, this.group)
@@ -465,7 +465,7 @@ export class Replica implements ServedReplica {
     if (!this.#stopped) this.#store.flushSoon()
   }
 
-  /** Prepares the staging area for an incoming snapshot. */
+  /** Prepares the staging area for an incoming Raft snapshot. */
   beginInstall(): Promise<void> {
     this.#isStaging = true
     return this.#store.beginStaging()
@@ -481,8 +481,8 @@ export class Replica implements ServedReplica {
   }
 
   /**
-   * Replaces the state with the staged snapshot if the snapshot is ahead of it, and moves the log to match. Resolves to
-   * whether the snapshot was installed.
+   * Replaces the state with the staged Raft snapshot if the Raft snapshot is ahead of it, and moves the log to match.
+   * Resolves to whether the Raft snapshot was installed.
    */
   install({ index, term, configuration }: RaftSnapshotManifest): Promise<boolean> {
     this.#isStaging = false
@@ -499,8 +499,8 @@ export class Replica implements ServedReplica {
       } catch (error) {
         return this.#options.host.fail(this, error)
       }
-      // This replica never applies the entries that the snapshot covers. A client learns whether its write is among
-      // them by retrying it (hazard D6.51).
+      // This replica never applies the entries that the Raft snapshot covers. A client learns whether its write is
+      // among them by retrying it (hazard D6.51).
       this.#pending.loseWrites(index)
       this.#step({ type: 'restored', index, term, configuration })
       if (!this.#stopped) this.#reportApplied()
@@ -509,8 +509,8 @@ export class Replica implements ServedReplica {
   }
 
   /**
-   * Replaces a corrupt state with the staged snapshot, which may be behind it as long as the log reaches back to the
-   * snapshot. Resolves to whether it did. The replica has then stopped, and must be loaded again.
+   * Replaces a corrupt state with the staged Raft snapshot, which may be behind it as long as the log reaches back to
+   * the Raft snapshot. Resolves to whether it did. The replica has then stopped, and must be loaded again.
    */
   async replaceState({ index, term, configuration }: RaftSnapshotManifest): Promise<boolean> {
     if (this.#stopped || index < this.core.firstIndex - 1) {

@@ -55,9 +55,9 @@ export interface EngineTuning extends Timers {
   readonly compactLogBytes: number
   /** When a group's log exceeds this many entries, it is compacted as for `compactLogBytes`. Default: 1,000,000. */
   readonly compactLogEntries: number
-  /** The approximate size in bytes of the chunks in which snapshots are sent. Default: 256 KiB. */
+  /** The approximate size in bytes of the chunks in which Raft snapshots are sent. Default: 256 KiB. */
   readonly snapshotChunkBytes: number
-  /** The maximum rate at which a node fetches snapshots, in bytes per second over all groups. Default: 32 MiB. */
+  /** The maximum rate at which a node fetches Raft snapshots, in bytes per second over all groups. Default: 32 MiB. */
   readonly snapshotBytesPerSecond: number
 }
 

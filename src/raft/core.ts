@@ -359,7 +359,7 @@ export class RaftCore implements Consensus {
   #restored(index: number, term: number, configuration: Configuration): void {
     const state = this.#state
     const { log, configurations, persistence, appliedIndex, commitIndex } = state
-    invariant(index >= appliedIndex, 'A snapshot must not move a replica backwards')
+    invariant(index >= appliedIndex, 'A Raft snapshot must not move a replica backwards')
     if (index <= log.snapshotIndex) return
     // The snapshot's entries were committed in its term or later. A leader of an earlier term could contradict them, so
     // this replica stops following it.

@@ -58,7 +58,9 @@ export class RaftLog {
   #loadTerms(terms: readonly TermRun[]): void {
     const first = this.#snapshotIndex + 1
     if (this.#lastIndex < this.#snapshotIndex)
-      throw new CorruptionError(`The log ends at ${this.#lastIndex}, before its snapshot at ${this.#snapshotIndex}`)
+      throw new CorruptionError(
+        `The log ends at ${this.#lastIndex}, before its Raft snapshot at ${this.#snapshotIndex}`,
+      )
     let previousFirstIndex = 0
     let previousTerm = 0
     for (const { term, firstIndex } of terms) {
@@ -83,7 +85,7 @@ export class RaftLog {
     if (this.#runFirstIndexes[0] !== first) throw new CorruptionError(`The log has no term for index ${first}`)
     if (this.#runTerms[0]! < this.#snapshotTerm)
       throw new CorruptionError(
-        `The log's first term ${this.#runTerms[0]} is below the snapshot's term ${this.#snapshotTerm}`,
+        `The log's first term ${this.#runTerms[0]} is below the Raft snapshot's term ${this.#snapshotTerm}`,
       )
   }
 
@@ -172,7 +174,7 @@ export class RaftLog {
   truncate(fromIndex: number): void {
     invariant(
       fromIndex > this.#snapshotIndex && fromIndex <= this.#lastIndex,
-      'Only entries after the snapshot may be truncated',
+      'Only entries after the Raft snapshot may be truncated',
     )
     while (this.#runFirstIndexes.length > 0 && this.#runFirstIndexes[this.#runFirstIndexes.length - 1]! >= fromIndex) {
       this.#runFirstIndexes.pop()

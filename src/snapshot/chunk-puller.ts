@@ -194,7 +194,7 @@ class RepeatedRequest<Response> {
     this.#cancelTimer()
     this.#cancelTimer = runtime.schedule(delayMs, () => {
       if (runtime.nowMs() < this.#deadlineMs) return inBackground(this.#send())
-      const message = `Node ${this.#call.node} has stopped sending the snapshot: no valid response for ${this.#policy.giveUpMs} ms`
+      const message = `Node ${this.#call.node} has stopped sending the group's state: no valid response for ${this.#policy.giveUpMs} ms`
       this.#fail(new UnavailableError(message, 'UNAVAILABLE', { cause: this.#lastError }))
     })
   }

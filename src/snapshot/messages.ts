@@ -1,5 +1,5 @@
 /**
- * Encodes the messages of a snapshot transfer: the manifest and the chunks (docs/internals/wire-format.md).
+ * Encodes the messages of a Raft snapshot transfer: the manifest and the chunks (docs/internals/wire-format.md).
  *
  * Invariants:
  * 1. A chunk's checksum covers its session, sequence number and records, so a chunk from another snapshot or position
@@ -88,7 +88,7 @@ export function decodeManifest(bytes: Uint8Array): RaftSnapshotManifest {
 function readVersioned(bytes: Uint8Array): Reader {
   const reader = new Reader(bytes)
   const found = reader.u8()
-  if (found !== version) throw new CorruptionError(`Unsupported snapshot message version ${found}`, 'MALFORMED')
+  if (found !== version) throw new CorruptionError(`Unsupported state transfer message version ${found}`, 'MALFORMED')
   return reader
 }
 
@@ -151,10 +151,10 @@ export function decodeChunk(
 ): RaftSnapshotChunk {
   const reader = new Reader(bytes)
   if (reader.u32() !== crc32(bytes.subarray(4)))
-    throw new CorruptionError(`Snapshot chunk ${sequence} has a wrong checksum`)
+    throw new CorruptionError(`State chunk ${sequence} has a wrong checksum`)
   if (reader.u32() !== session || reader.varint() !== sequence)
     throw new CorruptionError(
-      `Expected snapshot chunk ${sequence}, but received another chunk or a chunk of another snapshot`,
+      `Expected state chunk ${sequence}, but received another chunk or a chunk of another transfer`,
     )
   const isLast = reader.u8() === 1
   const totals = { records: reader.varint(), bytes: reader.varint(), checksum: reader.u32() }
@@ -171,6 +171,6 @@ export function decodeChunk(
   reader.end()
   const checksum = crc32(bytes.subarray(start), before.checksum)
   if (totals.records !== before.records + count || totals.bytes !== size || totals.checksum !== checksum)
-    throw new CorruptionError(`The totals of snapshot chunk ${sequence} do not match the chunks received before it`)
+    throw new CorruptionError(`The totals of state chunk ${sequence} do not match the chunks received before it`)
   return { sequence, records, totals, isLast }
 }

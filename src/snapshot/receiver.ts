@@ -1,5 +1,5 @@
 /**
- * RaftSnapshotReceiver fetches the snapshots that this node's replicas need, and installs them.
+ * RaftSnapshotReceiver fetches the Raft snapshots that this node's replicas need, and installs them.
  *
  * Invariants:
  * 1. Each group has at most one transfer. It keeps pulling from the node that holds the snapshot, even if the leader
@@ -150,7 +150,7 @@ export class RaftSnapshotReceiver {
   /** Cancels a group's transfer, and waits for it to stop. */
   async cancel(group: number): Promise<void> {
     const transfer = this.#transfers.get(group)
-    transfer?.controller.abort(new ClosedError('The replica no longer accepts snapshots'))
+    transfer?.controller.abort(new ClosedError('The replica no longer accepts Raft snapshots'))
     await transfer?.done
   }
 
@@ -196,7 +196,9 @@ export class RaftSnapshotReceiver {
   async #open({ group, from, minIndex, puller, controller }: Transfer): Promise<RaftSnapshotManifest> {
     const manifest = await puller.open(group, minIndex, controller.signal)
     if (manifest.group !== group || manifest.index < minIndex)
-      throw new UnavailableError(`Node ${from} offered a snapshot of another group, or an older one than requested`)
+      throw new UnavailableError(
+        `Node ${from} offered a Raft snapshot of another group, or an older one than requested`,
+      )
     return manifest
   }
 
@@ -211,7 +213,7 @@ export class RaftSnapshotReceiver {
       transfer.puller.consume(chunk)
       // The replica has caught up in another way.
       if (target.appliedIndex >= manifest.index)
-        throw new UnavailableError('The state has overtaken the snapshot, which is no longer needed')
+        throw new UnavailableError('The state has overtaken the Raft snapshot, which is no longer needed')
       if (!chunk.isLast) {
         next = this.#chunk(transfer)
         // The next iteration awaits this promise. If storing fails first, its rejection must not be unhandled.

@@ -1,5 +1,5 @@
 /**
- * RaftSnapshotSender serves snapshots of this node's groups to the replicas that need them, one chunk per request.
+ * RaftSnapshotSender serves Raft snapshots of this node's groups to the replicas that need them, one chunk per request.
  *
  * Invariants:
  * 1. A snapshot shows a group's state at one point in time, regardless of later writes. It is served whether or not
@@ -160,7 +160,7 @@ export class RaftSnapshotSender {
     for (const [id, session] of this.#sessions)
       if (session.peer === peer && session.manifest.group === group) this.#end(id)
     if (this.#sessions.size + this.#opening.size >= maxSessions)
-      throw new OverloadedError(`${maxSessions} snapshots are already being sent; try again later`)
+      throw new OverloadedError(`${maxSessions} Raft snapshots or backup parts are already being sent; try again later`)
     const capture = await captureOf(group, minIndex, peer)
     if (this.#loop.signal.aborted) {
       capture.close()
@@ -249,7 +249,7 @@ export class RaftSnapshotSender {
 
 function goneError(session: number): UnavailableError {
   return new UnavailableError(
-    `Snapshot transfer ${session} is unknown, has expired, or has passed this chunk`,
+    `State transfer ${session} is unknown, has expired, or has passed this chunk`,
     RaftSnapshotErrorCode.gone,
   )
 }

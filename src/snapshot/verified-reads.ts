@@ -1,5 +1,5 @@
 /**
- * Guards the pages that are read from a checkpoint for another node, for a snapshot or a backup.
+ * Guards the pages that are read from a checkpoint for another node, for a Raft snapshot or a backup.
  *
  * Invariants:
  * 1. No record is returned before the verification has succeeded. Until then pages are empty, so that the receiver does

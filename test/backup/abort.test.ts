@@ -8,7 +8,7 @@ import { Messenger } from '../../src/transport/rpc/messenger.js'
 import { TestCluster } from '../support/cluster.js'
 import { failureOf, until } from '../support/conditions.js'
 
-describe('a backup that is aborted while it opens a snapshot', () => {
+describe('a backup that is aborted while it opens a part', () => {
   it('releases the checkpoint', async () => {
     const cluster = await TestCluster.open(1, { bootstrap: { groups: 1 }, node: { thread: false } })
     const client = await cluster.openClient()
@@ -29,7 +29,7 @@ describe('a backup that is aborted while it opens a snapshot', () => {
     seams.replace(Messenger, 'request', (request) => {
       return function (address, method, payload, options) {
         if (method !== BackupMethod.open) return request.call(this, address, method, payload, options)
-        // The node has opened the snapshot, and its response is on the way.
+        // The node has opened the part, and its response is on the way.
         return request.call(this, address, method, payload, options).finally(() => {
           controller.abort('stop')
           options?.signal?.throwIfAborted()

@@ -154,7 +154,7 @@ describe('raft log', () => {
     expect(make([{ term: 0, firstIndex: 1 }])).to.throw('does not fit')
     expect(make([{ term: 1, firstIndex: 2 }])).to.throw('no term for index 1')
     expect(make([])).to.throw('no term for index 1')
-    expect(make([{ term: 1, firstIndex: 1 }], 5, 2, 3)).to.throw('is below the snapshot')
+    expect(make([{ term: 1, firstIndex: 1 }], 5, 2, 3)).to.throw('is below the Raft snapshot')
     expect(make([], 1, 2, 1)).to.throw('before its snapshot')
   })
 })

@@ -309,6 +309,18 @@ export function openingViolations(file: SourceFile): string[] {
     : [`${file.path} does not open with a comment of what it owns`]
 }
 
+/**
+ * Reports the exports of the storage layers that say "snapshot" without its kind. Alone, the word means
+ * `kv.snapshot()`, which these layers know only as pins.
+ */
+export function snapshotNameViolations({ path, text }: SourceFile): string[] {
+  if (!/^(raft|snapshot|engine|backup)\//.test(path)) return []
+  const names = text.match(/(?<=^export (?:abstract |async )?(?:class|interface|type|const|function\*?) )\w+/gm) ?? []
+  return names
+    .filter((name) => /(?<!raft|database)snapshot/i.test(name))
+    .map((name) => `${path} exports ${name}: say RaftSnapshot, DatabaseSnapshot, Backup or Pin`)
+}
+
 /** Reports statements of an entry point that are not re-exports. */
 export function entryPointViolations(file: SourceFile): string[] {
   const tree = ts.createSourceFile(file.path, file.text, ts.ScriptTarget.ES2023, true)

@@ -8,9 +8,9 @@ export class CorruptState implements Corruption {
   error: CorruptionError
   damage: Damage
   isLastCopy = false
-  /** The nodes whose snapshots are acceptable; undefined if those of any sound replica are. */
+  /** The nodes whose Raft snapshots are acceptable; undefined if those of any sound replica are. */
   sources: readonly NodeId[] | undefined
-  /** The number of snapshots that were requested, and the earliest time of the next request. */
+  /** The number of Raft snapshots that were requested, and the earliest time of the next request. */
   attempts = 0
   nextAttemptMs = 0
   /** The progress of the verification of the state's files, which precedes the first request. */
@@ -52,8 +52,8 @@ export class CorruptState implements Corruption {
 }
 
 /**
- * A replica that was found corrupt. At the stage `catching-up`, it is fetching a snapshot, or its replacement exists
- * but is not a voter yet.
+ * A replica that was found corrupt. At the stage `catching-up`, it is fetching a Raft snapshot, or its replacement
+ * exists but is not a voter yet.
  */
 export interface ReplicaFailure {
   readonly group: number

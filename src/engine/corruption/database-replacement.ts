@@ -59,7 +59,7 @@ export class DatabaseReplacement {
     return this.#isRunning
   }
 
-  /** Whether the database is likely to be replaced soon, so that a snapshot should not be written to it. */
+  /** Whether the database is likely to be replaced soon, so that a Raft snapshot should not be written to it. */
   get isExpected(): boolean {
     return this.#isRunning || (this.isWanted && !this.#wasDeclined)
   }

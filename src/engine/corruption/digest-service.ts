@@ -5,7 +5,7 @@
  * Invariants:
  * 1. Only a request starts work. A job ends, and releases its checkpoint, when its caller closes it or goes silent, or
  *    when the node closes.
- * 2. Digests never hold all of the node's checkpoints, so a follower can always get a snapshot.
+ * 2. Digests never hold all of the node's checkpoints, so a follower can always get a Raft snapshot.
  * 3. Every request is idempotent.
  */
 import { inBackground } from '../../base/background.js'

@@ -71,7 +71,7 @@ export class FileVerification {
         findings.set(group, error.message)
         return engine.host.fail(replica, error)
       }
-      // The state has the effects of those entries, and a follower that needs them can get a snapshot.
+      // The state has the effects of those entries, and a follower that needs them can get a Raft snapshot.
       replica.discardLogUpTo(lastIndex)
       engine.host.considerCompaction(replica)
     }

@@ -2,13 +2,13 @@
  * Repairs keeps track of the node's corrupt states, and rebuilds them from sound replicas.
  *
  * A replica with a corrupt state still has a sound log, so it keeps its incarnation, and goes on voting and
- * acknowledging. It stops serving, hands over its leadership, stages another member's snapshot beside its state, and
- * restarts on that snapshot (docs/internals/failure-handling.md).
+ * acknowledging. It stops serving, hands over its leadership, stages another member's Raft snapshot beside its state,
+ * and restarts on that Raft snapshot (docs/internals/failure-handling.md).
  *
  * Invariants:
- * 1. A corrupt state is marked durably. The mark is deleted only after a snapshot has replaced the state.
+ * 1. A corrupt state is marked durably. The mark is deleted only after a Raft snapshot has replaced the state.
  * 2. A corrupt state serves requests only as the last copy: when every other member has responded that it has no better
- *    one. It never sends a snapshot.
+ *    one. It never sends a Raft snapshot.
  * 3. A state is deleted only after its replacement is durable, or together with the whole state database
  *    (database-replacement.ts).
  */
@@ -46,7 +46,7 @@ export interface RepairsOptions extends NodeContext {
 }
 
 const passIntervalMs = 200
-/** The pause between two requests for a snapshot doubles up to this limit. */
+/** The pause between two requests for a Raft snapshot doubles up to this limit. */
 const maxAttemptDelayMs = 30_000
 /** How long a verification counts for a promise. The asking node may be waiting for those of other groups. */
 const promiseAgeMs = 600_000
@@ -221,7 +221,7 @@ export class Repairs {
     if (replica.core.lastIndex < minIndex) return StateHealth.useless
     const state = this.#states.get(group)
     if (state !== undefined) return state.isReadable ? StateHealth.readable : StateHealth.useless
-    // A snapshot contains only what has been flushed.
+    // A Raft snapshot contains only what has been flushed.
     replica.flushSoon()
     if (!wantsPromise || replica.appliedIndex < minIndex) return StateHealth.sound
     if (verifier.isVerified(replica, 'records', promiseAgeMs))
@@ -264,7 +264,7 @@ export class Repairs {
     if (state.verification === 'done' && !this.#replacement.isExpected) this.#fetchRaftSnapshot(replica, state, sound)
   }
 
-  /** Finds out whether the damage is in a file, which a snapshot in the same database would not remove. */
+  /** Finds out whether the damage is in a file, which a Raft snapshot in the same database would not remove. */
   async #verifyFiles(replica: Replica, state: CorruptState): Promise<void> {
     state.verification = 'running'
     // The verifier reports damage itself.

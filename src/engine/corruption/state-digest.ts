@@ -3,7 +3,7 @@
  * docs/internals/replica-checks.md lists what is covered, and why the rest is not.
  *
  * Invariants:
- * 1. The digest depends only on the log up to the state's index: never on flushes, snapshots or migrations.
+ * 1. The digest depends only on the log up to the state's index: never on flushes, Raft snapshots or migrations.
  * 2. Every record is verified by its checksum, whether the digest covers it or not.
  * 3. Memory holds one page, and a few numbers and a hash for each shard.
  *
@@ -39,7 +39,7 @@ const storedOverheadBytes = 8
 const shareBeforeValues = 0.3
 /** A key that is greater than that of every record. */
 const stateEnd = '\xff\xff\xff'
-/** The other records belong to the store, such as the description of the snapshot that it was installed from. */
+/** The other records belong to the store, such as the description of the Raft snapshot that it was installed from. */
 const machineTypes: ReadonlySet<number> = new Set(Object.values(RecordType))
 
 export interface StateDigestOptions {

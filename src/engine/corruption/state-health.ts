@@ -10,7 +10,7 @@ export const StateHealth = {
   useless: 0,
   /** It is corrupt, but can serve its intact records. */
   readable: 1,
-  /** No damage is known, so it can send a snapshot. */
+  /** No damage is known, so it can send a Raft snapshot. */
   sound: 2,
   /** A promise was requested, and the node cannot give it yet. */
   undecided: 3,

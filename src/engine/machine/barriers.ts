@@ -89,7 +89,7 @@ export class Barriers {
     for (const respond of this.#held.splice(0)) respond(isLost)
   }
 
-  /** Drops the cached barrier after a snapshot has replaced the state. */
+  /** Drops the cached barrier after a Raft snapshot has replaced the state. */
   invalidate(): void {
     this.#last = undefined
     if (!this.isHolding) this.release(false)

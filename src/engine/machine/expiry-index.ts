@@ -137,7 +137,7 @@ export class ExpiryIndex {
     this.#earliest.delete(shard)
   }
 
-  /** Drops all cached deadlines after a snapshot has replaced the state. */
+  /** Drops all cached deadlines after a Raft snapshot has replaced the state. */
   invalidate(): void {
     this.#earliest.clear()
   }

@@ -293,7 +293,7 @@ export class KvMachine {
     return { operations: this.#shards.get(shard).operations, ...this.#values.sizeOf(shard) }
   }
 
-  /** Drops all cached state after a snapshot has been installed. */
+  /** Drops all cached state after a Raft snapshot has been installed. */
   invalidate(): void {
     this.#shards.invalidate()
     this.#values.invalidate()

@@ -39,7 +39,7 @@ export interface UnfinishedRead {
 export class PageReader {
   readonly #store: StateStore
   readonly #values: Values
-  /** The number of snapshots that have replaced the state. */
+  /** The number of Raft snapshots that have replaced the state. */
   #installs = 0
   /** Hashes of the keys at which recent reads began. */
   readonly #recentStarts = new Uint32Array(1024)
@@ -197,7 +197,7 @@ export class PageReader {
     }
   }
 
-  /** Called when a snapshot has replaced the state. */
+  /** Called when a Raft snapshot has replaced the state. */
   invalidate(): void {
     this.#installs++
   }

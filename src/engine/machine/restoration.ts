@@ -122,7 +122,7 @@ export class Restoration {
     this.#options.store.set(restoreKey, record)
   }
 
-  /** Drops the cached record after a snapshot has replaced the state. */
+  /** Drops the cached record after a Raft snapshot has replaced the state. */
   invalidate(): void {
     this.#last = undefined
   }

@@ -68,7 +68,7 @@ export class Sessions {
     return slot
   }
 
-  /** Drops the cached slots after a snapshot has replaced the state. */
+  /** Drops the cached slots after a Raft snapshot has replaced the state. */
   invalidate(): void {
     this.#slots.clear()
   }

@@ -74,7 +74,7 @@ export class ShardCensus {
         await pace()
         if (readsValues) for (const key of keys) this.verifyValue(key)
       }
-      // A snapshot removes the listener. The size of a shard that is being purged is not exact.
+      // A Raft snapshot removes the listener. The size of a shard that is being purged is not exact.
       if (!indexListeners.has(listener) || !this.#serves(shard)) return
       const { keys } = this.#values.sizeOf(shard)
       if (count !== keys)

@@ -166,7 +166,7 @@ export class ShardStates {
     this.#shards.delete(shard)
   }
 
-  /** Drops all cached metadata after a snapshot has replaced the state. */
+  /** Drops all cached metadata after a Raft snapshot has replaced the state. */
   invalidate(): void {
     this.#shards.clear()
     this.#ownerships = null

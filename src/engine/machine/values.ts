@@ -141,7 +141,7 @@ export class Values {
     }
   }
 
-  /** Drops all cached state after a snapshot has replaced the state. */
+  /** Drops all cached state after a Raft snapshot has replaced the state. */
   invalidate(): void {
     this.#counters.clear()
     this.spans.clear()

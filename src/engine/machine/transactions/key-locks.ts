@@ -176,7 +176,7 @@ export class KeyLocks {
     this.#shards.delete(shard)
   }
 
-  /** Drops all locks after a snapshot has replaced the state. */
+  /** Drops all locks after a Raft snapshot has replaced the state. */
   invalidate(): void {
     for (const shard of [...this.#shards.keys()]) this.invalidateShard(shard)
   }

@@ -5,8 +5,8 @@
  * Invariants:
  * 1. For each shard it holds either no events, or every event from its oldest revision to the shard's current one. A
  *    reader that has everything up to `oldest - 1` misses nothing.
- * 2. Events are stored in blocks (history-block.ts) in the same flush as their effects. After a restart or a snapshot
- *    install, the stored blocks and the replayed log therefore join without a gap or an overlap.
+ * 2. Events are stored in blocks (history-block.ts) in the same flush as their effects. After a restart or a Raft
+ *    snapshot install, the stored blocks and the replayed log therefore join without a gap or an overlap.
  * 3. The size limit applies to all of the group's shards together. The oldest block of the largest history is evicted
  *    first, so that a busy shard does not displace the history of quiet ones.
  * 4. It neither tracks nor removes blocks of a shard that the group does not serve, or does not serve yet.
@@ -69,7 +69,7 @@ export class WatchHistory {
   /** Whether the blocks that the store held at startup have been indexed. */
   #isLoaded = false
   #loading: Promise<void> | null = null
-  /** Incremented when a snapshot replaces the state, which invalidates a load in progress. */
+  /** Incremented when a Raft snapshot replaces the state, which invalidates a load in progress. */
   #generation = 0
 
   constructor(options: HistoryOptions) {
@@ -166,7 +166,7 @@ export class WatchHistory {
       found.set(shard, await this.#loadShard(shard))
       shard = await this.#nextShard(shard + 1)
     }
-    // A snapshot has replaced the state in the meantime.
+    // A Raft snapshot has replaced the state in the meantime.
     if (generation !== this.#generation) return
     this.#isLoaded = true
     for (const [shard, blocks] of found) {
@@ -286,7 +286,7 @@ export class WatchHistory {
     }
   }
 
-  /** Drops the index after a snapshot has been installed. */
+  /** Drops the index after a Raft snapshot has been installed. */
   invalidate(): void {
     this.#generation++
     for (const history of this.#shards.values()) {

@@ -82,9 +82,9 @@ export interface DatabaseReader {
 export interface DatabaseSnapshot {
   /** Reads one key. An implementation may omit it, because quorate does not call it. */
   getSync?(key: Uint8Array): Uint8Array | undefined
-  /** Opens an iterator over a range of keys, as of the time of the snapshot. */
+  /** Opens an iterator over a range of keys, as of the time of the database snapshot. */
   iterate(range: DatabaseRange): DatabaseIterator
-  /** Closes the snapshot and all its iterators. */
+  /** Closes the database snapshot and all its iterators. */
   close(): Promise<void>
 }
 
@@ -100,7 +100,7 @@ export interface DatabaseCopy extends DatabaseReader {
 export interface Database extends DatabaseReader {
   /** Starts an empty batch of writes. */
   batch(): DatabaseBatch
-  /** Takes a snapshot of the current contents. */
+  /** Takes a database snapshot of the current contents. */
   snapshot(): DatabaseSnapshot
   /** Estimates the number of bytes that a range occupies on disk. */
   storedBytes?(range: Pick<DatabaseRange, 'gte' | 'lt'>): Promise<number>

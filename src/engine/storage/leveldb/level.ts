@@ -27,7 +27,7 @@ export interface IteratorOptions {
   readonly highWaterMarkBytes: number
 }
 
-/** An iterator over a snapshot. It allows one read at a time. */
+/** An iterator over a database snapshot. It allows one read at a time. */
 export interface LevelIterator {
   /** Reads up to `count` entries. LevelDB's errors are reported only by the read that reaches the end. */
   nextv(count: number): Promise<Entry[]>

@@ -2,15 +2,15 @@
  * Wraps a LevelDB in a read-write lock, so that iterators and writes never overlap, whatever the callers do.
  *
  * Invariants:
- * 1. From the call of LevelDB's own `write` until it settles, no iterator is open, and therefore no LevelDB snapshot
- *    exists. `getSync` holds no snapshot and needs no lock.
+ * 1. From the call of LevelDB's own `write` until it settles, no iterator is open, and therefore no database snapshot
+ *    exists. `getSync` holds no database snapshot and needs no lock.
  * 2. No write reaches LevelDB after one has failed. LevelDB would append it to the torn record in its log and
  *    acknowledge it, but drop it when the database is opened again.
  *
- * The lock works around a bug in LevelDB 1.20, which classic-level 3 ships. When a snapshot separates two versions of a
- * key, a compaction may put them into two tables, and a later compaction then leaves the older version on top, so reads
- * return a stale value. Every classic-level iterator holds a snapshot. As long as every write is older than every
- * snapshot, no compaction keeps two versions.
+ * The lock works around a bug in LevelDB 1.20, which classic-level 3 ships. When a database snapshot separates two
+ * versions of a key, a compaction may put them into two tables, and a later compaction then leaves the older version on
+ * top, so reads return a stale value. Every classic-level iterator holds a database snapshot. As long as every write is
+ * older than every database snapshot, no compaction keeps two versions.
  */
 import { ClosedError } from '../../../base/errors.js'
 import type { PauseWrites } from './checkpoint-files.js'
@@ -74,7 +74,7 @@ export function withReadWriteLock(unlocked: UnlockedDatabase): Database {
         },
       }
     },
-    // These hold no snapshot and write no record, so they need no lock.
+    // These hold no database snapshot and write no record, so they need no lock.
     ...(unlocked.compact && { compact: (range) => unlocked.compact!(range) }),
     ...(unlocked.storedBytes && { storedBytes: (range) => unlocked.storedBytes!(range) }),
     ...(unlocked.verifyFiles && { verifyFiles: (pace, range) => unlocked.verifyFiles!(pace, range) }),

@@ -1,6 +1,6 @@
 /**
  * Opens a group's log and reconciles it with the group's state. It creates the log of a new group, resets a log that a
- * crash left behind an installed snapshot, and reports any other mismatch as corruption.
+ * crash left behind an installed Raft snapshot, and reports any other mismatch as corruption.
  *
  * Invariants:
  * 1. There is no gap between log and state: the log starts at or before the state's applied index, and reaches it.
@@ -17,7 +17,9 @@ import type { LoadedLog, LogBase, LogStore } from './log-store.js'
 
 const originVersion = 1
 
-/** Encodes the index, term and configuration that a state stores about the snapshot from which it was installed. */
+/**
+ * Encodes the index, term and configuration that a state stores about the Raft snapshot from which it was installed.
+ */
 export function encodeOrigin({ index, term, configuration }: LogBase): Uint8Array {
   return new Writer().u8(originVersion).varint(index).varint(term).raw(encodeConfiguration(configuration)).finish()
 }
@@ -27,7 +29,7 @@ function decodeOrigin(bytes: Uint8Array): LogBase {
   const version = reader.u8()
   if (version !== originVersion)
     throw new CorruptionError(
-      `The state was installed from a snapshot by another version of quorate (origin version ${version})`,
+      `The state was installed from a Raft snapshot by another version of quorate (origin version ${version})`,
     )
   const index = reader.varint()
   const term = reader.varint()
@@ -74,7 +76,8 @@ function containsEntry({ base, terms, lastIndex }: LoadedLog, { index, term }: L
 }
 
 /**
- * Resets the log to a snapshot. The hard state is unchanged, because the Raft core adopts the snapshot's term itself.
+ * Resets the log to a Raft snapshot. The hard state is unchanged, because the Raft core adopts the Raft snapshot's term
+ * itself.
  */
 async function resetLog(log: LogStore, group: number, origin: LogBase): Promise<LoadedLog> {
   await log.write([

@@ -1,10 +1,10 @@
 /**
  * AreaPair tracks which of a group's two state areas (state-area.ts) is current, and manages the other one, the standby
- * area: it stages a snapshot there, switches to it, and deletes obsolete records from it.
+ * area: it stages a Raft snapshot there, switches to it, and deletes obsolete records from it.
  *
  * Invariants:
  * 1. The standby area is empty when staging begins.
- * 2. The pointer moves only after the whole snapshot is durable, and only if it has the expected applied index.
+ * 2. The pointer moves only after the whole Raft snapshot is durable, and only if it has the expected applied index.
  */
 
 import { fromLatin1 } from '../../../base/bytes.js'
@@ -17,7 +17,7 @@ import { type Area, areaPrefix, clearArea, readCurrentArea, setCurrentArea } fro
 import { readApplied } from './state-capture.js'
 import { RecordBatch, readRecord } from './stored-record.js'
 
-/** The key of the record that describes the snapshot from which an area was installed. */
+/** The key of the record that describes the Raft snapshot from which an area was installed. */
 const originKey = '\xff\xffo'
 /** The pause between two batches of background deletions, so that they do not delay other writes. */
 const clearingPauseMs = 10
@@ -74,7 +74,7 @@ export class AreaPair {
     this.#prefix = areaPrefix(this.#options.group, area)
   }
 
-  /** Starts clearing the standby area if a crash left part of a snapshot or of an old state in it. */
+  /** Starts clearing the standby area if a crash left part of a Raft snapshot or of an old state in it. */
   async clearLeftovers(): Promise<void> {
     const { database, group } = this.#options
     const range = {
@@ -104,7 +104,7 @@ export class AreaPair {
     return clearArea(database, group, this.#standby, pace)
   }
 
-  /** Clears the standby area for a new snapshot. Rejects with ClosedError after `close`. */
+  /** Clears the standby area for a new Raft snapshot. Rejects with ClosedError after `close`. */
   async beginStaging(): Promise<void> {
     this.#staging = null
     await this.#clearing
@@ -124,15 +124,15 @@ export class AreaPair {
   }
 
   /**
-   * Durably makes the staged snapshot the group's state. Reads use the old area until the caller calls `swap`. Rejects
-   * with CorruptionError if the staged state's applied index is not `index`.
+   * Durably makes the staged Raft snapshot the group's state. Reads use the old area until the caller calls `swap`.
+   * Rejects with CorruptionError if the staged state's applied index is not `index`.
    */
   async commitStaged(index: number, origin: Uint8Array): Promise<void> {
     const { database, group } = this.#options
     if (this.#staging !== null) await this.#reportFailure(this.#staging.finish())
     this.#staging = null
     if (readApplied(database, this.#standbyPrefix) !== index)
-      throw new CorruptionError(`The staged snapshot of group ${group} is not a state at index ${index}`)
+      throw new CorruptionError(`The staged Raft snapshot of group ${group} is not a state at index ${index}`)
     const batch = new RecordBatch(database.batch())
     batch.put(this.#standbyPrefix + originKey, origin)
     setCurrentArea(batch, group, this.#standby)
@@ -140,13 +140,14 @@ export class AreaPair {
   }
 
   /**
-   * Switches reads to the committed snapshot. It is synchronous so that the store can drop its cache in the same step.
+   * Switches reads to the committed Raft snapshot. It is synchronous so that the store can drop its cache in the same
+   * step.
    */
   swap(): void {
     this.#use(this.#standby)
   }
 
-  /** Returns the `origin` with which the current area was committed, or undefined if it is not from a snapshot. */
+  /** Returns the `origin` with which the current area was committed, or undefined if it is not from a Raft snapshot. */
   origin(): Uint8Array | undefined {
     return readRecord(this.#options.database, this.#prefix + originKey)
   }

@@ -1,5 +1,5 @@
 /**
- * AreaWriter fills an empty state area with records in the transfer form (state-layout.ts), for a snapshot or a
+ * AreaWriter fills an empty state area with records in the transfer form (state-layout.ts), for a Raft snapshot or a
  * migration. It derives the index entries, the size records and the checksums.
  *
  * Invariant: the area is complete and durable once `finish` has resolved, provided that each key was added only once.

@@ -4,7 +4,7 @@
 export class ChangedKeys {
   readonly prefix: string
   keys = new Set<string>()
-  /** A snapshot has replaced the tracked state, so `keys` is incomplete. */
+  /** A Raft snapshot has replaced the tracked state, so `keys` is incomplete. */
   isInvalidated = false
 
   constructor(prefix: string) {

@@ -26,7 +26,7 @@ const groupRecords: Readonly<Record<string, string>> = {
   a: 'The record of the applied index',
   c: 'The record of the last backup barrier',
   f: 'The record of the last flush',
-  o: 'The record of the last installed snapshot',
+  o: 'The record of the last installed Raft snapshot',
   p: 'The record of shard ownership',
   r: 'The record of the restored backup',
   t: 'The record of the log time',

@@ -1,6 +1,6 @@
 /**
  * State areas are the key ranges that hold a group's records in the state database. Each group has two. One is current;
- * the other is empty, is receiving a snapshot, or is being cleared.
+ * the other is empty, is receiving a Raft snapshot, or is being cleared.
  *
  * Invariants:
  * 1. A pointer record names the group's current area. It changes in the same synced batch that completes the other
@@ -63,8 +63,8 @@ export function setCurrentArea(batch: RecordBatch, group: number, area: Area): v
  * Deletes all records of an area in batches, so that memory use is limited and a crash in between is harmless. `pause`
  * runs between batches, and stops the deletion by resolving to false.
  *
- * The deletions are synced. If one were lost after a new snapshot had been staged over the same keys, the records that
- * it should have removed would reappear.
+ * The deletions are synced. If one were lost after a new Raft snapshot had been staged over the same keys, the records
+ * that it should have removed would reappear.
  */
 export async function clearArea(
   database: Database,

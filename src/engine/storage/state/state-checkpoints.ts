@@ -1,6 +1,6 @@
 /**
  * StateCheckpoints manages the checkpoints of a node's state database. They serve readers that need one point in time
- * for a long while, such as snapshot transfers to followers.
+ * for a long while, such as Raft snapshot transfers to followers.
  *
  * Invariants:
  * 1. Readers share a checkpoint. A new one is created only for a reader that needs a later state than the newest has.

@@ -7,8 +7,8 @@
  *
  * Invariants:
  * 1. A value exists if and only if its index entry does. Both are written in the same batch.
- * 2. Other nodes see neither index entries nor size records. In the *transfer form*, which snapshots, moves and backups
- *    use, a value has the key of its index entry. Directories of releases before 0.2.0 are stored in that form.
+ * 2. Other nodes see neither index entries nor size records. In the *transfer form*, which Raft snapshots, moves and
+ *    backups use, a value has the key of its index entry. Directories of releases before 0.2.0 are stored in that form.
  */
 import type { Reader, Writer } from '../../../base/codec.js'
 import type { StateRecord } from './record-table.js'

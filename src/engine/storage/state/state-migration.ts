@@ -1,6 +1,6 @@
 /**
  * Converts a state database of a release before 0.2.0, which stores the transfer form without checksums, to the current
- * layout (state-layout.ts). Each group is copied into its standby area, as a snapshot would be.
+ * layout (state-layout.ts). Each group is copied into its standby area, as a Raft snapshot would be.
  *
  * Invariants:
  * 1. One synced batch switches all groups to their copies and replaces the database's identity. Before that batch, the
@@ -106,7 +106,7 @@ export class StateMigration {
     return bytes
   }
 
-  /** Deletes what an earlier attempt, or an unfinished snapshot, left in an area. */
+  /** Deletes what an earlier attempt, or an unfinished Raft snapshot, left in an area. */
   clearCopy(group: number, area: Area): Promise<void> {
     return clearArea(this.#options.database, group, area, async () => true)
   }

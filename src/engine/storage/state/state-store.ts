@@ -11,8 +11,8 @@
  * 4. A flush never includes an entry that is not yet durable in this node's own log. A leader can apply an entry that
  *    only its followers have stored, and a node whose log ends before its state could not restart.
  * 5. At most one flush or install is in flight. The host stops applying while `congested` or `awaitsLog` is true.
- * 6. A snapshot is staged in the standby area (area-pair.ts) and becomes the state in one synced batch, but only if it
- *    is ahead of the state. The state never moves backwards, except to repair it.
+ * 6. A Raft snapshot is staged in the standby area (area-pair.ts) and becomes the state in one synced batch, but only
+ *    if it is ahead of the state. The state never moves backwards, except to repair it.
  */
 
 import { Writer } from '../../../base/codec.js'
@@ -130,7 +130,7 @@ export class StateStore {
 
   /**
    * Backpressure: true while applying more entries would take the unflushed changes over their limit, and while a
-   * snapshot is being installed.
+   * Raft snapshot is being installed.
    */
   get congested(): boolean {
     return this.#installing !== null || (this.#flushing !== null && this.#unflushedBytes > 2 * this.#options.flushBytes)
@@ -153,7 +153,7 @@ export class StateStore {
     )
   }
 
-  /** True while a snapshot is being installed. No entry may be applied in that time. */
+  /** True while a Raft snapshot is being installed. No entry may be applied in that time. */
   get isInstalling(): boolean {
     return this.#installing !== null
   }
@@ -386,7 +386,7 @@ export class StateStore {
     this.#failed = true
   }
 
-  /** Clears the standby area, so that a snapshot can be staged there. */
+  /** Clears the standby area, so that a Raft snapshot can be staged there. */
   beginStaging(): Promise<void> {
     return this.#areas.beginStaging()
   }
@@ -397,18 +397,20 @@ export class StateStore {
     if (!this.#closed && !this.#failed && this.#installing === null) this.#areas.startClearing()
   }
 
-  /** Stages part of a snapshot. The records are invisible until `install`, and durable by then. Parts share syncs. */
+  /**
+   * Stages part of a Raft snapshot. The records are invisible until `install`, and durable by then. Parts share syncs.
+   */
   stage(records: readonly (readonly [Uint8Array, Uint8Array])[]): Promise<void> {
     return this.#areas.stage(records)
   }
 
   /**
-   * Replaces the state with the staged snapshot, whose applied index must be `index`. If the snapshot is not ahead of
-   * the current state, it is discarded, and the result is false. `isRepair` lifts that condition.
+   * Replaces the state with the staged Raft snapshot, whose applied index must be `index`. If the Raft snapshot is not
+   * ahead of the current state, it is discarded, and the result is false. `isRepair` lifts that condition.
    *
-   * `origin` describes the snapshot and is returned by `origin()`. Startup needs it after a crash that happened before
-   * the log was reset. `onInstalled` runs synchronously with the replacement, before anything is applied to the new
-   * state or read from it.
+   * `origin` describes the Raft snapshot and is returned by `origin()`. Startup needs it after a crash that happened
+   * before the log was reset. `onInstalled` runs synchronously with the replacement, before anything is applied to the
+   * new state or read from it.
    */
   async install(index: number, origin: Uint8Array, onInstalled: () => void, isRepair = false): Promise<boolean> {
     invariant(this.#installing === null, 'Only one Raft snapshot may be installed at a time')
@@ -437,7 +439,7 @@ export class StateStore {
     }
   }
 
-  /** Returns the `origin` that was passed to `install`, or undefined if the state is not from a snapshot. */
+  /** Returns the `origin` that was passed to `install`, or undefined if the state is not from a Raft snapshot. */
   origin(): Uint8Array | undefined {
     return this.#areas.origin()
   }
