@@ -17,13 +17,19 @@ import { fileURLToPath } from 'node:url'
 import { promisify } from 'node:util'
 import { changes, leveldb } from './changes.mjs'
 
-/** The binaries in a published package, with zig's names for them. Node.js 20 itself needs glibc 2.28. */
+/** @typedef {{ define: string, snappy: string, link: string[] }} System */
+
+/**
+ * The binaries in a published package, with zig's names for them. Node.js 20 itself needs glibc 2.28.
+ * @type {Record<string, string>}
+ */
 export const shippedTargets = {
   'linux-x64': 'x86_64-linux-gnu.2.28',
   'linux-arm64': 'aarch64-linux-gnu.2.28',
   'linux-x64-musl': 'x86_64-linux-musl',
 }
 
+/** @type {Record<string, System>} */
 const systems = {
   linux: { define: 'OS_LINUX', snappy: 'linux', link: ['-shared', '-pthread', '-s'] },
   darwin: { define: 'OS_MACOSX', snappy: 'mac', link: ['-bundle', '-undefined', 'dynamic_lookup'] },
@@ -31,6 +37,7 @@ const systems = {
 
 const here = fileURLToPath(new URL('.', import.meta.url))
 const output = join(here, '../dist/native')
+/** @param {string} name @param {string} from */
 const directoryOf = (name, from) => dirname(createRequire(join(from, 'any.js')).resolve(`${name}/package.json`))
 
 /** The name of this machine's binary. `src/engine/storage/leveldb/binding.ts` looks for the same name. */
@@ -48,29 +55,30 @@ export function hostTarget() {
  */
 export async function compile({ target, force = false, signal } = {}) {
   const name = target ?? hostTarget()
-  const system = systems[name.split('-')[0]]
+  const system = systems[name.replace(/-.*/, '')]
   if (system === undefined) throw new Error(`LevelDB can be compiled only for Linux and macOS, not for ${name}`)
   const compiler =
     target === undefined
       ? (process.env.CXX?.trim() || 'c++').split(/\s+/)
-      : ['zig', 'c++', '-target', shippedTargets[target]]
+      : ['zig', 'c++', '-target', shippedTargets[target] ?? target]
   const original = directoryOf('classic-level', here)
   const binary = join(output, `${name}.node`)
   const stampFile = join(output, `${name}.stamp`)
   const inputs = [join(original, 'package.json'), join(here, 'compile.mjs'), join(here, 'changes.mjs')]
   const hash = createHash('sha256')
   for (const path of inputs) hash.update(await readFile(path))
-  const stamp = `${hash.digest('hex')} ${compiler.join(' ')}`
+  const digest = hash.digest('hex')
+  const stamp = `${digest} ${compiler.join(' ')}`
   // A shipped binary serves this machine too, so only the hash has to match for it.
   const existing = await readFile(stampFile, 'utf8').catch(() => '')
-  if (!force && existing.startsWith(target === undefined ? stamp.split(' ')[0] : stamp)) return binary
+  if (!force && existing.startsWith(target === undefined ? digest : stamp)) return binary
 
   await mkdir(output, { recursive: true })
   const work = await mkdtemp(join(tmpdir(), 'quorate-compile-'))
   const partial = `${binary}.${process.pid}.partial`
   try {
     await copyChanged(original, work)
-    const run = (args) => runCompiler(compiler, args, { cwd: work, signal })
+    const run = (/** @type {string[]} */ args) => runCompiler(compiler, args, { cwd: work, signal })
     const objects = await compileSources(await sourcesOf(original, name), flagsFor(system, original), run)
     await run([...system.link, '-o', partial, ...objects])
     await writeFile(join(output, 'LICENSES.txt'), await licensesOf(original))
@@ -83,6 +91,7 @@ export async function compile({ target, force = false, signal } = {}) {
   }
 }
 
+/** @param {string} original @param {string} work */
 async function copyChanged(original, work) {
   for (const name of ['binding.cc', 'deps']) await cp(join(original, name), join(work, name), { recursive: true })
   for (const { file, find, replace } of changes) {
@@ -92,9 +101,17 @@ async function copyChanged(original, work) {
   }
 }
 
-/** Returns the arguments for each file that classic-level's own build compiles, the longest first. */
+/**
+ * Returns the arguments for each file that classic-level's own build compiles, the longest first.
+ * @param {string} original
+ * @param {string} target
+ */
 async function sourcesOf(original, target) {
-  const listedIn = async (path) => (await readFile(join(original, path), 'utf8')).match(/(?<=")[^"]+\.cc(?=")/g)
+  const listedIn = async (/** @type {string} */ path) => {
+    const listed = (await readFile(join(original, path), 'utf8')).match(/(?<=")[^"]+\.cc(?=")/g)
+    if (listed === null) throw new Error(`Expected a list of source files in ${join(original, path)}`)
+    return listed
+  }
   const library = [
     ...(await listedIn('deps/leveldb/leveldb.gyp'))
       .filter((path) => !/^port-libuv|memenv/.test(path))
@@ -102,12 +119,13 @@ async function sourcesOf(original, target) {
     ...(await listedIn('deps/snappy/snappy.gyp')).map((path) => `deps/snappy/${path}`),
   ]
   // Only this file may use SSE 4.2, because it alone asks the processor first.
-  const hardwareCrc = (path) =>
+  const hardwareCrc = (/** @type {string} */ path) =>
     path.endsWith('_sse.cc') && target.includes('-x64') ? ['-msse4.2', '-mcrc32', '-DLEVELDB_PLATFORM_POSIX_SSE'] : []
   // The binding keeps its assertions, which check how it is called. LevelDB's own cost time in every comparison.
   return [['binding.cc'], ...library.map((path) => [path, '-DNDEBUG', ...hardwareCrc(path)])]
 }
 
+/** @param {System} system @param {string} original */
 function flagsFor(system, original) {
   const includes = [
     ...[leveldb, `${leveldb}/include`, `deps/snappy/${system.snappy}`, 'deps/snappy/snappy'],
@@ -123,7 +141,12 @@ function flagsFor(system, original) {
   ]
 }
 
-/** Compiles on all cores, and resolves to the object files. After an error, it waits for the running compilers. */
+/**
+ * Compiles on all cores, and resolves to the object files. After an error, it waits for the running compilers.
+ * @param {string[][]} sources
+ * @param {string[]} flags
+ * @param {(args: string[]) => Promise<void>} run
+ */
 async function compileSources(sources, flags, run) {
   const waiting = [...sources]
   const lane = async () => {
@@ -135,17 +158,24 @@ async function compileSources(sources, flags, run) {
   return sources.map(([path]) => `${path}.o`)
 }
 
-async function runCompiler([program, ...leading], args, options) {
+/**
+ * @param {string[]} compiler
+ * @param {string[]} args
+ * @param {{ cwd: string, signal: AbortSignal | undefined }} options
+ */
+async function runCompiler([program = '', ...leading], args, options) {
   try {
     await promisify(execFile)(program, [...leading, ...args], options)
   } catch (cause) {
     options.signal?.throwIfAborted()
-    if (cause.code !== 'ENOENT') throw new Error(`${program} failed: ${cause.stderr || cause.message}`, { cause })
+    const { code, stderr, message } = /** @type {NodeJS.ErrnoException & { stderr?: string }} */ (cause)
+    if (code !== 'ENOENT') throw new Error(`${program} failed: ${stderr || message}`, { cause })
     const remedy = program === 'zig' ? 'install zig' : 'install g++ or clang, or name another one in CXX'
     throw new Error(`The compiler "${program}" was not found: ${remedy}`, { cause })
   }
 }
 
+/** @param {string} original */
 async function licensesOf(original) {
   const files = {
     'classic-level': join(original, 'LICENSE'),

@@ -20,7 +20,8 @@ const target = join(dist, 'bundle')
 const manifest = JSON.parse(readFileSync(join(dist, '../package.json'), 'utf8'))
 
 /** The modules that a field of the manifest names, such as `lock/index`. */
-const modulesIn = (/** @type {object} */ field) => JSON.stringify(field).match(/(?<=dist\/bundle\/)[^"]*(?=\.js")/g)
+const modulesIn = (/** @type {object} */ field) =>
+  JSON.stringify(field).match(/(?<=dist\/bundle\/)[^"]*(?=\.js")/g) ?? []
 
 /** The modules that each kind of program or thread starts from. */
 const parts = {
@@ -40,13 +41,19 @@ const parts = {
 /**
  * Returns a function that names a module's file after the parts that import it. Left to itself, the bundler would also
  * separate the modules of every subcommand, and a store would load twice as many files.
+ * @returns {(id: string, context: import('rolldown').ChunkingContext) => string | null}
  */
 function fileNamer() {
+  /** @type {{ name: string, ids: Set<string> }[] | undefined} */
   let imported
   return (id, context) => {
     imported ??= Object.entries(parts).map(([name, modules]) => {
       const ids = new Set(modules.map((module) => join(source, `${module}.js`)))
-      for (const each of ids) for (const next of context.getModuleInfo(each).importedIds) ids.add(next)
+      for (const each of ids) {
+        const info = context.getModuleInfo(each)
+        if (info === null) throw new Error(`The part "${name}" names ${each}, which is not in the bundle`)
+        for (const next of info.importedIds) ids.add(next)
+      }
       return { name, ids }
     })
     // An entry point may run a program, so it must not share a file that others import.
@@ -84,7 +91,9 @@ function copyDeclarations() {
   for (const module of modules) {
     const text = readFileSync(join(source, `${module}.d.ts`), 'utf8')
     cpSync(join(source, `${module}.d.ts`), join(target, `${module}.d.ts`))
-    for (const [, path] of text.replace(/\/\*\*.*?\*\//gs, '').matchAll(/(?:from |import[ (])['"](\..*?)\.js['"]/g))
+    for (const [, path = ''] of text
+      .replace(/\/\*\*.*?\*\//gs, '')
+      .matchAll(/(?:from |import[ (])['"](\..*?)\.js['"]/g))
       modules.add(join(dirname(module), path))
   }
 }

@@ -12,7 +12,10 @@ import { testParts } from './test-parts.mjs'
 
 const cwd = fileURLToPath(new URL('..', import.meta.url))
 
-/** The Node.js arguments of each part. */
+/**
+ * The Node.js arguments of each part.
+ * @type {Record<string, string[]>}
+ */
 const parts = {
   ...Object.fromEntries(testParts.map((name) => [name, ['scripts/test.mjs', '--skip-build', `--part=${name}`]])),
   level: ['dist/scripts/test-level.js'],
@@ -27,7 +30,7 @@ function describeCommit() {
 /** @param {string} name */
 async function runPart(name) {
   const startMs = performance.now()
-  const child = spawn(process.execPath, parts[name], { cwd, stdio: ['ignore', 'pipe', 'inherit'] })
+  const child = spawn(process.execPath, parts[name] ?? [], { cwd, stdio: ['ignore', 'pipe', 'inherit'] })
   let output = ''
   child.stdout.setEncoding('utf8').on('data', (text) => {
     output += text

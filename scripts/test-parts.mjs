@@ -12,7 +12,10 @@ const containers = 'needs=(?:docker|kubernetes|systemd) '
 const testCommands = 'docs/internals/(?:injected-bugs|simulator|testing|writing-the-manual).md'
 const benchmarks = '(?:bench/README|docs/sizing).md'
 
-/** The manual's environments are a single file that takes too long for one part, so its tests are divided by title. */
+/**
+ * The manual's environments are a single file that takes too long for one part, so its tests are divided by title.
+ * @type {Record<string, string>}
+ */
 const environmentParts = {
   recipes: `^(?!.*(?:${containers}|needs=clone ))`,
   containers,
@@ -35,7 +38,7 @@ function switchesOf(file) {
     // A test may contain the text of a program, whose imports lead nowhere.
     if (!existsSync(url)) continue
     const imports = readFileSync(url, 'utf8').matchAll(/^(?:import|export) (?!type )([\w\s{},*]*?)'(\..*)\.js'$/gm)
-    for (const [, clause, specifier] of imports) {
+    for (const [, clause = '', specifier] of imports) {
       const target = posix.join(path, '..', `${specifier}.ts`)
       if (/^test\/support\/(?:thorough|thread-mode)\.ts$/.test(target))
         for (const name of clause.split(/\W+/)) names.add(name)
@@ -69,7 +72,8 @@ function partOf(file, differsOnlyInThreads) {
  */
 export function selectPart(files, part) {
   if (!testParts.includes(part)) throw new Error(`--part must be one of ${testParts.join(', ')}, got "${part}"`)
-  if (part in environmentParts) return [{ file: environmentsTest, grep: environmentParts[part] }]
+  const grep = environmentParts[part]
+  if (grep !== undefined) return [{ file: environmentsTest, grep }]
   return files.flatMap((file) => {
     const switches = switchesOf(file)
     const isLarger = suiteOf(file) === 'thorough' || switches.has('sized')

@@ -52,13 +52,16 @@ function printCost(results) {
 function printOmissions(results, allFiles) {
   const ran = filesOf(results)
   const suites = allFiles.filter((file) => !ran.includes(file)).map(suiteOf)
-  const counts = [
-    ...['quick', 'slow', 'thorough'].map((name) => [`${name} files`, suites.filter((suite) => suite === name).length]),
-    ['thorough tests', sumOf(results, 'thoroughTests')],
-    ['other tests', sumOf(results, 'unstartedTests')],
-    ['full-size campaigns', sumOf(results, 'smallerCampaigns')],
-    ['files in the other thread mode', ran.filter(swapsThreadMode).length],
-  ].filter(([, count]) => count > 0)
+  const filesIn = (/** @type {string} */ name) => suites.filter((suite) => suite === name).length
+  const counts = Object.entries({
+    'quick files': filesIn('quick'),
+    'slow files': filesIn('slow'),
+    'thorough files': filesIn('thorough'),
+    'thorough tests': sumOf(results, 'thoroughTests'),
+    'other tests': sumOf(results, 'unstartedTests'),
+    'full-size campaigns': sumOf(results, 'smallerCampaigns'),
+    'files in the other thread mode': ran.filter(swapsThreadMode).length,
+  }).filter(([, count]) => count > 0)
   console.log(`LEFT OUT: ${counts.map(([name, count]) => `${name}: ${count}`).join(', ') || 'nothing'}`)
 }
 

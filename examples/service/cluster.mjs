@@ -17,6 +17,7 @@ let isShuttingDown = false
 
 cluster.setupPrimary({ exec: fileURLToPath(new URL('server.mjs', import.meta.url)) })
 
+/** @param {{ id: string, address: string }} member */
 function start({ id, address }) {
   // Workers need no drain period: the shared port stays open, and a readiness check on it stands for all workers.
   const worker = cluster.fork({ NODES, NODE_ID: id, ADDRESS: address, DATA: join(DATA, id), PORT, DRAIN_MS: 0 })

@@ -16,8 +16,9 @@ import { tcp } from 'quorate/transport/tcp'
 // LISTEN:   the address to bind, if it differs from ADDRESS.
 // DRAIN_MS: how long to keep serving after SIGTERM or SIGINT, so that load balancers notice the shutdown.
 const { NODES, NODE_ID, ADDRESS, LISTEN = ADDRESS, DATA, PORT, QUORATE_SECRET, DRAIN_MS = '5000' } = process.env
+if (!NODES || !DATA) throw new Error('Set the environment variables NODES and DATA')
 const nodes = NODES.split(',').map((entry) => {
-  const [id, address] = entry.split('=')
+  const [id = '', address = ''] = entry.split('=')
   return { id, address }
 })
 const isInitialMember = nodes.some(({ id }) => id === NODE_ID)
@@ -48,7 +49,7 @@ const server = createServer((request, response) => {
       const { value } = await node.kv.increment(`visits${request.url}`, 1, { timeoutMs: 30_000 })
       response.end(`${value}\n`)
     } catch (error) {
-      response.writeHead(503).end(`${error.message}\n`)
+      response.writeHead(503).end(`${error instanceof Error ? error.message : error}\n`)
     }
   })
 })
