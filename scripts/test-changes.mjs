@@ -12,7 +12,7 @@ const manuals = ['docs/run-examples', 'compatibility/manual']
 const product = [
   'sim/',
   'processes/torture',
-  'integration/cluster/upgrade-from-release',
+  'integration/cluster/upgrade-from-',
   'compatibility/types',
   'package/',
   'base/options/',

@@ -1,0 +1,54 @@
+/**
+ * Upgrades a cluster of a real build of the last release one node at a time, on real directories and sockets. It uses
+ * only public calls, so it applies unchanged to each new entry of `releaseCommits`.
+ */
+import { expect } from 'chai'
+import { CheckedWorkload, SharedState } from '../../support/checked-workload.js'
+import { until } from '../../support/conditions.js'
+import { ProxiedCluster, patient } from '../../support/proxied-cluster.js'
+import { currentBuild, lastRelease, releaseCommits, releasedBuild } from '../../support/released-build.js'
+
+const ids = ['a', 'b', 'c']
+const groups = [0, 1, 2]
+
+describe(`a cluster of a real build of the last release, ${lastRelease}`, () => {
+  it('is upgraded under load, and serves clients of both builds throughout', async function () {
+    const old = await releasedBuild(this, releaseCommits[lastRelease])
+    await ProxiedCluster.run(ids, async (cluster) => {
+      await Promise.all(ids.map((id) => cluster.start(id, old)))
+      const oldClient = await cluster.openClient({}, old)
+      const newClient = await cluster.openClient({}, currentBuild)
+      const shared = new SharedState()
+      await Promise.all(shared.fixedKeys.map((key) => oldClient.kv.put(key, key)))
+      const workloads = await Promise.all([
+        CheckedWorkload.start(old, oldClient, 'client 0', shared),
+        CheckedWorkload.start(currentBuild, newClient, 'client 1', shared),
+      ])
+
+      let transactions = 0
+      const expectService = async () => {
+        await Promise.all(workloads.map((workload) => workload.progress()))
+        for (const client of [oldClient, newClient]) {
+          await client.kv.transaction((tx) => ids.map((key) => tx.increment(key)))
+          transactions++
+          for (const key of ids) expect(Number((await client.kv.get(key))?.value)).to.equal(transactions)
+          await until(async () => (await client.clusterStatus()).problems.length === 0, 'a healthy status')
+        }
+      }
+
+      try {
+        await expectService()
+        for (const id of ids) {
+          await cluster.stop(id)
+          const upgraded = await cluster.start(id, currentBuild)
+          await upgraded.ready(patient)
+          for (const group of groups) await oldClient.cluster.transfer(group, id, patient)
+          await expectService()
+        }
+        await Promise.all(workloads.map((workload) => workload.stop()))
+      } finally {
+        await Promise.allSettled(workloads.map((workload) => workload.close()))
+      }
+    })
+  })
+})
