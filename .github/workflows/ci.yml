@@ -16,7 +16,8 @@ concurrency:
 jobs:
   linux:
     runs-on: ubuntu-latest
-    timeout-minutes: 60
+    # .ci/run alone may take 60 minutes.
+    timeout-minutes: 75
     # .ci/run installs Debian's packages as root, and some tests mount a file system.
     container:
       image: node:20-bookworm
@@ -33,13 +34,19 @@ jobs:
           init-shell: none
       - run: .ci/run
 
-  quick:
+  other-systems:
     strategy:
       fail-fast: false
       matrix:
-        os: [macos-latest, windows-latest]
+        include:
+          # No names select the quick suite.
+          - os: macos-latest
+            tests: ""
+          # Many other tests need a POSIX shell, signals, named pipes or file modes.
+          - os: windows-latest
+            tests: test/raft test/kv test/node/local/suite.test.ts test/integration/store/kv-suite.test.ts
     runs-on: ${{ matrix.os }}
-    timeout-minutes: 30
+    timeout-minutes: 60
     steps:
       - uses: actions/checkout@v5
         with:
@@ -48,5 +55,11 @@ jobs:
       - uses: actions/setup-node@v5
         with:
           node-version: 24
+      - name: Replace the system's bash 3.2 and LibreSSL, which the tests were not written for
+        if: runner.os == 'macOS'
+        run: |
+          brew install bash openssl@3
+          echo "$(brew --prefix bash)/bin" >>"$GITHUB_PATH"
+          echo "$(brew --prefix openssl@3)/bin" >>"$GITHUB_PATH"
       - run: npm ci
-      - run: npm test
+      - run: node scripts/test.mjs ${{ matrix.tests }}

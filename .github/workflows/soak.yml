@@ -20,7 +20,8 @@ jobs:
           - release:check simulations store threads level
           - release:check jobs toolchains
     runs-on: ubuntu-latest
-    timeout-minutes: 90
+    # Four parts of the release check may take 20 minutes each, after the installation.
+    timeout-minutes: 120
     container:
       image: node:20-bookworm
       options: --init --privileged
