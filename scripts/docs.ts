@@ -1,13 +1,7 @@
-/**
- * `npm run docs`: replaces the contents of docs/reference, and the figures that come from bench/results. Exits with 1
- * if a source comment needs a change.
- */
+/** `npm run docs`: replaces the contents of docs/reference. Exits with 1 if a source comment needs a change. */
 import { mkdirSync, rmSync, writeFileSync } from 'node:fs'
 import { dirname, join } from 'node:path'
-import { headlineFiles, projectUrl } from '../bench/ycsb/headline.js'
 import { generateReference, referenceDirectory } from './reference/generate.js'
-
-for (const [path, text] of Object.entries(headlineFiles())) writeFileSync(new URL(path, projectUrl), text)
 
 const { pages, problems } = await generateReference()
 rmSync(referenceDirectory, { recursive: true, force: true })

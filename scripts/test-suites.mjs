@@ -29,6 +29,7 @@ const slow = [
   'spark/failures',
   'integration/cluster/upgrade-from-release',
   'integration/cluster/upgrade-to-relay',
+  'integration/cluster/upgrade-from-last-release',
   'integration/cluster/bootstrap',
   'integration/cluster/early-calls',
   'integration/cluster/rejoin',
@@ -120,6 +121,7 @@ const slow = [
   'integration/store/leveldb-locking',
   'transport/rpc/storm',
   'unheld-promises',
+  'lint.test',
   'examples/service',
   'node/cluster',
   'integration/store/transactions',
@@ -198,6 +200,23 @@ const runtime = [
   'transport/tcp/tcp.test',
 ]
 
+/** The files of `npm run check`. They fail when a change is incomplete, and each also belongs to a suite. */
+const checks = [
+  'lint.test',
+  'layers',
+  'repository',
+  'unheld-promises',
+  'docs/reference',
+  'docs/pages',
+  'docs/errors',
+  'docs/hazards',
+  'package/loading',
+  'base/options/surplus-arguments',
+]
+
+/** Expensive files, of which `npm run check` runs only the tests that have `[check]` in their titles. */
+const partialChecks = ['reference/']
+
 /** @param {string[]} list @param {string} file */
 const positionIn = (list, file) => list.findIndex((start) => file.startsWith(`test/${start}`))
 
@@ -216,6 +235,17 @@ export const isSimulated = (file) => isListed(simulated, file)
 /** @param {string} file */
 export const dependsOnRuntime = (file) => isListed(runtime, file)
 
+/**
+ * @param {string[]} files
+ * @returns {Selection[]}
+ */
+export function selectChecks(files) {
+  return files.flatMap((file) => {
+    if (isListed(partialChecks, file)) return [{ file, grep: '\\[check\\]' }]
+    return isListed(checks, file) ? [{ file }] : []
+  })
+}
+
 /** @param {Selection[]} selections */
 export function longestFirst(selections) {
   const order = [...thorough, ...slow, ...long, '']
@@ -229,7 +259,7 @@ export function longestFirst(selections) {
  * @param {string[]} files
  */
 export function unusedEntries(files) {
-  return [...thorough, ...slow, ...long, ...simulated, ...runtime].filter(
+  return [...thorough, ...slow, ...long, ...simulated, ...runtime, ...checks, ...partialChecks].filter(
     (start) => !files.some((file) => file.startsWith(`test/${start}`)),
   )
 }

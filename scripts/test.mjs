@@ -3,6 +3,7 @@
  * is plain JavaScript because it must be able to report that the build failed.
  *
  *     npm test                                  the quick suite
+ *     npm test -- --check                       the linter and the structural tests; this is `npm run check`
  *     npm test -- --changed[=COMMIT]            also the slow files that the changes since main, or COMMIT, affect
  *     npm test -- --full                        the quick and the slow suite
  *     npm test -- --full --skip-quick           the slow suite alone
@@ -22,15 +23,15 @@
  * 3. A test that this machine cannot run is listed above the summary, and is counted neither as passed nor as failed.
  */
 import { spawn, spawnSync } from 'node:child_process'
-import { existsSync, readdirSync, rmSync } from 'node:fs'
+import { existsSync, readdirSync, realpathSync, rmSync } from 'node:fs'
 import { createRequire } from 'node:module'
-import { availableParallelism, setPriority } from 'node:os'
+import { availableParallelism, setPriority, tmpdir } from 'node:os'
 import { dirname, join, relative, resolve } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { changedPaths, selectByChanges } from './test-changes.mjs'
 import { runInLanes } from './test-lanes.mjs'
 import { selectPart } from './test-parts.mjs'
-import { dependsOnRuntime, isSimulated, longestFirst, suiteOf, unusedEntries } from './test-suites.mjs'
+import { dependsOnRuntime, isSimulated, longestFirst, selectChecks, suiteOf, unusedEntries } from './test-suites.mjs'
 import { printSummary, sumOf } from './test-summary.mjs'
 
 /** @typedef {import('./test-suites.mjs').Selection} Selection */
@@ -95,7 +96,7 @@ function parseArguments(args, all) {
       repeat = parseRepeat(value ?? args[position + 1] ?? '')
       continue
     }
-    if (/^--(?:full|skip-quick|skip-build|thorough|runtime|(?:changed|part)(?:=.*)?)$/.test(argument)) {
+    if (/^--(?:check|full|skip-quick|skip-build|thorough|runtime|(?:changed|part)(?:=.*)?)$/.test(argument)) {
       flags.set(name, value)
       continue
     }
@@ -123,11 +124,12 @@ function parseArguments(args, all) {
 function select({ flags, named }, all) {
   const whole = (/** @type {string[]} */ files) => files.map((file) => ({ file }))
   const suite = (/** @type {string} */ name) => all.filter((file) => suiteOf(file) === name)
-  const choices = ['--changed', '--runtime', '--part'].filter((flag) => flags.has(flag))
+  const choices = ['--check', '--changed', '--runtime', '--part'].filter((flag) => flags.has(flag))
   if (named.length > 0 || flags.has('--full')) choices.push(named[0] ?? '--full')
   if (choices.length > 1) throw new Error(`${choices.join(' and ')} each select the files to run. Use one of them.`)
 
   if (named.length > 0) return whole(named)
+  if (flags.has('--check')) return selectChecks(all)
   if (flags.has('--part')) return selectPart(all, flags.get('--part') ?? '')
   if (flags.has('--runtime')) return whole(all.filter(dependsOnRuntime))
   const selected = flags.has('--skip-quick') ? [] : whole(suite('quick'))
@@ -256,6 +258,8 @@ async function main() {
   if (unused.length > 0) throw new Error(`scripts/test-suites.mjs lists files that do not exist: ${unused.join(', ')}`)
   const options = parseArguments(process.argv.slice(2), all)
   if (options.flags.has('--thorough') || options.flags.has('--part')) process.env.THOROUGH = '1'
+  // Tests compare paths, and on macOS the temporary directory is behind a symbolic link.
+  process.env.TMPDIR = realpathSync(tmpdir())
   const selections = select(options, all)
   if (!options.flags.has('--skip-build') && !build()) throw new Error('The build failed, so no test ran')
   // This process stays alive to print the summary.

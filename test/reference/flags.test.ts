@@ -117,7 +117,7 @@ describe('the flags of the reference', () => {
 
   const expand = (line: string) => line.replace(/NEW/g, newName).replace('SEED', site.address).replace('EMPTY', empty)
 
-  it('has a line for each command and flag', () => {
+  it('has a line for each command and flag [check]', () => {
     const lines = [...cases.map(([line]) => line), mapLine, reduceLine, ...serveLines, `run ${sparkFlags.join(' ')}`]
     // The test of the package runs this command, because it replaces the binary that other tests use.
     lines.push('compile ')

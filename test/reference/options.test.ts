@@ -100,11 +100,15 @@ describe('the options of the reference', () => {
     runtime: [systemRuntime],
   })
 
+  function validValuesOf(title: string, row: Row): unknown[] {
+    const samples = trials[title]?.samples?.(fixture())[row.name] ?? sharedSamples()[row.name] ?? []
+    return [...samples, ...choicesOf(row.type), ...limitsOf(row, 0)]
+  }
+
   async function faultsOf(title: string, row: Row): Promise<string[]> {
     const trial = trials[title]!
     const { name } = row
-    const samples = trial.samples?.(fixture())[name] ?? sharedSamples()[name] ?? []
-    const valid = [...samples, ...choicesOf(row.type), ...limitsOf(row, 0)]
+    const valid = validValuesOf(title, row)
     if (valid.length === 0) return [`${name} has no sample`]
     const faults: string[] = []
     const tried = new Set<unknown>()
@@ -142,8 +146,15 @@ describe('the options of the reference', () => {
     return faults
   }
 
-  it('has a trial for each section', () => {
+  it('has a trial for each section [check]', () => {
     expect(Object.keys(trials)).to.have.members(sections.map(([title]) => title))
+  })
+
+  it('has a sample of each option [check]', () => {
+    const withoutSample = sections.flatMap(([title, rows]) =>
+      rows.filter((row) => validValuesOf(title, row).length === 0).map(({ name }) => `${title}: ${name}`),
+    )
+    expect(withoutSample, 'add samples in test/reference/support').to.deep.equal([])
   })
 
   it('finds the limits and choices that the page states', () => {

@@ -79,7 +79,7 @@ describe('a client that is restricted to a prefix', () => {
     return site.run(line)
   }
 
-  it('is tried with every command that has --seeds', () => {
+  it('is tried with every command that has --seeds [check]', () => {
     const tried = ['serve', ...[...allowed, ...refused].map(([line]) => line.split(' ')[0])]
     for (const [title, rows] of readSections('commands.md'))
       if (rows.some(({ name }) => name === '--seeds')) expect(tried).to.include(title.split(' ')[1])

@@ -17,13 +17,22 @@ interface Selection {
 const load = (name: string) => import(new URL(`../../../scripts/${name}.mjs`, import.meta.url).href)
 const { changedPaths, selectByChanges } = await load('test-changes')
 const { selectPart, testParts } = await load('test-parts')
-const { suiteOf } = await load('test-suites')
+const { selectChecks, suiteOf } = await load('test-suites')
 
 const sources = readdirSync(join(root, 'test'), { recursive: true, encoding: 'utf8' })
   .map((name) => `test/${name.replaceAll('\\', '/')}`)
   .filter((path) => path.endsWith('.ts'))
 const files = sources.filter((path) => path.endsWith('.test.ts'))
 const slow = files.filter((file) => suiteOf(file) === 'slow')
+
+describe('npm run check', () => {
+  it('runs every test that is marked for it, and starts no file without one', () => {
+    const marked = files.filter((file) => /\bit\(.*\[check\]/.test(read(file)))
+    const selections: Selection[] = selectChecks(files)
+    const partial = selections.filter(({ grep }) => grep !== undefined && new RegExp(grep).test('a test [check]'))
+    expect(partial.map(({ file }) => file)).to.have.members(marked).and.not.be.empty
+  })
+})
 
 describe('npm test -- --changed', () => {
   const select = (...paths: string[]): Selection[] => selectByChanges(slow, paths)
@@ -44,6 +53,13 @@ describe('npm test -- --changed', () => {
       const selected = select(`src/${layer}/a.ts`).map(({ file }) => file)
       expect(selected, layer).to.include.members(slow.filter((file) => expected.test(file)))
     }
+  })
+
+  it('selects the upgrade from the last release for a change to any layer', () => {
+    const upgrade = 'test/integration/cluster/upgrade-from-last-release.test.ts'
+    expect(read(upgrade)).to.include('releaseCommits[lastRelease]')
+    for (const layer of readdirSync(join(root, 'src')))
+      expect(select(`src/${layer}/a.ts`), layer).to.deep.include({ file: upgrade })
   })
 
   for (const [path, selected, omitted] of [

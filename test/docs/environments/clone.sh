@@ -10,7 +10,7 @@ start() {
   echo '{}' >/path/to/your/application/package.json
   cd /path/to/the/clone
   # The blocks run the test suites, of which this test is a part. The clone therefore keeps only a few test files.
-  git ls-files '*.test.ts' | grep -vE '^test/(base/id-map|docs/(run-)?examples)\.test\.ts$' | xargs rm
+  git ls-files '*.test.ts' | grep -vE '^test/(lint|base/id-map|docs/(run-)?examples)\.test\.ts$' | xargs rm
   sed -i 's/unused.length > 0/unused.length < 0/' scripts/test.mjs
   sed -i "s|pages.filter(hasProgram)|pages.filter(hasProgram).filter((page) => page === 'docs/locks.md')|" \
     test/docs/run-examples.test.ts

@@ -1,5 +1,5 @@
 /**
- * The labs' network as described in `shared/labs/network.md`, carrying messages through the real codec. It models
+ * The network of the labs of MIT 6.5840, which here carries messages through the real codec. It models
  * unreliable delivery, long reordering, long delays and disconnected servers, and keeps the labs' counters.
  *
  * One of the lab's calls is a request message and a reply message here. Times are in the lab's milliseconds, which
