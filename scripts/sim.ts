@@ -14,12 +14,14 @@ import type { Mutation } from '../sim/core/bugs/mutation.js'
 import { mutations } from '../sim/core/bugs/mutations.js'
 import { type CampaignSummary, optionsFor, runCampaign, runMutation } from '../sim/core/campaign.js'
 import { runSimulation } from '../sim/core/simulation.js'
+import { catches, describeOutcome, type InjectedBug, type MutationOutcome } from '../sim/injected-bug.js'
 import type { NodeMutation } from '../sim/nodes/bugs/mutation.js'
 import { nodeMutations } from '../sim/nodes/bugs/mutations.js'
 import { type NodeCampaignSummary, planOfSeed, runNodeCampaign, runNodeMutation } from '../sim/nodes/campaign.js'
 import { generateNodePlan, type NodePlan } from '../sim/nodes/plan.js'
 import { shrinkPlan } from '../sim/nodes/shrink.js'
 import { runNodeSimulation } from '../sim/nodes/simulation.js'
+import type { Violation } from '../sim/violation.js'
 
 const usage = `Usage: npm run sim -- [options]
   --node           Simulate complete nodes instead of only the consensus core
@@ -31,7 +33,7 @@ const usage = `Usage: npm run sim -- [options]
   --seed S         Replay one seed and print every event
   --shrink         With --node --seed S: shrink the plan while it violates the same invariant, and save it
   --plan FILE      With --node: replay a saved plan
-  --mutations      Inject each bug in turn and count the seeds needed to catch it
+  --mutations      Inject each bug in turn and count the seeds until it violates the invariant that it declares
   --mutation NAME  Inject one bug, in the simulator that has it; with --mutations, test only that bug
   --record         With --mutations: search from each bug's recorded seed (or --from) and record the seed that catches it
   --budget N       Try at most N seeds for each injected bug (default 500)
@@ -72,6 +74,11 @@ function printSummary(summary: Summary, traffic: string): void {
   print(`Faults: ${JSON.stringify(summary.faults)}`)
   print(`States reached: ${JSON.stringify(summary.reached)}`)
   print(`${summary.violations.length} violations`)
+}
+
+function printViolation(violation: Violation, bug: InjectedBug | undefined): void {
+  const remark = bug === undefined || catches(violation, bug) ? '' : ` instead of ${bug.violates.join(' or ')}`
+  print(`Seed ${violation.seed}: ${violation.invariant}${remark}: ${violation.message}`)
 }
 
 /** Buffers lines and writes them in blocks, because one write per line would take longer than the simulation. */
@@ -145,7 +152,7 @@ async function runAndPrintNodeCampaign(
     ...(mutation === undefined ? {} : { inject: mutation.inject }),
     onResult: ({ seed, violation }) => {
       if (json) return
-      if (violation !== null) print(`Seed ${seed}: ${violation.invariant}: ${violation.message}`)
+      if (violation !== null) printViolation(violation, mutation)
       const done = seed - firstSeed + 1
       if (done % 100 === 0) process.stderr.write(`Node simulator: ${done} of ${seeds} seeds done\n`)
     },
@@ -170,7 +177,7 @@ function runAndPrintCoreCampaign(
     mutation,
     onResult: ({ seed, violation }) => {
       if (json) return
-      if (violation !== null) print(`Seed ${seed}: ${violation.invariant}: ${violation.message}`)
+      if (violation !== null) printViolation(violation, mutation)
       const done = seed - firstSeed + 1
       if (done % 500 === 0) process.stderr.write(`Core simulator: ${done} of ${seeds} seeds done\n`)
     },
@@ -187,35 +194,24 @@ interface MutationSearch {
   readonly record?: boolean
 }
 
-interface AnyMutationOutcome {
-  readonly name: string
-  readonly caughtAfterSeeds: number | null
-  readonly invariant: string | null
-}
-
 /**
  * Injects each bug in turn and searches for a seed that catches it. Bugs of the consensus core run in the core
  * simulator; bugs of the host and the stores run in the node simulator.
  */
-async function catchMutations(search: MutationSearch, json: boolean): Promise<AnyMutationOutcome[]> {
+async function catchMutations(search: MutationSearch, json: boolean): Promise<MutationOutcome[]> {
   const { from, budget, only, record } = search
   const runners = [
-    ...mutations.map((bug) => [bug.name, async (seed: number) => runMutation(bug, seed, budget)] as const),
+    ...mutations.map((bug) => [bug.name, (seed: number) => runMutation(bug, seed, budget)] as const),
     ...nodeMutations.map((bug) => [bug.name, (seed: number) => runNodeMutation(bug, seed, budget)] as const),
   ].filter(([name]) => only === undefined || name === only)
   if (runners.length === 0) throw new RangeError(`There is no injected bug named "${only}"`)
-  const outcomes: AnyMutationOutcome[] = []
+  const outcomes: MutationOutcome[] = []
   for (const [name, run] of runners) {
-    const firstSeed = from ?? (record ? readBugSeeds()[name] : undefined) ?? 1
+    const firstSeed = from ?? (record ? readBugSeeds()[name]?.seed : undefined) ?? 1
     const outcome = await run(firstSeed)
     outcomes.push(outcome)
-    let result = `NOT CAUGHT in ${budget} seeds`
-    if (outcome.caughtAfterSeeds !== null) {
-      const seed = firstSeed + outcome.caughtAfterSeeds - 1
-      if (record) recordBugSeed(name, seed)
-      result = `caught after ${outcome.caughtAfterSeeds} seeds (seed ${seed}) by ${outcome.invariant}`
-    }
-    if (!json) print(`${name.padEnd(36)} ${result}`)
+    if (record) recordBugSeed(outcome)
+    if (!json) print(`${name.padEnd(36)} ${describeOutcome(outcome)}`)
   }
   return outcomes
 }

@@ -54,11 +54,3 @@ function addCounts(sums: Record<string, number>, counts: Counts): void {
 function sorted(counts: Counts): Record<string, number> {
   return Object.fromEntries(Object.entries(counts).sort(([a], [b]) => (a < b ? -1 : 1)))
 }
-
-export interface MutationOutcome {
-  readonly name: string
-  /** The number of seeds needed to catch the bug, or null if no seed caught it. */
-  readonly caughtAfterSeeds: number | null
-  /** The invariant that caught the bug. */
-  readonly invariant: string | null
-}

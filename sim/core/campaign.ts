@@ -1,8 +1,10 @@
 /** Runs the core simulator over a range of seeds (a campaign) and sums up the results for `npm run sim`. */
-import { type CampaignTotals, type MutationOutcome, Tally } from '../campaign.js'
+import { type CampaignTotals, Tally } from '../campaign.js'
+import { type MutationOutcome, searchSeeds } from '../injected-bug.js'
+import type { Violation } from '../violation.js'
 import type { Mutation } from './bugs/mutation.js'
 import { generatePlan } from './plan.js'
-import { defaultParts, runSimulation, type SimulationResult, type Violation } from './simulation.js'
+import { defaultParts, runSimulation, type SimulationResult } from './simulation.js'
 
 export interface CampaignOptions {
   readonly firstSeed: number
@@ -36,10 +38,6 @@ export function runCampaign(options: CampaignOptions): CampaignSummary {
 }
 
 /** Runs consecutive seeds with a bug injected, until one catches the bug or the budget is exhausted. */
-export function runMutation(mutation: Mutation, firstSeed: number, budgetSeeds: number): MutationOutcome {
-  for (let tried = 1; tried <= budgetSeeds; tried++) {
-    const { violation } = runSimulation(optionsFor(firstSeed + tried - 1, mutation))
-    if (violation !== null) return { name: mutation.name, caughtAfterSeeds: tried, invariant: violation.invariant }
-  }
-  return { name: mutation.name, caughtAfterSeeds: null, invariant: null }
+export function runMutation(mutation: Mutation, firstSeed: number, budgetSeeds: number): Promise<MutationOutcome> {
+  return searchSeeds(mutation, firstSeed, budgetSeeds, async (seed) => runSimulation(optionsFor(seed, mutation)))
 }

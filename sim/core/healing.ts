@@ -15,7 +15,8 @@ import type { MemberId } from '../../src/base/node-id.js'
 import { hasQuorum, isMember, isVoter } from '../../src/raft/quorum.js'
 import type { Configuration } from '../../src/raft/types.js'
 import type { SeededRandom } from '../../src/testing/seeded-random.js'
-import { type InvariantChecker, InvariantViolation } from './checks/invariants.js'
+import { InvariantViolation } from '../violation.js'
+import type { InvariantChecker } from './checks/invariants.js'
 import type { EventQueue } from './event-queue.js'
 import type { SimulatedNetwork } from './network.js'
 import { healthyNetwork, type SimulationPlan } from './plan.js'
@@ -319,13 +320,23 @@ export class Healing {
         this.#electionTimeoutUs * healElectionTimeouts + this.#backlogUs(),
       )
     ) {
-      throw new InvariantViolation('R18', `The replicas did not converge after the last fault: ${this.#describe()}`)
+      throw this.#whyNotConverged()
     }
     const [first, ...others] = this.#members() as [SimulatedReplica, ...SimulatedReplica[]]
     for (const { id, stateHash } of others) {
       if (stateHash !== first.stateHash)
         throw new InvariantViolation('R14', `The final state of ${id} differs from that of ${first.id}`)
     }
+  }
+
+  #whyNotConverged(): InvariantViolation {
+    const { replicas } = this.#environment
+    const when = `after the last fault: ${this.#describe()}`
+    if (replicas.some(({ core }) => core?.role === 'leader' && core.configuration.votersOutgoing.length > 0))
+      return new InvariantViolation('R22', `A joint configuration remains ${when}`)
+    if (replicas.some(({ unanswered }) => unanswered > 0))
+      return new InvariantViolation('R21', `A request has no response ${when}`)
+    return new InvariantViolation('R18', `The replicas did not converge ${when}`)
   }
 
   #describe(): string {

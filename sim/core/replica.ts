@@ -31,8 +31,8 @@ import {
   type RaftOptions,
 } from '../../src/raft/types.js'
 import type { SeededRandom } from '../../src/testing/seeded-random.js'
+import { InvariantViolation, violationCodeOf } from '../violation.js'
 import type { InvariantChecker } from './checks/invariants.js'
-import { InvariantViolation } from './checks/invariants.js'
 import type { EventQueue } from './event-queue.js'
 import type { HostModel } from './host-model.js'
 import type { SimulatedLogDisk } from './log-disk.js'
@@ -156,6 +156,11 @@ export class SimulatedReplica {
     this.#stateFloor = applied
     this.restoreState(applied)
     this.resetLog()
+    if (applied > this.disk.lastIndex)
+      throw new InvariantViolation(
+        'D10',
+        `${this.id} starts with a state at index ${applied}, but its log ends at ${this.disk.lastIndex}`,
+      )
     const random = environment.stream(`core/${this.id}/${this.incarnation}`)
     const core = this.build({
       id: this.id,
@@ -366,7 +371,7 @@ export class SimulatedReplica {
     } catch (cause) {
       if (cause instanceof InvariantViolation) throw cause
       throw new InvariantViolation(
-        'exception',
+        violationCodeOf(cause),
         `${this.id}: ${cause instanceof Error ? (cause.stack ?? cause.message) : String(cause)}`,
         { cause },
       )

@@ -11,7 +11,8 @@ import type { MemberId } from '../../src/base/node-id.js'
 import { RaftCore } from '../../src/raft/core.js'
 import type { Configuration, Consensus, Message, RaftOptions } from '../../src/raft/types.js'
 import { SeededRandom } from '../../src/testing/seeded-random.js'
-import { InvariantChecker, InvariantViolation } from './checks/invariants.js'
+import { InvariantViolation, type Violation, violationCodeOf } from '../violation.js'
+import { InvariantChecker } from './checks/invariants.js'
 import { EventQueue } from './event-queue.js'
 import { FaultInjector } from './faults.js'
 import { Healing } from './healing.js'
@@ -63,12 +64,6 @@ export interface SimulationOptions {
   readonly parts?: SimulationParts
   /** Receives each event as one line. */
   readonly onLine?: (line: string) => void
-}
-
-export interface Violation {
-  readonly seed: number
-  readonly invariant: string
-  readonly message: string
 }
 
 export interface SimulationResult {
@@ -243,7 +238,7 @@ export function runSimulation(options: SimulationOptions): SimulationResult {
   try {
     simulation.run()
   } catch (error) {
-    const invariant = error instanceof InvariantViolation ? error.invariant : 'exception'
+    const invariant = violationCodeOf(error)
     const message =
       error instanceof InvariantViolation
         ? error.message

@@ -1,10 +1,12 @@
 /** Runs the node simulator over a range of seeds (a campaign) and sums up the results for `npm run sim -- --node`. */
 
-import { type CampaignTotals, type MutationOutcome, Tally } from '../campaign.js'
+import { type CampaignTotals, Tally } from '../campaign.js'
+import { type MutationOutcome, searchSeeds } from '../injected-bug.js'
+import type { Violation } from '../violation.js'
 import { directedPlan } from './bugs/directed-plans.js'
 import type { NodeMutation } from './bugs/mutation.js'
 import { generateNodePlan, type NodePlan } from './plan.js'
-import { type InjectBug, type NodeSimulationResult, type NodeViolation, runNodeSimulation } from './simulation.js'
+import { type InjectBug, type NodeSimulationResult, runNodeSimulation } from './simulation.js'
 
 export interface NodeCampaignOptions {
   readonly firstSeed: number
@@ -16,7 +18,7 @@ export interface NodeCampaignOptions {
   readonly onResult?: (result: NodeSimulationResult) => void
 }
 
-export interface NodeCampaignSummary extends CampaignTotals<NodeViolation> {
+export interface NodeCampaignSummary extends CampaignTotals<Violation> {
   /** The number of seeds that were run twice to check determinism. */
   readonly repeated: number
   readonly frames: number
@@ -25,7 +27,7 @@ export interface NodeCampaignSummary extends CampaignTotals<NodeViolation> {
 /** Runs consecutive seeds. */
 export async function runNodeCampaign(options: NodeCampaignOptions): Promise<NodeCampaignSummary> {
   const { firstSeed, seeds, inject, repeatEvery = 20 } = options
-  const tally = new Tally<NodeViolation>()
+  const tally = new Tally<Violation>()
   const sums = { frames: 0, repeated: 0 }
   for (let seed = firstSeed; seed < firstSeed + seeds; seed++) {
     const result = await runNodeSimulation({ seed, ...(inject === undefined ? {} : { inject }) })
@@ -49,17 +51,13 @@ export async function runNodeCampaign(options: NodeCampaignOptions): Promise<Nod
 }
 
 /** Runs consecutive seeds with a bug injected, until one catches the bug or the budget is exhausted. */
-export async function runNodeMutation(
-  { name, inject, plan }: NodeMutation,
+export function runNodeMutation(
+  mutation: NodeMutation,
   firstSeed: number,
   budgetSeeds: number,
 ): Promise<MutationOutcome> {
-  for (let tried = 1; tried <= budgetSeeds; tried++) {
-    const seed = firstSeed + tried - 1
-    const { violation } = await runNodeSimulation({ seed, plan: directedPlan(plan, seed), inject })
-    if (violation !== null) return { name, caughtAfterSeeds: tried, invariant: violation.invariant }
-  }
-  return { name, caughtAfterSeeds: null, invariant: null }
+  const run = (seed: number) => runNodeSimulation({ seed, plan: planOfSeed(seed, mutation), inject: mutation.inject })
+  return searchSeeds(mutation, firstSeed, budgetSeeds, run)
 }
 
 /** Returns the plan of a seed: the directed plan of the injected bug if there is one, and otherwise a random plan. */

@@ -29,6 +29,7 @@ import type { Node } from '../../src/node/node.js'
 import { type ClusterMap, protocolVersionOf } from '../../src/shard/map/cluster-map.js'
 import type { History, Operation } from '../../src/testing/history.js'
 import { checkHistory } from '../../src/testing/history-checker.js'
+import type { ViolationCode } from '../violation.js'
 import type { NodeInvariants } from './checks/checker.js'
 import { queuePrefix } from './checks/job-ledger.js'
 import { checkKeyHistory } from './checks/known-order.js'
@@ -200,7 +201,7 @@ export class NodeHealing {
     }
   }
 
-  #fail(invariant: string, message: string): never {
+  #fail(invariant: ViolationCode, message: string): never {
     return this.#environment.checker.violation(invariant, `${message}\n${this.#describe()}`)
   }
 
@@ -209,7 +210,7 @@ export class NodeHealing {
     node: SimulatedNode,
     description: string,
     task: (node: Node) => Promise<T>,
-    invariant = 'R18',
+    invariant: ViolationCode = 'R18',
   ): Promise<T> {
     const { world } = this.#environment
     if (node.state !== 'up') await this.#open()

@@ -10,7 +10,7 @@
  */
 
 // biome-ignore lint/suspicious/noExplicitAny: stands for a method of any class
-type AnyMethod = (...parameters: any[]) => unknown
+export type AnyMethod = (...parameters: any[]) => unknown
 
 /** The names of a class's methods. */
 type MethodName<Instance> = {
@@ -24,7 +24,12 @@ type Method<Instance, Name extends keyof Instance> = Instance[Name] extends (
   : never
 
 export class Seams {
-  readonly #undo: (() => void)[] = []
+  readonly #undo: (() => void)[]
+
+  /** With a `parent`, the replacements of both are removed together, in the reverse order of their installation. */
+  constructor(parent?: Seams) {
+    this.#undo = parent === undefined ? [] : parent.#undo
+  }
 
   /**
    * Replaces a method.
@@ -42,7 +47,7 @@ export class Seams {
       throw new Error(`Cannot replace method "${String(name)}": the class does not define it`)
     Object.defineProperty(target.prototype, name, {
       ...descriptor,
-      value: make(descriptor.value as Method<Instance, Name>),
+      value: this.build(descriptor.value, (original) => make(original as Method<Instance, Name>)),
     })
     this.#undo.push(() => Object.defineProperty(target.prototype, name, descriptor))
   }
@@ -60,8 +65,27 @@ export class Seams {
     const get = function (this: Instance): Instance[Name] {
       return make(this, original.call(this) as Instance[Name])
     }
-    Object.defineProperty(target.prototype, name, { ...descriptor, get })
+    Object.defineProperty(target.prototype, name, { ...descriptor, get: this.build(original, () => get) })
     this.#undo.push(() => Object.defineProperty(target.prototype, name, descriptor))
+  }
+
+  /** Reports each new instance of an error class, whether or not it is thrown, and wherever it is caught. */
+  observeErrors(target: new (...parameters: never[]) => Error, onCreated: (error: Error) => void): void {
+    // A constructor cannot be replaced, but `super()` looks up the parent class at each call.
+    const Parent = Object.getPrototypeOf(target) as new (...parameters: unknown[]) => Error
+    class Observed extends Parent {
+      constructor(...parameters: unknown[]) {
+        super(...parameters)
+        onCreated(this)
+      }
+    }
+    Object.setPrototypeOf(target, Observed)
+    this.#undo.push(() => Object.setPrototypeOf(target, Parent))
+  }
+
+  /** Returns the function that takes the place of a method or getter. */
+  protected build(original: AnyMethod, make: (original: AnyMethod) => AnyMethod): AnyMethod {
+    return make(original)
   }
 
   remove(): void {

@@ -6,13 +6,15 @@
  * faults and operations by delta debugging (ddmin, Zeller and Hildebrandt 2002), and finally client nodes and groups. A
  * candidate is kept only if it violates the same invariant.
  */
+
+import type { ViolationCode } from '../violation.js'
 import type { NodePlan } from './plan.js'
 import { type InjectBug, type NodeSimulationResult, runNodeSimulation } from './simulation.js'
 
 export interface ShrinkOptions {
   readonly plan: NodePlan
   /** The invariant that every smaller plan must still violate. */
-  readonly invariant: string
+  readonly invariant: ViolationCode
   readonly inject?: InjectBug
   /** The maximum number of runs. Default: 300. */
   readonly maxRuns?: number

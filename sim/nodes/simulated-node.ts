@@ -12,6 +12,7 @@ import { CorruptionError, RefusedError, UnavailableError } from '../../src/base/
 import type { Node } from '../../src/node/node.js'
 import { loadForSimulation, openNode } from '../../src/node/open-node.js'
 import type { Address } from '../../src/transport/transport.js'
+import type { ViolationCode } from '../violation.js'
 import type { DiskModel } from './disk/device.js'
 import { type DatabaseFile, SimulatedDisk } from './disk/disk.js'
 import type { SimulatedNetwork } from './network.js'
@@ -29,7 +30,7 @@ export interface NodeEnvironment {
   options(node: SimulatedNode): Record<string, unknown>
   count(fault: string): void
   trace(node: string, event: string, detail?: string): void
-  violation(invariant: string, message: string): void
+  violation(invariant: ViolationCode, message: string): void
   /** Returns whether a log or a state on the node's disk was corrupted. */
   hasCorruptData(node: SimulatedNode): boolean
   onStored(node: SimulatedNode, note: unknown): void
@@ -195,7 +196,8 @@ export class SimulatedNode {
     if (isRemoval(error)) return
     // Only the corrupt replica stops. It recovers from the other replicas while the node keeps running.
     if (error instanceof CorruptionError && this.#environment.hasCorruptData(this)) return
-    if (!this.disk.failed) this.#environment.violation('p9', `${this.name} stopped serving: ${describeError(error)}`)
+    const code = error instanceof CorruptionError ? 'C6' : 'p9'
+    if (!this.disk.failed) this.#environment.violation(code, `${this.name} stopped serving: ${describeError(error)}`)
     this.onEnded()
   }
 

@@ -13,16 +13,19 @@ import { transactionProtocolVersion } from '../../src/base/protocol.js'
 import { mapKey } from '../../src/cluster/map-keeper.js'
 import type { Replica } from '../../src/engine/replica.js'
 import { metaGroup } from '../../src/kv/codec/command.js'
+import { InvariantError } from '../../src/raft/invariant.js'
 import { type ClusterMap, protocolVersionOf } from '../../src/shard/map/cluster-map.js'
 import { makeClusterMap } from '../../src/shard/map/initial-map.js'
 import { decodeClusterMap } from '../../src/shard/map/map-codec.js'
 import { History } from '../../src/testing/history.js'
-import { InvariantViolation } from '../core/checks/invariants.js'
+import { InvariantViolation, type Violation, type ViolationCode, violationCodeOf } from '../violation.js'
+import { BugSeams } from './bug-seams.js'
 import { NodeInvariants } from './checks/checker.js'
 import { observe } from './checks/observers.js'
 import { RecoveryCheck } from './checks/recovery.js'
 import { RequestLedger } from './checks/requests.js'
 import { StateDamage } from './checks/state-damage.js'
+import { StoredStates } from './checks/stored-states.js'
 import { observeTransactionRequests } from './checks/transaction-requests.js'
 import { NodeBackups } from './clients/backups.js'
 import { NodeComparisons } from './clients/comparisons.js'
@@ -54,12 +57,6 @@ export interface NodeSimulationOptions {
   readonly onLine?: (line: string) => void
 }
 
-export interface NodeViolation {
-  readonly seed: number
-  readonly invariant: string
-  readonly message: string
-}
-
 export interface NodeSimulationResult {
   readonly seed: number
   readonly plan: NodePlan
@@ -75,7 +72,7 @@ export interface NodeSimulationResult {
   /** How often each state of interest was reached. */
   readonly reached: Readonly<Record<string, number>>
   readonly traceHash: string
-  readonly violation: NodeViolation | null
+  readonly violation: Violation | null
 }
 
 /** A run that needs more events than this is considered stuck. */
@@ -90,6 +87,7 @@ class NodeSimulation {
   readonly nodes: readonly SimulatedNode[]
   readonly checker: NodeInvariants
   readonly damage: StateDamage
+  readonly #storedStates: StoredStates
   readonly history: History
   readonly requests: RequestLedger
   readonly faults: Record<string, number> = {}
@@ -99,7 +97,7 @@ class NodeSimulation {
   readonly seams = new Seams()
   workload: NodeWorkload | null = null
 
-  constructor(plan: NodePlan, { inject, onLine }: Pick<NodeSimulationOptions, 'inject' | 'onLine'>) {
+  constructor(plan: NodePlan, { onLine }: Pick<NodeSimulationOptions, 'onLine'>) {
     this.plan = plan
     this.#onLine = onLine
     this.world = new World(plan.seed)
@@ -163,15 +161,23 @@ class NodeSimulation {
     })
     this.requests.observe(this.seams)
     observeTransactionRequests(this.seams, this.checker, environment.violation)
-    this.damage = new StateDamage(
-      { world: this.world, checker: this.checker, members: this.members, violation: environment.violation },
-      this.seams,
-    )
-    inject?.(this.seams)
+    const states = { world: this.world, checker: this.checker, members: this.members, violation: environment.violation }
+    this.damage = new StateDamage(states, this.seams)
+    this.#storedStates = new StoredStates({ ...states, damage: this.damage }, this.seams)
+    // No fault excuses a failed assertion. Only the remaining code of a killed process may see an impossible state.
+    this.seams.observeErrors(InvariantError, (error) => {
+      if (this.world.current?.alive !== false) this.#violation('assertion', describeError(error))
+    })
+  }
+
+  /** Injects a bug. A crash of its code ends the run. */
+  inject(bug: InjectBug): void {
+    const onCrash = (error: unknown) => this.#violation('exception', `Injected code crashed: ${describeError(error)}`)
+    bug(new BugSeams(this.seams, onCrash))
   }
 
   /** Reports a violation without throwing, for callers that run inside a node's code. */
-  #violation(invariant: string, message: string): void {
+  #violation(invariant: ViolationCode, message: string): void {
     try {
       this.checker.violation(invariant, message)
     } catch {
@@ -181,6 +187,7 @@ class NodeSimulation {
 
   #onReplica(node: SimulatedNode, replica: Replica): void {
     this.damage.onReplica(node, replica)
+    this.#storedStates.onReplica(node, replica)
     const known = this.#replicas.get(node.name)
     if (known?.incarnation === node.incarnation) known.replicas.push(replica)
     else this.#replicas.set(node.name, { incarnation: node.incarnation, replicas: [replica] })
@@ -234,7 +241,7 @@ class NodeSimulation {
       checker: this.checker,
       leases: new ProcessLeases((state) => this.checker.reach(state)),
       home: (client: number) => this.nodes[plan.clients[client]! % this.nodes.length]!,
-      violation: (invariant: string, message: string) => this.#violation(invariant, message),
+      violation: (invariant: ViolationCode, message: string) => this.#violation(invariant, message),
     }
     const workload = new NodeWorkload(
       { ...clients, history: this.history, shards: plan.shards, trace: this.trace },
@@ -306,7 +313,7 @@ export async function runNodeSimulation(options: NodeSimulationOptions): Promise
   const plan = options.plan ?? generateNodePlan(options.seed)
   const simulation = new NodeSimulation(plan, options)
   const { world, checker } = simulation
-  let violation: NodeViolation | null = null
+  let violation: Violation | null = null
   const { stackTraceLimit } = Error
   // A run creates thousands of errors as ordinary responses, and capturing their stacks would dominate their cost.
   Error.stackTraceLimit = 4
@@ -320,12 +327,13 @@ export async function runNodeSimulation(options: NodeSimulationOptions): Promise
   }
   process.on('warning', onWarning)
   try {
+    if (options.inject !== undefined) simulation.inject(options.inject)
     await simulation.run()
   } catch (error) {
     const known = error instanceof InvariantViolation
     violation = {
       seed: plan.seed,
-      invariant: known ? error.invariant : 'exception',
+      invariant: violationCodeOf(error),
       message: known ? error.message : describeError(error),
     }
     simulation.trace('-', 'VIOLATION', `${violation.invariant}: ${violation.message}`)

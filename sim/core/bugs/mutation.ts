@@ -1,12 +1,11 @@
 /** The definition of an injected bug of the core simulator. mutations.ts lists the bugs. */
+
+import type { InjectedBug } from '../../injected-bug.js'
 import type { SimulationPlan } from '../plan.js'
 import type { SimulationParts } from '../simulation.js'
 
 /** A bug that can be injected by name. */
-export interface Mutation {
-  readonly name: string
-  /** Describes what goes wrong, with the code of the hazard that was seen in real systems. */
-  readonly description: string
+export interface Mutation extends InjectedBug {
   /** Returns the simulation parts that contain the bug. */
   parts(): SimulationParts
   /** Generates the plan for a seed. Default: the plan that the seed has without the bug. */

@@ -17,6 +17,7 @@ import type {
   PersistWork,
   RaftOptions,
 } from '../../../src/raft/types.js'
+import type { Invariant } from '../../violation.js'
 import { SimulatedLogDisk } from '../log-disk.js'
 import { generateBareStorm } from '../plan.js'
 import { SimulatedReplica } from '../replica.js'
@@ -27,17 +28,19 @@ import type { Mutation } from './mutation.js'
 
 type CoreClass = new (inner: ReturnType<SimulationParts['createCore']>, options: RaftOptions) => CoreWrapper
 
-function core(name: string, description: string, Wrapper: CoreClass): Mutation {
+function core(name: string, invariant: Invariant, description: string, Wrapper: CoreClass): Mutation {
   return {
     name,
+    violates: [invariant],
     description,
     parts: () => ({ ...defaultParts, createCore: (options) => new Wrapper(defaultParts.createCore(options), options) }),
   }
 }
 
-function disk(name: string, description: string, Disk: typeof SimulatedLogDisk): Mutation {
+function disk(name: string, invariant: Invariant, description: string, Disk: typeof SimulatedLogDisk): Mutation {
   return {
     name,
+    violates: [invariant],
     description,
     parts: () => ({
       ...defaultParts,
@@ -47,9 +50,10 @@ function disk(name: string, description: string, Disk: typeof SimulatedLogDisk):
   }
 }
 
-function host(name: string, description: string, Replica: typeof SimulatedReplica): Mutation {
+function host(name: string, invariant: Invariant, description: string, Replica: typeof SimulatedReplica): Mutation {
   return {
     name,
+    violates: [invariant],
     description,
     parts: () => ({
       ...defaultParts,
@@ -86,30 +90,6 @@ class StaleTailKept extends SimulatedLogDisk {
     const tail = work.truncateFrom === null ? [] : this.read(end, this.lastIndex, Number.MAX_SAFE_INTEGER)
     super.store(work)
     for (const entry of tail) this.add(entry)
-  }
-}
-
-/** A duplicate append truncates the entries after it on disk, like a core that truncates without a conflict. */
-class RepeatedAppendTruncates extends SimulatedReplica {
-  override receive(message: Message): void {
-    if (message.type === 'append-request' && message.term >= this.disk.hardState.term && message.entries.length > 0) {
-      const last = message.entries[message.entries.length - 1] as Entry
-      if (this.disk.shape.termAt(last.index) === last.term && last.index < this.disk.lastIndex)
-        (this.disk as ForgetfulDisk).forgetFrom(last.index + 1)
-    }
-    super.receive(message)
-  }
-}
-
-class ForgetfulDisk extends SimulatedLogDisk {
-  forgetFrom(index: number): void {
-    this.truncateFrom(index)
-  }
-
-  protected override store(work: PersistWork): void {
-    const first = work.entries[0]
-    const gap = first !== undefined && first.index > this.lastIndex + 1
-    super.store(gap ? { ...work, entries: [] } : work)
   }
 }
 
@@ -189,81 +169,6 @@ class ForgetsToResetTheLog extends SimulatedReplica {
 class ResetKeepsTheLog extends SimulatedLogDisk {
   override restore(reset: Parameters<SimulatedLogDisk['restore']>[0]): void {
     super.restore({ ...reset, keepsLater: reset.index < this.lastIndex })
-  }
-}
-
-/** Counts acknowledgements outside the core and derives its own commit index from them. */
-class OwnCounting extends CoreWrapper {
-  protected readonly id: MemberId
-  protected readonly voters: readonly MemberId[]
-  #matches = new Map<MemberId, number>()
-  #term = 0
-  #counted: number
-
-  constructor(inner: CoreWrapper['inner'], options: RaftOptions) {
-    super(inner)
-    this.id = options.id
-    this.voters = options.configurations[0]!.configuration.voters
-    this.#counted = options.commitIndex
-  }
-
-  /** Returns the number of voters that must hold an entry. */
-  protected needed(): number {
-    return Math.floor(this.voters.length / 2) + 1
-  }
-
-  /** Returns whether an entry of an older term can be committed by counting replicas. */
-  protected countsOldTerms(): boolean {
-    return false
-  }
-
-  override get commitIndex(): number {
-    return Math.max(this.inner.commitIndex, this.#counted)
-  }
-
-  override step(input: Input): void {
-    if (input.type === 'applied') {
-      this.inner.step({ type: 'applied', index: Math.min(input.index, this.inner.commitIndex) })
-      return
-    }
-    this.inner.step(input)
-    if (this.inner.role !== 'leader') return
-    if (this.inner.term !== this.#term) {
-      this.#term = this.inner.term
-      this.#matches = new Map()
-    }
-    if (input.type !== 'message' || input.message.type !== 'append-reply') return
-    const { from, term, accepted, matchIndex } = input.message
-    if (!accepted || term !== this.#term) return
-    this.#matches.set(from, Math.max(matchIndex, this.#matches.get(from) ?? 0))
-    const sorted = this.voters.map((voter) => this.#matches.get(voter) ?? 0).sort((a, b) => b - a)
-    const index = Math.min(sorted[this.needed() - 1] as number, this.inner.lastIndex)
-    if (index > this.#counted && (this.countsOldTerms() || this.inner.termAt(index) === this.#term))
-      this.#counted = index
-  }
-
-  override drain(): Output {
-    const output = this.inner.drain()
-    return {
-      ...output,
-      sendNow: output.sendNow.map((message) =>
-        message.type === 'append-request'
-          ? { ...message, commitIndex: Math.max(message.commitIndex, this.#counted) }
-          : message,
-      ),
-    }
-  }
-}
-
-class CommitsOldTermsByCounting extends OwnCounting {
-  protected override countsOldTerms(): boolean {
-    return true
-  }
-}
-
-class CommitsWithHalf extends OwnCounting {
-  protected override needed(): number {
-    return Math.ceil(this.voters.length / 2)
   }
 }
 
@@ -355,7 +260,9 @@ abstract class Tampered extends CoreWrapper {
 class VoteIgnoresLog extends Tampered {
   protected tamper(message: Message): Message {
     if (message.type !== 'vote-request' && message.type !== 'pre-vote-request') return message
-    return { ...message, lastTerm: Number.MAX_SAFE_INTEGER, lastIndex: Number.MAX_SAFE_INTEGER }
+    // The position must be plausible, or the core would drop the request as malformed.
+    const { lastIndex } = this.inner
+    return { ...message, lastIndex, lastTerm: this.inner.termAt(lastIndex)! }
   }
 }
 
@@ -414,98 +321,113 @@ class TwoVotesInATerm extends CoreWrapper {
 
 /** The bugs that are injected around the core, as opposed to patched into it. */
 const outerMutations: readonly Mutation[] = [
-  disk('vote-not-persisted', 'The vote is not in the hard state that is written (D1.1, D1.2)', VoteNotStored),
-  disk('term-not-persisted', 'The term is never written (D1.2)', TermNotStored),
-  disk('hard-state-after-entries', 'The hard state is stored one write too late (D1.3)', HardStateAfterEntries),
-  disk('stale-tail-kept', 'A conflict replaces entries and keeps what followed them (D2.12)', StaleTailKept),
-  {
-    name: 'repeated-append-truncates',
-    description: 'A duplicate or late append truncates entries that do not conflict (D2.11)',
-    parts: () => ({
-      ...defaultParts,
-      createDisk: (id, queue, random, model, observer, configuration) =>
-        new ForgetfulDisk(id, queue, random, model, observer, configuration),
-      createReplica: (id, log, environment, model, clockRate) =>
-        new RepeatedAppendTruncates(id, log, environment, model, clockRate),
-    }),
-  },
+  disk('vote-not-persisted', 'R11', 'The vote is not in the hard state that is written (D1.1, D1.2)', VoteNotStored),
+  disk('term-not-persisted', 'R11', 'The term is never written (D1.2)', TermNotStored),
+  disk('hard-state-after-entries', 'R11', 'The hard state is stored one write too late (D1.3)', HardStateAfterEntries),
+  disk('stale-tail-kept', 'R3', 'A conflict replaces entries and keeps what followed them (D2.12)', StaleTailKept),
   host(
     'acknowledge-before-sync',
+    'R11',
     'Messages that must wait for the disk are sent immediately (D1.2, D1.5)',
     AcknowledgesBeforeSync,
   ),
   host(
     'self-acknowledgement-before-sync',
+    'R11',
     'The leader counts itself before its own disk is done (D1.4)',
     SelfAcknowledgesBeforeSync,
   ),
-  host('vote-before-sync', 'Votes are sent before they are durable (D1.2)', VotesBeforeSync),
-  host('amnesia', 'A restart forgets term and vote (p5)', ForgetsHardState),
+  host('vote-before-sync', 'R11', 'Votes are sent before they are durable (D1.2)', VotesBeforeSync),
+  host('amnesia', 'R6', 'A restart forgets term and vote (p5)', ForgetsHardState),
   host(
     'applied-index-ahead',
+    'R14',
     'The applied index is stored apart from the data, and ahead of it (D1.7)',
     AppliedIndexAheadOfState,
   ),
   host(
     'applied-twice',
+    'R14',
     'The applied index is stored apart from the data, and behind it (D1.7)',
     AppliesTwiceAfterRestart,
   ),
   host(
     'applies-stale-log',
+    'R14',
     'Committed entries are read from a log whose truncation is still in flight',
     AppliesStaleEntries,
   ),
   host(
     'state-ahead-of-log',
+    'R5',
     'The state of entries whose log write is still in flight is flushed',
     FlushesStateAheadOfLog,
   ),
-  host('snapshot-moves-back', 'A snapshot that is older than the state is installed (D6.47)', InstallsOlderSnapshot),
+  host(
+    'snapshot-moves-back',
+    'R13',
+    'A snapshot that is older than the state is installed (D6.47)',
+    InstallsOlderSnapshot,
+  ),
   host(
     'log-not-reset',
+    'D10',
     'A restart does not check that the log reaches the installed snapshot (D6.52)',
     ForgetsToResetTheLog,
   ),
-  disk('reset-keeps-log', 'The log store keeps entries that conflict with the snapshot (D6.47)', ResetKeepsTheLog),
-  core(
-    'commit-old-term-by-count',
-    'Entries of older terms are committed by counting (D2.14)',
-    CommitsOldTermsByCounting,
+  disk(
+    'reset-keeps-log',
+    'R13',
+    'The log store keeps entries that conflict with the snapshot (D6.47)',
+    ResetKeepsTheLog,
   ),
-  core('quorum-off-by-one', 'Half of an even number of voters counts as a majority (D2.15)', CommitsWithHalf),
   core(
     'follower-commits-blindly',
+    'R5',
     'A follower commits up to the leader’s commit index beyond what this append matched (D2.13)',
     FollowerCommitsBlindly,
   ),
-  core('read-without-quorum', 'A leader serves reads without confirming its leadership (D4.34)', ReadsWithoutQuorum),
+  core(
+    'read-without-quorum',
+    'R15',
+    'A leader serves reads without confirming its leadership (D4.34)',
+    ReadsWithoutQuorum,
+  ),
   core(
     'read-before-own-commit',
+    'R15',
     'A new leader answers reads before it has committed in its term (D4.33)',
     ReadsBeforeOwnCommit,
   ),
   core(
     'read-round-ignored',
+    'R15',
     'A late heartbeat reply confirms reads that arrived after it was sent (D4.34)',
     CountsOldReadRounds,
   ),
-  core('read-lost-on-step-down', 'Reads that wait are forgotten when leadership is lost (D4.37)', LosesReadsOnStepDown),
-  core('vote-ignores-log', 'A vote is given without comparing the logs', VoteIgnoresLog),
+  core(
+    'read-lost-on-step-down',
+    'R21',
+    'Reads that wait are forgotten when leadership is lost (D4.37)',
+    LosesReadsOnStepDown,
+  ),
+  core('vote-ignores-log', 'R4', 'A vote is given without comparing the logs', VoteIgnoresLog),
   core(
     'append-ignores-previous-term',
+    'R3',
     'Entries are appended without comparing the term before them',
     AppendIgnoresPreviousTerm,
   ),
   {
     ...core(
       'old-acknowledgements-counted',
+      'R23',
       'A reply of an older leadership counts in this one (D2.21)',
       CountsOldAcknowledgements,
     ),
     plan: generateBareStorm,
   },
-  core('two-votes-in-a-term', 'A second vote is given in a term (D1.1)', TwoVotesInATerm),
+  core('two-votes-in-a-term', 'R7', 'A second vote is given in a term (D1.1)', TwoVotesInATerm),
 ]
 
 /** All injected bugs of the core simulator. */

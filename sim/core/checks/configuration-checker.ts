@@ -20,7 +20,7 @@ import {
   EntryKind,
   type PersistWork,
 } from '../../../src/raft/types.js'
-import { InvariantViolation } from './violation.js'
+import { InvariantViolation } from '../../violation.js'
 
 function describe({ voters, learners, votersOutgoing }: Configuration): string {
   return `[${voters}${learners.length > 0 ? ` learners ${learners}` : ''}${votersOutgoing.length > 0 ? ` outgoing ${votersOutgoing}` : ''}]`
@@ -84,7 +84,9 @@ export class ConfigurationChecker {
   persistWork(id: MemberId, core: Consensus, work: PersistWork): void {
     const view = this.#view(id)
     if (work.reset !== null) {
-      const { index, configuration, keepsLater } = work.reset
+      const { index, keepsLater } = work.reset
+      // The configuration in the work comes from the core, so it would agree with a core that kept a wrong one.
+      const { configuration } = this.#committed.findLast((record) => record.index <= index) ?? work.reset
       view.records = [
         { index, configuration },
         ...(keepsLater ? view.records.filter((record) => record.index > index) : []),

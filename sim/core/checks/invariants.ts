@@ -21,12 +21,10 @@
 import type { MemberId } from '../../../src/base/node-id.js'
 import { hasQuorum } from '../../../src/raft/quorum.js'
 import type { Configuration, Consensus, Entry, Message, PersistWork } from '../../../src/raft/types.js'
+import { InvariantViolation, type ViolationCode } from '../../violation.js'
 import type { SimulatedLogDisk } from '../log-disk.js'
 import { LogShape, mixHash } from '../log-shape.js'
 import { ConfigurationChecker } from './configuration-checker.js'
-import { InvariantViolation } from './violation.js'
-
-export { InvariantViolation }
 
 const emptyConfiguration: Configuration = { voters: [], learners: [], votersOutgoing: [] }
 
@@ -49,6 +47,8 @@ export class InvariantChecker {
   readonly #leaders = new Map<number, MemberId>()
   readonly #leadersToCheck: { readonly id: MemberId; readonly term: number }[] = []
   readonly #votes = new Map<MemberId, Map<number, MemberId>>()
+  /** The highest index that was acknowledged, by member and term. */
+  readonly #matchIndexes = new Map<string, number>()
   readonly #storedVotes = new Map<MemberId, { term: number; vote: MemberId | null }>()
   /** The prefix hash for each index and term. */
   readonly #prefixes: Map<number, number>[] = []
@@ -110,7 +110,7 @@ export class InvariantChecker {
     return this.#disks.get(id) as SimulatedLogDisk
   }
 
-  #registerPrefix(invariant: string, where: string, index: number, term: number, hash: number): void {
+  #registerPrefix(invariant: ViolationCode, where: string, index: number, term: number, hash: number): void {
     let terms = this.#prefixes[index]
     if (terms === undefined) {
       terms = new Map()
@@ -238,6 +238,12 @@ export class InvariantChecker {
           `${id} drops the entries after index ${index}, although its log matches the snapshot at that index`,
         )
       }
+      if (keepsLater && log.hashAt(index) !== this.#committed.hashAt(index)) {
+        throw new InvariantViolation(
+          'R13',
+          `${id} keeps the entries after index ${index}, although its log differs from the snapshot at that index`,
+        )
+      }
       if (isSameLeadership && log.hashAt(index) !== this.#committed.hashAt(index)) {
         throw new InvariantViolation(
           'R2',
@@ -332,7 +338,7 @@ export class InvariantChecker {
     }
   }
 
-  #checkQuorum(invariant: string, context: string, index: number): void {
+  #checkQuorum(invariant: ViolationCode, context: string, index: number): void {
     const configuration = this.#committedUnder[index]
     if (configuration === undefined) return
     const hash = this.#committed.hashAt(index)
@@ -359,7 +365,12 @@ export class InvariantChecker {
     }
     before.term = term
     before.vote = vote
-    const entries = work.entries
+    const { entries, reset } = work
+    if (reset?.keepsLater === false && disk.lastIndex !== reset.index + entries.length)
+      throw new InvariantViolation(
+        'R13',
+        `Disk of ${disk.id}: entries up to index ${disk.lastIndex} survive a snapshot that replaces the log at ${reset.index}`,
+      )
     if (entries.length > 0) {
       const last = entries[entries.length - 1] as Entry
       const hash = disk.shape.hashAt(last.index)
@@ -392,9 +403,16 @@ export class InvariantChecker {
       case 'pre-vote-request':
       case 'pre-vote-reply':
         return
-      case 'heartbeat':
+      case 'heartbeat': {
         this.#checkLeaderMessage(from, term)
+        const matchIndex = this.#matchIndexes.get(`${message.to} ${term}`) ?? 0
+        if (message.commitIndex > matchIndex)
+          throw new InvariantViolation(
+            'R23',
+            `${from} tells ${message.to} to commit index ${message.commitIndex}, but it acknowledged only ${matchIndex} in term ${term}`,
+          )
         return
+      }
       case 'append-request': {
         this.#checkLeaderMessage(from, term)
         if (core.role !== 'leader' || core.term !== term) return
@@ -444,17 +462,17 @@ export class InvariantChecker {
             `${from} replies to a vote request in term ${term}, but its stored term is ${durable.term}`,
           )
         if (!message.granted) return
+        const votes = this.#votes.get(from) as Map<number, MemberId>
+        const before = votes.get(term)
+        if (before !== undefined && before !== message.to)
+          throw new InvariantViolation('R7', `${from} votes for ${before} and for ${message.to} in term ${term}`)
+        votes.set(term, message.to)
         if (durable.term === term && durable.vote !== message.to) {
           throw new InvariantViolation(
             'R11',
             `${from} votes for ${message.to} in term ${term}; the vote on disk is for ${durable.vote}`,
           )
         }
-        const votes = this.#votes.get(from) as Map<number, MemberId>
-        const before = votes.get(term)
-        if (before !== undefined && before !== message.to)
-          throw new InvariantViolation('R7', `${from} votes for ${before} and for ${message.to} in term ${term}`)
-        votes.set(term, message.to)
         return
       }
       case 'append-reply': {
@@ -463,6 +481,9 @@ export class InvariantChecker {
             'R11',
             `${from} acknowledges an append in term ${term}, but its stored term is ${durable.term}`,
           )
+        const key = `${from} ${term}`
+        if (message.accepted)
+          this.#matchIndexes.set(key, Math.max(message.matchIndex, this.#matchIndexes.get(key) ?? 0))
         // Once the disk has a later term, the entries may legitimately be gone, because the replica took them into
         // account when it voted in that term.
         if (!message.accepted || durable.term !== term) return

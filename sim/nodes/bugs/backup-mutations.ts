@@ -18,8 +18,9 @@ const isBegin = (entry: Uint8Array | undefined): entry is Uint8Array =>
 export const backupMutations: readonly NodeMutation[] = [
   {
     name: 'cut-holds-no-answers',
+    violates: ['B2'],
     plan: 'backups',
-    description: 'Responses are sent before the other groups have their barriers (B2)',
+    description: 'Responses are sent before the other groups have their barriers',
     inject: (seams) => {
       seams.replace(Barriers, 'hold', () => {
         return (respond) => respond(false)
@@ -28,8 +29,9 @@ export const backupMutations: readonly NodeMutation[] = [
   },
   {
     name: 'cut-held-by-one-leader-alone',
+    violates: ['B2'],
     plan: 'backups',
-    description: 'Only the leader that opened a barrier holds responses, and its successor does not (B2)',
+    description: 'Only the leader that opened a barrier holds responses, and its successor does not',
     inject: (seams) => {
       const begunHere = new WeakSet<Barriers>()
       seams.replace(Replica, 'propose', (propose) => {
@@ -47,8 +49,9 @@ export const backupMutations: readonly NodeMutation[] = [
   },
   {
     name: 'cut-ended-one-by-one',
+    violates: ['B2'],
     plan: 'backups',
-    description: 'A group ends its barrier without waiting for the other groups to open theirs (B2)',
+    description: 'A group ends its barrier without waiting for the other groups to open theirs',
     inject: (seams) => {
       seams.replace(Leaders, 'request', (send) => {
         return async function (request) {
@@ -64,8 +67,9 @@ export const backupMutations: readonly NodeMutation[] = [
   },
   {
     name: 'cut-abandoned-and-counted',
+    violates: ['B2'],
     plan: 'backups',
-    description: 'An abandoned barrier counts as if it had stayed open until all groups had theirs (B2)',
+    description: 'An abandoned barrier counts as if it had stayed open until all groups had theirs',
     inject: (seams) => {
       seams.replace(Barriers, 'apply', (apply) => {
         return function (entry, index, timeMs) {
@@ -77,8 +81,9 @@ export const backupMutations: readonly NodeMutation[] = [
   },
   {
     name: 'backup-without-log',
+    violates: ['B1'],
     plan: 'backups',
-    description: 'A backup has the checkpoint of a group, but not the log from there to the barrier (B1)',
+    description: 'A backup has the checkpoint of a group, but not the log from there to the barrier',
     inject: (seams) => {
       seams.replace(ReplayedState, 'apply', (apply) => {
         return function (entry) {

@@ -1,6 +1,6 @@
 /**
  * Injected bugs between the caller and the state machine. They give clients wrong results even though consensus is
- * correct. Each violates one of K1 to K6, or a guarantee of watches.
+ * correct.
  */
 
 import { OutcomeUnknownError, UnavailableError } from '../../../src/base/errors.js'
@@ -18,15 +18,17 @@ import { Replica } from '../../../src/engine/replica.js'
 import { StateStore } from '../../../src/engine/storage/state/state-store.js'
 import { CommandStatus } from '../../../src/kv/codec/command.js'
 import { GroupRoute } from '../../../src/shard/client/group-route.js'
+import { KvClient } from '../../../src/shard/client/kv-client.js'
 import { OperationSender } from '../../../src/shard/client/operation-sender.js'
-import { WatchGroup } from '../../../src/shard/client/watch-group.js'
+import { decodeCursor, encodeCursor } from '../../../src/shard/client/watch-cursor.js'
 import type { NodeMutation } from './mutation.js'
 
 export const clientMutations: readonly NodeMutation[] = [
   {
     name: 'version-not-raised',
-    plan: 'clients',
-    description: 'A write stores the old version, although it returns the new one (K2)',
+    violates: ['K2'],
+    plan: 'plainWrites',
+    description: 'A write stores the old version, although it returns the new one',
     inject: (seams) => {
       seams.replace(StateStore, 'put', (put) => {
         return function (slot, record) {
@@ -42,8 +44,9 @@ export const clientMutations: readonly NodeMutation[] = [
   },
   {
     name: 'version-used-again',
-    plan: 'clients',
-    description: 'A key that is deleted and recreated continues from its old version (K2)',
+    violates: ['K2'],
+    plan: 'plainWrites',
+    description: 'A key that is deleted and recreated continues from its old version',
     inject: (seams) => {
       const versions = new WeakMap<StateStore, Map<string, number>>()
       seams.replace(StateStore, 'put', (put) => {
@@ -64,8 +67,9 @@ export const clientMutations: readonly NodeMutation[] = [
   },
   {
     name: 'retry-under-another-id',
+    violates: ['K3'],
     plan: 'clients',
-    description: 'A retried write gets a new request id (K3, D9.64)',
+    description: 'A retried write gets a new request id (D9.64)',
     inject: (seams) => {
       seams.replace(GroupRoute, 'add', (add) => {
         return function (operation) {
@@ -78,8 +82,9 @@ export const clientMutations: readonly NodeMutation[] = [
   },
   {
     name: 'doubt-told-as-failure',
+    violates: ['K4'],
     plan: 'clients',
-    description: 'A write that times out in flight is reported as not applied (K4)',
+    description: 'A write that times out in flight is reported as not applied',
     inject: (seams) => {
       seams.replace(OperationSender, 'send', (send) => {
         return function (operation, options) {
@@ -92,8 +97,9 @@ export const clientMutations: readonly NodeMutation[] = [
   },
   {
     name: 'transaction-half-done',
+    violates: ['K6'],
     plan: 'clients',
-    description: 'The second write of a transaction is lost (K6)',
+    description: 'The second write of a transaction is lost',
     inject: (seams) => {
       const last = new WeakMap<Values, { shard: number; revision: number }>()
       seams.replace(Values, 'put', (put) => {
@@ -110,8 +116,9 @@ export const clientMutations: readonly NodeMutation[] = [
   },
   {
     name: 'unchanged-transaction-forgotten',
+    violates: ['K3'],
     plan: 'repeatedTxns',
-    description: 'A transaction that changed nothing is not recorded, so a late duplicate is applied (K3)',
+    description: 'A transaction that changed nothing is not recorded, so a late duplicate is applied',
     inject: (seams) => {
       seams.replace(SessionRecord, 'complete', (complete) => {
         return function (sequence, result, sessionStart, timeMs) {
@@ -122,8 +129,9 @@ export const clientMutations: readonly NodeMutation[] = [
   },
   {
     name: 'results-not-kept',
+    violates: ['K3'],
     plan: 'clients',
-    description: 'The results of a transaction are not stored, so a retry succeeds without them (K3)',
+    description: 'The results of a transaction are not stored, so a retry succeeds without them',
     inject: (seams) => {
       seams.replace(SessionRecord, 'complete', (complete) => {
         return function (sequence, { status, version, revision }, sessionStart, timeMs) {
@@ -134,8 +142,9 @@ export const clientMutations: readonly NodeMutation[] = [
   },
   {
     name: 'read-remembered',
+    violates: ['K5'],
     plan: 'clients',
-    description: 'A replica returns its previous result for every second read of a key (K5)',
+    description: 'A replica returns its previous result for every second read of a key',
     inject: (seams) => {
       const remembered = new WeakMap<KvMachine, Map<string, ValueRecord | undefined>>()
       seams.replace(KvMachine, 'read', (read) => {
@@ -157,8 +166,9 @@ export const clientMutations: readonly NodeMutation[] = [
   },
   {
     name: 'page-not-of-one-moment',
+    violates: ['K6'],
     plan: 'scans',
-    description: 'Each key of a scan page is read at its own point in time (K6)',
+    description: 'Each key of a scan page is read at its own point in time',
     inject: (seams) => {
       seams.replace(KeySpans, 'find', () => () => null)
       seams.replace(StateStore, 'visit', (visit) => {
@@ -180,8 +190,9 @@ export const clientMutations: readonly NodeMutation[] = [
   },
   {
     name: 'event-left-out',
+    violates: ['W2', 'W3'],
     plan: 'clients',
-    description: 'Only the first write of a transaction enters the watch history (W2, W3)',
+    description: 'Only the first write of a transaction enters the watch history',
     inject: (seams) => {
       const last = new WeakMap<WatchHistory, Map<number, number>>()
       seams.replace(WatchHistory, 'record', (record) => {
@@ -197,21 +208,25 @@ export const clientMutations: readonly NodeMutation[] = [
   },
   {
     name: 'event-told-twice',
+    violates: ['W1'],
     plan: 'clients',
-    description: 'A resumed watch repeats its last event (W1)',
+    description: 'A resumed watch repeats its last event',
     inject: (seams) => {
-      seams.replace(WatchGroup, 'position', (position) => {
-        return function (watch, shard) {
-          const revision = position.call(this, watch, shard)
-          return revision && revision - 1
+      seams.replace(KvClient, 'watch', (watch) => {
+        return function (options) {
+          if (options?.cursor === undefined) return watch.call(this, options)
+          const { clusterId, shards, positions } = decodeCursor(options.cursor)
+          const earlier = new Map([...positions].map(([shard, revision]) => [shard, Math.max(revision - 1, 0)]))
+          return watch.call(this, { ...options, cursor: encodeCursor(clusterId, shards, earlier) })
         }
       })
     },
   },
   {
     name: 'snapshot-without-history',
+    violates: ['W4'],
     plan: 'snapshots',
-    description: 'A snapshot omits the history, so a later leader cannot deliver missed events (W4)',
+    description: 'A snapshot omits the history, so a later leader cannot deliver missed events',
     inject: (seams) => {
       seams.replace(Replica, 'stage', (stage) => {
         return function (records) {
@@ -225,8 +240,9 @@ export const clientMutations: readonly NodeMutation[] = [
   },
   {
     name: 'time-of-the-clock',
+    violates: ['L4'],
     plan: 'expiry',
-    description: 'A leader stamps entries with its own clock instead of continuing the log time (L4, D9.63)',
+    description: 'A leader stamps entries with its own clock instead of continuing the log time (D9.63)',
     inject: (seams) => {
       seams.replace(LogClock, 'read', () => {
         return (_term, machineTimeMs, nowMs) => Math.max(machineTimeMs, Math.floor(nowMs))
@@ -235,8 +251,9 @@ export const clientMutations: readonly NodeMutation[] = [
   },
   {
     name: 'renewal-not-done',
+    violates: ['L4'],
     plan: 'expiry',
-    description: 'A renewal is acknowledged, but the lease keeps its old deadline (L4)',
+    description: 'A renewal is acknowledged, but the lease keeps its old deadline',
     inject: (seams) => {
       seams.replace(ExpiryIndex, 'renew', () => {
         return function (shard, id) {
@@ -247,8 +264,9 @@ export const clientMutations: readonly NodeMutation[] = [
   },
   {
     name: 'lease-forgets-its-keys',
+    violates: ['R14'],
     plan: 'expiry',
-    description: 'A lease is stored without its attached keys (S4)',
+    description: 'A lease is stored without its attached keys',
     inject: (seams) => {
       seams.replace(LeaseRecord, 'encode', (encode) => {
         return function (writer) {

@@ -1,4 +1,4 @@
-/** Injected bugs in the detection and the repair of corrupt states. Each violates K5 or one of C1 to C4. */
+/** Injected bugs in the detection and the repair of corrupt states. */
 import { toLatin1 } from '../../../src/base/bytes.js'
 import { Reader } from '../../../src/base/codec.js'
 import { CheckMethod, decodeView, readVerdict, writeVerdict } from '../../../src/cluster/check/messages.js'
@@ -41,11 +41,17 @@ function unverified(copy: DatabaseReader): DatabaseReader {
   }
 }
 
+/** Changes the type in a record's key, if it is `from`. */
+function withType(key: string, from: number, to: number): string {
+  return key.charCodeAt(2) === from ? key.slice(0, 2) + String.fromCharCode(to) + key.slice(3) : key
+}
+
 export const damageMutations: readonly NodeMutation[] = [
   {
     name: 'checksum-not-verified',
+    violates: ['K5'],
     plan: 'flips',
-    description: 'A record is read by its key without verifying its checksum, so a flipped value is served (K5)',
+    description: 'A record is read by its key without verifying its checksum, so a flipped value is served',
     inject: (seams) => {
       seams.replace(SimulatedDatabase, 'getSync', (getSync) => {
         return function (key) {
@@ -57,8 +63,9 @@ export const damageMutations: readonly NodeMutation[] = [
   },
   {
     name: 'corrupt-record-in-snapshot',
+    violates: ['C1'],
     plan: 'flippedSnapshots',
-    description: 'The sender of a snapshot does not verify records, and the receiver gives them valid checksums (C1)',
+    description: 'The sender of a snapshot does not verify records, and the receiver gives them valid checksums',
     inject: (seams) => {
       seams.replace(Replica, 'capture', (capture) => {
         return function (copy) {
@@ -69,31 +76,36 @@ export const damageMutations: readonly NodeMutation[] = [
   },
   {
     name: 'mark-lost-at-restart',
+    violates: ['C3'],
     plan: 'flips',
-    description: 'A replica that was marked as corrupt serves again after a restart (C3)',
+    description: 'A replica that was marked as corrupt serves again after a restart',
     inject: (seams) => seams.replace(Repairs, 'loadMark', () => async () => {}),
   },
   {
     name: 'digest-covers-history',
+    violates: ['C1'],
     plan: 'comparisons',
-    description: 'The digest covers history blocks, whose boundaries depend on when a replica flushed (C1)',
+    description: 'The digest covers history blocks, whose boundaries depend on when a replica flushed',
     inject: (seams) => {
       seams.replace(StateStore, 'visit', (visit) => {
         return function (read, visitor) {
           // Only a digest reads to the end of the state.
           if (read.lt !== '\xff\xff\xff') return visit.call(this, read, visitor)
-          return visit.call(this, read, (key, record) => {
-            const isHistory = key.charCodeAt(2) === RecordType.history
-            return visitor(isHistory ? key.slice(0, 2) + String.fromCharCode(RecordType.lease) : key, record)
-          })
+          // Present each block as a record of the next type, which the digest covers. The plan has no leases, so the
+          // keys stay in order.
+          const gte = withType(read.gte, RecordType.lease, RecordType.history)
+          return visit.call(this, { ...read, gte }, (key, record) =>
+            visitor(withType(key, RecordType.history, RecordType.lease), record),
+          )
         }
       })
     },
   },
   {
     name: 'digest-at-own-index',
+    violates: ['C1'],
     plan: 'comparisons',
-    description: 'Each replica computes its digest at the index of its own checkpoint (C1)',
+    description: 'Each replica computes its digest at the index of its own checkpoint',
     inject: (seams) => {
       const indexes = new WeakMap<DigestJob, number>()
       seams.replace(DigestJob, 'respond', (respond) => {
@@ -108,8 +120,9 @@ export const damageMutations: readonly NodeMutation[] = [
   },
   {
     name: 'sound-replica-rebuilt',
+    violates: ['C1'],
     plan: 'alterations',
-    description: 'A check rebuilds a replica of the majority instead of the divergent one (C1)',
+    description: 'A check rebuilds a replica of the majority instead of the divergent one',
     inject: (seams) => {
       const loadIds = new Map<string, string>()
       seams.replace(Messenger, 'request', (request) => {
@@ -131,8 +144,9 @@ export const damageMutations: readonly NodeMutation[] = [
   },
   {
     name: 'odd-replica-kept',
+    violates: ['C4'],
     plan: 'alterations',
-    description: 'A replica ignores the order to discard its state (C4)',
+    description: 'A replica ignores the order to discard its state',
     inject: (seams) => seams.replace(Repairs, 'declareDivergent', () => async () => true),
   },
 ]

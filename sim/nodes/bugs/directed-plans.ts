@@ -114,6 +114,8 @@ function resized(plan: NodePlan, kind: 'join' | 'remove'): NodePlan {
 const directions = {
   /** Every kind of operation, with retries. */
   clients: { kinds: everyKind, lifetimes: everyLifetime, watches: 1, faults: ['kill'], network: unreliable },
+  /** Only the results of the writes show what is stored. */
+  plainWrites: { kinds: ['put', 'put', 'put', 'delete'], keys: 2, duration: 5 },
   /** Pages are read slowly from the disk while their keys are written. */
   scans: {
     kinds: ['scan', 'put', 'delete', 'batch'],
@@ -173,6 +175,13 @@ const directions = {
   },
   lostDisks: { faults: ['wipe'], faultInterval: 6, faultDuration: 0.3 },
   damagedLogs: { faults: ['damage-log'], faultInterval: 6, faultDuration: 0.3 },
+  /** The states are empty on disk, so they do not reveal that a log has lost entries. */
+  damagedUnflushedLogs: {
+    faults: ['damage-log'],
+    faultInterval: 6,
+    faultDuration: 0.3,
+    tuning: { flushBytes: 1 << 20, flushAfterMs: 10_000 },
+  },
   migrations: {
     faults: ['crash-in-recovery', 'kill'],
     faultInterval: 1,
@@ -190,6 +199,16 @@ const directions = {
     watches: 1,
     tuning: shortLogs,
     disk: { readMeanUs: 1000 },
+  },
+  /** Duplicates of puts arrive after a follower has installed a snapshot with the originals. */
+  snapshotsOfPuts: {
+    faults: ['isolate'],
+    atLeader: 0,
+    kinds: ['put'],
+    operations: 200,
+    tuning: shortLogs,
+    disk: { readMeanUs: 1000 },
+    network: { repeatRate: 0.5, heldRate: 0.1 },
   },
   expiry: {
     lifetimes: ['limited', 'held', 'held'],

@@ -10,12 +10,14 @@ import type { NodeMutation } from './mutation.js'
 export const indexMutations: readonly NodeMutation[] = [
   {
     name: 'index-entry-not-written',
+    violates: ['C5'],
     plan: 'snapshots',
     description: 'A new key gets no index entry, so moves, snapshots and backups omit it',
     inject: (seams) => seams.replace(StateStore, 'create', () => () => {}),
   },
   {
     name: 'index-entry-not-deleted',
+    violates: ['C5'],
     plan: 'snapshots',
     description: 'The index entry of a deleted key remains',
     inject: (seams) => {
@@ -29,6 +31,7 @@ export const indexMutations: readonly NodeMutation[] = [
   },
   {
     name: 'snapshot-without-index',
+    violates: ['C5'],
     plan: 'snapshots',
     description: 'The receiver of a snapshot stores the values, but does not derive their index entries',
     inject: (seams) => {
@@ -44,26 +47,30 @@ export const indexMutations: readonly NodeMutation[] = [
   },
   {
     name: 'overwrite-not-tracked',
+    violates: ['S3'],
     plan: 'moves',
-    description: 'An overwrite changes no index entry, so a move does not send the new value (S3)',
+    description: 'An overwrite changes no index entry, so a move does not send the new value',
     inject: (seams) => seams.replaceGetter(StateStore, 'isTracking', () => false),
   },
   {
     name: 'sizes-not-saved',
+    violates: ['R14'],
     plan: 'crashes',
-    description: "A flush omits the shards' sizes, so they are wrong after a restart (R14)",
+    description: "A flush omits the shards' sizes, so they are wrong after a restart",
     inject: (seams) => seams.replace(Values, 'save', () => () => {}),
   },
   {
     name: 'size-survives-purge',
+    violates: ['R14'],
     plan: 'moves',
-    description: 'A purged shard keeps its size (R14)',
+    description: 'A purged shard keeps its size',
     inject: (seams) => seams.replace(Values, 'purged', () => () => {}),
   },
   {
     name: 'span-misses-new-key',
+    violates: ['K6'],
     plan: 'scans',
-    description: 'A key that is created inside a known span is not added to it, so scans skip the key (K6)',
+    description: 'A key that is created inside a known span is not added to it, so scans skip the key',
     inject: (seams) => {
       seams.replace(KeySpans, 'update', (update) => {
         return function (key, exists) {

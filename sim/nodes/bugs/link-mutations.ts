@@ -35,38 +35,44 @@ function chooseRelay(seams: Seams, choose: (right: string | null, last: string |
 export const linkMutations: readonly NodeMutation[] = [
   {
     name: 'requests-stay-at-silent-leader',
+    violates: ['T1'],
     plan: 'silentLeaders',
-    description: 'Waiting requests are not moved to a new leader (T1)',
+    description: 'Waiting requests are not moved to a new leader',
     inject: (seams) => seams.replace(Failover, 'onLeader', () => () => {}),
   },
   {
     name: 'no-resend-after-healing',
+    violates: ['T2'],
     plan: 'silentClients',
-    description: 'Waiting requests are not sent again when their link works again (T2)',
+    description: 'Waiting requests are not sent again when their link works again',
     inject: (seams) => dropEvents(seams, ['alive', 'restored']),
   },
   {
     name: 'no-relay-chosen',
+    violates: ['T3'],
     plan: 'failingRelays',
-    description: 'Requests always take the direct link (T3)',
+    description: 'Requests always take the direct link',
     inject: (seams) => chooseRelay(seams, () => null),
   },
   {
     name: 'dead-relay-kept',
+    violates: ['T3'],
     plan: 'failingRelays',
-    description: 'A relay that has failed is not replaced (T3)',
+    description: 'A relay that has failed is not replaced',
     inject: (seams) => chooseRelay(seams, (right, last) => right && (last ?? right)),
   },
   {
     name: 'relay-kept-after-healing',
+    violates: ['T4'],
     plan: 'failingRelays',
-    description: 'Requests never return to the direct link (T4)',
+    description: 'Requests never return to the direct link',
     inject: (seams) => chooseRelay(seams, (right, last) => right ?? last),
   },
   {
     name: 'relay-mixes-up-replies',
+    violates: ['K4', 'K5'],
     plan: 'relays',
-    description: 'A relay returns the reply to an earlier request (K4, K5)',
+    description: 'A relay returns the reply to an earlier request',
     inject: (seams) => {
       // A reply of another length would mostly be rejected as malformed.
       const byLength = new Map<number, Uint8Array>()
@@ -82,8 +88,9 @@ export const linkMutations: readonly NodeMutation[] = [
   },
   {
     name: 'relay-keeps-assent',
+    violates: ['R15'],
     plan: 'deposedBehindRelay',
-    description: "A relay forwards a read's assent, and a deposed leader counts it as the relay's (R15)",
+    description: "A relay forwards a read's assent, and a deposed leader counts it as the relay's",
     inject: (seams) => {
       let assent: Assent | undefined
       seams.replace(Messenger, 'onMessage', (onMessage) => {

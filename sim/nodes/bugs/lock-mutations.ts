@@ -1,6 +1,5 @@
 /**
- * Injected bugs in locks. They give a lock two holders, or make it impossible to acquire. Each violates one of L1 to
- * L6.
+ * Injected bugs in locks. They give a lock two holders, or make it impossible to acquire.
  */
 import type { KeyLike, KeyValue } from '../../../src/kv/kv.js'
 import { HeldLock } from '../../../src/lock/handle.js'
@@ -14,8 +13,9 @@ const isQueueEntry = (key: KeyLike | undefined): key is string => typeof key ===
 export const lockMutations: readonly NodeMutation[] = [
   {
     name: 'place-without-lease',
+    violates: ['L5'],
     plan: 'locks',
-    description: 'A lock queue entry is written without its lease, and outlives its dead owner (L5)',
+    description: 'A lock queue entry is written without its lease, and outlives its dead owner',
     inject: (seams) => {
       seams.replace(KvClient, 'put', (put) => {
         return function (key, value, { lease, ...options } = {}) {
@@ -26,8 +26,9 @@ export const lockMutations: readonly NodeMutation[] = [
   },
   {
     name: 'waiter-watches-nobody',
+    violates: ['L5'],
     plan: 'locks',
-    description: 'A waiter watches the wrong key, and never learns that the lock is free (L5)',
+    description: 'A waiter watches the wrong key, and never learns that the lock is free',
     inject: (seams) => {
       seams.replace(KvClient, 'watch', (watch) => {
         return function (options) {
@@ -38,8 +39,9 @@ export const lockMutations: readonly NodeMutation[] = [
   },
   {
     name: 'held-whatever-the-session',
+    violates: ['L1'],
     plan: 'lostSessions',
-    description: 'A handle reports that it holds the lock even after its session has expired (L1)',
+    description: 'A handle reports that it holds the lock even after its session has expired',
     inject: (seams) => {
       const released = new WeakSet<HeldLock>()
       seams.replace(HeldLock, 'release', (release) => {
@@ -53,8 +55,9 @@ export const lockMutations: readonly NodeMutation[] = [
   },
   {
     name: 'permit-with-token-of-door',
+    violates: ['L1'],
     plan: 'locks',
-    description: 'A permit gets the token of the queue entry with which its holder waited (L1)',
+    description: 'A permit gets the token of the queue entry with which its holder waited',
     inject: (seams) => {
       const revisions = new Map<string, number>()
       seams.replace(Session, 'addEntry', (addEntry) => {
@@ -74,8 +77,9 @@ export const lockMutations: readonly NodeMutation[] = [
   },
   {
     name: 'release-takes-the-next-one-too',
+    violates: ['L1'],
     plan: 'locks',
-    description: 'A release also deletes the queue entry of the next waiter (L1)',
+    description: 'A release also deletes the queue entry of the next waiter',
     inject: (seams) => {
       seams.replace(KvClient, 'delete', (remove) => {
         return async function (key, options) {
@@ -92,8 +96,9 @@ export const lockMutations: readonly NodeMutation[] = [
   },
   {
     name: 'place-kept-by-who-gave-up',
+    violates: ['L5'],
     plan: 'locks',
-    description: 'A waiter that gives up leaves its queue entry behind, with a live lease (L5, L6)',
+    description: 'A waiter that gives up leaves its queue entry behind, with a live lease',
     inject: (seams) => {
       const held = new Set<string>()
       seams.replace(HeldLock, 'release', (release) => {

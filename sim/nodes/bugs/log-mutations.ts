@@ -42,6 +42,7 @@ function isMigration(works: readonly GroupWork[]): boolean {
 export const logMutations: readonly NodeMutation[] = [
   {
     name: 'frame-acknowledged-early',
+    violates: ['R11'],
     plan: 'crashes',
     description: 'A frame is treated as durable when its write starts (D1.4, D1.8)',
     inject: (seams) => {
@@ -62,6 +63,7 @@ export const logMutations: readonly NodeMutation[] = [
   },
   {
     name: 'cached-frame-believed',
+    violates: ['D1'],
     plan: 'restarts',
     description: 'A frame that a killed process left in the cache is relied on without a sync (D1.4)',
     inject: (seams) => {
@@ -71,12 +73,14 @@ export const logMutations: readonly NodeMutation[] = [
   },
   {
     name: 'segment-name-not-synced',
+    violates: ['D3'],
     plan: 'crashes',
     description: 'A new segment file is used before its directory is synced (d10)',
     inject: (seams) => changedFiles(seams, () => ({ sync: async () => {} })),
   },
   {
     name: 'old-frames-accepted',
+    violates: ['D1'],
     plan: 'segments',
     description: 'Frames from the previous use of a file pass as frames of the new segment (d8)',
     inject: (seams) => {
@@ -96,6 +100,7 @@ export const logMutations: readonly NodeMutation[] = [
   },
   {
     name: 'needed-segment-freed',
+    violates: ['C6'],
     plan: 'segments',
     description: 'A segment is reused while a group still needs its entries (D8.61)',
     inject: (seams) =>
@@ -103,6 +108,7 @@ export const logMutations: readonly NodeMutation[] = [
   },
   {
     name: 'copied-record-misplaced',
+    violates: ['C6'],
     plan: 'segments',
     description: 'A record that was copied forward is looked for at its old offset (d7)',
     inject: (seams) => {
@@ -115,6 +121,7 @@ export const logMutations: readonly NodeMutation[] = [
   },
   {
     name: 'vote-not-carried-forward',
+    violates: ['D1'],
     plan: 'segments',
     description: 'A new segment starts without the votes (D1.1)',
     inject: (seams) => {
@@ -136,6 +143,7 @@ export const logMutations: readonly NodeMutation[] = [
   },
   {
     name: 'truncated-tail-reappears',
+    violates: ['D1'],
     plan: 'truncation',
     description: 'Entries that replace others continue the same run, so the replaced ones are loaded (D2.12)',
     inject: (seams) => {
@@ -143,19 +151,25 @@ export const logMutations: readonly NodeMutation[] = [
         return function (frame, work) {
           const run = this.state().runs.at(-1)
           const truncates = (work.work?.entries[0]?.index ?? Number.POSITIVE_INFINITY) <= this.lastIndex
-          write.call(this, truncates && run !== undefined ? { ...frame, id: run.id } : frame, work)
+          // The frame is changed in place, because the oracle recognizes it by its identity.
+          const { id } = frame
+          if (truncates && run !== undefined) Object.assign(frame, { id: run.id })
+          write.call(this, frame, work)
+          Object.assign(frame, { id })
         }
       })
     },
   },
   {
     name: 'log-damage-ignored',
+    violates: ['D2'],
     plan: 'damagedLogs',
     description: 'Corruption in the newest segment is skipped like a torn write (d6, D6)',
     inject: (seams) => seams.replace(LogScan, 'lose', () => () => {}),
   },
   {
     name: 'migration-commits-early',
+    violates: ['D1'],
     plan: 'migrations',
     description: 'The migration of the log is committed before its segments are durable (D1.4)',
     inject: (seams) => {
@@ -180,6 +194,7 @@ export const logMutations: readonly NodeMutation[] = [
   },
   {
     name: 'migration-forgets-the-vote',
+    violates: ['D1'],
     plan: 'migrations',
     description: 'The migration of the log keeps the term but not the vote (D1.1)',
     inject: (seams) => {

@@ -5,6 +5,7 @@ import type { NodeMutation } from './mutation.js'
 export const migrationMutations: readonly NodeMutation[] = [
   {
     name: 'state-migration-commits-early',
+    violates: ['C5'],
     plan: 'migrations',
     description: 'The migration of the state is committed before the copies are written, so a crash loses them',
     inject: (seams) => {
@@ -24,12 +25,14 @@ export const migrationMutations: readonly NodeMutation[] = [
   },
   {
     name: 'state-migration-keeps-leftovers',
+    violates: ['D12'],
     plan: 'migrations',
     description: 'The migration of the state does not clear the copy of an earlier attempt, so deleted records return',
     inject: (seams) => seams.replace(StateMigration, 'clearCopy', () => async () => {}),
   },
   {
     name: 'state-migration-skips-a-group',
+    violates: ['C5'],
     plan: 'migrations',
     description: 'The commit of the migration does not switch the last group to its copy',
     inject: (seams) => {

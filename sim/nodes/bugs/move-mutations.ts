@@ -39,20 +39,23 @@ const without =
 export const moveMutations: readonly NodeMutation[] = [
   {
     name: 'move-without-completion-records',
+    violates: ['K3'],
     plan: 'interruptedMoves',
-    description: 'A move omits the deduplication records, so a retry is applied again (s9, K3)',
+    description: 'A move omits the deduplication records, so a retry is applied again (s9)',
     inject: (seams) => changedRecords(seams, without(RecordType.session)),
   },
   {
     name: 'move-without-leases',
+    violates: ['L4'],
     plan: 'moves',
-    description: 'A move omits the leases, so their keys never expire (S4)',
+    description: 'A move omits the leases, so their keys never expire',
     inject: (seams) => changedRecords(seams, without(RecordType.lease)),
   },
   {
     name: 'move-without-what-was-written-since',
+    violates: ['S3'],
     plan: 'moves',
-    description: 'A move omits the writes made during the copy (S3)',
+    description: 'A move omits the writes made during the copy',
     inject: (seams) => {
       seams.replace(ChangedKeys, 'take', () => {
         return () => new Set()
@@ -61,8 +64,9 @@ export const moveMutations: readonly NodeMutation[] = [
   },
   {
     name: 'source-goes-on-without-asking',
+    violates: ['S1'],
     plan: 'lateSteps',
-    description: 'A new leader resumes a frozen shard, although the destination may own it (s2, S1)',
+    description: 'A new leader resumes a frozen shard, although the destination may own it (s2)',
     inject: (seams) => {
       seams.replace(Leaders, 'request', (send) => {
         return async function (request) {
@@ -76,8 +80,9 @@ export const moveMutations: readonly NodeMutation[] = [
   },
   {
     name: 'refusal-forgotten',
+    violates: ['S1'],
     plan: 'lateSteps',
-    description: 'A group that has refused a shard still accepts a late install (s8, S1)',
+    description: 'A group that has refused a shard still accepts a late install (s8)',
     inject: (seams) => {
       // Only the first refusal of a move is forgotten, or a shard whose sender is gone would be refused forever.
       const forgotten = new WeakSet<ShardOwnership>()
@@ -93,8 +98,9 @@ export const moveMutations: readonly NodeMutation[] = [
   },
   {
     name: 'frozen-shard-is-read',
+    violates: ['S1'],
     plan: 'moves',
-    description: 'The source serves reads of a frozen shard, which the destination may have changed (K1)',
+    description: 'The source serves reads of a frozen shard, which the destination may have changed',
     inject: (seams) => {
       seams.replace(KvMachine, 'ownershipOf', (ownershipOf) => {
         return function (shard) {
@@ -107,8 +113,9 @@ export const moveMutations: readonly NodeMutation[] = [
   },
   {
     name: 'shard-time-of-the-group',
+    violates: ['L4'],
     plan: 'moves',
-    description: 'The deadlines of a moved shard are compared with the log time of the new group (L4)',
+    description: 'The deadlines of a moved shard are compared with the log time of the new group',
     inject: (seams) => {
       seams.replace(ShardStates, 'setOwnership', (setOwnership) => {
         return function (shard, ownership) {
@@ -119,9 +126,11 @@ export const moveMutations: readonly NodeMutation[] = [
   },
   {
     name: 'revision-begins-anew',
-    plan: 'moves',
-    description: 'A moved shard restarts its revisions at 1, so tokens and cursors go backwards (S4)',
+    violates: ['R14'],
+    plan: 'interruptedMoves',
+    description: 'A moved shard restarts its revisions at 1, so tokens and cursors go backwards',
     inject: (seams) => {
+      seams.replace(ShardStates, 'assertRevisionReaches', () => () => {})
       seams.replace(ShardStates, 'enter', (enter) => {
         return function (shard, stored) {
           enter.call(this, shard, { ...stored, revision: 0 })
@@ -131,8 +140,9 @@ export const moveMutations: readonly NodeMutation[] = [
   },
   {
     name: 'history-stays-behind',
+    violates: ['W4'],
     plan: 'watchedMoves',
-    description: 'A move omits the history, so watches lose undelivered events (W4)',
+    description: 'A move omits the history, so watches lose undelivered events',
     inject: (seams) => {
       seams.replace(WatchHistory, 'adopt', () => {
         return () => {}
@@ -141,6 +151,7 @@ export const moveMutations: readonly NodeMutation[] = [
   },
   {
     name: 'old-copy-not-deleted',
+    violates: ['S3'],
     plan: 'moves',
     description: 'The old copy of a shard is not purged, and reappears when the shard returns (s10, s13)',
     inject: (seams) => {
@@ -154,8 +165,9 @@ export const moveMutations: readonly NodeMutation[] = [
   },
   {
     name: 'moved-request-begins-anew',
+    violates: ['K3'],
     plan: 'interruptedMoves',
-    description: 'A client retries at the new group with a new id, although the old one may have applied it (s9, K3)',
+    description: 'A client retries at the new group with a new id, although the old one may have applied it (s9)',
     inject: (seams) => {
       seams.replace(ClientSession, 'reassign', (reassign) => {
         return function (write, group) {
@@ -168,8 +180,9 @@ export const moveMutations: readonly NodeMutation[] = [
   },
   {
     name: 'frozen-shard-is-written',
+    violates: ['S1'],
     plan: 'moves',
-    description: 'A write that follows the freeze in the log takes effect, and is lost (S1)',
+    description: 'A write that follows the freeze in the log takes effect, and is lost',
     inject: (seams) => {
       seams.replace(Moves, 'apply', (apply) => {
         return function (entry, timeMs) {

@@ -90,6 +90,7 @@ const isAppliedIndex = (key: Uint8Array): boolean =>
 export const nodeMutations: readonly NodeMutation[] = [
   {
     name: 'host-acknowledges-before-sync',
+    violates: ['R11'],
     plan: 'crashes',
     description: 'A log write is treated as durable when it starts (D1.4, D1.5)',
     inject: (seams) => {
@@ -103,6 +104,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   },
   {
     name: 'host-releases-messages-early',
+    violates: ['R11'],
     plan: 'crashes',
     description: 'Messages that must wait for the disk are sent immediately (D1.2, D1.5)',
     inject: (seams) => {
@@ -123,6 +125,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   },
   {
     name: 'host-ignores-failed-sync',
+    violates: ['R10', 'R11'],
     plan: 'failingDisks',
     description: 'A failed log write is treated as durable (d12, D7)',
     inject: (seams) => {
@@ -135,12 +138,14 @@ export const nodeMutations: readonly NodeMutation[] = [
   },
   {
     name: 'log-not-synced',
+    violates: ['D3'],
     plan: 'crashes',
     description: 'The log database is written without sync (D1.8)',
     inject: (seams) => changedBatches(seams, 'log', (batch) => ({ write: () => batch.write({ sync: false }) })),
   },
   {
     name: 'hard-state-dropped',
+    violates: ['R11'],
     plan: 'crashes',
     description: 'Term and vote are left out of the batch (D1.1)',
     inject: (seams) =>
@@ -148,6 +153,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   },
   {
     name: 'flush-ahead-of-log',
+    violates: ['D10'],
     plan: 'crashes',
     description: 'The state of entries is flushed while their log write is still in flight (D1.7)',
     inject: (seams) => {
@@ -161,6 +167,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   },
   {
     name: 'applied-index-behind-data',
+    violates: ['D12'],
     plan: 'restarts',
     description: 'The applied index is saved after the data, in a batch of its own (D1.7)',
     inject: (seams) =>
@@ -183,6 +190,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   },
   {
     name: 'applied-index-ahead-of-data',
+    violates: ['D12'],
     plan: 'crashes',
     description: 'The applied index is saved before the data, in a batch of its own (D1.7)',
     inject: (seams) =>
@@ -206,8 +214,9 @@ export const nodeMutations: readonly NodeMutation[] = [
   },
   {
     name: 'completion-records-not-saved',
+    violates: ['K3'],
     plan: 'crashes',
-    description: 'The deduplication record of a request is not flushed with its effect (K3)',
+    description: 'The deduplication record of a request is not flushed with its effect',
     inject: (seams) =>
       changedBatches(seams, 'state', (batch) => ({
         put: (key, value) => (isSession(key) ? undefined : batch.put(key, value)),
@@ -215,8 +224,9 @@ export const nodeMutations: readonly NodeMutation[] = [
   },
   {
     name: 'completion-records-not-read',
+    violates: ['K3'],
     plan: 'clients',
-    description: 'A repeated request is carried out again (K3)',
+    description: 'A repeated request is carried out again',
     inject: (seams) => {
       seams.replace(SessionRecord, 'find', () => {
         return () => undefined
@@ -225,19 +235,32 @@ export const nodeMutations: readonly NodeMutation[] = [
   },
   {
     name: 'replay-skips-an-entry',
+    violates: ['D12'],
     plan: 'crashes',
     description: 'After a restart the replay begins one entry too late (D1.7)',
     inject: (seams) => {
-      seams.replace(StateStore, 'open', (open) => {
-        return async function () {
-          await open.call(this)
-          if (this.appliedIndex > 0) this.advance(this.appliedIndex + 1)
+      // Only an entry that exists is skipped, or the node would refuse a state that is ahead of its log.
+      let lastIndex = 0
+      seams.replace(LogStore, 'load', (load) => {
+        return async function (group) {
+          const loaded = await load.call(this, group)
+          lastIndex = loaded?.lastIndex ?? 0
+          return loaded
+        }
+      })
+      // A state's origin is read right after its log was loaded.
+      seams.replace(StateStore, 'origin', (origin) => {
+        return function () {
+          if (this.appliedIndex < lastIndex) this.advance(this.appliedIndex + 1)
+          lastIndex = 0
+          return origin.call(this)
         }
       })
     },
   },
   {
     name: 'read-without-index',
+    violates: ['K1'],
     plan: 'reads',
     description: 'A leader serves reads from its own state without contacting a quorum (D4.33, D4.34)',
     inject: (seams) => {
@@ -248,6 +271,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   },
   {
     name: 'early-answer-not-checked',
+    violates: ['K1'],
     plan: 'reads',
     description: 'A leader returns a value that it read before its state reached the read index (D4.33)',
     inject: (seams) => {
@@ -260,6 +284,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   },
   {
     name: 'read-not-awaited',
+    violates: ['R15', 'K1'],
     plan: 'reads',
     description: 'A read is served when its index is confirmed, before the state has reached it (D4.33)',
     inject: (seams) => {
@@ -272,12 +297,14 @@ export const nodeMutations: readonly NodeMutation[] = [
   },
   {
     name: 'applies-before-commit',
+    violates: ['R10'],
     plan: 'crashes',
     description: 'Entries are applied when they are in the log (D2.13)',
     inject: (seams) => seams.replaceGetter(RaftCore, 'commitIndex', (core) => core.lastIndex),
   },
   {
     name: 'apply-not-deterministic',
+    violates: ['R14'],
     plan: 'crashes',
     description: 'The revision of a shard is kept only in memory, and is reset by each restart (D9.63)',
     inject: (seams) => {
@@ -288,8 +315,9 @@ export const nodeMutations: readonly NodeMutation[] = [
   },
   {
     name: 'snapshot-not-of-one-moment',
+    violates: ['R13'],
     plan: 'snapshots',
-    description: 'A snapshot is read from the live database instead of one point in time (R13)',
+    description: 'A snapshot is read from the live database instead of one point in time',
     inject: (seams) => {
       seams.replace(SimulatedDatabase, 'copy', (copy) => {
         return async function (location, hold) {
@@ -313,8 +341,9 @@ export const nodeMutations: readonly NodeMutation[] = [
   },
   {
     name: 'snapshot-ends-early',
+    violates: ['R18'],
     plan: 'snapshots',
-    description: 'A snapshot page with fewer records than requested is treated as the last one (R13)',
+    description: 'A short snapshot page is treated as the last one, so the receiver rejects every snapshot',
     inject: (seams) => {
       seams.replace(Replica, 'capture', (capture) => {
         return function (copy) {
@@ -331,8 +360,9 @@ export const nodeMutations: readonly NodeMutation[] = [
   },
   {
     name: 'copy-lacks-newest-table',
+    violates: ['C5'],
     plan: 'checkpoints',
-    description: 'The checkpoint for a snapshot lacks the newest table (R13)',
+    description: 'The checkpoint for a snapshot lacks the newest table',
     inject: (seams) => {
       seams.replace(PartsCopy, 'listFiles', (listFiles) => {
         return async function () {
@@ -344,8 +374,9 @@ export const nodeMutations: readonly NodeMutation[] = [
   },
   {
     name: 'copy-misses-log-file',
+    violates: ['C5'],
     plan: 'checkpoints',
-    description: 'A checkpoint has the active log file, but not the full one that is about to become a table (R13)',
+    description: 'A checkpoint has the active log file, but not the full one that is about to become a table',
     inject: (seams) => {
       seams.replace(PartsCopy, 'listFiles', (listFiles) => {
         return async function () {
@@ -357,8 +388,9 @@ export const nodeMutations: readonly NodeMutation[] = [
   },
   {
     name: 'copy-keeps-stale-tables',
+    violates: ['C5'],
     plan: 'checkpoints',
-    description: 'A checkpoint keeps tables that compactions replaced before it was complete (R13)',
+    description: 'A checkpoint keeps tables that compactions replaced before it was complete',
     inject: (seams) => {
       seams.replace(PartsCopy, 'listFiles', (listFiles) => {
         return async function () {
@@ -372,8 +404,9 @@ export const nodeMutations: readonly NodeMutation[] = [
   },
   {
     name: 'reads-while-writing',
+    violates: ['D4'],
     plan: 'scans',
-    description: 'Reads and writes of a LevelDB overlap (D4)',
+    description: 'Reads and writes of a LevelDB overlap',
     inject: (seams) => {
       seams.replace(ReadWriteLock, 'acquire', () => {
         return (side) => {
@@ -386,8 +419,9 @@ export const nodeMutations: readonly NodeMutation[] = [
   },
   {
     name: 'snapshot-without-completions',
-    plan: 'snapshots',
-    description: 'A snapshot omits the deduplication records (K3, S4)',
+    violates: ['K3'],
+    plan: 'snapshotsOfPuts',
+    description: 'A snapshot omits the deduplication records',
     inject: (seams) => {
       seams.replace(Replica, 'stage', (stage) => {
         return function (records) {
@@ -401,6 +435,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   },
   {
     name: 'half-installed-state-visible',
+    violates: ['R13'],
     plan: 'interruptedSnapshots',
     description: 'The state is switched when the staging of a snapshot starts, not when it ends (D6.52)',
     inject: (seams) => {
@@ -423,6 +458,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   },
   {
     name: 'log-not-reset-after-install',
+    violates: ['R11'],
     plan: 'snapshots',
     description: 'The log stays as it was when a snapshot is installed (D2.20, D6.47)',
     inject: (seams) =>
@@ -430,18 +466,24 @@ export const nodeMutations: readonly NodeMutation[] = [
   },
   {
     name: 'log-compacted-beyond-flush',
+    violates: ['D11'],
     plan: 'crashes',
-    description: 'The log is compacted to the applied index instead of the flushed index (D1)',
-    inject: (seams) => seams.replaceGetter(StateStore, 'flushedIndex', (store) => store.appliedIndex),
+    description: 'The log is compacted to the applied index instead of the flushed index',
+    inject: (seams) => {
+      seams.replace(StateStore, 'assertFlushed', () => () => {})
+      seams.replaceGetter(StateStore, 'flushedIndex', (store) => store.appliedIndex)
+    },
   },
   {
     name: 'state-not-synced',
+    violates: ['D11'],
     plan: 'crashes',
     description: 'The log is compacted although the state was written without sync (D1.10)',
     inject: (seams) => changedBatches(seams, 'state', (batch) => ({ write: () => batch.write({ sync: false }) })),
   },
   {
     name: 'wiped-founder-votes',
+    violates: ['R20'],
     plan: 'lostDisks',
     description: 'An initial member that lost its directory returns with its old identity (p5, D5.45)',
     inject: (seams) => {
@@ -456,7 +498,8 @@ export const nodeMutations: readonly NodeMutation[] = [
   },
   {
     name: 'damaged-log-begun-anew',
-    plan: 'damagedLogs',
+    violates: ['R20'],
+    plan: 'damagedUnflushedLogs',
     description: 'A corrupt log is replaced by an empty one with the same incarnation (d5, D6)',
     inject: (seams) => {
       seams.replace(LogStore, 'load', (load) => {
@@ -474,6 +517,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   },
   {
     name: 'old-life-believed',
+    violates: ['R20'],
     plan: 'lostDisks',
     description: 'A recreated replica reuses the incarnation of its predecessor (m6, D5.45)',
     inject: (seams) => {

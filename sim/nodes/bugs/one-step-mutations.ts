@@ -25,8 +25,9 @@ const ignoringCommands = (isIgnored: (command: CommandInBatch) => boolean) => (s
 export const oneStepMutations: readonly NodeMutation[] = [
   {
     name: 'prediction-not-checked',
+    violates: ['X2'],
     plan: 'sharedCommits',
-    description: 'A call commits although the earlier call whose write it has read did not (X2)',
+    description: 'A call commits although the earlier call whose write it has read did not',
     inject: (seams) => {
       seams.replace(TwoPhaseCommit, 'commit', (commit) => {
         return function (footprint, ...rest) {
@@ -38,8 +39,9 @@ export const oneStepMutations: readonly NodeMutation[] = [
   },
   {
     name: 'sent-read-is-shared',
+    violates: ['X2'],
     plan: 'sharedCommits',
-    description: 'A call shares a read of a contended key that was sent before the call began (X2)',
+    description: 'A call shares a read of a contended key that was sent before the call began',
     inject: (seams) => {
       const sent = new Map<CommitQueues, Map<string, Promise<KeyState>>>()
       seams.replace(CommitQueues, 'read', (read) => {
@@ -56,8 +58,9 @@ export const oneStepMutations: readonly NodeMutation[] = [
   },
   {
     name: 'shared-reader-settles-early',
+    violates: ['X2'],
     plan: 'sharedCommits',
-    description: 'A call that has only read or thrown returns what it saw of writes that may never commit (X2)',
+    description: 'A call that has only read or thrown returns what it saw of writes that may never commit',
     inject: (seams) => {
       seams.replace(TwoPhaseCommit, 'commit', (commit) => {
         return async function (footprint, ...rest) {
@@ -68,8 +71,9 @@ export const oneStepMutations: readonly NodeMutation[] = [
   },
   {
     name: 'predicted-revision-wrong',
+    violates: ['X9'],
     plan: 'sharedCommits',
-    description: "A predicted entry gets the revision of its reader's commit, instead of its writer's (X9)",
+    description: "A predicted entry gets the revision of its reader's commit, instead of its writer's",
     inject: (seams) => {
       seams.replace(BufferedTransaction, 'onCommitted', (onCommitted) => {
         return function ({ revision, predicted }) {
@@ -80,8 +84,9 @@ export const oneStepMutations: readonly NodeMutation[] = [
   },
   {
     name: 'shared-result-dropped',
+    violates: ['K3'],
     plan: 'interruptedSharing',
-    description: 'The result of a shared commit is not kept, so its duplicate is told to try again (K3)',
+    description: 'The result of a shared commit is not kept, so its duplicate is told to try again',
     inject: (seams) => {
       const committed = new WeakSet<object>()
       seams.replace(Transactions, 'commit', (commit) => {
@@ -101,8 +106,9 @@ export const oneStepMutations: readonly NodeMutation[] = [
   },
   {
     name: 'range-check-ignores-applied',
+    violates: ['X2'],
     plan: 'checkedRanges',
-    description: 'The leader misses a write that it has applied since the scan (X2)',
+    description: 'The leader misses a write that it has applied since the scan',
     inject: (seams) => {
       seams.replace(RangeCheck, 'findChange', (findChange) => {
         return function (command, ranges) {
@@ -114,14 +120,16 @@ export const oneStepMutations: readonly NodeMutation[] = [
   },
   {
     name: 'range-check-ignores-unapplied',
+    violates: ['X2'],
     plan: 'checkedRanges',
-    description: 'The leader misses a write that is in its log, but has not been applied (X2)',
+    description: 'The leader misses a write that is in its log, but has not been applied',
     inject: (seams) => seams.replace(Replica, 'unappliedEntries', () => () => []),
   },
   {
     name: 'range-check-ignores-batch',
+    violates: ['X2'],
     plan: 'checkedRanges',
-    description: 'The leader misses a write by an earlier command of the same entry (X2)',
+    description: 'The leader misses a write by an earlier command of the same entry',
     inject: (seams) => {
       const first = new WeakMap<RangeCheck, ReturnType<RangeCheck['writesBefore']>>()
       seams.replace(RangeCheck, 'writesBefore', (writesBefore) => {
@@ -134,8 +142,9 @@ export const oneStepMutations: readonly NodeMutation[] = [
   },
   {
     name: 'range-check-ignores-expiry',
+    violates: ['X2'],
     plan: 'expiringRanges',
-    description: 'The leader misses the keys that an unapplied expiry deletes (X2)',
+    description: 'The leader misses the keys that an unapplied expiry deletes',
     inject: (seams) => {
       seams.replace(RangeCheck, 'writesOfEntry', (writesOfEntry) => {
         return function (data) {
@@ -146,20 +155,23 @@ export const oneStepMutations: readonly NodeMutation[] = [
   },
   {
     name: 'range-check-ignores-revocation',
+    violates: ['X2'],
     plan: 'expiringRanges',
-    description: 'The leader misses the keys that an unapplied revocation of a lease deletes (X2)',
+    description: 'The leader misses the keys that an unapplied revocation of a lease deletes',
     inject: ignoringCommands(({ type }) => type === CommandType.lease),
   },
   {
     name: 'range-check-ignores-prepare',
+    violates: ['X10'],
     plan: 'preparedRanges',
-    description: 'The leader misses the write of an unapplied prepare (X2, X10)',
+    description: 'The leader misses the write of an unapplied prepare',
     inject: ignoringCommands(({ type, value }) => type === CommandType.step && actionOf(value!) === StepAction.prepare),
   },
   {
     name: 'range-check-ignores-locks',
+    violates: ['X10'],
     plan: 'preparedRanges',
-    description: 'The leader misses a prepared write in the range, which may have committed (X2, X10)',
+    description: 'The leader misses a prepared write in the range, which may have committed',
     inject: (seams) => {
       seams.replace(Transactions, 'validate', (validate) => {
         return function (validation) {
@@ -170,8 +182,9 @@ export const oneStepMutations: readonly NodeMutation[] = [
   },
   {
     name: 'mark-before-deduplication',
+    violates: ['K3'],
     plan: 'checkedRanges',
-    description: 'A retried commit conflicts with its own write, so its function commits twice (K3)',
+    description: 'A retried commit conflicts with its own write, so its function commits twice',
     inject: (seams) => {
       seams.replace(Sessions, 'applyCommand', (applyCommand) => {
         return function (shard, head, session, command, timeMs) {

@@ -22,8 +22,9 @@ function changedPlacement(seams: Seams, modify: (next: ClusterMap, map: ClusterM
 export const placementMutations: readonly NodeMutation[] = [
   {
     name: 'empty-group-owns-shards',
+    violates: ['R18'],
     plan: 'spreading',
-    description: 'The groups of a cluster that starts gathered assume the round-robin placement (R18)',
+    description: 'A cluster that starts gathered routes half of its shards to the empty group',
     inject: (seams) =>
       seams.replaceGetter(Router, 'ownership', (_, ownership) => {
         const groupOf = (shard: number) => (shard === metaShard ? ownership.groupOf(shard) : 1 + (shard % 2))
@@ -32,20 +33,23 @@ export const placementMutations: readonly NodeMutation[] = [
   },
   {
     name: 'spreading-moves-nothing',
+    violates: ['S8'],
     plan: 'spreading',
-    description: 'The map says that the shards are spread, but the second group stays empty (S8)',
+    description: 'The map says that the shards are spread, but the second group stays empty',
     inject: (seams) => changedPlacement(seams, (next, { moved = [] }) => ({ ...next, moved })),
   },
   {
     name: 'spreading-changes-first-owners',
+    violates: ['S1'],
     plan: 'spreading',
-    description: 'Spreading forgets that all shards began in one group, so a restarted node sees other owners (K4)',
+    description: 'Spreading forgets that all shards began in one group, so a restarted node sees other owners',
     inject: (seams) => changedPlacement(seams, (next) => ({ ...next, initialSize: { groups: 2, nodes: 3 } })),
   },
   {
     name: 'gathering-leaves-a-shard',
+    violates: ['S8'],
     plan: 'gathering',
-    description: 'One shard stays in the second group, so some transactions still commit in two phases (S8)',
+    description: 'One shard stays in the second group, so some transactions still commit in two phases',
     inject: (seams) => changedPlacement(seams, (next) => ({ ...next, moved: next.moved!.slice(1) })),
   },
 ]

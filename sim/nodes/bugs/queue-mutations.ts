@@ -1,4 +1,4 @@
-/** Injected bugs in the queue. Each violates one of Q1 to Q9. */
+/** Injected bugs in the queue. */
 import { LeaseLostError } from '../../../src/base/errors.js'
 import { Claim } from '../../../src/queue/claim.js'
 import { Suspects } from '../../../src/queue/suspects.js'
@@ -12,8 +12,9 @@ const isQueueKey = (key: unknown) => String(key).startsWith(queuePrefix)
 export const queueMutations: readonly NodeMutation[] = [
   {
     name: 'lost-claim-keeps-signal',
+    violates: ['Q2'],
     plan: 'lostClaims',
-    description: 'The signal of an attempt does not abort when its claim expires (Q2)',
+    description: 'The signal of an attempt does not abort when its claim expires',
     inject: (seams) => {
       seams.replaceGetter(Claim, 'signal', (_, signal) => {
         const controller = new AbortController()
@@ -24,8 +25,9 @@ export const queueMutations: readonly NodeMutation[] = [
   },
   {
     name: 'job-guard-ignored',
+    violates: ['Q3'],
     plan: 'lostClaims',
-    description: "A handler's write is not fenced by the guard of its attempt (Q3)",
+    description: "A handler's write is not fenced by the guard of its attempt",
     inject: (seams) => {
       seams.replace(KvClient, 'put', (put) => {
         return function (key, value, options) {
@@ -36,8 +38,9 @@ export const queueMutations: readonly NodeMutation[] = [
   },
   {
     name: 'job-outcome-not-fenced',
+    violates: ['Q4'],
     plan: 'lostClaims',
-    description: 'An attempt records its outcome although the job was cancelled or claimed again (Q4)',
+    description: 'An attempt records its outcome although the job was cancelled or claimed again',
     inject: (seams) => {
       seams.replace(WriteBatcher, 'write', (write) => {
         return function (id, request) {
@@ -48,8 +51,9 @@ export const queueMutations: readonly NodeMutation[] = [
   },
   {
     name: 'dead-lettered-id-added-again',
+    violates: ['Q5'],
     plan: 'crashingJobs',
-    description: 'A job is added although a dead-lettered job has its id (Q5)',
+    description: 'A job is added although a dead-lettered job has its id',
     inject: (seams) => {
       seams.replace(KvClient, 'txn', (txn) => {
         return function (request, options) {
@@ -61,8 +65,9 @@ export const queueMutations: readonly NodeMutation[] = [
   },
   {
     name: 'job-edit-unconditional',
+    violates: ['Q4'],
     plan: 'lostClaims',
-    description: 'A job is moved, replaced or cancelled although it has changed since it was read (Q4, Q5)',
+    description: 'A job is moved, replaced or cancelled although it has changed since it was read',
     inject: (seams) => {
       seams.replace(KvClient, 'txn', (txn) => {
         return function (request, options) {
@@ -74,8 +79,9 @@ export const queueMutations: readonly NodeMutation[] = [
   },
   {
     name: 'suspects-run-together',
+    violates: ['Q7'],
     plan: 'crashingJobs',
-    description: 'Suspects take no turns, so that the crashes of one can dead-letter another (Q7)',
+    description: 'Suspects take no turns, so that the crashes of one can dead-letter another',
     inject: (seams) => {
       seams.replace(Suspects, 'takeTurn', () => async () => () => {})
     },

@@ -10,14 +10,16 @@ import type { NodeMutation } from './mutation.js'
 export const snapshotMutations: readonly NodeMutation[] = [
   {
     name: 'pin-holds-no-responses',
+    violates: ['B2'],
     plan: 'pins',
-    description: 'Responses are sent before the other groups have their pins (B2)',
+    description: 'Responses are sent before the other groups have their pins',
     inject: (seams) => seams.replace(Barriers, 'holdForPin', () => () => {}),
   },
   {
     name: 'pin-confirmed-without-hold',
+    violates: ['B2'],
     plan: 'pins',
-    description: 'A pin is confirmed although its hold has timed out, or its leader has changed (B2)',
+    description: 'A pin is confirmed although its hold has timed out, or its leader has changed',
     inject: (seams) =>
       seams.replace(PinService, 'serve', (serve) => {
         return function (replica, payload, ...rest) {
@@ -29,8 +31,9 @@ export const snapshotMutations: readonly NodeMutation[] = [
   },
   {
     name: 'pin-ignores-backup',
+    violates: ['B3'],
     plan: 'pinsBesideBackups',
-    description: 'A snapshot is taken while a backup places its barriers (B3)',
+    description: 'A snapshot is taken while a backup places its barriers',
     inject: (seams) => {
       let isServingPin = false
       seams.replaceGetter(Barriers, 'last', (_barriers, last) => (isServingPin ? null : last))
@@ -45,8 +48,9 @@ export const snapshotMutations: readonly NodeMutation[] = [
   },
   {
     name: 'old-version-overwritten',
+    violates: ['P1'],
     plan: 'pins',
-    description: 'A key that is deleted and created again loses its old version (P1)',
+    description: 'A key that is deleted and created again loses its old version',
     inject: (seams) =>
       seams.replace(OldVersions, 'add', (add) => {
         return function (version) {
@@ -57,8 +61,9 @@ export const snapshotMutations: readonly NodeMutation[] = [
   },
   {
     name: 'old-versions-not-inherited',
+    violates: ['P1'],
     plan: 'pins',
-    description: 'A pin that ends takes with it the old versions that an older pin needs (P1)',
+    description: 'A pin that ends takes with it the old versions that an older pin needs',
     inject: (seams) =>
       seams.replace(Pins, 'preserve', (preserve) => {
         return function (version, below) {
@@ -68,8 +73,9 @@ export const snapshotMutations: readonly NodeMutation[] = [
   },
   {
     name: 'expiry-keeps-no-old-version',
+    violates: ['P1'],
     plan: 'pins',
-    description: 'A key that expires vanishes from open snapshots (P1)',
+    description: 'A key that expires vanishes from open snapshots',
     inject: (seams) =>
       seams.replace(Pins, 'preserve', (preserve) => {
         return function (version, below) {
@@ -79,20 +85,23 @@ export const snapshotMutations: readonly NodeMutation[] = [
   },
   {
     name: 'pin-survives-install',
+    violates: ['P1'],
     plan: 'pinsOnLaggingReplicas',
-    description: 'A replica keeps its pins although a Raft snapshot has skipped entries (P1)',
+    description: 'A replica keeps its pins although a Raft snapshot has skipped entries',
     inject: (seams) => seams.replace(Pins, 'invalidate', () => () => {}),
   },
   {
     name: 'pin-survives-purge',
+    violates: ['P1'],
     plan: 'pinnedMoves',
-    description: 'A pin is still read after its shard was purged (P1)',
+    description: 'A pin is still read after its shard was purged',
     inject: (seams) => seams.replace(Pins, 'onShardLeft', () => () => {}),
   },
   {
     name: 'pin-omits-committed-part',
+    violates: ['P1'],
     plan: 'pinnedTransfers',
-    description: 'A snapshot lacks the prepared writes of a transaction that has committed (P1)',
+    description: 'A snapshot lacks the prepared writes of a transaction that has committed',
     inject: (seams) =>
       seams.replace(PinPoint, 'decide', (decide) => {
         return function () {
@@ -102,8 +111,9 @@ export const snapshotMutations: readonly NodeMutation[] = [
   },
   {
     name: 'pin-includes-later-commit',
+    violates: ['P1'],
     plan: 'pinnedTransfers',
-    description: 'A snapshot has the prepared writes of a transaction that commits after it (P1)',
+    description: 'A snapshot has the prepared writes of a transaction that commits after it',
     inject: (seams) =>
       seams.replace(PinPoint, 'decide', (decide) => {
         return function () {
@@ -113,15 +123,17 @@ export const snapshotMutations: readonly NodeMutation[] = [
   },
   {
     name: 'pin-ignores-other-home',
+    violates: ['P1'],
     plan: 'pinnedTags',
-    description: 'A snapshot of one group takes a part whose home is elsewhere for uncommitted (P1)',
+    description: 'A snapshot of one group takes a part whose home is elsewhere for uncommitted',
     inject: (seams) =>
       seams.replace(PinTaker, 'committedIn', () => (reports) => new Set(reports.flatMap(({ commits }) => commits))),
   },
   {
     name: 'cursor-repeats-committed-part',
+    violates: ['P2'],
     plan: 'pinnedTransfers',
-    description: 'The cursor of a snapshot precedes the revision of a transaction that is in it (P2)',
+    description: 'The cursor of a snapshot precedes the revision of a transaction that is in it',
     inject: (seams) => seams.replaceGetter(PinPoint, 'report', (_point, report) => ({ ...report, resolved: [] })),
   },
 ]

@@ -94,8 +94,9 @@ const inSnapshots = (lose: Loss) => (seams: Seams) =>
 export const transactionMutations: readonly NodeMutation[] = [
   {
     name: 'inquiry-keeps-generation',
+    violates: ['X11'],
     plan: 'abandonedCommits',
-    description: 'An inquiry aborts a transaction without raising the generation, so it can still commit (K2, X1)',
+    description: 'An inquiry aborts a transaction without raising the generation, so it can still commit',
     inject: (seams) => {
       seams.replace(Transactions, 'inquire', (inquire) => {
         return function (home, id) {
@@ -106,14 +107,16 @@ export const transactionMutations: readonly NodeMutation[] = [
   },
   {
     name: 'get-ignores-lock',
+    violates: ['X2'],
     plan: 'abandonedCommits',
-    description: 'A get returns a key whose prepared write may have committed (X2)',
+    description: 'A get returns a key whose prepared write may have committed',
     inject: (seams) => seams.replace(KeyLocks, 'findForRead', () => () => undefined),
   },
   {
     name: 'commit-record-forgotten-early',
+    violates: ['X1'],
     plan: 'abandonedCommits',
-    description: 'A commit record is forgotten before all parts are resolved (X1)',
+    description: 'A commit record is forgotten before all parts are resolved',
     inject: (seams) => {
       seams.replace(TransactionRequests, 'step', (send) => {
         return async function (shard, step, options) {
@@ -127,8 +130,9 @@ export const transactionMutations: readonly NodeMutation[] = [
   },
   {
     name: 'abort-after-commit-sent',
+    violates: ['X1'],
     plan: 'impatientCommits',
-    description: 'A client aborts the prepared parts when the outcome of its commit is unknown (X1)',
+    description: 'A client aborts the prepared parts when the outcome of its commit is unknown',
     inject: (seams) => {
       seams.replace(TransactionRequests, 'step', (send) => {
         return function (shard, step, options) {
@@ -144,8 +148,9 @@ export const transactionMutations: readonly NodeMutation[] = [
   },
   {
     name: 'no-shared-locks',
+    violates: ['X11'],
     plan: 'lists',
-    description: 'A prepared part does not lock what it has read, which allows write skew (K2, X2)',
+    description: 'A prepared part does not lock what it has read, which allows write skew',
     inject: (seams) => {
       seams.replace(KeyLocks, 'lock', (lock) => {
         return function (shard, part) {
@@ -156,8 +161,9 @@ export const transactionMutations: readonly NodeMutation[] = [
   },
   {
     name: 'validation-ignores-locks',
+    violates: ['X8'],
     plan: 'audits',
-    description: 'Validation accepts a key whose prepared write may have committed (X8)',
+    description: 'Validation accepts a key whose prepared write may have committed',
     inject: (seams) => {
       const applying = watchApplying(seams)
       seams.replace(KeyLocks, 'find', (find) => {
@@ -170,8 +176,9 @@ export const transactionMutations: readonly NodeMutation[] = [
   },
   {
     name: 'duplicate-prepare-executed',
+    violates: ['K3'],
     plan: 'repeatedSteps',
-    description: 'A duplicate of a prepare is executed again (K3)',
+    description: 'A duplicate of a prepare is executed again',
     inject: (seams) => {
       const applying = watchApplying(seams)
       seams.replace(SessionRecord, 'find', (find) => {
@@ -183,8 +190,9 @@ export const transactionMutations: readonly NodeMutation[] = [
   },
   {
     name: 'backup-drops-prepared-writes',
+    violates: ['B1'],
     plan: 'backedUpTransfers',
-    description: 'A backup lacks the prepared writes of a transaction that has committed (B1, X5)',
+    description: 'A backup lacks the prepared writes of a transaction that has committed',
     inject: (seams) => {
       seams.replace(GroupBackup, 'settle', (settle) => {
         return function (shards) {
@@ -195,8 +203,9 @@ export const transactionMutations: readonly NodeMutation[] = [
   },
   {
     name: 'scan-not-validated-under-locks',
+    violates: ['X2'],
     plan: 'lists',
-    description: 'A transaction that scans and writes misses a write between its scan and its prepare (X2)',
+    description: 'A transaction that scans and writes misses a write between its scan and its prepare',
     inject: (seams) => {
       seams.replace(TransactionRequests, 'validate', (validate) => {
         return async function (group, validation, options) {
@@ -207,8 +216,9 @@ export const transactionMutations: readonly NodeMutation[] = [
   },
   {
     name: 'ownership-before-deduplication',
+    violates: ['K3'],
     plan: 'movedTransactions',
-    description: 'The duplicate of a successful commit is refused, because one of its shards has moved since (K3)',
+    description: 'The duplicate of a successful commit is refused, because one of its shards has moved since',
     inject: (seams) => {
       const applying = watchApplying(seams)
       seams.replace(SessionRecord, 'find', (find) => {
@@ -224,8 +234,9 @@ export const transactionMutations: readonly NodeMutation[] = [
   },
   {
     name: 'validation-misses-transient-key',
+    violates: ['X8'],
     plan: 'audits',
-    description: 'Validation accepts an absent key that was created and deleted since it was read (X8)',
+    description: 'Validation accepts an absent key that was created and deleted since it was read',
     inject: (seams) => {
       seams.replace(Transactions, 'validate', (validate) => {
         return function (validation) {
@@ -237,8 +248,9 @@ export const transactionMutations: readonly NodeMutation[] = [
   },
   {
     name: 'retry-without-function',
+    violates: ['X2'],
     plan: 'lists',
-    description: 'After a conflict, the same writes are committed without running the function again (X2)',
+    description: 'After a conflict, the same writes are committed without running the function again',
     inject: (seams) => {
       seams.replace(TwoPhaseCommit, 'commit', (commit) => {
         return async function (footprint, ...rest) {
@@ -250,8 +262,9 @@ export const transactionMutations: readonly NodeMutation[] = [
   },
   {
     name: 'lock-timeout-is-success',
+    violates: ['X2'],
     plan: 'abandonedCommits',
-    description: 'A read that has waited too long for a lock proceeds as if the lock were gone (X2, X4)',
+    description: 'A read that has waited too long for a lock proceeds as if the lock were gone',
     inject: (seams) => {
       seams.replace(Contention, 'awaitUnlocked', (awaitUnlocked) => {
         return function (replica, find, done) {
@@ -262,8 +275,9 @@ export const transactionMutations: readonly NodeMutation[] = [
   },
   {
     name: 'validation-misses-earlier-page',
+    violates: ['X2', 'X5'],
     plan: 'scannedTransfers',
-    description: 'A range is validated only from its last page on, which misses a write between two pages (X2, X5)',
+    description: 'A range is validated only from its last page on, which misses a write between two pages',
     inject: (seams) => {
       seams.replace(BufferedTransaction, 'end', (end) => {
         return function () {
@@ -279,8 +293,9 @@ export const transactionMutations: readonly NodeMutation[] = [
   },
   {
     name: 'validation-misses-lease-end',
+    violates: ['X2'],
     plan: 'scannedLeases',
-    description: 'The deletes at the end of a lease are not among the recent writes (X2)',
+    description: 'The deletes at the end of a lease are not among the recent writes',
     inject: (seams) => {
       const applying = watchApplying(seams)
       seams.replace(RecentWrites, 'add', (add) => {
@@ -292,32 +307,37 @@ export const transactionMutations: readonly NodeMutation[] = [
   },
   {
     name: 'move-loses-locks',
+    violates: ['X11'],
     plan: 'movedTransactions',
-    description: 'The prepared parts of a shard stay behind when it moves (K2, K5)',
+    description: 'The prepared parts of a shard stay behind when it moves',
     inject: inMoves(loseLocks),
   },
   {
     name: 'move-loses-generation',
+    violates: ['X6', 'X11'],
     plan: 'movedTransactions',
-    description: 'The generation of a shard stays behind when it moves (K2, X6)',
+    description: 'The generation of a shard stays behind when it moves',
     inject: inMoves(loseGeneration),
   },
   {
     name: 'snapshot-loses-locks',
+    violates: ['X11'],
     plan: 'snapshotsOfTransactions',
-    description: 'A snapshot lacks the prepared parts (K2, R14)',
+    description: 'A snapshot lacks the prepared parts',
     inject: inSnapshots(loseLocks),
   },
   {
     name: 'snapshot-loses-generation',
+    violates: ['X6', 'X11'],
     plan: 'snapshotsOfTransactions',
-    description: 'A snapshot lacks the generations (K2, X6)',
+    description: 'A snapshot lacks the generations',
     inject: inSnapshots(loseGeneration),
   },
   {
     name: 'locked-key-expires',
+    violates: ['L4'],
     plan: 'lockedExpiry',
-    description: 'A key expires while a transaction has locked it (K5, R14)',
+    description: 'A key expires while a transaction has locked it',
     inject: (seams) => {
       const applying = watchApplying(seams)
       seams.replace(KeyLocks, 'find', (find) => {
@@ -329,20 +349,23 @@ export const transactionMutations: readonly NodeMutation[] = [
   },
   {
     name: 'locked-lease-ends',
+    violates: ['X11'],
     plan: 'scannedLeases',
-    description: 'A lease ends while a transaction has locked one of its keys, or will attach one (K4, R14)',
+    description: 'A lease ends while a transaction has locked one of its keys, or will attach one',
     inject: (seams) => seams.replace(KeyLocks, 'findForLease', () => () => undefined),
   },
   {
     name: 'postponed-expiry-forgotten',
+    violates: ['L4'],
     plan: 'lockedExpiry',
-    description: 'A key that was locked at the end of its TTL never expires (L4)',
+    description: 'A key that was locked at the end of its TTL never expires',
     inject: (seams) => seams.replace(ExpiryIndex, 'postpone', () => () => {}),
   },
   {
     name: 'commit-result-dropped',
+    violates: ['K3'],
     plan: 'repeatedSteps',
-    description: 'The result of a commit that has not changed its home is not kept, so a retry commits again (K3)',
+    description: 'The result of a commit that has not changed its home is not kept, so a retry commits again',
     inject: (seams) => {
       const unchanged = new WeakSet<object>()
       const applying = watchApplying(seams)
@@ -363,8 +386,9 @@ export const transactionMutations: readonly NodeMutation[] = [
   },
   {
     name: 'retry-takes-new-ticket',
+    violates: ['X7'],
     plan: 'lists',
-    description: 'A call goes to the end of the queue after each conflict, so it can starve (X7)',
+    description: 'A call goes to the end of the queue after each conflict, so it can starve',
     inject: (seams) => {
       seams.replace(Contender, 'awaitTurn', (awaitTurn) => {
         return function (...parameters) {

@@ -14,9 +14,10 @@
  * - R10: An applied entry is on the disks of a quorum.
  * - R11: The state that a vote or an acknowledgement promises is on the sender's disk when the message is sent.
  * - R14, R17: The results of each entry match those of the reference machine. In particular, a retried request gets its
- *   first response (K3), a failure is reported as a failure (K4), and versions increase by one (K2).
+ *   first response (K3), and versions increase by one (K2).
  * - L4: Nothing expires before its TTL has passed, measured in true time between the proposals.
  * - R15: A read is served from a state that includes every write that was acknowledged before the read was requested.
+ * - R20: A member whose log is gone never runs again.
  * - S1: At most one group serves a shard.
  * - D1: A node loads exactly what it stored.
  */
@@ -29,8 +30,8 @@ import { type CommandResult, metaGroup, metaShard } from '../../../src/kv/codec/
 import { hasQuorum } from '../../../src/raft/quorum.js'
 import type { Configuration, Consensus, HardState, LogReset, Message, PersistWork } from '../../../src/raft/types.js'
 import type { ClusterMap } from '../../../src/shard/map/cluster-map.js'
-import { InvariantViolation } from '../../core/checks/invariants.js'
 import { extendHash, LogShape } from '../../core/log-shape.js'
+import { InvariantViolation, type ViolationCode } from '../../violation.js'
 import type { World } from '../world.js'
 import { CommitOrder } from './commit-order.js'
 import type { Effect } from './effects.js'
@@ -140,7 +141,7 @@ export class NodeInvariants {
    * Ends the run with a violation. The violation is both thrown and recorded in the world, because production code
    * might catch the exception.
    */
-  violation(invariant: string, message: string): never {
+  violation(invariant: ViolationCode, message: string): never {
     const violation = new InvariantViolation(invariant, `At ${(this.#world.nowUs / 1e6).toFixed(6)} s: ${message}`)
     this.#world.fail(violation)
     throw violation
@@ -402,19 +403,24 @@ export class NodeInvariants {
       this.violation('R3', `Two logs of group ${group} differ up to index ${index} of term ${term}; one is ${where}`)
   }
 
-  /** Checks that the log that a node loads at startup is the log that it stored (D1). */
-  onLoaded(node: string, group: number, loaded: LoadedLog): void {
+  /** Checks that the log that a node loads at startup is the log that it stored (D1), unless it reports corruption (D2). */
+  onLoaded(node: string, group: number, loaded: LoadedLog | undefined): void {
     const stored = this.stored(node, group)
     const { shape, hardState } = stored
+    const invariant = stored.isCorrupt ? 'D2' : 'D1'
+    if (loaded === undefined) {
+      if (shape.lastIndex === 0) return
+      this.violation(invariant, `${node} finds no log of group ${group}, but it stored one up to ${shape.lastIndex}`)
+    }
     if (loaded.hardState.term !== hardState.term || loaded.hardState.vote !== hardState.vote) {
       this.violation(
-        'D1',
+        invariant,
         `${node} loads hard state ${JSON.stringify(loaded.hardState)} for group ${group}, but it stored ${JSON.stringify(hardState)}`,
       )
     }
     if (loaded.lastIndex !== shape.lastIndex) {
       this.violation(
-        'D1',
+        invariant,
         `${node} loads a log of group ${group} up to index ${loaded.lastIndex}, but it stored one up to ${shape.lastIndex}`,
       )
     }
@@ -423,7 +429,7 @@ export class NodeInvariants {
     const { base, terms, lastIndex } = loaded
     if (shape.termAt(base.index) !== base.term) {
       this.violation(
-        'D1',
+        invariant,
         `${node} loads a log of group ${group} that starts after entry ${base.index} of term ${base.term}, but it stored term ${shape.termAt(base.index)}`,
       )
     }
@@ -432,7 +438,7 @@ export class NodeInvariants {
       for (const index of [firstIndex, end - 1]) {
         if (shape.termAt(index) !== term) {
           this.violation(
-            'D1',
+            invariant,
             `${node} loads term ${term} at index ${index} of group ${group}, but it stored term ${shape.termAt(index)}`,
           )
         }
@@ -445,6 +451,8 @@ export class NodeInvariants {
     const stored = this.stored(node, group)
     if (stored.member !== null && stored.member !== member)
       this.violation('R7', `${member} reuses the log of group ${group} that belonged to ${stored.member}`)
+    if ((this.#lost.get(`${member} ${group}`)?.lastIndex ?? 0) > 0)
+      this.violation('R20', `${member} returns to group ${group} with the same identity, although its log is gone`)
     stored.member = member
     const log = new LogShape()
     log.copyFrom(stored.shape)
@@ -460,7 +468,7 @@ export class NodeInvariants {
     })
     if (appliedIndex > log.lastIndex)
       this.violation(
-        'D1',
+        'D10',
         `${node} starts group ${group} with a state at ${appliedIndex} and a log up to ${log.lastIndex}`,
       )
   }
@@ -606,7 +614,7 @@ export class NodeInvariants {
   }
 
   /** Checks that an entry is on the disks of a quorum of the configuration that this core uses. */
-  #checkDurable(invariant: string, core: Consensus, group: number, index: number, description: string): void {
+  #checkDurable(invariant: ViolationCode, core: Consensus, group: number, index: number, description: string): void {
     const { committed } = this.group(group)
     const hash = committed.hashAt(index)
     const holds = (member: MemberId): boolean => {

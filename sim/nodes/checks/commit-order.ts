@@ -12,6 +12,7 @@
 import { toLatin1 } from '../../../src/base/bytes.js'
 import type { KeyWrite } from '../../../src/kv/footprint.js'
 import type { Operation } from '../../../src/testing/history.js'
+import type { ViolationCode } from '../../violation.js'
 import type { World } from '../world.js'
 import type { Effect, Event, LogPosition } from './effects.js'
 
@@ -22,7 +23,7 @@ export type Writes = ReadonlyMap<string, string | null>
 
 export interface CommitOrderEnvironment {
   readonly world: World
-  violation(invariant: string, message: string): void
+  violation(invariant: ViolationCode, message: string): void
   reach(state: string): void
 }
 

@@ -17,6 +17,7 @@
  */
 import type { CompletedStatus, JobRecord } from '../../../src/queue/records.js'
 import { suspectCrashes } from '../../../src/queue/suspects.js'
+import type { ViolationCode } from '../../violation.js'
 import type { PlannedJob, PlannedQueue } from '../queue-plan.js'
 import type { NodeInvariants } from './checker.js'
 import type { Effect } from './effects.js'
@@ -168,7 +169,7 @@ class JobHistory {
     this.#id = id
   }
 
-  #fail(invariant: string, message: string): never {
+  #fail(invariant: ViolationCode, message: string): never {
     return this.#ledger.checker.violation(invariant, `Job id ${this.#id}: ${message}`)
   }
 

@@ -17,7 +17,7 @@ import { JobRunner } from '../../../src/mapreduce/index.js'
 import { RaftCore } from '../../../src/raft/core.js'
 import { decodeMessage } from '../../../src/raft/message-codec.js'
 import { Channel, Messenger } from '../../../src/transport/rpc/messenger.js'
-import { InvariantViolation } from '../../core/checks/invariants.js'
+import { InvariantViolation } from '../../violation.js'
 import type { Seams } from '../seams.js'
 import type { NodeInvariants } from './checker.js'
 
@@ -76,7 +76,7 @@ export function observe(seams: Seams, { checker, current, nodeAt, noteWrite, onR
       started.add(this)
       const loaded = await load.call(this, group)
       const node = current()
-      if (node !== null && loaded !== undefined) runCheck(() => checker.onLoaded(node, group, loaded))
+      if (node !== null) runCheck(() => checker.onLoaded(node, group, loaded))
       return loaded
     }
   })

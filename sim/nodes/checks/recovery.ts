@@ -15,6 +15,7 @@ import { shardOf } from '../../../src/kv/sharding.js'
 import { assignmentsOf, type ClusterMap } from '../../../src/shard/map/cluster-map.js'
 import { Router } from '../../../src/shard/router.js'
 import { Messenger } from '../../../src/transport/rpc/messenger.js'
+import type { ViolationCode } from '../../violation.js'
 import { relayedTarget } from '../link-faults.js'
 import type { SimulatedNetwork } from '../network.js'
 import type { Seams } from '../seams.js'
@@ -54,12 +55,12 @@ const maxPauseMs = 500
 
 export class RecoveryCheck {
   readonly #environment: RecoveryEnvironment
-  readonly #violation: (invariant: string, message: string) => void
+  readonly #violation: (invariant: ViolationCode, message: string) => void
   readonly #rounds = new Set<Round>()
   readonly #leaders = new Map<number, Leadership | undefined>()
   #stopped = false
 
-  constructor(environment: RecoveryEnvironment, violation: (invariant: string, message: string) => void) {
+  constructor(environment: RecoveryEnvironment, violation: (invariant: ViolationCode, message: string) => void) {
     this.#environment = environment
     this.#violation = violation
     const { nodes, seams, map } = environment
@@ -158,7 +159,7 @@ export class RecoveryCheck {
     const leader = this.#leaders.get(group)
     if (leader === undefined) return
     const possibleUs = Math.max(startedUs, leader.sinceUs)
-    const expect = (invariant: string, sinceUs: number, limitUs: number, path: string): void => {
+    const expect = (invariant: ViolationCode, sinceUs: number, limitUs: number, path: string): void => {
       checker.reach(`recovery-${invariant}`)
       if (world.nowUs <= sinceUs + limitUs) return
       this.#violation(

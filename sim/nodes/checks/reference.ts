@@ -22,6 +22,7 @@
 import { toLatin1 } from '../../../src/base/bytes.js'
 import { Reader } from '../../../src/base/codec.js'
 import { MoveRefusal } from '../../../src/engine/machine/moves.js'
+import type { ValueRecord } from '../../../src/engine/machine/records/value-record.js'
 import { isBarrierEntry, readBarrierEntry } from '../../../src/kv/codec/barrier-entry.js'
 import {
   type Command,
@@ -30,6 +31,7 @@ import {
   CommandType,
   lockedVersion,
   metaGroup,
+  metaShard,
   readBatch,
   readLeaseAction,
 } from '../../../src/kv/codec/command.js'
@@ -51,6 +53,7 @@ import {
 } from '../../../src/kv/codec/transaction.js'
 import { accessOf, type KeyWrite, keepExpiry } from '../../../src/kv/footprint.js'
 import { shardOf } from '../../../src/kv/sharding.js'
+import type { Invariant } from '../../violation.js'
 import type { CommitOrder } from './commit-order.js'
 import type { Effect, KnownRequest, KnownResponse, ReferenceExpiry } from './effects.js'
 import { stateAt } from './known-order.js'
@@ -89,6 +92,21 @@ export function describeBody(
 
 function describeSteps(succeeded: boolean, steps: readonly unknown[]): string {
   return JSON.stringify([succeeded, ...steps.map((step) => step ?? null)])
+}
+
+/** Returns the most specific invariant that a wrong result of a new request violates. */
+function invariantOfMismatch(
+  { type }: Pick<Command, 'type'>,
+  actual: CommandResult,
+  expected: KnownResponse,
+): Invariant {
+  const isOnlyOne = (status: CommandStatus) => (actual.status === status) !== (expected.status === status)
+  if (isOnlyOne(CommandStatus.moved)) return 'S1'
+  if (isOnlyOne(CommandStatus.again)) return 'X11'
+  if (isOnlyOne(CommandStatus.leaseLost)) return 'L4'
+  if (actual.status !== expected.status || actual.version === expected.version) return 'R14'
+  // The result of a commit step has its outcome in place of a version.
+  return type === CommandType.step ? 'X11' : 'K2'
 }
 
 interface Expected {
@@ -352,13 +370,30 @@ export class ReferenceMachine {
     return expiresAtMs - timeMs - this.#offsetMs(this.#shardOf(key), index)
   }
 
+  /**
+   * Describes a key whose record differs from what the log gives for an index, or returns null. It compares every key
+   * that was ever written in the shards that the group serves at that index, or only in `onlyShard`.
+   */
+  differenceAt(index: number, read: (key: Uint8Array) => ValueRecord | undefined, onlyShard?: number): string | null {
+    for (const [key, writes] of this.writes) {
+      const shard = this.#options.group === metaGroup ? metaShard : this.#shardOf(key)
+      if (shard !== (onlyShard ?? shard) || !this.serves(shard, index)) continue
+      const record = read(Buffer.from(key))
+      const state = stateAt(writes, index)
+      const actual = JSON.stringify(record && [record.version, record.revision, toLatin1(record.value)])
+      const expected = JSON.stringify(state && [state.version, state.revision, state.value])
+      if (actual !== expected) return `${key} as ${actual}, but the log has ${expected}`
+    }
+    return null
+  }
+
   /** Returns the invariant that a replica's results violate, or null if the results are correct. */
   violationOf(
     index: number,
     data: Uint8Array,
     results: readonly CommandResult[],
     proposed: Proposed,
-  ): 'K2' | 'K3' | 'K4' | 'R14' | null {
+  ): Invariant | null {
     if (isMoveEntry(data)) return this.#checkMoveStep(index, data, results[0]) ? null : 'R14'
     const expected = this.expect(index, data, proposed)
     // Barriers and pins are checked through the backups and snapshots that they produce.
@@ -369,9 +404,7 @@ export class ReferenceMachine {
       const { status, version, revision, body } = results[position]!
       const isSame = status === response.status && version === response.version && revision === response.revision
       if (isSame && describeBody(commands[position]!, { body, version }) === response.bodyText) continue
-      if (isRepeat) return 'K3'
-      if (status !== response.status) return 'K4'
-      return version === response.version ? 'R14' : 'K2'
+      return isRepeat ? 'K3' : invariantOfMismatch(commands[position]!, results[position]!, response)
     }
     return null
   }

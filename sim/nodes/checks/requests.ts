@@ -10,9 +10,9 @@
  * Invariant: the ledger only observes. It sits between an operation and its caller and forwards everything unchanged.
  */
 
-import { toLatin1 } from '../../../src/base/bytes.js'
+import { fromLatin1, toLatin1 } from '../../../src/base/bytes.js'
 import { ConditionFailedError, InvalidArgumentError, OutcomeUnknownError } from '../../../src/base/errors.js'
-import { CommandStatus, CommandType } from '../../../src/kv/codec/command.js'
+import { CommandStatus, CommandType, metaGroup, metaShard } from '../../../src/kv/codec/command.js'
 import { actionOf, StepAction } from '../../../src/kv/codec/commit-step.js'
 import { Consistency, type ReadResult, ScanForm, type ScanPage } from '../../../src/kv/codec/kv-protocol.js'
 import type { ReadPosition } from '../../../src/kv/kv.js'
@@ -29,7 +29,7 @@ import type {
   WriteOutcome,
 } from '../../../src/shard/client/operations.js'
 import type { History, Operation as HistoryLine } from '../../../src/testing/history.js'
-import { InvariantViolation } from '../../core/checks/invariants.js'
+import { InvariantViolation, type ViolationCode } from '../../violation.js'
 import type { Seams } from '../seams.js'
 import { SimulatedProcess, type World } from '../world.js'
 import type { NodeInvariants } from './checker.js'
@@ -137,7 +137,7 @@ export class RequestLedger {
   }
 
   /** Records a violation in the world without throwing into production code. */
-  #violation(invariant: string, message: string): void {
+  #violation(invariant: ViolationCode, message: string): void {
     try {
       this.#checker.violation(invariant, message)
     } catch (error) {
@@ -222,6 +222,12 @@ export class RequestLedger {
     if (position === null)
       return this.#violation('K5', `A read of ${key} does not report the log position that it reflects`)
     const { reference } = this.#checker.group(position.group)
+    const shard = position.group === metaGroup ? metaShard : shardOf(fromLatin1(key), this.#shards)
+    if (!reference.serves(shard, position.index))
+      return this.#violation(
+        'S1',
+        `Group ${position.group} serves a read of ${key} at index ${position.index}, where it does not own shard ${shard}`,
+      )
     const expected = stateAt(reference.writes.get(key) ?? [], position.index)
     if (
       found?.version === expected?.version &&

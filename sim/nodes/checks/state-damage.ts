@@ -1,10 +1,11 @@
 /**
  * Records the damage that was done to the states of replicas, and judges what the nodes do about it.
  *
- * - C1: Only a replica that was damaged is ever declared corrupt or reported as different from the others.
+ * - C1: Only a replica that was damaged is ever reported as different from the others, or rebuilt for that reason.
  * - C2: At most one replica of a group at a time is being rebuilt because of a comparison.
  * - C3: A replica that was durably marked as corrupt stays marked, across restarts, until its damage is gone.
  * - C4: After a check without faults, no damage remains (healing.ts).
+ * - C5: Only a state that was damaged ever fails its node's own integrity checks.
  *
  * Invariant: in each group, all damage of a run goes to the same minority of the nodes.
  */
@@ -17,6 +18,7 @@ import { Repairs } from '../../../src/engine/corruption/repairs.js'
 import type { Replica } from '../../../src/engine/replica.js'
 import type { Database } from '../../../src/engine/storage/leveldb/database.js'
 import { pointerKey } from '../../../src/engine/storage/state/state-area.js'
+import type { ViolationCode } from '../../violation.js'
 import type { BatchOperation } from '../disk/sorted-records.js'
 import { currentPrefix } from '../disk/stored-state.js'
 import type { Seams } from '../seams.js'
@@ -28,7 +30,7 @@ export interface StateDamageEnvironment {
   readonly world: World
   readonly checker: NodeInvariants
   readonly members: readonly SimulatedNode[]
-  violation(invariant: string, message: string): void
+  violation(invariant: ViolationCode, message: string): void
 }
 
 interface DamagedRecord extends BatchOperation {
@@ -46,19 +48,19 @@ export class StateDamage {
     const self = this
     seams.replace(Repairs, 'report', (report) => {
       return function (replica, error) {
-        if (!replica.stopped) self.#onDeclared(replica.group, error.message)
+        if (!replica.stopped) self.#onDeclared('C5', replica.group, error.message)
         report.call(this, replica, error)
       }
     })
     seams.replace(Repairs, 'declareLost', (declareLost) => {
       return function (group, error) {
-        self.#onDeclared(group, error.message)
+        self.#onDeclared('C5', group, error.message)
         declareLost.call(this, group, error)
       }
     })
     seams.replace(Repairs, 'declareDivergent', (declareDivergent) => {
       return function (group, incarnation, reason, sources) {
-        self.#onDeclared(group, reason)
+        self.#onDeclared('C1', group, reason)
         self.#checkAlone(group)
         return declareDivergent.call(this, group, incarnation, reason, sources)
       }
@@ -121,13 +123,13 @@ export class StateDamage {
       this.#environment.violation('C3', `${member} starts group ${group} as sound, although it is marked as corrupt`)
   }
 
-  #onDeclared(group: number, reason: string): void {
+  #onDeclared(invariant: 'C1' | 'C5', group: number, reason: string): void {
     const node = this.#current
     if (node === undefined) return
     this.#environment.checker.reach('state-declared-corrupt')
     if (!this.wasDamaged(node.name, group))
       this.#environment.violation(
-        'C1',
+        invariant,
         `The undamaged state of group ${group} on ${node.name} is declared corrupt: ${reason}`,
       )
   }
@@ -152,7 +154,10 @@ export class StateDamage {
       // Without a majority, the sound replicas are undecided too.
       const isExcused = this.wasDamaged(state === 'undecided' ? undefined : node, group)
       if (!isExcused && !(state === 'corrupt' && checker.hadCorruptLog(node, group)))
-        violation('C1', `A check raises a false alarm about ${node}: ${JSON.stringify(check)}`)
+        violation(
+          state === 'corrupt' ? 'C5' : 'C1',
+          `A check raises a false alarm about ${node}: ${JSON.stringify(check)}`,
+        )
     }
   }
 }

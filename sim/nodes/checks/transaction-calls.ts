@@ -15,6 +15,7 @@ import { toLatin1 } from '../../../src/base/bytes.js'
 import type { KeyValue } from '../../../src/kv/kv.js'
 import { checkSerializability, describeAnomaly } from '../../serializability/check.js'
 import type { TransactionRecord } from '../../serializability/history.js'
+import type { ViolationCode } from '../../violation.js'
 import { accountPrefix } from '../transaction-plan.js'
 import type { World } from '../world.js'
 import type { CommitOrder, StoreState, Writes } from './commit-order.js'
@@ -37,7 +38,7 @@ export interface Call {
 export interface TransactionLedgerEnvironment {
   readonly world: World
   readonly commitOrder: CommitOrder
-  violation(invariant: string, message: string): void
+  violation(invariant: ViolationCode, message: string): void
 }
 
 const describeWrites = (writes: Writes): string =>

@@ -8,13 +8,14 @@
  */
 import { Contender } from '../../../src/shard/client/transactions/contender.js'
 import { TransactionRequests } from '../../../src/shard/client/transactions/requests.js'
+import type { ViolationCode } from '../../violation.js'
 import type { Seams } from '../seams.js'
 import type { NodeInvariants } from './checker.js'
 
 export function observeTransactionRequests(
   seams: Seams,
   checker: NodeInvariants,
-  violation: (invariant: string, message: string) => void,
+  violation: (invariant: ViolationCode, message: string) => void,
 ): void {
   // Each call has its own `remaining` function.
   const tickets = new WeakMap<object, number>()

@@ -22,6 +22,7 @@ import { BarrierAction, isBarrierEntry, readBarrierEntry } from '../../../src/kv
 import type { Node } from '../../../src/node/node.js'
 import { LeaderMethod } from '../../../src/shard/leader-messages.js'
 import { Leaders } from '../../../src/shard/leaders.js'
+import type { ViolationCode } from '../../violation.js'
 import { type BackedUpValue, expectedBackup } from '../checks/backup-contents.js'
 import type { NodeInvariants } from '../checks/checker.js'
 import type { StoreState } from '../checks/commit-order.js'
@@ -50,7 +51,7 @@ export interface BackupsEnvironment {
   readonly plan: NodePlan
   readonly checker: NodeInvariants
   readonly home: (client: number) => SimulatedNode
-  readonly violation: (invariant: string, message: string) => void
+  readonly violation: (invariant: ViolationCode, message: string) => void
   /** Receives the contents of each completed backup. */
   readonly onBackup: (node: string, startUs: number, values: StoreState) => void
 }
@@ -158,7 +159,8 @@ export class NodeBackups {
           },
         )
         .catch((error: unknown) => {
-          if (process.alive) this.#environment.violation('B1', `A backup by ${name} failed: ${describeError(error)}`)
+          if (process.alive)
+            this.#environment.violation('exception', `A backup by ${name} failed: ${describeError(error)}`)
         })
         .finally(() => {
           isDone = true

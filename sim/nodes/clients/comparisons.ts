@@ -19,7 +19,8 @@ export class NodeComparisons {
               const isExcused = [UnavailableError, ClosedError, OverloadedError, RefusedError].some(
                 (type) => error instanceof type,
               )
-              if (!isExcused && process.alive) violation('C1', `A check by ${name} failed: ${describeError(error)}`)
+              if (!isExcused && process.alive)
+                violation('exception', `A check by ${name} failed: ${describeError(error)}`)
             },
           )
         })

@@ -23,6 +23,7 @@ import { type LockMode, queuePrefix } from '../../../src/lock/queue-entries.js'
 import { Session } from '../../../src/lock/session.js'
 import type { LockHandle } from '../../../src/lock/types.js'
 import type { Node } from '../../../src/node/node.js'
+import type { ViolationCode } from '../../violation.js'
 import type { NodeInvariants } from '../checks/checker.js'
 import type { Effect } from '../checks/effects.js'
 import { leaseDrift, type NodePlan, type PlannedLock } from '../plan.js'
@@ -65,7 +66,7 @@ export interface LockersEnvironment {
   readonly plan: NodePlan
   readonly checker: NodeInvariants
   home(client: number): SimulatedNode
-  violation(invariant: string, message: string): void
+  violation(invariant: ViolationCode, message: string): void
 }
 
 export class NodeLockers {
@@ -112,7 +113,7 @@ export class NodeLockers {
       this.#acquire(planned, node, process, name)
         .catch((error: unknown) => {
           if (!isExcused(error))
-            return violation('L1', `A lock operation failed with an unexpected error: ${describeError(error)}`)
+            return violation('exception', `A lock operation failed with an unexpected error: ${describeError(error)}`)
           checker.reach(`lock-${error.name}`)
         })
         .finally(() => this.#pending.splice(this.#pending.indexOf(process), 1))

@@ -4,6 +4,7 @@
  * serve a shard and that its data is preserved, and healing.ts verifies that all moves eventually finish.
  */
 import { ClosedError, InvalidArgumentError, RefusedError, UnavailableError } from '../../../src/base/errors.js'
+import type { ViolationCode } from '../../violation.js'
 import type { NodeInvariants } from '../checks/checker.js'
 import type { NodePlan } from '../plan.js'
 import { describeError, type SimulatedNode } from '../simulated-node.js'
@@ -25,7 +26,7 @@ export interface MovesEnvironment {
   readonly plan: NodePlan
   readonly checker: NodeInvariants
   home(client: number): SimulatedNode
-  violation(invariant: string, message: string): void
+  violation(invariant: ViolationCode, message: string): void
 }
 
 export class NodeMoves {
@@ -45,7 +46,7 @@ export class NodeMoves {
             () => checker.reach(removed === null ? 'group-added' : 'group-removed'),
             (error: unknown) => {
               if (!isExcused(error, true) && process.alive)
-                violation('S5', `A group change by ${name} failed: ${describeError(error)}`)
+                violation('exception', `A group change by ${name} failed: ${describeError(error)}`)
             },
           )
         })
@@ -62,7 +63,7 @@ export class NodeMoves {
             (error: unknown) => {
               checker.reach('shard-not-moved')
               if (!isExcused(error, changes.length > 0) && process.alive)
-                violation('S5', `A move of shard ${shard} by ${name} failed: ${describeError(error)}`)
+                violation('exception', `A move of shard ${shard} by ${name} failed: ${describeError(error)}`)
             },
           )
         })

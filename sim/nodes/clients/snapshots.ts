@@ -23,6 +23,7 @@ import type { Node } from '../../../src/node/node.js'
 import { OperationSender } from '../../../src/shard/client/operation-sender.js'
 import { ClusterSnapshots } from '../../../src/shard/client/pins/cluster-snapshots.js'
 import { decodeCursor } from '../../../src/shard/client/watch-cursor.js'
+import type { ViolationCode } from '../../violation.js'
 import { type BackedUpValue, expectedBackup } from '../checks/backup-contents.js'
 import type { TransactionLedger } from '../checks/transaction-calls.js'
 import type { PlannedSnapshot } from '../plan.js'
@@ -123,7 +124,7 @@ export class NodeSnapshots {
       const isExcused =
         error instanceof QuorateError && (error.retryable || /^(CLOSED|WRONG_PROTOCOL)$/.test(error.code))
       if (isExcused) checker.reach(`snapshot-error-${error.code}`)
-      else if (process.alive) violation('P1', `A snapshot by ${process.name} failed: ${describeError(error)}`)
+      else if (process.alive) violation('exception', `A snapshot by ${process.name} failed: ${describeError(error)}`)
     } finally {
       isTaken = true
       await snapshot?.close()
@@ -132,7 +133,7 @@ export class NodeSnapshots {
 
   async #read(snapshot: Snapshot, prefix: string, expected: Map<string, BackedUpValue>, process: SimulatedProcess) {
     const { checker, plan, violation } = this.#environment
-    const compare = (invariant: string, what: string, actual: unknown, correct: unknown) => {
+    const compare = (invariant: ViolationCode, what: string, actual: unknown, correct: unknown) => {
       if (isDeepStrictEqual(actual, correct)) return
       const [has, wanted] = [actual, correct].map((each) => JSON.stringify(each)?.slice(0, 300))
       const pins = JSON.stringify(decodeSnapshotId(snapshot.id).pins)

@@ -19,6 +19,7 @@ import type { WaitOptions } from '../../../src/kv/kv.js'
 import type { Store } from '../../../src/kv/store.js'
 import type { Transaction } from '../../../src/kv/transaction.js'
 import { TransactionRequests } from '../../../src/shard/client/transactions/requests.js'
+import type { ViolationCode } from '../../violation.js'
 import type { NodeInvariants } from '../checks/checker.js'
 import type { StoreState } from '../checks/commit-order.js'
 import { type ProgramContext, ProgramRun, textOf } from '../checks/program-run.js'
@@ -37,7 +38,7 @@ export interface TransactionsEnvironment {
   readonly checker: NodeInvariants
   readonly leases: ProcessLeases
   home(client: number): SimulatedNode
-  violation(invariant: string, message: string): void
+  violation(invariant: ViolationCode, message: string): void
   inflict(fault: PlannedFault, target: SimulatedNode): void
   trace(node: string, event: string, detail?: string): void
 }
@@ -168,7 +169,7 @@ export class NodeTransactions {
     else if (definiteErrors.some((type) => error instanceof type) || isBeforeUpgrade(error))
       checker.reach(`transaction-error-${(error as UnavailableError).code}`)
     else if (error === undefined || error !== wait.signal!.reason)
-      violation('X3', `${call.name} failed with an unexpected error: ${describeError(error)}`)
+      violation('exception', `${call.name} failed with an unexpected error: ${describeError(error)}`)
     return 'failed'
   }
 

@@ -15,6 +15,7 @@ import { ClosedError, CompactedError } from '../../../src/base/errors.js'
 import type { KV, WatchEvent, WatchOptions } from '../../../src/kv/kv.js'
 import { shardOf } from '../../../src/kv/sharding.js'
 import { checkIssuer, decodeCursor } from '../../../src/shard/client/watch-cursor.js'
+import type { ViolationCode } from '../../violation.js'
 import type { NodeInvariants } from '../checks/checker.js'
 import type { KnownWrite } from '../checks/known-order.js'
 import { keyName, keyPrefix } from '../keys.js'
@@ -27,7 +28,7 @@ export interface WatchersEnvironment {
   readonly plan: NodePlan
   readonly checker: NodeInvariants
   home(client: number): SimulatedNode
-  violation(invariant: string, message: string): void
+  violation(invariant: ViolationCode, message: string): void
 }
 
 /** A history of this size never drops an event during a run. */
@@ -84,7 +85,7 @@ class Watcher {
     return one === undefined ? key.startsWith(prefix as string) : key === one
   }
 
-  #violation(invariant: string, message: string): void {
+  #violation(invariant: ViolationCode, message: string): void {
     this.#environment.violation(invariant, `${this.#name}: ${message}`)
   }
 
@@ -113,7 +114,8 @@ class Watcher {
       }
     } catch (error) {
       if (error instanceof CompactedError) this.#onGap(error)
-      else if (!(error instanceof ClosedError)) this.#violation('W5', `the watch failed with ${describeError(error)}`)
+      else if (!(error instanceof ClosedError))
+        this.#violation('exception', `the watch failed with ${describeError(error)}`)
     }
     // After falling behind, watch again in this incarnation. Otherwise wait for the next one.
     if (process.alive && this.#environment.home(this.#plan.client).state === 'up' && this.#process === process)

@@ -19,6 +19,7 @@ import type { BatchOperation, KV, LifetimeOptions, TxnOperation } from '../../..
 import { shardOf } from '../../../src/kv/sharding.js'
 import { JoinedError } from '../../../src/shard/client/operations.js'
 import { type History, recordHistory } from '../../../src/testing/history.js'
+import type { ViolationCode } from '../../violation.js'
 import { keyName } from '../keys.js'
 import type { PlannedOperation, PlannedStep } from '../planned-events.js'
 import { describeError, type SimulatedNode } from '../simulated-node.js'
@@ -33,7 +34,7 @@ export interface WorkloadEnvironment {
   readonly shards: number
   /** Returns the node on which a client runs. */
   home(client: number): SimulatedNode
-  violation(invariant: string, message: string): void
+  violation(invariant: ViolationCode, message: string): void
   trace(node: string, event: string, detail?: string): void
 }
 
@@ -116,7 +117,7 @@ export class NodeWorkload {
     else if (error instanceof ClosedError) this.#count(`${op}-closed`)
     else if (abortAfterMs !== null && error instanceof Error && error.name === 'AbortError')
       this.#count(`${op}-aborted`)
-    else this.#environment.violation('K4', `A ${op} failed with an unexpected error: ${describeError(error)}`)
+    else this.#environment.violation('exception', `A ${op} failed with an unexpected error: ${describeError(error)}`)
   }
 
   #versions(client: number): Map<number, number> {

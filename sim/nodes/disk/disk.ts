@@ -144,6 +144,11 @@ export class DatabaseFile {
     return this.#visible.view()
   }
 
+  /** The records that survive any crash. */
+  get durable(): Pick<SortedRecords, 'get'> {
+    return this.#durable
+  }
+
   /** Replaces all records from outside the node. Call this only after a crash. */
   rewrite(change: (records: Map<string, Uint8Array>) => ReadonlyMap<string, Uint8Array>): void {
     const { keys, values } = this.view

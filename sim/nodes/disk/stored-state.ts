@@ -1,15 +1,19 @@
-/** Looks into the state database on a simulated disk from outside its node, in order to damage it. */
+/** Looks into the state database on a simulated disk from outside its node, in order to check or damage it. */
 import { toLatin1 } from '../../../src/base/bytes.js'
 import { Reader } from '../../../src/base/codec.js'
 import { RecordType, shardPrefix } from '../../../src/engine/machine/records/records.js'
 import { ValueRecord } from '../../../src/engine/machine/records/value-record.js'
 import { identityKey, nodeVersion } from '../../../src/engine/storage/directory/format-version.js'
+import type { DatabaseReader } from '../../../src/engine/storage/leveldb/database.js'
 import { areaPrefix, pointerKey } from '../../../src/engine/storage/state/state-area.js'
+import { readApplied } from '../../../src/engine/storage/state/state-capture.js'
 import { indexEntry, SizeRecord, sizeKey, valuePrefix } from '../../../src/engine/storage/state/state-layout.js'
 import { checksumBytes, RecordBatch } from '../../../src/engine/storage/state/stored-record.js'
 import type { SeededRandom } from '../../../src/testing/seeded-random.js'
 import type { DatabaseFile } from './disk.js'
 import type { BatchOperation } from './sorted-records.js'
+
+export type StoredRecords = Pick<DatabaseFile, 'get'>
 
 /** Returns whether the database has the current layout. */
 export function isMigrated(database: DatabaseFile): boolean {
@@ -17,8 +21,20 @@ export function isMigrated(database: DatabaseFile): boolean {
 }
 
 /** Returns the prefix of the keys in a group's current state area. */
-export function currentPrefix(database: DatabaseFile, group: number): string {
+export function currentPrefix(database: StoredRecords, group: number): string {
   return areaPrefix(group, database.get(pointerKey(group))?.[1] ?? 0)
+}
+
+/** Returns the applied index of a group's current state, or 0 if it has none. */
+export function appliedIndexIn(records: StoredRecords, group: number): number {
+  const reader: Pick<DatabaseReader, 'getSync'> = { getSync: (key) => records.get(toLatin1(key)) }
+  return readApplied(reader as DatabaseReader, currentPrefix(records, group))
+}
+
+/** Returns a key's record in a group's current state. */
+export function storedValue(records: StoredRecords, group: number, key: string): ValueRecord | undefined {
+  const stored = records.get(currentPrefix(records, group) + valuePrefix + key)
+  return stored && ValueRecord.decode(stored.subarray(0, -checksumBytes))
 }
 
 /** Returns a write that flips one bit of a record, most often of a value. Returns undefined if the group has none. */

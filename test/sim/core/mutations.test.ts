@@ -4,25 +4,22 @@ import { expect } from 'chai'
 import { readBugSeeds } from '../../../sim/bug-seeds.js'
 import { mutations } from '../../../sim/core/bugs/mutations.js'
 import { runCampaign, runMutation } from '../../../sim/core/campaign.js'
+import { expectCaught } from '../support/recorded-seeds.js'
 
 const seeds = readBugSeeds()
 
 describe('the simulator with an injected bug', () => {
   for (const mutation of mutations) {
-    it(`catches ${mutation.name}: ${mutation.description}`, () => {
-      const advice = `Record a seed that catches this bug with "npm run sim -- --mutations --record --mutation ${mutation.name}"`
-      expect(seeds, advice).to.have.property(mutation.name)
-      const outcome = runMutation(mutation, seeds[mutation.name]!, 1)
-      expect(outcome.caughtAfterSeeds, advice).to.equal(1)
-    })
+    it(`catches ${mutation.name}: ${mutation.description}`, () => expectCaught(mutation, runMutation))
   }
 
   it('uses the plans of the bug in a campaign too', () => {
     const withPlans = mutations.filter(({ plan }) => plan !== undefined)
     expect(withPlans).not.to.have.length(0)
     for (const mutation of withPlans) {
-      const { violations } = runCampaign({ firstSeed: seeds[mutation.name]!, seeds: 1, mutation })
-      expect(violations, mutation.name).to.have.length(1)
+      const { seed, invariant } = seeds[mutation.name]!
+      const { violations } = runCampaign({ firstSeed: seed, seeds: 1, mutation })
+      expect(violations[0]?.invariant, mutation.name).to.equal(invariant)
     }
   })
 

@@ -11,18 +11,14 @@ import { nodeMutations } from '../../../sim/nodes/bugs/mutations.js'
 import { runNodeMutation } from '../../../sim/nodes/campaign.js'
 import { shrinkPlan } from '../../../sim/nodes/shrink.js'
 import { runNodeSimulation } from '../../../sim/nodes/simulation.js'
+import { expectCaught } from '../support/recorded-seeds.js'
 
 const seeds = readBugSeeds()
 
 describe('the node simulator with an injected bug', function () {
   this.timeout(600_000)
   for (const mutation of nodeMutations) {
-    it(`catches ${mutation.name}: ${mutation.description}`, async () => {
-      const advice = `Record a seed that catches this bug with "npm run sim -- --mutations --record --mutation ${mutation.name}"`
-      expect(seeds, advice).to.have.property(mutation.name)
-      const outcome = await runNodeMutation(mutation, seeds[mutation.name]!, 1)
-      expect(outcome.caughtAfterSeeds, advice).to.equal(1)
-    })
+    it(`catches ${mutation.name}: ${mutation.description}`, () => expectCaught(mutation, runNodeMutation))
   }
 
   it('finds no violation in the directed plans without a bug', async () => {
