@@ -18,7 +18,6 @@ import { OutcomeUnknownError } from '../../src/base/errors.js'
 import { nodeOf } from '../../src/base/node-id.js'
 import { missingGroups } from '../../src/cluster/balance/rebalance-plan.js'
 import type { CheckOutcome } from '../../src/cluster/check/report.js'
-import { digestProtocolVersion } from '../../src/engine/corruption/digest-messages.js'
 import { isRelinquished } from '../../src/engine/machine/moves.js'
 import { OwnershipPhase } from '../../src/engine/machine/records/shard-ownership.js'
 import type { Replica } from '../../src/engine/replica.js'
@@ -26,7 +25,7 @@ import { metaGroup } from '../../src/kv/codec/command.js'
 import { pinGraceMs } from '../../src/kv/codec/pin-protocol.js'
 import { shardOf } from '../../src/kv/sharding.js'
 import type { Node } from '../../src/node/node.js'
-import { type ClusterMap, protocolVersionOf } from '../../src/shard/map/cluster-map.js'
+import type { ClusterMap } from '../../src/shard/map/cluster-map.js'
 import type { History, Operation } from '../../src/testing/history.js'
 import { checkHistory } from '../../src/testing/history-checker.js'
 import type { ViolationCode } from '../violation.js'
@@ -295,10 +294,7 @@ export class NodeHealing {
 
   /** Runs a replica check, after which no damage may remain (C4). */
   async #compare(expected: readonly CheckOutcome[]): Promise<void> {
-    const { plan, damage, map } = this.#environment
-    // If faults delayed the bootstrap until now, the protocol version may not have risen yet.
-    if (!(await this.#eventually(() => protocolVersionOf(map()) >= digestProtocolVersion)))
-      this.#fail('R18', 'The protocol version has not risen long after the last fault')
+    const { plan, damage } = this.#environment
     const nodes = this.#servingNodes()
     const node = nodes[plan.seed % nodes.length]!
     const report = await this.#runOnNode(node, 'a replica check', ({ cluster }) => cluster.check(), 'C4')

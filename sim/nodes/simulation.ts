@@ -9,12 +9,11 @@
 
 import { backgroundWarningCode } from '../../src/base/background.js'
 import { fromLatin1 } from '../../src/base/bytes.js'
-import { transactionProtocolVersion } from '../../src/base/protocol.js'
 import { mapKey } from '../../src/cluster/map-keeper.js'
 import type { Replica } from '../../src/engine/replica.js'
 import { metaGroup } from '../../src/kv/codec/command.js'
 import { InvariantError } from '../../src/raft/invariant.js'
-import { type ClusterMap, protocolVersionOf } from '../../src/shard/map/cluster-map.js'
+import type { ClusterMap } from '../../src/shard/map/cluster-map.js'
 import { makeClusterMap } from '../../src/shard/map/initial-map.js'
 import { decodeClusterMap } from '../../src/shard/map/map-codec.js'
 import { History } from '../../src/testing/history.js'
@@ -218,14 +217,13 @@ class NodeSimulation {
     )
   }
 
-  /** Runs without faults until every node is open, every group has committed an entry, and transactions are allowed. */
+  /** Runs without faults until every node is open, and every group has committed an entry. */
   async #awaitBootstrap(): Promise<void> {
     const { world, plan, network, nodes, checker } = this
     network.model = healthyNetwork(plan.network)
     const isReady = () =>
       nodes.every(({ state, isAbsent }) => isAbsent || state === 'up') &&
-      [...checker.groups].every(([, { committed }]) => committed.lastIndex > 0) &&
-      (!plan.transactions?.length || protocolVersionOf(this.map()) >= transactionProtocolVersion)
+      [...checker.groups].every(([, { committed }]) => committed.lastIndex > 0)
     if (!(await world.runUntil(isReady, bootstrapLimitUs))) checker.violation('R18', 'The cluster does not bootstrap')
     network.model = plan.network
   }

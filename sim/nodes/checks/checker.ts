@@ -403,7 +403,7 @@ export class NodeInvariants {
       this.violation('R3', `Two logs of group ${group} differ up to index ${index} of term ${term}; one is ${where}`)
   }
 
-  /** Checks that the log that a node loads at startup is the log that it stored (D1), unless it reports corruption (D2). */
+  /** Checks that a starting node loads the log that it stored (D1), unless it reports corruption (D2). */
   onLoaded(node: string, group: number, loaded: LoadedLog | undefined): void {
     const stored = this.stored(node, group)
     const { shape, hardState } = stored

@@ -10,7 +10,6 @@ import {
   LeaseLostError,
   OutcomeUnknownError,
   OverloadedError,
-  RefusedError,
   UnavailableError,
 } from '../../../src/base/errors.js'
 import { pause } from '../../../src/base/waiting.js'
@@ -166,7 +165,7 @@ export class NodeTransactions {
     const { checker, violation } = this.#environment
     if (error instanceof OutcomeUnknownError) return 'unknown'
     if (error instanceof PlannedError) this.ledger.checkReads(call, call.run!)
-    else if (definiteErrors.some((type) => error instanceof type) || isBeforeUpgrade(error))
+    else if (definiteErrors.some((type) => error instanceof type))
       checker.reach(`transaction-error-${(error as UnavailableError).code}`)
     else if (error === undefined || error !== wait.signal!.reason)
       violation('exception', `${call.name} failed with an unexpected error: ${describeError(error)}`)
@@ -226,9 +225,4 @@ export class NodeTransactions {
     // A snapshot may show a prepared write before it has its revision.
     if (kind !== 'audit') this.ledger.checkEntries(call, run.entries)
   }
-}
-
-/** The cluster's protocol version rises only when all its initial members have started. */
-function isBeforeUpgrade(error: unknown): boolean {
-  return error instanceof RefusedError && error.code === 'WRONG_PROTOCOL'
 }
