@@ -27,6 +27,7 @@ import { OperationMetrics } from './operation-metrics.js'
 import {
   type BaseOperation,
   type Operation,
+  type ReadOperation,
   ShardsMovedError,
   type SingleOperation,
   type WriteOperation,
@@ -192,34 +193,64 @@ export class OperationSender {
     const taken = route.take()
     this.#redirect(route, taken)
     const { writes, reads, singles } = taken
-    const { movingShards } = this.#replies
     const nowMs = this.#options.runtime.nowMs()
     // Expire operations before sending them: a write that was never sent has certainly not been applied.
     for (const operations of [writes, reads, singles]) this.#pending.expire(operations, nowMs)
-    if (
-      nowMs - route.logTimeReceivedAtMs > this.#logTimeMaxAgeMs &&
-      writes.some(({ sessionStart }) => sessionStart === 0) &&
-      !this.#refreshLogTime(route)
-    ) {
-      for (const write of writes.splice(0)) if (!write.settled) route.add(write)
+    if (this.#stampWrites(route, writes, nowMs)) {
+      const others = this.#sendLeaseWrites(route, writes)
+      if (wasFull && others.length > 0) this.#pending.shed(others, nowMs, route.writeMs)
+      this.#sendWrites(route, others)
+    } else {
+      // The writes that are stamped already wait too, so that all keep their order.
+      for (const write of writes) if (!write.settled) route.add(write)
     }
-    for (const write of writes) if (write.sessionStart === 0) this.#session.stamp(write, route.logTimeMs)
-    // Lease commands go first. They are small, and a lease could expire while they wait behind large writes.
-    const leases = writes.some(isLeaseWrite) ? writes.filter(isLeaseWrite) : []
-    for (const { operations, bytes } of splitIntoRequests(leases))
+    this.#sendReads(route, reads)
+    this.#sendSingles(route, singles)
+  }
+
+  /** Gives the new writes their session start. Returns false if they must first wait for the group's log time. */
+  #stampWrites(route: GroupRoute, writes: readonly WriteOperation[], nowMs: number): boolean {
+    const isLogTimeOld = nowMs - route.logTimeReceivedAtMs > this.#logTimeMaxAgeMs
+    if (isLogTimeOld && writes.some(isUnstamped) && !this.#refreshLogTime(route)) return false
+    for (const write of writes) if (isUnstamped(write)) this.#session.stamp(write, route.logTimeMs)
+    return true
+  }
+
+  /**
+   * Sends the lease commands, and returns the other writes. Lease commands ignore the limit of bytes in flight: they
+   * are small, and a lease could expire while they wait behind large writes.
+   */
+  #sendLeaseWrites(route: GroupRoute, writes: WriteOperation[]): WriteOperation[] {
+    if (!writes.some(isLeaseWrite)) return writes
+    for (const { operations, bytes } of splitIntoRequests(writes.filter(isLeaseWrite)))
       this.#sendRequest(route, RequestKind.write, operations, bytes)
-    const others = leases.length === 0 ? writes : writes.filter((write) => !isLeaseWrite(write))
-    if (wasFull && others.length > 0) this.#pending.shed(others, nowMs, route.writeMs)
-    for (const { operations, bytes } of separateWaiting(others, movingShards).flatMap(splitIntoRequests)) {
+    return writes.filter((write) => !isLeaseWrite(write))
+  }
+
+  /** Sends writes up to the limit of bytes in flight. The route holds the rest. */
+  #sendWrites(route: GroupRoute, writes: readonly WriteOperation[]): void {
+    for (const { operations, bytes } of this.#batchesOf(writes)) {
+      // A request above the limit goes alone, or it would never be sent.
       const fits = route.bytesInFlight === 0 || route.bytesInFlight + bytes <= route.maxBytesInFlight
       if (route.isFull || !fits) route.hold(operations as readonly WriteOperation[])
       else this.#sendRequest(route, RequestKind.write, operations, bytes)
     }
+  }
+
+  #sendReads(route: GroupRoute, reads: readonly ReadOperation[]): void {
+    if (reads.length === 0) return
     for (const consistency of consistencies) {
       const matching = reads.filter((read) => read.consistency === consistency)
-      for (const { operations } of separateWaiting(matching, movingShards).flatMap(splitIntoRequests))
+      for (const { operations } of this.#batchesOf(matching))
         this.#sendRequest(route, RequestKind.read, operations, 0, consistency)
     }
+  }
+
+  #batchesOf(operations: readonly (ReadOperation | WriteOperation)[]) {
+    return separateWaiting(operations, this.#replies.movingShards).flatMap(splitIntoRequests)
+  }
+
+  #sendSingles(route: GroupRoute, singles: readonly SingleOperation[]): void {
     for (const single of singles) {
       if (single.settled) continue
       if (this.#hasMoved(single)) this.#pending.fail(single, new ShardsMovedError())
@@ -337,3 +368,4 @@ export class OperationSender {
 }
 
 const isLeaseWrite = ({ type }: WriteOperation): boolean => type === CommandType.lease
+const isUnstamped = ({ sessionStart }: WriteOperation): boolean => sessionStart === 0

@@ -30,11 +30,15 @@ import type { ClientSession } from './client-session.js'
 import type { GroupRoute } from './group-route.js'
 import { type Operation, ShardsMovedError, shardOfOperation, type WriteOperation, writeError } from './operations.js'
 import type { PendingOperations } from './pending-operations.js'
-import { readQueryResults } from './read-requests.js'
+import { type QueryKind, readQueryResults } from './read-requests.js'
 import { isLongPoll, type SentRequest, type SentRequests } from './sent-requests.js'
 
-/** Describes each failure status in error messages, where it follows "node <id>". */
-const failureDescriptions: Readonly<Record<Exclude<ReplyStatus, typeof ReplyStatus.done>, string>> = {
+type FailureStatus = Exclude<ReplyStatus, typeof ReplyStatus.done>
+/** A move is no refusal, because the reply may still have results for the other shards. */
+type RefusalStatus = Exclude<FailureStatus, typeof ReplyStatus.moved>
+
+/** Describes each refusal in error messages, where it follows "node <id>". */
+const failureDescriptions: Readonly<Record<RefusalStatus, string>> = {
   [ReplyStatus.notLeader]: 'is not the leader',
   [ReplyStatus.lost]: 'lost its leadership',
   [ReplyStatus.stopped]: 'no longer serves the group',
@@ -43,7 +47,6 @@ const failureDescriptions: Readonly<Record<Exclude<ReplyStatus, typeof ReplyStat
   [ReplyStatus.malformed]: 'refused the request',
   [ReplyStatus.compacted]: 'has compacted the requested history',
   [ReplyStatus.notAllowed]: 'denied permission',
-  [ReplyStatus.moved]: 'has moved a shard to another group',
 }
 
 const statusesWithCause: ReadonlySet<ReplyStatus> = new Set([
@@ -107,27 +110,152 @@ export class ReplyHandler {
     if (request === undefined) return
     // The request stays in flight until it times out, because an immediate retry would get the same reply.
     if (status > ReplyStatus.moved) throw new CorruptionError(`Unknown reply status ${status}`, 'MALFORMED')
-    if (status === ReplyStatus.done) return this.#onSuccess(request, reader)
-    if (request.isLate) return
+    if (status === ReplyStatus.done) this.#onSuccess(request, reader)
+    else this.#onFailure(request, status, reader)
+  }
+
+  #onSuccess(request: SentRequest, reader: Reader): void {
+    // A reply that does not match its request is treated as lost.
+    if (!this.#acceptResults(request, reader)) return
     this.#end(request)
-    const { route, target, operations } = request
-    if (definiteRejections.has(status))
-      for (const operation of operations) if (operation.kind === 'write') operation.copies--
-    if (status === ReplyStatus.moved) return this.#onMoved(request, reader)
-    const cause = statusesWithCause.has(status) && reader.remaining > 0 ? reader.u8() : undefined
-    if (cause === ReplyCause.unreadable) return this.#onUnreadable(operations, reader)
-    if (cause === ReplyCause.locked) {
-      // Only these keys wait, so the route does not back off.
-      for (const part of readPartIndexes(reader)) if (part < operations.length) operations[part]!.isBlocked = true
-      return this.#options.retry(operations)
+    confirmLeader(request)
+  }
+
+  /** Settles the operations that have a result, and retries the others. Returns false if the reply does not match. */
+  #acceptResults(request: SentRequest, reader: Reader): boolean {
+    const { operations, isLate } = request
+    const nowMs = this.#options.runtime.nowMs()
+    const replyBytes = reader.remaining
+    const resultCount = this.#applyResults(request, reader, nowMs)
+    if (resultCount === null) return false
+    this.#adaptTimeouts(request, replyBytes, nowMs)
+    // The remaining results did not fit in the reply. A late request has been retried already.
+    if (resultCount < operations.length && !isLate) this.#options.retry(operations)
+    return true
+  }
+
+  /** Returns the number of leading operations that had a result, or null if the reply does not match its request. */
+  #applyResults(request: SentRequest, reader: Reader, nowMs: number): number | null {
+    switch (request.kind) {
+      case RequestKind.write:
+        return this.#applyWriteResults(request, reader, nowMs)
+      case RequestKind.time:
+        request.route.recordLogTime(reader.varint(), nowMs)
+        return 0
+      default:
+        return this.#applyQueryResults(request, reader, nowMs)
     }
+  }
+
+  #applyWriteResults(request: SentRequest, reader: Reader, nowMs: number): number | null {
+    const { route, isLate } = request
+    const writes = request.operations as readonly WriteOperation[]
+    const { results, timeMs } = readResults(reader)
+    route.recordWrite(writes.at(-1)!, request.bytesInFlight, nowMs - request.sentMs)
+    if (results.length === 0 || results.length > writes.length) return null
+    route.recordLogTime(timeMs, nowMs)
+    // The router must know the new owners before a moved write is retried.
+    if (!isLate && results.some(isMoved)) this.#recordOwners(newOwnersOf(writes, results))
+    for (let at = 0; at < results.length; at++) {
+      const result = results[at]!
+      if (isLate && inconclusiveStatuses.has(result.status)) continue
+      this.#applyWriteResult(writes[at]!, result, route, nowMs)
+    }
+    return results.length
+  }
+
+  #applyWriteResult(write: WriteOperation, result: CommandResult, route: GroupRoute, nowMs: number): void {
+    if (isMoved(result)) {
+      write.copies--
+      return this.#retryMoved([write], route)
+    }
+    if (this.movingShards.size > 0) this.movingShards.delete(write.shard)
+    const mayStartOver =
+      result.status === CommandStatus.again ||
+      (result.status === CommandStatus.expired && this.#session.handleExpired(write, result))
+    if (mayStartOver) this.#restartWrite(write, result)
+    else this.#finishWrite(write, result, nowMs)
+  }
+
+  /** Sends a write that certainly had no effect again, with a new sequence number. */
+  #restartWrite(write: WriteOperation, { status, version }: CommandResult): void {
+    if (write.settled) return
+    write.isBlocked = status === CommandStatus.again && version === lockedVersion
+    this.#options.retry([this.#pending.renew(write)])
+  }
+
+  #finishWrite(write: WriteOperation, result: CommandResult, nowMs: number): void {
+    const { status, version, revision, body } = result
+    const error = writeError(write, result)
+    if (error !== null) this.#pending.fail(write, error)
+    else if (this.#pending.settle(write, nowMs))
+      write.resolve({ version, revision, absent: status === CommandStatus.absent, body })
+  }
+
+  #applyQueryResults({ operations, route, kind, target }: SentRequest, reader: Reader, nowMs: number): number | null {
+    const { values, index } = readQueryResults(reader, kind as QueryKind, target)
+    if (values.length === 0 || values.length > operations.length) return null
+    for (let at = 0; at < values.length; at++) {
+      const query = operations[at] as Exclude<Operation, WriteOperation>
+      if (this.movingShards.size > 0) this.movingShards.delete(shardOfOperation(query) ?? -1)
+      if (!this.#pending.settle(query, nowMs)) continue
+      if (index !== null && query.onPosition !== undefined)
+        reportPosition(query.onPosition, { group: route.group, index })
+      query.resolve(values[at] as never)
+    }
+    return values.length
+  }
+
+  /** Gives other requests more time if this reply shows a slow link, on which retries would only add to the load. */
+  #adaptTimeouts(request: SentRequest, replyBytes: number, nowMs: number): void {
+    const { route, kind, isLate, sentMs } = request
+    if (request.bytes >= largeMessageBytes) this.#sent.restartTimeoutsBehind(request)
+    const isSlow = isLate || nowMs > request.expiresMs
+    if (isLongPoll(kind)) {
+      // The node delays this reply on purpose, so only a large one can have been held up by the link.
+      if (isSlow && replyBytes >= largeMessageBytes) route.recordLatency(sentMs)
+    } else if (isSlow || route.latencyMs > 0) {
+      // Prompt replies count too while there is an estimate, so that it decays.
+      route.recordLatency(sentMs)
+    }
+  }
+
+  #onFailure(request: SentRequest, status: FailureStatus, reader: Reader): void {
+    // The retry that is in flight decides the outcome.
+    if (request.isLate) return
+    const { route, target, operations } = request
+    this.#end(request)
+    if (definiteRejections.has(status)) discountCopies(operations)
+    // These three concern only some keys, so they do not count against the node.
+    if (status === ReplyStatus.moved) return this.#onMoved(request, reader)
+    const cause = readCause(status, reader)
+    if (cause === ReplyCause.unreadable) return this.#onUnreadable(operations, reader)
+    if (cause === ReplyCause.locked) return this.#onLocked(operations, reader)
+
     const failure = describeCause(cause) ?? failureDescriptions[status]
     route.recordFailure(target, failure)
-    if (request.isStale && status !== ReplyStatus.malformed && status !== ReplyStatus.notAllowed) {
+    this.#onRefusal(request, status, failure, reader)
+  }
+
+  /** Fails the operations that no retry can help. Otherwise it corrects the route, and retries them. */
+  #onRefusal(request: SentRequest, status: RefusalStatus, failure: string, reader: Reader): void {
+    const { route, target, operations } = request
+    if (status === ReplyStatus.malformed) return this.#failAll(operations, malformedError(readRest(reader)))
+    if (status === ReplyStatus.notAllowed) return this.#onNotAllowed(operations, reader)
+    if (request.isStale) {
+      // Any other replica can serve a stale read, and this refusal says nothing about the leader.
       route.avoid(target)
       return this.#options.retry(operations)
     }
     switch (status) {
+      case ReplyStatus.compacted:
+        return this.#failAll(operations, new HistoryMissingError(readOldest(reader)))
+      case ReplyStatus.overloaded:
+        // A node that has too many watches may serve other requests well, so only the watch backs off.
+        if (request.kind === RequestKind.watch)
+          return this.#failAll(operations, new OverloadedError(`Node ${target} ${failure}`))
+        route.backOff()
+        break
       case ReplyStatus.notLeader:
         route.redirect(target, readRest(reader))
         break
@@ -139,72 +267,59 @@ export class ReplyHandler {
         route.exclude(target)
         this.#options.onMapStale?.()
         break
-      case ReplyStatus.overloaded:
-        if (operations[0]?.kind === 'watch') {
-          // A node that has too many watches may serve other requests well, so only the watch backs off.
-          this.#pending.fail(operations[0], new OverloadedError(`Node ${target} ${failure}`))
-          return
-        }
-        route.backOff()
-        break
-      case ReplyStatus.malformed: {
-        const error = new QuorateError('REFUSED', `The group refused the request: ${readRest(reader)}`, false)
-        for (const operation of operations) this.#pending.fail(operation, error)
-        return
-      }
-      case ReplyStatus.notAllowed: {
-        const error = new RefusedError(
-          'NOT_ALLOWED',
-          'This client has no permission for this operation: check its entry in the `clients` option of the nodes. Locks and queues need a prefix that covers their keys. Administration, checks, backups, exports without a prefix, restores and writes under "quorate/job/" need the credentials of a node',
-        )
-        const refused = readPartIndexes(reader)
-        if (refused.length === 0) throw new CorruptionError('A "not allowed" reply names no operation', 'MALFORMED')
-        for (const index of refused) if (index < operations.length) this.#pending.fail(operations[index]!, error)
-        break
-      }
-      case ReplyStatus.compacted: {
-        const error = new HistoryMissingError(readOldest(reader))
-        for (const operation of operations) this.#pending.fail(operation, error)
-        return
-      }
       default:
         status satisfies never
     }
     this.#options.retry(operations)
   }
 
+  /** Fails the operations that the reply names. The others were refused only for sharing their request. */
+  #onNotAllowed(operations: readonly Operation[], reader: Reader): void {
+    const refused = readPartIndexes(reader)
+    if (refused.length === 0) throw new CorruptionError('A "not allowed" reply names no operation', 'MALFORMED')
+    const error = notAllowedError()
+    for (const part of refused) if (part < operations.length) this.#pending.fail(operations[part]!, error)
+    this.#options.retry(operations)
+  }
+
+  /** Marks the operations whose keys a transaction has locked, so that the others are sent without them. */
+  #onLocked(operations: readonly Operation[], reader: Reader): void {
+    for (const part of readPartIndexes(reader)) if (part < operations.length) operations[part]!.isBlocked = true
+    this.#options.retry(operations)
+  }
+
   /** Fails the operations that need a corrupt record of which there is no other copy, and retries the others. */
   #onUnreadable(operations: readonly Operation[], reader: Reader): void {
     const { error, part } = readUnreadable(reader)
-    for (const operation of part === undefined ? operations : operations.slice(part, part + 1))
-      this.#pending.fail(operation, error)
+    this.#failAll(part === undefined ? operations : operations.slice(part, part + 1), error)
     this.#options.retry(operations)
   }
 
   /** Handles a reply that says that the group does not own all shards of the request. */
   #onMoved(request: SentRequest, reader: Reader): void {
-    const { router } = this.#options
     const { route, operations, kind, isStale, target } = request
     const owners = readOwners(reader)
     this.#recordOwners(owners)
     const [first] = operations
-    if (first !== undefined && shardOfOperation(first) === null) {
-      if (first.settled) return
-      const hasNewOwner = [...owners.keys()].some((shard) => router.groupOf(shard) !== route.group)
-      if (hasNewOwner) this.#pending.fail(first, new ShardsMovedError())
-      else this.#retryLater(operations)
-      return
-    }
-    const isOwned = (operation: Operation) => !owners.has(shardOfOperation(operation)!)
-    const rest = operations.filter(isOwned)
-    if (kind === RequestKind.read && rest.length > 0) this.#onSuccess({ ...request, operations: rest }, reader, true)
-    else this.#options.retry(rest)
+    if (first !== undefined && shardOfOperation(first) === null) return this.#onGroupQueryMoved(first, owners, route)
+
+    const moved = operations.filter((operation) => owners.has(shardOfOperation(operation)!))
+    const rest = operations.filter((operation) => !owners.has(shardOfOperation(operation)!))
+    // A group serves the other keys of a read in the same reply. Any other request had no effect.
+    const hasResults = kind === RequestKind.read && rest.length > 0
+    if (!hasResults) this.#options.retry(rest)
+    else if (this.#acceptResults({ ...request, operations: rest }, reader)) confirmLeader(request)
     // The replica that served a stale read may be far behind the others.
     if (isStale) route.avoid(target)
-    this.#retryMoved(
-      operations.filter((operation) => !isOwned(operation)),
-      route,
-    )
+    this.#retryMoved(moved, route)
+  }
+
+  /** A query of several shards, such as a scan, cannot follow one of them. Its caller must divide the shards again. */
+  #onGroupQueryMoved(query: Operation, owners: ShardOwners, route: GroupRoute): void {
+    if (query.settled) return
+    const hasNewOwner = [...owners.keys()].some((shard) => this.#options.router.groupOf(shard) !== route.group)
+    if (hasNewOwner) this.#pending.fail(query, new ShardsMovedError())
+    else this.#retryLater([query])
   }
 
   #recordOwners(owners: ShardOwners): void {
@@ -234,92 +349,55 @@ export class ReplyHandler {
     runtime.schedule(jitter(runtime, ownerRetryDelayMs, 0.5, 1.5), () => this.#options.retry(operations))
   }
 
-  /**
-   * Handles a successful reply. `isPartial` means that `request` holds only some operations of a request that has
-   * already ended.
-   */
-  #onSuccess(request: SentRequest, reader: Reader, isPartial = false): void {
-    const { operations, route, kind, target, isLate } = request
-    const nowMs = this.#options.runtime.nowMs()
-    const isLarge = reader.remaining >= largeMessageBytes
-    let resultCount = operations.length
-    if (kind === RequestKind.time) {
-      route.recordLogTime(reader.varint(), nowMs)
-    } else if (kind === RequestKind.write) {
-      const { results, timeMs } = readResults(reader)
-      resultCount = results.length
-      route.recordWrite(operations.at(-1)!, request.bytesInFlight, nowMs - request.sentMs)
-      if (resultCount === 0 || resultCount > operations.length) return
-      route.recordLogTime(timeMs, nowMs)
-      if (!isLate && results.some(({ status }) => status === CommandStatus.moved))
-        this.#recordMovedWrites(operations as readonly WriteOperation[], results)
-      for (let resultIndex = 0; resultIndex < resultCount; resultIndex++) {
-        const operation = operations[resultIndex] as WriteOperation
-        const result = results[resultIndex]!
-        // The retry may still get a final result.
-        if (isLate && inconclusiveStatuses.has(result.status)) continue
-        if (result.status === CommandStatus.moved) {
-          operation.copies--
-          this.#retryMoved([operation], route)
-          continue
-        }
-        if (this.movingShards.size > 0) this.movingShards.delete(operation.shard)
-        if (
-          result.status === CommandStatus.again ||
-          (result.status === CommandStatus.expired && this.#session.handleExpired(operation, result))
-        ) {
-          if (operation.settled) continue
-          operation.isBlocked = result.status === CommandStatus.again && result.version === lockedVersion
-          this.#options.retry([this.#pending.renew(operation)])
-        } else this.#finishWrite(operation, result, nowMs)
-      }
-    } else {
-      const { values, index } = readQueryResults(reader, kind, target)
-      resultCount = values.length
-      if (resultCount === 0 || resultCount > operations.length) return
-      for (let resultIndex = 0; resultIndex < resultCount; resultIndex++) {
-        const operation = operations[resultIndex] as Exclude<Operation, WriteOperation>
-        if (this.movingShards.size > 0) this.movingShards.delete(shardOfOperation(operation) ?? -1)
-        if (!this.#pending.settle(operation, nowMs)) continue
-        if (index !== null && operation.onPosition !== undefined)
-          reportPosition(operation.onPosition, { group: route.group, index })
-        operation.resolve(values[resultIndex] as never)
-      }
-    }
-    if (request.bytes >= largeMessageBytes) this.#sent.restartTimeoutsBehind(request)
-    const isSlow = isLate || nowMs > request.expiresMs
-    if (isLongPoll(kind) ? isSlow && isLarge : isSlow || route.latencyMs > 0) route.recordLatency(request.sentMs)
-    if (isLate) {
-      this.#sent.end(request)
-      if (route.leader === null && !request.isStale) route.confirm(target)
-      return
-    }
-    // The remaining results did not fit in the reply.
-    if (resultCount < operations.length) this.#options.retry(operations)
-    if (!isPartial) this.#end(request)
-    if (!request.isStale) route.confirm(target)
+  #failAll(operations: readonly Operation[], error: Error): void {
+    for (const operation of operations) this.#pending.fail(operation, error)
   }
 
-  #finishWrite(operation: WriteOperation, result: CommandResult, nowMs: number): void {
-    const { status, version, revision, body } = result
-    const error = writeError(operation, result)
-    if (error !== null) this.#pending.fail(operation, error)
-    else if (this.#pending.settle(operation, nowMs))
-      operation.resolve({ version, revision, absent: status === CommandStatus.absent, body })
-  }
-
-  #recordMovedWrites(operations: readonly WriteOperation[], results: readonly CommandResult[]): void {
-    const owners = new Map<number, ShardOwner>()
-    for (const [resultIndex, { status, version: epoch, revision: group }] of results.entries())
-      if (status === CommandStatus.moved) owners.set(operations[resultIndex]!.shard, { group, epoch })
-    this.#recordOwners(owners)
-  }
-
-  /** Ends a request, and flushes the operations that may have been waiting for its capacity. */
+  /** Ends a request, and flushes the operations that may have been waiting for its capacity. A late one has none. */
   #end(request: SentRequest): void {
     this.#sent.end(request)
-    if (request.route.hasQueued) this.#options.scheduleFlush()
+    if (!request.isLate && request.route.hasQueued) this.#options.scheduleFlush()
   }
+}
+
+/** Records that the node that has served a request leads its group. */
+function confirmLeader({ route, target, isStale, isLate }: SentRequest): void {
+  // Any replica serves a stale read.
+  if (isStale) return
+  // A late reply may come from the predecessor of the known leader.
+  if (isLate && route.leader !== null) return
+  route.confirm(target)
+}
+
+/** Records that one copy of each write was refused. */
+function discountCopies(operations: readonly Operation[]): void {
+  for (const operation of operations) if (operation.kind === 'write') operation.copies--
+}
+
+function isMoved({ status }: CommandResult): boolean {
+  return status === CommandStatus.moved
+}
+
+function newOwnersOf(writes: readonly WriteOperation[], results: readonly CommandResult[]): ShardOwners {
+  const owners = new Map<number, ShardOwner>()
+  for (const [at, result] of results.entries())
+    if (isMoved(result)) owners.set(writes[at]!.shard, { group: result.revision, epoch: result.version })
+  return owners
+}
+
+function malformedError(reason: string): QuorateError {
+  return new QuorateError('REFUSED', `The group refused the request: ${reason}`, false)
+}
+
+function notAllowedError(): RefusedError {
+  return new RefusedError(
+    'NOT_ALLOWED',
+    'This client has no permission for this operation: check its entry in the `clients` option of the nodes. Locks and queues need a prefix that covers their keys. Administration, checks, backups, exports without a prefix, restores and writes under "quorate/job/" need the credentials of a node',
+  )
+}
+
+function readCause(status: ReplyStatus, reader: Reader): number | undefined {
+  return statusesWithCause.has(status) && reader.remaining > 0 ? reader.u8() : undefined
 }
 
 function readRest(reader: Reader): string {
