@@ -1,30 +1,29 @@
 /**
  * CommitQueues lets the contending calls of one client share a log write. A queue works in rounds: it reads the keys of
- * its calls, lets their functions run on each other's writes, and has their commits sent together.
+ * its calls, lets their functions run on each other's writes, and has their commits sent together. This file
+ * decides which calls form a round, and commit-round.ts runs it.
  *
  * Invariants:
  * 1. Nothing here affects the result of a call. Each call sends its own commit, and the state machine checks its reads.
- * 2. A round waits a limited time for a function, and holds back finished calls for no longer than `maxRoundMs`.
- * 3. A queue that has had a conflict reserves its keys with a new ticket for each round, so processes take turns.
- * 4. A call shares only a read that has not been sent yet, so the read is linearizable for it too.
- * 5. Within a round, a function waits only for those that it conflicts with. A queue whose calls are no longer
- *    connected by conflicts is divided, so that unrelated keys do not wait for each other's rounds.
- * 6. The work for a round does not depend on the number of calls that wait behind it.
+ * 2. A queue that has had a conflict reserves its keys with a new ticket for each round, so processes take turns.
+ * 3. A call shares only a read that has not been sent yet, so the read is linearizable for it too.
+ * 4. A queue whose calls are no longer connected by conflicts is divided, so that unrelated keys do not wait for each
+ *    other's rounds.
+ * 5. The work for a round does not depend on the number of calls that wait behind it.
  */
 import { inBackground } from '../../../base/background.js'
 import { fromLatin1, toLatin1 } from '../../../base/bytes.js'
 import { detached } from '../../../base/detached.js'
 import { UnavailableError } from '../../../base/errors.js'
-import { KeyOrder } from '../../../base/key-order.js'
 import { createDeferred, yieldTick } from '../../../base/waiting.js'
 import type { AwaitWithin } from '../../../kv/calls/kv-conveniences.js'
 import { maxReservationMs } from '../../../kv/codec/transaction-protocol.js'
-import { accessOf, type Footprint, type Ticket } from '../../../kv/footprint.js'
-import type { AttemptFootprint, KeyState, Remaining } from '../../../kv/transactions/backend.js'
+import { accessOf, type Footprint } from '../../../kv/footprint.js'
+import type { KeyState, Remaining } from '../../../kv/transactions/backend.js'
+import { maxRoundMs, type QueuedCall, Round, RoundTurns } from './commit-round.js'
 import { Contender, type ContenderOptions } from './contender.js'
 import { relatedCalls } from './related-calls.js'
 
-const maxRoundMs = 50
 /** The limit for the footprints of a round, by `bytesOf`. */
 export const maxRoundBytes = 1024 * 1024
 const keyOverheadBytes = 512
@@ -44,75 +43,22 @@ export function bytesOf({ reads, writes }: Footprint): number {
   return bytes
 }
 
-export class Round {
-  /** The keys as they will be when the calls so far have committed. */
-  readonly states = new Map<string, KeyState>()
-  /** Resolves when the calls may send their commits. */
-  readonly closed = createDeferred()
-  ticket: Ticket | null = null
-  hasConflict = false
-  /** Numbers the predictions, in their `index`. */
-  #predictions = 0
-
-  /** Returns a key that is no longer as a run has read it. */
-  findChange({ reads }: AttemptFootprint): string | undefined {
-    return reads.find(({ name, revision, index, isPredicted }) => {
-      const state = this.states.get(name)
-      if (state?.isPredicted) return !isPredicted || state.index !== index
-      return state !== undefined && (state.entry?.revision ?? 0) !== revision
-    })?.name
-  }
-
-  /** Shows a call's writes to the later calls. A key that nobody has read is assumed to be new. */
-  add({ writes }: Footprint): void {
-    for (const { name, value } of writes) {
-      const version = (this.states.get(name)?.entry?.version ?? 0) + 1
-      const entry = value === null ? undefined : { key: fromLatin1(name), value, version, revision: 0 }
-      this.states.set(name, { entry, group: 0, index: ++this.#predictions, isPredicted: true })
-    }
-  }
-}
-
-/** A call's entry in a queue, for one round. */
-export class QueuedCall {
-  /** The footprint and the duration of the function's last run. */
-  readonly footprint: Footprint
-  readonly runMs: number
-  /** Whether the round must not start from a read that may be older than this call. */
-  readonly needsFreshRead: boolean
-  readonly turn = createDeferred<Round>()
-  /** Resolves to true when the call has added its writes to the round, or to false if the round goes on without it. */
-  readonly ran = createDeferred<boolean>()
-  readonly ended = createDeferred()
-  hasEnded = false
-
-  constructor(footprint: Footprint, runMs: number, needsFreshRead: boolean) {
-    this.footprint = footprint
-    this.runMs = runMs
-    this.needsFreshRead = needsFreshRead
-  }
-
-  end(): void {
-    this.hasEnded = true
-    this.ran.resolve(false)
-    this.ended.resolve()
-  }
-}
-
 interface Queue {
+  /** An older queue has a lower id. */
   readonly id: number
   /** The waiting calls in their order, and those of the last round until the next begins. */
   readonly calls: Set<QueuedCall>
   /** The number of those calls that write each key. */
   readonly writers: Map<string, number>
   /** The footprints of the calls with several keys that were served since `dividedAtMs`. */
-  served: Footprint[]
+  servedFootprints: Footprint[]
   dividedAtMs: number
+  /** The number of further rounds that reserve their keys at the leader. */
   roundsToReserve: number
   /** The most writers of one key in a round. Only a few slow functions fit, and the reads for the others are wasted. */
   maxWriters: number
-  /** The results of the reads of those keys that began after the last round. */
-  recent: Map<string, KeyState>
+  /** The results of the shared reads that began after the last round. */
+  recentReads: Map<string, KeyState>
   onJoin?: () => void
 }
 
@@ -146,9 +92,10 @@ export class CommitQueues {
     if (shared !== undefined) return shared.catch(readAlone)
     const read = yieldTick(this.#options.runtime).then(async () => {
       this.#unsentReads.delete(name)
-      const { recent } = queue
+      // A round that ends during the read replaces this map, which discards a result that it may have outdated.
+      const { recentReads } = queue
       const state = await readAlone()
-      recent.set(name, state)
+      recentReads.set(name, state)
       return state
     })
     this.#unsentReads.set(name, read)
@@ -171,11 +118,11 @@ export class CommitQueues {
       id: ++this.#lastId,
       calls: new Set(),
       writers: new Map(),
-      served: [],
+      servedFootprints: [],
       dividedAtMs: this.#options.runtime.nowMs(),
       roundsToReserve,
       maxWriters: Number.POSITIVE_INFINITY,
-      recent: new Map(),
+      recentReads: new Map(),
     }
     inBackground(detached(() => this.#serve(queue)))
     return queue
@@ -198,8 +145,9 @@ export class CommitQueues {
     }
   }
 
+  /** Runs rounds until no call is waiting. Served calls leave only before the next, so their keys stay contended. */
   async #serve(queue: Queue): Promise<void> {
-    const { runtime, awaitWithin } = this.#options
+    const { runtime } = this.#options
     let served: QueuedCall[] = []
     do {
       // The calls that one response has woken all join in the same tick.
@@ -208,49 +156,55 @@ export class CommitQueues {
       for (const call of served) this.#remove(queue, call)
       if (startMs >= queue.dividedAtMs + divideIntervalMs) this.#divide(queue)
       served = await this.#serveRound(queue)
-      if (queue.calls.size > served.length || served.length < 2) continue
-      // Callers in a loop come back after their next read, and would otherwise all have to lose a conflict first.
-      const joined = createDeferred()
-      queue.onJoin = joined.resolve
-      const timeoutMs = maxRoundMs + Math.min(runtime.nowMs() - startMs, 10 * maxRoundMs)
-      await awaitWithin(joined.promise, () => ({ timeoutMs }), 'a call joined').catch(() => {})
+      const isIdle = queue.calls.size <= served.length
+      if (isIdle && served.length > 1) await this.#awaitNextCall(queue, runtime.nowMs() - startMs)
     } while (queue.calls.size > served.length)
     for (const call of served) this.#remove(queue, call)
+  }
+
+  /**
+   * Keeps an idle queue open for a little longer than its last round took. Callers in a loop come back after their next
+   * read, and would otherwise all have to lose a conflict first.
+   */
+  #awaitNextCall(queue: Queue, roundMs: number): Promise<void> {
+    const joined = createDeferred()
+    queue.onJoin = joined.resolve
+    const timeoutMs = maxRoundMs + Math.min(roundMs, 10 * maxRoundMs)
+    return this.#options.awaitWithin(joined.promise, () => ({ timeoutMs }), 'a call joined').catch(() => {})
   }
 
   /** Moves each set of related calls, except the first, to a queue of its own. */
   #divide(queue: Queue): void {
     for (const call of queue.calls) if (call.hasEnded) this.#remove(queue, call)
-    for (const calls of relatedCalls([...queue.calls], queue.served).slice(1)) {
+    for (const calls of relatedCalls([...queue.calls], queue.servedFootprints).slice(1)) {
       const own = this.#open(queue.roundsToReserve)
       for (const call of calls) {
         this.#remove(queue, call)
         this.#add(own, call)
       }
     }
-    queue.served = []
+    queue.servedFootprints = []
     queue.dividedAtMs = this.#options.runtime.nowMs()
   }
 
   /** Resolves to the calls that have had their turn, when their commits have ended. */
   async #serveRound(queue: Queue): Promise<QueuedCall[]> {
-    const round = new Round()
     const calls = this.#nextCalls(queue)
     if (calls.length === 0) return calls
-    const contender = queue.roundsToReserve-- > 0 ? new Contender(this.#options) : null
-    if (contender === null && !calls.some(({ needsFreshRead }) => needsFreshRead))
-      for (const [name, state] of queue.recent) round.states.set(name, state)
+    const round = new Round()
+    const contender = queue.roundsToReserve > 0 ? new Contender(this.#options) : null
+    // While a round waits for its reservation, other processes overwrite what was read before.
+    const mayReuseReads = contender === null && !calls.some(({ needsFreshRead }) => needsFreshRead)
+    if (mayReuseReads) for (const [name, state] of queue.recentReads) round.states.set(name, state)
     // A call that needs what has failed here meets the same error itself.
     await this.#prepare(round, calls, contender).catch(() => {})
-    const served = await this.#run(round, calls)
+    const served = await new RoundTurns(this.#options.runtime, round).run(calls)
     contender?.release()
-    queue.recent = new Map()
-    for (const { footprint } of served) if (hasSeveralKeys(footprint)) queue.served.push(footprint)
-    queue.maxWriters = 2 * (served.length < calls.length ? served.length : queue.maxWriters)
-    if (round.hasConflict) queue.roundsToReserve = reservedRounds
+    recordRound(queue, round, served, calls.length)
     return served
   }
 
+  /** Returns the leading calls that fit in a round, and removes the ended calls among them. */
   #nextCalls(queue: Queue): QueuedCall[] {
     const calls: QueuedCall[] = []
     const writers = new Map<string, number>()
@@ -281,41 +235,15 @@ export class CommitQueues {
     const states = await Promise.all(reads.map((name) => this.#options.requests.read(fromLatin1(name), options)))
     for (const [at, name] of reads.entries()) round.states.set(name, states[at]!)
   }
+}
 
-  /** Gives the calls their turns until the round's time is up, and waits for their commits. */
-  async #run(round: Round, calls: readonly QueuedCall[]): Promise<QueuedCall[]> {
-    const { runtime } = this.#options
-    const order = new KeyOrder()
-    const served: QueuedCall[] = []
-    const running = new Set<QueuedCall>()
-    const commits: Promise<void>[] = []
-    const allRan = createDeferred()
-    let isOpen = true
-    const close = () => {
-      isOpen = false
-      round.closed.resolve()
-      for (const { runMs, ran } of running)
-        timers.push(runtime.schedule(maxRoundMs + 2 * runMs, () => ran.resolve(false)))
-    }
-    const timers = [runtime.schedule(maxRoundMs, close)]
-    const giveTurn = async (call: QueuedCall, leave: () => void) => {
-      served.push(call)
-      running.add(call)
-      call.turn.resolve(round)
-      if (await call.ran.promise) commits.push(call.ended.promise)
-      running.delete(call)
-      if (isOpen) leave()
-      if (running.size === 0) allRan.resolve()
-    }
-    for (const call of calls) {
-      const leave = order.enter(call.footprint, () => inBackground(giveTurn(call, () => leave())))
-    }
-    await allRan.promise
-    for (const cancel of timers) cancel()
-    close()
-    await Promise.all(commits)
-    return served
-  }
+/** Adapts a queue to the outcome of a round that was planned for `plannedCalls`. */
+function recordRound(queue: Queue, round: Round, served: readonly QueuedCall[], plannedCalls: number): void {
+  queue.recentReads = new Map()
+  for (const { footprint } of served) if (hasSeveralKeys(footprint)) queue.servedFootprints.push(footprint)
+  const hasRunOutOfTime = served.length < plannedCalls
+  queue.maxWriters = 2 * (hasRunOutOfTime ? served.length : queue.maxWriters)
+  queue.roundsToReserve = round.hasConflict ? reservedRounds : Math.max(queue.roundsToReserve - 1, 0)
 }
 
 function hasSeveralKeys({ reads, writes }: Footprint): boolean {

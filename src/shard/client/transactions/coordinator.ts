@@ -2,6 +2,11 @@
  * ClusterCoordinator is the store's side of one `transaction` call. It sends the call's reads and its commit, and
  * decides how the call waits for contended keys: in a queue that shares commits, or alone with its own ticket.
  *
+ * A call passes through up to three stages:
+ * - Optimistic: it reads and commits without waiting. Most calls end here.
+ * - Sharing: after a conflict, or if a queue writes one of its keys, it runs in that queue's rounds (commit-queues.ts).
+ * - Alone: if it does not fit in a round, or has used up its rounds, it reserves its keys (contender.ts).
+ *
  * Invariants:
  * 1. What a run has read in a round is checked by a commit, even if the run has no writes. The exception is an
  *    `update` that has seen a stored entry: that read was made during the call, and is linearizable by itself.
@@ -34,14 +39,8 @@ import type { OperationSender } from '../operation-sender.js'
 import { ScanOperation } from '../operations.js'
 import { awaitProtocolVersion, hasProtocolVersion } from '../protocol-gate.js'
 import { countGroups, type ScanSource, scanGroups } from '../scan.js'
-import {
-  bytesOf,
-  type CommitQueues,
-  type CommitQueuesOptions,
-  maxRoundBytes,
-  QueuedCall,
-  type Round,
-} from './commit-queues.js'
+import { bytesOf, type CommitQueues, type CommitQueuesOptions, maxRoundBytes } from './commit-queues.js'
+import { QueuedCall, type Round } from './commit-round.js'
 import { Contender, holdMsFor } from './contender.js'
 import type { TwoPhaseCommit } from './two-phase-commit.js'
 import { validateReads } from './validation.js'
@@ -65,17 +64,21 @@ export class ClusterCoordinator implements Coordinator {
   readonly #remaining: Remaining
   readonly #sharedKey: string | undefined
   readonly #window: WindowCall
-  #contender: Contender | null = null
-  #turn: Turn | null = null
+  #hasSentCommit = false
+
+  // The state of a sharing call.
   #queued: QueuedCall | null = null
   /** The round in which it is this call's turn. */
   #round: Round | null = null
   /** Whether the turn began after the function's last run, which is therefore to be repeated in it. */
   #isTurnUnused = false
   #roundsLeft: number
-  #hasSentCommit = false
   /** The part of the window's `ownMs` that belongs to earlier runs of the function. */
   #earlierOwnMs = 0
+
+  // The state of a call that goes on alone: its position among this client's calls, and its reservation at the leaders.
+  #localTurn: Turn | null = null
+  #contender: Contender | null = null
 
   constructor(context: CoordinatorContext, remaining: Remaining, { timeoutMs, readOnly, sharedKey }: CallOptions) {
     this.#context = context
@@ -91,13 +94,15 @@ export class ClusterCoordinator implements Coordinator {
     if (!hasProtocolVersion(this.#context, transactionProtocolVersion))
       return awaitProtocolVersion(this.#context, transactionProtocolVersion, 'Transactions', this.#remaining)
     if (this.#sharedKey === undefined) return null
+    // The key is known to be contended, so the call joins its queue at once, as if it had read and written the key.
     const key = { name: this.#sharedKey, revision: 0, value: null, expiry: undefined }
     return this.#join({ reads: [key], writes: [key], ranges: [] }, 0)
   }
 
   needsCommit(footprint: AttemptFootprint): boolean {
     if (this.#round === null || footprint.reads.length === 0) return false
-    return this.#sharedKey === undefined || footprint.reads.length > 1 || hasPredictions(footprint)
+    const isSingleFreshRead = this.#sharedKey !== undefined && footprint.reads.length === 1
+    return !isSingleFreshRead || hasPredictions(footprint)
   }
 
   read(key: Uint8Array): Promise<KeyState> {
@@ -107,6 +112,7 @@ export class ClusterCoordinator implements Coordinator {
   async #readInRound({ states }: Round, key: Uint8Array): Promise<KeyState> {
     const name = toLatin1(key)
     const state = states.get(name) ?? (await this.#fetch(key))
+    // Another call may have added a prediction during the fetch.
     if (!states.has(name)) states.set(name, state)
     return state
   }
@@ -135,6 +141,7 @@ export class ClusterCoordinator implements Coordinator {
   }
 
   async validate(footprint: AttemptFootprint): Promise<Conflict | null> {
+    // Only a commit can check a prediction.
     if (hasPredictions(footprint)) return { name: undefined, mustRunAlone: true }
     return this.#window.send(() => validateReads(this.#context.requests, footprint, null, this.#remaining))
   }
@@ -143,36 +150,65 @@ export class ClusterCoordinator implements Coordinator {
     return this.#window.send(() => this.#commit(footprint, runMs))
   }
 
+  /** All waits are in this method, because each further asynchronous step would cost every commit a promise. */
   async #commit(footprint: AttemptFootprint, runMs: number): Promise<Conflict | Committed> {
     const { twoPhaseCommit, awaitWithin } = this.#context
     if (footprint.writes.some(({ lease }) => lease)) await twoPhaseCommit.registerLeases(footprint, this.#remaining)
-    const contended = this.#round === null ? this.#contendedKey(footprint) : undefined
-    if (contended !== undefined && this.#mayShare(footprint, runMs)) {
+
+    const contendedKey = this.#keyToQueueFor(footprint, runMs)
+    if (contendedKey !== undefined) {
       // If the call ends while it waits, its next step reports that, with the key.
       await this.#join(footprint, runMs).catch(() => {})
-      const name = this.#round === null ? contended : this.#round.findChange(footprint)
-      this.#isTurnUnused = this.#round !== null && name !== undefined
-      if (name !== undefined) return { name }
+      const conflict = this.#checkAfterJoining(footprint, contendedKey)
+      if (conflict !== null) return conflict
     }
+
     const round = this.#round
     if (round !== null && this.#fitsRound(footprint)) {
-      // Functions run side by side if their last runs had no conflict, but this time they may have used other keys.
-      const name = round.findChange(footprint)
-      if (name !== undefined) return { name }
-      round.add(footprint)
-      this.#queued!.ran.resolve(true)
+      const conflict = this.#addToRound(round, footprint)
+      if (conflict !== null) return conflict
       await awaitWithin(round.closed.promise, this.#remaining, 'the commit was sent')
-    } else this.#queued?.end()
+    } else {
+      this.#queued?.end()
+    }
+
     this.#hasSentCommit = true
+    const ticket = (round ?? this.#contender)?.ticket ?? null
     try {
-      const ticket = (round ?? this.#contender)?.ticket ?? null
       const verdict = await twoPhaseCommit.commit(footprint, ticket, this.#remaining)
       if (round !== null && 'name' in verdict) round.hasConflict = true
       return verdict
     } catch (error) {
+      // A commit without writes has no effect, whatever its outcome.
       if (footprint.writes.length === 0 && error instanceof OutcomeUnknownError) return { name: undefined }
       throw error
     }
+  }
+
+  /** Returns a key whose queue the call should join first, because its commit would conflict with that queue's. */
+  #keyToQueueFor(footprint: Footprint, runMs: number): string | undefined {
+    if (this.#round !== null) return undefined
+    const name = this.#contendedKey(footprint)
+    return name !== undefined && this.#mayShare(footprint, runMs) ? name : undefined
+  }
+
+  /** Checks a run from before the call's turn. If its reads are outdated, the call keeps the turn for the next run. */
+  #checkAfterJoining(footprint: AttemptFootprint, contendedKey: string): Conflict | null {
+    if (this.#round === null) return { name: contendedKey }
+    const name = this.#round.findChange(footprint)
+    if (name === undefined) return null
+    this.#isTurnUnused = true
+    return { name }
+  }
+
+  /** Shows a run's writes to the later calls and ends the turn, unless the run has a conflict within the round. */
+  #addToRound(round: Round, footprint: AttemptFootprint): Conflict | null {
+    // Functions run side by side if their last runs had no conflict, but this time they may have used other keys.
+    const name = round.findChange(footprint)
+    if (name !== undefined) return { name }
+    round.add(footprint)
+    this.#queued!.ran.resolve(true)
+    return null
   }
 
   async awaitTurn(footprint: AttemptFootprint, attemptMs: number, runMs: number): Promise<void> {
@@ -187,22 +223,26 @@ export class ClusterCoordinator implements Coordinator {
     this.#queued?.end()
     if (this.#sharedKey !== undefined) throw notShared
     this.#roundsLeft = 0
-    // If a round has stopped the function before its writes, the run before tells better what it needs.
-    const wasStopped = !Number.isFinite(runMs) && footprint.writes.length === 0
-    return this.#awaitTurnAlone((wasStopped && this.#queued?.footprint) || footprint, attemptMs)
+    return this.#awaitTurnAlone(this.#expectedFootprint(footprint, runMs), attemptMs)
+  }
+
+  /** If a round has stopped the function before its writes, the run before shows better what it needs. */
+  #expectedFootprint(last: Footprint, runMs: number): Footprint {
+    const wasStopped = !Number.isFinite(runMs) && last.writes.length === 0
+    return wasStopped && this.#queued !== null ? this.#queued.footprint : last
   }
 
   async #awaitTurnAlone(footprint: Footprint, attemptMs: number): Promise<void> {
     const { turns, awaitWithin } = this.#context
-    if (footprint.writes.length > 0) this.#turn ??= turns.join(footprint)
-    if (this.#turn?.waiting) {
+    if (footprint.writes.length > 0) this.#localTurn ??= turns.join(footprint)
+    if (this.#localTurn?.waiting) {
       // The call ahead may be waiting for what this one has reserved for an earlier run without writes.
       this.#contender?.release()
-      await awaitWithin(this.#turn.waiting, this.#remaining, 'the earlier calls had finished')
+      await awaitWithin(this.#localTurn.waiting, this.#remaining, 'the earlier calls had finished')
     }
     this.#contender ??= new Contender(this.#context)
     await this.#contender.awaitTurn(footprint, attemptMs, this.#remaining)
-    this.#turn?.endAfter(holdMsFor(attemptMs))
+    this.#localTurn?.endAfter(holdMsFor(attemptMs))
   }
 
   #contendedKey({ reads, writes }: Footprint): string | undefined {
@@ -225,6 +265,7 @@ export class ClusterCoordinator implements Coordinator {
     return isInOneGroup && footprint.ranges.length === 0 && bytesOf(footprint) <= maxRoundBytes / 4
   }
 
+  /** Leaves the current round, if any, and resolves when the call has its turn in the next one. */
   #join(footprint: Footprint, runMs: number): Promise<void> {
     const { queues, awaitWithin } = this.#context
     return this.#window.send(async () => {
@@ -240,7 +281,7 @@ export class ClusterCoordinator implements Coordinator {
   end(): void {
     this.#queued?.end()
     this.#contender?.release()
-    this.#turn?.end()
+    this.#localTurn?.end()
     this.#window.end()
   }
 }
