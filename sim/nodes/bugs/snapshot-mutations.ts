@@ -4,7 +4,7 @@ import { OldVersions, PinPoint } from '../../../src/engine/machine/pins/pin.js'
 import { Pins } from '../../../src/engine/machine/pins/pins.js'
 import { PinService } from '../../../src/engine/service/pin-service.js'
 import { encodePinStep, PinAction, readPinStep } from '../../../src/kv/codec/pin-protocol.js'
-import { PinTaker } from '../../../src/shard/client/pins/pin-taker.js'
+import { PinAttempt } from '../../../src/shard/client/pins/pin-attempt.js'
 import type { NodeMutation } from './mutation.js'
 
 export const snapshotMutations: readonly NodeMutation[] = [
@@ -127,7 +127,7 @@ export const snapshotMutations: readonly NodeMutation[] = [
     plan: 'pinnedTags',
     description: 'A snapshot of one group takes a part whose home is elsewhere for uncommitted',
     inject: (seams) =>
-      seams.replace(PinTaker, 'committedIn', () => (reports) => new Set(reports.flatMap(({ commits }) => commits))),
+      seams.replace(PinAttempt, 'committedIn', () => (reports) => new Set(reports.flatMap(({ commits }) => commits))),
   },
   {
     name: 'cursor-repeats-committed-part',

@@ -27,7 +27,8 @@ import { toKeyValue } from '../operations.js'
 import { awaitProtocolVersion, hasProtocolVersion } from '../protocol-gate.js'
 import { countGroups, type ScanSource, scanGroups } from '../scan.js'
 import { encodeCursor } from '../watch-cursor.js'
-import { type PinContext, PinTaker } from './pin-taker.js'
+import { newPinId, type PinContext } from './pin-attempt.js'
+import { PinTaker } from './pin-taker.js'
 import { PinnedGroup } from './pinned-group.js'
 
 export class ClusterSnapshots implements SnapshotBackend {
@@ -62,7 +63,7 @@ export class ClusterSnapshots implements SnapshotBackend {
   }
 
   open(description: SnapshotDescription): ClusterSource {
-    return new ClusterSource(this.#context, this.#taker, description, this.#taker.newId())
+    return new ClusterSource(this.#context, this.#taker, description, newPinId(this.#context))
   }
 
   async adopt(description: SnapshotDescription, options: WaitOptions): Promise<SnapshotSource> {
@@ -148,7 +149,8 @@ class ClusterSource implements SnapshotSource {
       const whole = rangesOf(this.description.range).find((each) => encloses(each, textRangeOf(range)))!
       const only = shardOfRange(range.gte, range.lt, router.shards)
       for (const shard of only === undefined ? shardsOfRange(whole, router.shards) : [only])
-        if (shard === (onlyShard ?? shard)) getOrCreate(groups, this.#groupOf(shard), () => []).push(shard)
+        if (onlyShard === undefined || shard === onlyShard)
+          getOrCreate(groups, this.#groupOf(shard), () => []).push(shard)
       return groups
     }
     return { limits, shardsByGroup, fetch: (group, request) => this.#groups.get(group)!.page(request, options) }

@@ -21,7 +21,7 @@ import { PinnedForm, PinnedOutcome, writePinnedHead } from '../../../kv/codec/pi
 import type { ReadOptions } from '../../../kv/kv.js'
 import { snapshotLost } from '../../../kv/snapshots/source.js'
 import { PinnedReadOperation, ShardsMovedError } from '../operations.js'
-import type { PinContext } from './pin-taker.js'
+import type { PinContext } from './pin-attempt.js'
 
 const maxKeysPerRequest = 256
 /** A replica that has not reached the pin is passed over for this long. */
