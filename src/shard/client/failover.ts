@@ -93,24 +93,29 @@ export class Failover {
     if (route === undefined || this.#silentUntilMs.size === 0 || !route.isReachable(leader)) return
     if (router.addressOf(leader) === undefined) return onMapStale?.()
     const stranded = sent.waiting((request) => request.route === route && this.isSilent(request.target))
-    if (stranded.every(({ isStale }) => isStale) && (route.leader === null || !this.isSilent(route.leader))) return
+    const isLeaderSilent = route.leader !== null && this.isSilent(route.leader)
+    const needsLeader = stranded.some(({ isStale }) => !isStale)
+    if (!isLeaderSilent && !needsLeader) return
     route.confirm(leader)
     for (const request of stranded) this.#resend(request)
   }
 
   #onLinkEvent(node: NodeId, event: LinkEvent, reason?: string): void {
-    const { routes, sent } = this.#options
     if (event === 'silent') return this.#onSilent(node)
-    if (event === 'lost') {
-      for (const route of routes.values()) {
-        route.markLost(node)
-        route.recordFailure(node, `could not be reached at ${reason}`)
-      }
-      return this.#retryElsewhere(sent.takeLost(node))
-    }
+    if (event === 'lost') return this.#onLost(node, reason)
     this.#silentUntilMs.delete(node)
-    for (const route of routes.values()) route.markConnected(node)
-    if (event !== 'alive') this.#onNewPath(node, event === 'restored')
+    for (const route of this.#options.routes.values()) route.markConnected(node)
+    if (event === 'restored') this.#onRestored(node)
+    else if (event === 'relayed') this.#onRelayed(node)
+  }
+
+  #onLost(node: NodeId, reason: string | undefined): void {
+    const { routes, sent } = this.#options
+    for (const route of routes.values()) {
+      route.markLost(node)
+      route.recordFailure(node, `could not be reached at ${reason}`)
+    }
+    this.#retryElsewhere(sent.takeLost(node))
   }
 
   /** Searches for the leaders of all groups that depend on a node. The next call may need one that is idle now. */
@@ -128,25 +133,28 @@ export class Failover {
     channel.flush()
   }
 
+  /** Messages were lost, so the timeouts that grew meanwhile say nothing about the speed of the link. */
+  #onRestored(node: NodeId): void {
+    for (const request of this.#options.sent.waiting(({ target }) => target === node)) {
+      request.route.resetTimeouts()
+      this.#resend(request)
+    }
+  }
+
   /**
    * A new relay is no proof of loss: a thin uplink silences each connection that carries a large request. It therefore
    * only shortens the timeout, which still grows with each copy.
    */
-  #onNewPath(node: NodeId, hasLoss: boolean): void {
+  #onRelayed(node: NodeId): void {
     const { sent, attemptTimeoutMs } = this.#options
     for (const request of sent.waiting(({ target }) => target === node)) {
       const { route, sentMs, bytes, timeoutMultiplier } = request
-      if (hasLoss) {
-        route.resetTimeouts()
-        this.#resend(request)
-      } else {
-        // The copies of a stale read go to a different node each time.
-        const isRepeated = timeoutMultiplier > 1 && (request.isStale || route.hasFailed(node))
-        const backoffMs = isRepeated ? attemptTimeoutMs * (timeoutMultiplier - 1) : 0
-        // A write shares the link with the others of its burst.
-        const burstMs = bytes > 0 ? Math.min(route.bytesInFlight / minBytesPerMs, attemptTimeoutMs) : 0
-        request.resendMs = sentMs + Math.max(backoffMs, 2 * route.latencyMs) + Math.max(burstMs, bytes / minBytesPerMs)
-      }
+      // The copies of a stale read go to a different node each time.
+      const isRepeated = timeoutMultiplier > 1 && (request.isStale || route.hasFailed(node))
+      const backoffMs = isRepeated ? attemptTimeoutMs * (timeoutMultiplier - 1) : 0
+      // A write shares the link with the others of its burst.
+      const burstMs = bytes > 0 ? Math.min(route.bytesInFlight / minBytesPerMs, attemptTimeoutMs) : 0
+      request.resendMs = sentMs + Math.max(backoffMs, 2 * route.latencyMs) + Math.max(burstMs, bytes / minBytesPerMs)
     }
   }
 

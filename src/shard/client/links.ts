@@ -67,22 +67,33 @@ const maxProbes = 4096
 /** Probes have the highest request ids, so their replies need no lookup to be recognized. */
 export const firstProbeId = 2 ** 51
 
+/**
+ * The path to one node. A series of probes lasts from an overdue reply until the direct link answers. It consists of
+ * numbered rounds, each of which probes the direct link, the relay in use, and other relays if one is needed.
+ */
 class NodeLink {
   readonly node: NodeId
+  /** Runs the rounds. */
   readonly loop: ControlLoop
+  /** The member that forwards the requests, or null while they are sent directly. */
   relay: NodeId | null = null
+  /** Whether the path in use has missed more rounds than its grace allows. */
   isSilent = false
   /** When the current series of probes began. Null while the direct link works. */
   probingSinceMs: number | null = null
   /** When the last series ended. */
   answeredMs = Number.NEGATIVE_INFINITY
+  /** When the node last replied directly to any request. */
   repliedMs = Number.NEGATIVE_INFINITY
+  /** When a caller last waited for the node. */
   neededMs = Number.NEGATIVE_INFINITY
-  /** The number of the last round of probes, and of the last ones that are settled directly and through the relay. */
+  /** The number of the last round. */
   round = 0
+  /** The round in which the last series ended. Answers from up to this round are outdated. */
   directRound = 0
+  /** The last round that was answered through the relay, or in which the relay was chosen. */
   relayRound = 0
-  /** An answer from up to this round would show that probes were only reordered. */
+  /** An answer from up to this round would show that probes were only reordered. 0 if no loss is suspected. */
   skippedRound = 0
   /** The number of rounds since the path in use last showed life. */
   missed = 0
@@ -146,17 +157,23 @@ export class Links {
 
   /** Starts probing a node, unless it has just replied. `isAwaited` says whether a caller is waiting for it. */
   check(node: NodeId, isAwaited: boolean): void {
-    const { runtime, router, localNode } = this.#options
+    const { runtime, localNode } = this.#options
     if (node === localNode || this.#isClosed) return
     const link = this.#link(node)
     const wasIdle = !this.#isNeeded(link)
     if (isAwaited) link.neededMs = runtime.nowMs()
-    if (link.probingSinceMs === null) {
-      if (runtime.nowMs() - link.repliedMs < router.heartbeatIntervalMs) return
-      link.probingSinceMs = runtime.nowMs()
-      link.grace /= 2 ** (this.#intervalsSince(link.answeredMs) / graceHalfLife)
-      link.loop.wakeWithin(0)
-    } else if (isAwaited && wasIdle) link.loop.wakeWithin(0)
+    if (link.probingSinceMs === null) return this.#startSeries(link)
+    // An idle link is probed rarely, and the caller should not have to wait for its next round.
+    if (isAwaited && wasIdle) link.loop.wakeWithin(0)
+  }
+
+  #startSeries(link: NodeLink): void {
+    const { runtime, router } = this.#options
+    const hasJustReplied = runtime.nowMs() - link.repliedMs < router.heartbeatIntervalMs
+    if (hasJustReplied) return
+    link.probingSinceMs = runtime.nowMs()
+    link.grace /= 2 ** (this.#intervalsSince(link.answeredMs) / graceHalfLife)
+    link.loop.wakeWithin(0)
   }
 
   /** Handles the transport's report that the connection to a node is lost. */
@@ -185,36 +202,60 @@ export class Links {
     link.repliedMs = this.#options.runtime.nowMs()
     this.#lastReplier = from
     if (link.relay === null) this.#recordLife(link)
-    const probe = requestId < firstProbeId ? undefined : this.#probes.get(requestId)
-    if (probe === undefined) return
-    this.#probes.delete(requestId)
-    if (from !== (probe.relay ?? probe.link.node)) return
-    if (probe.relay === probe.link.relay && probe.round <= probe.link.skippedRound) probe.link.skippedRound = 0
-    if (probe.round <= probe.link.directRound) return
-    if (probe.relay === null) this.#onDirectAnswer(probe)
-    else this.#onRelayedAnswer(probe)
+    if (requestId >= firstProbeId) this.#onProbeAnswer(from, requestId)
   }
 
+  #onProbeAnswer(from: NodeId, requestId: number): void {
+    const probe = this.#probes.get(requestId)
+    if (probe === undefined) return
+    this.#probes.delete(requestId)
+    const { link, relay, round } = probe
+    if (from !== (relay ?? link.node)) return
+    const wasOnlyReordered = relay === link.relay && round <= link.skippedRound
+    if (wasOnlyReordered) link.skippedRound = 0
+    if (round <= link.directRound) return
+
+    if (relay === null) this.#onDirectAnswer(probe)
+    else if (relay === link.relay) this.#onRelayAnswer(probe)
+    else this.#onCandidateAnswer(probe)
+  }
+
+  /** Ends the series, and leaves the relay. */
   #onDirectAnswer(probe: Probe): void {
     const { link } = probe
-    if (!this.#checkForLoss(probe, link.directRound)) link.grace = Math.max(link.grace, this.#graceFor(probe))
+    const hasSkippedRounds = this.#checkForLoss(probe, link.directRound)
+    if (!hasSkippedRounds) link.grace = Math.max(link.grace, this.#graceFor(probe))
     link.directRound = link.round
-    link.probingSinceMs = link.relay = null
+    link.probingSinceMs = null
+    link.relay = null
     link.answeredMs = link.repliedMs
     this.#recordLife(link)
   }
 
-  #onRelayedAnswer(probe: Probe): void {
-    const { link, relay, round } = probe
-    const isNew = relay !== link.relay
-    if (isNew && !link.needsRelay) return
-    if (isNew && !probe.isSecond) return this.#probe(link, relay, true)
-    if (!isNew) this.#checkForLoss(probe, link.relayRound)
+  /** Handles an answer through the relay in use. */
+  #onRelayAnswer(probe: Probe): void {
+    const { link, round } = probe
+    this.#checkForLoss(probe, link.relayRound)
+    link.relayRound = Math.max(link.relayRound, round)
+    this.#recordRelayedLife(probe)
+  }
+
+  /** Makes a member the relay at its second answer, unless the path in use has recovered. */
+  #onCandidateAnswer(probe: Probe): void {
+    const { link, relay, isSecond } = probe
+    if (!link.needsRelay) return
+    if (!isSecond) return this.#probe(link, relay, true)
     link.relay = relay
-    link.relayRound = isNew ? link.round : Math.max(link.relayRound, round)
+    link.relayRound = link.round
+    this.#recordRelayedLife(probe)
+    this.#emit(link, 'relayed')
+  }
+
+  /** The series goes on while a relay is in use, so the grace decays with each answer instead of between series. */
+  #recordRelayedLife(probe: Probe): void {
+    const { link } = probe
     link.grace = Math.max(link.grace / 2 ** (1 / graceHalfLife), this.#graceFor(probe))
     this.#recordLife(link)
-    if (isNew) this.#emit(link, 'relayed')
   }
 
   /** Returns whether an answer has skipped rounds. If so, it reports a loss, unless their answers follow shortly. */
@@ -244,14 +285,20 @@ export class Links {
     const { router } = this.#options
     if (link.probingSinceMs === null) return
     const isNeeded = this.#isNeeded(link)
-    if (!isNeeded && router.node(link.node) === undefined) return void this.#links.delete(link.node)
+    const hasLeftCluster = router.node(link.node) === undefined
+    if (hasLeftCluster && !isNeeded) {
+      this.#links.delete(link.node)
+      return
+    }
     // The first rounds are quick in any case, so that the next request finds a relay in place.
     const isUrgent = isNeeded || this.#intervalsSince(link.probingSinceMs) < demandIntervals
     link.loop.wakeWithin((isUrgent ? 1 : idleIntervals) * router.heartbeatIntervalMs)
     link.round++
-    link.isSilent = link.missed++ > Math.min(link.grace, maxSilenceGrace)
-    for (const relay of new Set([null, link.relay, ...(link.needsRelay ? this.#candidates(link) : [])]))
-      this.#probe(link, relay)
+    link.isSilent = link.missed > Math.min(link.grace, maxSilenceGrace)
+    // The new round counts as missed until it is answered.
+    link.missed++
+    const candidates = link.needsRelay ? this.#candidates(link) : []
+    for (const relay of new Set([null, link.relay, ...candidates])) this.#probe(link, relay)
     if (link.isSilent) this.#emit(link, 'silent')
   }
 

@@ -5,7 +5,7 @@
  * Invariants:
  * 1. Every key of the range appears once, in byte order.
  * 2. A group's next page is requested only when its previous page is consumed, so memory holds one page per group.
- * 3. Each page is a consistent, linearizable view of its group. A scan as a whole is not a point-in-time snapshot.
+ * 3. Each page is a consistent, linearizable view of its group. A scan as a whole shows no single point in time.
  */
 import { commonLength, keyAfter } from '../../base/bytes.js'
 import { checkPageEntries, copyScanOptions, limitOf, rangeOf } from '../../kv/calls/ranges.js'

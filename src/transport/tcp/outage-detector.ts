@@ -33,7 +33,9 @@ export class OutageDetector {
   #host: string
   readonly #probes: Socket[] = []
   #sentProbes = 0
+  /** Whether a probe was answered during the current silence. */
   #isHostReachable = false
+  /** Whether bytes have arrived after unanswered probes, and a ping is testing the other direction. */
   #isConfirming = false
   #checkedMs = Number.NEGATIVE_INFINITY
   #bytesRead = 0
@@ -68,7 +70,8 @@ export class OutageDetector {
     }
     if (this.#silentChecks === 0) this.#toleratedChecks *= toleranceDecay
     if (connection.state === 'open' && !connection.hasSentSinceReceiving) return
-    if (++this.#silentChecks === 1 && !connecting) connection.ping(nowMs)
+    this.#silentChecks++
+    if (this.#silentChecks === 1 && !connecting) connection.ping(nowMs)
     else if (this.#silentChecks > this.#toleratedChecks && !this.#isHostReachable) this.#probe()
   }
 
@@ -100,7 +103,9 @@ export class OutageDetector {
   /** Forgets the current silence, and closes its probes. */
   reset(): void {
     this.#closeProbes()
-    this.#silentChecks = this.#sentProbes = 0
-    this.#isHostReachable = this.#isConfirming = false
+    this.#silentChecks = 0
+    this.#sentProbes = 0
+    this.#isHostReachable = false
+    this.#isConfirming = false
   }
 }
