@@ -79,7 +79,8 @@ class IndexBuild {
   async run(): Promise<void> {
     await this.#changeCatalog((catalog, tx) => {
       this.#runtime = (tx as BufferedTransaction).runtime
-      return this.#reportProgress(this.#register(catalog), tx)
+      const registered = this.#register(catalog)
+      return this.#reportProgress(registered, tx)
     })
     if (this.#indexes.length === 0) return
     this.#reportLater()
@@ -93,25 +94,32 @@ class IndexBuild {
   /** It has a timer, because a step may wait for longer than a progress key lasts. The steps report any failure. */
   #reportLater(): void {
     this.#cancelReport = this.#runtime.schedule(progressIntervalMs, () => {
-      this.#changeCatalog((catalog, tx) => this.#reportProgress(catalog, tx), { timeoutMs: progressTtlMs }).catch(
-        () => {},
-      )
+      const wait = { timeoutMs: progressTtlMs }
+      this.#changeCatalog((catalog, tx) => this.#reportProgress(catalog, tx), wait).catch(() => {})
       this.#reportLater()
     })
   }
 
   async #build(): Promise<void> {
-    const set = this.#set
-    await this.#visit(set.kv.keys({ ...this.#wait, prefix: set.format.prefix }), keysPerStep, (tx, keys) =>
-      this.#addMissing(tx, keys),
-    )
+    const { kv, format } = this.#set
+    const allKeys = kv.keys({ ...this.#wait, prefix: format.prefix })
+    await this.#visit(allKeys, keysPerStep, (tx, keys) => this.#addMissing(tx, keys))
     for (const index of this.#indexes) if (this.#mayHaveLeftovers(index)) await this.#deleteLeftovers(index)
-    const { indexes } = await this.#changeCatalog((catalog, tx) => {
-      for (const record of this.#checked(catalog)) tx.delete(progressKeyOf(set.root, record))
+    const catalog = await this.#markReady()
+    await this.#dropReplaced(catalog)
+  }
+
+  #markReady(): Promise<Catalog> {
+    return this.#changeCatalog((catalog, tx) => {
+      for (const record of this.#checkedRecords(catalog)) tx.delete(progressKeyOf(this.#set.root, record))
       return withFields(catalog, this.#indexes, { state: 'ready', isProvisional: undefined, wasReady: undefined })
     })
+  }
+
+  /** Deletes what is left of earlier indexes with the same names. */
+  async #dropReplaced({ indexes }: Catalog): Promise<void> {
     const isReplaced = ({ name, id }: IndexRecord) => this.#indexes.some((each) => each.name === name && each.id > id)
-    if (indexes.some(isReplaced)) await dropIndexes(set.kv, set.root, isReplaced, this.#wait)
+    if (indexes.some(isReplaced)) await dropIndexes(this.#set.kv, this.#set.root, isReplaced, this.#wait)
   }
 
   /** Lets the writers that lack the unfinished indexes write again. If this fails too, the progress keys expire. */
@@ -137,7 +145,8 @@ class IndexBuild {
     const set = this.#set
     const existing = set.indexesIn(catalog)
     const missing = set.declared.filter(({ name }) => !existing.some((index) => index.name === name))
-    for (const record of catalog.indexes.filter((each) => isLive(each) && !set.declarationOf(each)))
+    const undeclared = catalog.indexes.filter((record) => isLive(record) && !set.declarationOf(record))
+    for (const record of undeclared)
       if (isRequired(record) || missing.some(({ name }) => name === record.name)) throw set.mismatchError(record)
     const failed = existing.filter((index) => !isLive(index))
     const revived = withFields(catalog, failed, { state: 'building', failure: undefined })
@@ -147,13 +156,13 @@ class IndexBuild {
   }
 
   #reportProgress(catalog: Catalog, tx: Transaction): Catalog {
-    for (const record of this.#checked(catalog).filter(({ state }) => state === 'building'))
+    for (const record of this.#checkedRecords(catalog).filter(({ state }) => state === 'building'))
       tx.put(progressKeyOf(this.#set.root, record), `${this.#visitedKeys}`, { ttlMs: progressTtlMs })
     return catalog
   }
 
   /** Returns the current records of the build's indexes. Throws if a value may have been written without its entry. */
-  #checked(catalog: Catalog): IndexRecord[] {
+  #checkedRecords(catalog: Catalog): IndexRecord[] {
     return this.#indexes.map((index) => {
       const record = currentRecords(catalog).find((each) => isSameRecord(each, index))
       if (record === undefined) throw this.#set.notReadyError(index, 'was dropped while it was being built')
@@ -167,7 +176,8 @@ class IndexBuild {
   /** Runs `step` over keys, in one transaction for each chunk. */
   async #visit(all: AsyncIterable<Uint8Array>, chunkKeys: number, step: Step<void>): Promise<void> {
     const set = this.#set
-    const check = async (tx: Transaction) => this.#checked(set.parse(await tx.get(set.catalogKey)) ?? emptyCatalog)
+    const check = async (tx: Transaction) =>
+      this.#checkedRecords(set.parse(await tx.get(set.catalogKey)) ?? emptyCatalog)
     for await (const chunk of chunksOf(all, chunkKeys)) {
       await runStep(set.kv, chunk, this.#wait, (tx, keys) => Promise.all([check(tx), step(tx, keys)]))
       this.#visitedKeys += chunk.length

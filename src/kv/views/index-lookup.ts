@@ -40,6 +40,9 @@ interface Source extends ValueSource {
 /** The number of values that a scan fetches at a time. */
 const chunkEntries = 100
 
+/** The result of a lookup that must be repeated in a transaction. */
+const inconclusive = Symbol('inconclusive')
+
 /** Returns the `indexes` of a view, or of a view within an attempt. */
 export function lookupsOf(set: IndexSet | undefined, attempt?: BufferedTransaction): object {
   const lookups = set?.declared.map((index) => [index.name, new IndexLookup(set, index, attempt)])
@@ -69,37 +72,42 @@ class IndexLookup implements UniqueViewIndex<Entry, unknown> {
     const position = uniquePositionOf(indexKey)
     const source = this.#sourceOf(options)
     const isIsolated = this.#attempt !== undefined || kv instanceof OpenSnapshot
-    let found = await (isIsolated ? this.#get(source, position) : this.#getDirectly(source, position))
-    if (found === null) {
+    let found = await (isIsolated ? this.#getIsolated(source, position) : this.#getDirectly(source, position))
+    if (found === inconclusive) {
       const read = { ...options, readOnly: true }
-      found = await kv.transaction((tx) => this.#get(BufferedTransaction.of(tx, kv), position), read)
+      found = await kv.transaction((tx) => this.#getIsolated(BufferedTransaction.of(tx, kv), position), read)
     }
     if (found === undefined) await this.#checkTypes({ prefix: indexKey }, options)
     return format.decodeFound(found)
   }
 
-  /** Resolves to null if two round trips cannot tell: the index key may have moved to another key in between. */
-  async #getDirectly(source: Source, position: string): Promise<KeyValue | undefined | null> {
+  /** Reads the entry and then its value. That is inconclusive if the index key or the catalog changes in between. */
+  async #getDirectly(source: Source, position: string): Promise<KeyValue | undefined | typeof inconclusive> {
     const set = this.#set
     const catalog = set.cachedCatalog ?? set.parse(await source.get(set.catalogKey))
     const live = this.#indexIn(catalog)
-    if (live?.state !== 'ready') return null
+    if (live?.state !== 'ready') return inconclusive
     const listed = await source.get(fromLatin1(live.base + position))
     const name = listed && listedName(listed)
     const [current, entry] = await Promise.all([
       source.get(set.catalogKey),
       name ? source.get(fromLatin1(name)) : undefined,
     ])
-    if (set.parse(current) !== catalog) return null
-    return name === undefined || set.knownPositionsOf(live, name, entry?.value)?.has(position) ? entry : null
+    if (set.parse(current) !== catalog) return inconclusive
+    if (name === undefined) return undefined
+    return set.knownPositionsOf(live, name, entry?.value)?.has(position) ? entry : inconclusive
   }
 
-  async #get(source: Source, position: string): Promise<KeyValue | undefined> {
+  /** Reads from an attempt or a snapshot, in which an entry and its value show the same point in time. */
+  async #getIsolated(source: Source, position: string): Promise<KeyValue | undefined> {
     const own = this.#own?.at(position)[0]?.write
     const live = await this.#readyIndex(source)
     if (own !== undefined) return bufferedEntry(own)
-    const listed = live && (await source.get(fromLatin1(live.base + position)))
-    return listed && this.#verify(live!, listed, await source.get(fromLatin1(listedName(listed))))?.[1]
+    if (live === undefined) return undefined
+    const listed = await source.get(fromLatin1(live.base + position))
+    if (listed === undefined) return undefined
+    const entry = await source.get(fromLatin1(listedName(listed)))
+    return this.#verify(live, listed, entry) === undefined ? undefined : entry
   }
 
   get #own(): OwnEntries | undefined {
@@ -161,6 +169,7 @@ class IndexLookup implements UniqueViewIndex<Entry, unknown> {
     )
   }
 
+  /** Applies the limit to the merged entries. */
   async *#hits(range: PositionScan, options: LookupOptions): AsyncGenerator<Positioned, void, void> {
     let remaining = range.limit
     if (remaining === 0) return
@@ -186,6 +195,7 @@ class IndexLookup implements UniqueViewIndex<Entry, unknown> {
     yield* own.reverse()
   }
 
+  /** Yields the stored entries that count, with their values. Each chunk checks that the index is still the same. */
   async *#stored(range: PositionScan, options: LookupOptions): AsyncGenerator<Positioned, void, void> {
     const source = this.#sourceOf(options)
     const live = await this.#readyIndex(source)

@@ -13,7 +13,7 @@ import { fromLatin1, toLatin1 } from '../../base/bytes.js'
 import { InvalidArgumentError, UniqueIndexError } from '../../base/errors.js'
 import { copyBytes } from '../calls/copies.js'
 import { keepExpiry } from '../footprint.js'
-import type { KeyLike, LifetimeOptions } from '../kv.js'
+import type { KeyLike, KeyValue, LifetimeOptions } from '../kv.js'
 import type { BufferedWrite } from '../transactions/backend.js'
 import type { BufferedTransaction } from '../transactions/buffered-transaction.js'
 import { type Catalog, emptyCatalog, isEnforced, isLive, isRequired, withFailure } from './catalog.js'
@@ -31,6 +31,12 @@ export interface IndexEntry {
   readonly name: string
 }
 
+/** What the writes of an attempt change in the indexes of one view. */
+interface EntryChanges {
+  readonly removed: IndexEntry[]
+  readonly added: (readonly [IndexEntry, LifetimeOptions])[]
+}
+
 const mayAcceptDuplicates = 'is not built, so writes can create duplicates: call `buildIndexes()` on the view'
 
 /** The names that each attempt writes through indexed views, with the indexes of the view that did so last. */
@@ -39,18 +45,7 @@ const tracked = new WeakMap<BufferedTransaction, Map<string, IndexSet>>()
 /** Announces a write through an indexed view, and returns its name. Throws ClosedError if the function has returned. */
 export function track(attempt: BufferedTransaction, set: IndexSet, key: KeyLike): string {
   attempt.checkRunning()
-  const names = tracked.get(attempt) ?? new Map<string, IndexSet>()
-  if (!tracked.has(attempt)) {
-    tracked.set(attempt, names)
-    attempt.defer(async () => {
-      const writes = new Map([...names.values()].map((each) => [each, [] as BufferedWrite[]]))
-      for (const [name, each] of names) {
-        const write = attempt.written(name)
-        if (write !== undefined) writes.get(each)!.push(write)
-      }
-      for (const [each, own] of writes) if (own.length > 0) await maintain(attempt, each, own)
-    })
-  }
+  const names = tracked.get(attempt) ?? startTracking(attempt)
   const name = toLatin1(copyBytes(key, 'a key'))
   names.set(name, set)
   return name
@@ -60,6 +55,30 @@ export function track(attempt: BufferedTransaction, set: IndexSet, key: KeyLike)
 export const trackedSetOf = (attempt: BufferedTransaction, name: string): IndexSet | undefined =>
   tracked.get(attempt)?.get(name)
 
+function startTracking(attempt: BufferedTransaction): Map<string, IndexSet> {
+  const names = new Map<string, IndexSet>()
+  tracked.set(attempt, names)
+  attempt.defer(async () => {
+    for (const [set, writes] of writesByView(attempt, names))
+      if (writes.length > 0) await maintain(attempt, set, writes)
+  })
+  return names
+}
+
+/** A tracked name has no write if its call has failed, or has left the key as it is. */
+function writesByView(
+  attempt: BufferedTransaction,
+  names: ReadonlyMap<string, IndexSet>,
+): Map<IndexSet, BufferedWrite[]> {
+  const writes = new Map<IndexSet, BufferedWrite[]>()
+  for (const [name, set] of names) {
+    if (!writes.has(set)) writes.set(set, [])
+    const write = attempt.written(name)
+    if (write !== undefined) writes.get(set)!.push(write)
+  }
+  return writes
+}
+
 async function maintain(attempt: BufferedTransaction, set: IndexSet, writes: readonly BufferedWrite[]): Promise<void> {
   if (!attempt.hasRead(set.root)) await prepareCatalog(set)
   const [catalog, stored] = await Promise.all([
@@ -68,34 +87,57 @@ async function maintain(attempt: BufferedTransaction, set: IndexSet, writes: rea
     prefetchEntries(attempt, set, writes),
   ])
   await admitWriter(attempt, set, catalog)
-  const removed: IndexEntry[] = []
-  const added: (readonly [IndexEntry, LifetimeOptions])[] = []
   warnOfAbsentIndexes(set, catalog, writes)
+
+  const changes: EntryChanges = { removed: [], added: [] }
   for (const index of set.indexesIn(catalog)) {
-    const claimed: IndexEntry[] = []
-    for (const [at, write] of writes.entries()) {
-      const { name } = write
-      // A value that cannot be indexed must not prevent its own replacement. Its entries stay behind.
-      const before = set.knownPositionsOf(index, name, stored[at]?.value)
-      const after = set.positionsOfWrite(index, write)
-      for (const position of before?.keys() ?? [])
-        if (!after.has(position) && fits(attempt, index, position)) removed.push({ index, position, name })
-      for (const entry of entriesFor(attempt, set, index, name, after)) {
-        const isNew = !before?.has(entry.position)
-        if (isNew) claimed.push(entry)
-        // An entry that stays is written again, because the write replaces the value's expiry.
-        if (isNew || write.expiry !== keepExpiry) added.push([entry, entryExpiryOf(write)])
-      }
-    }
+    const claimed = collectChanges(attempt, set, index, writes, stored, changes)
+    // The entries of an incomplete index cannot rule out a duplicate.
     if (index.isUnique && index.state !== 'ready' && claimed.length > 0) await checkValues(attempt, set, index, claimed)
   }
-  // Fetch in one round trip what the loops then read in order.
+
+  await fetchUniqueEntries(attempt, changes)
+  for (const entry of changes.removed) {
+    const isOwn = !entry.index.isUnique || (await readListedName(attempt, entry)) === entry.name
+    if (isOwn) attempt.delete(keyOfEntry(entry))
+  }
+  for (const [entry, expiry] of changes.added) await addEntry(attempt, set, entry, expiry)
+}
+
+/**
+ * Compares the positions of the written values in one index with those of the `stored` values that they replace, and
+ * adds the difference to `changes`. Returns the entries at new positions.
+ */
+function collectChanges(
+  attempt: BufferedTransaction,
+  set: IndexSet,
+  index: MaintainedIndex,
+  writes: readonly BufferedWrite[],
+  stored: readonly (KeyValue | undefined)[],
+  changes: EntryChanges,
+): IndexEntry[] {
+  const claimed: IndexEntry[] = []
+  for (const [at, write] of writes.entries()) {
+    const { name } = write
+    // A value that cannot be indexed must not prevent its own replacement. Its entries stay behind.
+    const before = set.knownPositionsOf(index, name, stored[at]?.value)
+    const after = set.positionsOfWrite(index, write)
+    for (const position of before?.keys() ?? [])
+      if (!after.has(position) && fits(attempt, index, position)) changes.removed.push({ index, position, name })
+    for (const entry of entriesFor(attempt, set, index, name, after)) {
+      const isNew = !before?.has(entry.position)
+      if (isNew) claimed.push(entry)
+      // An entry that stays is written again, because the write replaces the value's expiry.
+      if (isNew || write.expiry !== keepExpiry) changes.added.push([entry, entryExpiryOf(write)])
+    }
+  }
+  return claimed
+}
+
+/** Fetches in one round trip the entries that are then read one by one. */
+function fetchUniqueEntries(attempt: BufferedTransaction, { removed, added }: EntryChanges): Promise<unknown> {
   const unique = [...removed, ...added.map(([entry]) => entry)].filter(({ index }) => index.isUnique)
-  await Promise.all(unique.map(async ({ index, position }) => attempt.stored(index.base + position)))
-  for (const entry of removed)
-    if (!entry.index.isUnique || (await readListedName(attempt, entry)) === entry.name)
-      attempt.delete(keyOfEntry(entry))
-  for (const [entry, expiry] of added) await addEntry(attempt, set, entry, expiry)
+  return Promise.all(unique.map(async ({ index, position }) => attempt.stored(index.base + position)))
 }
 
 /** Reads the unique entries that the cached catalog predicts, so that they share the round trip of the values. */

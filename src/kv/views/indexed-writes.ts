@@ -169,19 +169,19 @@ export class IndexedWrites implements ViewWrites {
     const weightOf = ({ value }: KeyValue) => 1 + value.length / bytesPerDeletedKey
     let deleted = 0
     await forEachChunk(chunksOf(this.#kv.scan(range), keysPerDelete, weightOf), async (chunk) => {
-      const counts = await runStep(
-        this.#kv,
-        chunk.map(({ key }) => key),
-        options,
-        async (attempt, keys) => {
-          const names = keys.map((key) => track(attempt, this.#set, key))
-          for (const key of keys) attempt.delete(key)
-          return (await Promise.all(names.map(async (name) => attempt.stored(name)))).filter(Boolean).length
-        },
-      )
+      const keys = chunk.map(({ key }) => key)
+      const counts = await runStep(this.#kv, keys, options, (attempt, part) => this.#deleteAll(attempt, part))
       for (const count of counts) deleted += count
     })
     return deleted
+  }
+
+  /** Resolves to the number of keys that still existed. */
+  async #deleteAll(attempt: BufferedTransaction, keys: readonly Uint8Array[]): Promise<number> {
+    const names = keys.map((key) => track(attempt, this.#set, key))
+    for (const key of keys) attempt.delete(key)
+    const stored = await Promise.all(names.map(async (name) => attempt.stored(name)))
+    return stored.filter((entry) => entry !== undefined).length
   }
 
   /** The store's `updateMany` tests the fence already when it reads, and its other calls only if they write. */
@@ -196,14 +196,7 @@ export class IndexedWrites implements ViewWrites {
     let mustYield = true
     const { names, next, prepare, run } = this.#plan(keys, options, async (attempt, current, check) => {
       if (fencesReads) await check()
-      const changes = await change(current)
-      if (changes.length !== keys.length)
-        throw new InvalidArgumentError(`Expected \`change\` to return ${keys.length} values, got ${changes.length}`)
-      const values = changes.map((value) => (value == null ? value : copyBytes(value, 'a value')))
-      for (const [at, value] of values.entries()) {
-        if (value === null) attempt.delete(keys[at]!)
-        else if (value !== undefined) attempt.put(keys[at]!, value, { ttlMs, lease })
-      }
+      const values = writeChanges(attempt, keys, await change(current), { ttlMs, lease })
       if (values.every((value) => value === undefined)) return { current, values }
       // The store would have sent the pending writes already, so this call would lose against them, and read again.
       if (mustYield && order.hasPendingWrites(names)) throw overtaken
@@ -262,27 +255,30 @@ export class IndexedWrites implements ViewWrites {
       await prepareCatalog(this.#set)
       for (const key of keys) track(attempt, this.#set, key)
       writeAhead?.(attempt)
-      // The catalog is needed later, and fetching it now saves a round trip.
-      const [current] = await Promise.all([
-        writeAhead ? Promise.all(names.map(async (name) => attempt.stored(name))) : attempt.getMany(keys),
-        attempt.peek(this.#set.root),
-        writeAhead &&
-          prefetchEntries(
-            attempt,
-            this.#set,
-            names.map((name) => attempt.written(name)!),
-          ),
-      ])
+      const [current] = await this.#fetch(attempt, keys, names, writeAhead !== undefined)
       const entry = current[0] ?? { version: 0, revision: 0 }
       const check = async () => {
         if (fence !== undefined) await attempt.checkFence(fence)
-        // Asking for the revision would keep the call from sharing a commit.
-        if ((ifVersion ?? entry.version) !== entry.version || (ifRevision != null && ifRevision !== entry.revision))
-          throw conditionError(fromLatin1(names[0]!), options, entry)
+        if (!meetsConditions(entry, ifVersion, ifRevision)) throw conditionError(fromLatin1(names[0]!), options, entry)
       }
       return [await body(attempt, current, check), attempt] as const
     }
     return { names, root: this.#set.root, next, prepare, run }
+  }
+
+  /** Reads the stored entries of a call's keys. What the indexes will need is fetched in the same round trip. */
+  #fetch(
+    attempt: BufferedTransaction,
+    keys: readonly KeyLike[],
+    names: readonly string[],
+    areWritten: boolean,
+  ): Promise<[Entries, ...unknown[]]> {
+    const set = this.#set
+    if (!areWritten) return Promise.all([attempt.getMany(keys), attempt.peek(set.root)])
+    // `getMany` would return the attempt's own writes.
+    const stored = Promise.all(names.map(async (name) => attempt.stored(name)))
+    const writes = names.map((name) => attempt.written(name)!)
+    return Promise.all([stored, attempt.peek(set.root), prefetchEntries(attempt, set, writes)])
   }
 
   /** Keys with different tags may still share a shard. Only the store knows, and it refuses before it sends anything. */
@@ -298,6 +294,28 @@ const noLimits = {
   maxValueBytes: Number.POSITIVE_INFINITY,
   maxBatchOperations: Number.POSITIVE_INFINITY,
   maxBatchBytes: Number.POSITIVE_INFINITY,
+}
+
+/** It reads the revision only for a condition, because that keeps the call from sharing a commit. */
+function meetsConditions(entry: WriteResult, ifVersion: number | undefined, ifRevision: number | undefined): boolean {
+  return (ifVersion == null || ifVersion === entry.version) && (ifRevision == null || ifRevision === entry.revision)
+}
+
+/** Buffers the result of an updater, and returns copies of its values. */
+function writeChanges(
+  attempt: BufferedTransaction,
+  keys: readonly KeyLike[],
+  changes: Awaited<ReturnType<ManyUpdater>>,
+  expiry: LifetimeOptions,
+): (Uint8Array | null | undefined)[] {
+  if (changes.length !== keys.length)
+    throw new InvalidArgumentError(`Expected \`change\` to return ${keys.length} values, got ${changes.length}`)
+  const values = changes.map((value) => (value == null ? value : copyBytes(value, 'a value')))
+  for (const [at, value] of values.entries()) {
+    if (value === null) attempt.delete(keys[at]!)
+    else if (value !== undefined) attempt.put(keys[at]!, value, expiry)
+  }
+  return values
 }
 
 function nextVersion(entry: KeyValue | undefined): number {

@@ -73,20 +73,12 @@ export async function readPage<Value, Key>(
   const scope = `${reverse ? '-' : '+'}${listing.scope}`
   const cursor = text ? decodeCursor(scope, text) : undefined
   const isDescending = cursor?.isDescending ?? reverse
-  let { gte, lt } = listing
-  if (cursor !== undefined) {
-    const gap = listing.base + cursor.gap
-    if (!isDescending && gap > gte) gte = gap
-    if (isDescending && (lt === null || gap < lt)) lt = gap
-  }
+  const { gte, lt } = rangeBeyond(cursor, listing)
+
   // One more entry shows whether there is another page.
   const found: Positioned[] = []
   if (lt === null || gte < lt)
     for await (const hit of listing.scan({ gte, lt, reverse: isDescending, limit: limit + 1 })) found.push(hit)
-  const last = found.length > limit ? found[limit - 1]![0].slice(listing.base.length) : undefined
-  const onward =
-    last === undefined ? undefined : encodeCursor(scope, { isDescending, gap: isDescending ? last : `${last}\0` })
-  const back = cursor && encodeCursor(scope, { isDescending: !isDescending, gap: cursor.gap })
   const entries: ViewEntry<Value, Key>[] = []
   for (const [, entry] of found.slice(0, limit)) {
     try {
@@ -95,9 +87,28 @@ export async function readPage<Value, Key>(
       await format.reportUnreadable(error, entry, { onUnreadable })
     }
   }
+
+  const hasMore = found.length > limit
+  const onward = hasMore ? encodeCursor(scope, cursorBeyond(found[limit - 1]!, listing, isDescending)) : undefined
+  const back = cursor && encodeCursor(scope, { isDescending: !isDescending, gap: cursor.gap })
+  // A `previous` cursor reads against the requested order.
   return isDescending === reverse
     ? { entries, next: onward, previous: back }
     : { entries: entries.reverse(), next: back, previous: onward }
+}
+
+/** Returns the part of a listing that lies on the cursor's side of its gap. */
+function rangeBeyond(cursor: Cursor | undefined, { gte, lt, base }: Listing): TextRange {
+  if (cursor === undefined) return { gte, lt }
+  const gap = base + cursor.gap
+  if (cursor.isDescending) return { gte, lt: lt === null || gap < lt ? gap : lt }
+  return { gte: gap > gte ? gap : gte, lt }
+}
+
+/** Returns the cursor that continues a scan after its last entry. */
+function cursorBeyond([position]: Positioned, { base }: Listing, isDescending: boolean): Cursor {
+  const last = position.slice(base.length)
+  return { isDescending, gap: isDescending ? last : `${last}\0` }
 }
 
 function encodeCursor(scope: string, { isDescending, gap }: Cursor): string {

@@ -52,18 +52,28 @@ export async function* listCatalogs(
   const [, indexes] = rangesOf(textRangeOf(rangeOf(range)))
   if (indexes === undefined) return
   let { gte } = indexes
-  for (let count = listPageEntries; count === listPageEntries && gte < indexes.lt!; ) {
-    count = 0
+  while (gte < indexes.lt!) {
+    let count = 0
     const page = kv.scan({ ...wait, gte: fromLatin1(gte), lt: fromLatin1(indexes.lt!), limit: listPageEntries })
     for await (const entry of page) {
       count++
       const name = toLatin1(entry.key)
+      // Only the first key of each view matters.
       if (name < gte) continue
-      const root = name.slice(0, name.indexOf('\0') + 1)
-      gte = root === '' ? `${name}\0` : `${root.slice(0, -1)}\x01`
-      if (root !== '') yield { root, entry: name === root ? entry : undefined }
+      const { root, end } = viewOf(name)
+      gte = end
+      if (root !== undefined) yield { root, entry: name === root ? entry : undefined }
     }
+    if (count < listPageEntries) return
   }
+}
+
+/** Returns the root of a name, and the end of all names with that root. An application's own key may have no root. */
+function viewOf(name: string): { readonly root: string | undefined; readonly end: string } {
+  const separatorAt = name.indexOf('\0')
+  if (separatorAt < 0) return { root: undefined, end: `${name}\0` }
+  const stem = name.slice(0, separatorAt)
+  return { root: `${stem}\0`, end: `${stem}\x01` }
 }
 
 /** Yields the indexes of the views whose prefixes start with `prefix`. */
@@ -72,17 +82,22 @@ export async function* listIndexes(kv: KV, prefix: string, wait: WaitOptions): A
     const view = fromLatin1(viewPrefixOf(root)).toString()
     const catalog = parseCatalog(entry) ?? emptyCatalog
     for (const record of catalog.indexes) {
-      const { name, isUnique, isMulti = false } = record
       const progress = record.state === 'building' ? await kv.get(progressKeyOf(root, record), wait) : undefined
-      const visitedKeys = progress === undefined ? null : Number(asBuffer(progress.value).toString())
-      const isIdle = record.state === 'building' && progress === undefined
-      const failure = isIdle
-        ? 'no build is running'
-        : (currentRecords(catalog).includes(record) && record.failure) || null
-      const state = failure ? 'failed' : record.state === 'ready' && record.isProvisional ? 'provisional' : record.state
-      yield { view, name, isUnique, isMulti, state, visitedKeys, failure }
+      yield summaryOf(view, catalog, record, progress)
     }
   }
+}
+
+function summaryOf(view: string, catalog: Catalog, record: IndexRecord, progress: KeyValue | undefined): IndexSummary {
+  const { name, isUnique, isMulti = false, state, failure } = record
+  const visitedKeys = progress === undefined ? null : Number(asBuffer(progress.value).toString())
+  const summary = { view, name, isUnique, isMulti, state, visitedKeys, failure: null }
+  if (state === 'building' && progress === undefined)
+    return { ...summary, state: 'failed', failure: 'no build is running' }
+  // A failed index that another one has replaced only waits to be deleted.
+  if (failure && currentRecords(catalog).includes(record)) return { ...summary, state: 'failed', failure }
+  if (state === 'ready' && record.isProvisional) return { ...summary, state: 'provisional' }
+  return summary
 }
 
 /** Changes a catalog in a transaction, and resolves to the result. */
