@@ -21,6 +21,7 @@ export type Edit = (read: Read) => Promise<readonly BatchOperation[] | null>
 
 /** An edit that only creates an absent job can run beside others of its kind. */
 type EditKind = 'create' | 'change'
+type EditOutcome = 'changed' | 'unchanged' | 'conflict'
 
 /** The worker learns of a cancellation through a watch, so the key need not last. */
 const cancelledTtlMs = 1000
@@ -56,19 +57,24 @@ export class JobEditor {
   /** Resolves to whether the edit has changed the job. */
   async edit(id: string, kind: EditKind, options: ChangeJobOptions, edit: Edit): Promise<boolean> {
     if (options.transaction !== undefined) return editWithin(this.#records, id, options.transaction, edit)
-    const repeat = async (maxAttempts: number) => {
-      let outcome: boolean | 'conflict' = 'conflict'
-      for (let attempts = 0; attempts < maxAttempts && outcome === 'conflict'; attempts++)
-        outcome = await this.#attempt(options, edit)
-      return outcome
+    if (kind === 'create') {
+      // Of a burst of creations one wins, and the second attempts of the others find nothing left to do.
+      const outcome = await this.#turns.run(id, 'shared', options, () => this.#repeat(2, options, edit))
+      if (outcome !== 'conflict') return outcome === 'changed'
     }
-    // Of a burst of creations one wins, and the second attempts of the others find nothing left to do.
-    const shared = kind === 'create' ? await this.#turns.run(id, 'shared', options, () => repeat(2)) : 'conflict'
-    if (shared !== 'conflict') return shared
-    return (await this.#turns.run(id, 'exclusive', options, () => repeat(Number.POSITIVE_INFINITY))) === true
+    const repeatUntilDone = () => this.#repeat(Number.POSITIVE_INFINITY, options, edit)
+    return (await this.#turns.run(id, 'exclusive', options, repeatUntilDone)) === 'changed'
   }
 
-  async #attempt({ signal, timeoutMs }: ChangeJobOptions, edit: Edit): Promise<boolean | 'conflict'> {
+  async #repeat(maxAttempts: number, options: ChangeJobOptions, edit: Edit): Promise<EditOutcome> {
+    for (let attempts = 0; attempts < maxAttempts; attempts++) {
+      const outcome = await this.#attempt(options, edit)
+      if (outcome !== 'conflict') return outcome
+    }
+    return 'conflict'
+  }
+
+  async #attempt({ signal, timeoutMs }: ChangeJobOptions, edit: Edit): Promise<EditOutcome> {
     const { kv } = this.#records
     const conditions = new Map<string, Compare>()
     const then = await edit(async (key) => {
@@ -76,8 +82,9 @@ export class JobEditor {
       conditions.set(key, entry === undefined ? { key, absent: true } : { key, revision: entry.revision })
       return entry
     })
-    if (then === null) return false
-    return (await kv.txn({ if: [...conditions.values()], then }, { signal, timeoutMs })).succeeded || 'conflict'
+    if (then === null) return 'unchanged'
+    const { succeeded } = await kv.txn({ if: [...conditions.values()], then }, { signal, timeoutMs })
+    return succeeded ? 'changed' : 'conflict'
   }
 }
 

@@ -1,13 +1,13 @@
 /**
  * Reads the state of jobs, and waits for results. It never writes.
  *
- * A job moves between keys, and these functions read one key after another. Lists are therefore not
- * point-in-time snapshots. The calls for one job read again until they see a state that the job really had.
+ * A job moves between keys, and these functions read one key after another. Lists therefore show no single
+ * point in time. The calls for one job read again until they see a state that the job really had.
  */
 import { ClosedError, CompactedError, InvalidArgumentError } from '../base/errors.js'
 import { retry } from '../base/retry.js'
 import type { Runtime } from '../base/runtime.js'
-import type { KeyValue, WaitOptions } from '../kv/kv.js'
+import type { KeyValue, WaitOptions, Watch } from '../kv/kv.js'
 import { partitionOf } from '../kv/partitions.js'
 import { describeJob, jobError, storedReason } from './errors.js'
 import {
@@ -52,10 +52,15 @@ export async function locate(
     const [statusEntry, failed] = await Promise.all([read(records.statusPrefix + id), read(records.failedPrefix + id)])
     if (failed !== undefined) return { failed: records.decode(failed) }
     const status = statusEntry && records.decode<StatusRecord>(statusEntry)
-    if (status !== undefined && !('key' in status)) return { completed: status }
+    if (isCompleted(status)) return { completed: status }
     key = status?.key ?? (plainId && misses === 0 ? await findPlainKey(records, id, options) : undefined)
     if (missingKeys.has(key) && ++misses === 2) return undefined
   }
+}
+
+/** Until a job has completed, its status record names its key. */
+function isCompleted(status: StatusRecord | undefined): status is CompletedStatus {
+  return status !== undefined && !('key' in status)
 }
 
 /** A retry moves a job to a later key, so the scan cannot miss it. It reads only the job's shard. */
@@ -117,68 +122,100 @@ export async function* listJobs(
   state: JobState | undefined,
   options: WaitOptions,
 ): AsyncGenerator<JobInfo, void, void> {
-  const scan = (prefix: string) => records.json.scan({ ...options, prefix })
-  if (state !== 'failed' && state !== 'completed') {
-    const claimed = await claimedIds(records, options)
-    for (const prefix of records.jobPrefixes)
-      for (let gte: string | null = prefix; gte !== null; ) {
-        const entries: AsyncIterable<{ key: string; value: unknown }> = records.json.scan({ ...options, prefix, gte })
-        let delayedInRow = 0
-        gte = null
-        for await (const { key, value } of entries) {
-          const job = records.parse(key)!
-          const found = stateOf(job, claimed.has(job.id), runtime.wallClockMs())
-          delayedInRow = found === 'delayed' ? delayedInRow + 1 : 0
-          if (state === undefined || found === state) yield infoOf(job.id, found, value as JobRecord, job.dueMs)
-          else if (delayedInRow >= maxDelayedInRow && records.endOfLane(job) > key) {
-            gte = records.endOfLane(job)
-            break
-          }
-        }
-      }
+  if (state !== 'failed' && state !== 'completed') yield* listQueued(records, runtime, state, options)
+  if (state === undefined || state === 'failed') yield* listFailed(records, options)
+  if (state === undefined || state === 'completed') yield* listCompleted(records, options)
+}
+
+async function* listQueued(
+  records: QueueRecords,
+  runtime: Runtime,
+  wanted: JobState | undefined,
+  options: WaitOptions,
+): AsyncGenerator<JobInfo, void, void> {
+  const claimed = await claimedIds(records, options)
+
+  /** Returns the start of the next lane if it has skipped the rest of one, and null at the end of the prefix. */
+  async function* listFrom(prefix: string, gte: string): AsyncGenerator<JobInfo, string | null, void> {
+    let delayedInRow = 0
+    for await (const { key, value } of records.json.scan({ ...options, prefix, gte })) {
+      const job = records.parse(key)!
+      const state = stateOf(job, claimed.has(job.id), runtime.wallClockMs())
+      delayedInRow = state === 'delayed' ? delayedInRow + 1 : 0
+      if (wanted === undefined || state === wanted) yield infoOf(job.id, state, value as JobRecord, job.dueMs)
+      else if (delayedInRow >= maxDelayedInRow && records.endOfLane(job) > key) return records.endOfLane(job)
+    }
+    return null
   }
-  if (state === undefined || state === 'failed')
-    for await (const { key, value } of scan(records.failedPrefix))
-      yield infoOf(key.slice(records.failedPrefix.length), 'failed', value as JobRecord)
-  if (state === undefined || state === 'completed')
-    for await (const { key, value } of scan(records.statusPrefix))
-      if (!('key' in (value as StatusRecord)))
-        yield completedInfoOf(key.slice(records.statusPrefix.length), value as CompletedStatus)
+
+  for (const prefix of records.jobPrefixes) {
+    let start: string | null = prefix
+    while (start !== null) start = yield* listFrom(prefix, start)
+  }
+}
+
+async function* listFailed(records: QueueRecords, options: WaitOptions): AsyncGenerator<JobInfo, void, void> {
+  const prefix = records.failedPrefix
+  for await (const { key, value } of records.json.scan({ ...options, prefix }))
+    yield infoOf(key.slice(prefix.length), 'failed', value as JobRecord)
+}
+
+async function* listCompleted(records: QueueRecords, options: WaitOptions): AsyncGenerator<JobInfo, void, void> {
+  const prefix = records.statusPrefix
+  for await (const { key, value } of records.json.scan({ ...options, prefix })) {
+    const status = value as StatusRecord
+    if (isCompleted(status)) yield completedInfoOf(key.slice(prefix.length), status)
+  }
 }
 
 /** Waits until a job has ended, and resolves to its result. The caller limits the wait with `signal`. */
 export async function awaitResult(records: QueueRecords, runtime: Runtime, id: string, signal: AbortSignal) {
   const description = describeJob(records.name, publicIdOf(id))
-  const notKept = () =>
-    new InvalidArgumentError(`${description} keeps no result: pass \`keepResultMs\` to \`add()\` or \`new Queue()\``)
-  const resultOf = ({ result, resultError }: CompletedStatus): unknown => {
-    if (resultError === undefined) return result
-    throw jobError('BAD_RESULT', `${description} has completed, but its result could not be stored: ${resultError}`)
-  }
   const find = () => retry({ runtime, idempotent: true, delayMs: 200, signal }, () => locate(records, id, { signal }))
   for (let wasQueued = false; ; wasQueued = true) {
+    // The watch starts before the read, so that no change falls between them.
     await using watch = records.kv.watch({ key: records.statusPrefix + id, signal })
     await watch.ready
     const location = await find()
-    if (location === undefined && wasQueued) throw jobError('QUEUE_JOB_CANCELLED', `${description} was cancelled`)
-    if (location === undefined && parsePlainId(id) !== undefined) throw notKept()
-    if (location === undefined)
-      throw jobError(
-        'QUEUE_JOB_NOT_FOUND',
-        `${description} does not exist: it was never added, was cancelled, or has completed and its result is not kept`,
-      )
-    if ('completed' in location) return resultOf(location.completed)
+    if (location === undefined) throw absentJobError(description, id, wasQueued)
+    if ('completed' in location) return resultOf(description, location.completed)
     if ('failed' in location)
       throw jobError('QUEUE_JOB_FAILED', `${description} has failed: ${storedReason(location.failed)}`)
-    if (!location.record.tracking?.keepResultMs) throw notKept()
-    try {
-      // The event carries the result, which may expire before it could be read.
-      const { value: event } = await watch[Symbol.asyncIterator]().next()
-      if (event === undefined) throw new ClosedError('The store is closed')
-      const status = event.type === 'put' ? records.decode<StatusRecord>(event) : undefined
-      if (status !== undefined && !('key' in status)) return resultOf(status)
-    } catch (error) {
-      if (!(error instanceof CompactedError)) throw error
-    }
+    if (!location.record.tracking?.keepResultMs) throw notKeptError(description)
+    // The event carries the result, which may expire before it could be read.
+    const status = await nextStatus(records, watch)
+    if (isCompleted(status)) return resultOf(description, status)
   }
+}
+
+/** Waits for a change of a status record. Resolves to undefined if it was deleted, or if the watch has missed events. */
+async function nextStatus(records: QueueRecords, watch: Watch): Promise<StatusRecord | undefined> {
+  try {
+    const { value: event } = await watch[Symbol.asyncIterator]().next()
+    if (event === undefined) throw new ClosedError('The store is closed')
+    return event.type === 'put' ? records.decode<StatusRecord>(event) : undefined
+  } catch (error) {
+    if (error instanceof CompactedError) return undefined
+    throw error
+  }
+}
+
+function resultOf(description: string, { result, resultError }: CompletedStatus): unknown {
+  if (resultError === undefined) return result
+  throw jobError('BAD_RESULT', `${description} has completed, but its result could not be stored: ${resultError}`)
+}
+
+function absentJobError(description: string, id: string, wasQueued: boolean): Error {
+  if (wasQueued) return jobError('QUEUE_JOB_CANCELLED', `${description} was cancelled`)
+  if (parsePlainId(id) !== undefined) return notKeptError(description)
+  return jobError(
+    'QUEUE_JOB_NOT_FOUND',
+    `${description} does not exist: it was never added, was cancelled, or has completed and its result is not kept`,
+  )
+}
+
+function notKeptError(description: string): InvalidArgumentError {
+  return new InvalidArgumentError(
+    `${description} keeps no result: pass \`keepResultMs\` to \`add()\` or \`new Queue()\``,
+  )
 }

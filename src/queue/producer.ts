@@ -9,8 +9,8 @@
 
 import { InvalidArgumentError } from '../base/errors.js'
 import type { Runtime } from '../base/runtime.js'
-import { tracing } from '../base/tracing.js'
-import type { PutOperation } from '../kv/kv.js'
+import { type TraceHeaders, tracing } from '../base/tracing.js'
+import type { PutOperation, TxnResult } from '../kv/kv.js'
 import { Capacity } from './capacity.js'
 import { JobEditor, removalOf } from './edits.js'
 import { locate, type Read } from './inspection.js'
@@ -63,35 +63,68 @@ export class Producer {
     const id = options.id ?? newJobId(this.#runtime, newTag(), tracking === undefined ? dueMs : undefined)
     const trace = tracing.tracer?.jobHeaders()
     const operations = this.#records.enqueue(storedIdOf(id), dueMs, { data, attempts: 0, tracking, trace }, wallClockMs)
-    // Tracing must not lower the limit.
-    const bytes = operations[0]!.value.length - (trace === undefined ? 0 : `,"trace":${JSON.stringify(trace)}`.length)
-    if (bytes > maxJobBytes)
-      throw new InvalidArgumentError(
-        `The job is ${bytes} bytes as JSON, but the limit is ${maxJobBytes}: store large data elsewhere and put a reference in the job`,
-      )
+    checkJobBytes(operations[0]!.value.length, trace)
     return { id, operations, capacity: dueMs > wallClockMs ? this.#delayed : this.#due }
   }
 
   /** Writes a job, and resolves to false if it is a duplicate. */
-  async write({ id: publicId, operations: then, capacity }: NewJob, options: AddOptions): Promise<boolean> {
-    const { transaction, replace, signal, timeoutMs } = options
-    const [records, id] = [this.#records, storedIdOf(publicId)]
-    const idKeys = options.id === undefined ? [] : [records.statusPrefix + id, records.failedPrefix + id]
+  async write(job: NewJob, options: AddOptions): Promise<boolean> {
+    const id = storedIdOf(job.id)
     // Most ids are new, and then the job needs no read.
-    if (transaction === undefined && !replace) {
-      await capacity.reserve()
-      const write = { if: idKeys.map((key) => ({ key, absent: true })), then }
-      const canShare = idKeys.length === 0 && signal === undefined && timeoutMs === undefined
-      const writing = canShare ? this.#batcher.write(id, write) : records.kv.txn(write, { signal, timeoutMs })
-      if ((await this.#placement.observe(id, writing)).succeeded) return true
+    if (options.transaction === undefined && !options.replace) {
+      await job.capacity.reserve()
+      const { succeeded } = await this.#writeIfNew(id, job, options)
+      if (succeeded) return true
     }
-    const isNew = async (read: Read) => (await Promise.all(idKeys.map(read))).every((entry) => entry === undefined)
+    return this.#writeAfterReading(id, job, options)
+  }
+
+  /** Returns the keys that exist while an id is in use. A generated id is always new. */
+  #keysOfId(id: string, options: AddOptions): string[] {
+    return options.id === undefined ? [] : [this.#records.statusPrefix + id, this.#records.failedPrefix + id]
+  }
+
+  #writeIfNew(id: string, { operations }: NewJob, options: AddOptions): Promise<TxnResult> {
+    const { signal, timeoutMs } = options
+    const write = { if: this.#keysOfId(id, options).map((key) => ({ key, absent: true })), then: operations }
+    // A duplicate would fail its whole batch, and a batch has no caller's signal or timeout.
+    const canShare = write.if.length === 0 && signal === undefined && timeoutMs === undefined
+    const writing = canShare ? this.#batcher.write(id, write) : this.#records.kv.txn(write, { signal, timeoutMs })
+    return this.#placement.observe(id, writing)
+  }
+
+  /** Looks for a job with the same id, and then replaces it, leaves it as it is, or adds the new job. */
+  #writeAfterReading(id: string, { operations, capacity }: NewJob, options: AddOptions): Promise<boolean> {
+    const { transaction, replace, signal, timeoutMs } = options
+    const records = this.#records
+    const idKeys = this.#keysOfId(id, options)
+    // Outside a transaction, `#writeIfNew` has already found one of these keys.
+    const isProbablyNew = transaction !== undefined && !replace
     return this.#editor.edit(id, replace ? 'change' : 'create', options, async (read) => {
-      const isFree = transaction !== undefined && !replace && (await isNew(read))
-      const location = isFree ? undefined : await locate(records, id, { signal, timeoutMs }, read)
-      if (location !== undefined && !replace) return null
-      if (location === undefined || !('job' in location)) await capacity.reserve()
-      return location === undefined ? then : [...removalOf(records, id, location), ...then]
+      const isNew = isProbablyNew && (await areAbsent(idKeys, read))
+      const existing = isNew ? undefined : await locate(records, id, { signal, timeoutMs }, read)
+      if (existing === undefined) {
+        await capacity.reserve()
+        return operations
+      }
+      if (!replace) return null
+      // A queued job passes its capacity on to its replacement.
+      if (!('job' in existing)) await capacity.reserve()
+      return [...removalOf(records, id, existing), ...operations]
     })
   }
+}
+
+async function areAbsent(keys: readonly string[], read: Read): Promise<boolean> {
+  const entries = await Promise.all(keys.map(read))
+  return entries.every((entry) => entry === undefined)
+}
+
+function checkJobBytes(recordBytes: number, trace: TraceHeaders | undefined): void {
+  // Tracing must not lower the limit.
+  const bytes = recordBytes - (trace === undefined ? 0 : `,"trace":${JSON.stringify(trace)}`.length)
+  if (bytes > maxJobBytes)
+    throw new InvalidArgumentError(
+      `The job is ${bytes} bytes as JSON, but the limit is ${maxJobBytes}: store large data elsewhere and put a reference in the job`,
+    )
 }

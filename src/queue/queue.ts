@@ -256,7 +256,7 @@ export class Queue<Data = unknown, Result = unknown> {
   }
 
   /**
-   * Lists jobs. The list is not a point-in-time snapshot, and `timeoutMs` applies to each page.
+   * Lists jobs. The list shows no single point in time, and `timeoutMs` applies to each page.
    *
    * @example
    * for await (const { id, dueMs } of mails.list({ state: 'delayed', limit: 100 })) console.log(id, dueMs)
