@@ -44,15 +44,19 @@ interface Call {
   readonly key: string | undefined
   readonly timeoutMs: number
   readonly startMs: number
+  /** Ends the wait for admission. It is set only if the call has had to wait. */
   admit?: () => void
+  /** The number of requests in flight. The call occupies the window while there are any. */
   requests: number
   busySinceMs: number
+  /** The total time for which the call has had requests in flight. */
   storeMs: number
   /** Null while the call waits for admission or for the store. */
   ownWorkSince: Instant | null
   ownMs: number
   /** The size of the window when the call sent its first request. */
   windowSize: number
+  /** Whether it was removed from the window while it waited. Its time then says nothing about the load. */
   isStuck: boolean
   hasFailed: boolean
 }
@@ -70,6 +74,7 @@ class CallQueue extends Set<Call> {
 
 export class CallWindow {
   readonly #runtime: Runtime
+  /** The calls that occupy the window, with the oldest first. */
   readonly #busy = new Set<Call>()
   #waiting = new CallQueue()
   /** The calls that have spent half of their time waiting. They would often fail, so they use only spare capacity. */
@@ -91,6 +96,11 @@ export class CallWindow {
     return this.#waiting.size + this.#late.size
   }
 
+  /** A new call must not overtake the waiting ones, even if there is capacity. */
+  get #mustWait(): boolean {
+    return this.#waitingCalls > 0 || this.#busy.size >= this.#size
+  }
+
   /** `within` limits the wait for admission by the call's deadline and signal. */
   begin(timeoutMs: number, within: (admitted: Promise<void>) => Promise<void>, key?: string): WindowCall {
     const startMs = this.#runtime.nowMs()
@@ -108,15 +118,14 @@ export class CallWindow {
       isStuck: false,
       hasFailed: false,
     }
+    // Undefined until the call asks for admission, and null when it need not wait.
     let admitted: Promise<void> | null | undefined
     const admit = () => {
-      if (admitted === undefined)
-        admitted = this.#waitingCalls > 0 || this.#busy.size >= this.#size ? within(this.#enqueue(call)) : null
+      if (admitted === undefined) admitted = this.#mustWait ? within(this.#enqueue(call)) : null
       return admitted
     }
     const send = async <Result>(request: () => Promise<Result>) => {
-      if (call.ownWorkSince?.ms !== undefined) call.ownMs += this.#runtime.nowMs() - call.ownWorkSince.ms
-      call.ownWorkSince = null
+      this.#endOwnWork(call)
       if (admit() !== null) await admitted
       admitted = null
       if (call.requests++ === 0) this.#occupy(call)
@@ -130,6 +139,11 @@ export class CallWindow {
       }
     }
     return { admit, send, ownMs: () => call.ownMs, end: () => this.#end(call) }
+  }
+
+  #endOwnWork(call: Call): void {
+    if (call.ownWorkSince?.ms !== undefined) call.ownMs += this.#runtime.nowMs() - call.ownWorkSince.ms
+    call.ownWorkSince = null
   }
 
   /**
@@ -167,9 +181,10 @@ export class CallWindow {
   #probe(): void {
     this.#start([...(this.#waiting.size > 0 ? this.#waiting : this.#late)].at(-1)!)
     this.#cancelProbe = this.#runtime.schedule(probeIntervalMs, () => this.#probe())
-    this.#admit()
+    this.#fill()
   }
 
+  /** Admits a call, after the earlier calls with the same key. */
   #start(call: Call): void {
     for (const each of call.key === undefined ? [call] : this.#waitingByKey.get(call.key)!) {
       this.#dequeue(each)
@@ -199,39 +214,58 @@ export class CallWindow {
     call.storeMs += nowMs - call.busySinceMs
     this.#busy.delete(call)
     // A call that goes on sends its next request within a tick, and then takes its capacity back.
-    if (this.#waitingCalls > 0) this.#runtime.defer(() => this.#runtime.defer(() => this.#admit()))
+    if (this.#waitingCalls > 0) this.#runtime.defer(() => this.#runtime.defer(() => this.#fill()))
   }
 
   #end(call: Call): void {
-    const { storeMs, timeoutMs } = call
     this.#openCalls--
     this.#dequeue(call)
     this.#busy.delete(call)
-    if (storeMs > 0 && !call.hasFailed) {
-      this.#unloadedMs = this.#size === minSize ? storeMs : Math.min(this.#unloadedMs, storeMs)
-      const stuckSinceMs = this.#runtime.nowMs() - stuckFactor * storeMs - probeIntervalMs / 2
-      for (const other of this.#busy) {
-        if (other.busySinceMs >= stuckSinceMs) break
-        other.isStuck = this.#busy.delete(other)
-      }
-    }
-    if (this.#waitingCalls > 0 && storeMs > 0 && !call.isStuck) {
-      // The time was measured with an earlier window. Without scaling, the size would overshoot and oscillate.
-      const expectedMs = (storeMs * this.#size) / call.windowSize
-      const isSlow = call.hasFailed || expectedMs > Math.max(slowPart * timeoutMs, 2 * this.#unloadedMs)
-      this.#size = isSlow ? Math.max(this.#size - 0.5, minSize) : Math.min(this.#size + 0.5, maxSize)
-    }
-    this.#admit()
+    if (call.storeMs > 0) this.#learnFrom(call)
+    this.#fill()
   }
 
-  #admit(): void {
-    while (this.#waitingCalls > 0 && this.#busy.size < this.#size) {
-      const isLate = this.#waiting.size === 0
-      const call = (isLate ? this.#late : this.#waiting).shift()
-      if (isLate || this.#runtime.nowMs() < call.startMs + call.timeoutMs / 2) this.#start(call)
-      else this.#late.add(call)
+  /** Adapts the window to the time that an ended call has spent on the store. */
+  #learnFrom(call: Call): void {
+    const { storeMs, hasFailed, isStuck } = call
+    if (!hasFailed) {
+      this.#unloadedMs = this.#size === minSize ? storeMs : Math.min(this.#unloadedMs, storeMs)
+      this.#removeStuckCalls(storeMs)
     }
-    if (this.#waitingCalls > 0 || this.#cancelProbe === null) return
+    // Without waiting calls, the window is not what limits the load.
+    if (this.#waitingCalls > 0 && !isStuck) this.#resize(call)
+  }
+
+  #removeStuckCalls(normalMs: number): void {
+    const stuckSinceMs = this.#runtime.nowMs() - stuckFactor * normalMs - probeIntervalMs / 2
+    for (const call of this.#busy) {
+      if (call.busySinceMs >= stuckSinceMs) return
+      call.isStuck = true
+      this.#busy.delete(call)
+    }
+  }
+
+  #resize({ storeMs, timeoutMs, windowSize, hasFailed }: Call): void {
+    // The time was measured with an earlier window. Without scaling, the size would overshoot and oscillate.
+    const expectedMs = (storeMs * this.#size) / windowSize
+    const isSlow = hasFailed || expectedMs > Math.max(slowPart * timeoutMs, 2 * this.#unloadedMs)
+    this.#size = isSlow ? Math.max(this.#size - 0.5, minSize) : Math.min(this.#size + 0.5, maxSize)
+  }
+
+  /** Admits waiting calls until the window is full. */
+  #fill(): void {
+    while (this.#waiting.size > 0 && this.#busy.size < this.#size) {
+      const call = this.#waiting.shift()
+      const isLate = this.#runtime.nowMs() >= call.startMs + call.timeoutMs / 2
+      if (isLate) this.#late.add(call)
+      else this.#start(call)
+    }
+    while (this.#late.size > 0 && this.#busy.size < this.#size) this.#start(this.#late.shift())
+    if (this.#waitingCalls === 0) this.#stopProbing()
+  }
+
+  #stopProbing(): void {
+    if (this.#cancelProbe === null) return
     this.#cancelProbe()
     this.#cancelProbe = null
     // An iterator keeps the earlier tables of its set alive until it advances.

@@ -30,6 +30,9 @@ const maxTaskSpans = 1000
 /** The calls whose second argument may be a function of the application. */
 const callsWithFunction = ['update', 'updateMany', 'getOrPut']
 
+type AttemptFunction = (...parameters: object[]) => unknown
+
+/** A span that has started. It records keys and error messages only with `includeKeys`. */
 class OpenSpan implements TraceSpan {
   /** The attempt of a transaction that is running or committing. It ends with this span at the latest. */
   attempt: OpenSpan | undefined
@@ -99,30 +102,39 @@ export class SpanTracer implements Tracer {
     const hasParent = api.trace.getSpan(parent) !== undefined
     const description = describeCall(call)
     if (!hasParent && !description?.canBeRoot) return invoke(call.args)
+    // A call without a span still leaves the application's, or the calls that it makes would be traced.
     if (description === undefined) return api.context.with(api.ROOT_CONTEXT, () => invoke(call.args))
     const open = this.#start(description, parent)
-    const isProducer = description.kind === api.SpanKind.PRODUCER
-    const inner = isProducer ? api.ROOT_CONTEXT.setValue(jobHeadersKey, headersOf(open.context)) : api.ROOT_CONTEXT
     try {
-      return api.context.with(inner, () => this.#endWith(invoke(this.#bindFunctions(call, open)), call, open) as Result)
+      return api.context.with(innerContextOf(description, open), () => {
+        const result = invoke(this.#bindFunctions(call, open))
+        return this.#endWith(result, call, open) as Result
+      })
     } catch (error) {
       return open.rethrow(error)
     }
   }
 
+  /** Returns the arguments of a call, with the application's function bound to the call's span. */
   #bindFunctions({ name, args }: TracedCall, open: OpenSpan): unknown[] {
     const [first, second] = args
     if (callsWithFunction.includes(name) && typeof second === 'function')
       return args.with(1, api.context.bind(open.context, second))
-    if (name !== 'transaction' || typeof first !== 'function') return args
+    if (name === 'transaction' && typeof first === 'function')
+      return args.with(0, this.#withAttemptSpans(first as AttemptFunction, open))
+    return args
+  }
+
+  /** Wraps the function of a transaction, so that each of its runs has a span. */
+  #withAttemptSpans(run: AttemptFunction, open: OpenSpan): AttemptFunction {
     let attempts = 0
-    return args.with(0, (...parameters: object[]) => {
+    return (...parameters) => {
       open.span.setAttribute('quorate.attempts', ++attempts)
       open.attempt = this.#start(describeAttempt('transaction attempt', attempts), open.context)
       // The function of a view's transaction gets the view first.
       this.#attempts.set(parameters.at(-1)!, open.attempt)
-      return open.attempt.run(() => first(...parameters))
-    })
+      return open.attempt.run(() => run(...parameters))
+    }
   }
 
   onConflict(attempt: object, key: Uint8Array | undefined): void {
@@ -182,6 +194,13 @@ export class SpanTracer implements Tracer {
   }
 }
 
+/** Returns the context for quorate's own code. It has no span, but carries the headers for a job that is being added. */
+function innerContextOf({ kind }: SpanDescription, open: OpenSpan): Context {
+  if (kind !== api.SpanKind.PRODUCER) return api.ROOT_CONTEXT
+  return api.ROOT_CONTEXT.setValue(jobHeadersKey, headersOf(open.context))
+}
+
+/** Leaves out the baggage if the headers would be too large with it. */
 function headersOf(producer: Context): TraceHeaders | undefined {
   for (const each of [producer, api.propagation.deleteBaggage(producer)]) {
     const headers = {}

@@ -49,15 +49,22 @@ export function modelSnapshots({ store, network, call, scan, count }: ModelSnaps
       scan: (options) => scan(options, () => find().copy),
       count: (options) => count(options, () => find().copy),
       renew: (options) => call(options, () => void find().holders.set(holder, network.nowMs() + pinGraceMs)),
-      // A connection that is cut off gets no response while its clock stands still.
-      release: async (options) => void call(options, () => find().holders.delete(holder) && prune()).catch(() => {}),
+      release: async (options) => {
+        // This is not awaited, because a connection that is cut off gets no response while its clock stands still.
+        call(options, () => {
+          find().holders.delete(holder)
+          prune()
+        }).catch(() => {})
+      },
     }
   }
   return {
     isSupported: true,
     take: (range, withCursor, options) =>
       call(options, () => {
-        const [id, holder, timeMs] = [toLatin1(network.randomBytes(16)), {}, network.nowMs()]
+        const id = toLatin1(network.randomBytes(16))
+        const holder = {}
+        const timeMs = network.nowMs()
         store.snapshots.set(id, { copy: store.copy(), timeMs, holders: new Map([[holder, timeMs + pinGraceMs]]) })
         const cursor = withCursor ? encodeCursor(modelClusterId, 1, new Map([[0, store.revision]])) : null
         return sourceOf({ clusterId: modelClusterId, id, range, cursor, pins: [] }, holder)
