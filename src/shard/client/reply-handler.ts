@@ -130,7 +130,7 @@ export class ReplyHandler {
     if (resultCount === null) return false
     this.#adaptTimeouts(request, replyBytes, nowMs)
     // The remaining results did not fit in the reply. A late request has been retried already.
-    if (resultCount < operations.length && !isLate) this.#options.retry(operations)
+    if (resultCount < operations.length && !isLate) this.#options.retry(operations.slice(resultCount))
     return true
   }
 

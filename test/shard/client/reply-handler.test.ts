@@ -146,6 +146,12 @@ describe('ReplyHandler', () => {
       fixture.reply(await fixture.request(), ReplyStatus.moved, newOwner().finish())
       expect(await sentKeys()).to.deep.equal([[other], [one]])
     })
+
+    it('sends a moved write only once if the result of the other did not fit', async () => {
+      putBoth()
+      fixture.replyWrites(await fixture.request(), [movedToGroup2])
+      expect(await sentKeys()).to.deep.equal([[other], [one]])
+    })
   })
 
   it('starts a moved write over after its session has expired, if every earlier copy was refused', async () => {
