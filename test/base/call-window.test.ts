@@ -62,6 +62,14 @@ describe('CallWindow', () => {
     expect(order).to.deep.equal([...order.keys()])
   })
 
+  it('admits a call last if it has spent half of its timeout waiting', async () => {
+    for (let at = 0; at < 64; at++) void call(50)
+    const order: number[] = []
+    const calls = [80, 120].map((timeoutMs) => call(1, { timeoutMs, onSend: () => order.push(timeoutMs) }))
+    await runtime.settle(Promise.all(calls))
+    expect(order).to.deep.equal([120, 80])
+  })
+
   it('refuses calls beyond its limit', async () => {
     for (let at = 0; at < 64; at++) void call(1)
     const admit = () => window.begin(1000, (admitted) => admitted).admit()

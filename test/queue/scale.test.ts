@@ -35,6 +35,19 @@ function meter(kv: Store) {
   return used
 }
 
+describe('a full queue', () => {
+  it('lets a queued job be replaced, but not a completed one', () =>
+    simulate(async ({ runtime, kv }) => {
+      const queue = new Queue(kv, 'work', { runtime, maxJobs: 1 })
+      const worker = queue.work(() => 'done')
+      await queue.result(await queue.add(0, { id: 'completed' }))
+      await worker.close()
+      await queue.add(0, { id: 'queued' })
+      await queue.add(1, { id: 'queued', replace: true })
+      expect(await failureOf(queue.add(1, { id: 'completed', replace: true }))).to.include({ code: 'OVERLOADED' })
+    }))
+})
+
 describe('delayed jobs', () => {
   it('have a limit of their own, unless only `maxJobs` is given', () =>
     simulate(async ({ runtime, kv }) => {

@@ -11,7 +11,7 @@ import {
   UnavailableError,
 } from '../../../src/base/errors.js'
 import type { KvService } from '../../../src/engine/service/kv-service.js'
-import { CommandStatus } from '../../../src/kv/codec/command.js'
+import { CommandStatus, CommandType } from '../../../src/kv/codec/command.js'
 import { Consistency, ReplyStatus, RequestKind, writeScanPage } from '../../../src/kv/codec/kv-protocol.js'
 import { encodeWatchPage } from '../../../src/kv/codec/watch-protocol.js'
 import type { WaitOptions } from '../../../src/kv/kv.js'
@@ -760,6 +760,16 @@ describe('KvClient', () => {
     await fixture.runtime.advance(0)
     expect(puts.filter(({ state }) => state === 'resolved')).to.have.length(30)
     expect(order).to.deep.equal(Array.from({ length: 30 }, (_, at) => at + 1))
+    fixture.client.close()
+  })
+
+  it('sends a lease command past the large values that are waiting', async () => {
+    const fixture = new ClientFixture({ maxWaitingBytes: 1024 * 1024 * 1024 })
+    for (let count = 0; count < 10; count++) trackPromise(fixture.client.put(key1, Buffer.alloc(1024 * 1024)))
+    expect(await fixture.requests()).to.have.length.below(10)
+    trackPromise(fixture.client.put(key1, 'v', { lease: fixture.client.lease({ ttlMs: 10_000 }) }))
+    const { batch } = await fixture.request(0)
+    expect(batch!.commands.map(({ type }) => type)).to.deep.equal([CommandType.lease])
     fixture.client.close()
   })
 

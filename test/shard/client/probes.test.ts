@@ -1,9 +1,11 @@
 /** Links and LeaderSearch with scripted answers, for orders of events that a network rarely produces. */
 import { expect } from 'chai'
+import { relayProtocolVersion } from '../../../src/base/protocol.js'
 import { ReplyStatus } from '../../../src/kv/codec/kv-protocol.js'
 import { defaultLimits } from '../../../src/kv/limits.js'
 import { LeaderSearch } from '../../../src/shard/client/leader-search.js'
 import { Links } from '../../../src/shard/client/links.js'
+import { Router } from '../../../src/shard/router.js'
 import { SimulatedRuntime } from '../../../src/testing/simulated-runtime.js'
 import { ClientFixture, router } from '../support/client-fixture.js'
 
@@ -33,6 +35,49 @@ describe('a silent link that answers again', () => {
   it('was only slow if all probes are answered, in any order', async () => {
     expect(await eventsAfter([0, 1, 2, 3, 4])).to.deep.equal(['alive'])
     expect(await eventsAfter([4, 3, 2, 1, 0])).to.deep.equal(['alive'])
+  })
+})
+
+describe('a relay for a silent link', () => {
+  class RelayingRouter extends Router {
+    override get protocolVersion(): number {
+      return relayProtocolVersion
+    }
+  }
+
+  /** Lets node a fall silent. `answer` answers the latest probe through node b. */
+  async function silentLink() {
+    const runtime = new SimulatedRuntime({ seed: 1 })
+    const probes: number[] = []
+    const links = new Links({
+      runtime,
+      router: new RelayingRouter(router.map),
+      localNode: undefined,
+      sendProbe: (_node, relay, requestId) => relay === 'b' && probes.push(requestId),
+    })
+    links.check('a', true)
+    await runtime.advance(210)
+    return { runtime, links, answer: () => links.onReply('b', probes.at(-1)!) }
+  }
+
+  it('is used only after two round trips', async () => {
+    const { links, answer } = await silentLink()
+    answer()
+    expect(links.relayFor('a', true)).to.equal(null)
+    answer()
+    expect(links.relayFor('a', true)).to.equal('b')
+  })
+
+  it('has lost messages if it skips probes', async () => {
+    const { runtime, links, answer } = await silentLink()
+    answer()
+    answer()
+    await runtime.advance(400)
+    const events: string[] = []
+    links.onEvent((_node, event) => events.push(event))
+    answer()
+    await runtime.advance(50)
+    expect(events).to.deep.equal(['alive', 'restored'])
   })
 })
 

@@ -5,6 +5,7 @@ import { CorruptionError } from '../../../src/base/errors.js'
 import { encodeLocked, encodeUnreadable } from '../../../src/engine/service/replies.js'
 import { CommandStatus, lockedVersion } from '../../../src/kv/codec/command.js'
 import { encodePartIndexes, ReplyStatus, writeOwners, writeReadResult } from '../../../src/kv/codec/kv-protocol.js'
+import { encodeWatchPage } from '../../../src/kv/codec/watch-protocol.js'
 import { shardOf } from '../../../src/kv/sharding.js'
 import { Router } from '../../../src/shard/router.js'
 import { ClientFixture, keyIn, type ReceivedRequest, router, trackPromise } from '../support/client-fixture.js'
@@ -172,5 +173,33 @@ describe('ReplyHandler', () => {
     controller.abort()
     fixture.replyWrites(request, [{ status: CommandStatus.again, version: 0, revision: 0 }])
     expect(await sentKeys(500)).to.deep.equal([])
+    // A new sequence number would never end, and would hold back the low-water mark.
+    putBoth()
+    const { batch } = await fixture.request()
+    expect(batch!.lowWater).to.equal(batch!.commands[0]!.sequence)
+  })
+
+  it('has a scan divide its shards again at once if one of them has moved', async () => {
+    trackPromise(fixture.client.count({ gte: one, lte: one }))
+    fixture.reply(await fixture.request(), ReplyStatus.moved, newOwner().finish())
+    expect((await fixture.request(0)).group).to.equal(2)
+  })
+
+  it('delays no other request if a node has too many watches', async () => {
+    trackPromise(fixture.client.watch({ key: one }).ready)
+    fixture.refuse(await fixture.request(), ReplyStatus.overloaded)
+    getBoth()
+    expect(await sentKeys()).to.deep.equal([keys])
+  })
+
+  it('does not take the small, late reply to a long poll for a slow link', async () => {
+    trackPromise(fixture.client.watch({ key: one }).ready)
+    const late = await fixture.request()
+    await fixture.requests(30_000)
+    fixture.reply(late, ReplyStatus.done, encodeWatchPage({ node: 1, known: 1, sections: [] }))
+    await fixture.requests(500)
+    getBoth()
+    const reads = (await sentKeys(2000)).filter((sent) => sent.length > 0)
+    expect(reads).to.deep.equal([keys, keys])
   })
 })

@@ -1,0 +1,54 @@
+/** Tests which steps PinTaker sends to each group, against leaders whose responses the test scripts. */
+import { expect } from 'chai'
+import { createAwaitWithin } from '../../../src/kv/calls/kv-conveniences.js'
+import { PinAction, type PinRefusal, type PinReport, readPinStep } from '../../../src/kv/codec/pin-protocol.js'
+import { defaultLimits } from '../../../src/kv/limits.js'
+import type { OperationSender } from '../../../src/shard/client/operation-sender.js'
+import type { PinOperation } from '../../../src/shard/client/operations.js'
+import { PinTaker } from '../../../src/shard/client/pins/pin-taker.js'
+import { SimulatedRuntime } from '../../../src/testing/simulated-runtime.js'
+import { router } from '../support/client-fixture.js'
+
+const { begin, confirm, release } = PinAction
+const emptyReport: PinReport = { index: 1, revisions: [], commits: [], parts: [], resolved: [] }
+const shardIn = (group: number) => router.shardsOf(group)[0]!
+
+/** Takes pins in these groups. The first step gets `firstResponse`, and all others an empty report. */
+async function take(groups: number[], firstResponse: PinReport | PinRefusal) {
+  const runtime = new SimulatedRuntime({ seed: 1 })
+  const responses = [firstResponse]
+  const actions: Record<number, number[]> = { 1: [], 2: [] }
+  const send = async ({ group, request }: PinOperation) => {
+    actions[group]!.push(readPinStep(request.payload).action)
+    return { body: Buffer.from(JSON.stringify(responses.shift() ?? emptyReport)) }
+  }
+  const taker = new PinTaker({
+    runtime,
+    router,
+    limits: defaultLimits,
+    requestTimeoutMs: 10_000,
+    sender: { send } as unknown as OperationSender,
+    awaitWithin: createAwaitWithin(runtime, 10_000, new AbortController().signal),
+  })
+  const request = { ranges: [{ gte: '', lt: null }], withHistory: false }
+  const { reports } = await runtime.settle(taker.take(groups.map(shardIn), request, () => ({})))
+  return { actions, pinnedGroups: [...reports.keys()] }
+}
+
+describe('PinTaker', () => {
+  it('needs one step for a single group', async () => {
+    expect(await take([1], emptyReport)).to.deep.equal({ actions: { 1: [begin], 2: [] }, pinnedGroups: [1] })
+  })
+
+  it('releases all pins of an attempt that one group has declined', async () => {
+    const steps = [begin, release, begin, confirm]
+    const { actions } = await take([1, 2], { reason: 'is busy', waitMs: 10 })
+    expect(actions).to.deep.equal({ 1: steps, 2: steps })
+  })
+
+  it('pins the home of a prepared part only until the snapshot is taken', async () => {
+    const { actions, pinnedGroups } = await take([1], { ...emptyReport, parts: [{ id: 'a', home: shardIn(2) }] })
+    expect(actions).to.deep.equal({ 1: [begin, release, begin, confirm], 2: [begin, confirm, release] })
+    expect(pinnedGroups).to.deep.equal([1])
+  })
+})
