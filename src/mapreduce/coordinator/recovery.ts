@@ -8,7 +8,6 @@
  * 3. A node that responds late gets a new session, which discards its work: its tasks may have been reassigned by then.
  */
 
-import { isDeepStrictEqual } from 'node:util'
 import { InvalidArgumentError, UnavailableError } from '../../base/errors.js'
 import { pollUntil } from '../../base/retry.js'
 import type { Sender } from '../../transport/rpc/messenger.js'
@@ -26,6 +25,8 @@ import type { TaskTable } from './task-table.js'
 import type { WorkerNode, WorkerNodes } from './worker-nodes.js'
 
 type Planned = Extract<JournalEntry, { readonly kind: 'planned' }>
+type Mapped = Extract<JournalEntry, { readonly kind: 'mapped' }>
+type Reduced = Extract<JournalEntry, { readonly kind: 'reduced' }>
 
 export function toRange(split: Split): Planned['ranges'][number] {
   if (split.kind !== 'range')
@@ -60,6 +61,20 @@ interface Inventory {
   readonly attempts: readonly HeldAttempt[]
 }
 
+/** An attempt from the inventory of a node. */
+type AttemptOnNode = HeldAttempt & { readonly node: WorkerNode }
+
+/**
+ * Identifies the keys that an attempt of a map has read. The digest alone does not: two attempts with the same range
+ * may stop at different keys if the store has changed between them.
+ */
+interface Extent {
+  /** The digest of the input that the attempt was given. */
+  readonly input: Uint8Array
+  /** The key at which the attempt stopped early, if it did. */
+  readonly next: Uint8Array | undefined
+}
+
 export class Recovery {
   readonly journal: readonly JournalEntry[]
   readonly plan: EarlierPlan | undefined
@@ -71,6 +86,8 @@ export class Recovery {
   readonly #epoch: number
   readonly #inventories: Inventory[] = []
   readonly #unrecordedReports: { readonly node: WorkerNode; readonly report: Report }[] = []
+  /** By map id: the extent of the first attempt in the journal, which fixed the map's range. */
+  readonly #recordedExtents = new Map<number, Extent>()
   #acceptsInventories = true
 
   constructor(options: CoordinatorOptions, record: JobRecord) {
@@ -125,75 +142,93 @@ export class Recovery {
     this.#acceptsInventories = false
   }
 
-  /** Reserves the attempt numbers that nodes hold, so that no node mistakes a new attempt for an old one. */
-  #reserveAttemptNumbers(table: TaskTable): void {
-    for (const { attempts } of this.#inventories)
-      for (const { kind, taskId, attempt } of attempts) table.reserveAttempt(kind, taskId, attempt)
-  }
-
   /** Restores the state of the tasks from the journal and from the nodes' inventories. */
   async restore(planned: PlannedJob, sink: Sink, progress: JobProgress): Promise<void> {
     const { table } = planned
     const nowMs = this.#options.runtime.nowMs()
     // Without a recorded plan, the nodes' work may belong to a different plan, so the job starts over.
-    if (this.plan === undefined) return this.#reserveAttemptNumbers(table)
-    /** By map id: the digest of the map's input before its range was fixed, and the key at which the map stopped. */
-    const recordedExtents = new Map<number, readonly unknown[]>()
-    const extentOf = (input: Uint8Array, next: Uint8Array | undefined) => [
-      Buffer.from(input),
-      next && Buffer.from(next),
-    ]
+    if (this.plan === undefined) return reserveAttemptNumbers(table, this.#heldAttempts())
+
+    // The record says which tasks have finished or failed.
+    await this.#replayJournal(planned, sink, progress)
+    this.#restoreFailures(table)
+
+    // The inventories say which output still exists. A node may have been lost since it sent its inventory.
+    const held = this.#heldAttempts().filter(({ node }) => node.state === 'usable')
+    reserveAttemptNumbers(table, held)
+    for (const attempt of held) this.#restoreMapOutput(planned, attempt)
+    table.requeueMapsWithoutOutput()
+
+    // This comes last, because a node may already be repeating a map that has just been requeued.
+    for (const attempt of held) this.#resumeAttempt(planned, attempt, nowMs)
+  }
+
+  #heldAttempts(): AttemptOnNode[] {
+    return this.#inventories.flatMap(({ node, attempts }) => attempts.map((attempt) => ({ node, ...attempt })))
+  }
+
+  /** Replays the finished tasks in their original order, which gives the maps of remainders their original ids. */
+  async #replayJournal(planned: PlannedJob, sink: Sink, progress: JobProgress): Promise<void> {
     for (const entry of this.journal) {
       if (entry.kind === 'planned' || entry.kind === 'sampled') continue
-      const { taskId, attempt, outcome } = entry
-      const task = table.find(entry.kind === 'mapped' ? 'map' : 'reduce', taskId)
+      const task = planned.table.find(entry.kind === 'mapped' ? 'map' : 'reduce', entry.taskId)
       if (task === undefined)
         throw new UnavailableError(
-          `The record of job ${this.#options.jobId} does not match its plan: it names the unknown task ${taskId}`,
+          `The record of job ${this.#options.jobId} does not match its plan: it names the unknown task ${entry.taskId}`,
         )
-      progress.countOnce(task, outcome)
-      if (entry.kind === 'mapped' && outcome.kind === 'mapped') {
-        const map = task as MapTask
-        if (!recordedExtents.has(taskId))
-          recordedExtents.set(taskId, extentOf(planned.inputDigestOf(map), outcome.next))
-        map.split = fixedRange(map.split, outcome.next)
-        table.restoreMap(map, attempt, entry.remainder.map(toSplit))
-      } else if (outcome.kind === 'reduced' && task.state !== 'done') {
-        const { length: bytes, pairs, checksum } = outcome
-        table.reserveAttempt('reduce', taskId, attempt)
-        if (await sink.restore?.(taskId, { bytes, pairs, checksum })) table.restoreReduce(task as ReduceTask)
-      }
+      progress.countOnce(task, entry.outcome)
+      if (entry.kind === 'mapped') this.#replayMap(planned, task as MapTask, entry)
+      else await this.#replayReduce(planned.table, sink, task as ReduceTask, entry)
     }
+  }
+
+  /** Marks a map as done, without its output. A map whose output was lost once is in the journal twice. */
+  #replayMap(planned: PlannedJob, task: MapTask, { attempt, outcome, remainder }: Mapped): void {
+    if (outcome.kind !== 'mapped') return
+    // The digest is taken first, because fixing the range changes it.
+    if (!this.#recordedExtents.has(task.id))
+      this.#recordedExtents.set(task.id, { input: planned.inputDigestOf(task), next: outcome.next })
+    task.split = fixedRange(task.split, outcome.next)
+    planned.table.restoreMap(task, attempt, remainder.map(toSplit))
+  }
+
+  /** Marks a reduce as done if the sink still has its part. */
+  async #replayReduce(table: TaskTable, sink: Sink, task: ReduceTask, { attempt, outcome }: Reduced): Promise<void> {
+    if (outcome.kind !== 'reduced' || task.state === 'done') return
+    const { length: bytes, pairs, checksum } = outcome
+    table.reserveAttempt('reduce', task.id, attempt)
+    if (await sink.restore?.(task.id, { bytes, pairs, checksum })) table.restoreReduce(task)
+  }
+
+  /** Makes the failures under earlier coordinators count towards `maxAttempts`. */
+  #restoreFailures(table: TaskTable): void {
     for (const { kind, taskId, ...failure } of this.#options.record?.history.failures ?? [])
       table.restoreFailure(kind, taskId, failure)
-    const held = this.#inventories
-      .filter(({ node }) => node.state === 'usable')
-      .flatMap(({ node, attempts }) => attempts.map((attempt) => ({ node, ...attempt })))
-    for (const { kind, taskId, attempt } of held) table.reserveAttempt(kind, taskId, attempt)
-    const hasSameInput = (task: Task, input: Uint8Array): boolean =>
-      Buffer.compare(planned.inputDigestOf(task), input) === 0
-    for (const { node, kind, taskId, attempt, input, outcome } of held) {
-      const task = kind === 'map' ? (table.find(kind, taskId) as MapTask | undefined) : undefined
-      if (task?.state !== 'done' || task.output !== undefined || outcome?.kind !== 'mapped') continue
-      if (isDeepStrictEqual(recordedExtents.get(taskId), extentOf(input, outcome.next)) || hasSameInput(task, input))
-        table.restoreOutput(task, { nodeId: node.id, attempt, segments: outcome.segments })
-    }
-    table.requeueMapsWithoutOutput()
-    for (const { node, kind, taskId, attempt, input, outcome } of held) {
-      const task = table.find(kind, taskId)
-      // A node's work on a task counts only once it is known how the task's output is partitioned.
-      if (
-        task?.state !== 'waiting' ||
-        planned.awaitsSplitPoints(task) ||
-        ((task.kind === 'map' || planned.run?.restarts) && !hasSameInput(task, input))
-      )
-        continue
-      table.resume(task, attempt, node.id, node.session, nowMs)
-      node.running++
-      if (outcome === undefined) continue
-      const { jobId } = this.#options
-      this.#unrecordedReports.push({ node, report: { jobId, session: node.session, kind, taskId, attempt, outcome } })
-    }
+  }
+
+  /** Uses an attempt as the output of a finished map, if it has read exactly the map's input (invariant 2). */
+  #restoreMapOutput(planned: PlannedJob, held: AttemptOnNode): void {
+    const { node, kind, taskId, attempt, input, outcome } = held
+    const task = planned.table.find(kind, taskId)
+    if (task?.kind !== 'map' || outcome?.kind !== 'mapped') return
+    if (task.state !== 'done' || task.output !== undefined) return
+    // An attempt that started before the range was fixed has the recorded extent, and a later one the current input.
+    const recorded = this.#recordedExtents.get(taskId)
+    const hasRecordedExtent = recorded !== undefined && isSameExtent(recorded, { input, next: outcome.next })
+    if (hasRecordedExtent || hasCurrentInput(planned, task, held))
+      planned.table.restoreOutput(task, { nodeId: node.id, attempt, segments: outcome.segments })
+  }
+
+  /** Continues a waiting task with an attempt that a node holds. `replayReports` completes one that has finished. */
+  #resumeAttempt(planned: PlannedJob, held: AttemptOnNode, nowMs: number): void {
+    const { node, kind, taskId, attempt, outcome } = held
+    const task = planned.table.find(kind, taskId)
+    if (task === undefined || !canResume(planned, task, held)) return
+    planned.table.resume(task, attempt, node.id, node.session, nowMs)
+    node.running++
+    if (outcome === undefined) return
+    const { jobId } = this.#options
+    this.#unrecordedReports.push({ node, report: { jobId, session: node.session, kind, taskId, attempt, outcome } })
   }
 
   /** The attempts that this coordinator's own node has finished, or holds a copy of. */
@@ -207,4 +242,30 @@ export class Recovery {
     const reports = this.#unrecordedReports.splice(0)
     await Promise.all(reports.map(({ node: { id, address }, report: each }) => report({ nodeId: id, address }, each)))
   }
+}
+
+function isSameExtent(left: Extent, right: Extent): boolean {
+  if (Buffer.compare(left.input, right.input) !== 0) return false
+  if (left.next === undefined || right.next === undefined) return left.next === right.next
+  return Buffer.compare(left.next, right.next) === 0
+}
+
+/** Whether an attempt was given the input that a new attempt of its task would get. */
+function hasCurrentInput(planned: PlannedJob, task: Task, { input }: HeldAttempt): boolean {
+  return Buffer.compare(planned.inputDigestOf(task), input) === 0
+}
+
+/** Whether an attempt that a node holds can take the place of a new attempt of the task. */
+function canResume(planned: PlannedJob, task: Task, held: HeldAttempt): boolean {
+  if (task.state !== 'waiting') return false
+  // A node's work on a task counts only once it is known how the task's output is partitioned.
+  if (planned.awaitsSplitPoints(task)) return false
+  // The input of a reduce changes only when the job starts over.
+  if (task.kind === 'reduce' && !planned.run?.restarts) return true
+  return hasCurrentInput(planned, task, held)
+}
+
+/** Keeps new attempts from reusing these numbers, so that no node mistakes a new attempt for an old one. */
+function reserveAttemptNumbers(table: TaskTable, attempts: readonly HeldAttempt[]): void {
+  for (const { kind, taskId, attempt } of attempts) table.reserveAttempt(kind, taskId, attempt)
 }

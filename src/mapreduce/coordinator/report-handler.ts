@@ -19,7 +19,7 @@ import type { OutputCopies } from './output-copies.js'
 import type { PartCollector } from './part-collector.js'
 import { toRange } from './recovery.js'
 import type { Scheduler } from './scheduler.js'
-import { type MapTask, type ReduceTask, type ScheduledAttempt, type Task, taskName } from './task-state.js'
+import { type MapTask, type ReduceTask, type ScheduledAttempt, type Task, type TaskId, taskName } from './task-state.js'
 import type { TaskTable } from './task-table.js'
 import { jobOfTask } from './task-work.js'
 
@@ -27,6 +27,9 @@ import { jobOfTask } from './task-work.js'
 export type Verdict = 'accepted' | 'stale'
 
 type Failed = Outcome & { kind: 'failed' }
+type Mapped = Outcome & { kind: 'mapped' }
+type Reduced = Outcome & { kind: 'reduced' }
+type AttemptId = Pick<ScheduledAttempt, 'nodeId' | 'session' | 'number'>
 
 /** A reduce that lost an input waits this long before its next attempt, so that a dead node is detected first. */
 const lostInputDelayMs = 200
@@ -77,62 +80,95 @@ export class ReportHandler {
 
   /** Applies a report to its task, without making a copy. */
   async apply(from: Sender, report: Report): Promise<Verdict> {
-    const { options, planned, nodes, progress, signal } = this.#context
+    const { options, progress, signal } = this.#context
     if (hasEnded(options.jobId, signal)) return 'stale'
-    const { kind, taskId, attempt, session, outcome } = report
-    const task = this.#table.current(kind, taskId, attempt, from.nodeId, session)
-    const node = nodes.get(from.nodeId)
-    const freeWorker = (): void => {
-      if (node?.session === session) node.running--
-    }
+    const { kind, taskId, attempt: number, session, outcome } = report
+    const task = this.#table.current(kind, taskId, number, from.nodeId, session)
     if (task === undefined) {
-      if (this.#superseded.delete(`${from.nodeId} ${session} ${kind}-${taskId}-${attempt}`)) freeWorker()
+      const stale = { nodeId: from.nodeId, session, number }
+      if (this.#superseded.delete(attemptKey({ kind, id: taskId }, stale))) this.#freeWorker(stale)
       return 'stale'
     }
-    const current = (task.speculative?.number === attempt ? task.speculative : task.current) as ScheduledAttempt
+    const attempt = (task.speculative?.number === number ? task.speculative : task.current) as ScheduledAttempt
     // A duplicate, sent because the first response was lost. The output is still needed.
-    if (task.state !== 'running' || current.isReported) return 'accepted'
+    if (task.state !== 'running' || attempt.isReported) return 'accepted'
     checkOutcome(task, outcome, jobOfTask(options.job, task).reducers)
-    current.isReported = true
-    progress.taskStarted(task, current)
-    if (outcome.kind === 'failed' && current === task.speculative) {
+    attempt.isReported = true
+    progress.taskStarted(task, attempt)
+    switch (outcome.kind) {
+      case 'failed':
+        return this.#applyFailed(task, attempt, outcome)
+      case 'mapped':
+        return this.#applyMapped(task as MapTask, attempt, outcome)
+      case 'reduced':
+        return this.#applyReduced(task as ReduceTask, attempt, outcome)
+    }
+  }
+
+  #applyFailed(task: Task, attempt: ScheduledAttempt, outcome: Failed): Verdict {
+    const { nodes, fail } = this.#context
+    const node = nodes.get(attempt.nodeId)
+    if (attempt === task.speculative) {
       // The original attempt is still running, and may succeed.
       task.speculative = undefined
       if (node !== undefined) node.running--
       return 'accepted'
     }
-    if (outcome.kind !== 'failed') {
-      const other = this.#table.keepOnly(task, current)
-      if (other !== undefined)
-        this.#superseded.add(`${other.nodeId} ${other.session} ${kind}-${taskId}-${other.number}`)
-    }
-    if (outcome.kind === 'mapped' && planned.awaitsSplitPoints(task)) {
-      freeWorker()
+    this.#freeWorker(attempt)
+    // A failure with a position comes from the job's code, whatever its `code`.
+    const ownCode = outcome.at === undefined ? outcome.code : undefined
+    if (ownCode === jobChangedCode && node !== undefined) nodes.markLost(node)
+    else if (ownCode === 'SNAPSHOT_LOST') fail(new UnavailableError(outcome.message, ownCode))
+    else this.#onFailed(task, outcome)
+    this.#scheduler.schedule()
+    return 'accepted'
+  }
+
+  async #applyMapped(task: MapTask, attempt: ScheduledAttempt, outcome: Mapped): Promise<Verdict> {
+    const { options, planned, signal, fail } = this.#context
+    this.#supersedeOtherAttempt(task, attempt)
+    if (planned.awaitsSplitPoints(task)) {
+      this.#freeWorker(attempt)
       void this.#onSampled(task, outcome.sample ?? [])
       return 'stale'
     }
     let remainder: readonly Split[] = []
-    if (outcome.kind === 'mapped' && outcome.next !== undefined) {
+    if (outcome.next !== undefined) {
       try {
-        remainder = await this.#splitRemainder(task as MapTask, outcome.next)
+        remainder = await this.#splitRemainder(task, outcome.next)
       } catch (error) {
-        if (isSnapshotLost(error)) this.#context.fail(error)
+        if (isSnapshotLost(error)) fail(error)
         // The node will send its report again.
-        current.isReported = false
+        attempt.isReported = false
         throw error
       }
-      if (task.current !== current || hasEnded(options.jobId, signal)) return 'stale'
+      // The node may have been lost while the store was being probed.
+      if (task.current !== attempt || hasEnded(options.jobId, signal)) return 'stale'
     }
-    freeWorker()
-    // A failure with a position comes from the job's code, whatever its `code`.
-    const ownCode = outcome.kind === 'failed' && outcome.at === undefined && outcome.code
-    if (ownCode === jobChangedCode && node !== undefined) nodes.markLost(node)
-    else if (ownCode === 'SNAPSHOT_LOST') this.#context.fail(new UnavailableError((outcome as Failed).message, ownCode))
-    else if (outcome.kind === 'failed') this.#onFailed(task, outcome)
-    else if (outcome.kind === 'mapped') this.#onMapped(task as MapTask, outcome, remainder)
-    else this.#collector.add(task as ReduceTask, outcome)
+    this.#freeWorker(attempt)
+    this.#onMapped(task, outcome, remainder)
     this.#scheduler.schedule()
     return 'accepted'
+  }
+
+  #applyReduced(task: ReduceTask, attempt: ScheduledAttempt, outcome: Reduced): Verdict {
+    this.#supersedeOtherAttempt(task, attempt)
+    this.#freeWorker(attempt)
+    this.#collector.add(task, outcome)
+    this.#scheduler.schedule()
+    return 'accepted'
+  }
+
+  /** Makes a successful attempt the only one of its task. The other one occupies its worker until it reports. */
+  #supersedeOtherAttempt(task: Task, successful: ScheduledAttempt): void {
+    const other = this.#table.keepOnly(task, successful)
+    if (other !== undefined) this.#superseded.add(attemptKey(task, other))
+  }
+
+  /** A node's count of running attempts covers only its current session. */
+  #freeWorker({ nodeId, session }: AttemptId): void {
+    const node = this.#context.nodes.get(nodeId)
+    if (node?.session === session) node.running--
   }
 
   /** Takes the sample of a map, and requeues the map, which has yet to produce its output. */
@@ -157,7 +193,7 @@ export class ReportHandler {
     return this.#context.planned.plan.divide({ from: copyBytes(next), to: split.range.to }, split.shard)
   }
 
-  #onMapped(task: MapTask, outcome: Outcome & { kind: 'mapped' }, remainder: readonly Split[]): void {
+  #onMapped(task: MapTask, outcome: Mapped, remainder: readonly Split[]): void {
     const { options, progress, fail } = this.#context
     const { record, job, jobId } = options
     task.split = fixedRange(task.split, outcome.next)
@@ -202,6 +238,10 @@ export class ReportHandler {
     if (task.state === 'waiting')
       task.notBeforeMs = Math.max(task.notBeforeMs, options.runtime.nowMs() + lostInputDelayMs)
   }
+}
+
+function attemptKey(task: TaskId, { nodeId, session, number }: AttemptId): string {
+  return `${nodeId} ${session} ${taskName(task)}-${number}`
 }
 
 /** @throws InvalidArgumentError if the outcome cannot belong to the task */
