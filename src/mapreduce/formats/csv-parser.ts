@@ -22,7 +22,8 @@ export interface CsvDialect {
   readonly keepsLineBreaks?: boolean | undefined
 }
 
-// These are plain numbers because every byte of a file is compared with them.
+// The classes of bytes. They are plain numbers because every byte of a file is compared with them. Their order matters:
+// the classes from `separatorMark` on end a cell.
 const plain = 0
 const blank = 1
 const nonAscii = 2
@@ -35,6 +36,7 @@ const carriageReturn = 7
 /** The most cells of a row that are noted. The last one also stands for any later cell that is not empty. */
 export const maxCells = 2 ** 22
 
+// The flags of a cell.
 const isQuoted = 1
 const needsDecoding = 2
 const needsUnescaping = 4
@@ -87,44 +89,48 @@ export class RowParser {
     const bytes = this.#bytes
     const classes = this.#classes
     const { length } = bytes
-    const escapesEverywhere = this.#dialect.escape === 'mysql'
     this.count = 0
     this.hasQuotes = false
     this.spansLines = false
     this.fault = undefined
-    for (let at = start; ; at++) {
+    let at = start
+    for (; ; at++) {
       while (at < length && classes[bytes[at]!] === blank) at++
-      const cellStart = at
-      let flags = 0
-      let isClosed = false
-      if (at < length && classes[bytes[at]!] === quoteMark) {
-        const { count } = this
-        at = this.#parseQuoted(at)
-        isClosed = this.count > count
-        flags = needsDecoding
-      }
-      if (!isClosed) {
-        for (; at < length; at++) {
-          const kind = classes[bytes[at]!]!
-          if (kind === plain) continue
-          if (kind >= separatorMark) break
-          if (kind === nonAscii) flags |= needsDecoding
-          else if (kind === backslash && escapesEverywhere && at + 1 < length) {
-            flags |= needsDecoding | needsUnescaping
-            at++
-          }
-        }
-        let cellEnd = at
-        while (cellEnd > cellStart && classes[bytes[cellEnd - 1]!] === blank) cellEnd--
-        this.#add(cellStart, cellEnd, flags)
-      }
-      if (at < length && classes[bytes[at]!] === separatorMark) continue
-      this.end = at >= length ? length : at + 1 < length && bytes[at] === 13 && bytes[at + 1] === 10 ? at + 2 : at + 1
-      return this
+      const startsWithQuote = at < length && classes[bytes[at]!] === quoteMark
+      at = startsWithQuote ? this.#parseQuoted(at) : this.#parseUnquoted(at, at, 0)
+      if (at >= length || classes[bytes[at]!] !== separatorMark) break
     }
+    const isCrLf = at + 1 < length && bytes[at] === 13 && bytes[at + 1] === 10
+    this.end = Math.min(isCrLf ? at + 2 : at + 1, length)
+    return this
   }
 
-  /** Adds the cell whose opening quote is at `start`, or sets `fault`. Returns the offset at which parsing continues. */
+  /**
+   * Adds the cell at `start`, which ends at the first separator or line ending from the offset `from` on, and returns
+   * the offset of that byte. `flags` describes the bytes before `from`.
+   */
+  #parseUnquoted(start: number, from: number, flags: number): number {
+    const bytes = this.#bytes
+    const classes = this.#classes
+    const { length } = bytes
+    let at = from
+    for (; at < length; at++) {
+      const kind = classes[bytes[at]!]!
+      if (kind === plain) continue
+      if (kind >= separatorMark) break
+      if (kind === nonAscii) flags |= needsDecoding
+      else if (kind === backslash && this.#dialect.escape === 'mysql' && at + 1 < length) {
+        flags |= needsDecoding | needsUnescaping
+        at++
+      }
+    }
+    let end = at
+    while (end > start && classes[bytes[end - 1]!] === blank) end--
+    this.#add(start, end, flags)
+    return at
+  }
+
+  /** Adds the cell whose opening quote is at `start`, and returns the offset of the separator or line ending after it. */
   #parseQuoted(start: number): number {
     const bytes = this.#bytes
     const classes = this.#classes
@@ -145,12 +151,15 @@ export class RowParser {
     }
     if (at >= length) {
       this.fault = 'unclosed'
-      return length
+      return this.#parseUnquoted(start, length, needsDecoding)
     }
     const closing = at++
     while (at < length && classes[bytes[at]!] === blank) at++
-    if (at === length || classes[bytes[at]!]! >= separatorMark) this.#add(start + 1, closing, flags)
-    else this.fault ??= bytes[closing - 1] === 0x5c ? 'escaped' : 'stray'
+    if (at < length && classes[bytes[at]!]! < separatorMark) {
+      this.fault ??= bytes[closing - 1] === 0x5c ? 'escaped' : 'stray'
+      return this.#parseUnquoted(start, at, needsDecoding)
+    }
+    this.#add(start + 1, closing, flags)
     return at
   }
 

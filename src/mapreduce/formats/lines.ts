@@ -18,36 +18,47 @@ export async function readLines(entry: Entry, map: MapRecord): Promise<void> {
   const problem = entry.findInvalidText()
   if (problem !== undefined) entry.warn(problem)
   const { text: bytes, offsetDelta } = entry
-  for (let at = 0; at < bytes.length; ) {
-    let chunkEnd = Math.min(at + chunkBytes, bytes.length)
-    if (chunkEnd < bytes.length) {
-      const lastLineEnd = bytes.indexOf(lineEnd, chunkEnd - 1)
-      chunkEnd = lastLineEnd < 0 ? bytes.length : lastLineEnd + 1
+  for (let start = 0; start < bytes.length; ) {
+    const chunk = new Chunk(bytes, start)
+    while (start < chunk.end) {
+      const stop = chunk.lineEndFrom(start)
+      const end = stop > start && bytes[stop - 1] === carriageReturn ? stop - 1 : stop
+      entry.records++
+      const pending = map(new SplitRecord(entry, start + offsetDelta, bytes, start, end, chunk.textOf(start, end)))
+      if (pending !== undefined) await pending
+      start = stop + 1
     }
-    if (isAscii(bytes.subarray(at, chunkEnd))) {
-      // Many lines are decoded in one call. Each character is one byte here, so lengths give the offsets.
-      const chunk = bytes.toString('latin1', at, chunkEnd)
-      for (let from = 0; from < chunk.length; ) {
-        let stop = chunk.indexOf('\n', from)
-        if (stop < 0) stop = chunk.length
-        const to = stop > from && bytes[at + stop - 1] === carriageReturn ? stop - 1 : stop
-        entry.records++
-        const start = at + from
-        const pending = map(new SplitRecord(entry, start + offsetDelta, bytes, start, at + to, chunk.slice(from, to)))
-        if (pending !== undefined) await pending
-        from = stop + 1
-      }
-    } else {
-      for (let start = at; start < chunkEnd; ) {
-        let stop = bytes.indexOf(lineEnd, start)
-        if (stop < 0 || stop > chunkEnd) stop = chunkEnd
-        const end = stop > start && bytes[stop - 1] === carriageReturn ? stop - 1 : stop
-        entry.records++
-        const pending = map(new SplitRecord(entry, start + offsetDelta, bytes, start, end))
-        if (pending !== undefined) await pending
-        start = stop + 1
-      }
+  }
+}
+
+/** About `chunkBytes` of whole lines. All offsets refer to the bytes of the entry. */
+class Chunk {
+  readonly end: number
+  readonly #bytes: Buffer
+  readonly #start: number
+  /** Only ASCII is decoded for many lines at once, because its characters have the same offsets as its bytes. */
+  readonly #text: string | undefined
+
+  constructor(bytes: Buffer, start: number) {
+    const lastLineEnd = start + chunkBytes < bytes.length ? bytes.indexOf(lineEnd, start + chunkBytes - 1) : -1
+    this.end = lastLineEnd < 0 ? bytes.length : lastLineEnd + 1
+    this.#bytes = bytes
+    this.#start = start
+    this.#text = isAscii(bytes.subarray(start, this.end)) ? bytes.toString('latin1', start, this.end) : undefined
+  }
+
+  /** Returns the offset of the next \n, or the end of the chunk if there is none. */
+  lineEndFrom(offset: number): number {
+    if (this.#text === undefined) {
+      const found = this.#bytes.indexOf(lineEnd, offset)
+      return found < 0 ? this.end : found
     }
-    at = chunkEnd
+    const found = this.#text.indexOf('\n', offset - this.#start)
+    return found < 0 ? this.end : this.#start + found
+  }
+
+  /** Returns undefined if the chunk is not decoded. The record then decodes its own bytes on demand. */
+  textOf(start: number, end: number): string | undefined {
+    return this.#text?.slice(start - this.#start, end - this.#start)
   }
 }

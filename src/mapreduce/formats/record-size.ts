@@ -44,8 +44,8 @@ export function stringBytes(text: Uint8Array): number {
   let width = 1
   for (let at = 0; at < text.length; at++) {
     const byte = text[at]!
-    if ((byte & 0xc0) !== 0x80) characters += byte >= 0xf0 ? 2 : 1
-    if (byte >= 0xc4) width = 2
+    if (startsCharacter(byte)) characters += byte >= 0xf0 ? 2 : 1
+    if (startsWideCharacter(byte)) width = 2
   }
   return characters * width
 }
@@ -60,64 +60,166 @@ export function jsonExcess(json: Uint8Array, exactNumbers = false): string | und
   return heapExcess(subject, exactNumbers && longIntegers > 0 ? 2 * bytes + 200 * longIntegers : bytes)
 }
 
-/** Measures JSON without parsing it. `bytes` is the size of its text and its value in the heap of a 64-bit V8. */
-export function measureJson(json: Uint8Array) {
-  const size = { values: 1, depth: 0, longest: 0, longIntegers: 0, bytes: stringBytes(json) }
-  /** One bit for the hash of each name and short string, because V8 stores equal ones only once. */
-  const seen = new Uint8Array(json.length >> 1)
-  /** The number of items so far in the open array or object at each depth. */
-  const lengths = new Uint32Array(1024)
-  for (let at = 0, depth = 0, previous = 0; at < json.length; at++) {
-    const byte = json[at]!
-    const start = at
-    if (byte <= 0x20) continue
-    if (byte === 0x22) {
-      let hash = 0
-      let length = 0
-      let width = 1
-      for (at++; at < json.length && json[at] !== 0x22; at++) {
-        const next = json[at]!
-        if (next === 0x5c) at += json[at + 1] === 0x75 ? 5 : 1
-        if (next >= 0xc4) width = 2
-        if ((next & 0xc0) !== 0x80) length++
-        hash = Math.imul(hash ^ next, 0x1000193)
-      }
-      const isName = json[at + 1] === 0x3a || json[at + 2] === 0x3a
-      if (isName || length <= 10) {
-        const index = (hash >>> 3) % seen.length
-        if (seen[index]! & (1 << (hash & 7))) continue
-        seen[index]! |= 1 << (hash & 7)
-      }
-      // A new name needs a string unless it is an index, and an entry in a dictionary unless the indexes are dense.
-      if (!isName) size.bytes += 20 + length * width
-      else if (length > 9 || !isDigit(json[start + 1]!)) size.bytes += 60 + length * width
-      else if (10 ** (length - 2) > lengths[depth]!) size.bytes += 40
-    } else if (byte === 0x2c) {
-      size.values++
-      size.bytes += 8
-      if (depth < lengths.length) size.longest = Math.max(size.longest, ++lengths[depth]!)
-    } else if ((byte | 0x20) === 0x7b) {
-      size.values++
-      size.bytes += byte === 0x7b ? 32 : 56
-      size.depth = Math.max(size.depth, ++depth)
-      lengths[depth] = 1
-    } else if ((byte | 0x20) === 0x7d && depth > 0) {
-      depth--
-      // An empty object has room for four properties, and an empty array has none for items.
-      if (json[at - 1] === byte - 2) {
-        size.values--
-        size.bytes += byte === 0x7d ? 24 : -24
-      }
-    } else if (isDigit(byte) || byte === 0x2d) {
-      let isInteger = true
-      for (; isDigit(json[at + 1]!) || json[at + 1] === 0x2e; at++) isInteger &&= json[at + 1] !== 0x2e
-      if (isInteger && at - start >= 16) size.longIntegers++
-      // In a property, a number that is not a small integer is an object of its own.
-      if (previous === 0x3a && (!isInteger || at - start >= 10)) size.bytes += 16
-    }
-    previous = byte
+interface JsonSize {
+  values: number
+  /** The deepest nesting of arrays and objects. */
+  depth: number
+  /** The most items of one array or object. */
+  longest: number
+  /** The number of integers that are too long for a `number` to hold exactly. */
+  longIntegers: number
+  /** The size of the text and its value in the heap of a 64-bit V8. */
+  bytes: number
+}
+
+/** Measures JSON without parsing it. The text need not be valid. */
+export function measureJson(json: Uint8Array): JsonSize {
+  return new JsonMeter(json).measure()
+}
+
+const space = 0x20
+const quote = 0x22
+const comma = 0x2c
+const minus = 0x2d
+const dot = 0x2e
+const colon = 0x3a
+const openBracket = 0x5b
+const backslash = 0x5c
+const closeBracket = 0x5d
+const letterU = 0x75
+const openBrace = 0x7b
+const closeBrace = 0x7d
+
+/** The heap that V8 needs for each part of a parsed value, in bytes. The characters of a string come on top. */
+const cost = {
+  /** Each item after the first of an array or object. */
+  item: 8,
+  array: 56,
+  /** An empty array has no storage for items. */
+  emptyArray: 32,
+  object: 32,
+  /** An empty object has space for four properties. */
+  emptyObject: 56,
+  string: 20,
+  dictionaryEntry: 40,
+  boxedNumber: 16,
+} as const
+
+/** V8 stores equal strings up to this length only once, as it does with names of any length. */
+const maxSharedLength = 10
+const maxIndexDigits = 9
+
+/** Adds up the size of a JSON text, token by token. Each `scan` method returns the offset of its token's last byte. */
+class JsonMeter {
+  readonly #json: Uint8Array
+  readonly #size: JsonSize
+  /** One bit for the hash of each name and short string that has been counted. */
+  readonly #seen: Uint8Array
+  /** The number of items so far in the open array or object at each depth. Deeper items are not counted. */
+  readonly #lengths = new Uint32Array(1024)
+  #depth = 0
+
+  constructor(json: Uint8Array) {
+    this.#json = json
+    this.#size = { values: 1, depth: 0, longest: 0, longIntegers: 0, bytes: stringBytes(json) }
+    this.#seen = new Uint8Array(json.length >> 1)
   }
-  return size
+
+  measure(): JsonSize {
+    const json = this.#json
+    let previous = 0
+    for (let at = 0; at < json.length; at++) {
+      const byte = json[at]!
+      if (byte <= space) continue
+      if (byte === quote) at = this.#scanString(at)
+      else if (byte === comma) this.#addItem()
+      else if (byte === openBrace) this.#open(cost.object)
+      else if (byte === openBracket) this.#open(cost.array)
+      else if (byte === closeBrace) this.#close(json[at - 1] === openBrace, cost.emptyObject - cost.object)
+      else if (byte === closeBracket) this.#close(json[at - 1] === openBracket, cost.emptyArray - cost.array)
+      else if (isDigit(byte) || byte === minus) at = this.#scanNumber(at, previous === colon)
+      previous = byte
+    }
+    return this.#size
+  }
+
+  /** Counts an array or object together with its first item, which no comma announces. */
+  #open(bytes: number): void {
+    const size = this.#size
+    this.#depth++
+    this.#lengths[this.#depth] = 1
+    size.values++
+    size.bytes += bytes
+    size.depth = Math.max(size.depth, this.#depth)
+  }
+
+  #addItem(): void {
+    const size = this.#size
+    size.values++
+    size.bytes += cost.item
+    if (this.#depth < this.#lengths.length) size.longest = Math.max(size.longest, ++this.#lengths[this.#depth]!)
+  }
+
+  /** Ends an array or object, and corrects the count of `#open` if there was no first item. */
+  #close(isEmpty: boolean, correctionBytes: number): void {
+    if (this.#depth === 0) return
+    this.#depth--
+    if (!isEmpty) return
+    this.#size.values--
+    this.#size.bytes += correctionBytes
+  }
+
+  #scanString(start: number): number {
+    const json = this.#json
+    let hash = 0
+    let length = 0
+    let width = 1
+    let at = start + 1
+    for (; at < json.length && json[at] !== quote; at++) {
+      const byte = json[at]!
+      if (byte === backslash) at += json[at + 1] === letterU ? 5 : 1
+      if (startsWideCharacter(byte)) width = 2
+      if (startsCharacter(byte)) length++
+      hash = Math.imul(hash ^ byte, 0x1000193)
+    }
+    const isName = json[at + 1] === colon || json[at + 2] === colon
+    if ((isName || length <= maxSharedLength) && !this.#markSeen(hash)) return at
+    this.#size.bytes += isName ? this.#nameBytes(json[start + 1]!, length, width) : cost.string + length * width
+    return at
+  }
+
+  /** Returns whether the hash is new. */
+  #markSeen(hash: number): boolean {
+    const index = (hash >>> 3) % this.#seen.length
+    const bit = 1 << (hash & 7)
+    if (this.#seen[index]! & bit) return false
+    this.#seen[index]! |= bit
+    return true
+  }
+
+  /** A new name needs a string unless it is an index, and an entry in a dictionary unless the indexes are dense. */
+  #nameBytes(firstByte: number, length: number, width: number): number {
+    const isIndex = length <= maxIndexDigits && isDigit(firstByte)
+    if (!isIndex) return cost.dictionaryEntry + cost.string + length * width
+    const isSparse = 10 ** (length - 2) > this.#lengths[this.#depth]!
+    return isSparse ? cost.dictionaryEntry : 0
+  }
+
+  #scanNumber(start: number, isProperty: boolean): number {
+    const json = this.#json
+    let isInteger = true
+    let end = start + 1
+    for (; isDigit(json[end]!) || json[end] === dot; end++) if (json[end] === dot) isInteger = false
+    const length = end - start
+    if (isInteger && length > 16) this.#size.longIntegers++
+    // In a property, a number that is not a small integer is an object of its own.
+    if (isProperty && (!isInteger || length > 10)) this.#size.bytes += cost.boxedNumber
+    return end - 1
+  }
 }
 
 const isDigit = (byte: number): boolean => byte >= 0x30 && byte <= 0x39
+/** Whether a byte of UTF-8 is the first of its character. */
+const startsCharacter = (byte: number): boolean => (byte & 0xc0) !== 0x80
+/** Whether a byte of UTF-8 is the first of a character beyond Latin-1. */
+const startsWideCharacter = (byte: number): boolean => byte >= 0xc4

@@ -53,6 +53,7 @@ export class ViewRecords implements RecordSource {
     const entries = this.#entries
     while (entries.remaining > 0) {
       this.#key = entries.bytes()
+      // This skips the entry's offset, which only a piece of a file needs.
       entries.varint()
       const value = entries.bytes()
       let record: InputRecord

@@ -3,7 +3,7 @@ import { expect } from 'chai'
 import { maxCells, RowParser } from '../../../src/mapreduce/formats/csv-parser.js'
 import { parseExactly } from '../../../src/mapreduce/formats/json-numbers.js'
 import { encodePlaceholder } from '../../../src/mapreduce/formats/long-line.js'
-import { measureJson } from '../../../src/mapreduce/formats/record-size.js'
+import { measureJson, stringBytes } from '../../../src/mapreduce/formats/record-size.js'
 import { toUtf8 } from '../../../src/mapreduce/formats/text-files.js'
 import { countWords, sliceLength } from '../../../src/mapreduce/jobs/words.js'
 
@@ -12,6 +12,20 @@ describe('reading large records', () => {
     const json = JSON.stringify({ a: ['"[[,', '\\', {}, [2 ** 60]], b: '12345678901234567890' })
     expect(measureJson(Buffer.from(json))).to.include({ values: 8, depth: 3, longest: 4, longIntegers: 1 })
   })
+
+  for (const [subject, json, bytes] of [
+    ['empty arrays and objects', '[[],{},{}]', 56 + 32 + 2 * (8 + 56)],
+    ['a repeated short string once', '["ab","ab"]', 56 + 22 + 8],
+    ['a repeated long string twice', '["abcdefghijk","abcdefghijk"]', 56 + 31 + 8 + 31],
+    ['a string beyond Latin-1', '"€\\u0041"', 20 + 4],
+    ['a repeated name once', '{"abcdefghijk":{"abcdefghijk":1}}', 32 + 71 + 32],
+    ['a sparse index, but not a dense one', '{"1":1,"5000":1}', 32 + 8 + 40],
+    ['fractions and large integers only in properties', '{"0":1.5,"1":12345678901,"2":[1.5]}', 32 + 2 * (16 + 8) + 56],
+  ] as const)
+    it(`counts the heap of ${subject}`, () => {
+      const text = Buffer.from(json)
+      expect(measureJson(text).bytes - stringBytes(text)).to.equal(bytes)
+    })
 
   it('finds long integers only outside of strings, fractions and exponents', () => {
     const long = '12345678901234567891'
