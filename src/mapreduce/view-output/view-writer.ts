@@ -7,8 +7,6 @@
  *    the order of the puts cannot violate a unique index.
  * 3. Memory is bounded, because the output is sorted on disk and compared with the view in key order.
  */
-import { mkdtempSync } from 'node:fs'
-import { join } from 'node:path'
 import { asBuffer, fromLatin1, toLatin1 } from '../../base/bytes.js'
 import { bytesToValue } from '../../base/values/value-codec.js'
 import type { ExtendedKV } from '../../kv/extended-kv.js'
@@ -21,38 +19,51 @@ import type { ViewDeclaration } from '../../kv/views/declaration.js'
 import { describeParts, ViewFormat } from '../../kv/views/format.js'
 import { track } from '../../kv/views/index-maintenance.js'
 import { type IndexDeclaration, IndexSet } from '../../kv/views/index-set.js'
-import type { AnyJob } from '../api/job.js'
 import type { ViewOutput } from '../api/output.js'
 import { readPairs } from '../output/pair-file.js'
-import { ExternalSort } from '../shuffle/external-sort.js'
-import { TimeSlice } from '../util/time-slice.js'
+import { PairSorter } from './pair-sorter.js'
 
-/** A buffer is sorted in the application's thread, so it is small. */
-const sortBytes = 2 * 1024 * 1024
+/** The size of a page of the view, and of a transaction. Each `bytesPerKey` of a value count as one more key. */
 const keysPerStep = 500
 const bytesPerKey = 1024
-/** Room for the id of an index in the keys of its entries. */
+/** Space for the id of an index in the keys of its entries. */
 const indexIdBytes = 4
 
 /** A key of the store with its new value, or without one if it is deleted. */
-type Change = readonly [key: Uint8Array, value?: Uint8Array | undefined]
-type Retry = <Result>(step: (signal: AbortSignal) => Promise<Result>) => Promise<Result>
+interface Change {
+  readonly key: Uint8Array
+  readonly value?: Uint8Array
+}
+
+/** An entry that the view has before the output is written. */
+interface ExistingEntry {
+  readonly key: Uint8Array
+  /** It is read only if the view has a unique index. */
+  readonly value: Uint8Array
+  /** The output's value for the same key, if it has one. */
+  readonly replacement: Uint8Array | undefined
+}
+
+type UniqueEntry = readonly [indexName: string, indexKey: unknown, key: Uint8Array]
+
+/** Repeats a step while the store is unavailable. */
+export type Retry = <Result>(step: (signal: AbortSignal) => Promise<Result>) => Promise<Result>
 
 export class ViewWriter {
   readonly #kv: ExtendedKV
-  readonly #set: IndexSet
+  readonly #indexes: IndexSet
   readonly #unique: readonly IndexDeclaration[]
   readonly #replaces: boolean
   readonly #retry: Retry
-  #pairs: ExternalSort | undefined
-  /** The keys that have each position of each unique index. */
-  #holders: ExternalSort | undefined
+  #output: PairSorter<Uint8Array> | undefined
+  /** The entries that the unique indexes will have after the write, by index and position. */
+  #uniqueEntries: PairSorter<UniqueEntry> | undefined
 
   constructor(kv: ExtendedKV, { prefix, view, mode }: ViewOutput, declared: ViewDeclaration | undefined, retry: Retry) {
     const format = new ViewFormat(asBuffer(prefix).toString(), declared?.format.values ?? 'text', view.hasParts)
     this.#kv = kv
-    this.#set = new IndexSet(kv, format, declared?.indexes ?? [])
-    this.#unique = this.#set.declared.filter(({ isUnique }) => isUnique)
+    this.#indexes = new IndexSet(kv, format, declared?.indexes ?? [])
+    this.#unique = this.#indexes.declared.filter(({ isUnique }) => isUnique)
     this.#replaces = mode === 'replace'
     this.#retry = retry
   }
@@ -65,7 +76,7 @@ export class ViewWriter {
 
   /** Throws RefusedError `INDEX_MISMATCH` if the store has an index that the writes would not maintain. */
   async checkIndexes(): Promise<void> {
-    const set = this.#set
+    const set = this.#indexes
     const catalog = parseCatalog(await this.#retry((signal) => this.#kv.get(set.catalogKey, { signal })))
     const needed = catalog?.indexes.filter(set.declared.length === 0 ? isLive : isRequired)
     const lacking = needed?.find((record) => !set.declarationOf(record))
@@ -74,90 +85,101 @@ export class ViewWriter {
 
   /** Sorts the pairs of the part files, and throws if the view cannot hold them. */
   async load(paths: readonly string[], directory: string): Promise<void> {
-    const set = this.#set
-    const newSort = () =>
-      new ExternalSort({ keys: 'bytes' } as AnyJob, mkdtempSync(join(directory, 'sort-')), sortBytes)
-    this.#pairs = newSort()
-    this.#holders = newSort()
+    this.#output = new PairSorter(directory)
+    this.#uniqueEntries = new PairSorter(directory)
     const limits = await this.limits()
-    const checkSize = (key: Uint8Array, subject: string, bytes: number, limit: keyof WriteLimits) => {
-      if (bytes > limits[limit])
-        throw new Error(`${subject} ${set.format.describeKey(key)} has ${bytes} bytes, which exceeds \`${limit}\``)
-    }
-    const hold = (index: IndexDeclaration, position: string, indexKey: unknown, key: Uint8Array) =>
-      this.#holders!.add(fromLatin1(`${this.#unique.indexOf(index)} ${position}`), [index.name, indexKey, key])
     for (const path of paths)
-      for await (const { key, value: encoded } of readPairs(path)) {
-        const value = bytesToValue(encoded) as Uint8Array
-        checkSize(key, 'The key', key.length, 'maxKeyBytes')
-        checkSize(key, 'The value of', value.length, 'maxValueBytes')
-        this.#pairs.add(key, value)
-        for (const index of set.declared)
-          for (const [position, indexKey] of set.positionsOf(index, toLatin1(key), value)) {
-            checkSize(key, 'An index entry of', set.root.length + indexIdBytes + position.length, 'maxKeyBytes')
-            if (index.isUnique) hold(index, position, indexKey, key)
-          }
-      }
-    for await (const [key, , second] of groupsOf(this.#pairs))
-      if (second) throw new Error(`The job has emitted the key ${set.format.describeKey(key)} more than once`)
-    for await (const [{ key, value }, replacement] of this.#replaces ? [] : this.#existing())
-      for (const index of replacement === undefined ? this.#unique : [])
-        for (const [position, indexKey] of set.knownPositionsOf(index, toLatin1(key), value) ?? [])
-          hold(index, position, indexKey, key)
-    for await (const [, first, second] of groupsOf<[string, unknown, Uint8Array]>(this.#holders))
-      if (second)
-        throw new Error(
-          `The keys ${set.format.describeKey(first[2])} and ${set.format.describeKey(second[2])} would both have ${describeParts(first[1])} in the unique index "${first[0]}"`,
-        )
+      for await (const { key, value } of readPairs(path)) this.#addPair(key, bytesToValue(value) as Uint8Array, limits)
+    await this.#checkDuplicateKeys()
+    await this.#addUniqueEntriesOfKeptKeys()
+    await this.#checkUniqueIndexes()
+    // An index may have been added while the job ran.
     await this.checkIndexes()
   }
 
-  /** Yields the view's entries with their new values, unless the output is merged and nothing can be in its way. */
-  async *#existing(): AsyncGenerator<readonly [KeyValue, Uint8Array | undefined]> {
-    const keysOnly = this.#unique.length === 0
-    if (keysOnly && !this.#replaces) return
-    const pairs = groupsOf<Uint8Array>(this.#pairs!)
-    let pair = (await pairs.next()).value
-    for (let gt: Uint8Array | undefined; ; ) {
-      const range = { prefix: this.#set.format.prefix, gt, keysOnly, limit: keysPerStep }
-      const page = await this.#retry(async (signal) => {
-        const entries = this.#kv.scan({ ...range, signal })
-        for await (const chunk of chunksOf(entries, keysPerStep, ({ value }) => weightOf(value))) return chunk
-        return []
-      })
-      if (page.length === 0) return
-      for (const entry of page) {
-        while (pair && Buffer.compare(pair[0], entry.key) < 0) pair = (await pairs.next()).value
-        yield [entry, pair && Buffer.compare(pair[0], entry.key) === 0 ? pair[1] : undefined]
-        gt = entry.key
+  /** Adds a pair of the output, and throws if it or one of its index entries is too large. */
+  #addPair(key: Uint8Array, value: Uint8Array, limits: WriteLimits): void {
+    const set = this.#indexes
+    const checkSize = (subject: string, bytes: number, limit: keyof WriteLimits) => {
+      if (bytes > limits[limit])
+        throw new Error(`${subject} ${set.format.describeKey(key)} has ${bytes} bytes, which exceeds \`${limit}\``)
+    }
+    checkSize('The key', key.length, 'maxKeyBytes')
+    checkSize('The value of', value.length, 'maxValueBytes')
+    this.#output!.add(key, value)
+    for (const index of set.declared)
+      for (const [position, indexKey] of set.positionsOf(index, toLatin1(key), value)) {
+        checkSize('An index entry of', set.root.length + indexIdBytes + position.length, 'maxKeyBytes')
+        if (index.isUnique) this.#addUniqueEntry(index, position, indexKey, key)
       }
+  }
+
+  #addUniqueEntry(index: IndexDeclaration, position: string, indexKey: unknown, key: Uint8Array): void {
+    this.#uniqueEntries!.add(fromLatin1(`${this.#unique.indexOf(index)} ${position}`), [index.name, indexKey, key])
+  }
+
+  async #checkDuplicateKeys(): Promise<void> {
+    for await (const { key, duplicate } of this.#output!.entries())
+      if (duplicate !== undefined)
+        throw new Error(`The job has emitted the key ${this.#indexes.format.describeKey(key)} more than once`)
+  }
+
+  /** A merge keeps the keys that the output lacks, so they compete with it in the unique indexes. */
+  async #addUniqueEntriesOfKeptKeys(): Promise<void> {
+    if (this.#replaces || this.#unique.length === 0) return
+    for await (const { key, value, replacement } of this.#existingEntries()) {
+      if (replacement !== undefined) continue
+      for (const index of this.#unique)
+        for (const [position, indexKey] of this.#indexes.knownPositionsOf(index, toLatin1(key), value) ?? [])
+          this.#addUniqueEntry(index, position, indexKey, key)
     }
   }
 
-  async *#deletions(): AsyncGenerator<Change> {
-    for await (const [{ key, value }, replacement] of this.#existing()) {
-      const losesPosition = (index: IndexDeclaration) => {
-        const before = this.#set.knownPositionsOf(index, toLatin1(key), value)
-        const after = this.#set.positionsOf(index, toLatin1(key), replacement)
-        return before === undefined || [...before.keys()].some((position) => !after.has(position))
-      }
-      if (replacement === undefined ? this.#replaces : this.#unique.some(losesPosition)) yield [key]
+  async #checkUniqueIndexes(): Promise<void> {
+    const { format } = this.#indexes
+    for await (const { value, duplicate } of this.#uniqueEntries!.entries()) {
+      if (duplicate === undefined) continue
+      const [indexName, indexKey, key] = value
+      const [, , otherKey] = duplicate
+      throw new Error(
+        `The keys ${format.describeKey(key)} and ${format.describeKey(otherKey)} would both have ${describeParts(indexKey)} in the unique index "${indexName}"`,
+      )
     }
   }
 
+  /** Writes the output that `load` has checked. */
   async write(fence: Fence): Promise<void> {
     await this.#apply(this.#deletions(), fence)
-    await this.#apply(groupsOf<Uint8Array>(this.#pairs!), fence)
+    await this.#apply(this.#output!.entries(), fence)
   }
 
-  #apply(changes: AsyncIterable<readonly [...Change, unknown?]>, fence: Fence): Promise<void> {
-    const chunks = chunksOf(changes, keysPerStep, ([, value]) => weightOf(value))
+  /** Yields the keys that must be deleted before the puts (invariant 2). */
+  async *#deletions(): AsyncGenerator<Change> {
+    // Nothing can be in the way of such a merge, so the view is not read.
+    if (!this.#replaces && this.#unique.length === 0) return
+    for await (const entry of this.#existingEntries()) {
+      const mustDelete = entry.replacement === undefined ? this.#replaces : this.#mayLoseUniquePosition(entry)
+      if (mustDelete) yield { key: entry.key }
+    }
+  }
+
+  /** Whether the replacement may give up a position in a unique index, which another key of the output could need. */
+  #mayLoseUniquePosition({ key, value, replacement }: ExistingEntry): boolean {
+    return this.#unique.some((index) => {
+      const before = this.#indexes.knownPositionsOf(index, toLatin1(key), value)
+      const after = this.#indexes.positionsOf(index, toLatin1(key), replacement)
+      return before === undefined || [...before.keys()].some((position) => !after.has(position))
+    })
+  }
+
+  #apply(changes: AsyncIterable<Change>, fence: Fence): Promise<void> {
+    const chunks = chunksOf(changes, keysPerStep, weightOf)
     return forEachChunk(chunks, (chunk) => {
-      const values = new Map(chunk.map(([key, value]) => [key, value]))
+      const values = new Map(chunk.map(({ key, value }) => [key, value]))
       return this.#retry((signal) =>
         runStep(this.#kv, [...values.keys()], { fence, signal }, async (attempt, keys) => {
           for (const key of keys) {
-            if (this.#set.declared.length > 0) track(attempt, this.#set, key)
+            if (this.#indexes.declared.length > 0) track(attempt, this.#indexes, key)
             const value = values.get(key)
             if (value === undefined) attempt.delete(key)
             else attempt.put(key, value)
@@ -167,21 +189,37 @@ export class ViewWriter {
     })
   }
 
+  /** Joins the entries of the view with the output. Both are in key order. */
+  async *#existingEntries(): AsyncGenerator<ExistingEntry> {
+    const pairs = this.#output!.entries()
+    let pair = (await pairs.next()).value
+    let page = await this.#readPage(undefined)
+    while (page.length > 0) {
+      for (const { key, value } of page) {
+        while (pair && Buffer.compare(pair.key, key) < 0) pair = (await pairs.next()).value
+        const replacement = pair && Buffer.compare(pair.key, key) === 0 ? pair.value : undefined
+        yield { key, value, replacement }
+      }
+      page = await this.#readPage(page.at(-1)!.key)
+    }
+  }
+
+  /** Each page has its own scan, so that an outage repeats only one page. */
+  #readPage(after: Uint8Array | undefined): Promise<KeyValue[]> {
+    const { prefix } = this.#indexes.format
+    const keysOnly = this.#unique.length === 0
+    return this.#retry(async (signal) => {
+      const entries = this.#kv.scan({ prefix, gt: after, keysOnly, limit: keysPerStep, signal })
+      // Large values end the page before the limit.
+      for await (const chunk of chunksOf<KeyValue>(entries, keysPerStep, weightOf)) return chunk
+      return []
+    })
+  }
+
   close(): void {
-    this.#pairs?.close()
-    this.#holders?.close()
+    this.#output?.close()
+    this.#uniqueEntries?.close()
   }
 }
 
-const weightOf = (value: Uint8Array | undefined): number => 1 + (value?.length ?? 0) / bytesPerKey
-
-/** Yields each key with its first two values. */
-async function* groupsOf<Value>(sort: ExternalSort): AsyncGenerator<[Uint8Array, Value, Value | undefined], void> {
-  const timeSlice = new TimeSlice()
-  for (const groups = sort.groups(); groups.next(); ) {
-    const key = Buffer.from(groups.keyAsBytes())
-    const [first, second] = groups.values() as Iterable<Value>
-    yield [key, first!, second]
-    if (timeSlice.isExpired) await timeSlice.next()
-  }
-}
+const weightOf = ({ value }: Change): number => 1 + (value?.length ?? 0) / bytesPerKey
