@@ -1,6 +1,6 @@
 /**
  * JobDispatcher runs each of a node's RunningJobs: inline, with a Coordinator, or by handing it over to another node
- * and following it there.
+ * and following it there. For a job with an `id`, it first looks for a run to attach to.
  *
  * Invariants:
  * 1. A job is coordinated by the node on which `run` was called, which need not run tasks itself, or by a node that
@@ -25,8 +25,8 @@ import { Method } from './protocol/methods.js'
 import type { JobSpec } from './protocol/record-messages.js'
 import { heartbeatRequest } from './protocol/task-messages.js'
 import { dropReservation, latestRun, reserveRun } from './record/job-ids.js'
-import { JobMovedError, JobRecord, type OrphanedJob, type RecordOptions } from './record/job-record.js'
-import { canRunAnywhere, canRunHere, jobOf, needsModule, specOf } from './record/job-spec.js'
+import { JobMovedError, JobRecord, recordOptionsOf } from './record/job-record.js'
+import { canRunAnywhere, specOf } from './record/job-spec.js'
 import { cancelRemoteJob, followRemoteJob, handOverJob, unknownJob } from './remote-job.js'
 import { otherPeers } from './runner-options.js'
 import type { JobObserver, JobRun, RunningJobs } from './running-jobs.js'
@@ -53,27 +53,31 @@ export class JobDispatcher {
     this.#service = service
   }
 
-  /** Starts a job that a client hands over, unless it is running already. Returns whether this node has the job. */
-  acceptHandover(jobId: string, spec: JobSpec): boolean {
-    if (this.#jobs.get(jobId) !== undefined) return true
-    if (this.#jobs.isClosed || this.#jobs.isFull || !canRunAnywhere(spec) || !this.#hasModuleFor(spec)) return false
-    this.#jobs.launch(jobId, jobOf(spec), { hasRemoteCaller: true })
-    return true
-  }
+  /** Chooses where the job runs: in this thread, on a node that it is handed over to, or coordinated from here. */
+  async execute(run: JobRun, stop: LinkedSignal): Promise<JobResult> {
+    const { peers, prepareDirectory, placement } = this.#context
+    const { jobId, job, events, hasRemoteCaller } = run
+    if (!hasRemoteCaller) await this.#requireProtocol(job, stop.signal)
 
-  /** Continues a job whose coordinator is gone, if this node can run it. Resolves to false to be called again later. */
-  async takeOver(jobId: string, orphan: OrphanedJob, previousCoordinator: string): Promise<boolean> {
-    if (this.#jobs.isClosed || this.#jobs.get(jobId) !== undefined || this.#jobs.isFull) return false
-    if (!this.#hasModuleFor(orphan.spec) || !(await canRunHere(orphan.spec))) return true
-    const record = await JobRecord.takeOver(this.#recordOptions(jobId), orphan)
-    if (record === undefined) return false
-    if (this.#jobs.isClosed) await record.release()
-    else this.#jobs.launch(jobId, jobOf(orphan.spec), { record, previousCoordinator, hasRemoteCaller: true })
-    return true
-  }
+    if (job.engine === 'inline') {
+      await prepareDirectory?.()
+      return runInline(this.#contextOf(run), stop.signal)
+    }
 
-  #hasModuleFor(spec: JobSpec): boolean {
-    return !needsModule(spec) || Object.hasOwn(this.#context.jobs, spec.job)
+    const others = otherPeers(this.#context)
+    const spec = specOf(job)
+    // A member is among its own peers, and a client is not.
+    const isClient = others.length > 0 && others.length === peers().length
+    if (run.record === undefined && isClient && canRunAnywhere(spec)) {
+      const address = await handOverJob(this.#context, { jobId, spec }, others, stop.signal)
+      if (address !== undefined) return this.#follow(jobId, events, stop, address)
+    }
+
+    if (prepareDirectory !== undefined) await prepareDirectory()
+    // Clients find a job by its record, even if this is the only node.
+    const isCluster = others.length > 0 || hasRemoteCaller || placement !== undefined
+    const needsRecord = isCluster || job.detached || job.output.kind === 'view'
+    return this.#coordinate(run, needsRecord ? spec : undefined, stop)
   }
 
   /** Runs a job that has an `id`, or follows the one that is already running under it. */
@@ -88,7 +92,7 @@ export class JobDispatcher {
     const { jobId, isNew } = await retry({ ...storeRetry, runtime, signal }, reserve)
     if (!isNew) {
       this.#monitor(jobId)
-      return this.follow(jobId, events, controller)
+      return this.#follow(jobId, events, controller)
     }
     try {
       this.#jobs.checkCapacity()
@@ -106,7 +110,7 @@ export class JobDispatcher {
     const jobId = (await retry({ ...storeRetry, runtime, signal: this.#jobs.closing }, latest)) ?? id
     if (!isGeneratedId(jobId)) throw unknownJob(id)
     if (otherPeers(this.#context).length === 0) this.#monitor(jobId)
-    return this.follow(jobId, events, controller)
+    return this.#follow(jobId, events, controller)
   }
 
   /** Older nodes could neither run such a job's tasks nor read its record. */
@@ -118,29 +122,6 @@ export class JobDispatcher {
         'WRONG_PROTOCOL',
         `A job with a view, a range, a snapshot or an id needs protocol version ${wanted}: upgrade all nodes first`,
       )
-  }
-
-  /** Chooses where the job runs: in this thread, on a node that it is handed over to, or coordinated from here. */
-  async execute(run: JobRun, stop: LinkedSignal): Promise<JobResult> {
-    const { peers, prepareDirectory, placement } = this.#context
-    const { jobId, job, events, hasRemoteCaller } = run
-    if (!hasRemoteCaller) await this.#requireProtocol(job, stop.signal)
-    if (job.engine === 'inline') {
-      await prepareDirectory?.()
-      return runInline(this.#contextOf(run), stop.signal)
-    }
-    const others = otherPeers(this.#context)
-    const spec = specOf(job)
-    const isClient = others.length > 0 && others.length === peers().length
-    if (run.record === undefined && isClient && canRunAnywhere(spec)) {
-      const address = await handOverJob(this.#context, { jobId, spec }, others, stop.signal)
-      if (address !== undefined) return this.follow(jobId, events, stop, address)
-    }
-    if (prepareDirectory !== undefined) await prepareDirectory()
-    // Clients find a job by its record, even if this is the only node.
-    const isCluster = others.length > 0 || hasRemoteCaller || placement !== undefined
-    const needsRecord = isCluster || job.detached || job.output.kind === 'view'
-    return this.#coordinate(run, needsRecord ? spec : undefined, stop)
   }
 
   #contextOf(run: JobRun, record?: JobRecord, moved?: AbortSignal): JobContext {
@@ -157,12 +138,14 @@ export class JobDispatcher {
    */
   async #coordinate(run: JobRun, spec: JobSpec | undefined, stop: LinkedSignal): Promise<JobResult> {
     const { jobId, hasRemoteCaller, previousCoordinator } = run
+    // The job moves when this node closes, or when its record shows that another node has taken it over.
     const moved = sharedController()
     const coordination = linkSignals([stop.signal, moved.signal])
     const onMoved = (): void => moved.abort(new JobMovedError(jobId))
     const stopWaiting = this.#whenClosed(onMoved)
     if (run.record !== undefined) run.record.onMoved = onMoved
-    const record = run.record ?? (spec && JobRecord.begin(this.#recordOptions(jobId), spec, onMoved))
+    const record =
+      run.record ?? (spec && JobRecord.begin(recordOptionsOf(this.#context, jobId, this.#jobs.closing), spec, onMoved))
     const coordinator = new Coordinator({
       ...this.#contextOf(run, record, moved.signal),
       record,
@@ -176,16 +159,27 @@ export class JobDispatcher {
       return await coordinator.run(coordination.signal)
     } catch (error) {
       if (!(error instanceof JobMovedError)) throw error
-      // The entry would keep this node from taking the job back, should that become necessary.
-      this.#jobs.forget(jobId)
-      if (this.#jobs.isClosed) await this.#release(jobId, record)
-      // No caller on this node waits for a job that was started elsewhere.
-      if (run.record !== undefined || hasRemoteCaller) throw error
-      return await this.follow(jobId, run.events, stop)
+      return await this.#afterMove(run, record, stop, error)
     } finally {
       coordination.release()
       stopWaiting()
     }
+  }
+
+  /** Gives up a job that another node continues, and follows it there if its caller is on this node. */
+  async #afterMove(
+    run: JobRun,
+    record: JobRecord | undefined,
+    stop: LinkedSignal,
+    error: JobMovedError,
+  ): Promise<JobResult> {
+    const { jobId } = run
+    // The entry would keep this node from taking the job back, should that become necessary.
+    this.#jobs.forget(jobId)
+    if (this.#jobs.isClosed) await this.#release(jobId, record)
+    const wasStartedElsewhere = run.record !== undefined || run.hasRemoteCaller
+    if (wasStartedElsewhere) throw error
+    return this.#follow(jobId, run.events, stop)
   }
 
   /** Leaves a job to the other nodes. A heartbeat announces it to those that have not heard of it yet. */
@@ -200,13 +194,8 @@ export class JobDispatcher {
     await Promise.allSettled([record?.release(), ...heartbeats])
   }
 
-  #recordOptions(jobId: string): RecordOptions {
-    const { messenger, timing } = this.#context
-    return { ...this.#context, timing: timing.record, jobId, address: messenger.address, signal: this.#jobs.closing }
-  }
-
   /** Waits for the result of a job that another node coordinates. A JobCancelledError on `stop` cancels it there. */
-  async follow(
+  async #follow(
     jobId: string,
     events: JobEvents,
     stop: Pick<LinkedSignal, 'signal' | 'abort'>,

@@ -5,7 +5,7 @@
 import { QuorateError } from '../base/errors.js'
 import { JobCancelledError } from './api/errors.js'
 import type { RunnerContext } from './api/runner-context.js'
-import type { JobDispatcher } from './job-dispatcher.js'
+import type { IncomingJobs } from './incoming-jobs.js'
 import { Method, RecordMethod } from './protocol/methods.js'
 import {
   cancelRequest,
@@ -24,12 +24,12 @@ import type { RunningJobs } from './running-jobs.js'
 export function serveJobRequests(
   { messenger, runtime }: RunnerContext,
   jobs: RunningJobs,
-  dispatcher: JobDispatcher,
+  incoming: IncomingJobs,
 ): void {
   const limitWait = (onTimeout: () => void) => runtime.schedule(followWaitMs, onTimeout)
   messenger.handle(RecordMethod.start, async (_from, payload) => {
     const { jobId, spec } = startRequest.decode(payload)
-    return startReply.encode({ isAccepted: dispatcher.acceptHandover(jobId, spec) })
+    return startReply.encode({ isAccepted: incoming.acceptHandover(jobId, spec) })
   })
   messenger.handle(RecordMethod.follow, async (_from, payload) => {
     const { jobId, seen } = followRequest.decode(payload)

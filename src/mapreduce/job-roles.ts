@@ -5,6 +5,7 @@
 
 import { whenAborted } from '../base/signals.js'
 import type { RunnerContext } from './api/runner-context.js'
+import { IncomingJobs } from './incoming-jobs.js'
 import { JobDispatcher } from './job-dispatcher.js'
 import { serveJobRequests } from './job-requests.js'
 import { Takeovers } from './record/takeovers.js'
@@ -25,7 +26,11 @@ export interface JobRoles {
 export function startRoles(context: RunnerContext, jobs: RunningJobs): JobRoles {
   const { timing, nodeDirectory, hasJobs } = context
   const leftovers = clearNodeDirectory(nodeDirectory, context.formerDirectory)
+  // A failure is reported by `dispatcher()`, to each job that needs the directory.
   leftovers.catch(() => {})
+
+  const incoming = new IncomingJobs(context, jobs)
+  const takeovers = new Takeovers(context, incoming.takeOver.bind(incoming))
   const service = new WorkerService({
     ...context,
     persisted: leftovers.then(
@@ -36,10 +41,11 @@ export function startRoles(context: RunnerContext, jobs: RunningJobs): JobRoles 
     onEnd: (jobId) => takeovers.forget(jobId),
     localFilesOf: async (jobId, taskId) => jobs.get(jobId)?.coordinator?.filesOf(taskId, true),
   })
+  // A node that is alone need not wait for the heartbeats of another coordinator.
   const monitor = (jobId: string) =>
     otherPeers(context).length === 0 ? takeovers.checkNow(jobId) : takeovers.recordHeartbeat(jobId, '')
   const dispatcher = new JobDispatcher(context, jobs, service, monitor)
-  const takeovers: Takeovers = new Takeovers(context, dispatcher.takeOver.bind(dispatcher))
+
   // The store is searched for orphaned jobs only if there is a sign that the cluster runs jobs.
   void leftovers.then(
     ({ coordinated, persisted }) => {
@@ -48,7 +54,8 @@ export function startRoles(context: RunnerContext, jobs: RunningJobs): JobRoles 
     },
     () => {},
   )
-  serveJobRequests(context, jobs, dispatcher)
+  serveJobRequests(context, jobs, incoming)
+
   if (jobs.isClosed) takeovers.close()
   else whenAborted(jobs.closing, () => takeovers.close())
   const close = async () => {

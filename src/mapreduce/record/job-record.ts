@@ -20,7 +20,7 @@ import { messageOf } from '../../base/errors.js'
 import { isTransient, retry } from '../../base/retry.js'
 import type { Compare, KeyValue, KV, TxnOperation, WaitOptions } from '../../kv/kv.js'
 import { jobRecordPrefix as prefix } from '../../kv/reserved-keys.js'
-import type { StoreContext } from '../api/runner-context.js'
+import type { RunnerContext, StoreContext } from '../api/runner-context.js'
 import type { RecordTiming } from '../api/timing.js'
 import {
   type JobSpec,
@@ -68,6 +68,10 @@ export interface RecordOptions extends StoreContext {
   readonly address: string
   /** Stops the background retries of an outcome that could not be written because the store was unreachable. */
   readonly signal?: AbortSignal
+}
+
+export function recordOptionsOf(context: RunnerContext, jobId: string, signal: AbortSignal): RecordOptions {
+  return { ...context, timing: context.timing.record, jobId, address: context.messenger.address, signal }
 }
 
 /** A job that is recorded in the store, in the form that is needed to take it over once it has no coordinator. */

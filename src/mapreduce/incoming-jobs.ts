@@ -1,0 +1,43 @@
+/**
+ * IncomingJobs decides whether this node coordinates a job that was started elsewhere: one that a client hands over, or
+ * one whose coordinator is gone. An accepted job becomes one of the node's RunningJobs.
+ */
+
+import type { RunnerContext } from './api/runner-context.js'
+import type { JobSpec } from './protocol/record-messages.js'
+import { JobRecord, type OrphanedJob, recordOptionsOf } from './record/job-record.js'
+import { canRunAnywhere, canRunHere, jobOf, needsModule } from './record/job-spec.js'
+import type { RunningJobs } from './running-jobs.js'
+
+export class IncomingJobs {
+  readonly #context: RunnerContext
+  readonly #jobs: RunningJobs
+
+  constructor(context: RunnerContext, jobs: RunningJobs) {
+    this.#context = context
+    this.#jobs = jobs
+  }
+
+  /** Starts a job that a client hands over, unless it is running already. Returns whether this node has the job. */
+  acceptHandover(jobId: string, spec: JobSpec): boolean {
+    if (this.#jobs.get(jobId) !== undefined) return true
+    if (this.#jobs.isClosed || this.#jobs.isFull || !canRunAnywhere(spec) || !this.#hasModuleFor(spec)) return false
+    this.#jobs.launch(jobId, jobOf(spec), { hasRemoteCaller: true })
+    return true
+  }
+
+  /** Continues a job whose coordinator is gone, if this node can run it. Resolves to false to be called again later. */
+  async takeOver(jobId: string, orphan: OrphanedJob, previousCoordinator: string): Promise<boolean> {
+    if (this.#jobs.isClosed || this.#jobs.get(jobId) !== undefined || this.#jobs.isFull) return false
+    if (!this.#hasModuleFor(orphan.spec) || !(await canRunHere(orphan.spec))) return true
+    const record = await JobRecord.takeOver(recordOptionsOf(this.#context, jobId, this.#jobs.closing), orphan)
+    if (record === undefined) return false
+    if (this.#jobs.isClosed) await record.release()
+    else this.#jobs.launch(jobId, jobOf(orphan.spec), { record, previousCoordinator, hasRemoteCaller: true })
+    return true
+  }
+
+  #hasModuleFor(spec: JobSpec): boolean {
+    return !needsModule(spec) || Object.hasOwn(this.#context.jobs, spec.job)
+  }
+}
