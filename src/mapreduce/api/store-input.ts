@@ -16,7 +16,7 @@ import { checkSurplus } from '../../base/surplus-arguments.js'
 import { rangeOf } from '../../kv/calls/ranges.js'
 import type { KeyLike, ScanOptions } from '../../kv/kv.js'
 import type { ViewRange } from '../../kv/view.js'
-import { declarationOf } from '../../kv/views/declaration.js'
+import { declarationOf, type ViewDeclaration } from '../../kv/views/declaration.js'
 import type { JobInput, KeySource } from './input.js'
 import { limits } from './limits.js'
 import { type AnyView, type KeyOfView, signatureOf } from './views.js'
@@ -68,24 +68,62 @@ export function fromKv(options: FromKvOptions): JobInput
 export function fromKv(input: object, options: ViewRange<unknown> & InputSnapshotOptions = noOptions): JobInput {
   checkSurplus('fromKv', 2, arguments)
   const view = declarationOf(input)
-  if (view !== undefined) {
-    const { snapshot, ...range } = takeOptions(optionTable.fromView, options)
-    const source = { ...sourceOf(view.format.withPrefix(range), view.format.prefix), store: view.kv }
-    const sources = [{ ...source, view: signatureOf(view, 'reads') }]
-    return rememberOptions({ kind: 'ranges', sources, snapshot }, options)
-  }
-  if (isObject(input) && !('prefix' in input) && Object.values(input).some(isStoreInput))
-    return rememberOptions(
-      fromSeveral(input, takeOptions<InputSnapshotOptions>(optionTable.fromSeveral, options)),
-      options,
-    )
+  if (view !== undefined) return rememberOptions(fromView(view, options), options)
+  const isSeveral = isObject(input) && !('prefix' in input) && Object.values(input).some(isStoreInput)
+  if (isSeveral) return rememberOptions(fromSeveral(input, options), options)
   if (setsOptions(options)) throw new InvalidArgumentError('fromKv takes the options of a range in its first argument')
-  const { snapshot, prefix, ...bounds } = takeOptions(optionTable.fromKv, input as FromKvOptions)
+  return rememberOptions(fromRange(input as FromKvOptions), input)
+}
+
+function fromView(view: ViewDeclaration, options: ViewRange<unknown> & InputSnapshotOptions): JobInput {
+  const { snapshot, ...range } = takeOptions(optionTable.fromView, options)
+  const source = {
+    ...sourceOf(view.format.withPrefix(range), view.format.prefix),
+    store: view.kv,
+    view: signatureOf(view, 'reads'),
+  }
+  return { kind: 'ranges', sources: [source], snapshot }
+}
+
+function fromRange(options: FromKvOptions): JobInput {
+  const { snapshot, prefix, ...bounds } = takeOptions(optionTable.fromKv, options)
   const hasBounds = Object.values(bounds).some((bound) => bound !== undefined)
   if (prefix === undefined && !hasBounds)
     throw new InvalidArgumentError('fromKv needs a view, or a range with a `prefix` or a bound')
-  if (prefix !== undefined && !hasBounds && !snapshot) return rememberOptions({ kind: 'kv', prefix }, input)
-  return rememberOptions({ kind: 'ranges', sources: [sourceOf({ ...bounds, prefix })], snapshot }, input)
+  if (prefix !== undefined && !hasBounds && !snapshot) return { kind: 'kv', prefix }
+  return { kind: 'ranges', sources: [sourceOf({ ...bounds, prefix })], snapshot }
+}
+
+function fromSeveral(inputs: object, options: InputSnapshotOptions): JobInput {
+  const { snapshot } = takeOptions(optionTable.fromSeveral, options)
+  const sources = Object.entries(inputs).map(([name, input]) => namedSource(name, input, snapshot))
+  if (sources.length > limits.maxSources || sources.some(({ name }) => name!.length > limits.maxNameLength))
+    throw new InvalidArgumentError(
+      `fromKv takes up to ${limits.maxSources} inputs, with names of up to ${limits.maxNameLength} characters`,
+    )
+  requireDisjoint(sources)
+  return { kind: 'ranges', sources: sources.sort((left, right) => Buffer.compare(left.from, right.from)), snapshot }
+}
+
+/** Returns the single range of one of several inputs. `snapshot` is the option of the whole input. */
+function namedSource(name: string, given: unknown, snapshot: boolean | undefined): KeySource {
+  const input = declarationOf(given) ? fromKv(given as AnyView) : (given as JobInput)
+  const [source, further] = isStoreInput(input) ? sourcesOf(input) : []
+  if (source === undefined || further !== undefined)
+    throw new InvalidArgumentError(`Expected \`${name}\` to be a view, or one range of fromKv, got ${describe(given)}`)
+  if (input.kind === 'ranges' && input.snapshot !== undefined && input.snapshot !== snapshot)
+    throw new InvalidArgumentError('`snapshot` applies to the whole input: pass it to the outer fromKv')
+  return { ...source, name }
+}
+
+function requireDisjoint(sources: readonly KeySource[]): void {
+  for (const source of sources) {
+    const other = sources.find((each) => each !== source && overlap(each, source))
+    if (other !== undefined)
+      throw new InvalidArgumentError(
+        `The inputs \`${source.name}\` and \`${other.name}\` overlap: read those keys once, and use each record twice`,
+      )
+  }
 }
 
 /** Whether ignoring an argument would lose an option. `Array.map` passes an index, and a wrapper may pass `{}`. */
@@ -95,30 +133,6 @@ export function setsOptions(argument: unknown): boolean {
 
 function isStoreInput(value: unknown): boolean {
   return declarationOf(value) !== undefined || ['kv', 'ranges'].includes((value as JobInput)?.kind)
-}
-
-function fromSeveral(inputs: object, { snapshot }: InputSnapshotOptions): JobInput {
-  const sources = Object.entries(inputs).map(([name, each]): KeySource => {
-    const input: JobInput = declarationOf(each) ? fromKv(each as AnyView) : each
-    const [source, further] = isStoreInput(input) ? sourcesOf(input) : []
-    if (source === undefined || further !== undefined)
-      throw new InvalidArgumentError(`Expected \`${name}\` to be a view, or one range of fromKv, got ${describe(each)}`)
-    if (input.kind === 'ranges' && input.snapshot !== undefined && input.snapshot !== snapshot)
-      throw new InvalidArgumentError('`snapshot` applies to the whole input: pass it to the outer fromKv')
-    return { ...source, name }
-  })
-  if (sources.length > limits.maxSources || sources.some(({ name }) => name!.length > limits.maxNameLength))
-    throw new InvalidArgumentError(
-      `fromKv takes up to ${limits.maxSources} inputs, with names of up to ${limits.maxNameLength} characters`,
-    )
-  for (const source of sources) {
-    const other = sources.find((each) => each !== source && overlap(each, source))
-    if (other !== undefined)
-      throw new InvalidArgumentError(
-        `The inputs \`${source.name}\` and \`${other.name}\` overlap: read those keys once, and use each record twice`,
-      )
-  }
-  return { kind: 'ranges', sources: sources.sort((left, right) => Buffer.compare(left.from, right.from)), snapshot }
 }
 
 export function sourceOf(range: FromKvOptions, prefix: KeyLike = range.prefix ?? ''): KeySource {

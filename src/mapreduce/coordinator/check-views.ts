@@ -10,28 +10,36 @@ export function checkViews({ job, before, input, output }: CheckedOptions, descr
   const { parses, reads = [], writes = [] } = described
   const first = before[0]?.job ?? job
   const sources = sourcesOf(input)
-  for (const { view } of parses === undefined ? [] : sources)
-    if (view !== undefined && (parses === 'json' || hasFunctions(view) || view.codec === 'msgpack'))
-      throw invalidJob(
-        `Job ${first} parses stored bytes (\`input: '${parses}'\`), which would bypass the view: leave \`input\` out, or pass \`fromKv({ prefix })\``,
-      )
+  if (parses !== undefined && sources.some(({ view }) => view !== undefined && isBypassed(view, parses)))
+    throw invalidJob(
+      `Job ${first} parses stored bytes (\`input: '${parses}'\`), which would bypass the view: leave \`input\` out, or pass \`fromKv({ prefix })\``,
+    )
   checkDeclared(first, 'reads', reads, sources)
   if (output.kind === 'view') checkDeclared(job, 'writes', writes, [{ ...output, name: undefined }])
 }
 
+/** Whether a job that parses the stored bytes in this format could see other values than the view returns. */
+function isBypassed(view: ViewSignature, parses: string): boolean {
+  return parses === 'json' || hasFunctions(view) || view.codec === 'msgpack'
+}
+
 function checkDeclared(job: string, use: Use, declared: readonly NamedView[], given: readonly ViewReference[]): void {
+  // Each declared view must be given, with the same signature.
   for (const { name, view } of declared) {
+    const expected = describeView(view)
     const found = describeView(given.find((each) => each.name === name)?.view)
-    if (found !== describeView(view))
-      throw invalidJob(
-        `Job ${job} ${use} ${describeView(view)}${name === undefined ? '' : ` as \`${name}\``}, but got ${found}: pass the view that \`${use}\` declares`,
-      )
+    if (found === expected) continue
+    const named = name === undefined ? expected : `${expected} as \`${name}\``
+    throw invalidJob(`Job ${job} ${use} ${named}, but got ${found}: pass the view that \`${use}\` declares`)
   }
-  for (const { name, prefix, view } of given)
-    if (view !== undefined && hasFunctions(view) && !declared.some((each) => each.name === name))
-      throw invalidJob(
-        `"${asBuffer(prefix)}" is ${describeView(view)}, whose functions cannot be sent to another process: declare it in the definition of job ${job} too, as \`${use}: (kv) => ${name === undefined ? 'kv.view(…)' : `({ ${name}: kv.view(…) })`}\`, or pass a view without functions`,
-      )
+  // Each given view that has functions must be declared.
+  for (const { name, prefix, view } of given) {
+    if (view === undefined || !hasFunctions(view) || declared.some((each) => each.name === name)) continue
+    const example = name === undefined ? 'kv.view(…)' : `({ ${name}: kv.view(…) })`
+    throw invalidJob(
+      `"${asBuffer(prefix)}" is ${describeView(view)}, whose functions cannot be sent to another process: declare it in the definition of job ${job} too, as \`${use}: (kv) => ${example}\`, or pass a view without functions`,
+    )
+  }
 }
 
 const hasFunctions = ({ codec, hasSchema, indexes }: ViewSignature): boolean =>

@@ -26,29 +26,51 @@ export async function checkTables(files: FileState[], paths: readonly string[], 
   if (records === 'lines' || records === 'whole') return
   const named = new Set(paths)
   const warned = new Set<string>()
-  const tables = new Map<string, Table | undefined>()
-  const tests = new Map<string, Promise<FileTest>>()
-  const tableAround = async (directory: string): Promise<Table | undefined> => {
-    if (tables.has(directory)) return tables.get(directory)
-    const real = await fs.realpath(directory).catch(() => directory)
-    const isLast = dirname(real) === real || Object.hasOwn(markers, basename(real))
-    const table = (await tableAt(fs, real)) ?? (isLast ? undefined : await tableAround(dirname(real)))
-    tables.set(directory, table)
-    return table
-  }
+  const tables = new TableCache(fs)
   for (const [index, file] of files.entries()) {
     // Trino writes data files without an extension.
     if (file.isReadOnce || !['.parquet', ''].includes(extname(file.path))) continue
-    const table = await tableAround(dirname(file.path))
+    const table = await tables.around(dirname(file.path))
     if (table === undefined) continue
     const problem = `belongs to the ${table.format} table ${table.directory}, whose files may hold replaced and deleted rows: export the table to plain Parquet files, and read those`
-    if (!named.has(file.path)) {
-      const isCurrent = await getOrCreate(tests, table.directory, () => currentFileTest(fs, table))
-      if (!isCurrent(relative(table.directory, await fs.realpath(file.path).catch(() => file.path))))
-        throw new InvalidArgumentError(`The input ${file.path} ${problem}`, 'INPUT_UNREADABLE')
-    }
+    if (!named.has(file.path) && !(await tables.isCurrent(table, file.path)))
+      throw new InvalidArgumentError(`The input ${file.path} ${problem}`, 'INPUT_UNREADABLE')
     if (!warned.has(table.directory)) files[index] = { ...file, warning: `the file ${problem}` }
     warned.add(table.directory)
+  }
+}
+
+/** Examines each directory and reads the metadata of each table only once, however many files they have. */
+class TableCache {
+  readonly #fs: FileSystem
+  readonly #tables = new Map<string, Table | undefined>()
+  readonly #tests = new Map<string, Promise<FileTest>>()
+
+  constructor(fs: FileSystem) {
+    this.#fs = fs
+  }
+
+  /** Finds the nearest table that contains the directory. */
+  async around(directory: string): Promise<Table | undefined> {
+    if (this.#tables.has(directory)) return this.#tables.get(directory)
+    const real = await this.#resolveLinks(directory)
+    const isRoot = dirname(real) === real
+    // The files in a table's metadata directory are not its rows.
+    const isMetadata = Object.hasOwn(markers, basename(real))
+    let table = await tableAt(this.#fs, real)
+    if (table === undefined && !isRoot && !isMetadata) table = await this.around(dirname(real))
+    this.#tables.set(directory, table)
+    return table
+  }
+
+  /** Whether the table's metadata shows that all rows of the file are current. */
+  async isCurrent(table: Table, path: string): Promise<boolean> {
+    const test = await getOrCreate(this.#tests, table.directory, () => currentFileTest(this.#fs, table))
+    return test(relative(table.directory, await this.#resolveLinks(path)))
+  }
+
+  #resolveLinks(path: string): Promise<string> {
+    return this.#fs.realpath(path).catch(() => path)
   }
 }
 

@@ -31,6 +31,8 @@ const initialRanges = 48
 const rangesPerSlot = 6
 /** The number of ranges into which the remainder of a range is divided. */
 const furtherRanges = 8
+/** Planning may scan this many times for each range that is wanted. */
+const probesPerRange = 4
 
 const shardConcurrency = 16
 
@@ -89,64 +91,85 @@ export async function divideRange(
   wanted: number,
   signal: AbortSignal,
 ): Promise<KeyRange[]> {
-  let probesLeft = wanted * 4
-  const probe = async (
-    from: Uint8Array,
-    to: Uint8Array | undefined,
-    reverse = false,
-  ): Promise<Uint8Array | undefined> => {
-    probesLeft--
+  const search = new BoundarySearch(kv, range, wanted, signal)
+  const boundaries = await search.run()
+  return boundaries === undefined ? [] : splitAt(range, boundaries, wanted)
+}
+
+/** Searches the trie of a range's keys breadth first, until it has enough boundaries or has used up its probes. */
+class BoundarySearch {
+  readonly #kv: Scanner
+  readonly #range: KeyRange
+  readonly #wanted: number
+  readonly #signal: AbortSignal
+  readonly #boundaries: Uint8Array[] = []
+  /** The branches that have not been expanded yet. */
+  readonly #queue: Branch[] = []
+  #probesLeft: number
+
+  constructor(kv: Scanner, range: KeyRange, wanted: number, signal: AbortSignal) {
+    this.#kv = kv
+    this.#range = range
+    this.#wanted = wanted
+    this.#signal = signal
+    this.#probesLeft = wanted * probesPerRange
+  }
+
+  /** Resolves to the boundaries in key order, or to undefined if the range has no keys. */
+  async run(): Promise<Uint8Array[] | undefined> {
+    const first = await this.#probe(this.#range, 'first')
+    if (first === undefined) return undefined
+    this.#queue.push({ prefix: new Uint8Array(0), first })
+    while (this.#queue.length > 0 && this.#boundaries.length + 1 < this.#wanted && this.#probesLeft > 0)
+      await this.#expand(this.#queue.shift()!)
+    return this.#boundaries.sort(Buffer.compare)
+  }
+
+  /** Finds the byte at which the keys of a branch fork, and adds a boundary before each child but the first. */
+  async #expand(branch: Branch): Promise<void> {
+    const { from, to } = withPrefix(this.#range, branch.prefix)
+    const last = await this.#probe({ from, to }, 'last')
+    if (last === undefined || Buffer.compare(last, branch.first) === 0) return
+    const depth = commonLength(branch.first, last)
+    let child: Uint8Array | undefined = branch.first
+    while (child !== undefined && this.#probesLeft > 0) {
+      const prefix = copyBytes(child, 0, depth + 1)
+      if (Buffer.compare(child, branch.first) > 0) this.#boundaries.push(prefix)
+      // A key that ends at the fork is a prefix of its siblings, so only that one key is skipped.
+      const isLeaf = child.length <= depth
+      if (!isLeaf) this.#queue.push({ prefix, first: child })
+      const after = isLeaf ? Buffer.concat([child, Buffer.of(0)]) : prefixEnd(prefix)
+      if (after === undefined || !isBefore(after, to)) return
+      child = await this.#probe({ from: after, to }, 'first')
+    }
+  }
+
+  /** Resolves to the first or the last key of a range. */
+  async #probe({ from, to }: KeyRange, end: 'first' | 'last'): Promise<Uint8Array | undefined> {
+    this.#probesLeft--
     // The store has no empty key, so an empty lower bound is the same as no bound.
-    for await (const { key } of kv.scan({
-      gte: from.length === 0 ? undefined : from,
-      lt: to,
-      limit: 1,
-      keysOnly: true,
-      reverse,
-      signal,
-    }))
-      return key
+    const gte = from.length === 0 ? undefined : from
+    const options = { gte, lt: to, limit: 1, keysOnly: true, reverse: end === 'last', signal: this.#signal }
+    for await (const { key } of this.#kv.scan(options)) return key
     return undefined
   }
-  const first = await probe(range.from, range.to)
-  if (first === undefined) return []
-  const within = (branch: Branch): KeyRange => {
-    const after = prefixEnd(branch.prefix)
-    const from = Buffer.compare(branch.prefix, range.from) < 0 ? range.from : branch.prefix
-    const to =
-      after === undefined ? range.to : range.to === undefined || Buffer.compare(after, range.to) < 0 ? after : range.to
-    return { from, to }
+}
+
+const isBefore = (key: Uint8Array, to: KeyRange['to']): boolean => to === undefined || Buffer.compare(key, to) < 0
+
+/** Narrows a range to the keys that have the prefix. */
+function withPrefix({ from, to }: KeyRange, prefix: Uint8Array): KeyRange {
+  const after = prefixEnd(prefix)
+  return {
+    from: Buffer.compare(prefix, from) < 0 ? from : prefix,
+    to: after !== undefined && isBefore(after, to) ? after : to,
   }
-  const boundaries: Uint8Array[] = []
-  let level: Branch[] = [{ prefix: new Uint8Array(0), first }]
-  while (level.length > 0 && boundaries.length + 1 < wanted && probesLeft > 0) {
-    const next: Branch[] = []
-    for (const branch of level) {
-      if (boundaries.length + 1 >= wanted || probesLeft <= 0) break
-      const { from, to } = within(branch)
-      const last = await probe(from, to, true)
-      if (last === undefined || Buffer.compare(last, branch.first) === 0) continue
-      const depth = commonLength(branch.first, last)
-      let child: Uint8Array | undefined = branch.first
-      while (child !== undefined && probesLeft > 0) {
-        const prefix: Uint8Array = copyBytes(child, 0, depth + 1)
-        if (Buffer.compare(child, branch.first) > 0) boundaries.push(prefix)
-        // A key that ends at the fork is a leaf: a branch of its own with no children.
-        const ends: boolean = child.length <= depth
-        if (!ends) next.push({ prefix, first: child })
-        const after: Uint8Array | undefined = ends ? Buffer.concat([child, Buffer.of(0)]) : prefixEnd(prefix)
-        child =
-          after === undefined || (to !== undefined && Buffer.compare(after, to) >= 0)
-            ? undefined
-            : await probe(after, to)
-      }
-    }
-    level = next
-  }
-  boundaries.sort(Buffer.compare)
+}
+
+/** Splits a range at evenly spaced boundaries. There may be too many, because a branch has up to 256 children. */
+function splitAt(range: KeyRange, boundaries: readonly Uint8Array[], wanted: number): KeyRange[] {
   const ranges: KeyRange[] = []
   let from = range.from
-  // One level of the trie can have up to 256 branches.
   const step = Math.max(1, Math.floor((boundaries.length + 1) / wanted))
   for (const [at, boundary] of boundaries.entries()) {
     if ((at + 1) % step !== 0 || Buffer.compare(boundary, from) <= 0) continue

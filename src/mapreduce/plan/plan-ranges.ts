@@ -13,7 +13,7 @@ import { retry } from '../../base/retry.js'
 import type { KV } from '../../kv/kv.js'
 import { decodeSnapshotId, encodeSnapshotId, renewalMs, snapshotsOf } from '../../kv/snapshots/source.js'
 import type { JobInput, KeySource } from '../api/input.js'
-import { overlap, readsSnapshot, sourcesOf } from '../api/store-input.js'
+import { readsSnapshot, sourcesOf } from '../api/store-input.js'
 import { storeRetry } from '../util/store-retry.js'
 import { type KeyPlanOptions, planKeys } from './plan-keys.js'
 import { committedAt } from './plan-output.js'
@@ -22,32 +22,10 @@ import type { InputPlan } from './splits.js'
 const releaseTimeoutMs = 1000
 
 export async function planRanges(kv: KV, input: JobInput, options: KeyPlanOptions): Promise<InputPlan> {
-  const { runtime, signal } = options
-  const retrying = { ...storeRetry, runtime, signal }
-  const sources = sourcesOf(input).filter((source) => overlap(source))
-  for (const { prefix } of sources)
-    if (await retry(retrying, () => committedAt(kv, prefix, signal)))
-      throw new InvalidArgumentError(
-        `The keys with the prefix ${printableKey(prefix)} are in the internal format of \`toKv({ prefix })\`: read them with \`fromKv({ prefix })\` alone, or write them to a view`,
-        'INPUT_UNREADABLE',
-      )
+  const sources = sourcesOf(input).filter(canHoldKeys)
+  await refuseInternalFormat(kv, sources, options)
   if (!readsSnapshot(input) || sources.length === 0) return planKeys(kv, sources, options)
-  const snapshots = snapshotsOf(kv)
-  const held =
-    options.snapshot === undefined
-      ? await retry(retrying, () => snapshots.take(spanOf(sources), false, { signal }))
-      : snapshots.open(decodeSnapshotId(options.snapshot))
-  // A lost snapshot matters only if a task still needs it, and that task reports it.
-  const renew = () => void held.renew({ timeoutMs: renewalMs }).catch(() => {})
-  const renewals = new ControlLoop(runtime, renew)
-  renewals.start(renewalMs)
-  if (options.snapshot !== undefined) renew()
-  const close = async (hasMoved = false) => {
-    if (renewals.signal.aborted) return
-    renewals.close()
-    if (!hasMoved) await held.release({ timeoutMs: releaseTimeoutMs }).catch(() => {})
-  }
-  const snapshot = encodeSnapshotId(held.description)
+  const { snapshot, close } = await holdSnapshot(kv, sources, options)
   try {
     return { ...(await planKeys(kv, sources, { ...options, snapshot })), snapshot, close }
   } catch (error) {
@@ -56,6 +34,41 @@ export async function planRanges(kv: KV, input: JobInput, options: KeyPlanOption
   }
 }
 
+const canHoldKeys = ({ from, to }: KeySource): boolean => to === undefined || Buffer.compare(from, to) < 0
+
+async function refuseInternalFormat(kv: KV, sources: readonly KeySource[], options: KeyPlanOptions): Promise<void> {
+  const { runtime, signal } = options
+  for (const { prefix } of sources)
+    if (await retry({ ...storeRetry, runtime, signal }, () => committedAt(kv, prefix, signal)))
+      throw new InvalidArgumentError(
+        `The keys with the prefix ${printableKey(prefix)} are in the internal format of \`toKv({ prefix })\`: read them with \`fromKv({ prefix })\` alone, or write them to a view`,
+        'INPUT_UNREADABLE',
+      )
+}
+
+/** Takes a snapshot, or opens that of an earlier coordinator, and renews it until `close`. `snapshot` is its id. */
+async function holdSnapshot(kv: KV, sources: readonly KeySource[], options: KeyPlanOptions) {
+  const { runtime, signal } = options
+  const snapshots = snapshotsOf(kv)
+  const held =
+    options.snapshot === undefined
+      ? await retry({ ...storeRetry, runtime, signal }, () => snapshots.take(spanOf(sources), false, { signal }))
+      : snapshots.open(decodeSnapshotId(options.snapshot))
+  // A lost snapshot matters only if a task still needs it, and that task reports it.
+  const renew = () => void held.renew({ timeoutMs: renewalMs }).catch(() => {})
+  const renewals = new ControlLoop(runtime, renew)
+  renewals.start(renewalMs)
+  // No node has renewed the snapshot during the takeover.
+  if (options.snapshot !== undefined) renew()
+  const close = async (hasMoved = false) => {
+    if (renewals.signal.aborted) return
+    renewals.close()
+    if (!hasMoved) await held.release({ timeoutMs: releaseTimeoutMs }).catch(() => {})
+  }
+  return { snapshot: encodeSnapshotId(held.description), close }
+}
+
+/** Returns the range from the first source to the last, and the parts of it that the job reads. */
 function spanOf(sources: readonly KeySource[]) {
   const parts = sources.map(({ from, to }) => ({ gte: toLatin1(from), lt: to === undefined ? null : toLatin1(to) }))
   return { gte: parts[0]!.gte, lt: parts.at(-1)!.lt, parts }

@@ -27,14 +27,15 @@ export async function latestIcebergMetadata(fs: FileSystem, table: string): Prom
   return (await listVersions(fs, join(table, 'metadata'), /^v?(\d+).*\.metadata\.json(?:\.gz)?$/)).at(-1)
 }
 
-/** Whether the table's whole history is one line of appends: no snapshot has expired, or has been rolled back. */
+/** Whether the table's whole history is one line of appends: no Iceberg snapshot has expired or been rolled back. */
 export async function isAppendOnlyIceberg(fs: FileSystem, table: string): Promise<boolean> {
   const metadata = JSON.parse(await readText(fs, (await latestIcebergMetadata(fs, table))!))
   let parent: number | undefined
-  for (const [index, snapshot] of metadata.snapshots.entries()) {
-    const isNext = snapshot['parent-snapshot-id'] === parent && (snapshot['sequence-number'] ?? 0) <= index + 1
-    if (!isNext || snapshot.summary.operation !== 'append') return false
-    parent = snapshot['snapshot-id']
+  for (const [index, icebergSnapshot] of metadata.snapshots.entries()) {
+    const isNext =
+      icebergSnapshot['parent-snapshot-id'] === parent && (icebergSnapshot['sequence-number'] ?? 0) <= index + 1
+    if (!isNext || icebergSnapshot.summary.operation !== 'append') return false
+    parent = icebergSnapshot['snapshot-id']
   }
   return parent !== undefined && parent === metadata['current-snapshot-id']
 }

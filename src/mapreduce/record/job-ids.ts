@@ -16,11 +16,23 @@ import type { RunnerContext } from '../api/runner-context.js'
 import { type JobSpec, specMessage } from '../protocol/record-messages.js'
 import { recordKey } from './job-record.js'
 
-const hashOf = (id: string): string => createHash('sha256').update(id).digest('hex').slice(0, 20)
+// A generated id has 32 hexadecimal digits.
+const hashDigits = 20
+const timeDigits = 12
+
+const hashOf = (id: string): string => createHash('sha256').update(id).digest('hex').slice(0, hashDigits)
+
+/** Returns the id of a new run. It sorts after that of the latest run, even if this node's clock is behind. */
+function nextRunId(id: string, latest: string | undefined, nowMs: number): string {
+  const latestMs = latest === undefined ? 0 : Number.parseInt(latest.slice(hashDigits), 16)
+  const startMs = Math.max(Math.floor(nowMs), latestMs + 1)
+  return hashOf(id) + startMs.toString(16).padStart(timeDigits, '0')
+}
 
 /** Returns the generated id of the latest recorded run with this id, which may itself be a generated one. */
 export async function latestRun(store: KV | Transaction, id: string): Promise<string | undefined> {
   if (isGeneratedId(id) && (await store.get(recordKey(id, 'options')))) return id
+  // The keys of a record have the id of its run as their `{tag}`.
   for await (const key of store.keys({ prefix: `${jobRecordPrefix}{${hashOf(id)}`, reverse: true, limit: 1 }))
     return /\{(.*)\}/.exec(asBuffer(key).toString())![1]
   return undefined
@@ -39,8 +51,7 @@ export function reserveRun({ kv, runtime, timing }: RunnerContext, spec: JobSpec
       requireSameWork(specMessage.decode(running.value), spec)
       return { jobId: latest, isNew: false }
     }
-    const time = Math.max(Math.floor(runtime.wallClockMs()), Number.parseInt(latest?.slice(20) ?? '0', 16) + 1)
-    const jobId = hashOf(spec.id!) + time.toString(16).padStart(12, '0')
+    const jobId = nextRunId(spec.id!, latest, runtime.wallClockMs())
     tx.put(recordKey(jobId, 'options'), specMessage.encode(spec), { ttlMs: timing.coordinatorTimeoutMs })
     return { jobId, isNew: true }
   }
@@ -55,6 +66,7 @@ export async function dropReservation({ kv, timing }: RunnerContext, jobId: stri
     await kv.delete(key, { ifRevision: entry.revision })
 }
 
+/** Compares the fields in their encoded form, because `running` has been decoded and `wanted` has not. */
 function requireSameWork(running: JobSpec, wanted: JobSpec): void {
   for (const name of ['job', 'params', 'before', 'input', 'output'] as const)
     if (Buffer.compare(specMessage.encode(running), specMessage.encode({ ...running, [name]: wanted[name] })) !== 0)

@@ -27,6 +27,7 @@ export type SourceCache = Map<string, Promise<SourceFile | undefined>>
 export async function versionOf(name: string, url: string, cache: SourceCache = new Map()): Promise<string> {
   const hash = createHash('sha256').update(url.startsWith('file:') ? new URL(url).search : url)
   const urls = new Set([url])
+  // The loop also visits the URLs that it adds, each of them once.
   for (const each of urls) {
     const file = await getOrCreate(cache, each, () => readSource(each))
     hash.update(file?.digest ?? '')
@@ -36,7 +37,8 @@ export async function versionOf(name: string, url: string, cache: SourceCache = 
 }
 
 async function readSource(url: string): Promise<SourceFile | undefined> {
-  const candidates = url.startsWith(new URL('..', moduleUrl('mapreduce/index')).href)
+  const isInThisPackage = url.startsWith(new URL('..', moduleUrl('mapreduce/index')).href)
+  const candidates = isInThisPackage
     ? [packageFileUrl('package.json').href]
     : [...suffixes.map((suffix) => url + suffix), url.replace(/js$/, 'ts')]
   for (const candidate of candidates) {

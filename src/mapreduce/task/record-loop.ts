@@ -77,9 +77,9 @@ export class RecordLoop {
     let isDone = false
     function emit(key: JobKey, value: unknown): void {
       checkSurplus('emit', 2, arguments)
-      // The pair is copied, because `map` may modify it after the call.
       if (isDone) return context.emit(key, value)
       requireKey(key, job.keys === 'bytes')
+      // The pair is copied, because `map` may modify it after the call.
       pending.push([typeof key === 'string' ? key : Uint8Array.prototype.slice.call(key), checkedCopy(value, key)])
     }
     try {
