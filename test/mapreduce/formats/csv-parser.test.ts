@@ -20,6 +20,18 @@ const textOf = (pieces: readonly string[], maxLength: number) =>
   fc.array(fc.constantFrom(...pieces), { maxLength }).map((chosen) => chosen.join(''))
 
 describe('the CSV parser', () => {
+  const standard: CsvDialect = { separator: ',', quote: '"', escape: '"' }
+
+  it('takes \\r\\n for one line ending', () => {
+    expect(rowsOf('a\r\nb\r', standard)).to.deep.equal([['a'], ['b']])
+  })
+
+  for (const [fault, cells] of Object.entries({ unclosed: ['a', '"é,b'], stray: ['"é,a"b', 'c'] }))
+    it(`keeps a cell with ${fault} quotes as text`, () => {
+      const row = new RowParser(Buffer.from(cells.join()), standard).parse(0)
+      expect([row.fault, row.cells()]).to.deep.equal([fault, cells])
+    })
+
   it('reads valid CSV as csv-parse does (random)', () => {
     const pieces = [
       'a',

@@ -174,6 +174,14 @@ describe('Parquet files', () => {
         expect((await planFiles([directory], undefined, whole, { directory })).splits).to.have.length(1)
       }))
 
+  it('are read from the metadata directory of a table', () =>
+    withTempDirectory(async (directory) => {
+      const log = join(directory, '_delta_log')
+      await mkdir(log)
+      await writeFile(join(log, '10.checkpoint.parquet'), fixture('duckdb'))
+      expect(await rowsOf([log], { directory })).to.have.length(2)
+    }))
+
   const path = 'data/k=a%20b/a.parquet'
   const delta = (...commits: object[]) => commits.map((commit, at) => [`_delta_log/${9 + at}.json`, commit] as const)
   const iceberg = (current: number, ...snapshots: object[]) =>

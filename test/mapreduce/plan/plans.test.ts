@@ -320,6 +320,12 @@ describe('splits of keys', () => {
     for (const [number, { to }] of ranges.slice(0, -1).entries()) expect(ranges[number + 1]?.from).to.deep.equal(to)
   })
 
+  it('divide the keys after one that is their prefix, and ignore those beyond the range', async () => {
+    const kv = await makeKv(['a', 'ab', 'ac1', 'ac2', 'ac9'])
+    const ranges = await divideRange(kv, { from: Buffer.from('a'), to: Buffer.from('ac5') }, 20, signal)
+    expect(ranges.map(({ from }) => Buffer.from(from).toString())).to.deep.equal(['a', 'ab', 'ac', 'ac2'])
+  })
+
   it('compute the upper bound of a prefix without modifying the prefix', () => {
     const prefix = Buffer.from('docs/')
     expect(prefixEnd(prefix)).to.deep.equal(Uint8Array.from(Buffer.from('docs0')))

@@ -1,0 +1,76 @@
+/** Tests the checks and the order of writes of ViewWriter directly, on output that spans several transactions. */
+import { writeFile } from 'node:fs/promises'
+import { join } from 'node:path'
+import { expect } from 'chai'
+import { sharedController } from '../../../src/base/signals.js'
+import { valueToBytes } from '../../../src/base/values/value-codec.js'
+import { toKv } from '../../../src/index.js'
+import type { ExtendedKV } from '../../../src/kv/extended-kv.js'
+import { declarationOf } from '../../../src/kv/views/declaration.js'
+import type { AnyView } from '../../../src/mapreduce/api/views.js'
+import { type Retry, ViewWriter } from '../../../src/mapreduce/view-output/view-writer.js'
+import { openMemory } from '../../../src/testing/index.js'
+import { collect, failureOf } from '../../integration/views/support.js'
+import { withTempDirectory } from '../../support/directories.js'
+
+describe('ViewWriter', () => {
+  const once: Retry = (step) => step(sharedController().signal)
+  /** More keys than one page or one transaction holds. */
+  const keys = Array.from({ length: 510 }, (_, at) => `${1000 + at}`)
+  let store: Awaited<ReturnType<typeof openMemory>>
+  const plain = () => store.kv.view('out/', 'text')
+  const indexed = () => plain().withUniqueIndex('value', (value) => value)
+  beforeEach(async () => {
+    store = await openMemory()
+  })
+  afterEach(() => store.close())
+
+  const writerOf = (view: AnyView, mode: 'merge' | 'replace') =>
+    new ViewWriter(store.kv as ExtendedKV, toKv(view, { mode }), declarationOf(view), once)
+
+  /** The keys and values must be short, so that each length takes one byte. */
+  function write(writer: ViewWriter, pairs: readonly (readonly [string, string])[]): Promise<void> {
+    const fields = pairs.flatMap(([key, value]) => [Buffer.from(`out/${key}`), valueToBytes(Buffer.from(value))])
+    return withTempDirectory(async (directory) => {
+      const path = join(directory, 'part')
+      await writeFile(path, Buffer.concat(fields.flatMap((field) => [Buffer.of(field.length), field])))
+      const { revision } = await store.kv.put('lock', '')
+      try {
+        await writer.load([path], directory)
+        await writer.write({ key: 'lock', revision })
+      } finally {
+        writer.close()
+      }
+    })
+  }
+
+  it('replaces the keys of every page of the view', async () => {
+    await Promise.all(keys.map((key) => plain().put(key, 'old')))
+    await write(writerOf(plain(), 'replace'), [['a', 'new']])
+    expect(await collect(plain().keys())).to.deep.equal(['a'])
+  })
+
+  it('lets keys in different transactions of a merge swap their unique index keys', async () => {
+    const reversed = [...keys].reverse()
+    for (const values of [keys, reversed])
+      await write(
+        writerOf(indexed(), 'merge'),
+        keys.map((key, at) => [key, values[at]!]),
+      )
+    expect(await collect(plain().values())).to.deep.equal(reversed)
+  })
+
+  it('finds an index that was added while the job ran, before it writes', async () => {
+    const writer = writerOf(plain(), 'merge')
+    await writer.checkIndexes()
+    await indexed().put('a', 'old')
+    expect((await failureOf(write(writer, []))).code).to.equal('INDEX_MISMATCH')
+  })
+
+  it('finds a value that is too large, before it writes', async () => {
+    const writer = writerOf(plain(), 'merge')
+    const limits = await writer.limits()
+    writer.limits = async () => ({ ...limits, maxValueBytes: 3 })
+    expect((await failureOf(write(writer, [['a', 'long']]))).message).to.include('exceeds `maxValueBytes`')
+  })
+})
