@@ -155,6 +155,6 @@ describe('raft log', () => {
     expect(make([{ term: 1, firstIndex: 2 }])).to.throw('no term for index 1')
     expect(make([])).to.throw('no term for index 1')
     expect(make([{ term: 1, firstIndex: 1 }], 5, 2, 3)).to.throw('is below the Raft snapshot')
-    expect(make([], 1, 2, 1)).to.throw('before its snapshot')
+    expect(make([], 1, 2, 1)).to.throw('before its Raft snapshot')
   })
 })
