@@ -100,11 +100,13 @@ describe('a program with a member on its own thread', () => {
 
   it('does not fall back to the calling thread if the engine has loaded and died while the application was busy', () =>
     withTempDirectory(async (directory) => {
+      // The program blocks until the thread exits. Linux also shows when the thread is gone, which leaves no race.
       const module = `
         import { readlinkSync } from 'node:fs'
         import { tcp } from '${source}transport/tcp.js'
         export default ({ threadId }) => {
-          Atomics.store(threadId, 0, Number(readlinkSync('/proc/thread-self').split('/').pop()))
+          const id = process.platform === 'linux' ? Number(readlinkSync('/proc/thread-self').split('/').pop()) : -1
+          process.on('exit', () => Atomics.store(threadId, 0, id))
           return Object.assign(tcp({ listen: '127.0.0.1:0' }), { open: () => process.exit(1) })
         }`
       writeFileSync(join(directory, 'dying.mjs'), module)

@@ -40,7 +40,11 @@ describe('tcp: connection errors with a secret', () => {
     const [port] = await freePorts(1)
     const { lookup } = dns
     closing.push(() => Object.assign(dns, { lookup }))
-    const addresses = ['127.0.0.1', '127.0.0.2'].map((address) => ({ address, family: 4 }))
+    // Two forms of one address, because macOS does not answer on 127.0.0.2.
+    const addresses = [
+      { address: '127.0.0.1', family: 4 },
+      { address: '::ffff:127.0.0.1', family: 6 },
+    ]
     Object.assign(dns, {
       lookup: (_name: string, _options: unknown, done: (error: null, all: unknown) => void) =>
         process.nextTick(done, null, addresses),

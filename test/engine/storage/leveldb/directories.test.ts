@@ -14,6 +14,17 @@ import { failureOf } from '../../../support/conditions.js'
 
 const command = fileURLToPath(new URL('../../../../bundle/command/main.js', import.meta.url))
 
+/** Returns the path of the directory with the given inode, if it is `directory` or below it. */
+function findDirectory(directory: string, wanted: fs.Stats): string | undefined {
+  const { dev, ino } = fs.statSync(directory)
+  if (dev === wanted.dev && ino === wanted.ino) return directory
+  return fs
+    .readdirSync(directory, { withFileTypes: true })
+    .filter((entry) => entry.isDirectory())
+    .map(({ name }) => findDirectory(join(directory, name), wanted))
+    .find((path) => path !== undefined)
+}
+
 describe('a new data directory', () => {
   const { fsync } = fs
   let root: string
@@ -31,10 +42,9 @@ describe('a new data directory', () => {
     durable = []
     rootError = undefined
     fs.fsync = ((descriptor, done) => {
-      const path = fs.readlinkSync(`/proc/self/fd/${descriptor}`)
+      const path = findDirectory(root, fs.fstatSync(descriptor))
       if (path === root && rootError) return done(Object.assign(new Error(rootError), { code: rootError }))
-      if (path.startsWith(root) && fs.fstatSync(descriptor).isDirectory())
-        durable.push(...fs.readdirSync(path).map((name) => relative(root, join(path, name))))
+      if (path !== undefined) durable.push(...fs.readdirSync(path).map((name) => relative(root, join(path, name))))
       fsync(descriptor, done)
     }) as typeof fsync
     syncBuiltinESMExports()
