@@ -22,7 +22,7 @@
  * 4. Add fields to the cluster map only at the end of its lists, where earlier releases preserve them.
  * 5. Add the change to `test/integration/cluster/upgrade.test.ts` if no change of its kind is tested there.
  *
- * A snapshot or log entry can be sent without checking the receiver's version. It contains only what the cluster's
+ * A Raft snapshot or log entry can be sent without checking the receiver's version. It contains only what the cluster's
  * version allowed, and every member supports that version. A release may raise `oldest` once clusters at lower versions
  * no longer need to upgrade to it directly.
  */
