@@ -238,8 +238,8 @@ export class NodeFaults {
 
   /** Destroys data on a node's disk, but only if all groups can tolerate the loss, because no more is guaranteed. */
   #loseData(node: SimulatedNode, durationUs: number, lose: () => void): void {
-    const { count } = this.#targets
-    if (node.incarnation === 0 || !this.#canLose(node)) return
+    const { count, damage } = this.#targets
+    if (node.incarnation === 0 || !this.#canLose(node) || damage.holdsLastGoodCopy(node)) return
     node.crash(true)
     lose()
     count('data-lost')

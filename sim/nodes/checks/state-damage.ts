@@ -87,6 +87,18 @@ export class StateDamage {
     return voters.includes(name) && 2 * new Set([...damaged, name]).size < voters.length
   }
 
+  /** Returns whether the committed entries of some group exist only on this node and on replicas that were damaged. */
+  holdsLastGoodCopy({ name }: SimulatedNode): boolean {
+    const { checker } = this.#environment
+    return this.#records.some(({ group }) => {
+      const { configuration, committed } = checker.group(group)
+      const goodCopies = (configuration?.voters.map(nodeOf) ?? []).filter(
+        (node) => !this.wasDamaged(node, group) && checker.stored(node, group).shape.lastIndex >= committed.lastIndex,
+      )
+      return goodCopies.length === 1 && goodCopies[0] === name
+    })
+  }
+
   /** Writes to a node's state database behind its back. The first write is the one that must be repaired. */
   inflict(node: SimulatedNode, group: number, operations: readonly BatchOperation[]): void {
     const member = this.#environment.checker.stored(node.name, group).member!
