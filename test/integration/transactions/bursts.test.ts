@@ -4,6 +4,7 @@ import { expect } from 'chai'
 import { Seams } from '../../../sim/nodes/seams.js'
 import type { KeyValue, Store, Transaction } from '../../../src/index.js'
 import { OperationSender } from '../../../src/shard/client/operation-sender.js'
+import { Router } from '../../../src/shard/router.js'
 import { type Scene, withClient } from '../../shard/client/uplink.js'
 import { gate, text } from './support.js'
 
@@ -75,6 +76,18 @@ describe('a burst on one key', () => {
       await cluster.runtime.sleep(300)
       cluster.network.heal()
       expect(await timed(burst)).to.be.below(3000)
+      expect(numberOf(await kv.get('hot'))).to.equal(1000)
+    }, 'a'))
+
+  it('shares commits although the calls wait long for the cluster to support them', () =>
+    withClient(async ({ kv, cluster, timed }) => {
+      const beforeUpgrade = new Seams()
+      beforeUpgrade.replaceGetter(Router, 'protocolVersion', () => 1)
+      const burst = many(1000, () => kv.transaction(addOne))
+      await cluster.runtime.sleep(300).finally(() => beforeUpgrade.remove())
+      operations = 0
+      expect(await timed(burst)).to.be.below(3000)
+      expect(operations).to.be.below(4 * 1000)
       expect(numberOf(await kv.get('hot'))).to.equal(1000)
     }, 'a'))
 

@@ -63,7 +63,8 @@ export class ClusterCoordinator implements Coordinator {
   readonly #context: CoordinatorContext
   readonly #remaining: Remaining
   readonly #sharedKey: string | undefined
-  readonly #window: WindowCall
+  readonly #timeoutMs: number
+  #window: WindowCall
   #hasSentCommit = false
 
   // The state of a sharing call.
@@ -85,18 +86,30 @@ export class ClusterCoordinator implements Coordinator {
     this.#remaining = remaining
     this.#sharedKey = sharedKey
     this.#roundsLeft = readOnly ? 0 : maxRounds
-    this.#window = context.window.begin(timeoutMs, (admitted) =>
-      context.awaitWithin(admitted, remaining, 'the earlier transactions of this process had finished'),
+    this.#timeoutMs = timeoutMs
+    this.#window = this.#enterWindow()
+  }
+
+  #enterWindow(): WindowCall {
+    const { window, awaitWithin } = this.#context
+    return window.begin(this.#timeoutMs, (admitted) =>
+      awaitWithin(admitted, this.#remaining, 'the earlier transactions of this process had finished'),
     )
   }
 
   start(): Promise<void> | null {
-    if (!hasProtocolVersion(this.#context, transactionProtocolVersion))
-      return awaitProtocolVersion(this.#context, transactionProtocolVersion, 'Transactions', this.#remaining)
+    if (!hasProtocolVersion(this.#context, transactionProtocolVersion)) return this.#awaitCluster()
     if (this.#sharedKey === undefined) return null
     // The key is known to be contended, so the call joins its queue at once, as if it had read and written the key.
     const key = { name: this.#sharedKey, revision: 0, value: null, expiry: undefined }
     return this.#join({ reads: [key], writes: [key], ranges: [] }, 0)
+  }
+
+  /** The call's timing begins again afterwards. Otherwise the wait would count as a function too slow to share. */
+  async #awaitCluster(): Promise<void> {
+    await awaitProtocolVersion(this.#context, transactionProtocolVersion, 'Transactions', this.#remaining)
+    this.#window.end()
+    this.#window = this.#enterWindow()
   }
 
   needsCommit(footprint: AttemptFootprint): boolean {
