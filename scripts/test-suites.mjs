@@ -32,6 +32,7 @@ const slow = [
   'integration/cluster/upgrade-from-last-release',
   'integration/cluster/bootstrap',
   'integration/cluster/early-calls',
+  'integration/cluster/first-version',
   'integration/cluster/rejoin',
   'integration/cluster/default-groups',
   'integration/cluster/address-changes',
