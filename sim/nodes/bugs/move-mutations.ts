@@ -125,7 +125,7 @@ export const moveMutations: readonly NodeMutation[] = [
     },
   },
   {
-    name: 'revision-begins-anew',
+    name: 'revision-restarts',
     violates: ['R14'],
     plan: 'interruptedMoves',
     description: 'A moved shard restarts its revisions at 1, so tokens and cursors go backwards',
@@ -164,7 +164,7 @@ export const moveMutations: readonly NodeMutation[] = [
     },
   },
   {
-    name: 'moved-request-begins-anew',
+    name: 'moved-request-restarts',
     violates: ['K3'],
     plan: 'interruptedMoves',
     description: 'A client retries at the new group with a new id, although the old one may have applied it (s9)',
