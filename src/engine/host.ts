@@ -126,6 +126,11 @@ export class Host implements ReplicaHost {
     return Array.from(this.#hosted.values(), ({ replica }) => replica)
   }
 
+  /** Whether this member holds back writes until its disk has space for them. */
+  get isOutOfSpace(): boolean {
+    return false
+  }
+
   /** The number of terms in which the group's replica has known a leader. */
   electionsOf(group: number): number {
     return this.#hosted.get(group)?.elections ?? 0

@@ -178,6 +178,10 @@ export class DataDirectory {
     return this.#directory.location
   }
 
+  get volume(): OwnedDirectory['volume'] {
+    return this.#directory.volume
+  }
+
   /** Returns the directory for the state checkpoint with this number. */
   checkpointLocation(number: number): string {
     return join(this.location, checkpointsDirectory, String(number))

@@ -36,6 +36,7 @@ import { type LockFile, lockFile } from './file-lock.js'
 import { finishSettingAside } from './set-aside.js'
 import { type DirectoryKind, directoryKinds, upgradeDirectory } from './upgrade.js'
 import type { OnUpgrade } from './upgrade-progress.js'
+import { Volume } from './volume.js'
 
 const ownerFile = 'owner'
 /** The subdirectory for checkpoints. It is removed on every open, so it has a name that no application would use. */
@@ -49,6 +50,8 @@ export interface OwnedDirectory {
   readonly openDatabase: OpenDatabase
   /** Absent with a custom `openDatabase`. */
   readonly leveldb?: LevelDbBuild
+  /** Absent if the file system reports no size, and with a custom `openDatabase` that brings no volume. */
+  readonly volume?: Volume | undefined
   /** Releases the lock. The directory's databases must be closed first. */
   close(): Promise<void>
 }
@@ -58,9 +61,9 @@ export interface DirectoryOptions {
   readonly kind: DirectoryKind
   /**
    * A custom database implementation. If it is set, the directory need not exist on disk, and nothing is created,
-   * resolved, locked or upgraded.
+   * resolved, locked or upgraded. A simulated disk may bring its own volume.
    */
-  readonly openDatabase?: OpenDatabase | undefined
+  readonly openDatabase?: (OpenDatabase & { readonly volume?: Volume }) | undefined
   readonly onUpgrade?: OnUpgrade | undefined
   /** Gets the identity record of each database that is about to be copied, and may throw to refuse the directory. */
   readonly checkIdentity?: (identity: Uint8Array, location: string) => void
@@ -86,7 +89,7 @@ export async function openDirectory({
     throw new InvalidArgumentError(
       'Expected `location` to be the path of the data directory: a non-empty string without NUL characters',
     )
-  if (openDatabase !== undefined) return { location, openDatabase, close: async () => {} }
+  if (openDatabase !== undefined) return { location, openDatabase, volume: openDatabase.volume, close: async () => {} }
   const directory = lockDirectory(location, lock, kind)
   try {
     const { leveldb } = await loadBinding()
@@ -97,7 +100,7 @@ export async function openDirectory({
       await examineTables(directory.location, leveldb)
     }
     await upgradeDirectory(directory.location, kind, onUpgrade, (found) => checkIdentity?.(found, directory.location))
-    return { ...directory, leveldb }
+    return { ...directory, leveldb, volume: await Volume.of(directory.location) }
   } catch (error) {
     await directory.close()
     throw toOpenError(directory.location, error)

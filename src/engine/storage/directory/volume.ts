@@ -1,0 +1,107 @@
+/**
+ * Volume knows how much space is free on the file system of a data directory, and how much of it is in reserve.
+ *
+ * Invariants:
+ * 1. Reading a figure makes no system call. Measurements run in the background, one at a time, so a hung mount
+ *    occupies one thread of the pool and never blocks the engine.
+ * 2. The store's own writes count from the moment they are reported, so a fast writer cannot outrun the measurements.
+ */
+import { statfs } from 'node:fs/promises'
+import { type Runtime, systemRuntime } from '../../../base/runtime.js'
+
+export interface DiskSpace {
+  readonly totalBytes: number
+  /** The bytes that a process without privileges can still write. */
+  readonly freeBytes: number
+}
+
+/** The reserve is `fraction` of the volume, but at most `maxBytes`. */
+export interface Reserve {
+  readonly fraction: number
+  readonly maxBytes: number
+}
+
+/** The fraction lets LevelDB compact on a volume of 60 MB. The cap keeps a large, nearly full disk usable. */
+export const defaultReserve: Reserve = { fraction: 0.3, maxBytes: 256 * 1024 * 1024 }
+
+/** Reading `freeBytes` starts a measurement if the last one is this old. */
+const maxAgeMs = 20
+
+export interface VolumeOptions {
+  readonly runtime: Runtime
+  /** The first measurement. */
+  readonly space: DiskSpace
+  readonly measure: () => Promise<DiskSpace>
+}
+
+export class Volume {
+  /** False switches the reserve off. */
+  reserve: Reserve | false = defaultReserve
+  readonly #options: VolumeOptions
+  #space: DiskSpace
+  #measuredMs: number
+  /** The bytes that were reported since the last completed measurement began. */
+  #consumedBytes = 0
+  #measuring: Promise<void> | null = null
+
+  constructor(options: VolumeOptions) {
+    this.#options = options
+    this.#space = options.space
+    this.#measuredMs = options.runtime.nowMs()
+  }
+
+  /** Resolves to the volume of a directory, or to undefined if its file system does not report a size. */
+  static async of(location: string): Promise<Volume | undefined> {
+    const measure = () => measureSpace(location)
+    const space = await measure().catch(() => undefined)
+    return space?.totalBytes ? new Volume({ runtime: systemRuntime, space, measure }) : undefined
+  }
+
+  get totalBytes(): number {
+    return this.#space.totalBytes
+  }
+
+  /** The last measurement, less what the store has written since. After a pause, call `refresh` first. */
+  get freeBytes(): number {
+    if (this.isStale) void this.refresh()
+    return Math.max(0, this.#space.freeBytes - this.#consumedBytes)
+  }
+
+  /** Whether the last measurement is old enough for another program to have changed the free space much. */
+  get isStale(): boolean {
+    return this.#options.runtime.nowMs() - this.#measuredMs >= maxAgeMs
+  }
+
+  /** It is 0 if the reserve is switched off. */
+  get reserveBytes(): number {
+    return this.reserve ? Math.floor(Math.min(this.reserve.fraction * this.totalBytes, this.reserve.maxBytes)) : 0
+  }
+
+  get isBelowReserve(): boolean {
+    return this.freeBytes < this.reserveBytes
+  }
+
+  /** Reports bytes that the store has added to the volume. */
+  consume(bytes: number): void {
+    this.#consumedBytes += bytes
+  }
+
+  /** Measures the volume, or joins the measurement in flight. If that fails, the figures stay. It never rejects. */
+  refresh(): Promise<void> {
+    this.#measuring ??= this.#measure()
+    return this.#measuring
+  }
+
+  async #measure(): Promise<void> {
+    const consumedBytes = this.#consumedBytes
+    this.#space = await this.#options.measure().catch(() => this.#space)
+    this.#consumedBytes -= consumedBytes
+    this.#measuredMs = this.#options.runtime.nowMs()
+    this.#measuring = null
+  }
+}
+
+export async function measureSpace(location: string): Promise<DiskSpace> {
+  const { bavail, blocks, bsize } = await statfs(location)
+  return { freeBytes: bavail * bsize, totalBytes: blocks * bsize }
+}
