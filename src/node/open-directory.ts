@@ -41,8 +41,9 @@ export async function openDataDirectory(
   settings: OpenDirectorySettings,
 ): Promise<DataDirectory> {
   const { openDatabase, onUpgrade, rejoinIfCorrupt } = options
+  const { cacheBytes, id, logCalls, runtime } = settings
   const open = (location: string) =>
-    DataDirectory.open(location, openDatabase, settings.cacheBytes, onUpgrade, settings.id, settings.logCalls)
+    DataDirectory.open(location, openDatabase, cacheBytes, onUpgrade, id, logCalls, runtime)
   const requested = settings.location
   try {
     return await open(requested)

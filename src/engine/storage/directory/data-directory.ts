@@ -13,10 +13,13 @@ import { join } from 'node:path'
 import { keyAfter } from '../../../base/bytes.js'
 import { ClosedError, CorruptionError, RefusedError, storageFailure } from '../../../base/errors.js'
 import type { NodeId } from '../../../base/node-id.js'
+import { type Runtime, systemRuntime } from '../../../base/runtime.js'
 import type { Database, DatabaseBatch, OpenDatabase } from '../leveldb/database.js'
 import { diskFiles } from '../log/disk-files.js'
-import type { FileCalls } from '../log/file-calls.js'
+import { type FileCalls, pooledCalls } from '../log/file-calls.js'
 import type { LogStore } from '../log/log-store.js'
+import { StallClock } from '../stall-clock.js'
+import { watchDatabase, watchFileCalls } from '../watched-storage.js'
 import {
   type AdvertisedAddressRecord,
   type BootstrapRecord,
@@ -66,6 +69,7 @@ export const localDatabaseName = 'local'
 /** What `DataDirectory.open` has opened. */
 interface Parts {
   readonly directory: OwnedDirectory
+  readonly stalls: StallClock
   readonly log: Database
   readonly raftLog: LogStore
   readonly state: Database
@@ -84,14 +88,16 @@ export class DataDirectory {
   readonly setAside: readonly SetAsideData[]
   /** Absent if the databases are not LevelDBs. */
   readonly leveldb: OwnedDirectory['leveldb']
+  readonly stalls: StallClock
   readonly #directory: OwnedDirectory
   readonly #reopenState: Parts['reopenState']
   /** The metadata writes in flight, for which `close` waits. */
   readonly #writes = new Set<Promise<void>>()
   #isClosed = false
 
-  private constructor({ directory, log, raftLog, state, setAside, reopenState }: Parts) {
+  private constructor({ directory, stalls, log, raftLog, state, setAside, reopenState }: Parts) {
     this.#directory = directory
+    this.stalls = stalls
     this.log = log
     this.raftLog = raftLog
     this.state = state
@@ -110,7 +116,8 @@ export class DataDirectory {
     cacheBytes: number,
     onUpgrade?: OnUpgrade,
     nodeId?: string,
-    logCalls?: FileCalls,
+    logCalls: FileCalls = pooledCalls,
+    runtime: Runtime = systemRuntime,
   ): Promise<DataDirectory> {
     const directory = await openDirectory({
       location: requestedLocation,
@@ -121,8 +128,9 @@ export class DataDirectory {
     })
     const { location, openDatabase } = directory
     const isOnDisk = customOpenDatabase === undefined
-    const openState = (writeBufferBytes = stateWriteBufferBytes) =>
-      openDatabase(join(location, 'state'), { cacheBytes, writeBufferBytes })
+    const stalls = new StallClock(runtime)
+    const openState = async (writeBufferBytes = stateWriteBufferBytes) =>
+      watchDatabase(await openDatabase(join(location, 'state'), { cacheBytes, writeBufferBytes }), stalls, 'state')
     let log: Database | undefined
     let state: Database | undefined
     try {
@@ -136,6 +144,7 @@ export class DataDirectory {
         writeBufferBytes: 16 * 1024 * 1024,
         isJournaled: true,
       })
+      log = watchDatabase(log, stalls, 'metadata')
       if (isOnDisk) await storeRejoin(location, log)
       const logIdentity = log.getSync(identityKey)
       const usesMigrationBuffer = isOnDisk && logIdentity !== undefined && currentIdentity(logIdentity) !== undefined
@@ -162,10 +171,10 @@ export class DataDirectory {
         location: join(location, 'log'),
         isOnDisk,
         onUpgrade,
-        calls: logCalls,
+        calls: watchFileCalls(logCalls, stalls),
       })
       const reopenState = isOnDisk ? openState : undefined
-      return new DataDirectory({ directory, log, raftLog, state, setAside, reopenState })
+      return new DataDirectory({ directory, stalls, log, raftLog, state, setAside, reopenState })
     } catch (error) {
       await Promise.allSettled([log?.close(), state?.close()])
       await directory.close()
@@ -180,6 +189,11 @@ export class DataDirectory {
 
   get volume(): OwnedDirectory['volume'] {
     return this.#directory.volume
+  }
+
+  /** For how long writes of the log, the state or the metadata have been outstanding without any completing, or 0. */
+  get stalledForMs(): number {
+    return this.stalls.stalledForMs
   }
 
   /** Returns the directory for the state checkpoint with this number. */
