@@ -135,6 +135,8 @@ export interface DatabaseOptions {
   readonly isJournaled?: boolean
   /** The maximum number of files that the database keeps open. Default: 1000. */
   readonly maxOpenFiles?: number
+  /** The size in bytes at which a compaction ends a table. At least 1 MiB. Default: 8 MiB. */
+  readonly tableBytes?: number
 }
 
 /** Reads up to `count` entries of a range, and closes the iterator before it resolves. */

@@ -36,6 +36,12 @@ export interface DataBlock extends BlockHandle {
   readonly upTo: Uint8Array
 }
 
+/** A position in a block, as a fraction of the block's length. */
+export interface BlockPosition {
+  readonly block: BlockHandle
+  readonly fraction: number
+}
+
 /** Reads a chunk of a file, which is shorter than `chunkBytes` only at the end of the file. */
 export async function readChunk(file: FileHandle, offset: number, bytes = chunkBytes): Promise<Buffer> {
   try {
@@ -53,20 +59,46 @@ export class TableFile {
   readonly #file: FileHandle
   readonly #bytes: number
   readonly #pace: Pace | undefined
+  readonly #readAheadBytes: number
   #chunk: Buffer = Buffer.alloc(0)
   #chunkOffset = 0
 
   /** `bytes` is the size of the file, which the caller keeps open. */
-  constructor(file: FileHandle, bytes: number, pace?: Pace) {
+  constructor(file: FileHandle, bytes: number, pace?: Pace, readAheadBytes = chunkBytes) {
     this.#file = file
     this.#bytes = bytes
     this.#pace = pace
+    this.#readAheadBytes = readAheadBytes
   }
 
   /** Reads the index, and returns the data blocks in key order. */
   async dataBlocks(): Promise<Iterable<DataBlock>> {
     const { index } = await this.#readFooter()
     return dataBlocksOf(await this.readBlock(index, 'index'))
+  }
+
+  /** Finds the positions at these fractions of the table's data, by binary search in the index. */
+  async locate(fractions: readonly number[]): Promise<BlockPosition[]> {
+    const index = await this.readBlock((await this.#readFooter()).index, 'index')
+    // An index ends with the offsets of all its entries, and their number.
+    const count = index.readUInt32LE(index.length - 4)
+    const blockAt = (at: number) => {
+      const reader = new Reader(index, index.readUInt32LE(index.length - 4 * (1 + count - at)))
+      const [, keyBytes] = [reader.varint(), reader.varint(), reader.varint()]
+      reader.raw(keyBytes)
+      return readHandle(reader)
+    }
+    return fractions.map((fraction) => {
+      const offset = fraction * endOf(blockAt(count - 1))
+      let low = 0
+      for (let high = count - 1; low < high; ) {
+        const middle = (low + high) >> 1
+        if (endOf(blockAt(middle)) > offset) high = middle
+        else low = middle + 1
+      }
+      const block = blockAt(low)
+      return { block, fraction: (offset - block.offset) / (block.bytes + trailerBytes) }
+    })
   }
 
   /** Verifies the meta-index and the filter. */
@@ -115,7 +147,8 @@ export class TableFile {
     const pieces: Buffer[] = []
     for (let at = start; at < end; at += pieces.at(-1)!.length) {
       if (at < this.#chunkOffset || at >= this.#chunkOffset + this.#chunk.length) {
-        this.#chunk = await readChunk(this.#file, at, Math.min(chunkBytes, this.#bytes - at))
+        const wantedBytes = Math.max(this.#readAheadBytes, end - at)
+        this.#chunk = await readChunk(this.#file, at, Math.min(wantedBytes, chunkBytes, this.#bytes - at))
         this.#chunkOffset = at
         if (this.#chunk.length === 0) throw new CorruptionError('the file is truncated')
         await this.#pace?.(this.#chunk.length)

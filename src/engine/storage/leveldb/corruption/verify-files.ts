@@ -92,7 +92,12 @@ export async function inDatabase<Result>(location: string, run: () => Promise<Re
   }
 }
 
-async function verifyTable(file: FileHandle, description: TableDescription, pace?: Pace): Promise<CorruptFile[]> {
+/** Verifies every block of one table. The result is empty if the table is intact. */
+export async function verifyTable(
+  file: FileHandle,
+  description: TableDescription,
+  pace?: Pace,
+): Promise<CorruptFile[]> {
   const { bytes, firstKey, lastKey } = description
   const { size } = await file.stat()
   if (size !== bytes) return [wholeTable(description, `the file has ${size} bytes instead of ${bytes}`)]

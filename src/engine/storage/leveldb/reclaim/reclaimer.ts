@@ -1,0 +1,205 @@
+/**
+ * Reclaimer returns the space of deleted and overwritten records to the file system. LevelDB compacts only as more is
+ * written, so it would keep that space for ever. The reclaimer estimates the garbage in the files (survey.ts), and
+ * removes it (sweep.ts) when there is too much (policy.ts). It need not know what made the garbage, or when.
+ *
+ * Invariants:
+ * 1. No compaction starts while a checkpoint exists. Its hard links keep the old tables, so the disk would only fill.
+ * 2. No failure reaches the store. The next check tries again, and the store's own reads and writes report a bad disk.
+ * 3. The files are read again only after a write, a change of the tolerance, or a sweep that left work undone.
+ */
+import { ControlLoop } from '../../../../base/control-loop.js'
+import { type Runtime, systemRuntime } from '../../../../base/runtime.js'
+import { pause, yieldTick } from '../../../../base/waiting.js'
+import type { Database, DatabaseBatch, DatabaseCopy } from '../database.js'
+import { bytesOf, type Span } from './forecast.js'
+import { type Tolerance, toleranceOf } from './policy.js'
+import { type Sample, WriteSamples } from './samples.js'
+import { Survey } from './survey.js'
+import { Sweep } from './sweep.js'
+
+const intervalMs = 1000
+/** After a check that freed nothing, the next waits this many times as long as it took, up to `maxIntervalMs`. */
+const restFactor = 100
+const maxIntervalMs = 10_000
+/** The rate of puts is averaged over this time. It is longer than the interval of a replica's flushes. */
+const rateWindowMs = 20_000
+/** The tolerated garbage corresponds to this many samples. */
+const samplesPerTolerance = 32
+
+export interface ReclaimOptions {
+  readonly location: string
+  readonly writeBufferBytes: number
+  /** The size at which LevelDB ends a table. */
+  readonly tableBytes: number
+  /** Undefined if the file system reports no size. Space then counts as plentiful. */
+  readonly volume: { readonly freeBytes: number; readonly reserveBytes: number; refresh(): Promise<void> } | undefined
+  readonly runtime?: Runtime
+}
+
+/** Takes over an open LevelDB, and returns one that frees the space of its garbage in the background. */
+export function withReclaim(database: Database, options: ReclaimOptions): Database {
+  const reclaimer = new Reclaimer(database, options)
+  reclaimer.start()
+  return reclaimer.database
+}
+
+export class Reclaimer {
+  /** The database that the store must use, so that the reclaimer sees its writes and checkpoints. */
+  readonly database: Database
+  readonly #inner: Database
+  readonly #options: ReclaimOptions
+  readonly #runtime: Runtime
+  readonly #loop: ControlLoop
+  readonly #writes: WriteSamples
+  readonly #survey: Survey
+  /** The total of the puts at recent checks, oldest first. */
+  readonly #putTotals: { readonly atMs: number; readonly bytes: number }[] = []
+  /** The figures of the last check, if it left nothing to do. */
+  #settled: { readonly batches: number; readonly storedBytes: number; readonly toleratedBytes: number } | null = null
+  #batches = 0
+  #checkpoints = 0
+  #running: Promise<void> | undefined
+
+  constructor(database: Database, options: ReclaimOptions) {
+    this.#inner = database
+    this.#options = options
+    this.#runtime = options.runtime ?? systemRuntime
+    this.#loop = new ControlLoop(this.#runtime, () => {
+      this.#running = this.#run()
+    })
+    this.#writes = new WriteSamples(options.writeBufferBytes)
+    this.#survey = new Survey({ location: options.location, database, writes: this.#writes, pace: () => this.#pace() })
+    this.#putTotals.push({ atMs: this.#runtime.nowMs(), bytes: 0 })
+    this.database = {
+      ...database,
+      batch: () => this.#batch(),
+      copy: (location) => this.#copy(location),
+      close: () => this.#close(),
+    }
+  }
+
+  start(): void {
+    this.#loop.wakeWithin(intervalMs)
+  }
+
+  async #run(): Promise<void> {
+    const startMs = this.#runtime.nowMs()
+    const hasFreed = await this.check().catch(() => false)
+    const restMs = hasFreed ? 0 : Math.min(maxIntervalMs, restFactor * (this.#runtime.nowMs() - startMs))
+    this.#loop.wakeWithin(Math.max(intervalMs, restMs))
+  }
+
+  /** Sweeps the database if it has too much garbage, and resolves to whether it shrank. One check may run at a time. */
+  async check(): Promise<boolean> {
+    const survey = this.#survey
+    const batches = this.#batches
+    const settled = this.#settled
+    this.#recordPuts()
+    if (this.#checkpoints > 0) return false
+    await this.#options.volume?.refresh()
+    if (settled?.batches === batches && this.#tolerance(settled.storedBytes).bytes > 0.9 * settled.toleratedBytes)
+      return false
+    this.#settled = null
+    survey.renew()
+    const layout = await survey.layout()
+    const storedBytes = bytesOf(layout.tables) + layout.logBytes
+    const { bytes, share } = this.#tolerance(storedBytes)
+    if (storedBytes >= bytes && (await survey.garbageBytes(layout, bytes / samplesPerTolerance)) >= bytes) {
+      const isComplete = await this.#sweep(share)
+      const after = await survey.layout()
+      const hasFreed = bytesOf(after.tables) + after.logBytes < storedBytes
+      if (hasFreed || !isComplete) return hasFreed
+    }
+    this.#settled = { batches, storedBytes, toleratedBytes: bytes }
+    return false
+  }
+
+  #recordPuts(): void {
+    const atMs = this.#runtime.nowMs()
+    this.#putTotals.push({ atMs, bytes: this.#writes.putBytes })
+    while (this.#putTotals[1]!.atMs <= atMs - rateWindowMs) this.#putTotals.shift()
+  }
+
+  #tolerance(storedBytes: number): Tolerance {
+    const { writeBufferBytes, volume } = this.#options
+    return toleranceOf({
+      storedBytes,
+      writeBufferBytes,
+      putBytesPerSecond: (this.#writes.putBytes - this.#putTotals[0]!.bytes) / (rateWindowMs / 1000),
+      freeBytes: volume?.freeBytes ?? Number.POSITIVE_INFINITY,
+      reserveBytes: volume?.reserveBytes ?? 0,
+    })
+  }
+
+  #sweep(share: number): Promise<boolean> {
+    return new Sweep({
+      database: this.#inner,
+      survey: this.#survey,
+      runtime: this.#runtime,
+      tableBytes: this.#options.tableBytes,
+      share,
+      roomBytes: () => this.#roomBytes(),
+      compact: (span) => this.#compact(span),
+    }).run()
+  }
+
+  async #roomBytes(): Promise<number> {
+    const { volume, tableBytes } = this.#options
+    await volume?.refresh()
+    this.#loop.signal.throwIfAborted()
+    if (this.#checkpoints > 0) return 0
+    // The tables at both ends of a merge keep the garbage whose successors are not part of it.
+    return (volume?.freeBytes ?? Number.POSITIVE_INFINITY) - 2 * tableBytes
+  }
+
+  async #compact({ firstKey, lastKey }: Span): Promise<void> {
+    const startMs = this.#runtime.nowMs()
+    // LevelDB includes the end of the range.
+    await this.#inner.compact!({ gte: firstKey, lt: lastKey })
+    // Requested compactions take precedence on the process's only compaction thread, so leave time for the others.
+    await pause(this.#runtime, (this.#runtime.nowMs() - startMs) / 2, this.#loop.signal)
+  }
+
+  async #pace(): Promise<void> {
+    await yieldTick(this.#runtime)
+    this.#loop.signal.throwIfAborted()
+  }
+
+  #batch(): DatabaseBatch {
+    const batch = this.#inner.batch()
+    const chosen: Sample[] = []
+    return {
+      put: (key, value) => {
+        batch.put(key, value)
+        this.#writes.count(key, value, chosen)
+      },
+      del: (key) => {
+        batch.del(key)
+        this.#writes.count(key, null, chosen)
+      },
+      write: async (options) => {
+        await batch.write(options)
+        this.#writes.add(chosen)
+        this.#batches++
+      },
+    }
+  }
+
+  async #copy(location: string): Promise<DatabaseCopy> {
+    this.#checkpoints++
+    try {
+      const checkpoint = await this.#inner.copy!(location)
+      let closing: Promise<void> | undefined
+      return { ...checkpoint, close: () => (closing ??= checkpoint.close().finally(() => this.#checkpoints--)) }
+    } catch (error) {
+      this.#checkpoints--
+      throw error
+    }
+  }
+
+  async #close(): Promise<void> {
+    this.#loop.close()
+    await this.#inner.close().finally(() => this.#running)
+  }
+}
