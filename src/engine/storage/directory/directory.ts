@@ -31,7 +31,8 @@ import { disableCorruptBlocks } from '../leveldb/corruption/before-open.js'
 import { verifyFiles } from '../leveldb/corruption/verify-files.js'
 import type { OpenDatabase } from '../leveldb/database.js'
 import { createPrivateDirectory } from '../leveldb/directories.js'
-import { openLevel } from '../leveldb/open-level.js'
+import { openLevel, maxTableBytes as tableBytes } from '../leveldb/open-level.js'
+import { withReclaim } from '../leveldb/reclaim/reclaimer.js'
 import { type LockFile, lockFile } from './file-lock.js'
 import { finishSettingAside } from './set-aside.js'
 import { type DirectoryKind, directoryKinds, upgradeDirectory } from './upgrade.js'
@@ -100,7 +101,10 @@ export async function openDirectory({
       await examineTables(directory.location, leveldb)
     }
     await upgradeDirectory(directory.location, kind, onUpgrade, (found) => checkIdentity?.(found, directory.location))
-    return { ...directory, leveldb, volume: await Volume.of(directory.location) }
+    const volume = await Volume.of(directory.location)
+    const open: OpenDatabase = async (location, options) =>
+      withReclaim(await directory.openDatabase(location, options), { tableBytes, ...options, location, volume })
+    return { ...directory, leveldb, volume, openDatabase: open }
   } catch (error) {
     await directory.close()
     throw toOpenError(directory.location, error)

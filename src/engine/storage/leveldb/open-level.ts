@@ -17,7 +17,7 @@ import { iterateLevel } from './level-iterator.js'
 import { withReadWriteLock } from './locked-database.js'
 
 /** Four times the default, so that the 1,000 tables that LevelDB keeps open hold 8 GiB. */
-const maxTableBytes = 8 * 1024 * 1024
+export const maxTableBytes = 8 * 1024 * 1024
 
 /** A checkpoint is read once, sequentially. The large write buffer lets its log files become one table on opening. */
 const checkpointOptions: DatabaseOptions = {
@@ -55,7 +55,7 @@ async function openUnlocked(location: string, options: DatabaseOptions): Promise
     cacheSize: Math.min(options.cacheBytes, 2 ** 32 - 1),
     writeBufferSize: options.writeBufferBytes,
     maxOpenFiles: options.maxOpenFiles ?? 1000,
-    maxFileSize: maxTableBytes,
+    maxFileSize: options.tableBytes ?? maxTableBytes,
   }).catch((cause: unknown) => Promise.reject(toOpenError(location, cause)))
   // The write buffer holds everything that the log files do, so converting it to a table replaces a corrupt log file.
   const replaceLogs = () => level.compactRange(new Uint8Array(0), new Uint8Array(0))

@@ -21,10 +21,6 @@ export type Area = number
 const pointerVersion = 1
 /** Keys per deletion batch. It limits memory use, and how long another group's flush waits behind the batch. */
 const keysPerBatch = 1000
-/** A deleted range of this size is compacted. LevelDB would otherwise keep its disk space for a long time. */
-const compactedBytes = 32 * 1024 * 1024
-/** The last range of an area is compacted from this size on. Otherwise every group would keep up to the size above. */
-const lastCompactedBytes = 1024 * 1024
 
 /** Returns the two bytes with which all of a group's keys start. */
 export function groupPrefix(group: number): string {
@@ -74,22 +70,14 @@ export async function clearArea(
 ): Promise<void> {
   const end = fromLatin1(areaPrefix(group, area + 1))
   let from = fromLatin1(areaPrefix(group, area))
-  let uncompacted: Uint8Array = from
-  const compactUpTo = async (lt: Uint8Array, minBytes: number) => {
-    const deleted = { gte: uncompacted, lt }
-    if (((await database.storedBytes?.(deleted)) ?? 0) < minBytes) return
-    await database.compact?.(deleted)
-    uncompacted = lt
-  }
   for (;;) {
     const page = await readPage(database, { gte: from, lt: end, keysOnly: true }, keysPerBatch)
-    if (page.length === 0) return compactUpTo(end, lastCompactedBytes)
+    if (page.length === 0) return
     const batch = database.batch()
     for (const [key] of page) batch.del(key)
     await batch.write({ sync: true })
     // Resume after the last key. Starting from the beginning would make LevelDB skip over every tombstone again.
     from = keyAfter(page.at(-1)![0])
-    await compactUpTo(from, compactedBytes)
     if (!(await pause())) return
   }
 }

@@ -24,6 +24,8 @@ import { appliedKey } from './state-capture.js'
 import { RecordBatch } from './stored-record.js'
 
 const pageRecords = 1000
+/** Smaller remains of an earlier attempt are not worth a compaction. */
+const minCompactedBytes = 1024 * 1024
 /** The lengths that the area pointer and the applied index have without a checksum. */
 const oldPointerBytes = 2
 const oldAppliedBytes = 8
@@ -107,8 +109,12 @@ export class StateMigration {
   }
 
   /** Deletes what an earlier attempt, or an unfinished Raft snapshot, left in an area. */
-  clearCopy(group: number, area: Area): Promise<void> {
-    return clearArea(this.#options.database, group, area, async () => true)
+  async clearCopy(group: number, area: Area): Promise<void> {
+    const { database } = this.#options
+    await clearArea(database, group, area, async () => true)
+    // The copy needs this space now, and cannot wait until it is reclaimed in the background.
+    const range = { gte: fromLatin1(areaPrefix(group, area)), lt: fromLatin1(areaPrefix(group, area + 1)) }
+    if (((await database.storedBytes?.(range)) ?? 0) >= minCompactedBytes) await database.compact?.(range)
   }
 
   /** Copies a group's records from an area into the other one. */

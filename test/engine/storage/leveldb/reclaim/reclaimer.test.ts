@@ -1,0 +1,228 @@
+/** Tests the reclaimer on a real LevelDB. The tests run its checks themselves, and control its clock and its volume. */
+import { readdirSync, readFileSync, statSync, writeFileSync } from 'node:fs'
+import { join } from 'node:path'
+import { expect } from 'chai'
+import { type Runtime, systemRuntime } from '../../../../../src/base/runtime.js'
+import type { Database } from '../../../../../src/engine/storage/leveldb/database.js'
+import { tableName } from '../../../../../src/engine/storage/leveldb/file-names.js'
+import { readManifest } from '../../../../../src/engine/storage/leveldb/manifest.js'
+import { openLevel } from '../../../../../src/engine/storage/leveldb/open-level.js'
+import { Reclaimer } from '../../../../../src/engine/storage/leveldb/reclaim/reclaimer.js'
+import { SeededRandom } from '../../../../../src/testing/seeded-random.js'
+import { withTempDirectory } from '../../../../support/directories.js'
+import { seedRange } from '../../../../support/seed.js'
+import { sized } from '../../../../support/thorough.js'
+
+const mebibyte = 1024 * 1024
+const valueBytes = 4096
+const keysPerMebibyte = mebibyte / valueBytes
+const noise = Buffer.from(new SeededRandom(1).bytes(mebibyte))
+const keyOf = (index: number) => Buffer.from(`key/${String(index).padStart(8, '0')}`)
+const keysFor = (mebibytes: number) => Array.from({ length: mebibytes * keysPerMebibyte }, (_, index) => index)
+
+class Fixture {
+  readonly location: string
+  readonly random = new SeededRandom(2)
+  readonly volume = { freeBytes: 1e12, reserveBytes: 18 * mebibyte, refresh: async () => {} }
+  readonly model = new Map<number, Buffer | undefined>()
+  reclaimer!: Reclaimer
+  inner!: Database
+  nowMs = 0
+  compactions = 0
+  reads = 0
+  onCompaction = () => {}
+
+  constructor(directory: string) {
+    this.location = join(directory, 'state')
+  }
+
+  async open(writeBufferBytes = mebibyte): Promise<void> {
+    await this.reclaimer?.database.close()
+    const { location, volume } = this
+    const options = { cacheBytes: mebibyte, writeBufferBytes, tableBytes: mebibyte }
+    const inner = await openLevel(location, options)
+    const runtime: Runtime = { ...systemRuntime, nowMs: () => this.nowMs }
+    const observed: Database = {
+      ...inner,
+      getSync: (key) => {
+        this.reads++
+        return inner.getSync(key)
+      },
+      compact: (range) => {
+        this.compactions++
+        return inner.compact!(range).then(this.onCompaction)
+      },
+    }
+    this.inner = inner
+    this.reclaimer = new Reclaimer(observed, { ...options, location, volume, runtime })
+  }
+
+  /** Writes values of this size, or deletes the keys. */
+  async write(keys: readonly number[], bytes: number | null = valueBytes): Promise<void> {
+    for (let start = 0; start < keys.length; start += 128) {
+      const batch = this.reclaimer.database.batch()
+      for (const key of keys.slice(start, start + 128)) {
+        const at = this.random.integer(0, noise.length - valueBytes)
+        const value = bytes === null ? undefined : noise.subarray(at, at + bytes)
+        this.model.set(key, value)
+        if (value === undefined) batch.del(keyOf(key))
+        else batch.put(keyOf(key), value)
+      }
+      await batch.write({ sync: false })
+    }
+  }
+
+  /** Writes the keys, and leaves LevelDB with no compaction of its own to do. */
+  async fill(keys: readonly number[]): Promise<void> {
+    await this.write(keys)
+    await this.inner.compact!({ gte: keyOf(0), lt: keyOf(keys.length) })
+  }
+
+  /** Runs the checks of a few minutes without writes. */
+  async idle(): Promise<void> {
+    for (let idleChecks = 0; idleChecks < 3; this.nowMs += 30_000) if (!(await this.reclaimer.check())) idleChecks++
+  }
+
+  get mebibytes(): number {
+    const sizeOf = (name: string) => statSync(join(this.location, name), { throwIfNoEntry: false })?.size ?? 0
+    return readdirSync(this.location).reduce((sum, name) => sum + sizeOf(name), 0) / mebibyte
+  }
+
+  /** The output of each requested merge so far, from LevelDB's own diagnostic log. */
+  get mergedBytes(): number[] {
+    const log = readFileSync(join(this.location, 'LOG'), 'latin1')
+    return [...log.matchAll(/will stop at '[\s\S]*?files => (\d+) bytes/g)].map((match) => Number(match[1]))
+  }
+
+  expectContents(): void {
+    const isWrong = ([key, value]: [number, Buffer | undefined]) => {
+      const found = this.inner.getSync(keyOf(key))
+      return found && value ? !value.equals(found) : found !== value
+    }
+    expect([...this.model].filter(isWrong).map(([key]) => key)).to.deep.equal([])
+  }
+}
+
+function test(title: string, run: (fixture: Fixture) => Promise<void>): void {
+  it(title, () =>
+    withTempDirectory(async (directory) => {
+      const fixture = new Fixture(directory)
+      await fixture.open()
+      await run(fixture).finally(() => fixture.reclaimer.database.close())
+    }),
+  )
+}
+
+describe('Reclaimer', function () {
+  this.timeout(60_000)
+  const keys = keysFor(10)
+  const nineOfTen = keys.filter((key) => key % 10 > 0)
+
+  const causes: Record<string, (fixture: Fixture) => Promise<void>> = {
+    'a deleted range': (fixture) => fixture.write(keys.slice(keys.length / 10), null),
+    'scattered deletes': (fixture) => fixture.write(nineOfTen, null),
+    'overwrites with smaller values': (fixture) => fixture.write(nineOfTen, 10),
+    'deletes before a restart': (fixture) => fixture.write(nineOfTen, null).then(() => fixture.open()),
+  }
+  for (const [cause, makeGarbage] of Object.entries(causes))
+    test(`frees the space of ${cause}`, async (fixture) => {
+      await fixture.fill(keys)
+      await fixture.idle()
+      await makeGarbage(fixture)
+      await fixture.idle()
+      expect(fixture.mebibytes).to.be.below(1.5)
+      fixture.expectContents()
+    })
+
+  test('frees values that were deleted in the write buffer, which becomes the deepest table', async (fixture) => {
+    await fixture.open(64 * mebibyte)
+    await fixture.write(keys)
+    await fixture.write(nineOfTen, null)
+    await fixture.idle()
+    expect(fixture.mebibytes).to.be.below(1.5)
+    fixture.expectContents()
+  })
+
+  test('leaves the garbage of steady overwrites to LevelDB until they end', async (fixture) => {
+    await fixture.open(64 * mebibyte)
+    for (let round = 0; round < 10; round++) {
+      await fixture.write(keysFor(1))
+      for (let check = 0; check < 3; check++, fixture.nowMs += 5000) await fixture.reclaimer.check()
+    }
+    expect([fixture.compactions, fixture.reads]).to.deep.equal([0, 0])
+    await fixture.idle()
+    expect(fixture.mebibytes).to.be.below(1.5)
+  })
+
+  test('tolerates a little garbage, and reads nothing, until space is low', async (fixture) => {
+    await fixture.fill(keys)
+    await fixture.write(keysFor(1), null)
+    await fixture.idle()
+    fixture.reads = 0
+    await fixture.idle()
+    expect([fixture.compactions, fixture.reads]).to.deep.equal([0, 0])
+    fixture.volume.freeBytes = 17 * mebibyte
+    await fixture.idle()
+    expect(fixture.mebibytes).to.be.below(9.5)
+  })
+
+  test('waits until the live data of a compaction fits, and needs no space for its garbage', async (fixture) => {
+    await fixture.fill(keys)
+    fixture.volume.freeBytes = 5 * mebibyte
+    await fixture.write(
+      nineOfTen.filter((key) => key % 10 < 4),
+      null,
+    )
+    await fixture.idle()
+    expect(fixture.compactions).to.equal(0)
+    await fixture.write(nineOfTen, null)
+    await fixture.idle()
+    expect(fixture.mebibytes).to.be.below(1.5)
+  })
+
+  test('waits while a checkpoint has links to the tables', async (fixture) => {
+    await fixture.fill(keys)
+    const checkpoint = await fixture.reclaimer.database.copy!(`${fixture.location}-copy`)
+    await fixture.write(nineOfTen, null)
+    await fixture.idle().finally(() => checkpoint.close())
+    expect(fixture.compactions).to.equal(0)
+    await fixture.idle()
+    expect(fixture.mebibytes).to.be.below(1.5)
+  })
+
+  test('keeps compactions away from a corrupt table, so that writes go on', async (fixture) => {
+    await fixture.fill(keys)
+    await fixture.write(nineOfTen, null)
+    const name = tableName([...(await readManifest(fixture.location)).tables.keys()][3]!)
+    const bytes = readFileSync(join(fixture.location, name))
+    bytes[1000]! ^= 1
+    writeFileSync(join(fixture.location, name), bytes)
+    await fixture.idle()
+    await fixture.write([0])
+    expect((await fixture.inner.verifyFiles!()).map(({ file }) => file)).to.deep.equal([name])
+  })
+
+  test('starts no further step once the database is closing', async (fixture) => {
+    await fixture.fill(keysFor(40))
+    await fixture.write(keysFor(40), null)
+    fixture.onCompaction = () => void fixture.reclaimer.database.close()
+    await fixture.idle().catch(() => {})
+    expect(fixture.compactions).to.equal(1)
+  })
+
+  for (const seed of seedRange(sized(3, 60)))
+    test(`never writes more than is free, and changes no record (seed ${seed})`, async (fixture) => {
+      const random = new SeededRandom(seed)
+      const all = keysFor(random.pick(sized([30], [20, 40, 130])))
+      await fixture.write(random.chance(0.5) ? all : random.shuffle(all))
+      fixture.volume.freeBytes = random.between(6, 16) * mebibyte
+      const doomed = random.chance(0.5) ? all : random.shuffle(all)
+      for (let quarter = 0; quarter < 4; quarter++) {
+        await fixture.write(doomed.slice((quarter * all.length) / 4, ((quarter + 0.95) * all.length) / 4), null)
+        await fixture.idle()
+      }
+      expect(fixture.mergedBytes.filter((bytes) => bytes > fixture.volume.freeBytes)).to.deep.equal([])
+      expect(fixture.mebibytes).to.be.below(all.length / keysPerMebibyte / 5)
+      fixture.expectContents()
+    })
+})
