@@ -17,6 +17,7 @@ export type { Timers } from './base/timers.js'
 export type {
   AddGroupOptions,
   Administration,
+  CheckStopOptions,
   KeyPlace,
   RemoveNodeOptions,
   ShardInfo,
@@ -32,6 +33,8 @@ export type {
   Recovery,
   RecoveryOptions,
 } from './cluster/recovery.js'
+export type { StopCheck } from './cluster/stop-check.js'
+export type { DiskFault } from './engine/disk-watch.js'
 export type { GroupStatus } from './engine/group-status.js'
 export type { SetAsideData } from './engine/storage/directory/set-aside.js'
 export type { OnUpgrade, UpgradeProgress } from './engine/storage/directory/upgrade-progress.js'

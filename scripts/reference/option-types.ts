@@ -229,6 +229,8 @@ export interface MapReduce {
 export interface Administration {
   /** `cluster.remove`, `replace` and `drain` */
   removeNode: q.RemoveNodeOptions
+  /** `cluster.checkStop` */
+  checkStop: q.CheckStopOptions
   /** `cluster.addGroup` */
   addGroup: q.AddGroupOptions
   /** `cluster.moveShard`, `removeGroup`, `undrain` and `transfer` */

@@ -8,6 +8,7 @@ export type NoticeCode =
   | 'PEER_REFUSED'
   | 'CERTIFICATE_EXPIRY'
   | 'NODE_FAILED'
+  | 'DISK_STALLED'
   | 'REPLICA_CORRUPT'
   | 'REPLICA_REBUILT'
   | 'REPLICA_CHECK'

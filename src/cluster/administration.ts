@@ -48,6 +48,7 @@ import type { LastBackup } from './last-backup.js'
 import { requestTransfer } from './leadership-transfer.js'
 import { checkMajorities, type Departure } from './majority-check.js'
 import type { MapEditor } from './map-keeper.js'
+import { checkStop, type StopCheck, waitForSafeStop } from './stop-check.js'
 
 export interface AdministrationOptions extends ClusterContext {
   readonly keeper: MapEditor
@@ -74,6 +75,12 @@ export interface RemoveNodeOptions extends WaitOptions {
    * once the departing node has stopped, until enough of its other nodes are back. Default: false.
    */
   readonly force?: boolean | undefined
+}
+
+/** The options of `checkStop`. */
+export interface CheckStopOptions extends WaitOptions {
+  /** Waits until it is safe to stop the node. `timeoutMs` then defaults to ten minutes. Default: false. */
+  readonly wait?: boolean | undefined
 }
 
 /** A shard's group and size, as `shards` returns them. */
@@ -113,11 +120,10 @@ const stages: Readonly<Record<number, KeyPlace['stage']>> = {
   [OwnershipPhase.leaving]: 'frozen',
 }
 const attemptTimeoutMs = 1000
-/** How long the nodes have to respond before a removal is refused. */
-const majorityTimeoutMs = 2000
 const movePauseMs = 10
 const maxMovePauseMs = 500
 const moveTimeoutMs = 600_000
+const stopTimeoutMs = 600_000
 const maxRequestIdLength = 64
 
 /**
@@ -161,8 +167,8 @@ export class Administration {
    * directory and `seeds`.
    *
    * @throws InvalidArgumentError if it is the last node.
-   * @throws RefusedError `QUORUM_AT_RISK` if unreachable nodes would leave one of the node's groups without a majority.
-   * Nothing was changed. `force` skips this check.
+   * @throws RefusedError `QUORUM_AT_RISK` if nodes that are unreachable or cannot write would leave one of the node's
+   * groups without a majority. Nothing was changed. `force` skips this check.
    * @throws UnavailableError if a majority of the meta group cannot be reached in time.
    * @example
    * await node.cluster.remove('c')
@@ -197,7 +203,7 @@ export class Administration {
     const { keeper, requestTimeoutMs } = this.#options
     const { force = false, signal: callerSignal, timeoutMs } = checkOptions(optionTable.removeNode, options)
     // A caller with a short timeout should still get the refusal, which says more than a timeout.
-    const checkTimeoutMs = Math.min(majorityTimeoutMs, (timeoutMs ?? requestTimeoutMs) / 2)
+    const checkTimeoutMs = (timeoutMs ?? requestTimeoutMs) / 2
     await this.#withDeadline(
       (signal) =>
         // The check is repeated with each map that is read, so that concurrent departures see each other. The
@@ -213,6 +219,30 @@ export class Administration {
         ),
       { signal: callerSignal, timeoutMs },
     )
+  }
+
+  /**
+   * Checks whether it is safe to stop a node now: whether every group keeps a majority of voters that respond, have
+   * current data, and have just completed a write to their disks. The answer reserves nothing, so stop one node at a
+   * time. A node that was removed is safe to stop once its groups can do without it.
+   *
+   * @throws InvalidArgumentError if the cluster has no such node, and has not removed one recently.
+   * @throws UnavailableError `TIMEOUT` with `wait`, if it is not safe within `timeoutMs`. The message has the reasons.
+   * @throws RefusedError `NOT_ALLOWED` on a client with restricted permissions.
+   * @example
+   * const { isSafe, reasons } = await node.cluster.checkStop('c')
+   * if (!isSafe) console.log(reasons)
+   */
+  async checkStop(nodeId: NodeId, options: CheckStopOptions = noOptions): Promise<StopCheck> {
+    checkArgument('nodeId', nodeId, string)
+    const {
+      wait,
+      signal,
+      timeoutMs = wait ? stopTimeoutMs : this.#options.requestTimeoutMs,
+    } = checkOptions(optionTable.checkStop, options)
+    checkTimeout('timeoutMs', timeoutMs)
+    signal?.throwIfAborted()
+    return (wait ? waitForSafeStop : checkStop)(this.#options, nodeId, timeoutMs, signal)
   }
 
   /**

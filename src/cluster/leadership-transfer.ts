@@ -11,6 +11,7 @@ import type { Runtime } from '../base/runtime.js'
 import { pause, waitAtMost } from '../base/waiting.js'
 import type { Host } from '../engine/host.js'
 import type { Replica } from '../engine/replica.js'
+import { isWorking } from '../raft/quorum.js'
 import type { Consensus, PeerProgress } from '../raft/types.js'
 import { withReason } from '../shard/client/operations.js'
 import type { ClusterContext } from '../shard/router.js'
@@ -81,9 +82,7 @@ export function serveTransfers(messenger: RequestMessenger, host: Host): void {
     if (member === undefined) return Uint8Array.of(TransferResponse.noVoter)
     if (member === replica.member) return Uint8Array.of(TransferResponse.done)
     // The caller keeps retrying, and each attempt would hold back the group's writes for an election timeout.
-    if (
-      !replica.core.progress().some(({ peer, isActive, state }) => peer === member && isActive && state !== 'snapshot')
-    )
+    if (!replica.core.progress().some((each) => each.peer === member && isWorking(each) && each.state !== 'snapshot'))
       return Uint8Array.of(TransferResponse.failed)
     return Uint8Array.of((await replica.transfer(member)) === null ? TransferResponse.done : TransferResponse.failed)
   })
@@ -124,9 +123,9 @@ function successorOf({ core }: Replica): MemberId | null {
 /** The voters that could take over without stalling writes: they respond, and have been sent all committed entries. */
 export function readySuccessors(core: Consensus): PeerProgress[] {
   const voters = core.progress().filter(({ peer }) => core.configuration.voters.includes(peer))
-  return voters.filter(
-    ({ isActive, state, nextIndex }) => isActive && state === 'replicate' && nextIndex > core.commitIndex,
-  )
+  return voters
+    .filter(isWorking)
+    .filter(({ state, nextIndex }) => state === 'replicate' && nextIndex > core.commitIndex)
 }
 
 /**

@@ -3,20 +3,19 @@
  * needs a reachable majority of the current voters, which commit the change, and of the members that remain.
  *
  * Invariants:
- * 1. A node counts as reachable only if it has just responded, and if the group's leader, too, is in contact with it.
+ * 1. A node counts as reachable only if it has just responded and written to its disk (survey.ts), and if the
+ *    group's leader, too, is in contact with it.
  * 2. A node that does not respond delays only a refusal, as long as the groups have leaders.
  * 3. A refusal is based on the latest set of nodes. A node that has left properly meanwhile is never held against it.
  */
 
 import { RefusedError, UnavailableError } from '../base/errors.js'
 import type { NodeId } from '../base/node-id.js'
-import { linkSignals } from '../base/signals.js'
-import { pause } from '../base/waiting.js'
 import type { ClusterMap } from '../shard/map/cluster-map.js'
 import type { ClusterContext } from '../shard/router.js'
-import { askNode, permittedResponse } from '../transport/rpc/node-context.js'
 import type { MapKeeper } from './map-keeper.js'
-import { type PeerStatus, statusQuery } from './peer-status.js'
+import type { PeerStatus } from './peer-status.js'
+import { surveyNodes } from './survey.js'
 
 export interface MajorityCheckOptions extends ClusterContext {
   readonly keeper: Pick<MapKeeper, 'latest'>
@@ -36,13 +35,10 @@ export interface GroupAtRisk {
   readonly unreachable: readonly NodeId[]
 }
 
-const pollTimeoutMs = 1000
-const pollPauseMs = 100
 const maxListedGroups = 5
 
 /**
- * Throws RefusedError `QUORUM_AT_RISK` unless all affected groups are found safe within `timeoutMs`. The nodes are
- * polled until then, because an election or a new connection makes a node look unreachable for a moment. Throws
+ * Throws RefusedError `QUORUM_AT_RISK` unless all affected groups are found safe within `timeoutMs`. Throws
  * UnavailableError if the set of nodes has changed, so that the caller starts over with the new map.
  */
 export async function checkMajorities(
@@ -51,36 +47,24 @@ export async function checkMajorities(
   timeoutMs: number,
   signal: AbortSignal,
 ): Promise<void> {
-  const { runtime, router, keeper } = options
+  const { router, keeper } = options
   const isOutdated = ({ epoch, nodes }: ClusterMap) =>
     epoch > departure.before.epoch && idsOf(nodes) !== idsOf(departure.before.nodes)
-  const responses = new Map<NodeId, PeerStatus>()
-  const polling = linkSignals([signal], { runtime, timeoutMs, reason: () => null })
-  const query = { ...statusQuery, timeoutMs: pollTimeoutMs, signal: polling.signal }
-  const poll = async (id: NodeId, address: string) => {
-    while (!polling.signal.aborted) {
-      const target = { id, address: router.addressOf(id) ?? address }
-      const outcome = await askNode(options, target, query).catch(() => null)
-      if (outcome === null || polling.signal.aborted) return
-      const health = permittedResponse(outcome)
-      if (health === undefined) responses.delete(id)
-      else responses.set(id, health)
+  const { responses, unwritable } = await surveyNodes(options, departure.before.nodes, {
+    timeoutMs,
+    signal,
+    isEnough: (found) => {
       // Only a leader knows a group's voters for certain.
-      const isCertain = affectedGroups(departure, responses).every(({ leader }) => leader !== undefined)
-      if ((isCertain && groupsAtRisk(departure, responses).length === 0) || isOutdated(router.map)) polling.abort(null)
-      else await pause(runtime, pollPauseMs, polling.signal).catch(() => {})
-    }
-  }
-  try {
-    await Promise.all(departure.before.nodes.map(({ id, address }) => poll(id, address)))
-  } finally {
-    polling.abort(null)
-  }
-  signal.throwIfAborted()
-  const atRisk = groupsAtRisk(departure, responses)
+      const isCertain = affectedGroups(departure, found.responses).every(({ leader }) => leader !== undefined)
+      return (
+        (isCertain && groupsAtRisk(departure, found.responses, found.unwritable).length === 0) || isOutdated(router.map)
+      )
+    },
+  })
+  const atRisk = groupsAtRisk(departure, responses, unwritable)
   if (atRisk.length === 0) return
   if (isOutdated(await keeper.latest({ signal }))) throw new UnavailableError('The nodes of the cluster have changed')
-  throw refusal(departure, atRisk)
+  throw refusal(departure, atRisk, unwritable)
 }
 
 function idsOf(nodes: ClusterMap['nodes']): string {
@@ -100,11 +84,15 @@ function affectedGroups({ nodeId, before }: Departure, responses: ReadonlyMap<No
 }
 
 /** Returns the groups that lack a reachable majority, either for the departure or after it. */
-export function groupsAtRisk(departure: Departure, responses: ReadonlyMap<NodeId, PeerStatus>): GroupAtRisk[] {
+export function groupsAtRisk(
+  departure: Departure,
+  responses: ReadonlyMap<NodeId, PeerStatus>,
+  unwritable: ReadonlySet<NodeId> = new Set(),
+): GroupAtRisk[] {
   const { before, after } = departure
   return affectedGroups(departure, responses).flatMap(({ group, voters, leader, isLed }) => {
     const isReachable = (id: NodeId): boolean => {
-      if (leader?.silent.includes(id)) return false
+      if (leader?.silent.includes(id) || unwritable.has(id)) return false
       // A node that was removed a moment ago cannot be asked, but it stays until the group has replaced it.
       if (!before.nodes.some((node) => node.id === id)) return isLed
       const health = responses.get(id)
@@ -120,14 +108,28 @@ export function groupsAtRisk(departure: Departure, responses: ReadonlyMap<NodeId
   })
 }
 
-function refusal({ action, nodeId }: Departure, atRisk: readonly GroupAtRisk[]): RefusedError {
-  const ids = atRisk.slice(0, maxListedGroups).map(({ group }) => group)
-  const more = atRisk.length > ids.length ? ` and ${atRisk.length - ids.length} more` : ''
-  const groups = `${ids.length === 1 ? 'group' : 'groups'} ${ids.join(', ')}${more}`
-  const unreachable = [...new Set(atRisk.flatMap((each) => each.unreachable))].sort()
-  const nodes = unreachable.length === 1 ? `node ${unreachable[0]} is` : `nodes ${unreachable.join(', ')} are`
+/** Names the first few groups, as in "groups 1, 2". */
+export function nameGroups(groups: readonly number[]): string {
+  const more = groups.length > maxListedGroups ? ` and ${groups.length - maxListedGroups} more` : ''
+  return `${groups.length === 1 ? 'group' : 'groups'} ${groups.slice(0, maxListedGroups).join(', ')}${more}`
+}
+
+function refusal(
+  { action, nodeId }: Departure,
+  atRisk: readonly GroupAtRisk[],
+  unwritable: ReadonlySet<NodeId>,
+): RefusedError {
+  const groups = nameGroups(atRisk.map(({ group }) => group))
+  const failing = [...new Set(atRisk.flatMap((each) => each.unreachable))].sort()
+  const describe = (nodes: readonly NodeId[], state: string) =>
+    nodes.length === 0
+      ? []
+      : [nodes.length === 1 ? `node ${nodes[0]} is ${state}` : `nodes ${nodes.join(', ')} are ${state}`]
+  const unreachable = failing.filter((id) => !unwritable.has(id))
+  const stalled = failing.filter((id) => unwritable.has(id))
+  const causes = [...describe(unreachable, 'unreachable'), ...describe(stalled, 'unable to write to disk')]
   return new RefusedError(
     'QUORUM_AT_RISK',
-    `Cannot ${action} node ${nodeId}: ${groups} would have no majority, because ${nodes} unreachable. Restart or remove unreachable nodes first, or override this check with \`force: true\``,
+    `Cannot ${action} node ${nodeId}: ${groups} would have no majority, because ${causes.join(' and ')}. Restart, repair or remove such nodes first, or override this check with \`force: true\``,
   )
 }

@@ -5,6 +5,7 @@
  */
 import { CorruptionError } from '../base/errors.js'
 import type { NodeId } from '../base/node-id.js'
+import type { DiskFault } from '../engine/disk-watch.js'
 import type { GroupStatus } from '../engine/group-status.js'
 import type { Query } from '../transport/rpc/node-context.js'
 
@@ -18,11 +19,26 @@ export interface PeerStatus {
   readonly failure: string | null
   readonly failureScope?: 'node' | 'replica'
   readonly failedReplicas?: readonly { readonly group: number }[]
-  readonly groups: readonly Pick<
-    GroupStatus,
-    'group' | 'role' | 'term' | 'leader' | 'voters' | 'learners' | 'silent' | 'receiving' | 'isStopped'
-  >[]
+  readonly diskFault?: DiskFault
+  readonly groups: readonly PeerReplica[]
 }
+
+export type PeerReplica = Pick<
+  GroupStatus,
+  | 'group'
+  | 'role'
+  | 'term'
+  | 'leader'
+  | 'voters'
+  | 'learners'
+  | 'silent'
+  | 'receiving'
+  | 'isStopped'
+  | 'lastIndex'
+  | 'isChanging'
+  | 'commitIndex'
+  | 'durableIndex'
+>
 
 export const statusQuery: Query<PeerStatus> = {
   method: statusMethod,

@@ -12,7 +12,7 @@ import { reduce } from './jobs/reduce-filter.js'
 import { run } from './jobs/run.js'
 import { lock } from './lock.js'
 import { locks } from './locks.js'
-import { drain, inspect, recover, removeNode, undrain } from './operator.js'
+import { drain, inspect, recover, removeNode, safeToStop, undrain } from './operator.js'
 import { failed, queues } from './queues.js'
 import { salvage } from './salvage.js'
 import { serve } from './serve.js'
@@ -44,6 +44,7 @@ export const commands: Commands = {
   verify,
   check,
   salvage,
+  'safe-to-stop': safeToStop,
   drain,
   undrain,
   'remove-node': removeNode,

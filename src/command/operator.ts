@@ -1,10 +1,11 @@
 /**
- * The commands for operators: `drain`, `undrain` and `remove-node` on a running cluster, and `inspect` and `recover` on
- * a data directory.
+ * The commands for operators: `safe-to-stop`, `drain`, `undrain` and `remove-node` on a running cluster, and `inspect`
+ * and `recover` on a data directory.
  */
 import { existsSync } from 'node:fs'
 import { join } from 'node:path'
 import { InvalidArgumentError, RefusedError } from '../base/errors.js'
+import { printable } from '../base/printable.js'
 import type { FolderInspection } from '../cluster/recovery.js'
 import { seedsOption, withClient } from './client.js'
 import type { Command } from './command.js'
@@ -18,6 +19,27 @@ function departureOf(cliOptions: CliOptions) {
 function nameForceFlag(error: unknown): never {
   if (!(error instanceof RefusedError) || error.code !== 'QUORUM_AT_RISK') throw error
   throw new RefusedError(error.code, error.message.replace('`force: true`', '--force'))
+}
+
+export const safeToStop: Command = {
+  usage: '<id> --seeds <address>,…',
+  summary: 'Checks that every group keeps a working majority if a node stops now. Exits with 1 if not.',
+  options: {
+    seeds: seedsOption,
+    wait: 'wait until it is safe, by default for up to ten minutes',
+    'timeout-ms': 'give up after this many milliseconds',
+    json: 'print the result as JSON',
+  },
+  flags: ['wait', 'json'],
+  arguments: 1,
+  examples: ['quorate safe-to-stop c --wait --seeds 127.0.0.1:7001,127.0.0.1:7002'],
+  run: ([id], cliOptions, print) =>
+    withClient(cliOptions, async ({ cluster }) => {
+      const check = await cluster.checkStop(id!, { ...timeoutOf(cliOptions), wait: cliOptions['wait'] !== undefined })
+      const lines = [`it is ${check.isSafe ? 'safe' : 'not safe'} to stop node ${id}`, ...check.reasons]
+      await print(cliOptions['json'] ? JSON.stringify(check) : lines.map(printable).join('\n'))
+      return check.isSafe ? 0 : 1
+    }),
 }
 
 export const drain: Command = {

@@ -21,6 +21,7 @@ import { CorruptLogs } from './corruption/corrupt-logs.js'
 import type { ReplicaFailure } from './corruption/corrupt-state.js'
 import { Repairs } from './corruption/repairs.js'
 import { StateVerifier } from './corruption/state-verifier.js'
+import { DiskWatch } from './disk-watch.js'
 import { type GroupStatus, statusOf } from './group-status.js'
 import { Host } from './host.js'
 import { Incarnations } from './incarnations.js'
@@ -55,6 +56,7 @@ export interface EngineOptions extends NodeContext {
 export class Engine {
   readonly host: Host
   readonly raftSnapshots: RaftSnapshots
+  readonly disk: DiskWatch
   readonly load: CallerLoad
   readonly addresses: NodeAddresses
   /** Creates and destroys replicas while the node runs. */
@@ -92,6 +94,7 @@ export class Engine {
       },
       onStatus: (replica) => onStatus(this.#statusOf(replica)),
     })
+    this.disk = new DiskWatch({ ...context, host: this.host, onNotice: options.onNotice })
     const failReplica = (group: number, error: unknown) => {
       const replica = this.host.replica(group)
       if (replica !== undefined) this.host.fail(replica, error)
@@ -142,6 +145,7 @@ export class Engine {
     this.#corruptLogs = new CorruptLogs({ ...parts, onFound: () => this.corruptionCounts.found++ })
     this.repairs = new Repairs({
       ...parts,
+      disk: this.disk,
       onFound: (group, error) => {
         this.corruptionCounts.found++
         onFailure(error, group)
@@ -166,6 +170,7 @@ export class Engine {
     engine.#loaded = null
     for (const replica of loaded) engine.host.add(replica)
     engine.repairs.cleanUp()
+    engine.disk.start()
     return engine
   }
 
@@ -246,6 +251,7 @@ export class Engine {
     this.#closing = true
     for (const { group } of this.host.replicas) this.#corruptLogs.beforeStop(group)
     this.repairs.close()
+    this.disk.close()
     try {
       await this.#verifier.close()
       await this.incarnations.close()

@@ -1,6 +1,6 @@
 /** GroupStatus is what a node reports about a group of which it has a replica. */
 import { type MemberId, type NodeId, nodeOf } from '../base/node-id.js'
-import { votersOf } from '../raft/quorum.js'
+import { isWorking, sameMembers, votersOf } from '../raft/quorum.js'
 import type { Configuration, RaftStatus } from '../raft/types.js'
 import type { TransferStatus } from '../snapshot/receiver.js'
 import type { Replica } from './replica.js'
@@ -27,12 +27,16 @@ export interface GroupStatus extends Omit<RaftStatus, 'id' | 'leader'> {
    */
   readonly learners: readonly NodeId[]
   /**
-   * The number of voters that the leader is in contact with, including itself and excluding learners; null on other
-   * replicas.
+   * The number of voters that the leader is in contact with and that can write, including itself and excluding learners;
+   * null on other replicas.
    */
   readonly live: number | null
-  /** The voters that the leader is not in contact with; empty on other replicas. */
+  /** The voters that the leader is not in contact with, and the `stalled` ones; empty on other replicas. */
   readonly silent: readonly NodeId[]
+  /** The voters that respond to the leader, but have stopped acknowledging its writes. Absent if there are none. */
+  readonly stalled?: readonly NodeId[]
+  /** Present on the leader while a change of the group's members is not completely committed. */
+  readonly isChanging?: true
   /** Present if the replica has stopped, after a failure or `close`. It then counts as a follower without a leader. */
   readonly isStopped?: true
   /** Present while the replica's state is corrupt. The replica still votes, and is rebuilt from another one. */
@@ -45,13 +49,15 @@ export function statusOf(replica: Replica, receiving: TransferStatus | null): Gr
   const { id: _id, leader, ...status } = core.status()
   const { learners } = core.configuration
   const voters = votersOf(core.configuration)
-  const reachable = new Set(core.progress().flatMap(({ peer, isActive }) => (isActive ? [peer] : [])))
+  const progress = core.progress()
+  const reachable = new Set(progress.filter(isWorking).map(({ peer }) => peer))
   reachable.add(member)
   const isLeader = core.role === 'leader' && !stopped
   const joining = isLeader ? joiningVoters(voters, core.configurationAt(core.commitIndex)) : []
   const counted = new Set([...reachable].filter((voter) => !joining.includes(voter)))
   const live = isLeader ? countLive(voters, counted) : null
   const silent = isLeader ? silentOf(voters, reachable) : []
+  const stalled = progress.filter(({ peer, isActive, isStalled }) => isActive && isStalled && voters.includes(peer))
   const members = { voters: nodesOf(voters), learners: nodesOf([...learners, ...joining]), live, silent }
   // The core of a stopped replica keeps its last role and leader forever.
   const leadership = stopped
@@ -63,9 +69,16 @@ export function statusOf(replica: Replica, receiving: TransferStatus | null): Gr
     ...leadership,
     appliedIndex,
     ...members,
+    ...(isLeader && stalled.length > 0 && { stalled: nodesOf(stalled.map(({ peer }) => peer)) }),
+    ...(isLeader && isChanging(replica) && { isChanging: true }),
     receiving,
     ...(replica.corruption !== null && { isCorrupt: true }),
   }
+}
+
+function isChanging({ core }: Replica): boolean {
+  const committed = core.configurationAt(core.commitIndex)
+  return committed === undefined || committed.votersOutgoing.length > 0 || !sameMembers(committed, core.configuration)
 }
 
 /**

@@ -22,6 +22,7 @@ import { describeRestore, findingsOf, type NodeFacts, replicationOf } from '../s
 import { MemberMeter } from '../status/member-metrics.js'
 import type { MeasuredStatus, NodeStatus } from '../status/node-status.js'
 import type { Notices } from '../status/notices.js'
+import type { Readiness } from '../status/readiness.js'
 import { RemoteGroups, serveGroupHealth } from '../status/remote-groups.js'
 import type { Transport } from '../transport/transport.js'
 
@@ -31,6 +32,7 @@ export interface MemberParts extends MemberContext {
   readonly bootstrapper: Bootstrapper
   readonly membership: Membership
   readonly relay: Relay
+  readonly readiness: Readiness
 }
 
 export interface NodeHealthOptions extends ClusterContext {
@@ -130,6 +132,7 @@ export class NodeHealth implements Health {
         checks: member.checkState.status(),
         relayRequests: { forwarded: member.relay.forwarded, dropped: member.relay.dropped },
       }),
+      ...(!this.#isClosed && this.failure === null && member?.readiness.facts()),
       ...this.#failures(),
       ...this.#leaderless(),
       brokenLinks: links.broken,

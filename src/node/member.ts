@@ -50,6 +50,7 @@ import { checkInitialMembers, checkNodeId } from '../shard/map/map-checks.js'
 import { Relay } from '../shard/relay.js'
 import { Router } from '../shard/router.js'
 import type { Notices } from '../status/notices.js'
+import { Readiness } from '../status/readiness.js'
 import { groupHealthMethod } from '../status/remote-groups.js'
 import { Messenger, type Refusal } from '../transport/rpc/messenger.js'
 import type { Transport } from '../transport/transport.js'
@@ -130,6 +131,7 @@ export async function openMember(options: MemberOptions, environment: MemberEnvi
     },
     onStatus: (status) => {
       for (const controller of opened?.controllers ?? []) controller.wake()
+      opened?.readiness.onStatus(status)
       opened?.client.onLeader(status.group, status.leader)
       notices.reportLeader(status.group, status.leader)
       environment.onStatus(status)
@@ -269,7 +271,9 @@ function startMember(context: Resources, options: MemberOptions, settings: Membe
   })
   const checkState = new CheckState({ ...context, client, readLocal })
   new RepairService(context)
+  const readiness = new Readiness(context)
   const controllers = [
+    readiness,
     ...createControllers(context, keeper, directoryId),
     new BackgroundChecks({ ...context, state: checkState, intervalMs: options.checkIntervalMs }),
     new InitialRestorer({ ...context, bootstrap, keeper }),
@@ -303,7 +307,19 @@ function startMember(context: Resources, options: MemberOptions, settings: Membe
       () => directory.close(),
     ])
   }
-  return { ...context, channel, relay, client, keeper, checkState, bootstrapper, membership, controllers, close }
+  return {
+    ...context,
+    channel,
+    relay,
+    client,
+    keeper,
+    checkState,
+    bootstrapper,
+    membership,
+    readiness,
+    controllers,
+    close,
+  }
 }
 
 /** Creates the control loops that bring replicas, shards and groups into line with the cluster map. */

@@ -169,9 +169,10 @@ export class Node extends EventEmitter<NodeEvents> {
   }
 
   /**
-   * Resolves when this node is ready to serve: it is in its cluster, each group that it holds has a leader, none of its
-   * replicas waits to be rebuilt, and no restore is incomplete. A node without replicas is ready when a data group has
-   * a leader. By default there is no timeout.
+   * Resolves when this node is ready to serve: it is in its cluster, each group that it holds has a leader, its disk
+   * accepts writes, it votes with current data in the groups that count on it, and no restore is incomplete. A node
+   * without replicas is ready when a data group has a leader. By default there is no timeout, because a member that
+   * replaces another must first copy its data.
    *
    * @throws UnavailableError `TIMEOUT` after `timeoutMs`, with a message that says what is missing. ClosedError if the
    * node is closed or the whole node has failed. The signal's reason if `signal` aborts.

@@ -10,7 +10,7 @@
  */
 import type { MemberId } from '../base/node-id.js'
 import { invariant } from './invariant.js'
-import type { Configuration } from './types.js'
+import type { Configuration, PeerProgress } from './types.js'
 
 /** Reused between calls, which is safe because the core is synchronous. This code runs for every acknowledgement. */
 const scratch: number[] = []
@@ -42,6 +42,11 @@ export function quorumValue(configuration: Configuration, numberOf: (voter: Memb
 /** Whether the voters for which `holds` is true form a quorum. */
 export function hasQuorum(configuration: Configuration, holds: (voter: MemberId) => boolean): boolean {
   return quorumValue(configuration, (voter) => (holds(voter) ? 1 : 0)) === 1
+}
+
+/** Whether a follower counts as redundancy: it responds to its leader, and its disk accepts entries. */
+export function isWorking({ isActive, isStalled }: PeerProgress): boolean {
+  return isActive && !isStalled
 }
 
 /** Whether a member is an incoming or outgoing voter in this configuration. */

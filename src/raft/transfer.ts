@@ -17,7 +17,7 @@
 import type { MemberId } from '../base/node-id.js'
 import type { Election } from './election.js'
 import type { Replication } from './leader/replication.js'
-import { isVoter } from './quorum.js'
+import { isVoter, isWorking } from './quorum.js'
 import type { ReplicaState, Transitions } from './state.js'
 import type { RejectReason, TimeoutNow } from './types.js'
 
@@ -95,8 +95,8 @@ export class Transfer {
   #mostUpToDateVoter(): MemberId | null {
     let best: MemberId | null = null
     let bestIndex = -1
-    for (const { peer, matchIndex, isActive } of this.#replication.progress()) {
-      if (!isActive || !this.#canLead(peer) || matchIndex <= bestIndex) continue
+    for (const { peer, matchIndex } of this.#replication.progress().filter(isWorking)) {
+      if (!this.#canLead(peer) || matchIndex <= bestIndex) continue
       best = peer
       bestIndex = matchIndex
     }

@@ -332,6 +332,11 @@ export interface PeerProgress {
   readonly state: ProgressState
   /** Whether the leader heard from the follower within the last election timeout. */
   readonly isActive: boolean
+  /**
+   * Whether the follower has stopped answering appends. It may be active all the same, because a reply to a heartbeat
+   * does not wait for the disk. It then confirms reads, but is of no use for a commit.
+   */
+  readonly isStalled: boolean
 }
 
 /**

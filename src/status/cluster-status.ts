@@ -65,8 +65,8 @@ export interface GroupEntry {
   /** The number of voters among the `responding` replicas. Null if no leader has reported its status. */
   readonly live: number | null
   /**
-   * The nodes whose replicas really respond: the node has responded to this call, its replica is running, and the
-   * leader, if there is one, is in contact with it. Replicas that are still catching up are not included.
+   * The nodes whose replicas really respond: the node has responded to this call, its replica is running and can
+   * write, and the leader, if there is one, is in contact with it. Replicas that are still catching up are not included.
    */
   readonly responding?: readonly NodeId[]
   /** Present while the group serves no requests, because a restore is running or was interrupted. */
@@ -206,7 +206,7 @@ function healthOfGroup(
 ): Pick<GroupEntry, 'leader' | 'unreachedLeader' | 'live' | 'responding' | 'isRestoring'> {
   const running = nodes.flatMap(({ id, status }) => {
     const replica = status?.groups.find((each) => each.group === group && !each.isStopped)
-    return replica === undefined ? [] : [{ ...replica, node: id }]
+    return replica === undefined ? [] : [{ ...replica, node: id, canWrite: status?.diskFault === undefined }]
   })
   const isRestoring = running.some(({ node }) =>
     nodes.find(({ id }) => id === node)?.status?.restoring?.includes(group),
@@ -224,7 +224,7 @@ function healthOfGroup(
       leader: named,
       ...(unreached && { unreachedLeader: unreached.id }),
       live: null,
-      responding: [...running.map(({ node }) => node), ...unasked].sort(),
+      responding: [...running.filter(({ canWrite }) => canWrite).map(({ node }) => node), ...unasked].sort(),
       ...restoring,
     }
   }
@@ -232,8 +232,11 @@ function healthOfGroup(
   const responds = (voter: NodeId): boolean => {
     const entry = nodes.find(({ id }) => id === voter)
     const isUnknown = entry === undefined || entry.isForbidden || entry.silence === earlierRelease
+    if (entry?.status?.catchingUp?.includes(group)) return false
     // The new replica of a node that lost its disk knows no voters yet, while the leader still counts the old one.
-    return isUnknown || running.some(({ node, voters }) => node === voter && voters.includes(voter))
+    return (
+      isUnknown || running.some(({ node, voters, canWrite }) => node === voter && canWrite && voters.includes(voter))
+    )
   }
   const responding = leader.voters
     .filter((voter) => !leader.silent.includes(voter) && !leader.learners.includes(voter) && responds(voter))
@@ -297,6 +300,8 @@ export function describeNode({ status, isForbidden, drain }: NodeEntry): string 
     status?.state ?? (isForbidden ? 'no permission to ask' : 'does not respond'),
     ...(drain === undefined ? [] : [drain]),
     ...(status?.failure && status.failureScope !== 'replica' ? ['failed'] : []),
+    ...(status?.diskFault ? [`disk ${status.diskFault}`] : []),
+    ...(status?.catchingUp?.length && !status.diskFault && !status.failedReplicas?.length ? ['catching up'] : []),
     ...(status?.failedReplicas?.some(({ isLastCopy }) => !isLastCopy) ? ['replacing a corrupt replica'] : []),
     ...(status?.failedReplicas?.some(({ isLastCopy }) => isLastCopy) ? ['holds a corrupt last copy'] : []),
   ].join(', ')

@@ -1,11 +1,13 @@
 /**
  * Describes in words what follows from a node's status. There are three levels of findings:
  *
- * 1. A reason for not being ready: the node cannot serve.
+ * 1. A reason for not being ready: the node cannot serve, or its groups cannot count on it.
  * 2. A problem: something needs repair. Every reason for not being ready is also a problem.
  * 3. A warning: something is intended or still works, but an operator should know about it.
  */
 import { messageOf } from '../base/errors.js'
+import { nameGroups } from '../cluster/majority-check.js'
+import type { DiskFault } from '../engine/disk-watch.js'
 import type { ClusterMap } from '../shard/map/cluster-map.js'
 import { linkWarnings } from './broken-links.js'
 import { certificateProblems, certificateWarnings } from './certificates.js'
@@ -20,6 +22,11 @@ export interface Findings {
   readonly warnings: readonly string[]
 }
 
+const diskFaults: Readonly<Record<DiskFault, string>> = {
+  stalled: 'the disk is stalled: it completes no writes',
+  full: 'the disk is full: the node stores nothing until space is freed',
+}
+
 /** Returns the reason why the process should be restarted, if there is one. */
 export function notLiveReasons({ failure, failureScope }: NodeFacts): string[] {
   return failure === null || failureScope === 'replica' ? [] : [`the node has stopped serving: ${messageOf(failure)}`]
@@ -27,7 +34,7 @@ export function notLiveReasons({ failure, failureScope }: NodeFacts): string[] {
 
 /** Returns the reasons why a node cannot serve. The node is ready if there are none. */
 export function notReadyReasons(facts: NodeFacts): string[] {
-  const { state, waitingFor = [], groups, failedReplicas = [], restoring = [], unreachable = [] } = facts
+  const { state, waitingFor = [], diskFault, failedReplicas = [], restoring = [], unreachable = [] } = facts
   const reasons: string[] = []
   if (facts.isClosed) reasons.push('the node is closed')
   if (facts.isCutOff) {
@@ -35,19 +42,31 @@ export function notReadyReasons(facts: NodeFacts): string[] {
     reasons.push(`the node cannot reach any node of the cluster${details}`)
   } else if (facts.isLeaderless) reasons.push('none of the data groups has a leader')
   reasons.push(...notLiveReasons(facts))
+  if (diskFault !== undefined) reasons.push(diskFaults[diskFault])
   for (const { group, stage, reason, isLastCopy } of failedReplicas)
-    if (stage === 'corrupt' && !isLastCopy)
-      reasons.push(`the replica of group ${group} is corrupt, and waits to be rebuilt: ${reason}`)
+    if (stage === 'catching-up') reasons.push(`the corrupt replica of group ${group} is being rebuilt`)
+    else if (!isLastCopy) reasons.push(`the replica of group ${group} is corrupt, and waits to be rebuilt: ${reason}`)
   for (const { id, address, reason } of waitingFor)
     reasons.push(`the cluster is waiting for its initial member ${id} at ${address}: ${reason}`)
   if (state === 'founding' && waitingFor.length === 0) reasons.push('the cluster is bootstrapping')
   if (state === 'joining') reasons.push('the node has not joined the cluster yet')
   if (state === 'removed') reasons.push('the node was removed from the cluster')
   if (restoring.length > 0) reasons.push(describeRestore(restoring))
-  if (state === 'member')
-    for (const { group, leader, isStopped } of groups)
-      if (leader === null && !isStopped) reasons.push(describeLeaderless(group))
-  return reasons
+  return state === 'member' ? [...reasons, ...groupReasons(facts)] : reasons
+}
+
+function groupReasons(facts: NodeFacts): string[] {
+  const { groups, inTransition = [], catchingUp = [], failedReplicas = [] } = facts
+  const leaderless = groups.filter(
+    ({ group, leader, isStopped }) => leader === null && !isStopped && !inTransition.includes(group),
+  )
+  const explained = [...leaderless, ...failedReplicas].map(({ group }) => group)
+  const behind = catchingUp.filter((group) => !explained.includes(group))
+  const isBehind = behind.length > 0 && facts.diskFault === undefined
+  return [
+    ...leaderless.map(({ group }) => describeLeaderless(group)),
+    ...(isBehind ? [`the node is catching up: it does not vote with current data in ${nameGroups(behind)} yet`] : []),
+  ]
 }
 
 export function describeRestore(groups: readonly number[]): string {
@@ -94,15 +113,13 @@ export function shortageOf(map: ClusterMap): Findings {
 }
 
 export function findingsOf(facts: NodeFacts, map: ClusterMap): Findings {
-  const { failedReplicas = [], leaderless = [], isCutOff, isLeaderless } = facts
+  const { failedReplicas = [], leaderless = [], inTransition = [], isCutOff, isLeaderless } = facts
   const shortage = shortageOf(map)
   const problems = [
     ...notReadyReasons(facts),
     ...certificateProblems(facts.certificates),
     ...(isCutOff || isLeaderless ? [] : leaderless.map(describeLeaderless)),
-    ...failedReplicas
-      .filter(({ stage }) => stage === 'catching-up')
-      .map(({ group }) => `the corrupt replica of group ${group} is being rebuilt`),
+    ...inTransition.map(describeLeaderless),
     // A last copy still serves its other keys, so it does not affect readiness.
     ...failedReplicas
       .filter(({ isLastCopy }) => isLastCopy)
@@ -119,17 +136,19 @@ export function findingsOf(facts: NodeFacts, map: ClusterMap): Findings {
 
 /** Describes the groups that this node leads and that have fewer responding replicas than they could have. */
 function missingReplicas({ groups }: NodeFacts, eligibleNodes: number): string[] {
-  return groups.flatMap(({ group, live, wanted, silent, learners }) => {
+  return groups.flatMap(({ group, live, wanted, silent, learners, stalled = [] }) => {
     const possible = Math.min(wanted, eligibleNodes)
     if (live === null || (live >= possible && silent.length === 0)) return []
     // A node that is both a silent voter and a learner responds: its new replica is replacing its old one.
-    const lost = silent.filter((node) => !learners.includes(node))
-    const reason =
-      lost.length > 0
-        ? `${lost.join(' and ')} ${lost.length === 1 ? 'does' : 'do'} not respond`
-        : learners.length > 0
-          ? `${learners.join(' and ')} ${learners.length === 1 ? 'is' : 'are'} catching up`
-          : 'a replica is about to be added'
+    const lost = silent.filter((node) => !learners.includes(node) && !stalled.includes(node))
+    const describe = (nodes: readonly string[], singular: string, plural: string) =>
+      nodes.length === 0 ? [] : [`${nodes.join(' and ')} ${nodes.length === 1 ? singular : plural}`]
+    const faults = [
+      ...describe(lost, 'does not respond', 'do not respond'),
+      ...describe(stalled, 'acknowledges no writes', 'acknowledge no writes'),
+    ]
+    const causes = faults.length > 0 ? faults : describe(learners, 'is catching up', 'are catching up')
+    const reason = causes.join(', and ') || 'a replica is about to be added'
     return [`group ${group} has ${live} of ${Math.max(possible, live + silent.length)} replicas: ${reason}`]
   })
 }

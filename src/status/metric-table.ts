@@ -39,6 +39,9 @@ const health = {
   node_failed: gauge('Whether the node, or one of its replicas, has stopped after a failure (`status().failure`).'),
   node_problems: gauge('Number of problems that this node currently reports.'),
   node_warnings: gauge('Number of warnings that this node currently reports.'),
+  node_disk_writable: gauge(
+    "Whether the member's disk completes writes. It is 0 while the disk is stalled or exhausted.",
+  ),
   node_draining: gauge('Whether the node was drained and still holds replicas.'),
   node_drained: gauge('Whether the node was drained and holds no replicas.'),
   node_broken_links: gauge(
@@ -98,9 +101,12 @@ const replication = {
   group_committed_index: gauge('Index of the last committed log entry.', 'group'),
   group_applied_index: gauge('Index of the last applied log entry.', 'group'),
   group_wanted_replicas: gauge(`Number of replicas that the group should have. ${onlyLeader}`, 'group'),
-  group_live_replicas: gauge(`Number of replicas in contact with the leader, including itself. ${onlyLeader}`, 'group'),
+  group_live_replicas: gauge(
+    `Number of voters that respond and can write, including the leader. ${onlyLeader}`,
+    'group',
+  ),
   group_replica_responding: gauge(
-    `Whether the voter on a node is in contact with the leader. ${onlyLeader}`,
+    `Whether the voter on a node responds to the leader and can write. ${onlyLeader}`,
     'group',
     'node',
   ),

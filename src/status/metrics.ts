@@ -23,6 +23,7 @@ export function toMetrics(status: NodeStatus): string {
     family('node_problems', single(problems.length)),
     family('node_warnings', single(warnings.length)),
     family('node_live', single(Number(notLiveReasons(status).length === 0))),
+    family('node_disk_writable', status.role === 'member' ? single(Number(status.diskFault === undefined)) : []),
     family('node_draining', single(Number(drain === 'draining'))),
     family('node_drained', single(Number(drain === 'drained'))),
     family('node_failed_replicas', single(failedReplicas.length)),

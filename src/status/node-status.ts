@@ -3,6 +3,7 @@ import type { Timers } from '../base/timers.js'
 import type { AwaitedFounder } from '../cluster/bootstrap/bootstrap.js'
 import type { CheckStatus } from '../cluster/check/report.js'
 import type { MembershipState } from '../cluster/membership.js'
+import type { DiskFault } from '../engine/disk-watch.js'
 import type { GroupStatus } from '../engine/group-status.js'
 import type { SetAsideData } from '../engine/storage/directory/set-aside.js'
 import type { LevelDbBuild } from '../engine/storage/leveldb/binding.js'
@@ -75,6 +76,18 @@ export interface NodeStatus {
   readonly drain?: DrainState
   /** The groups that serve no requests because a restore is running or was interrupted. */
   readonly restoring?: readonly number[]
+  /** Present while the member cannot write to its disk. It recovers by itself when the disk does. */
+  readonly diskFault?: DiskFault
+  /**
+   * The groups that count on this member, but in which it does not vote with current data yet: after a start, a disk
+   * fault, or as the replacement of another member. It is not ready until the list is empty.
+   */
+  readonly catchingUp?: readonly number[]
+  /**
+   * The groups whose replicas on this node are briefly without a leader, because the leadership or the replica is being
+   * moved. The node stays ready meanwhile.
+   */
+  readonly inTransition?: readonly number[]
   /** The data groups that have no replica on this node, and none of whose members reports a leader. */
   readonly leaderless?: readonly number[]
   /** The replication factor, and the number of nodes that may hold replicas. */

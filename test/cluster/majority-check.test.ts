@@ -182,6 +182,9 @@ describe('the groups that a removal puts at risk', () => {
       silent: [],
       learners: [],
       receiving: null,
+      commitIndex: 1,
+      lastIndex: 1,
+      durableIndex: 1,
     }
     const c = { failure: 'corrupt', failureScope: 'replica' as const, groups: [{ ...view, isStopped: true as const }] }
     expect(risks('a', 'd', { a: {}, c, d: {} })).to.deep.equal([])
@@ -198,6 +201,9 @@ describe('the groups that a removal puts at risk', () => {
       silent: [],
       learners: [],
       receiving: null,
+      commitIndex: 1,
+      lastIndex: 1,
+      durableIndex: 1,
     }
     expect(risks('c', 'a', { c: { groups: [view] }, d: {}, e: {} })).to.include('1: a,b')
   })

@@ -12,7 +12,19 @@ const map = makeClusterMap({ nodes: voters.map((id) => ({ id, address: id })), g
 /** Node b leads both groups. `replica` changes only group 1. */
 function status(id: string, replica: Partial<Replica> | null = {}, node: Partial<PeerStatus> = {}): PeerStatus {
   const role = id === 'b' ? 'leader' : 'follower'
-  const meta: Replica = { group: 0, role, term: 2, leader: 'b', voters, learners: [], silent: [], receiving: null }
+  const meta: Replica = {
+    group: 0,
+    role,
+    term: 2,
+    leader: 'b',
+    voters,
+    learners: [],
+    silent: [],
+    receiving: null,
+    commitIndex: 1,
+    lastIndex: 1,
+    durableIndex: 1,
+  }
   return {
     id,
     state: 'member',

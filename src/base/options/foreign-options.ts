@@ -315,6 +315,7 @@ const table: { readonly [Call in keyof typeof options]: CallRules } = {
 
   administer: entry('moveShard(), removeGroup(), undrain(), transfer()', clusterChange, accept('requestId')),
   removeNode: entry('cluster.remove(), cluster.replace(), cluster.drain()', clusterChange, accept('requestId')),
+  checkStop: entry('checkStop()', noCondition),
   addGroup: entry('addGroup()', clusterChange, refuse(['id', 'shards'], 'the cluster chooses it; see `moveShard`')),
   salvage: entry(
     'salvageLocal(), checkLocal()',

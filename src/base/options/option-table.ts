@@ -186,6 +186,7 @@ export const options = {
   clear: shape({ ...fenced, ...range, reverse: boolean, limit: number }),
   administer: shape({ ...wait }),
   addGroup: shape({ ...wait, requestId: string }),
+  checkStop: shape({ ...wait, wait: boolean }),
   removeNode: shape({ ...wait, force: boolean }),
   lease: shape({ ttlMs: number, marginMs: number }),
   backup: shape({ ...wait, onProgress: callback }),

@@ -24,7 +24,7 @@ export interface GroupFacts {
   readonly reportedMembers: ReadonlyMap<NodeId, MemberId>
   /** Whether a learner has caught up far enough to become a voter. */
   readonly isCaughtUp: (member: MemberId) => boolean
-  /** Whether a member has responded recently. The leader always counts as active. */
+  /** Whether a member has responded recently, and can write. The leader always counts as active. */
   readonly isActive: (member: MemberId) => boolean
 }
 

@@ -22,14 +22,16 @@
 
 import { ControlLoop } from '../../base/control-loop.js'
 import { type NodeId, nodeOf } from '../../base/node-id.js'
+import { writableNodes } from '../../engine/disk-watch.js'
 import { pinProtectionMs } from '../../engine/machine/pins/pins.js'
 import type { Replica } from '../../engine/replica.js'
 import { CommandStatus, metaGroup, stampEntry } from '../../kv/codec/command.js'
 import { encodeMoveEntry, MoveAction } from '../../kv/codec/move-entry.js'
+import { isWorking } from '../../raft/quorum.js'
 import type { ClusterGroup, ClusterMap } from '../../shard/map/cluster-map.js'
 import { withMemberReplaced, withReturned } from '../../shard/map/node-changes.js'
 import type { BalanceContext } from '../member-context.js'
-import { LoadReporter } from './load-report.js'
+import { type LoadReport, LoadReporter } from './load-report.js'
 import {
   countEmptyNodes,
   isEmptied,
@@ -46,7 +48,7 @@ import {
 } from './rebalance-plan.js'
 import { TaskFailures } from './task-failures.js'
 
-/** A member that has been silent for this long is replaced. */
+/** A member that has been silent, or unable to write, for this long is replaced. */
 const deadAfterMs = 15 * 60_000
 /** The set of nodes must be stable for this long before rebalancing, because nodes often join one after another. */
 const settledAfterMs = 3000
@@ -116,7 +118,8 @@ export class Rebalancer {
     const directoryId = this.#context.directoryId()
     this.#heldSincePrevious = this.#heldSince
     this.#heldSince = new Map()
-    if (router.node(nodeId)?.isAbsent) this.#change('back', (latest) => withReturned(latest, nodeId))
+    if (router.node(nodeId)?.isAbsent && engine.disk.fault === null)
+      this.#change('back', (latest) => withReturned(latest, nodeId))
     for (const { id, beginsOn } of map.groups)
       if (
         beginsOn?.node === nodeId &&
@@ -142,22 +145,32 @@ export class Rebalancer {
       this.#change(`begun ${group}`, (latest) => withGroupStarted(latest, group))
     if (isEmptied(map, group) && !replica.machine.pins.protects(replica.logTimeMs()))
       this.#runOnce(`close ${group}`, () => this.#closeGroup(replica))
-    const activeNodes = replica.core.progress().flatMap(({ peer, isActive }) => (isActive ? [nodeOf(peer)] : []))
+    const activeNodes = replica.core.progress().flatMap((each) => (isWorking(each) ? [nodeOf(each.peer)] : []))
     // This iterates over the desired members, because a node that was already down when it was chosen is not a Raft
     // peer.
     for (const node of wanted.members) {
       if (node === this.#context.nodeId || activeNodes.includes(node)) continue
       if (this.#hasHeldFor(`silent ${group} ${node}`, deadAfterMs))
-        this.#change(`replace ${group}`, (latest) => withMemberReplaced(latest, group, node))
+        this.#runOnce(`replace ${group}`, () => this.#replaceMember(replica, node))
     }
     if (group === metaGroup) this.#rebalance(map)
+  }
+
+  async #replaceMember({ group, core }: Replica, node: NodeId): Promise<void> {
+    // A follower that is back still counts as stalled while it fetches a Raft snapshot.
+    const responds = core.progress().some(({ peer, isActive }) => isActive && nodeOf(peer) === node)
+    if (responds && (await writableNodes(this.#context, [node])).has(node)) return
+    await this.#context.changeMap((latest) => withMemberReplaced(latest, group, node), this.#loop.signal)
   }
 
   #isReadyForShards({ core, group, appliedIndex }: Replica, { members }: ClusterGroup): boolean {
     // A later configuration may be known only to this leader.
     const committed = core.configurationAt(appliedIndex)
     if (committed === undefined || committed.votersOutgoing.length > 0) return false
-    const voters = committed.voters.filter((voter) => members.includes(nodeOf(voter))).length
+    const failing = core.progress().flatMap((each) => (isWorking(each) ? [] : [each.peer]))
+    const voters = committed.voters.filter(
+      (voter) => members.includes(nodeOf(voter)) && !failing.includes(voter),
+    ).length
     if (voters === members.length) return true
     return 2 * voters > members.length && this.#hasHeldFor(`majority ${group}`, lastMembersTimeoutMs)
   }
@@ -215,10 +228,7 @@ export class Rebalancer {
     if (map.moved?.some(({ target }) => target !== 0)) return
     const report = await this.#loadReporter.collect()
     if (report === null) return
-    const next =
-      withEvenReplicas(map, report.present) ??
-      withPlacement(map) ??
-      (isMeasured && report.loads && withLoadBalanced(map, report.loads))
+    const next = await this.#nextStep(map, report, isMeasured)
     if (!next) this.#postponedSinceMs = null
     else if (report.hasPins) {
       this.#postponedSinceMs ??= runtime.nowMs()
@@ -226,6 +236,18 @@ export class Rebalancer {
     }
     // Any change that was made to the map meanwhile takes priority.
     if (next) await changeMap((latest) => (latest.epoch === map.epoch ? next : null), this.#loop.signal)
+  }
+
+  async #nextStep(map: ClusterMap, { present, loads }: LoadReport, isMeasured: boolean): Promise<ClusterMap | null> {
+    const shardStep = withPlacement(map) ?? (isMeasured && loads ? withLoadBalanced(map, loads) : null)
+    if (shardStep === null && withEvenReplicas(map, present) === null) return null
+    // A node with a hung disk reports its load like any other.
+    const writable = await writableNodes(this.#context, [...present])
+    const targets = shardStep?.groups.filter(({ id }) =>
+      shardStep.moved?.some(({ target }) => target !== 0 && target === id),
+    )
+    const isAtRisk = targets?.some(({ members }) => members.some((node) => present.has(node) && !writable.has(node)))
+    return withEvenReplicas(map, writable) ?? (isAtRisk ? null : shardStep)
   }
 
   /** Records that a condition holds, and returns whether it has held in every pass for `durationMs`. */

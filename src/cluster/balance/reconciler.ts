@@ -24,6 +24,7 @@ import { ControlLoop } from '../../base/control-loop.js'
 import { incarnationOf, type MemberId, memberId, type NodeId, nodeOf } from '../../base/node-id.js'
 import { jitter } from '../../base/retry.js'
 import type { Replica } from '../../engine/replica.js'
+import { isWorking } from '../../raft/quorum.js'
 import type { Configuration } from '../../raft/types.js'
 import { notifyNode } from '../../transport/rpc/node-context.js'
 import { readySuccessors } from '../leadership-transfer.js'
@@ -89,7 +90,7 @@ export class Reconciler {
   }
 
   #reconcile(): void {
-    const { host, router, runtime, intervalMs } = this.#context
+    const { host, engine, router, runtime, intervalMs } = this.#context
     this.#lastPassMs = runtime.nowMs()
     let isBusy = false
     const { replicas } = host
@@ -107,7 +108,8 @@ export class Reconciler {
       const isHealthy =
         hasDesiredMembers(replica.core.configuration, wanted) &&
         replica.core.progress().every(({ isActive }) => isActive)
-      if (!wanted.includes(this.#context.nodeId)) this.#transferLeadership(replica, wanted)
+      if (!wanted.includes(this.#context.nodeId) || engine.disk.fault !== null)
+        this.#transferLeadership(replica, wanted)
       else if (isHealthy && !replica.core.wasHandedOver) this.#colocate(replica, wanted)
       if (isHealthy) this.#groupStates.delete(replica.group)
       else if (this.#reconcileGroup(this.#stateOf(replica), wanted)) isBusy = true
@@ -125,7 +127,8 @@ export class Reconciler {
 
   /**
    * Transfers the leadership to the most up-to-date voter among the given nodes, if there is one. A leader that should
-   * not hold the group does this because clients look for the group on its desired members.
+   * not hold the group does this because clients look for the group on its desired members. So does one with a
+   * disk fault: the core notices that only if the log has something to write.
    */
   #transferLeadership(replica: Replica, wanted: readonly NodeId[]): void {
     const nowMs = this.#context.runtime.nowMs()
@@ -175,7 +178,7 @@ export class Reconciler {
     if (groupState.isChanging) return true
     // The leader leaves a joint configuration by itself.
     if (configuration.votersOutgoing.length > 0) return true
-    const active = new Set(core.progress().flatMap(({ peer, isActive }) => (isActive ? [peer] : [])))
+    const active = new Set(core.progress().flatMap((each) => (isWorking(each) ? [each.peer] : [])))
     active.add(groupState.replica.member)
     const next = nextMembers({
       configuration,

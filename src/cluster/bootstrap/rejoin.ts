@@ -13,6 +13,7 @@ import type { NodeId } from '../../base/node-id.js'
 import { checkMemberVersion } from '../../base/protocol.js'
 import type { Runtime } from '../../base/runtime.js'
 import { pause } from '../../base/waiting.js'
+import { writableNodes } from '../../engine/disk-watch.js'
 import type { Identity } from '../../engine/storage/directory/identity.js'
 import type { Rejoin } from '../../engine/storage/directory/set-aside.js'
 import { metaGroup } from '../../kv/codec/command.js'
@@ -95,12 +96,20 @@ async function latestMap(messenger: Messenger, addresses: ReadonlySet<Address>):
   return maps[0] ?? [...addresses].slice(0, maxListedAddresses).map(errorAt).join('; ')
 }
 
-/** Asks at every known address, because a node may be reachable at another one than the map has. */
+/**
+ * Returns the status of the nodes that can write. Asks at every known address, because a node may be reachable at
+ * another one than the map has.
+ */
 async function requestStatuses(messenger: Messenger, map: ClusterMap, addresses: ReadonlySet<Address>) {
-  const requests = [...addresses].map((address) =>
-    messenger.request(address, statusMethod, new Uint8Array(0), { timeoutMs: statusTimeoutMs }).then(decodeStatus),
-  )
-  return fulfilled(await Promise.allSettled(requests)).filter(({ id }) => map.nodes.some((node) => node.id === id))
+  const requests = [...addresses].map(async (address) => {
+    const reply = await messenger.request(address, statusMethod, new Uint8Array(0), { timeoutMs: statusTimeoutMs })
+    const status = decodeStatus(reply)
+    const writable = await writableNodes({ messenger, router: { addressOf: () => address } }, [status.id])
+    return writable.size > 0 ? [status] : []
+  })
+  return fulfilled(await Promise.allSettled(requests))
+    .flat()
+    .filter(({ id }) => map.nodes.some((node) => node.id === id))
 }
 
 function fulfilled<Value>(results: readonly PromiseSettledResult<Value>[]): Value[] {

@@ -4,13 +4,14 @@
  *
  * Invariants:
  * 1. A verdict names a load id, so it never affects a replica that was rebuilt or replaced after the comparison.
- * 2. An order is sent only while the replicas that agreed are healthy, and are a majority of the current voters.
+ * 2. An order is sent only while the replicas that agreed are healthy, can write, and are a majority of the voters.
  * 3. No order is sent while another replica of the group is known to be corrupt or catching up. Within a term, the
  *    leader remembers its last order. Across terms, every responding voter must have reached the leader's term, and a
  *    replica ignores the orders of other terms.
  */
 import { Reader } from '../../base/codec.js'
-import { incarnationOf, nodeOf } from '../../base/node-id.js'
+import { incarnationOf, type NodeId, nodeOf } from '../../base/node-id.js'
+import { writableNodes } from '../../engine/disk-watch.js'
 import type { Replica } from '../../engine/replica.js'
 import { notifyNode } from '../../transport/rpc/node-context.js'
 import type { MemberContext } from '../member-context.js'
@@ -80,6 +81,7 @@ export class RepairService {
     if (!replica?.isLeader) return leaderChanged
     const { term, voters, learners } = this.#viewOf(replica)
     const earlier = this.#orders.get(replica)
+    const writable = await writableNodes(this.#context, agreeing.map(nodeOf))
     const views = await requestViews(this.#context, group, [...voters, ...learners].map(nodeOf), undefined)
     const own = this.#viewOf(replica)
     if (replica.stopped || !own.isLeader || own.term !== term || !isSameMembers(own.voters, voters))
@@ -90,7 +92,8 @@ export class RepairService {
     if (obstacle !== null) return obstacle
     if (!voters.includes(odd) || views.get(nodeOf(odd))?.loadId !== verdict.loadId)
       return blocked('the replica has changed since the comparison')
-    const healthy = voters.filter((voter) => voter !== odd && agreeing.includes(voter) && views.has(nodeOf(voter)))
+    const works = (node: NodeId) => views.has(node) && writable.has(node)
+    const healthy = voters.filter((voter) => voter !== odd && agreeing.includes(voter) && works(nodeOf(voter)))
     if (!isMajority(healthy.length, voters.length))
       return blocked('the replicas that agreed are no longer a responding majority of the voters')
     // An earlier order may still be in flight, or its replica may be rebuilding without responding. The order may also

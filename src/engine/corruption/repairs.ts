@@ -12,12 +12,14 @@
  * 3. A state is deleted only after its replacement is durable, or together with the whole state database
  *    (database-replacement.ts).
  */
+
 import { inBackground } from '../../base/background.js'
 import { ControlLoop } from '../../base/control-loop.js'
 import { CorruptionError, storageFailure, UnavailableError } from '../../base/errors.js'
 import type { NodeId } from '../../base/node-id.js'
 import { backoff } from '../../base/retry.js'
 import type { NodeContext } from '../../transport/rpc/node-context.js'
+import type { DiskWatch } from '../disk-watch.js'
 import type { Host } from '../host.js'
 import type { Incarnations } from '../incarnations.js'
 import type { RaftSnapshots } from '../raft-snapshots.js'
@@ -38,6 +40,7 @@ export interface RepairsOptions extends NodeContext {
   readonly incarnations: Incarnations
   readonly verifier: StateVerifier
   /** Called once for each state that is found corrupt. */
+  readonly disk: Pick<DiskWatch, 'isSuspect'>
   readonly onFound: (group: number, error: CorruptionError) => void
   readonly onRebuilt: (group: number) => void
   readonly onDatabaseReplaced: () => void
@@ -224,6 +227,7 @@ export class Repairs {
     // A Raft snapshot contains only what has been flushed.
     replica.flushSoon()
     if (!wantsPromise || replica.appliedIndex < minIndex) return StateHealth.sound
+    if (this.#options.disk.isSuspect) return StateHealth.undecided
     if (verifier.isVerified(replica, 'records', promiseAgeMs))
       return this.#replacement.isRunning ? StateHealth.undecided : StateHealth.kept
     // The verifier reports damage itself, and the next request tries again after any other failure.

@@ -101,6 +101,7 @@ export class Progress {
   #sentSequence = 0
   #repliedSequence = 0
   #sequenceAtHeartbeat = 0
+  #unansweredHeartbeats = 0
 
   constructor(
     id: MemberId,
@@ -129,6 +130,11 @@ export class Progress {
     return this.#sentSequence
   }
 
+  /** For how many heartbeat intervals the follower has owed a reply to an append, and has sent none. */
+  get unansweredHeartbeats(): number {
+    return this.#unansweredHeartbeats
+  }
+
   /** Allocates the sequence number of the next request. */
   nextSequence(): number {
     return ++this.#sentSequence
@@ -151,6 +157,7 @@ export class Progress {
   }
 
   recordReply(sequence: number): void {
+    this.#unansweredHeartbeats = 0
     if (sequence > this.#repliedSequence) this.#repliedSequence = sequence
   }
 
@@ -217,6 +224,8 @@ export class Progress {
     this.fetchPaused = false
     if (this.fetch !== null && nowMs - this.fetch.sinceMs >= fetchTimeoutMs) this.fetch = null
     if (!this.inflight.isEmpty && this.#repliedSequence < this.#sequenceAtHeartbeat) this.checkDue = true
+    // An offer is not answered until the snapshot is installed, so that time counts neither way.
+    if (this.state === 'probe' || !this.inflight.isEmpty) this.#unansweredHeartbeats++
     this.#sequenceAtHeartbeat = this.#sentSequence
   }
 

@@ -35,6 +35,8 @@ import type { Reads } from './reads.js'
 
 /** The fraction of a heartbeat interval after which an unconfirmed read round is sent to all voters. */
 const broadcastDelayFraction = 0.1
+/** A follower is stalled when it has answered no append for this many election timeouts. A slow disk takes less. */
+const stalledAfterTimeouts = 5
 
 export class Replication {
   readonly #state: ReplicaState
@@ -79,13 +81,12 @@ export class Replication {
 
   /** The leader's view of every other member. It is empty on a non-leader. */
   progress(): PeerProgress[] {
-    return [...this.#peers.values()].map(({ id, matchIndex, nextIndex, state }) => ({
-      peer: id,
-      matchIndex,
-      nextIndex,
-      state,
-      isActive: this.#isActive(id),
-    }))
+    const { heartbeatIntervalMs, electionTimeoutMs } = this.#state.options
+    const maxUnanswered = (stalledAfterTimeouts * electionTimeoutMs) / heartbeatIntervalMs
+    return [...this.#peers.values()].map(({ id, matchIndex, nextIndex, state, unansweredHeartbeats }) => {
+      const isActive = this.#isActive(id)
+      return { peer: id, matchIndex, nextIndex, state, isActive, isStalled: unansweredHeartbeats > maxUnanswered }
+    })
   }
 
   /** Starts replication after an election was won. The new term's no-op must be the last entry. */

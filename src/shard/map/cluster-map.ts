@@ -103,6 +103,12 @@ export interface GroupRequest {
   readonly group: number
 }
 
+/** A node that is not ready unless it votes in these groups, for as long as it should hold them. */
+export interface Successor {
+  readonly node: NodeId
+  readonly groups: readonly number[]
+}
+
 export interface ClusterMap {
   /** Eight bytes in hexadecimal. */
   readonly clusterId: string
@@ -149,6 +155,10 @@ export interface ClusterMap {
    * them: it was bootstrapped with `groups`, or by a release up to 0.2.0.
    */
   readonly placement?: 'gathered' | 'spread'
+  /** The nodes that were removed most recently, oldest first. Releases up to 0.3.0 do not record their removals. */
+  readonly removed?: readonly NodeId[]
+  /** The nodes that have taken the place of a removed or drained one. */
+  readonly successors?: readonly Successor[]
   /** Fields that a later release has added. */
   readonly unknownFields?: readonly unknown[]
 }

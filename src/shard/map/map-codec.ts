@@ -57,6 +57,8 @@ export function encodeClusterMap(map: ClusterMap): Uint8Array {
     requests,
     map.restore && [map.restore.backupId, Number(map.restore.isDone)],
     map.placement && Number(map.placement === 'spread'),
+    map.removed,
+    map.successors?.map(({ node, groups: inherited }) => [node, inherited]),
   ]
   return encode(
     withOptionalFields([map.clusterId, map.epoch, map.shards, map.replicas, nodes, groups], optional, unknownFields),
@@ -105,10 +107,13 @@ export function decodeClusterMap(bytes: Uint8Array): ClusterMap {
       [string, number][]?,
       [string, 0 | 1]?,
       (0 | 1)?,
+      string[]?,
+      [string, number[]][]?,
       ...unknown[],
     ]
     const [clusterId, epoch, shards, replicas, nodes, groups, protocolVersion, timers, untimed, ...optional] = fields
-    const [initialSize, moved, lastGroup, extraGroups, moves, requests, restore, spread, ...unknownFields] = optional
+    const [initialSize, moved, lastGroup, extraGroups, moves, requests, restore, spread, ...latest] = optional
+    const [removed, successors, ...unknownFields] = latest
     if (!/^[0-9a-f]{16}$/.test(clusterId)) throw new InvalidArgumentError('The cluster id is not 16 hexadecimal digits')
     checkInteger('epoch', epoch, 1, Number.MAX_SAFE_INTEGER)
     checkInteger('groups', groups.length, 2, maxGroups + 1)
@@ -147,6 +152,7 @@ export function decodeClusterMap(bytes: Uint8Array): ClusterMap {
       ...shardFields(initialSize, moved, lastGroup, extraGroups, moves, requests),
       ...(restore ? { restore: { backupId: restore[0], isDone: restore[1] === 1 } } : {}),
       ...(typeof spread === 'number' ? { placement: spread ? 'spread' : 'gathered' } : {}),
+      ...successionFields(removed, successors),
       ...unknownFieldsOf(unknownFields),
     }
     const known = new Set(map.nodes.map(({ id }) => id))
@@ -184,6 +190,18 @@ function timersField(field: readonly [number, number] | null | undefined): { rea
 
 function untimedField(field: readonly string[] | null | undefined): { readonly untimed?: readonly NodeId[] } {
   return field === undefined || field === null ? {} : { untimed: field.map(checkNodeId) }
+}
+
+function successionFields(
+  removed: readonly string[] | null | undefined,
+  successors: readonly (readonly [string, readonly number[]])[] | null | undefined,
+): Pick<ClusterMap, 'removed' | 'successors'> {
+  return {
+    ...(removed && { removed: removed.map(checkNodeId) }),
+    ...(successors && {
+      successors: successors.map(([node, groups]) => ({ node: checkNodeId(node), groups: [...groups] })),
+    }),
+  }
 }
 
 function shardFields(

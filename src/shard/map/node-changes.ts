@@ -18,6 +18,9 @@ import { initialSizeOf, withGroupCountForNodes } from './group-count.js'
 import { maxNodes } from './map-checks.js'
 import { fillReplicas } from './replica-placement.js'
 
+/** How many removed nodes the map remembers. */
+const maxRemoved = 32
+
 /**
  * Adds or updates a node. A new node gets a replica of every under-replicated group. A node that lost its data
  * directory keeps its replica slots under its new directory id, and a node that moved gets its new address. `timers`
@@ -45,9 +48,10 @@ export function withNode(map: ClusterMap, node: MapNode, timers?: Timers): Clust
     a.id < b.id ? -1 : 1,
   )
   const initialSize = known?.directoryId === node.directoryId ? {} : { initialSize: initialSizeOf(map) }
-  const next = withProtocolVersion(
-    withGroupCountForNodes(fillReplicas({ ...map, ...initialSize, epoch: map.epoch + 1, nodes })),
-  )
+  const filled = fillReplicas({ ...map, ...initialSize, epoch: map.epoch + 1, nodes })
+  // In a cluster that has only ever grown, a free slot was nobody's.
+  const hasLostNodes = map.removed !== undefined || map.nodes.some(({ isDrained }) => isDrained)
+  const next = withProtocolVersion(withGroupCountForNodes(hasLostNodes ? withSuccessors(map, filled) : filled))
   return isTimed ? next : { ...next, timers: onlyTimers(timers), untimed: nodes.map(({ id }) => id) }
 }
 
@@ -88,8 +92,28 @@ export function withoutNode(map: ClusterMap, id: NodeId, replacement: NodeId | n
     }
   })
   const nodes = map.nodes.filter((node) => node.id !== id)
-  const next = { ...map, initialSize: initialSizeOf(map), epoch: map.epoch + 1, nodes, groups }
-  return withProtocolVersion(withGroupCountForNodes(fillReplicas(next)))
+  const removed = [...(map.removed ?? []).filter((other) => other !== id), id].slice(-maxRemoved)
+  const next = { ...map, initialSize: initialSizeOf(map), epoch: map.epoch + 1, nodes, groups, removed }
+  return withProtocolVersion(withGroupCountForNodes(withSuccessors(map, fillReplicas(next), replacement)))
+}
+
+/**
+ * Records the successors among the nodes that gain replicas in `after`: the replacement that an operator has named, and
+ * those that had no replicas. The others only share a departed node's load, and must not all become unready for that.
+ */
+function withSuccessors(before: ClusterMap, after: ClusterMap, replacement: NodeId | null = null): ClusterMap {
+  const groupsOn = ({ groups }: ClusterMap, node: NodeId) =>
+    groups.filter(({ members }) => members.includes(node)).map(({ id }) => id)
+  const { successors: earlier, ...rest } = after
+  const successors = after.nodes.flatMap(({ id: node }) => {
+    const held = groupsOn(before, node)
+    const inherited = earlier?.find((each) => each.node === node)?.groups ?? []
+    const groups = groupsOn(after, node).filter((group) =>
+      held.includes(group) ? inherited.includes(group) : node === replacement || held.length === 0,
+    )
+    return groups.length === 0 ? [] : [{ node, groups }]
+  })
+  return successors.length === 0 ? rest : { ...rest, successors }
 }
 
 function checkOthersEligible({ nodes }: ClusterMap, id: NodeId): void {
@@ -110,7 +134,7 @@ export function withDrained(map: ClusterMap, id: NodeId): ClusterMap | null {
   checkOthersEligible(map, id)
   const nodes = map.nodes.map((each) => (each === node ? { ...node, isDrained: true } : each))
   const next = { ...map, initialSize: initialSizeOf(map), epoch: map.epoch + 1, nodes }
-  return withGroupCountForNodes(fillReplicas(withoutReplicas(next, id)))
+  return withGroupCountForNodes(withSuccessors(map, fillReplicas(withoutReplicas(next, id))))
 }
 
 /**
