@@ -5,6 +5,7 @@
  * Invariant: a backup ends only after the checkpoint's tables and sizes are verified. A corrupt key or index there hides the
  * newest version of a record, which no record's own checksum shows.
  */
+
 import type { Writable } from 'node:stream'
 import { inBackground } from '../base/background.js'
 import { Reader } from '../base/codec.js'
@@ -12,11 +13,13 @@ import { CorruptionError, UnavailableError } from '../base/errors.js'
 import type { Runtime } from '../base/runtime.js'
 import { explainCorruption } from '../engine/local/corruption.js'
 import { type LocalEngine, localGroup } from '../engine/local/local-engine.js'
+import { checkSpace } from '../engine/service/space-gate.js'
 import type { DatabaseReader } from '../engine/storage/leveldb/database.js'
 import { areaPrefix, readCurrentArea } from '../engine/storage/state/state-area.js'
 import { SizeRecord, sizeKey } from '../engine/storage/state/state-layout.js'
 import { readRecord } from '../engine/storage/state/stored-record.js'
 import { CommandStatus, stampEntry } from '../kv/codec/command.js'
+import { needsSpace } from '../kv/codec/restore-entry.js'
 import { readSavedEntry } from '../kv/codec/saved-entry.js'
 import type { TransferRecord } from '../snapshot/messages.js'
 import { type BackupOptions, type BackupPart, type BackupProgress, isRevision, writeBackup } from './backup.js'
@@ -92,7 +95,8 @@ export function restoreLocal(
   const replica = engine.replica(localGroup)!
   const target = {
     shardsByGroup: async () => new Map([[localGroup, allShards(engine)]]),
-    propose: (_group: number, entry: Uint8Array) => {
+    propose: async (group: number, entry: Uint8Array) => {
+      if (needsSpace(entry)) checkSpace(engine.space, group)
       stampEntry(entry, replica.logTimeMs())
       return new Promise<{ isDone: boolean; version: number }>((resolve, reject) =>
         replica.propose(entry, (results) => {

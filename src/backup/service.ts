@@ -9,6 +9,7 @@
  *    of the time.
  * 4. A backup part that has prepared writes is not sent until they are settled.
  */
+
 import { inBackground } from '../base/background.js'
 import { CorruptionError, messageOf, RefusedError, UnavailableError } from '../base/errors.js'
 import { pollUntil } from '../base/retry.js'
@@ -20,9 +21,16 @@ import type { HeldState } from '../engine/raft-snapshots.js'
 import { isFit } from '../engine/service/corrupt-replica.js'
 import { isRestoring } from '../engine/service/restore-gate.js'
 import type { Ownership } from '../engine/service/shard-gate.js'
+import { checkSpace, type GroupSpace } from '../engine/service/space-gate.js'
 import { isBarrierEntry, readBarrierEntry } from '../kv/codec/barrier-entry.js'
 import { CommandStatus, metaGroup, stampEntry } from '../kv/codec/command.js'
-import { isRestoreEntry, RestoreAction, RestoreOutcome, readRestoreEntry } from '../kv/codec/restore-entry.js'
+import {
+  isRestoreEntry,
+  needsSpace,
+  RestoreAction,
+  RestoreOutcome,
+  readRestoreEntry,
+} from '../kv/codec/restore-entry.js'
 import { shardOf } from '../kv/sharding.js'
 import { decodeLeaderRequest, encodeLeaderResponse, LeaderMethod } from '../shard/leader-messages.js'
 import type { ClusterContext } from '../shard/router.js'
@@ -50,6 +58,7 @@ const verificationWaitMs = 2000
 export interface BackupServiceOptions extends ClusterContext {
   readonly engine: Pick<Engine, 'host' | 'raftSnapshots'>
   readonly chunkBytes: number
+  readonly space?: GroupSpace
 }
 
 interface VerifiedState extends HeldState {
@@ -144,6 +153,7 @@ export class BackupService {
       return Promise.resolve(
         encodeLeaderResponse({ isLeader: true, isDone: false, version: RestoreOutcome.moved, index: 0 }),
       )
+    if (needsSpace(entry)) checkSpace(this.#options.space, group)
     const stamped = Uint8Array.from(entry)
     stampEntry(stamped, replica.logTimeMs())
     return new Promise((resolve, reject) =>

@@ -9,6 +9,7 @@
  * | UniqueIndexError | Choose another value. Another key has this one in a unique index. |
  * | UnavailableError | Retry later. The call had no effect. |
  * | OverloadedError | Slow down, then retry. The call had no effect. |
+ * | NoSpaceError | Delete data or enlarge the volumes, then retry. The write had no effect. |
  * | OutcomeUnknownError | Read the key to find out whether the write took effect. |
  * | CompactedError | The watch missed events. Read the current state, then start a new watch. |
  * | LeaseLostError | The lease's keys are or will be deleted. Create a new lease and write them again. |
@@ -18,7 +19,7 @@
  *
  * docs/errors.md leads to the codes of all layers, and a test keeps those lists complete.
  *
- * `STORAGE_FAILED` is not thrown to callers. It is the `failure` of a node whose disk is full or broken. Fix the disk,
+ * `STORAGE_FAILED` is not thrown to callers. It is the `failure` of a node whose disk is broken. Fix the disk,
  * then open the node again.
  */
 
@@ -144,6 +145,17 @@ export class UnavailableError extends QuorateError {
 export class OverloadedError extends QuorateError {
   constructor(message: string, options?: QuorateErrorOptions) {
     super('OVERLOADED', message, true, options)
+  }
+}
+
+/**
+ * The write would add data, and free disk space is below the reserve. The write had no effect. Reads and deletes still
+ * work, and writes resume when there is space. `retryable` is false, because waiting alone rarely helps. Code:
+ * `NO_SPACE`.
+ */
+export class NoSpaceError extends QuorateError {
+  constructor(message: string, options?: QuorateErrorOptions) {
+    super('NO_SPACE', message, false, options)
   }
 }
 

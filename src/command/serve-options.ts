@@ -26,6 +26,8 @@ export const serveOptions = {
   'max-page-entries': limit('the maximum entries in a page of a scan', defaultLimits.maxPageEntries),
   'max-page-bytes': limit('the target size of a page of a scan', defaultLimits.maxPageBytes),
   'cache-bytes': "the size of LevelDB's block cache; default: 67108864 (64 MiB)",
+  'disk-reserve':
+    'the free space below which writes that add data are refused: a percentage, a maximum size, both, or "off"; default: 30%,256M',
   jobs: 'the MapReduce jobs whose tasks may run here, as NAME=FILE,…',
   workers:
     'the number of processes for MapReduce tasks; default: 0, or with --jobs as many as processors and memory allow',

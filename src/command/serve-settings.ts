@@ -128,6 +128,7 @@ export function settingsOf(flags: CliOptions, environment: NodeJS.ProcessEnv, is
       // A node that only stores data should not spend its processors on the tasks of built-in jobs.
       workers: read.integer('workers') ?? (Object.keys(jobs).length === 0 ? 0 : undefined),
       taskHeapBytes: parseTaskHeap(read.text('task-heap'), read.label('task-heap')),
+      diskReserve: diskReserveOf(read),
       openTimeoutMs: read.integer('open-timeout-ms'),
       checkIntervalMs: read.text('check-interval-ms') === 'off' ? Infinity : read.integer('check-interval-ms'),
     }),
@@ -198,6 +199,19 @@ function httpOf(read: SettingReader): ServeSettings['http'] {
       'INSECURE_LISTEN',
     )
   return target
+}
+
+/** A percentage alone has no maximum: under the default one, it would change nothing on most volumes. */
+function diskReserveOf(read: SettingReader): MemberOptions['diskReserve'] {
+  const text = read.text('disk-reserve')
+  if (text === undefined) return undefined
+  if (text === 'off') return false
+  const [isMatch, percent, size, unit] = /^(?:([\d.]+)%(?:,(?=.)|$))?(?:([1-9]\d*)([KMG])?)?$/i.exec(text) ?? []
+  const fraction = percent === undefined ? undefined : Number(percent) / 100
+  if (!isMatch || (fraction !== undefined && !(fraction > 0 && fraction <= 0.5)))
+    throw read.invalid('disk-reserve', 'a percentage up to 50%, a size such as 512M, both as in 10%,2G, or "off"')
+  const unitBytes = unit === undefined ? 1 : 1024 ** ('KMG'.indexOf(unit.toUpperCase()) + 1)
+  return { fraction, maxBytes: size === undefined ? Infinity : Number(size) * unitBytes }
 }
 
 function jobsOf(read: SettingReader): Record<string, URL> {

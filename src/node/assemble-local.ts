@@ -43,7 +43,7 @@ export interface LocalParts {
 
 /** Opens the data directory. Rejects as documented for `openLocal`. */
 export function openLocalEngine(options: LocalOptions, onFailure: (error: unknown) => void): Promise<LocalEngine> {
-  const { location, shards, runtime = systemRuntime, openDatabase, onUpgrade } = options
+  const { location, shards, runtime = systemRuntime, openDatabase, onUpgrade, diskReserve } = options
   const { cacheBytes = defaultTuning.cacheBytes, recordCacheBytes = defaultTuning.recordCacheBytes } = options
   // Building a map validates the number of shards before the directory is touched.
   if (shards !== undefined) localMap({ shards, id: '' })
@@ -56,6 +56,7 @@ export function openLocalEngine(options: LocalOptions, onFailure: (error: unknow
     recordCacheBytes,
     onFailure,
     onUpgrade,
+    diskReserve,
   })
 }
 
@@ -64,7 +65,8 @@ export function assembleLocal(options: LocalOptions, engine: LocalEngine): Local
   const { runtime = systemRuntime } = options
   const router = new Router(localMap(engine.identity))
   const limits = limitsOf(options.limits)
-  const service = new KvService({ host: engine, messenger: noMessenger, ownership: router, limits, runtime })
+  const { space } = engine
+  const service = new KvService({ host: engine, messenger: noMessenger, ownership: router, limits, runtime, space })
   const clients: KvClient[] = []
   const createClient = () => {
     const channel = new DirectChannel({ runtime, messenger: noMessenger, router, local: { nodeId, service } })

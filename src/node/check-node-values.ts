@@ -5,7 +5,7 @@ import { checkEntryOptions, checkListed } from '../cluster/bootstrap/startup.js'
 import { minCheckIntervalMs } from '../cluster/check/background-checks.js'
 import { makeClusterMap } from '../shard/map/initial-map.js'
 import { checkAddress } from '../shard/map/map-checks.js'
-import { checkCommon, checkTasks, isNew } from './check-values.js'
+import { checkCommon, checkDiskReserve, checkTasks, isNew } from './check-values.js'
 import type { MemberOptions, NodeOptions } from './options.js'
 
 /** Throws InvalidArgumentError, or RefusedError `NO_DATA` if a new member has no way into a cluster. */
@@ -32,6 +32,7 @@ export function checkNodeValues(options: NodeOptions): void {
       `Expected \`checkIntervalMs\` to be at least ${minCheckIntervalMs}, or Infinity for no background checks, got ${checkIntervalMs}`,
     )
   checkTasks(options)
+  checkDiskReserve(options)
   // `bootstrap` has no effect on a directory with data, so it is not judged there.
   if (isNew(options)) checkFirstStart(options)
 }

@@ -20,6 +20,7 @@ export function checkLocalValues(options: LocalOptions): void {
   const { requestTimeoutMs, cacheBytes, recordCacheBytes } = options
   checkCommon(options, { requestTimeoutMs, cacheBytes, recordCacheBytes })
   checkTasks(options)
+  checkDiskReserve(options)
   if (options.restoreFrom !== undefined && isNew(options)) checkBackupFile(options.restoreFrom)
 }
 
@@ -30,6 +31,18 @@ export function checkCommon(
   for (const [name, value] of Object.entries(amounts)) checkTimeout(name, value ?? 0)
   limitsOf(limits)
   resolveOptions(locks)
+}
+
+export function checkDiskReserve({ diskReserve }: DataOptions): void {
+  if (typeof diskReserve !== 'object') return
+  const { fraction, maxBytes } = diskReserve
+  const invalid = (name: string, range: string, value: number) =>
+    new InvalidArgumentError(
+      `Expected \`diskReserve.${name}\` to be ${range}, got ${value}; \`diskReserve: false\` turns the reserve off`,
+    )
+  if (fraction !== undefined && !(fraction > 0 && fraction <= 0.5))
+    throw invalid('fraction', 'above 0 and at most 0.5', fraction)
+  if (maxBytes !== undefined && !(maxBytes >= 1)) throw invalid('maxBytes', 'at least 1', maxBytes)
 }
 
 export function checkTasks(options: DataOptions): void {

@@ -5,12 +5,14 @@
  * 1. `status` sends no request.
  * 2. A failure of the node is permanent. The failure of a corrupt replica ends when the replica is replaced.
  */
+
 import { messageOf } from '../base/errors.js'
 import { protocol, release } from '../base/protocol.js'
 import type { Cancel } from '../base/runtime.js'
 import { onlyTimers } from '../base/timers.js'
 import type { Bootstrapper } from '../cluster/bootstrap/bootstrapper.js'
 import type { CheckState } from '../cluster/check/check-state.js'
+import type { ClusterSpace } from '../cluster/cluster-space.js'
 import type { MemberContext } from '../cluster/member-context.js'
 import type { Membership } from '../cluster/membership.js'
 import type { JobStatus } from '../mapreduce/index.js'
@@ -33,6 +35,7 @@ export interface MemberParts extends MemberContext {
   readonly membership: Membership
   readonly relay: Relay
   readonly readiness: Readiness
+  readonly space: ClusterSpace
 }
 
 export interface NodeHealthOptions extends ClusterContext {
@@ -127,6 +130,7 @@ export class NodeHealth implements Health {
       ...(member !== null && {
         timers: onlyTimers(member.timers),
         corruption: { ...member.engine.corruptionCounts },
+        ...member.space.status(),
         setAside: member.directory.setAside,
         ...(member.directory.leveldb && { leveldb: member.directory.leveldb }),
         checks: member.checkState.status(),

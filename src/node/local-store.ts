@@ -20,6 +20,7 @@ import type { BackupSummary, RestoreInput } from '../backup/restore.js'
 import { checkOptions, noOptions, optionTable } from '../base/options/options.js'
 import { publicMethods } from '../base/public-calls.js'
 import { queueMicrotask, systemRuntime } from '../base/runtime.js'
+import type { DiskSpaceStatus } from '../engine/service/space-monitor.js'
 import type { KV, WaitOptions } from '../kv/kv.js'
 import type { Store } from '../kv/store.js'
 import type { Locks, NamedLock } from '../lock/index.js'
@@ -124,6 +125,11 @@ export class LocalStore extends EventEmitter<LocalEvents> {
    */
   async restore(input: RestoreInput, options: BackupOptions = noOptions): Promise<BackupSummary> {
     return restoreLocal(this.#parts.engine, input, checkOptions(optionTable.backup, options), this.#parts.runtime)
+  }
+
+  /** Whether disk space is low, or so low that writes are refused. Undefined if the file system reports no size. */
+  get diskSpace(): DiskSpaceStatus | undefined {
+    return this.#parts.engine.space?.monitor.status
   }
 
   /** The error that stopped the store, or null while it is healthy. */

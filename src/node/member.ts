@@ -26,6 +26,7 @@ import { applyStartupPlan, planStartup, type StartupSettings } from '../cluster/
 import { BackgroundChecks } from '../cluster/check/background-checks.js'
 import { CheckState } from '../cluster/check/check-state.js'
 import { RepairService } from '../cluster/check/repair-service.js'
+import { ClusterSpace } from '../cluster/cluster-space.js'
 import { ClusterTimers } from '../cluster/cluster-timers.js'
 import { serveTransfers, transferAllLeadership } from '../cluster/leadership-transfer.js'
 import { MapKeeper, mapKey } from '../cluster/map-keeper.js'
@@ -241,8 +242,16 @@ function startMember(context: Resources, options: MemberOptions, settings: Membe
   const ownAddress = new OwnAddress(context, initialMembers.find(({ id }) => id === nodeId)?.address, context.isNew)
   const bootstrapper = new Bootstrapper({ ...settings, ...context, ownAddress })
   const directoryId = () => bootstrapper.identity.directoryId
-  const service = new KvService({ ...context, limits, historyKeepMs, isCorrupt: (group) => engine.isCorrupt(group) })
-  const backups = new BackupService({ ...context, chunkBytes })
+  const hasJoined = (): boolean => membership.state === 'member'
+  const space = new ClusterSpace({ ...context, diskReserve: options.diskReserve, hasJoined })
+  const service = new KvService({
+    ...context,
+    space,
+    limits,
+    historyKeepMs,
+    isCorrupt: (group) => engine.isCorrupt(group),
+  })
+  const backups = new BackupService({ ...context, space, chunkBytes })
   const digests = new DigestService({ ...settings, ...context })
   const channel = new DirectChannel({ ...context, local: { nodeId, service } })
   const relay = new Relay(context)
@@ -293,6 +302,7 @@ function startMember(context: Resources, options: MemberOptions, settings: Membe
     await membership.leave()
     for (const controller of controllers) controller.close()
     expiry.close()
+    space.close()
     await closeInOrder([
       () => transferAllLeadership(host, runtime, 2 * timers.electionTimeoutMs),
       () => messenger.stopServing(),
@@ -310,6 +320,7 @@ function startMember(context: Resources, options: MemberOptions, settings: Membe
   return {
     ...context,
     channel,
+    space,
     relay,
     client,
     keeper,

@@ -2,6 +2,7 @@
 
 import type { PartialOptions } from '../base/options/option-kinds.js'
 import type { Runtime } from '../base/runtime.js'
+import type { DiskReserve } from '../engine/service/space-monitor.js'
 import type { OnUpgrade } from '../engine/storage/directory/upgrade-progress.js'
 import type { OpenDatabase } from '../engine/storage/leveldb/database.js'
 import type { EngineTuning } from '../engine/tuning.js'
@@ -68,6 +69,14 @@ export interface DataOptions {
   readonly taskHeapBytes?: number | undefined
   /** How much memory each task may use to group its data, in bytes. Default: 64 MiB, or less with under 1 GiB of memory. */
   readonly taskMemoryBytes?: number | undefined
+  /**
+   * The free disk space below which writes that add data fail with NoSpaceError, so that reads, deletes and locks keep
+   * working. `false` turns the reserve and its warnings off. Default: 30% of the volume, but at most 256 MiB.
+   *
+   * @example
+   * await using store = await openLocal({ location: './data', diskReserve: { maxBytes: 64 * 1024 * 1024 } })
+   */
+  readonly diskReserve?: boolean | DiskReserve | undefined
   /**
    * Reports the progress of an upgrade of the data directory. An upgrade copies the databases, and happens once: when a
    * directory that 0.1.0-preview or 0.1.0 wrote is first opened. Errors that the callback throws are ignored.

@@ -9,7 +9,13 @@
  * 3. Each claim expires by itself, so a group that is unavailable affects no job in another group.
  */
 import { inBackground } from '../base/background.js'
-import { ClosedError, ConditionFailedError, InvalidArgumentError, LeaseLostError } from '../base/errors.js'
+import {
+  ClosedError,
+  ConditionFailedError,
+  InvalidArgumentError,
+  LeaseLostError,
+  NoSpaceError,
+} from '../base/errors.js'
 import { HeldTime, selfCheckingSignal } from '../base/held-time.js'
 import { isTransient, retry } from '../base/retry.js'
 import type { Cancel, Runtime } from '../base/runtime.js'
@@ -52,7 +58,8 @@ export async function settleJob(context: ClaimContext, job: Candidate, [then, ..
   try {
     await records.kv.txn({ if: isUnclaimed(records, job), then }, { signal })
   } catch (error) {
-    if (!(error instanceof InvalidArgumentError) || smaller.length === 0) throw error
+    const isTooLarge = error instanceof InvalidArgumentError || error instanceof NoSpaceError
+    if (!isTooLarge || smaller.length === 0) throw error
     await settleJob(context, job, smaller)
   }
 }

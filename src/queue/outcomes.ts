@@ -10,7 +10,7 @@ import { type CompletedStatus, type JobKey, type JobRecord, maxJobBytes, type Qu
 
 /**
  * The writes of an outcome, followed by smaller alternatives. They are used if the store refuses the writes, because its
- * limit for a value is lower than usual.
+ * limit for a value is lower than usual, or its disks are full.
  */
 export type Outcome = readonly (readonly BatchOperation[])[]
 

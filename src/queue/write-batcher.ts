@@ -6,7 +6,7 @@
  * 1. A write has the result that it would have had alone. If a batch is refused, each of its writes is sent by itself.
  * 2. A batch has at most one write of each job, because all of its conditions are checked before its first operation.
  */
-import { InvalidArgumentError } from '../base/errors.js'
+import { InvalidArgumentError, NoSpaceError } from '../base/errors.js'
 import type { Runtime } from '../base/runtime.js'
 import type { BatchOperation, Compare, KV, TxnRequest, TxnResult } from '../kv/kv.js'
 import { tagOfString } from '../kv/sharding.js'
@@ -72,8 +72,8 @@ export class WriteBatcher {
         for (const { resolve } of batch) resolve(result)
       },
       (error: unknown) => {
-        // One of the writes, or their sum, exceeds a limit of the store.
-        if (error instanceof InvalidArgumentError) return sendEach()
+        // One of the writes, or their sum, exceeds a limit of the store or its disk space.
+        if (error instanceof InvalidArgumentError || error instanceof NoSpaceError) return sendEach()
         for (const { reject } of batch) reject(error)
       },
     )

@@ -6,6 +6,7 @@
  * 2. A node that refuses the caller for lack of permission is never reported as unresponsive.
  * 3. Whatever the cluster map shows is taken from the map, because nodes of 0.1.0 do not report it.
  */
+
 import { messageOf, RefusedError } from '../base/errors.js'
 import type { NodeId } from '../base/node-id.js'
 import { checkTimeout } from '../base/options/options.js'
@@ -19,6 +20,7 @@ import { askNode } from '../transport/rpc/node-context.js'
 import { contactWarnings, linkWarnings } from './broken-links.js'
 import { certificateProblems, certificateWarnings } from './certificates.js'
 import { checkProblems, mergeChecks, storageWarnings } from './corruption.js'
+import { spaceWarnings } from './disk-space.js'
 import {
   describeDrain,
   describeLeaderless,
@@ -266,7 +268,7 @@ function findingsOfCluster(
     else {
       const repeated = [...shared, describeRestore(status.restoring ?? []), ...checkProblems(status.checks)]
       problems.push(...status.problems.filter((text) => !repeated.includes(text)).map((text) => `${id}: ${text}`))
-      const texts = [...certificateWarnings(status.certificates), ...storageWarnings(status)]
+      const texts = [...certificateWarnings(status.certificates), ...storageWarnings(status), ...spaceWarnings(status)]
       warnings.push(...texts.map((text) => `${id}: ${text}`))
     }
   }

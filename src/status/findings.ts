@@ -5,6 +5,7 @@
  * 2. A problem: something needs repair. Every reason for not being ready is also a problem.
  * 3. A warning: something is intended or still works, but an operator should know about it.
  */
+
 import { messageOf } from '../base/errors.js'
 import { nameGroups } from '../cluster/majority-check.js'
 import type { DiskFault } from '../engine/disk-watch.js'
@@ -12,6 +13,7 @@ import type { ClusterMap } from '../shard/map/cluster-map.js'
 import { linkWarnings } from './broken-links.js'
 import { certificateProblems, certificateWarnings } from './certificates.js'
 import { checkProblems, storageWarnings } from './corruption.js'
+import { spaceProblems, spaceWarnings } from './disk-space.js'
 import type { DrainState, NodeStatus, Replication } from './node-status.js'
 
 /** A status before its findings are added. */
@@ -91,6 +93,7 @@ export function ownWarnings(facts: NodeFacts): string[] {
     ...(drain === undefined ? [] : [describeDrain(drain)]),
     ...certificateWarnings(certificates),
     ...storageWarnings(facts),
+    ...spaceWarnings(facts),
     ...linkWarnings([facts]),
   ]
 }
@@ -128,6 +131,7 @@ export function findingsOf(facts: NodeFacts, map: ClusterMap): Findings {
           `the replica of group ${group} is corrupt, and no other replica has a healthy copy; restore a backup: ${reason}`,
       ),
     ...checkProblems(facts.checks),
+    ...spaceProblems(facts),
     ...missingReplicas(facts, replicationOf(map).eligibleNodes),
     ...shortage.problems,
   ]

@@ -139,6 +139,10 @@ const storage = {
     'Time to write to the Raft log and fsync it. With `thread: false`, it includes delays of the event loop.',
   ),
   disk_free_bytes: gauge('Available space on the file system that holds the data directory.'),
+  disk_reserve_bytes: gauge('Free space below which this node counts as full. 0 if the reserve is turned off.'),
+  disk_space_low: gauge('1 if the free space of this node is near its reserve, or below it.'),
+  disk_space_full: gauge('1 if the free space of this node has fallen below its reserve, and not recovered yet.'),
+  cluster_full_groups: gauge('Groups that refuse writes that add data, because too few members have disk space.'),
   disk_size_bytes: gauge('Size of the file system that holds the data directory.'),
 }
 

@@ -55,6 +55,7 @@ export function toMetrics(status: NodeStatus): string {
       ]),
     ),
     ...corruptionFamilies(status),
+    ...spaceFamilies(status),
     family('log_writes_total', single(logWrites)),
     family('jobs_running', single(jobs.length)),
     family(
@@ -88,6 +89,16 @@ export function toMetrics(status: NodeStatus): string {
       perLedGroup(({ wanted }) => wanted),
     ),
   ].join('')
+}
+
+/** A client has no samples of these. */
+function spaceFamilies({ diskSpace, fullGroups }: NodeStatus): string[] {
+  return [
+    family('disk_reserve_bytes', single(diskSpace?.reserveBytes)),
+    family('disk_space_low', single(diskSpace && Number(diskSpace.state !== 'ok'))),
+    family('disk_space_full', single(diskSpace && Number(diskSpace.state === 'full'))),
+    family('cluster_full_groups', single(fullGroups?.length)),
+  ]
 }
 
 /** A client has no samples of these. */

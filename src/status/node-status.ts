@@ -1,10 +1,12 @@
 /** The types of the status that a node reports about itself. findings.ts describes what follows from it. */
+
 import type { Timers } from '../base/timers.js'
 import type { AwaitedFounder } from '../cluster/bootstrap/bootstrap.js'
 import type { CheckStatus } from '../cluster/check/report.js'
 import type { MembershipState } from '../cluster/membership.js'
 import type { DiskFault } from '../engine/disk-watch.js'
 import type { GroupStatus } from '../engine/group-status.js'
+import type { DiskSpaceStatus } from '../engine/service/space-monitor.js'
 import type { SetAsideData } from '../engine/storage/directory/set-aside.js'
 import type { LevelDbBuild } from '../engine/storage/leveldb/binding.js'
 import type { JobStatus } from '../mapreduce/index.js'
@@ -116,6 +118,10 @@ export interface NodeStatus {
   readonly failedReplicas?: readonly FailedReplica[]
   /** The corruption that this node has found and repaired. Absent for a client. */
   readonly corruption?: CorruptionCounts
+  /** The space on this node's volume. Absent for a client, for nodes up to 0.3.0, and if the volume has no size. */
+  readonly diskSpace?: DiskSpaceStatus
+  /** The groups that refuse writes with `NO_SPACE`, as far as this node knows. Absent for a client. */
+  readonly fullGroups?: readonly number[]
   /** The set-aside data that is still on disk, oldest first. Absent for a client. */
   readonly setAside?: readonly SetAsideData[]
   /** This node's binary of LevelDB. Absent for a client, and for nodes up to 0.2.0, which run the stock one. */

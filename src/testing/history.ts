@@ -16,7 +16,13 @@
  */
 
 import { isBytes } from '../base/bytes.js'
-import { ConditionFailedError, InvalidArgumentError, OverloadedError, UnavailableError } from '../base/errors.js'
+import {
+  ConditionFailedError,
+  InvalidArgumentError,
+  NoSpaceError,
+  OverloadedError,
+  UnavailableError,
+} from '../base/errors.js'
 import { checkedMethods } from '../base/public-calls.js'
 import { type Runtime, systemRuntime } from '../base/runtime.js'
 import { checkSurplus } from '../base/surplus-arguments.js'
@@ -217,6 +223,7 @@ export function recordHistory(kv: KV, history: History, client: string): KV {
     } else if (
       operation.op === 'get' ||
       error instanceof UnavailableError ||
+      error instanceof NoSpaceError ||
       error instanceof OverloadedError ||
       error instanceof ConditionFailedError ||
       error instanceof InvalidArgumentError

@@ -30,7 +30,7 @@ const settingNames = [
   'attemptTimeoutMs', 'openTimeoutMs', 'limits', 'tuning', 'locks', 'bootstrap', 'openDatabase', 'onUpgrade', 'seeds',
   'jobs', 'workers', 'temporaryFolder', 'taskHeapBytes', 'taskMemoryBytes', 'recordCacheBytes', 'cacheBytes',
   'acceptLostGroups',
-  'rejoinIfCorrupt', 'thread',
+  'rejoinIfCorrupt', 'thread', 'diskReserve',
   'listen', 'advertise', 'insecureAllowPlain', 'insecureAllowRemote', 'maxFrameBytes', 'maxQueueBytes',
   'maxConnections', 'maxConnectionsPerHost', 'maxHalfOpenConnections', 'handshakeTimeoutMs', 'frameTimeoutMs',
   'silenceTimeoutMs', 'onRefused', 'pingIntervalMs', 'faults', 'peerStates', 'silent', 'oneWay', 'splitBytes',

@@ -116,6 +116,7 @@ const bootstrap = shape({
   name: string,
   restoreFrom: string,
 })
+const diskReserve = booleanOr(nested(shape({ fraction: number, maxBytes: number })))
 const directory = shape({ location: required(string), openDatabase: callback, onUpgrade: callback, runtime })
 
 const faults = shape({
@@ -221,6 +222,7 @@ export const options = {
     openTimeoutMs: number,
     rejoinIfCorrupt: boolean,
     checkIntervalMs: number,
+    diskReserve,
     thread: boolean,
     jobs: record,
     workers: number,
@@ -233,6 +235,7 @@ export const options = {
     ...directory,
     shards: number,
     restoreFrom: string,
+    diskReserve,
     limits: nested(limits),
     requestTimeoutMs: number,
     recordCacheBytes: number,

@@ -17,6 +17,7 @@ import { explainViolation, InvariantError } from '../../raft/invariant.js'
 import { KvMachine } from '../machine/kv-machine.js'
 import { decodeRecord } from '../machine/records/records.js'
 import type { ReplicaSource } from '../service/served-replica.js'
+import type { DiskReserve } from '../service/space-monitor.js'
 import { localDatabaseName } from '../storage/directory/data-directory.js'
 import { checkpointsDirectory, type OwnedDirectory, openDirectory } from '../storage/directory/directory.js'
 import { identityKey } from '../storage/directory/format-version.js'
@@ -32,6 +33,7 @@ import { StateStore } from '../storage/state/state-store.js'
 import { explainCorruption, withRemedy } from './corruption.js'
 import { decodeIdentity, defaultShards, encodeIdentity, idBytes, type LocalIdentity } from './local-identity.js'
 import { LocalReplica } from './local-replica.js'
+import { LocalSpace } from './local-space.js'
 
 /** The group that owns all shards. */
 export const localGroup = 1
@@ -49,6 +51,7 @@ export interface LocalEngineOptions {
   readonly runtime: Runtime
   /** The number of shards. If undefined, a new directory gets 64 and an existing one keeps its own. */
   readonly shards: number | undefined
+  readonly diskReserve?: boolean | DiskReserve | undefined
   readonly cacheBytes: number
   readonly recordCacheBytes: number
   /** Called when a write fails. The contents of the disk are then unknown, and the store stops serving. */
@@ -56,6 +59,8 @@ export interface LocalEngineOptions {
 }
 
 export class LocalEngine implements ReplicaSource {
+  /** Undefined if the size of the volume is unknown. */
+  readonly space: LocalSpace | undefined
   readonly #options: LocalEngineOptions
   readonly #directory: OwnedDirectory
   readonly #database: Database
@@ -104,7 +109,9 @@ export class LocalEngine implements ReplicaSource {
   }
 
   private constructor(options: LocalEngineOptions, directory: OwnedDirectory, database: Database) {
-    const { runtime, recordCacheBytes } = options
+    const { runtime, recordCacheBytes, diskReserve } = options
+    const { volume } = directory
+    this.space = volume && new LocalSpace(directory.location, { runtime, volume, diskReserve })
     this.#options = options
     this.#directory = directory
     this.#database = database
@@ -214,6 +221,7 @@ export class LocalEngine implements ReplicaSource {
 
   /** Flushes the applied state and closes the database. */
   async close(): Promise<void> {
+    this.space?.monitor.close()
     this.#replica.stop()
     try {
       await this.#checkpoints.close()

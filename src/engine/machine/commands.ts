@@ -184,7 +184,7 @@ export class Commands {
   }
 }
 
-function meetsConditions({ ifVersion, ifRevision }: CommandInBatch, current: ValueRecord | null): boolean {
+export function meetsConditions({ ifVersion, ifRevision }: CommandInBatch, current: ValueRecord | null): boolean {
   if (ifVersion !== undefined && ifVersion !== (current?.version ?? 0)) return false
   return ifRevision === undefined || ifRevision === (current?.revision ?? 0)
 }

@@ -31,6 +31,7 @@ import { isRestoring, lagsBehindRestore } from './restore-gate.js'
 import { ScanService } from './scan-service.js'
 import type { ReplicaSource, ServedReplica } from './served-replica.js'
 import { type Ownership, ShardGate } from './shard-gate.js'
+import type { GroupSpace } from './space-gate.js'
 import { type WatchLimits, WatchService } from './watch-service.js'
 import { WriteService } from './write-service.js'
 
@@ -50,6 +51,8 @@ export interface KvServiceOptions extends WatchLimits {
   readonly maxBytesInFlight?: number
   /** Whether a group's replica on this node is corrupt, so that a refusal can say so. */
   readonly isCorrupt?: (group: number) => boolean
+  /** Default: the space is unlimited. */
+  readonly space?: GroupSpace | undefined
 }
 
 export class KvService {
@@ -72,7 +75,7 @@ export class KvService {
     this.contention = new Contention(runtime)
     this.#gate = new ShardGate(ownership)
     const context = { runtime, limits, ownership, gate: this.#gate, contention: this.contention }
-    this.#writes = new WriteService(context)
+    this.#writes = new WriteService(context, options.space)
     this.#reads = new ReadService(context)
     this.#scans = new ScanService(context, this.#reads)
     this.#watches = new WatchService(context, options)

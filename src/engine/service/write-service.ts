@@ -16,6 +16,8 @@ import {
   CommandStatus,
   CommandType,
   checkBatch,
+  isNoSpace,
+  readBatch,
   stampEntry,
 } from '../../kv/codec/command.js'
 import {
@@ -30,15 +32,19 @@ import { ReplyStatus, type RequestHead, type ShardOwners, writeResults } from '.
 import { type EndReservation, firstLock } from './contention.js'
 import { findUnreadable, readOrReport, replyCorrupt } from './corrupt-replica.js'
 import { RangeCheck } from './range-check.js'
-import { emptyBody, maxReplyBytes, type ReplyTo, refuse } from './replies.js'
-import type { ServedReplica } from './served-replica.js'
+import { emptyBody, maxReplyBytes, noSpacePrefix, type ReplyTo, refuse } from './replies.js'
+import type { ServedReplica, WriteReply } from './served-replica.js'
 import type { ServiceContext } from './shard-gate.js'
+import { type GroupSpace, SpaceGate, type SpaceRefusal } from './space-gate.js'
+import { toRefusal, withPlaceholders } from './space-refusal.js'
 
 export class WriteService {
   readonly #context: ServiceContext
+  readonly #spaceGate: SpaceGate | undefined
 
-  constructor(context: ServiceContext) {
+  constructor(context: ServiceContext, space: GroupSpace | undefined) {
     this.#context = context
+    this.#spaceGate = space && new SpaceGate(context.runtime, context.ownership, space)
   }
 
   write(replica: ServedReplica, payload: Uint8Array, head: RequestHead, reply: ReplyTo): void {
@@ -92,16 +98,48 @@ export class WriteService {
     reply: ReplyTo,
     endReservation?: EndReservation,
   ): void {
+    const propose = (refusal: SpaceRefusal | null, end?: () => void) => {
+      const finish: WriteReply = (results, failure) => {
+        end?.()
+        endReservation?.(!results?.some((result) => result.status === CommandStatus.again && !isNoSpace(result)))
+        if (results === null) refuse(replica, failure!, reply)
+        else replyResults(replica, results, reply)
+      }
+      if (refusal === null) this.#append(replica, payload, commands, finish)
+      else this.#appendWithout(replica, payload, commands, refusal, finish)
+    }
+    // A lease could expire while it waits behind large writes.
+    if (this.#spaceGate === undefined || commands.every(isLeaseCommand)) propose(null)
+    else this.#spaceGate.admit(replica, { commands, bytes: payload.length, propose })
+  }
+
+  #append(replica: ServedReplica, payload: Uint8Array, commands: readonly CommandInBatch[], reply: WriteReply): void {
     const contendedKeys = commands.some(isStep) ? this.#markSteps(replica, commands) : null
     stampEntry(payload, replica.logTimeMs())
-    replica.propose(payload, (results, refusal) => {
-      endReservation?.(!results?.some(({ status }) => status === CommandStatus.again))
-      if (results === null) return refuse(replica, refusal!, reply)
-      const writer = new Writer(results.length * 12 + 16)
-      const named = contendedKeys?.map((name, at) => withContendedKey(results[at]!, name)) ?? results
-      writeResults(writer, { results: named, timeMs: replica.machine.timeMs }, maxReplyBytes)
-      reply(ReplyStatus.done, writer.view())
-    })
+    if (contendedKeys === null) return replica.propose(payload, reply)
+    replica.propose(payload, (results, failure) =>
+      reply(results && contendedKeys.map((name, at) => withContendedKey(results[at]!, name)), failure),
+    )
+  }
+
+  /** Appends a batch without the commands for which there is no space. */
+  #appendWithout(
+    replica: ServedReplica,
+    payload: Uint8Array,
+    commands: readonly CommandInBatch[],
+    { refused, message }: SpaceRefusal,
+    reply: WriteReply,
+  ): void {
+    // A new leader that has not applied its log would mistake a recent key for a new one.
+    if (!replica.isCurrent) return reply(null, 'overloaded')
+    const entry = withPlaceholders(payload, commands, refused)
+    const body = Buffer.from(message)
+    this.#append(replica, entry, readBatch(entry).commands, (results, failure) =>
+      reply(
+        results?.map((result, at) => (refused.has(commands[at]!) ? toRefusal(result, body) : result)) ?? null,
+        failure,
+      ),
+    )
   }
 
   /** Marks the commit steps in place, right before they are proposed. Returns the key of each marked conflict. */
@@ -136,6 +174,14 @@ export class WriteService {
   }
 }
 
+function replyResults({ machine }: ServedReplica, results: readonly CommandResult[], reply: ReplyTo): void {
+  if (results.every(isNoSpace))
+    return reply(ReplyStatus.malformed, Buffer.concat([Buffer.from(noSpacePrefix), results[0]!.body!]))
+  const writer = new Writer(results.length * 12 + 16)
+  writeResults(writer, { results, timeMs: machine.timeMs }, maxReplyBytes)
+  reply(ReplyStatus.done, writer.view())
+}
+
 /**
  * Whether to propose a batch although other groups own some of its shards. If the log records that these have moved,
  * the state machine refuses their commands individually, and the other commands need not be sent again.
@@ -151,4 +197,5 @@ function withContendedKey(result: CommandResult, name: string | null): CommandRe
   return name && isConflict ? { ...result, body: fromLatin1(name) } : result
 }
 
+const isLeaseCommand = ({ type }: CommandInBatch): boolean => type === CommandType.lease
 const isStep = ({ type }: CommandInBatch): boolean => type === CommandType.step

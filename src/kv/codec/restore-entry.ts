@@ -14,6 +14,7 @@ import { minSavedEntryBytes, readSavedEntry, type SavedEntry, writeSavedEntry } 
 /** The first byte of this kind of entry. A batch of commands has its version in that position. */
 const restoreEntryType = 6
 export const backupIdBytes = 16
+const actionAt = 7 + backupIdBytes
 
 export const RestoreAction = { begin: 1, put: 2, end: 3 } as const
 export type RestoreAction = (typeof RestoreAction)[keyof typeof RestoreAction]
@@ -37,6 +38,11 @@ export type RestoreEntry = RestoreStep & { readonly stampMs: number; readonly id
 
 export function isRestoreEntry(data: Uint8Array): boolean {
   return data[0] === restoreEntryType
+}
+
+/** Whether an entry loads keys. A full disk must not prevent the other steps, which end or cancel a restore. */
+export function needsSpace(data: Uint8Array): boolean {
+  return isRestoreEntry(data) && data[actionAt] === RestoreAction.put
 }
 
 /** Encodes a restore entry. The leader fills in the stamp. */

@@ -9,11 +9,11 @@
  */
 import { asBuffer } from '../../base/bytes.js'
 import type { Reader } from '../../base/codec.js'
-import { CorruptionError, OverloadedError, QuorateError, RefusedError } from '../../base/errors.js'
+import { CorruptionError, NoSpaceError, OverloadedError, QuorateError, RefusedError } from '../../base/errors.js'
 import { jitter } from '../../base/retry.js'
 import { queueMicrotask } from '../../base/runtime.js'
-import { describeCause, ReplyCause, readUnreadable } from '../../engine/service/replies.js'
-import { type CommandResult, CommandStatus, lockedVersion } from '../../kv/codec/command.js'
+import { describeCause, noSpacePrefix, ReplyCause, readUnreadable } from '../../engine/service/replies.js'
+import { type CommandResult, CommandStatus, isNoSpace, lockedVersion } from '../../kv/codec/command.js'
 import {
   ReplyStatus,
   RequestKind,
@@ -170,6 +170,7 @@ export class ReplyHandler {
       return this.#retryMoved([write], route)
     }
     if (this.movingShards.size > 0) this.movingShards.delete(write.shard)
+    if (isNoSpace(result)) return this.#failAll([write], new NoSpaceError(Buffer.from(result.body ?? []).toString()))
     const mayStartOver =
       result.status === CommandStatus.again ||
       (result.status === CommandStatus.expired && this.#session.handleExpired(write, result))
@@ -386,6 +387,7 @@ function newOwnersOf(writes: readonly WriteOperation[], results: readonly Comman
 }
 
 function malformedError(reason: string): QuorateError {
+  if (reason.startsWith(noSpacePrefix)) return new NoSpaceError(reason.slice(noSpacePrefix.length))
   return new QuorateError('REFUSED', `The group refused the request: ${reason}`, false)
 }
 

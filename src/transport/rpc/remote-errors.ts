@@ -12,6 +12,7 @@ import {
   ClosedError,
   CorruptionError,
   InvalidArgumentError,
+  NoSpaceError,
   OutcomeUnknownError,
   OverloadedError,
   QuorateError,
@@ -75,6 +76,6 @@ export function readError(reader: FrameReader, from: Address): QuorateError {
     case ErrorKind.corruption:
       return new CorruptionError(message, code)
     default:
-      return new QuorateError(code, message, retryable)
+      return code === 'NO_SPACE' ? new NoSpaceError(message) : new QuorateError(code, message, retryable)
   }
 }

@@ -12,7 +12,7 @@
 
 import { fromLatin1, toLatin1 } from '../../../base/bytes.js'
 import { Reader } from '../../../base/codec.js'
-import { OutcomeUnknownError, UnavailableError } from '../../../base/errors.js'
+import { NoSpaceError, OutcomeUnknownError, UnavailableError } from '../../../base/errors.js'
 import { getOrCreate } from '../../../base/get-or-create.js'
 import { sharedCommitProtocolVersion } from '../../../base/protocol.js'
 import { jitter } from '../../../base/retry.js'
@@ -166,7 +166,12 @@ export class TwoPhaseCommit {
     }
     const written = toPrepare.filter(({ footprint }) => footprint.writes.length > 0).map(({ shard }) => shard)
     const prepared = { id, generation, shards: written }
-    result ??= await requests.step(home, { action: StepAction.commit, ticket, prepared, parts }, commitOptions)
+    try {
+      result ??= await requests.step(home, { action: StepAction.commit, ticket, prepared, parts }, commitOptions)
+    } catch (error) {
+      if (error instanceof NoSpaceError) void resolver.resolve(id, shards, false)
+      throw error
+    }
     const isCommitted = result.outcome === StepOutcome.done
     const resolved = resolver.resolve(id, shards, isCommitted, isCommitted && written.length > 0 ? home : undefined)
     // Waiting keeps the caller from meeting its own locks. The outcome is final, whether or not the wait ends early.

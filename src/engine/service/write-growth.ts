@@ -1,0 +1,73 @@
+/**
+ * Works out how a command would change the size of a group's data, and which kind of write it therefore is. It looks
+ * only at the effect, so it needs no knowledge of locks or queues, and no help from their clients.
+ *
+ * Invariant: it changes nothing. It sees the applied state, so writes in flight can make its result inexact.
+ */
+import { fromLatin1, toLatin1 } from '../../base/bytes.js'
+import { type CommandInBatch, CommandType } from '../../kv/codec/command.js'
+import { partsOf, readStep } from '../../kv/codec/commit-step.js'
+import { readTransaction, runTransaction } from '../../kv/codec/transaction.js'
+import type { KeyWrite } from '../../kv/footprint.js'
+import { meetsConditions } from '../machine/commands.js'
+import type { KvMachine } from '../machine/kv-machine.js'
+
+export interface Growth {
+  /** The change in the total length of the keys and values. */
+  readonly bytes: number
+  /**
+   * - `removal` deletes a key or stores no value. It may write something in its place, as a failed queue job does.
+   * - `hold` adds only small keys that end with their holder: a lock's, or the claim on a job.
+   * - `overwrite` replaces values with others that are hardly larger.
+   * - `addition` is any other write.
+   */
+  readonly kind: 'removal' | 'hold' | 'overwrite' | 'addition'
+}
+
+/** A value that grows by no more than this counts as overwritten. It covers a counter or a new field. */
+const slackBytes = 64
+const maxHoldBytes = 16 * 1024
+const shortestCounter = new Uint8Array(1)
+
+/** Throws CorruptionError if a value cannot be read. */
+export function growthOf(machine: KvMachine, command: CommandInBatch): Growth {
+  const changes = writesOf(machine, command).map(({ name, value, expiry }) => {
+    const before = machine.read(fromLatin1(name))
+    const bytes = (value ? name.length + value.length : 0) - (before ? name.length + before.valueBytes : 0)
+    return { exists: before !== undefined, value, expiry, bytes }
+  })
+  const bytes = sumOf(changes)
+  const created = changes.filter(({ exists, value }) => !exists && value !== null)
+  const replaced = changes.filter(({ exists, value }) => exists && value !== null)
+  const storesNothing = created.length === 0 && replaced.every(({ value }) => value!.length === 0)
+  if (storesNothing || changes.some(({ exists, value }) => exists && value === null)) return { bytes, kind: 'removal' }
+  if (sumOf(replaced) > slackBytes * replaced.length) return { bytes, kind: 'addition' }
+  if (created.length === 0) return { bytes, kind: 'overwrite' }
+  // A TTL alone makes no hold, or a cache would use up the space that locks need. A claim also rewrites what it claims.
+  const unleased = created.filter(({ expiry }) => typeof expiry !== 'object')
+  const areClaims =
+    unleased.length <= replaced.length &&
+    unleased.every(({ expiry, value }) => typeof expiry === 'number' && value!.length <= slackBytes)
+  return { bytes, kind: areClaims && bytes <= maxHoldBytes ? 'hold' : 'addition' }
+}
+
+const sumOf = (changes: readonly { bytes: number }[]): number => changes.reduce((sum, { bytes }) => sum + bytes, 0)
+
+/** A command whose condition fails writes nothing, and its caller should learn of the condition. */
+function writesOf(machine: KvMachine, command: CommandInBatch): readonly KeyWrite[] {
+  const { type, fence, lifetime: expiry } = command
+  // These can only remove data, so their values need not be read.
+  if (type === CommandType.delete || type === CommandType.lease) return []
+  if (type === CommandType.step)
+    return partsOf(readStep(command.value!), command.shard).flatMap(({ footprint }) => footprint.writes)
+  if (fence !== undefined && fence.revision !== (machine.read(fence.key)?.revision ?? 0)) return []
+  if (type === CommandType.transaction) {
+    const state = { revision: 0, read: (name: string) => machine.read(fromLatin1(name)) }
+    const writes = runTransaction(readTransaction(command.value!), state)?.writes ?? []
+    return Array.from(writes, ([name, written]) => ({ name, value: written?.value ?? null, expiry: written?.lifetime }))
+  }
+  const before = machine.read(command.key)
+  if (!meetsConditions(command, before ?? null)) return []
+  const value = type === CommandType.put ? command.value : (before?.value ?? shortestCounter)
+  return [{ name: toLatin1(command.key), value, expiry }]
+}
