@@ -283,7 +283,7 @@ function startMember(context: Resources, options: MemberOptions, settings: Membe
   const readiness = new Readiness(context)
   const controllers = [
     readiness,
-    ...createControllers(context, keeper, directoryId),
+    ...createControllers(context, keeper, space, directoryId),
     new BackgroundChecks({ ...context, state: checkState, intervalMs: options.checkIntervalMs }),
     new InitialRestorer({ ...context, bootstrap, keeper }),
   ]
@@ -334,10 +334,16 @@ function startMember(context: Resources, options: MemberOptions, settings: Membe
 }
 
 /** Creates the control loops that bring replicas, shards and groups into line with the cluster map. */
-function createControllers(member: MemberContext, keeper: MapKeeper, directoryId: () => number): Controller[] {
+function createControllers(
+  member: MemberContext,
+  keeper: MapKeeper,
+  space: ClusterSpace,
+  directoryId: () => number,
+): Controller[] {
   const context: BalanceContext = {
     ...member,
     directoryId,
+    isFull: (node) => space.isFull(node),
     intervalMs: refreshIntervalMs,
     refreshMap: () => keeper.latest({ timeoutMs: mapTimeoutMs }),
     changeMap: (change, signal) => keeper.change(change, { signal }),

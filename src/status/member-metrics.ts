@@ -5,7 +5,6 @@
  * 1. It works only when it is read, and has no timer. A rate therefore covers the time since an earlier reading.
  * 2. A reading sends no request, and does not fail because a replica is stopped or corrupt.
  */
-import { statfsSync } from 'node:fs'
 import type { Durations } from '../base/histogram.js'
 import { type NodeId, nodeOf } from '../base/node-id.js'
 import type { MemberContext } from '../cluster/member-context.js'
@@ -79,6 +78,7 @@ export class MemberMeter {
 
   read(): MemberMetrics {
     const { runtime, host, directory } = this.#context
+    const { volume } = directory
     const reading: Reading = { atMs: runtime.nowMs(), replicas: new WeakMap() }
     if (reading.atMs - this.#nextBaseline.atMs >= minRateIntervalMs) {
       this.#baseline = this.#nextBaseline
@@ -114,7 +114,7 @@ export class MemberMeter {
       busiestShards: busiestOf(shardRates),
       rateIntervalMs,
       fsyncs: host.logWriteDurations.read(),
-      ...diskOf(directory.location),
+      ...(volume && { disk: { freeBytes: volume.freeBytes, totalBytes: volume.totalBytes } }),
     }
   }
 
@@ -143,14 +143,4 @@ function lagOf({ core, member }: Replica): GroupMetrics['lag'] {
     if (peer !== member)
       byNode.set(nodeOf(peer), Math.max(core.commitIndex - matchIndex, byNode.get(nodeOf(peer)) ?? 0))
   return Array.from(byNode, ([node, entries]) => ({ node, entries }))
-}
-
-/** The call is synchronous, because it takes microseconds, whereas the thread pool may be busy for seconds. */
-function diskOf(location: string): Pick<MemberMetrics, 'disk'> {
-  try {
-    const { bavail, blocks, bsize } = statfsSync(location)
-    return blocks === 0 ? {} : { disk: { freeBytes: bavail * bsize, totalBytes: blocks * bsize } }
-  } catch {
-    return {}
-  }
 }

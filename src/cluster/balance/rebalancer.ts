@@ -31,6 +31,7 @@ import { isWorking } from '../../raft/quorum.js'
 import type { ClusterGroup, ClusterMap } from '../../shard/map/cluster-map.js'
 import { withMemberReplaced, withReturned } from '../../shard/map/node-changes.js'
 import type { BalanceContext } from '../member-context.js'
+import { avoidingFull } from './full-nodes.js'
 import { type LoadReport, LoadReporter } from './load-report.js'
 import {
   countEmptyNodes,
@@ -160,7 +161,8 @@ export class Rebalancer {
     // A follower that is back still counts as stalled while it fetches a Raft snapshot.
     const responds = core.progress().some(({ peer, isActive }) => isActive && nodeOf(peer) === node)
     if (responds && (await writableNodes(this.#context, [node])).has(node)) return
-    await this.#context.changeMap((latest) => withMemberReplaced(latest, group, node), this.#loop.signal)
+    const replace = (map: ClusterMap) => withMemberReplaced(map, group, node)
+    await this.#context.changeMap((latest) => avoidingFull(latest, this.#context.isFull, replace), this.#loop.signal)
   }
 
   #isReadyForShards({ core, group, appliedIndex }: Replica, { members }: ClusterGroup): boolean {
@@ -192,7 +194,8 @@ export class Rebalancer {
       this.#change('grow', (latest) => {
         const count = missingGroups(latest)
         const isBusy = latest.groups.some(({ beginsOn }) => beginsOn !== undefined)
-        return count === 0 || isBusy ? null : withGroups(latest, count, new Set(this.#avoided.keys()))
+        const grow = (each: ClusterMap) => withGroups(each, count, new Set(this.#avoided.keys()))
+        return count === 0 || isBusy ? null : avoidingFull(latest, this.#context.isFull, grow)
       })
     else if (withFewerGroups(map) !== null) this.#change('shrink', withFewerGroups)
     // With no more nodes than replicas, every node holds every group, so the shards can only need gathering.
@@ -241,8 +244,9 @@ export class Rebalancer {
   async #nextStep(map: ClusterMap, { present, loads }: LoadReport, isMeasured: boolean): Promise<ClusterMap | null> {
     const shardStep = withPlacement(map) ?? (isMeasured && loads ? withLoadBalanced(map, loads) : null)
     if (shardStep === null && withEvenReplicas(map, present) === null) return null
+    const withSpace = [...present].filter((node) => !this.#context.isFull(node))
     // A node with a hung disk reports its load like any other.
-    const writable = await writableNodes(this.#context, [...present])
+    const writable = await writableNodes(this.#context, withSpace)
     const targets = shardStep?.groups.filter(({ id }) =>
       shardStep.moved?.some(({ target }) => target !== 0 && target === id),
     )

@@ -22,6 +22,7 @@ import { MoveAction } from '../../kv/codec/move-entry.js'
 import { assignmentOf, type ClusterMap, type MapShard } from '../../shard/map/cluster-map.js'
 import { withOwners } from '../../shard/map/shard-changes.js'
 import type { BalanceContext } from '../member-context.js'
+import { movesOntoFull } from './full-nodes.js'
 import { purgeShard, resolveFrozenShard } from './move-cleanup.js'
 import { MovePacer } from './move-pacer.js'
 import { type MoveReport, recordReport, reportsMethod } from './move-report.js'
@@ -87,8 +88,10 @@ export class ShardMover {
   }
 
   #reconcile(): void {
-    const { host, router } = this.#context
-    const targets = (router.map.moved ?? []).filter(({ target }) => target !== 0)
+    const { host, router, isFull } = this.#context
+    const targets = (router.map.moved ?? []).filter(
+      (move) => move.target !== 0 && !movesOntoFull(router.map, isFull, move),
+    )
     const led = host.replicas.filter(({ stopped, isCurrent, group }) => !stopped && isCurrent && group !== metaGroup)
     for (const replica of led)
       for (const [shard, ownership] of replica.machine.ownerships) this.#reconcileShard(replica, shard, ownership)
