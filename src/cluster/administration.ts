@@ -372,7 +372,7 @@ export class Administration {
   async undrain(nodeId: NodeId, options: WaitOptions = noOptions): Promise<void> {
     checkArgument('nodeId', nodeId, string)
     await this.#withDeadline(
-      (signal) => this.#options.keeper.change((map) => withUndrained(map, nodeId), { signal }),
+      (signal) => this.#options.keeper.changeAndAnnounce((map) => withUndrained(map, nodeId), { signal }),
       checkOptions(optionTable.administer, options),
     )
   }

@@ -18,6 +18,7 @@ import { ControlLoop } from '../base/control-loop.js'
 import { ClosedError, ConditionFailedError, QuorateError } from '../base/errors.js'
 import { isTransient, jitter } from '../base/retry.js'
 import type { Cancel } from '../base/runtime.js'
+import { unlessAborted } from '../base/signals.js'
 import { pause } from '../base/waiting.js'
 import type { ValueRecord } from '../engine/machine/records/value-record.js'
 import type { KvClient } from '../shard/client/kv-client.js'
@@ -89,7 +90,10 @@ export class MapKeeper {
     this.#schedule(this.#options.refreshIntervalMs)
   }
 
-  /** Like `change`, and then sends the new map, if there is one, to every node, including those that it removes. */
+  /**
+   * Like `change`, and then sends the new map, if there is one, to every node, including those that it removes. It
+   * waits for the successors, because the caller may ask next whether they are ready.
+   */
   async changeAndAnnounce(
     change: (map: ClusterMap) => ClusterMap | null | Promise<ClusterMap | null>,
     options: { readonly signal?: AbortSignal } = {},
@@ -100,8 +104,11 @@ export class MapKeeper {
       if (next !== null) for (const address of this.#addresses()) addresses.add(address)
       return next
     }
-    await this.change(recordedChange, options)
-    if (!this.#loop.signal.aborted) for (const address of addresses) void this.#poll(address, 0)
+    const { router } = this.#options
+    const { successors = [] } = await this.change(recordedChange, options)
+    if (this.#loop.signal.aborted) return
+    const polls = new Map(Array.from(addresses, (address) => [address, this.#poll(address, 0)]))
+    await Promise.all(successors.map(({ node }) => polls.get(router.addressOf(node) ?? '')))
   }
 
   /** Schedules an early refresh, because the map may be stale. */
@@ -267,6 +274,8 @@ export class MapKeeper {
     change: (map: ClusterMap) => ClusterMap | null | Promise<ClusterMap | null>,
     options: { readonly signal?: AbortSignal } = {},
   ): Promise<ClusterMap> {
+    // The disk may hang.
+    const stored = () => (options.signal ? unlessAborted(this.#storing, options.signal) : this.#storing)
     for (;;) {
       options.signal?.throwIfAborted()
       if (this.#loop.signal.aborted) throw new ClosedError('The node is closed')
@@ -277,7 +286,7 @@ export class MapKeeper {
         next = result instanceof Promise ? await result : result
         if (next === null) {
           // The map that was read may be new, and the caller may make something durable that depends on it.
-          await this.#storing
+          await stored()
           return map
         }
         const encoded = encodeClusterMap(next)
@@ -285,7 +294,7 @@ export class MapKeeper {
         decodeClusterMap(encoded)
         await this.#options.client.writeMeta(mapKey, encoded, { ...options, ifVersion: version })
         this.#adopt(encoded)
-        await this.#storing
+        await stored()
         return next
       } catch (error) {
         if (!(error instanceof ConditionFailedError || isTransient(error, { idempotent: true }))) throw error

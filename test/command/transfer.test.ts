@@ -232,12 +232,17 @@ describe('the commands for a cluster', () => {
     expect(report.waiters[0]).to.include({ label: 'second', mode: 'exclusive' })
   })
 
-  test('drain empties a node, and undrain gives it replicas again', async (directory) => {
+  test('drain empties a node, and no other is safe to stop until undrain gives it replicas again', async (directory) => {
     const drained = cluster.nodes.get('n3')!
     expect(await withSeeds(directory, 'quorate drain n3')).to.include({ code: 0, error: '' })
     await until(() => drained.status().groups.length === 0)
+    const refused = await withSeeds(directory, 'quorate safe-to-stop n2')
+    expect(refused).to.include({ code: 1, error: '' })
+    expect(refused.out).to.match(/^it is not safe to stop node n2\n.*there are only 2 replicas\n$/)
     expect(await withSeeds(directory, 'quorate undrain n3')).to.include({ code: 0, error: '' })
     await until(() => drained.status().groups.length > 0)
+    const allowed = await withSeeds(directory, 'quorate safe-to-stop n2 --wait')
+    expect(allowed).to.include({ code: 0, out: 'it is safe to stop node n2\n' })
   })
 })
 

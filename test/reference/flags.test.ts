@@ -64,6 +64,7 @@ const cases: readonly Case[] = [
   [`check --local local --json ${timeout}`, /^\{/],
   [`salvage local NEW --json ${timeout}`, /^\{/],
   [`drain b --force ${cluster}`, /\bb\b/],
+  [`safe-to-stop b --wait --json ${cluster}`, /"isSafe":true/],
   [`undrain b ${cluster}`, /\bb\b/],
   [`remove-node b --force ${cluster}`, /\bb\b/],
   ['inspect stopped --json', /"stopped"/],

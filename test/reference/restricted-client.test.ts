@@ -53,6 +53,7 @@ const refused: readonly Case[] = [
     'backup file',
     'restore backup',
     'check',
+    'safe-to-stop a',
     'drain a',
     'undrain a',
     'remove-node a --force',

@@ -146,7 +146,7 @@ export function withUndrained(map: ClusterMap, id: NodeId): ClusterMap | null {
   if (node === undefined) throw new InvalidArgumentError(`There is no node ${id}`)
   if (!node.isDrained) return null
   const nodes = map.nodes.map((each) => (each === node ? { ...node, isDrained: false } : each))
-  return withGroupCountForNodes(fillReplicas({ ...map, epoch: map.epoch + 1, nodes }))
+  return withGroupCountForNodes(withSuccessors(map, fillReplicas({ ...map, epoch: map.epoch + 1, nodes })))
 }
 
 /** Drops the groups that this node was supposed to start. They have never held anything. */

@@ -205,6 +205,7 @@ export const calls: readonly Call[] = [
   method('cluster.remove', cluster, table.removeNode, ['a', {}]),
   method('cluster.replace', cluster, table.removeNode, ['a', 'b', {}]),
   method('cluster.drain', cluster, table.removeNode, ['a', {}]),
+  method('cluster.checkStop', cluster, table.checkStop, ['a', { timeoutMs: 0 }]),
   method('cluster.undrain', cluster, table.administer, ['a', {}]),
   method('cluster.moveShard', cluster, table.administer, [1, 1, {}]),
   method('cluster.removeGroup', cluster, table.administer, [1, {}]),

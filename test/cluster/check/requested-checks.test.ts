@@ -224,6 +224,19 @@ describe('cluster.check', () => {
       expect(cluster.rebuilds).to.eql([0, 0, 0, 1, 1])
     }))
 
+  it('starts no rebuild while one of the two healthy replicas cannot write', () =>
+    withSimulatedCluster('abc', async (cluster) => {
+      await cluster.node('a').cluster.transfer(1, 'a')
+      await cluster.alter('c', 'key', 'X')
+      const held = holdNext(CheckMethod.repair)
+      const report = cluster.node('a').cluster.check({ groups: [1] })
+      await cluster.until(() => held.release)
+      cluster.hung.add('b')
+      held.release!()
+      await report.finally(() => cluster.hung.clear())
+      expect(cluster.node('c').status().corruption).to.include({ found: 0 })
+    }))
+
   it('starts no rebuild while the order for another one is in flight', () =>
     withSimulatedCluster('abcde', async (cluster) => {
       await cluster.node('a').cluster.transfer(1, 'a')

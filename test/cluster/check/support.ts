@@ -41,6 +41,8 @@ export class SimulatedCluster {
   readonly lines: string[] = []
   /** How long a write to a state database takes. */
   writeMs = 1
+  /** The nodes whose writes to the state and log databases do not complete. */
+  readonly hung = new Set<string>()
   /** Added to the wall clock of every node. */
   clockOffsetMs = 0
   readonly #databases = memoryDatabases()
@@ -74,6 +76,7 @@ export class SimulatedCluster {
         const batch = () => {
           const inner = database.batch()
           const write: typeof inner.write = async (...parameters) => {
+            if (this.hung.has(id)) await this.until(() => !this.hung.has(id), 100)
             await Promise.all([inner.write(...parameters), this.runtime.sleep(isState ? this.writeMs : 1)])
           }
           return { ...inner, write }

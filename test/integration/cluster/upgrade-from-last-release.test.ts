@@ -39,7 +39,9 @@ describe(`a cluster of a real build of the last release, ${lastRelease}`, () => 
       try {
         await expectService()
         for (const id of ids) {
+          await newClient.cluster.checkStop(id, { wait: true, ...patient })
           await cluster.stop(id)
+          if (id === 'a') expect(await newClient.cluster.checkStop('b')).to.include({ isSafe: false })
           const upgraded = await cluster.start(id, currentBuild)
           await upgraded.ready(patient)
           for (const group of groups) await oldClient.cluster.transfer(group, id, patient)

@@ -236,6 +236,7 @@ export const nodeTrials: Trials = {
         await runtime.sleep(periodMs)
       }),
   },
+  'cluster.checkStop': { run: (options) => simulate({}, ({ cluster }) => cluster.checkStop('a', options)) },
   'cluster.addGroup': { run: (options) => simulate({}, ({ cluster }) => cluster.addGroup(options)) },
   'cluster.moveShard, removeGroup, undrain and transfer': {
     run: (options) =>
