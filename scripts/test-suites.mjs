@@ -17,6 +17,7 @@ const thorough = ['docs/environments', 'labs/2-real-memory', 'spark/standalone',
  */
 const slow = [
   'processes/torture',
+  'processes/hung-disk',
   'docs/run-examples',
   'compatibility/',
   'command/output',

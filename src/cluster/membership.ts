@@ -9,6 +9,7 @@
  * 3. A removed node closes only when its groups no longer need it, or after `leaveTimeoutMs` with a warning.
  */
 
+import { maxStallMs } from '../base/disk-wait.js'
 import { ClosedError, UnavailableError } from '../base/errors.js'
 import type { PartialOptions } from '../base/options/option-kinds.js'
 import { checkMemberVersion, protocol } from '../base/protocol.js'
@@ -208,21 +209,29 @@ export class Membership {
    * be the one that commits the removal.
    */
   async leave(): Promise<void> {
-    const { runtime, engine, keeper, timers } = this.#options
+    const { runtime, engine, keeper, timers, directory } = this.#options
     this.#closing.abort(new ClosedError('The node is closed'))
     if (this.#phase !== 'member') return
     // The node may have been removed a moment ago. If it closed without knowing that, a group could lose its quorum.
     if (this.state === 'member') await keeper.catchUp(2 * timers.electionTimeoutMs)
     const neededBy = () => (this.state === 'removed' ? engine.host.replicas.filter(({ stopped }) => !stopped) : [])
-    await pollUntil({ runtime, delayMs: leavePollMs, timeoutMs: leaveTimeoutMs }, () => neededBy().length === 0)
+    // A node whose disk hangs cannot help to commit anything.
+    const isDone = () => neededBy().length === 0 || directory.stalledForMs >= maxStallMs
+    const startedMs = runtime.nowMs()
+    await pollUntil({ runtime, delayMs: leavePollMs, timeoutMs: leaveTimeoutMs }, isDone)
     const groups = neededBy().map(({ group }) => group)
-    if (groups.length > 0) this.#warnOfUnfinishedRemoval(groups.sort((one, other) => one - other))
+    const waitedMs = Math.min(leaveTimeoutMs, Math.round(runtime.nowMs() - startedMs))
+    if (groups.length > 0)
+      this.#warnOfUnfinishedRemoval(
+        groups.sort((one, other) => one - other),
+        waitedMs,
+      )
   }
 
-  #warnOfUnfinishedRemoval(groups: readonly number[]): void {
+  #warnOfUnfinishedRemoval(groups: readonly number[], waitedMs: number): void {
     const { bootstrapper, onNotice } = this.#options
     const which = `${groups.length === 1 ? 'group' : 'groups'} ${groups.join(', ')}`
-    const text = `gave up waiting for its removal from ${which} after ${leaveTimeoutMs} ms, and is closing. A group that still counts on this node may lose its majority: start any nodes that are down, and check the status of the cluster`
+    const text = `gave up waiting for its removal from ${which} after ${waitedMs} ms, and is closing. A group that still counts on this node may lose its majority: start any nodes that are down, and check the status of the cluster`
     onNotice('warn', text, { code: 'REMOVAL_UNFINISHED' })
     process.emitWarning(`quorate: node ${bootstrapper.identity.nodeId} ${text}`, { code: 'QUORATE_REMOVAL' })
   }

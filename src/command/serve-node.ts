@@ -5,17 +5,22 @@
  * 1. The HTTP port is bound first, so that a port in use is reported before a cluster is bootstrapped or joined.
  * 2. An open node is always closed, which hands its leadership over. Further signals do not interrupt that, because
  *    `npx` delivers Ctrl-C twice.
+ * 3. A hung disk does not keep the process from ending.
  */
 import { once } from 'node:events'
 import { createServer, type RequestListener, type Server } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import { resolve } from 'node:path'
+import { maxStallMs } from '../base/disk-wait.js'
 import { messageOf, QuorateError } from '../base/errors.js'
 import { oneLine } from '../base/printable.js'
 import { systemRuntime } from '../base/runtime.js'
 import { unlessAborted } from '../base/signals.js'
+import { overdue, waitAtMost } from '../base/waiting.js'
+import { isDiskStall } from '../node/lifecycle.js'
 import type { Node } from '../node/node.js'
 import { openNode } from '../node/open-node.js'
+import { stopEngines } from '../node/thread/engine-thread.js'
 import { statusHandler } from '../status/handler.js'
 import type { Logger } from '../status/notices.js'
 import { tcp } from '../transport/tcp.js'
@@ -27,6 +32,7 @@ import { settingsOf, withFlagNames } from './serve-settings.js'
 const stopSignals = availableSignals('SIGTERM', 'SIGINT', 'SIGHUP', 'SIGBREAK')
 /** How often a node that is not ready yet checks whether it has a new reason to log. */
 const waitingReportMs = 1000
+const logFlushMs = 1000
 
 function log(level: keyof Logger, line: string): void {
   const time = new Date(systemRuntime.wallClockMs()).toISOString()
@@ -47,9 +53,26 @@ export async function serveNode(cliOptions: CliOptions): Promise<void> {
   try {
     await run(cliOptions, stopping.signal)
   } catch (error) {
+    if (isDiskStall(error)) await killProcess(error.message)
+    if (error instanceof Stopped) await abandonOpening()
     if (error instanceof QuorateError) error.message = withFlagNames(error.message)
     throw error
   }
+}
+
+/** Ends the engine of a node that is still opening, which the exit would otherwise wait for without a limit. */
+async function abandonOpening(): Promise<void> {
+  if ((await waitAtMost(systemRuntime, maxStallMs, stopEngines())) === overdue)
+    await killProcess(`The node was still opening, and its disk has not responded within ${maxStallMs} ms`)
+}
+
+/** `process.exit` would wait for the threads that are blocked on the disk. */
+async function killProcess(reason: string): Promise<never> {
+  log('error', `DISK_STALLED: ${reason}. The process is killing itself`)
+  await waitAtMost(systemRuntime, logFlushMs, new Promise((resolve) => process.stderr.write('', resolve)))
+  process.kill(process.pid, 'SIGKILL')
+  // The first process of a container is immune to its own signals, but not to the fault in which an abort ends.
+  process.abort()
 }
 
 async function run(cliOptions: CliOptions, signal: AbortSignal): Promise<void> {
@@ -72,7 +95,7 @@ async function run(cliOptions: CliOptions, signal: AbortSignal): Promise<void> {
     } catch (error) {
       if (!(error instanceof Stopped)) {
         // The failure matters more than an error in closing, which it has probably caused.
-        await node.close().catch(() => {})
+        await node.close().catch((closing: unknown) => isDiskStall(closing) && Promise.reject(closing))
         throw node.status().failure ?? error
       }
       report(error.message)

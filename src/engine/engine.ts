@@ -246,12 +246,19 @@ export class Engine {
       .map(({ group }) => group)
   }
 
-  /** Stops the groups and flushes the applied state. The data directory stays open. */
-  async close(): Promise<void> {
+  /** Stops the groups, without waiting for the disk. */
+  halt(): void {
+    if (this.#closing) return
     this.#closing = true
     for (const { group } of this.host.replicas) this.#corruptLogs.beforeStop(group)
     this.repairs.close()
     this.disk.close()
+    this.host.halt()
+  }
+
+  /** Stops the groups and flushes the applied state. The data directory stays open. */
+  async close(): Promise<void> {
+    this.halt()
     try {
       await this.#verifier.close()
       await this.incarnations.close()

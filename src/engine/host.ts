@@ -373,15 +373,20 @@ export class Host implements ReplicaHost {
     this.#alarm.set(nextMs)
   }
 
+  /** Stops all replicas and timers, without waiting for the disk. */
+  halt(): void {
+    this.#stopped = true
+    this.#alarm.stop()
+    this.#raftMessenger.stop()
+    for (const replica of this.replicas) replica.stop()
+  }
+
   /**
    * Stops all replicas and writes the persist work that they have already produced, so that no state is ahead of its
    * log.
    */
   async stop(): Promise<void> {
-    this.#stopped = true
-    this.#alarm.stop()
-    this.#raftMessenger.stop()
-    for (const replica of this.replicas) replica.stop()
+    this.halt()
     await this.#writing
     const works = this.#nextWrite.takeWork()
     if (works.length === 0 || this.#failed) return

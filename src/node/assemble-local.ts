@@ -22,7 +22,8 @@ import { DirectChannel } from '../shard/client/request-channel.js'
 import type { ClusterMap } from '../shard/map/cluster-map.js'
 import { makeClusterMap } from '../shard/map/initial-map.js'
 import { Router } from '../shard/router.js'
-import { keepAlive } from './lifecycle.js'
+import { closeJobs } from './close-jobs.js'
+import { closeInOrder, keepAlive } from './lifecycle.js'
 import { localNodeId as nodeId, noMessenger } from './no-peers.js'
 import type { LocalOptions } from './options.js'
 import { createKvClient, taskSettings } from './wiring.js'
@@ -98,15 +99,14 @@ export function assembleLocal(options: LocalOptions, engine: LocalEngine): Local
       client.close(cause)
     }
   }
-  const close = async () => {
-    try {
-      await runner.close()
-      await locks.close()
-    } finally {
-      stopServing()
-      await engine.close().finally(releaseProcess)
-    }
-  }
+  const close = () =>
+    closeInOrder([
+      () => closeJobs(runner, runtime, tasks.temporaryFolder),
+      () => locks.close(),
+      stopServing,
+      () => engine.close(),
+      releaseProcess,
+    ])
   return { runtime, engine, kv, locks, runner, createClient, stopServing, close }
 }
 

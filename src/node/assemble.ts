@@ -18,6 +18,7 @@ import { JobRunner, type JobStatus } from '../mapreduce/runner.js'
 import { protocolVersionOf } from '../shard/map/cluster-map.js'
 import type { Monitor } from '../status/monitor.js'
 import { publishTo } from '../status/notices.js'
+import { closeJobs } from './close-jobs.js'
 import type { Health } from './health.js'
 import type { Closer } from './lifecycle.js'
 import { Node, type NodeParts } from './node.js'
@@ -46,7 +47,7 @@ export function assembleNode(base: NodeBase, options: CommonOptions): Node {
   const peers = () => router.currentNodes()
   const placement = placementOf(base, () => health.status().state === 'founding')
   const runner = new JobRunner({ messenger, kv: client, nodeId, runtime, peers, placement, ...tasks }, location)
-  closers.unshift(() => runner.close())
+  closers.unshift(() => closeJobs(runner, runtime, tasks.temporaryFolder))
   const { requestTimeoutMs = defaultRequestTimeoutMs } = options
   const health: Health = base.createHealth(() => runner.running())
   const whyWaiting = () => health.whyWaiting()

@@ -1,11 +1,20 @@
 /** Helpers for the lifetime of a node or local store: keeping the process alive, emitting events, and closing. */
 
 import { detached } from '../base/detached.js'
+import { QuorateError } from '../base/errors.js'
 import { type Cancel, keepProcessAlive, queueMicrotask, type Runtime, systemRuntime } from '../base/runtime.js'
 
 export type Closer = () => Promise<void> | void
 
-/** Runs every closer in order, even if some fail, and then rejects with the first failure. */
+/** Whether closing has stopped waiting for a hung disk. */
+export function isDiskStall(error: unknown): error is QuorateError {
+  return error instanceof QuorateError && error.code === 'DISK_STALLED'
+}
+
+/**
+ * Runs every closer in order, even if some fail, and then rejects with the first failure. A hung disk takes precedence,
+ * because the caller must know that the process cannot exit.
+ */
 export async function closeInOrder(closers: readonly Closer[]): Promise<void> {
   const failures: unknown[] = []
   for (const close of closers) {
@@ -15,7 +24,7 @@ export async function closeInOrder(closers: readonly Closer[]): Promise<void> {
       failures.push(error)
     }
   }
-  if (failures.length > 0) throw failures[0]
+  if (failures.length > 0) throw failures.find(isDiskStall) ?? failures[0]
 }
 
 /** Keeps the process alive until the returned function is called. It does nothing under a simulated runtime. */

@@ -154,6 +154,9 @@ export class LocalStore extends EventEmitter<LocalEvents> {
   /**
    * Closes the store. Pending calls reject with ClosedError or OutcomeUnknownError. Calling `close` again returns the
    * same promise.
+   *
+   * @throws QuorateError `DISK_STALLED` if the disk makes no progress for 10 seconds. The data directory then stays
+   * locked, and the process cannot exit, until the disk responds.
    */
   close(): Promise<void> {
     this.#closing ??= this.#parts.close()

@@ -41,6 +41,7 @@ import { IndexExpiry } from '../engine/service/index-expiry.js'
 import { KvService } from '../engine/service/kv-service.js'
 import type { Identity } from '../engine/storage/directory/identity.js'
 import type { FileCalls } from '../engine/storage/log/file-calls.js'
+import { StorageCloser } from '../engine/storage/storage-closer.js'
 import { defaultTuning, type EngineTuning } from '../engine/tuning.js'
 import { metaGroup } from '../kv/codec/command.js'
 import { type Limits, limitsOf } from '../kv/limits.js'
@@ -104,6 +105,8 @@ export interface Member extends Resources, MemberParts {
   readonly controllers: readonly Controller[]
   /** Leaves the cluster and closes every component. Runs all steps, and then rejects with the first failure. */
   close(): Promise<void>
+  /** After `close` has settled: resolves when the data directory is unlocked, which a hung disk delays. */
+  unlocked(): Promise<void>
 }
 
 /**
@@ -298,6 +301,7 @@ function startMember(context: Resources, options: MemberOptions, settings: Membe
     controllers,
   })
   membership.start()
+  const storage = new StorageCloser(runtime, directory)
   const close = async () => {
     await membership.leave()
     for (const controller of controllers) controller.close()
@@ -308,13 +312,19 @@ function startMember(context: Resources, options: MemberOptions, settings: Membe
       () => messenger.stopServing(),
       () => client.close(),
       () => channel.links.close(),
-      () => keeper.close(),
-      () => membership.settled(),
-      () => backups.close(),
-      () => digests.close(),
-      () => engine.close(),
+      () => engine.halt(),
+      () =>
+        storage.run(() =>
+          closeInOrder([
+            () => keeper.close(),
+            () => membership.settled(),
+            () => backups.close(),
+            () => digests.close(),
+            () => engine.close(),
+          ]),
+        ),
       () => messenger.close(),
-      () => directory.close(),
+      () => storage.run(() => directory.close()),
     ])
   }
   return {
@@ -330,6 +340,7 @@ function startMember(context: Resources, options: MemberOptions, settings: Membe
     readiness,
     controllers,
     close,
+    unlocked: () => storage.settled,
   }
 }
 

@@ -2,7 +2,8 @@
  * `Node` is the application's handle on one embedded member or client. It delegates to the components that assemble.ts
  * constructs, and owns the node's closing.
  *
- * Invariant: `close` releases every connection, timer, file and thread, even if an earlier step fails.
+ * Invariant: `close` releases every connection, timer, file and thread, even if an earlier step fails. On a hung disk,
+ * the files and threads are released later, when the disk responds.
  */
 
 import { EventEmitter } from 'node:events'
@@ -32,7 +33,7 @@ import type { Monitor } from '../status/monitor.js'
 import type { NodeStatus } from '../status/node-status.js'
 import type { Refusal } from '../transport/rpc/messenger.js'
 import type { Health } from './health.js'
-import { type Closer, closeInOrder, emitSafely, keepAlive } from './lifecycle.js'
+import { type Closer, closeInOrder, emitSafely, isDiskStall, keepAlive } from './lifecycle.js'
 
 const readyPollMs = 20
 /** A node with hundreds of groups can have as many problems. */
@@ -225,10 +226,13 @@ export class Node extends EventEmitter<NodeEvents> {
    * same promise.
    *
    * @throws ClosedError if some data could not be written. All resources are released even then.
+   * @throws QuorateError `DISK_STALLED` if the disk makes no progress for 10 seconds. The data directory then stays
+   * locked, and the process cannot exit, until the disk responds.
    */
   close(): Promise<void> {
     this.#parts.health.close()
     this.#closing ??= closeInOrder(this.#parts.closers).catch((cause: unknown) => {
+      if (isDiskStall(cause)) throw cause
       throw new ClosedError('The node was closed, but not all of its data could be written', { cause })
     })
     return this.#closing

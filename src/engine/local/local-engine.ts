@@ -26,10 +26,13 @@ import { directoryKinds } from '../storage/directory/upgrade.js'
 import type { OnUpgrade } from '../storage/directory/upgrade-progress.js'
 import { disableCorruptBlocks } from '../storage/leveldb/corruption/before-open.js'
 import type { Database, OpenDatabase } from '../storage/leveldb/database.js'
+import { StallClock } from '../storage/stall-clock.js'
 import { decodeLink, FlushChain, isLink } from '../storage/state/flush-chain.js'
 import { captureState } from '../storage/state/state-capture.js'
 import { type CheckpointHandle, StateCheckpoints } from '../storage/state/state-checkpoints.js'
 import { StateStore } from '../storage/state/state-store.js'
+import { StorageCloser } from '../storage/storage-closer.js'
+import { watchDatabase } from '../storage/watched-storage.js'
 import { explainCorruption, withRemedy } from './corruption.js'
 import { decodeIdentity, defaultShards, encodeIdentity, idBytes, type LocalIdentity } from './local-identity.js'
 import { LocalReplica } from './local-replica.js'
@@ -64,6 +67,7 @@ export class LocalEngine implements ReplicaSource {
   readonly #options: LocalEngineOptions
   readonly #directory: OwnedDirectory
   readonly #database: Database
+  readonly #closer: StorageCloser
   readonly #store: StateStore
   readonly #chain: FlushChain
   readonly #checkpoints: StateCheckpoints
@@ -108,13 +112,16 @@ export class LocalEngine implements ReplicaSource {
     }
   }
 
-  private constructor(options: LocalEngineOptions, directory: OwnedDirectory, database: Database) {
+  private constructor(options: LocalEngineOptions, directory: OwnedDirectory, unwatched: Database) {
     const { runtime, recordCacheBytes, diskReserve } = options
     const { volume } = directory
     this.space = volume && new LocalSpace(directory.location, { runtime, volume, diskReserve })
     this.#options = options
     this.#directory = directory
+    const stalls = new StallClock(runtime)
+    const database = watchDatabase(unwatched, stalls, 'state')
     this.#database = database
+    this.#closer = new StorageCloser(runtime, { ...directory, stalls })
     const onFailure = (error: unknown) => {
       this.#store.discardChanges()
       const { location } = directory
@@ -219,10 +226,14 @@ export class LocalEngine implements ReplicaSource {
     return this.#checkpoints.acquire((checkpoint) => captureState(checkpoint, localGroup).index >= appliedIndex)
   }
 
-  /** Flushes the applied state and closes the database. */
+  /** Flushes the applied state and closes the database. Rejects with `DISK_STALLED` if the disk hangs. */
   async close(): Promise<void> {
     this.space?.monitor.close()
     this.#replica.stop()
+    await this.#closer.run(() => this.#closeStorage())
+  }
+
+  async #closeStorage(): Promise<void> {
     try {
       await this.#checkpoints.close()
       await this.#store.close()

@@ -16,10 +16,12 @@ export type WriteKind = 'log' | 'state' | 'metadata'
 
 class Writes {
   outstanding = 0
+  completed = 0
   /** The samples that have found a write outstanding since one last completed. */
   samples = 0
   readonly onSettled = (): void => {
     this.outstanding--
+    this.completed++
     this.samples = 0
   }
 }
@@ -28,6 +30,7 @@ export class StallClock {
   readonly #runtime: Runtime
   readonly #writes: Record<WriteKind, Writes> = { log: new Writes(), state: new Writes(), metadata: new Writes() }
   #isSampling = false
+  #isClosed = false
 
   constructor(runtime: Runtime) {
     this.#runtime = runtime
@@ -37,6 +40,17 @@ export class StallClock {
   get stalledForMs(): number {
     const { log, state, metadata } = this.#writes
     return Math.max(0, Math.max(log.samples, state.samples, metadata.samples) - 1) * sampleMs
+  }
+
+  /** The number of writes that have settled. */
+  get completed(): number {
+    const { log, state, metadata } = this.#writes
+    return log.completed + state.completed + metadata.completed
+  }
+
+  /** Stops the timer for good. Writes are still counted. */
+  close(): void {
+    this.#isClosed = true
   }
 
   /** Counts a write as outstanding until it settles, and returns it. */
@@ -50,6 +64,7 @@ export class StallClock {
   }
 
   #scheduleSample(): void {
+    if (this.#isClosed) return
     this.#isSampling = true
     this.#runtime.schedule(sampleMs, () => {
       this.#isSampling = false

@@ -6,6 +6,7 @@
  * 1. The node is assembled within the message that says that the member is open, so it misses no later event.
  * 2. The death of the thread is a failure of the node, and closes the client, so every waiting call settles.
  */
+import { unlessStalled } from '../../base/disk-wait.js'
 import { messageOf } from '../../base/errors.js'
 import { systemRuntime as runtime } from '../../base/runtime.js'
 import { CheckState } from '../../cluster/check/check-state.js'
@@ -16,7 +17,7 @@ import { Router } from '../../shard/router.js'
 import { publishTo } from '../../status/notices.js'
 import type { Refusal } from '../../transport/rpc/messenger.js'
 import { assembleNode } from '../assemble.js'
-import { emitSafely, keepAlive } from '../lifecycle.js'
+import { closeInOrder, emitSafely, isDiskStall, keepAlive } from '../lifecycle.js'
 import type { Node } from '../node.js'
 import type { MemberOptions } from '../options.js'
 import { createKvClient, taskSettings } from '../wiring.js'
@@ -116,9 +117,7 @@ function assemble(thread: EngineThread, { address, location, report }: Opened, o
         return health
       },
       closers: [
-        () => closeEngine(thread, health),
-        () => client.close(),
-        () => thread.stop(),
+        () => closeThread(thread, location, health, client),
         // The copy is closed already. An application that wraps `close` still expects the call.
         () => options.transport.close(),
         () => releaseProcess(),
@@ -150,6 +149,36 @@ function assemble(thread: EngineThread, { address, location, report }: Opened, o
   link.query('settle', queryTimeoutMs)
   releaseProcess = keepAlive(runtime)
   return node
+}
+
+/** Closes the member and the client, and ends the thread. If the disk hangs, the thread ends when it responds again. */
+async function closeThread(
+  thread: EngineThread,
+  location: string,
+  health: ThreadedHealth,
+  client: KvClient,
+): Promise<void> {
+  const { link } = thread
+  const unlocked = new Promise<void>((resolve) => link.serve({ unlocked: resolve }))
+  // The engine limits its own wait for the disk, unless a read blocks its thread.
+  const checkProgress = () =>
+    link.call('ping', []).then(
+      () => true,
+      () => false,
+    )
+  try {
+    await closeInOrder([
+      () => unlessStalled(closeEngine(thread, health), { runtime, location, checkProgress }),
+      () => client.close(),
+    ])
+  } catch (error) {
+    if (isDiskStall(error)) {
+      thread.releaseTransport()
+      void unlocked.then(() => thread.stop())
+    } else await thread.stop()
+    throw error
+  }
+  await thread.stop()
 }
 
 /** Resolves when the engine has closed its member, or at once if its thread is dead. Rejects if closing fails. */

@@ -53,6 +53,7 @@ await logThread.started()
 
 link.serve({
   settle: () => {},
+  ping: () => {},
   halt: () => nextTick(() => Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0)),
   secure: (security) => (transport as TcpTransport).secure(security),
   sendFrame: (to, frame) => transport.send(to, frame),

@@ -158,10 +158,14 @@ export class EngineService {
       reportRefusal: (refusal) => this.#notices.reportRefusal(refusal),
       beginClosing: () => health.close(),
       close: () =>
-        void member.close().then(
-          () => link.notify('closed', report(), null),
-          (error: unknown) => link.notify('closed', report(), cloneError(error)),
-        ),
+        void member
+          .close()
+          .then(
+            () => link.notify('closed', report(), null),
+            (error: unknown) => link.notify('closed', report(), cloneError(error)),
+          )
+          .then(member.unlocked)
+          .then(() => link.notify('unlocked')),
     })
   }
 

@@ -26,20 +26,29 @@ export const queryTimeoutMs = 1000
 /** The interval at which the application's transport object is checked for a replaced `send`. */
 const patchPollMs = 250
 
-/** The links of the threads that are running. They share one listener, however many nodes a process has. */
-const runningLinks = new Set<EngineLink>()
+/** The threads that are running. They share one listener, however many nodes a process has. */
+const running = new Set<EngineThread>()
 
 /**
  * When the process exits, Node.js interrupts each thread wherever it is. If that is inside the creation of an iterator,
  * classic-level loses track of it, and LevelDB aborts the process. The engines are therefore halted between two tasks.
  */
 function haltEngines(): void {
-  for (const link of runningLinks) {
+  for (const { link } of running) {
     // The query must come in a message of its own, so that no other work follows its answer.
     link.flush()
     link.query('halt', queryTimeoutMs)
     link.close(new ClosedError('The process is exiting'))
   }
+}
+
+/**
+ * Ends all engines as the exit of the process would, but without blocking. It resolves when their calls to the disk
+ * have returned, after which the process can exit at once. Their nodes are unusable.
+ */
+export async function stopEngines(): Promise<void> {
+  haltEngines()
+  await Promise.all([...running].map((thread) => thread.stop()))
 }
 
 export class EngineThread {
@@ -56,6 +65,7 @@ export class EngineThread {
   #isRelaying = false
   readonly #patchPolls = new ControlLoop(systemRuntime, () => this.followPatches())
   #isStopping = false
+  #hasTransport = true
 
   /** Throws if no thread can be started. The transport must be portable. */
   constructor(options: MemberOptions) {
@@ -95,7 +105,7 @@ export class EngineThread {
       throw error
     }
     transportsInUse.add(this.#transport)
-    if (runningLinks.add(link).size === 1) process.on('exit', haltEngines)
+    if (running.add(this).size === 1) process.on('exit', haltEngines)
     link.serve({
       warning: (warning) => process.emitWarning(restoreError(warning) as Error),
       connectionRefused: (...args) => notify(() => this.#handle.onRefused?.(...args)),
@@ -108,8 +118,8 @@ export class EngineThread {
       // The exit can overtake the thread's last messages.
       for (let last = receiveMessageOnPort(port); last; last = receiveMessageOnPort(port)) link.receive(last.message)
       port.close()
-      runningLinks.delete(link)
-      if (runningLinks.size === 0) process.off('exit', haltEngines)
+      running.delete(this)
+      if (running.size === 0) process.off('exit', haltEngines)
       if (this.#isStopping) return
       this.isDead = true
       const reason = cause === undefined ? `it exited with code ${code}` : messageOf(cause)
@@ -140,6 +150,14 @@ export class EngineThread {
     this.#patchPolls.close()
     this.link.close(new ClosedError('The node is closed'))
     await this.#worker.terminate()
+    this.releaseTransport()
+  }
+
+  /** Gives the transport back to the application, which may then open another node with it. */
+  releaseTransport(): void {
+    if (!this.#hasTransport) return
+    this.#hasTransport = false
+    this.#patchPolls.close()
     this.#handle.detach()
     transportsInUse.delete(this.#transport)
   }

@@ -95,6 +95,8 @@ export interface EngineFunctions {
   hasPolledGroups(): boolean
   /** Does nothing. As a query, it waits for everything that was requested before. */
   settle(): void
+  /** Does nothing. The response shows that the thread is not blocked. */
+  ping(signal: AbortSignal): void
   /** Stops the thread for good, without closing anything, because the process is exiting. */
   halt(): void
   secure(security: TcpSecurity): void
@@ -114,6 +116,8 @@ export interface ApplicationFunctions {
   opened(opened: Opened): void
   failedToOpen(error: ClonedError): void
   closed(report: EngineReport, error: ClonedError | null): void
+  /** Follows `closed`, when the data directory is unlocked. A hung disk delays it. */
+  unlocked(): void
   reply(requestId: number, status: ReplyStatus, body: Uint8Array, from: Address): void
   /** The node has joined its cluster, so the client may send. */
   released(): void

@@ -3,10 +3,11 @@
  * only the stock binary. Errors are the addon's, with codes such as `LEVEL_CORRUPTION`.
  *
  * Invariants:
- * 1. No call reaches the addon once `close` has been called, because it would use freed memory.
+ * 1. No call is accepted once `close` has been called, because it would use freed memory.
  * 2. An iterator is closed exactly once, never during a read, and before its database. The addon aborts otherwise.
  */
 import { ClosedError } from '../../../base/errors.js'
+import { withPoolThread } from '../../../base/thread-pool.js'
 import { type Binding, type Entry, type Handle, loadBinding } from './binding.js'
 import type { DatabaseBatch } from './database.js'
 
@@ -48,6 +49,8 @@ export class Level {
   readonly #handle: Handle
   /** The open iterators, each with its last read. */
   readonly #iterators = new Map<Handle, Promise<unknown> | undefined>()
+  /** The writes and compactions that are in flight or wait for a thread. */
+  readonly #writes = new Set<Promise<void>>()
   #closing: Promise<void> | undefined
 
   private constructor(location: string, binding: Binding, handle: Handle) {
@@ -61,7 +64,7 @@ export class Level {
     const { binding } = await loadBinding()
     const handle = binding.db_init()
     try {
-      await binding.db_open(handle, location, options)
+      await withPoolThread(() => binding.db_open(handle, location, options))
     } catch (error) {
       await binding.db_close(handle)
       throw error
@@ -116,7 +119,7 @@ export class Level {
       write: async (options) => {
         const binding = unwritten()
         isWritten = true
-        await binding.batch_write(handle, options)
+        await this.#write(() => binding.batch_write(handle, options))
       },
     }
   }
@@ -126,14 +129,21 @@ export class Level {
   }
 
   async compactRange(gte: Uint8Array, lt: Uint8Array): Promise<void> {
-    return this.#open.db_compact_range(this.#handle, gte, lt)
+    const binding = this.#open
+    return this.#write(() => binding.db_compact_range(this.#handle, gte, lt))
   }
 
-  /** The addon itself waits for the writes and compactions that are in flight. */
+  #write(call: () => Promise<void>): Promise<void> {
+    const written = withPoolThread(call).finally(() => this.#writes.delete(written))
+    this.#writes.add(written)
+    return written
+  }
+
+  /** Waits for the reads, writes and compactions that were requested before. */
   close(): Promise<void> {
-    this.#closing ??= Promise.allSettled(this.#iterators.values()).then(() => {
+    this.#closing ??= Promise.allSettled([...this.#iterators.values(), ...this.#writes]).then(() => {
       for (const handle of this.#iterators.keys()) this.#closeIterator(handle)
-      return this.#binding.db_close(this.#handle)
+      return withPoolThread(() => this.#binding.db_close(this.#handle))
     })
     return this.#closing
   }

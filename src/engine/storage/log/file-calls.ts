@@ -5,6 +5,7 @@
 import { close, fdatasync, open, write } from 'node:fs'
 import { promisify } from 'node:util'
 import { syncPath } from '../../../base/files.js'
+import { withPoolThread } from '../../../base/thread-pool.js'
 import { blockBytes } from './log-files.js'
 
 export interface FileCalls {
@@ -26,9 +27,9 @@ export interface FileCalls {
 const zeros = new Uint8Array(blockBytes)
 
 export const pooledCalls: FileCalls = {
-  open: (path, flags) => promisify(open)(path, flags),
+  open: (path, flags) => withPoolThread(() => promisify(open)(path, flags)),
   close: (descriptor) => promisify(close)(descriptor),
-  write: writeAll,
+  write: (descriptor, bytes, position) => withPoolThread(() => writeAll(descriptor, bytes, position)),
   fill: async (descriptor, position, length) => {
     const writes: Promise<void>[] = []
     for (let done = 0; done < length; done += blockBytes) writes.push(writeAll(descriptor, zeros, position + done))
@@ -36,8 +37,8 @@ export const pooledCalls: FileCalls = {
     await Promise.allSettled(writes)
     await Promise.all(writes)
   },
-  sync: (descriptor) => promisify(fdatasync)(descriptor),
-  syncDirectory: syncPath,
+  sync: (descriptor) => withPoolThread(() => promisify(fdatasync)(descriptor)),
+  syncDirectory: (path) => withPoolThread(() => syncPath(path)),
 }
 
 /** Uses the callback API, because `FileHandle.write` costs several times as much. */
