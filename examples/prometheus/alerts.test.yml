@@ -243,7 +243,49 @@ tests:
         exp_alerts:
           - exp_labels: { severity: critical, job: quorate, instance: a }
             exp_annotations:
-              summary: "Less than 10% of the disk of a is free. A node with a full disk stops."
+              summary: "Less than 10% of the disk of a is free."
+
+  - name: QuorateDiskSpaceLow
+    interval: 1m
+    input_series:
+      - series: 'quorate_disk_space_low{job="quorate", instance="a"}'
+        values: 0 1x6
+    alert_rule_test:
+      - { alertname: QuorateDiskSpaceLow, eval_time: 5m, exp_alerts: [] }
+      - alertname: QuorateDiskSpaceLow
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: { severity: warning, job: quorate, instance: a }
+            exp_annotations:
+              summary: "The free disk space of a is near its reserve."
+
+  - name: QuorateDiskFull
+    interval: 1m
+    input_series:
+      - series: 'quorate_disk_space_full{job="quorate", instance="a"}'
+        values: 0 1x6
+    alert_rule_test:
+      - { alertname: QuorateDiskFull, eval_time: 1m, exp_alerts: [] }
+      - alertname: QuorateDiskFull
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: { severity: critical, job: quorate, instance: a }
+            exp_annotations:
+              summary: "The free disk space of a is below its reserve."
+
+  - name: QuorateWritesRefused
+    interval: 1m
+    input_series:
+      - series: 'quorate_cluster_full_groups{job="quorate", instance="a"}'
+        values: 0 1x6
+    alert_rule_test:
+      - { alertname: QuorateWritesRefused, eval_time: 0m, exp_alerts: [] }
+      - alertname: QuorateWritesRefused
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: { severity: critical, job: quorate, instance: a }
+            exp_annotations:
+              summary: "a reports that writes are refused for lack of disk space."
 
   - name: QuorateReplicaCorrupt
     interval: 1m

@@ -90,7 +90,24 @@ groups:
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: "Less than 10% of the disk of {{ $labels.instance }} is free. A node with a full disk stops."
+          summary: "Less than 10% of the disk of {{ $labels.instance }} is free."
+      - alert: QuorateDiskSpaceLow
+        expr: quorate_disk_space_low > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The free disk space of {{ $labels.instance }} is near its reserve."
+      - alert: QuorateDiskFull
+        expr: quorate_disk_space_full > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The free disk space of {{ $labels.instance }} is below its reserve."
+      - alert: QuorateWritesRefused
+        expr: quorate_cluster_full_groups > 0
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} reports that writes are refused for lack of disk space."
       - alert: QuorateReplicaCorrupt
         expr: quorate_node_failed_replicas > 0
         for: 30m

@@ -11,3 +11,8 @@ export const jobRecordPrefix = 'quorate/job/'
  * may therefore use its indexes too.
  */
 export const indexPrefix = 'quorate/index/'
+
+/** Whether a key, as Latin-1, is the catalog of a view's indexes (views/index-layout.ts). */
+export function isCatalogName(name: string): boolean {
+  return name.startsWith(indexPrefix) && name.indexOf('\0') === name.length - 1
+}

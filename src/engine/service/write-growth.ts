@@ -4,11 +4,13 @@
  *
  * Invariant: it changes nothing. It sees the applied state, so writes in flight can make its result inexact.
  */
+
 import { fromLatin1, toLatin1 } from '../../base/bytes.js'
 import { type CommandInBatch, CommandType } from '../../kv/codec/command.js'
 import { partsOf, readStep } from '../../kv/codec/commit-step.js'
 import { readTransaction, runTransaction } from '../../kv/codec/transaction.js'
 import type { KeyWrite } from '../../kv/footprint.js'
+import { isCatalogName } from '../../kv/reserved-keys.js'
 import { meetsConditions } from '../machine/commands.js'
 import type { KvMachine } from '../machine/kv-machine.js'
 
@@ -34,11 +36,13 @@ export function growthOf(machine: KvMachine, command: CommandInBatch): Growth {
   const changes = writesOf(machine, command).map(({ name, value, expiry }) => {
     const before = machine.read(fromLatin1(name))
     const bytes = (value ? name.length + value.length : 0) - (before ? name.length + before.valueBytes : 0)
-    return { exists: before !== undefined, value, expiry, bytes }
+    return { name, exists: before !== undefined, value, expiry, bytes }
   })
   const bytes = sumOf(changes)
-  const created = changes.filter(({ exists, value }) => !exists && value !== null)
-  const replaced = changes.filter(({ exists, value }) => exists && value !== null)
+  // A delete in an indexed view, or the removal of an index, may have to update the view's catalog.
+  const stored = changes.filter(({ name, value }) => value !== null && !isCatalogName(name))
+  const created = stored.filter(({ exists }) => !exists)
+  const replaced = stored.filter(({ exists }) => exists)
   const storesNothing = created.length === 0 && replaced.every(({ value }) => value!.length === 0)
   if (storesNothing || changes.some(({ exists, value }) => exists && value === null)) return { bytes, kind: 'removal' }
   if (sumOf(replaced) > slackBytes * replaced.length) return { bytes, kind: 'addition' }
