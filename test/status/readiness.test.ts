@@ -96,7 +96,7 @@ describe('readiness: a member that its groups count on', () => {
     const kv = await lab.createClient()
     lab.crash(2)
     await lab.restart(2)
-    lab.disk(2).slowFactor = 1000
+    lab.disk(2).slowFactor = 5000
     for (let writes = 0; !lab.isReady(2); writes++) {
       expect(writes).to.be.below(500)
       await kv.put('k', 'v')

@@ -35,6 +35,8 @@ function leader(map: ClusterMap, nodeId = 'a') {
     intervalMs: 10_000,
     messenger: { handle: () => {} } as never,
     host: { replicas: [replica] } as never,
+    engine: { disk: { fault: null } } as never,
+    isFull: () => false,
     nodeId,
     directoryId: () => 0,
     refreshMap: async () => {},

@@ -260,6 +260,8 @@ describe('ClusterMap', () => {
       [['a request', 1]],
       ['a backup', 1],
       null,
+      ['n0'],
+      [['n1', [0, 1]]],
     ]
     const map = decodeClusterMap(encode([...plain, 'of all', ['more']]))
     expect(decode(encodeClusterMap(map))).to.deep.equal([...plain, 'of all', ['more']])
@@ -281,7 +283,9 @@ describe('ClusterMap', () => {
         1,
         // Its nodes ask for no more groups than there are.
         null,
-        ...plain.slice(-4),
+        ...plain.slice(-6, -2),
+        ['n0', 'n2'],
+        plain.at(-1),
         'of all',
         ['more'],
       ],
