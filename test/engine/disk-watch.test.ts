@@ -1,7 +1,10 @@
 /** Tests that a replica that cannot write is not counted, on complete nodes in simulated time. */
 import { expect } from 'chai'
+import { Writer } from '../../src/base/codec.js'
+import { StateHealth } from '../../src/engine/corruption/state-health.js'
 import { notLiveReasons } from '../../src/status/findings.js'
 import { toMetrics } from '../../src/status/metrics.js'
+import { Messenger } from '../../src/transport/rpc/messenger.js'
 import { inProcess } from '../labs/support/cluster-lab.js'
 import { healthScenario as scenario } from '../labs/support/health-lab.js'
 import { failureOf } from '../support/conditions.js'
@@ -62,6 +65,27 @@ describe('a member whose disk hangs', () => {
     const { process, node } = lab.servers[2]!.node
     lab.hang(2)
     expect(await failureOf(inProcess(process!, node!.cluster).drain('n3'))).to.include({ code: 'TIMEOUT' })
+  })
+
+  scenario('does not promise its copy to a node that wants to discard a damaged database', async (lab) => {
+    let messenger: Messenger | undefined
+    lab.seams.replace(Messenger, 'request', (request) => {
+      return function (...parameters) {
+        if (this.nodeId === 'n1') messenger = inProcess(lab.servers[0]!.node.process!, this)
+        return request.apply(this, parameters)
+      }
+    })
+    await lab.eventually('n1 sends a request', 5000, () => messenger !== undefined)
+    const payload = new Writer(16).text('n3').varint(1).varint(0).u8(1).finish()
+    const health = async () => (await messenger!.request('sim-n3', 'state-health', payload, { timeoutMs: 1000 }))[0]
+    await lab.waitFor(
+      () => 'a promise',
+      async () => (await health()) === StateHealth.kept,
+    )
+    lab.hang(2)
+    await lab.write()
+    await lab.sleep(2000)
+    expect(await health()).to.equal(StateHealth.undecided)
   })
 
   scenario('gets no replicas by rebalancing', async (lab) => {

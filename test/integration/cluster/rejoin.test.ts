@@ -3,8 +3,11 @@ import { readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect } from 'chai'
 import { ClassicLevel } from 'classic-level'
+import { Seams } from '../../../sim/nodes/seams.js'
+import { probeQuery } from '../../../src/engine/disk-watch.js'
 import { openLevel } from '../../../src/engine/storage/leveldb/open-level.js'
 import { CorruptionError, InvalidArgumentError, type MemberOptions, openNode } from '../../../src/index.js'
+import { Messenger } from '../../../src/transport/rpc/messenger.js'
 import { tcp } from '../../../src/transport/tcp.js'
 import { failureOf, until } from '../../support/conditions.js'
 import { type Site, withSite } from '../../support/site.js'
@@ -121,6 +124,25 @@ describe('a node with rejoinIfCorrupt', () => {
       await Promise.all([damage(site, 'a', loseState), site.wipe('b')])
       await site.open('b', { seeds: [site.address('c')] })
       await expectRefusal(site, 'a', briefly, /no healthy majority/)
+    }))
+
+  it('does not count a node that cannot write', () =>
+    withCluster(async (site) => {
+      await damage(site, 'a', loseState)
+      const isLed = (id: string) =>
+        site.nodes
+          .get(id)!
+          .status()
+          .groups.every(({ leader }) => leader && leader !== 'a')
+      await until(() => isLed('b') && isLed('c'))
+      const seams = new Seams()
+      seams.replace(Messenger, 'request', (request) => {
+        return async function (...parameters) {
+          const isProbeOfB = parameters[0] === site.address('b') && parameters[1] === probeQuery.method
+          return isProbeOfB ? Uint8Array.of(0) : request.apply(this, parameters)
+        }
+      })
+      await expectRefusal(site, 'a', { ...briefly, thread: false }, /no healthy majority/).finally(() => seams.remove())
     }))
 
   it('keeps the only replica of a group', () =>
