@@ -3,7 +3,7 @@
  *
  * Invariants:
  * 1. A voter counts only if it has just written to its disk, follows the current leader, and holds what that leader had
- *    when the survey began.
+ *    when the survey began. The voters that count must all reach each other, because any of them may have to lead.
  * 2. The answer holds for each configuration through which a group passes on its way to the members in the map.
  * 3. Whatever is unknown is a reason not to stop.
  */
@@ -84,7 +84,8 @@ async function findReasons(
   const targets = new Map<number, number>()
   const reasonsOf = (survey: Survey) => reasonsNotToStop(map, nodeId, survey, targets)
   const isEnough = (survey: Survey) => reasonsOf(survey).length === 0
-  const reasons = reasonsOf(await surveyNodes(options, map.nodes, { timeoutMs: remainingMs(), signal, isEnough }))
+  const surveyOptions = { timeoutMs: remainingMs(), signal, probesLinks: true, isEnough }
+  const reasons = reasonsOf(await surveyNodes(options, map.nodes, surveyOptions))
   return latest === undefined && reasons.length === 0 ? ['the cluster map could not be read in time'] : reasons
 }
 
@@ -133,7 +134,9 @@ function obstacleOf(
   }
   const { voters, learners, silent, isChanging } = leader
   if (isChanging) return 'the members are changing'
-  const faults = voters.flatMap((id) => (id === nodeId ? [] : (faultOfVoter(id, leader, survey) ?? [])))
+  const others = voters.filter((id) => id !== nodeId)
+  const working = others.filter((id) => faultOfVoter(id, leader, survey) === null)
+  const faults = [...others.flatMap((id) => faultOfVoter(id, leader, survey) ?? []), ...faultsOfLinks(working, survey)]
   // A learner may become a voter at any moment, but only if it works.
   const lost = faults.length + Number([...voters, ...learners, ...members].includes(nodeId))
   // Leaders up to 0.3.0 do not report a change, and list a voter that is joining as a learner too.
@@ -144,6 +147,16 @@ function obstacleOf(
   if (size < members.length) return 'no majority would remain, because new replicas are still catching up'
   if (!members.includes(nodeId)) return `the replica on ${nodeId} has not been removed yet`
   return `no majority would remain, because there ${size === 1 ? 'is only 1 replica' : `are only ${size} replicas`}`
+}
+
+/** Leaves out the worst connected node until the rest all reach each other, and returns one fault for each. */
+function faultsOfLinks(nodes: readonly NodeId[], survey: Survey): string[] {
+  const [worst] = nodes
+    .map((id) => ({ id, unreached: nodes.filter((other) => other !== id && !survey.areLinked(id, other)) }))
+    .sort((one, other) => other.unreached.length - one.unreached.length)
+  if (worst === undefined || worst.unreached.length === 0) return []
+  const rest = nodes.filter((id) => id !== worst.id)
+  return [`${worst.id} cannot reach ${worst.unreached.join(', ')}`, ...faultsOfLinks(rest, survey)]
 }
 
 function faultOfNode(id: NodeId, { responses, unwritable }: Survey): string | null {

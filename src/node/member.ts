@@ -33,6 +33,7 @@ import { MapKeeper, mapKey } from '../cluster/map-keeper.js'
 import type { BalanceContext, MemberContext } from '../cluster/member-context.js'
 import { type Controller, Membership } from '../cluster/membership.js'
 import { statusMethod } from '../cluster/peer-status.js'
+import { serveLinkProbes } from '../cluster/survey.js'
 import { DigestService } from '../engine/corruption/digest-service.js'
 import { Engine } from '../engine/engine.js'
 import type { GroupStatus } from '../engine/group-status.js'
@@ -291,6 +292,7 @@ function startMember(context: Resources, options: MemberOptions, settings: Membe
     new InitialRestorer({ ...context, bootstrap, keeper }),
   ]
   serveTransfers(messenger, host)
+  serveLinkProbes(context)
   const membership = new Membership({
     ...context,
     configuredTimers,

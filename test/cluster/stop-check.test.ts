@@ -29,6 +29,21 @@ describe('cluster.checkStop', () => {
     expect(await cluster.checkStop('n3')).to.deep.equal(safe)
   })
 
+  for (const [from, to, third] of [
+    ['n2', 'n3', 'n1'],
+    ['n3', 'n2', 'n1'],
+    ['n1', 'n2', 'n3'],
+  ] as const)
+    scenario(`needs ${third} as soon as the frames from ${from} to ${to} are lost`, async (lab) => {
+      const cluster = await lab.controller()
+      const heal = lab.silence(from, to)
+      const cause = from === 'n1' ? 'n2 is not in contact with the leader' : 'n2 cannot reach n3'
+      expect(await cluster.checkStop(third)).to.deep.equal(unsafe('groups 0, 1', cause))
+      expect(await cluster.checkStop(to)).to.deep.equal(safe)
+      heal()
+      expect(await cluster.checkStop(third, { wait: true })).to.deep.equal(safe)
+    })
+
   scenario('does not rely on an early response after it has waited for a late one', async (lab) => {
     const cluster = await lab.controller()
     lab.hang(2)

@@ -54,6 +54,12 @@ export class HealthLab extends ShardLab {
     this.disk(server).hangUntilUs = this.world.nowUs + 3_000_000_000
   }
 
+  /** Drops the frames in one direction, until the returned function is called. */
+  silence(from: string, to: string): () => void {
+    const addressOf = (id: string) => this.servers.find(({ node }) => node.name === id)!.node.address
+    return this.links.silence(addressOf(from), addressOf(to))
+  }
+
   /** Writes data that takes more than ten seconds to copy, and waits until it has left the logs. */
   async fill() {
     const values = await this.putAll(await this.createClient(), 2000)
