@@ -55,6 +55,32 @@ export const changes = [
     replace:
       'double result = std::max(10. * 1048576.0, 1. * config::kL0_CompactionTrigger * options->write_buffer_size);',
   },
+  // The addon closes a database only after a requested compaction has ended, which can take seconds. Reading the
+  // property `leveldb.abandon-compactions` makes compactions fail as they do during a shutdown. No write may follow.
+  {
+    file: `${leveldb}/db/db_impl.h`,
+    find: '  port::AtomicPointer shutting_down_;\n',
+    replace: '  port::AtomicPointer shutting_down_;\n  port::AtomicPointer closing_{NULL};\n',
+  },
+  {
+    file: `${leveldb}/db/db_impl.cc`,
+    find: '  value->clear();\n',
+    replace: `  value->clear();
+  if (property == "leveldb.abandon-compactions") {
+    closing_.Release_Store(this);
+    return true;
+  }
+`,
+  },
+  {
+    file: `${leveldb}/db/db_impl.cc`,
+    find: '    // Prioritize immutable compaction work\n',
+    replace: `    if (closing_.Acquire_Load()) {
+      status = Status::IOError("Closing DB during compaction");
+      break;
+    }
+`,
+  },
   // Write a table with one system call for each 64 KiB instead of one for each block. It is synced before it is used.
   {
     file: `${leveldb}/table/table_builder.cc`,

@@ -38,6 +38,7 @@ export interface Binding {
   db_close(database: Handle): Promise<void>
   db_get_sync(database: Handle, flags: number, key: Uint8Array, snapshot: undefined): Uint8Array | undefined
   db_approximate_size(database: Handle, start: Uint8Array, end: Uint8Array): Promise<number>
+  db_get_property(database: Handle, name: string): string
   db_compact_range(database: Handle, start: Uint8Array, end: Uint8Array): Promise<void>
   iterator_init(database: Handle, state: Uint8Array, options: object, snapshot: undefined): Handle
   /** quorate's build returns the entries in one buffer. */

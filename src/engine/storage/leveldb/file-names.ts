@@ -13,3 +13,7 @@ export function logsAmong(names: readonly string[], firstLog: number): number[] 
 }
 
 export const isMissing = (error: unknown): boolean => (error as NodeJS.ErrnoException).code === 'ENOENT'
+
+export function ignoreMissing(error: unknown): undefined {
+  if (!isMissing(error)) throw error
+}

@@ -51,6 +51,7 @@ export class Level {
   readonly #iterators = new Map<Handle, Promise<unknown> | undefined>()
   /** The writes and compactions that are in flight or wait for a thread. */
   readonly #writes = new Set<Promise<void>>()
+  readonly #compactions = new Set<Promise<void>>()
   #closing: Promise<void> | undefined
 
   private constructor(location: string, binding: Binding, handle: Handle) {
@@ -119,7 +120,7 @@ export class Level {
       write: async (options) => {
         const binding = unwritten()
         isWritten = true
-        await this.#write(() => binding.batch_write(handle, options))
+        await this.#track(this.#writes, () => binding.batch_write(handle, options))
       },
     }
   }
@@ -130,22 +131,28 @@ export class Level {
 
   async compactRange(gte: Uint8Array, lt: Uint8Array): Promise<void> {
     const binding = this.#open
-    return this.#write(() => binding.db_compact_range(this.#handle, gte, lt))
+    return this.#track(this.#compactions, () => binding.db_compact_range(this.#handle, gte, lt))
   }
 
-  #write(call: () => Promise<void>): Promise<void> {
-    const written = withPoolThread(call).finally(() => this.#writes.delete(written))
-    this.#writes.add(written)
-    return written
+  #track(calls: Set<Promise<void>>, call: () => Promise<void>): Promise<void> {
+    const done = withPoolThread(call).finally(() => calls.delete(done))
+    calls.add(done)
+    return done
   }
 
-  /** Waits for the reads, writes and compactions that were requested before. */
+  /** Waits for the reads and writes that were requested before. Only the stock binary also completes the compactions. */
   close(): Promise<void> {
-    this.#closing ??= Promise.allSettled([...this.#iterators.values(), ...this.#writes]).then(() => {
-      for (const handle of this.#iterators.keys()) this.#closeIterator(handle)
-      return withPoolThread(() => this.#binding.db_close(this.#handle))
-    })
+    this.#closing ??= this.#close()
     return this.#closing
+  }
+
+  async #close(): Promise<void> {
+    await Promise.allSettled([...this.#iterators.values(), ...this.#writes])
+    for (const handle of this.#iterators.keys()) this.#closeIterator(handle)
+    const { leveldb } = await loadBinding()
+    if (leveldb.build === 'quorate') this.#binding.db_get_property(this.#handle, 'leveldb.abandon-compactions')
+    await Promise.allSettled(this.#compactions)
+    await withPoolThread(() => this.#binding.db_close(this.#handle))
   }
 }
 

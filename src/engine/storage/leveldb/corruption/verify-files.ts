@@ -11,7 +11,7 @@ import { type FileHandle, open, readdir, stat } from 'node:fs/promises'
 import { join } from 'node:path'
 import { CorruptionError } from '../../../../base/errors.js'
 import type { CorruptFile, DatabaseRange, Pace } from '../database.js'
-import { isMissing, logName, logsAmong, tableName } from '../file-names.js'
+import { ignoreMissing, logName, logsAmong, tableName } from '../file-names.js'
 import { type Manifest, readManifest, type TableDescription } from '../manifest.js'
 import { LevelRecordReader } from '../record-format.js'
 import { readChunk, TableFile } from '../table-file.js'
@@ -132,8 +132,4 @@ function wholeTable({ number, firstKey, lastKey }: TableDescription, reason: str
 function reasonOf(error: unknown): string {
   if (error instanceof CorruptionError) return error.message
   throw error
-}
-
-function ignoreMissing(error: unknown): undefined {
-  if (!isMissing(error)) throw error
 }

@@ -27,6 +27,16 @@ export const overlaps = (one: Span, other: Span): boolean =>
 
 export const bytesOf = (tables: Tables): number => sum(tables, ({ bytes }) => bytes)
 
+export interface ForecastOptions {
+  /** The size at which LevelDB ends a table. */
+  readonly tableBytes: number
+  /**
+   * Whether to allow for garbage that survives a merge because its successor is not part of it. The stock binary needs
+   * that, because it refuses all writes once a compaction has run out of space. quorate's build abandons the compaction.
+   */
+  readonly isCautious: boolean
+}
+
 /** One of the merges into a level that may happen. */
 interface Merge {
   readonly level: number
@@ -42,15 +52,15 @@ export class Forecast {
   readonly tables: Tables
   readonly #layout: Layout
   readonly #span: Span | null
-  readonly #tableBytes: number
+  readonly #options: ForecastOptions
   readonly #deepestLevel: number
   readonly #merges: Merge[]
 
   /** Without a span, only the write buffer is converted, after which LevelDB may merge level 0 of its own accord. */
-  constructor(layout: Layout, span: Span | null, tableBytes: number) {
+  constructor(layout: Layout, span: Span | null, options: ForecastOptions) {
     this.#layout = layout
     this.#span = span
-    this.#tableBytes = tableBytes
+    this.#options = options
     this.#deepestLevel = layout.tables.reduce((deepest, { level }) => Math.max(deepest, level), 1)
     this.#merges = [{ level: 1, tables: this.#tablesIn(1) }]
     for (let level = 2; span !== null && level <= this.#deepestLevel; level++)
@@ -75,7 +85,7 @@ export class Forecast {
     /** Counts how many of these tables one new table of the level above can span. */
     const reach = (neighbors: Tables) => {
       let count = 0
-      for (let bytes = 0; count < neighbors.length && bytes <= maxSpannedTables * this.#tableBytes; count++)
+      for (let bytes = 0; count < neighbors.length && bytes <= maxSpannedTables * this.#options.tableBytes; count++)
         bytes += neighbors[count]!.bytes
       return count
     }
@@ -91,13 +101,18 @@ export class Forecast {
 
   /** Returns the most space that the compaction takes at any time. A table without samples counts as all live. */
   neededBytes(samples: SamplesByTable = new Map()): number {
-    return this.#layout.logBytes + Math.max(...this.#merges.map((merge) => this.#outputBytes(merge, samples)))
+    // The tables at both ends of a merge reach beyond the inputs from above.
+    const marginBytes = this.#options.isCautious ? 2 * this.#options.tableBytes : 0
+    return (
+      marginBytes + this.#layout.logBytes + Math.max(...this.#merges.map((merge) => this.#outputBytes(merge, samples)))
+    )
   }
 
   #outputBytes({ level, tables, after, before }: Merge, samples: SamplesByTable): number {
     const isInput = (key: Uint8Array) => (!after || isBefore(after, key)) && (!before || isBefore(key, before))
     // An old value is dropped when it meets its successor. Outside the span, the successor may stay in level 1.
-    const meetsSuccessor = (key: Uint8Array) => level <= 2 || overlaps(this.#span!, { firstKey: key, lastKey: key })
+    const meetsSuccessor = (key: Uint8Array) =>
+      !this.#options.isCautious || level <= 2 || overlaps(this.#span!, { firstKey: key, lastKey: key })
     return sum([...this.tables.filter((table) => table.level < level), ...tables], (table) => {
       const all = samples.get(table) ?? []
       const kept = all.filter(

@@ -7,25 +7,29 @@
  * 1. No compaction starts while a checkpoint exists. Its hard links keep the old tables, so the disk would only fill.
  * 2. No failure reaches the store. The next check tries again, and the store's own reads and writes report a bad disk.
  * 3. The files are read again only after a write, a change of the tolerance, or a sweep that left work undone.
+ * 4. The reclaimers of a JavaScript thread compact one at a time. Each compaction holds a thread of the pool, which
+ *    commits need too, and the databases may share their free space.
  */
 import { ControlLoop } from '../../../../base/control-loop.js'
-import { type Runtime, systemRuntime } from '../../../../base/runtime.js'
-import { pause, yieldTick } from '../../../../base/waiting.js'
+import { keepProcessAlive, type Runtime, systemRuntime } from '../../../../base/runtime.js'
+import { pause, waitAtMost, yieldTick } from '../../../../base/waiting.js'
+import { loadBinding } from '../binding.js'
 import type { Database, DatabaseBatch, DatabaseCopy } from '../database.js'
 import { bytesOf, type Span } from './forecast.js'
-import { type Tolerance, toleranceOf } from './policy.js'
+import { minGarbageBytes, type Tolerance, toleranceOf } from './policy.js'
 import { type Sample, WriteSamples } from './samples.js'
 import { Survey } from './survey.js'
 import { Sweep } from './sweep.js'
 
 const intervalMs = 1000
-/** After a check that freed nothing, the next waits this many times as long as it took, up to `maxIntervalMs`. */
-const restFactor = 100
-const maxIntervalMs = 10_000
+const maxOpeningMs = 3000
 /** The rate of puts is averaged over this time. It is longer than the interval of a replica's flushes. */
 const rateWindowMs = 20_000
 /** The tolerated garbage corresponds to this many samples. */
 const samplesPerTolerance = 32
+const turnPollMs = 10
+
+let isAnyCompacting = false
 
 export interface ReclaimOptions {
   readonly location: string
@@ -38,9 +42,9 @@ export interface ReclaimOptions {
 }
 
 /** Takes over an open LevelDB, and returns one that frees the space of its garbage in the background. */
-export function withReclaim(database: Database, options: ReclaimOptions): Database {
+export async function withReclaim(database: Database, options: ReclaimOptions): Promise<Database> {
   const reclaimer = new Reclaimer(database, options)
-  reclaimer.start()
+  await reclaimer.start()
   return reclaimer.database
 }
 
@@ -79,27 +83,29 @@ export class Reclaimer {
     }
   }
 
-  start(): void {
-    this.#loop.wakeWithin(intervalMs)
+  /** Below the reserve, it waits for the first check. A program that runs only briefly could otherwise never write. */
+  async start(): Promise<void> {
+    const { volume } = this.#options
+    if (volume === undefined || volume.freeBytes >= volume.reserveBytes) return this.#loop.wakeWithin(intervalMs)
+    this.#loop.runNow()
+    await waitAtMost(this.#runtime, maxOpeningMs, this.#running!).finally(keepProcessAlive())
   }
 
   async #run(): Promise<void> {
     const startMs = this.#runtime.nowMs()
     const hasFreed = await this.check().catch(() => false)
-    const restMs = hasFreed ? 0 : Math.min(maxIntervalMs, restFactor * (this.#runtime.nowMs() - startMs))
-    this.#loop.wakeWithin(Math.max(intervalMs, restMs))
+    this.#loop.wakeWithin(hasFreed ? intervalMs : restMs(this.#runtime.nowMs() - startMs))
   }
 
   /** Sweeps the database if it has too much garbage, and resolves to whether it shrank. One check may run at a time. */
   async check(): Promise<boolean> {
     const survey = this.#survey
     const batches = this.#batches
-    const settled = this.#settled
     this.#recordPuts()
-    if (this.#checkpoints > 0) return false
+    const settled = this.#settled?.batches === batches ? this.#settled : null
+    if (this.#checkpoints > 0 || (settled !== null && settled.storedBytes < minGarbageBytes)) return false
     await this.#options.volume?.refresh()
-    if (settled?.batches === batches && this.#tolerance(settled.storedBytes).bytes > 0.9 * settled.toleratedBytes)
-      return false
+    if (settled !== null && this.#tolerance(settled.storedBytes).bytes > 0.9 * settled.toleratedBytes) return false
     this.#settled = null
     survey.renew()
     const layout = await survey.layout()
@@ -108,7 +114,7 @@ export class Reclaimer {
     if (storedBytes >= bytes && (await survey.garbageBytes(layout, bytes / samplesPerTolerance)) >= bytes) {
       const isComplete = await this.#sweep(share)
       const after = await survey.layout()
-      const hasFreed = bytesOf(after.tables) + after.logBytes < storedBytes
+      const hasFreed = bytesOf(after.tables) + after.logBytes <= storedBytes - minGarbageBytes
       if (hasFreed || !isComplete) return hasFreed
     }
     this.#settled = { batches, storedBytes, toleratedBytes: bytes }
@@ -132,33 +138,40 @@ export class Reclaimer {
     })
   }
 
-  #sweep(share: number): Promise<boolean> {
+  async #sweep(share: number): Promise<boolean> {
     return new Sweep({
       database: this.#inner,
       survey: this.#survey,
       runtime: this.#runtime,
       tableBytes: this.#options.tableBytes,
+      isCautious: (await loadBinding()).leveldb.build === 'stock',
       share,
       roomBytes: () => this.#roomBytes(),
-      compact: (span) => this.#compact(span),
+      compact: (span, fits) => this.#compact(span, fits),
     }).run()
   }
 
   async #roomBytes(): Promise<number> {
-    const { volume, tableBytes } = this.#options
+    const { volume } = this.#options
     await volume?.refresh()
     this.#loop.signal.throwIfAborted()
-    if (this.#checkpoints > 0) return 0
-    // The tables at both ends of a merge keep the garbage whose successors are not part of it.
-    return (volume?.freeBytes ?? Number.POSITIVE_INFINITY) - 2 * tableBytes
+    return this.#checkpoints > 0 ? 0 : (volume?.freeBytes ?? Number.POSITIVE_INFINITY)
   }
 
-  async #compact({ firstKey, lastKey }: Span): Promise<void> {
+  async #compact({ firstKey, lastKey }: Span, fits: () => Promise<boolean>): Promise<boolean> {
+    while (isAnyCompacting) await pause(this.#runtime, turnPollMs, this.#loop.signal)
+    isAnyCompacting = true
     const startMs = this.#runtime.nowMs()
-    // LevelDB includes the end of the range.
-    await this.#inner.compact!({ gte: firstKey, lt: lastKey })
+    try {
+      if (!(await fits())) return false
+      // LevelDB includes the end of the range.
+      await this.#inner.compact!({ gte: firstKey, lt: lastKey })
+    } finally {
+      isAnyCompacting = false
+    }
     // Requested compactions take precedence on the process's only compaction thread, so leave time for the others.
     await pause(this.#runtime, (this.#runtime.nowMs() - startMs) / 2, this.#loop.signal)
+    return true
   }
 
   async #pace(): Promise<void> {
@@ -202,4 +215,9 @@ export class Reclaimer {
     this.#loop.close()
     await this.#inner.close().finally(() => this.#running)
   }
+}
+
+/** Checks that free nothing take a hundredth of the time, or up to a fifth to keep them within ten seconds. */
+function restMs(checkMs: number): number {
+  return Math.max(intervalMs, Math.min(100 * checkMs, 10_000), 4 * checkMs)
 }

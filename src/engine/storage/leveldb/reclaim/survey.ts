@@ -13,7 +13,7 @@ import { CorruptionError } from '../../../../base/errors.js'
 import { getOrCreate } from '../../../../base/get-or-create.js'
 import { verifyTable } from '../corruption/verify-files.js'
 import type { DatabaseReader } from '../database.js'
-import { isMissing, logName, logsAmong, tableName } from '../file-names.js'
+import { ignoreMissing, isMissing, logName, logsAmong, tableName } from '../file-names.js'
 import { Manifest, openManifest, type TableDescription } from '../manifest.js'
 import { type Sample, samplesPerTable, spread, TableSamples, type WriteSamples } from './samples.js'
 
@@ -59,15 +59,19 @@ export class Survey {
 
   async layout(): Promise<Layout> {
     const { location } = this.#options
-    const manifest = this.#manifest
-    const file = await openManifest(location)
-    await manifest.readFrom(file).finally(() => file.close())
+    const manifest = await this.#readManifest()
     for (const number of this.#samples.keys()) if (!manifest.tables.has(number)) this.#samples.delete(number)
     let logBytes = 0
     for (const log of logsAmong(await readdir(location), manifest.firstLog))
-      logBytes += (await stat(join(location, logName(log)))).size
+      logBytes += (await stat(join(location, logName(log))).catch(ignoreMissing))?.size ?? 0
     const tables = [...manifest.describeTables()].sort((one, other) => Buffer.compare(one.lastKey, other.lastKey))
     return { tables, logBytes, nextNumber: manifest.nextNumber }
+  }
+
+  async #readManifest(): Promise<Manifest> {
+    const file = await openManifest(this.#options.location)
+    await this.#manifest.readFrom(file).finally(() => file.close())
+    return this.#manifest
   }
 
   /** Estimates the garbage in the whole database, from about one sample for each `spacingBytes`. */
@@ -105,12 +109,13 @@ export class Survey {
     return samples
   }
 
-  /** Verifies all checksums of a table. */
+  /** Verifies all checksums of a table. One that a compaction has replaced meanwhile counts as intact. */
   async isIntact(table: TableDescription): Promise<boolean> {
     const { location, pace } = this.#options
     const { number } = table
     if (!this.#intact.has(number) && !this.#corrupt.has(number)) {
-      const file = await open(join(location, tableName(number)))
+      const file = await open(join(location, tableName(number))).catch(ignoreMissing)
+      if (file === undefined) return !(await this.#readManifest()).tables.has(number)
       const damage = await verifyTable(file, table, pace).finally(() => file.close())
       if (damage.length === 0) this.#intact.add(number)
       else this.#corrupt.add(number)

@@ -2,10 +2,9 @@
  * A sweep goes through a database once, in key order, and compacts the tables that hold much garbage, in small steps.
  *
  * Invariants:
- * 1. A step starts only if its forecast fits into the free space. After a compaction has run out of space, LevelDB
- *    refuses all writes.
- * 2. A step starts only if the tables that it may read are intact. On a corrupt table, a compaction fails in the same
- *    way, and with the stock binary it may also abort the process or give the damage a valid checksum.
+ * 1. A step starts only if its forecast fits into the free space.
+ * 2. A step starts only if the tables that it may read are intact. After a compaction has met a corrupt table,
+ *    LevelDB refuses all writes. The stock binary may also abort the process, or give the damage a valid checksum.
  * 3. A step that cannot start is skipped, because a later one may free the space that it needs.
  * 4. The contents of the database do not change.
  */
@@ -13,7 +12,7 @@ import { keyAfter } from '../../../../base/bytes.js'
 import type { Runtime } from '../../../../base/runtime.js'
 import type { Database } from '../database.js'
 import type { TableDescription } from '../manifest.js'
-import { bytesOf, Forecast, isBefore, overlaps, type Span } from './forecast.js'
+import { bytesOf, Forecast, type ForecastOptions, isBefore, overlaps, type Span } from './forecast.js'
 import { minGarbageBytes } from './policy.js'
 import type { Sample } from './samples.js'
 import { garbageShare, type Layout, type Survey } from './survey.js'
@@ -22,16 +21,16 @@ import { garbageShare, type Layout, type Survey } from './survey.js'
 const tablesPerStep = 16
 const noKey: Uint8Array = new Uint8Array(0)
 
-export interface SweepOptions {
+export interface SweepOptions extends ForecastOptions {
   readonly database: Pick<Database, 'batch'>
   readonly survey: Survey
   readonly runtime: Runtime
-  readonly tableBytes: number
   /** A table is compacted if at least this share of it is garbage. */
   readonly share: number
   /** Measures the space that a compaction may use. */
   readonly roomBytes: () => Promise<number>
-  readonly compact: (span: Span) => Promise<void>
+  /** Waits for its turn, and compacts the span if it still fits then. Resolves to whether it did. */
+  readonly compact: (span: Span, fits: () => Promise<boolean>) => Promise<boolean>
 }
 
 export class Sweep {
@@ -66,10 +65,9 @@ export class Sweep {
 
   /** Converts a write buffer with much garbage to a table, from which the steps can remove it. */
   async #convertBuffer(layout: Layout): Promise<boolean> {
-    const { survey, compact } = this.#options
+    const { survey } = this.#options
     if (!this.#isWasteful(await survey.bufferGarbageBytes(layout.logBytes), layout.logBytes)) return false
-    this.#isComplete = await this.#isSafe(layout, null, 1)
-    if (this.#isComplete) await compact({ firstKey: noKey, lastKey: noKey })
+    this.#isComplete = await this.#tryCompact(layout, null, 1)
     return this.#isComplete
   }
 
@@ -96,24 +94,18 @@ export class Sweep {
     return spans[0]!.lastKey
   }
 
-  async #tryCompact(layout: Layout, span: Span, shareOfRoom: number): Promise<boolean> {
-    if (!(await this.#isSafe(layout, span, shareOfRoom))) return false
-    await this.#coverBareTables(layout, span)
-    await this.#options.compact(span)
-    return true
-  }
-
-  async #isSafe(layout: Layout, span: Span | null, shareOfRoom: number): Promise<boolean> {
-    const { survey, tableBytes, roomBytes } = this.#options
-    const forecast = new Forecast(layout, span, tableBytes)
+  /** Resolves to false if the compaction is not safe. Without a span, it only converts the write buffer. */
+  async #tryCompact(layout: Layout, span: Span | null, shareOfRoom: number): Promise<boolean> {
+    const { survey, roomBytes, compact } = this.#options
+    const forecast = new Forecast(layout, span, this.#options)
     const samples = new Map<TableDescription, Sample[]>()
     const fits = async () => forecast.neededBytes(samples) <= shareOfRoom * (await roomBytes())
     if (!(await fits())) for (const table of forecast.tables) samples.set(table, await survey.samplesOf(table))
     if (!(await fits())) return false
     for (const table of forecast.tables)
       if (table.number < this.#firstNewTable && !(await survey.isIntact(table))) return false
-    // Verifying takes a while.
-    return fits()
+    if (span !== null) await this.#coverBareTables(layout, span)
+    return compact(span ?? { firstKey: noKey, lastKey: noKey }, fits)
   }
 
   /**

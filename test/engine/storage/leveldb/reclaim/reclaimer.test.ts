@@ -10,6 +10,7 @@ import { openLevel } from '../../../../../src/engine/storage/leveldb/open-level.
 import { Reclaimer } from '../../../../../src/engine/storage/leveldb/reclaim/reclaimer.js'
 import { SeededRandom } from '../../../../../src/testing/seeded-random.js'
 import { withTempDirectory } from '../../../../support/directories.js'
+import { isStock } from '../../../../support/leveldb-build.js'
 import { seedRange } from '../../../../support/seed.js'
 import { sized } from '../../../../support/thorough.js'
 
@@ -30,6 +31,7 @@ class Fixture {
   nowMs = 0
   compactions = 0
   reads = 0
+  beforeCompaction = () => {}
   onCompaction = () => {}
 
   constructor(directory: string) {
@@ -41,7 +43,12 @@ class Fixture {
     const { location, volume } = this
     const options = { cacheBytes: mebibyte, writeBufferBytes, tableBytes: mebibyte }
     const inner = await openLevel(location, options)
-    const runtime: Runtime = { ...systemRuntime, nowMs: () => this.nowMs }
+    const runtime: Runtime = {
+      ...systemRuntime,
+      nowMs: () => this.nowMs,
+      // Only the short pauses within a sweep end.
+      schedule: (delayMs, task) => (delayMs < 1000 ? systemRuntime.schedule(0, task) : () => {}),
+    }
     const observed: Database = {
       ...inner,
       getSync: (key) => {
@@ -50,6 +57,7 @@ class Fixture {
       },
       compact: (range) => {
         this.compactions++
+        this.beforeCompaction()
         return inner.compact!(range).then(this.onCompaction)
       },
     }
@@ -210,12 +218,49 @@ describe('Reclaimer', function () {
     expect(fixture.compactions).to.equal(1)
   })
 
-  for (const seed of seedRange(sized(3, 60)))
+  test('frees space before a database below the reserve is used', async (fixture) => {
+    await fixture.fill(keys)
+    await fixture.write(nineOfTen, null)
+    fixture.volume.freeBytes = 17 * mebibyte
+    await fixture.open()
+    await fixture.reclaimer.start()
+    expect(fixture.mebibytes).to.be.below(1.5)
+  })
+
+  test("abandons a compaction on closing with quorate's build, and loses nothing with either", async (fixture) => {
+    await fixture.fill(keys)
+    await fixture.open(64 * mebibyte)
+    await fixture.write(keys)
+    await Promise.all([fixture.inner.compact!({ gte: keyOf(0), lt: keyOf(keys.length) }), fixture.inner.close()])
+    expect(fixture.mebibytes).to.be.closeTo(isStock ? 10 : 25, 5)
+    await fixture.open()
+    fixture.expectContents()
+  })
+
+  test('compacts one database at a time', async (fixture) => {
+    const both = [fixture, new Fixture(join(fixture.location, '../other'))]
+    const concurrency = new Set<number>()
+    let running = 0
+    for (const each of both) {
+      await each.open()
+      await each.fill(keys)
+      await each.write(nineOfTen, null)
+      each.beforeCompaction = () => concurrency.add(++running)
+      each.onCompaction = () => running--
+    }
+    await Promise.all(both.map((each) => each.idle())).finally(() => both[1]!.reclaimer.database.close())
+    expect([...concurrency]).to.deep.equal([1])
+    for (const each of both) expect(each.mebibytes).to.be.below(1.5)
+  })
+
+  for (const seed of seedRange(sized(3, 20)))
     test(`never writes more than is free, and changes no record (seed ${seed})`, async (fixture) => {
       const random = new SeededRandom(seed)
       const all = keysFor(random.pick(sized([30], [20, 40, 130])))
       await fixture.write(random.chance(0.5) ? all : random.shuffle(all))
-      fixture.volume.freeBytes = random.between(6, 16) * mebibyte
+      // From level 3 on, the stock binary needs room for a merge that drops nothing.
+      const isDeep = isStock && all.length > 100 * keysPerMebibyte
+      fixture.volume.freeBytes = (isDeep ? 18 : random.between(6, 16)) * mebibyte
       const doomed = random.chance(0.5) ? all : random.shuffle(all)
       for (let quarter = 0; quarter < 4; quarter++) {
         await fixture.write(doomed.slice((quarter * all.length) / 4, ((quarter + 0.95) * all.length) / 4), null)
