@@ -18,6 +18,7 @@ const thorough = ['docs/environments', 'labs/2-real-memory', 'spark/standalone',
 const slow = [
   'processes/torture',
   'processes/hung-disk',
+  'processes/rollout',
   'docs/run-examples',
   'compatibility/',
   'command/output',

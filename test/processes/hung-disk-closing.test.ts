@@ -129,7 +129,7 @@ describe('close()', () => {
   scenario('leaves the application a thread of the pool, however many writes hang', async (stage) => {
     const application = await startApplication(stage, 'member without a thread')
     await application.run('openOthers')
-    application.disk.set('hang', { pathPart: '/lo' })
+    application.disk.set('hang')
     await application.run('startPut', 'startOtherPuts')
     await application.expectStalledClose()
     await application.run('readFile')

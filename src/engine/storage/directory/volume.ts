@@ -8,6 +8,7 @@
  */
 import { statfs } from 'node:fs/promises'
 import { type Runtime, systemRuntime } from '../../../base/runtime.js'
+import { withPoolThread } from '../../../base/thread-pool.js'
 
 export interface DiskSpace {
   readonly totalBytes: number
@@ -102,6 +103,6 @@ export class Volume {
 }
 
 export async function measureSpace(location: string): Promise<DiskSpace> {
-  const { bavail, blocks, bsize } = await statfs(location)
+  const { bavail, blocks, bsize } = await withPoolThread(() => statfs(location))
   return { freeBytes: bavail * bsize, totalBytes: blocks * bsize }
 }
