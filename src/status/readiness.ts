@@ -67,6 +67,7 @@ export class Readiness implements Controller {
   start(): void {
     this.#isStarted = true
     for (const { id } of this.#context.router.map.groups) this.#await(id)
+    this.#loop.wakeWithin(0)
   }
 
   wake(): void {
@@ -110,7 +111,8 @@ export class Readiness implements Controller {
   #await(group: number): void {
     if (this.#waits.has(group)) return
     this.#waits.set(group, { sinceMs: this.#context.runtime.nowMs(), asked: new Set() })
-    this.#loop.wakeWithin(0)
+    // Each pass may start a wait that ends at once, as for a corrupt leader that fetches a Raft snapshot.
+    this.wake()
   }
 
   /** Starts and ends the waits as far as that takes no request. */
