@@ -13,9 +13,9 @@ import { defaultReserve, type Volume } from '../storage/directory/volume.js'
 
 /** The disk space that is kept free for deletes, locks and compactions. The smaller of the two limits applies. */
 export interface DiskReserve {
-  /** The reserve as a fraction of the volume's size, above 0 and at most 0.5. Default: 0.3. */
+  /** The reserve as a fraction of the volume's size: more than none, and no more than half. Default: 0.3. */
   readonly fraction?: number | undefined
-  /** The largest reserve, in bytes. Default: 256 MiB. */
+  /** The largest reserve, in bytes, at least 1. Default: 256 MiB. */
   readonly maxBytes?: number | undefined
 }
 

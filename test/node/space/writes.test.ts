@@ -152,8 +152,11 @@ describe('a cluster whose disks are full', () => {
     SpaceCluster.run(async (cluster) => {
       const { kv } = cluster
       const value = 'x'.repeat(10_000)
+      // The calls start in different ticks, so that many batches are in flight.
       const acceptedBytes = async (call: (at: number) => Promise<unknown>) =>
-        (await times(200, (at) => outcomeOf(call(at)))).filter((outcome) => outcome === 'ok').length * value.length
+        (await times(200, (at) => outcomeOf(cluster.runtime.sleep(at / 10).then(() => call(at))))).filter(
+          (outcome) => outcome === 'ok',
+        ).length * value.length
       await times(200, (at) => kv.put(`{a}old/${at}`, ''))
       await cluster.setFree(Free.full)
       const swap = (at: number) => kv.batch([{ delete: `{a}old/${at}` }, { put: `{a}new/${at}`, value }])

@@ -118,6 +118,7 @@ const openSamples = (f: Fixture) => ({
   logger: [{ info: nothing, warn: nothing, error: nothing }],
   openDatabase: [openLevel],
   bootstrap: [true],
+  diskReserve: [true, false, {}],
   seeds: [['a']],
   jobs: [ownJobs],
   restoreFrom: ['a new backup'],
@@ -179,6 +180,11 @@ export const nodeTrials: Trials = {
   'Options in locks.session': {
     samples: () => each('lockDelayMs renewEveryMs', 100),
     run: (session) => useLocks({ session }),
+  },
+  'Options in diskReserve': {
+    samples: () => ({ fraction: [0.1, 0.5], maxBytes: [4096] }),
+    // The other limit is tiny, so that the result does not depend on how full this machine's disk is.
+    run: (limits, f) => useDisk(openLocal, { diskReserve: { fraction: 1e-6, maxBytes: 4096, ...limits } }, f),
   },
   'Options in bootstrap': {
     samples: () => ({ nodes: [[{ id: 'a', address: 'a' }]], name: ['name'], restoreFrom: ['a new backup'] }),
