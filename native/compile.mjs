@@ -16,6 +16,7 @@ import { dirname, join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { promisify } from 'node:util'
 import { changes, leveldb } from './changes.mjs'
+import { fullDiskChanges } from './full-disk.mjs'
 
 /** @typedef {{ define: string, snappy: string, link: string[] }} System */
 
@@ -64,7 +65,10 @@ export async function compile({ target, force = false, signal } = {}) {
   const original = directoryOf('classic-level', here)
   const binary = join(output, `${name}.node`)
   const stampFile = join(output, `${name}.stamp`)
-  const inputs = [join(original, 'package.json'), join(here, 'compile.mjs'), join(here, 'changes.mjs')]
+  const inputs = [
+    join(original, 'package.json'),
+    ...['compile', 'changes', 'full-disk'].map((name) => join(here, `${name}.mjs`)),
+  ]
   const hash = createHash('sha256')
   for (const path of inputs) hash.update(await readFile(path))
   const digest = hash.digest('hex')
@@ -94,7 +98,7 @@ export async function compile({ target, force = false, signal } = {}) {
 /** @param {string} original @param {string} work */
 async function copyChanged(original, work) {
   for (const name of ['binding.cc', 'deps']) await cp(join(original, name), join(work, name), { recursive: true })
-  for (const { file, find, replace } of changes) {
+  for (const { file, find, replace } of [...changes, ...fullDiskChanges]) {
     const parts = (await readFile(join(work, file), 'utf8')).split(find)
     if (parts.length !== 2) throw new Error(`Expected ${JSON.stringify(find)} once in ${join(original, file)}`)
     await writeFile(join(work, file), parts.join(replace))
@@ -184,7 +188,7 @@ async function licensesOf(original) {
     'napi-macros': join(directoryOf('napi-macros', original), 'LICENSE'),
     'Node-API headers': join(directoryOf('node-api-headers', here), 'LICENSE'),
   }
-  let text = 'The binaries in this directory contain the following software, changed as in native/changes.mjs.\n'
+  let text = 'The binaries in this directory contain the following software, changed by the scripts in native/.\n'
   for (const [name, path] of Object.entries(files)) text += `\n===== ${name} =====\n\n${await readFile(path, 'utf8')}`
   return text
 }

@@ -20,6 +20,7 @@ const slow = [
   'processes/hung-disk',
   'processes/rollout',
   'docs/run-examples',
+  'processes/out-of-space',
   'compatibility/',
   'command/output',
   'hosts/',

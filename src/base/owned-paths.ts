@@ -11,6 +11,9 @@ import { InvalidArgumentError } from './errors.js'
 /** The entries of a data directory that belong to the store. The application may keep other files beside them. */
 export const storeEntries: readonly string[] = ['log', 'state', 'local', 'quorate-copies', 'owner']
 
+/** The file in `state` or `local` that holds disk space for a full disk. */
+export const ballastName = 'quorate-ballast'
+
 /** The names that LevelDB, the Raft log and upgrades use. A file system may ignore their case. */
 const databaseNames =
   /^(?:\d+\.(?:log|ldb|sst|dbtmp)|MANIFEST-\d+|CURRENT|LOCK|LOG(?:\.old)?|segment-\d+|journal|copy|whole|corrupt-.*)$/i
@@ -20,7 +23,7 @@ const databaseNames =
  * and `local` by their names, but the other entries as a whole.
  */
 export function isLeftAlone(entry: string, name: string): boolean {
-  return (entry === 'log' || entry === 'local') && !databaseNames.test(name)
+  return (entry === 'log' || entry === 'local') && !databaseNames.test(name) && name !== ballastName
 }
 
 export function warnOfSharedDirectory(path: string): void {

@@ -15,6 +15,8 @@
  * 5. A compaction that would free little is skipped, because each one costs a write.
  * 6. Corrupt entries are compacted as soon as the state has been flushed past them, even if a follower still needs
  *    them. That follower gets a Raft snapshot.
+ * 7. The limit falls with the free disk space, and nothing is kept for others beyond the log's share of that space.
+ * 8. After most of the state has been deleted, the log is compacted once to a fraction of what is left.
  */
 import type { Consensus } from '../raft/types.js'
 import type { LogBase, LogStore } from './storage/log/log-store.js'
@@ -39,6 +41,8 @@ export interface CompactionInput {
   /** The size in bytes of the largest Raft snapshot that is being sent or was sent recently; 0 if there is none. */
   readonly raftSnapshotBytes: number
   readonly limits: CompactionLimits
+  /** The disk space that the log may take for the sake of others. Default: no limit. */
+  readonly roomBytes?: number
 }
 
 export interface CompactionDecision {
@@ -49,6 +53,10 @@ export interface CompactionDecision {
 }
 
 const maxHeldBytes = 64 * 1024 * 1024
+/** Neither low space nor a small state takes the limit below this. */
+const minLimitBytes = 256 * 1024
+/** A state that has shrunk by less than this is not worth a flush and a compaction. */
+const minDeletedBytes = 8 * 1024 * 1024
 
 export function decideCompaction({
   table,
@@ -59,6 +67,7 @@ export function decideCompaction({
   heldAfter = Number.POSITIVE_INFINITY,
   raftSnapshotBytes,
   limits,
+  roomBytes = Number.POSITIVE_INFINITY,
 }: CompactionInput): CompactionDecision {
   const { maxBytes, maxEntries } = limits
   if (table.bytes <= maxBytes && lastIndex - baseIndex <= maxEntries) return { compactTo: null, flush: false }
@@ -68,6 +77,7 @@ export function decideCompaction({
     target = Math.max(neededAfter, Math.min(twiceTheLimit, table.indexBeforeLast(raftSnapshotBytes)))
   }
   if (heldAfter < target) target = Math.max(heldAfter, Math.min(target, table.indexBeforeLast(maxHeldBytes)))
+  if (table.bytes > roomBytes) target = Math.max(target, table.indexBeforeLast(roomBytes))
   const isWorthwhile = (from: number, to: number) =>
     to > from &&
     (to - from >= maxEntries / 8 || table.bytesBefore(to + 1) - table.bytesBefore(from + 1) >= maxBytes / 8)
@@ -94,6 +104,7 @@ export interface CompactionOptions {
   readonly log: LogStore
   readonly store: StateStore
   readonly raftSnapshots: LogRetention
+  readonly host: { readonly freeBytesPerGroup: number }
   readonly limits: CompactionLimits
 }
 
@@ -107,6 +118,10 @@ export class Compaction {
 
   /** The index of the last entry that was found corrupt. */
   #lostIndex = 0
+  /** The largest size of the state since it last shrank by half. */
+  #peakStateBytes = 0
+  /** A lower limit, which applies until the log has been compacted to it. */
+  #trimBytes = Number.POSITIVE_INFINITY
 
   constructor(options: CompactionOptions) {
     this.#options = options
@@ -118,10 +133,24 @@ export class Compaction {
     this.#options.store.flushSoon()
   }
 
+  /** Reports the size of the state, and makes the next `plan` decide again. */
+  review(stateBytes: number): void {
+    this.#lastChecked = null
+    if (this.#peakStateBytes - stateBytes >= Math.max(stateBytes, minDeletedBytes)) {
+      this.#trimBytes = Math.max(minLimitBytes, stateBytes / 4)
+      this.#peakStateBytes = 0
+    }
+    this.#peakStateBytes = Math.max(this.#peakStateBytes, stateBytes)
+  }
+
   /** Returns the log's new base if it is time to compact, and otherwise null. It is cheap to call. */
   plan(): LogBase | null {
-    const { group, core, log, store, raftSnapshots, limits } = this.#options
+    const { group, core, log, store, raftSnapshots, host, limits: configured } = this.#options
     const table = log.table(group)
+    const freeBytes = host.freeBytesPerGroup
+    if (table.bytes <= this.#trimBytes) this.#trimBytes = Number.POSITIVE_INFINITY
+    const maxBytes = Math.min(configured.maxBytes, this.#trimBytes, Math.max(minLimitBytes, freeBytes / 8))
+    const limits = { maxBytes, maxEntries: configured.maxEntries }
     const { flushedIndex } = store
     const { lastIndex } = core
     const baseIndex = core.firstIndex - 1
@@ -144,7 +173,12 @@ export class Compaction {
       limits,
       neededAfter: this.#neededAfter(),
       heldAfter: raftSnapshots.heldAfter(group),
-      raftSnapshotBytes: raftSnapshots.sentBytes(group),
+      // A lowered limit must not cost a live follower a Raft snapshot, for which it would need far more space.
+      raftSnapshotBytes: Math.max(
+        raftSnapshots.sentBytes(group),
+        maxBytes < configured.maxBytes ? 2 * configured.maxBytes : 0,
+      ),
+      roomBytes: Math.max(maxBytes, (freeBytes + table.bytes) / 2),
     })
     if (flush) store.flushSoon()
     return compactTo === null ? null : this.#baseAt(compactTo)
@@ -157,13 +191,13 @@ export class Compaction {
 
   /**
    * Returns the index after which live followers and Raft snapshot receivers need the log. A follower that is still
-   * waiting for a Raft snapshot needs none of the current entries.
+   * waiting for a Raft snapshot needs none of the current entries. One that cannot write counts as down.
    */
   #neededAfter(): number {
     const { group, core, raftSnapshots } = this.#options
     let neededAfter = raftSnapshots.neededAfter(group)
-    for (const { matchIndex, state, isActive } of core.progress()) {
-      if (isActive && state !== 'snapshot') neededAfter = Math.min(neededAfter, matchIndex)
+    for (const { matchIndex, state, isActive, isStalled } of core.progress()) {
+      if (isActive && !isStalled && state !== 'snapshot') neededAfter = Math.min(neededAfter, matchIndex)
     }
     return neededAfter
   }

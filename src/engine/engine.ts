@@ -51,6 +51,8 @@ export interface EngineOptions extends NodeContext {
   /** Receives a sentence about each step that was taken against corruption, for the node's log. */
   readonly onNotice?: ReportNotice
   readonly initialRestore?: () => InitialRestore | undefined
+  /** Returns the shards that a group had before any move. */
+  readonly initialShardsOf?: (group: number) => readonly number[]
 }
 
 export class Engine {
@@ -159,7 +161,13 @@ export class Engine {
         )
       },
     })
-    this.#loader = new ReplicaLoader({ ...parts, repairs: this.repairs, limits: tuning, onFailure: onStorageFailure })
+    this.#loader = new ReplicaLoader({
+      ...parts,
+      repairs: this.repairs,
+      limits: tuning,
+      initialShardsOf: options.initialShardsOf,
+      onFailure: onStorageFailure,
+    })
   }
 
   /** Loads every replica from the data directory and starts it. */
@@ -170,6 +178,7 @@ export class Engine {
     engine.#loaded = null
     for (const replica of loaded) engine.host.add(replica)
     engine.repairs.cleanUp()
+    options.directory.space?.start()
     engine.disk.start()
     return engine
   }
@@ -250,6 +259,7 @@ export class Engine {
   halt(): void {
     if (this.#closing) return
     this.#closing = true
+    this.#options.directory.space?.stopWaiting()
     for (const { group } of this.host.replicas) this.#corruptLogs.beforeStop(group)
     this.repairs.close()
     this.disk.close()

@@ -9,6 +9,7 @@
  *    it is durable.
  * 3. A failed write is final: every replica stops, nothing more is acknowledged, and nothing is retried.
  * 4. A cycle spends no time on groups that have no work in it.
+ * 5. Work for which the disk has no space waits (log-gate.ts). To the cores, that is a write that takes long.
  */
 
 import { storageFailure } from '../base/errors.js'
@@ -19,16 +20,19 @@ import type { Timers } from '../base/timers.js'
 import { explainViolation, InvariantError } from '../raft/invariant.js'
 import type { Message, MessageAfterPersist, Role } from '../raft/types.js'
 import type { MessengerFace } from '../transport/rpc/messenger.js'
+import { LogGate } from './log-gate.js'
 import { NextWrite } from './next-write.js'
 import type { NodeAddresses } from './node-addresses.js'
 import { RaftMessenger } from './raft-messenger.js'
 import type { Replica, ReplicaHost } from './replica.js'
+import type { SpaceKeeper } from './storage/directory/space-keeper.js'
 import type { LogStore } from './storage/log/log-store.js'
 
 export interface HostOptions {
   readonly runtime: Runtime
   readonly messenger: MessengerFace
   readonly log: LogStore
+  readonly directory?: { readonly space?: SpaceKeeper | undefined }
   readonly addresses: NodeAddresses
   readonly timers: Timers
   /**
@@ -42,6 +46,10 @@ export interface HostOptions {
 
 /** The time that all groups together may spend on applying entries in one cycle. */
 const applySliceMs = 4
+/** The interval at which the logs are fitted to the free space and to their states. */
+const trimIntervalMs = 1000
+/** A log with fewer recent bytes than this needs no spare files. */
+const quietBytes = 64 * 1024
 
 /** A replica with its held messages and the status that was last reported for it. */
 interface HostedReplica {
@@ -68,6 +76,11 @@ export class Host implements ReplicaHost {
   /** Fires when the next core is due for a tick. */
   readonly #alarm: Alarm
   readonly #nextWrite = new NextWrite()
+  readonly #space: SpaceKeeper | undefined
+  readonly #gate: LogGate | undefined
+  /** The bytes of entries that were written, halved after each `trimIntervalMs`. */
+  #recentBytes = 0
+  #cancelTrim: Cancel | undefined
   #dirty: HostedReplica[] = []
   #writing: Promise<void> | null = null
   #cycleScheduled = false
@@ -87,6 +100,8 @@ export class Host implements ReplicaHost {
       onSilent: (node) => this.peerLost(node),
     })
     this.#alarm = new Alarm(options.runtime, () => this.#tick())
+    this.#space = options.directory?.space
+    this.#gate = this.#space && new LogGate(this.#space, () => this.#cycle())
   }
 
   add(replica: Replica): void {
@@ -103,6 +118,7 @@ export class Host implements ReplicaHost {
       electedTerm: -1,
       elections: 0,
     })
+    if (this.#space !== undefined && this.#cancelTrim === undefined) this.#scheduleTrim()
     this.wake(replica)
   }
 
@@ -128,7 +144,11 @@ export class Host implements ReplicaHost {
 
   /** Whether this member holds back writes until its disk has space for them. */
   get isOutOfSpace(): boolean {
-    return false
+    return this.#space?.isOutOfSpace ?? false
+  }
+
+  get freeBytesPerGroup(): number {
+    return (this.#space?.volume.freeBytes ?? Number.POSITIVE_INFINITY) / Math.max(1, this.#hosted.size)
   }
 
   /** The number of terms in which the group's replica has known a leader. */
@@ -158,6 +178,7 @@ export class Host implements ReplicaHost {
   }
 
   #deliver(replica: Replica, message: Message, nowMs: number): void {
+    if (message.type === 'append-request' && this.#gate?.accepts(this.#nextWrite.bytes) === false) return
     this.#guard(replica, () => {
       replica.core.step({ type: 'tick', nowMs })
       replica.core.step({ type: 'message', message })
@@ -211,6 +232,7 @@ export class Host implements ReplicaHost {
     const isViolation = error instanceof InvariantError
     if (isViolation) replica.discardChanges()
     replica.stop()
+    if (this.#space?.isAbandoned(error)) return
     const failure = isViolation ? explainViolation(error, `The replica of group ${replica.group}`) : error
     this.#options.onFailure(failure, replica)
   }
@@ -274,11 +296,30 @@ export class Host implements ReplicaHost {
     })
   }
 
+  #scheduleTrim(): void {
+    this.#cancelTrim = this.#options.runtime.schedule(trimIntervalMs, () => {
+      if (this.#stopped) return
+      for (const replica of this.replicas) {
+        this.#guard(replica, () => replica.reviewLogSize())
+        // Deletions free space only once they are in the database.
+        if (this.#space?.volume.isBelowReserve) replica.flushSoon()
+        this.considerCompaction(replica)
+      }
+      this.#options.log.tidy(this.#recentBytes < quietBytes)
+      this.#recentBytes /= 2
+      this.#scheduleTrim()
+    })
+  }
+
   #startWrite(): void {
     if (this.#nextWrite.isEmpty) return
-    const works = this.#nextWrite.take()
+    const isAdmitted = this.#gate?.admits(this.#nextWrite.bytes) ?? true
+    if (isAdmitted) this.#recentBytes += this.#nextWrite.bytes
+    // Compactions free space, so they never wait for it.
+    const works = isAdmitted ? this.#nextWrite.take() : this.#nextWrite.takeCompactions()
+    if (works.length === 0) return
     const written = works.map(({ group }) => this.#hosted.get(group)!)
-    for (const hosted of written) {
+    for (const hosted of isAdmitted ? written : []) {
       hosted.writingSequence = hosted.waitingSequence
       hosted.waitingSequence = 0
       hosted.releasedByWrite.push(...hosted.waiting)
@@ -308,7 +349,7 @@ export class Host implements ReplicaHost {
           this.#stopped = true
           this.#alarm.stop()
           for (const replica of this.replicas) replica.stop()
-          this.#options.onFailure(storageFailure('The log', error), null)
+          if (!this.#space?.isAbandoned(error)) this.#options.onFailure(storageFailure('The log', error), null)
         },
       )
   }
@@ -377,6 +418,8 @@ export class Host implements ReplicaHost {
   halt(): void {
     this.#stopped = true
     this.#alarm.stop()
+    this.#cancelTrim?.()
+    this.#gate?.stop()
     this.#raftMessenger.stop()
     for (const replica of this.replicas) replica.stop()
   }
@@ -388,6 +431,8 @@ export class Host implements ReplicaHost {
   async stop(): Promise<void> {
     this.halt()
     await this.#writing
+    // None of this work was acknowledged, so leaving it unwritten is like a crash.
+    if (this.#space?.hasRoom(this.#space.floorBytes + this.#nextWrite.bytes) === false) return
     const works = this.#nextWrite.takeWork()
     if (works.length === 0 || this.#failed) return
     await this.#options.log.write(works)

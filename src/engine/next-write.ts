@@ -4,6 +4,7 @@
  * Invariant: everything that a group produced since the last write is merged into one piece of work, so entries that
  * were truncated in the meantime are never written.
  */
+import { entryBytes } from '../raft/log.js'
 import { mergeWork } from '../raft/persistence.js'
 import type { PersistWork } from '../raft/types.js'
 import type { GroupWork, LogBase } from './storage/log/log-store.js'
@@ -12,12 +13,15 @@ export class NextWrite {
   #works = new Map<number, PersistWork>()
   /** The new log base of each group that is to be compacted. */
   readonly #compactions = new Map<number, LogBase>()
+  /** The size of the entries that were added since the work was last taken. */
+  bytes = 0
 
   get isEmpty(): boolean {
     return this.#works.size === 0 && this.#compactions.size === 0
   }
 
   add(group: number, work: PersistWork): void {
+    for (const entry of work.entries) this.bytes += entryBytes(entry)
     const before = this.#works.get(group)
     this.#works.set(group, before === undefined ? work : mergeWork(before, work))
   }
@@ -30,6 +34,7 @@ export class NextWrite {
   forget(group: number): void {
     this.#works.delete(group)
     this.#compactions.delete(group)
+    if (this.#works.size === 0) this.bytes = 0
   }
 
   /** Removes and returns all work and compactions, with one item per group. */
@@ -45,10 +50,18 @@ export class NextWrite {
     return works
   }
 
+  /** Removes and returns the compactions, and leaves the persist work. */
+  takeCompactions(): GroupWork[] {
+    const works = Array.from(this.#compactions, ([group, compactTo]) => ({ group, work: null, compactTo }))
+    this.#compactions.clear()
+    return works
+  }
+
   /** Removes and returns the persist work, and leaves the compactions. */
   takeWork(): GroupWork[] {
     const works = Array.from(this.#works, ([group, work]) => ({ group, work }))
     this.#works = new Map()
+    this.bytes = 0
     return works
   }
 }

@@ -23,6 +23,8 @@ import { type RaftSnapshotCapture, RaftSnapshotSender } from '../snapshot/sender
 import { verifiedReads } from '../snapshot/verified-reads.js'
 import type { NodeContext } from '../transport/rpc/node-context.js'
 import type { Replica, ReplicaRaftSnapshots } from './replica.js'
+import { StagingRoom } from './staging-room.js'
+import type { SpaceKeeper } from './storage/directory/space-keeper.js'
 import { captureState } from './storage/state/state-capture.js'
 import type { CheckpointHandle, StateCheckpoints } from './storage/state/state-checkpoints.js'
 
@@ -30,6 +32,7 @@ export interface RaftSnapshotsOptions extends NodeContext {
   /** Returns this node's replica of a group, if it has a running one. */
   readonly replicaOf: (group: number) => Replica | undefined
   readonly checkpoints: StateCheckpoints
+  readonly directory?: { readonly space?: SpaceKeeper | undefined }
   readonly chunkBytes: number
   readonly maxBytesPerSecond: number
   /** Returns how long to yield to callers after a chunk that took `workMs`. */
@@ -67,11 +70,13 @@ export class RaftSnapshots implements ReplicaRaftSnapshots {
   readonly #verifiedTransfers = new WeakMap<Replica, Map<NodeId, number>>()
   readonly #sender: RaftSnapshotSender
   readonly #receiver: RaftSnapshotReceiver
+  readonly #room: StagingRoom | undefined
 
   constructor(options: RaftSnapshotsOptions) {
     this.#options = options
     this.#sender = new RaftSnapshotSender({ ...options, capture: (...request) => this.#capture(...request) })
     this.#receiver = new RaftSnapshotReceiver(options)
+    this.#room = options.directory?.space && new StagingRoom(options.directory.space)
   }
 
   /** The number of Raft snapshots that this node is sending. */
@@ -104,7 +109,7 @@ export class RaftSnapshots implements ReplicaRaftSnapshots {
 
   offered(replica: Replica, { from, index }: InstallRequest): void {
     if (!replica.stopped && replica.corruption === null)
-      this.#receiver.offer(replica.group, nodeOf(from), index, targetOf(replica))
+      this.#fetch(replica.group, nodeOf(from), index, targetOf(replica))
   }
 
   /**
@@ -112,7 +117,7 @@ export class RaftSnapshots implements ReplicaRaftSnapshots {
    * installed.
    */
   fetchReplacement(replica: Replica, from: NodeId, onInstalled: () => void): void {
-    this.#receiver.offer(replica.group, from, Math.max(replica.core.firstIndex - 1, 1), {
+    this.#fetch(replica.group, from, Math.max(replica.core.firstIndex - 1, 1), {
       ...targetOf(replica),
       appliedIndex: 0,
       install: async (manifest) => {
@@ -121,6 +126,15 @@ export class RaftSnapshots implements ReplicaRaftSnapshots {
         return isInstalled
       },
     })
+  }
+
+  /** Starts a transfer, which is canceled if it does not fit on the disk. */
+  #fetch(group: number, from: NodeId, minIndex: number, target: RaftSnapshotTarget): void {
+    const fitted =
+      this.#room === undefined
+        ? target
+        : this.#room.fit(group, minIndex, target, () => void this.#receiver.cancel(group))
+    if (fitted !== undefined) this.#receiver.offer(group, from, minIndex, fitted)
   }
 
   /**
@@ -213,6 +227,7 @@ export class RaftSnapshots implements ReplicaRaftSnapshots {
   async stop(group: number): Promise<void> {
     this.#sender.drop(group)
     await this.#receiver.cancel(group)
+    this.#room?.forget(group)
   }
 
   async close(): Promise<void> {

@@ -16,13 +16,14 @@ import type { Host } from './host.js'
 import { KvMachine } from './machine/kv-machine.js'
 import { decodeRecord } from './machine/records/records.js'
 import type { RaftSnapshots } from './raft-snapshots.js'
-import { Replica } from './replica.js'
+import { Replica, type ReplicaOptions } from './replica.js'
 import type { ReplicaRecord } from './storage/directory/identity.js'
+import type { DiskSpace } from './storage/directory/volume.js'
 import type { Database } from './storage/leveldb/database.js'
 import type { LoadedLog, LogStore } from './storage/log/log-store.js'
 import { openLog } from './storage/log/open-log.js'
 import { type StateOwner, StateStore } from './storage/state/state-store.js'
-import { type EngineLimits, type EngineTimers, shareLimits } from './tuning.js'
+import { type EngineLimits, type EngineTimers, fitHistory, shareLimits } from './tuning.js'
 
 /** The number of flush portions that are assembled per second, over all groups. Each takes half a millisecond. */
 const flushPortionsPerSecond = 333
@@ -30,7 +31,8 @@ const flushPortionsPerSecond = 333
 export interface ReplicaLoaderOptions extends NodeContext {
   readonly log: LogStore
   /** Its state database may be replaced while no replica is loaded. */
-  readonly directory: { readonly state: Database }
+  readonly directory: { readonly state: Database; readonly volume?: DiskSpace | undefined }
+  readonly initialShardsOf?: ReplicaOptions['initialShardsOf']
   readonly repairs: Repairs
   readonly verifier: StateVerifier
   readonly limits: EngineLimits
@@ -82,7 +84,7 @@ export class ReplicaLoader {
     // Register the store before the first `await`, so that the next replica to load counts it when sharing the limits.
     this.#stores.set(group, store)
     const { hardState, terms, lastIndex, base, configurations } = await this.#open(store, group, initialMembers)
-    const machine = new KvMachine(store, limits)
+    const machine = new KvMachine(store, { ...limits, historyBytes: fitHistory(limits.historyBytes, directory.volume) })
     const member = memberId(nodeId, incarnation)
     const core = new RaftCore({
       id: member,

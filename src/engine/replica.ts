@@ -34,6 +34,7 @@ import type { RaftSnapshotCapture } from '../snapshot/sender.js'
 import { Compaction, type CompactionLimits, type LogRetention } from './compaction.js'
 import type { KvMachine } from './machine/kv-machine.js'
 import { LogClock } from './machine/log-clock.js'
+import { servedShards } from './machine/records/shard-ownership.js'
 import type { ValueRecord } from './machine/records/value-record.js'
 import { type ChangeOutcome, PendingRequests } from './pending-requests.js'
 import { isServing, readOrReport } from './service/corrupt-replica.js'
@@ -50,6 +51,8 @@ const applyReadBytes = 1024 * 1024
 
 /** What a replica needs from the `Host` that drives it. */
 export interface ReplicaHost {
+  /** Each replica's share of the free disk space. It is Infinity if that is unknown. */
+  readonly freeBytesPerGroup: number
   /** Schedules a cycle, because the replica's core has output to drain. */
   wake(replica: Replica): void
   /** Stops the replica permanently and reports the error. */
@@ -96,6 +99,7 @@ export interface ReplicaOptions {
   readonly machine: KvMachine
   readonly log: LogStore
   readonly compaction: CompactionLimits
+  readonly initialShardsOf?: ((group: number) => readonly number[]) | undefined
   readonly timers: EngineTimers
   readonly runtime: Runtime
   readonly host: ReplicaHost
@@ -369,6 +373,16 @@ export class Replica implements ServedReplica {
     const base = this.#compaction.plan()
     if (base !== null) this.#store.assertFlushed(base.index, 'Compacting the log')
     return base
+  }
+
+  /** Lets the next `planCompaction` take the size of the state into account. */
+  reviewLogSize(): void {
+    if (!this.isServing) return
+    const { machine } = this
+    readOrReport(this, () => {
+      const shards = servedShards(machine, this.#options.initialShardsOf?.(this.group) ?? [])
+      this.#compaction.review(shards.reduce((sum, shard) => sum + machine.loadOf(shard).bytes, 0))
+    })
   }
 
   /** Throws InvariantError if writing the work would discard entries that the state on disk still needs. */

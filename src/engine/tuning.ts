@@ -114,3 +114,8 @@ export function shareLimits(limits: EngineLimits, count: number): EngineLimits {
     compactLogBytes: share(limits.compactLogBytes),
   }
 }
+
+/** Limits a group's history on a small volume, because it is stored with the state and no deletion removes it. */
+export function fitHistory(historyBytes: number, volume: { readonly totalBytes: number } | undefined): number {
+  return volume === undefined ? historyBytes : Math.min(historyBytes, Math.floor(volume.totalBytes / 64))
+}

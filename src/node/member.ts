@@ -197,6 +197,7 @@ async function openComponents(options: MemberOptions, settings: MemberSettings):
       tuning,
       onStatus,
       initialRestore: () => router.restore,
+      initialShardsOf: (group) => router.ownership.shardsOf(group),
     })
     closers.unshift(() => engine.close())
     if (!plan.needsNetwork) await messenger.open()
@@ -305,6 +306,7 @@ function startMember(context: Resources, options: MemberOptions, settings: Membe
   membership.start()
   const storage = new StorageCloser(runtime, directory)
   const close = async () => {
+    directory.space?.stopWaiting()
     await membership.leave()
     for (const controller of controllers) controller.close()
     expiry.close()

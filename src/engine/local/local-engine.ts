@@ -33,6 +33,7 @@ import { type CheckpointHandle, StateCheckpoints } from '../storage/state/state-
 import { StateStore } from '../storage/state/state-store.js'
 import { StorageCloser } from '../storage/storage-closer.js'
 import { watchDatabase } from '../storage/watched-storage.js'
+import { fitHistory } from '../tuning.js'
 import { explainCorruption, withRemedy } from './corruption.js'
 import { decodeIdentity, defaultShards, encodeIdentity, idBytes, type LocalIdentity } from './local-identity.js'
 import { LocalReplica } from './local-replica.js'
@@ -105,6 +106,7 @@ export class LocalEngine implements ReplicaSource {
     const engine = new LocalEngine(options, directory, database)
     try {
       await engine.#open()
+      directory.space?.start()
       return engine
     } catch (error) {
       await engine.close().catch(() => {})
@@ -124,6 +126,7 @@ export class LocalEngine implements ReplicaSource {
     this.#closer = new StorageCloser(runtime, { ...directory, stalls })
     const onFailure = (error: unknown) => {
       this.#store.discardChanges()
+      if (directory.space?.isAbandoned(error)) return
       const { location } = directory
       const isViolation = error instanceof InvariantError
       // Report the error first, so that callers know the cause when the replica fails their requests.
@@ -157,7 +160,11 @@ export class LocalEngine implements ReplicaSource {
     this.#checkpoints = new StateCheckpoints({ database, locationOf, runtime })
     const explain = (error: CorruptionError) => withRemedy(error, directory.location)
     // Every round is a flush, so large history blocks would be rewritten again and again.
-    const machine = new KvMachine(this.#store, { historyBytes, historyJoinBytes: 1024, oldVersionBytes })
+    const machine = new KvMachine(this.#store, {
+      historyBytes: fitHistory(historyBytes, directory.volume),
+      historyJoinBytes: 1024,
+      oldVersionBytes,
+    })
     this.#replica = new LocalReplica({ group: localGroup, store: this.#store, machine, runtime, onFailure, explain })
   }
 
@@ -230,6 +237,7 @@ export class LocalEngine implements ReplicaSource {
   async close(): Promise<void> {
     this.space?.monitor.close()
     this.#replica.stop()
+    this.#directory.space?.stopWaiting()
     await this.#closer.run(() => this.#closeStorage())
   }
 

@@ -11,6 +11,7 @@ import { performance } from 'node:perf_hooks'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { metaGroup } from '../../../src/kv/codec/command.js'
 import { until } from '../../support/conditions.js'
+import { isStock } from '../../support/leveldb-build.js'
 import { type Block, type NodeProcess, StartFailedError } from '../../support/node-process.js'
 import { bootstrapOptionsOf, churnFaults } from './churn-faults.js'
 import { damageFaults } from './damage-faults.js'
@@ -238,20 +239,23 @@ export const faults = {
             await disk.fill(0)
             filledMs = performance.now()
           }
-          return (await node.status()).failure !== null
+          const { failure, diskFault } = await node.status()
+          // The stock LevelDB cannot continue after a write that the disk has refused.
+          if (failure !== null && !isStock) throw new Error(`A full disk has failed the node: ${failure.message}`)
+          return failure !== null || diskFault === 'full'
         }, 'the node runs into the full disk')
-        await expectStorageFailure(node)
         // The other nodes form a majority. Writes acknowledged now must survive although this node has none of them.
         await load.progress()
+        // The node catches up without a restart.
+        if (!isStock && random.chance(0.5)) return
         if (random.chance(0.5)) await node.close()
         else await node.kill()
         if (random.chance(0.5)) {
-          // On a completely full disk, the node either refuses to start with an error code, or starts and fails at its
-          // first write. Neither corrupts anything.
+          // On a completely full disk, the node either refuses to start with an error code, or starts and waits for
+          // space. Neither corrupts anything.
           await disk.fill(0)
           const outcome = await node.start().catch((error: unknown) => error)
-          if (outcome === undefined) await expectStorageFailure(node)
-          else if (!(outcome instanceof StartFailedError) || outcome.code === null) throw outcome
+          if (outcome !== undefined && (!(outcome instanceof StartFailedError) || outcome.code === null)) throw outcome
           await node.kill()
         }
       } finally {

@@ -172,13 +172,15 @@ export class DataDirectory {
         isOnDisk,
         onUpgrade,
         calls: watchFileCalls(logCalls, stalls),
+        space: directory.space,
       })
       const reopenState = isOnDisk ? openState : undefined
       return new DataDirectory({ directory, stalls, log, raftLog, state, setAside, reopenState })
     } catch (error) {
       await Promise.allSettled([log?.close(), state?.close()])
+      const explained = await directory.space?.explain(error)
       await directory.close()
-      throw error
+      throw explained ?? error
     }
   }
 
@@ -194,6 +196,10 @@ export class DataDirectory {
   /** For how long writes of the log, the state or the metadata have been outstanding without any completing, or 0. */
   get stalledForMs(): number {
     return this.stalls.stalledForMs
+  }
+
+  get space(): OwnedDirectory['space'] {
+    return this.#directory.space
   }
 
   /** Returns the directory for the state checkpoint with this number. */
@@ -251,7 +257,7 @@ export class DataDirectory {
     try {
       await written
     } catch (error) {
-      this.onFailure(storageFailure('The data directory', error))
+      if (!this.space?.isAbandoned(error)) this.onFailure(storageFailure('The data directory', error))
       throw error
     } finally {
       this.#writes.delete(written)
@@ -359,6 +365,7 @@ export class DataDirectory {
 
   async close(): Promise<void> {
     this.#isClosed = true
+    this.space?.stopWaiting()
     // If the anchor cannot be moved, nothing is lost: the next start treats the log as after a crash.
     await Promise.allSettled([this.raftLog.close(), ...this.#writes])
     const closed = await Promise.allSettled([this.log.close(), this.state.close()])

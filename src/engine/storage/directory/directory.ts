@@ -13,7 +13,17 @@
  * 4. Every failure to open the directory is a QuorateError that names it.
  */
 
-import { closeSync, constants, fstatSync, openSync, readdirSync, readFileSync, realpathSync, statSync } from 'node:fs'
+import {
+  closeSync,
+  constants,
+  existsSync,
+  fstatSync,
+  openSync,
+  readdirSync,
+  readFileSync,
+  realpathSync,
+  statSync,
+} from 'node:fs'
 import { rm, stat, writeFile } from 'node:fs/promises'
 import { join, resolve } from 'node:path'
 import { CorruptionError, InvalidArgumentError, messageOf, QuorateError, RefusedError } from '../../../base/errors.js'
@@ -31,10 +41,12 @@ import { disableCorruptBlocks } from '../leveldb/corruption/before-open.js'
 import { verifyFiles } from '../leveldb/corruption/verify-files.js'
 import type { OpenDatabase } from '../leveldb/database.js'
 import { createPrivateDirectory } from '../leveldb/directories.js'
-import { openLevel, maxTableBytes as tableBytes } from '../leveldb/open-level.js'
+import { openLevel } from '../leveldb/open-level.js'
 import { withReclaim } from '../leveldb/reclaim/reclaimer.js'
 import { type LockFile, lockFile } from './file-lock.js'
+import { fitDatabase, fitOptions } from './fitted-database.js'
 import { finishSettingAside } from './set-aside.js'
+import { SpaceKeeper } from './space-keeper.js'
 import { type DirectoryKind, directoryKinds, upgradeDirectory } from './upgrade.js'
 import type { OnUpgrade } from './upgrade-progress.js'
 import { Volume } from './volume.js'
@@ -53,6 +65,8 @@ export interface OwnedDirectory {
   readonly leveldb?: LevelDbBuild
   /** Absent if the file system reports no size, and with a custom `openDatabase` that brings no volume. */
   readonly volume?: Volume | undefined
+  /** Present with `volume`. */
+  readonly space?: SpaceKeeper | undefined
   /** Releases the lock. The directory's databases must be closed first. */
   close(): Promise<void>
 }
@@ -90,25 +104,55 @@ export async function openDirectory({
     throw new InvalidArgumentError(
       'Expected `location` to be the path of the data directory: a non-empty string without NUL characters',
     )
-  if (openDatabase !== undefined) return { location, openDatabase, volume: openDatabase.volume, close: async () => {} }
+  if (openDatabase !== undefined) {
+    const space = openDatabase.volume && new SpaceKeeper(openDatabase.volume, location, [])
+    return { location, openDatabase, volume: space?.volume, space, close: async () => space?.close() }
+  }
   const directory = lockDirectory(location, lock, kind)
+  let space: SpaceKeeper | undefined
   try {
     const { leveldb } = await loadBinding()
     // Remove the checkpoints that a crash left behind.
     await removeCheckpoint(join(directory.location, checkpointsDirectory))
+    space = await openSpace(directory.location, kind)
     if (kind === directoryKinds.node) {
       await finishSettingAside(directory.location)
       await examineTables(directory.location, leveldb)
     }
     await upgradeDirectory(directory.location, kind, onUpgrade, (found) => checkIdentity?.(found, directory.location))
-    const volume = await Volume.of(directory.location)
-    const open: OpenDatabase = async (location, options) =>
-      withReclaim(await directory.openDatabase(location, options), { tableBytes, ...options, location, volume })
-    return { ...directory, leveldb, volume, openDatabase: open }
+    return withSpace({ ...directory, leveldb }, space)
   } catch (error) {
+    const explained = await space?.explain(error)
     await directory.close()
-    throw toOpenError(directory.location, error)
+    throw toOpenError(directory.location, explained ?? error)
   }
+}
+
+async function openSpace(location: string, kind: DirectoryKind): Promise<SpaceKeeper | undefined> {
+  const databases = kind.databases.map((name) => join(location, name))
+  // A database may be a mount point, or a link to another file system.
+  const volume = await Volume.of(...databases.map((path) => (existsSync(path) ? path : location)))
+  const space = volume && new SpaceKeeper(volume, location, databases)
+  await space?.beforeOpening()
+  return space
+}
+
+/** Makes a directory's databases fit their volume, and give back the space of their garbage. */
+function withSpace(directory: OwnedDirectory, space: SpaceKeeper | undefined): OwnedDirectory {
+  const reservesSpace = directory.leveldb?.build === 'quorate' && process.platform === 'linux'
+  const openDatabase: OpenDatabase = async (location, requested) => {
+    const options = fitOptions(requested, space?.volume.totalBytes)
+    const opened = await directory.openDatabase(location, options).catch(async (error: unknown) => {
+      throw (await space?.explain(error)) ?? error
+    })
+    const database = space === undefined ? opened : fitDatabase(opened, options, space, reservesSpace)
+    return withReclaim(database, { ...options, location, volume: space?.forCompactions })
+  }
+  const close = async () => {
+    await space?.close()
+    await directory.close()
+  }
+  return { ...directory, space, volume: space?.volume, openDatabase, close }
 }
 
 /** Locks the directory. The few short calls are synchronous, so that `process.chdir` cannot run between them. */

@@ -19,13 +19,15 @@ import { databaseFiles } from '../log/database-files.js'
 import { diskFiles } from '../log/disk-files.js'
 import type { FileCalls } from '../log/file-calls.js'
 import { legacyRange, readLegacyLog } from '../log/legacy-log.js'
-import type { LogEnvironment, LogFiles } from '../log/log-files.js'
+import type { LogEnvironment, LogFiles, LogSpace } from '../log/log-files.js'
 import { LogStore } from '../log/log-store.js'
 import { currentIdentity, identityKey } from './format-version.js'
 import { readReplicas } from './identity.js'
+import { lastBytes, type SpaceKeeper } from './space-keeper.js'
 import { type OnUpgrade, reportProgress } from './upgrade-progress.js'
 
-const segmentBytes = 8 * 1024 * 1024
+const maxSegmentBytes = 8 * 1024 * 1024
+const minSegmentBytes = 256 * 1024
 /** Present from the commit of a migration until the legacy records are gone. */
 export const cleanupKey: Uint8Array = Buffer.from([0x00, 0x08])
 /** The migration combines legacy records into writes of about this size. */
@@ -45,6 +47,7 @@ export interface RaftLogOptions {
   readonly onUpgrade?: OnUpgrade | undefined
   /** How files on disk are written. Default: through the thread pool of Node.js. */
   readonly calls?: FileCalls | undefined
+  readonly space?: SpaceKeeper | undefined
 }
 
 /** Rejects with QuorateError `OPEN_FAILED` if the files cannot be read or written. Opening can then be repeated. */
@@ -53,7 +56,8 @@ export async function openRaftLog(options: RaftLogOptions): Promise<LogStore> {
   try {
     const environment = database.logEnvironment ?? {
       files: await chooseFiles(options),
-      segmentBytes,
+      segmentBytes: maxSegmentBytes,
+      space: options.space && logSpaceOf(options.space),
       randomBytes: systemRuntime.randomBytes,
     }
     const replicas = (await readReplicas(database)).filter((each) => !each.isPendingDeletion).map(({ group }) => group)
@@ -76,6 +80,22 @@ export async function openRaftLog(options: RaftLogOptions): Promise<LogStore> {
       cause,
     })
   }
+}
+
+function logSpaceOf(space: SpaceKeeper): LogSpace {
+  return {
+    // Powers of two keep the size steady, so that files are reused.
+    maxSegmentBytes: () => Math.max(minSegmentBytes, 2 ** Math.floor(Math.log2(space.volume.freeBytes / 32))),
+    hasRoom: (bytes) => space.hasRoom(bytes + lastBytes),
+    consume: (bytes) => space.consume(bytes),
+    whenRoom: (bytes, allocate) => space.whenRoom(() => bytes + lastBytes, allocate, isUnallocated),
+  }
+}
+
+/** Whether creating a file or writing zeros to it found the disk full. A failed sync is never repeated. */
+function isUnallocated(error: unknown): boolean {
+  const { code, syscall } = error as NodeJS.ErrnoException
+  return code === 'ENOSPC' && (syscall === 'open' || syscall === 'write')
 }
 
 /** An existing log stays where it is, even if the directory is opened with and without `openDatabase` in turn. */

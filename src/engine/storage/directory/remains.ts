@@ -39,7 +39,7 @@ export async function readRemains(
 const checksumsOnly: SalvageContext = { isIntact: () => false, onDamage: () => {}, onDisorder: () => {} }
 
 /** Returns the latest readable value of each key, or undefined if there is none. It never rejects. */
-async function salvageKeys(
+export async function salvageKeys(
   runtime: Runtime,
   location: string,
   keys: readonly Uint8Array[],

@@ -17,6 +17,7 @@ import { readdir, readFile, rename, rm, writeFile } from 'node:fs/promises'
 import { dirname, join } from 'node:path'
 import { CorruptionError } from '../../../base/errors.js'
 import { syncPath } from '../../../base/files.js'
+import { ballastName } from '../../../base/owned-paths.js'
 import { formatDateMs, parseDateMs } from '../../../base/runtime.js'
 import { createPrivateDirectory } from '../leveldb/directories.js'
 import type { Identity } from './identity.js'
@@ -103,7 +104,7 @@ async function moveDatabase(directory: string, preferredTarget: string, name: st
   const moveTo = async (target: string) => {
     createPrivateDirectory(target)
     for (const entry of await readdir(directory))
-      if (!setAsideName.test(entry) && entry !== replacedStateName && entry !== 'lost+found')
+      if (!setAsideName.test(entry) && ![replacedStateName, ballastName, 'lost+found'].includes(entry))
         await rename(join(directory, entry), join(target, entry))
     for (const changed of [target, dirname(target), directory]) await syncPath(changed)
   }

@@ -22,9 +22,11 @@ import { copyFile, readdir, readFile, rename, rm, stat, statfs, writeFile } from
 import { dirname, join } from 'node:path'
 import { CorruptionError, QuorateError } from '../../../base/errors.js'
 import { syncPath } from '../../../base/files.js'
+import { systemRuntime } from '../../../base/runtime.js'
 import { openLevel } from '../leveldb/open-level.js'
 import { currentIdentity, identityKey, isMarkedUpToDate, markUpToDate, upgradeIdentity } from './format-version.js'
 import { cacheBytes, MigrationSource, writeBufferBytes } from './migration-source.js'
+import { salvageKeys } from './remains.js'
 import { type DatabaseName, type OnUpgrade, reportProgress } from './upgrade-progress.js'
 
 export interface DirectoryKind {
@@ -133,12 +135,14 @@ export function copyBytesOf(bytes: number): number {
   return bytes + Math.min(bytes, 2 * writeBufferBytes) + 1024 * 1024
 }
 
-/** Opens an old database. If that fails for lack of disk space, it reports the same error as the copy would. */
+/** Opens a database. If an old one does not open for lack of disk space, it reports the same error as its copy would. */
 async function openSource(directory: string, neededBytes: number): Promise<MigrationSource> {
   try {
     return await MigrationSource.open(directory)
   } catch (error) {
-    if ((error as { code?: unknown }).code === 'OPEN_FAILED') await checkFreeSpace(directory, neededBytes)
+    if ((error as { code?: unknown }).code !== 'OPEN_FAILED') throw error
+    const [identity] = await salvageKeys(systemRuntime, directory, [identityKey])
+    if (identity !== undefined && currentIdentity(identity) !== undefined) await checkFreeSpace(directory, neededBytes)
     throw error
   }
 }

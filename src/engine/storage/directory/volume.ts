@@ -6,7 +6,7 @@
  *    occupies one thread of the pool and never blocks the engine.
  * 2. The store's own writes count from the moment they are reported, so a fast writer cannot outrun the measurements.
  */
-import { statfs } from 'node:fs/promises'
+import { stat, statfs } from 'node:fs/promises'
 import { type Runtime, systemRuntime } from '../../../base/runtime.js'
 import { withPoolThread } from '../../../base/thread-pool.js'
 
@@ -14,6 +14,8 @@ export interface DiskSpace {
   readonly totalBytes: number
   /** The bytes that a process without privileges can still write. */
   readonly freeBytes: number
+  /** What this process can probably write, if that differs. It is negative if space must be freed first. */
+  readonly writableBytes?: number
 }
 
 /** The reserve is `fraction` of the volume, but at most `maxBytes`. */
@@ -51,11 +53,26 @@ export class Volume {
     this.#measuredMs = options.runtime.nowMs()
   }
 
-  /** Resolves to the volume of a directory, or to undefined if its file system does not report a size. */
-  static async of(location: string): Promise<Volume | undefined> {
-    const measure = () => measureSpace(location)
+  /**
+   * Resolves to the volume of these directories, or to undefined if no size is reported. If they are on several file
+   * systems, the one with the least free space counts.
+   */
+  static async of(...directories: string[]): Promise<Volume | undefined> {
+    const byDevice = new Map<number, string>()
+    for (const directory of directories) byDevice.set((await stat(directory)).dev, directory)
+    const measure = async () => {
+      const spaces: DiskSpace[] = []
+      for (const directory of byDevice.values()) spaces.push(await measureSpace(directory))
+      return spaces
+        .filter(({ totalBytes }) => totalBytes > 0)
+        .reduce((least, each) => (each.freeBytes < least.freeBytes ? each : least))
+    }
     const space = await measure().catch(() => undefined)
-    return space?.totalBytes ? new Volume({ runtime: systemRuntime, space, measure }) : undefined
+    return space && new Volume({ runtime: systemRuntime, space, measure })
+  }
+
+  get runtime(): Runtime {
+    return this.#options.runtime
   }
 
   get totalBytes(): number {
@@ -66,6 +83,13 @@ export class Volume {
   get freeBytes(): number {
     if (this.isStale) void this.refresh()
     return Math.max(0, this.#space.freeBytes - this.#consumedBytes)
+  }
+
+  /** Like `freeBytes`, but corrected for the blocks that only root may use. It decides whether a write is attempted. */
+  get writableBytes(): number {
+    const { freeBytes, writableBytes = freeBytes } = this.#space
+    if (this.isStale) void this.refresh()
+    return writableBytes - this.#consumedBytes
   }
 
   /** Whether the last measurement is old enough for another program to have changed the free space much. */
@@ -102,7 +126,15 @@ export class Volume {
   }
 }
 
-export async function measureSpace(location: string): Promise<DiskSpace> {
-  const { bavail, blocks, bsize } = await withPoolThread(() => statfs(location))
-  return { freeBytes: bavail * bsize, totalBytes: blocks * bsize }
+const ext4Type = 0xef53
+
+async function measureSpace(location: string): Promise<DiskSpace> {
+  const { bavail, bfree, blocks, bsize, type } = await withPoolThread(() => statfs(location))
+  const space = { freeBytes: bavail * bsize, totalBytes: blocks * bsize }
+  if (type !== ext4Type) return space
+  // ext4 keeps some blocks for itself, and by default 5% for root. Once root has used those, freeing space does not
+  // show in `bavail`. The shares are rounded up, because `blocks` excludes the journal and the inode tables.
+  const forRoot = bfree - Math.min(0.025 * blocks, 4096)
+  if (process.geteuid?.() === 0) return { ...space, writableBytes: Math.max(bavail, forRoot) * bsize }
+  return bavail > 0 ? space : { ...space, writableBytes: Math.min(0, forRoot - 0.06 * blocks) * bsize }
 }

@@ -1,4 +1,4 @@
-/** The names of the files in a LevelDB's directory. */
+/** The names of the files in a LevelDB's directory, and the errors about them. */
 
 const fileName = (number: number, extension: string) => `${String(number).padStart(6, '0')}.${extension}`
 
@@ -17,3 +17,6 @@ export const isMissing = (error: unknown): boolean => (error as NodeJS.ErrnoExce
 export function ignoreMissing(error: unknown): undefined {
   if (!isMissing(error)) throw error
 }
+
+/** Whether a batch failed for lack of space before any of it was written (native/full-disk.mjs). It may be repeated. */
+export const isUnwritten = (error: unknown): boolean => /\.log: nothing was written: [^/]*$/.test(String(error))

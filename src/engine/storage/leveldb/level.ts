@@ -10,6 +10,7 @@ import { ClosedError } from '../../../base/errors.js'
 import { withPoolThread } from '../../../base/thread-pool.js'
 import { type Binding, type Entry, type Handle, loadBinding } from './binding.js'
 import type { DatabaseBatch } from './database.js'
+import { isUnwritten } from './file-names.js'
 
 export interface LevelOptions {
   readonly cacheSize: number
@@ -120,7 +121,10 @@ export class Level {
       write: async (options) => {
         const binding = unwritten()
         isWritten = true
-        await this.#track(this.#writes, () => binding.batch_write(handle, options))
+        await this.#track(this.#writes, () => binding.batch_write(handle, options)).catch((error: unknown) => {
+          isWritten = !isUnwritten(error)
+          throw error
+        })
       },
     }
   }

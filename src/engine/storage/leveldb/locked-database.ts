@@ -5,7 +5,7 @@
  * 1. From the call of LevelDB's own `write` until it settles, no iterator is open, and therefore no database snapshot
  *    exists. `getSync` holds no database snapshot and needs no lock.
  * 2. No write reaches LevelDB after one has failed. LevelDB would append it to the torn record in its log and
- *    acknowledge it, but drop it when the database is opened again.
+ *    acknowledge it, but drop it when the database is opened again. A write that had no effect is the exception.
  *
  * The lock works around a bug in LevelDB 1.20, which classic-level 3 ships. When a database snapshot separates two
  * versions of a key, a compaction may put them into two tables, and a later compaction then leaves the older version on
@@ -15,11 +15,12 @@
 import { ClosedError } from '../../../base/errors.js'
 import type { PauseWrites } from './checkpoint-files.js'
 import type { Database, DatabaseIterator, DatabaseSnapshot, UnlockedDatabase } from './database.js'
+import { isUnwritten } from './file-names.js'
 import { ReadWriteLock } from './read-write-lock.js'
 
 export function withReadWriteLock(unlocked: UnlockedDatabase): Database {
   const lock = new ReadWriteLock()
-  /** Writes run one after another. Once this has rejected, every later write rejects with the same error. */
+  /** Writes run one after another. After a failure, later ones reject with the same error (invariant 2). */
   let lastWrite = Promise.resolve()
   const snapshot = (): DatabaseSnapshot => {
     const request = lock.acquire('read')
@@ -66,7 +67,10 @@ export function withReadWriteLock(unlocked: UnlockedDatabase): Database {
           const request = lock.acquire('write')
           try {
             await request.granted
-            lastWrite = lastWrite.then(() => batch.write(options))
+            const write = () => batch.write(options)
+            lastWrite = lastWrite.then(write, (error: unknown) =>
+              isUnwritten(error) ? write() : Promise.reject(error),
+            )
             await lastWrite
           } finally {
             request.release()

@@ -59,6 +59,12 @@ async function openFile(calls: FileCalls, path: string): Promise<LogFile> {
         await calls.write(descriptor, bytes, position)
         if (!usesDsync) await calls.sync(descriptor)
       }),
+    // With O_DSYNC, a full disk could not be told from a failed sync, so this takes a descriptor of its own.
+    extend: (position, length) =>
+      whileOpen(async () => {
+        const unsynced = await calls.open(path, constants.O_WRONLY)
+        await calls.fill(unsynced, position, length).finally(() => calls.close(unsynced))
+      }),
     sync: () => whileOpen(() => calls.sync(descriptor)),
     close: () => (closing ??= Promise.allSettled(inFlight).then(() => calls.close(descriptor))),
   }

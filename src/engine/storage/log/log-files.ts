@@ -16,6 +16,8 @@ export interface LogFile {
   read(position: number, length: number): Promise<Uint8Array>
   /** Overwrites or extends the file, durably when the promise resolves. `bytes` must not change until then. */
   write(bytes: Uint8Array, position: number): Promise<void>
+  /** Appends zeros at `position` without syncing them, so that a later `write` finds its space allocated. */
+  extend?(position: number, length: number): Promise<void>
   /** Makes durable what a killed process left in the operating system's cache, but not what a failed write left. */
   sync(): Promise<void>
   close(): Promise<void>
@@ -33,10 +35,23 @@ export interface LogFiles {
   sync(): Promise<void>
 }
 
+/** The disk space that a log may take. */
+export interface LogSpace {
+  /** Limits the size of segments while space is low. */
+  maxSegmentBytes(): number
+  hasRoom(bytes: number): boolean
+  /** Reports bytes that the log has added to the disk. */
+  consume(bytes: number): void
+  /** Runs `allocate` when `bytes` are free, and repeats it if it finds the disk full. */
+  whenRoom(bytes: number, allocate: () => Promise<void>): Promise<void>
+}
+
 /** Everything that a log needs from its surroundings. */
 export interface LogEnvironment {
   readonly files: LogFiles
   /** The size of a full-grown segment, a multiple of `blockBytes`. */
   readonly segmentBytes: number
+  /** Absent if the free space is unknown. A full disk then fails the log. */
+  readonly space?: LogSpace | undefined
   readonly randomBytes: (count: number) => Uint8Array
 }

@@ -190,9 +190,15 @@ export class LogStore {
     }
   }
 
-  /** Cleans one segment in the background. Only writes start it, so the log of an idle node is left alone. */
-  #cleanIfDue(): void {
-    const segment = this.#cleaning === null ? this.#pool.findWasteful() : undefined
+  /** Gives back disk space without waiting for the next write. A log that `isQuiet` keeps less for later use. */
+  tidy(isQuiet: boolean): void {
+    this.#writer.tidy(isQuiet)
+    this.#cleanIfDue(isQuiet)
+  }
+
+  /** Cleans one segment in the background. */
+  #cleanIfDue(isQuiet = false): void {
+    const segment = this.#cleaning === null ? this.#pool.findWasteful(isQuiet) : undefined
     if (segment !== undefined) this.#startCleaning(segment, this.onCorruption)
   }
 

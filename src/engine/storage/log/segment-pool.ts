@@ -75,13 +75,22 @@ export class SegmentPool {
     return [...this.#segments].filter((segment) => segment === this.current || segment.liveBytes > 0)
   }
 
+  get #segmentBytes(): number {
+    const { segmentBytes, space } = this.#environment
+    return Math.min(segmentBytes, space?.maxSegmentBytes() ?? segmentBytes)
+  }
+
+  #hasRoom(bytes: number): boolean {
+    return this.#environment.space?.hasRoom(bytes) ?? true
+  }
+
   /** The offset at which the current file is full. */
   get #capacity(): number {
-    return Math.min(this.current?.bytes ?? 0, this.#environment.segmentBytes)
+    return Math.min(this.current?.bytes ?? 0, this.#segmentBytes)
   }
 
   get #nextBytes(): number {
-    const { segmentBytes } = this.#environment
+    const segmentBytes = this.#segmentBytes
     const wanted = Math.max(growthFactor * this.#capacity, segmentBytes / firstFileDivisor)
     return Math.min(segmentBytes, Math.ceil(wanted / blockBytes) * blockBytes)
   }
@@ -91,7 +100,7 @@ export class SegmentPool {
   }
 
   #hasReusableSize({ bytes }: Segment): boolean {
-    return bytes >= this.#nextBytes && bytes <= maxOvergrowth * this.#environment.segmentBytes
+    return bytes >= this.#nextBytes && bytes <= maxOvergrowth * this.#segmentBytes
   }
 
   #findReusable(): Segment | undefined {
@@ -105,15 +114,28 @@ export class SegmentPool {
    */
   isFull(position: number): boolean {
     if (position < this.#capacity) return false
-    return position >= 2 * this.#environment.segmentBytes || this.#findReusable() !== undefined
+    if (this.#findReusable() !== undefined) return true
+    // On a full disk, the rest of a large file is the only space there is.
+    return position >= 2 * this.#segmentBytes && (position >= this.current!.bytes || this.#hasRoom(this.#nextBytes))
   }
 
   /** Makes a free file the current one, and creates it first if there is none. */
   async next(): Promise<Segment> {
     if (this.#findReusable() === undefined) await this.#background
-    this.current = this.#findReusable() ?? (await this.#create())
+    const { space } = this.#environment
+    const take = async () => {
+      this.current = this.#findReusable() ?? (await this.#create())
+    }
+    await (space === undefined || this.#findReusable() !== undefined ? take() : space.whenRoom(blockBytes, take))
     this.#hasPrepared = false
-    return this.current
+    return this.current!
+  }
+
+  /** Allocates the place of a frame, and waits for space if necessary. A failed write of a frame would be final. */
+  async extend({ file }: Segment, start: number, end: number): Promise<void> {
+    const { space } = this.#environment
+    await space?.whenRoom(end - start, async () => file.extend?.(start, end - start))
+    space?.consume(end - start)
   }
 
   async #create(): Promise<Segment> {
@@ -122,6 +144,7 @@ export class SegmentPool {
     const bytes = this.#nextBytes
     try {
       await files.create(id, bytes)
+      this.#environment.space?.consume(bytes)
       await files.sync()
       const segment = new Segment(id, await files.open(id), bytes)
       this.#segments.add(segment)
@@ -134,11 +157,13 @@ export class SegmentPool {
 
   /**
    * Starts to delete surplus files, and to prepare the next file once the current one is half full at `position`. As
-   * much free space is kept as is in use, because compaction halves a log, which then grows again.
+   * much free space is kept as is in use, because compaction halves a log, which then grows again. A log that
+   * `isQuiet` keeps one free file, and only if it needs it soon.
    */
-  tidy(position: number): void {
-    let allowance = slackSegments * this.#environment.segmentBytes
+  tidy(position: number, isQuiet = false): void {
+    let allowance = slackSegments * this.#segmentBytes
     for (const segment of this.#segments) if (!this.#isFree(segment)) allowance += segment.bytes
+    if (isQuiet) allowance = position < this.#capacity / 2 ? 0 : maxOvergrowth * this.#segmentBytes
     let hasSpare = false
     for (const segment of this.#segments) {
       if (!this.#isFree(segment)) continue
@@ -147,7 +172,7 @@ export class SegmentPool {
         hasSpare = true
       } else this.#remove(segment)
     }
-    if (hasSpare || this.#hasPrepared || position < this.#capacity / 2) return
+    if (hasSpare || this.#hasPrepared || position < this.#capacity / 2 || !this.#hasRoom(2 * this.#nextBytes)) return
     this.#hasPrepared = true
     this.#inBackground(() => this.#create())
   }
@@ -167,8 +192,8 @@ export class SegmentPool {
   }
 
   /** Returns the file with the smallest share of live records, if the files in use hold too much besides those. */
-  findWasteful(): Segment | undefined {
-    let excess = -slackSegments * this.#environment.segmentBytes
+  findWasteful(isQuiet = false): Segment | undefined {
+    let excess = -(isQuiet ? 0.5 : slackSegments) * this.#segmentBytes
     let emptiest: Segment | undefined
     for (const segment of this.#segments) {
       const { bytes, liveBytes } = segment
@@ -176,7 +201,8 @@ export class SegmentPool {
       excess += bytes - maxSpaceAmplification * liveBytes
       if (emptiest === undefined || liveBytes / bytes < emptiest.liveBytes / emptiest.bytes) emptiest = segment
     }
-    return excess > 0 ? emptiest : undefined
+    // Commits would queue behind copies that wait for space.
+    return excess > 0 && this.#hasRoom(4 * emptiest!.liveBytes) ? emptiest : undefined
   }
 
   async close(): Promise<void> {

@@ -107,6 +107,12 @@ export class SegmentWriter {
     })
   }
 
+  /** Deletes surplus files, unless a write is in flight, which does so when it ends. */
+  tidy(isQuiet: boolean): void {
+    if (this.#writing === null && this.#end !== null && this.#failure === null && !this.#isClosed)
+      this.#options.pool.tidy(this.#end.position, isQuiet)
+  }
+
   /** Rejects all further writes with this error. */
   fail(error: unknown): void {
     this.#failure ??= { error }
@@ -149,6 +155,8 @@ export class SegmentWriter {
     records.begin(this.#anchor.salt, { segment: number, ordinal: frames }, position, lastGroups)
     encode({ id: number * frameIdsPerSegment + frames, segment, records })
     const bytes = records.finish()
+    if (position + bytes.length > segment.bytes)
+      await this.#options.pool.extend(segment, position, position + bytes.length)
     await segment.file.write(bytes, position)
     this.#end = { segment, number, frames: frames + 1, position: position + bytes.length, lastGroups: records.groups }
     segment.bytes = Math.max(segment.bytes, this.#end.position)

@@ -299,7 +299,10 @@ describe('the disk space of a migrated directory', () => {
       await addValues(directory, 50, 10, 100_000)
       const database = join(directory, 'local')
       const sizeOf = (name: string) => statSync(join(database, name), { throwIfNoEntry: false })?.size ?? 0
-      const usedBytes = () => readdirSync(database).reduce((sum, name) => sum + sizeOf(name), 0)
+      const usedBytes = () =>
+        readdirSync(database)
+          .filter((name) => name !== 'quorate-ballast')
+          .reduce((sum, name) => sum + sizeOf(name), 0)
       await withStores('local-closed', directory, ignore, () => until(() => usedBytes() < 6_000_000, usedBytes))
     }))
 })

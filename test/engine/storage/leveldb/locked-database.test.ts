@@ -7,6 +7,7 @@ import type { Database } from '../../../../src/engine/storage/leveldb/database.j
 import { openLevel } from '../../../../src/engine/storage/leveldb/open-level.js'
 import { SmallDisk } from '../../../processes/support/small-disk.js'
 import { failureOf } from '../../../support/conditions.js'
+import { isStock } from '../../../support/leveldb-build.js'
 import { notRun } from '../../../support/not-run.js'
 import { Reaper } from '../../../support/reaper.js'
 
@@ -19,7 +20,7 @@ function put(database: Database, key: string, bytes: number): Promise<void> {
 }
 
 describe('a LevelDB on a full disk', () => {
-  it('refuses every write after a failed one, and opens again with all that it acknowledged', async function () {
+  it('refuses every write after one that may be torn, and opens again with all that it acknowledged', async function () {
     const reaper = new Reaper()
     const directory = await mkdtemp(join(tmpdir(), 'quorate-full-disk-'))
     const disk = await SmallDisk.mount(join(directory, 'disk'), 64 << 20, reaper)
@@ -29,17 +30,18 @@ describe('a LevelDB on a full disk', () => {
       database = await openLevel(disk.location, options)
       await put(database, 'before', 100)
       await disk.fill(0)
-      const failure = await failureOf(put(database, 'torn', 20_000))
+      const failure = await failureOf(put(database, 'torn', 200_000))
       expect(String(failure)).to.include('No space left')
       await disk.free()
-      expect(await failureOf(put(database, 'after', 70_000))).to.equal(failure)
+      // quorate's build has written nothing of the failed batch.
+      expect(await failureOf(put(database, 'after', 70_000))).to.equal(isStock ? failure : undefined)
       await database.close()
 
       const reopened = await openLevel(disk.location, options)
       database = reopened
       await put(reopened, 'reopened', 100)
       const keys = ['before', 'torn', 'after', 'reopened'].filter((key) => reopened.getSync(Buffer.from(key)))
-      expect(keys).to.deep.equal(['before', 'reopened'])
+      expect(keys).to.deep.equal(isStock ? ['before', 'reopened'] : ['before', 'after', 'reopened'])
     } finally {
       await database?.close()
       await disk?.close()

@@ -1,0 +1,164 @@
+/** Tests how writes wait for disk space, on a simulated volume, and the ballast. */
+import { readFileSync, writeFileSync } from 'node:fs'
+import { join } from 'node:path'
+import { gzipSync } from 'node:zlib'
+import { expect } from 'chai'
+import { LogGate } from '../../../../src/engine/log-gate.js'
+import { StagingRoom } from '../../../../src/engine/staging-room.js'
+import { Ballast, measureNeeds } from '../../../../src/engine/storage/directory/ballast.js'
+import { fitDatabase, fitOptions } from '../../../../src/engine/storage/directory/fitted-database.js'
+import { SpaceKeeper } from '../../../../src/engine/storage/directory/space-keeper.js'
+import { Volume } from '../../../../src/engine/storage/directory/volume.js'
+import { type Database, readPage } from '../../../../src/engine/storage/leveldb/database.js'
+import { SimulatedRuntime } from '../../../../src/testing/simulated-runtime.js'
+import { failureOf } from '../../../support/conditions.js'
+import { withTempDirectory } from '../../../support/directories.js'
+import { memoryDatabases } from '../../../support/memory-database.js'
+
+const mebibyte = 1024 * 1024
+const options = { cacheBytes: mebibyte, writeBufferBytes: 64 * mebibyte }
+const key = Buffer.from('key')
+
+function simulate(freeBytes: number) {
+  const runtime = new SimulatedRuntime({ seed: 1 })
+  const disk = { totalBytes: 100 * mebibyte, freeBytes }
+  const volume = new Volume({ runtime, space: { ...disk }, measure: async () => ({ ...disk }) })
+  const space = new SpaceKeeper(volume, 'data', [])
+  space.start()
+  const open = async (replaced: Partial<Database> = {}) =>
+    fitDatabase({ ...(await memoryDatabases(runtime)('state', options)), ...replaced }, options, space, true)
+  return { runtime, disk, volume, space, open }
+}
+
+function put(database: Database, bytes: number): Promise<void> {
+  const batch = database.batch()
+  batch.put(key, Buffer.alloc(bytes))
+  return batch.write({ sync: true })
+}
+
+describe('Volume', () => {
+  it('counts writes at once, and keeps one measurement in flight on a hung mount', async () => {
+    const runtime = new SimulatedRuntime({ seed: 1 })
+    let calls = 0
+    const measure = () => new Promise<never>(() => calls++)
+    const volume = new Volume({ runtime, space: { totalBytes: 1000, freeBytes: 500 }, measure })
+    for (const expected of [400, 300, 200]) {
+      await runtime.advance(1000)
+      volume.consume(100)
+      expect(volume.freeBytes).to.equal(expected)
+    }
+    expect(calls).to.equal(1)
+  })
+})
+
+describe('a database on a small volume', () => {
+  it('has a smaller write buffer and smaller tables', () => {
+    expect(fitOptions(options, 60 * mebibyte)).to.include({ writeBufferBytes: mebibyte, tableBytes: mebibyte })
+    expect(fitOptions(options, 8192 * mebibyte)).to.include({ ...options, tableBytes: 8 * mebibyte })
+  })
+
+  it('holds batches in order until they fit, and serves reads meanwhile', async () => {
+    const { runtime, disk, space, open } = simulate(mebibyte)
+    const database = await open()
+    const written = Promise.all([put(database, mebibyte), put(database, 1)])
+    await runtime.advance(1000)
+    const page = readPage(database, { gte: key, lt: Buffer.from('z') }, 1)
+    await runtime.advance(1000)
+    expect([await page, space.isOutOfSpace]).to.deep.equal([[], true])
+    disk.freeBytes = 50 * mebibyte
+    await runtime.advance(1000)
+    await written
+    expect([database.getSync(key)?.length, space.isOutOfSpace]).to.deep.equal([1, false])
+  })
+
+  it('rejects a waiting batch when the store closes', async () => {
+    const { runtime, space, open } = simulate(0)
+    const failure = failureOf(put(await open(), 1))
+    await runtime.advance(1000)
+    space.stopWaiting()
+    await runtime.advance(1000)
+    expect(space.isAbandoned(await failure)).to.equal(true)
+  })
+
+  it('hazard d12: repeats a batch of which nothing was written, but not one whose sync failed', async () => {
+    const errors = ['nothing was written: ', ''].map(
+      (text) => new Error(`IO error: 3.log: ${text}No space left on device`),
+    )
+    const left = [...errors]
+    const write = () => (left.length > 0 ? Promise.reject(left.shift()) : Promise.resolve())
+    const database = await simulate(50 * mebibyte).open({ batch: () => ({ put: () => {}, del: () => {}, write }) })
+    expect(await failureOf(put(database, 1))).to.equal(errors[1])
+  })
+
+  it('flushes its write buffer early when space is low', async () => {
+    for (const [free, expected] of [
+      [90, 0],
+      [20, 1],
+    ] as const) {
+      const { runtime, open } = simulate(free * mebibyte)
+      let flushes = 0
+      const written = put(await open({ compact: async () => void flushes++ }), 2 * mebibyte)
+      await runtime.advance(1000)
+      await written
+      expect(flushes).to.equal(expected)
+    }
+  })
+})
+
+describe('LogGate', () => {
+  it('admits a small allowance on a full disk, and then takes no entries until there is space', async () => {
+    const { runtime, disk, space } = simulate(0)
+    let admitted = 0
+    const offer = () => gate.admits(1024) && ++admitted > 0
+    const gate: LogGate = new LogGate(space, offer)
+    while (admitted < 1000 && offer()) await runtime.advance(1)
+    await runtime.advance(1000)
+    expect([admitted, space.isOutOfSpace, gate.accepts(0)]).to.deep.equal([128, true, false])
+    disk.freeBytes = 10 * mebibyte
+    await runtime.advance(1000)
+    expect([admitted, space.isOutOfSpace, gate.accepts(0)]).to.deep.equal([129, false, true])
+    expect(gate.accepts(mebibyte)).to.equal(false)
+  })
+})
+
+describe('StagingRoom', () => {
+  it('cancels a transfer that does not fit, and allows another after a delay or with more space', async () => {
+    const { runtime, disk, volume, space } = simulate(mebibyte)
+    const room = new StagingRoom(space)
+    const calls: string[] = []
+    const stage = async () => void calls.push('stage')
+    const target = { appliedIndex: 0, begin: async () => {}, stage, install: async () => true, discard: () => {} }
+    const attempt = () => room.fit(1, 9, target, () => calls.push('cancel'))?.stage([[key, Buffer.alloc(mebibyte)]])
+    await attempt()
+    await attempt()
+    expect([calls, space.isOutOfSpace]).to.deep.equal([['cancel'], true])
+    await runtime.advance(10_000)
+    await attempt()
+    disk.freeBytes = 50 * mebibyte
+    await volume.refresh()
+    await attempt()
+    target.appliedIndex = 9
+    expect([calls, space.isOutOfSpace]).to.deep.equal([['cancel', 'cancel', 'stage'], false])
+  })
+})
+
+describe('Ballast', () => {
+  it('does not compress, is released in parts, and does not grow near the reserve', () =>
+    withTempDirectory(async (directory) => {
+      const { disk, volume } = simulate(90 * mebibyte)
+      const ballast = new Ballast(directory, volume)
+      await ballast.grow(3 * mebibyte)
+      expect(gzipSync(readFileSync(join(directory, 'quorate-ballast'))).length).to.be.above(3 * mebibyte)
+      await ballast.release(mebibyte)
+      disk.freeBytes = 35 * mebibyte
+      await ballast.grow(3 * mebibyte)
+      expect(ballast.bytes).to.equal(1.75 * mebibyte)
+    }))
+
+  it("covers all of LevelDB's log files, but only a limited share of the tables", () =>
+    withTempDirectory(async (directory) => {
+      for (const name of ['000003.log', '000004.ldb']) writeFileSync(join(directory, name), Buffer.alloc(4 * mebibyte))
+      const needs = await measureNeeds([directory], 24 * mebibyte)
+      expect(needs).to.deep.equal({ openingBytes: 5 * mebibyte, workingBytes: 2 * mebibyte })
+    }))
+})

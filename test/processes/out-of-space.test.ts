@@ -1,0 +1,254 @@
+/** Tests members and local stores on small, real file systems that they or another program fill completely. */
+import { randomBytes } from 'node:crypto'
+import { appendFileSync, mkdtempSync, readdirSync, rmSync, statfsSync, statSync, truncateSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import { expect } from 'chai'
+import { type Node, openLocal, openNode } from 'quorate'
+import { tcp } from 'quorate/transport/tcp'
+import { freeAddresses } from '../../scripts/workspace.js'
+import { failureOf, until } from '../support/conditions.js'
+import { requireOwnBuild } from '../support/leveldb-build.js'
+import { NodeProcess } from '../support/node-process.js'
+import { notRun } from '../support/not-run.js'
+import { Reaper } from '../support/reaper.js'
+import { SmallDisk } from './support/small-disk.js'
+import { mountThinDisk } from './support/thin-disk.js'
+
+const mebibyte = 1024 * 1024
+const requestTimeoutMs = 60_000
+const sizeOf = (path: string) => statSync(path, { throwIfNoEntry: false })?.size ?? 0
+const freeBytes = (disk: string) => statfsSync(disk).bavail * statfsSync(disk).bsize
+const fillerOf = (disk: string) => join(disk, 'filler')
+const ballastOf = (disk: string, database = 'state') => join(disk, 'data', database, 'quorate-ballast')
+
+/** Takes all free space, as another program would. */
+function fill(disk: string): void {
+  for (const bytes of [mebibyte, 4096])
+    expect(() => {
+      for (;;) appendFileSync(fillerOf(disk), Buffer.alloc(bytes, 1))
+    }).to.throw('ENOSPC')
+}
+
+/** Frees exactly as much as the error of a failed start asks for. */
+function freeAsTold(disk: string, error: unknown): void {
+  expect(error).to.include({ code: 'OPEN_FAILED' })
+  expect(String(error))
+    .to.match(/free \d+ MiB/)
+    .and.not.include('upgrade')
+  truncateSync(fillerOf(disk), sizeOf(fillerOf(disk)) - Number(/free (\d+) MiB/.exec(String(error))![1]) * mebibyte)
+}
+
+describe('a store that is out of space', function () {
+  this.timeout(240_000)
+  let reaper: Reaper
+  let directory: string
+  let closers: (() => Promise<unknown>)[]
+  let acknowledged: Map<string, string>
+
+  beforeEach(() => {
+    directory = mkdtempSync(join(tmpdir(), 'quorate-test-'))
+    reaper = new Reaper()
+    reaper.add('folder', directory)
+    closers = []
+    acknowledged = new Map()
+  })
+
+  afterEach(async () => {
+    for (const close of closers.reverse()) await close()
+    await reaper.end()
+  })
+
+  /** Mounts a tmpfs of this many MiB, or an ext4 of 32 MiB. */
+  async function mount(context: Mocha.Context, size: number | 'ext4'): Promise<string> {
+    const location = mkdtempSync(join(directory, 'disk-'))
+    const disk = await (size === 'ext4'
+      ? mountThinDisk(location, reaper)
+      : SmallDisk.mount(location, size * mebibyte, reaper))
+    return disk?.location ?? notRun(context, 'this process may not mount a file system')
+  }
+
+  async function startCluster(context: Mocha.Context, sizes: (number | 'ext4')[]) {
+    const disks: string[] = []
+    for (const size of sizes) disks.push(await mount(context, size))
+    const seeds = await freeAddresses(sizes.length)
+    const nodes = seeds.map((address, at) => ({ id: `n${at}`, address }))
+    const optionsOf = (at: number) => ({ id: `n${at}`, location: join(disks[at]!, 'data'), bootstrap: { nodes } })
+    const members = seeds.map((listen, at) => new NodeProcess({ ...optionsOf(at), listen }, { reaper }))
+    for (const member of members) closers.push(() => member.kill())
+    await Promise.all(members.map((member) => member.start()))
+    const client = await openNode({ role: 'client', transport: tcp(), seeds, requestTimeoutMs })
+    closers.push(() => client.close())
+    await write(client.kv, 'kept/', 1)
+    return { disks, members, kv: client.kv, optionsOf }
+  }
+
+  /** Writes values that do not compress. */
+  async function write(kv: Node['kv'], prefix: string, mebibytes: number): Promise<void> {
+    for (let round = 0; round < 2 * mebibytes; round++) {
+      const puts = Array.from({ length: 16 }, async (_, at) => {
+        const value = randomBytes(24 * 1024).toString('base64')
+        await kv.put(`${prefix}${round}-${at}`, value)
+        acknowledged.set(`${prefix}${round}-${at}`, value)
+      })
+      await Promise.allSettled(puts)
+      await Promise.all(puts)
+    }
+  }
+
+  async function clear(kv: Node['kv'], prefix: string): Promise<void> {
+    await kv.clear({ prefix })
+    for (const key of acknowledged.keys()) if (key.startsWith(prefix)) acknowledged.delete(key)
+  }
+
+  async function expectAcknowledged(kv: Node['kv']): Promise<void> {
+    for (const [key, value] of acknowledged)
+      expect(Buffer.from((await kv.get(key))?.value ?? '').toString() === value, key).to.equal(true)
+  }
+
+  const untilFull = (member: NodeProcess) =>
+    until(async () => (await member.status()).diskFault === 'full', 'the member reports its full disk')
+
+  async function untilCaughtUp(member: NodeProcess, other: NodeProcess): Promise<void> {
+    const { groups: wanted } = await other.status()
+    await until(
+      async () => {
+        const { groups, diskFault } = await member.status()
+        return (
+          diskFault === undefined && wanted.every(({ appliedIndex }, at) => groups[at]!.appliedIndex >= appliedIndex)
+        )
+      },
+      async () => JSON.stringify(await member.status()),
+      90_000,
+      100,
+    )
+    expect(member.failures).to.deep.equal([])
+  }
+
+  for (const size of [60, 'ext4'] as const) {
+    it(`waits as one member of three whose disk is filled under load, and catches up: ${size}`, async function () {
+      requireOwnBuild(this)
+      const { disks, members, kv } = await startCluster(this, [size, 1000, 1000])
+      const load = write(kv, 'data/', 8)
+      await until(() => acknowledged.size > 64)
+      fill(disks[0]!)
+      await load
+      await untilFull(members[0]!)
+      rmSync(fillerOf(disks[0]!))
+      await untilCaughtUp(members[0]!, members[1]!)
+      await members[1]!.kill()
+      await expectAcknowledged(kv)
+      await clear(kv, 'data/')
+    })
+
+    it(`starts after SIGKILL on a filled disk, reads, deletes, and replaces its ballast: ${size}`, async function () {
+      const {
+        disks: [disk],
+        members: [member],
+        kv,
+      } = await startCluster(this, [size])
+      await write(kv, 'data/', 5)
+      await member!.kill()
+      fill(disk!)
+      await member!.start()
+      await expectAcknowledged(kv)
+      await clear(kv, 'data/')
+      rmSync(fillerOf(disk!))
+      await until(() => sizeOf(ballastOf(disk!)) >= mebibyte, 'the ballast is back')
+      expect(member!.failures).to.deep.equal([])
+    })
+  }
+
+  it('says how much to free if a member has no ballast, and that is enough', async function () {
+    const {
+      disks: [disk],
+      members: [member],
+      kv,
+    } = await startCluster(this, [400])
+    await write(kv, 'data/', 20)
+    await member!.kill()
+    rmSync(ballastOf(disk!))
+    fill(disk!)
+    freeAsTold(disk!, await failureOf(member!.start()))
+    await member!.start()
+    await expectAcknowledged(kv)
+    await clear(kv, 'data/')
+  })
+
+  for (const hasBallast of [true, false])
+    it(`opens a local store on a filled disk, ${hasBallast ? 'with its ballast' : 'once the named space is free'}`, async function () {
+      const disk = await mount(this, 400)
+      const open = () => openLocal({ location: join(disk, 'data'), requestTimeoutMs })
+      let store = await open()
+      closers.push(() => store.close())
+      await write(store.kv, 'data/', 5)
+      await store.close()
+      if (!hasBallast) rmSync(ballastOf(disk, 'local'))
+      fill(disk)
+      if (!hasBallast) freeAsTold(disk, await failureOf(open()))
+      store = await open()
+      await expectAcknowledged(store.kv)
+      await clear(store.kv, 'data/')
+    })
+
+  it('closes, restarts and serves as a member that is too small, and catches up once data is deleted', async function () {
+    requireOwnBuild(this)
+    const { members, kv, optionsOf } = await startCluster(this, [30, 1000, 1000])
+    const small = members[0]!
+    await write(kv, 'data/', 50)
+    await untilFull(small)
+    expect([await small.close(), small.failures]).to.deep.equal([0, []])
+    const node = await openNode({ ...optionsOf(0), transport: tcp({ listen: small.options.listen }), requestTimeoutMs })
+    closers.push(() => node.close())
+    await write(node.kv, 'through/', 1)
+    await expectAcknowledged(node.kv)
+    await node.close()
+    await small.start()
+    await clear(kv, 'data/')
+    await untilCaughtUp(small, members[1]!)
+  })
+
+  it('gives up a Raft snapshot that does not fit, and fetches it when there is space', async function () {
+    requireOwnBuild(this)
+    const { disks, members, kv } = await startCluster(this, [100, 100, 100])
+    await members[0]!.close()
+    await write(kv, 'data/', 25)
+    appendFileSync(fillerOf(disks[0]!), Buffer.alloc(freeBytes(disks[0]!) - 5 * mebibyte))
+    await members[0]!.start()
+    await untilFull(members[0]!)
+    await until(async () => (await members[0]!.status()).groups.every(({ receiving }) => receiving === null))
+    rmSync(fillerOf(disks[0]!))
+    await untilCaughtUp(members[0]!, members[1]!)
+  })
+
+  it('reads, deletes and frees space when the disks of all members are filled', async function () {
+    requireOwnBuild(this)
+    const { disks, members, kv } = await startCluster(this, [60, 60, 60])
+    await write(kv, 'data/', 18)
+    for (const disk of disks) fill(disk)
+    await expectAcknowledged(kv)
+    await clear(kv, 'data/')
+    await until(
+      () => disks.every((disk) => freeBytes(disk) > 15 * mebibyte),
+      () => disks.map(freeBytes),
+    )
+    await expectAcknowledged(kv)
+    expect(members.flatMap(({ failures }) => failures)).to.deep.equal([])
+  })
+
+  it('overwrites several times the size of its volume without a refusal', async function () {
+    const { kv } = await startCluster(this, [60])
+    for (let round = 0; round < 40; round++) await write(kv, 'data/', 4)
+    await expectAcknowledged(kv)
+  })
+
+  it('shrinks the Raft log after most data is deleted, without further writes', async function () {
+    const { disks, kv } = await startCluster(this, [8000])
+    const log = join(disks[0]!, 'data', 'log')
+    const logBytes = () => readdirSync(log).reduce((sum, name) => sum + sizeOf(join(log, name)), 0)
+    await write(kv, 'data/', 60)
+    expect(logBytes()).to.be.above(60 * mebibyte)
+    await clear(kv, 'data/')
+    await until(() => logBytes() < 20 * mebibyte, logBytes)
+  })
+})
