@@ -19,7 +19,8 @@
  * 5. A reply counts only in the campaign whose sequence number it echoes. Learners, non-members, leaders and replicas
  *    whose removal is committed never campaign (hazards D3.26, D3.28). They all still vote on request, because a
  *    replica may be a voter in a configuration that it has not received yet (hazard D3.27).
- * 6. A replica whose disk is stalled does not campaign, because it could not persist its promises.
+ * 6. A replica whose disk is stalled does not campaign, because it could not persist its promises. On a slow disk,
+ *    candidates and voters wait longer for the outcome (`persistence.ts`).
  * 7. A tick that is late by a heartbeat interval or more means that the host was paused, and messages from a live
  *    leader may still be unread. The deadline is then extended once by that delay, up to one election timeout (hazard
  *    p10).
@@ -242,6 +243,7 @@ export class Election {
     this.#mayYield = false
     this.#begin('candidate')
     this.restartTimer(Math.min(++this.#campaigns, maxBackoffTimeouts))
+    this.#deadlineMs += state.persistence.allowanceMs
     state.outbox.afterPersist({
       type: 'vote-reply',
       from: state.id,
@@ -346,11 +348,13 @@ export class Election {
       // Abandon any pre-vote of this replica's own, which would only compete with the candidate that it just voted for.
       this.#transitions.becomeFollower(state.term, null)
       this.restartTimer()
+      this.#deadlineMs += state.persistence.allowanceMs
     }
     if (state.role === 'candidate' && this.#outranks(message)) {
       const { heartbeatIntervalMs, random } = state.options
       // The other voters have this long to choose between the two candidates.
-      this.#deadlineMs = Math.min(this.#deadlineMs, state.nowMs + heartbeatIntervalMs * (1 + random()))
+      const choiceMs = heartbeatIntervalMs * (1 + random()) + state.persistence.allowanceMs
+      this.#deadlineMs = Math.min(this.#deadlineMs, state.nowMs + choiceMs)
     }
     this.#replyToVote(message, granted)
   }

@@ -11,10 +11,18 @@
  * 4. Durable index <= submitted index <= last index. A work's first entry directly follows the entries submitted before
  *    or, if the work truncates, is at the truncation index. A truncation always comes with the entry that replaces the
  *    first discarded one.
+ * 5. A disk whose writes keep taking about an election timeout or more is slow, and gets more time. Otherwise a group
+ *    whose disks are all slow could never elect or keep a leader. One long write does not count, and one quick write
+ *    ends it.
  */
 import { invariant } from './invariant.js'
 import type { RaftLog } from './log.js'
 import type { HardState, LogReset, PersistWork } from './types.js'
+
+/** A candidate and a voter each write once, and may have to wait for the write of another group. */
+const writesPerStep = 3
+/** The longest write for which an allowance is made, in election timeouts. */
+const maxSlowTimeouts = 4
 
 interface Write {
   readonly sequence: number
@@ -59,14 +67,23 @@ export class Persistence {
   #durableIndex: number
   readonly #writes: Write[] = []
   #progressAtMs = 0
+  readonly #electionTimeoutMs: number
+  #lastWriteMs = 0
+  #slowWriteMs = 0
 
-  constructor(lastIndex: number) {
+  constructor(lastIndex: number, electionTimeoutMs: number) {
+    this.#electionTimeoutMs = electionTimeoutMs
     this.#submittedIndex = lastIndex
     this.#durableIndex = lastIndex
   }
 
   get durableIndex(): number {
     return this.#durableIndex
+  }
+
+  /** The extra time for a step that waits for disks, such as an election. It is 0 unless the disk is slow. */
+  get allowanceMs(): number {
+    return writesPerStep * this.#slowWriteMs
   }
 
   /** Whether the current term and vote are on disk. */
@@ -144,6 +161,7 @@ export class Persistence {
    */
   persisted(sequence: number, nowMs: number): void {
     invariant(sequence <= this.#sequence, 'Only submitted work may be reported as persisted')
+    if (this.#writes.length > 0) this.#recordWrite(nowMs - this.#progressAtMs)
     this.#progressAtMs = nowMs
     if (sequence <= this.#persistedSequence) return
     this.#persistedSequence = sequence
@@ -157,13 +175,21 @@ export class Persistence {
     this.#writes.splice(0, done)
   }
 
+  #recordWrite(durationMs: number): void {
+    const timeoutMs = this.#electionTimeoutMs
+    const longerMs = Math.max(durationMs, this.#lastWriteMs, this.#slowWriteMs)
+    const isSlow = Math.min(durationMs, this.#lastWriteMs) >= timeoutMs / 2 && longerMs >= timeoutMs
+    this.#slowWriteMs = isSlow ? Math.min(longerMs, maxSlowTimeouts * timeoutMs) : 0
+    this.#lastWriteMs = durationMs
+  }
+
   /** Discounts a pause of the host, during which it could not report completed writes. */
   discountPause(lateMs: number): void {
     this.#progressAtMs += lateMs
   }
 
-  /** Whether the disk is stalled: writes are in flight, and none has completed for `limitMs` (hazard D3.31). */
-  isStalled(nowMs: number, limitMs: number): boolean {
-    return this.#writes.length > 0 && nowMs - this.#progressAtMs >= limitMs
+  /** Whether the disk is stalled: writes are in flight, and the next completion is overdue (hazard D3.31). */
+  isStalled(nowMs: number): boolean {
+    return this.#writes.length > 0 && nowMs - this.#progressAtMs >= this.#electionTimeoutMs + this.allowanceMs
   }
 }

@@ -67,7 +67,7 @@ export class ReplicaState {
     this.#vote = options.hardState.vote
     this.#commitIndex = Math.max(options.commitIndex, options.snapshotIndex)
     this.appliedIndex = this.#commitIndex
-    this.persistence = new Persistence(options.lastIndex)
+    this.persistence = new Persistence(options.lastIndex, options.electionTimeoutMs)
     if (this.#commitIndex > this.log.lastIndex) {
       throw new CorruptionError(
         `The state is applied up to ${this.#commitIndex}, but the log ends at ${this.log.lastIndex}`,
@@ -160,9 +160,9 @@ export class ReplicaState {
     this.#commitIndex = index
   }
 
-  /** Whether writes are in flight and none has completed for an election timeout. */
+  /** Whether writes are in flight and none has completed for an election timeout, or longer on a slow disk. */
   get isDiskStalled(): boolean {
-    return this.persistence.isStalled(this.nowMs, this.options.electionTimeoutMs)
+    return this.persistence.isStalled(this.nowMs)
   }
 
   /**

@@ -1,4 +1,5 @@
 /** HealthLab is a simulated cluster with the default timers, disks that can hang, and data that takes long to copy. */
+import { pause } from '../../../src/base/waiting.js'
 import { notReadyReasons } from '../../../src/status/findings.js'
 import { firstSeed as seed } from '../../support/seed.js'
 import { inProcess } from './cluster-lab.js'
@@ -58,6 +59,11 @@ export class HealthLab extends ShardLab {
   silence(from: string, to: string): () => void {
     const addressOf = (id: string) => this.servers.find(({ node }) => node.name === id)!.node.address
     return this.links.silence(addressOf(from), addressOf(to))
+  }
+
+  /** Pauses within the server whose code calls it. */
+  pauseCaller(durationMs: number): Promise<void> {
+    return pause(this.currentServer()!.node.process!, durationMs)
   }
 
   /** Writes data that takes more than ten seconds to copy, and waits until it has left the logs. */
