@@ -11,7 +11,7 @@ export type NoticeCode =
   | 'DISK_SPACE_FULL'
   | 'DISK_SPACE_OK'
   | 'NODE_FAILED'
-  | 'DISK_STALLED'
+  | 'DISK_STALL'
   | 'REPLICA_CORRUPT'
   | 'REPLICA_REBUILT'
   | 'REPLICA_CHECK'

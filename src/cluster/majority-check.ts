@@ -14,7 +14,7 @@ import type { NodeId } from '../base/node-id.js'
 import type { ClusterMap } from '../shard/map/cluster-map.js'
 import type { ClusterContext } from '../shard/router.js'
 import type { MapKeeper } from './map-keeper.js'
-import type { PeerStatus } from './peer-status.js'
+import { nameGroups, type PeerStatus } from './peer-status.js'
 import { surveyNodes } from './survey.js'
 
 export interface MajorityCheckOptions extends ClusterContext {
@@ -34,8 +34,6 @@ export interface GroupAtRisk {
   readonly group: number
   readonly unreachable: readonly NodeId[]
 }
-
-const maxListedGroups = 5
 
 /**
  * Throws RefusedError `QUORUM_AT_RISK` unless all affected groups are found safe within `timeoutMs`. Throws
@@ -106,12 +104,6 @@ export function groupsAtRisk(
     const short = [voters, remaining].find((nodes) => 2 * nodes.filter(isReachable).length <= nodes.length)
     return short === undefined ? [] : [{ group, unreachable: short.filter((id) => !isReachable(id)) }]
   })
-}
-
-/** Names the first few groups, as in "groups 1, 2". */
-export function nameGroups(groups: readonly number[]): string {
-  const more = groups.length > maxListedGroups ? ` and ${groups.length - maxListedGroups} more` : ''
-  return `${groups.length === 1 ? 'group' : 'groups'} ${groups.slice(0, maxListedGroups).join(', ')}${more}`
 }
 
 function refusal(

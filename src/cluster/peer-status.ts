@@ -70,3 +70,11 @@ function isWellFormed({ id, state, problems, failure, failedReplicas = [], group
     )
   )
 }
+
+const maxListedGroups = 5
+
+/** Names the first few groups, as in "groups 1, 2". */
+export function nameGroups(groups: readonly number[]): string {
+  const more = groups.length > maxListedGroups ? ` and ${groups.length - maxListedGroups} more` : ''
+  return `${groups.length === 1 ? 'group' : 'groups'} ${groups.slice(0, maxListedGroups).join(', ')}${more}`
+}

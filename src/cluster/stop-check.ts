@@ -12,8 +12,9 @@ import type { NodeId } from '../base/node-id.js'
 import { isTransient } from '../base/retry.js'
 import { pause } from '../base/waiting.js'
 import type { ClusterGroup, ClusterMap } from '../shard/map/cluster-map.js'
-import { type MajorityCheckOptions, nameGroups } from './majority-check.js'
+import type { MajorityCheckOptions } from './majority-check.js'
 import type { PeerReplica } from './peer-status.js'
+import { nameGroups } from './peer-status.js'
 import { type Survey, surveyNodes } from './survey.js'
 
 /** The result of `cluster.checkStop`. */

@@ -98,7 +98,7 @@ export class DiskWatch {
     const isStalled = this.fault === 'stalled'
     if (isStalled === this.#hasReportedStall) return
     this.#hasReportedStall = isStalled
-    const fields = { code: 'DISK_STALLED' } as const
+    const fields = { code: 'DISK_STALL' } as const
     if (isStalled) onNotice?.('error', `the disk has completed no write for ${stalledAfterMs / 1000} seconds`, fields)
     else onNotice?.('info', 'the disk completes writes again', fields)
   }

@@ -7,7 +7,7 @@
  */
 
 import { messageOf } from '../base/errors.js'
-import { nameGroups } from '../cluster/majority-check.js'
+import { nameGroups } from '../cluster/peer-status.js'
 import type { DiskFault } from '../engine/disk-watch.js'
 import type { ClusterMap } from '../shard/map/cluster-map.js'
 import { linkWarnings } from './broken-links.js'

@@ -17,7 +17,7 @@ describe('a member whose disk hangs', () => {
     const status = lab.status(2)
     expect([status.diskFault, lab.isReady(2), notLiveReasons(status)]).to.deep.equal(['stalled', false, []])
     expect(toMetrics(status)).to.include('quorate_node_disk_writable 0')
-    expect(status.troubles.filter(({ code }) => code === 'DISK_STALLED')).to.have.length(1)
+    expect(status.troubles.filter(({ code }) => code === 'DISK_STALL')).to.have.length(1)
     const { groups, problems } = await lab.clusterStatus()
     for (const { responding } of groups) expect(responding).to.deep.equal(['n1', 'n2'])
     expect(problems).to.include('n3: the disk is stalled: it completes no writes')

@@ -242,7 +242,15 @@ export const nodeTrials: Trials = {
         await runtime.sleep(periodMs)
       }),
   },
-  'cluster.checkStop': { run: (options) => simulate({}, ({ cluster }) => cluster.checkStop('a', options)) },
+  'cluster.checkStop': {
+    run: (options) =>
+      simulate({}, async (a, open, runtime) => {
+        await grow(a, open, runtime)
+        await open('c')
+        await runtime.sleep(periodMs)
+        await a.cluster.checkStop('a', options)
+      }),
+  },
   'cluster.addGroup': { run: (options) => simulate({}, ({ cluster }) => cluster.addGroup(options)) },
   'cluster.moveShard, removeGroup, undrain and transfer': {
     run: (options) =>
