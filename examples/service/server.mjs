@@ -65,7 +65,12 @@ for (const signal of ['SIGTERM', 'SIGINT'])
     server.keepAliveTimeout = 1000
     await sleep(Number(DRAIN_MS))
     server.close(async () => {
-      await node.close()
+      await node.close().catch((error) => {
+        if (error.code !== 'DISK_STALLED') throw error
+        // An ordinary exit would wait for the hung disk.
+        console.error(error.message)
+        process.kill(process.pid, 'SIGKILL')
+      })
       // Under PM2 and node:cluster, the IPC channel to the parent would keep the process alive.
       process.exit()
     })
