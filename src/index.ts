@@ -6,6 +6,7 @@ export type {
   SalvageOptions,
   SalvageSummary,
 } from './backup/salvage/salvage.js'
+export type { DiskSpaceStatus } from './base/disk-space.js'
 export type { ErrorCode } from './base/error-codes.js'
 export * from './base/errors.js'
 export type { Durations } from './base/histogram.js'
@@ -36,7 +37,7 @@ export type {
 export type { StopCheck } from './cluster/stop-check.js'
 export type { DiskFault } from './engine/disk-watch.js'
 export type { GroupStatus } from './engine/group-status.js'
-export type { DiskReserve, DiskSpaceStatus } from './engine/service/space-monitor.js'
+export type { DiskReserve } from './engine/service/space-monitor.js'
 export type { SetAsideData } from './engine/storage/directory/set-aside.js'
 export type { OnUpgrade, UpgradeProgress } from './engine/storage/directory/upgrade-progress.js'
 export type { LevelDbBuild } from './engine/storage/leveldb/binding.js'

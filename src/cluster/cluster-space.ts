@@ -8,21 +8,16 @@
  * 2. Members with plenty of space send nothing.
  * 3. A group is full if the voters that have space, and respond, are no majority. The meta group is never full.
  */
+
 import { inBackground } from '../base/background.js'
 import { Reader, Writer } from '../base/codec.js'
+import { type DiskSpaceStatus, describeSpace } from '../base/disk-space.js'
 import type { NodeId } from '../base/node-id.js'
 import type { ReportNotice } from '../base/notice-fields.js'
 import { statusOf } from '../engine/group-status.js'
 import type { Host } from '../engine/host.js'
 import type { GroupSpace } from '../engine/service/space-gate.js'
-import {
-  type DiskReserve,
-  type DiskSpaceStatus,
-  describeSpace,
-  type Headroom,
-  SpaceMonitor,
-  unlimited,
-} from '../engine/service/space-monitor.js'
+import { type DiskReserve, type Headroom, SpaceMonitor, unlimited } from '../engine/service/space-monitor.js'
 import type { DataDirectory } from '../engine/storage/directory/data-directory.js'
 import { metaGroup } from '../kv/codec/command.js'
 import type { ClusterContext } from '../shard/router.js'

@@ -1,12 +1,12 @@
 /** The types of the status that a node reports about itself. findings.ts describes what follows from it. */
 
+import type { DiskSpaceStatus } from '../base/disk-space.js'
 import type { Timers } from '../base/timers.js'
 import type { AwaitedFounder } from '../cluster/bootstrap/bootstrap.js'
 import type { CheckStatus } from '../cluster/check/report.js'
 import type { MembershipState } from '../cluster/membership.js'
 import type { DiskFault } from '../engine/disk-watch.js'
 import type { GroupStatus } from '../engine/group-status.js'
-import type { DiskSpaceStatus } from '../engine/service/space-monitor.js'
 import type { SetAsideData } from '../engine/storage/directory/set-aside.js'
 import type { LevelDbBuild } from '../engine/storage/leveldb/binding.js'
 import type { JobStatus } from '../mapreduce/index.js'

@@ -1,13 +1,8 @@
 /** LocalSpace is the disk space of a local store. Such a store has no logger, so it warns through the process. */
+import { type DiskSpaceStatus, describeSpace } from '../../base/disk-space.js'
 import { warnOnce } from '../../base/warn-once.js'
 import type { GroupSpace } from '../service/space-gate.js'
-import {
-  type DiskSpaceStatus,
-  describeSpace,
-  type Headroom,
-  SpaceMonitor,
-  type SpaceMonitorOptions,
-} from '../service/space-monitor.js'
+import { type Headroom, SpaceMonitor, type SpaceMonitorOptions } from '../service/space-monitor.js'
 
 export class LocalSpace implements GroupSpace {
   readonly monitor: SpaceMonitor

@@ -6,8 +6,10 @@
  *    because flushes and compactions make it fluctuate.
  * 2. The volume is measured more often as it approaches the reserve, so that no writer gets far between two measurements.
  */
+
 import { inBackground } from '../../base/background.js'
 import { ControlLoop } from '../../base/control-loop.js'
+import type { DiskSpaceStatus } from '../../base/disk-space.js'
 import type { Runtime } from '../../base/runtime.js'
 import { defaultReserve, type Volume } from '../storage/directory/volume.js'
 
@@ -17,18 +19,6 @@ export interface DiskReserve {
   readonly fraction?: number | undefined
   /** The largest reserve, in bytes, at least 1. Default: 256 MiB. */
   readonly maxBytes?: number | undefined
-}
-
-/** The space on the volume of a data directory. */
-export interface DiskSpaceStatus {
-  /** `low` is an early warning. `full` means that the free space has fallen below the reserve, and not recovered yet. */
-  readonly state: 'ok' | 'low' | 'full'
-  /** The free bytes that are kept in reserve; 0 with `diskReserve: false`. */
-  readonly reserveBytes: number
-  /** The free bytes below which the state is `low`. */
-  readonly warningBytes: number
-  /** The free bytes at which the state `full` ends. */
-  readonly resumeBytes: number
 }
 
 /** What a node, or a majority of a group, can still store. */
@@ -128,13 +118,3 @@ export class SpaceMonitor {
     this.#loop.close()
   }
 }
-
-/** Describes a state for a log or a status. It names only thresholds, so the text is stable while the state lasts. */
-export function describeSpace({ state, reserveBytes, warningBytes, resumeBytes }: DiskSpaceStatus): string {
-  if (state === 'ok') return 'the disk has enough free space again'
-  return state === 'low'
-    ? `disk space is low: it has fallen below ${mebibytes(warningBytes)}, of which ${mebibytes(reserveBytes)} are reserved; delete data or enlarge the volume`
-    : `disk space has fallen below the reserve of ${mebibytes(reserveBytes)}; delete data or enlarge the volume until more than ${mebibytes(resumeBytes)} are free`
-}
-
-const mebibytes = (bytes: number): string => `${Math.ceil(bytes / 2 ** 20)} MiB`
