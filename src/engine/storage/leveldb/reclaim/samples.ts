@@ -8,6 +8,7 @@
  */
 import { open } from 'node:fs/promises'
 import { join } from 'node:path'
+import { getOrCreate } from '../../../../base/get-or-create.js'
 import type { DatabaseReader } from '../database.js'
 import { tableName } from '../file-names.js'
 import type { TableDescription } from '../manifest.js'
@@ -79,18 +80,30 @@ export class TableSamples {
   async #read(file: TableFile, count: number): Promise<void> {
     const first = this.#table.number * samplesPerTable
     this.#positions ??= await file.locate(Array.from({ length: samplesPerTable }, (_, at) => spread(first + at)))
-    for (const { block, fraction } of this.#positions.slice(this.#samples.length, count))
-      this.#samples.push(sampleOf(await file.readBlock(block, 'data'), fraction))
+    const positions = this.#positions.slice(this.#samples.length, count)
+    const samples: Sample[] = []
+    // With large values, a table has a few large blocks, and many samples fall into each.
+    for (const [next, { block }] of positions.entries()) {
+      if (samples[next] !== undefined) continue
+      const sampleAt = samplerOf(await file.readBlock(block, 'data'))
+      for (const [at, each] of positions.entries())
+        if (each.block.offset === block.offset) samples[at] = sampleAt(each.fraction)
+    }
+    this.#samples.push(...samples)
   }
 }
 
-function sampleOf(block: Buffer, fraction: number): Sample {
+/** An entry that is chosen several times has one sample, because each check of a sample reads the whole value. */
+function samplerOf(block: Buffer): (fraction: number) => Sample {
   const entries = [...entriesOf(block)]
-  const end = block.byteOffset + fraction * block.length
-  const [stored, value] = entries.find(([, value]) => value.byteOffset + value.length > end) ?? entries.at(-1)!
-  const key = userKeyOf(stored)
-  // The entry's type follows its key.
-  return new Sample(key, stored[key.length] === 0 ? null : value)
+  const samples = new Map<Uint8Array, Sample>()
+  return (fraction) => {
+    const end = block.byteOffset + fraction * block.length
+    const [stored, value] = entries.find(([, value]) => value.byteOffset + value.length > end) ?? entries.at(-1)!
+    const key = userKeyOf(stored)
+    // The entry's type follows its key.
+    return getOrCreate(samples, value, () => new Sample(key, stored[key.length] === 0 ? null : value))
+  }
 }
 
 /** Samples the writes as they pass, because the write buffer cannot be read. Opening a database empties the buffer. */
