@@ -5,6 +5,7 @@
  * Invariants:
  * 1. When a fault ends, it undoes only its own effects.
  * 2. No fault starts or ends after `stop`. The healing phase undoes those that are still active.
+ * 3. No fault starts or ends between `freeze` and `thaw`, except that a clogged link clears.
  */
 import { RefusedError } from '../../src/base/errors.js'
 import type { Replica } from '../../src/engine/replica.js'
@@ -34,6 +35,8 @@ export interface FaultTargets extends LinkFaultTargets {
 const membershipChangeTimeoutUs = 5_000_000
 /** How often a fault polls for the flush of the key that it will alter. */
 const flushPollUs = 50_000
+/** This is longer than any freeze. */
+const frozenHangUs = 3_600_000_000
 
 export class NodeFaults {
   readonly #targets: FaultTargets
@@ -41,6 +44,8 @@ export class NodeFaults {
   /** The state that each disk had at its last downgrade. */
   readonly #downgradedStates = new Map<SimulatedNode['disk'], ReadonlyMap<string, Uint8Array>>()
   #stopped = false
+  /** The tasks that have become due since `freeze`, or null if the faults are not frozen. */
+  #postponed: (() => void)[] | null = null
   /** Until this time, a membership change may be in progress that is not visible yet. */
   #quietUntilUs = 0
 
@@ -55,9 +60,29 @@ export class NodeFaults {
     this.#stopped = true
   }
 
+  /** Keeps the active faults as they are, and cancels those that wait for a node's next operations. */
+  freeze(): void {
+    const { nodes, world } = this.#targets
+    this.#postponed = []
+    for (const node of nodes) {
+      node.operationsLeft = Number.POSITIVE_INFINITY
+      node.disk.failNext = null
+      if (node.disk.hangUntilUs > world.nowUs) node.disk.hangUntilUs = world.nowUs + frozenHangUs
+    }
+  }
+
+  /** Ends the faults of the disks, and the others whose time has passed. */
+  thaw(): void {
+    const tasks = this.#postponed ?? []
+    this.#postponed = null
+    for (const { disk } of this.#targets.nodes) disk.clearFaults()
+    for (const task of tasks) task()
+  }
+
   #after(delayUs: number, task: () => void): void {
     this.#targets.world.schedule(delayUs, () => {
-      if (!this.#stopped) task()
+      if (this.#postponed !== null) this.#postponed.push(task)
+      else if (!this.#stopped) task()
     })
   }
 
@@ -66,7 +91,7 @@ export class NodeFaults {
   }
 
   /** Returns the node that a fault names, or else the current leader of the fault's group. */
-  #target({ node, group }: PlannedFault): SimulatedNode {
+  targetOf({ node, group }: Pick<PlannedFault, 'node' | 'group'>): SimulatedNode {
     const { members } = this.#targets
     if (node >= 0) return members[node % members.length]!
     let found: SimulatedNode | undefined
@@ -95,10 +120,10 @@ export class NodeFaults {
 
   /** Starts a fault now. `victim` overrides the node that the fault names. */
   inflict(fault: PlannedFault, victim?: SimulatedNode): void {
-    if (this.#stopped) return
+    if (this.#stopped || this.#postponed !== null) return
     const { kind, durationUs, amount } = fault
     const { members, network, nodes, count, trace } = this.#targets
-    const target = victim ?? this.#target(fault)
+    const target = victim ?? this.targetOf(fault)
     const sideOf = (node: SimulatedNode): boolean => ((amount >>> (node.number % 31)) & 1) === 1
     count(kind)
     trace('-', 'fault', `${kind} ${target.name} for ${(durationUs / 1e6).toFixed(3)} s`)
@@ -157,10 +182,11 @@ export class NodeFaults {
         return
       case 'remove':
       case 'replace':
+      case 'drain':
         this.#changeMembers(target, fault)
         return
       case 'transfer':
-        this.#transfer(this.#target({ ...fault, node: -1 }), fault)
+        this.#transfer(this.targetOf({ ...fault, node: -1 }), fault)
         return
       case 'demote':
         this.#demote(target, fault)
@@ -314,10 +340,10 @@ export class NodeFaults {
   }
 
   /**
-   * Requests that a node be removed or replaced, with `force` in half of the cases. The node may keep running without
-   * learning of the change.
+   * Requests that a node be removed, replaced or drained, with `force` in half of the cases. The node may keep running
+   * without learning of the change. A drain is undone after the fault's duration.
    */
-  #changeMembers(target: SimulatedNode, { kind, amount }: PlannedFault): void {
+  #changeMembers(target: SimulatedNode, { kind, amount, durationUs }: PlannedFault): void {
     const { members, world, count } = this.#targets
     const requester = members[amount % members.length]!
     const { node, process } = requester
@@ -327,19 +353,28 @@ export class NodeFaults {
     // The change takes time, and can still complete after the node that requested it has died.
     this.#quietUntilUs = world.nowUs + membershipChangeTimeoutUs
     const other = members[(amount >>> 8) % members.length]!
+    if (kind === 'drain') this.#after(durationUs, () => this.#undrain(target, requester))
     process.complete(0, () => {
       const { cluster } = node
       const force = (amount >>> 30) % 2 === 1
       const change =
-        kind === 'remove' ? cluster.remove(target.name, { force }) : cluster.replace(target.name, other.name, { force })
+        kind === 'replace'
+          ? cluster.replace(target.name, other.name, { force })
+          : cluster[kind === 'drain' ? kind : 'remove'](target.name, { force })
       // The request may be refused or time out.
       change.then(
-        () => count(force ? 'node-removed-by-force' : 'node-removed'),
+        () => count(`node-${kind === 'drain' ? 'drained' : 'removed'}${force ? '-by-force' : ''}`),
         (error: unknown) => {
           if (error instanceof RefusedError && error.code === 'QUORUM_AT_RISK') count('removal-refused')
         },
       )
     })
+  }
+
+  #undrain({ name }: SimulatedNode, { node, process }: SimulatedNode): void {
+    this.#quietUntilUs = this.#targets.world.nowUs + membershipChangeTimeoutUs
+    // If the request fails, the node stays drained.
+    process?.complete(0, () => void node?.cluster.undrain(name).catch(() => {}))
   }
 
   #restart(node: SimulatedNode): void {

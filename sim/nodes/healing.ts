@@ -5,6 +5,7 @@
  * - R14, S3, D1: Every key matches the log, whether it is read through the KV interface, scanned, or read from each
  *   replica's own state.
  * - C4: A replica check repairs all damage, and the last one finds equal digests.
+ * - H3, H4: A member is safe to stop if every group has at least three replicas, and all members are ready.
  * - K1: The history is linearizable.
  * - K3, K4: The outcomes that clients received agree with the applied log (`requests.ts`).
  * - Q8: The queue becomes empty, and its workers close.
@@ -42,6 +43,7 @@ import type { NodeQueues } from './clients/queues.js'
 import type { NodeTransactions } from './clients/transactions.js'
 import { type NodeWatchers, unboundedHistoryBytes } from './clients/watchers.js'
 import type { NodeWorkload } from './clients/workload.js'
+import { describeCluster } from './describe-cluster.js'
 import { keyName, keyNumbers } from './keys.js'
 import { healthyNetwork, type SimulatedNetwork } from './network.js'
 import type { NodePlan } from './plan.js'
@@ -124,6 +126,7 @@ export class NodeHealing {
     this.#checkStates('after healing')
     this.#checkHistory()
     await this.#awaitWatchers('after healing')
+    await this.#checkHealth()
     trace('-', 'power-loss-all')
     for (const node of nodes) node.crash(true)
     await this.#open()
@@ -135,6 +138,7 @@ export class NodeHealing {
     this.#checkStates('after all power failed')
     await this.#awaitWatchers('after all power failed')
     await this.#compare(['equal'])
+    await this.#checkHealth()
     checker.reach('healed')
   }
 
@@ -201,7 +205,7 @@ export class NodeHealing {
   }
 
   #fail(invariant: ViolationCode, message: string): never {
-    return this.#environment.checker.violation(invariant, `${message}\n${this.#describe()}`)
+    return this.#environment.checker.violation(invariant, `${message}\n${describeCluster(this.#environment)}`)
   }
 
   /** Runs a function in a node's process, as the node's application would. */
@@ -304,6 +308,23 @@ export class NodeHealing {
         `A replica check long after the last fault reports ${JSON.stringify(report.groups.filter(({ outcome }) => outcome !== 'equal'))}`,
       )
     if (damage.remaining !== null) this.#fail('C4', `After a replica check, ${damage.remaining}`)
+  }
+
+  /** Checks that a rollout could proceed (H3, H4). */
+  async #checkHealth(): Promise<void> {
+    const { world, checker, map } = this.#environment
+    const nodes = this.#servingNodes()
+    const members = nodes.filter(({ role }) => role === 'member')
+    // The call's own timeout comes first, because its error gives the reasons.
+    const timeoutMs = Math.floor(this.#timeLimitUs / 2000)
+    for (const member of members)
+      await this.#runOnNode(member, `ready() on ${member.name}`, (node) => node.ready({ timeoutMs }), 'H4')
+    if (map().groups.some((group) => group.members.length < 3)) return
+    const random = world.stream(`stop check ${world.nowUs}`)
+    const { name } = random.pick(members)
+    const check = ({ cluster }: Node) => cluster.checkStop(name, { wait: true, timeoutMs })
+    await this.#runOnNode(random.pick(nodes), `checkStop('${name}')`, check, 'H3')
+    checker.reach('stop-safe-after-healing')
   }
 
   /** Checks that every group accepts a write. */
@@ -582,24 +603,6 @@ export class NodeHealing {
     const result = checkHistory(searched, { maxConfigurations: 3000 })
     if (result.ok) checker.reach('history-searched')
     else if (result.reason !== 'out-of-budget') this.#fail('K1', `Key "${result.key}": ${result.message}`)
-  }
-
-  #describe(): string {
-    const { members, checker } = this.#environment
-    return members
-      .map((member) => {
-        const groups = this.#environment.replicas(member).map((replica) => {
-          const { role, term, leader, commitIndex, lastIndex } = replica.core
-          const { shape } = checker.stored(member.name, replica.group)
-          return `group ${replica.group} ${replica.member} ${role} of term ${term} (leader ${leader}) last ${lastIndex} stored ${shape.lastIndex} commit ${commitIndex} applied ${replica.appliedIndex}`
-        })
-        return `${member.name} ${member.isAbsent ? 'absent' : member.state}: ${groups.join('; ')}`
-      })
-      .concat(
-        [...checker.groups].map(([group, { configuration }]) => `group ${group}: ${JSON.stringify(configuration)}`),
-      )
-      .concat(JSON.stringify(this.#environment.map().groups))
-      .join('\n')
   }
 }
 

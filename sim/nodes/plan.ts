@@ -25,6 +25,7 @@ import {
   type PlannedStep,
 } from './planned-events.js'
 import { type QueuePlan, randomQueue } from './queue-plan.js'
+import { randomStopTrials, type StopTrial } from './stop-plan.js'
 import { type PlannedTransaction, randomTransactions } from './transaction-plan.js'
 
 /** A watch that runs until the end of the simulation, across restarts of its node. */
@@ -151,6 +152,8 @@ export interface NodePlan extends QueuePlan {
   readonly locks?: readonly PlannedLock[]
   readonly moves?: readonly PlannedMove[]
   readonly groupChanges?: readonly PlannedGroupChange[]
+  /** These run in turn, between the phase with faults and the healing phase. */
+  readonly stopTrials?: readonly StopTrial[]
   /**
    * If true, initial members restart with an edited bootstrap list, whether or not the original list has bootstrapped
    * the cluster.
@@ -262,6 +265,7 @@ export function generateNodePlan(seed: number): NodePlan {
     ...randomQueue(shape),
     moves: generateMoves(shape, shards),
     groupChanges: generateGroupChanges(shape),
+    stopTrials: randomStopTrials(shape),
     editsList: new SeededRandom(seed, 'node list').chance(0.3),
     movesFounder: new SeededRandom(seed, 'node addresses').chance(0.3),
     comparisons: generateComparisons(shape),
@@ -282,13 +286,15 @@ export function generateNodePlan(seed: number): NodePlan {
  * record that is wrong despite a valid checksum spreads through snapshots, moves and backups until a check finds it.
  */
 function withoutCopies(plan: NodePlan): NodePlan {
-  const copying: readonly NodeFaultKind[] = ['join', 'remove', 'replace', 'flip-state']
+  const copying: readonly NodeFaultKind[] = ['join', 'remove', 'replace', 'drain', 'flip-state']
   return {
     ...plan,
     backups: [],
     snapshots: [],
     moves: [],
     groupChanges: [],
+    // The first trial adds no faults.
+    stopTrials: plan.stopTrials?.slice(0, 1) ?? [],
     // Any fault that restarts a spare node makes it join, and a cluster that has grown moves shards by itself.
     spareNodes: 0,
     tuning: { ...plan.tuning, compactLogBytes: 67108864, compactLogEntries: 1000000 },
@@ -332,6 +338,7 @@ export function withOutages({ queue: _, ...plan }: NodePlan, kinds: readonly Lin
     network: healthyNetwork(plan.network),
     clockDrift: 0,
     spareNodes: 0,
+    stopTrials: [],
     transactions: [],
     backups: [],
     snapshots: [],
@@ -358,7 +365,7 @@ interface PlanShape {
  * membership.
  */
 const membershipChanges = true
-const membershipFaults: readonly NodeFaultKind[] = ['wipe', 'damage-log', 'join', 'remove', 'replace']
+const membershipFaults: readonly NodeFaultKind[] = ['wipe', 'damage-log', 'join', 'remove', 'replace', 'drain']
 
 function generateFaults({
   snapshots,

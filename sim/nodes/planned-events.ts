@@ -39,6 +39,7 @@ export const nodeFaultKinds = [
   'flip-state',
   'alter-state',
   ...linkFaultKinds,
+  'drain',
 ] as const
 
 /** Only scripted plans have `demote`, in which a leader turns a voter into a learner. */

@@ -53,6 +53,7 @@ export async function shrinkPlan({ plan, invariant, inject, maxRuns = 300 }: Shr
   if (best.clockDrift > 0) await attempt({ ...best, clockDrift: 0 })
   for (const kind of new Set(best.faults.map((fault) => fault.kind)))
     await attempt({ ...best, faults: best.faults.filter((fault) => fault.kind !== kind) })
+  await minimise('stopTrials')
   await minimise('operations')
   await minimise('transactions')
   await minimise('faults')
@@ -85,6 +86,7 @@ export async function shrinkPlan({ plan, invariant, inject, maxRuns = 300 }: Shr
   async function minimise(
     list:
       | 'faults'
+      | 'stopTrials'
       | 'operations'
       | 'transactions'
       | 'locks'

@@ -42,6 +42,7 @@ import { healthyNetwork, SimulatedNetwork } from './network.js'
 import { generateNodePlan, type NodePlan } from './plan.js'
 import { Seams } from './seams.js'
 import { describeError, type NodeEnvironment, SimulatedNode } from './simulated-node.js'
+import { StopTrials } from './stop-trials.js'
 import { World } from './world.js'
 
 /** Injects a bug through the seams. */
@@ -274,6 +275,7 @@ class NodeSimulation {
     queues?.stop()
     moves.stop()
     comparisons.stop()
+    await new StopTrials(this, faults).run()
     faults.stop()
     await new NodeHealing({
       world,

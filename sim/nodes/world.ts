@@ -17,6 +17,8 @@ import { mixHash } from '../core/log-shape.js'
 
 /** The number of events that run in one tick of the Node.js event loop. */
 const eventsPerTick = 128
+/** After this many events at one instant, some code is in a busy loop, and no time limit would ever end the run. */
+const maxEventsPerInstant = 1_000_000
 
 /** The kinds of task that can wait for a process, in the order in which Node.js runs them after a pause. */
 export const TaskKind = { timer: 0, io: 1, deferred: 2 } as const
@@ -28,6 +30,8 @@ export class World {
   /** The process that is running, or null between processes. */
   current: SimulatedProcess | null = null
   #hash = 0
+  #instantUs = 0
+  #eventsAtInstant = 0
   #failure: unknown
   #failed = false
 
@@ -99,6 +103,7 @@ export class World {
             resolve(condition())
           } else {
             this.#hash = mixHash(this.#hash, queue.nowUs)
+            this.#checkTimeAdvances()
           }
         } catch (error) {
           ended = true
@@ -113,6 +118,13 @@ export class World {
       }
       tick()
     })
+  }
+
+  #checkTimeAdvances(): void {
+    if (this.nowUs !== this.#instantUs) this.#eventsAtInstant = 0
+    this.#instantUs = this.nowUs
+    if (++this.#eventsAtInstant > maxEventsPerInstant)
+      throw new Error(`${this.current?.name ?? 'The simulator'} is in a busy loop at ${this.nowUs / 1e6} s`)
   }
 
   runFor(durationUs: number): Promise<boolean> {

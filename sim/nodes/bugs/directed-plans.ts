@@ -11,6 +11,7 @@ import type { NetworkModel } from '../network.js'
 import { generateAmount, generateSteps, type NodePlan, type PlannedTuning, withOutages } from '../plan.js'
 import type { NodeFaultKind, PlannedOperation } from '../planned-events.js'
 import { generateQueue, type QueueMix } from '../queue-plan.js'
+import { defaultStopMix, generateStopTrials, type StopMix } from '../stop-plan.js'
 import { generateTransactions, type TransactionMix } from '../transaction-plan.js'
 import { deposeBehindRelay } from './deposed-leader-plan.js'
 
@@ -109,6 +110,16 @@ function resized(plan: NodePlan, kind: 'join' | 'remove'): NodePlan {
   const change = { atUs: 0, kind, node: nodes, group: 1, durationUs: 0, amount: 1 << nodes }
   const faults = plan.faults.filter(({ atUs }) => atUs > 32 * electionTimeoutUs)
   return { ...plan, hasDefaultGroups: true, faults: [change, ...faults] }
+}
+
+/** A short plan that ends in stop trials. By default, each has one lasting fault and no membership change. */
+function stopping(mix: Partial<StopMix>, size: Partial<NodePlan> = {}): Direction {
+  const fullMix = { ...defaultStopMix, changes: [null], faultCounts: [1], delays: [0], endingShare: 0, ...mix }
+  const adapt = (plan: NodePlan): NodePlan => {
+    const sized = { ...plan, ...size }
+    return { ...sized, stopTrials: generateStopTrials({ ...sized, electionTimeoutUs }, fullMix) }
+  }
+  return { operations: 10, duration: 2, adapt }
 }
 
 const directions = {
@@ -500,6 +511,37 @@ const directions = {
   /** One of four nodes leaves, so the shards are gathered. */
   gathering: { ...resizing, adapt: (plan) => resized({ ...plan, nodes: nodes + 1 }, 'remove') },
   deposedBehindRelay: { operations: 1, adapt: deposeBehindRelay },
+  /** Corrupt leaders begin to fetch a sound state before their slow successors have taken over. */
+  corruptLeaders: {
+    faults: ['flip-state'],
+    atLeader: 1,
+    faultInterval: 1,
+    tuning: shortLogs,
+    disk: { syncMeanUs: 20_000 },
+    operations: 200,
+    kinds: ['put', 'get', 'get'],
+  },
+  stopsWithHungDisks: stopping({ faults: ['hung-disk'] }),
+  stopsWithCutLinks: stopping({ faults: ['bridge', 'silent-link'], delays: [0, 3] }),
+  /** The new replica becomes a voter during the check, unless a disk hangs. */
+  stopsWithWipedDisks: stopping({ changes: ['wipe'], faults: ['hung-disk'], faultCounts: [0, 1] }),
+  /** A node is removed and dies, while the fourth one takes over its replicas. */
+  stopsDuringReplacements: stopping(
+    { count: 1, changes: ['remove'], stages: ['learner'], faults: ['kill'], victim: 2 },
+    { nodes: 4 },
+  ),
+  /** The first data group is removed, because it has the same members as the meta group. */
+  stopsBesideMetaGroup: {
+    ...stopping(
+      { faults: ['kill'], victim: 0 },
+      { nodes: 4, groups: 2, groupChanges: [{ atUs: 0, client: 0, removed: 1 }] },
+    ),
+    duration: 30,
+  },
+  stopsWithLaggingFollowers: {
+    ...stopping({ faults: ['isolate'], delays: [20], endingShare: 1 }),
+    tuning: { maxAppendBytes: 1, maxInflightBytes: 1 },
+  },
 } as const satisfies Record<string, Direction>
 
 export type DirectedPlanName = keyof typeof directions

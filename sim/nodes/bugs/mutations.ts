@@ -33,6 +33,7 @@ import { SimulatedProcess } from '../world.js'
 import { backupMutations } from './backup-mutations.js'
 import { clientMutations } from './client-mutations.js'
 import { damageMutations } from './damage-mutations.js'
+import { healthMutations } from './health-mutations.js'
 import { indexMutations } from './index-mutations.js'
 import { linkMutations } from './link-mutations.js'
 import { lockMutations } from './lock-mutations.js'
@@ -543,4 +544,5 @@ export const nodeMutations: readonly NodeMutation[] = [
   ...transactionMutations,
   ...oneStepMutations,
   ...queueMutations,
+  ...healthMutations,
 ]

@@ -103,6 +103,11 @@ export class SimulatedDisk extends DiskDevice {
     this.slowFactor = 1
     this.hangUntilUs = 0
     this.failNext = null
+    this.reschedule()
+  }
+
+  /** Applies a change of the disk's speed to the operations in flight. */
+  reschedule(): void {
     for (const file of this.#databases.values()) file.operation.reschedule()
     this.logFiles.reschedule()
   }

@@ -26,6 +26,28 @@ describe('the node simulator with an injected bug', function () {
       expect((await runNodeSimulation({ seed: 1, plan: directedPlan(name, 1) })).violation, name).to.equal(null)
   })
 
+  it('finds no busy loop while a corrupt leader fetches a sound state', async () => {
+    // About two seeds in five reach that situation.
+    for (let seed = 2; seed <= 7; seed++)
+      expect((await runNodeSimulation({ seed, plan: directedPlan('corruptLeaders', seed) })).violation).to.equal(null)
+  })
+
+  for (const [name, situation] of [
+    ['stopsWithHungDisks', 'hung-disk'],
+    ['stopsWithCutLinks', 'cut-link'],
+    ['stopsWithWipedDisks', 'learner'],
+    ['stopsBesideMetaGroup', 'node-down'],
+  ] as const)
+    it(`gets both answers from checkStop in ${name} without a bug`, async () => {
+      const missing = new Set([`stop-safe-with-${situation}`, `stop-unsafe-with-${situation}`])
+      for (let seed = 1; seed <= 20 && missing.size > 0; seed++) {
+        const { violation, reached } = await runNodeSimulation({ seed, plan: directedPlan(name, seed) })
+        expect(violation).to.equal(null)
+        for (const state of Object.keys(reached)) missing.delete(state)
+      }
+      expect([...missing]).to.deep.equal([])
+    })
+
   it('finishes every contending transaction in time when there are no faults', async () => {
     const { reached } = await runNodeSimulation({ seed: 2, plan: directedPlan('lists', 2) })
     expect(reached['transaction-repeated']).to.be.greaterThan(10)

@@ -66,6 +66,9 @@ describe('the node simulator', function () {
       'job-dead-lettered',
       'job-result',
       'job-write',
+      'stop-safe',
+      'stop-unsafe',
+      'stop-safe-after-healing',
     ])
       expect(reached[state] ?? 0, state).to.be.greaterThan(0)
   })
