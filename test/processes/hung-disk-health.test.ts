@@ -51,20 +51,16 @@ describe('a cluster of three processes', () => {
     )
   }
 
-  scenario('stays live, and reports no stall, while syncs take 0.3 to 2 seconds', (stage) =>
+  scenario('keeps serving, and reports no stall, while syncs take 0.3 to 2 seconds', (stage) =>
     ServedCluster.run(stage, 3, (cluster) =>
       cluster.underLoad(async (load) => {
         const { members } = cluster
         for (const { id, disk } of members) disk.set('slow', { delayMs: id === 'a' ? 2000 : 300 })
         await load.progress(5)
         for (const member of members) await member.waitForReadiness()
-        // A group may lack a leader while all syncs outlast the election timeout, so this waits for log writes.
-        const before = (await cluster.client.clusterStatus({ timeoutMs: 30_000 })).nodes
         for (const { disk } of members) disk.set('slow', { delayMs: 2000 })
-        await cluster.waitForStatus(({ nodes }) =>
-          nodes.every(({ status }, at) => status !== null && status.logWrites > before[at]!.status!.logWrites + 6),
-        )
-        for (const member of members) expect(await member.probe('live')).to.equal(200)
+        await load.progress()
+        for (const member of members) await member.waitForReadiness()
         for (const { disk } of members) disk.set('pass')
         await cluster.waitUntilHealthy()
         for (const { log } of members) expect(log).not.to.match(stallWarning)
