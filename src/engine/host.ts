@@ -147,6 +147,15 @@ export class Host implements ReplicaHost {
     return this.#space?.isOutOfSpace ?? false
   }
 
+  get isSpaceLow(): boolean {
+    return this.#space?.volume.isBelowReserve ?? false
+  }
+
+  /** It visits every group, so it counts nothing while the reserve covers it (invariant 4). */
+  get #unflushedBytes(): number {
+    return this.isSpaceLow ? this.replicas.reduce((sum, replica) => sum + replica.unflushedBytes, 0) : 0
+  }
+
   get freeBytesPerGroup(): number {
     return (this.#space?.volume.freeBytes ?? Number.POSITIVE_INFINITY) / Math.max(1, this.#hosted.size)
   }
@@ -302,7 +311,7 @@ export class Host implements ReplicaHost {
       for (const replica of this.replicas) {
         this.#guard(replica, () => replica.reviewLogSize())
         // Deletions free space only once they are in the database.
-        if (this.#space?.volume.isBelowReserve) replica.flushSoon()
+        if (this.isSpaceLow) replica.flushSoon()
         this.considerCompaction(replica)
       }
       this.#options.log.tidy(this.#recentBytes < quietBytes)
@@ -313,7 +322,7 @@ export class Host implements ReplicaHost {
 
   #startWrite(): void {
     if (this.#nextWrite.isEmpty) return
-    const isAdmitted = this.#gate?.admits(this.#nextWrite.bytes) ?? true
+    const isAdmitted = this.#gate?.admits(this.#nextWrite.bytes, this.#unflushedBytes) ?? true
     if (isAdmitted) this.#recentBytes += this.#nextWrite.bytes
     // Compactions free space, so they never wait for it.
     const works = isAdmitted ? this.#nextWrite.take() : this.#nextWrite.takeCompactions()

@@ -34,11 +34,11 @@ export class LogGate {
     return !this.#isPolling && this.#space.hasRoom(16 * waitingBytes)
   }
 
-  /** Whether entries of this size may be written now. */
-  admits(bytes: number): boolean {
+  /** Whether entries of this size may be written now, while the logs hold `unflushedBytes` for the states. */
+  admits(bytes: number, unflushedBytes = 0): boolean {
     const space = this.#space
-    // The entries will be stored twice: in the log and in the state.
-    const neededBytes = space.floorBytes + 2 * bytes
+    // An entry goes into the log, and then into LevelDB's log file and a table, before any of that space returns.
+    const neededBytes = space.floorBytes + 3 * bytes + 2 * unflushedBytes
     if (space.hasRoom(neededBytes)) this.#bytesBelowFloor = 0
     else if (this.#bytesBelowFloor + bytes <= allowanceBytes) this.#bytesBelowFloor += bytes
     else {

@@ -23,7 +23,7 @@ import type { Database } from './storage/leveldb/database.js'
 import type { LoadedLog, LogStore } from './storage/log/log-store.js'
 import { openLog } from './storage/log/open-log.js'
 import { type StateOwner, StateStore } from './storage/state/state-store.js'
-import { type EngineLimits, type EngineTimers, fitHistory, shareLimits } from './tuning.js'
+import { type EngineLimits, type EngineTimers, fitToVolume, shareLimits } from './tuning.js'
 
 /** The number of flush portions that are assembled per second, over all groups. Each takes half a millisecond. */
 const flushPortionsPerSecond = 333
@@ -76,7 +76,7 @@ export class ReplicaLoader {
       owner,
       decode: decodeRecord,
       isReadOnly: repairs.states.get(group)?.applyLimit === 0,
-      flushBytes: limits.flushBytes,
+      flushBytes: fitToVolume(limits.flushBytes, directory.volume),
       flushAfterMs: limits.flushAfterMs,
       cacheBytes: () => limits.recordCacheBytes / Math.max(1, this.#stores.size),
       pace: () => this.#flushPacer.consume(1),
@@ -84,7 +84,10 @@ export class ReplicaLoader {
     // Register the store before the first `await`, so that the next replica to load counts it when sharing the limits.
     this.#stores.set(group, store)
     const { hardState, terms, lastIndex, base, configurations } = await this.#open(store, group, initialMembers)
-    const machine = new KvMachine(store, { ...limits, historyBytes: fitHistory(limits.historyBytes, directory.volume) })
+    const machine = new KvMachine(store, {
+      ...limits,
+      historyBytes: fitToVolume(limits.historyBytes, directory.volume),
+    })
     const member = memberId(nodeId, incarnation)
     const core = new RaftCore({
       id: member,

@@ -53,6 +53,8 @@ const applyReadBytes = 1024 * 1024
 export interface ReplicaHost {
   /** Each replica's share of the free disk space. It is Infinity if that is unknown. */
   readonly freeBytesPerGroup: number
+  /** Whether the free disk space is below the reserve. */
+  readonly isSpaceLow: boolean
   /** Schedules a cycle, because the replica's core has output to drain. */
   wake(replica: Replica): void
   /** Stops the replica permanently and reports the error. */
@@ -343,7 +345,9 @@ export class Replica implements ServedReplica {
   }
 
   get #lastApplicable(): number {
-    return Math.min(this.core.commitIndex, this.corruption?.applyLimit ?? Number.POSITIVE_INFINITY)
+    const index = Math.min(this.core.commitIndex, this.corruption?.applyLimit ?? Number.POSITIVE_INFINITY)
+    // A state that is ahead of a log which waits for space cannot be flushed, so that log could not be compacted.
+    return !this.isLeader && this.#options.host.isSpaceLow ? Math.min(index, this.core.status().durableIndex) : index
   }
 
   /**
@@ -472,6 +476,13 @@ export class Replica implements ServedReplica {
   /** The index up to which the state is durable without the log. */
   get flushedIndex(): number {
     return this.#store.flushedIndex
+  }
+
+  /** The size of the stored entries that the state on disk does not reflect yet. */
+  get unflushedBytes(): number {
+    if (!this.isServing || this.flushedIndex >= this.core.status().durableIndex) return 0
+    const table = this.#options.log.table(this.group)
+    return table.bytes - table.bytesBefore(this.flushedIndex + 1)
   }
 
   /** Requests a flush of the applied state, regardless of its age and size. */

@@ -33,16 +33,17 @@ export class StagingRoom {
   fit(group: number, minIndex: number, target: RaftSnapshotTarget, cancel: () => void): RaftSnapshotTarget | undefined {
     const space = this.#space
     const { runtime } = space.volume
-    const startMs = runtime.nowMs()
     const last = this.#shortages.get(group)
-    if (last !== undefined && startMs < last.retryAtMs && !space.hasRoom(last.neededBytes)) return undefined
+    if (last !== undefined && runtime.nowMs() < last.retryAtMs && !space.hasRoom(last.neededBytes)) return undefined
     let bytes = 0
+    let startMs: number | undefined
     return {
       ...target,
       get appliedIndex() {
         return target.appliedIndex
       },
       stage: async (records) => {
+        startMs ??= runtime.nowMs()
         for (const [key, value] of records) bytes += 2 * key.length + value.length
         // A small Raft snapshot may go below the floor of the log, to replace the state that fills the disk.
         const neededBytes =

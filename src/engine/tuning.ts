@@ -115,7 +115,10 @@ export function shareLimits(limits: EngineLimits, count: number): EngineLimits {
   }
 }
 
-/** Limits a group's history on a small volume, because it is stored with the state and no deletion removes it. */
-export function fitHistory(historyBytes: number, volume: { readonly totalBytes: number } | undefined): number {
-  return volume === undefined ? historyBytes : Math.min(historyBytes, Math.floor(volume.totalBytes / 64))
+/**
+ * Lowers a group's limit on a small volume. This applies to its history, which no deletion removes, and to its
+ * unflushed changes, which must fit into the space of the ballast.
+ */
+export function fitToVolume(bytes: number, volume: { readonly totalBytes: number } | undefined): number {
+  return volume === undefined ? bytes : Math.min(bytes, Math.floor(volume.totalBytes / 64))
 }

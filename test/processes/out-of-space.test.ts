@@ -204,7 +204,8 @@ describe('a store that is out of space', function () {
     await expectAcknowledged(node.kv)
     await node.close()
     await small.start()
-    await clear(kv, 'data/')
+    // What remains must fit beside the member's old state.
+    for (const prefix of ['kept/', 'through/', 'data/']) await clear(kv, prefix)
     await untilCaughtUp(small, members[1]!)
   })
 

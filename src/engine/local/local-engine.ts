@@ -33,7 +33,7 @@ import { type CheckpointHandle, StateCheckpoints } from '../storage/state/state-
 import { StateStore } from '../storage/state/state-store.js'
 import { StorageCloser } from '../storage/storage-closer.js'
 import { watchDatabase } from '../storage/watched-storage.js'
-import { fitHistory } from '../tuning.js'
+import { fitToVolume } from '../tuning.js'
 import { explainCorruption, withRemedy } from './corruption.js'
 import { decodeIdentity, defaultShards, encodeIdentity, idBytes, type LocalIdentity } from './local-identity.js'
 import { LocalReplica } from './local-replica.js'
@@ -161,7 +161,7 @@ export class LocalEngine implements ReplicaSource {
     const explain = (error: CorruptionError) => withRemedy(error, directory.location)
     // Every round is a flush, so large history blocks would be rewritten again and again.
     const machine = new KvMachine(this.#store, {
-      historyBytes: fitHistory(historyBytes, directory.volume),
+      historyBytes: fitToVolume(historyBytes, directory.volume),
       historyJoinBytes: 1024,
       oldVersionBytes,
     })

@@ -118,6 +118,7 @@ describe('LogGate', () => {
     await runtime.advance(1000)
     expect([admitted, space.isOutOfSpace, gate.accepts(0)]).to.deep.equal([129, false, true])
     expect(gate.accepts(mebibyte)).to.equal(false)
+    expect([gate.admits(mebibyte), gate.admits(mebibyte, 4 * mebibyte)]).to.deep.equal([true, false])
   })
 })
 
