@@ -35,6 +35,8 @@ export function toleranceOf(situation: Situation): Tolerance {
   // Space that the workload would fill again within an hour is not worth freeing, up to what LevelDB normally keeps.
   const turnover = Math.min(3600 * putBytesPerSecond, storedBytes / 2 + unmergedBuffers * writeBufferBytes)
   const usual = Math.max(negligibleBytes, storedBytes / 5, turnover)
-  const affordable = Math.max(minGarbageBytes, freeBytes / 64, (freeBytes - reserveBytes) / 2)
+  // Refused writes resume only some way above the reserve.
+  const spareBytes = freeBytes - 1.25 * reserveBytes
+  const affordable = Math.max(minGarbageBytes, freeBytes / 64, spareBytes / 2)
   return { bytes: Math.min(usual, affordable), share: affordable < storedBytes / 5 ? 1 / 16 : 1 / 8 }
 }

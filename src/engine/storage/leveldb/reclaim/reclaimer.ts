@@ -22,6 +22,12 @@ import { Survey } from './survey.js'
 import { Sweep } from './sweep.js'
 
 const intervalMs = 1000
+/**
+ * A check that frees nothing delays the next in proportion to its work. Its duration would be the wrong measure, because
+ * on a busy machine that is mostly waiting.
+ */
+const restMsPerUnit = 2
+const maxRestMs = 30_000
 const maxOpeningMs = 3000
 /** The rate of puts is averaged over this time. It is longer than the interval of a replica's flushes. */
 const rateWindowMs = 20_000
@@ -61,6 +67,8 @@ export class Reclaimer {
   readonly #putTotals: { readonly atMs: number; readonly bytes: number }[] = []
   /** The figures of the last check, if it left nothing to do. */
   #settled: { readonly batches: number; readonly storedBytes: number; readonly toleratedBytes: number } | null = null
+  /** The tables that the current check has listed, and the samples and chunks that it has read. */
+  #workUnits = 0
   #batches = 0
   #checkpoints = 0
   #running: Promise<void> | undefined
@@ -92,9 +100,9 @@ export class Reclaimer {
   }
 
   async #run(): Promise<void> {
-    const startMs = this.#runtime.nowMs()
+    this.#workUnits = 0
     const hasFreed = await this.check().catch(() => false)
-    this.#loop.wakeWithin(hasFreed ? intervalMs : restMs(this.#runtime.nowMs() - startMs))
+    this.#loop.wakeWithin(intervalMs + (hasFreed ? 0 : Math.min(maxRestMs, this.#workUnits * restMsPerUnit)))
   }
 
   /** Sweeps the database if it has too much garbage, and resolves to whether it shrank. One check may run at a time. */
@@ -109,6 +117,7 @@ export class Reclaimer {
     this.#settled = null
     survey.renew()
     const layout = await survey.layout()
+    this.#workUnits += layout.tables.length
     const storedBytes = bytesOf(layout.tables) + layout.logBytes
     const { bytes, share } = this.#tolerance(storedBytes)
     if (storedBytes >= bytes && (await survey.garbageBytes(layout, bytes / samplesPerTolerance)) >= bytes) {
@@ -175,6 +184,7 @@ export class Reclaimer {
   }
 
   async #pace(): Promise<void> {
+    this.#workUnits++
     await yieldTick(this.#runtime)
     this.#loop.signal.throwIfAborted()
   }
@@ -215,9 +225,4 @@ export class Reclaimer {
     this.#loop.close()
     await this.#inner.close().finally(() => this.#running)
   }
-}
-
-/** Checks that free nothing take a hundredth of the time, or up to a fifth to keep them within ten seconds. */
-function restMs(checkMs: number): number {
-  return Math.max(intervalMs, Math.min(100 * checkMs, 10_000), 4 * checkMs)
 }

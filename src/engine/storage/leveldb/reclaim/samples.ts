@@ -12,7 +12,7 @@ import { getOrCreate } from '../../../../base/get-or-create.js'
 import type { DatabaseReader } from '../database.js'
 import { tableName } from '../file-names.js'
 import type { TableDescription } from '../manifest.js'
-import { type BlockPosition, entriesOf, TableFile, userKeyOf } from '../table-file.js'
+import { type BlockPosition, chunkBytes, entriesOf, TableFile, userKeyOf } from '../table-file.js'
 
 export const samplesPerTable = 32
 const samplesPerWriteBuffer = 256
@@ -71,8 +71,10 @@ export class TableSamples {
   /** Returns the first `count` samples. Rejects with CorruptionError, or if a compaction has deleted the table. */
   async take(count: number): Promise<Sample[]> {
     if (this.#samples.length < count) {
+      const isDense = this.#table.bytes / (count - this.#samples.length) < chunkBytes / 4
       const file = await open(this.#path)
-      await this.#read(new TableFile(file, this.#table.bytes, undefined, readBytes), count).finally(() => file.close())
+      const table = new TableFile(file, this.#table.bytes, undefined, isDense ? chunkBytes : readBytes)
+      await this.#read(table, count).finally(() => file.close())
     }
     return this.#samples.slice(0, count)
   }
@@ -80,16 +82,12 @@ export class TableSamples {
   async #read(file: TableFile, count: number): Promise<void> {
     const first = this.#table.number * samplesPerTable
     this.#positions ??= await file.locate(Array.from({ length: samplesPerTable }, (_, at) => spread(first + at)))
-    const positions = this.#positions.slice(this.#samples.length, count)
-    const samples: Sample[] = []
-    // With large values, a table has a few large blocks, and many samples fall into each.
-    for (const [next, { block }] of positions.entries()) {
-      if (samples[next] !== undefined) continue
-      const sampleAt = samplerOf(await file.readBlock(block, 'data'))
-      for (const [at, each] of positions.entries())
-        if (each.block.offset === block.offset) samples[at] = sampleAt(each.fraction)
-    }
-    this.#samples.push(...samples)
+    const wanted = [...this.#positions.slice(this.#samples.length, count).entries()]
+    const added: Sample[] = []
+    // In the order of the file, neighbors share a read.
+    for (const [at, { block, fraction }] of wanted.sort(([, one], [, other]) => one.block.offset - other.block.offset))
+      added[at] = sampleOf(await file.readBlock(block, 'data'), fraction)
+    this.#samples.push(...added)
   }
 }
 

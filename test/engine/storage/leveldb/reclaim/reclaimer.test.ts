@@ -169,7 +169,7 @@ describe('Reclaimer', function () {
     fixture.reads = 0
     await fixture.idle()
     expect([fixture.compactions, fixture.reads]).to.deep.equal([0, 0])
-    fixture.volume.freeBytes = 17 * mebibyte
+    fixture.volume.freeBytes = 22 * mebibyte
     await fixture.idle()
     expect(fixture.mebibytes).to.be.below(9.5)
   })
