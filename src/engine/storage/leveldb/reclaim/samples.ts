@@ -82,12 +82,18 @@ export class TableSamples {
   async #read(file: TableFile, count: number): Promise<void> {
     const first = this.#table.number * samplesPerTable
     this.#positions ??= await file.locate(Array.from({ length: samplesPerTable }, (_, at) => spread(first + at)))
-    const wanted = [...this.#positions.slice(this.#samples.length, count).entries()]
-    const added: Sample[] = []
+    const positions = this.#positions.slice(this.#samples.length, count)
+    const samples: Sample[] = []
     // In the order of the file, neighbors share a read.
-    for (const [at, { block, fraction }] of wanted.sort(([, one], [, other]) => one.block.offset - other.block.offset))
-      added[at] = sampleOf(await file.readBlock(block, 'data'), fraction)
-    this.#samples.push(...added)
+    const sorted = [...positions.entries()].sort(([, one], [, other]) => one.block.offset - other.block.offset)
+    // With large values, a table has a few large blocks, and many samples fall into each.
+    for (const [next, { block }] of sorted) {
+      if (samples[next] !== undefined) continue
+      const sampleAt = samplerOf(await file.readBlock(block, 'data'))
+      for (const [at, each] of positions.entries())
+        if (each.block.offset === block.offset) samples[at] = sampleAt(each.fraction)
+    }
+    this.#samples.push(...samples)
   }
 }
 

@@ -89,9 +89,11 @@ export class Sweep {
     // These leave most of the room to the writes that go on meanwhile.
     for (let count = spans.length; count > 0; count >>= 1)
       if (await this.#tryCompact(layout, spans[count - 1]!, 1 / 4)) return spans[count - 1]!.lastKey
-    const key = this.#unusedKeyAfter(spans[0]!.firstKey)
+    const { firstKey, lastKey } = spans[0]!
+    // The smallest step is one key inside the table, which may hold just one large value.
+    const key = isBefore(firstKey, lastKey) ? this.#unusedKeyAfter(firstKey) : firstKey
     if (!(await this.#tryCompact(layout, { firstKey: key, lastKey: key }, 1))) this.#isComplete = false
-    return spans[0]!.lastKey
+    return lastKey
   }
 
   /** Resolves to false if the compaction is not safe. Without a span, it only converts the write buffer. */

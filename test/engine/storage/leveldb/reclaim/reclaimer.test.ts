@@ -70,7 +70,7 @@ class Fixture {
     for (let start = 0; start < keys.length; start += 128) {
       const batch = this.reclaimer.database.batch()
       for (const key of keys.slice(start, start + 128)) {
-        const at = this.random.integer(0, noise.length - valueBytes)
+        const at = this.random.integer(0, noise.length - (bytes ?? 0))
         const value = bytes === null ? undefined : noise.subarray(at, at + bytes)
         this.model.set(key, value)
         if (value === undefined) batch.del(keyOf(key))
@@ -186,6 +186,19 @@ describe('Reclaimer', function () {
     await fixture.write(nineOfTen, null)
     await fixture.idle()
     expect(fixture.mebibytes).to.be.below(1.5)
+  })
+
+  test('frees tables of one large value with little room, and reads each value only a few times', async (fixture) => {
+    const large = keys.slice(0, 10)
+    await fixture.write(large, mebibyte)
+    await fixture.write(large, mebibyte)
+    await fixture.inner.compact!({ gte: keyOf(0), lt: keyOf(10) })
+    await fixture.write([0, 2, 4, 6, 7, 9], null)
+    fixture.volume.freeBytes = 8 * mebibyte
+    await fixture.idle()
+    expect(fixture.mebibytes).to.be.below(4.5)
+    expect(fixture.reads).to.be.below(50)
+    fixture.expectContents()
   })
 
   test('waits while a checkpoint has links to the tables', async (fixture) => {
