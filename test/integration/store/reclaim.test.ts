@@ -6,6 +6,7 @@ import { randomBytes } from 'node:crypto'
 import { readdirSync, statSync } from 'node:fs'
 import { join } from 'node:path'
 import { expect } from 'chai'
+import { ballastName } from '../../../src/base/owned-paths.js'
 import { openLocal, openNode, type Store } from '../../../src/index.js'
 import { tcp } from '../../../src/transport/tcp.js'
 import { until } from '../../support/conditions.js'
@@ -15,7 +16,8 @@ const value = randomBytes(10_000)
 
 function bytesIn(directory: string): number {
   const sizeOf = (name: string) => statSync(join(directory, name), { throwIfNoEntry: false })?.size ?? 0
-  return readdirSync(directory).reduce((sum, name) => sum + sizeOf(name), 0)
+  const names = readdirSync(directory).filter((name) => name !== ballastName)
+  return names.reduce((sum, name) => sum + sizeOf(name), 0)
 }
 
 const kinds = [
