@@ -8,6 +8,7 @@
  * 3. A request is answered with "yes" only after a synced write that began after the request had arrived.
  * 4. At most one probe is in flight, and one more is queued.
  */
+import { inBackground } from '../base/background.js'
 import { Reader } from '../base/codec.js'
 import { ControlLoop } from '../base/control-loop.js'
 import { storageFailure } from '../base/errors.js'
@@ -94,7 +95,7 @@ export class DiskWatch {
     const { runtime, host, onNotice } = this.#options
     if (host.logWrites !== this.#logWrites) this.#lastWriteMs = runtime.nowMs()
     this.#logWrites = host.logWrites
-    if (runtime.nowMs() - this.#lastWriteMs >= idleProbeIntervalMs) void this.#probe()
+    if (runtime.nowMs() - this.#lastWriteMs >= idleProbeIntervalMs) inBackground(this.#probe())
     const isStalled = this.fault === 'stalled'
     if (isStalled === this.#hasReportedStall) return
     this.#hasReportedStall = isStalled

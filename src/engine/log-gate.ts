@@ -7,6 +7,7 @@
  *    leaders and delete data.
  * 2. The entries that wait in memory stay a small share of the free space. The leader sends dropped ones again.
  */
+import { inBackground } from '../base/background.js'
 import type { Cancel } from '../base/runtime.js'
 import { type SpaceKeeper, spacePollMs } from './storage/directory/space-keeper.js'
 
@@ -42,7 +43,7 @@ export class LogGate {
     if (space.hasRoom(neededBytes)) this.#bytesBelowFloor = 0
     else if (this.#bytesBelowFloor + bytes <= allowanceBytes) this.#bytesBelowFloor += bytes
     else {
-      if (!this.#isPolling) void this.#poll(neededBytes)
+      if (!this.#isPolling) inBackground(this.#poll(neededBytes))
       return false
     }
     return true

@@ -14,6 +14,7 @@
  *    could outrun every attempt during its verification (hazard D6.48).
  */
 
+import { inBackground } from '../base/background.js'
 import { CorruptionError, UnavailableError } from '../base/errors.js'
 import { type NodeId, nodeOf } from '../base/node-id.js'
 import type { InstallRequest } from '../raft/types.js'
@@ -133,7 +134,7 @@ export class RaftSnapshots implements ReplicaRaftSnapshots {
     const fitted =
       this.#room === undefined
         ? target
-        : this.#room.fit(group, minIndex, target, () => void this.#receiver.cancel(group))
+        : this.#room.fit(group, minIndex, target, () => inBackground(this.#receiver.cancel(group)))
     if (fitted !== undefined) this.#receiver.offer(group, from, minIndex, fitted)
   }
 

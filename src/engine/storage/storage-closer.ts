@@ -4,8 +4,10 @@
  * Invariant: every step runs, and only after the previous one has settled, whether or not its caller still waits. The
  * last step unlocks the directory, which therefore stays locked for as long as a write is outstanding.
  */
+
 import { readdir, stat } from 'node:fs/promises'
 import { join } from 'node:path'
+import { inBackground } from '../../base/background.js'
 import { unlessStalled } from '../../base/disk-wait.js'
 import { storeEntries } from '../../base/owned-paths.js'
 import type { Runtime } from '../../base/runtime.js'
@@ -43,9 +45,11 @@ export class StorageCloser {
     this.settled = work.catch(() => {})
     if (this.#isStepPending) return
     this.#isStepPending = true
-    void this.settled.then(() => {
-      this.#isStepPending = false
-    })
+    inBackground(
+      this.settled.then(() => {
+        this.#isStepPending = false
+      }),
+    )
     const { location, stalls } = this.#directory
     const { stalledForMs } = stalls
     stalls.close()

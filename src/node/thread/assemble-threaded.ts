@@ -6,6 +6,7 @@
  * 1. The node is assembled within the message that says that the member is open, so it misses no later event.
  * 2. The death of the thread is a failure of the node, and closes the client, so every waiting call settles.
  */
+import { inBackground } from '../../base/background.js'
 import { unlessStalled } from '../../base/disk-wait.js'
 import { messageOf } from '../../base/errors.js'
 import { systemRuntime as runtime } from '../../base/runtime.js'
@@ -174,7 +175,7 @@ async function closeThread(
   } catch (error) {
     if (isDiskStall(error)) {
       thread.releaseTransport()
-      void unlocked.then(() => thread.stop())
+      inBackground(unlocked.then(() => thread.stop()))
     } else await thread.stop()
     throw error
   }

@@ -9,6 +9,7 @@
  * 3. If the application hangs until the queue is full, it loses events and log lines, and is told how many. It never
  *    loses a failure.
  */
+import { inBackground } from '../../base/background.js'
 import { UnavailableError } from '../../base/errors.js'
 import { systemRuntime } from '../../base/runtime.js'
 import { linkSignals } from '../../base/signals.js'
@@ -158,14 +159,16 @@ export class EngineService {
       reportRefusal: (refusal) => this.#notices.reportRefusal(refusal),
       beginClosing: () => health.close(),
       close: () =>
-        void member
-          .close()
-          .then(
-            () => link.notify('closed', report(), null),
-            (error: unknown) => link.notify('closed', report(), cloneError(error)),
-          )
-          .then(member.unlocked)
-          .then(() => link.notify('unlocked')),
+        inBackground(
+          member
+            .close()
+            .then(
+              () => link.notify('closed', report(), null),
+              (error: unknown) => link.notify('closed', report(), cloneError(error)),
+            )
+            .then(member.unlocked)
+            .then(() => link.notify('unlocked')),
+        ),
     })
   }
 

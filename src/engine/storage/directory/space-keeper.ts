@@ -7,6 +7,7 @@
  * 2. A write is repeated only if its failure proves that it had no effect.
  * 3. Writes wait only while the store runs. During opening and closing they are rejected, so that neither hangs.
  */
+import { warnOfFailure } from '../../../base/background.js'
 import { ClosedError, messageOf, QuorateError } from '../../../base/errors.js'
 import type { Cancel } from '../../../base/runtime.js'
 import { pause } from '../../../base/waiting.js'
@@ -189,12 +190,14 @@ export class SpaceKeeper {
     if (this.#phase !== 'running' || this.#upkeep !== null || this.#ballast === undefined) return
     this.#cancelUpkeep()
     this.#bytesSinceUpkeep = 0
-    this.#upkeep = this.#resize(this.#ballast, isIdle).then(() => {
-      this.#upkeep = null
-      if (this.#phase !== 'running') return
-      this.#cancelUpkeep = this.volume.runtime.schedule(upkeepMs, () => this.#startUpkeep(true))
-      this.consume(0)
-    })
+    this.#upkeep = this.#resize(this.#ballast, isIdle)
+      .then(() => {
+        this.#upkeep = null
+        if (this.#phase !== 'running') return
+        this.#cancelUpkeep = this.volume.runtime.schedule(upkeepMs, () => this.#startUpkeep(true))
+        this.consume(0)
+      })
+      .catch(warnOfFailure)
   }
 
   async #resize(ballast: Ballast, isIdle: boolean): Promise<void> {

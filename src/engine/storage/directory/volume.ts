@@ -6,7 +6,9 @@
  *    occupies one thread of the pool and never blocks the engine.
  * 2. The store's own writes count from the moment they are reported, so a fast writer cannot outrun the measurements.
  */
+
 import { stat, statfs } from 'node:fs/promises'
+import { inBackground } from '../../../base/background.js'
 import { type Runtime, systemRuntime } from '../../../base/runtime.js'
 import { withPoolThread } from '../../../base/thread-pool.js'
 
@@ -81,14 +83,14 @@ export class Volume {
 
   /** The last measurement, less what the store has written since. After a pause, call `refresh` first. */
   get freeBytes(): number {
-    if (this.isStale) void this.refresh()
+    if (this.isStale) inBackground(this.refresh())
     return Math.max(0, this.#space.freeBytes - this.#consumedBytes)
   }
 
   /** Like `freeBytes`, but corrected for the blocks that only root may use. It decides whether a write is attempted. */
   get writableBytes(): number {
     const { freeBytes, writableBytes = freeBytes } = this.#space
-    if (this.isStale) void this.refresh()
+    if (this.isStale) inBackground(this.refresh())
     return writableBytes - this.#consumedBytes
   }
 
