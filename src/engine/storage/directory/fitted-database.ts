@@ -2,7 +2,8 @@
  * Fits a database to its volume: its write buffer is small where space is, and its batches wait for room.
  *
  * Invariants:
- * 1. Batches reach the database in the order in which `write` was called.
+ * 1. Batches reach the database in the order in which `write` was called. Only one that waits for space and has
+ *    `whileWaiting` is overtaken, because the batches behind it may be what frees the space.
  * 2. A batch that waits holds no lock, so reads go on.
  * 3. LevelDB's log file stays a small share of the free space, because flushing it, opening the database and making a
  *    checkpoint each need as much space again.
@@ -81,18 +82,27 @@ export function fitDatabase(
           bytes += key.length + recordOverheadBytes
           batch.del(key)
         },
-        write: (how) => {
+        write: ({ whileWaiting, ...how }) => {
+          let startNext = () => {}
+          const stepAside = () => {
+            startNext()
+            whileWaiting!()
+          }
           const written = lastWrite.then(async () => {
             await space.whenRoom(
               () => roomFor(bytes),
               () => batch.write(how),
               isUnwritten,
+              whileWaiting && stepAside,
             )
             space.consume(bytes)
             bufferedBytes = Math.min(bufferedBytes, options.writeBufferBytes) + bytes
             flushIfLarge()
           })
-          lastWrite = written.catch(() => {})
+          lastWrite = new Promise<void>((resolve) => {
+            startNext = resolve
+          })
+          written.then(startNext, startNext)
           return written
         },
       }

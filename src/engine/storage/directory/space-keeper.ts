@@ -121,6 +121,7 @@ export class SpaceKeeper {
     neededBytes: () => number,
     write: () => Promise<void>,
     isUnwritten: (error: unknown) => boolean,
+    whileWaiting?: () => void,
   ): Promise<void> {
     try {
       for (let attempt = 1; ; attempt++) {
@@ -136,6 +137,7 @@ export class SpaceKeeper {
         if (attempt > 2) {
           if (this.#phase === 'opening') throw this.#fullDiskError(bytes)
           if (this.#phase === 'closing') throw new ClosedError('The store was closed while its disk was full')
+          whileWaiting?.()
           this.#held.add(write)
           await pause(this.volume.runtime, spacePollMs)
         }

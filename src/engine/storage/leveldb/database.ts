@@ -20,8 +20,11 @@ export interface DatabaseBatch {
   put(key: Uint8Array, value: Uint8Array): unknown
   /** Adds a delete to the batch. */
   del(key: Uint8Array): unknown
-  /** Writes the batch. With `sync`, it is durable when the promise resolves. */
-  write(options: { sync: boolean }): Promise<void>
+  /**
+   * Writes the batch. With `sync`, it is durable when the promise resolves. `whileWaiting` is called repeatedly while
+   * the batch waits for disk space, and may throw to withdraw it. Later batches may overtake a batch that has it.
+   */
+  write(options: { sync: boolean; whileWaiting?: () => void }): Promise<void>
 }
 
 /** The keys from `gte` (inclusive) to `lt` (exclusive), in byte order. */

@@ -11,6 +11,7 @@
  * 4. A flush never includes an entry that is not yet durable in this node's own log. A leader can apply an entry that
  *    only its followers have stored, and a node whose log ends before its state could not restart.
  * 5. At most one flush or install is in flight. The host stops applying while `congested` or `awaitsLog` is true.
+ *    Only a flush that waits for disk space is overtaken by an install, which frees space, and is then withdrawn.
  * 6. A Raft snapshot is staged in the standby area (area-pair.ts) and becomes the state in one synced batch, but only
  *    if it is ahead of the state. The state never moves backwards, except to repair it.
  */
@@ -39,6 +40,9 @@ const bytesPerSlice = 256 * 1024
  * buffer each time it doubles, which blocks the event loop.
  */
 const largeRecordBytes = 4096
+
+/** Ends a flush of a state that a Raft snapshot has replaced. */
+class FlushWithdrawn extends Error {}
 
 /** The owner of a state store. It provides the store's inputs and receives its events. */
 export interface StateOwner {
@@ -87,6 +91,8 @@ export class StateStore {
   #flushedIndex = 0
   #flushing: Promise<void> | null = null
   #installing: Promise<void> | null = null
+  /** Set by an install, and called repeatedly while the flush in flight waits for disk space. */
+  #onFlushWaiting: (() => void) | null = null
   #cancelTimer: (() => void) | null = null
   /** A flush is due, and starts as soon as it is allowed to. */
   #due = false
@@ -331,7 +337,7 @@ export class StateStore {
       () => this.#finishFlush(),
       (error: unknown) => {
         this.#flushing = null
-        this.#fail(error)
+        if (!(error instanceof FlushWithdrawn)) this.#fail(error)
       },
     )
   }
@@ -366,7 +372,7 @@ export class StateStore {
     }
     batch.put(prefix + appliedKey, writeU64(new Writer(8), appliedIndex).finish())
     this.assertLogged(appliedIndex)
-    await batch.write()
+    await batch.write(() => this.#onFlushWaiting?.())
     this.#flushedIndex = appliedIndex
     this.#table.thaw()
     for (let slice = 0; this.#table.shrink(); slice++)
@@ -419,10 +425,11 @@ export class StateStore {
       done = resolve
     })
     try {
-      await this.#flushing
+      await (this.#flushing && this.#untilFlushEndsOrWaits())
       const isAhead = (isRepair || index > this.#appliedIndex) && !this.#failed && !this.#closed
       if (isAhead) {
         await this.#areas.commitStaged(index, origin)
+        if (this.#flushing !== null) await this.#withdrawFlush()
         this.#areas.swap()
         this.#table = new RecordTable(this.#options.cacheBytes)
         for (const changed of this.#trackers ?? []) changed.isInvalidated = true
@@ -433,10 +440,25 @@ export class StateStore {
       }
       return isAhead
     } finally {
-      this.#installing = null
+      this.#installing = this.#onFlushWaiting = null
       this.discardStaging()
       done()
     }
+  }
+
+  #untilFlushEndsOrWaits(): Promise<void> {
+    return new Promise((resolve, reject) => {
+      this.#onFlushWaiting = resolve
+      this.#flushing!.then(resolve, reject)
+    })
+  }
+
+  /** The flush may still find room. It then goes to the old area, which must not be cleared before that. */
+  async #withdrawFlush(): Promise<void> {
+    this.#onFlushWaiting = () => {
+      throw new FlushWithdrawn('A Raft snapshot has replaced the state')
+    }
+    await this.#flushing
   }
 
   /** Returns the `origin` that was passed to `install`, or undefined if the state is not from a Raft snapshot. */

@@ -49,9 +49,9 @@ export class RecordBatch {
     this.bytes += key.length
   }
 
-  /** Writes the batch durably. */
-  write(): Promise<void> {
-    return this.#batch.write({ sync: true })
+  /** Writes the batch durably. `DatabaseBatch` describes `whileWaiting`. */
+  write(whileWaiting?: () => void): Promise<void> {
+    return this.#batch.write({ sync: true, ...(whileWaiting && { whileWaiting }) })
   }
 }
 

@@ -10,6 +10,8 @@ import { fitDatabase, fitOptions } from '../../../../src/engine/storage/director
 import { SpaceKeeper } from '../../../../src/engine/storage/directory/space-keeper.js'
 import { Volume } from '../../../../src/engine/storage/directory/volume.js'
 import { type Database, readPage } from '../../../../src/engine/storage/leveldb/database.js'
+import { appliedKey } from '../../../../src/engine/storage/state/state-capture.js'
+import { StateStore } from '../../../../src/engine/storage/state/state-store.js'
 import { SimulatedRuntime } from '../../../../src/testing/simulated-runtime.js'
 import { failureOf } from '../../../support/conditions.js'
 import { withTempDirectory } from '../../../support/directories.js'
@@ -103,6 +105,39 @@ describe('a database on a small volume', () => {
       expect(flushes).to.equal(expected)
     }
   })
+})
+
+describe('a state whose flush waits for space', () => {
+  for (const [title, stagedIndex, expected] of [
+    ['installs a Raft snapshot, and withdraws the flush', 9, [9, false]],
+    ['keeps the flush if the Raft snapshot is invalid', 8, [1, true]],
+  ] as const)
+    it(title, async () => {
+      const { runtime, disk, space, open } = simulate(mebibyte)
+      const failures: unknown[] = []
+      const onFailure = (error: unknown) => failures.push(error)
+      const store = new StateStore({
+        database: await open(),
+        group: 1,
+        runtime,
+        decode: () => ({ sizeBytes: 0, encode: () => {} }),
+        cacheBytes: () => 0,
+        flushBytes: 1,
+        flushAfterMs: 1,
+        owner: { durableIndex: 1, bufferedBytes: 0, beforeFlush: () => {}, onFlushed: () => {}, onFailure },
+      })
+      store.set('old', { sizeBytes: mebibyte, encode: (writer) => void writer.raw(Buffer.alloc(mebibyte)) })
+      store.advance(1)
+      await runtime.advance(1000)
+      await store.stage([[Buffer.from(appliedKey, 'latin1'), Buffer.of(0, 0, 0, 0, 0, 0, 0, stagedIndex)]])
+      const installed = failureOf(store.install(9, key, () => {}))
+      await runtime.advance(1000)
+      expect([store.appliedIndex, space.isOutOfSpace]).to.deep.equal(expected)
+      disk.freeBytes = 50 * mebibyte
+      await runtime.advance(1000)
+      await installed
+      expect([store.flushedIndex, store.get('old') !== undefined, ...failures]).to.deep.equal(expected)
+    })
 })
 
 describe('LogGate', () => {
