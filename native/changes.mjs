@@ -55,6 +55,21 @@ export const changes = [
     replace:
       'double result = std::max(10. * 1048576.0, 1. * config::kL0_CompactionTrigger * options->write_buffer_size);',
   },
+  // A flushed write buffer skips the levels in which it overlaps no table. The inputs of a requested compaction can have
+  // gaps, which its output then covers. A level would be left with overlapping tables, and reads would miss their keys.
+  {
+    file: `${leveldb}/db/db_impl.cc`,
+    find: 'if (base != NULL) {',
+    replace: 'if (base != NULL && manual_compaction_ == NULL) {',
+  },
+  // An error wakes the caller of a requested compaction, whose request the compaction thread may still be using.
+  {
+    file: `${leveldb}/db/db_impl.cc`,
+    find: '  if (manual_compaction_ == &manual) {\n',
+    replace: `  while (manual_compaction_ == &manual && bg_compaction_scheduled_) bg_cv_.Wait();
+  if (manual_compaction_ == &manual) {
+`,
+  },
   // The addon closes a database only after a requested compaction has ended, which can take seconds. Reading the
   // property `leveldb.abandon-compactions` makes compactions fail as they do during a shutdown. No write may follow.
   {
@@ -76,7 +91,7 @@ export const changes = [
     file: `${leveldb}/db/db_impl.cc`,
     find: '    // Prioritize immutable compaction work\n',
     replace: `    if (closing_.Acquire_Load()) {
-      status = Status::IOError("Closing DB during compaction");
+      status = Status::IOError("Deleting DB during compaction");
       break;
     }
 `,

@@ -144,7 +144,12 @@ static bool HasRoom(const std::string& directory, const Compaction* c) {
   after(
     database,
     'void DBImpl::RecordBackgroundError(const Status& s) {\n',
-    '  if (s.ToString() == "IO error: Deleting DB during compaction") return;\n',
+    `  if (s.ToString() == "IO error: Deleting DB during compaction") {
+    compactions_paused_ = true;
+    paused_micros_ = env_->NowMicros();
+    return;
+  }
+`,
   ),
   // Nothing waits for paused work. The write buffer and level 0 grow instead, by no more than the disk has room for.
   before(database, 'imm_ != NULL && bg_error_.ok()', '!flush_paused_ && '),

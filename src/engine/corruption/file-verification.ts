@@ -86,15 +86,19 @@ export class FileVerification {
     warn: (text: string) => void,
   ): Promise<void> {
     const { engine, directory } = this.#options
-    for (const { file, reason } of (await directory.log.verifyFiles?.(pace)) ?? []) {
-      if (isWriteAheadLog(file)) warn(`the file ${file} of the log database was corrupt, and has been replaced`)
+    for (const { file, reason, remains } of (await directory.log.verifyFiles?.(pace)) ?? []) {
+      if (isWriteAheadLog(file) && !remains)
+        warn(`the file ${file} of the log database was corrupt, and has been replaced`)
       else warn(`the file ${file} of the log database is corrupt (${reason}), so the node may not open again`)
     }
     const files = (await directory.state.verifyFiles?.(pace)) ?? []
     await pace(0)
     for (const corrupt of files) {
       if (isWriteAheadLog(corrupt.file)) {
-        warn(`the file ${corrupt.file} of the state database was corrupt, and has been replaced`)
+        const outcome = corrupt.remains
+          ? 'is corrupt, and could not be replaced; free disk space, and check again before you restart the node'
+          : 'was corrupt, and has been replaced'
+        warn(`the file ${corrupt.file} of the state database ${outcome}`)
         continue
       }
       const affected = engine.host.replicas.filter((replica) => affects(corrupt, replica)).map((each) => each.group)

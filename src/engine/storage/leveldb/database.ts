@@ -66,6 +66,8 @@ export interface CorruptFile {
    * next opening of the database.
    */
   readonly keys: { readonly first: Uint8Array; readonly last: Uint8Array } | null
+  /** Set for a log file that the verification could not replace, for example on a full disk. */
+  readonly remains?: true
 }
 
 /** The read operations of a database. */

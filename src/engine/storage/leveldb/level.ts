@@ -9,6 +9,7 @@
 import { ClosedError } from '../../../base/errors.js'
 import { withPoolThread } from '../../../base/thread-pool.js'
 import { type Binding, type Entry, type Handle, loadBinding } from './binding.js'
+import { CompactionGuard } from './compaction-guard.js'
 import type { DatabaseBatch } from './database.js'
 import { isUnwritten } from './file-names.js'
 
@@ -43,6 +44,9 @@ export interface LevelIterator {
 const getFlags = 1 | 4
 /** The addon marks the end of an iterator in this byte. It is never read, so all iterators share it. */
 const iteratorState = new Uint8Array(new ArrayBuffer(1))
+/** The most that the write buffer takes for an average record, beyond its key and value. */
+const recordOverheadBytes = 48
+const noKey = new Uint8Array(0)
 
 export class Level {
   readonly location: string
@@ -53,17 +57,19 @@ export class Level {
   /** The writes and compactions that are in flight or wait for a thread. */
   readonly #writes = new Set<Promise<void>>()
   readonly #compactions = new Set<Promise<void>>()
+  readonly #guard: CompactionGuard | undefined
   #closing: Promise<void> | undefined
 
-  private constructor(location: string, binding: Binding, handle: Handle) {
+  private constructor(location: string, binding: Binding, handle: Handle, guard: CompactionGuard | undefined) {
     this.location = location
     this.#binding = binding
     this.#handle = handle
+    this.#guard = guard
   }
 
   /** Opens the database in an existing directory, and creates it if the directory is empty. */
   static async open(location: string, options: LevelOptions): Promise<Level> {
-    const { binding } = await loadBinding()
+    const { binding, leveldb } = await loadBinding()
     const handle = binding.db_init()
     try {
       await withPoolThread(() => binding.db_open(handle, location, options))
@@ -71,7 +77,9 @@ export class Level {
       await binding.db_close(handle)
       throw error
     }
-    return new Level(location, binding, handle)
+    const flush = () => withPoolThread(() => binding.db_compact_range(handle, noKey, noKey))
+    const guard = leveldb.build === 'stock' ? new CompactionGuard(options.writeBufferSize, flush) : undefined
+    return new Level(location, binding, handle, guard)
   }
 
   get #open(): Binding {
@@ -110,18 +118,26 @@ export class Level {
   batch(): DatabaseBatch {
     const handle = this.#open.batch_init(this.#handle)
     let isWritten = false
+    let bytes = 0
     // The thread pool reads the batch while it is written.
     const unwritten = () => {
       if (isWritten) throw new ClosedError('The batch has been written')
       return this.#open
     }
     return {
-      put: (key, value) => unwritten().batch_put(handle, key, value),
-      del: (key) => unwritten().batch_del(handle, key),
+      put: (key, value) => {
+        unwritten().batch_put(handle, key, value)
+        bytes += key.length + value.length + recordOverheadBytes
+      },
+      del: (key) => {
+        unwritten().batch_del(handle, key)
+        bytes += key.length + recordOverheadBytes
+      },
       write: async (options) => {
         const binding = unwritten()
         isWritten = true
-        await this.#track(this.#writes, () => binding.batch_write(handle, options)).catch((error: unknown) => {
+        const write = () => withPoolThread(() => binding.batch_write(handle, options))
+        await this.#track(this.#writes, this.#guard?.write(bytes, write) ?? write()).catch((error: unknown) => {
           isWritten = !isUnwritten(error)
           throw error
         })
@@ -135,11 +151,12 @@ export class Level {
 
   async compactRange(gte: Uint8Array, lt: Uint8Array): Promise<void> {
     const binding = this.#open
-    return this.#track(this.#compactions, () => binding.db_compact_range(this.#handle, gte, lt))
+    const compact = () => withPoolThread(() => binding.db_compact_range(this.#handle, gte, lt))
+    return this.#track(this.#compactions, this.#guard?.compact(compact) ?? compact())
   }
 
-  #track(calls: Set<Promise<void>>, call: () => Promise<void>): Promise<void> {
-    const done = withPoolThread(call).finally(() => calls.delete(done))
+  #track(calls: Set<Promise<void>>, call: Promise<void>): Promise<void> {
+    const done = call.finally(() => calls.delete(done))
     calls.add(done)
     return done
   }

@@ -2,7 +2,7 @@
  * Opens a real LevelDB as a `Database`, behind the read-write lock. It also converts LevelDB's errors
  * to QuorateErrors that name the directory.
  */
-import { statfs } from 'node:fs/promises'
+import { readdir, statfs } from 'node:fs/promises'
 import { CorruptionError, isError, messageOf, QuorateError, RefusedError } from '../../../base/errors.js'
 import { createCheckpoint, removeCheckpoint } from './checkpoint.js'
 import { checkBeforeOpen } from './corruption/before-open.js'
@@ -70,8 +70,11 @@ async function openUnlocked(location: string, options: DatabaseOptions): Promise
     iterate: (range) => iterateLevel(level, range, (cause) => toReadError(location, cause)),
     verifyFiles: async (pace, range) => {
       const found = await verifyFiles(location, pace, range)
-      if (found.some(({ file }) => file.endsWith('.log'))) await replaceLogs()
-      return found
+      if (!found.some(({ file }) => file.endsWith('.log'))) return found
+      await replaceLogs()
+      // LevelDB does not report that a requested flush has failed.
+      const logs = (await readdir(location)).filter((name) => name.endsWith('.log'))
+      return found.map((each) => (logs.includes(each.file) ? { ...each, remains: true } : each))
     },
     batch: () => {
       const batch = level.batch()

@@ -1,5 +1,5 @@
 /** Tests that quorate's build of LevelDB continues after a full disk (native/full-disk.mjs). */
-import { mkdtempSync, readdirSync, readFileSync } from 'node:fs'
+import { mkdtempSync, readdirSync, readFileSync, rmSync, statfsSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { expect } from 'chai'
@@ -7,6 +7,7 @@ import { isUnwritten } from '../../../../src/engine/storage/leveldb/file-names.j
 import { openLevel } from '../../../../src/engine/storage/leveldb/open-level.js'
 import { SimulatedRuntime } from '../../../../src/testing/simulated-runtime.js'
 import { SmallDisk } from '../../../processes/support/small-disk.js'
+import { forkChild, killChild, nextMessage, sendTo } from '../../../support/child.js'
 import { failureOf } from '../../../support/conditions.js'
 import { requireOwnBuild } from '../../../support/leveldb-build.js'
 import { notRun } from '../../../support/not-run.js'
@@ -17,13 +18,77 @@ const options = { cacheBytes: 1 << 20, writeBufferBytes: 256 * 1024 }
 const allKeys = { gte: Uint8Array.of(0), lt: Uint8Array.of(0xff) }
 
 describe("quorate's build of LevelDB on a disk that fills again and again", () => {
-  it('repeats batches, flushes and compactions, and loses nothing', async function () {
-    requireOwnBuild(this)
-    const reaper = new Reaper()
+  let reaper: Reaper
+  beforeEach(() => {
+    reaper = new Reaper()
+  })
+  afterEach(() => reaper.end())
+
+  async function mount(context: Mocha.Context, bytes: number): Promise<SmallDisk> {
+    requireOwnBuild(context)
     const directory = mkdtempSync(join(tmpdir(), 'quorate-test-'))
     reaper.add('folder', directory)
-    const disk = await SmallDisk.mount(join(directory, 'disk'), 128 << 20, reaper)
-    if (disk === null) return reaper.end().then(() => notRun(this, 'this process may not mount a file system'))
+    const disk = await SmallDisk.mount(join(directory, 'disk'), bytes, reaper)
+    return disk ?? notRun(context, 'this process may not mount a file system')
+  }
+
+  it('matches a model through compactions, checkpoints, reopening and SIGKILL', async function () {
+    this.timeout(120_000)
+    const { location } = await mount(this, 32 << 20)
+    const seed = newSeed()
+    const random = new SimulatedRuntime({ seed })
+    const filler = join(location, 'filler')
+    const zeros = Buffer.alloc(32 << 20)
+    const program = new URL('../../support/full-disk-writer.js', import.meta.url)
+    let [acknowledged, refusals] = [0, 0]
+    for (let run = 0; run < 6; run++) {
+      const child = forkChild(program, [location, `${seed}`, `${acknowledged}`], { reaper })
+      try {
+        for (let step = 0; step < 250; step++) {
+          const { count, isFull } = await nextMessage<{ count: number; isFull: boolean }>(child)
+          acknowledged = Math.max(acknowledged, count)
+          if (isFull) refusals++
+          sendTo(child, 'continue')
+          if (random.random() > (isFull ? 0.3 : 0.05)) continue
+          if (isFull) rmSync(filler, { force: true })
+          const { bavail, bsize } = statfsSync(location)
+          const bytes = Math.max(0, bavail * bsize - random.random() ** 3 * (8 << 20))
+          try {
+            writeFileSync(filler, zeros.subarray(0, bytes), { flag: 'a' })
+          } catch (error) {
+            expect(error).to.include({ code: 'ENOSPC' })
+          }
+        }
+      } finally {
+        await killChild(child)
+      }
+    }
+    expect(acknowledged).to.be.above(100)
+    expect(refusals).to.be.above(10)
+  })
+
+  it('says that a corrupt log file remains if its replacement does not fit', async function () {
+    const disk = await mount(this, 8 << 20)
+    const database = await openLevel(disk.location, options)
+    const verify = async () => (await database.verifyFiles!()).map(({ remains }) => remains)
+    try {
+      for (const key of [1, 2]) {
+        const batch = database.batch()
+        batch.put(Uint8Array.of(key), Buffer.alloc(100))
+        await batch.write({ sync: true })
+      }
+      writeFileSync(join(disk.location, '000003.log'), 'bad', { flag: 'r+' })
+      await disk.fill(0)
+      expect(await verify()).to.deep.equal([true])
+      await disk.free()
+      expect([await verify(), await verify()]).to.deep.equal([[undefined], []])
+    } finally {
+      await database.close()
+    }
+  })
+
+  it('repeats batches, flushes and compactions, and loses nothing', async function () {
+    const disk = await mount(this, 128 << 20)
     const random = new SimulatedRuntime({ seed: newSeed() })
     const below = (limit: number) => Math.floor(random.random() * limit)
     const written = new Map<number, Uint8Array>()
@@ -59,7 +124,6 @@ describe("quorate's build of LevelDB on a disk that fills again and again", () =
       expect(logs.map((name) => readFileSync(join(disk.location, name)).length)).to.deep.equal([0])
     } finally {
       await database.close()
-      await reaper.end()
     }
   })
 })
