@@ -29,8 +29,13 @@ export interface Reserve {
 /** The fraction lets LevelDB compact on a volume of 60 MB. The cap keeps a large, nearly full disk usable. */
 export const defaultReserve: Reserve = { fraction: 0.3, maxBytes: 256 * 1024 * 1024 }
 
-/** Reading `freeBytes` starts a measurement if the last one is this old. */
-const maxAgeMs = 20
+/**
+ * Reading `freeBytes` starts a measurement once another program, writing this fast, could have reached the reserve.
+ * Measuring a spacious volume as often as a tight one would add noticeably to the processor time of writes.
+ */
+const maxBytesPerMs = 10_000_000
+const minAgeMs = 20
+const maxAgeMs = 2000
 
 export interface VolumeOptions {
   readonly runtime: Runtime
@@ -96,7 +101,8 @@ export class Volume {
 
   /** Whether the last measurement is old enough for another program to have changed the free space much. */
   get isStale(): boolean {
-    return this.#options.runtime.nowMs() - this.#measuredMs >= maxAgeMs
+    const safeMs = (this.#space.freeBytes - this.reserveBytes) / maxBytesPerMs
+    return this.#options.runtime.nowMs() - this.#measuredMs >= Math.min(Math.max(safeMs, minAgeMs), maxAgeMs)
   }
 
   /** It is 0 if the reserve is switched off. */

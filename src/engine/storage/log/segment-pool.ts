@@ -42,7 +42,12 @@ export class Segment {
   }
 }
 
+/** Extending a file takes three calls, which most frames are spared. */
+const extendAheadBytes = 256 * 1024
+
 export class SegmentPool {
+  /** The sizes to which files were extended. Unlike `Segment.bytes`, they may not survive a power failure. */
+  readonly #extendedBytes = new WeakMap<Segment, number>()
   readonly #environment: LogEnvironment
   readonly #segments = new Set<Segment>()
   #lastId = 0
@@ -132,10 +137,13 @@ export class SegmentPool {
   }
 
   /** Allocates the place of a frame, and waits for space if necessary. A failed write of a frame would be final. */
-  async extend({ file }: Segment, start: number, end: number): Promise<void> {
+  async extend(segment: Segment, start: number, end: number): Promise<void> {
     const { space } = this.#environment
-    await space?.whenRoom(end - start, async () => file.extend?.(start, end - start))
-    space?.consume(end - start)
+    if (space === undefined || end <= (this.#extendedBytes.get(segment) ?? 0)) return
+    const bytes = end - start + (this.#hasRoom(2 * this.#environment.segmentBytes) ? extendAheadBytes : 0)
+    await space.whenRoom(bytes, async () => segment.file.extend?.(start, bytes))
+    space.consume(bytes)
+    this.#extendedBytes.set(segment, start + bytes)
   }
 
   async #create(): Promise<Segment> {

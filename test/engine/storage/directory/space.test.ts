@@ -39,6 +39,19 @@ function put(database: Database, bytes: number): Promise<void> {
 }
 
 describe('Volume', () => {
+  it('is measured less often the more space it has', async () => {
+    for (const [freeBytes, afterMs] of [
+      [50 * mebibyte, 20],
+      [1e12, 2000],
+    ] as const) {
+      const { runtime, volume } = simulate(freeBytes)
+      await runtime.advance(afterMs - 1)
+      expect(volume.isStale).to.equal(false)
+      await runtime.advance(1)
+      expect(volume.isStale).to.equal(true)
+    }
+  })
+
   it('counts writes at once, and keeps one measurement in flight on a hung mount', async () => {
     const runtime = new SimulatedRuntime({ seed: 1 })
     let calls = 0
