@@ -3,6 +3,7 @@
  *
  * Invariant: only fields that every release sends are required. Unknown fields are passed through.
  */
+import type { DiskSpaceStatus } from '../base/disk-space.js'
 import { CorruptionError } from '../base/errors.js'
 import type { NodeId } from '../base/node-id.js'
 import type { DiskFault } from '../engine/disk-watch.js'
@@ -19,6 +20,7 @@ export interface PeerStatus {
   readonly failure: string | null
   readonly failureScope?: 'node' | 'replica'
   readonly failedReplicas?: readonly { readonly group: number }[]
+  readonly diskSpace?: Pick<DiskSpaceStatus, 'state'>
   readonly diskFault?: DiskFault
   readonly groups: readonly PeerReplica[]
 }

@@ -11,6 +11,7 @@ import { InvalidArgumentError, UnavailableError } from '../base/errors.js'
 import type { NodeId } from '../base/node-id.js'
 import { isTransient } from '../base/retry.js'
 import { pause } from '../base/waiting.js'
+import { metaGroup } from '../kv/codec/command.js'
 import type { ClusterGroup, ClusterMap } from '../shard/map/cluster-map.js'
 import type { MajorityCheckOptions } from './majority-check.js'
 import type { PeerReplica } from './peer-status.js'
@@ -143,7 +144,16 @@ function obstacleOf(
   // Leaders up to 0.3.0 do not report a change, and list a voter that is joining as a learner too.
   const established = voters.filter((id) => !learners.includes(id) || silent.includes(id))
   const size = Math.min(established.length, members.length)
-  if (2 * lost < size) return null
+  if (2 * lost < size) {
+    const isFull = (id: NodeId) => survey.responses.get(id)?.diskSpace?.state === 'full'
+    const full = working.filter(isFull)
+    // A group that refuses writes anyway must not prevent the restarts that enlarge its volumes.
+    const isNeeded = leader.group !== metaGroup && !isFull(nodeId) && faultOfVoter(nodeId, leader, survey) === null
+    const tipsOver = 2 * (faults.length + full.length) < size && 2 * (lost + full.length) >= size
+    return isNeeded && tipsOver
+      ? `writes would be refused, because disk space is below the reserve on ${full.join(', ')}`
+      : null
+  }
   if (faults.length > 0) return `no majority would remain, because ${faults.join(' and ')}`
   if (size < members.length) return 'no majority would remain, because new replicas are still catching up'
   if (!members.includes(nodeId)) return `the replica on ${nodeId} has not been removed yet`

@@ -64,7 +64,7 @@ export class DiskWatch {
   #isProbeQueued = false
   #logWrites = 0
   #lastWriteMs: number
-  #hasReportedStall = false
+  #reportedFault: DiskFault | null = null
 
   constructor(options: DiskWatchOptions) {
     this.#options = options
@@ -96,11 +96,12 @@ export class DiskWatch {
     if (host.logWrites !== this.#logWrites) this.#lastWriteMs = runtime.nowMs()
     this.#logWrites = host.logWrites
     if (runtime.nowMs() - this.#lastWriteMs >= idleProbeIntervalMs) inBackground(this.#probe())
-    const isStalled = this.fault === 'stalled'
-    if (isStalled === this.#hasReportedStall) return
-    this.#hasReportedStall = isStalled
+    const { fault } = this
+    if (fault === this.#reportedFault) return
+    this.#reportedFault = fault
     const fields = { code: 'DISK_STALL' } as const
-    if (isStalled) onNotice?.('error', `the disk has completed no write for ${stalledAfterMs / 1000} seconds`, fields)
+    if (fault === 'full') onNotice?.('error', 'the disk has no space left, so writes wait until some is freed', fields)
+    else if (fault) onNotice?.('error', `the disk has completed no write for ${stalledAfterMs / 1000} seconds`, fields)
     else onNotice?.('info', 'the disk completes writes again', fields)
   }
 

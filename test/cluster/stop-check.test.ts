@@ -1,5 +1,6 @@
 /** Tests `cluster.checkStop` on complete nodes in simulated time. */
 import { expect } from 'chai'
+import { NodeHealth } from '../../src/node/health.js'
 import { healthScenario as scenario } from '../labs/support/health-lab.js'
 import { failureOf } from '../support/conditions.js'
 
@@ -68,6 +69,23 @@ describe('cluster.checkStop', () => {
       lab.crash(1)
       await lab.write()
     })
+
+  scenario('keeps a majority with disk space, unless there is none anyway', async (lab) => {
+    const cluster = await lab.controller()
+    const full = ['n3']
+    lab.seams.replace(NodeHealth, 'facts', (facts) => {
+      return function () {
+        const found = facts.call(this)
+        const diskSpace = { state: 'full', reserveBytes: 1, warningBytes: 1, resumeBytes: 1 } as const
+        return full.includes(found.id) ? { ...found, diskSpace } : found
+      }
+    })
+    const { reasons } = await cluster.checkStop('n1')
+    expect(reasons).to.deep.equal(['group 1: writes would be refused, because disk space is below the reserve on n3'])
+    expect(await cluster.checkStop('n3')).to.deep.equal(safe)
+    full.push('n2')
+    for (const id of ['n1', 'n2']) expect(await cluster.checkStop(id)).to.deep.equal(safe)
+  })
 
   scenario('knows a removed node, and allows neither of the two that remain', async (lab) => {
     const cluster = await lab.controller()
