@@ -26,7 +26,7 @@ export interface Findings {
 
 const diskFaults: Readonly<Record<DiskFault, string>> = {
   stalled: 'the disk is stalled: it completes no writes',
-  full: 'the disk is full: the node stores nothing until space is freed',
+  full: 'the disk is full: the node stores nothing until you delete other files, enlarge the volume or replace the node',
 }
 
 /** Returns the reason why the process should be restarted, if there is one. */
