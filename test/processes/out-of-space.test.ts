@@ -80,7 +80,7 @@ describe('a store that is out of space', function () {
     const client = await openNode({ role: 'client', transport: tcp(), seeds, requestTimeoutMs })
     closers.push(() => client.close())
     await write(client.kv, 'kept/', 1)
-    return { disks, members, kv: client.kv, optionsOf }
+    return { disks, members, kv: client.kv, client, seeds, optionsOf }
   }
 
   /** Writes values that do not compress. */
@@ -207,6 +207,26 @@ describe('a store that is out of space', function () {
     // What remains must fit beside the member's old state.
     for (const prefix of ['kept/', 'through/', 'data/']) await clear(kv, prefix)
     await untilCaughtUp(small, members[1]!)
+  })
+
+  it('is replaced on the same volume if the remaining data does not fit beside its old state', async function () {
+    requireOwnBuild(this)
+    const { members, kv, client, seeds, optionsOf } = await startCluster(this, [30, 1000, 1000])
+    await write(kv, 'remaining/', 5)
+    await write(kv, 'data/', 45)
+    await untilFull(members[0]!)
+    await clear(kv, 'data/')
+    await client.cluster.remove('n0')
+    await members[0]!.kill()
+    const { location } = optionsOf(0)
+    rmSync(location, { recursive: true })
+    const successor = new NodeProcess({ id: 'n3', location, listen: seeds[0]!, seeds: seeds.slice(1) }, { reaper })
+    closers.push(() => successor.kill())
+    await successor.start()
+    const isVoter = async () => (await members[1]!.status()).groups.every(({ voters }) => voters.includes('n3'))
+    await until(isVoter, 'the new node is a voter', 90_000, 100)
+    await members[1]!.kill()
+    await expectAcknowledged(kv)
   })
 
   it('gives up a Raft snapshot that does not fit, and fetches it when there is space', async function () {
