@@ -26,8 +26,6 @@ import type { NodeStatus } from './node-status.js'
 /** An awaited group. */
 interface Wait {
   readonly sinceMs: number
-  /** The members that have been asked in vain. */
-  readonly asked: Set<NodeId>
   /** Set once the group's leader has said that it counts on this node. */
   isNeeded?: true
   /** The leader's last index at some time. It stays fixed, because a follower under load never has the latest one. */
@@ -44,6 +42,8 @@ interface LeaderChange extends Pick<GroupStatus, 'term' | 'leader'> {
 const minPollMs = 20
 const maxPollMs = 1000
 const query = { ...statusQuery, timeoutMs: 2000 }
+/** How long to wait for word that a lost replica is still a voter of a group that has since been moved elsewhere. */
+const otherGroupsMs = 500
 /** A replica that reaches an older target than this gets a new one. */
 const maxTargetAgeMs = 5000
 /** For how many election timeouts a planned change may leave a replica without a leader. */
@@ -110,7 +110,7 @@ export class Readiness implements Controller {
 
   #await(group: number): void {
     if (this.#waits.has(group)) return
-    this.#waits.set(group, { sinceMs: this.#context.runtime.nowMs(), asked: new Set() })
+    this.#waits.set(group, { sinceMs: this.#context.runtime.nowMs() })
     // Each pass may start a wait that ends at once, as for a corrupt leader that fetches a Raft snapshot.
     this.wake()
   }
@@ -135,9 +135,9 @@ export class Readiness implements Controller {
     const wanted = router.map.groups.find(({ id }) => id === group)
     if (wanted === undefined || wanted.beginsOn !== undefined) return true
     const replica = host.replica(group)
-    // A leaderless group of other nodes must not keep this one from serving.
+    // A group of other nodes whose leader does not respond must not keep this one from serving.
     if (replica === undefined)
-      return !wait.isNeeded && wanted.members.every((id) => id !== nodeId && wait.asked.has(id))
+      return !wait.isNeeded && !wanted.members.includes(nodeId) && runtime.nowMs() - wait.sinceMs >= otherGroupsMs
     if (replica.stopped) return false
     if (replica.isLeader) return true
     if (wait.target === undefined || !hasReached(replica, wait.target.index)) return false
@@ -166,7 +166,6 @@ export class Readiness implements Controller {
     this.#asking.add(node)
     const { response } = await askNode(this.#context, node, query)
     this.#asking.delete(node)
-    for (const { asked } of this.#waits.values()) asked.add(node)
     for (const replica of response?.groups ?? []) if (replica.role === 'leader') this.#learnFrom(replica)
   }
 

@@ -261,6 +261,8 @@ export const faults = {
       } finally {
         await disk.free()
         if (!node.running) await node.start()
+        // Until then, a fault of another node rightly makes the groups refuse writes.
+        await until(async () => (await node.status()).diskSpace?.state !== 'full', 'the node has space again')
       }
     },
   },
