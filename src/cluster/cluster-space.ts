@@ -49,7 +49,7 @@ export class ClusterSpace implements GroupSpace {
   readonly #options: ClusterSpaceOptions
   readonly #monitor: SpaceMonitor | undefined
   readonly #reports = new Map<NodeId, Report>()
-  #sent: Report = { bytes: plentyBytes, isCritical: false, atMs: 0 }
+  #sent: Report = { bytes: plentyBytes, freeBytes: plentyBytes, isCritical: false, atMs: 0 }
 
   constructor(options: ClusterSpaceOptions) {
     this.#options = options
@@ -88,7 +88,12 @@ export class ClusterSpace implements GroupSpace {
     const headrooms = voters
       .filter((node) => !silent.includes(node))
       .map((node) => this.#headroomOfNode(node))
-      .sort((one, other) => other.bytes - one.bytes || Number(one.isCritical) - Number(other.isCritical))
+      .sort(
+        (one, other) =>
+          other.bytes - one.bytes ||
+          Number(one.isCritical) - Number(other.isCritical) ||
+          other.freeBytes - one.freeBytes,
+      )
     return headrooms[voters.length >> 1] ?? headrooms.at(-1) ?? unlimited
   }
 
@@ -106,7 +111,12 @@ export class ClusterSpace implements GroupSpace {
 
   #receive(node: NodeId, reader: Reader): void {
     const { runtime, router } = this.#options
-    const report = { bytes: reader.varint(), isCritical: reader.u8() === 1, atMs: runtime.nowMs() }
+    const report = {
+      bytes: reader.varint(),
+      isCritical: reader.u8() === 1,
+      freeBytes: reader.varint(),
+      atMs: runtime.nowMs(),
+    }
     if (report.bytes < plentyBytes && router.node(node) !== undefined) this.#reports.set(node, report)
     else this.#reports.delete(node)
   }
@@ -118,12 +128,15 @@ export class ClusterSpace implements GroupSpace {
     const own = this.#headroomOfNode(nodeId)
     const bytes = Math.min(Math.ceil(own.bytes), plentyBytes)
     const sent = this.#sent
+    const freeBytes = Math.min(Math.max(Math.ceil(own.freeBytes), 0), Number.MAX_SAFE_INTEGER)
     const hasChanged =
-      Math.abs(bytes - sent.bytes) > significantChange * sent.bytes || own.isCritical !== sent.isCritical
+      differs(bytes, sent.bytes) ||
+      (bytes === 0 && differs(freeBytes, sent.freeBytes)) ||
+      own.isCritical !== sent.isCritical
     const isDue = bytes < plentyBytes && nowMs - sent.atMs >= repeatMs
     if (!(hasChanged || isDue) || !hasJoined()) return
     this.#sent = { ...own, bytes, atMs: nowMs }
-    const payload = new Writer(16).varint(bytes).u8(Number(own.isCritical)).finish()
+    const payload = new Writer(16).varint(bytes).u8(Number(own.isCritical)).varint(freeBytes).finish()
     for (const { id } of router.map.nodes)
       if (id !== nodeId) inBackground(notifyNode(this.#options, id, reportMethod, payload, repeatMs))
   }
@@ -132,3 +145,5 @@ export class ClusterSpace implements GroupSpace {
     this.#monitor?.close()
   }
 }
+
+const differs = (bytes: number, sentBytes: number) => Math.abs(bytes - sentBytes) > significantChange * sentBytes

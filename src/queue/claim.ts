@@ -24,7 +24,7 @@ import { pause } from '../base/waiting.js'
 import type { Fence, KeyValue } from '../kv/kv.js'
 import { describeJob, jobError } from './errors.js'
 import type { Settings } from './options.js'
-import type { Outcome, Outcomes } from './outcomes.js'
+import { type Outcome, type Outcomes, writesOf } from './outcomes.js'
 import { type JobKey, type JobRecord, publicIdOf, type QueueRecords } from './records.js'
 import type { Rivals } from './rivals.js'
 import type { Candidate } from './search.js'
@@ -53,14 +53,19 @@ const isUnclaimed = (records: QueueRecords, { key, id, revision }: Candidate) =>
 ]
 
 /** Writes an outcome for a job without running it, unless another worker is faster. */
-export async function settleJob(context: ClaimContext, job: Candidate, [then, ...smaller]: Outcome): Promise<void> {
+export async function settleJob(
+  context: ClaimContext,
+  job: Candidate,
+  [first, ...smaller]: Outcome,
+  refusal?: unknown,
+): Promise<void> {
   const { records, closing: signal } = context
   try {
-    await records.kv.txn({ if: isUnclaimed(records, job), then }, { signal })
+    await records.kv.txn({ if: isUnclaimed(records, job), then: writesOf(first, refusal) }, { signal })
   } catch (error) {
     const isTooLarge = error instanceof InvalidArgumentError || error instanceof NoSpaceError
     if (!isTooLarge || smaller.length === 0) throw error
-    await settleJob(context, job, smaller)
+    await settleJob(context, job, smaller, error)
   }
 }
 
@@ -209,10 +214,11 @@ export class Claim {
     const { records, runtime, batcher, closing, report } = this.#context
     this.#stopRenewing()
     let isInDoubt = false
+    let refusal: unknown
     for (let index = 0, isRetry = false; index <= outcome.length; isRetry = true) {
       const write = {
         if: [this.guard],
-        then: [...(outcome[index] ?? []), { delete: records.claimPrefix + this.job.id }],
+        then: [...writesOf(outcome[index], refusal), { delete: records.claimPrefix + this.job.id }],
       }
       try {
         // A batch may have waited for another job, whose key a transaction has locked.
@@ -224,6 +230,7 @@ export class Claim {
         if (error instanceof ClosedError) break
         if (!isTransient(error, { idempotent: true })) {
           index++
+          refusal = error
           report(error)
         } else if (this.#remainingMs <= 0 && closing.aborted) {
           this.#loseUnlessAborted()

@@ -1,5 +1,5 @@
 /** Decides what happens to a job after an attempt, and returns the writes for that. It does no I/O. */
-import { messageOf } from '../base/errors.js'
+import { messageOf, NoSpaceError } from '../base/errors.js'
 import { withDefaults } from '../base/options/options.js'
 import { backoff } from '../base/retry.js'
 import type { Runtime } from '../base/runtime.js'
@@ -10,9 +10,18 @@ import { type CompletedStatus, type JobKey, type JobRecord, maxJobBytes, type Qu
 
 /**
  * The writes of an outcome, followed by smaller alternatives. They are used if the store refuses the writes, because its
- * limit for a value is lower than usual, or its disks are full.
+ * limit for a value is lower than usual, or its disks are full. An alternative may depend on that refusal.
  */
-export type Outcome = readonly (readonly BatchOperation[])[]
+export type Outcome = readonly (Writes | ((refusal: unknown) => Writes))[]
+type Writes = readonly BatchOperation[]
+
+/** Returns the writes of an alternative, given the error with which the store refused the previous one. */
+export function writesOf(alternative: Outcome[number] | undefined, refusal: unknown): Writes {
+  return typeof alternative === 'function' ? alternative(refusal) : (alternative ?? [])
+}
+
+const explainRefusal = (refusal: unknown) =>
+  refusal instanceof NoSpaceError ? 'the store was out of disk space' : 'it is larger than the store allows'
 
 /** The number of attempts that count against `maxAttempts`. */
 function countedAttempts({ attempts, excused = 0 }: JobRecord): number {
@@ -56,7 +65,7 @@ export class Outcomes {
     try {
       const put = write({ attempts, result })
       if (put.value.length > maxJobBytes) return [without(`it is larger than ${maxJobBytes} bytes as JSON`)]
-      return [[{ delete: job.key }, put], without('it is larger than the store allows')]
+      return [[{ delete: job.key }, put], (refusal) => without(explainRefusal(refusal))]
     } catch (error) {
       return [without(messageOf(error).slice(0, 200))]
     }

@@ -12,7 +12,7 @@
 
 import { inBackground, notify, warnOfFailure } from '../base/background.js'
 import { detached } from '../base/detached.js'
-import { ClosedError, InvalidArgumentError } from '../base/errors.js'
+import { ClosedError, InvalidArgumentError, NoSpaceError } from '../base/errors.js'
 import { checkOptions, noOptions, optionTable } from '../base/options/options.js'
 import { scopeMark } from '../base/options/refusals.js'
 import { publicMethods } from '../base/public-calls.js'
@@ -228,12 +228,19 @@ export class QueueWorker implements AsyncDisposable {
       isAvailableAgain = !(await finished) || claim.isAborted
     } catch (error) {
       this.#finder.postpone(candidate.key, this.#handleError(error))
+      if (error instanceof NoSpaceError) this.#awaitSpace(candidate)
     } finally {
       this.#tasks.delete(candidate.key)
       task.endTurn?.()
       this.#freeSlot(task)
       if (isAvailableAgain) this.#finder.sweep()
     }
+  }
+
+  /** Avoids a partition for a while. The claims on its other jobs would be refused too, and each refusal is a write. */
+  #awaitSpace({ partition }: Candidate): void {
+    const { runtime, closing } = this.#context
+    inBackground(pause(runtime, pollIntervalMs, closing).then(this.#finder.block(partition), () => {}))
   }
 
   /** Resolves to null if another worker was faster, or if the job must not start again and is dead-lettered now. */

@@ -30,9 +30,11 @@ const maxReplayBytes = 32 * 1024 * 1024
 const replaySliceMs = 1
 /** A request waits this long for its step to end, and is then answered with the progress. */
 const responseMs = 500
-/** A digest ends when less than this, and less than this share of the disk, is free. */
+/** A digest ends when less than this, and less than this share of the disk, is free, and it is still falling. */
 const minFreeBytes = 2 * 1024 ** 3
 const minFreeShare = 0.1
+/** Free space counts as falling below this share of what the digest began with. */
+const minRemainingShare = 0.75
 const diskCheckIntervalMs = 1000
 
 /** What a job needs from the `DigestService`. */
@@ -110,6 +112,7 @@ export class DigestJob {
     const minIndex = await this.#awaitNextStep(() => replica.appliedIndex)
     const held = await this.#hold(minIndex)
     try {
+      const checkDiskSpace = await watchDiskSpace(held)
       const index = await this.#awaitNextStep(() => held.index)
       const state = await ReplayedState.open({ checkpoint: held.checkpoint, group, runtime })
       await this.#replay(state, index)
@@ -119,7 +122,7 @@ export class DigestJob {
         this.#fraction = fraction
         if (runtime.nowMs() >= diskCheckMs) {
           diskCheckMs = runtime.nowMs() + diskCheckIntervalMs
-          await checkDiskSpace(held)
+          await checkDiskSpace()
         }
         // A page of small records is as much work as one of large records.
         return this.#pace(bytes, Math.max(bytes, pageBytes))
@@ -229,10 +232,17 @@ export class DigestJob {
 
 /**
  * A checkpoint keeps the tables that LevelDB replaces, and all replicas hold one at the same time. A check must not
- * fill their disks.
+ * fill their disks, but it may run on disks that are full already. Resolves to a function that rejects if it must end.
  */
-async function checkDiskSpace({ checkpoint }: HeldState): Promise<void> {
-  const space = await checkpoint.diskSpace?.()
-  if (space !== undefined && space.freeBytes < Math.min(minFreeBytes, minFreeShare * space.totalBytes))
-    throw new UnavailableError(`The node has only ${space.freeBytes} bytes of free disk space, so it ended its digest`)
+async function watchDiskSpace({ checkpoint }: HeldState): Promise<() => Promise<void>> {
+  const start = await checkpoint.diskSpace?.()
+  if (start === undefined) return async () => {}
+  const floorBytes = Math.min(minFreeBytes, minFreeShare * start.totalBytes, minRemainingShare * start.freeBytes)
+  return async () => {
+    const { freeBytes } = await checkpoint.diskSpace!()
+    if (freeBytes >= floorBytes) return
+    throw new UnavailableError(
+      `The node's disk is filling up and has only ${freeBytes} bytes of free disk space, so it ended its digest: make space, or check while less is written`,
+    )
+  }
 }

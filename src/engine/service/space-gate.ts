@@ -5,13 +5,15 @@
  * Invariants:
  * 1. The bytes in flight are a fraction of the headroom, because no measurement includes them yet. A group may always
  *    have one batch in flight, and its waiting batches keep their order. KvService limits how many bytes wait.
- * 2. While a group is full, its data grows by no more than `allowanceBytes`. Half of that is kept for holds.
+ * 2. While a group is full, its data grows by no more than `allowanceBytes`. Half of that is kept for holds and
+ *    claims. What the accepted writes take on the disk is limited too (reserve-budget.ts).
  */
 import { NoSpaceError } from '../../base/errors.js'
 import type { Runtime } from '../../base/runtime.js'
 import type { CommandInBatch } from '../../kv/codec/command.js'
 import { servedShards } from '../machine/records/shard-ownership.js'
 import { readOrReport } from './corrupt-replica.js'
+import { ReserveBudget } from './reserve-budget.js'
 import type { ServedReplica } from './served-replica.js'
 import type { Ownership } from './shard-gate.js'
 import type { Headroom } from './space-monitor.js'
@@ -47,6 +49,8 @@ interface GroupState {
   /** The size of the group's data when `usedBytes` was last updated, and the granted growth that it lacked. */
   sizeBytes: number
   grantedBytes: number
+  /** Exists while the group is full. */
+  budget?: ReserveBudget | undefined
 }
 
 /** A write takes space in the log, the write-ahead log and a table, and other nodes lead groups on the same volumes. */
@@ -89,7 +93,10 @@ export class SpaceGate {
 
   #propose(replica: ServedReplica, state: GroupState, { commands, bytes, propose }: Batch, headroom: Headroom): void {
     const isFull = headroom.bytes === 0
-    if (!isFull) state.usedBytes = 0
+    if (!isFull) {
+      state.usedBytes = 0
+      state.budget = undefined
+    }
     const verdict =
       isFull && !replica.stopped ? readOrReport(replica, () => this.#judge(replica, state, commands, headroom)) : null
     const count = (sign: 1 | -1) => {
@@ -107,12 +114,15 @@ export class SpaceGate {
     })
   }
 
-  #judge(replica: ServedReplica, state: GroupState, commands: readonly CommandInBatch[], { isCritical }: Headroom) {
+  #judge(replica: ServedReplica, state: GroupState, commands: readonly CommandInBatch[], headroom: Headroom) {
+    state.budget ??= new ReserveBudget()
+    state.budget.observe(headroom.freeBytes)
     const usedBytes = this.#usedAllowance(replica, state) + state.growthInFlight
     const verdict = { refused: new Set<CommandInBatch>(), refusedBytes: 0, growthBytes: 0 }
     for (const command of commands) {
       const growth = growthOf(replica.machine, command)
-      if (mayPass(growth, usedBytes + verdict.growthBytes, isCritical)) verdict.growthBytes += Math.max(growth.bytes, 0)
+      if (mayPass(growth, usedBytes + verdict.growthBytes, headroom.isCritical) && state.budget.take(growth))
+        verdict.growthBytes += Math.max(growth.bytes, 0)
       else {
         verdict.refused.add(command)
         verdict.refusedBytes += command.valueBytes
@@ -146,5 +156,5 @@ export function checkSpace(space: GroupSpace | undefined, group: number): void {
 function mayPass({ kind, bytes }: Growth, usedBytes: number, isCritical: boolean): boolean {
   // An overwritten value stays on the disk until LevelDB compacts it.
   if (kind === 'addition' || (kind === 'overwrite' && isCritical)) return false
-  return bytes <= 0 || usedBytes + bytes <= (kind === 'hold' ? allowanceBytes : allowanceBytes / 2)
+  return bytes <= 0 || usedBytes + bytes <= (kind === 'hold' || kind === 'claim' ? allowanceBytes : allowanceBytes / 2)
 }

@@ -25,11 +25,17 @@ export interface DiskReserve {
 export interface Headroom {
   /** The free bytes above the reserve. It is 0 exactly if the state is `full`. */
   readonly bytes: number
+  /** The free bytes, including those of the reserve. */
+  readonly freeBytes: number
   /** Whether half of the reserve is used up too. */
   readonly isCritical: boolean
 }
 
-export const unlimited: Headroom = { bytes: Number.POSITIVE_INFINITY, isCritical: false }
+export const unlimited: Headroom = {
+  bytes: Number.POSITIVE_INFINITY,
+  freeBytes: Number.POSITIVE_INFINITY,
+  isCritical: false,
+}
 
 export interface SpaceMonitorOptions {
   readonly runtime: Runtime
@@ -77,7 +83,11 @@ export class SpaceMonitor {
     const { freeBytes, reserveBytes } = this.#options.volume
     if (reserveBytes === 0) return unlimited
     this.#update(freeBytes, reserveBytes)
-    return { bytes: this.#state === 'full' ? 0 : freeBytes - reserveBytes, isCritical: freeBytes < reserveBytes / 2 }
+    return {
+      bytes: this.#state === 'full' ? 0 : freeBytes - reserveBytes,
+      freeBytes,
+      isCritical: freeBytes < reserveBytes / 2,
+    }
   }
 
   /** On a small volume, a multiple of the reserve would warn about an empty store. */

@@ -17,13 +17,16 @@ import type { KvMachine } from '../machine/kv-machine.js'
 export interface Growth {
   /** The change in the total length of the keys and values. */
   readonly bytes: number
+  /** The length of the keys and values that it stores, whatever they replace. Emptying a value does not count. */
+  readonly writtenBytes: number
   /**
    * - `removal` deletes a key or stores no value. It may write something in its place, as a failed queue job does.
-   * - `hold` adds only small keys that end with their holder: a lock's, or the claim on a job.
+   * - `hold` adds only small keys with a lease, as a lock does.
+   * - `claim` adds a small key with a TTL and rewrites another, as the claim on a job does.
    * - `overwrite` replaces values with others that are hardly larger.
    * - `addition` is any other write.
    */
-  readonly kind: 'removal' | 'hold' | 'overwrite' | 'addition'
+  readonly kind: 'removal' | 'hold' | 'claim' | 'overwrite' | 'addition'
 }
 
 /** A value that grows by no more than this counts as overwritten. It covers a counter or a new field. */
@@ -44,15 +47,18 @@ export function growthOf(machine: KvMachine, command: CommandInBatch): Growth {
   const created = stored.filter(({ exists }) => !exists)
   const replaced = stored.filter(({ exists }) => exists)
   const storesNothing = created.length === 0 && replaced.every(({ value }) => value!.length === 0)
-  if (storesNothing || changes.some(({ exists, value }) => exists && value === null)) return { bytes, kind: 'removal' }
-  if (sumOf(replaced) > slackBytes * replaced.length) return { bytes, kind: 'addition' }
-  if (created.length === 0) return { bytes, kind: 'overwrite' }
+  if (storesNothing) return { bytes, writtenBytes: 0, kind: 'removal' }
+  const sizes = { bytes, writtenBytes: stored.reduce((sum, { name, value }) => sum + name.length + value!.length, 0) }
+  if (changes.some(({ exists, value }) => exists && value === null)) return { ...sizes, kind: 'removal' }
+  if (sumOf(replaced) > slackBytes * replaced.length) return { ...sizes, kind: 'addition' }
+  if (created.length === 0) return { ...sizes, kind: 'overwrite' }
   // A TTL alone makes no hold, or a cache would use up the space that locks need. A claim also rewrites what it claims.
   const unleased = created.filter(({ expiry }) => typeof expiry !== 'object')
   const areClaims =
     unleased.length <= replaced.length &&
     unleased.every(({ expiry, value }) => typeof expiry === 'number' && value!.length <= slackBytes)
-  return { bytes, kind: areClaims && bytes <= maxHoldBytes ? 'hold' : 'addition' }
+  if (!areClaims || bytes > maxHoldBytes) return { ...sizes, kind: 'addition' }
+  return { ...sizes, kind: unleased.length > 0 ? 'claim' : 'hold' }
 }
 
 const sumOf = (changes: readonly { bytes: number }[]): number => changes.reduce((sum, { bytes }) => sum + bytes, 0)

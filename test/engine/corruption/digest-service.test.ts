@@ -278,11 +278,15 @@ describe('digests of simulated nodes', () => {
       await cluster.hold('a', 'four')
     }))
 
-  it('end on a node whose disk is filling up', () =>
+  it('end on a node whose disk is filling up, but not on one whose disk was full already', () =>
     withCluster(async (cluster) => {
       await cluster.fill(20, 500_000)
+      cluster.freeBytes.set('b', 1e6).set('c', 1.5e9)
+      const collecting = cluster.caller.collect(1, { isUrgent: () => false })
+      while (cluster.checkpoints < 3) await cluster.runtime.sleep(10)
+      await cluster.runtime.sleep(500)
       cluster.freeBytes.set('c', 1e9)
-      const digests = await cluster.caller.collect(1, { isUrgent: () => false })
+      const digests = await collecting
       expect(reasonOfThird(digests)).to.match(/only 1000000000 bytes of free disk space/)
     }))
 

@@ -8,7 +8,7 @@ import { SimulatedRuntime } from '../../../src/testing/simulated-runtime.js'
 describe('SpaceGate', () => {
   it('keeps an eighth of the headroom in flight, in order, and sends a larger batch alone', async () => {
     const runtime = new SimulatedRuntime({ seed: 1 })
-    const space = { headroomOf: () => ({ bytes: 40e6, isCritical: false }), explain: () => '' }
+    const space = { headroomOf: () => ({ bytes: 40e6, freeBytes: 60e6, isCritical: false }), explain: () => '' }
     const gate = new SpaceGate(runtime, {} as Ownership, space)
     const replica = { group: 1 } as ServedReplica
     const inFlight: { megabytes: number; end: () => void }[] = []

@@ -148,6 +148,58 @@ describe('a cluster whose disks are full', () => {
       expect(await queue.counts()).to.include({ waiting: 0, failed: 0 })
     }))
 
+  it('starts no more jobs once their rewrites have taken their share of the space, until it returns', () =>
+    SpaceCluster.run(async (cluster) => {
+      const { kv, runtime, free } = cluster
+      const queue = new Queue<string>(kv, 'jobs', { runtime, maxAttempts: 1 })
+      await times(100, () => queue.add(large))
+      await cluster.setFree(8)
+      let refusals = 0
+      let runs = 0
+      const handler = async () => {
+        runs++
+        for (const id of members) free.set(id, Math.max(0, free.get(id)! - 0.2))
+        await runtime.sleep(200)
+        throw new Error('broken')
+      }
+      const worker = queue.work(handler, { onError: (error) => (refusals += Number(error instanceof NoSpaceError)) })
+      await runtime.sleep(20_000)
+      expect(free.get('a')).to.be.within(4, 6.5)
+      expect(refusals).to.be.within(1, 80)
+      expect(await queue.counts()).to.include({ failed: runs, waiting: 100 - runs })
+      await (await cluster.client.locks.acquire('{a}lock')).release()
+      const before = runs
+      await cluster.setFree(8)
+      await cluster.until(() => runs > before + 5)
+      await worker.close()
+    }))
+
+  it('refuses locks and moved values before they take the last bytes, and still deletes', () =>
+    SpaceCluster.run(async (cluster) => {
+      const { kv } = cluster
+      const value = 'x'.repeat(10_000)
+      await kv.put('{a}0', value)
+      await cluster.setFree(8)
+      const lease = kv.lease({ ttlMs: 60_000 })
+      const hold = () => kv.put('{a}held', value, { lease }).then(() => kv.delete('{a}held'))
+      const move = (at: number) => kv.batch([{ delete: `{a}${at}` }, { put: `{a}${at + 1}`, value }])
+      for (let at = 0; at < 150; at++) await Promise.all([hold(), move(at)])
+      await cluster.setFree(3)
+      expect([await outcomeOf(move(150)), await outcomeOf(hold())]).to.deep.equal(['NO_SPACE', 'ok'])
+      await cluster.setFree(2)
+      expect([await outcomeOf(hold()), await outcomeOf(kv.delete('{a}150'))]).to.deep.equal(['NO_SPACE', 'ok'])
+    }))
+
+  it('names the disk as the reason why a job has no result', () =>
+    SpaceCluster.run(async (cluster) => {
+      const queue = new Queue<number>(cluster.kv, 'jobs', { runtime: cluster.runtime })
+      const id = await queue.add(1, { keepResultMs: 600_000 })
+      await cluster.setFree(Free.full)
+      const worker = queue.work(() => large.repeat(12), { onError: () => {} })
+      expect(`${await failureOf(queue.result(id))}`).to.include('out of disk space')
+      await worker.close()
+    }))
+
   it('limits what the accepted writes add, and keeps a part of that for locks', () =>
     SpaceCluster.run(async (cluster) => {
       const { kv } = cluster
