@@ -5,7 +5,7 @@
  * Invariants:
  * 1. A report expires, and is stored nowhere, so a member that is dead, removed or downgraded refuses no writes. A
  *    member without a report counts as having space.
- * 2. Members with plenty of space send nothing.
+ * 2. Members with plenty of space say so once.
  * 3. A group is full if the voters that have space, and respond, are no majority. The meta group is never full.
  */
 
@@ -49,7 +49,8 @@ export class ClusterSpace implements GroupSpace {
   readonly #options: ClusterSpaceOptions
   readonly #monitor: SpaceMonitor | undefined
   readonly #reports = new Map<NodeId, Report>()
-  #sent: Report = { bytes: plentyBytes, freeBytes: plentyBytes, isCritical: false, atMs: 0 }
+  /** The others may still have a report from before a restart, so the first one is always due. */
+  #sent: Report = { bytes: 0, freeBytes: plentyBytes, isCritical: false, atMs: 0 }
 
   constructor(options: ClusterSpaceOptions) {
     this.#options = options

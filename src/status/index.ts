@@ -1,4 +1,5 @@
 /** The entry point `quorate/status`: a cluster's status over HTTP. This file only re-exports. */
+export type { DiskSpaceStatus } from '../base/disk-space.js'
 export type { Durations } from '../base/histogram.js'
 export type { MemberId, NodeId } from '../base/node-id.js'
 export type { NoticeCode, NoticeFields } from '../base/notice-fields.js'
@@ -13,6 +14,7 @@ export type {
   RunningCheck,
 } from '../cluster/check/report.js'
 export type { MembershipState } from '../cluster/membership.js'
+export type { DiskFault } from '../engine/disk-watch.js'
 export type { GroupStatus } from '../engine/group-status.js'
 export type { SetAsideData } from '../engine/storage/directory/set-aside.js'
 export type { LevelDbBuild } from '../engine/storage/leveldb/binding.js'

@@ -42,6 +42,7 @@ export const typeExceptions: readonly TypeException[] = [
     ],
     reason: newCase,
   },
+  { until: '0.3.0', breaks: ['NoticeCode: may now be', 'NoticeFields.code: may now be'], reason: newCase },
   {
     until: '0.1.0-preview',
     breaks: ['MessengerFace.onPeerState: requires more arguments'],

@@ -17,8 +17,9 @@ const notOptions = [
   // Results.
   'ClusterStatus CorruptionError FailedReplica GroupCheck GroupEntry GroupMetrics GroupStatus JobInfo LockInspection',
   'LevelDbBuild MeasuredStatus MemberMetrics MoveReport NodeEntry NodeStatus Operation ReplicaCheck ShardInfo TaskError',
-  'ConditionFailedError NoticeFields',
+  'ConditionFailedError CorruptFile NoticeFields',
   // Interfaces that an adapter implements, and the arguments that it receives.
+  'DatabaseBatch',
   'Database DatabaseCopy DatabaseOptions DatabaseRange DatabaseReader Identity KV KvFixture MessengerFace Placement',
   'DatabaseSnapshot Transport TransportFixture',
   // Members that exist only for the compiler, and the parts of a key.

@@ -59,6 +59,16 @@ describe('the disk space of members', () => {
       expect(node.status().diskSpace).to.include({ state: 'ok', reserveBytes: 0 })
     }))
 
+  it('knows at once that a member has returned with a larger volume', () =>
+    SpaceCluster.run(async (cluster) => {
+      await cluster.setFree(Free.full, ['a', 'b'])
+      await cluster.nodes.get('b')!.close()
+      cluster.free.set('b', Free.plenty)
+      await (await cluster.open('b')).ready()
+      await cluster.runtime.sleep(200)
+      expect(await add(cluster)).to.equal('ok')
+    }))
+
   it('stays full while the free space is just above the reserve, or far above it for a moment', () =>
     SpaceCluster.run(async (cluster) => {
       await cluster.setFree(255)

@@ -175,7 +175,7 @@ export class SpaceKeeper {
     const missing = Math.max(0, this.#neededBytes + bytes - this.volume.writableBytes)
     return new QuorateError(
       'OPEN_FAILED',
-      `${this.#location} cannot be opened, because its disk has no space left: free ${Math.ceil(missing / mebibyte) + 1} MiB outside this directory, or enlarge the volume`,
+      `${this.#location} cannot be opened, because its disk has no space left for the files that opening writes: free ${Math.ceil(missing / mebibyte) + 1} MiB outside this directory, or enlarge the volume`,
       false,
       { cause },
     )
