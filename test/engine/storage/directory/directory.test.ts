@@ -8,6 +8,7 @@ import { chmod, cp, mkdir, readdir, readFile, rename, rm, symlink, writeFile } f
 import { dirname, join, relative } from 'node:path'
 import { fileURLToPath, pathToFileURL } from 'node:url'
 import { expect } from 'chai'
+import { ballastName } from '../../../../src/base/owned-paths.js'
 import { openDirectory } from '../../../../src/engine/storage/directory/directory.js'
 import type { LockFile } from '../../../../src/engine/storage/directory/file-lock.js'
 import { directoryKinds } from '../../../../src/engine/storage/directory/upgrade.js'
@@ -23,7 +24,7 @@ import {
 } from '../../../../src/index.js'
 import { SeededRandom } from '../../../../src/testing/seeded-random.js'
 import { MemoryNetwork } from '../../../../src/transport/memory.js'
-import { failureOf } from '../../../support/conditions.js'
+import { failureOf, until } from '../../../support/conditions.js'
 import { withTempDirectory } from '../../../support/directories.js'
 import { notRun } from '../../../support/not-run.js'
 import { newSeed } from '../../../support/seed.js'
@@ -85,6 +86,7 @@ describe('the lock on a data directory', () => {
       const location = join(base, 'data')
       const node = await openAlone(location)
       await node.kv.put('key', 'value')
+      await until(async () => (await readdir(join(location, 'state'))).includes(ballastName), 'the ballast exists')
       const deeds: Record<string, () => Promise<unknown>> = {
         openNode: async () => expect(await outcomeOf(openAlone(location))).to.equal('FOLDER_IN_USE'),
         openLocal: async () => expect(await outcomeOf(openLocal({ location }))).to.equal('FOLDER_IN_USE'),
