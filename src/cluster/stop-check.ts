@@ -102,12 +102,7 @@ function checkKnown({ nodes, removed = [] }: ClusterMap, nodeId: NodeId): void {
  * Returns one sentence for all groups with the same obstacle. `targets` remembers where each leader's log first
  * ended, because a follower under load never has the latest one.
  */
-export function reasonsNotToStop(
-  map: ClusterMap,
-  nodeId: NodeId,
-  survey: Survey,
-  targets = new Map<number, number>(),
-): string[] {
+function reasonsNotToStop(map: ClusterMap, nodeId: NodeId, survey: Survey, targets: Map<number, number>): string[] {
   const leaders = new Map<number, Leader>()
   for (const replica of [...survey.responses.values()].flatMap(({ groups }) => groups)) {
     const { group, role, term, lastIndex } = replica
