@@ -106,8 +106,8 @@ describe('a store that is out of space', function () {
       expect(Buffer.from((await kv.get(key))?.value ?? '').toString() === value, key).to.equal(true)
   }
 
-  const untilFull = (member: NodeProcess) =>
-    until(async () => (await member.status()).diskFault === 'full', 'the member reports its full disk')
+  const isFull = async (member: NodeProcess) => (await member.status()).diskFault === 'full'
+  const untilFull = (member: NodeProcess) => until(() => isFull(member), 'the member reports its full disk')
 
   async function untilCaughtUp(member: NodeProcess, other: NodeProcess): Promise<void> {
     const { groups: wanted } = await other.status()
@@ -133,7 +133,12 @@ describe('a store that is out of space', function () {
       await until(() => acknowledged.size > 64)
       fill(disks[0]!)
       await load
-      await untilFull(members[0]!)
+      // The rest of the load may fit into the space of the ballast, so both writers go on.
+      await until(async () => {
+        fill(disks[0]!)
+        await write(kv, 'data/', 1)
+        return isFull(members[0]!)
+      }, 'the member reports its full disk')
       rmSync(fillerOf(disks[0]!))
       await untilCaughtUp(members[0]!, members[1]!)
       await members[1]!.kill()
@@ -147,7 +152,8 @@ describe('a store that is out of space', function () {
         members: [member],
         kv,
       } = await startCluster(this, [size])
-      await write(kv, 'data/', 5)
+      // With more, a compaction could take the smaller volume below its reserve.
+      await write(kv, 'data/', size === 'ext4' ? 3 : 5)
       await member!.kill()
       fill(disk!)
       await member!.start()
@@ -245,7 +251,8 @@ describe('a store that is out of space', function () {
   it('reads, deletes and frees space when the disks of all members are filled', async function () {
     requireOwnBuild(this)
     const { disks, members, kv } = await startCluster(this, [60, 60, 60])
-    await write(kv, 'data/', 18)
+    // How much fits depends on when the members compact, so the store is written until it refuses.
+    expect(await failureOf(write(kv, 'data/', 60))).to.include({ code: 'NO_SPACE' })
     for (const disk of disks) fill(disk)
     await expectAcknowledged(kv)
     await clear(kv, 'data/')
