@@ -125,6 +125,8 @@ static bool HasRoom(const std::string& directory, const Compaction* c) {
   }
 `,
   ),
+  // A compaction that succeeds ends the delay. A fast writer would fill the freed space with unmerged tables meanwhile.
+  after(database, '    status = DoCompactionWork(compact);\n', '    if (status.ok()) paused_micros_ = 0;\n'),
   // A compaction that may not fit does not start by itself, because it would take the last bytes from everything else.
   // Reads need the mutex, so it is not held while the file system is asked.
   before(

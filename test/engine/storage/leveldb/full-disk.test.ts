@@ -87,6 +87,30 @@ describe("quorate's build of LevelDB on a disk that fills again and again", () =
     }
   })
 
+  it('compacts by itself again as soon as a requested compaction has succeeded', async function () {
+    const disk = await mount(this, 32 << 20)
+    const database = await openLevel(disk.location, options)
+    const writeTables = async (count: number) => {
+      for (let table = 0; table < count; table++) {
+        const batch = database.batch()
+        batch.put(Uint8Array.of(1), Uint8Array.of(table))
+        await batch.write({ sync: true })
+        await database.compact!({ gte: new Uint8Array(0), lt: new Uint8Array(0) })
+      }
+      return readdirSync(disk.location).filter((name) => name.endsWith('.ldb')).length
+    }
+    try {
+      await disk.fill(1 << 19)
+      expect(await writeTables(30), 'tables while compactions are paused').to.equal(30)
+      await disk.free()
+      await database.compact!(allKeys)
+      // Writes wait for a compaction once level 0 has 12 tables.
+      expect(await writeTables(30)).to.be.below(20)
+    } finally {
+      await database.close()
+    }
+  })
+
   it('repeats batches, flushes and compactions, and loses nothing', async function () {
     const disk = await mount(this, 128 << 20)
     const random = new SimulatedRuntime({ seed: newSeed() })
