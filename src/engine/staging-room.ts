@@ -2,9 +2,16 @@
  * StagingRoom ends the transfer of a Raft snapshot that does not fit on the disk, and says when to try again. Waiting
  * instead would keep the staged part, and the sender's checkpoint and log, on disk for no use.
  *
- * Invariant: the member counts as out of space from such a transfer until the replica has caught up or stopped.
+ * Invariants:
+ * 1. The member counts as out of space from such a transfer until the replica has caught up or stopped.
+ * 2. A retry without new space leaves out the watch history, which deleting keys does not shrink. Replicas need not
+ *    agree on it, except for a shard that is arriving: the entry that installs the shard lists its blocks.
  */
+import { toLatin1 } from '../base/bytes.js'
+import { Reader } from '../base/codec.js'
 import type { RaftSnapshotTarget } from '../snapshot/receiver.js'
+import { ownershipKey, RecordType } from './machine/records/records.js'
+import { OwnershipPhase, OwnershipRecord } from './machine/records/shard-ownership.js'
 import { lastBytes, type SpaceKeeper } from './storage/directory/space-keeper.js'
 
 /** Staged records are written in batches of this size (area-writer.ts). */
@@ -34,7 +41,9 @@ export class StagingRoom {
     const space = this.#space
     const { runtime } = space.volume
     const last = this.#shortages.get(group)
-    if (last !== undefined && runtime.nowMs() < last.retryAtMs && !space.hasRoom(last.neededBytes)) return undefined
+    const isStillShort = last !== undefined && !space.hasRoom(last.neededBytes)
+    if (isStillShort && runtime.nowMs() < last.retryAtMs) return undefined
+    let lacksHistory = false
     let bytes = 0
     let startMs: number | undefined
     return {
@@ -42,13 +51,17 @@ export class StagingRoom {
       get appliedIndex() {
         return target.appliedIndex
       },
-      stage: async (records) => {
+      stage: async (received) => {
         startMs ??= runtime.nowMs()
+        const records = isStillShort ? received.filter((record) => !isHistoryBlock(record)) : received
+        lacksHistory ||= records.length < received.length
+        // The ownership record follows the records of all shards.
+        const isUsable = !(lacksHistory && records.some(listsArrivingShard))
         for (const [key, value] of records) bytes += 2 * key.length + value.length
         // A small Raft snapshot may go below the floor of the log, to replace the state that fills the disk.
         const neededBytes =
           lastBytes + space.openingBytes + 2 * Math.min(bytes, batchBytes) + Math.min(bytes, space.floorBytes)
-        if (await space.makeRoom(neededBytes)) return target.stage(records)
+        if (isUsable && (await space.makeRoom(neededBytes))) return target.stage(records)
         this.#shortages.set(group, {
           neededBytes: neededBytes + 1.5 * bytes,
           retryAtMs: runtime.nowMs() + Math.max(minRetryMs, retryFactor * (runtime.nowMs() - startMs)),
@@ -64,4 +77,14 @@ export class StagingRoom {
   forget(group: number): void {
     this.#shortages.delete(group)
   }
+}
+
+type TransferRecord = readonly [key: Uint8Array, value: Uint8Array]
+
+const isHistoryBlock = ([key]: TransferRecord): boolean => key[2] === RecordType.history
+
+function listsArrivingShard([key, value]: TransferRecord): boolean {
+  if (toLatin1(key) !== ownershipKey) return false
+  const { ownerships } = OwnershipRecord.decode(new Reader(value))
+  return [...ownerships.values()].some(({ phase }) => phase === OwnershipPhase.arriving)
 }

@@ -215,6 +215,24 @@ describe('a store that is out of space', function () {
     await untilCaughtUp(small, members[1]!)
   })
 
+  it('catches up as a member that is too small for the deleted values in the watch history', async function () {
+    requireOwnBuild(this)
+    const { members, kv, client } = await startCluster(this, [30, 1000, 1000])
+    // The shards keep their history for a day after a watch.
+    const earlier = kv.watch({ prefix: 'watched/' })
+    await earlier.ready
+    await earlier.close()
+    await write(kv, 'data/', 50)
+    await untilFull(members[0]!)
+    for (const prefix of ['kept/', 'data/']) await clear(kv, prefix)
+    await untilCaughtUp(members[0]!, members[1]!)
+    for (const { group } of client.cluster.groups()) await client.cluster.transfer(group, 'n0')
+    const watch = kv.watch({ prefix: 'watched/' })
+    await watch.ready
+    await kv.put('watched/key', 'value')
+    expect((await watch[Symbol.asyncIterator]().next()).value).to.include({ type: 'put' })
+  })
+
   it('is replaced on the same volume if the remaining data does not fit beside its old state', async function () {
     requireOwnBuild(this)
     const { members, kv, client, seeds, optionsOf } = await startCluster(this, [30, 1000, 1000])

@@ -3,7 +3,14 @@ import { readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { gzipSync } from 'node:zlib'
 import { expect } from 'chai'
+import { Writer } from '../../../../src/base/codec.js'
 import { LogGate } from '../../../../src/engine/log-gate.js'
+import { ownershipKey, RecordType } from '../../../../src/engine/machine/records/records.js'
+import {
+  initialOwnership,
+  OwnershipPhase,
+  OwnershipRecord,
+} from '../../../../src/engine/machine/records/shard-ownership.js'
 import { StagingRoom } from '../../../../src/engine/staging-room.js'
 import { Ballast, measureNeeds } from '../../../../src/engine/storage/directory/ballast.js'
 import { fitDatabase, fitOptions } from '../../../../src/engine/storage/directory/fitted-database.js'
@@ -12,6 +19,7 @@ import { Volume } from '../../../../src/engine/storage/directory/volume.js'
 import { type Database, readPage } from '../../../../src/engine/storage/leveldb/database.js'
 import { appliedKey } from '../../../../src/engine/storage/state/state-capture.js'
 import { StateStore } from '../../../../src/engine/storage/state/state-store.js'
+import type { RaftSnapshotTarget } from '../../../../src/snapshot/receiver.js'
 import { SimulatedRuntime } from '../../../../src/testing/simulated-runtime.js'
 import { failureOf } from '../../../support/conditions.js'
 import { withTempDirectory } from '../../../support/directories.js'
@@ -189,6 +197,39 @@ describe('StagingRoom', () => {
     target.appliedIndex = 9
     expect([calls, space.isOutOfSpace]).to.deep.equal([['cancel', 'cancel', 'stage'], false])
   })
+
+  const { value, history, ownership } = RecordType
+  for (const [outcome, phase, freeMebibytes, expected] of [
+    ['leaves out the watch history', 'serving', 1, [value, ownership]],
+    ['is canceled if an arriving shard would lack its history', 'arriving', 1, [value, 'cancel']],
+    ['keeps the history if there is new space', 'arriving', 50, [value, history, ownership]],
+  ] as const)
+    it(`allows a second attempt, which ${outcome}`, async () => {
+      const { runtime, disk, volume, space } = simulate(mebibyte)
+      const room = new StagingRoom(space)
+      const calls: unknown[] = []
+      const target: RaftSnapshotTarget = {
+        appliedIndex: 0,
+        begin: async () => {},
+        stage: async (records) => void calls.push(...records.map(([name]) => name[2])),
+        install: async () => true,
+        discard: () => {},
+      }
+      const shard: [Uint8Array, Uint8Array][] = [
+        [Uint8Array.of(0, 7, value), Buffer.alloc(10)],
+        [Uint8Array.of(0, 7, history), Buffer.alloc(mebibyte)],
+      ]
+      await room.fit(1, 9, target, () => {})!.stage(shard)
+      await runtime.advance(10_000)
+      disk.freeBytes = freeMebibytes * mebibyte
+      await volume.refresh()
+      const retry = room.fit(1, 9, target, () => calls.push('cancel'))!
+      const writer = new Writer(64)
+      new OwnershipRecord([[7, { ...initialOwnership, phase: OwnershipPhase[phase] }]]).encode(writer)
+      await retry.stage(shard)
+      await retry.stage([[Buffer.from(ownershipKey, 'latin1'), writer.finish()]])
+      expect(calls).to.deep.equal(expected)
+    })
 })
 
 describe('Ballast', () => {
