@@ -94,6 +94,7 @@ describe('the list of initial members', () => {
         await site.open(id, { bootstrap, transport: tcp({ listen: site.address(id), secret: id.repeat(32) }) })
       const reasons = () => [...site.nodes.values()].map((node) => node.status().waitingFor![0]!.reason)
       await until(() => reasons().every((reason) => reason.includes('another secret')), reasons)
+      await until(() => site.refusals.length > 0, 'the accepting side reports a refusal')
       expect(site.refusals[0]?.detail).to.include('another secret')
     }))
 

@@ -39,6 +39,9 @@ describe('failover', () => {
     await cluster.nodes.get('n1')!.kv.put('key', '')
     await until(() => performance.now() - lastPromiseMs > tuning.electionTimeoutMs, 'all promises have expired')
     const leader = await cluster.waitForLeader(1)
+    // The write needed only one of the followers.
+    const knownLeaders = () => [...cluster.nodes.values()].map((node) => node.status().groups[1]?.leader)
+    await until(() => knownLeaders().every((known) => known === leader), knownLeaders)
     const own = cluster.members.find(({ id }) => id === leader)
     const others = cluster.members.filter((member) => member !== own)
     return {
