@@ -25,6 +25,8 @@ export interface MemberContext extends ClusterContext {
 export interface BalanceContext extends MemberContext {
   /** Returns the id of this node's data directory, which may change until the node has joined. */
   readonly directoryId: () => number
+  /** The option `deadAfterMs`. */
+  readonly deadAfterMs: number | undefined
   /** Whether a member's disk space is below its reserve. */
   readonly isFull: (node: string) => boolean
   /** Brings the router's map up to date. Rejects with a QuorateError if the latest map cannot be read now. */

@@ -36,6 +36,7 @@ export interface Controller {
 export interface MembershipOptions extends MemberContext {
   /** The timers that the node's options specify. */
   readonly configuredTimers: PartialOptions<Timers>
+  readonly zone: string | undefined
   readonly client: KvClient
   readonly keeper: MapKeeper
   readonly ownAddress: OwnAddress
@@ -142,19 +143,17 @@ export class Membership {
 
   /** Adds this node to the map, or updates its address there. A node that was removed is not added again. */
   async #announce(isJoining: boolean): Promise<void> {
-    const { directory, router, timers, keeper, ownAddress, bootstrapper } = this.#options
+    const { directory, router, timers, keeper, ownAddress, bootstrapper, zone } = this.#options
     if (ownAddress.needsProbe) {
       await ownAddress.probeListed()
       keeper.start()
     }
     await ownAddress.persist()
     const { nodeId, directoryId } = bootstrapper.identity
-    const { address } = ownAddress
+    const own = { id: nodeId, address: ownAddress.address, directoryId, ...(zone && { zone }) }
     await keeper.changeAndAnnounce((map) => {
       const isKnown = map.nodes.find(({ id }) => id === nodeId)?.directoryId === directoryId
-      return isKnown || isJoining
-        ? withNode(map, { id: nodeId, address, directoryId, maxProtocolVersion: protocol.latest }, timers)
-        : null
+      return isKnown || isJoining ? withNode(map, { ...own, maxProtocolVersion: protocol.latest }, timers) : null
     })
     // The data directory now holds the cluster's timers, so the next start uses them too.
     if (timers.matchesCluster && router.map.untimed?.includes(nodeId))

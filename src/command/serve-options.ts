@@ -34,6 +34,8 @@ export const serveOptions = {
   'task-heap': taskHeapHelp,
   'open-timeout-ms': 'how long to wait for a seed; default: 10000',
   'check-interval-ms': 'the pause between background checks of the replicas, or "off"; default: 24 hours',
+  zone: "this node's availability zone or rack; each group's replicas are spread over the zones",
+  'dead-after-ms': 'how long a member may be silent before others take its replicas, or "off"; default: 15 minutes',
   'rejoin-if-corrupt': 'set a corrupt data directory aside, and copy the data from the other nodes',
   'insecure-allow-remote': 'allow --listen beyond loopback without QUORATE_SECRET or certificates',
   'http-allow-remote': 'allow --http beyond loopback; the status page has no authentication',

@@ -131,6 +131,8 @@ export function settingsOf(flags: CliOptions, environment: NodeJS.ProcessEnv, is
       diskReserve: diskReserveOf(read),
       openTimeoutMs: read.integer('open-timeout-ms'),
       checkIntervalMs: read.text('check-interval-ms') === 'off' ? Infinity : read.integer('check-interval-ms'),
+      zone: read.text('zone'),
+      deadAfterMs: read.text('dead-after-ms') === 'off' ? Infinity : read.integer('dead-after-ms'),
     }),
   }
   const listed = nodes?.find((each) => each.id === id)?.address

@@ -4,9 +4,11 @@ import { InvalidArgumentError } from '../base/errors.js'
 import { checkEntryOptions, checkListed } from '../cluster/bootstrap/startup.js'
 import { minCheckIntervalMs } from '../cluster/check/background-checks.js'
 import { makeClusterMap } from '../shard/map/initial-map.js'
-import { checkAddress } from '../shard/map/map-checks.js'
+import { checkAddress, checkZone } from '../shard/map/map-checks.js'
 import { checkCommon, checkDiskReserve, checkTasks, isNew } from './check-values.js'
 import type { MemberOptions, NodeOptions } from './options.js'
+
+const minDeadAfterMs = 1000
 
 /** Throws InvalidArgumentError, or RefusedError `NO_DATA` if a new member has no way into a cluster. */
 export function checkNodeValues(options: NodeOptions): void {
@@ -31,10 +33,19 @@ export function checkNodeValues(options: NodeOptions): void {
     throw new InvalidArgumentError(
       `Expected \`checkIntervalMs\` to be at least ${minCheckIntervalMs}, or Infinity for no background checks, got ${checkIntervalMs}`,
     )
+  checkPlacement(options)
   checkTasks(options)
   checkDiskReserve(options)
   // `bootstrap` has no effect on a directory with data, so it is not judged there.
   if (isNew(options)) checkFirstStart(options)
+}
+
+function checkPlacement({ zone, deadAfterMs = minDeadAfterMs }: MemberOptions): void {
+  if (zone !== undefined) checkZone(zone)
+  if (!(deadAfterMs >= minDeadAfterMs))
+    throw new InvalidArgumentError(
+      `Expected \`deadAfterMs\` to be at least ${minDeadAfterMs}, or Infinity to wait forever, got ${deadAfterMs}`,
+    )
 }
 
 /** Makes the checks of `planStartup` for an empty directory, before that directory is created. */

@@ -288,7 +288,7 @@ function startMember(context: Resources, options: MemberOptions, settings: Membe
   const readiness = new Readiness(context)
   const controllers = [
     readiness,
-    ...createControllers(context, keeper, space, directoryId),
+    ...createControllers(context, keeper, space, directoryId, options.deadAfterMs),
     new BackgroundChecks({ ...context, state: checkState, intervalMs: options.checkIntervalMs }),
     new InitialRestorer({ ...context, bootstrap, keeper }),
   ]
@@ -297,6 +297,7 @@ function startMember(context: Resources, options: MemberOptions, settings: Membe
   const membership = new Membership({
     ...context,
     configuredTimers,
+    zone: options.zone,
     client,
     keeper,
     ownAddress,
@@ -354,10 +355,12 @@ function createControllers(
   keeper: MapKeeper,
   space: ClusterSpace,
   directoryId: () => number,
+  deadAfterMs: number | undefined,
 ): Controller[] {
   const context: BalanceContext = {
     ...member,
     directoryId,
+    deadAfterMs,
     isFull: (node) => space.isFull(node),
     intervalMs: refreshIntervalMs,
     refreshMap: () => keeper.latest({ timeoutMs: mapTimeoutMs }),

@@ -141,6 +141,26 @@ export interface MemberOptions extends CommonOptions, DataOptions {
    */
   readonly checkIntervalMs?: number | undefined
   /**
+   * The availability zone, rack or site of this member: 1 to 64 letters, digits, `.`, `_` or `-`. The cluster spreads
+   * the replicas of each group over the zones, so that it survives the loss of one zone of three. Pass it at every
+   * start. Default: none, and the member is assumed to fail independently of all others.
+   *
+   * @example
+   * const transport = tcp({ listen: '127.0.0.1:7001' })
+   * await using node = await openNode({ location: './data', transport, bootstrap: true, zone: 'eu-west-1a' })
+   */
+  readonly zone?: string | undefined
+  /**
+   * How long another member may be silent, or unable to write, before its replicas are re-created on the remaining
+   * members, in milliseconds: at least 1,000, or `Infinity` for never. It should be longer than a restart takes. Give
+   * every member the same value, because the leader of each group applies its own. Default: 15 minutes.
+   *
+   * @example
+   * const transport = tcp({ listen: '127.0.0.1:7001' })
+   * await using node = await openNode({ location: './data', transport, bootstrap: true, deadAfterMs: 120_000 })
+   */
+  readonly deadAfterMs?: number | undefined
+  /**
    * Whether Raft, storage and the network run on a thread of their own, so that a busy application does not slow down
    * the cluster. That requires an unmodified `tcp()` or `transportFromModule()`, and neither `runtime` nor
    * `openDatabase`. If the thread cannot be started, as in a bundle, the node runs in the calling thread and logs a

@@ -222,6 +222,8 @@ export const options = {
     openTimeoutMs: number,
     rejoinIfCorrupt: boolean,
     checkIntervalMs: number,
+    zone: string,
+    deadAfterMs: number,
     diskReserve,
     thread: boolean,
     jobs: record,

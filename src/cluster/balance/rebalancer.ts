@@ -50,7 +50,7 @@ import {
 import { TaskFailures } from './task-failures.js'
 
 /** A member that has been silent, or unable to write, for this long is replaced. */
-const deadAfterMs = 15 * 60_000
+const defaultDeadAfterMs = 15 * 60_000
 /** The set of nodes must be stable for this long before rebalancing, because nodes often join one after another. */
 const settledAfterMs = 3000
 /** The shorter wait that applies once enough empty nodes have joined to hold new groups by themselves. */
@@ -151,7 +151,7 @@ export class Rebalancer {
     // peer.
     for (const node of wanted.members) {
       if (node === this.#context.nodeId || activeNodes.includes(node)) continue
-      if (this.#hasHeldFor(`silent ${group} ${node}`, deadAfterMs))
+      if (this.#hasHeldFor(`silent ${group} ${node}`, this.#context.deadAfterMs ?? defaultDeadAfterMs))
         this.#runOnce(`replace ${group}`, () => this.#replaceMember(replica, node))
     }
     if (group === metaGroup) this.#rebalance(map)

@@ -50,6 +50,8 @@ export interface MapNode extends ClusterNode {
    * for new replicas.
    */
   readonly isAbsent?: true
+  /** The node's `zone` option at its latest start. */
+  readonly zone?: string
   /** Fields that a later release has added. */
   readonly unknownFields?: readonly unknown[]
 }
@@ -157,7 +159,7 @@ export interface ClusterMap {
   readonly placement?: 'gathered' | 'spread'
   /** The nodes that were removed most recently, oldest first. Releases up to 0.3.0 do not record their removals. */
   readonly removed?: readonly NodeId[]
-  /** The nodes that have taken the place of a removed or drained one. */
+  /** The nodes that have taken the place of a removed, drained or dead one. */
   readonly successors?: readonly Successor[]
   /** Fields that a later release has added. */
   readonly unknownFields?: readonly unknown[]

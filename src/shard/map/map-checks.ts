@@ -25,12 +25,21 @@ export function checkInitialMembers(nodes: readonly ClusterNode[]): void {
 
 /** Returns the id if it has 1 to 64 letters, digits, `.`, `_` or `-`, and otherwise throws InvalidArgumentError. */
 export function checkNodeId(id: string): string {
-  if (typeof id !== 'string' || !/^[\w.-]{1,64}$/.test(id)) {
+  return checkName('a node id', id)
+}
+
+/** Like `checkNodeId`, for the name of a zone. */
+export function checkZone(zone: string): string {
+  return checkName('a zone', zone)
+}
+
+function checkName(kind: string, name: string): string {
+  if (typeof name !== 'string' || !/^[\w.-]{1,64}$/.test(name)) {
     throw new InvalidArgumentError(
-      `Expected a node id of 1 to 64 letters, digits, '.', '_' or '-', got ${typeof id === 'string' ? JSON.stringify(id) : describe(id)}`,
+      `Expected ${kind} of 1 to 64 letters, digits, '.', '_' or '-', got ${typeof name === 'string' ? JSON.stringify(name) : describe(name)}`,
     )
   }
-  return id
+  return name
 }
 
 export function checkAddress(address: Address): Address {

@@ -17,6 +17,7 @@ import {
   checkAddress,
   checkInteger,
   checkNodeId,
+  checkZone,
   highestProtocolVersion,
   maxGroups,
   maxNodes,
@@ -26,10 +27,10 @@ import {
 
 export function encodeClusterMap(map: ClusterMap): Uint8Array {
   const nodes = map.nodes.map(
-    ({ id, address, directoryId, maxProtocolVersion, isDrained, isAbsent, unknownFields = [] }) =>
+    ({ id, address, directoryId, maxProtocolVersion, isDrained, isAbsent, zone, unknownFields = [] }) =>
       withOptionalFields(
         [id, address, directoryId],
-        [maxProtocolVersion, isDrained === undefined ? null : Number(isDrained), isAbsent && 1],
+        [maxProtocolVersion, isDrained === undefined ? null : Number(isDrained), isAbsent && 1, zone],
         unknownFields,
       ),
   )
@@ -94,7 +95,7 @@ export function decodeClusterMap(bytes: Uint8Array): ClusterMap {
       number,
       number,
       number,
-      [string, string, number, number?, (0 | 1)?, 1?, ...unknown[]][],
+      [string, string, number, number?, (0 | 1)?, 1?, string?, ...unknown[]][],
       [number, string[], [string, number]?, 1?, ...unknown[]][],
       number?,
       [number, number]?,
@@ -125,7 +126,7 @@ export function decodeClusterMap(bytes: Uint8Array): ClusterMap {
       epoch,
       shards,
       replicas,
-      nodes: nodes.map(([id, address, directoryId, maxProtocolVersion, drained, absent, ...others]): MapNode => {
+      nodes: nodes.map(([id, address, directoryId, maxProtocolVersion, drained, absent, zone, ...others]): MapNode => {
         checkInteger('directoryId', directoryId, 0, 0xffffffff)
         return {
           id: checkNodeId(id),
@@ -134,6 +135,7 @@ export function decodeClusterMap(bytes: Uint8Array): ClusterMap {
           ...versionField('maxProtocolVersion', maxProtocolVersion),
           ...(drained === undefined || drained === null ? {} : { isDrained: drained === 1 }),
           ...(absent ? { isAbsent: true as const } : {}),
+          ...(zone ? { zone: checkZone(zone) } : {}),
           ...unknownFieldsOf(others),
         }
       }),

@@ -23,8 +23,8 @@ const maxRemoved = 32
 
 /**
  * Adds or updates a node. A new node gets a replica of every under-replicated group. A node that lost its data
- * directory keeps its replica slots under its new directory id, and a node that moved gets its new address. `timers`
- * are the node's own, and are stored if the cluster has none yet. Returns null if nothing changes.
+ * directory keeps its replica slots under its new directory id, and a node that moved gets its new address and zone.
+ * `timers` are the node's own, and are stored if the cluster has none yet. Returns null if nothing changes.
  *
  * Throws InvalidArgumentError if the cluster is full, and RefusedError `WRONG_PROTOCOL` if this release does not
  * support the cluster's protocol version.
@@ -37,13 +37,14 @@ export function withNode(map: ClusterMap, node: MapNode, timers?: Timers): Clust
   const isUnchanged =
     known?.address === node.address &&
     known.directoryId === node.directoryId &&
+    known.zone === node.zone &&
     (known.maxProtocolVersion ?? firstProtocolVersion) === maxProtocolVersion
   if (isUnchanged && isTimed) return null
   if (known === undefined && map.nodes.length >= maxNodes)
     throw new InvalidArgumentError(
       `The cluster already has the maximum of ${maxNodes} nodes: remove one before adding another`,
     )
-  const { maxProtocolVersion: _before, ...kept } = known ?? node
+  const { maxProtocolVersion: _before, zone: _zone, ...kept } = known ?? node
   const nodes = [...map.nodes.filter(({ id }) => id !== node.id), { ...kept, ...node }].sort((a, b) =>
     a.id < b.id ? -1 : 1,
   )
