@@ -139,13 +139,13 @@ async function write(directory: string, kind: string, isKilled: boolean): Promis
 
 /**
  * Completes one move, and leaves two unfinished. The leaders stop at a chosen step, as if they hung there: their
- * proposals of that step and of the later ones are dropped. The file paths are those of 0.1.0 and 0.2.0.
+ * proposals of that step and of the later ones are dropped. The file paths are those of 0.1.0 to 0.3.0.
  */
 async function interruptMoves({ kv, cluster }: Node): Promise<FixtureContent['moves']> {
   const { Replica } = await load('engine/replica.js')
-  const { isMoveEntry, MoveAction, readMoveEntry } = await load('kv/move-entry.js').catch(() =>
-    load('engine/kv/codec/move-entry.js'),
-  )
+  const { isMoveEntry, MoveAction, readMoveEntry } = await load('kv/move-entry.js')
+    .catch(() => load('engine/kv/codec/move-entry.js'))
+    .catch(() => load('kv/codec/move-entry.js'))
   const lastActions = new Map<number, number>()
   const stopped = new Set<number>()
   const { propose } = Replica.prototype

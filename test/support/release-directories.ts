@@ -9,11 +9,11 @@ import { expect } from 'chai'
 import type { FixtureContent } from '../../scripts/make-folder-fixture.js'
 import type { KV, LocalStore, Node, OnUpgrade } from '../../src/index.js'
 import { unpackDirectory } from './directory-archive.js'
-import { type Build, currentBuild, releaseCommits } from './released-build.js'
+import { type Build, currentBuild, type Release, releaseCommits } from './released-build.js'
 
 /** The releases whose directories need a migration. */
 export const releases = [releaseCommits['0.1.0-preview'], releaseCommits['0.1.0']] as const
-export type ReleasedCommit = (typeof releases)[number] | (typeof releaseCommits)['0.2.0']
+export type ReleasedCommit = (typeof releaseCommits)[Release]
 
 export const releaseFixtures = [
   'cluster-closed',

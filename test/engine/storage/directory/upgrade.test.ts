@@ -224,16 +224,17 @@ for (const commit of releases) {
   })
 }
 
-describe('a data directory of release 0.2.0', () => {
-  for (const name of releaseFixtures) {
-    it(`opens with all its data, and needs no migration: ${name}`, () =>
-      withTempDirectory(async (directory) =>
-        checkAgain(name, directory, await unpackRelease(name, directory, releaseCommits['0.2.0'])),
-      ))
-  }
-})
+for (const release of ['0.2.0', '0.3.0'] as const)
+  describe(`a data directory of release ${release}`, () => {
+    for (const name of releaseFixtures) {
+      it(`opens with all its data, and needs no migration: ${name}`, () =>
+        withTempDirectory(async (directory) =>
+          checkAgain(name, directory, await unpackRelease(name, directory, releaseCommits[release])),
+        ))
+    }
+  })
 
-for (const commit of [releaseCommits['0.1.0'], releaseCommits['0.2.0']] as const) {
+for (const commit of [releaseCommits['0.1.0'], releaseCommits['0.2.0'], releaseCommits['0.3.0']] as const) {
   describe(`the backups, queues and moves of release ${commit}`, () => {
     it('restores its backup', () =>
       checkBackup(fixturePath(commit, 'cluster.backup'), contentOf('cluster-closed', commit)))
