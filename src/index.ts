@@ -101,6 +101,7 @@ export type {
   Replication,
 } from './status/node-status.js'
 export type { DiagnosticsMessage, Logger, Notice } from './status/notices.js'
+export type { ZoneEntry } from './status/zones.js'
 export { type TransportFactory, transportFromModule } from './transport/module.js'
 export type { Refusal } from './transport/rpc/messenger.js'
 export type {

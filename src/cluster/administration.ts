@@ -39,6 +39,7 @@ import { withDrained, withoutNode, withUndrained } from '../shard/map/node-chang
 import { withTargets } from '../shard/map/shard-changes.js'
 import type { ClusterContext } from '../shard/router.js'
 import { askNodes } from '../transport/rpc/node-context.js'
+import { avoidingFull } from './balance/full-nodes.js'
 import { loadQuery } from './balance/load-report.js'
 import { copyingStage, type MoveReport, mergeReports, reportsMethod } from './balance/move-report.js'
 import { afterNodeLeft, groupOfRequest, withClosing, withExtraGroup } from './balance/rebalance-plan.js'
@@ -175,11 +176,12 @@ export class Administration {
    */
   async remove(nodeId: NodeId, options: RemoveNodeOptions = noOptions): Promise<void> {
     checkArgument('nodeId', nodeId, string)
-    await this.#depart('remove', nodeId, (map) => withoutNode(map, nodeId, null), options)
+    await this.#depart('remove', nodeId, (map, full) => withoutNode(map, nodeId, null, full), options)
   }
 
   /**
    * Removes a node from the cluster like `remove`, and gives its replicas to a specific node that has already joined.
+   * A replica goes to another node if that spreads its group better over the zones.
    *
    * @throws InvalidArgumentError if the replacement is not another node of the cluster, or is drained.
    * @throws RefusedError `QUORUM_AT_RISK` as for `remove`.
@@ -190,14 +192,14 @@ export class Administration {
   async replace(nodeId: NodeId, replacement: NodeId, options: RemoveNodeOptions = noOptions): Promise<void> {
     checkArgument('nodeId', nodeId, string)
     checkArgument('replacement', replacement, string)
-    await this.#depart('replace', nodeId, (map) => withoutNode(map, nodeId, replacement), options)
+    await this.#depart('replace', nodeId, (map, full) => withoutNode(map, nodeId, replacement, full), options)
   }
 
   /** Makes a change of the map that takes a node out of its groups, if the groups keep their majorities. */
   async #depart(
     action: Departure['action'],
     nodeId: NodeId,
-    change: (map: ClusterMap) => ClusterMap | null,
+    change: (map: ClusterMap, full: ReadonlySet<NodeId>) => ClusterMap | null,
     options: RemoveNodeOptions,
   ): Promise<void> {
     const { keeper, requestTimeoutMs } = this.#options
@@ -209,8 +211,9 @@ export class Administration {
         // The check is repeated with each map that is read, so that concurrent departures see each other. The
         // departing node is told at once, so that it waits for its groups even if it is closed right afterwards.
         keeper.changeAndAnnounce(
-          (before) => {
-            const after = afterNodeLeft(before, change(before))
+          async (before) => {
+            const plan = (full: ReadonlySet<NodeId>) => afterNodeLeft(before, change(before, full))
+            const after = await avoidingFull(this.#options, before, plan, { timeoutMs: checkTimeoutMs / 4, signal })
             if (after === null || force) return after
             const departure = { action, nodeId, before, after }
             return checkMajorities(this.#options, departure, checkTimeoutMs, signal).then(() => after)
@@ -357,7 +360,7 @@ export class Administration {
    */
   async drain(nodeId: NodeId, options: RemoveNodeOptions = noOptions): Promise<void> {
     checkArgument('nodeId', nodeId, string)
-    await this.#depart('drain', nodeId, (map) => withDrained(map, nodeId), options)
+    await this.#depart('drain', nodeId, (map, full) => withDrained(map, nodeId, full), options)
   }
 
   /**

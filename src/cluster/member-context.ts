@@ -4,6 +4,7 @@ import type { Engine } from '../engine/engine.js'
 import type { Host } from '../engine/host.js'
 import type { Ownership } from '../engine/service/shard-gate.js'
 import type { DataDirectory } from '../engine/storage/directory/data-directory.js'
+import type { Links } from '../shard/client/links.js'
 import type { ClusterMap } from '../shard/map/cluster-map.js'
 import type { ClusterContext } from '../shard/router.js'
 import type { Messenger } from '../transport/rpc/messenger.js'
@@ -27,6 +28,8 @@ export interface BalanceContext extends MemberContext {
   readonly directoryId: () => number
   /** The option `deadAfterMs`. */
   readonly deadAfterMs: number | undefined
+  /** Every member probes the nodes that fail to respond, whether or not it leads a group. */
+  readonly links: Pick<Links, 'silentForMs'>
   /** Whether a member's disk space is below its reserve. */
   readonly isFull: (node: string) => boolean
   /** Brings the router's map up to date. Rejects with a QuorateError if the latest map cannot be read now. */

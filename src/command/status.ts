@@ -25,7 +25,9 @@ async function describeStatus(status: ClusterStatus): Promise<string> {
   const verdict = warnings.length === 0 ? 'the cluster is healthy' : 'the cluster is serving, with the warnings above'
   return [
     `cluster ${clusterId}`,
-    ...nodes.map((node) => `node ${node.id} at ${node.address}: ${describeNode(node)}`),
+    ...nodes.map(
+      (node) => `node ${node.id} at ${node.address}${node.zone ? ` in zone ${node.zone}` : ''}: ${describeNode(node)}`,
+    ),
     ...groups.flatMap(describeGroup),
     ...moves.map(({ from, to, shards }) => `${shards} shards have yet to move from group ${from} to group ${to}`),
     ...describeReleases(nodes),

@@ -288,7 +288,11 @@ function startMember(context: Resources, options: MemberOptions, settings: Membe
   const readiness = new Readiness(context)
   const controllers = [
     readiness,
-    ...createControllers(context, keeper, space, directoryId, options.deadAfterMs),
+    ...createControllers(
+      { ...context, directoryId, links: channel.links, deadAfterMs: options.deadAfterMs },
+      keeper,
+      space,
+    ),
     new BackgroundChecks({ ...context, state: checkState, intervalMs: options.checkIntervalMs }),
     new InitialRestorer({ ...context, bootstrap, keeper }),
   ]
@@ -351,16 +355,12 @@ function startMember(context: Resources, options: MemberOptions, settings: Membe
 
 /** Creates the control loops that bring replicas, shards and groups into line with the cluster map. */
 function createControllers(
-  member: MemberContext,
+  member: MemberContext & Pick<BalanceContext, 'directoryId' | 'links' | 'deadAfterMs'>,
   keeper: MapKeeper,
   space: ClusterSpace,
-  directoryId: () => number,
-  deadAfterMs: number | undefined,
 ): Controller[] {
   const context: BalanceContext = {
     ...member,
-    directoryId,
-    deadAfterMs,
     isFull: (node) => space.isFull(node),
     intervalMs: refreshIntervalMs,
     refreshMap: () => keeper.latest({ timeoutMs: mapTimeoutMs }),

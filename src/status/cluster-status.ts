@@ -31,6 +31,7 @@ import {
 } from './findings.js'
 import type { DrainState, MeasuredStatus, NodeStatus, Replication } from './node-status.js'
 import { inferRelease } from './releases.js'
+import { votersByGroup, type ZoneEntry, zonesOf, zoneWarnings } from './zones.js'
 
 const defaultTimeoutMs = 2000
 const earlierRelease = 'it runs an earlier release'
@@ -52,6 +53,10 @@ export interface NodeEntry {
   readonly isForbidden?: true
   /** Present if the node is draining or drained. */
   readonly drain?: DrainState
+  /** The `zone` with which the node last started. */
+  readonly zone?: string
+  /** Present if `status` is null, but no group counts on the node. Its silence is then only a warning. */
+  readonly holdsNothing?: true
 }
 
 /** One group in a `ClusterStatus`. */
@@ -100,6 +105,8 @@ export interface ClusterStatus {
   readonly nodes: readonly NodeEntry[]
   /** Every group, with its leader and its replicas. */
   readonly groups: readonly GroupEntry[]
+  /** The zones of the members. Absent if no member has one. */
+  readonly zones?: readonly ZoneEntry[]
   /** The shard moves that are pending or in progress. */
   readonly moves: readonly MoveEntry[]
   /** A description of each current problem. Empty while the cluster is healthy. */
@@ -152,11 +159,21 @@ export async function statusOfCluster(source: ClusterStatusSource, options: Wait
       'NOT_ALLOWED',
       `This client has no permission to read the status of the cluster: use the credentials of a node, or of a client without a prefix. ${forbidden.silence}`,
     )
-  const nodes = entries.map((entry) =>
-    map.nodes.some(({ id, isDrained }) => id === entry.id && isDrained)
-      ? { ...entry, drain: drainOf(entry, entries) }
-      : entry,
+  const voters = votersByGroup(
+    map,
+    entries.flatMap(({ status }) => status?.groups ?? []),
   )
+  const needed = new Set([...voters.values(), ...map.groups.map(({ members }) => members)].flat())
+  const nodes = entries.map((entry): NodeEntry => {
+    const { zone, isDrained } = map.nodes.find(({ id }) => id === entry.id) ?? {}
+    return {
+      ...entry,
+      ...(zone && { zone }),
+      ...(isDrained && { drain: drainOf(entry, entries) }),
+      ...(entry.status === null && !needed.has(entry.id) && { holdsNothing: true }),
+    }
+  })
+  const zones = zonesOf(map, voters)
   const groups = map.groups.map(({ id, members }) => ({
     group: id,
     members,
@@ -166,15 +183,18 @@ export async function statusOfCluster(source: ClusterStatusSource, options: Wait
   const checks = mergeChecks(nodes.flatMap(({ status }) => status?.checks ?? []))
   // The version never falls, so the highest report is the most recent one.
   const versions = [ownStatus, ...nodes.map(({ status }) => status)].flatMap((status) => status?.protocolVersion ?? [])
+  const { problems, warnings } = findingsOfCluster(map, nodes, groups, checks, ownStatus)
   return {
     clusterId: map.clusterId,
     ...(versions.length > 0 && { protocolVersion: Math.max(...versions) }),
     nodes,
     groups,
+    ...(zones.length > 0 && { zones }),
     moves: movesOf(map),
     replication: replicationOf(map),
     ...(checks && { checks }),
-    ...findingsOfCluster(map, nodes, groups, checks, ownStatus),
+    problems,
+    warnings: [...zoneWarnings(map, zones), ...warnings],
   }
 }
 
@@ -260,10 +280,12 @@ function findingsOfCluster(
   const problems = [...shared, ...checkProblems(checks)]
   const reports = nodes.flatMap(({ status }) => status ?? [])
   const warnings = [...shortage.warnings, ...linkWarnings(own.role === 'client' ? [...reports, own] : reports)]
-  for (const { id, status, silence, isForbidden, drain } of nodes) {
+  for (const { id, status, silence, isForbidden, drain, holdsNothing } of nodes) {
     if (drain !== undefined) warnings.push(`${id}: ${describeDrain(drain)}`)
     if (status === null && !isForbidden) warnings.push(...contactWarnings(id, reports))
     if (isForbidden) warnings.push(`node ${id} does not permit this client to read its status: ${silence}`)
+    else if (holdsNothing)
+      warnings.push(`node ${id} does not respond, but holds no replicas; remove it if it will not return: ${silence}`)
     else if (status === null) problems.push(`node ${id} does not respond: ${silence}`)
     else {
       const repeated = [...shared, describeRestore(status.restoring ?? []), ...checkProblems(status.checks)]

@@ -37,3 +37,4 @@ export type {
   Replication,
 } from './node-status.js'
 export type { Notice } from './notices.js'
+export type { ZoneEntry } from './zones.js'

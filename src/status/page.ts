@@ -55,13 +55,14 @@ progress { accent-color: var(--good); width: 5rem }
 /** `base` is the path of the page, without a trailing slash. */
 export function toPage(content: PageContent, base: string, nowMs: number): string {
   const { clusterId, nodeId, nodes, groups, moves, problems, locks, moreLocks, locksFailure } = content
-  const { warnings = [], checks, lastBackupAtMs = null, protocolVersion } = content
+  const { warnings = [], checks, lastBackupAtMs = null, protocolVersion, zones } = content
   const nodeRows = nodes.map((node) => {
-    const { id, address, status, isForbidden } = node
+    const { id, address, status, isForbidden, holdsNothing, zone = '' } = node
     const ledCount = groups.filter(({ leader }) => leader === id).length
-    const isBad = status === null ? !isForbidden : status.failure !== null
+    const isBad = status === null ? !isForbidden && !holdsNothing : status.failure !== null
     const state = isBad ? html`<span class="bad">${describeNode(node)}</span>` : describeNode(node)
-    return html`<tr><td>${id}</td><td>${address}</td><td>${state}</td><td>${ledCount}</td><td>${status?.release ?? ''}</td></tr>`
+    const zoneCell = zones ? html`<td>${zone}</td>` : ''
+    return html`<tr><td>${id}</td><td>${address}</td>${zoneCell}<td>${state}</td><td>${ledCount}</td><td>${status?.release ?? ''}</td></tr>`
   })
   const versionNote =
     protocolVersion === undefined
@@ -136,7 +137,7 @@ export function toPage(content: PageContent, base: string, nowMs: number): strin
 <h1>Cluster <span class="soft">${clusterId}</span></h1>
 ${health}
 ${totals(content, lastBackupAtMs, nowMs)}
-${section('Nodes', nodeRows, ['node', 'address', 'state', 'groups led', 'release'])}${versionNote}
+${section('Nodes', nodeRows, ['node', 'address', ...(zones ? ['zone'] : []), 'state', 'groups led', 'release'])}${versionNote}
 ${placement(content)}
 ${section('Groups', groupRows, ['group', 'leader', 'responding replicas', 'shards', 'keys', 'size', 'operations/s'])}
 ${busiestShards(content)}

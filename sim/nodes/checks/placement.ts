@@ -3,7 +3,8 @@
  *
  * - S8: If the groups have the same members, one of them serves all shards. Otherwise they have equal shares.
  */
-import { withEvenReplicas, withPlacement } from '../../../src/cluster/balance/rebalance-plan.js'
+import { withPlacement } from '../../../src/cluster/balance/rebalance-plan.js'
+import { withEvenReplicas } from '../../../src/cluster/balance/replica-plan.js'
 import { metaGroup } from '../../../src/kv/codec/command.js'
 import type { ClusterMap } from '../../../src/shard/map/cluster-map.js'
 import type { NodePlan } from '../plan.js'

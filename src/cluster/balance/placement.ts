@@ -11,9 +11,11 @@
  *    committed, or the group could not continue after it.
  * 4. After a change, at most one incarnation per node is a voter. A voter that is neither desired nor needed leaves in
  *    the same change that adds its successor.
+ * 5. Among the active voters that could keep a slot, those in the zones that the group uses least do.
  */
 import { type MemberId, type NodeId, nodeOf } from '../../base/node-id.js'
 import type { Configuration } from '../../raft/types.js'
+import type { Zones } from '../../shard/map/replica-placement.js'
 
 export interface GroupFacts {
   /** The current configuration, which must not be a joint one. */
@@ -26,6 +28,8 @@ export interface GroupFacts {
   readonly isCaughtUp: (member: MemberId) => boolean
   /** Whether a member has responded recently, and can write. The leader always counts as active. */
   readonly isActive: (member: MemberId) => boolean
+  /** Default: no two nodes share a zone. */
+  readonly zones?: Zones
 }
 
 export interface GroupMembers {
@@ -46,12 +50,15 @@ export function nextMembers(facts: GroupFacts): GroupMembers | null {
   const ready = desired.filter(
     (member) => voters.includes(member) || (learners.includes(member) && isActive(member) && isCaughtUp(member)),
   )
-  const missing = desiredNodes.length - ready.length
   const isTaken = (node: NodeId) => ready.some((member) => nodeOf(member) === node)
-  const spare = voters
-    .filter((voter) => !isTaken(nodeOf(voter)))
-    .sort((left, right) => Number(isActive(right)) - Number(isActive(left)))
-  let nextVoters = [...ready, ...spare.slice(0, missing)].sort()
+  const spare = voters.filter((voter) => !isTaken(nodeOf(voter)))
+  let nextVoters = [...ready]
+  const neighbors = (voter: MemberId) => facts.zones?.neighbors(nextVoters.map(nodeOf), nodeOf(voter)) ?? 0
+  while (nextVoters.length < desiredNodes.length && spare.length > 0) {
+    spare.sort((left, right) => Number(isActive(right)) - Number(isActive(left)) || neighbors(left) - neighbors(right))
+    nextVoters.push(spare.shift()!)
+  }
+  nextVoters.sort()
   const activeCount = nextVoters.filter(isActive).length
   if (activeCount * 2 <= nextVoters.length) nextVoters = [...voters].sort()
   const nextLearners = desired.filter((member) => !nextVoters.includes(member)).sort()

@@ -1,6 +1,6 @@
 /**
- * The rebalancer's decisions, as changes of the cluster map. They are pure functions, so every node derives the same
- * next map from the same map.
+ * The rebalancer's decisions about groups and shards, as changes of the cluster map. They are pure functions, so every
+ * node derives the same next map from the same map.
  *
  * Invariants:
  * 1. A change of groups moves no more shards than necessary. A new group gets its share from the groups with the most
@@ -18,10 +18,9 @@ import { metaGroup } from '../../kv/codec/command.js'
 import { acceptsShards, assignmentsOf, type ClusterGroup, type ClusterMap } from '../../shard/map/cluster-map.js'
 import { countGroups, initialSizeOf, wantedGroups, withManualGroupCount } from '../../shard/map/group-count.js'
 import { maxGroups } from '../../shard/map/map-checks.js'
-import { absentLast, fillReplicas } from '../../shard/map/replica-placement.js'
+import { countReplicas, fillReplicas, noNodes, unfitLast } from '../../shard/map/replica-placement.js'
 import { withTargets } from '../../shard/map/shard-changes.js'
 
-const noNodes: ReadonlySet<NodeId> = new Set()
 /** How many `addGroup` requests the map remembers. */
 const maxRequests = 32
 
@@ -45,29 +44,18 @@ export function withGroups(map: ClusterMap, count: number, avoided = noNodes): C
     throw new InvalidArgumentError(
       `Cannot add a group: the cluster has ${map.shards} shards and ${countGroups(map)} groups, and cannot use more than ${limit} groups`,
     )
+  const byFitness = unfitLast(avoided)
   let next: ClusterMap = { ...map, initialSize: initialSizeOf(map) }
   for (let id = lastGroup + 1; id <= lastGroup + count; id++) {
     const replicaCounts = countReplicas(next)
     const [first] = next.nodes
       .filter(({ isDrained }) => !isDrained)
-      .sort(
-        (one, other) =>
-          absentLast(one, other) ||
-          Number(avoided.has(one.id)) - Number(avoided.has(other.id)) ||
-          replicaCounts.get(one.id)! - replicaCounts.get(other.id)!,
-      )
+      .sort((one, other) => byFitness(one, other) || replicaCounts.get(one.id)! - replicaCounts.get(other.id)!)
     const beginsOn: ClusterGroup['beginsOn'] = { node: first!.id, directoryId: first!.directoryId }
-    next = fillReplicas({ ...next, lastGroup: id, groups: [...next.groups, { id, members: [first!.id], beginsOn }] })
+    const groups = [...next.groups, { id, members: [first!.id], beginsOn }]
+    next = fillReplicas({ ...next, lastGroup: id, groups }, avoided)
   }
   return { ...next, epoch: map.epoch + 1 }
-}
-
-/** Counts, for each node, the groups that it should hold. */
-function countReplicas({ nodes, groups }: ClusterMap): Map<NodeId, number> {
-  const replicaCounts = new Map(nodes.map(({ id }) => [id, 0]))
-  for (const { members } of groups)
-    for (const member of members) replicaCounts.set(member, replicaCounts.get(member)! + 1)
-  return replicaCounts
 }
 
 /** Counts the nodes that could hold replicas and have none. */
@@ -242,33 +230,6 @@ function withShardsAssigned(map: ClusterMap, groups: readonly number[], fillsAll
   return next === null ? map : { ...next, epoch: map.epoch }
 }
 
-/**
- * Moves one replica from the node with the most replicas to the joined node with the fewest. Returns null if they
- * differ by at most one, and while groups are starting or closing. Replicas never move to an initial member, unless it
- * was drained earlier. `present` holds the nodes that are able to take a replica.
- */
-export function withEvenReplicas(map: ClusterMap, present: ReadonlySet<NodeId>): ClusterMap | null {
-  if (map.groups.some(({ beginsOn, isClosing }) => beginsOn !== undefined || isClosing)) return null
-  const replicaCounts = countReplicas(map)
-  const byReplicaCount = map.nodes
-    .filter(({ isDrained }) => !isDrained)
-    .sort((one, other) => replicaCounts.get(other.id)! - replicaCounts.get(one.id)! || (one.id < other.id ? -1 : 1))
-  const to = byReplicaCount.findLast(
-    ({ id, directoryId, isDrained }) => (directoryId !== 0 || isDrained === false) && present.has(id),
-  )?.id
-  if (to === undefined) return null
-  for (const { id: from } of byReplicaCount) {
-    if (replicaCounts.get(from)! - replicaCounts.get(to)! <= 1) return null
-    // The meta group moves last, because every node depends on it.
-    const group = map.groups.findLast(({ members }) => members.includes(from) && !members.includes(to))
-    if (group === undefined) continue
-    const members = [...group.members.filter((member) => member !== from), to].sort()
-    const groups = map.groups.map((each) => (each === group ? { ...group, members } : each))
-    return { ...map, epoch: map.epoch + 1, groups }
-  }
-  return null
-}
-
 /** The load that a shard puts on each node that holds it. */
 export interface ShardLoad {
   readonly operationsPerSecond: number
@@ -298,7 +259,8 @@ function withLoadBalancedBy(
 ): ClusterMap | null {
   const groups = map.groups.filter(acceptsShards)
   const members = new Map(map.groups.map((group) => [group.id, group.members]))
-  const nodeLoads = new Map<NodeId, number>(map.nodes.filter(({ isDrained }) => !isDrained).map(({ id }) => [id, 0]))
+  const eligible = map.nodes.filter(({ isDrained, isAbsent }) => !isDrained && !isAbsent)
+  const nodeLoads = new Map<NodeId, number>(eligible.map(({ id }) => [id, 0]))
   const shardsOf = new Map<number, { readonly shard: number; readonly load: number }[]>(
     map.groups.map(({ id }) => [id, []]),
   )

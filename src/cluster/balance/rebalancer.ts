@@ -1,10 +1,11 @@
 /**
  * Rebalancer is the control loop that adapts the groups to the nodes. It runs on every node, where it starts the groups
  * that the map assigns to the node, closes emptied groups, and replaces members that have been unreachable for long. On
- * the leader of the meta group it also adds groups as the cluster scales out, and evens out replicas and load.
+ * the leader of the meta group it also adds groups as the cluster scales out, spreads replicas over zones, and evens
+ * out replicas and load.
  *
- * Its decisions are changes of the map (rebalance-plan.ts). The shard movers then move the shards (shard-mover.ts), and
- * the reconcilers the members (reconciler.ts).
+ * Its decisions are changes of the map (rebalance-plan.ts, replica-plan.ts). The shard movers then move the shards
+ * (shard-mover.ts), and the reconcilers the members (reconciler.ts).
  *
  * Invariants:
  * 1. Correctness depends on no remembered state: every step may run twice, or on several nodes at once.
@@ -12,8 +13,8 @@
  *    same id.
  * 3. A replica is destroyed along with its group only when the latest map no longer has the group. The map drops a
  *    group only after the group's log has closed it; a group closes only without shards, and accepts none afterwards.
- * 4. A restart moves nothing: a member is replaced only after `deadAfterMs` of silence, and only if another node is
- *    available.
+ * 4. A restart moves nothing: a member is replaced only after `deadAfterMs` of silence, or by a node that has just
+ *    joined and would get replicas anyway. The replacement must have shown that it can write.
  * 5. A group gets shards only when a majority of its desired members are voters, so acknowledged data is never on fewer
  *    nodes than before. It waits a while for the others, because a bare majority cannot survive a failure.
  * 6. Balancing proceeds one step at a time, each after all groups have completed the previous one.
@@ -29,15 +30,13 @@ import { CommandStatus, metaGroup, stampEntry } from '../../kv/codec/command.js'
 import { encodeMoveEntry, MoveAction } from '../../kv/codec/move-entry.js'
 import { isWorking } from '../../raft/quorum.js'
 import type { ClusterGroup, ClusterMap } from '../../shard/map/cluster-map.js'
-import { withMemberReplaced, withReturned } from '../../shard/map/node-changes.js'
+import { withReturned } from '../../shard/map/node-changes.js'
 import type { BalanceContext } from '../member-context.js'
-import { avoidingFull } from './full-nodes.js'
 import { type LoadReport, LoadReporter } from './load-report.js'
 import {
   countEmptyNodes,
   isEmptied,
   missingGroups,
-  withEvenReplicas,
   withFewerGroups,
   withGroupStarted,
   withGroups,
@@ -47,10 +46,13 @@ import {
   withPlacement,
   withStrayShardsReassigned,
 } from './rebalance-plan.js'
+import { findNewcomer, withEvenReplicas, withMemberReplaced, withSuccession, withZonesSpread } from './replica-plan.js'
 import { TaskFailures } from './task-failures.js'
 
 /** A member that has been silent, or unable to write, for this long is replaced. */
 const defaultDeadAfterMs = 15 * 60_000
+/** A node that has been silent for this long gets no replicas, and a node that joins takes over the ones it has. */
+const silentAfterMs = 2000
 /** The set of nodes must be stable for this long before rebalancing, because nodes often join one after another. */
 const settledAfterMs = 3000
 /** The shorter wait that applies once enough empty nodes have joined to hold new groups by themselves. */
@@ -61,7 +63,7 @@ const startingIntervalMs = 25
 const lastMembersTimeoutMs = 5000
 /** A new group that has not started within this time is dropped, and planned again elsewhere. */
 const startTimeoutMs = 30_000
-/** A node that failed to start a group is passed over for this long, if another node is available. */
+/** A node that failed to start a group, or to write, is passed over for this long, if another node is available. */
 const avoidedMs = 10 * 60_000
 /** The interval between load reports. Load is not measured over a shorter interval. */
 const reportIntervalMs = 10_000
@@ -81,7 +83,7 @@ export class Rebalancer {
    */
   #heldSince = new Map<string, number>()
   #heldSincePrevious = new Map<string, number>()
-  /** By node that failed to start a group in time: the time until which it is passed over. */
+  /** By node that failed to start a group in time, or to write: the time until which it is passed over. */
   readonly #avoided = new Map<NodeId, number>()
   readonly #loadReporter: LoadReporter
   #nextReportAtMs = 0
@@ -151,18 +153,56 @@ export class Rebalancer {
     // peer.
     for (const node of wanted.members) {
       if (node === this.#context.nodeId || activeNodes.includes(node)) continue
-      if (this.#hasHeldFor(`silent ${group} ${node}`, this.#context.deadAfterMs ?? defaultDeadAfterMs))
-        this.#runOnce(`replace ${group}`, () => this.#replaceMember(replica, node))
+      if (this.#isDead(replica, node)) this.#runOnce(`replace ${group}`, () => this.#replaceMember(replica, node))
     }
     if (group === metaGroup) this.#rebalance(map)
   }
 
+  /** Records that a desired member of a group does not work, and returns whether that has lasted for too long. */
+  #isDead({ group }: Replica, node: NodeId): boolean {
+    const { links, deadAfterMs = defaultDeadAfterMs } = this.#context
+    // The silence from before this node became the leader counts, or frequent elections would postpone this forever.
+    const waitMs = links.silentForMs(node) >= deadAfterMs ? Math.min(silentAfterMs, deadAfterMs) : deadAfterMs
+    return this.#hasHeldFor(`silent ${group} ${node}`, waitMs)
+  }
+
+  #nodesWhere(matches: (node: NodeId) => boolean): Set<NodeId> {
+    return new Set(this.#context.router.map.nodes.map(({ id }) => id).filter(matches))
+  }
+
+  #silentNodes(): Set<NodeId> {
+    return this.#nodesWhere((id) => this.#context.links.silentForMs(id) >= silentAfterMs)
+  }
+
+  /** Whether nothing that is known without a request speaks against giving a node a replica. */
+  #isFit(node: NodeId): boolean {
+    return !this.#context.isFull(node) && this.#context.links.silentForMs(node) < silentAfterMs
+  }
+
   async #replaceMember({ group, core }: Replica, node: NodeId): Promise<void> {
-    // A follower that is back still counts as stalled while it fetches a Raft snapshot.
-    const responds = core.progress().some(({ peer, isActive }) => isActive && nodeOf(peer) === node)
-    if (responds && (await writableNodes(this.#context, [node])).has(node)) return
-    const replace = (map: ClusterMap) => withMemberReplaced(map, group, node)
-    await this.#context.changeMap((latest) => avoidingFull(latest, this.#context.isFull, replace), this.#loop.signal)
+    const { router, changeMap } = this.#context
+    const fit = this.#nodesWhere((id) => this.#isFit(id))
+    if (withMemberReplaced(router.map, group, node, fit) === null) return
+    if (!this.#silentNodes().has(node)) fit.add(node)
+    const writable = await writableNodes(this.#context, [...fit])
+    // A follower that is back counts as stalled while it fetches a Raft snapshot, and a new member is no peer at first.
+    const peers = core.progress().filter(({ peer }) => nodeOf(peer) === node)
+    if (writable.has(node) && (peers.length === 0 || peers.some(({ isActive }) => isActive))) return
+    await changeMap(
+      (latest) => withMemberReplaced(latest, group, node, writable, this.#silentNodes()),
+      this.#loop.signal,
+    )
+  }
+
+  /** Gives a silent member's replicas to a node that has just joined, if that node can write. */
+  async #makeSuccessor(node: NodeId): Promise<void> {
+    const { runtime, changeMap } = this.#context
+    const writable = await writableNodes(this.#context, [node])
+    if (writable.size === 0) this.#avoided.set(node, runtime.nowMs() + avoidedMs)
+    await changeMap((latest) => {
+      const succession = findNewcomer(latest, writable, this.#silentNodes())
+      return succession === undefined ? null : withSuccession(latest, succession)
+    }, this.#loop.signal)
   }
 
   #isReadyForShards({ core, group, appliedIndex }: Replica, { members }: ClusterGroup): boolean {
@@ -186,16 +226,21 @@ export class Rebalancer {
     const lateIds = late.map(({ id }) => id)
     if (late.length > 0) this.#change('give up', (latest) => withoutUnstarted(latest, lateIds))
     if (withStrayShardsReassigned(map) !== null) this.#change('strays', withStrayShardsReassigned)
-    const nodes = map.nodes.map(({ id }) => id).join()
+    const nodes = map.nodes.map(({ id, zone }) => `${id} ${zone}`).join()
     const isReadyToGrow = missingGroups(map) > 0 && countEmptyNodes(map) >= map.replicas
     const isSettled = this.#hasHeldFor(`nodes ${nodes}`, isReadyToGrow ? settledWithEmptyNodesMs : settledAfterMs)
-    if (!isSettled || unstarted.length > 0) return
+    if (unstarted.length > 0) return
+    const fit = this.#nodesWhere((id) => this.#isFit(id) && !this.#avoided.has(id))
+    const newcomer = findNewcomer(map, fit, this.#silentNodes())?.to
+    // A successor does not wait for further nodes, because it counts as ready until it has been chosen.
+    if (newcomer !== undefined) return this.#runOnce('succeed', () => this.#makeSuccessor(newcomer))
+    if (!isSettled) return
     if (missingGroups(map) > 0)
       this.#change('grow', (latest) => {
         const count = missingGroups(latest)
         const isBusy = latest.groups.some(({ beginsOn }) => beginsOn !== undefined)
-        const grow = (each: ClusterMap) => withGroups(each, count, new Set(this.#avoided.keys()))
-        return count === 0 || isBusy ? null : avoidingFull(latest, this.#context.isFull, grow)
+        const avoided = this.#nodesWhere((id) => !fit.has(id))
+        return count === 0 || isBusy ? null : withGroups(latest, count, avoided)
       })
     else if (withFewerGroups(map) !== null) this.#change('shrink', withFewerGroups)
     // With no more nodes than replicas, every node holds every group, so the shards can only need gathering.
@@ -203,7 +248,8 @@ export class Rebalancer {
   }
 
   #evenOutWhenDue(map: ClusterMap, nowMs: number): void {
-    const isUneven = (withEvenReplicas(map, new Set(map.nodes.map(({ id }) => id))) ?? withPlacement(map)) !== null
+    const all = new Set(map.nodes.map(({ id }) => id))
+    const isUneven = (withZonesSpread(map, all) ?? withEvenReplicas(map, all) ?? withPlacement(map)) !== null
     if (isUneven && map.epoch !== this.#unevenEpoch) {
       this.#unevenEpoch = map.epoch
       this.#reportPauseMs = nextMemberAfterMs
@@ -228,7 +274,14 @@ export class Rebalancer {
     const { refreshMap, router, runtime, changeMap } = this.#context
     await refreshMap()
     const { map } = router
-    if (map.moved?.some(({ target }) => target !== 0)) return
+    if (
+      areShardsMoving(map) &&
+      withZonesSpread(
+        map,
+        this.#nodesWhere((id) => this.#isFit(id)),
+      ) === null
+    )
+      return
     const report = await this.#loadReporter.collect()
     if (report === null) return
     const next = await this.#nextStep(map, report, isMeasured)
@@ -243,15 +296,19 @@ export class Rebalancer {
 
   async #nextStep(map: ClusterMap, { present, loads }: LoadReport, isMeasured: boolean): Promise<ClusterMap | null> {
     const shardStep = withPlacement(map) ?? (isMeasured && loads ? withLoadBalanced(map, loads) : null)
-    if (shardStep === null && withEvenReplicas(map, present) === null) return null
+    const silent = this.#nodesWhere((id) => !present.has(id))
+    if ((shardStep ?? withZonesSpread(map, present) ?? withEvenReplicas(map, present, silent)) === null) return null
     const withSpace = [...present].filter((node) => !this.#context.isFull(node))
     // A node with a hung disk reports its load like any other.
     const writable = await writableNodes(this.#context, withSpace)
+    // Surviving the loss of a zone must not wait for shard moves, which a full node can hold up indefinitely.
+    const spread = withZonesSpread(map, writable, silent)
+    if (spread !== null || areShardsMoving(map)) return spread
     const targets = shardStep?.groups.filter(({ id }) =>
       shardStep.moved?.some(({ target }) => target !== 0 && target === id),
     )
     const isAtRisk = targets?.some(({ members }) => members.some((node) => present.has(node) && !writable.has(node)))
-    return withEvenReplicas(map, writable) ?? (isAtRisk ? null : shardStep)
+    return withEvenReplicas(map, writable, silent) ?? (isAtRisk ? null : shardStep)
   }
 
   /** Records that a condition holds, and returns whether it has held in every pass for `durationMs`. */
@@ -314,4 +371,8 @@ export class Rebalancer {
   close(): void {
     this.#loop.close()
   }
+}
+
+function areShardsMoving({ moved = [] }: ClusterMap): boolean {
+  return moved.some(({ target }) => target !== 0)
 }

@@ -26,6 +26,7 @@ import { jitter } from '../../base/retry.js'
 import type { Replica } from '../../engine/replica.js'
 import { isWorking } from '../../raft/quorum.js'
 import type { Configuration } from '../../raft/types.js'
+import { Zones } from '../../shard/map/replica-placement.js'
 import { notifyNode } from '../../transport/rpc/node-context.js'
 import { readySuccessors } from '../leadership-transfer.js'
 import type { BalanceContext } from '../member-context.js'
@@ -186,6 +187,7 @@ export class Reconciler {
       reportedMembers: groupState.reportedMembers,
       isCaughtUp: (member) => groupState.catchUps.get(member)?.isDone === true,
       isActive: (member) => active.has(member),
+      zones: new Zones(this.#context.router.map),
     })
     if (next !== null) void this.#change(groupState, configuration, next.voters, next.learners)
     return next !== null || configuration.learners.length > 0

@@ -85,6 +85,8 @@ class NodeLink {
   answeredMs = Number.NEGATIVE_INFINITY
   /** When the node last replied directly to any request. */
   repliedMs = Number.NEGATIVE_INFINITY
+  /** When the path in use last showed life. */
+  aliveMs = Number.NEGATIVE_INFINITY
   /** When a caller last waited for the node. */
   neededMs = Number.NEGATIVE_INFINITY
   /** The number of the last round. */
@@ -145,6 +147,13 @@ export class Links {
         link.relay !== null || (link.isSilent && this.#intervalsSince(link.probingSinceMs) >= brokenIntervals)
       return isBroken ? [{ node: id, relay: link.isSilent ? null : link.relay }] : []
     })
+  }
+
+  /** Returns for how long a node has answered no probe, directly or through a relay; 0 unless it is silent. */
+  silentForMs(node: NodeId): number {
+    const link = this.#links.get(node)
+    if (!link?.isSilent || link.probingSinceMs === null) return 0
+    return this.#options.runtime.nowMs() - Math.max(link.probingSinceMs, link.aliveMs)
   }
 
   /** Returns the relay for a node, or null for the direct link. `isAwaited` says whether a caller needs the reply. */
@@ -275,6 +284,7 @@ export class Links {
   }
 
   #recordLife(link: NodeLink): void {
+    link.aliveMs = this.#options.runtime.nowMs()
     link.missed = 0
     if (!link.isSilent) return
     link.isSilent = false

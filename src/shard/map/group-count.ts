@@ -33,7 +33,8 @@ function groupsByNodes(map: ClusterMap): number {
   const { groups: filled, nodes } = initialSizeOf(map)
   // A cluster that began with its shards gathered also had an empty group.
   const groups = map.placement ? Math.max(filled, defaultGroups) : filled
-  const eligible = map.nodes.filter(({ isDrained }) => !isDrained).length
+  // Dead members stay in the map, and their successors add no capacity.
+  const eligible = map.nodes.filter(({ isDrained, isAbsent }) => !isDrained && !isAbsent).length
   return Math.max(groups, Math.floor((groups * eligible) / nodes))
 }
 

@@ -16,7 +16,7 @@ import {
 } from './cluster-map.js'
 import { initialSizeOf, withGroupCountForNodes } from './group-count.js'
 import { maxNodes } from './map-checks.js'
-import { fillReplicas } from './replica-placement.js'
+import { fillReplicas, noNodes } from './replica-placement.js'
 
 /** How many removed nodes the map remembers. */
 const maxRemoved = 32
@@ -68,11 +68,16 @@ export function withTimedNode(map: ClusterMap, id: NodeId): ClusterMap | null {
 }
 
 /**
- * Removes a node. Its replicas go to `replacement`, or else to the nodes with the fewest replicas. Returns null if the
- * node is not in the map. Throws InvalidArgumentError if it is the last node that can hold replicas, or if the
- * replacement cannot hold any.
+ * Removes a node. Its replicas go to `replacement` as far as the zones allow, and otherwise to other nodes, of which
+ * the `avoided` ones are the last choice. Returns null if the node is not in the map. Throws InvalidArgumentError if it
+ * is the last node that can hold replicas, or if the replacement cannot hold any.
  */
-export function withoutNode(map: ClusterMap, id: NodeId, replacement: NodeId | null): ClusterMap | null {
+export function withoutNode(
+  map: ClusterMap,
+  id: NodeId,
+  replacement: NodeId | null,
+  avoided = noNodes,
+): ClusterMap | null {
   if (replacement !== null && (replacement === id || !map.nodes.some((node) => node.id === replacement))) {
     throw new InvalidArgumentError(
       `Node ${replacement} cannot replace ${id}: the replacement must be another node that has joined the cluster`,
@@ -84,25 +89,19 @@ export function withoutNode(map: ClusterMap, id: NodeId, replacement: NodeId | n
   checkOthersEligible(map, id)
   if (map.nodes.some((node) => node.id === replacement && node.isDrained))
     throw new InvalidArgumentError(`Node ${replacement} cannot replace ${id}: it is drained. Undrain it first`)
-  const groups = withoutUnstartedGroups(map, id).map((group) => {
-    if (!group.members.includes(id)) return group
-    const remaining = group.members.filter((member) => member !== id)
-    return {
-      ...group,
-      members: replacement === null || remaining.includes(replacement) ? remaining : [...remaining, replacement].sort(),
-    }
-  })
+  const { groups } = withoutReplicas(map, id)
   const nodes = map.nodes.filter((node) => node.id !== id)
   const removed = [...(map.removed ?? []).filter((other) => other !== id), id].slice(-maxRemoved)
   const next = { ...map, initialSize: initialSizeOf(map), epoch: map.epoch + 1, nodes, groups, removed }
-  return withProtocolVersion(withGroupCountForNodes(withSuccessors(map, fillReplicas(next), replacement)))
+  const filled = fillReplicas(withProtocolVersion(next), avoided, replacement)
+  return withGroupCountForNodes(withSuccessors(map, filled, replacement))
 }
 
 /**
  * Records the successors among the nodes that gain replicas in `after`: the replacement that an operator has named, and
  * those that had no replicas. The others only share a departed node's load, and must not all become unready for that.
  */
-function withSuccessors(before: ClusterMap, after: ClusterMap, replacement: NodeId | null = null): ClusterMap {
+export function withSuccessors(before: ClusterMap, after: ClusterMap, replacement: NodeId | null = null): ClusterMap {
   const groupsOn = ({ groups }: ClusterMap, node: NodeId) =>
     groups.filter(({ members }) => members.includes(node)).map(({ id }) => id)
   const { successors: earlier, ...rest } = after
@@ -128,14 +127,14 @@ function checkOthersEligible({ nodes }: ClusterMap, id: NodeId): void {
  * Drains a node: its replicas go to other nodes. Returns null if it is drained already. Throws InvalidArgumentError if
  * the node does not exist, or if no other node can hold replicas.
  */
-export function withDrained(map: ClusterMap, id: NodeId): ClusterMap | null {
+export function withDrained(map: ClusterMap, id: NodeId, avoided = noNodes): ClusterMap | null {
   const node = map.nodes.find((each) => each.id === id)
   if (node === undefined) throw new InvalidArgumentError(`The cluster has no node ${id}`)
   if (node.isDrained) return null
   checkOthersEligible(map, id)
   const nodes = map.nodes.map((each) => (each === node ? { ...node, isDrained: true } : each))
   const next = { ...map, initialSize: initialSizeOf(map), epoch: map.epoch + 1, nodes }
-  return withGroupCountForNodes(withSuccessors(map, fillReplicas(withoutReplicas(next, id))))
+  return withGroupCountForNodes(withSuccessors(map, fillReplicas(withoutReplicas(next, id), avoided)))
 }
 
 /**
@@ -155,26 +154,13 @@ function withoutUnstartedGroups({ groups }: ClusterMap, id: NodeId): readonly Cl
   return groups.filter(({ beginsOn }) => beginsOn?.node !== id)
 }
 
-/** Removes a node from the members of one group, or of all groups. */
-function withoutReplicas(map: ClusterMap, id: NodeId, ofGroup?: number): ClusterMap {
-  const isAffected = (group: ClusterGroup) => ofGroup === undefined || group.id === ofGroup
-  const groups = withoutUnstartedGroups(map, id).map((group) =>
-    isAffected(group) ? { ...group, members: group.members.filter((member) => member !== id) } : group,
-  )
+/** Removes a node from the members of all groups. */
+function withoutReplicas(map: ClusterMap, id: NodeId): ClusterMap {
+  const groups = withoutUnstartedGroups(map, id).map((group) => ({
+    ...group,
+    members: group.members.filter((member) => member !== id),
+  }))
   return { ...map, groups }
-}
-
-/**
- * Replaces a long-unreachable node in one group, and marks the node absent. Returns null if no other node is available.
- */
-export function withMemberReplaced(map: ClusterMap, group: number, id: NodeId): ClusterMap | null {
-  const { members = [] } = map.groups.find((each) => each.id === group) ?? {}
-  const isAvailable = (node: MapNode) => !node.isDrained && !node.isAbsent && !members.includes(node.id)
-  if (!members.includes(id) || !map.nodes.some(isAvailable)) return null
-  const others = map.nodes.filter((node) => node.id !== id)
-  const filled = fillReplicas({ ...withoutReplicas(map, id, group), nodes: others })
-  const nodes = map.nodes.map((node): MapNode => (node.id === id ? { ...node, isAbsent: true } : node))
-  return { ...filled, nodes, epoch: map.epoch + 1 }
 }
 
 /** Lets an absent node get its share of replicas again. Returns null if it is not absent. */

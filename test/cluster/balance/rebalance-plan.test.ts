@@ -6,7 +6,6 @@ import {
   missingGroups,
   type ShardLoad,
   withClosing,
-  withEvenReplicas,
   withExtraGroup,
   withFewerGroups,
   withGroupStarted,
@@ -16,6 +15,7 @@ import {
   withPlacement,
   withStrayShardsReassigned,
 } from '../../../src/cluster/balance/rebalance-plan.js'
+import { withEvenReplicas } from '../../../src/cluster/balance/replica-plan.js'
 import { assignmentsOf, type ClusterMap } from '../../../src/shard/map/cluster-map.js'
 import { wantedGroups } from '../../../src/shard/map/group-count.js'
 import { makeClusterMap } from '../../../src/shard/map/initial-map.js'

@@ -3,18 +3,20 @@ import { expect } from 'chai'
 import { SimulatedProcess, World } from '../../../sim/nodes/world.js'
 import { InvalidArgumentError } from '../../../src/base/errors.js'
 import { pause } from '../../../src/base/waiting.js'
-import { withEvenReplicas, withGroups } from '../../../src/cluster/balance/rebalance-plan.js'
+import { withGroups } from '../../../src/cluster/balance/rebalance-plan.js'
 import { Rebalancer } from '../../../src/cluster/balance/rebalancer.js'
+import { withEvenReplicas, withMemberReplaced } from '../../../src/cluster/balance/replica-plan.js'
 import type { BalanceContext } from '../../../src/cluster/member-context.js'
 import type { ClusterMap } from '../../../src/shard/map/cluster-map.js'
 import { makeClusterMap } from '../../../src/shard/map/initial-map.js'
 import { decodeClusterMap, encodeClusterMap } from '../../../src/shard/map/map-codec.js'
-import { withDrained, withMemberReplaced, withoutNode } from '../../../src/shard/map/node-changes.js'
+import { withDrained, withoutNode } from '../../../src/shard/map/node-changes.js'
 import { Router } from '../../../src/shard/router.js'
 
 /** Both groups are on a, b and c. */
 const founded = (ids: string) => makeClusterMap({ nodes: [...ids].map((id) => ({ id, address: id })), groups: 1 })
-const withoutC = (map: ClusterMap) => withMemberReplaced(withMemberReplaced(map, 0, 'c')!, 1, 'c')!
+const withoutC = (map: ClusterMap) =>
+  [0, 1].reduce((each, group) => withMemberReplaced(each, group, 'c', new Set('de'))!, map)
 
 /** A node that leads group 1. Of the wanted members those become peers that are not silent. */
 function leader(map: ClusterMap, nodeId = 'a') {
@@ -33,7 +35,8 @@ function leader(map: ClusterMap, nodeId = 'a') {
     router,
     ownership: router.ownership,
     intervalMs: 10_000,
-    messenger: { handle: () => {} } as never,
+    messenger: { handle: () => {}, request: async (node: string) => Uint8Array.of(Number(!silent.has(node))) } as never,
+    links: { silentForMs: () => 0 },
     host: { replicas: [replica] } as never,
     engine: { disk: { fault: null } } as never,
     isFull: () => false,
@@ -48,14 +51,25 @@ function leader(map: ClusterMap, nodeId = 'a') {
 }
 
 describe('an unresponsive member', () => {
-  it('is replaced after 15 minutes, and so is a replacement that never responds', async () => {
+  it('is replaced after 15 minutes, and so is a replacement that fails before it is a peer', async () => {
     const { silent, pass, members } = leader(founded('abcde'))
-    silent.add('c').add('d')
+    silent.add('c')
     await pass(14)
     expect(members()).to.equal('abc')
     await pass(2)
     expect(members()).to.equal('abd')
+    silent.add('d')
     await pass(16)
+    expect(members()).to.equal('abe')
+  })
+
+  it('is replaced only by a node that can write', async () => {
+    const { silent, pass, members } = leader(founded('abcde'))
+    silent.add('c').add('d').add('e')
+    await pass(16)
+    expect(members()).to.equal('abc')
+    silent.delete('e')
+    await pass(1)
     expect(members()).to.equal('abe')
   })
 

@@ -236,7 +236,7 @@ describe('ClusterMap', () => {
 
   it('preserves the fields of a later release when it is changed', () => {
     const nodes = [
-      ['n1', 'one', 0, 1, null, null, 'of a node'],
+      ['n1', 'one', 0, 1, null, null, null, 'of a node'],
       ['n2', 'two', 0],
     ]
     const plain = [
