@@ -15,6 +15,7 @@ export type NoticeCode =
   | 'REPLICA_CORRUPT'
   | 'REPLICA_REBUILT'
   | 'REPLICA_CHECK'
+  | 'OLD_COPY'
   | 'DATA_SET_ASIDE'
   | 'RESTORE_PROGRESS'
   | 'BACKUP_NOT_RECORDED'

@@ -26,6 +26,7 @@ import { type GroupStatus, statusOf } from './group-status.js'
 import { Host } from './host.js'
 import { Incarnations } from './incarnations.js'
 import { NodeAddresses } from './node-addresses.js'
+import { CopyGuard } from './old-copies/copy-guard.js'
 import { RaftSnapshots } from './raft-snapshots.js'
 import type { Replica } from './replica.js'
 import { ReplicaLoader } from './replica-loader.js'
@@ -64,6 +65,7 @@ export class Engine {
   /** Creates and destroys replicas while the node runs. */
   readonly incarnations: Incarnations
   readonly repairs: Repairs
+  readonly copyGuard: CopyGuard
   /** Since the node was opened: the corrupt replicas that were found and rebuilt, and the state databases set aside. */
   readonly corruptionCounts = { found: 0, rebuilt: 0, databasesReplaced: 0 }
   readonly #verifier: StateVerifier
@@ -84,8 +86,14 @@ export class Engine {
     const pauseMsAfter = (workMs: number) => this.load.pauseMsAfter(workMs)
     const context = { nodeId, runtime, messenger, router: addresses, directory, log, timers, pauseMsAfter }
     this.addresses = addresses
+    this.copyGuard = new CopyGuard({
+      ...options,
+      incarnations: () => this.incarnations,
+      replicaOf: (group) => this.host.replica(group),
+    })
     this.host = new Host({
       ...context,
+      stamps: this.copyGuard,
       addresses,
       onFailure: (error, replica) => {
         if (replica !== null && this.repairs.recover(replica, error)) return
@@ -148,6 +156,7 @@ export class Engine {
     this.repairs = new Repairs({
       ...parts,
       disk: this.disk,
+      hasHeldReplicas: () => this.copyGuard.held.length > 0,
       onFound: (group, error) => {
         this.corruptionCounts.found++
         onFailure(error, group)
@@ -183,8 +192,14 @@ export class Engine {
     return engine
   }
 
-  /** Loads a replica and starts it. Resolves to null if it is corrupt. */
+  /** Loads a replica and starts it. Resolves to null if it is corrupt, or part of an old copy. */
   async #start(record: ReplicaRecord): Promise<Replica | null> {
+    if (this.copyGuard.isHeld(record.group)) {
+      const { error } = this.copyGuard
+      this.#corruptLogs.track(record.group, error)
+      this.#options.onFailure(error, record.group)
+      return null
+    }
     let replica: Replica
     try {
       replica = await this.#loader.load(record)
@@ -233,7 +248,10 @@ export class Engine {
 
   /** Returns the replicas that were found corrupt and are not fully replaced yet, sorted by group. */
   failedReplicas(): ReplicaFailure[] {
-    const failures = this.#corruptLogs.failures()
+    const held = new Set(this.copyGuard.held.map(({ group }) => group))
+    const failures = this.#corruptLogs
+      .failures()
+      .map((failure): ReplicaFailure => (held.has(failure.group) ? { ...failure, isOldCopy: true } : failure))
     for (const [group, { error, isLastCopy }] of this.repairs.states) {
       if (failures.some((failure) => failure.group === group)) continue
       const stage = this.raftSnapshots.receiving(group) === undefined ? 'corrupt' : 'catching-up'

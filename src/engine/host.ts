@@ -23,18 +23,21 @@ import type { MessengerFace } from '../transport/rpc/messenger.js'
 import { LogGate } from './log-gate.js'
 import { NextWrite } from './next-write.js'
 import type { NodeAddresses } from './node-addresses.js'
+import type { BundleStamps } from './old-copies/stamps.js'
 import { RaftMessenger } from './raft-messenger.js'
 import type { Replica, ReplicaHost } from './replica.js'
 import type { SpaceKeeper } from './storage/directory/space-keeper.js'
 import type { LogStore } from './storage/log/log-store.js'
 
 export interface HostOptions {
+  readonly nodeId: NodeId
   readonly runtime: Runtime
   readonly messenger: MessengerFace
   readonly log: LogStore
   readonly directory?: { readonly space?: SpaceKeeper | undefined }
   readonly addresses: NodeAddresses
   readonly timers: Timers
+  readonly stamps: BundleStamps
   /**
    * Called when storage fails and the node stops serving (`replica` is null), or when one replica fails and only its
    * group is no longer served here.
@@ -168,6 +171,11 @@ export class Host implements ReplicaHost {
   /** Whether a node has stopped sending keepalives. */
   isSilent(node: NodeId): boolean {
     return this.#raftMessenger.isSilent(node)
+  }
+
+  /** Sends a node this node's stamps, and asks for its own. */
+  requestStamps(node: NodeId): void {
+    this.#raftMessenger.sendStamps(node, true)
   }
 
   /** Schedules a cycle after the current event loop tick, because the replica's core has work. */

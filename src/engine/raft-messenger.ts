@@ -10,24 +10,28 @@
  *    incarnation (hazards p5, n17, D5.45).
  * 4. A message is delivered only on the node for which it is meant, even if another node has taken over that node's
  *    address (`addresseeGroup`).
+ * 5. The stamps of a bundle are compared before its messages are delivered (old-copies/copy-guard.ts).
  */
 import { Reader, Writer } from '../base/codec.js'
 import { incarnationOf, type MemberId, memberId, type NodeId, nodeOf } from '../base/node-id.js'
 import type { Runtime } from '../base/runtime.js'
 import type { Timers } from '../base/timers.js'
 import { decodeMessage, encodeMessage } from '../raft/message-codec.js'
-import type { Message } from '../raft/types.js'
+import { EntryKind, type Message } from '../raft/types.js'
 import { Channel, type MessengerFace, type Sender } from '../transport/rpc/messenger.js'
 import type { Address } from '../transport/transport.js'
 import { Liveness } from './liveness.js'
 import type { NodeAddresses } from './node-addresses.js'
+import { type BundleStamps, decodeExchange, encodeExchange, type StampExchange } from './old-copies/stamps.js'
 import type { Replica } from './replica.js'
 
 export interface RaftMessengerOptions {
+  readonly nodeId: NodeId
   readonly runtime: Runtime
   readonly messenger: MessengerFace
   readonly addresses: NodeAddresses
   readonly timers: Timers
+  readonly stamps: BundleStamps
   readonly replicaOf: (group: number) => Replica | undefined
   readonly onMessage: (replica: Replica, message: Message, nowMs: number) => void
   /** Called when a node that shares groups with this one has gone silent. */
@@ -74,24 +78,54 @@ export class RaftMessenger {
     if (this.#stopped) return
     const { runtime, addresses, replicaOf, onMessage } = this.#options
     const nowMs = runtime.nowMs()
-    this.#liveness.recordContact(nodeId, nowMs)
     addresses.recordContact(nodeId, address)
     const reader = new Reader(body)
     // 0.1.0 names no addressee.
     let addressee: number | undefined
+    // Stamps alone come too rarely for their sender to be monitored.
+    let isContact = body.length === 0
+    if (isContact) this.#liveness.recordContact(nodeId, nowMs)
     while (reader.remaining > 0) {
       const group = reader.varint()
       const replica = group === addresseeGroup ? undefined : replicaOf(group)
       const sender = this.#names.of(nodeId, reader.varint())
       const receiverIncarnation = reader.varint()
       const message = decodeMessage(reader, sender, replica?.member ?? '')
-      if (group === addresseeGroup) addressee = message.term
+      if (group === addresseeGroup) {
+        addressee = message.term
+        if (this.#admit(nodeId, message)) continue
+        return
+      }
+      if (!isContact) this.#liveness.recordContact(nodeId, nowMs)
+      isContact = true
       // Drop a message that is addressed to an earlier incarnation: this replica never said what the sender assumes.
       if (replica === undefined || replica.stopped || replica.incarnation !== receiverIncarnation) continue
       if (addressee !== undefined && addressee !== addresseeOf(replica.member)) continue
       if (message.type === 'heartbeat' && message.isQuiesced) this.#liveness.recordQuiesced(nodeId)
       onMessage(replica, message, nowMs)
     }
+  }
+
+  /** Examines the stamps in an addressee record. Releases up to 0.3.0 send none. */
+  #admit(node: NodeId, record: Message): boolean {
+    const { nodeId, stamps } = this.#options
+    const entry = record.type === 'append-request' ? record.entries[0] : undefined
+    if (entry === undefined || record.term !== addresseeOf(nodeId)) return true
+    const exchange = decodeExchange(entry.data)
+    const isAdmitted = stamps.admit(node, exchange)
+    if (exchange.wantsReply) this.sendStamps(node, false)
+    return isAdmitted
+  }
+
+  /** Sends a bundle without messages. Even a reply goes to the node's known address, and so never to a clone. */
+  sendStamps(node: NodeId, wantsReply: boolean): void {
+    const { addresses, messenger, stamps } = this.#options
+    const address = addresses.addressOf(node)
+    if (address === undefined || this.#stopped) return
+    const bundle = new Writer(96)
+    writeAddressee(bundle, addresseeOf(node), stamps.exchangeFor(node, wantsReply))
+    this.#sendBundle(address, bundle)
+    messenger.flush()
   }
 
   /**
@@ -117,7 +151,8 @@ export class RaftMessenger {
     const { bundle } = outgoing
     const before = bundle.length
     const addressee = addresseeOf(message.to)
-    if (before === 0 || addressee !== outgoing.addressee) writeAddressee(bundle, addressee)
+    if (before === 0 || addressee !== outgoing.addressee)
+      writeAddressee(bundle, addressee, this.#options.stamps.exchangeFor(nodeOf(message.to), false))
     outgoing.addressee = addressee
     bundle.varint(replica.group).varint(replica.incarnation).varint(incarnationOf(message.to))
     encodeMessage(bundle, message)
@@ -231,15 +266,26 @@ export const addresseeGroup = 0xffff
 const incarnationSeparator = '#'.charCodeAt(0)
 
 /** Returns the 32-bit FNV-1a hash of the id of a member's node. */
-function addresseeOf(member: MemberId): number {
+function addresseeOf(member: MemberId | NodeId): number {
   let hash = 0x811c9dc5
   for (let index = 0; index < member.length && member.charCodeAt(index) !== incarnationSeparator; index++)
     hash = Math.imul(hash ^ member.charCodeAt(index), 0x01000193)
   return hash >>> 0
 }
 
-/** Writes the record. The hash takes the place of the message's term. */
-function writeAddressee(bundle: Writer, addressee: number): void {
+/** Writes the record. The hash takes the place of the message's term, and the stamps that of an entry. */
+function writeAddressee(bundle: Writer, addressee: number, exchange: StampExchange | undefined): void {
   bundle.varint(addresseeGroup).varint(0).varint(0)
-  encodeMessage(bundle, { type: 'heartbeat-reply', from: '', to: '', term: addressee, round: 0 })
+  encodeMessage(bundle, {
+    type: 'append-request',
+    from: '',
+    to: '',
+    term: addressee,
+    previousIndex: 0,
+    previousTerm: 0,
+    commitIndex: 0,
+    session: 0,
+    sequence: 0,
+    entries: exchange ? [{ term: 1, index: 1, kind: EntryKind.command, data: encodeExchange(exchange) }] : [],
+  })
 }

@@ -15,7 +15,7 @@ import { CorruptionError } from '../base/errors.js'
 import { type MemberId, nodeOf } from '../base/node-id.js'
 import type { Runtime } from '../base/runtime.js'
 import type { CommandResult } from '../kv/codec/command.js'
-import { InvariantError } from '../raft/invariant.js'
+import { ContradictionError, InvariantError } from '../raft/invariant.js'
 import { votersOf } from '../raft/quorum.js'
 import {
   type Assent,
@@ -229,7 +229,8 @@ export class Replica implements ServedReplica {
   }
 
   get assent(): Assent | undefined {
-    return this.#stopped ? undefined : { from: this.member, term: this.core.term }
+    // Until a leader has been heard, the term may be that of an old copy of the data directory.
+    return this.#stopped || this.leader === null ? undefined : { from: this.member, term: this.core.term }
   }
 
   awaitReadable(reply: ReadReply, { lease = false, assent }: LeadershipEvidence = {}): void {
@@ -514,7 +515,7 @@ export class Replica implements ServedReplica {
     const committedTerm = index <= this.core.commitIndex ? this.core.termAt(index) : undefined
     if (committedTerm !== undefined && committedTerm !== term) {
       const message = `A Raft snapshot of term ${term} contradicts the committed entry ${index} of term ${committedTerm}`
-      return Promise.reject(new InvariantError(message))
+      return Promise.reject(new ContradictionError(message))
     }
     return this.#store.install(index, encodeOrigin({ index, term, configuration }), () => {
       if (this.#stopped) return

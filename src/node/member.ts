@@ -32,6 +32,7 @@ import { serveTransfers, transferAllLeadership } from '../cluster/leadership-tra
 import { MapKeeper, mapKey } from '../cluster/map-keeper.js'
 import type { BalanceContext, MemberContext } from '../cluster/member-context.js'
 import { type Controller, Membership } from '../cluster/membership.js'
+import { OldCopyWatch } from '../cluster/old-copy-watch.js'
 import { statusMethod } from '../cluster/peer-status.js'
 import { serveLinkProbes } from '../cluster/survey.js'
 import { DigestService } from '../engine/corruption/digest-service.js'
@@ -367,6 +368,7 @@ function createControllers(
     changeMap: (change, signal) => keeper.change(change, { signal }),
   }
   return [
+    new OldCopyWatch(context),
     new Reconciler(context),
     new ShardMover(context),
     // The next step is usually another node's, which would otherwise learn of it only from its next poll.

@@ -18,7 +18,7 @@
 import { CorruptionError } from '../base/errors.js'
 import type { MemberId } from '../base/node-id.js'
 import type { Election } from './election.js'
-import { invariant } from './invariant.js'
+import { ContradictionError } from './invariant.js'
 import { isMember } from './quorum.js'
 import type { ReplicaState, Transitions } from './state.js'
 import type { AppendReply, AppendRequest, Heartbeat, RaftSnapshotOffer } from './types.js'
@@ -90,7 +90,7 @@ export class Following {
       const { index, term } = entries[position]!
       if (index > log.lastIndex) break
       if (index > log.snapshotIndex && log.termAt(index) !== term) {
-        invariant(index > commitIndex, 'The leader contradicts a committed entry')
+        if (index <= commitIndex) throw new ContradictionError('The leader contradicts a committed entry')
         this.#state.truncate(index)
         break
       }

@@ -17,10 +17,17 @@ export class InvariantError extends QuorateError {
   }
 }
 
+/** Another member contradicts what this replica knows to be committed. The fault may well be that member's. */
+export class ContradictionError extends InvariantError {}
+
 /** Returns the error that the application sees. `subject` names the replica or store that has stopped. */
 export function explainViolation(cause: InvariantError, subject: string): InvariantError {
+  const remedy =
+    cause instanceof ContradictionError
+      ? 'Another member may have started from an old copy of its disk, and this data directory may be the only one with all acknowledged writes. Do not delete it: stop this node, copy the directory, and see docs/old-copies.md'
+      : 'Keep a copy of the data directory, restart the process, and report this as a bug in quorate'
   return new InvariantError(
-    `${subject} stopped to protect its data, because an internal check failed: ${cause.message}. Keep a copy of the data directory, restart the process, and report this as a bug in quorate`,
+    `${subject} stopped to protect its data, because an internal check failed: ${cause.message}. ${remedy}`,
     { cause },
   )
 }

@@ -36,6 +36,8 @@ export interface FailedReplica {
   readonly reason: string
   /** Present if no other replica has a healthy copy. The replica then serves what it can, and is not rebuilt. */
   readonly isLastCopy?: true
+  /** Present while the replica is part of an old copy of the data directory, and waits for a healthy majority. */
+  readonly isOldCopy?: true
 }
 
 /** What a node has found and repaired since it was opened. */

@@ -2,6 +2,7 @@
 import { expect } from 'chai'
 import { Reader, Writer } from '../../src/base/codec.js'
 import { NodeAddresses } from '../../src/engine/node-addresses.js'
+import { emptyStamp } from '../../src/engine/old-copies/stamps.js'
 import { RaftMessenger } from '../../src/engine/raft-messenger.js'
 import type { Replica } from '../../src/engine/replica.js'
 import { decodeMessage, encodeMessage } from '../../src/raft/message-codec.js'
@@ -9,13 +10,18 @@ import type { Message } from '../../src/raft/types.js'
 import { SimulatedRuntime } from '../../src/testing/simulated-runtime.js'
 import type { MessageHandler, MessengerFace } from '../../src/transport/rpc/messenger.js'
 
+const exchange = { own: emptyStamp(0), remembered: emptyStamp(0), comparedPosition: 0, wantsReply: false }
+
 /** A node with a replica of group 1, which believes that all other nodes have the same address. */
 function nodeWith(member: string) {
   const replica = { group: 1, incarnation: 0, member, stopped: false } as Partial<Replica> as Replica
   const sent: Uint8Array[] = []
   const terms: number[] = []
+  const admitted: string[] = []
   let handler: MessageHandler
   const messenger = new RaftMessenger({
+    nodeId: member,
+    stamps: { exchangeFor: () => exchange, admit: (node) => admitted.push(node) > 0 },
     runtime: new SimulatedRuntime({ seed: 1 }),
     messenger: {
       send: (_to, _channel, body) => sent.push(Buffer.from(body)),
@@ -32,6 +38,7 @@ function nodeWith(member: string) {
   })
   return {
     terms,
+    admitted,
     receive: (bundle: Uint8Array) => handler({ nodeId: 'a', address: 'a' }, bundle),
     bundleOf: (...messages: Message[]) => {
       for (const message of messages) messenger.send(replica, message)
@@ -57,6 +64,8 @@ describe('the addressee of Raft messages', () => {
     b.receive(a.bundleOf(heartbeat('c', 5)))
     b.receive(a.bundleOf(heartbeat('b', 6)))
     expect(b.terms).to.deep.equal([2, 3, 6])
+    // The stamp that is remembered of c would make b look like an old copy.
+    expect(b.admitted).to.have.length(2)
   })
 
   it('is not required, because earlier releases do not send it', () => {

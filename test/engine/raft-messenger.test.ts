@@ -17,6 +17,8 @@ function fixture() {
   const handlers: MessageHandler[] = []
   const mail = () =>
     new RaftMessenger({
+      nodeId: 'b',
+      stamps: { exchangeFor: () => undefined, admit: () => true },
       runtime,
       messenger: {
         send: (_to, _channel, body) => handlers[1]!({ nodeId: 'a', address: 'a' }, Buffer.from(body)),

@@ -5,6 +5,7 @@
  * Invariant: a log is changed only after a power failure, when no write is in flight or cached.
  */
 import { toLatin1 } from '../../../src/base/bytes.js'
+import { decodeLineage, encodeLineage, lineageKey } from '../../../src/engine/old-copies/own-lineage.js'
 import { identityKey, nodeVersion } from '../../../src/engine/storage/directory/format-version.js'
 import { cleanupKey } from '../../../src/engine/storage/directory/raft-log.js'
 import { type Anchor, readAnchor } from '../../../src/engine/storage/log/anchor.js'
@@ -92,6 +93,11 @@ export function downgradeLog(disk: SimulatedDisk, location: string): boolean {
   }
   disk.file(location).rewrite((old) => {
     for (const [key, value] of records) old.set(toLatin1(key), value)
+    // The migration restarts the log's positions. A real directory of that version has never issued a stamp.
+    const bytes = old.get(toLatin1(lineageKey))
+    const lineage = bytes && decodeLineage(bytes)
+    if (lineage)
+      old.set(toLatin1(lineageKey), encodeLineage({ ...lineage, generation: lineage.generation + 1, runs: [] }))
     return old.set(toLatin1(identityKey), old.get(toLatin1(identityKey))!.with(0, 3))
   })
   stored.clear()

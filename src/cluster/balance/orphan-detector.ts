@@ -9,7 +9,7 @@ import { inBackground } from '../../base/background.js'
 import type { Replica } from '../../engine/replica.js'
 import { askNode } from '../../transport/rpc/node-context.js'
 import type { MemberContext } from '../member-context.js'
-import { encodeMember, MembershipResponse, replicaRequestTimeoutMs } from './replica-service.js'
+import { MembershipResponse, membershipQuery, replicaRequestTimeoutMs } from './replica-service.js'
 
 /** A local replica that has no leader. */
 interface Orphan {
@@ -73,12 +73,7 @@ export class OrphanDetector {
     const node = nodes[orphan.nextNode++ % Math.max(1, nodes.length)]
     orphan.nextQueryAtMs = runtime.nowMs() + (this.#isWantedHere(replica) ? replicaRequestTimeoutMs : unwantedRetryMs)
     if (node === undefined) return
-    const { response } = await askNode(this.#context, node, {
-      method: 'is-member',
-      payload: encodeMember(replica.group, replica.member),
-      decode: (reply) => reply[0],
-      timeoutMs: replicaRequestTimeoutMs,
-    })
+    const { response } = await askNode(this.#context, node, membershipQuery(replica.group, replica.member))
     if (response === MembershipResponse.no) this.#onRemoved(replica)
     // The responder leads the group, and will contact this member by itself.
     if (response === MembershipResponse.yes) orphan.nextQueryAtMs = runtime.nowMs() + 10 * replicaRequestTimeoutMs

@@ -7,10 +7,10 @@
  */
 
 import { Reader, Writer } from '../../base/codec.js'
-import { InvalidArgumentError } from '../../base/errors.js'
+import { InvalidArgumentError, UnavailableError } from '../../base/errors.js'
 import { incarnationOf, type MemberId, nodeOf } from '../../base/node-id.js'
 import type { Configuration } from '../../raft/types.js'
-import { checkAddressee } from '../../transport/rpc/node-context.js'
+import { checkAddressee, type Query } from '../../transport/rpc/node-context.js'
 import type { BalanceContext } from '../member-context.js'
 
 export const MembershipResponse = { no: 0, yes: 1, unknown: 2 } as const
@@ -33,6 +33,9 @@ async function prepareReplica(context: BalanceContext, request: Uint8Array): Pro
   reader.end()
   if (group > 0xfffe) throw new InvalidArgumentError(`Group id ${group} is out of range`)
   checkAddressee(context, node)
+  // A request proves no majority: its sender may have been deposed.
+  if (context.engine.copyGuard.isHeld(group))
+    throw new UnavailableError(`Node ${node} keeps its old copy of group ${group} until the group is healthy`)
   const incarnation = await context.engine.incarnations.prepare(group)
   return new Writer(4).u32(incarnation).finish()
 }
@@ -63,6 +66,12 @@ async function checkMembership(context: BalanceContext, request: Uint8Array): Pr
     [configuration.voters, configuration.learners, configuration.votersOutgoing].some((list) => list.includes(member))
   const isMember = names(core.configuration) || names(core.configurationAt(core.commitIndex))
   return Uint8Array.of(isMember ? MembershipResponse.yes : MembershipResponse.no)
+}
+
+/** Asks a node for a `MembershipResponse`. */
+export function membershipQuery(group: number, member: MemberId): Query<number | undefined> {
+  const payload = encodeMember(group, member)
+  return { method: 'is-member', payload, decode: (reply) => reply[0], timeoutMs: replicaRequestTimeoutMs }
 }
 
 export function encodeMember(group: number, member: MemberId): Uint8Array {

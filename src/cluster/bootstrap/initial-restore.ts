@@ -47,7 +47,7 @@ export function checkBootstrappedFromBackup({ clusterId, restore }: ClusterMap):
   if (restore === undefined)
     throw new RefusedError(
       'NOT_EMPTY',
-      `Cluster ${clusterId} exists already, and was not bootstrapped from a backup: start all initial members with empty data directories, or remove \`restoreFrom\``,
+      `Cluster ${clusterId} exists already, and was not bootstrapped from a backup: remove \`restoreFrom\`, or keep its data and start all initial members with other, empty data directories`,
     )
 }
 

@@ -133,7 +133,7 @@ function readStartupState(directory: DataDirectory): StartupState | undefined {
 }
 
 export function removedError(location: string, { nodeId, clusterId }: Identity): RefusedError {
-  const text = `Node ${nodeId} was removed from cluster ${clusterId}, or a node with another data directory has taken over its id, so ${location} can no longer be used. To join again, start with an empty directory and \`seeds\``
+  const text = `Node ${nodeId} was removed from cluster ${clusterId}, or a node with another data directory has taken over its id, so ${location} can no longer be used. To join again, start with an empty directory and \`seeds\`. Keep this one until the cluster is healthy`
   return new RefusedError('REMOVED', text)
 }
 

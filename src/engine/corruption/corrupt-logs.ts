@@ -33,12 +33,17 @@ export class CorruptLogs {
     this.#options = options
   }
 
+  /** Records that a replica needs a replacement, and leaves its log as it is. */
+  track(group: number, error: CorruptionError): void {
+    this.#errors.set(group, error)
+    this.#options.onFound()
+    this.#options.incarnations.markCorrupt(group)
+  }
+
   /** Durably marks a replica. It neither votes nor acknowledges, even after a restart, until it is replaced. */
   async mark(group: number, error: CorruptionError): Promise<void> {
-    const { log, incarnations, onFound, onFailure } = this.#options
-    this.#errors.set(group, error)
-    onFound()
-    incarnations.markCorrupt(group)
+    const { log, onFailure } = this.#options
+    this.track(group, error)
     try {
       await log.markCorrupt(group, error.message)
     } catch (cause) {

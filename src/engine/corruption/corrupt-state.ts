@@ -61,4 +61,6 @@ export interface ReplicaFailure {
   readonly stage: 'corrupt' | 'catching-up'
   /** Present if no other replica has a sound state, so that this one serves what it can still read. */
   readonly isLastCopy?: true
+  /** Present while the replica is held, because the data directory is an old copy. */
+  readonly isOldCopy?: true
 }

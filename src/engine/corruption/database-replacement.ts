@@ -23,6 +23,8 @@ export interface DatabaseReplacementOptions {
   readonly surveys: StateSurveys
   /** Called when the database is empty, before the replicas are loaded again. */
   readonly onReplaced: (cause: CorruptionError) => Promise<void>
+  /** Whether the database holds states of an old copy, for which no other node has promised anything. */
+  readonly hasHeldReplicas: () => boolean
 }
 
 /** The longest pause before the next attempt while other nodes are verifying, and after they have declined. */
@@ -78,11 +80,12 @@ export class DatabaseReplacement {
       this.#wasDeclined = responses.some((survey) => nodesWith(survey, StateHealth.undecided).length === 0)
       if (this.#wasDeclined) delayMs = declinedDelayMs
       const isCovered = (group: number) => replicas.some((each, at) => each.group === group && keepers[at]!.length > 0)
-      if (!incarnations.liveGroups.every(isCovered)) return
+      const isSafe = () => incarnations.liveGroups.every(isCovered) && !this.#options.hasHeldReplicas()
+      if (!isSafe()) return
       await Promise.all(replicas.map((replica, at) => handOver(replica, keepers[at]!)))
       await incarnations.restartAll(async () => {
         // A group may have been created here in the meantime.
-        if (!incarnations.liveGroups.every(isCovered)) return
+        if (!isSafe()) return
         await directory.replaceState()
         await onReplaced(cause)
         this.#cause = null

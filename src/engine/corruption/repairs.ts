@@ -38,6 +38,7 @@ export interface RepairsOptions extends NodeContext {
   readonly host: Host
   readonly raftSnapshots: RaftSnapshots
   readonly incarnations: Incarnations
+  readonly hasHeldReplicas: () => boolean
   readonly verifier: StateVerifier
   /** Called once for each state that is found corrupt. */
   readonly disk: Pick<DiskWatch, 'isSuspect'>

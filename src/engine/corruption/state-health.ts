@@ -68,21 +68,26 @@ export class StateSurveys {
     const survey = this.unanswered(replica)
     const request = { group: replica.group, minIndex: replica.core.firstIndex - 1, wantsPromise }
     const ask = async (node: NodeId) => {
-      const health = await this.#request(node, request)
+      const health = await requestHealth(this.#options, node, request)
       survey.set(node, health)
       if (health !== null) onResponse?.(node, health)
     }
     await Promise.all([...survey.keys()].map(ask))
     return survey
   }
+}
 
-  async #request(node: NodeId, { group, minIndex, wantsPromise }: HealthRequest): Promise<StateHealth | null> {
-    const payload = new Writer(96).text(node).varint(group).varint(minIndex).u8(Number(wantsPromise)).finish()
-    const decode = (reply: Uint8Array) => new Reader(reply).u8() as StateHealth
-    const { response, failure } = await askNode(this.#options, node, { method, payload, timeoutMs, decode })
-    // A node of 0.1.0 never discards its state.
-    return failure === 'unsupported' ? StateHealth.kept : (response ?? null)
-  }
+/** Resolves to null if the node does not respond. */
+export async function requestHealth(
+  context: NodeContext,
+  node: NodeId,
+  { group, minIndex, wantsPromise }: HealthRequest,
+): Promise<StateHealth | null> {
+  const payload = new Writer(96).text(node).varint(group).varint(minIndex).u8(Number(wantsPromise)).finish()
+  const decode = (reply: Uint8Array) => new Reader(reply).u8() as StateHealth
+  const { response, failure } = await askNode(context, node, { method, payload, timeoutMs, decode })
+  // A node of 0.1.0 never discards its state.
+  return failure === 'unsupported' ? StateHealth.kept : (response ?? null)
 }
 
 export function nodesWith(survey: Survey, minHealth: StateHealth): NodeId[] {

@@ -347,6 +347,13 @@ export class DataDirectory {
     await this.#write(batch)
   }
 
+  /** Stores a record of the log database whose key and format belong to the caller. */
+  async storeRecord(key: Uint8Array, value: Uint8Array): Promise<void> {
+    const batch = this.#batch(this.log)
+    batch.put(key, value)
+    await this.#write(batch)
+  }
+
   replicas(): Promise<ReplicaRecord[]> {
     return readReplicas(this.log)
   }

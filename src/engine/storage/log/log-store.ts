@@ -119,6 +119,11 @@ export class LogStore {
     }
   }
 
+  /** A number that rises with each durable write. No crash, truncation, compaction or removal lowers it. */
+  get position(): number {
+    return this.#writer.position
+  }
+
   /** Creates the log of a group that has none. */
   async create(group: number, base: LogBase): Promise<LoadedLog> {
     if (this.#logs.has(group) || this.#marks.has(group) || this.#losses.has(group))

@@ -65,12 +65,21 @@ export class SegmentWriter {
   /** The next frame starts a new segment if this one is still the newest. */
   #abandoned: Segment | null = null
   #isClosed = false
+  #position: number
 
   constructor(options: SegmentWriterOptions) {
     this.#options = options
     this.#anchor = options.anchor
     this.#end = options.end
     this.#lastNumber = options.lastNumber
+    // A damaged segment may have had any number of frames.
+    const { number, frames } = options.end ?? { number: options.lastNumber + 1, frames: 0 }
+    this.#position = number * frameIdsPerSegment + frames
+  }
+
+  /** The id after that of the last acknowledged frame. */
+  get position(): number {
+    return this.#position
   }
 
   get salt(): Uint8Array {
@@ -130,6 +139,7 @@ export class SegmentWriter {
         await this.#writeFrame((frame) => {
           for (const { encode } of requests) encode(frame)
         })
+        this.#position = this.#end!.number * frameIdsPerSegment + this.#end!.frames
         for (const { onDurable } of requests) onDurable?.()
         pool.tidy(this.#end!.position)
         for (const { resolve } of requests) resolve()

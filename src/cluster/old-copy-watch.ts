@@ -1,0 +1,107 @@
+/**
+ * OldCopyWatch is the control loop around the engine's CopyGuard. It exchanges stamps with the nodes to which no Raft
+ * message goes, such as other followers, stores the peers' stamps, and gives up the replicas of an old copy.
+ *
+ * Invariants:
+ * 1. It sends and writes nothing while no log grows and all nodes have responded.
+ * 2. A held replica is destroyed only if its group no longer exists, or has a leader with a sound state that a majority
+ *    has just confirmed. Held replicas are silent, so they are no part of that majority.
+ */
+import { inBackground } from '../base/background.js'
+import { ControlLoop } from '../base/control-loop.js'
+import { memberId, type NodeId } from '../base/node-id.js'
+import { requestHealth, StateHealth } from '../engine/corruption/state-health.js'
+import type { HeldReplica } from '../engine/old-copies/own-lineage.js'
+import { askNodes } from '../transport/rpc/node-context.js'
+import { MembershipResponse, membershipQuery } from './balance/replica-service.js'
+import { TaskFailures } from './balance/task-failures.js'
+import type { BalanceContext } from './member-context.js'
+
+const intervalMs = 1000
+
+export class OldCopyWatch {
+  readonly #context: BalanceContext
+  readonly #loop: ControlLoop
+  readonly #failures: TaskFailures
+  #startedMs = 0
+  #isStoring = false
+  #isReleasing = false
+
+  constructor(context: BalanceContext) {
+    this.#context = context
+    this.#loop = new ControlLoop(context.runtime, () => this.#reconcile())
+    this.#failures = new TaskFailures('refilling an old copy', context)
+  }
+
+  start(): void {
+    const { engine, router, runtime } = this.#context
+    this.#startedMs = runtime.nowMs()
+    engine.copyGuard.start(router.map.replicas)
+    this.#loop.wakeWithin(0)
+  }
+
+  /** A change of leader needs no earlier pass. */
+  wake(): void {}
+
+  get #peers(): NodeId[] {
+    const { router, nodeId } = this.#context
+    return router.map.nodes.flatMap(({ id }) => (id === nodeId ? [] : [id]))
+  }
+
+  #reconcile(): void {
+    const { engine, host, router, runtime, timers } = this.#context
+    const { copyGuard } = engine
+    for (const node of this.#peers) if (!copyGuard.isKnownTo(node)) host.requestStamps(node)
+    copyGuard.prune((node) => router.node(node) !== undefined)
+    if (!this.#isStoring) inBackground(this.#store())
+    if (!this.#isReleasing && copyGuard.held.length > 0) inBackground(this.#release())
+    // A replica grants no vote for an election timeout after it starts. Every reachable node should respond by then.
+    const isStarting = runtime.nowMs() - this.#startedMs < timers.electionTimeoutMs
+    this.#loop.wakeWithin(Math.min(intervalMs, isStarting ? timers.electionTimeoutMs / 5 : intervalMs))
+  }
+
+  async #store(): Promise<void> {
+    const { engine } = this.#context
+    if (engine.disk.fault !== null) return
+    this.#isStoring = true
+    await engine.copyGuard.peers.store()
+    this.#isStoring = false
+  }
+
+  /** Destroys the held replicas that their groups can do without. The leaders then ask for new ones. */
+  async #release(): Promise<void> {
+    const { engine, refreshMap } = this.#context
+    this.#isReleasing = true
+    try {
+      // Without the meta group, no leader could add a new replica.
+      await refreshMap()
+      const release = async (replica: HeldReplica) => {
+        if ((await this.isDispensable(replica)) && !this.#loop.signal.aborted)
+          await engine.incarnations.destroy(replica.group, replica.incarnation)
+      }
+      await Promise.all(engine.copyGuard.held.map(release))
+    } catch (error) {
+      this.#failures.report(error)
+    } finally {
+      this.#isReleasing = false
+    }
+  }
+
+  /** Implements invariant 2. The map must be the latest. */
+  async isDispensable({ group, incarnation }: HeldReplica): Promise<boolean> {
+    const { router, nodeId } = this.#context
+    if (!router.map.groups.some(({ id }) => id === group)) return true
+    // The leader of a group that is moving may be on any node.
+    const outcomes = await askNodes(this.#context, this.#peers, membershipQuery(group, memberId(nodeId, incarnation)))
+    const leader = outcomes.find(({ response }) => response !== undefined && response !== MembershipResponse.unknown)
+    if (leader === undefined) return false
+    const health = await requestHealth(this.#context, leader.node, { group, minIndex: 0, wantsPromise: false })
+    return health !== null && health >= StateHealth.sound
+  }
+
+  close(): void {
+    this.#loop.close()
+    // The directory waits for this write before it closes.
+    inBackground(this.#store())
+  }
+}
