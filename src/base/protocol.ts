@@ -7,7 +7,7 @@
  * | 1 | the initial formats |
  * | 2 | the methods with which replicas are compared; transactions over any keys; heartbeats that waive the promise; job formats |
  * | 3 | KV requests through a relay; pins; predictions and ranges in commits; jobs with views, ranges or an id |
- * | 4 | votes only between nodes that have compared their runs; placement by zone |
+ * | 4 | placement by zone |
  *
  * The cluster map records the latest version that each node supports, and the cluster's version, which is the highest
  * that all nodes support. The cluster's version never decreases. A new cluster begins at the version on which its
@@ -58,9 +58,6 @@ export const storeJobProtocolVersion = 3
 
 /** The version from which a commit may contain predictions, and ranges for its leader to check. */
 export const sharedCommitProtocolVersion = 3
-
-/** The version from which two nodes exchange votes only after each has checked that it is not an old copy. */
-export const runsProtocolVersion = 4
 
 /** The version from which replicas are spread over zones. An earlier release's rebalancer would undo that. */
 export const zoneProtocolVersion = 4
