@@ -171,9 +171,11 @@ export class SimulatedNetwork {
     const endpoint = this.#endpoints.get(to)
     if (endpoint === undefined) return
     endpoint.peers.delete(of)
-    endpoint.process.complete(this.model.delayMinUs + link.random.exponential(this.model.delayMeanUs), () =>
-      endpoint.lost(of, isDown),
-    )
+    endpoint.process.complete(this.model.delayMinUs + link.random.exponential(this.model.delayMeanUs), () => {
+      // A frame may have overtaken this report. The next one must then count as a new connection.
+      endpoint.peers.delete(of)
+      endpoint.lost(of, isDown)
+    })
   }
 
   transmit(from: SimulatedEndpoint, to: Address, frame: Uint8Array): void {

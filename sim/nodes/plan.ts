@@ -25,6 +25,7 @@ import {
   type PlannedStep,
 } from './planned-events.js'
 import { type QueuePlan, randomQueue } from './queue-plan.js'
+import { type RevertTrial, randomRevertTrials } from './revert-plan.js'
 import { randomStopTrials, type StopTrial } from './stop-plan.js'
 import { type PlannedTransaction, randomTransactions } from './transaction-plan.js'
 
@@ -154,6 +155,8 @@ export interface NodePlan extends QueuePlan {
   readonly groupChanges?: readonly PlannedGroupChange[]
   /** These run in turn, between the phase with faults and the healing phase. */
   readonly stopTrials?: readonly StopTrial[]
+  /** These run in turn, after the healing phase. */
+  readonly revertTrials?: readonly RevertTrial[]
   /**
    * If true, initial members restart with an edited bootstrap list, whether or not the original list has bootstrapped
    * the cluster.
@@ -266,6 +269,7 @@ export function generateNodePlan(seed: number): NodePlan {
     moves: generateMoves(shape, shards),
     groupChanges: generateGroupChanges(shape),
     stopTrials: randomStopTrials(shape),
+    revertTrials: randomRevertTrials(seed),
     editsList: new SeededRandom(seed, 'node list').chance(0.3),
     movesFounder: new SeededRandom(seed, 'node addresses').chance(0.3),
     comparisons: generateComparisons(shape),
@@ -339,6 +343,7 @@ export function withOutages({ queue: _, ...plan }: NodePlan, kinds: readonly Lin
     clockDrift: 0,
     spareNodes: 0,
     stopTrials: [],
+    revertTrials: [],
     transactions: [],
     backups: [],
     snapshots: [],

@@ -54,6 +54,7 @@ export async function shrinkPlan({ plan, invariant, inject, maxRuns = 300 }: Shr
   for (const kind of new Set(best.faults.map((fault) => fault.kind)))
     await attempt({ ...best, faults: best.faults.filter((fault) => fault.kind !== kind) })
   await minimise('stopTrials')
+  await minimise('revertTrials')
   await minimise('operations')
   await minimise('transactions')
   await minimise('faults')
@@ -87,6 +88,7 @@ export async function shrinkPlan({ plan, invariant, inject, maxRuns = 300 }: Shr
     list:
       | 'faults'
       | 'stopTrials'
+      | 'revertTrials'
       | 'operations'
       | 'transactions'
       | 'locks'

@@ -194,6 +194,8 @@ export class SimulatedNode {
     this.#environment.trace(this.name, 'failure', String(error))
     // A removed node keeps running for as long as groups need it.
     if (isRemoval(error)) return
+    // revert-trials.ts judges this suspicion.
+    if (error instanceof CorruptionError && error.message.includes('directory is an old copy')) return
     // Only the corrupt replica stops. It recovers from the other replicas while the node keeps running.
     if (error instanceof CorruptionError && this.#environment.hasCorruptData(this)) return
     const code = error instanceof CorruptionError ? 'C6' : 'p9'

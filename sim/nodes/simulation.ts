@@ -40,6 +40,7 @@ import { NodeFaults } from './faults.js'
 import { NodeHealing } from './healing.js'
 import { healthyNetwork, SimulatedNetwork } from './network.js'
 import { generateNodePlan, type NodePlan } from './plan.js'
+import { RevertTrials } from './revert-trials.js'
 import { Seams } from './seams.js'
 import { describeError, type NodeEnvironment, SimulatedNode } from './simulated-node.js'
 import { StopTrials } from './stop-trials.js'
@@ -88,6 +89,7 @@ class NodeSimulation {
   readonly checker: NodeInvariants
   readonly damage: StateDamage
   readonly #storedStates: StoredStates
+  readonly #reverts: RevertTrials
   readonly history: History
   readonly requests: RequestLedger
   readonly faults: Record<string, number> = {}
@@ -164,6 +166,7 @@ class NodeSimulation {
     const states = { world: this.world, checker: this.checker, members: this.members, violation: environment.violation }
     this.damage = new StateDamage(states, this.seams)
     this.#storedStates = new StoredStates({ ...states, damage: this.damage }, this.seams)
+    this.#reverts = new RevertTrials(this, environment.violation)
     // No fault excuses a failed assertion. Only the remaining code of a killed process may see an impossible state.
     this.seams.observeErrors(InvariantError, (error) => {
       if (this.world.current?.alive !== false) this.#violation('assertion', describeError(error))
@@ -297,6 +300,7 @@ class NodeSimulation {
       replicas: this.replicas,
       trace: this.trace,
     }).run()
+    await this.#reverts.run()
   }
 }
 

@@ -76,7 +76,7 @@ export class StopTrials {
     for (const fault of faults) this.#faults.inflict(fault)
     // The clients have stopped, and a follower can lag only if there are writes.
     for (let atUs = 0; atUs < delayUs; atUs += this.#electionTimeoutUs / 5)
-      world.schedule(atUs, () => this.#proposeEverywhere(() => {}))
+      world.schedule(atUs, () => proposeEverywhere(this.#environment, () => {}))
     await world.runFor(delayUs)
   }
 
@@ -184,25 +184,10 @@ export class StopTrials {
     const endUs = world.nowUs + commitLimitUs
     while (waiting.size > 0) {
       if (world.nowUs >= endUs) this.#fail('H1', target, `groups ${[...waiting]} commit nothing without it`)
-      this.#proposeEverywhere((group) => waiting.delete(group))
+      proposeEverywhere(this.#environment, (group) => waiting.delete(group))
       await world.runUntil(() => waiting.size === 0, this.#electionTimeoutUs)
       for (const before of groups) if (this.#hasShrunk(before)) waiting.delete(before.group)
     }
-  }
-
-  /** Proposes an entry without effect on each leader. A client could not reach every leader, or a group without shards. */
-  #proposeEverywhere(onCommit: (group: number) => void): void {
-    const { members, replicas } = this.#environment
-    const propose = (replica: Replica) => {
-      const stampMs = replica.logTimeMs()
-      replica.propose(encodeRetentionEntry({ stampMs, untilMs: stampMs, shards: [] }), (results) => {
-        if (results !== null) onCommit(replica.group)
-      })
-    }
-    for (const member of members)
-      member.process?.complete(0, () => {
-        for (const replica of replicas(member)) if (replica.isLeader && replica.isCurrent) propose(replica)
-      })
   }
 
   /** The answer reserves nothing, so it does not cover a removal that reaches the cluster map after the call began. */
@@ -215,4 +200,18 @@ export class StopTrials {
     const message = `${name} was reported as safe to stop, but ${problem}\n${describeCluster(this.#environment)}`
     return this.#environment.checker.violation(invariant, message)
   }
+}
+
+/** Proposes an entry without effect on each leader. A client could not reach every leader, or a group without shards. */
+export function proposeEverywhere({ members, replicas }: FaultTargets, onCommit: (group: number) => void): void {
+  const propose = (replica: Replica) => {
+    const stampMs = replica.logTimeMs()
+    replica.propose(encodeRetentionEntry({ stampMs, untilMs: stampMs, shards: [] }), (results) => {
+      if (results !== null) onCommit(replica.group)
+    })
+  }
+  for (const member of members)
+    member.process?.complete(0, () => {
+      for (const replica of replicas(member)) if (replica.isLeader && replica.isCurrent) propose(replica)
+    })
 }

@@ -11,6 +11,7 @@ import type { NetworkModel } from '../network.js'
 import { generateAmount, generateSteps, type NodePlan, type PlannedTuning, withOutages } from '../plan.js'
 import type { NodeFaultKind, PlannedOperation } from '../planned-events.js'
 import { generateQueue, type QueueMix } from '../queue-plan.js'
+import { generateRevertTrials } from '../revert-plan.js'
 import { defaultStopMix, generateStopTrials, type StopMix } from '../stop-plan.js'
 import { generateTransactions, type TransactionMix } from '../transaction-plan.js'
 import { deposeBehindRelay } from './deposed-leader-plan.js'
@@ -123,6 +124,11 @@ function stopping(mix: Partial<StopMix>, size: Partial<NodePlan> = {}): Directio
 }
 
 const directions = {
+  reverts: {
+    operations: 10,
+    duration: 2,
+    adapt: (plan) => ({ ...plan, revertTrials: generateRevertTrials(plan.seed, 3) }),
+  },
   /** Every kind of operation, with retries. */
   clients: { kinds: everyKind, lifetimes: everyLifetime, watches: 1, faults: ['kill'], network: unreliable },
   /** Only the results of the writes show what is stored. */

@@ -32,6 +32,7 @@ import type { Seams } from '../seams.js'
 import { SimulatedProcess } from '../world.js'
 import { backupMutations } from './backup-mutations.js'
 import { clientMutations } from './client-mutations.js'
+import { copyMutations } from './copy-mutations.js'
 import { damageMutations } from './damage-mutations.js'
 import { healthMutations } from './health-mutations.js'
 import { indexMutations } from './index-mutations.js'
@@ -544,5 +545,6 @@ export const nodeMutations: readonly NodeMutation[] = [
   ...transactionMutations,
   ...oneStepMutations,
   ...queueMutations,
+  ...copyMutations,
   ...healthMutations,
 ]

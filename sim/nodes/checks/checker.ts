@@ -85,6 +85,8 @@ export class NodeInvariants {
   readonly #stored = new Map<string, Map<number, StoredLog>>()
   /** The logs that were wiped or removed, by member and group. */
   readonly #lost = new Map<string, LogShape>()
+  /** The logs as they were before their disks were reverted, by member and group. */
+  readonly #beforeRevert = new Map<string, LogShape>()
   /** The logs that were ever corrupted, by node and group. */
   readonly #corrupted = new Set<string>()
   readonly #views = new WeakMap<Consensus, CoreView>()
@@ -243,6 +245,21 @@ export class NodeInvariants {
   onWiped(node: string): void {
     for (const [group, stored] of this.#stored.get(node) ?? []) this.#keepLost(stored, group)
     this.#stored.delete(node)
+  }
+
+  /** Called when an image of a disk is taken. The result reverts the logs to it, and lists their members and groups. */
+  onImage(node: string): () => string[] {
+    const image = [...(this.#stored.get(node) ?? [])].map(([group, { member, hardState, shape }]) => {
+      const copy = Object.assign(new StoredLog(), { member, hardState })
+      copy.shape.copyFrom(shape)
+      return [group, copy] as const
+    })
+    return () => {
+      for (const [group, { member, shape }] of this.#stored.get(node) ?? [])
+        this.#beforeRevert.set(`${member} ${group}`, shape)
+      this.#stored.set(node, new Map(image))
+      return image.map(([group, { member }]) => `${member} ${group}`)
+    }
   }
 
   #forget(node: string, group: number): void {
@@ -620,7 +637,7 @@ export class NodeInvariants {
     const holds = (member: MemberId): boolean => {
       const stored = this.#stored.get(nodeOf(member))?.get(group)
       const shape = stored?.member === member ? stored.shape : this.#lost.get(`${member} ${group}`)
-      return shape?.hashAt(index) === hash
+      return shape?.hashAt(index) === hash || this.#beforeRevert.get(`${member} ${group}`)?.hashAt(index) === hash
     }
     const { configuration } = core
     if (hasQuorum(configuration, holds)) return

@@ -65,6 +65,12 @@ export class SimulatedFiles {
     this.#disk = disk
   }
 
+  /** Adds a file from outside the node. */
+  addDurable(id: number, file: StoredFile): void {
+    this.stored.set(id, file)
+    this.#durable.set(id, file)
+  }
+
   /** Returns the interface through which one process uses the files. */
   open(process: SimulatedProcess): LogFiles {
     const { model } = this.#disk

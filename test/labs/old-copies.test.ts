@@ -1,0 +1,162 @@
+/** Tests old copies of data directories on whole nodes in simulated time. The node simulator has the usual reverts. */
+import { expect } from 'chai'
+import { takeImage } from '../../sim/nodes/disk/disk-image.js'
+import { Writer } from '../../src/base/codec.js'
+import { Host } from '../../src/engine/host.js'
+import { DataDirectory } from '../../src/engine/storage/directory/data-directory.js'
+import { Messenger } from '../../src/transport/rpc/messenger.js'
+import { HealthLab, healthScenario } from './support/health-lab.js'
+
+const suspicions = (lab: HealthLab, server: number) =>
+  lab.status(server).troubles.filter(({ code }) => code === 'OLD_COPY').length
+
+const heldGroups = (lab: HealthLab, server: number) =>
+  lab.status(server).failedReplicas!.flatMap(({ group, isOldCopy }) => (isOldCopy ? [group] : []))
+
+/** Takes an image of a running server, and lets the others learn a later state. The result stops and reverts it. */
+async function outdatedImage(lab: HealthLab, server: number): Promise<() => void> {
+  const restore = takeImage(lab.disk(server))
+  await lab.write()
+  await lab.sleep(4000)
+  return () => {
+    lab.crash(server)
+    restore()
+  }
+}
+
+async function startAndWait(lab: HealthLab, ...servers: number[]): Promise<void> {
+  for (const server of servers) await lab.restart(server)
+  await lab.sleep(10_000)
+}
+
+describe('an old copy of a data directory', () => {
+  healthScenario('is recognized again when the same copy returns after a refill', async (lab) => {
+    const revert = await outdatedImage(lab, 1)
+    for (let round = 0; round < 2; round++) {
+      lab.crashAll()
+      revert()
+      await startAndWait(lab, 1, 2)
+      expect(heldGroups(lab, 1)).to.deep.equal([0, 1])
+      expect(lab.status(1).problems.join()).to.match(/group 1 does not vote: .*old copy: node n3 .*Delete nothing/)
+      await startAndWait(lab, 0)
+      await lab.ready(0, 1, 2)
+      expect(lab.status(1).problems).to.deep.equal([])
+    }
+  })
+
+  healthScenario('is recognized through a node that shares no group with it', async (lab) => {
+    const outsider = await lab.add()
+    await (await lab.controller()).drain(lab.status(outsider).id)
+    lab.crash(2)
+    const revert = await outdatedImage(lab, 1)
+    lab.crash(0)
+    revert()
+    await startAndWait(lab, 2, 1)
+    expect(heldGroups(lab, 1)).to.deep.equal([0, 1])
+    expect(lab.status(2).troubles.filter(({ code }) => code === 'OLD_COPY')).to.deep.equal([])
+    expect(lab.status(2).groups.map(({ leader }) => leader)).to.deep.equal([null, null])
+  })
+
+  healthScenario('is not refilled twice when a second witness returns later', async (lab) => {
+    const outsider = await lab.add()
+    await (await lab.controller()).drain(lab.status(outsider).id)
+    const revert = await outdatedImage(lab, 1)
+    lab.crash(outsider)
+    revert()
+    await startAndWait(lab, 1)
+    await lab.ready(1)
+    await startAndWait(lab, outsider)
+    expect(suspicions(lab, 1)).to.equal(1)
+  })
+
+  healthScenario('is recognized after its node has rejoined with an empty directory', async (lab) => {
+    const revert = await outdatedImage(lab, 1)
+    lab.crash(1)
+    lab.disk(1).wipe()
+    await startAndWait(lab, 1)
+    await lab.ready(1)
+    revert()
+    await startAndWait(lab, 1)
+    expect(suspicions(lab, 1)).to.equal(1)
+  })
+
+  healthScenario('keeps a replica while no leader is confirmed, although one asks for a new replica', async (lab) => {
+    const revert = await outdatedImage(lab, 1)
+    let requests = 0
+    lab.seams.replace(Messenger, 'request', (request) => {
+      return function (to, method, payload, options) {
+        if (method === 'prepare-replica') requests++
+        // No node can confirm that it leads this group.
+        const sent = method === 'is-member' ? new Writer().varint(99).text('n2').finish() : payload
+        return request.call(this, to, method, sent, options)
+      }
+    })
+    revert()
+    await startAndWait(lab, 1)
+    expect(requests).to.be.above(0)
+    expect(heldGroups(lab, 1)).to.deep.equal([0, 1])
+  })
+
+  healthScenario('leaves only the latest unsuspected if all disks are reverted to different moments', async (lab) => {
+    const reverts = [await outdatedImage(lab, 0), await outdatedImage(lab, 1), await outdatedImage(lab, 2)]
+    for (const revert of reverts) revert()
+    await startAndWait(lab, 0, 1, 2)
+    expect([0, 1, 2].map((server) => heldGroups(lab, server))).to.deep.equal([[0, 1], [0, 1], []])
+  })
+
+  healthScenario('is not suspected if all disks are reverted to the same moment', async (lab) => {
+    await outdatedImage(lab, 0)
+    const reverts = await Promise.all([0, 1, 2].map((server) => outdatedImage(lab, server)))
+    for (const revert of reverts) revert()
+    await startAndWait(lab, 0, 1, 2)
+    await lab.write()
+    expect([0, 1, 2].map((server) => suspicions(lab, server))).to.deep.equal([0, 0, 0])
+  })
+
+  healthScenario('gives no assent to a read before it has heard a leader', async (lab) => {
+    expect(lab.servers[1]!.replica!.assent).to.not.equal(undefined)
+    lab.crashAll()
+    await lab.restart(1)
+    expect(lab.servers[1]!.replica!.assent).to.equal(undefined)
+  })
+
+  it('is reported, but goes on serving, if its groups have no other replica', async () => {
+    const lab = new HealthLab(1)
+    try {
+      await lab.run(async () => {
+        await lab.ready(0, 1, 2)
+        const server = await lab.leader()
+        const revert = await outdatedImage(lab, server)
+        revert()
+        await startAndWait(lab, server)
+        expect(suspicions(lab, server)).to.equal(1)
+        await lab.write()
+      })
+    } finally {
+      lab.close()
+    }
+  })
+})
+
+describe('the exchange of stamps', () => {
+  healthScenario('sends and stores nothing in an idle cluster', async (lab) => {
+    await lab.sleep(10_000)
+    let calls = 0
+    lab.seams.replace(Host, 'requestStamps', () => () => void calls++)
+    lab.seams.replace(DataDirectory, 'storeRecord', () => async () => void calls++)
+    await lab.sleep(20_000)
+    expect(calls).to.equal(0)
+  })
+
+  healthScenario('blocks no election and raises no suspicion if its records cannot be written', async (lab) => {
+    await lab.sleep(4000)
+    lab.seams.replace(DataDirectory, 'storeRecord', () => () => new Promise(() => {}))
+    for (let round = 0; round < 2; round++) {
+      lab.crash(0)
+      lab.crash(1)
+      await startAndWait(lab, 0, 1)
+      await outdatedImage(lab, 0)
+      expect([0, 1].map((server) => suspicions(lab, server))).to.deep.equal([0, 0])
+    }
+  })
+})
