@@ -46,6 +46,8 @@ const slow = [
   'integration/store/damaged-bytes',
   'testing/kv-suite',
   'processes/data-directories',
+  'processes/old-copies',
+  'integration/cluster/upgrade-old-copies',
   'mapreduce/record/takeover',
   'labs/2-real-',
   'command/jobs',

@@ -12,7 +12,7 @@ import { captureState } from '../../src/engine/storage/state/state-capture.js'
 import { StateStore } from '../../src/engine/storage/state/state-store.js'
 import { defaultTuning } from '../../src/engine/tuning.js'
 import { shardOf } from '../../src/kv/sharding.js'
-import { InvariantError } from '../../src/raft/invariant.js'
+import { explainViolation, InvariantError } from '../../src/raft/invariant.js'
 import { EntryKind } from '../../src/raft/types.js'
 import { failureOf } from '../support/conditions.js'
 import { withTempDirectory } from '../support/directories.js'
@@ -138,6 +138,7 @@ describe('the assertions of a replica', () => {
       const error = await failureOf(replica.install({ ...manifest, term: 7 }))
       expect(error).to.be.instanceOf(InvariantError)
       expect(String(error)).to.include('of term 7 contradicts the committed entry 2')
+      expect(explainViolation(error as InvariantError, 'It').message).to.match(/may be the only one .* Do not delete/)
     }))
 
   it('allow neither an entry nor another Raft snapshot during an install', () =>
