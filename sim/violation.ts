@@ -21,6 +21,7 @@ export type Invariant =
   | `T${1 | 2 | 3 | 4}`
   | `W${1 | 2 | 3 | 4 | 5}`
   | `X${1 | 2 | 3 | 4 | 5 | 6 | 7 | 8 | 9 | 10 | 11}`
+  | `Z${1 | 2}`
 
 /**
  * Why a run failed. Besides a violated invariant, that can be a run-time `assertion` of the product, an unexpected

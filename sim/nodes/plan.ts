@@ -28,6 +28,7 @@ import { type QueuePlan, randomQueue } from './queue-plan.js'
 import { type RevertTrial, randomRevertTrials } from './revert-plan.js'
 import { randomStopTrials, type StopTrial } from './stop-plan.js'
 import { type PlannedTransaction, randomTransactions } from './transaction-plan.js'
+import type { PlannedZones } from './zone-plan.js'
 
 /** A watch that runs until the end of the simulation, across restarts of its node. */
 export interface PlannedWatch {
@@ -122,6 +123,8 @@ export interface NodePlan extends QueuePlan {
   /** If true, `bootstrap.groups` is not set, so the cluster gathers and spreads its shards. `groups` is then 2. */
   readonly hasDefaultGroups?: boolean
   readonly replicas: number
+  /** By default, no member has a zone. */
+  readonly zones?: PlannedZones
   readonly shards: number
   /** The number of nodes that are not started at first and may join later. */
   readonly spareNodes: number

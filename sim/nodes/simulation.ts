@@ -45,6 +45,8 @@ import { Seams } from './seams.js'
 import { describeError, type NodeEnvironment, SimulatedNode } from './simulated-node.js'
 import { StopTrials } from './stop-trials.js'
 import { World } from './world.js'
+import { zoneOptions } from './zone-plan.js'
+import { runZoneTrials } from './zone-trials.js'
 
 /** Injects a bug through the seams. */
 export type InjectBug = (seams: Seams) => void
@@ -124,7 +126,7 @@ class NodeSimulation {
         attemptTimeoutMs: plan.attemptTimeoutMs,
         requestTimeoutMs: plan.tuning.electionTimeoutMs * 40,
         locks: { prefix: lockPrefix, label: node.name },
-        ...(node.role === 'member' && { checkIntervalMs: plan.checkIntervalMs }),
+        ...(node.role === 'member' && { checkIntervalMs: plan.checkIntervalMs, ...zoneOptions(plan, node.number) }),
         ...(node.role === 'member' && !node.isSpare
           ? { bootstrap: plan.editsList && node.incarnation > 1 ? { ...bootstrap, name: 'edited' } : bootstrap }
           : { seeds: bootstrap.nodes.map(({ address }) => address) }),
@@ -280,6 +282,7 @@ class NodeSimulation {
     comparisons.stop()
     await new StopTrials(this, faults).run()
     faults.stop()
+    if (plan.zones) await runZoneTrials(this)
     await new NodeHealing({
       world,
       plan,

@@ -14,6 +14,7 @@ import { generateQueue, type QueueMix } from '../queue-plan.js'
 import { generateRevertTrials } from '../revert-plan.js'
 import { defaultStopMix, generateStopTrials, type StopMix } from '../stop-plan.js'
 import { generateTransactions, type TransactionMix } from '../transaction-plan.js'
+import { withZones } from '../zone-plan.js'
 import { deposeBehindRelay } from './deposed-leader-plan.js'
 
 /** How a plan differs from three quiet nodes with one group. Times are in election timeouts. */
@@ -516,6 +517,8 @@ const directions = {
   spreading: { ...resizing, adapt: (plan) => resized({ ...plan, spareNodes: 1 }, 'join') },
   /** One of four nodes leaves, so the shards are gathered. */
   gathering: { ...resizing, adapt: (plan) => resized({ ...plan, nodes: nodes + 1 }, 'remove') },
+  /** Zones fail under load while the first layout is being repaired, and again afterwards. */
+  zones: { ...resizing, faults: ['isolate', 'power-loss'], faultInterval: 18, transactions: { count: 20 }, adapt: withZones },
   deposedBehindRelay: { operations: 1, adapt: deposeBehindRelay },
   /** Corrupt leaders begin to fetch a sound state before their slow successors have taken over. */
   corruptLeaders: {

@@ -43,6 +43,7 @@ import { migrationMutations } from './migration-mutations.js'
 import { moveMutations } from './move-mutations.js'
 import type { NodeMutation } from './mutation.js'
 import { oneStepMutations } from './one-step-mutations.js'
+import { zoneMutations } from './zone-mutations.js'
 import { placementMutations } from './placement-mutations.js'
 import { queueMutations } from './queue-mutations.js'
 import { snapshotMutations } from './snapshot-mutations.js'
@@ -539,6 +540,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   ...logMutations,
   ...moveMutations,
   ...placementMutations,
+  ...zoneMutations,
   ...indexMutations,
   ...migrationMutations,
   ...damageMutations,

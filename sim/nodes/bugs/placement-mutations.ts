@@ -8,11 +8,16 @@ import type { NodeMutation } from './mutation.js'
 
 /** Modifies the change of the map that gathers or spreads the shards. */
 function changedPlacement(seams: Seams, modify: (next: ClusterMap, map: ClusterMap) => ClusterMap): void {
+  modifyMapChanges(seams, (next, map) => (next.placement === map.placement ? next : modify(next, map)))
+}
+
+/** Modifies every change of the map, or drops it if `modify` returns null. */
+export function modifyMapChanges(seams: Seams, modify: (next: ClusterMap, map: ClusterMap) => ClusterMap | null): void {
   seams.replace(MapKeeper, 'change', (original) => {
     return function (change, options) {
       const modified = async (map: ClusterMap) => {
         const next = await change(map)
-        return next === null || next.placement === map.placement ? next : modify(next, map)
+        return next && modify(next, map)
       }
       return original.call(this, modified, options)
     }
