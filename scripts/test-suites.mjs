@@ -71,6 +71,7 @@ const slow = [
   'integration/views/side-by-side',
   'engine/storage/leveldb/checkpoint.test',
   'command/lock',
+  'cluster/balance/zones',
   'node/silence/',
   'integration/snapshots/lifetime',
   'queue/cluster',

@@ -40,6 +40,12 @@ spec:
     spec:
       terminationGracePeriodSeconds: 60
       securityContext: { runAsUser: 1000, runAsNonRoot: true, fsGroup: 1000 }
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          # DoNotSchedule guarantees the spread, but schedules nothing on hosts without a zone.
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector: { matchLabels: { app: visits } }
       affinity:
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
@@ -59,6 +65,9 @@ spec:
                 name: NODES,
                 value: "visits-0=visits-0.nodes:7000,visits-1=visits-1.nodes:7000,visits-2=visits-2.nodes:7000",
               }
+            # Kubernetes 1.35 and later copy this label from the host to the pod. Without it, the node has no zone.
+            - name: QUORATE_ZONE
+              valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } }
             - { name: LISTEN, value: "0.0.0.0:7000" }
             - { name: DATA, value: /data/node }
             - { name: PORT, value: "8080" }

@@ -25,6 +25,8 @@ const isInitialMember = nodes.some(({ id }) => id === NODE_ID)
 const node = await openNode({
   id: NODE_ID,
   location: DATA,
+  // The availability zone. Kubernetes passes an empty string if the host has none.
+  zone: process.env['QUORATE_ZONE'] || undefined,
   // Without a secret, the transport can listen only on loopback.
   transport: tcp({ listen: LISTEN, advertise: ADDRESS, ...(QUORATE_SECRET && { secret: QUORATE_SECRET }) }),
   ...(isInitialMember ? { bootstrap: { nodes } } : { seeds: nodes.map(({ address }) => address) }),

@@ -4,7 +4,7 @@
  * Invariant: the zones are large enough that no group needs half of its replicas in one of them.
  */
 import { SeededRandom } from '../../src/testing/seeded-random.js'
-import type { NodePlan } from './plan.js'
+import type { PlannedFault } from './planned-events.js'
 
 export interface ZoneLoss {
   readonly zone: string
@@ -21,8 +21,15 @@ export interface PlannedZones {
   readonly losses: readonly ZoneLoss[]
 }
 
+interface ZoneShape {
+  readonly seed: number
+  readonly faults: readonly PlannedFault[]
+  readonly zones?: PlannedZones
+}
+
 const layouts = [
-  { zones: 'aabc', replicas: 3 },
+  // This cluster gathers its shards while a zone is replaced, and spreads them when the zone is back.
+  { zones: 'aabc', replicas: 3, hasDefaultGroups: true },
   { zones: 'aaabc', replicas: 3 },
   { zones: 'aabbcc', replicas: 3 },
   { zones: 'aaabbc', replicas: 5 },
@@ -30,9 +37,9 @@ const layouts = [
 const deadAfterMs = 3000
 
 /** Gives the members zones, and extends each power loss of the plan to a whole zone. */
-export function withZones(plan: NodePlan): NodePlan {
+export function withZones<Plan extends ZoneShape>(plan: Plan): Plan {
   const random = new SeededRandom(plan.seed, 'node zones')
-  const { zones, replicas } = random.pick(layouts)
+  const { zones, ...layout } = random.pick(layouts)
   const ofMember = [...zones]
   const faults = plan.faults.flatMap((fault) => {
     if (fault.kind !== 'power-loss') return [fault]
@@ -45,10 +52,10 @@ export function withZones(plan: NodePlan): NodePlan {
     how: random.pick(['power-loss', 'partition'] as const),
     outageUs: at === 0 ? 2 * deadAfterMs * 1000 : 0,
   }))
-  return { ...plan, nodes: zones.length, replicas, faults, zones: { ofMember, deadAfterMs, losses } }
+  return { ...plan, ...layout, nodes: zones.length, faults, zones: { ofMember, deadAfterMs, losses } }
 }
 
 /** Returns the options that the plan's zones add for a member. */
-export function zoneOptions({ zones }: NodePlan, member: number) {
+export function zoneOptions({ zones }: ZoneShape, member: number) {
   return zones && { zone: zones.ofMember[member], deadAfterMs: zones.deadAfterMs }
 }

@@ -1,5 +1,5 @@
 /**
- * Takes away one zone after another, each once the cluster has stopped moving replicas.
+ * Takes away one zone after another (fault p12), each once the cluster has stopped moving replicas.
  *
  * - Z1: Every group, including the meta group, commits new entries without the zone.
  * - Z2: While all members run, the cluster map stops changing.
@@ -18,7 +18,7 @@ interface ZoneEnvironment extends FaultTargets {
 
 /** This is longer than the longest pause between two steps of the rebalancer. */
 const quietUs = 11_000_000
-const maxQuietAttempts = 4
+const pollUs = 500_000
 const maxCommitAttempts = 50
 
 export async function runZoneTrials(environment: ZoneEnvironment): Promise<void> {
@@ -35,12 +35,16 @@ export async function runZoneTrials(environment: ZoneEnvironment): Promise<void>
 
 async function awaitQuiet(environment: ZoneEnvironment): Promise<void> {
   const { world, checker, map } = environment
-  for (let attempt = 0; attempt < maxQuietAttempts; attempt++) {
+  const { epoch: firstEpoch, nodes, groups, replicas, shards } = map()
+  // Every node may report back, and every replica and shard may move twice.
+  const lastEpoch = firstEpoch + nodes.length + 2 * (groups.length * replicas + shards)
+  for (let changedUs = world.nowUs; world.nowUs - changedUs < quietUs; ) {
     const { epoch } = map()
-    await world.runFor(quietUs)
-    if (map().epoch === epoch) return
+    if (epoch > lastEpoch)
+      checker.violation('Z2', `The cluster map keeps changing without a fault\n${describeCluster(environment)}`)
+    await world.runFor(pollUs)
+    if (map().epoch !== epoch) changedUs = world.nowUs
   }
-  checker.violation('Z2', `The cluster map keeps changing without a fault\n${describeCluster(environment)}`)
 }
 
 function loseZone({ plan, nodes, network, count, trace }: ZoneEnvironment, { zone, how }: ZoneLoss): void {
@@ -57,12 +61,12 @@ function loseZone({ plan, nodes, network, count, trace }: ZoneEnvironment, { zon
 }
 
 async function awaitCommits(environment: ZoneEnvironment, { zone }: ZoneLoss): Promise<void> {
-  const { world, plan, checker, replicas, map } = environment
+  const { world, plan, checker, map } = environment
   // A zone that is cut off with a majority would commit by itself.
   const members = environment.members.filter(({ number }) => plan.zones!.ofMember[number] !== zone)
   const waiting = new Set(map().groups.map(({ id }) => id))
   for (let attempt = 0; attempt < maxCommitAttempts; attempt++) {
-    proposeEverywhere({ members, replicas }, (group) => waiting.delete(group))
+    proposeEverywhere({ ...environment, members }, (group) => waiting.delete(group))
     if (await world.runUntil(() => waiting.size === 0, plan.tuning.electionTimeoutMs * 1000)) return
   }
   checker.violation('Z1', `Groups ${[...waiting]} commit nothing without zone ${zone}\n${describeCluster(environment)}`)

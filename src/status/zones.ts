@@ -4,9 +4,9 @@
  * Invariant: a group is judged by its actual voters, because the cluster map is ahead of them while replicas move.
  */
 import type { NodeId } from '../base/node-id.js'
-import { zoneProtocolVersion } from '../base/protocol.js'
+import { firstProtocolVersion, zoneProtocolVersion } from '../base/protocol.js'
 import { nameGroups, type PeerReplica } from '../cluster/peer-status.js'
-import { type ClusterMap, protocolVersionOf } from '../shard/map/cluster-map.js'
+import type { ClusterMap } from '../shard/map/cluster-map.js'
 
 /** One zone in a `ClusterStatus`. */
 export interface ZoneEntry {
@@ -74,7 +74,7 @@ function eligibleNodes({ nodes }: ClusterMap): ClusterMap['nodes'] {
 function remedyOf(map: ClusterMap): string {
   const perZone = Math.floor((map.replicas - 1) / 2)
   if (perZone === 0) return 'surviving it takes at least three replicas'
-  if (protocolVersionOf(map) < zoneProtocolVersion)
+  if ((map.protocolVersion ?? firstProtocolVersion) < zoneProtocolVersion)
     return 'replicas are spread once every member is upgraded or removed'
   const slots = new Map<string, number>()
   for (const { zone } of eligibleNodes(map))

@@ -518,7 +518,13 @@ const directions = {
   /** One of four nodes leaves, so the shards are gathered. */
   gathering: { ...resizing, adapt: (plan) => resized({ ...plan, nodes: nodes + 1 }, 'remove') },
   /** Zones fail under load while the first layout is being repaired, and again afterwards. */
-  zones: { ...resizing, faults: ['isolate', 'power-loss'], faultInterval: 18, transactions: { count: 20 }, adapt: withZones },
+  zones: {
+    ...resizing,
+    faults: ['isolate', 'power-loss'],
+    faultInterval: 18,
+    transactions: { count: 20 },
+    adapt: withZones,
+  },
   deposedBehindRelay: { operations: 1, adapt: deposeBehindRelay },
   /** Corrupt leaders begin to fetch a sound state before their slow successors have taken over. */
   corruptLeaders: {

@@ -43,11 +43,11 @@ import { migrationMutations } from './migration-mutations.js'
 import { moveMutations } from './move-mutations.js'
 import type { NodeMutation } from './mutation.js'
 import { oneStepMutations } from './one-step-mutations.js'
-import { zoneMutations } from './zone-mutations.js'
 import { placementMutations } from './placement-mutations.js'
 import { queueMutations } from './queue-mutations.js'
 import { snapshotMutations } from './snapshot-mutations.js'
 import { transactionMutations } from './transaction-mutations.js'
+import { zoneMutations } from './zone-mutations.js'
 
 /** Overrides methods of every batch that is created for the log or state database. */
 function changedBatches(

@@ -3,7 +3,13 @@ import { expect } from 'chai'
 import { zoneProtocolVersion } from '../../../src/base/protocol.js'
 import { nextMembers } from '../../../src/cluster/balance/placement.js'
 import { missingGroups, withGroupStarted, withGroups } from '../../../src/cluster/balance/rebalance-plan.js'
-import { findNewcomer, withEvenReplicas, withMemberReplaced, withSuccession, withZonesSpread } from '../../../src/cluster/balance/replica-plan.js'
+import {
+  findNewcomer,
+  withEvenReplicas,
+  withMemberReplaced,
+  withSuccession,
+  withZonesSpread,
+} from '../../../src/cluster/balance/replica-plan.js'
 import type { BootstrapOptions, ClusterMap } from '../../../src/shard/map/cluster-map.js'
 import { makeClusterMap } from '../../../src/shard/map/initial-map.js'
 import { decodeClusterMap, encodeClusterMap } from '../../../src/shard/map/map-codec.js'
@@ -49,7 +55,9 @@ function settled(first: ClusterMap): ClusterMap {
 
 function expectBestSpread(map: ClusterMap): void {
   const eligible = map.nodes.filter(({ isDrained }) => !isDrained)
-  const sizes = [...new Set(eligible.map(({ zone }) => zone))].map((zone) => eligible.filter((node) => node.zone === zone).length)
+  const sizes = [...new Set(eligible.map(({ zone }) => zone))].map(
+    (zone) => eligible.filter((node) => node.zone === zone).length,
+  )
   for (const { id, members } of map.groups) {
     let best = 1
     while (sizes.reduce((sum, size) => sum + Math.min(size, best), 0) < members.length) best++
@@ -63,7 +71,10 @@ describe('placement by zone', () => {
       const random = new SeededRandom(seed, 'zones')
       const zones = [...random.pick(['a', 'aaab', 'abc', 'aaaabbc', 'aaaaaabcd', 'abcde'])]
       const ids = Array.from({ length: random.integer(3, 12) }, (_, at) => `n${at}`)
-      let map = cluster(ids.join(' '), { replicas: random.pick([1, 2, 3, 3, 3, 5, 5, 7]), groups: random.pick([undefined, 1, 9]) })
+      let map = cluster(ids.join(' '), {
+        replicas: random.pick([1, 2, 3, 3, 3, 5, 5, 7]),
+        groups: random.pick([undefined, 1, 9]),
+      })
       for (const id of ids) map = started(map, id, '')
       for (const id of ids) map = settled(started(map, id, random.pick(zones)))
       for (const id of ids.slice(2, 7)) {
@@ -74,11 +85,20 @@ describe('placement by zone', () => {
           expect(Math.max(...held) - Math.min(...held), `seed ${seed}`).to.be.at.most(1)
         }
         const grown = withGroups(map, 1)
-        const planned = [withoutNode(map, id, null)!, withoutNode(map, id, 'n0')!, withDrained(map, id)!, withGroupStarted(grown, grown.lastGroup!)!]
+        const planned = [
+          withoutNode(map, id, null)!,
+          withoutNode(map, id, 'n0')!,
+          withDrained(map, id)!,
+          withGroupStarted(grown, grown.lastGroup!)!,
+        ]
         // These changes need no repair afterwards.
         planned.forEach(expectBestSpread)
         const replaced = withMemberReplaced(map, 0, id, everybody(map))
-        const others = [started(map, id, random.pick(zones)), started(map, `new-${id}`, random.pick(zones)), replaced ? withReturned(replaced, id)! : map]
+        const others = [
+          started(map, id, random.pick(zones)),
+          started(map, `new-${id}`, random.pick(zones)),
+          replaced ? withReturned(replaced, id)! : map,
+        ]
         map = settled(random.pick([...planned, ...others]))
       }
       expectBestSpread(map)

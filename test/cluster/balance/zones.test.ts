@@ -1,20 +1,8 @@
 /** Tests zones and the replacement of dead members on whole nodes, with the default timers in simulated time. */
 import { expect } from 'chai'
 import { ClusterSpace } from '../../../src/cluster/cluster-space.js'
-import type { MemberOptions } from '../../../src/index.js'
 import { toPage } from '../../../src/status/page.js'
 import { type HealthLab, healthScenario } from '../../labs/support/health-lab.js'
-
-/** Adds to the options with which the servers start from now on, and restarts the running ones in turn. */
-async function configure(lab: HealthLab, optionsOf: (server: number) => Partial<MemberOptions>): Promise<void> {
-  const { options } = lab.environment
-  lab.environment.options = (node) => ({ ...options(node), ...(node.role === 'member' && optionsOf(node.number)) })
-  for (const server of lab.servers.keys()) {
-    lab.crash(server)
-    await lab.restart(server)
-    await lab.ready(server)
-  }
-}
 
 /** Waits until the voters of groups 0 and 1, as their leaders report them, meet a condition. */
 function waitForVoters(lab: HealthLab, pattern: RegExp, limitMs = 60_000): Promise<void> {
@@ -39,7 +27,7 @@ describe('zones', () => {
     const values = await lab.putAll(await lab.createClient())
     await addFourth(lab)
     expect(await lab.clusterStatus()).to.not.have.property('zones')
-    await configure(lab, (server) => ({ zone: 'aabc'[server], deadAfterMs: 20_000 }))
+    await lab.configure((server) => ({ zone: 'aabc'[server], deadAfterMs: 20_000 }))
     await waitForVoters(lab, /^n[12] n3 n4$/)
 
     lab.crash(3)
@@ -59,7 +47,7 @@ describe('zones', () => {
   })
 
   healthScenario('are judged by the voters in the status, while the map is ahead of them', async (lab) => {
-    await configure(lab, (server) => ({ zone: 'aabc'[server] }))
+    await lab.configure((server) => ({ zone: 'aabc'[server] }))
     await lab.fill()
     await lab.add()
     const isCopying = () => lab.status(3).groups.some(({ group, receiving }) => group === 1 && receiving !== null)
@@ -73,7 +61,7 @@ describe('zones', () => {
   })
 
   healthScenario('that only some members have cause a warning', async (lab) => {
-    await configure(lab, (server) => ({ zone: 'a'[server] }))
+    await lab.configure((server) => ({ zone: 'a'[server] }))
     expect((await lab.clusterStatus()).warnings!.join()).to.include('no zone is set on n2, n3')
   })
 })
@@ -94,7 +82,7 @@ describe('a dead member', () => {
   })
 
   healthScenario('is replaced after deadAfterMs, although the leaders change more often', async (lab) => {
-    await configure(lab, () => ({ deadAfterMs: 30_000 }))
+    await lab.configure(() => ({ deadAfterMs: 30_000 }))
     await addFourth(lab)
     const cluster = await lab.controller()
     lab.crash(2)
@@ -116,7 +104,7 @@ describe('a full member', () => {
       const diskSpace = { state: 'full', freeBytes: 0, totalBytes: 100, reserveBytes: 30 } as never
       lab.seams.replace(ClusterSpace, 'status', () => () => ({
         fullGroups: [],
-        ...(lab.currentServer()?.node.name === 'n4' && { diskSpace }),
+        ...(lab.world.current?.name === 'n4' && { diskSpace }),
       }))
       await lab.add()
       await lab.add()

@@ -1,5 +1,6 @@
 /** HealthLab is a simulated cluster with the default timers, disks that can hang, and data that takes long to copy. */
 import { pause } from '../../../src/base/waiting.js'
+import type { MemberOptions } from '../../../src/index.js'
 import { notReadyReasons } from '../../../src/status/findings.js'
 import { firstSeed as seed } from '../../support/seed.js'
 import { inProcess } from './cluster-lab.js'
@@ -40,6 +41,17 @@ export class HealthLab extends ShardLab {
     const server = this.startServers(1)[0]!
     await this.eventually('the node joins', 10_000, () => this.servers[server]!.node.node?.status().state === 'member')
     return server
+  }
+
+  /** Adds to the options with which the servers start from now on, and restarts the running ones in turn. */
+  async configure(optionsOf: (server: number) => Partial<MemberOptions>): Promise<void> {
+    const { options } = this.environment
+    this.environment.options = (node) => ({ ...options(node), ...(node.role === 'member' && optionsOf(node.number)) })
+    for (const server of this.servers.keys()) {
+      this.crash(server)
+      await this.restart(server)
+      await this.ready(server)
+    }
   }
 
   async clusterStatus() {

@@ -2,6 +2,7 @@
 import { decode, encode } from '@msgpack/msgpack'
 import { expect } from 'chai'
 import { CorruptionError, InvalidArgumentError, RefusedError } from '../../../src/base/errors.js'
+import { protocol } from '../../../src/base/protocol.js'
 import { timersOf } from '../../../src/base/timers.js'
 import { mergeReports } from '../../../src/cluster/balance/move-report.js'
 import { ClusterTimers } from '../../../src/cluster/cluster-timers.js'
@@ -222,15 +223,16 @@ describe('ClusterMap', () => {
     })
     // As a release would do it that speaks more; this one may not be in such a cluster.
     const changed = (map: ClusterMap, id: string, level: number) => withNode(map, latest(id, level))!
-    const two = changed(changed(founded, 'n1', 4), 'n2', 5)
+    const later = protocol.latest + 1
+    const two = changed(changed(founded, 'n1', later), 'n2', later + 1)
     expect(protocolVersionOf(two)).to.equal(1)
-    const three = changed(two, 'n3', 4)
-    expect(protocolVersionOf(three)).to.equal(4)
+    const three = changed(two, 'n3', later)
+    expect(protocolVersionOf(three)).to.equal(later)
     expect(decodeClusterMap(encodeClusterMap(three))).to.deep.equal(three)
-    expect(protocolVersionOf(withoutNode(two, 'n3', null)!)).to.equal(4)
-    expect(protocolVersionOf(withoutNode(three, 'n1', null)!)).to.equal(4)
+    expect(protocolVersionOf(withoutNode(two, 'n3', null)!)).to.equal(later)
+    expect(protocolVersionOf(withoutNode(three, 'n1', null)!)).to.equal(later)
     expect(() => withNode(three, latest('n1', 1)))
-      .to.throw(RefusedError, /is at protocol version 4/)
+      .to.throw(RefusedError, `is at protocol version ${later}`)
       .with.property('code', 'WRONG_PROTOCOL')
   })
 
