@@ -35,6 +35,13 @@ export type {
   RecoveryOptions,
 } from './cluster/recovery.js'
 export type { StopCheck } from './cluster/stop-check.js'
+export type {
+  DoubtfulTransaction,
+  RecoveredGroup,
+  RecoverToBackupOptions,
+  RecoverySummary,
+  SkippedReplica,
+} from './cluster/survivors/summary.js'
 export type { DiskFault } from './engine/disk-watch.js'
 export type { GroupStatus } from './engine/group-status.js'
 export type { DiskReserve } from './engine/service/space-monitor.js'
@@ -82,7 +89,14 @@ export {
 } from './mapreduce/index.js'
 export { type LocalEvents, type LocalStore, openLocal } from './node/local.js'
 export { Node, type NodeEvents } from './node/node.js'
-export { checkLocal, inspectFolder, recoverFromQuorumLoss, salvageLocal, verifyBackup } from './node/offline.js'
+export {
+  checkLocal,
+  inspectFolder,
+  recoverFromQuorumLoss,
+  recoverToBackup,
+  salvageLocal,
+  verifyBackup,
+} from './node/offline.js'
 export { openNode } from './node/open-node.js'
 export type { ClientOptions, LocalOptions, MemberOptions, NodeOptions } from './node/options.js'
 export type { RaftStatus, Role } from './raft/types.js'

@@ -245,6 +245,8 @@ export interface Administration {
   directory: q.FolderOptions
   /** `recoverFromQuorumLoss` */
   recovery: q.RecoveryOptions
+  /** `recoverToBackup` */
+  survivors: q.RecoverToBackupOptions
 }
 
 /** Level */

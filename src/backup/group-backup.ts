@@ -35,7 +35,7 @@ export class GroupBackup {
   readonly #store: StateStore
   readonly #machine: KvMachine
 
-  private constructor(state: ReplayedState) {
+  constructor(state: ReplayedState) {
     this.state = state
     this.#store = state.store
     this.#machine = state.machine

@@ -6,8 +6,8 @@
  * 2. The store serves no requests until it has all keys. An interrupted restore must be repeated with the same file.
  * 3. Versions, revisions and values are preserved, and a key with a TTL gets the time that remained at the backup. Keys
  *    that were attached to a lease are omitted, because the lease has no holder any more.
- * 4. The shards' revisions continue far above those in the backup, so revisions that the old store issued after the
- *    backup (above all, fencing tokens) are never issued again.
+ * 4. The shards' revisions continue from the clock (revision-floor.ts), so revisions that the old store or an earlier
+ *    restore issued after the backup (above all, fencing tokens) are never issued again.
  * 5. A group keeps its shards from the beginning to the end of its restore. No group ends its restore before all groups
  *    have all their keys.
  * 6. A restore that is refused, or fails before all groups have accepted it, is cancelled in all groups.
@@ -36,6 +36,7 @@ import { shardOf } from '../kv/sharding.js'
 import { type BackupOptions, type BackupProgress, signalOf } from './backup.js'
 import type { BackupEnd, BackupHead } from './format.js'
 import { BackupReader, type RestoreInput } from './input.js'
+import { revisionFloor } from './revision-floor.js'
 
 export type { BackupInput, RestoreInput } from './input.js'
 
@@ -65,8 +66,6 @@ interface VerifiedBackup {
 
 /** The approximate size of one restore entry in a group's log. */
 const stepBytes = 256 * 1024
-/** This exceeds the number of writes that a shard receives between a backup and the loss of its store. */
-const revisionGap = 2 ** 32
 /** How long a shard may be between two groups when a restore begins, and how often its owner is polled. */
 const moveTimeoutMs = 60_000
 const movePollMs = 50
@@ -137,7 +136,7 @@ export async function restoreBackup(
       entries += block.entries.length
       inBackground(Promise.resolve(options.onProgress?.({ entries, bytes: reader.bytes })))
     }
-    await loader.end(end.revision + revisionGap)
+    await loader.end(revisionFloor(end.revision, runtime))
     return { clusterId: head.clusterId, entries: end.entries, bytes }
   } finally {
     release()

@@ -1,40 +1,20 @@
 /**
- * Recovery from a lost quorum: turns the data directory of one surviving node into a new cluster. It runs offline, and
- * only at an operator's request, never after a timeout.
- *
- * It uses one node rather than several, because the survivors hold different parts of each group's log, and only an
- * election with a majority could tell what was committed. That majority is what was lost. The operator therefore
- * chooses the most up-to-date node (`inspectFolder` shows which), and the others join it with empty directories.
- *
- * Invariants:
- * 1. The directory durably has a new cluster id before it can lead any group alone. If nodes of the old cluster return,
- *    the two sides refuse each other, so no client ever sees two leaders.
- * 2. No data of an intact replica is deleted.
- * 3. An interrupted recovery can be restarted by calling it again.
+ * Inspects the data directory of one survivor of a lost quorum, or turns it into a new cluster (survivors/in-place.ts).
+ * Both run offline, and only at an operator's request, never after a timeout.
  */
 
 import { existsSync, lstatSync } from 'node:fs'
 import { join, resolve } from 'node:path'
-import { RefusedError } from '../base/errors.js'
-import { type MemberId, memberId, type NodeId } from '../base/node-id.js'
+import type { MemberId, NodeId } from '../base/node-id.js'
 import { optionTable, takeOptions } from '../base/options/options.js'
 import { type Runtime, systemRuntime } from '../base/runtime.js'
-import { decodeRecord } from '../engine/machine/records/records.js'
 import { DataDirectory, localDatabaseName } from '../engine/storage/directory/data-directory.js'
 import { openDirectory } from '../engine/storage/directory/directory.js'
-import type { Identity, ReplicaRecord } from '../engine/storage/directory/identity.js'
 import { directoryKinds } from '../engine/storage/directory/upgrade.js'
 import type { OnUpgrade } from '../engine/storage/directory/upgrade-progress.js'
 import type { OpenDatabase } from '../engine/storage/leveldb/database.js'
-import type { LoadedLog, LogStore } from '../engine/storage/log/log-store.js'
-import { openLog } from '../engine/storage/log/open-log.js'
-import { deleteState } from '../engine/storage/state/state-area.js'
-import { StateStore } from '../engine/storage/state/state-store.js'
-import { encodeMoveEntry, MoveAction } from '../kv/codec/move-entry.js'
-import { encodeConfiguration } from '../raft/message-codec.js'
-import { EntryKind } from '../raft/types.js'
-import { type ClusterMap, initialGroupOf } from '../shard/map/cluster-map.js'
-import { decodeClusterMap, encodeClusterMap } from '../shard/map/map-codec.js'
+import { recoverInPlace } from './survivors/in-place.js'
+import { examineSurvivor, lastTermOf, noClusterData, type Survivor } from './survivors/survivor.js'
 
 /** The options of `inspectFolder`. */
 export interface FolderOptions {
@@ -78,8 +58,8 @@ export interface FolderInspection {
 /** The options of `recoverFromQuorumLoss`. */
 export interface RecoveryOptions extends FolderOptions {
   /**
-   * Allows the recovery even if this directory lacks some groups. They start empty, and their data is lost. Default:
-   * false, which makes the recovery fail before it changes anything.
+   * Allows the recovery even if this directory lacks some groups, or a shard that was moving. They start empty, and
+   * their data is lost. Default: false, which makes the recovery fail before it changes anything.
    */
   readonly acceptLostGroups?: boolean | undefined
 }
@@ -92,16 +72,21 @@ export interface Recovery extends FolderInspection {
 
 /** Implements the public function of this name (node/offline.ts). */
 export async function inspectFolder(options: FolderOptions): Promise<FolderInspection> {
-  return withDirectory(
-    takeOptions(optionTable.directory, options),
-    async (directory, runtime) => (await examine(directory, runtime)).inspection,
+  return withDirectory(takeOptions(optionTable.directory, options), async (directory, runtime) =>
+    inspectionOf(await examineSurvivor(directory, runtime)),
   )
 }
 
 /** Implements the public function of this name (node/offline.ts). */
 export async function recoverFromQuorumLoss(options: RecoveryOptions): Promise<Recovery> {
   const { acceptLostGroups = false, ...directoryOptions } = takeOptions(optionTable.recovery, options)
-  return withDirectory(directoryOptions, (directory, runtime) => recover(directory, runtime, acceptLostGroups))
+  return withDirectory(directoryOptions, async (directory, runtime) => {
+    const survivor = await examineSurvivor(directory, runtime)
+    const inspection = inspectionOf(survivor)
+    const { missing } = inspection
+    const newClusterId = await recoverInPlace(survivor, { directory, runtime, missing, acceptLostGroups })
+    return { ...inspection, newClusterId }
+  })
 }
 
 async function withDirectory<Result>(
@@ -117,10 +102,7 @@ async function withDirectory<Result>(
     // Opening reports an invalid path or another kind of directory, but it would also create a missing one.
     const empty = isMissing(location) ? null : await openDirectory({ location, kind: directoryKinds.node })
     await empty?.close()
-    throw new RefusedError(
-      'NO_DATA',
-      `${empty?.location ?? resolve(location)} holds no data of a cluster: check that it is the data directory of a node`,
-    )
+    throw noClusterData(empty?.location ?? resolve(location))
   }
   const directory = await DataDirectory.open(location, openDatabase, 8 * 1024 * 1024, onUpgrade)
   try {
@@ -140,174 +122,11 @@ function isMissing(location: string): boolean {
   }
 }
 
-interface Examination {
-  readonly identity: Identity
-  readonly map: ClusterMap
-  readonly log: LogStore
-  readonly intact: readonly { readonly record: ReplicaRecord; readonly loaded: LoadedLog }[]
-  readonly inspection: FolderInspection
-}
-
-async function examine(directory: DataDirectory, runtime: Runtime): Promise<Examination> {
-  const identity = directory.identity()
-  const encodedMap = directory.map()
-  if (identity === undefined || encodedMap === undefined)
-    throw new RefusedError(
-      'NO_DATA',
-      `${directory.location} holds no data of a cluster: check that it is the data directory of a node`,
-    )
-  const map = decodeClusterMap(encodedMap)
-  const log = directory.raftLog
-  const intact: { record: ReplicaRecord; loaded: LoadedLog }[] = []
-  for (const record of await directory.replicas()) {
-    if (record.isPendingDeletion || log.corruption(record.group) !== undefined) continue
-    const loaded = await load(directory, runtime, log, record)
-    // A replica that was created to join a group may not have received anything yet.
-    if (loaded !== null && (loaded.lastIndex > 0 || record.initialMembers.length > 0)) intact.push({ record, loaded })
-  }
-  const groups = intact.map(
-    ({ record: { group }, loaded: { terms, lastIndex, base, configurations } }): FolderGroup => {
-      const voters = configurations.at(-1)!.configuration.voters
-      return { group, lastTerm: terms.at(-1)?.term ?? base.term, lastIndex, voters }
-    },
-  )
+function inspectionOf({ identity: { nodeId, clusterId }, map, replicas }: Survivor): FolderInspection {
+  const groups = replicas.map(({ record: { group }, loaded }): FolderGroup => {
+    const { voters } = loaded.configurations.at(-1)!.configuration
+    return { group, lastTerm: lastTermOf(loaded), lastIndex: loaded.lastIndex, voters }
+  })
   const present = new Set(groups.map(({ group }) => group))
-  const missing = map.groups.map(({ id }) => id).filter((id) => !present.has(id))
-  return {
-    identity,
-    map,
-    log,
-    intact,
-    inspection: { nodeId: identity.nodeId, clusterId: identity.clusterId, groups, missing },
-  }
-}
-
-/** Loads a replica's log. Returns null if the log or the replica's state is corrupt. */
-async function load(
-  directory: DataDirectory,
-  runtime: Runtime,
-  log: LogStore,
-  { group, initialMembers }: ReplicaRecord,
-): Promise<LoadedLog | null> {
-  const store = new StateStore({
-    database: directory.state,
-    group,
-    runtime,
-    decode: decodeRecord,
-    cacheBytes: () => 0,
-    flushBytes: 1,
-    flushAfterMs: 1,
-    // Nothing is written, so the callbacks do nothing.
-    owner: { durableIndex: 0, bufferedBytes: 0, beforeFlush() {}, onFlushed() {}, onFailure() {} },
-  })
-  try {
-    await store.open()
-    return await openLog(log, store, group, initialMembers)
-  } catch (error) {
-    if ((error as { code?: unknown }).code !== 'CORRUPTION') throw error
-    return null
-  } finally {
-    await store.close()
-  }
-}
-
-async function recover(directory: DataDirectory, runtime: Runtime, acceptLostGroups: boolean): Promise<Recovery> {
-  const { identity, map, log, intact, inspection } = await examine(directory, runtime)
-  const { missing } = inspection
-  if (missing.length > 0 && !acceptLostGroups)
-    throw new RefusedError(
-      'GROUPS_LOST',
-      `${directory.location} has no intact replica of the groups ${missing.join(', ')}, so their data would be lost: recover from another node, or explicitly accept the loss of these groups`,
-    )
-  const { nodeId } = identity
-  const newClusterId = Buffer.from(runtime.randomBytes(8)).toString('hex')
-  const address = map.nodes.find(({ id }) => id === nodeId)?.address ?? 'unknown'
-  const directoryId = randomId(runtime)
-  const groups = map.groups.map(({ id }) => ({ id, members: [nodeId] }))
-  const nextMap: ClusterMap = {
-    ...map,
-    clusterId: newClusterId,
-    epoch: map.epoch + 1,
-    nodes: [{ id: nodeId, address, directoryId }],
-    groups,
-  }
-  const recreated = missing.map((group): ReplicaRecord => {
-    const replicaIncarnation = randomId(runtime)
-    return {
-      group,
-      incarnation: replicaIncarnation,
-      initialMembers: [memberId(nodeId, replicaIncarnation)],
-      isPendingDeletion: false,
-    }
-  })
-  for (const record of recreated) await resetLostGroup(directory, log, map, record)
-  // The directory must belong to the new cluster before it can lead any group alone (invariant 1).
-  await directory.assign({ ...identity, clusterId: newClusterId, directoryId }, encodeClusterMap(nextMap), recreated)
-  await log.write(
-    intact.map(
-      ({ record: { group, incarnation: replicaIncarnation }, loaded: { hardState, terms, lastIndex, base } }) => {
-        const term = Math.max(hardState.term, terms.at(-1)?.term ?? base.term) + 1
-        const configuration = { voters: [memberId(nodeId, replicaIncarnation)], learners: [], votersOutgoing: [] }
-        const entry = {
-          term,
-          index: lastIndex + 1,
-          kind: EntryKind.configuration,
-          data: encodeConfiguration(configuration),
-        }
-        return {
-          group,
-          work: { sequence: 1, hardState: { term, vote: null }, reset: null, truncateFrom: null, entries: [entry] },
-        }
-      },
-    ),
-  )
-  return { ...inspection, newClusterId }
-}
-
-/**
- * Resets the log and state of a lost group. The new replica takes effect when `directory.assign` stores its record.
- */
-async function resetLostGroup(
-  directory: DataDirectory,
-  log: LogStore,
-  map: ClusterMap,
-  record: ReplicaRecord,
-): Promise<void> {
-  const { group, initialMembers } = record
-  await directory.storeReplica({ ...record, isPendingDeletion: true })
-  await log.remove(group)
-  await deleteState(directory.state, group, async () => true)
-  const configuration = { voters: initialMembers, learners: [], votersOutgoing: [] }
-  await log.create(group, { index: 0, term: 0, configuration })
-  const entries = ownershipEntries(map, group).map((data, position) => ({
-    term: 1,
-    index: position + 1,
-    kind: EntryKind.command,
-    data,
-  }))
-  const hardState = { term: 1, vote: null }
-  await log.write([{ group, work: { sequence: 1, hardState, reset: null, truncateFrom: null, entries } }])
-}
-
-/**
- * Returns the log entries that give an empty group the shards that the map assigns to it. With an empty log it would
- * own its shards from the bootstrap.
- */
-function ownershipEntries(map: ClusterMap, lost: number): Uint8Array[] {
-  const state = { revision: 0, expiryWatermark: 0, forgottenMs: 0, historyUntilMs: 0, timeMs: 0, blocks: [] }
-  return (map.moved ?? []).flatMap(({ shard, group, epoch }) => {
-    if (epoch === 0) return []
-    if (group === lost)
-      return [
-        encodeMoveEntry(shard, epoch, { action: MoveAction.arrive, group }),
-        encodeMoveEntry(shard, epoch, { action: MoveAction.install, part: 0, records: [], state }),
-      ]
-    if (initialGroupOf(map, shard) !== lost) return []
-    // A refused shard belongs to the other group from the next epoch on.
-    return [encodeMoveEntry(shard, epoch - 1, { action: MoveAction.refuse, group })]
-  })
-}
-
-function randomId(runtime: Runtime): number {
-  return Buffer.from(runtime.randomBytes(4)).readUInt32BE() || 1
+  return { nodeId, clusterId, groups, missing: map.groups.map(({ id }) => id).filter((id) => !present.has(id)) }
 }

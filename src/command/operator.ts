@@ -126,19 +126,31 @@ export const inspect: Command = {
 }
 
 export const recover: Command = {
-  usage: '<directory> --yes',
-  summary: 'Turns one survivor of a lost quorum into a new cluster. Writes that only the other nodes had are lost.',
+  usage: '<directory>… --to <file>, or <directory> --yes',
+  summary: 'Merges the survivors of a lost quorum into a backup, or turns one survivor into a new cluster.',
   options: {
-    yes: 'confirm that the majority is permanently lost and that this is the most up-to-date survivor',
-    'accept-lost-groups': 'continue even if this directory lacks some groups; their keys are lost',
+    to: 'write a backup to this new file, and change no directory; exits with 3 if data is lost or in doubt',
+    temporary: 'with --to, where to keep working copies of the directories; default: beside the file',
+    'timeout-ms': 'with --to, give up after this many milliseconds',
+    yes: 'without --to, confirm that the majority is permanently lost and that this is the most up-to-date survivor',
+    'accept-lost-groups': 'continue even if the directories lack some groups or shards; their keys are lost',
     json: 'print the result as JSON',
   },
   flags: ['yes', 'accept-lost-groups', 'json'],
   arguments: 1,
-  examples: ['quorate recover ./data/a --yes'],
-  run: async ([location], cliOptions) => {
+  more: true,
+  examples: ['quorate recover ./data/c ./data/d ./data/e --to ./recovered', 'quorate recover ./data/a --yes'],
+  run: async (locations, cliOptions, print) => {
+    if (cliOptions['to'] !== undefined)
+      return (await import('./recover-to-file.js')).recoverToFile(locations, cliOptions, print)
+    if (locations.length > 1) throw new InvalidArgumentError('Several directories are merged into a backup: pass --to')
+    for (const name of ['temporary', 'timeout-ms'])
+      if (cliOptions[name] !== undefined) throw new InvalidArgumentError(`--${name} applies only with --to`)
     if (!cliOptions['yes'])
-      throw new InvalidArgumentError('Recovery discards the writes that only the lost nodes had: pass --yes to confirm')
+      throw new InvalidArgumentError(
+        'Recovery from one directory discards the writes that only other nodes have: name all survivors and --to FILE, or pass --yes to confirm',
+      )
+    const [location] = locations
     checkDirectory(location!)
     const acceptLostGroups = cliOptions['accept-lost-groups'] !== undefined
     const { recoverFromQuorumLoss } = await import('../cluster/recovery.js')

@@ -15,7 +15,7 @@ import { interruptible, OutputClosed } from './interruption.js'
 import { timeoutOf } from './options.js'
 import { showProgress } from './terminal.js'
 
-const exitCodeWithLosses = 3
+export const exitCodeWithLosses = 3
 
 export const salvage: Command = {
   usage: '<directory> <file>',
@@ -54,7 +54,7 @@ export const salvage: Command = {
 }
 
 /** Returns the existing file, if there is one. */
-async function checkTarget(directory: string, file: string) {
+export async function checkTarget(directory: string, file: string) {
   const found = await stat(file).catch(() => undefined)
   if (file === '-' || found?.isFile() === false || isStandardOutput(found))
     throw new InvalidArgumentError(`Expected a regular file for the backup, got "${file}"`)

@@ -7,11 +7,13 @@ import { onDemand } from '../base/on-demand.js'
 import { noOptions, optionTable, takeOptions } from '../base/options/options.js'
 import { checkSurplus } from '../base/surplus-arguments.js'
 import type { FolderInspection, FolderOptions, Recovery, RecoveryOptions } from '../cluster/recovery.js'
+import type { RecoverToBackupOptions, RecoverySummary } from '../cluster/survivors/summary.js'
 import { absolute, withAbsoluteLocation } from './absolute-paths.js'
 
 const loadRestore = onDemand(() => import('../backup/restore.js'))
 const loadSalvage = onDemand(() => import('../backup/salvage/salvage.js'))
 const loadRecovery = onDemand(() => import('../cluster/recovery.js'))
+const loadSurvivors = onDemand(() => import('./recover-to-backup.js'))
 
 /** A stream's error while the code loads would be uncaught. The first use of the stream reports it instead. */
 function deferError(stream: unknown): void {
@@ -93,7 +95,8 @@ export async function inspectFolder(options: FolderOptions): Promise<FolderInspe
  * open the node as usual, and let the other nodes join it with empty data directories and `seeds`.
  *
  * **Acknowledged writes can be lost:** those that a majority without this node had, and that this node had not received
- * yet. **Unacknowledged writes can appear:** those that were in flight.
+ * yet. **Unacknowledged writes can appear:** those that were in flight. If several nodes survive, use
+ * `recoverToBackup`, which keeps what any of them holds.
  *
  * @throws RefusedError `NO_DATA` or `FOLDER_IN_USE` as for `inspectFolder`, or `GROUPS_LOST` if the directory lacks
  * groups of the cluster and `acceptLostGroups` is not set.
@@ -105,4 +108,36 @@ export async function recoverFromQuorumLoss(options: RecoveryOptions): Promise<R
   checkSurplus('recoverFromQuorumLoss', 1, arguments)
   const checked = withAbsoluteLocation(takeOptions(optionTable.recovery, options))
   return (await loadRecovery()).recoverFromQuorumLoss(checked)
+}
+
+/**
+ * Merges the data directories of the stopped survivors of a cluster into a backup, writes it to a stream, and ends the
+ * stream. It takes the most up-to-date intact replica of each group, and settles the transactions between the groups. It
+ * never changes the directories, but needs temporary space for a copy of each.
+ *
+ * **Acknowledged writes can be lost** in a group whose majority is gone, and writes that were in flight can appear. The
+ * result names such groups, and lists the transactions that remain in doubt.
+ *
+ * @throws RefusedError `FOLDER_IN_USE` if a node is running, `NO_DATA` or `WRONG_FOLDER` if a directory is not a node's,
+ * `WRONG_CLUSTER` if the directories belong to different clusters, `WRONG_PROTOCOL` if they need a later release, or
+ * `GROUPS_LOST` if they lack some shards and `acceptLostGroups` is not set.
+ * @throws CorruptionError if all directories are corrupt.
+ * @throws UnavailableError if the cluster was in the middle of a restore, or after `timeoutMs`.
+ * @throws QuorateError `OPEN_FAILED` if a directory cannot be read or copied.
+ * @example
+ * import { createWriteStream } from 'node:fs'
+ *
+ * const { groups, inDoubt } = await recoverToBackup(['./node-data'], createWriteStream('./recovered', { flush: true }))
+ */
+export async function recoverToBackup(
+  locations: readonly string[],
+  writable: Writable,
+  options: RecoverToBackupOptions = noOptions,
+): Promise<RecoverySummary> {
+  checkSurplus('recoverToBackup', 3, arguments)
+  deferError(writable)
+  const checked = takeOptions(optionTable.survivors, options)
+  const paths = Array.isArray(locations) ? locations.map(absolute) : locations
+  const temporaryFolder = absolute(checked.temporaryFolder)
+  return (await loadSurvivors()).recoverToBackup(paths, writable, { ...checked, temporaryFolder })
 }

@@ -68,6 +68,7 @@ const cases: readonly Case[] = [
   [`undrain b ${cluster}`, /\bb\b/],
   [`remove-node b --force ${cluster}`, /\bb\b/],
   ['inspect stopped --json', /"stopped"/],
+  [`recover stopped --to NEW --temporary NEW ${timeout}`, / entries/],
   ['recover stopped --yes --accept-lost-groups --json', /^\{/],
 ]
 

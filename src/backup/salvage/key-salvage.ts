@@ -10,6 +10,7 @@
  */
 import { fromLatin1 } from '../../base/bytes.js'
 import { Reader } from '../../base/codec.js'
+import { systemRuntime } from '../../base/runtime.js'
 import { RecordType, restoreKey, shardPrefix, timeKey } from '../../engine/machine/records/records.js'
 import { RestorePhase, RestoreRecord } from '../../engine/machine/records/restore-record.js'
 import { ShardRecord } from '../../engine/machine/records/shard-record.js'
@@ -25,12 +26,13 @@ import {
 } from '../../engine/storage/state/state-layout.js'
 import type { SavedEntry } from '../../kv/codec/saved-entry.js'
 import { shardOfLatin1 } from '../../kv/sharding.js'
+import { clockRevision } from '../revision-floor.js'
 import type { DamagedState, StateCursor, StateFound } from './damaged-state.js'
 import type { Findings, UnnamedKeys } from './findings.js'
 
 /**
- * Is added to the revision if a shard's own is uncertain. Each restore adds 2^32 to the shards, but not to the keys, so
- * the surviving keys of a restored store may be far behind.
+ * Is added to the revision if a shard's own is uncertain and the clock is wrong. A restore raises the revisions of the
+ * shards, but not of the keys, so the surviving keys of a restored store may be far behind.
  */
 const unknownRevisions = 2 ** 40
 /** Further gaps are merged into the last range. */
@@ -78,7 +80,8 @@ export class KeySalvage {
       isCertain &&= found.isCertain
       yield null
     }
-    if (!isCertain || this.#findings.counts.range > 0) this.revision += unknownRevisions
+    if (!isCertain || this.#findings.counts.range > 0)
+      this.revision = clockRevision(this.revision, systemRuntime) ?? this.revision + unknownRevisions
   }
 
   /** Reads the layout of releases before 0.2.0, in which nothing names the keys of a gap. */

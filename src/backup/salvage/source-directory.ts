@@ -1,5 +1,5 @@
 /**
- * Checks and locks the data directory that is to be salvaged.
+ * Checks and locks a data directory that is to be salvaged or recovered.
  *
  * Invariants:
  * 1. Nothing in the directory is created or opened for writing, so it may be on a read-only file system.
@@ -17,7 +17,7 @@ export interface SourceDirectory {
   release(): void
 }
 
-const isDirectory = (path: string) => existsSync(path) && statSync(path).isDirectory()
+export const isDirectory = (path: string) => existsSync(path) && statSync(path).isDirectory()
 
 /** Throws InvalidArgumentError, or RefusedError `NO_DATA`, `WRONG_FOLDER` or `FOLDER_IN_USE`. */
 export function lockSource(location: string): SourceDirectory {
@@ -32,6 +32,23 @@ export function lockSource(location: string): SourceDirectory {
     throw new RefusedError('NO_DATA', `There is no local store in ${location}`)
   const directory = realpathSync(location)
   const database = join(directory, localDatabaseName)
+  const release = lockForReading(directory, database)
+  // See engine/storage/directory/upgrade.ts.
+  if (
+    existsSync(join(database, 'whole')) ||
+    (existsSync(join(database, 'copy')) && !existsSync(join(database, 'CURRENT')))
+  ) {
+    release()
+    throw new RefusedError(
+      'WRONG_FOLDER',
+      `The upgrade of ${directory} was interrupted; open the store once to complete it`,
+    )
+  }
+  return { database, release }
+}
+
+/** Keeps stores and nodes out of a directory until the result is called. Throws RefusedError `FOLDER_IN_USE`. */
+export function lockForReading(directory: string, database: string): () => void {
   const releases: (() => void)[] = []
   const release = () => {
     for (const each of releases.splice(0).reverse()) each()
@@ -50,16 +67,7 @@ export function lockSource(location: string): SourceDirectory {
         )
       releases.push(unlock)
     }
-    // See engine/storage/directory/upgrade.ts.
-    if (
-      existsSync(join(database, 'whole')) ||
-      (existsSync(join(database, 'copy')) && !existsSync(join(database, 'CURRENT')))
-    )
-      throw new RefusedError(
-        'WRONG_FOLDER',
-        `The upgrade of ${directory} was interrupted; open the store once to complete it`,
-      )
-    return { database, release }
+    return release
   } catch (error) {
     release()
     throw error

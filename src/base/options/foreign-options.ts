@@ -370,6 +370,12 @@ const table: { readonly [Call in keyof typeof options]: CallRules } = {
   ),
   directory: entry('inspectFolder()'),
   recovery: entry('recoverFromQuorumLoss()', noFence),
+  survivors: entry(
+    'recoverToBackup()',
+    { ...noEncoding, ...noCompression, ...noSecurity, ...noFence, ...noCondition, ...noExpiry },
+    refuse(Object.keys(noSelection) as Name[], 'all keys are recovered', is('', Number.POSITIVE_INFINITY)),
+    refuse(['snapshot', 'sublevel', 'shards', 'overwrite']),
+  ),
 
   tcp: entry(
     'tcp()',

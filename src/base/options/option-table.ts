@@ -252,6 +252,7 @@ export const options = {
   memory: shape({ shards: number, limits: nested(writeLimits), requestTimeoutMs: number, locks: nested(locks) }),
   directory,
   recovery: shape({ ...directory, acceptLostGroups: boolean }),
+  survivors: shape({ ...wait, onProgress: callback, acceptLostGroups: boolean, temporaryFolder: string }),
 
   tcp: shape({
     ...tcpSecurity,

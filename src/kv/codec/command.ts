@@ -37,7 +37,7 @@ const metaLimits: WriteLimits = {
   maxBatchBytes: 1024 * 1024,
 }
 
-const batchVersion = 2
+export const batchVersion = 2
 /** The offset of the leader's stamp, which occupies the six bytes after the first byte of every entry. */
 const stampAt = 1
 const stampBytes = 6

@@ -185,6 +185,7 @@ export const calls: readonly Call[] = [
   plain('openMemory', openMemory, table.memory, [{}]),
   plain('inspectFolder', quorate.inspectFolder, table.directory, inScratch({})),
   plain('recoverFromQuorumLoss', quorate.recoverFromQuorumLoss, table.recovery, inScratch({})),
+  plain('recoverToBackup', quorate.recoverToBackup, table.survivors, (f) => [[noBackup(f)], discard(), {}]),
   plain('salvageLocal', quorate.salvageLocal, table.salvage, (f) => [noBackup(f), discard(), {}]),
   plain('checkLocal', quorate.checkLocal, table.salvage, (f) => [noBackup(f), {}]),
   plain('verifyBackup', quorate.verifyBackup, undefined, (f) => [noBackup(f)]),

@@ -15,6 +15,7 @@ import {
   openLocal,
   openNode,
   recoverFromQuorumLoss,
+  recoverToBackup,
   type Store,
   salvageLocal,
 } from '../../../src/index.js'
@@ -285,6 +286,11 @@ export const nodeTrials: Trials = {
   inspectFolder: {
     samples: openSamples,
     run: async (options, f) => inspectFolder({ ...options, location: await useDisk(openMember, {}, f) }),
+  },
+  recoverToBackup: {
+    samples: (f) => ({ temporaryFolder: [newPath(f)] }),
+    run: async (options, f) =>
+      recoverToBackup([await useDisk(openMember, {}, f)], createWriteStream(newPath(f)), options),
   },
   recoverFromQuorumLoss: {
     samples: openSamples,

@@ -18,7 +18,7 @@ import { readApplied } from './state-capture.js'
 import { RecordBatch, readRecord } from './stored-record.js'
 
 /** The key of the record that describes the Raft snapshot from which an area was installed. */
-const originKey = '\xff\xffo'
+export const originKey = '\xff\xffo'
 /** The pause between two batches of background deletions, so that they do not delay other writes. */
 const clearingPauseMs = 10
 

@@ -1,0 +1,125 @@
+/**
+ * Merges the surviving directories of a cluster into one backup (docs/internals/recovery.md).
+ *
+ * Invariants:
+ * 1. Every refusal comes before the first byte of the backup.
+ * 2. Memory holds the effects of the unflushed log entries, as in a running node. Other keys are read a page at a time.
+ */
+import type { Writable } from 'node:stream'
+import { type BackupPart, RestoreInProgressError, writeBackup } from '../../backup/backup.js'
+import { GroupBackup } from '../../backup/group-backup.js'
+import { RefusedError } from '../../base/errors.js'
+import { checkMemberVersion } from '../../base/protocol.js'
+import type { Runtime } from '../../base/runtime.js'
+import { isRestoring } from '../../engine/service/restore-gate.js'
+import { assignmentsOf, type ClusterMap, type MapShard, protocolVersionOf } from '../../shard/map/cluster-map.js'
+import { chooseReplicas } from './best-replicas.js'
+import { settleTransactions } from './settlement.js'
+import { applyOwners, chooseOwners, type RecoveredShard, shardsWith } from './shard-owners.js'
+import type { RecoveredGroup, RecoverToBackupOptions, RecoverySummary, SkippedReplica } from './summary.js'
+import type { Survivor } from './survivor.js'
+
+export interface MergeOptions extends Pick<RecoverToBackupOptions, 'acceptLostGroups' | 'onProgress'> {
+  readonly runtime: Runtime
+  readonly signal: AbortSignal
+  /** The directories that could not be opened. */
+  readonly unreadable: readonly SkippedReplica[]
+}
+
+const chunkBytes = 256 * 1024
+
+/** `survivors` must not be empty. */
+export async function mergeSurvivors(
+  survivors: readonly Survivor[],
+  writable: Writable,
+  { runtime, signal, unreadable, acceptLostGroups, onProgress }: MergeOptions,
+): Promise<RecoverySummary> {
+  const map = latestMap(survivors)
+  const { clusterId, shards } = map
+  const { chosen, skipped } = await chooseReplicas(survivors, runtime, signal)
+  skipped.unshift(...unreadable)
+  const replayed = chosen.map((each) => each.replayed)
+  const owners = chooseOwners(map, replayed)
+  const sources = new Map(chosen.map(({ source }) => [source.group, source]))
+  // A former owner's copy must not hide that the directories of a whole group were left out.
+  const lacking = assignmentsOf(map).filter(({ shard, group }) => {
+    const { copy } = owners[shard]!
+    return copy === 'lost' || (copy === 'outdated' && !sources.has(group))
+  })
+  if (lacking.length > 0 && !acceptLostGroups) throw lossRefusal(map, lacking, skipped)
+  const used = replayed.filter(({ group }) => owners.some((owner) => owner.group === group))
+  if (used.some((each) => isRestoring(each, map.restore))) throw new RestoreInProgressError()
+  for (const each of used) await applyOwners(each, map, owners)
+  const { committed, inDoubt } = settleTransactions(chosen, owners, (shard) => {
+    const { copy, group, destination = group } = owners[shard]!
+    return copy === 'latest' && [group, destination].every((id) => sources.get(id)?.hasMajority)
+  })
+  const parts = used.map(({ state }) => {
+    const backup = new GroupBackup(state)
+    backup.settle(shards, committed)
+    backup.finish()
+    return partOf(backup)
+  })
+  const source = { clusterId, shards, openBackupParts: async () => parts }
+  return {
+    ...(await writeBackup(writable, source, { signal, onProgress }, runtime)),
+    clusterId,
+    groups: used.map(({ group }) => sources.get(group)!),
+    skipped,
+    lostShards: shardsWith('lost', owners),
+    outdatedShards: owners.filter((owner) => isOutdated(owner, sources, map)).map(({ shard }) => shard),
+    inDoubt,
+  }
+}
+
+/** Throws RefusedError unless all survivors belong to one cluster, whose logs this release can interpret. */
+function latestMap(survivors: readonly Survivor[]): ClusterMap {
+  const first = survivors[0]!
+  for (const { location, identity, map } of survivors) {
+    if (identity.clusterId !== first.identity.clusterId)
+      throw new RefusedError(
+        'WRONG_CLUSTER',
+        `${location} belongs to cluster ${identity.clusterId}, but ${first.location} to cluster ${first.identity.clusterId}: name the directories of one cluster only. A directory that was recovered in place has become another cluster`,
+      )
+    checkMemberVersion(`The cluster of ${location}`, protocolVersionOf(map))
+  }
+  return survivors.map(({ map }) => map).reduce((latest, map) => (map.epoch > latest.epoch ? map : latest))
+}
+
+/** Whether the shard's writes have gone elsewhere: to a later owner, or to the members that replaced its replica. */
+function isOutdated(
+  { copy, group, destination = group }: RecoveredShard,
+  sources: ReadonlyMap<number, RecoveredGroup>,
+  map: ClusterMap,
+): boolean {
+  if (copy !== 'latest') return copy === 'outdated'
+  const { nodeId, hasMajority } = sources.get(group)!
+  const isMember = map.groups.some(({ id, members }) => id === group && members.includes(nodeId))
+  return !sources.has(destination) || (!hasMajority && !isMember)
+}
+
+function lossRefusal(map: ClusterMap, lost: readonly MapShard[], skipped: readonly SkippedReplica[]) {
+  const holders = map.groups
+    .filter(({ id }) => lost.some(({ group }) => group === id))
+    .map(({ id, members }) => `group ${id} was on ${members.join(', ')}`)
+  const damage = skipped.map(({ location, reason }) => `skipped in ${location}: ${reason}`)
+  return new RefusedError(
+    'GROUPS_LOST',
+    `No directory has an intact copy of ${lost.length} of the ${map.shards} shards (${[...holders, ...damage].join('; ')}): add the directories of other survivors, or accept the loss of these keys with \`acceptLostGroups\``,
+  )
+}
+
+function partOf(backup: GroupBackup): BackupPart {
+  let after: Uint8Array | null = null
+  let isFinished = false
+  return {
+    next: async () => {
+      if (isFinished) return null
+      const { records, isLast } = await backup.read(after, chunkBytes)
+      after = records.at(-1)?.[0] ?? after
+      isFinished = isLast
+      return records
+    },
+    close: () => {},
+  }
+}

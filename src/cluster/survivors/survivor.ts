@@ -1,0 +1,80 @@
+/**
+ * Lists what the data directory of a stopped node holds.
+ *
+ * Invariant: a listed replica has a readable log that continues its state without a gap. Its records are not verified.
+ */
+import { CorruptionError, RefusedError } from '../../base/errors.js'
+import type { Runtime } from '../../base/runtime.js'
+import { ReplayedState } from '../../engine/replayed-state.js'
+import type { DataDirectory } from '../../engine/storage/directory/data-directory.js'
+import type { Identity, ReplicaRecord } from '../../engine/storage/directory/identity.js'
+import type { LoadedLog } from '../../engine/storage/log/log-store.js'
+import { openLog } from '../../engine/storage/log/open-log.js'
+import type { ClusterMap } from '../../shard/map/cluster-map.js'
+import { decodeClusterMap } from '../../shard/map/map-codec.js'
+
+export interface StoredReplica {
+  readonly directory: DataDirectory
+  readonly record: ReplicaRecord
+  readonly loaded: LoadedLog
+}
+
+export interface Survivor {
+  /** The path that the operator named. The directory that is open may be a copy of it. */
+  readonly location: string
+  readonly identity: Identity
+  readonly map: ClusterMap
+  readonly replicas: readonly StoredReplica[]
+  readonly corrupt: readonly { readonly group: number; readonly reason: string }[]
+}
+
+export function noClusterData(location: string): RefusedError {
+  return new RefusedError(
+    'NO_DATA',
+    `${location} holds no data of a cluster: check that it is the data directory of a node`,
+  )
+}
+
+export const lastTermOf = ({ terms, base }: LoadedLog): number => terms.at(-1)?.term ?? base.term
+
+/** Throws RefusedError `NO_DATA` if the directory has no identity. */
+export async function examineSurvivor(
+  directory: DataDirectory,
+  runtime: Runtime,
+  location = directory.location,
+): Promise<Survivor> {
+  const identity = directory.identity()
+  const encodedMap = directory.map()
+  if (identity === undefined || encodedMap === undefined) throw noClusterData(location)
+  const replicas: StoredReplica[] = []
+  const corrupt: Survivor['corrupt'][number][] = []
+  for (const record of await directory.replicas()) {
+    const { group, initialMembers, isPendingDeletion } = record
+    if (isPendingDeletion) continue
+    try {
+      const { store } = await ReplayedState.open({ checkpoint: directory.state, group, runtime })
+      const loaded = await openLog(directory.raftLog, store, group, initialMembers)
+      // A replica that was created to join a group may not have received anything yet.
+      if (loaded.lastIndex > 0 || initialMembers.length > 0) replicas.push({ directory, record, loaded })
+    } catch (error) {
+      if (!(error instanceof CorruptionError) || error.code !== 'CORRUPTION') throw error
+      corrupt.push({ group, reason: error.message })
+    }
+  }
+  return { location, identity, map: decodeClusterMap(encodedMap), replicas, corrupt }
+}
+
+/** Yields the entries of a replica's log from `firstIndex` on. Throws CorruptionError if some are unreadable. */
+export async function* entriesOf(
+  { directory, record: { group }, loaded: { lastIndex } }: StoredReplica,
+  firstIndex: number,
+  signal?: AbortSignal,
+) {
+  for (let next = firstIndex; next <= lastIndex; ) {
+    signal?.throwIfAborted()
+    const entries = await directory.raftLog.read(group, next, lastIndex, 256 * 1024)
+    if (entries.length === 0) throw new CorruptionError(`The log of group ${group} lacks entry ${next}`)
+    yield* entries
+    next += entries.length
+  }
+}

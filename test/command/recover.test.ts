@@ -1,0 +1,142 @@
+/** Tests `quorate recover --to` and `recoverToBackup` on real directories. */
+import { createHash, randomBytes } from 'node:crypto'
+import { createWriteStream, readdirSync, readFileSync, statSync } from 'node:fs'
+import { mkdir, rename, rm, symlink, writeFile } from 'node:fs/promises'
+import { join } from 'node:path'
+import { expect } from 'chai'
+import { inspectFolder, openLocal, recoverFromQuorumLoss, recoverToBackup } from '../../src/index.js'
+import { endOf } from '../support/child.js'
+import { failureOf } from '../support/conditions.js'
+import { withTempDirectory } from '../support/directories.js'
+import { locationsOf, releases, unpackRelease } from '../support/release-directories.js'
+import { currentBuild, lastRelease, releaseCommits, releasedBuild } from '../support/released-build.js'
+import { type Site, withSite } from '../support/site.js'
+import { start } from './support.js'
+
+const keys = Array.from({ length: 200 }, (_, number) => `key-${number}`)
+const recover = (site: Site, line: string) => endOf(start(site.directory, 'recover', ...line.split(' ')))
+
+/** Describes the names, times and contents of everything in these directories. */
+function fingerprint(locations: readonly string[]): string[] {
+  return locations.flatMap((location) =>
+    ['', ...readdirSync(location, { recursive: true, encoding: 'utf8' })].sort().map((name) => {
+      const path = join(location, name)
+      const found = statSync(path)
+      return `${path} ${found.ctimeMs} ${found.isFile() && createHash('sha1').update(readFileSync(path)).digest('hex')}`
+    }),
+  )
+}
+
+async function restored(file: string, names: readonly string[]) {
+  const store = await openLocal({ location: `${file}-store`, restoreFrom: file })
+  const entries = await store.kv.getMany(names).finally(() => store.close())
+  return entries.flatMap((entry) => (entry ? [Buffer.from(entry.value).toString()] : []))
+}
+
+/** Leaves the stopped nodes a and b. With two replicas, each has all writes. */
+async function fill(site: Site, replicas: number, { openNode, tcp } = currentBuild): Promise<string[]> {
+  await site.assignAddresses('a', 'b')
+  const bootstrap = { nodes: site.list('a', 'b'), groups: 2, replicas }
+  for (const { id, address } of bootstrap.nodes)
+    site.nodes.set(
+      id,
+      await openNode({ id, location: site.location(id), transport: tcp({ listen: address }), bootstrap }),
+    )
+  const values = keys.map(() => randomBytes(2000).toString('hex'))
+  await Promise.all(keys.map((key, at) => site.nodes.get('a')!.kv.put(key, values[at]!, { timeoutMs: 60_000 })))
+  await site.close('a', 'b')
+  return values
+}
+
+describe('quorate recover --to', () => {
+  it('merges directories of the last release without changing them, and omits a group only on request', async function () {
+    const released = await releasedBuild(this, releaseCommits[lastRelease])
+    await withSite(async (site) => {
+      const values = await fill(site, 1, released)
+      await rename(site.location('b/state'), site.location('volume'))
+      await symlink(site.location('volume'), site.location('b/state'))
+      const sources = ['a', 'b', 'volume'].map((name) => site.location(name))
+      const before = fingerprint(sources)
+      const merged = await recover(site, 'a b --to all')
+      expect(merged).to.include({ code: 0 })
+      expect(merged.out).to.match(/^(group \d: from node [ab], .*; a majority survived\n){2}all: 200 entries/)
+      const refused = await recover(site, 'a --to half')
+      expect(refused.code).to.equal(1)
+      expect(refused.error).to.match(/32 of the 64 shards \(group \d was on b\).* --accept-lost-groups \(GROUPS_LOST\)/)
+      const accepted = await recover(site, 'a --to half --accept-lost-groups --json')
+      expect(accepted.code).to.equal(3)
+      expect(JSON.parse(accepted.out).lostShards).to.have.length(32)
+      expect(fingerprint(sources)).to.deep.equal(before)
+      expect(readdirSync(site.directory)).to.have.members(['a', 'b', 'volume', 'all', 'half'])
+      expect(await restored(site.location('all'), keys)).to.deep.equal(values)
+      expect((await recover(site, 'a --yes')).error).to.include('--to FILE')
+    })
+  })
+
+  for (const commit of [...releases, releaseCommits['0.2.0']])
+    it(`reads the killed cluster of ${commit} without upgrading it`, () =>
+      withTempDirectory(async (directory) => {
+        const { entries, deletedKeys } = await unpackRelease('cluster-killed', directory, commit)
+        const locations = locationsOf('cluster-killed', directory)
+        const before = fingerprint(locations)
+        const file = join(directory, 'recovered')
+        await recoverToBackup(locations, createWriteStream(file))
+        expect(fingerprint(locations)).to.deep.equal(before)
+        const names = [...entries.map(({ key }) => key), ...deletedKeys]
+        expect(await restored(file, names)).to.deep.equal(entries.map(({ value }) => value))
+      }))
+
+  it('skips a corrupt replica, and a corrupt directory, in favour of an intact one', () =>
+    withSite(async (site) => {
+      const values = await fill(site, 2)
+      const merge = (name: string, locations: string[]) =>
+        recoverToBackup(locations, createWriteStream(site.location(name)))
+      const locations = ['a', 'b'].map((id) => site.location(id))
+      const { location } = (await merge('intact', locations)).groups[0]!
+      // Opening the state moves its records into a table, whose first half belongs to group 1.
+      await inspectFolder({ location })
+      const state = join(location, 'state')
+      for (const name of readdirSync(state).filter((each) => each.endsWith('.ldb'))) {
+        const bytes = readFileSync(join(state, name))
+        bytes[bytes.length >> 2]! ^= 1
+        await writeFile(join(state, name), bytes)
+      }
+      expect((await merge('replica', locations)).skipped[0]).to.include({ location, group: 1 })
+      await rm(join(state, 'CURRENT'))
+      const [skipped] = (await merge('directory', locations)).skipped
+      expect(skipped).to.include({ location, group: null })
+      expect(skipped!.reason).to.include(state)
+      for (const name of ['replica', 'directory'])
+        expect(await restored(site.location(name), keys)).to.deep.equal(values)
+      expect(await failureOf(merge('none', [location]))).to.include({ code: 'CORRUPTION' })
+    }))
+
+  it('refuses wrong arguments, other clusters and running nodes, and leaves nothing behind', () =>
+    withSite(async (site) => {
+      await fill(site, 2)
+      await recoverFromQuorumLoss({ location: site.location('b') })
+      await (await openLocal({ location: site.location('store') })).close()
+      await mkdir(site.location('empty'))
+      await symlink('a', site.location('alias'))
+      await writeFile(site.location('monday'), 'the last backup')
+      const names = readdirSync(site.directory)
+      const refuses = async (line: string, code: number, message: string) => {
+        const ending = await recover(site, line)
+        expect(ending, line).to.include({ code, out: '' })
+        expect(ending.error, line).to.include(message)
+      }
+      await refuses('a b --to new', 1, 'WRONG_CLUSTER')
+      await refuses('a empty --to new', 1, 'NO_DATA')
+      await refuses('a store --to new', 1, 'WRONG_FOLDER')
+      await refuses('a --to new --timeout-ms 1', 1, 'TIMEOUT')
+      await refuses('a alias --to new', 2, 'named twice')
+      await refuses('a --to monday', 2, 'exists already')
+      await refuses('b a --to alias/new', 2, 'is inside a')
+      await refuses('a --to new --temporary a/tmp', 2, 'set --temporary')
+      await refuses('a b --yes', 2, 'pass --to')
+      await refuses('a --yes --timeout-ms 5', 2, 'only with --to')
+      await site.open('b')
+      await refuses('b --to new', 1, 'FOLDER_IN_USE')
+      expect(readdirSync(site.directory)).to.deep.equal(names)
+    }))
+})
