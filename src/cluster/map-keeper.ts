@@ -47,6 +47,8 @@ export interface MapKeeperOptions extends ClusterContext {
   readonly hints: readonly Address[]
   /** Null for a client. */
   readonly self: (() => NodeAdvertisement) | null
+  /** Whether other members must not learn this node's address yet, because it may be a clone. */
+  readonly isHeld?: () => boolean
   /** Reads the map from this node's replica of the meta group; undefined without such a replica. */
   readonly local: () => ValueRecord | undefined
   /** Stores the map in the data directory. */
@@ -206,19 +208,20 @@ export class MapKeeper {
    * Handles an `introduce` request: learns the sender's address and map, and returns this node's introduction. Nothing
    * is learned unless `isTrusted`, because a map determines who belongs to the cluster.
    */
-  handleIntroduction(request: Uint8Array, isTrusted: boolean): Uint8Array {
+  handleIntroduction(request: Uint8Array, isTrusted: boolean, isFromClient = false): Uint8Array {
     const theirs = decodeIntroduction(request)
     // The sender may be searching for a node that has just moved.
     this.#adoptLocal()
     if (isTrusted) this.#applyIntroduction(theirs)
-    return this.#introduction(theirs.epoch)
+    return this.#introduction(theirs.epoch, isFromClient)
   }
 
-  #introduction(theirEpoch: number): Uint8Array {
-    const { router, self } = this.#options
+  #introduction(theirEpoch: number, isForClient = false): Uint8Array {
+    const { router, self, isHeld } = this.#options
     const { epoch } = router.map
     const map = epoch > theirEpoch ? encodeClusterMap(router.map) : noMap
-    const { nodeId = '', directoryId = 0, address = '' } = self?.() ?? {}
+    const own = isHeld?.() && !isForClient ? undefined : self?.()
+    const { nodeId = '', directoryId = 0, address = '' } = own ?? {}
     return encodeIntroduction({ nodeId, directoryId, address, epoch, map })
   }
 

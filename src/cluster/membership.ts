@@ -11,6 +11,7 @@
 
 import { maxStallMs } from '../base/disk-wait.js'
 import { ClosedError, UnavailableError } from '../base/errors.js'
+import { isClientId } from '../base/node-id.js'
 import type { PartialOptions } from '../base/options/option-kinds.js'
 import { checkMemberVersion, protocol } from '../base/protocol.js'
 import { pollUntil } from '../base/retry.js'
@@ -19,6 +20,7 @@ import type { KvClient } from '../shard/client/kv-client.js'
 import { encodeClusterMap } from '../shard/map/map-codec.js'
 import { withNode, withTimedNode } from '../shard/map/node-changes.js'
 import type { Bootstrapper } from './bootstrap/bootstrapper.js'
+import type { CloneGuard } from './bootstrap/clone-guard.js'
 import type { OwnAddress } from './bootstrap/own-address.js'
 import { checkDescribeRequest } from './bootstrap/seeds.js'
 import { removedError } from './bootstrap/startup.js'
@@ -41,6 +43,7 @@ export interface MembershipOptions extends MemberContext {
   readonly keeper: MapKeeper
   readonly ownAddress: OwnAddress
   readonly bootstrapper: Bootstrapper
+  readonly clones: CloneGuard
   readonly controllers: readonly Controller[]
   /** Whether the data directory was empty at startup. */
   readonly isNew: boolean
@@ -120,9 +123,12 @@ export class Membership {
       checkDescribeRequest(request)
       return encodeClusterMap(router.map)
     })
-    messenger.handle('introduce', ({ identity }, request) => {
+    messenger.handle('introduce', ({ nodeId, address, identity }, request) => {
       checkBootstrapped()
-      return keeper.handleIntroduction(request, identity?.rights === undefined)
+      const isTrusted = identity?.rights === undefined
+      const isClient = !isTrusted || isClientId(nodeId)
+      if (!isClient) this.#options.clones.onContact(address)
+      return keeper.handleIntroduction(request, isTrusted, isClient)
     })
   }
 
@@ -143,9 +149,15 @@ export class Membership {
 
   /** Adds this node to the map, or updates its address there. A node that was removed is not added again. */
   async #announce(isJoining: boolean): Promise<void> {
-    const { directory, router, timers, keeper, ownAddress, bootstrapper, zone } = this.#options
+    const { directory, router, timers, keeper, ownAddress, bootstrapper, zone, messenger, clones } = this.#options
     if (ownAddress.needsProbe) {
       await ownAddress.probeListed()
+      keeper.start()
+    }
+    if (messenger.isHeld) {
+      await clones.ended
+      if (messenger.isHeld) return
+      // The introductions so far were anonymous.
       keeper.start()
     }
     await ownAddress.persist()
@@ -155,6 +167,7 @@ export class Membership {
       const isKnown = map.nodes.find(({ id }) => id === nodeId)?.directoryId === directoryId
       return isKnown || isJoining ? withNode(map, { ...own, maxProtocolVersion: protocol.latest }, timers) : null
     })
+    clones.watchMap()
     // The data directory now holds the cluster's timers, so the next start uses them too.
     if (timers.matchesCluster && router.map.untimed?.includes(nodeId))
       await keeper.change((map) => withTimedNode(map, nodeId))

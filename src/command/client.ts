@@ -54,9 +54,11 @@ export async function openClient(
   const tls = await readCertificates()
   const transport = tcp({ ...(secret !== undefined && { secret }), ...(tls && { tls }) })
   const timeout = timeoutMs === undefined ? {} : { openTimeoutMs: timeoutMs }
+  const clusterId = process.env['QUORATE_CLUSTER_ID']?.trim() || undefined
   try {
-    return await openNode({ role: 'client', seeds, transport, locks, limits, ...timeout })
+    return await openNode({ role: 'client', seeds, clusterId, transport, locks, limits, ...timeout })
   } catch (error) {
+    if (error instanceof QuorateError) error.message = error.message.replace('`clusterId`', 'QUORATE_CLUSTER_ID')
     const isUnauthenticated = error instanceof QuorateError && error.code === 'UNAUTHENTICATED'
     if (!isUnauthenticated || secret !== undefined || tls !== undefined) throw error
     const advice = `The cluster requires authentication: set QUORATE_SECRET, or for certificates set ${certificateVariables.join(', ')}`

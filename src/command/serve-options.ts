@@ -8,6 +8,7 @@ export const serveOptions = {
   id: "this node's id; default: the only node in --bootstrap",
   bootstrap: 'the initial members of a new cluster, as ID=ADDRESS,…; ids alone get 127.0.0.1:7001, :7002 and so on',
   seeds: 'comma-separated addresses of a cluster to join',
+  'cluster-id': 'the id of the cluster; with it, the node never creates a cluster, and refuses any other',
   data: 'the data directory; default: ./data/ID',
   listen: 'the address, or port on 127.0.0.1, for other nodes and clients; default: the address in --bootstrap',
   advertise: 'the address at which other nodes reach this one, if it differs from --listen',

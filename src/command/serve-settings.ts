@@ -144,13 +144,14 @@ function entryOf(
   read: SettingReader,
   id: string,
   nodes: readonly ClusterNode[] | undefined,
-): Pick<MemberOptions, 'bootstrap' | 'seeds'> {
+): Pick<MemberOptions, 'bootstrap' | 'seeds' | 'clusterId'> {
+  const clusterId = read.text('cluster-id')
   const seeds = read
     .text('seeds')
     ?.split(/[\s,]+/)
     .map((seed) => read.toAddress('seeds', seed))
   if (nodes?.some((node) => node.id === id)) {
-    if (read.isFlag('seeds'))
+    if (read.isFlag('seeds') && clusterId === undefined)
       throw new InvalidArgumentError(
         `Expected either ${read.label('bootstrap')} or --seeds, got both: a node either creates a cluster or joins one`,
       )
@@ -160,6 +161,7 @@ function entryOf(
       replicas: read.integer('replicas'),
     }
     return {
+      ...(clusterId !== undefined && defined({ clusterId, seeds })),
       bootstrap: { nodes, ...defined({ ...layout, name: read.text('name'), restoreFrom: read.text('restore') }) },
     }
   }
@@ -170,7 +172,7 @@ function entryOf(
       throw new InvalidArgumentError(
         `${read.label(name)} applies only to a new cluster: list this node in --bootstrap, as in --bootstrap ${id}`,
       )
-  return defined({ seeds })
+  return defined({ clusterId, seeds })
 }
 
 function tcpOf(read: SettingReader, listed: string | undefined, isAuthenticated: boolean): TcpOptions {

@@ -52,7 +52,7 @@ export async function openClient(options: ClientOptions): Promise<Node> {
   const closers: Closer[] = [keepAlive(runtime), () => messenger.close()]
   try {
     await messenger.open()
-    const map = await describeCluster(messenger, seeds, runtime, openTimeoutMs)
+    const map = await describeCluster(messenger, seeds, runtime, openTimeoutMs, options.clusterId)
     checkClientVersion(`cluster ${map.clusterId}`, protocolVersionOf(map))
     messenger.setClusterId(Buffer.from(map.clusterId, 'hex'))
     const router = new Router(map)

@@ -20,6 +20,10 @@ export function checkNodeValues(options: NodeOptions): void {
     throw new InvalidArgumentError(
       `Expected \`historyKeepMs\` to be at least 1, got ${tuning?.historyKeepMs}: watches are served from the history`,
     )
+  if (options.clusterId !== undefined && !/^[0-9a-f]{16}$/.test(options.clusterId))
+    throw new InvalidArgumentError(
+      `Expected \`clusterId\` to be 16 lowercase hexadecimal digits, as in the cluster's status, got ${JSON.stringify(options.clusterId)}`,
+    )
   for (const seed of seeds) checkAddress(seed)
   if (options.role === 'client') return
   for (const name of ['maxInflightBytes', 'maxAppendBytes', 'maxUncommittedBytes'] as const)
@@ -49,12 +53,12 @@ function checkPlacement({ zone, deadAfterMs = minDeadAfterMs }: MemberOptions): 
 }
 
 /** Makes the checks of `planStartup` for an empty directory, before that directory is created. */
-function checkFirstStart({ location, id, seeds = [], ...options }: MemberOptions): void {
+function checkFirstStart({ location, id, clusterId, seeds = [], ...options }: MemberOptions): void {
   const bootstrap = options.bootstrap === true ? {} : options.bootstrap || undefined
   // A node that bootstraps alone knows its address only once it listens.
   const map = bootstrap && makeClusterMap({ ...bootstrap, nodes: bootstrap.nodes ?? [{ id: 'any', address: 'any' }] })
   const listed = bootstrap?.nodes && map
-  checkEntryOptions({ location, id, bootstrap, seeds }, listed)
+  checkEntryOptions({ location, id, clusterId, bootstrap, seeds }, listed)
   if (listed !== undefined) checkListed(id!, listed)
-  if (bootstrap?.restoreFrom !== undefined) checkBackupFile(bootstrap.restoreFrom)
+  if (bootstrap?.restoreFrom !== undefined && clusterId === undefined) checkBackupFile(bootstrap.restoreFrom)
 }

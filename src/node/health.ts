@@ -27,11 +27,13 @@ import type { Notices } from '../status/notices.js'
 import type { Readiness } from '../status/readiness.js'
 import { RemoteGroups, serveGroupHealth } from '../status/remote-groups.js'
 import type { Transport } from '../transport/transport.js'
+import type { IdentityGuards } from './identity-guards.js'
 
 /** The components that only a member has. */
 export interface MemberParts extends MemberContext {
   readonly checkState: CheckState
   readonly bootstrapper: Bootstrapper
+  readonly guards: IdentityGuards
   readonly membership: Membership
   readonly relay: Relay
   readonly readiness: Readiness
@@ -133,6 +135,7 @@ export class NodeHealth implements Health {
         ...member.space.status(),
         setAside: member.directory.setAside,
         ...(member.directory.leveldb && { leveldb: member.directory.leveldb }),
+        identityProblems: member.guards.problems(),
         checks: member.checkState.status(),
         relayRequests: { forwarded: member.relay.forwarded, dropped: member.relay.dropped },
       }),

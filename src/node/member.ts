@@ -9,6 +9,7 @@
  */
 
 import { BackupService } from '../backup/service.js'
+import { inBackground } from '../base/background.js'
 import { UnavailableError } from '../base/errors.js'
 import type { ReportNotice } from '../base/notice-fields.js'
 import type { PartialOptions } from '../base/options/option-kinds.js'
@@ -22,7 +23,7 @@ import { ShardMover } from '../cluster/balance/shard-mover.js'
 import { Bootstrapper } from '../cluster/bootstrap/bootstrapper.js'
 import { InitialRestorer } from '../cluster/bootstrap/initial-restore.js'
 import { OwnAddress } from '../cluster/bootstrap/own-address.js'
-import { applyStartupPlan, planStartup, type StartupSettings } from '../cluster/bootstrap/startup.js'
+import { applyStartupPlan, hintsOf, planStartup, type StartupSettings } from '../cluster/bootstrap/startup.js'
 import { BackgroundChecks } from '../cluster/check/background-checks.js'
 import { CheckState } from '../cluster/check/check-state.js'
 import { RepairService } from '../cluster/check/repair-service.js'
@@ -59,6 +60,7 @@ import { groupHealthMethod } from '../status/remote-groups.js'
 import { Messenger, type Refusal } from '../transport/rpc/messenger.js'
 import type { Transport } from '../transport/transport.js'
 import type { MemberParts } from './health.js'
+import { IdentityGuards } from './identity-guards.js'
 import { type Closer, closeInOrder } from './lifecycle.js'
 import { openDataDirectory } from './open-directory.js'
 import type { MemberOptions } from './options.js'
@@ -125,6 +127,7 @@ export async function openMember(options: MemberOptions, environment: MemberEnvi
     location,
     runtime,
     id,
+    clusterId: options.clusterId,
     seeds: options.seeds ?? [],
     bootstrap: bootstrap === true ? {} : bootstrap || undefined,
     tuning: tuningOf(options.tuning),
@@ -158,6 +161,12 @@ export async function openMember(options: MemberOptions, environment: MemberEnvi
     const peer = peerAt(router, address, nodeId)
     if (state === 'lost' && peer !== undefined) engine.host.peerLost(peer, isDown === true)
   })
+  try {
+    await member.guards.start()
+  } catch (error) {
+    await member.close().catch(() => {})
+    throw error
+  }
   return member
 }
 
@@ -229,7 +238,7 @@ function createMessenger(
     clientMethods: ['describe', 'introduce', statusMethod, groupHealthMethod],
     onRefused: (refusal) => {
       // This is expected: other nodes are in the cluster already, and send to this one before it knows the cluster id.
-      if (refusal.kind === 'not-open' && messenger.clusterId.every((byte) => byte === 0)) return
+      if (refusal.kind === 'not-open' && !messenger.hasJoined) return
       onRefused(refusal)
     },
   })
@@ -242,12 +251,23 @@ function createMessenger(
 /** Synchronously builds the remaining components, registers their request handlers, and starts the membership. */
 function startMember(context: Resources, options: MemberOptions, settings: MemberSettings): Member {
   const { nodeId, runtime, directory, messenger, engine, host, router, timers } = context
-  const { bootstrap, seeds, limits, tuning, configuredTimers } = settings
+  const { bootstrap, limits, tuning, configuredTimers } = settings
   const { historyKeepMs, sessionTtlMs, snapshotChunkBytes: chunkBytes } = tuning
   const initialMembers = bootstrap?.nodes ?? []
   const ownAddress = new OwnAddress(context, initialMembers.find(({ id }) => id === nodeId)?.address, context.isNew)
   const bootstrapper = new Bootstrapper({ ...settings, ...context, ownAddress })
   const directoryId = () => bootstrapper.identity.directoryId
+  const hints = hintsOf({ ...settings, id: nodeId })
+  const stopLoops = () => {
+    for (const controller of controllers) controller.close()
+    expiry.close()
+    space.close()
+  }
+  const onStop = () => {
+    stopLoops()
+    inBackground(keeper.close())
+  }
+  const guards = new IdentityGuards({ ...context, ownAddress, directoryId, hints, onStop })
   const hasJoined = (): boolean => membership.state === 'member'
   const space = new ClusterSpace({ ...context, diskReserve: options.diskReserve, hasJoined })
   const service = new KvService({
@@ -279,7 +299,8 @@ function startMember(context: Resources, options: MemberOptions, settings: Membe
     client,
     links: channel.links,
     refreshIntervalMs,
-    hints: [...initialMembers.flatMap(({ id, address }) => (id === nodeId ? [] : [address])), ...seeds],
+    hints,
+    isHeld: () => messenger.isHeld,
     self: () => ({ nodeId, directoryId: directoryId(), address: ownAddress.address }),
     local: () => readLocal(mapKey),
     store: (encoded) => directory.storeMap(encoded),
@@ -307,6 +328,7 @@ function startMember(context: Resources, options: MemberOptions, settings: Membe
     keeper,
     ownAddress,
     bootstrapper,
+    clones: guards.clones,
     controllers,
   })
   membership.start()
@@ -314,9 +336,8 @@ function startMember(context: Resources, options: MemberOptions, settings: Membe
   const close = async () => {
     directory.space?.stopWaiting()
     await membership.leave()
-    for (const controller of controllers) controller.close()
-    expiry.close()
-    space.close()
+    guards.close()
+    stopLoops()
     await closeInOrder([
       () => transferAllLeadership(host, runtime, 2 * timers.electionTimeoutMs),
       () => messenger.stopServing(),
@@ -346,6 +367,7 @@ function startMember(context: Resources, options: MemberOptions, settings: Membe
     keeper,
     checkState,
     bootstrapper,
+    guards,
     membership,
     readiness,
     controllers,

@@ -8,6 +8,7 @@
 import { CorruptionError, QuorateError } from '../base/errors.js'
 import type { ReportNotice } from '../base/notice-fields.js'
 import { planRejoin } from '../cluster/bootstrap/rejoin.js'
+import { checkExpectedCluster } from '../cluster/bootstrap/seeds.js'
 import type { StartupSettings } from '../cluster/bootstrap/startup.js'
 import { mapKey } from '../cluster/map-keeper.js'
 import { readValueFields } from '../engine/machine/records/value-record.js'
@@ -87,6 +88,7 @@ async function setAside(location: string, corruption: CorruptionError, settings:
         ? refusal(error.message)
         : error
     })
+    checkExpectedCluster(location, rejoin.identity.clusterId, settings.clusterId)
     const path = await setAllAside(location, rejoin, corruption.message, runtime.wallClockMs())
     const text = `has moved its corrupt data to ${path}, and rejoins the cluster without data: ${corruption.message}`
     settings.onNotice('warn', text, { code: 'DATA_SET_ASIDE' })

@@ -19,6 +19,18 @@ export interface CommonOptions {
    * object or through `transportFromModule`. The node takes ownership of the transport and closes it.
    */
   readonly transport: Transport
+  /**
+   * The id of the cluster that this node belongs to, as `status().clusterId` shows it. With it, a node never creates a
+   * cluster: if its data directory is empty, it joins through `seeds` or the other nodes in `bootstrap`, or rejects with
+   * RefusedError `NO_DATA`. A directory or seeds of another cluster are refused with `WRONG_CLUSTER`. Default: any
+   * cluster.
+   *
+   * @example
+   * const clusterId = process.env.QUORATE_CLUSTER_ID
+   * const transport = tcp({ listen: '127.0.0.1:7001' })
+   * await using node = await openNode({ id: 'a', location: './data', transport, bootstrap: true, clusterId })
+   */
+  readonly clusterId?: string | undefined
   /** The timeout of key-value operations that do not set their own `timeoutMs`, in milliseconds. Default: 10,000. */
   readonly requestTimeoutMs?: number | undefined
   /**

@@ -131,6 +131,7 @@ export function findingsOf(facts: NodeFacts, map: ClusterMap): Findings {
         ({ group, reason }) =>
           `the replica of group ${group} is corrupt, and no other replica has a healthy copy; restore a backup: ${reason}`,
       ),
+    ...(facts.identityProblems ?? []),
     ...checkProblems(facts.checks),
     ...spaceProblems(facts),
     ...missingReplicas(facts, replicationOf(map).eligibleNodes),

@@ -138,6 +138,8 @@ export interface NodeStatus {
   readonly unreachable?: readonly { readonly id: string; readonly reason: string }[]
   /** The members that this node has tried and failed to reach directly. Nodes up to 0.2.0 omit it. */
   readonly brokenLinks?: readonly BrokenLink[]
+  /** The `problems` that concern node ids, such as another process with this node's id. Absent for a client. */
+  readonly identityProblems?: readonly string[]
   /** How many requests this node has forwarded and dropped as a relay since it was opened. Absent for a client. */
   readonly relayRequests?: { readonly forwarded: number; readonly dropped: number }
   /** Present while all data groups that have shards are `leaderless`. */

@@ -99,6 +99,7 @@ const acquire = shape({ ...wait, label: string, ttlMs: number, mode: string })
 
 const common = shape({
   transport: required(transport),
+  clusterId: string,
   requestTimeoutMs: number,
   attemptTimeoutMs: number,
   limits: nested(limits),

@@ -19,9 +19,10 @@ import { type AwaitedFounder, BootstrapProtocol } from './bootstrap.js'
 import type { BootstrapRequest } from './bootstrap-messages.js'
 import { restoreListId, withRestore } from './initial-restore.js'
 import type { OwnAddress } from './own-address.js'
+import { checkExpectedCluster } from './seeds.js'
 import { checkIdNotInUse, initialReplicas, type StartupSettings } from './startup.js'
 
-export interface BootstrapperOptions extends MemberContext, Pick<StartupSettings, 'bootstrap' | 'seeds'> {
+export interface BootstrapperOptions extends MemberContext, Pick<StartupSettings, 'bootstrap' | 'seeds' | 'clusterId'> {
   readonly ownAddress: OwnAddress
   /** The identity that the data directory holds at startup. */
   readonly identity: Identity
@@ -198,6 +199,7 @@ export class Bootstrapper {
     }
     if (outcome.kind === 'bootstrapped') {
       const { clusterId, protocolVersion } = outcome
+      checkExpectedCluster('The unfinished bootstrap', clusterId, this.#options.clusterId)
       const map = withVersionAtLeast({ ...router.map, clusterId }, protocolVersion)
       checkMemberVersion(`cluster ${clusterId}`, protocolVersionOf(map))
       const records = initialReplicas(map, nodeId)
@@ -217,6 +219,7 @@ export class Bootstrapper {
       await engine.incarnations.startAll(records)
     } else {
       const map = decodeClusterMap(outcome.map)
+      checkExpectedCluster('Another initial member', map.clusterId, this.#options.clusterId)
       checkMemberVersion(`cluster ${map.clusterId}`, protocolVersionOf(map))
       messenger.setClusterId(Buffer.from(map.clusterId, 'hex'))
       await checkIdNotInUse(map, messenger)

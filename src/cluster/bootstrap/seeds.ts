@@ -1,14 +1,14 @@
 /** Discovers a cluster through seeds: nodes of which only the address is known. */
 
 import { Reader, Writer } from '../../base/codec.js'
-import { QuorateError, UnavailableError } from '../../base/errors.js'
+import { QuorateError, RefusedError, UnavailableError } from '../../base/errors.js'
 import { checkCallerVersion, firstProtocolVersion, protocol } from '../../base/protocol.js'
 import { hedge, isTransient } from '../../base/retry.js'
 import type { Runtime } from '../../base/runtime.js'
 import { pause } from '../../base/waiting.js'
 import type { ClusterMap } from '../../shard/map/cluster-map.js'
 import { decodeClusterMap } from '../../shard/map/map-codec.js'
-import type { MessengerFace } from '../../transport/rpc/messenger.js'
+import type { Messenger, MessengerFace } from '../../transport/rpc/messenger.js'
 import type { Address } from '../../transport/transport.js'
 
 const describeTimeoutMs = 500
@@ -32,15 +32,34 @@ export function describeSeed(messenger: MessengerFace, seed: Address, signal?: A
   return messenger.request(seed, 'describe', describeRequest(), { timeoutMs: describeTimeoutMs, signal })
 }
 
+/** Returns the map of a node that has another cluster or this node's id, or undefined if the request fails. */
+export function describeStranger(messenger: Messenger, address: Address): Promise<ClusterMap | undefined> {
+  return messenger
+    .requestAsStranger(address, 'describe', describeRequest(), { timeoutMs: 2 * describeTimeoutMs })
+    .then(decodeClusterMap)
+    .catch(() => undefined)
+}
+
+/** Throws RefusedError `WRONG_CLUSTER` if the option `clusterId` is set, and differs from the id that was found. */
+export function checkExpectedCluster(subject: string, found: string, expected: string | undefined): void {
+  if (expected === undefined || found === expected) return
+  throw new RefusedError(
+    'WRONG_CLUSTER',
+    `${subject} belongs to cluster ${found}, but \`clusterId\` is ${expected}. If the cluster was restored or recovered, it has a new id`,
+  )
+}
+
 /**
- * Returns the cluster map of the first seed that responds, skipping seeds that refuse. Rejects with UnavailableError
- * `TIMEOUT` if none responds in time, and with the last refusal if all seeds refuse permanently.
+ * Returns the cluster map of the first seed that responds, skipping seeds that refuse or are not in the expected
+ * cluster. Rejects with UnavailableError `TIMEOUT` if none responds in time, and with the last refusal if all seeds
+ * refuse permanently.
  */
 export async function describeCluster(
   messenger: MessengerFace,
   seeds: readonly Address[],
   runtime: Runtime,
   timeoutMs: number,
+  expectedId?: string,
 ): Promise<ClusterMap> {
   const deadlineMs = runtime.nowMs() + timeoutMs
   let failure: unknown
@@ -48,7 +67,10 @@ export async function describeCluster(
     let refusals = 0
     const map = await hedge(runtime, nextSeedMs, seeds, async (seed) => {
       try {
-        return runtime.nowMs() < deadlineMs ? decodeClusterMap(await describeSeed(messenger, seed)) : undefined
+        if (runtime.nowMs() >= deadlineMs) return undefined
+        const described = decodeClusterMap(await describeSeed(messenger, seed))
+        checkExpectedCluster(`The node at ${seed}`, described.clusterId, expectedId)
+        return described
       } catch (error) {
         if (!(error instanceof QuorateError)) throw error
         if (!isTransient(error, { idempotent: false }) && ++refusals === seeds.length) throw error

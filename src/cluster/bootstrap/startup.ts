@@ -9,9 +9,10 @@
  * | empty | `bootstrap` without a list, or listing only this node | it creates a cluster |
  * | empty | `bootstrap` with a list | it bootstraps with the listed nodes, or joins as a new node if one of them knows an earlier directory of it |
  * | empty | `seeds` | it joins the cluster of the first seed that responds |
+ * | empty | `clusterId` | it joins that cluster, through `seeds` or the other listed nodes |
  *
  * Invariants:
- * 1. Only `bootstrap` creates a cluster. A timeout never does.
+ * 1. Only `bootstrap` without `clusterId` creates a cluster. A timeout never does.
  * 2. A node that lost its data directory never resumes its old identity: its replicas are new incarnations (hazards p5,
  *    D5.45).
  * 3. The backup of `restoreFrom` is verified before the directory gets an identity.
@@ -33,12 +34,14 @@ import type { Address } from '../../transport/transport.js'
 import { isSameAddress } from './advertised-address.js'
 import { checkBootstrappedFromBackup, withRestore } from './initial-restore.js'
 import { anonymousIntroduction } from './introduction.js'
-import { describeCluster } from './seeds.js'
+import { checkNotSecondCluster } from './second-cluster.js'
+import { checkExpectedCluster, describeCluster } from './seeds.js'
 
 /** The options that determine how a node enters a cluster. */
 export interface StartupSettings {
   readonly location: string
   readonly id: string | undefined
+  readonly clusterId?: string | undefined
   readonly bootstrap: BootstrapOptions | undefined
   readonly seeds: readonly Address[]
   readonly runtime: Runtime
@@ -65,7 +68,7 @@ export interface StartupPlan {
   readonly backupId: string | undefined
   /**
    * Whether the messenger must be open before `applyStartupPlan`: a joining node asks its seeds, and a node that
-   * bootstraps alone knows its address only once it listens.
+   * bootstraps alone learns its address, and may be called by a cluster that it belongs to already.
    */
   readonly needsNetwork: boolean
 }
@@ -76,11 +79,16 @@ export async function planStartup(
   settings: StartupSettings,
   timers: Timers,
 ): Promise<StartupPlan> {
-  const { id, bootstrap, runtime } = settings
+  const { id, clusterId, bootstrap, runtime } = settings
   const stored = readStartupState(directory)
-  if (stored !== undefined) await checkNotRemoved(directory, stored)
+  const isBootstrapping = directory.pendingAdmission()?.kind === 'founding'
+  if (stored !== undefined && !isBootstrapping) {
+    await checkNotSecondCluster(directory, clusterId)
+    checkExpectedCluster(directory.location, stored.identity.clusterId, clusterId)
+    await checkNotRemoved(directory, stored)
+  }
   // The bootstrap list applies until the cluster is bootstrapped, and is ignored from then on.
-  const listApplies = stored === undefined || directory.pendingAdmission()?.kind === 'founding'
+  const listApplies = stored === undefined ? clusterId === undefined : isBootstrapping
   const listed =
     listApplies && bootstrap?.nodes !== undefined
       ? makeClusterMap({ ...bootstrap, nodes: bootstrap.nodes }, timers)
@@ -89,9 +97,9 @@ export async function planStartup(
   const nodeId = stored?.identity.nodeId ?? id ?? `node-${Buffer.from(runtime.randomBytes(6)).toString('hex')}`
   if (listed !== undefined) checkListed(nodeId, listed)
   const path = bootstrap?.restoreFrom
-  if (path !== undefined && !listApplies) checkBootstrappedFromBackup(stored.map)
+  if (path !== undefined && stored !== undefined && !listApplies) checkBootstrappedFromBackup(stored.map)
   const backupId = path !== undefined && listApplies ? await identifyBackup(path) : undefined
-  const needsNetwork = stored === undefined && listed === undefined
+  const needsNetwork = stored === undefined && (listed === undefined || listed.nodes.length === 1)
   return { nodeId, stored, listed: listed && withRestore(listed, backupId), backupId, needsNetwork }
 }
 
@@ -105,7 +113,8 @@ export async function applyStartupPlan(
 ): Promise<StartupState> {
   const { bootstrap, runtime } = settings
   if (stored === undefined) {
-    if (bootstrap === undefined) return initializeForJoin(directory, messenger, nodeId, settings)
+    if (bootstrap === undefined || settings.clusterId !== undefined)
+      return initializeForJoin(directory, messenger, nodeId, settings)
     const map =
       listed ??
       withRestore(
@@ -148,17 +157,27 @@ async function checkNotRemoved(directory: DataDirectory, { identity, map }: Star
     throw removedError(directory.location, identity)
 }
 
+type EntrySettings = Pick<StartupSettings, 'location' | 'id' | 'clusterId' | 'bootstrap' | 'seeds'>
+
+/** Returns the addresses of other nodes that the options name. */
+export function hintsOf({ id, bootstrap, seeds }: EntrySettings): Address[] {
+  return [...(bootstrap?.nodes ?? []).flatMap((node) => (node.id === id ? [] : [node.address])), ...seeds]
+}
+
 /** Throws unless the options let a node with an empty data directory create or join a cluster. */
-export function checkEntryOptions(
-  { location, id, bootstrap, seeds }: Pick<StartupSettings, 'location' | 'id' | 'bootstrap' | 'seeds'>,
-  listed: ClusterMap | undefined,
-): void {
+export function checkEntryOptions(settings: EntrySettings, listed: ClusterMap | undefined): void {
+  const { location, id, clusterId, bootstrap, seeds } = settings
+  if (clusterId !== undefined && hintsOf(settings).length === 0)
+    throw new RefusedError(
+      'NO_DATA',
+      `${location} holds no data of cluster ${clusterId}, and \`clusterId\` forbids creating a cluster. Check that the node's volume is mounted. If its data is lost, pass \`seeds\` to copy it from the other members`,
+    )
   if (bootstrap === undefined && seeds.length === 0)
     throw new RefusedError(
       'NO_DATA',
       `${location} holds no data: pass \`bootstrap\` to create a cluster, or \`seeds\` to join one`,
     )
-  if (bootstrap !== undefined && seeds.length > 0)
+  if (bootstrap !== undefined && seeds.length > 0 && clusterId === undefined)
     throw new InvalidArgumentError(
       'Expected either `bootstrap` or `seeds` for an empty data directory, got both: a node either creates a cluster or joins one',
     )
@@ -216,6 +235,7 @@ async function initializeForBootstrap(
     originId: isListed ? initialMap.clusterId : clusterId,
     directoryId: 0,
   }
+  if (map.restore === undefined) await directory.storeLoneStart({ clusterId, atMs: runtime.wallClockMs() })
   await directory.assign(identity, encodeClusterMap(map), initialReplicas(map, nodeId))
   return { identity, map }
 }
@@ -229,12 +249,12 @@ async function initializeForJoin(
 ): Promise<StartupState> {
   const { runtime, openTimeoutMs } = settings
   // All nodes may share one list of seeds, which then includes this node.
-  const seeds = settings.seeds.filter((seed) => !isSameAddress(seed, messenger.address))
+  const seeds = hintsOf(settings).filter((seed) => !isSameAddress(seed, messenger.address))
   if (seeds.length === 0)
     throw new InvalidArgumentError(
       `Expected \`seeds\` to name a node other than this one (${messenger.address}): to create a cluster, use \`bootstrap\``,
     )
-  const map = await describeCluster(messenger, seeds, runtime, openTimeoutMs)
+  const map = await describeCluster(messenger, seeds, runtime, openTimeoutMs, settings.clusterId)
   checkMemberVersion(`cluster ${map.clusterId}`, protocolVersionOf(map))
   messenger.setClusterId(Buffer.from(map.clusterId, 'hex'))
   await checkIdNotInUse(map, messenger)

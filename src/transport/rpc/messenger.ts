@@ -5,7 +5,8 @@
  *
  * Invariants:
  * 1. Incoming data never causes an exception, except the one that notifies the transport of an invalid frame.
- * 2. From another cluster only refusals are delivered, and a refusal is never refused in return.
+ * 2. From another cluster only refusals and the responses to `requestAsStranger` are delivered. A refusal is never
+ *    refused in return.
  * 3. Frames without a cluster id (from a node that has not joined yet) reach only the open methods. Such a node sends
  *    no one-way messages, which its peers would report as refused.
  * 4. Every queue has a limit, and whatever exceeds it is counted.
@@ -23,17 +24,17 @@ import { oneLine } from '../../base/printable.js'
 import { firstProtocolVersion } from '../../base/protocol.js'
 import { transportsInUse } from '../portable.js'
 import type { Address, Identity, PeerState, Transport } from '../transport.js'
-import { encodeHeader, FrameReader, maxNodeIdBytes, minFrameBytes, SystemChannel } from './frame.js'
+import { clusterIdBytes, encodeHeader, FrameReader, maxNodeIdBytes, minFrameBytes, SystemChannel } from './frame.js'
 import { MessengerCounters } from './messenger-counters.js'
-import type {
+import {
   Channel,
-  MessageHandler,
-  MessengerFace,
-  MessengerOptions,
-  MessengerStatus,
-  PeerListener,
-  RequestHandler,
-  RequestOptions,
+  type MessageHandler,
+  type MessengerFace,
+  type MessengerOptions,
+  type MessengerStatus,
+  type PeerListener,
+  type RequestHandler,
+  type RequestOptions,
 } from './messenger-types.js'
 import type { Peer } from './peer.js'
 import { PeerTraffic } from './peer-traffic.js'
@@ -56,6 +57,8 @@ export {
   type Sender,
 } from './messenger-types.js'
 
+const maxHeldMessages = 32
+
 /**
  * Exchanges messages and requests with other nodes over any Transport.
  */
@@ -75,6 +78,12 @@ export class Messenger implements MessengerFace {
   #protocolVersion = firstProtocolVersion
   #state: 'new' | 'open' | 'closed' = 'new'
   #ownsTransport = false
+  /** The latest Raft messages that wait for `release`; null unless the node is held. */
+  #held: { readonly to: Address; readonly body: Uint8Array }[] | null = null
+  #lastStranger: Address | undefined
+  #onStranger = (address: Address): void => {
+    this.#lastStranger = address
+  }
 
   constructor(options: MessengerOptions) {
     checkNodeId(options.nodeId)
@@ -142,6 +151,7 @@ export class Messenger implements MessengerFace {
       counters: this.counters,
       requests: this.#requests,
       refusals: this.#refusals,
+      onStranger: ({ address }) => this.#guard(() => this.#onStranger(address), 'onStranger'),
     })
   }
 
@@ -155,6 +165,43 @@ export class Messenger implements MessengerFace {
 
   get clusterId(): Uint8Array {
     return this.#policy.clusterId
+  }
+
+  /** Whether this node knows its cluster id. */
+  get hasJoined(): boolean {
+    return this.#policy.hasJoined
+  }
+
+  /** A random number that distinguishes this process from others with the same node id. */
+  get session(): number {
+    return this.#traffic.session
+  }
+
+  /** Describes a recent refusal because of a node id. */
+  get idConflict(): string | undefined {
+    return this.#refusals.idConflict
+  }
+
+  get isHeld(): boolean {
+    return this.#held !== null
+  }
+
+  /** Keeps back all outgoing Raft messages, because this node may be a clone. */
+  hold(): void {
+    this.#held ??= []
+  }
+
+  /** Ends the hold. The latest messages are still sent, so that a short hold costs no election timeout. */
+  release(): void {
+    const held = this.#held ?? []
+    this.#held = null
+    for (const { to, body } of held) this.#traffic.send(this.#traffic.peer(to), Channel.raft, body)
+  }
+
+  /** Sets the listener for frames from members of other clusters. It is also told of the last one so far. */
+  onStranger(listener: (address: Address) => void): void {
+    this.#onStranger = listener
+    if (this.#lastStranger !== undefined) listener(this.#lastStranger)
   }
 
   status(): MessengerStatus {
@@ -204,11 +251,30 @@ export class Messenger implements MessengerFace {
       this.counters.messagesDropped++
       return
     }
-    this.#traffic.send(this.#traffic.peer(to), channel, body)
+    if (this.#held === null || channel !== Channel.raft) this.#traffic.send(this.#traffic.peer(to), channel, body)
+    else if (this.#held.push({ to, body: new Uint8Array(body) }) > maxHeldMessages) {
+      this.#held.shift()
+      this.counters.messagesDropped++
+    }
   }
 
   request(to: Address, method: string, payload: Uint8Array, options?: RequestOptions): Promise<Uint8Array> {
     return this.#requests.request(to, method, payload, options)
+  }
+
+  /**
+   * Calls an open method of a peer that refuses this node, because it has another cluster or the same node id. Until
+   * the request has ended, the frames to that peer have no cluster id.
+   */
+  async requestAsStranger(to: Address, method: string, payload: Uint8Array, options: RequestOptions) {
+    const peer = this.#traffic.peer(to)
+    peer.strangerRequests++
+    this.#traffic.setPeerHeader(peer, encodeHeader(new Uint8Array(clusterIdBytes), this.#nodeId))
+    try {
+      return await this.request(to, method, payload, options)
+    } finally {
+      if (--peer.strangerRequests === 0) this.#traffic.setPeerHeader(peer)
+    }
   }
 
   flush(): void {

@@ -106,6 +106,12 @@ export class PeerTraffic {
     }
   }
 
+  /** Gives the frames for one peer another header, or the usual one again. */
+  setPeerHeader(peer: Peer, header = this.#header): void {
+    this.flush()
+    peer.builder.header = header
+  }
+
   peer(address: Address): Peer {
     const existing = this.#peers.get(address)
     if (existing !== undefined) return existing

@@ -24,6 +24,8 @@ export class Peer {
   lastHeader: Uint8Array | null = null
   /** Whether the peer was reported as lost because it had no cluster. Its connection stays open meanwhile. */
   isUnjoined = false
+  /** The number of pending requests of `Messenger.requestAsStranger` to this peer. */
+  strangerRequests = 0
   /** When a refusal was last sent to this peer. */
   lastRefusalMs = Number.NEGATIVE_INFINITY
   /** The number of refusals of this peer in the current one-second window, and the start of that window. */

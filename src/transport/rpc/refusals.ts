@@ -10,6 +10,7 @@
  *    the request was sent.
  */
 import { RefusedError } from '../../base/errors.js'
+import { oneLine } from '../../base/printable.js'
 import type { Runtime } from '../../base/runtime.js'
 import { varintBytes } from '../../base/varint.js'
 import type { Address } from '../transport.js'
@@ -29,6 +30,8 @@ const refusalIntervalMs = 100
 const noClusterYetIntervalMs = 2
 /** The most refusals of one peer that are reported to `onRefused` per second. */
 const maxReportsPerSecond = 100
+/** For how long a refusal because of a node id counts as current. */
+const idConflictMs = 15_000
 
 /** Identifies a request in a message that responds to it. */
 export interface RequestRef {
@@ -51,6 +54,7 @@ export interface RefusalsOptions {
 
 export class Refusals {
   readonly #options: RefusalsOptions
+  #idConflict: { readonly text: string; readonly atMs: number } | undefined
 
   constructor(options: RefusalsOptions) {
     this.#options = options
@@ -67,6 +71,18 @@ export class Refusals {
     }
     if (peer.reports++ >= maxReportsPerSecond) return
     onRefused({ kind, from: peer.address, detail: detail() })
+  }
+
+  /** Describes the latest refusal because of a node id, by this node or of it, if that was a moment ago. */
+  get idConflict(): string | undefined {
+    const conflict = this.#idConflict
+    return conflict && this.#options.runtime.nowMs() - conflict.atMs < idConflictMs ? oneLine(conflict.text) : undefined
+  }
+
+  recordIdConflict(peer: Peer, text: string): void {
+    const { runtime, traffic } = this.#options
+    // This node's own frames come back if it sends to another name of its address.
+    if (peer.address !== traffic.ownAddress) this.#idConflict = { text, atMs: runtime.nowMs() }
   }
 
   /** Notifies a peer that its frame was refused. */
@@ -99,6 +115,9 @@ export class Refusals {
     if (target === undefined && reason === RefusalReason.wrongName) return
     const peer = target ?? from
     const error = this.#errorFor(reason, peer.address)
+    // This refuses an earlier frame, which still had a cluster id.
+    if (peer.strangerRequests > 0 && reason !== RefusalReason.wrongName) return
+    if (reason !== RefusalReason.wrongCluster) this.recordIdConflict(peer, error.message)
     requests.peerRefused(peer, error)
     this.report('refused-by-peer', peer, () => error.message)
   }

@@ -3,7 +3,8 @@
  * the frame's header with this node's cluster id, and with the identity that the transport has authenticated.
  *
  * Invariants:
- * 1. From another cluster only refusals are delivered, and a refusal is never refused in return.
+ * 1. From another cluster only refusals and the responses to `requestAsStranger` are delivered. A refusal is never
+ *    refused in return.
  * 2. Frames without a cluster id (from a node that has not joined yet) reach only the open methods.
  * 3. A member accepts only responses from a cluster whose protocol version is newer than this release supports.
  * 4. An authenticated node cannot pose as another node. A client with restricted permissions may send only requests to
@@ -31,6 +32,8 @@ export const Trust = {
   newerProtocol: 3,
   /** The sender is a client of this cluster with restricted permissions. */
   client: 4,
+  /** Like `none`, but this node awaits the sender's response to `requestAsStranger`. */
+  stranger: 5,
 } as const
 export type Trust = (typeof Trust)[keyof typeof Trust]
 
@@ -62,6 +65,8 @@ export interface TrustPolicyOptions {
   readonly counters: MessengerCounters
   readonly requests: Requests
   readonly refusals: Refusals
+  /** Called for a frame from a member with full permissions, whose cluster is not known to be this node's. */
+  readonly onStranger: (peer: Peer) => void
 }
 
 export class TrustPolicy {
@@ -111,14 +116,20 @@ export class TrustPolicy {
       refusals.send(peer, RefusalReason.wrongName, request)
       const detail = `the certificate is issued to node ${certifiedId}, but the sender claims to be ${nodeId}`
       refusals.report('wrong-node', peer, () => detail)
+      refusals.recordIdConflict(peer, `${peer.address} was refused: ${detail}`)
       // Otherwise a node that is trying to join would see only timeouts.
       if (!this.#hasJoined)
         requests.peerRefused(peer, new RefusedError('UNAUTHENTICATED', `${peer.address} was rejected: ${detail}`))
       return Trust.none
     }
-    if (!this.#hasJoined || !isKnown(peerClusterId)) return Trust.unjoined
+    if (!isKnown(peerClusterId)) return Trust.unjoined
     const wrongCluster = !isSameId(peerClusterId, this.#clusterId)
+    const isMember = !isClient && !isClientId(nodeId)
+    const isAsked = isMember && peer.strangerRequests > 0
+    if (wrongCluster && isMember) this.#options.onStranger(peer)
+    if (!this.#hasJoined) return Trust.unjoined
     if (wrongCluster || nodeId === ownNodeId) {
+      if (isAsked) return Trust.stranger
       const request = requestToRefuse(reader)
       // Refusing a refusal would start an endless exchange.
       if (request === null) return Trust.none
@@ -130,6 +141,11 @@ export class TrustPolicy {
         counters.wrongNode++
         refusals.send(peer, RefusalReason.wrongNode, request)
         refusals.report('wrong-node', peer, () => `another node claims this node's id, ${nodeId}`)
+        if (isMember)
+          refusals.recordIdConflict(
+            peer,
+            `another process at ${peer.address} claims this node's id, ${nodeId}: each node needs its own id and data directory`,
+          )
       }
       return Trust.none
     }
@@ -155,7 +171,7 @@ export class TrustPolicy {
     if (trust === Trust.unjoined)
       allowed = fromAnyone | (isKnown(reader.clusterId) ? 0 : fromUnjoined) | (this.#hasJoined ? 0 : responses)
     else if (trust === Trust.none) allowed = fromAnyone
-    else if (trust === Trust.newerProtocol) allowed = fromAnyone | responses
+    else if (trust === Trust.newerProtocol || trust === Trust.stranger) allowed = fromAnyone | responses
     return identity?.rights === undefined ? allowed : allowed & clientChannels
   }
 }

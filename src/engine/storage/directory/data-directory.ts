@@ -48,6 +48,7 @@ import {
   readPendingAdmission,
   readReplicas,
 } from './identity.js'
+import { type LoneStart, putLoneStart, readLoneStart } from './lone-start.js'
 import { migrateState, migrationWriteBufferBytes } from './migrate-state.js'
 import { openRaftLog } from './raft-log.js'
 import { finishRejoin, listSetAside, removeReplacedState, type SetAsideData, setStateAside } from './set-aside.js'
@@ -316,6 +317,18 @@ export class DataDirectory {
   async storeAdvertisedAddress(record: AdvertisedAddressRecord): Promise<void> {
     const batch = this.#batch(this.log)
     putAdvertisedAddress(batch, record)
+    await this.#write(batch)
+  }
+
+  /** Returns the record that this node has created its current cluster alone and from nothing. */
+  loneStart(): LoneStart | undefined {
+    const start = readLoneStart(this.log)
+    return start?.clusterId === this.identity()?.clusterId ? start : undefined
+  }
+
+  async storeLoneStart(start: LoneStart | null): Promise<void> {
+    const batch = this.#batch(this.log)
+    putLoneStart(batch, start)
     await this.#write(batch)
   }
 
