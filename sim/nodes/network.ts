@@ -80,8 +80,9 @@ export class SimulatedNetwork {
     this.#count = count
   }
 
-  transport(address: Address, process: SimulatedProcess): Transport {
-    return new SimulatedEndpoint(this, address, process)
+  /** Unless it `listens`, the transport only sends, in the name of an address that leads to another process. */
+  transport(address: Address, process: SimulatedProcess, listens = true): Transport {
+    return new SimulatedEndpoint(this, address, process, listens)
   }
 
   link(from: Address, to: Address): Link {
@@ -260,11 +261,13 @@ class SimulatedEndpoint implements Transport {
   /** The peers with an open connection, if the network models connections. */
   readonly peers = new Set<Address>()
   readonly #network: SimulatedNetwork
+  readonly #listens: boolean
   #onFrame: FrameHandler | null = null
   #onPeerState: PeerStateHandler | null = null
 
-  constructor(network: SimulatedNetwork, address: Address, process: SimulatedProcess) {
+  constructor(network: SimulatedNetwork, address: Address, process: SimulatedProcess, listens: boolean) {
     this.#network = network
+    this.#listens = listens
     this.address = address
     this.process = process
   }
@@ -274,7 +277,7 @@ class SimulatedEndpoint implements Transport {
   }
 
   async open(onFrame: FrameHandler): Promise<void> {
-    this.#network.attach(this)
+    if (this.#listens) this.#network.attach(this)
     this.#onFrame = onFrame
   }
 

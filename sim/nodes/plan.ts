@@ -12,6 +12,7 @@ import { defaultTimers } from '../../src/base/timers.js'
 import type { ReadConsistency } from '../../src/kv/kv.js'
 import { SeededRandom } from '../../src/testing/seeded-random.js'
 import type { DiskModel } from './disk/device.js'
+import { type IdentityTrial, planIdentityTrials } from './identity-plan.js'
 import { counters, countersFrom, keysOfTag, keysPerTag, tags } from './keys.js'
 import { healthyNetwork, type NetworkModel } from './network.js'
 import {
@@ -160,6 +161,7 @@ export interface NodePlan extends QueuePlan {
   readonly stopTrials?: readonly StopTrial[]
   /** These run in turn, after the healing phase. */
   readonly revertTrials?: readonly RevertTrial[]
+  readonly identityTrials?: readonly IdentityTrial[]
   /**
    * If true, initial members restart with an edited bootstrap list, whether or not the original list has bootstrapped
    * the cluster.
@@ -273,6 +275,7 @@ export function generateNodePlan(seed: number): NodePlan {
     groupChanges: generateGroupChanges(shape),
     stopTrials: randomStopTrials(shape),
     revertTrials: randomRevertTrials(seed),
+    identityTrials: planIdentityTrials(seed),
     editsList: new SeededRandom(seed, 'node list').chance(0.3),
     movesFounder: new SeededRandom(seed, 'node addresses').chance(0.3),
     comparisons: generateComparisons(shape),

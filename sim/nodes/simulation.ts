@@ -38,6 +38,7 @@ import { NodeWatchers } from './clients/watchers.js'
 import { NodeWorkload } from './clients/workload.js'
 import { NodeFaults } from './faults.js'
 import { NodeHealing } from './healing.js'
+import { IdentityTrials } from './identity-trials.js'
 import { healthyNetwork, SimulatedNetwork } from './network.js'
 import { generateNodePlan, type NodePlan } from './plan.js'
 import { RevertTrials } from './revert-trials.js'
@@ -156,7 +157,8 @@ class NodeSimulation {
     this.network.onOperation = (address) => nodeAt(address)?.onOperation()
     observe(this.seams, {
       checker: this.checker,
-      current: () => (this.world.current?.alive ? this.world.current.name : null),
+      current: () =>
+        this.world.current?.alive && byName.has(this.world.current.name) ? this.world.current.name : null,
       nodeAt: (address) => nodeAt(address)?.name,
       noteWrite: (name, note) => {
         byName.get(name)!.disk.logFiles.note = note
@@ -239,6 +241,7 @@ class NodeSimulation {
     for (const node of this.nodes) if (!node.isSpare) node.start()
     if (plan.startsCalm) await this.#awaitBootstrap()
     const faults = new NodeFaults(this, plan.faults)
+    const identities = new IdentityTrials(this)
     const clients = {
       world,
       plan,
@@ -304,6 +307,7 @@ class NodeSimulation {
       trace: this.trace,
     }).run()
     await this.#reverts.run()
+    await identities.run()
   }
 }
 

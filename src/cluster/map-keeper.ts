@@ -47,7 +47,7 @@ export interface MapKeeperOptions extends ClusterContext {
   readonly hints: readonly Address[]
   /** Null for a client. */
   readonly self: (() => NodeAdvertisement) | null
-  /** Whether other members must not learn this node's address yet, because it may be a clone. */
+  /** Whether other members must not learn this node's address and map yet, because it may be a clone. */
   readonly isHeld?: () => boolean
   /** Reads the map from this node's replica of the meta group; undefined without such a replica. */
   readonly local: () => ValueRecord | undefined
@@ -219,8 +219,9 @@ export class MapKeeper {
   #introduction(theirEpoch: number, isForClient = false): Uint8Array {
     const { router, self, isHeld } = this.#options
     const { epoch } = router.map
-    const map = epoch > theirEpoch ? encodeClusterMap(router.map) : noMap
-    const own = isHeld?.() && !isForClient ? undefined : self?.()
+    const isHidden = isHeld?.() === true && !isForClient
+    const map = epoch > theirEpoch && !isHidden ? encodeClusterMap(router.map) : noMap
+    const own = isHidden ? undefined : self?.()
     const { nodeId = '', directoryId = 0, address = '' } = own ?? {}
     return encodeIntroduction({ nodeId, directoryId, address, epoch, map })
   }

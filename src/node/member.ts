@@ -386,7 +386,11 @@ function createControllers(
     ...member,
     isFull: (node) => space.isFull(node),
     intervalMs: refreshIntervalMs,
-    refreshMap: () => keeper.latest({ timeoutMs: mapTimeoutMs }),
+    refreshMap: async () => {
+      // A clone leads the groups in which its original is the only voter, and must not act on them.
+      if (member.messenger.isHeld) throw new UnavailableError('No member has responded to this node yet')
+      return keeper.latest({ timeoutMs: mapTimeoutMs })
+    },
     changeMap: (change, signal) => keeper.change(change, { signal }),
   }
   return [

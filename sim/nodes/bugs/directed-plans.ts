@@ -6,6 +6,7 @@
  */
 import { SeededRandom } from '../../../src/testing/seeded-random.js'
 import type { DiskModel } from '../disk/device.js'
+import { planIdentityTrials } from '../identity-plan.js'
 import { keysPerTag } from '../keys.js'
 import type { NetworkModel } from '../network.js'
 import { generateAmount, generateSteps, type NodePlan, type PlannedTuning, withOutages } from '../plan.js'
@@ -535,6 +536,20 @@ const directions = {
     disk: { syncMeanUs: 20_000 },
     operations: 200,
     kinds: ['put', 'get', 'get'],
+  },
+  clones: {
+    adapt: (plan) => ({
+      ...plan,
+      identityTrials: planIdentityTrials(plan.seed, [
+        'clone',
+        'clone-cut-off',
+        'clone-of-paused',
+        'clone-at-same-address',
+      ]),
+    }),
+  },
+  movedAndEmptiedNodes: {
+    adapt: (plan) => ({ ...plan, identityTrials: planIdentityTrials(plan.seed, ['moved', 'emptied']) }),
   },
   stopsWithHungDisks: stopping({ faults: ['hung-disk'] }),
   stopsWithCutLinks: stopping({ faults: ['bridge', 'silent-link'], delays: [0, 3] }),

@@ -35,6 +35,7 @@ import { clientMutations } from './client-mutations.js'
 import { copyMutations } from './copy-mutations.js'
 import { damageMutations } from './damage-mutations.js'
 import { healthMutations } from './health-mutations.js'
+import { identityMutations } from './identity-mutations.js'
 import { indexMutations } from './index-mutations.js'
 import { linkMutations } from './link-mutations.js'
 import { lockMutations } from './lock-mutations.js'
@@ -549,4 +550,5 @@ export const nodeMutations: readonly NodeMutation[] = [
   ...queueMutations,
   ...copyMutations,
   ...healthMutations,
+  ...identityMutations,
 ]
