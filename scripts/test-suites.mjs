@@ -126,6 +126,7 @@ const slow = [
   'mapreduce/task/chain',
   'cluster/balance/shard-mover',
   'processes/bad-input',
+  'processes/identity',
   'node/garbage',
   'integration/store/leveldb-locking',
   'transport/rpc/storm',

@@ -16,6 +16,8 @@ x-environment: &environment
   DATA: /data
   PORT: 8080
   QUORATE_SECRET: ${QUORATE_SECRET:?}
+  # After the first start, add the id that `quorate status` prints to .env.
+  QUORATE_CLUSTER_ID: ${QUORATE_CLUSTER_ID:-}
 
 services:
   a:

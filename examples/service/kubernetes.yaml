@@ -72,6 +72,8 @@ spec:
             - { name: DATA, value: /data/node }
             - { name: PORT, value: "8080" }
             - { name: QUORATE_SECRET, valueFrom: { secretKeyRef: { name: quorate, key: secret } } }
+            # After the first start, enter the id that `quorate status` prints.
+            - { name: QUORATE_CLUSTER_ID, value: "" }
           # Do not probe /quorate/ready for liveness: a node without a quorum is not ready, but a restart won't help it.
           livenessProbe: { httpGet: { path: /quorate/live, port: 8080 }, failureThreshold: 6 }
           # Allow an hour, because the first start of a new release may have to copy the data.

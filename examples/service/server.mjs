@@ -27,6 +27,8 @@ const node = await openNode({
   location: DATA,
   // The availability zone. Kubernetes passes an empty string if the host has none.
   zone: process.env['QUORATE_ZONE'] || undefined,
+  // Set this after the first start. Nodes whose volumes are missing then never create a new, empty cluster.
+  clusterId: process.env['QUORATE_CLUSTER_ID'] || undefined,
   // Without a secret, the transport can listen only on loopback.
   transport: tcp({ listen: LISTEN, advertise: ADDRESS, ...(QUORATE_SECRET && { secret: QUORATE_SECRET }) }),
   ...(isInitialMember ? { bootstrap: { nodes } } : { seeds: nodes.map(({ address }) => address) }),

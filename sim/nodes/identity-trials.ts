@@ -80,7 +80,9 @@ export class IdentityTrials {
       original.process!.pause()
       world.schedule(500_000 + 2 * electionUs, () => original.process?.resume())
     }
-    clone.start({ tuning: plan.tuning, seeds: map().nodes.map(({ address }) => address) })
+    // With its new address in the list, a clone does not first spend a second on probing the listed one.
+    const bootstrap = { nodes: [{ id: clone.id, address: clone.address }] }
+    clone.start({ tuning: plan.tuning, bootstrap, seeds: map().nodes.map(({ address }) => address) })
     await world.runUntil(() => clone.error !== null || clone.raftMessages > 0, 3_000_000 + 10 * electionUs)
     await world.runFor(2 * electionUs)
     clone.kill()

@@ -9,7 +9,7 @@ import { FrameReader } from '../../src/transport/rpc/frame.js'
 import { Channel } from '../../src/transport/rpc/messenger.js'
 import type { Address, Transport } from '../../src/transport/transport.js'
 import { SimulatedDisk } from './disk/disk.js'
-import { StoredFile } from './disk/simulated-files.js'
+import { takeImage } from './disk/disk-image.js'
 import type { SimulatedNetwork } from './network.js'
 import { SimulatedProcess } from './world.js'
 
@@ -44,17 +44,14 @@ export class SideMachine {
 
   /** Replaces the disk's contents with a snapshot of another disk, whose node may be running. */
   copy(source: SimulatedDisk): this {
-    this.disk.wipe()
-    for (const { location, view } of source.files)
-      this.disk.file(location).rewrite(() => new Map(view.keys.map((key, at) => [key, view.values[at]!])))
-    for (const [id, { bytes }] of source.logFiles.stored)
-      this.disk.logFiles.stored.set(id, Object.assign(new StoredFile(0), { bytes: bytes.slice() }))
+    takeImage(source)(this.disk)
     return this
   }
 
   start(options: Partial<MemberOptions> = {}): this {
     const { id, disk } = this
     const runtime = new SimulatedProcess(this.#network.world, this.#name, ++this.#starts, 1)
+    runtime.isObserved = false
     this.process = runtime
     this.error = null
     const onError = (error: unknown) => {

@@ -157,8 +157,7 @@ class NodeSimulation {
     this.network.onOperation = (address) => nodeAt(address)?.onOperation()
     observe(this.seams, {
       checker: this.checker,
-      current: () =>
-        this.world.current?.alive && byName.has(this.world.current.name) ? this.world.current.name : null,
+      current: () => (this.world.current?.alive ? this.world.current.name : null),
       nodeAt: (address) => nodeAt(address)?.name,
       noteWrite: (name, note) => {
         byName.get(name)!.disk.logFiles.note = note

@@ -152,6 +152,8 @@ export class SimulatedProcess implements Runtime {
   readonly name: string
   readonly world: World
   readonly clockRate: number
+  /** False for a process that is no part of the cluster, and that the checks therefore ignore. */
+  isObserved = true
   readonly #random: SeededRandom
   readonly #startMs: number
   readonly #number: number
@@ -279,7 +281,7 @@ export class SimulatedProcess implements Runtime {
 
   #run(task: () => void): void {
     const { world } = this
-    world.current = this
+    world.current = this.isObserved ? this : null
     world.mix(this.#number)
     if (this.#taskUs > 0) this.#busyUntilUs = world.nowUs + this.#taskUs
     try {

@@ -49,8 +49,10 @@ export class OldCopyWatch {
   }
 
   #reconcile(): void {
-    const { engine, host, router, runtime, timers } = this.#context
+    const { engine, host, router, runtime, timers, messenger } = this.#context
     const { copyGuard } = engine
+    // The requests of a node that may be a clone go out only when its hold ends.
+    if (messenger.isHeld) this.#startedMs = runtime.nowMs()
     for (const node of this.#peers) if (!copyGuard.isKnownTo(node)) host.requestStamps(node)
     copyGuard.prune((node) => router.node(node) !== undefined)
     if (!this.#isStoring) inBackground(this.#store())

@@ -121,6 +121,7 @@ const openSamples = (f: Fixture) => ({
   bootstrap: [true],
   diskReserve: [true, false, {}],
   seeds: [['a']],
+  clusterId: [f.node.status().clusterId],
   jobs: [ownJobs],
   restoreFrom: ['a new backup'],
 })
@@ -142,7 +143,7 @@ async function fillLimit(kv: Store, limits: Options): Promise<void> {
 export const nodeTrials: Trials = {
   'openNode for a member': {
     samples: openSamples,
-    effects: expired,
+    effects: { ...expired, clusterId: /forbids creating a cluster/ },
     run: (options, f) =>
       options.seeds ? replicate({}) : isTimer(options) ? replicate(options) : useDisk(openMember, options, f),
   },
