@@ -12,6 +12,7 @@ import { sized } from '../support/thorough.js'
 import { churnFaults } from './support/churn-faults.js'
 import { damageFaults } from './support/damage-faults.js'
 import { type FaultName, faultNames } from './support/faults.js'
+import { machineFaults } from './support/machine-faults.js'
 import { runTorture, type TortureOptions, type TortureSummary } from './support/torture.js'
 
 /** Runs a campaign and asserts that it found no violation. */
@@ -43,7 +44,9 @@ describe('real processes', function () {
   })
 
   it('hazard m7, m8, m10, p5, p6, p10, d12, d14, d17, n4, n6, n11, n13, n15, n16: each fault once, on processes, disks and links: nothing acknowledged is lost, every history is linearizable', async function () {
-    const others = faultNames.filter((name) => ![...kills, ...churns, ...damages].some((other) => other === name))
+    const others = faultNames.filter(
+      (name) => ![...kills, ...churns, ...damages, ...Object.keys(machineFaults)].some((other) => other === name),
+    )
     const summary = await torture({ rounds: others.length, only: others, size: 3, checkEvery: 4 })
     expect(summary.snapshots.taken).to.be.greaterThan(0)
     const done = Object.keys(summary.faults)
@@ -57,6 +60,16 @@ describe('real processes', function () {
     const only = [...churns, ...besides]
     const summary = await torture({ rounds: only.length, only, size: 3, checkEvery: 3 })
     expect(Object.keys(summary.faults)).to.have.members(only)
+  })
+
+  it('hazard p12: six members restart with zones, and one zone fails: every group goes on', async () => {
+    const summary = await torture({ rounds: 1, only: ['zone-lost'], size: 6, replicas: 3 })
+    expect(summary.faults).to.deep.equal({ 'zone-lost': 1 })
+  })
+
+  it('hazard p13, p14: a machine is reverted to a disk snapshot, and one is cloned: nothing acknowledged is lost', async () => {
+    const summary = await torture({ rounds: 2, only: ['old-copy', 'clone'], size: 3 })
+    expect(summary.faults).to.deep.equal({ 'old-copy': 1, clone: 1 })
   })
 
   it('hazard d5, d6, d10, D2: bits flip in values, keys, index and filter blocks and the log, a table is deleted, and a repair is killed: no answer is wrong, and the replicas heal', async function () {

@@ -37,6 +37,7 @@ export interface NodeProcessOptions {
   readonly secret?: string
   readonly bootstrap?: BootstrapOptions
   readonly seeds?: readonly string[]
+  readonly zone?: string
   readonly rejoinIfCorrupt?: boolean
   readonly tuning?: Partial<EngineTuning>
 }
@@ -145,6 +146,15 @@ export class NodeProcess {
 
   get pid(): number | undefined {
     return this.#child?.pid
+  }
+
+  /** Returns a second, stopped process with the same context, and with the same options apart from `changes`. */
+  cloneWith(changes: Partial<NodeProcessOptions>): NodeProcess {
+    const reaper = this.#reaper
+    return new NodeProcess(
+      { ...this.#options, ...changes },
+      { chooseThread: this.#chooseThread, ...(reaper && { reaper }) },
+    )
   }
 
   /** Starts the process and resolves when its node is open; rejects with StartFailedError when it cannot be opened. */
@@ -323,6 +333,7 @@ async function main(options: NodeProcessOptions & { readonly thread: boolean }):
       id,
       location,
       thread,
+      zone: options.zone,
       transport: tcp({
         listen,
         advertise,

@@ -87,13 +87,13 @@ async function restartEdited(
   await Promise.all(nodes.map((node) => node.start()))
 }
 
-/** Checks that a removed node cannot rejoin with its old data directory. */
-async function expectRejoinRefused(node: NodeProcess): Promise<void> {
+/** Starts a node, checks that it fails with the code while it opens or afterwards, and stops it. */
+export async function expectRefused(node: NodeProcess, code: string): Promise<void> {
   try {
     await node.start()
-    await until(async () => (await node.status()).failure?.code === 'REMOVED', `${node.id} reports that it was removed`)
+    await until(async () => (await node.status()).failure?.code === code, `${node.id} fails with ${code}`)
   } catch (error) {
-    if (!(error instanceof StartFailedError) || error.code !== 'REMOVED') throw error
+    if (!(error instanceof StartFailedError) || error.code !== code) throw error
   }
   await node.kill()
 }
@@ -148,7 +148,7 @@ export const churnFaults = {
       await operator.cluster.remove(victim.id, unchecked)
       await victim.kill()
       await load.progress()
-      await expectRejoinRefused(victim)
+      await expectRefused(victim, 'REMOVED')
       await cluster.vacate(victim)
       await join(context, victim)
     },

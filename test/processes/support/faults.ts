@@ -17,6 +17,7 @@ import { bootstrapOptionsOf, churnFaults } from './churn-faults.js'
 import { damageFaults } from './damage-faults.js'
 import type { Fault, FaultContext } from './fault.js'
 import { clientEnd, type LinkProxy } from './link-proxy.js'
+import { machineFaults } from './machine-faults.js'
 
 /** Longer than the maximum randomized election timeout (twice the configured one), and than any leader lease. */
 const minPauseMs = 550
@@ -376,6 +377,7 @@ export const faults = {
   },
   ...churnFaults,
   ...damageFaults,
+  ...machineFaults,
 } satisfies Record<string, Fault>
 
 export type FaultName = keyof typeof faults

@@ -5,7 +5,7 @@
  * Invariants:
  * 1. The same seed selects the same faults with the same parameters, and the same sequence of thread modes for each
  *    machine, although their effect on real processes varies from run to run.
- * 2. Only a node whose files were damaged in the same round may report corruption or be blamed by a check.
+ * 2. Only a node whose files were damaged or reverted in the same round may report corruption or be blamed by a check.
  * 3. A violation ends the campaign, and nothing is left behind.
  */
 
@@ -19,6 +19,7 @@ import { ColdKeys } from './cold-keys.js'
 import type { DamageCounts, Fault, FaultContext } from './fault.js'
 import { type FaultName, faultNames, faults } from './faults.js'
 import { Ledger, Load } from './load.js'
+import { machineFaults } from './machine-faults.js'
 import { ProcessCluster } from './process-cluster.js'
 import { ShardMoves } from './shard-moves.js'
 import { Snapshots } from './snapshots.js'
@@ -33,6 +34,8 @@ export interface TortureOptions {
    * includes a membership fault.
    */
   readonly size?: number
+  /** The replicas of each group if no node joins or leaves. Default: one on every node. */
+  readonly replicas?: number
   /**
    * Uses quorate's default timers. Default false, which uses `quickTimers`; the durations of some faults are chosen for
    * those.
@@ -134,7 +137,9 @@ export async function runTorture(options: TortureOptions): Promise<TortureSummar
         return thread
       },
       // With fewer replicas than nodes, some nodes hold nothing until others leave.
-      ...(hasChurn ? { machines: maxNodes, replicas: random.pick([minNodes, maxNodes]) } : {}),
+      ...(hasChurn
+        ? { machines: maxNodes, replicas: random.pick([minNodes, maxNodes]) }
+        : { replicas: options.replicas ?? size }),
       // By default, shards are gathered and spread as nodes and groups come and go.
       groups: random.pick([undefined, 3, 4]),
       seed: seed + epoch,
@@ -220,7 +225,7 @@ export async function runTorture(options: TortureOptions): Promise<TortureSummar
           if (hasChurn && fault.needs === 'small-disk') await ensureHoldsAllGroups(context, cluster.onSmallDisk)
           if (hasChurn && fault.needs === 'sync-faults') await ensureHoldsAllGroups(context, cluster.withSyncFaults)
           const churn =
-            hasChurn && !(name in churnFaults) && !isDamage
+            hasChurn && !(name in churnFaults) && !(name in machineFaults) && !isDamage
               ? startChurn({ cluster, random: new SeededRandom(seed, `beside round ${done}`) })
               : null
           if (churn !== null) title = `${name}, ${churn.name}`
