@@ -84,7 +84,7 @@ export class IdentityTrials {
     const bootstrap = { nodes: [{ id: clone.id, address: clone.address }] }
     clone.start({ tuning: plan.tuning, bootstrap, seeds: map().nodes.map(({ address }) => address) })
     await world.runUntil(() => clone.error !== null || clone.raftMessages > 0, 3_000_000 + 10 * electionUs)
-    await world.runFor(2 * electionUs)
+    await world.runUntil(() => clone.raftMessages > 0, 2 * electionUs)
     clone.kill()
     if (clone.raftMessages > 0 || !map().nodes.some(({ address }) => address === original.address))
       checker.violation('N1', `A clone has acted as ${original.name} (${kind})`)
