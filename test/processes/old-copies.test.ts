@@ -1,7 +1,8 @@
 /** Reverts a member of a real cluster to an old copy of its data directory, while the only up-to-date member is down. */
+import { createReadStream, createWriteStream } from 'node:fs'
 import { cp, rename } from 'node:fs/promises'
 import { expect } from 'chai'
-import { openNode, recoverFromQuorumLoss } from '../../src/index.js'
+import { openNode, recoverFromQuorumLoss, recoverToBackup, verifyBackup } from '../../src/index.js'
 import { tcp } from '../../src/transport/tcp.js'
 import { until } from '../support/conditions.js'
 import { concurrentScenarios } from './support/scenarios.js'
@@ -55,6 +56,9 @@ describe('a process on an old copy of its data directory', () => {
       const [, b, c] = await revert(cluster)
       await Promise.all([b.stop('SIGTERM'), c.stop('SIGKILL')])
       const { location } = b
+      const backup = `${location}-backup`
+      await recoverToBackup([location], createWriteStream(backup))
+      expect(await verifyBackup(createReadStream(backup))).to.include({ keys: 1 })
       expect((await recoverFromQuorumLoss({ location })).missing).to.deep.equal([])
       const node = await openNode({ location, transport: tcp({ listen: '127.0.0.1:0' }), requestTimeoutMs: 30_000 })
       try {

@@ -258,6 +258,8 @@ export class NodeInvariants {
       for (const [group, { member, shape }] of this.#stored.get(node) ?? [])
         this.#beforeRevert.set(`${member} ${group}`, shape)
       this.#stored.set(node, new Map(image))
+      // A check of the replicas reports those of an old copy as corrupt.
+      for (const [group] of image) this.#corrupted.add(`${node} ${group}`)
       return image.map(([group, { member }]) => `${member} ${group}`)
     }
   }
