@@ -5,9 +5,8 @@
  * start quickly.
  */
 import { existsSync } from 'node:fs'
-import { readFile } from 'node:fs/promises'
 import { join } from 'node:path'
-import { InvalidArgumentError, messageOf, QuorateError } from '../base/errors.js'
+import { InvalidArgumentError, QuorateError } from '../base/errors.js'
 import type { WaitOptions } from '../kv/kv.js'
 import type { Limits } from '../kv/limits.js'
 import type { Store } from '../kv/store.js'
@@ -15,7 +14,6 @@ import type { LocksOptions } from '../lock/index.js'
 import type { LocalStore } from '../node/local.js'
 import type { Node } from '../node/node.js'
 import type { LocalOptions } from '../node/options.js'
-import type { TcpCertificates } from '../transport/tcp.js'
 import { type CliOptions, timeoutOf } from './options.js'
 
 export const seedsOption =
@@ -25,8 +23,6 @@ export const storeOptions = {
   local: 'instead of --seeds: the directory of a local (unreplicated) store that no other process has open',
   'timeout-ms': 'give up after this many milliseconds',
 }
-
-const certificateVariables = ['QUORATE_TLS_KEY', 'QUORATE_TLS_CERT', 'QUORATE_TLS_CA']
 
 /** An empty variable counts as unset. */
 const defaultSeeds = () => process.env['QUORATE_SEEDS']?.trim() || undefined
@@ -48,41 +44,31 @@ export async function openClient(
   const invalid = seeds.find((seed) => !/^.+:[0-9]+$/.test(seed))
   if (invalid !== undefined)
     throw new InvalidArgumentError(`Expected ${source} to be addresses such as 127.0.0.1:7001, got "${invalid}"`)
-  const [{ openNode }, { tcp }] = await Promise.all([import('../node/open-node.js'), import('../transport/tcp.js')])
-  // The secret is not an option, because other users of the machine can see command lines.
-  const { QUORATE_SECRET: secret } = process.env
-  const tls = await readCertificates()
-  const transport = tcp({ ...(secret !== undefined && { secret }), ...(tls && { tls }) })
+  const [{ openNode }, { CredentialReloader }] = await Promise.all([
+    import('../node/open-node.js'),
+    import('./credential-reloader.js'),
+  ])
+  const credentials = await CredentialReloader.load({
+    environment: process.env,
+    role: 'client',
+    info: () => {},
+    warn: (line) => process.emitWarning(line),
+  })
+  const transport = credentials.createTransport()
   const timeout = timeoutMs === undefined ? {} : { openTimeoutMs: timeoutMs }
   const clusterId = process.env['QUORATE_CLUSTER_ID']?.trim() || undefined
   try {
-    return await openNode({ role: 'client', seeds, clusterId, transport, locks, limits, ...timeout })
+    const node = await openNode({ role: 'client', seeds, clusterId, transport, locks, limits, ...timeout })
+    // Commands such as `lock` and `watch` can outlast a rotation.
+    credentials.follow(transport, () => !node.status().isClosed)
+    return node
   } catch (error) {
     if (error instanceof QuorateError) error.message = error.message.replace('`clusterId`', 'QUORATE_CLUSTER_ID')
     const isUnauthenticated = error instanceof QuorateError && error.code === 'UNAUTHENTICATED'
-    if (!isUnauthenticated || secret !== undefined || tls !== undefined) throw error
-    const advice = `The cluster requires authentication: set QUORATE_SECRET, or for certificates set ${certificateVariables.join(', ')}`
+    if (!isUnauthenticated || credentials.isAuthenticated) throw error
+    const advice = 'The cluster requires authentication: set QUORATE_SECRET or QUORATE_SECRET_FILE, or for certificates set QUORATE_TLS_KEY, QUORATE_TLS_CERT, QUORATE_TLS_CA'
     throw new InvalidArgumentError(advice, error.code, { cause: error })
   }
-}
-
-/** Reads the TLS files that the environment names. Resolves to undefined if it names none. */
-export async function readCertificates(): Promise<TcpCertificates | undefined> {
-  if (certificateVariables.every((name) => !process.env[name])) return undefined
-  const files: Buffer[] = []
-  for (const name of certificateVariables) {
-    const path = process.env[name]
-    if (!path) throw new InvalidArgumentError(`${name} is not set: TLS needs all of ${certificateVariables.join(', ')}`)
-    try {
-      files.push(await readFile(path))
-    } catch (cause) {
-      throw new InvalidArgumentError(`The file in ${name} cannot be read: ${messageOf(cause)}`, 'INVALID_ARGUMENT', {
-        cause,
-      })
-    }
-  }
-  const [key, cert, ca] = files as [Buffer, Buffer, Buffer]
-  return { key, cert, ca }
 }
 
 export async function withClient<Result>(

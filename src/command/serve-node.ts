@@ -23,8 +23,7 @@ import { openNode } from '../node/open-node.js'
 import { stopEngines } from '../node/thread/engine-thread.js'
 import { statusHandler } from '../status/handler.js'
 import type { Logger } from '../status/notices.js'
-import { tcp } from '../transport/tcp.js'
-import { readCertificates } from './client.js'
+import { CredentialReloader } from './credential-reloader.js'
 import { availableSignals, Stopped } from './interruption.js'
 import type { CliOptions } from './options.js'
 import { settingsOf, withFlagNames } from './serve-settings.js'
@@ -76,11 +75,11 @@ async function killProcess(reason: string): Promise<never> {
 }
 
 async function run(cliOptions: CliOptions, signal: AbortSignal): Promise<void> {
-  const { QUORATE_SECRET: secret } = process.env
-  const tls = await readCertificates()
-  const settings = settingsOf(cliOptions, process.env, secret !== undefined || tls !== undefined)
+  const credentials = await CredentialReloader.load({ ...logger, environment: process.env, role: 'member' })
+  const settings = settingsOf(cliOptions, process.env, credentials.isAuthenticated)
   const { id, location } = settings.node
-  const transport = tcp({ ...settings.tcp, ...(secret !== undefined && { secret }), ...(tls && { tls }) })
+  const transport = credentials.createTransport(settings.tcp)
+  credentials.follow(transport, () => !signal.aborted)
   const report = (text: string) => log('info', `node ${id}: ${text}`)
   let respond = respondWhileOpening
   const server = settings.http && (await listen(settings.http, (request, response) => respond(request, response)))

@@ -39,9 +39,10 @@ export const serveOptions = {
   'dead-after-ms': 'how long a member may be silent before others take its replicas, or "off"; default: 15 minutes',
   'rejoin-if-corrupt': 'set a corrupt data directory aside, and copy the data from the other nodes',
   'insecure-allow-remote': 'allow --listen beyond loopback without QUORATE_SECRET or certificates',
+  'insecure-allow-plain': 'also accept peers without credentials, while a running cluster gets its first ones',
   'http-allow-remote': 'allow --http beyond loopback; the status page has no authentication',
 } as const
 
 export type ServeOption = keyof typeof serveOptions
 
-export const serveFlags: readonly ServeOption[] = ['rejoin-if-corrupt', 'insecure-allow-remote', 'http-allow-remote']
+export const serveFlags: readonly ServeOption[] = ['rejoin-if-corrupt', 'insecure-allow-remote', 'insecure-allow-plain', 'http-allow-remote']

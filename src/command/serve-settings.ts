@@ -182,14 +182,16 @@ function tcpOf(read: SettingReader, listed: string | undefined, isAuthenticated:
       'Expected --listen with the address of this node, or --bootstrap with a list that has it',
     )
   const insecureAllowRemote = read.boolean('insecure-allow-remote')
+  const insecureAllowPlain = read.boolean('insecure-allow-plain')
   const { host } = parseAddress(listen)
-  if (!isLoopback(host) && !isAuthenticated && !insecureAllowRemote)
+  if (!isLoopback(host) && (!isAuthenticated || insecureAllowPlain) && !insecureAllowRemote)
     throw new InvalidArgumentError(
-      `Refusing to listen on ${listen}: anyone who can reach the port could join, read and write. Set QUORATE_SECRET, or pass --insecure-allow-remote on a network that you trust`,
+      `Refusing to listen on ${listen}: anyone who can reach the port could join, read and write. ${isAuthenticated ? `Remove ${read.label('insecure-allow-plain')}` : 'Set QUORATE_SECRET'}, or pass --insecure-allow-remote on a network that you trust`,
       'INSECURE_LISTEN',
     )
   const isWildcard = host === '0.0.0.0' || host === '::'
-  return { listen, advertise: read.address('advertise') ?? (isWildcard ? listed : undefined), insecureAllowRemote }
+  const advertise = read.address('advertise') ?? (isWildcard ? listed : undefined)
+  return { listen, advertise, insecureAllowRemote, insecureAllowPlain }
 }
 
 function httpOf(read: SettingReader): ServeSettings['http'] {
@@ -240,6 +242,7 @@ function defined<Values extends object>(values: Values): { [Name in keyof Values
 export function withFlagNames(message: string): string {
   const named = message
     .replaceAll('`secret`', 'QUORATE_SECRET')
+    .replaceAll('`clients`', 'QUORATE_CLIENTS_FILE')
     .replaceAll('`tls`', 'QUORATE_TLS_*')
     .replace(/`?\b((?:electionTimeout|heartbeatInterval)Ms)\b`?/g, '`$1`')
   return withFlags(named, serveOptions)
