@@ -66,7 +66,8 @@ export async function openClient(
     if (error instanceof QuorateError) error.message = error.message.replace('`clusterId`', 'QUORATE_CLUSTER_ID')
     const isUnauthenticated = error instanceof QuorateError && error.code === 'UNAUTHENTICATED'
     if (!isUnauthenticated || credentials.isAuthenticated) throw error
-    const advice = 'The cluster requires authentication: set QUORATE_SECRET or QUORATE_SECRET_FILE, or for certificates set QUORATE_TLS_KEY, QUORATE_TLS_CERT, QUORATE_TLS_CA'
+    const advice =
+      'The cluster requires authentication: set QUORATE_SECRET or QUORATE_SECRET_FILE, or for certificates set QUORATE_TLS_KEY, QUORATE_TLS_CERT, QUORATE_TLS_CA'
     throw new InvalidArgumentError(advice, error.code, { cause: error })
   }
 }

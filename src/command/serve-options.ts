@@ -45,4 +45,9 @@ export const serveOptions = {
 
 export type ServeOption = keyof typeof serveOptions
 
-export const serveFlags: readonly ServeOption[] = ['rejoin-if-corrupt', 'insecure-allow-remote', 'insecure-allow-plain', 'http-allow-remote']
+export const serveFlags: readonly ServeOption[] = [
+  'rejoin-if-corrupt',
+  'insecure-allow-remote',
+  'insecure-allow-plain',
+  'http-allow-remote',
+]
