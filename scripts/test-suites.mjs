@@ -53,6 +53,8 @@ const slow = [
   'command/jobs',
   'command/command',
   'command/serve',
+  'processes/rotation',
+  'cluster/balance/slow-moves',
   'integration/store/kv-suite',
   'integration/cluster/recovery',
   'backup/restore-from',

@@ -20,6 +20,7 @@ import type { Timers } from '../base/timers.js'
 import { explainViolation, InvariantError } from '../raft/invariant.js'
 import type { Message, MessageAfterPersist, Role } from '../raft/types.js'
 import type { MessengerFace } from '../transport/rpc/messenger.js'
+import { LargeWrites } from './large-writes.js'
 import { LogGate } from './log-gate.js'
 import { NextWrite } from './next-write.js'
 import type { NodeAddresses } from './node-addresses.js'
@@ -93,6 +94,7 @@ export class Host implements ReplicaHost {
   logWrites = 0
   /** How long the log writes took to become durable. */
   readonly logWriteDurations = new Histogram()
+  readonly largeWrites = new LargeWrites()
 
   constructor(options: HostOptions) {
     this.#options = options
@@ -331,7 +333,8 @@ export class Host implements ReplicaHost {
   #startWrite(): void {
     if (this.#nextWrite.isEmpty) return
     const isAdmitted = this.#gate?.admits(this.#nextWrite.bytes, this.#unflushedBytes) ?? true
-    if (isAdmitted) this.#recentBytes += this.#nextWrite.bytes
+    const bytes = isAdmitted ? this.#nextWrite.bytes : 0
+    this.#recentBytes += bytes
     // Compactions free space, so they never wait for it.
     const works = isAdmitted ? this.#nextWrite.take() : this.#nextWrite.takeCompactions()
     if (works.length === 0) return
@@ -345,11 +348,13 @@ export class Host implements ReplicaHost {
     const { runtime } = this.#options
     const startedMs = runtime.nowMs()
     this.logWrites++
+    const onWritten = this.largeWrites.start(bytes, startedMs, this.#options.timers.electionTimeoutMs)
     this.#writing = this.#options.log
       .write(works, () => this.#reportWriteProgress(written))
       .then(
         () => {
           this.#writing = null
+          onWritten?.(runtime.nowMs())
           this.logWriteDurations.record(runtime.nowMs() - startedMs)
           // Replicas that are woken here are handled by the cycle below, so no further cycle is scheduled.
           const isScheduled = this.#cycleScheduled

@@ -18,8 +18,10 @@ import type { Runtime } from '../base/runtime.js'
 import type { Timers } from '../base/timers.js'
 import { decodeMessage, encodeMessage } from '../raft/message-codec.js'
 import { EntryKind, type Message } from '../raft/types.js'
-import { Channel, type MessengerFace, type Sender } from '../transport/rpc/messenger.js'
+import { Channel, type Sender } from '../transport/rpc/messenger.js'
+import type { ObservedMessenger, TransferObserver } from '../transport/rpc/messenger-types.js'
 import type { Address } from '../transport/transport.js'
+import { LargeAppends } from './large-appends.js'
 import { Liveness } from './liveness.js'
 import type { NodeAddresses } from './node-addresses.js'
 import { type BundleStamps, decodeExchange, encodeExchange, type StampExchange } from './old-copies/stamps.js'
@@ -28,7 +30,7 @@ import type { Replica } from './replica.js'
 export interface RaftMessengerOptions {
   readonly nodeId: NodeId
   readonly runtime: Runtime
-  readonly messenger: MessengerFace
+  readonly messenger: ObservedMessenger
   readonly addresses: NodeAddresses
   readonly timers: Timers
   readonly stamps: BundleStamps
@@ -57,6 +59,7 @@ interface Outgoing {
   sentBytes: number
   /** The append requests that wait for the next event loop tick. */
   waiting: { readonly replica: Replica; readonly message: Message }[]
+  readonly large: LargeAppends
 }
 
 export class RaftMessenger {
@@ -138,7 +141,7 @@ export class RaftMessenger {
     if (address === undefined) return
     let outgoing = this.#outgoing.get(address)
     if (outgoing === undefined) {
-      outgoing = { bundle: new Writer(4096), addressee: 0, sentBytes: 0, waiting: [] }
+      outgoing = { bundle: new Writer(4096), addressee: 0, sentBytes: 0, waiting: [], large: new LargeAppends() }
       this.#outgoing.set(address, outgoing)
     }
     if (message.type === 'heartbeat' && message.isQuiesced) this.#liveness.recordQuiesced(node)
@@ -148,6 +151,7 @@ export class RaftMessenger {
   }
 
   #write(address: Address, outgoing: Outgoing, replica: Replica, message: Message): void {
+    if (message.type === 'append-request' && outgoing.large.hold(replica, message)) return
     const { bundle } = outgoing
     const before = bundle.length
     const addressee = addresseeOf(message.to)
@@ -158,7 +162,11 @@ export class RaftMessenger {
     encodeMessage(bundle, message)
     outgoing.sentBytes += bundle.length - before
     if (bundle.length < maxBundleBytes) return
-    this.#sendBundle(address, bundle)
+    const observer = outgoing.large.observe(replica, message.to, (held) => {
+      outgoing.waiting = held.map((each: Message) => ({ replica, message: each })).concat(outgoing.waiting)
+      this.#scheduleNextTick()
+    })
+    this.#sendBundle(address, bundle, observer)
     this.#options.messenger.flush()
   }
 
@@ -194,8 +202,8 @@ export class RaftMessenger {
     this.flush()
   }
 
-  #sendBundle(address: Address, bundle: Writer): void {
-    this.#options.messenger.send(address, Channel.raft, bundle.view())
+  #sendBundle(address: Address, bundle: Writer, observer?: TransferObserver): void {
+    this.#options.messenger.send(address, Channel.raft, bundle.view(), observer)
     bundle.reset()
   }
 

@@ -103,6 +103,7 @@ export class ReplicaLoader {
       heartbeatIntervalMs: timers.heartbeatIntervalMs,
       quiesceAfterHeartbeats: 20,
       isSilent: (peer) => host.isSilent(nodeOf(peer)),
+      isDiskBusy: (nowMs) => host.largeWrites.isBusy(nowMs),
       mayWaivePromise: () => timers.mayWaivePromise === true,
       maxInflightBytes: limits.maxInflightBytes,
       maxAppendBytes: limits.maxAppendBytes,

@@ -251,6 +251,10 @@ export class RaftCore implements Consensus {
     }
   }
 
+  peerReceiving(peer: MemberId): void {
+    this.#replication.progressOf(peer)?.recordReceiving()
+  }
+
   drain(): Output {
     const { log, persistence, outbox, id, nowMs } = this.#state
     if (this.#state.role === 'leader') {

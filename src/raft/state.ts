@@ -162,7 +162,7 @@ export class ReplicaState {
 
   /** Whether writes are in flight and none has completed for an election timeout, or longer on a slow disk. */
   get isDiskStalled(): boolean {
-    return this.persistence.isStalled(this.nowMs)
+    return this.persistence.isStalled(this.nowMs) && !this.options.isDiskBusy?.(this.nowMs)
   }
 
   /**

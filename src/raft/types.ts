@@ -394,6 +394,8 @@ export interface RaftOptions {
   readonly quiesceAfterHeartbeats?: number
   /** Whether the host has heard nothing from a member's node for an election timeout. Default: never. */
   readonly isSilent?: (peer: MemberId) => boolean
+  /** Whether the disk is busy with a write that is expected to take long, and so has not stalled. Default: never. */
+  readonly isDiskBusy?: (nowMs: number) => boolean
   /** Whether all members understand a heartbeat that waives their promise (`lease.ts`). Default: never. */
   readonly mayWaivePromise?: () => boolean
   /** The maximum bytes of entries in flight to one follower. */
@@ -477,4 +479,6 @@ export interface Consensus {
    * The time at which the core next needs a tick, on the clock of `tick`. The host does not need to wake up earlier.
    */
   readonly nextTickMs: number
+  /** Reports that more of a large append request has reached a peer, which therefore does not count as stalled. */
+  peerReceiving?(peer: MemberId): void
 }

@@ -7,13 +7,14 @@ import { CorruptionError } from '../base/errors.js'
 
 /**
  * `move` executes one step of a shard move. `inspect` makes the leader check the map for moves at once, and report the
- * state of a shard.
+ * state of a shard. `pending` asks whether the leader is still executing a step; releases up to 0.3.0 lack it.
  */
 export const LeaderMethod = {
   hold: 'backup-hold',
   propose: 'backup-propose',
   move: 'move-step',
   inspect: 'move-look',
+  pending: 'move-pending',
 } as const
 export type LeaderMethod = (typeof LeaderMethod)[keyof typeof LeaderMethod]
 

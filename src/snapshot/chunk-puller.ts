@@ -4,6 +4,7 @@
  * Invariants:
  * 1. Chunks are returned in order. Each is verified by its checksum, and against the totals of the chunks before it.
  * 2. A lost connection, or a lost or corrupt response, costs one chunk.
+ * 3. A request is neither resent nor given up while its response is arriving, however slowly.
  */
 
 import { inBackground } from '../base/background.js'
@@ -34,7 +35,7 @@ export interface PullPolicy {
   readonly resendMs: (resends: number) => number
   /** If set, a request that has failed is resent after this time instead. */
   readonly retryMs?: number
-  /** A request rejects when it has had no valid response for this long. */
+  /** A request rejects when it has had no valid response, and no part of a response, for this long. */
   readonly giveUpMs: number
   /** Whether an error of the sender is final, although it would otherwise be retried. */
   readonly isFinal?: (error: unknown) => boolean
@@ -135,12 +136,15 @@ class RepeatedRequest<Response> {
   readonly #context: NodeContext
   readonly #policy: PullPolicy
   readonly #call: Call<Response>
-  readonly #deadlineMs: number
-  /** Aborted when the call has resolved or rejected. */
-  readonly #settled = new AbortController()
+  #deadlineMs: number
+  /** Cancels each copy that is in flight. */
+  readonly #copies = new Set<AbortController>()
+  #isSettled = false
   #cancelTimer = () => {}
   #unsubscribe = () => {}
   #resends = 0
+  /** When the next copy is due, unless a response is arriving. */
+  #resendAtMs = 0
   #lastError: unknown
   #hasFailed = false
 
@@ -159,34 +163,51 @@ class RepeatedRequest<Response> {
   async #send(): Promise<void> {
     const { node, method, payload, onLate } = this.#call
     const { resendMs, giveUpMs } = this.#policy
-    this.#resendAfter(resendMs(this.#resends++))
+    const delayMs = resendMs(this.#resends++)
+    this.#resendAtMs = this.#context.runtime.nowMs() + delayMs
+    this.#resendAfter(delayMs)
     let reply: Uint8Array | undefined
+    const copy = new AbortController()
+    if (onLate === undefined) this.#copies.add(copy)
     try {
       // An unknown address is a transient error, because it may become known.
       const address = requireAddress(this.#context, node)
-      const options = { timeoutMs: giveUpMs, signal: onLate === undefined ? this.#settled.signal : undefined }
+      const options = { timeoutMs: giveUpMs, signal: copy.signal, onProgress: () => this.#onProgress(copy) }
       reply = await this.#context.messenger.request(address, method, payload, options)
       this.#onReply(reply)
     } catch (error) {
-      this.#onError(error, reply !== undefined)
+      if (!copy.signal.aborted) this.#onError(error, reply !== undefined)
+    } finally {
+      this.#copies.delete(copy)
     }
+  }
+
+  /** Cancels the other copies, whose responses would compete with this one for the link. */
+  #onProgress(copy: AbortController): void {
+    // A sender that keeps sending invalid responses must still be given up.
+    if (this.#isSettled || this.#lastError instanceof CorruptionError) return
+    const { giveUpMs } = this.#policy
+    for (const other of this.#copies) if (other !== copy) other.abort()
+    this.#deadlineMs = this.#context.runtime.nowMs() + giveUpMs
+    // The bulk lane resends lost parts by itself.
+    this.#resendAfter(giveUpMs / 2)
   }
 
   /** Throws CorruptionError if the reply is not valid. */
   #onReply(reply: Uint8Array): void {
     const { decode, onLate, resolve } = this.#call
     if (this.#hasFailed) onLate?.(decode(reply))
-    if (this.#settled.signal.aborted) return
+    if (this.#isSettled) return
     resolve(decode(reply))
     this.#stop()
   }
 
   #onError(error: unknown, isFromDecoding: boolean): void {
-    if (this.#settled.signal.aborted) return
+    if (this.#isSettled) return
     const { isFinal, retryMs } = this.#policy
     this.#lastError = error
     if (!isRetryable(error) || (!isFromDecoding && isFinal?.(error))) this.#fail(error)
-    else if (retryMs !== undefined) this.#resendAfter(retryMs)
+    else this.#resendAfter(retryMs ?? Math.max(0, this.#resendAtMs - this.#context.runtime.nowMs()))
   }
 
   #resendAfter(delayMs: number): void {
@@ -208,7 +229,8 @@ class RepeatedRequest<Response> {
   #stop(): void {
     this.#cancelTimer()
     this.#unsubscribe()
-    this.#settled.abort()
+    this.#isSettled = true
+    for (const copy of this.#copies) copy.abort()
   }
 }
 

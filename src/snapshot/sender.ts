@@ -12,12 +12,14 @@
  * 5. Each peer has one session per group, and opening another abandons the previous one. A repeated request while a
  *    session is being opened gets the same session.
  */
+
 import { inBackground } from '../base/background.js'
 import { ControlLoop } from '../base/control-loop.js'
 import { OverloadedError, UnavailableError } from '../base/errors.js'
 import type { Runtime } from '../base/runtime.js'
 import { pause } from '../base/waiting.js'
 import type { Configuration } from '../raft/types.js'
+import { slowestBytesPerMs } from '../transport/rpc/bulk-window.js'
 import type { RequestMessenger, Sender } from '../transport/rpc/messenger.js'
 import {
   decodeChunkRequest,
@@ -65,7 +67,7 @@ export interface RaftSnapshotSenderOptions {
   readonly maxSessions?: number
   /** A session is closed after this long without a request. Default: 30,000 ms. */
   readonly idleMs?: number
-  /** A session is closed after this long, even if it is in use. Default: one hour. */
+  /** A session is closed after this long, even if it is in use; later ones then get longer. Default: one hour. */
   readonly maxSessionMs?: number
   /** How long a finished snapshot still counts towards the amount of log that is retained. Default: five minutes. */
   readonly graceMs?: number
@@ -83,6 +85,7 @@ interface Session {
   readonly capture: RaftSnapshotCapture
   readonly startedMs: number
   usedMs: number
+  largestChunkBytes: number
   /** The position of the next chunk. */
   next: Position
   /** The chunk before it, which may be requested again. */
@@ -100,6 +103,8 @@ export class RaftSnapshotSender {
   readonly #opening = new Map<string, Promise<Uint8Array>>()
   /** For each group, the size of the last snapshot sent, and the end of its grace period. */
   readonly #ended = new Map<number, { readonly bytes: number; readonly untilMs: number }>()
+  /** Each session that ran out of time while in use doubles `maxSessionMs`, or its repetitions would never finish. */
+  #overdueSessions = 0
   #nextSession: number
   readonly #loop: ControlLoop
 
@@ -178,6 +183,7 @@ export class RaftSnapshotSender {
       capture,
       startedMs: nowMs,
       usedMs: nowMs,
+      largestChunkBytes: 0,
       next,
       previous: null,
       busy: Promise.resolve(),
@@ -209,6 +215,7 @@ export class RaftSnapshotSender {
     const { records, isLast } = await session.capture.read(position.after, this.#options.chunkBytes)
     const { bytes, totals } = encodeChunk(id, sequence, records, position.totals, isLast)
     session.previous = bytes
+    session.largestChunkBytes = Math.max(session.largestChunkBytes, bytes.length)
     session.next = { sequence: sequence + 1, after: records[records.length - 1]?.[0] ?? position.after, totals }
     return bytes
   }
@@ -226,8 +233,12 @@ export class RaftSnapshotSender {
   #expire(): void {
     const { runtime, idleMs, maxSessionMs } = this.#options
     const nowMs = runtime.nowMs()
-    for (const [id, { startedMs, usedMs }] of this.#sessions) {
-      if (nowMs - usedMs >= idleMs || nowMs - startedMs >= maxSessionMs) this.#end(id)
+    for (const [id, { startedMs, usedMs, largestChunkBytes }] of this.#sessions) {
+      // A chunk holds at least one whole value, and the receiver is silent while it receives and stores that.
+      const isIdle = nowMs - usedMs >= Math.max(idleMs, largestChunkBytes / slowestBytesPerMs)
+      const isOverdue = nowMs - startedMs >= maxSessionMs * 2 ** this.#overdueSessions
+      if (isOverdue && !isIdle) this.#overdueSessions++
+      if (isIdle || isOverdue) this.#end(id)
     }
     if (this.#sessions.size > 0) this.#loop.wakeWithin(idleMs / 2)
   }

@@ -172,6 +172,29 @@ function texts(records: readonly TransferRecord[]): string[] {
 }
 
 describe('a snapshot transfer', () => {
+  it('finishes although it takes longer than a session may last', () =>
+    withTransfers(async (transfers) => {
+      const { source } = await transfers.sender('a', { idleMs: 2000, maxSessionMs: 3000 })
+      await transfers.start({ maxBytesPerSecond: 2000 })
+      await transfers.until(
+        () => transfers.target.installed.length > 0 || source.captures > 4,
+        () => transfers.offer('a'),
+      )
+      expect(source.captures).to.be.within(2, 4)
+    }))
+
+  it('keeps its session while one large value takes longer than the idle time', () =>
+    withTransfers(async (transfers) => {
+      const { source } = await transfers.sender('a', { idleMs: 2000 })
+      source.records[0] = [source.records[0]![0], Buffer.alloc(500_000)]
+      await transfers.start({ maxBytesPerSecond: 50_000 })
+      await transfers.until(
+        () => transfers.target.installed.length > 0 || source.captures > 1,
+        () => transfers.offer('a'),
+      )
+      expect(source.captures).to.equal(1)
+    }))
+
   it('R13: delivers the captured state intact, installs it once, and ends its session', () =>
     withTransfers(async (transfers) => {
       const { source, sender } = await transfers.sender('a')

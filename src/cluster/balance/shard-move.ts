@@ -24,7 +24,7 @@ import { ignoreExpectedFailure, MoveAborted, type MoveContext } from './move-ste
 
 export interface ShardMoveContext extends MoveContext {
   /** Called when the target group did not respond to the announcement of a shard. */
-  readonly onUnresponsive: (group: number) => void
+  readonly onUnresponsive: (group: number, waitedMs: number) => void
   /** Called when a move has ended, with or without success. */
   readonly onEnded: (report: MoveReport) => void
 }
@@ -71,6 +71,7 @@ export async function moveShard(context: ShardMoveContext, replica: Replica, sha
   const changed = machine.exports.track(shard)
   const progress = { nextPart: 0, sentBytes: 0, heldMs: 0, isInstalled: false }
   const move: Move = { context, replica, shard, to, epoch, changed, ...progress }
+  const stopKeepAlive = steps.keepAlive(to, shard, epoch)
   try {
     await announceArrival(move)
     await copyRecords(move)
@@ -86,6 +87,7 @@ export async function moveShard(context: ShardMoveContext, replica: Replica, sha
     if (error instanceof CorruptionError && error.code === 'CORRUPTION') replica.reportCorruption(error)
     throw error
   } finally {
+    stopKeepAlive()
     machine.exports.untrack(changed)
     machine.moves.delays.delete(shard)
     context.onEnded(reportOf(move, startedMs))
@@ -96,10 +98,11 @@ export async function moveShard(context: ShardMoveContext, replica: Replica, sha
 async function announceArrival({ context, replica: { group }, shard, to, epoch }: Move): Promise<void> {
   const { runtime, steps, signal } = context
   await pollUntil({ runtime, delayMs: stepPauseMs, signal }, async () => {
+    const startedMs = runtime.nowMs()
     const refusal = await steps
-      .request(to, shard, epoch, { action: MoveAction.arrive, group }, arriveTimeoutMs)
+      .request(to, shard, epoch, { action: MoveAction.arrive, group }, { timeoutMs: arriveTimeoutMs, isFrozen: false })
       .catch((error: unknown) => {
-        context.onUnresponsive(to)
+        context.onUnresponsive(to, Math.max(arriveTimeoutMs, runtime.nowMs() - startedMs))
         throw error
       })
     if (refusal !== null && refusal !== MoveRefusal.unclean) throw new MoveAborted()
@@ -151,7 +154,7 @@ async function handOver(move: Move): Promise<void> {
   const remainingKeys = new Set([...unsentKeys, ...machine.exports.takeChanges(changed)])
   const remaining = [...remainingKeys].map((key) => machine.exports.movedRecord(key))
   const [final = [], ...before] = batchesOf(remaining, lastPartBytes).reverse()
-  for (const records of before) await sendPart(move, records)
+  for (const records of before) await sendPart(move, records, { isFrozen: true })
 
   const install = { action: MoveAction.install, part: move.nextPart, records: final, state }
   const refusal = await steps.request(to, shard, epoch, install)
@@ -223,12 +226,12 @@ function checkWanted({ context, shard, to }: Move): void {
 
 function sendIfWanted(move: Move, records: readonly MovedRecord[]): Promise<void> {
   checkWanted(move)
-  return sendPart(move, records)
+  return sendPart(move, records, { isFrozen: false })
 }
 
-async function sendPart(move: Move, records: readonly MovedRecord[]): Promise<void> {
+async function sendPart(move: Move, records: readonly MovedRecord[], options: { isFrozen: boolean }): Promise<void> {
   const { context, shard, to, epoch, nextPart: part } = move
-  const refusal = await context.steps.request(to, shard, epoch, { action: MoveAction.fill, part, records })
+  const refusal = await context.steps.request(to, shard, epoch, { action: MoveAction.fill, part, records }, options)
   if (refusal !== null) throw new MoveAborted()
   move.nextPart++
   move.sentBytes += sizeOf(records)

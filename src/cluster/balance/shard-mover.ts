@@ -31,9 +31,9 @@ import { MoveAborted, MoveSteps } from './move-steps.js'
 import { moveShard, type ShardMoveContext } from './shard-move.js'
 import { isExpected, TaskFailures } from './task-failures.js'
 
-/** How long moves to other groups take priority after a group did not respond to the announcement of a shard. */
-const avoidedMs = 5000
-/** An arriving shard that receives nothing for this long is refused, because its sender is presumably gone. */
+/** After a group has not responded to an announcement, other targets take priority for this multiple of the wait. */
+const avoidedWaits = 5
+/** An arriving shard whose source is silent for this long is refused, because the source is presumably gone. */
 const arrivalTimeoutMs = 15_000
 /** The delay before a failed task is retried. */
 const retryDelayMs = 50
@@ -53,8 +53,8 @@ export class ShardMover {
   readonly #lastShard = new Map<number, number>()
   /** The shards that a task is working on, as "group shard". */
   readonly #busy = new Set<string>()
-  /** By "group shard": the progress of an arriving shard, and the time since which it has not changed. */
-  readonly #arrivals = new Map<string, { readonly epoch: number; readonly parts: number; readonly sinceMs: number }>()
+  /** By "group shard": the progress of an arriving shard, and the time of the last sign of its source. */
+  readonly #arrivals = new Map<string, { readonly epoch: number; readonly parts: number; sinceMs: number }>()
   #isReporting = false
   /** The most recent moves that this node drove, oldest first. */
   readonly #reports: MoveReport[] = []
@@ -70,10 +70,18 @@ export class ShardMover {
       signal,
       steps: new MoveSteps(context, signal),
       pacer: new MovePacer(runtime, context.engine.load, signal),
-      onUnresponsive: (group) => this.#avoidedUntilMs.set(group, runtime.nowMs() + avoidedMs),
+      onUnresponsive: (group, waitedMs) => this.#avoidedUntilMs.set(group, runtime.nowMs() + avoidedWaits * waitedMs),
       onEnded: (report) => recordReport(this.#reports, report),
     }
-    serveMoves({ ...context, wake: () => this.wake(), isBusy: (group, shard) => this.#busy.has(`${group} ${shard}`) })
+    serveMoves({
+      ...context,
+      wake: () => this.wake(),
+      isBusy: (group, shard) => this.#busy.has(`${group} ${shard}`),
+      onSourceAlive: (group, shard, epoch) => {
+        const arrival = this.#arrivals.get(`${group} ${shard}`)
+        if (arrival?.epoch === epoch) arrival.sinceMs = runtime.nowMs()
+      },
+    })
     messenger.handle(reportsMethod, async () => encode(this.#reports))
     router.onUpdate(() => this.wake())
   }

@@ -156,6 +156,11 @@ export class Progress {
     this.#window.sent(lastIndex, this.inflight.bytes, nowMs)
   }
 
+  /** Records that an append is still arriving at the follower, which therefore owes no reply yet. */
+  recordReceiving(): void {
+    this.#unansweredHeartbeats = 0
+  }
+
   recordReply(sequence: number): void {
     this.#unansweredHeartbeats = 0
     if (sequence > this.#repliedSequence) this.#repliedSequence = sequence

@@ -11,7 +11,7 @@
  *
  * Invariants:
  * 1. All chunks of a message except the last have the same size.
- * 2. At most `windowBytes`, of at most `activeStreams` messages, are in flight to a peer without acknowledgement.
+ * 2. At most a `BulkWindow`, of at most `activeStreams` messages, are in flight to a peer without acknowledgement.
  * 3. The receiver never allocates according to a length that the peer claims. It keeps the chunks that have arrived,
  *    and concatenates them once.
  * 4. The receiver's state for one peer is limited in bytes, streams and time.
@@ -23,17 +23,14 @@ import { CorruptionError } from '../../base/errors.js'
 import { backoff } from '../../base/retry.js'
 import type { Runtime } from '../../base/runtime.js'
 import { varintBytes } from '../../base/varint.js'
+import { BulkWindow } from './bulk-window.js'
 import { Deadline, type Deadlines } from './deadlines.js'
 import { type FrameBuilder, type FrameReader, SystemChannel } from './frame.js'
 import type { MessengerCounters } from './messenger-counters.js'
+import type { TransferObserver } from './messenger-types.js'
 
 /** The maximum size of the data in one chunk. */
 const chunkBytes = 64 * 1024
-/**
- * The most unacknowledged bytes in flight to a peer. A control message may have to wait behind this much in the
- * transport's queue.
- */
-const windowBytes = 1024 * 1024
 const activeStreams = 4
 export const maxStreamId = 0x1fffff
 const maxIncomingStreams = 64
@@ -73,11 +70,21 @@ export interface BulkLink {
   readonly wake: () => void
 }
 
+/** The layer to which incoming messages go. */
+export interface BulkReceiver {
+  readonly deliver: (channel: number, body: Uint8Array) => void
+  /** Called with the first chunk whenever an incomplete message grows. Returns whether the rest is still wanted. */
+  readonly onPartial: (channel: number, start: Uint8Array) => boolean
+}
+
 class OutgoingStream extends Deadline {
   readonly id: number
   readonly channel: number
   readonly bytes: Uint8Array
   readonly count: number
+  observer: TransferObserver | undefined
+  /** The number of this stream's latest chunk among all that were sent to the peer. */
+  lastWrite = 0
   next = 0
   /** All chunks before this index have been acknowledged. */
   contiguous = 0
@@ -116,7 +123,9 @@ export class OutgoingStreams {
   readonly #chunkBytes: number
   /** The streams in the order in which they were queued. The first `activeStreams` of them are sent round-robin. */
   readonly #streams = new Map<number, OutgoingStream>()
+  readonly #window = new BulkWindow()
   #queuedBytes = 0
+  #writes = 0
   /** The estimated time from sending a chunk to its acknowledgement. It rises immediately and decays slowly. */
   #roundTripMs = 0
 
@@ -135,13 +144,16 @@ export class OutgoingStreams {
   }
 
   /** Queues a message. Returns its stream id, or null if the queue is full. */
-  enqueue(channel: number, bytes: Uint8Array): number | null {
+  enqueue(channel: number, bytes: Uint8Array, observer?: TransferObserver): number | null {
     if (bytes.length > this.#options.maxMessageBytes || this.#queuedBytes + bytes.length > this.#options.maxQueueBytes)
       return null
     const id = this.#options.newId()
     this.#options.senders.set(id, this)
     const count = Math.max(1, Math.ceil(bytes.length / this.#chunkBytes))
-    this.#streams.set(id, new OutgoingStream(id, channel, bytes, count, (stream) => this.#onTimeout(stream)))
+    const stream = new OutgoingStream(id, channel, bytes, count, (expired) => this.#onTimeout(expired))
+    stream.observer = observer
+    observer?.onStart?.()
+    this.#streams.set(id, stream)
     this.#queuedBytes += bytes.length
     this.#link.wake()
     return id
@@ -168,6 +180,7 @@ export class OutgoingStreams {
     this.#options.senders.delete(stream.id)
     this.#queuedBytes -= stream.bytes.length
     if (this.#streams.size > 0) this.#link.wake()
+    stream.observer?.onEnd?.()
   }
 
   /** Writes chunks of the active streams round-robin, up to the budget. Returns true if only the budget stopped it. */
@@ -178,20 +191,24 @@ export class OutgoingStreams {
     for (const stream of this.#streams.values()) {
       if (active.length === activeStreams) break
       active.push(stream)
-      inFlight += stream.next - stream.contiguous
+      inFlight += Math.min(stream.bytes.length, (stream.next - stream.contiguous) * this.#chunkBytes)
     }
     const sentMs = Math.floor(this.#options.runtime.nowMs())
-    const windowChunks = Math.max(activeStreams, Math.floor(windowBytes / this.#chunkBytes))
+    // A small window admits fewer chunks than there are streams, and each must show progress.
+    active.sort((one, other) => one.lastWrite - other.lastWrite)
+    const windowBytes = this.#window.bytesAt(sentMs)
     for (let wrote = true; wrote; ) {
       wrote = false
       for (const stream of active) {
         if (stream.next >= stream.count) continue
         // The chunks may only be late, so resend one after the first timeout, and twice as many after each further one.
         if (stream.resends > 0 && stream.next - stream.contiguous >= 2 ** (stream.resends - 1)) continue
-        if (inFlight >= windowChunks) return false
+        const bytes = Math.min(stream.bytes.length, this.#chunkBytes)
+        if (inFlight + bytes > windowBytes) return false
         if (remainingBytes <= 0) return true
         remainingBytes -= this.#write(stream, stream.next++, sentMs)
-        inFlight++
+        stream.lastWrite = ++this.#writes
+        inFlight += bytes
         wrote = true
       }
     }
@@ -248,6 +265,11 @@ export class OutgoingStreams {
     if (elapsedMs >= 0)
       this.#roundTripMs =
         elapsedMs > this.#roundTripMs ? elapsedMs : this.#roundTripMs + (elapsedMs - this.#roundTripMs) / 8
+    if (contiguous > stream.contiguous && elapsedMs >= 0 && state !== AckState.refused) {
+      const bytes = Math.min(stream.bytes.length, (contiguous - stream.contiguous) * this.#chunkBytes)
+      this.#window.acknowledged(bytes, elapsedMs, sentMs + elapsedMs)
+      stream.observer?.onProgress()
+    }
     if (state !== AckState.progress) {
       if (state === AckState.refused) this.#options.counters.bulkAbandoned++
       this.#drop(stream)
@@ -361,7 +383,7 @@ export class IncomingStreams {
   }
 
   /** Buffers a chunk, and delivers the message if it is now complete. */
-  receiveChunk(reader: FrameReader, deliver: (channel: number, body: Uint8Array) => void): void {
+  receiveChunk(reader: FrameReader, { deliver, onPartial }: BulkReceiver): void {
     const session = reader.u32()
     const id = reader.varint()
     const index = reader.varint()
@@ -422,7 +444,10 @@ export class IncomingStreams {
       while (stream.chunks.has(stream.contiguous)) stream.contiguous++
     }
     if (stream.chunks.size < count) {
-      this.#ack(key, session, id, AckState.progress, stream.contiguous, stream.chunks.size)
+      const start = stream.chunks.get(0)
+      if (start === undefined || onPartial(channel, start))
+        this.#ack(key, session, id, AckState.progress, stream.contiguous, stream.chunks.size)
+      else this.#refuse(stream)
       return
     }
     const body = this.#concatenate(stream)

@@ -65,6 +65,25 @@ export interface RequestOptions {
    * `control`.
    */
   readonly lane?: 'control' | 'bulk' | undefined
+  /**
+   * Called when a chunk of the request or of its reply has arrived. With it, the timeout restarts at each chunk.
+   * @internal
+   */
+  readonly onProgress?: (() => void) | undefined
+}
+
+/** Follows a message through the bulk lane. Nothing is called for a message that fits in a frame, or is dropped. */
+export interface TransferObserver {
+  readonly onStart?: () => void
+  /** The peer has acknowledged more of the message. */
+  readonly onProgress: () => void
+  /** The message has been delivered or abandoned. */
+  readonly onEnd?: () => void
+}
+
+/** A messenger that reports on the one-way messages that it sends in chunks. */
+export interface ObservedMessenger extends MessengerFace {
+  send(to: Address, channel: Channel, body: Uint8Array, observer?: TransferObserver): void
 }
 
 /** Describes input that this node rejected or, with kind `refused-by-peer`, a peer's rejection of this node. */

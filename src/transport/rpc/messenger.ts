@@ -35,6 +35,7 @@ import {
   type PeerListener,
   type RequestHandler,
   type RequestOptions,
+  type TransferObserver,
 } from './messenger-types.js'
 import type { Peer } from './peer.js'
 import { PeerTraffic } from './peer-traffic.js'
@@ -246,12 +247,13 @@ export class Messenger implements MessengerFace {
     this.#peerListeners.push(listener)
   }
 
-  send(to: Address, channel: Channel, body: Uint8Array): void {
+  send(to: Address, channel: Channel, body: Uint8Array, observer?: TransferObserver): void {
     if (this.#state !== 'open' || !this.#policy.hasJoined) {
       this.counters.messagesDropped++
       return
     }
-    if (this.#held === null || channel !== Channel.raft) this.#traffic.send(this.#traffic.peer(to), channel, body)
+    if (this.#held === null || channel !== Channel.raft)
+      this.#traffic.send(this.#traffic.peer(to), channel, body, observer)
     else if (this.#held.push({ to, body: new Uint8Array(body) }) > maxHeldMessages) {
       this.#held.shift()
       this.counters.messagesDropped++
@@ -429,7 +431,10 @@ export class Messenger implements MessengerFace {
     }
     switch (channel) {
       case SystemChannel.chunk:
-        this.#traffic.receiveChunk(peer, reader, (inner, body) => this.#handleReassembled(peer, inner, body, trust))
+        this.#traffic.receiveChunk(peer, reader, {
+          deliver: (inner, body) => this.#handleReassembled(peer, inner, body, trust),
+          onPartial: (inner, start) => inner !== SystemChannel.reply || this.#requests.onPartialReply(peer, start),
+        })
         return
       case SystemChannel.chunkAck:
         this.#traffic.receiveChunkAck(reader)

@@ -10,10 +10,19 @@
  */
 import { queueMicrotask, type Runtime } from '../../base/runtime.js'
 import type { Address, Transport } from '../transport.js'
-import { type BulkLink, type BulkOptions, IncomingStreams, maxStreamId, OutgoingStreams, receiveAck } from './bulk.js'
+import {
+  type BulkLink,
+  type BulkOptions,
+  type BulkReceiver,
+  IncomingStreams,
+  maxStreamId,
+  OutgoingStreams,
+  receiveAck,
+} from './bulk.js'
 import { Deadlines } from './deadlines.js'
 import { FrameBuilder, type FrameReader } from './frame.js'
 import type { MessengerCounters } from './messenger-counters.js'
+import type { TransferObserver } from './messenger-types.js'
 import { Peer } from './peer.js'
 
 /** The most bytes that the bulk lane sends to one peer in one event loop tick. */
@@ -140,8 +149,9 @@ export class PeerTraffic {
   }
 
   /** Queues an encoded message, in chunks if it is larger than a frame. Returns false if a limit is exceeded. */
-  send(peer: Peer, channel: number, body: Uint8Array): boolean {
-    if (body.length > peer.builder.maxBodyBytes) return this.sendBulk(peer, channel, new Uint8Array(body)) !== null
+  send(peer: Peer, channel: number, body: Uint8Array, observer?: TransferObserver): boolean {
+    if (body.length > peer.builder.maxBodyBytes)
+      return this.sendBulk(peer, channel, new Uint8Array(body), observer) !== null
     const builder = this.begin(peer, channel, body.length)
     if (builder === null) return false
     builder.raw(body)
@@ -168,10 +178,10 @@ export class PeerTraffic {
    * Queues a message in the bulk lane and takes ownership of its bytes. Returns its stream id, or null if the lane is
    * full.
    */
-  sendBulk(peer: Peer, channel: number, body: Uint8Array): number | null {
+  sendBulk(peer: Peer, channel: number, body: Uint8Array, observer?: TransferObserver): number | null {
     if (this.#closed) return null
     peer.outgoing ??= new OutgoingStreams(this.#bulkLink(peer), this.#bulkOptions)
-    const stream = peer.outgoing.enqueue(channel, body)
+    const stream = peer.outgoing.enqueue(channel, body, observer)
     if (stream === null) this.#counters.messagesDropped++
     return stream
   }
@@ -184,9 +194,9 @@ export class PeerTraffic {
     }
   }
 
-  receiveChunk(peer: Peer, reader: FrameReader, deliver: (channel: number, body: Uint8Array) => void): void {
+  receiveChunk(peer: Peer, reader: FrameReader, receiver: BulkReceiver): void {
     peer.incoming ??= new IncomingStreams(this.#bulkLink(peer), this.#bulkOptions)
-    peer.incoming.receiveChunk(reader, deliver)
+    peer.incoming.receiveChunk(reader, receiver)
   }
 
   receiveChunkAck(reader: FrameReader): void {

@@ -18,6 +18,7 @@
  */
 
 import { isBytes } from '../../base/bytes.js'
+import { Reader } from '../../base/codec.js'
 import {
   ClosedError,
   CorruptionError,
@@ -62,6 +63,7 @@ class PendingRequest extends Deadline {
   readonly reject: (error: unknown) => void
   stopListening: (() => void) | null = null
   stream: number | null = null
+  onProgress: (() => void) | undefined
 
   constructor(
     requests: Requests,
@@ -186,6 +188,7 @@ export class Requests {
       const peer = this.#traffic.peer(to)
       const id = this.#newId()
       const pending = new PendingRequest(this, peer, id, method, timeoutMs, resolve, reject)
+      pending.onProgress = options?.onProgress
       if (!this.#send(pending, methodBytes, payload, options?.lane === 'bulk')) {
         reject(new OverloadedError(`The bulk lane to ${to} is full: retry later`))
         return
@@ -224,8 +227,17 @@ export class Requests {
     body[offset++] = method.length
     body.set(method, offset)
     body.set(payload, offset + method.length)
-    pending.stream = this.#traffic.sendBulk(peer, SystemChannel.request, body)
+    pending.stream = this.#traffic.sendBulk(peer, SystemChannel.request, body, {
+      onProgress: () => this.#recordProgress(pending),
+    })
     return pending.stream !== null
+  }
+
+  #recordProgress(pending: PendingRequest): void {
+    if (pending.onProgress === undefined) return
+    this.#traffic.deadlines.remove(pending)
+    this.#traffic.deadlines.add(pending, pending.timeoutMs)
+    pending.onProgress()
   }
 
   /** Removes all state of a request. The caller then resolves or rejects it. */
@@ -329,10 +341,27 @@ export class Requests {
     }
   }
 
+  /**
+   * Records that more of a reply has arrived, and returns whether its request still waits. The rest of an unwanted
+   * reply would take the link from the request that has replaced it.
+   */
+  onPartialReply(peer: Peer, start: Uint8Array): boolean {
+    const reader = new Reader(start)
+    const session = reader.u32()
+    const pending = this.#pending.get(reader.varint())
+    if (!this.#isAwaited(pending, session, peer)) return false
+    this.#recordProgress(pending)
+    return true
+  }
+
+  #isAwaited(pending: PendingRequest | undefined, session: number, from: Peer): pending is PendingRequest {
+    return pending !== undefined && session === this.#traffic.session && isSameNode(pending.peer, from)
+  }
+
   #onReply(peer: Peer, reader: FrameReader, channel: number): void {
     const session = reader.u32()
     const pending = this.#pending.get(reader.varint())
-    if (pending === undefined || session !== this.#traffic.session || !isSameNode(pending.peer, peer)) {
+    if (!this.#isAwaited(pending, session, peer)) {
       this.#counters.repliesIgnored++
       return
     }

@@ -112,6 +112,9 @@ describe('Messenger: bulk lane', () => {
   it('sends at most 256 KiB plus one chunk per tick, and stops at its window without acknowledgements', async () => {
     const world = new World()
     const [a] = await echoes(world)
+    // The window opens fully on a quick link.
+    await world.runtime.settle(a.messenger.request('b', 'echo', pattern(3_000_000)))
+    a.transport.sent.length = 0
     world.network.cut('b', 'a', { oneWay: true })
     ignoreRejection(a.messenger.request('b', 'echo', pattern(20_000_000), { lane: 'bulk', timeoutMs: 200 }))
     await world.runtime.advance(100)
@@ -119,6 +122,19 @@ describe('Messenger: bulk lane', () => {
     expect(Math.max(...bytes)).to.be.at.most(256 * 1024 + 65_536)
     const total = bytes.reduce((sum, each) => sum + each, 0)
     expect(total).to.be.within(1024 * 1024 - 65_536, 1024 * 1024 + 65_536)
+    await world.close()
+  })
+
+  it('stops a reply whose request has been cancelled', async () => {
+    const world = new World(1, { faults: { minDelayMs: 1, maxDelayMs: 1 } })
+    const [a, b] = await echoes(world)
+    b.messenger.handle('large', () => pattern(5_000_000))
+    const cancel = new AbortController()
+    ignoreRejection(
+      a.messenger.request('b', 'large', pattern(1), { signal: cancel.signal, onProgress: () => cancel.abort() }),
+    )
+    await world.runtime.advance(1000)
+    expect(b.messenger.counters.bytesSent).to.be.within(65_536, 500_000)
     await world.close()
   })
 
