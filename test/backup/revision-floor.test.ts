@@ -40,7 +40,8 @@ async function useRevisions(node: Node, { Queue }: typeof currentBuild, name: st
   await events.return!()
   const second = await kv.put(name, 'second', { ifRevision: revision })
   const seen: number[] = []
-  for await (const event of kv.watch({ prefix: name, cursor: cursor! })) if ('revision' in event && seen.push(event.revision) === 2) break
+  for await (const event of kv.watch({ prefix: name, cursor: cursor! }))
+    if ('revision' in event && seen.push(event.revision) === 2) break
   expect(seen).to.deep.equal([revision, second.revision])
   await kv.transaction(async (tx) => tx.put(`${name}/copy`, (await tx.get(name))!.value))
   const snapshot = await kv.snapshot()

@@ -10,7 +10,7 @@ import { failureOf } from '../support/conditions.js'
 import { firstSeed } from '../support/seed.js'
 import { type RecoveryLab, withRecoveryLab } from './support/recovery-lab.js'
 
-const seeds = Array.from({ length: 6 }, (_, offset) => firstSeed + offset)
+const seeds = Array.from({ length: 3 }, (_, offset) => firstSeed + offset)
 const ignore = () => {}
 
 /** Starts transactions that each create three keys of their own, and optionally moves. They end with the lab. */

@@ -1,14 +1,20 @@
-/** Tests `quorate recover --to` and `recoverToBackup` on real directories. */
+/** Tests both forms of `quorate recover`, and their functions, on real directories. */
 import { createHash, randomBytes } from 'node:crypto'
 import { createWriteStream, readdirSync, readFileSync, statSync } from 'node:fs'
 import { mkdir, rename, rm, symlink, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect } from 'chai'
+import { identifyBackup } from '../../src/backup/restore.js'
+import { encodeLineage, lineageKey } from '../../src/engine/old-copies/own-lineage.js'
+import { DataDirectory } from '../../src/engine/storage/directory/data-directory.js'
 import { inspectFolder, openLocal, recoverFromQuorumLoss, recoverToBackup } from '../../src/index.js'
+import { encodeMoveEntry, MoveAction } from '../../src/kv/codec/move-entry.js'
+import { encodeRestoreEntry, RestoreAction } from '../../src/kv/codec/restore-entry.js'
+import { EntryKind } from '../../src/raft/types.js'
 import { endOf } from '../support/child.js'
 import { failureOf } from '../support/conditions.js'
 import { withTempDirectory } from '../support/directories.js'
-import { locationsOf, releases, unpackRelease } from '../support/release-directories.js'
+import { locationsOf, unpackRelease } from '../support/release-directories.js'
 import { currentBuild, lastRelease, releaseCommits, releasedBuild } from '../support/released-build.js'
 import { type Site, withSite } from '../support/site.js'
 import { start } from './support.js'
@@ -48,6 +54,64 @@ async function fill(site: Site, replicas: number, { openNode, tcp } = currentBui
   return values
 }
 
+/** Appends commands to a group's log in a stopped node's directory. */
+async function append(location: string, group: number, ...commands: Uint8Array[]): Promise<void> {
+  const directory = await DataDirectory.open(location, undefined, 0)
+  const { hardState, lastIndex } = (await directory.raftLog.load(group))!
+  const entries = commands.map((data, at) => ({
+    term: hardState.term,
+    index: lastIndex + 1 + at,
+    kind: EntryKind.command,
+    data,
+  }))
+  await directory.raftLog.write([{ group, work: { sequence: 1, hardState, reset: null, truncateFrom: null, entries } }])
+  await directory.close()
+}
+
+describe('recovery in place', () => {
+  it('keeps a group whose log cannot be replayed, and raises the revisions of the others', () =>
+    withSite(async (site) => {
+      await fill(site, 2)
+      const location = site.location('a')
+      await append(location, 2, Uint8Array.of(2))
+      const { code, error } = await recover(site, 'a --yes')
+      expect(code).to.equal(0)
+      expect(error).to.match(/warning: .*group 2 .* is corrupt/)
+      expect((await inspectFolder({ location })).missing).to.deep.equal([])
+      expect((await (await site.open('a')).kv.put('a', 'in group 1')).revision).to.be.above(2 ** 50)
+    }))
+
+  it('starts a shard empty that its destination never received, but only on request', () =>
+    withSite(async (site) => {
+      await site.assignAddresses('a')
+      await (await site.open('a', { bootstrap: { groups: 2, shards: 2 } })).kv.put('a', 'in shard 0')
+      await site.close('a')
+      const location = site.location('a')
+      await append(location, 1, encodeMoveEntry(0, 2, { action: MoveAction.refuse, group: 2 }))
+      expect(await failureOf(recoverFromQuorumLoss({ location }))).to.include({ code: 'GROUPS_LOST' })
+      await recoverFromQuorumLoss({ location, acceptLostGroups: true })
+      const { kv, cluster } = await site.open('a')
+      expect((await kv.put('a', 'again')).version).to.equal(1)
+      await cluster.moveShard(0, 2)
+      expect(await kv.count({})).to.equal(1)
+    }))
+
+  it('lets an interrupted restore be repeated, of which no backup can be made', () =>
+    withSite(async (site) => {
+      const [location, file] = [site.location('a'), site.location('backup')]
+      const [node] = await site.bootstrap('a')
+      await node!.cluster.backup(createWriteStream(file))
+      await site.close('a')
+      const id = Buffer.from(await identifyBackup(file), 'hex')
+      await append(location, 1, encodeRestoreEntry(id, { action: RestoreAction.begin, revision: 0, shards: [] }))
+      expect((await recover(site, 'a --to new')).error).to.include('is being restored')
+      await recoverFromQuorumLoss({ location })
+      const { kv, cluster } = await site.open('a')
+      await cluster.restore(file)
+      expect((await kv.put('key', 'value')).revision).to.be.above(2 ** 50)
+    }))
+})
+
 describe('quorate recover --to', () => {
   it('merges directories of the last release without changing them, and omits a group only on request', async function () {
     const released = await releasedBuild(this, releaseCommits[lastRelease])
@@ -73,7 +137,7 @@ describe('quorate recover --to', () => {
     })
   })
 
-  for (const commit of [...releases, releaseCommits['0.2.0']])
+  for (const commit of Object.values(releaseCommits))
     it(`reads the killed cluster of ${commit} without upgrading it`, () =>
       withTempDirectory(async (directory) => {
         const { entries, deletedKeys } = await unpackRelease('cluster-killed', directory, commit)
@@ -109,6 +173,16 @@ describe('quorate recover --to', () => {
       for (const name of ['replica', 'directory'])
         expect(await restored(site.location(name), keys)).to.deep.equal(values)
       expect(await failureOf(merge('none', [location]))).to.include({ code: 'CORRUPTION' })
+    }))
+
+  it('uses a recognized old copy, but does not count it towards a majority', () =>
+    withSite(async (site) => {
+      await fill(site, 2)
+      const directory = await DataDirectory.open(site.location('a'), undefined, 0)
+      const lineage = { directoryId: 0, generation: 1, runs: [], witness: 'b', held: [{ group: 1, incarnation: 0 }] }
+      await directory.storeRecord(lineageKey, encodeLineage(lineage)).finally(() => directory.close())
+      expect((await recover(site, 'a b --to both')).out).to.match(/may be missing\n.*a majority survived\n/)
+      expect((await recover(site, 'a --to alone')).out).to.include('200 entries')
     }))
 
   it('refuses wrong arguments, other clusters and running nodes, and leaves nothing behind', () =>
