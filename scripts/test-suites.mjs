@@ -33,6 +33,7 @@ const slow = [
   'spark/failures',
   'integration/cluster/upgrade-from-release',
   'integration/cluster/upgrade-to-relay',
+  'integration/cluster/upgrade-to-zones',
   'integration/cluster/upgrade-from-last-release',
   'integration/cluster/bootstrap',
   'integration/cluster/early-calls',
