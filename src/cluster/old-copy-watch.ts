@@ -52,7 +52,11 @@ export class OldCopyWatch {
     const { engine, host, router, runtime, timers, messenger } = this.#context
     const { copyGuard } = engine
     // The requests of a node that may be a clone go out only when its hold ends.
-    if (messenger.isHeld) this.#startedMs = runtime.nowMs()
+    if (messenger.isHeld) {
+      this.#startedMs = runtime.nowMs()
+      copyGuard.abstainsUntilMs = this.#startedMs + timers.electionTimeoutMs
+    }
+    if (this.#peers.every((node) => copyGuard.hasHeard(node))) copyGuard.abstainsUntilMs = Number.NEGATIVE_INFINITY
     for (const node of this.#peers) if (!copyGuard.isKnownTo(node)) host.requestStamps(node)
     copyGuard.prune((node) => router.node(node) !== undefined)
     if (!this.#isStoring) inBackground(this.#store())

@@ -82,6 +82,7 @@ export class RaftMessenger {
     const { runtime, addresses, replicaOf, onMessage } = this.#options
     const nowMs = runtime.nowMs()
     addresses.recordContact(nodeId, address)
+    const isAbstaining = nowMs < (this.#options.stamps.abstainsUntilMs ?? nowMs)
     const reader = new Reader(body)
     // 0.1.0 names no addressee.
     let addressee: number | undefined
@@ -105,6 +106,7 @@ export class RaftMessenger {
       if (replica === undefined || replica.stopped || replica.incarnation !== receiverIncarnation) continue
       if (addressee !== undefined && addressee !== addresseeOf(replica.member)) continue
       if (message.type === 'heartbeat' && message.isQuiesced) this.#liveness.recordQuiesced(nodeId)
+      if (isAbstaining && isOfElection(message)) continue
       onMessage(replica, message, nowMs)
     }
   }
@@ -228,6 +230,11 @@ export class RaftMessenger {
     this.#stopped = true
     this.#liveness.stop()
   }
+}
+
+/** A replica that gets none of these messages neither votes nor campaigns, unless a leader hands over. */
+function isOfElection(message: Message): boolean {
+  return message.type === 'vote-request' ? !message.transfer : message.type.startsWith('pre-vote')
 }
 
 /** Incarnation numbers come from the network, so the cache is cleared when it exceeds this size. */

@@ -3,6 +3,7 @@ import { expect } from 'chai'
 import { takeImage } from '../../sim/nodes/disk/disk-image.js'
 import { Writer } from '../../src/base/codec.js'
 import { Host } from '../../src/engine/host.js'
+import { CopyGuard } from '../../src/engine/old-copies/copy-guard.js'
 import { DataDirectory } from '../../src/engine/storage/directory/data-directory.js'
 import { Messenger } from '../../src/transport/rpc/messenger.js'
 import { HealthLab, healthScenario } from './support/health-lab.js'
@@ -55,6 +56,51 @@ describe('an old copy of a data directory', () => {
     expect(heldGroups(lab, 1)).to.deep.equal([0, 1])
     expect(lab.status(2).troubles.filter(({ code }) => code === 'OLD_COPY')).to.deep.equal([])
     expect(lab.status(2).groups.map(({ leader }) => leader)).to.deep.equal([null, null])
+  })
+
+  healthScenario(
+    'waits for a slow witness, even if the search for a clone has delayed its first message',
+    async (lab) => {
+      const outsider = await lab.add()
+      await (await lab.controller()).drain(lab.status(outsider).id)
+      lab.crash(2)
+      const revert = await outdatedImage(lab, 1)
+      lab.crash(0)
+      revert()
+      lab.disconnect(1)
+      await startAndWait(lab, 2, 1)
+      const heal = lab.silence(lab.status(outsider).id, 'n2')
+      let hasSpoken = false
+      lab.seams.replace(CopyGuard, 'admit', (admit) => {
+        return function (node, exchange) {
+          hasSpoken ||= node === 'n2'
+          return admit.call(this, node, exchange)
+        }
+      })
+      lab.connect(1)
+      await lab.eventually('the copy speaks', 20_000, () => hasSpoken)
+      await lab.sleep(500)
+      expect(lab.status(2).groups.map(({ leader }) => leader)).to.deep.equal([null, null])
+      heal()
+      await lab.eventually('the copy is recognized', 300, () => heldGroups(lab, 1).length === 2)
+    },
+  )
+
+  healthScenario('can be exchanged for the right directory while it waits', async (lab) => {
+    const revert = await outdatedImage(lab, 1)
+    lab.crash(0)
+    lab.crash(1)
+    const putBack = takeImage(lab.disk(1))
+    revert()
+    for (let starts = 0; starts < 2; starts++) {
+      await startAndWait(lab, 1)
+      expect(heldGroups(lab, 1)).to.deep.equal([0, 1])
+      lab.crash(1)
+    }
+    putBack()
+    await startAndWait(lab, 1)
+    expect(suspicions(lab, 1)).to.equal(0)
+    await lab.write()
   })
 
   healthScenario('is not refilled twice when a second witness returns later', async (lab) => {

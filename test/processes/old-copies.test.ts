@@ -58,7 +58,7 @@ describe('a process on an old copy of its data directory', () => {
       const { location } = b
       const backup = `${location}-backup`
       await recoverToBackup([location], createWriteStream(backup))
-      expect(await verifyBackup(createReadStream(backup))).to.include({ keys: 1 })
+      expect(await verifyBackup(createReadStream(backup))).to.include({ entries: 1 })
       expect((await recoverFromQuorumLoss({ location })).missing).to.deep.equal([])
       const node = await openNode({ location, transport: tcp({ listen: '127.0.0.1:0' }), requestTimeoutMs: 30_000 })
       try {

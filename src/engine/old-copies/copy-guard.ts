@@ -6,6 +6,8 @@
  * 1. The remembered stamp is compared before any message of its bundle is delivered. An old copy therefore neither
  *    answers a node that knew a later state of it, nor counts that node's vote.
  * 2. A held replica never runs again. Its log and state stay until cluster/old-copy-watch.ts destroys it.
+ * 3. A directory issues no stamp until it has a replica that is not held. An old copy that only waits therefore leaves
+ *    no trace on its peers, and the right directory can still take its place.
  */
 import { CorruptionError } from '../../base/errors.js'
 import type { NodeId } from '../../base/node-id.js'
@@ -37,6 +39,9 @@ export class CopyGuard implements BundleStamps {
   readonly #shown = new Map<NodeId, Stamp>()
   #isStarted = false
   #isReplicated = true
+  #hasParticipated = false
+  /** Until then, the node waits for witnesses that have not responded. */
+  abstainsUntilMs = Number.NEGATIVE_INFINITY
 
   constructor(options: CopyGuardOptions) {
     this.#options = options
@@ -69,10 +74,19 @@ export class CopyGuard implements BundleStamps {
     )
   }
 
+  #stamp(): Stamp {
+    this.#hasParticipated ||= this.#options.incarnations().liveGroups.some((group) => !this.isHeld(group))
+    return this.#hasParticipated ? this.#lineage.stamp() : emptyStamp(this.#lineage.directoryId)
+  }
+
+  hasHeard(node: NodeId): boolean {
+    return this.#shown.has(node)
+  }
+
   /** Whether a node has shown that it remembers this directory's current state. */
   isKnownTo(node: NodeId): boolean {
     const shown = this.#shown.get(node)
-    return shown !== undefined && !isLater(this.#lineage.stamp(), shown)
+    return shown !== undefined && !isLater(this.#stamp(), shown)
   }
 
   /** Limits what is kept about nodes that are not in the cluster map. */
@@ -86,7 +100,7 @@ export class CopyGuard implements BundleStamps {
   exchangeFor(node: NodeId, wantsReply: boolean): StampExchange | undefined {
     if (!this.#isStarted) return undefined
     const comparedPosition = this.#shown.get(node)?.position ?? 0
-    return { own: this.#lineage.stamp(), remembered: this.peers.of(node), comparedPosition, wantsReply }
+    return { own: this.#stamp(), remembered: this.peers.of(node), comparedPosition, wantsReply }
   }
 
   admit(node: NodeId, exchange: StampExchange): boolean {
@@ -110,6 +124,7 @@ export class CopyGuard implements BundleStamps {
     )
     const added = groups.map((group) => ({ group, incarnation: incarnations.incarnationOf(group)! }))
     this.#lineage.beginGeneration(lacked, witness, [...this.held, ...added])
+    this.#hasParticipated = false
     for (const group of groups) {
       replicaOf(group)?.stop()
       incarnations.restart(group)

@@ -41,6 +41,8 @@ export interface StampExchange {
 
 /** Supplies and examines the stamps with which bundles begin. */
 export interface BundleStamps {
+  /** Until this time, the node takes part in no election, except one that a leader has requested. */
+  readonly abstainsUntilMs?: number
   exchangeFor(node: NodeId, wantsReply: boolean): StampExchange | undefined
   /** Returns whether the bundle's messages may be delivered. It may stop replicas. */
   admit(node: NodeId, exchange: StampExchange): boolean
