@@ -7,6 +7,8 @@
  * 1. A held node sends no Raft message and does not advertise its address, so it changes nothing on its peers.
  * 2. A node is stopped only because another process with its id has responded. Silence can only delay it.
  * 3. One peer's response is enough to end the hold, and held nodes respond, so the check needs no quorum.
+ * 4. A directory that was refused away from its last address opens only there, because a supervisor restarts a clone
+ *    until its original is down for a moment.
  */
 import { inBackground } from '../../base/background.js'
 import { ControlLoop } from '../../base/control-loop.js'
@@ -28,7 +30,8 @@ export interface CloneGuardOptions extends MemberContext {
   readonly hints: readonly Address[]
   /** Whether the data directory was empty, so that it is no copy. */
   readonly isNew: boolean
-  readonly stop: (error: RefusedError) => void
+  /** Stops the node at once, and reports the error when `recorded` has resolved. */
+  readonly stop: (error: RefusedError, recorded?: Promise<void>) => void
 }
 
 /** One search for the original. The node is held while it lasts. */
@@ -76,6 +79,13 @@ export class CloneGuard {
     return this.#options.router.map.nodes.every(({ id }) => id === this.#options.nodeId)
   }
 
+  /** The address at which this directory last took part in its cluster, if it is somewhere else now. */
+  get #leftAddress(): Address | undefined {
+    const { directory, ownAddress } = this.#options
+    const last = directory.advertisedAddress()?.address
+    return last === undefined || isSameAddress(last, ownAddress.address) ? undefined : last
+  }
+
   /** Returns the address that a map lists for this data directory. */
   #addressIn({ nodes }: ClusterMap): Address | undefined {
     const { nodeId, directoryId } = this.#self()
@@ -105,6 +115,12 @@ export class CloneGuard {
 
   /** Starts the search. At a new address it waits for the first round, so that most clones never open. */
   async start(): Promise<void> {
+    const { nodeId, directory, stop } = this.#options
+    const mark = directory.cloneMark()
+    if (mark !== undefined && this.#leftAddress !== undefined) {
+      const text = `Node ${nodeId} of this cluster was already running at ${mark.original}, so ${directory.location} was refused as a second copy of its data directory. To add or replace a node, start it with another, empty directory and \`seeds\`. If this is the only copy left, keep it: it still opens at its last address, ${this.#leftAddress}, and a recovery accepts it`
+      return stop(new RefusedError('ID_IN_USE', text))
+    }
     const round = this.#askAll()
     if (this.#hasMoved) await Promise.race([round, this.ended])
     else inBackground(round)
@@ -232,15 +248,20 @@ export class CloneGuard {
   #release(search: Search): void {
     if (this.#search !== search) return
     this.#search = undefined
-    this.#options.messenger.release()
+    const { messenger, directory } = this.#options
+    messenger.release()
+    // The directory reports a failed write itself.
+    if (directory.cloneMark() !== undefined) directory.storeCloneMark(null).catch(() => {})
     this.#ended.resolve()
   }
 
   #refuse(search: Search, address: Address): void {
     if (this.#search !== search) return
-    const { nodeId, directory, stop } = this.#options
+    const { nodeId, directory, router, stop } = this.#options
+    const mark = { clusterId: router.map.clusterId, original: address }
+    const recorded = this.#leftAddress === undefined ? undefined : directory.storeCloneMark(mark).catch(() => {})
     const text = `Node ${nodeId} of this cluster is already running at ${address}, so ${directory.location} is a second copy of its data directory. To add a node, start it with an empty directory, a new \`id\` and \`seeds\`. To move a node, stop it before you copy its directory`
-    stop(new RefusedError('ID_IN_USE', text))
+    stop(new RefusedError('ID_IN_USE', text), recorded)
   }
 
   /** A node that is held stays held. */

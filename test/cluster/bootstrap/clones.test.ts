@@ -26,6 +26,19 @@ describe('a clone', () => {
     await lab.until(() => problemsOf(a) === '')
   })
 
+  scenario('stays refused while its original is down, except at its last address or after a recovery', async (lab) => {
+    const [, b] = await lab.grow()
+    const clone = lab.copyOf(b).start()
+    await expectRefused(lab, clone, b)
+    b.kill()
+    await lab.expectError(clone.kill().start(), 'ID_IN_USE')
+    expect(clone.raftMessages).to.equal(0)
+    const recovered = lab.copyOf(clone, 'recovered')
+    await lab.recover(recovered)
+    await lab.expectServing([recovered.start()])
+    for (const address of ['b', 'later']) await lab.expectServing([move(clone, address).start()])
+  })
+
   scenario('is refused if its original has moved since the copy, even at the address in the copy', async (lab) => {
     const [, b] = await lab.grow()
     const clones = [lab.copyOf(b), lab.copyOf(b, 'b')]
@@ -102,6 +115,8 @@ describe('a clone', () => {
     await lab.expectError(b, 'ID_IN_USE', 3000)
     await lab.sleep(5000)
     await lab.expectServing([a, copy, c])
+    copy.kill()
+    await lab.expectServing([move(b, 'later').start()])
   })
 })
 

@@ -5,6 +5,7 @@ import { generateNodePlan } from '../../../sim/nodes/plan.js'
 import { Seams } from '../../../sim/nodes/seams.js'
 import { SideMachine } from '../../../sim/nodes/side-machine.js'
 import { SimulatedProcess, World } from '../../../sim/nodes/world.js'
+import { recoverFromQuorumLoss } from '../../../src/cluster/recovery.js'
 import { JobRunner } from '../../../src/mapreduce/runner.js'
 import { loadForSimulation } from '../../../src/node/open-node.js'
 import { notReadyReasons } from '../../../src/status/findings.js'
@@ -35,6 +36,12 @@ export class IdentityLab {
     await this.call(a.node!.kv.put('order', 'paid'))
     await this.sleep(3000)
     return [a, b, c]
+  }
+
+  async recover(machine: SideMachine): Promise<void> {
+    const runtime = new SimulatedProcess(this.world, 'operator', 1, 1)
+    const openDatabase = machine.kill().disk.opener(runtime)
+    await this.call(recoverFromQuorumLoss({ location: `/simulated/${machine.id}`, runtime, openDatabase }))
   }
 
   call<Result>(work: Promise<Result>): Promise<Result> {

@@ -2,7 +2,6 @@
 import { expect } from 'chai'
 import type { SideMachine } from '../../../sim/nodes/side-machine.js'
 import { SimulatedProcess } from '../../../sim/nodes/world.js'
-import { recoverFromQuorumLoss } from '../../../src/cluster/recovery.js'
 import { openNode } from '../../../src/index.js'
 import { failureOf } from '../../support/conditions.js'
 import { type IdentityLab, scenario } from './identity-lab.js'
@@ -95,9 +94,7 @@ describe('a first node that starts with an empty directory', () => {
 
   scenario('keeps serving after a recovery', async (lab) => {
     const { empty, expectSpared } = await startUnnoticed(lab)
-    const runtime = new SimulatedProcess(lab.world, 'operator', 1, 1)
-    const openDatabase = empty.kill().disk.opener(runtime)
-    await lab.call(recoverFromQuorumLoss({ location: '/simulated/a', runtime, openDatabase }))
+    await lab.recover(empty)
     empty.start()
     await expectSpared()
   })

@@ -28,6 +28,7 @@ import {
   readAdvertisedAddress,
   readBootstrapRecord,
 } from './bootstrap-records.js'
+import { type CloneMark, putCloneMark, readCloneMark } from './clone-mark.js'
 import { checkpointsDirectory, type OwnedDirectory, openDirectory, toOpenError } from './directory.js'
 import { currentIdentity, identityKey } from './format-version.js'
 import {
@@ -329,6 +330,18 @@ export class DataDirectory {
   async storeLoneStart(start: LoneStart | null): Promise<void> {
     const batch = this.#batch(this.log)
     putLoneStart(batch, start)
+    await this.#write(batch)
+  }
+
+  /** Returns the record that this directory was refused as a clone in its current cluster. */
+  cloneMark(): CloneMark | undefined {
+    const mark = readCloneMark(this.log)
+    return mark?.clusterId === this.identity()?.clusterId ? mark : undefined
+  }
+
+  async storeCloneMark(mark: CloneMark | null): Promise<void> {
+    const batch = this.#batch(this.log)
+    putCloneMark(batch, mark)
     await this.#write(batch)
   }
 
