@@ -152,6 +152,9 @@ describe('a replica behind links of 0.25 MiB/s', () => {
         lab.crash(2)
         await lab.fill(1, 3 * mib)
         const leader = lab.servers[await lab.leader()]!.replica!
+        if (source !== 'the log') while (leader.core.firstIndex < 5) await lab.fill(1, 3 * mib)
+        // The append that was sent to the dead server would otherwise be resumed.
+        await lab.sleep(20_000)
         const { sentBytes } = lab
         const { appliedIndex } = leader
         lab.linkBytesPerSecond = mib / 4
@@ -162,6 +165,6 @@ describe('a replica behind links of 0.25 MiB/s', () => {
         expect(lab.installs).to.equal(source === 'the log' ? 0 : 1)
         expect((lab.sentBytes - sentBytes) / mib).to.be.below(4)
       },
-      source === 'the log' ? {} : { compactLogBytes: 100_000 },
+      source === 'the log' ? {} : { compactLogBytes: 100_000, historyBytes: 0 },
     )
 })
