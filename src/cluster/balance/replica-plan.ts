@@ -31,12 +31,15 @@ function withReplicasMoved(map: ClusterMap, moved: readonly ClusterGroup[], from
 }
 
 /**
- * Moves one replica to a zone that its group uses less, beginning with the meta group. Returns null if none can move.
- * `able` holds the nodes that are able to take a replica, and `silent` those that do not respond.
+ * Moves replicas to zones that their groups use less: at most one of each group, beginning with the meta group, and at
+ * most one to each node. Returns null if none can move. `able` holds the nodes that are able to take a replica, and
+ * `silent` those that do not respond.
  */
 export function withZonesSpread(map: ClusterMap, able: ReadonlySet<NodeId>, silent = noNodes): ClusterMap | null {
   const zones = new Zones(map)
   const counts = countReplicas(map)
+  const receiving = new Set<NodeId>()
+  let next = map
   // A node that has yet to restart with its zone may turn out to be in the crowded one.
   const targets = availableNodes(map, able).filter(({ id }) => zones.has(id))
   for (const group of map.groups) {
@@ -53,9 +56,13 @@ export function withZonesSpread(map: ClusterMap, able: ReadonlySet<NodeId>, sile
           counts.get(one.to)! - counts.get(other.to)! ||
           counts.get(other.from)! - counts.get(one.from)!,
       )
-    if (best !== undefined) return withReplicasMoved(map, [group], best.from, best.to)
+    if (best === undefined || receiving.has(best.to)) continue
+    const { from, to } = best
+    receiving.add(to)
+    counts.set(from, counts.get(from)! - 1).set(to, counts.get(to)! + 1)
+    next = withReplicasMoved(next, [group], from, to)
   }
-  return null
+  return next === map ? null : { ...next, epoch: map.epoch + 1 }
 }
 
 /**

@@ -105,6 +105,13 @@ describe('placement by zone', () => {
     }
   })
 
+  it('moves the replicas of several groups at once, each to another node', () => {
+    const map = cluster('a1 a2 a3 b1 b2 b3 c1 c2 c3')
+    const { groups } = withZonesSpread(map, everybody(map))!
+    const added = groups.flatMap(({ members }, at) => members.filter((id) => !map.groups[at]!.members.includes(id)))
+    expect(added.length).to.be.above(3).and.equal(new Set(added).size)
+  })
+
   it('waits until every member supports it', () => {
     const old = cluster('a1 a2 b1 c1', {}, zoneProtocolVersion - 1)
     const mixed = ['a1', 'a2', 'b1'].reduce((map, id) => started(map, id), old)
