@@ -4,6 +4,7 @@ import { DataDirectory } from '../../src/engine/storage/directory/data-directory
 import { LogStore } from '../../src/engine/storage/log/log-store.js'
 import type { Store } from '../../src/index.js'
 import { MoveAction } from '../../src/kv/codec/move-entry.js'
+import { inProcess } from '../labs/support/cluster-lab.js'
 import { text } from '../labs/support/kv-helpers.js'
 import { keys, labShards, shardOfKey } from '../labs/support/shard-lab.js'
 import { failureOf } from '../support/conditions.js'
@@ -86,6 +87,24 @@ async function checkServes(lab: RecoveryLab, server: number, shard: number, kept
   expect(await (kv as Store).count({})).to.equal(keys.length)
 }
 
+/** Writes "old" to one key of each group, and returns the keys and a transaction that replaces both values. */
+async function writePair(lab: RecoveryLab, kv: Store) {
+  const groups = await Promise.all(keys.map((key) => lab.groupOf(key)))
+  const pair = [1, 2].map((group) => keys[groups.indexOf(group)]!)
+  for (const key of pair) await kv.put(key, 'old')
+  const replace = (through: Store) =>
+    through.transaction(async (tx) => {
+      for (const key of pair) tx.put(key, 'new')
+    })
+  return { pair, replace }
+}
+
+function expectHalved({ values, inDoubt }: Merged, pair: readonly string[]): void {
+  expect(pair.map((key) => values.get(key))).to.deep.equal(['new', 'old'])
+  expect(inDoubt.map(({ outcome }) => outcome)).to.deep.equal(['partial'])
+  expect(inDoubt[0]!.keys.map(text)).to.include(pair[0])
+}
+
 describe('recovery from the survivors of a simulated cluster', () => {
   for (const seed of seeds) {
     it(`keeps all acknowledged transactions, and halves none, if majorities survive (seed ${seed})`, () =>
@@ -135,6 +154,37 @@ describe('recovery from the survivors of a simulated cluster', () => {
         expect(check(load, merged, beforeMs))
           .to.equal(partial.length)
           .and.be.above(0)
+      },
+      { compactLogBytes: 100_000, flushAfterMs: 50 },
+    ))
+
+  it('lists a transaction that a deposed leader has logged as committed, and that the cluster has aborted', () =>
+    withRecoveryLab(firstSeed, async (lab) => {
+      const { process, node } = lab.servers[lab.holders(1).at(-1)!]!.node
+      const kv = inProcess(process!, node!.kv)
+      const { pair, replace } = await writePair(lab, kv)
+      const leader = lab.muteLeader(1)
+      replace(kv).catch(ignore)
+      await lab.sleep(100)
+      lab.crash(leader)
+      await lab.sleep(20_000)
+      expectHalved(await lab.merge([leader, ...lab.holders(2)]), pair)
+    }))
+
+  it('lists a transaction that a survivor has missed whose compacted log has no other transaction', () =>
+    withRecoveryLab(
+      firstSeed,
+      async (lab) => {
+        const kv = (await lab.createClient()) as Store
+        const { pair, replace } = await writePair(lab, kv)
+        const lagging = lab.holders(2)[0]!
+        while (!lab.isCompacted(lagging, 2)) await kv.put(pair[1]!, 'x'.repeat(10_000))
+        await kv.put(pair[1]!, 'old')
+        await lab.sleep(200)
+        lab.crash(lagging)
+        await replace(kv)
+        await lab.sleep(150)
+        expectHalved(await lab.merge([lagging, ...lab.holders(1)]), pair)
       },
       { compactLogBytes: 100_000, flushAfterMs: 50 },
     ))

@@ -52,7 +52,7 @@ export async function chooseReplicas(survivors: readonly Survivor[], runtime: Ru
       try {
         await verifyState(candidate, runtime, signal)
         const replayed = await ReplayedGroup.open(candidate, runtime, signal)
-        chosen.push({ replayed, ...(await readTraces(candidate, signal)), source: describe(candidate, candidates) })
+        chosen.push({ replayed, traces: await readTraces(candidate, signal), source: describe(candidate, candidates) })
         break
       } catch (error) {
         if (!isDamage(error)) throw error

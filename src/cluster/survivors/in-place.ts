@@ -57,6 +57,9 @@ export async function recoverInPlace(survivor: Survivor, options: InPlaceOptions
   const lost = shardsWith('lost', owners)
   if (lost.length > 0 && !acceptLostGroups)
     throw lossRefusal(location, `complete copy of the moving shards ${lost.join(', ')}`)
+  const outdated = shardsWith('outdated', owners).join(', ')
+  if (outdated !== '')
+    warnOnce('QUORATE_RECOVERY', `${location} has the shards ${outdated} only as they were before their last move`)
   const revision = revisionFloor(highestRevision, runtime)
   const isRestoring =
     map.restore?.isDone === false || [...groups.values()].some((each) => each.machine.restoration.isOpen)

@@ -29,13 +29,8 @@ interface Trace {
   readonly others: readonly number[]
 }
 
-export interface LogTraces {
+export interface TracedGroup {
   readonly traces: readonly Trace[]
-  /** Whether they go back to the group's first entry. */
-  readonly isWhole: boolean
-}
-
-export interface TracedGroup extends LogTraces {
   readonly replayed: ReplayedGroup
 }
 
@@ -43,8 +38,12 @@ export interface TracedGroup extends LogTraces {
 interface Evidence {
   isCommitted: boolean
   readonly keys: string[]
-  /** The shards that have seen the transaction, each with the group in which it did. */
-  readonly seenIn: Map<number, number>
+  /** The shards that have seen the transaction. */
+  readonly seenIn: Set<number>
+  /** The shards that have applied its writes, or still hold them prepared. */
+  readonly keptIn: Set<number>
+  /** The groups that have proof of its commit. */
+  readonly provenIn: Set<number>
 }
 
 /** When a group has this many traces, the older half is dropped. */
@@ -74,10 +73,9 @@ function tracesOf(shard: number, step: Step): Trace[] {
 }
 
 /** Reads the latest steps of transactions from a replica's log, including those that its state has applied. */
-export async function readTraces(replica: StoredReplica, signal: AbortSignal): Promise<LogTraces> {
+export async function readTraces(replica: StoredReplica, signal: AbortSignal): Promise<Trace[]> {
   const { index } = replica.loaded.base
   const traces: Trace[] = []
-  let isWhole = index === 0
   /** The steps for these shards had no effect here, and were sent again to another group. */
   const frozen = new Set<number>()
   for await (const { kind, data } of entriesOf(replica, index + 1, signal)) {
@@ -91,11 +89,9 @@ export async function readTraces(replica: StoredReplica, signal: AbortSignal): P
     for (const { type, shard, value } of readBatch(data).commands)
       if (type === CommandType.step && value![0] === StepMark.none)
         traces.push(...tracesOf(shard, readStep(value!)).filter((each) => each.provesCommit || !frozen.has(shard)))
-    if (traces.length < maxTraces) continue
-    traces.splice(0, traces.length - maxTraces / 2)
-    isWhole = false
+    if (traces.length >= maxTraces) traces.splice(0, traces.length - maxTraces / 2)
   }
-  return { traces, isWhole }
+  return traces
 }
 
 /** Returns the traces of the prepared writes and the commit records that a group's shards still hold. */
@@ -125,11 +121,19 @@ export function settleTransactions(
   const unfinished = groups.flatMap(({ replayed, traces }) => {
     const own = unfinishedIn(replayed, owners)
     for (const { id, shard, provesCommit, keys } of [...traces, ...own]) {
-      const evidence = getOrCreate(known, id, (): Evidence => ({ isCommitted: false, keys: [], seenIn: new Map() }))
+      const evidence = getOrCreate(
+        known,
+        id,
+        (): Evidence => ({ isCommitted: false, keys: [], seenIn: new Set(), keptIn: new Set(), provenIn: new Set() }),
+      )
       evidence.isCommitted ||= provesCommit
       for (const key of keys) evidence.keys.push(key)
-      evidence.seenIn.set(shard, replayed.group)
+      evidence.seenIn.add(shard)
+      if (!provesCommit) continue
+      evidence.keptIn.add(shard)
+      evidence.provenIn.add(replayed.group)
     }
+    for (const { id, shard } of own) known.get(id)!.keptIn.add(shard)
     return own
   })
   const unconfirmed = ({ id, others }: Trace) =>
@@ -137,20 +141,37 @@ export function settleTransactions(
   const committed = new Set(unfinished.map(({ id }) => id).filter((id) => known.get(id)!.isCommitted))
   const doubtful = new Set<string>()
   for (const trace of unfinished) {
-    const { id, shard, others } = trace
+    const { id, shard, others, provesCommit } = trace
     if (committed.has(id) ? unconfirmed(trace).length > 0 : ![shard, ...others].every(isCurrent)) doubtful.add(id)
+    // A deposed leader's log may end with a commit that the cluster never made, and whose parts it then discarded.
+    if (provesCommit && !isCurrent(shard) && !others.every((other) => known.get(id)!.keptIn.has(other)))
+      doubtful.add(id)
   }
-  // A finished transaction that another group's log lacks is either beyond that log's end, or before its start. It
-  // cannot be before the start if it began after the end of a transaction that the other log has.
   for (const { traces } of groups) {
-    const covering = new Set(groups.filter(({ isWhole }) => isWhole).map(({ replayed }) => replayed.group))
+    const hasPassed = progressOf(traces, known)
     for (const trace of traces) {
-      const { isCommitted, seenIn } = known.get(trace.id)!
-      if (isCommitted && unconfirmed(trace).some((shard) => covering.has(owners[shard]!.group))) doubtful.add(trace.id)
-      if (trace.provesCommit) for (const group of seenIn.values()) covering.add(group)
+      const mayLack = (shard: number) => {
+        const { copy, group } = owners[shard]!
+        return copy === 'outdated' || (copy === 'latest' && !hasPassed(group, trace.id))
+      }
+      if (known.get(trace.id)!.isCommitted && unconfirmed(trace).some(mayLack)) doubtful.add(trace.id)
     }
   }
   return { committed, inDoubt: [...doubtful].map((id) => describe(id, known.get(id)!)) }
+}
+
+/**
+ * A transaction of one log that another group's log lacks is either beyond that log's end, or was compacted. Returns a
+ * test for the latter: the other group knows of the commit of a transaction that began here after this one had ended.
+ */
+function progressOf(traces: readonly Trace[], known: ReadonlyMap<string, Evidence>) {
+  const endedAt = new Map<string, number>()
+  const reached = new Map<number, number>()
+  for (const [position, { id, provesCommit }] of traces.entries()) {
+    if (provesCommit) endedAt.set(id, position)
+    else for (const group of known.get(id)!.provenIn) reached.set(group, position)
+  }
+  return (group: number, id: string) => (reached.get(group) ?? -1) > (endedAt.get(id) ?? traces.length)
 }
 
 function describe(id: string, { isCommitted, keys }: Evidence): DoubtfulTransaction {

@@ -48,7 +48,7 @@ export interface DoubtfulTransaction {
   readonly id: string
   /**
    * `discarded`: no decision survived, so the prepared writes were dropped, although the transaction may have
-   * committed. `partial`: it committed, but some of its writes may be missing.
+   * committed. `partial`: some of its writes are in the backup, but others may be missing.
    */
   readonly outcome: 'discarded' | 'partial'
   /** The keys that the transaction is known to write. Those in the lost part of a log are not known. */

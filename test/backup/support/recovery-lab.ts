@@ -34,6 +34,15 @@ export class RecoveryLab extends ShardLab {
     return this.sleep(16_000)
   }
 
+  /** Drops the frames from a group's leader to its followers, and returns the leader. */
+  muteLeader(group: number): number {
+    const followers = this.holders(group)
+    const leader = followers.pop()!
+    for (const server of followers)
+      this.links.silence(this.servers[leader]!.node.address, this.servers[server]!.node.address)
+    return leader
+  }
+
   isCompacted(server: number, group: number): boolean {
     const { disk, logLocation } = this.servers[server]!.node
     return scanLog(disk, logLocation)!.logs.get(group)!.baseIndex > 0
