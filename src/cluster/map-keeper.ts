@@ -213,6 +213,10 @@ export class MapKeeper {
     // The sender may be searching for a node that has just moved.
     this.#adoptLocal()
     if (isTrusted) this.#applyIntroduction(theirs)
+    // The map of an old copy of a data directory may list none of the current nodes.
+    const { router } = this.#options
+    if (isTrusted && theirs.address !== '' && theirs.epoch > router.map.epoch && !router.node(theirs.nodeId))
+      inBackground(this.#poll(theirs.address))
     return this.#introduction(theirs.epoch, isFromClient)
   }
 

@@ -12,7 +12,8 @@ import { ControlLoop } from '../base/control-loop.js'
 import { memberId, type NodeId } from '../base/node-id.js'
 import { requestHealth, StateHealth } from '../engine/corruption/state-health.js'
 import type { HeldReplica } from '../engine/old-copies/own-lineage.js'
-import { askNodes } from '../transport/rpc/node-context.js'
+import type { Replica } from '../engine/replica.js'
+import { askNode, askNodes } from '../transport/rpc/node-context.js'
 import { MembershipResponse, membershipQuery } from './balance/replica-service.js'
 import { TaskFailures } from './balance/task-failures.js'
 import type { BalanceContext } from './member-context.js'
@@ -36,7 +37,11 @@ export class OldCopyWatch {
   start(): void {
     const { engine, router, runtime } = this.#context
     this.#startedMs = runtime.nowMs()
-    engine.copyGuard.start(router.map.replicas)
+    engine.copyGuard.start(
+      router.map.replicas,
+      (node) => !router.node(node) && router.map.removed?.includes(node) === true,
+    )
+    router.onUpdate(() => this.#dropSuperseded())
     this.#loop.wakeWithin(0)
   }
 
@@ -59,11 +64,28 @@ export class OldCopyWatch {
     if (this.#peers.every((node) => copyGuard.hasHeard(node))) copyGuard.abstainsUntilMs = Number.NEGATIVE_INFINITY
     for (const node of this.#peers) if (!copyGuard.isKnownTo(node)) host.requestStamps(node)
     copyGuard.prune((node) => router.node(node) !== undefined)
+    this.#dropSuperseded()
     if (!this.#isStoring) inBackground(this.#store())
     if (!this.#isReleasing && copyGuard.held.length > 0) inBackground(this.#release())
     // A replica grants no vote for an election timeout after it starts. Every reachable node should respond by then.
     const isStarting = runtime.nowMs() - this.#startedMs < timers.electionTimeoutMs
     this.#loop.wakeWithin(Math.min(intervalMs, isStarting ? timers.electionTimeoutMs / 5 : intervalMs))
+  }
+
+  /**
+   * A sole voter is not held, and leads even if its group has moved away since the copy was taken. It is destroyed like
+   * any removed replica, when the group's real leader confirms that it is no member.
+   */
+  #dropSuperseded(): void {
+    const { engine, router, nodeId } = this.#context
+    const drop = async ({ group, member, incarnation }: Replica, node: NodeId) => {
+      const { response } = await askNode(this.#context, node, membershipQuery(group, member))
+      if (response === MembershipResponse.no && !this.#loop.signal.aborted)
+        await engine.incarnations.destroy(group, incarnation)
+    }
+    for (const replica of engine.copyGuard.spared.filter(({ stopped }) => !stopped))
+      for (const node of router.membersOf(replica.group))
+        if (node !== nodeId) drop(replica, node).catch((error: unknown) => this.#failures.report(error))
   }
 
   async #store(): Promise<void> {

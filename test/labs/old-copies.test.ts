@@ -6,6 +6,7 @@ import { Host } from '../../src/engine/host.js'
 import { CopyGuard } from '../../src/engine/old-copies/copy-guard.js'
 import { DataDirectory } from '../../src/engine/storage/directory/data-directory.js'
 import { Messenger } from '../../src/transport/rpc/messenger.js'
+import { scenario } from '../cluster/bootstrap/identity-lab.js'
 import { HealthLab, healthScenario } from './support/health-lab.js'
 
 const suspicions = (lab: HealthLab, server: number) =>
@@ -166,16 +167,56 @@ describe('an old copy of a data directory', () => {
     expect(lab.servers[1]!.replica!.assent).to.equal(undefined)
   })
 
-  it('is reported, but goes on serving, if its groups have no other replica', async () => {
+  healthScenario('is not exposed by a node that was removed after all others were reverted', async (lab) => {
+    const outsider = await lab.add()
+    const { id } = lab.status(outsider)
+    await (await lab.controller()).drain(id)
+    await lab.sleep(4000)
+    const reverts = await Promise.all([0, 1, 2].map((server) => outdatedImage(lab, server)))
+    lab.crash(outsider)
+    for (const revert of reverts) revert()
+    await startAndWait(lab, 0, 1, 2)
+    await (await lab.controller()).remove(id)
+    await lab.sleep(4000)
+    await startAndWait(lab, outsider)
+    expect([0, 1, 2].map((server) => suspicions(lab, server))).to.deep.equal([0, 0, 0])
+  })
+
+  scenario('is refilled although its map lists no other node', async (lab) => {
+    const a = lab.machine('a').start({ bootstrap: true })
+    await lab.sleep(2000)
+    const restore = takeImage(a.disk)
+    for (const id of ['b', 'c']) lab.machine(id).start({ seeds: ['a'] })
+    await lab.sleep(15_000)
+    await lab.call(a.node!.kv.put('order', 'new'))
+    a.kill()
+    restore()
+    a.start()
+    await lab.sleep(20_000)
+    expect(a.node!.status().problems).to.deep.equal([])
+    expect(String((await lab.call(a.node!.kv.get('order')))?.value)).to.equal('new')
+  })
+
+  it('is reported, but goes on serving the groups that have no other replica', async () => {
     const lab = new HealthLab(1)
     try {
       await lab.run(async () => {
         await lab.ready(0, 1, 2)
+        // The map must be final before the image is taken, because its only replica is reverted too.
+        await lab.sleep(10_000)
         const server = await lab.leader()
         const revert = await outdatedImage(lab, server)
         revert()
         await startAndWait(lab, server)
         expect(suspicions(lab, server)).to.equal(1)
+        await lab.write()
+
+        const revertAgain = await outdatedImage(lab, server)
+        await (await lab.controller()).drain(lab.status(server).id)
+        await lab.sleep(4000)
+        revertAgain()
+        await startAndWait(lab, server)
+        expect(lab.status(server).groups).to.deep.equal([])
         await lab.write()
       })
     } finally {

@@ -33,12 +33,15 @@ const maxUnlistedNodes = 32
 
 export class CopyGuard implements BundleStamps {
   readonly peers: PeerStamps
+  /** The sole voters that went on running when this run was found to be an old copy. */
+  spared: readonly Replica[] = []
   readonly #options: CopyGuardOptions
   readonly #lineage: OwnLineage
   /** By node: what it remembers of this directory, according to its last bundle. */
   readonly #shown = new Map<NodeId, Stamp>()
   #isStarted = false
   #isReplicated = true
+  #isRemoved: (node: NodeId) => boolean = () => false
   #hasParticipated = false
   /** Until then, the node waits for witnesses that have not responded. */
   abstainsUntilMs = Number.NEGATIVE_INFINITY
@@ -50,7 +53,8 @@ export class CopyGuard implements BundleStamps {
   }
 
   /** Begins the run. `replicas` is the cluster's replication factor. */
-  start(replicas: number): void {
+  start(replicas: number, isRemoved: (node: NodeId) => boolean): void {
+    this.#isRemoved = isRemoved
     this.#isStarted = true
     this.#isReplicated = replicas > 1
     this.#lineage.beginRun()
@@ -108,7 +112,11 @@ export class CopyGuard implements BundleStamps {
     // A copy from the time of the bootstrap is only about to create the replicas that must be held.
     if (!this.#isStarted) return !isLater(remembered, emptyStamp(0))
     if (remembered.directoryId === this.#lineage.directoryId) {
-      if (this.#lineage.lacks(remembered)) this.hold(node, remembered)
+      if (this.#lineage.lacks(remembered)) {
+        // The cluster has gone on without that node, and without the history that it remembers.
+        if (this.#isRemoved(node)) return false
+        this.hold(node, remembered)
+      }
       this.#shown.set(node, remembered)
     } else this.#shown.delete(node)
     return this.peers.record(node, exchange)
@@ -118,12 +126,13 @@ export class CopyGuard implements BundleStamps {
   hold(witness: NodeId, lacked: Stamp): void {
     const { replicaOf } = this.#options
     const incarnations = this.#options.incarnations()
-    // Without replication there is no better copy to wait for.
+    // Without replication there is no better copy to wait for. If a group has moved away, the watch finds that out.
     const groups = incarnations.liveGroups.filter(
       (group) => !this.isHeld(group) && (this.#isReplicated || !replicaOf(group)?.isOnlyCopy),
     )
     const added = groups.map((group) => ({ group, incarnation: incarnations.incarnationOf(group)! }))
     this.#lineage.beginGeneration(lacked, witness, [...this.held, ...added])
+    this.spared = incarnations.liveGroups.flatMap((group) => (this.isHeld(group) ? [] : (replicaOf(group) ?? [])))
     this.#hasParticipated = false
     for (const group of groups) {
       replicaOf(group)?.stop()
