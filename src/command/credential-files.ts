@@ -113,26 +113,29 @@ function parseSecrets(text: string): string[] {
 
 function secretLines(text: string): string[] {
   const lines = text.split(/\r\n?|\n/).map((line) => line.trim())
-  // A comment, a PEM header or the error message of a script would be a secret that others can guess.
-  const invalid = lines.findIndex((line) => /^#|[^!-~]/.test(line))
+  // A comment, an unrendered template or a server's error response would be a secret that others can guess.
+  const invalid = lines.findIndex((line) => /[^\w+/=.~-]/.test(line))
   if (invalid >= 0)
     throw new InvalidArgumentError(
-      `Line ${invalid + 1} of the file in ${secretFile} starts with # or has a space or a character that is not printable ASCII: remove it, or if it is a secret, write the file as a JSON array of strings`,
+      `Line ${invalid + 1} of the file in ${secretFile} has a character other than letters, digits and +/=_.~-: remove it, or if it is a secret, write the file as a JSON array of strings`,
     )
   return lines.filter((line) => line !== '')
 }
 
-/** An unknown field is an error, because a misspelled restriction would give the client more permissions. */
+/** An unknown field is an error, like an empty prefix or a repeated name: each could widen permissions. */
 function parseClients(text: string, usesCertificates: boolean): TcpClient[] {
   const isValidField = ([name, value]: [string, unknown]): boolean => {
     if (name === 'secret') return !usesCertificates && [value].flat().every(isString)
     if (name === 'readOnly') return typeof value === 'boolean'
-    return (name === 'name' || name === 'prefix') && isString(value)
+    return (name === 'name' || name === 'prefix') && isString(value) && value !== ''
   }
-  return parseList(text, clientsFile).map((entry, index) => {
+  const clients = parseList(text, clientsFile).map((entry, index): TcpClient => {
     if (typeof entry === 'object' && entry !== null && Object.entries(entry).every(isValidField)) return entry
     throw new InvalidArgumentError(
-      `Expected entry ${index + 1} in ${clientsFile} to be an object with only these fields: ${usesCertificates ? '' : '"secret" (one or more strings), '}"name" and "prefix" (strings), and "readOnly" (true or false)`,
+      `Expected entry ${index + 1} in ${clientsFile} to be an object with only these fields: ${usesCertificates ? '' : '"secret" (one or more strings), '}"name" and "prefix" (strings that are not empty), and "readOnly" (true or false)`,
     )
   })
+  if (usesCertificates && new Set(clients.map(({ name }) => name)).size < clients.length)
+    throw new InvalidArgumentError(`Expected each entry in ${clientsFile} to have a different "name"`)
+  return clients
 }

@@ -95,6 +95,8 @@ describe('the credential files', () => {
       [{ SECRET_FILE: 'Error: the vault is sealed, try again later' }, /Line 1/],
       [{ SECRET_FILE: Buffer.alloc(45) }, /Line 1/],
       [{ SECRET_FILE: `[${next}]` }, /JSON array/],
+      [{ SECRET_FILE: '{"error":"unauthorized","status":401}' }, /Line 1/],
+      [{ CLIENTS_FILE: `[{"secret":"${shop}","prefix":""}]` }, /entry 1/],
       [{ CLIENTS_FILE: '' }, /JSON array/],
       [{ CLIENTS_FILE: `["${shop}"]` }, /entry 1/],
       [{ CLIENTS_FILE: `[{"secret":"${shop}","readonly":true}]` }, /entry 1/],
@@ -162,6 +164,8 @@ describe('the credential files', () => {
       }
       aheadMs = 7 * 3_600_000
       expect(await change({}), 'once it has become valid').to.have.property('tls')
+      const twice = open({ ...tlsFiles(renewed), CLIENTS_FILE: '[{"name":"x","readOnly":true},{"name":"x"}]' })
+      expect(String(await failureOf(twice))).to.include('a different "name"')
     } finally {
       authority.close()
       other.close()
