@@ -32,9 +32,10 @@ export class LargeAppends {
     return {
       onStart: () => this.#held.set(replica, held),
       onProgress: () => replica.core.peerReceiving?.(to),
-      onEnd: () => {
+      onEnd: (isDelivered) => {
         this.#held.delete(replica)
-        release(held)
+        // The follower would reject whatever follows a lost request.
+        if (isDelivered) release(held)
       },
     }
   }

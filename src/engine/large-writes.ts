@@ -2,7 +2,7 @@
  * LargeWrites tells a disk that is busy with a large log write from one that has stalled. One entry cannot be written in
  * parts, and all groups wait for it. If that deposed their leaders each time, a shard move would restart without end.
  *
- * Invariant: a write gets extra time only if the previous large write has shown that this disk needs it. A quick disk
+ * Invariant: a write gets extra time only if the last two large writes have both needed it. A quick disk
  * that hangs is therefore detected as soon as without this rule.
  */
 
@@ -12,6 +12,7 @@ const maxBusyMs = 60_000
 
 export class LargeWrites {
   #msPerByte = 0
+  #lastMsPerByte = 0
   #busyUntilMs = 0
 
   /** Records the start of a write, and returns the function that records its end. */
@@ -19,7 +20,9 @@ export class LargeWrites {
     if (bytes < largeBytes) return undefined
     this.#busyUntilMs = Math.max(this.#busyUntilMs, startedMs + Math.min(2 * bytes * this.#msPerByte, maxBusyMs))
     return (endedMs) => {
-      this.#msPerByte = (endedMs - startedMs) / bytes
+      const msPerByte = (endedMs - startedMs) / bytes
+      this.#msPerByte = Math.min(msPerByte, this.#lastMsPerByte)
+      this.#lastMsPerByte = msPerByte
       // The writes that have waited for this one start only now.
       this.#busyUntilMs = endedMs + electionTimeoutMs
     }

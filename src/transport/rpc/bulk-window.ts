@@ -13,7 +13,7 @@ const maxBytes = 1024 * 1024
 /** A quarter of the default election timeout, as for append requests (raft/leader/send-window.ts). */
 const targetQueueMs = 250
 /** After this long without an acknowledgement, the link is measured again. */
-const staleAfterMs = 5000
+const staleAfterMs = 600_000
 
 export class BulkWindow {
   #bytes = minBytes

@@ -126,6 +126,7 @@ export class OutgoingStreams {
   readonly #window = new BulkWindow()
   #queuedBytes = 0
   #writes = 0
+  #heardAtMs = 0
   /** The estimated time from sending a chunk to its acknowledgement. It rises immediately and decays slowly. */
   #roundTripMs = 0
 
@@ -174,13 +175,21 @@ export class OutgoingStreams {
     }
   }
 
-  #drop(stream: OutgoingStream): void {
+  /** Records a frame from the peer. After a silence, it shows that the link works again. */
+  recordContact(): void {
+    if (this.idle) return
+    const nowMs = this.#options.runtime.nowMs()
+    if (nowMs - this.#heardAtMs > 2 * Math.max(firstResendMs, this.#roundTripMs)) this.resume()
+    this.#heardAtMs = nowMs
+  }
+
+  #drop(stream: OutgoingStream, isDelivered = false): void {
     this.#options.deadlines.remove(stream)
     this.#streams.delete(stream.id)
     this.#options.senders.delete(stream.id)
     this.#queuedBytes -= stream.bytes.length
     if (this.#streams.size > 0) this.#link.wake()
-    stream.observer?.onEnd?.()
+    stream.observer?.onEnd?.(isDelivered)
   }
 
   /** Writes chunks of the active streams round-robin, up to the budget. Returns true if only the budget stopped it. */
@@ -272,7 +281,7 @@ export class OutgoingStreams {
     }
     if (state !== AckState.progress) {
       if (state === AckState.refused) this.#options.counters.bulkAbandoned++
-      this.#drop(stream)
+      this.#drop(stream, state === AckState.complete)
       return
     }
     if (contiguous > stream.count || received > stream.count)

@@ -78,7 +78,7 @@ export interface TransferObserver {
   /** The peer has acknowledged more of the message. */
   readonly onProgress: () => void
   /** The message has been delivered or abandoned. */
-  readonly onEnd?: () => void
+  readonly onEnd?: (isDelivered: boolean) => void
 }
 
 /** A messenger that reports on the one-way messages that it sends in chunks. */

@@ -206,6 +206,7 @@ export class PeerTraffic {
   /** Sends the acknowledgements for the chunks of the frame that was just processed. */
   onFrameProcessed(peer: Peer): void {
     if (peer.incoming !== null) peer.incoming.sendAcks()
+    peer.outgoing?.recordContact()
   }
 
   #markDirty(peer: Peer): void {

@@ -53,7 +53,8 @@ describe('a shard move on slow machines', () => {
       const write = async () => {
         while (isMoving) await Promise.all([kv.put(keyOf(9), 'small', { timeoutMs: 30_000 }), lab.sleep(200)])
       }
-      const moving = cluster.moveShard(0, 2, { timeoutMs: 5000 * seconds + 8000 })
+      // The first two slow writes depose the leaders, and each restarts the copy.
+      const moving = cluster.moveShard(0, 2, { timeoutMs: 6000 * seconds + 8000 })
       await Promise.all([write(), moving.finally(() => (isMoving = false))])
       await check()
     })

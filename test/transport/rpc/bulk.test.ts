@@ -125,6 +125,23 @@ describe('Messenger: bulk lane', () => {
     await world.close()
   })
 
+  it('resumes at the first frame after a silence, without waiting for its backoff', async () => {
+    const world = new World()
+    const [a, b] = await echoes(world)
+    let delivered = 0
+    b.messenger.onMessage(Channel.raft, () => delivered++)
+    a.messenger.onMessage(Channel.raft, () => {})
+    const { send } = a.transport
+    a.transport.send = () => {}
+    a.messenger.send('b', Channel.raft, pattern(2_000_000))
+    await world.runtime.advance(4200)
+    a.transport.send = send
+    b.messenger.send('a', Channel.raft, pattern(1))
+    await world.runtime.advance(100)
+    expect(delivered).to.equal(1)
+    await world.close()
+  })
+
   it('stops a reply whose request has been cancelled', async () => {
     const world = new World(1, { faults: { minDelayMs: 1, maxDelayMs: 1 } })
     const [a, b] = await echoes(world)
