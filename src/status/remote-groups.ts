@@ -75,6 +75,9 @@ export class RemoteGroups {
   }
 
   get restoring(): number[] {
+    const { router, hasJoined } = this.#options
+    // Until the first poll has ended, only the map shows a restore.
+    if (!this.#hasPolled && router.restore?.isDone === false && hasJoined()) return this.#groups
     return this.#groups.filter((group) => this.#unhealthy.get(group) === GroupHealth.restoring)
   }
 

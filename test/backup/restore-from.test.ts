@@ -86,6 +86,7 @@ describe('restoreFrom', () => {
     await until(() => one.status().groups.every(({ leader }) => leader !== null))
     const client = await cluster.openClient()
     try {
+      expect(client.status().restoring).to.deep.equal([1, 2])
       const calls = [one, client].flatMap((node) => [
         node.ready(briefly),
         node.kv.put('early', 'write', briefly),
