@@ -46,6 +46,23 @@ describe('an old copy of a data directory', () => {
     }
   })
 
+  healthScenario('does not take the vote from the directory that has replaced it', async (lab) => {
+    lab.crash(1)
+    const mountFirst = takeImage(lab.disk(1))
+    lab.disk(1).wipe()
+    await startAndWait(lab, 1)
+    await lab.ready(1)
+    lab.crash(1)
+    const mountSecond = takeImage(lab.disk(1))
+    mountFirst()
+    await startAndWait(lab, 1)
+    expect(lab.status(1).failure).to.include({ code: 'REMOVED' })
+    lab.crashAll()
+    mountSecond()
+    await startAndWait(lab, 1, 2)
+    expect(lab.status(2).groups.map(({ leader }) => leader)).not.to.include(null)
+  })
+
   healthScenario('is recognized through a node that shares no group with it', async (lab) => {
     const outsider = await lab.add()
     await (await lab.controller()).drain(lab.status(outsider).id)

@@ -244,7 +244,10 @@ export class Reconciler {
       const reply = new Reader(
         await messenger.request(address, 'prepare-replica', request, { timeoutMs: replicaRequestTimeoutMs }),
       )
-      groupState.reportedMembers.set(node, memberId(node, reply.u32()))
+      const member = memberId(node, reply.u32())
+      // A directory that has been replaced may not know that yet, and must not take its successor's vote.
+      if (reply.remaining > 0 && reply.u32() !== router.node(node)?.directoryId) return
+      groupState.reportedMembers.set(node, member)
       pauseMs = retryAfterResponseMs
       this.wake()
     } catch (error) {

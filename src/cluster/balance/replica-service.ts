@@ -37,7 +37,10 @@ async function prepareReplica(context: BalanceContext, request: Uint8Array): Pro
   if (context.engine.copyGuard.isHeld(group))
     throw new UnavailableError(`Node ${node} keeps its old copy of group ${group} until the group is healthy`)
   const incarnation = await context.engine.incarnations.prepare(group)
-  return new Writer(4).u32(incarnation).finish()
+  const reply = new Writer(8).u32(incarnation)
+  // The map cannot list a directory that is still joining.
+  if (context.directory.pendingAdmission() === undefined) reply.u32(context.directoryId())
+  return reply.finish()
 }
 
 async function destroyReplica(context: BalanceContext, request: Uint8Array): Promise<Uint8Array> {
