@@ -143,7 +143,7 @@ function markClosing(map: ClusterMap, id: number): ClusterMap {
 export function withFewerGroups(map: ClusterMap): ClusterMap | null {
   const isChanging = map.groups.some(({ beginsOn, isClosing }) => beginsOn !== undefined || isClosing)
   const last = map.groups.filter(acceptsShards).at(-1)
-  if (isChanging || last === undefined || countGroups(map) < 2 * wantedGroups(map)) return null
+  if (isChanging || last === undefined || countGroups(map) < 2 * wantedGroups(map, { isIncrease: false })) return null
   return markClosing(map, last.id)
 }
 

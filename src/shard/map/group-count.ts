@@ -1,6 +1,9 @@
 /**
  * Computes how many data groups a cluster should have: as many per node as at bootstrap, never fewer in total than at
  * bootstrap, plus or minus the groups that an operator has added or removed.
+ *
+ * Invariant: absent members count only against a change. They add no groups, because their successors add no capacity.
+ * They may return, so their absence neither closes a group nor offsets an operator's removal of one.
  */
 
 import { metaGroup } from '../../kv/codec/command.js'
@@ -29,17 +32,21 @@ export function countGroups({ groups }: ClusterMap): number {
   return groups.filter(({ id, isClosing }) => id !== metaGroup && !isClosing).length
 }
 
-function groupsByNodes(map: ClusterMap): number {
+/** Whether a count decides on more groups, or on fewer. */
+interface Direction {
+  readonly isIncrease: boolean
+}
+
+function groupsByNodes(map: ClusterMap, { isIncrease }: Direction): number {
   const { groups: filled, nodes } = initialSizeOf(map)
   // A cluster that began with its shards gathered also had an empty group.
   const groups = map.placement ? Math.max(filled, defaultGroups) : filled
-  // Dead members stay in the map, and their successors add no capacity.
-  const eligible = map.nodes.filter(({ isDrained, isAbsent }) => !isDrained && !isAbsent).length
+  const eligible = map.nodes.filter(({ isDrained, isAbsent }) => !isDrained && !(isAbsent && isIncrease)).length
   return Math.max(groups, Math.floor((groups * eligible) / nodes))
 }
 
-export function wantedGroups(map: ClusterMap): number {
-  return Math.max(1, Math.min(groupsByNodes(map) + (map.extraGroups ?? 0), map.shards, maxGroups))
+export function wantedGroups(map: ClusterMap, direction: Direction = { isIncrease: true }): number {
+  return Math.max(1, Math.min(groupsByNodes(map, direction) + (map.extraGroups ?? 0), map.shards, maxGroups))
 }
 
 function withExtra({ extraGroups: _before, ...map }: ClusterMap, extraGroups: number): ClusterMap {
@@ -51,7 +58,7 @@ function withExtra({ extraGroups: _before, ...map }: ClusterMap, extraGroups: nu
  * removed.
  */
 export function withManualGroupCount(map: ClusterMap, isIncrease: boolean): ClusterMap {
-  const extra = countGroups(map) - groupsByNodes(map)
+  const extra = countGroups(map) - groupsByNodes(map, { isIncrease })
   const { extraGroups = 0 } = map
   return withExtra(map, isIncrease ? Math.max(extraGroups, extra) : Math.min(extraGroups, extra))
 }
@@ -63,7 +70,7 @@ export function withManualGroupCount(map: ClusterMap, isIncrease: boolean): Clus
 export function withGroupCountForNodes(map: ClusterMap): ClusterMap {
   const { extraGroups = 0 } = map
   if (extraGroups === 0) return map
-  const extra = countGroups(map) - groupsByNodes(map)
+  const extra = countGroups(map) - groupsByNodes(map, { isIncrease: extraGroups > 0 })
   return withExtra(map, extraGroups > 0 ? clamp(extra, 0, extraGroups) : clamp(extra, extraGroups, 0))
 }
 

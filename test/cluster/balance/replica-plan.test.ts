@@ -2,7 +2,13 @@
 import { expect } from 'chai'
 import { zoneProtocolVersion } from '../../../src/base/protocol.js'
 import { nextMembers } from '../../../src/cluster/balance/placement.js'
-import { missingGroups, withGroupStarted, withGroups } from '../../../src/cluster/balance/rebalance-plan.js'
+import {
+  missingGroups,
+  withClosing,
+  withFewerGroups,
+  withGroupStarted,
+  withGroups,
+} from '../../../src/cluster/balance/rebalance-plan.js'
 import {
   findNewcomer,
   withEvenReplicas,
@@ -172,6 +178,14 @@ describe('the replicas of a silent member', () => {
     expect(findNewcomer(second, everybody(second), silent)).to.equal(undefined)
     const large = settled([...'defg'].reduce((each, id) => started(each, id), cluster('a b c', { groups: 1 })))
     expect(findNewcomer(large, everybody(large), new Set('a'))).to.equal(undefined)
+  })
+
+  it('close no group by their absence, and bring no removed group back by their return', () => {
+    const six = [...'def'].reduce((each, id) => started(each, id), cluster('a b c', { groups: 1 }))
+    const grown = withGroupStarted(withGroups(six, 1), 2)!
+    const map = withSuccession(grown, { from: 'f', to: 'a', groups: grown.groups.slice(2) })
+    expect(withFewerGroups(map)).to.equal(null)
+    expect(missingGroups(withReturned(withClosing(map, 2)!, 'f')!)).to.equal(0)
   })
 
   it('move on through many successors without making the cluster add groups', () => {
