@@ -133,7 +133,7 @@ async function logUntilReady(node: Node, signal: AbortSignal, report: (text: str
     } catch (error) {
       if (!(error instanceof QuorateError && error.code === 'TIMEOUT')) throw error
       const problems = node.status().problems.join('; ')
-      if (problems !== reported) report(`not ready yet: ${problems}`)
+      if (problems !== '' && problems !== reported) report(`not ready yet: ${problems}`)
       reported = problems
     }
   }

@@ -2,9 +2,10 @@
 import { createReadStream, createWriteStream } from 'node:fs'
 import { cp, rename } from 'node:fs/promises'
 import { expect } from 'chai'
-import { openNode, recoverFromQuorumLoss, recoverToBackup, verifyBackup } from '../../src/index.js'
+import { inspectFolder, openNode, recoverFromQuorumLoss, recoverToBackup, verifyBackup } from '../../src/index.js'
 import { tcp } from '../../src/transport/tcp.js'
 import { until } from '../support/conditions.js'
+import { withWarnings } from '../support/warnings.js'
 import { concurrentScenarios } from './support/scenarios.js'
 import { ServedCluster, type ServedMember } from './support/served-cluster.js'
 
@@ -56,6 +57,11 @@ describe('a process on an old copy of its data directory', () => {
       const [, b, c] = await revert(cluster)
       await Promise.all([b.stop('SIGTERM'), c.stop('SIGKILL')])
       const { location } = b
+      await withWarnings('QUORATE_RECOVERY', async (messages) => {
+        for (const member of [c, b]) await inspectFolder({ location: member.location })
+        expect(messages).to.have.length(1)
+        expect(messages[0]).to.include(`${location} is an old copy: node c`)
+      })
       const backup = `${location}-backup`
       await recoverToBackup([location], createWriteStream(backup))
       expect(await verifyBackup(createReadStream(backup))).to.include({ entries: 1 })

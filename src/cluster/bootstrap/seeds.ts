@@ -86,8 +86,9 @@ export async function describeCluster(
   // The requests may have arrived, and the return address may be what is wrong.
   const isSilent = failure instanceof QuorateError && failure.code === 'TIMEOUT'
   const returnAddressHint = isSilent ? ` (responses are sent to ${messenger.address})` : ''
+  const idHint = expectedId === undefined ? '' : '. With `clusterId`, no node creates or restores a cluster'
   throw new UnavailableError(
-    `No seed responded within ${timeoutMs} ms: ${seeds.join(', ')}${last}${returnAddressHint}`,
+    `No seed responded within ${timeoutMs} ms: ${seeds.join(', ')}${last}${returnAddressHint}${idHint}`,
     'TIMEOUT',
     {
       cause: failure,

@@ -10,7 +10,6 @@ import { getOrCreate } from '../../base/get-or-create.js'
 import { type MemberId, memberId } from '../../base/node-id.js'
 import type { Runtime } from '../../base/runtime.js'
 import { readMark } from '../../engine/corruption/corruption-marks.js'
-import { OwnLineage } from '../../engine/old-copies/own-lineage.js'
 import { ReplayedState } from '../../engine/replayed-state.js'
 import { isDamage } from '../../engine/storage/directory/format-version.js'
 import { valuePrefix } from '../../engine/storage/state/state-layout.js'
@@ -26,8 +25,6 @@ export interface BestReplica extends TracedGroup {
 
 interface Candidate extends StoredReplica {
   readonly survivor: Survivor
-  /** An old copy has forgotten entries that it acknowledged. Its data is usable, but it is no part of a majority. */
-  readonly isOldCopy: boolean
 }
 
 const newestFirst = ({ loaded: one }: Candidate, { loaded: other }: Candidate) =>
@@ -39,11 +36,7 @@ export async function chooseReplicas(survivors: readonly Survivor[], runtime: Ru
   for (const survivor of survivors) {
     skipped.push(...survivor.corrupt.map((each) => ({ location: survivor.location, ...each })))
     for (const replica of survivor.replicas)
-      getOrCreate(byGroup, replica.record.group, () => []).push({
-        ...replica,
-        survivor,
-        isOldCopy: isOldCopy(replica, runtime),
-      })
+      getOrCreate(byGroup, replica.record.group, () => []).push({ ...replica, survivor })
   }
   byGroup.delete(metaGroup)
   const chosen: BestReplica[] = []
@@ -60,11 +53,6 @@ export async function chooseReplicas(survivors: readonly Survivor[], runtime: Ru
       }
     }
   return { chosen, skipped }
-}
-
-function isOldCopy({ directory, record }: StoredReplica, runtime: Runtime): boolean {
-  const { held } = new OwnLineage(directory, runtime)
-  return held.some(({ group, incarnation }) => group === record.group && incarnation === record.incarnation)
 }
 
 function describe(best: Candidate, candidates: readonly Candidate[]): RecoveredGroup {

@@ -5,6 +5,8 @@
  */
 import { CorruptionError, RefusedError } from '../../base/errors.js'
 import type { Runtime } from '../../base/runtime.js'
+import { warnOnce } from '../../base/warn-once.js'
+import { OwnLineage } from '../../engine/old-copies/own-lineage.js'
 import { ReplayedState } from '../../engine/replayed-state.js'
 import type { DataDirectory } from '../../engine/storage/directory/data-directory.js'
 import type { Identity, ReplicaRecord } from '../../engine/storage/directory/identity.js'
@@ -17,6 +19,8 @@ export interface StoredReplica {
   readonly directory: DataDirectory
   readonly record: ReplicaRecord
   readonly loaded: LoadedLog
+  /** An old copy has forgotten entries that it acknowledged. Its data is usable, but it is no part of a majority. */
+  readonly isOldCopy?: boolean
 }
 
 export interface Survivor {
@@ -37,7 +41,7 @@ export function noClusterData(location: string): RefusedError {
 
 export const lastTermOf = ({ terms, base }: LoadedLog): number => terms.at(-1)?.term ?? base.term
 
-/** Throws RefusedError `NO_DATA` if the directory has no identity. */
+/** Throws RefusedError `NO_DATA` if the directory has no identity. Warns if it is a recognized old copy. */
 export async function examineSurvivor(
   directory: DataDirectory,
   runtime: Runtime,
@@ -46,6 +50,7 @@ export async function examineSurvivor(
   const identity = directory.identity()
   const encodedMap = directory.map()
   if (identity === undefined || encodedMap === undefined) throw noClusterData(location)
+  const { held, witness } = new OwnLineage(directory, runtime)
   const replicas: StoredReplica[] = []
   const corrupt: Survivor['corrupt'][number][] = []
   for (const record of await directory.replicas()) {
@@ -54,13 +59,19 @@ export async function examineSurvivor(
     try {
       const { store } = await ReplayedState.open({ checkpoint: directory.state, group, runtime })
       const loaded = await openLog(directory.raftLog, store, group, initialMembers)
+      const isOldCopy = held.some((each) => each.group === group && each.incarnation === record.incarnation)
       // A replica that was created to join a group may not have received anything yet.
-      if (loaded.lastIndex > 0 || initialMembers.length > 0) replicas.push({ directory, record, loaded })
+      if (loaded.lastIndex > 0 || initialMembers.length > 0) replicas.push({ directory, record, loaded, isOldCopy })
     } catch (error) {
       if (!(error instanceof CorruptionError) || error.code !== 'CORRUPTION') throw error
       corrupt.push({ group, reason: error.message })
     }
   }
+  if (replicas.some(({ isOldCopy }) => isOldCopy))
+    warnOnce(
+      'QUORATE_RECOVERY',
+      `${location} is an old copy: node ${witness} knew a later state of it. Other directories may hold later writes, so keep them all, and merge them with \`quorate recover DIR… --to FILE\``,
+    )
   return { location, identity, map: decodeClusterMap(encodedMap), replicas, corrupt }
 }
 

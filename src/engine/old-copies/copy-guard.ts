@@ -74,7 +74,7 @@ export class CopyGuard implements BundleStamps {
   /** The reason why a held replica does not run. */
   get error(): CorruptionError {
     return new CorruptionError(
-      `The data directory is an old copy: node ${this.#lineage.witness} knew a later state of it. Delete nothing, and start all other members: a healthy majority refills this node (docs/old-copies.md)`,
+      `The data directory is an old copy: node ${this.#lineage.witness} knew a later state of it. Delete nothing, and start all other members: a healthy majority refills this node. If none can form, put the right directory back, or recover (docs/old-copies.md)`,
     )
   }
 
