@@ -278,6 +278,25 @@ describe('contending calls of one process', () => {
         expect(longestMs).to.be.below(1000)
       }))
 
+  it('keep their place in line for one more round after a conflict', () =>
+    withClient(async ({ kv }) => {
+      const tickets: number[] = []
+      const seams = new Seams()
+      seams.replace(TransactionRequests, 'reserve', (reserve) => {
+        return function (group, request, options) {
+          if (request.shards.length > 0) tickets.push(request.ticket.number)
+          return reserve.call(this, group, request, options)
+        }
+      })
+      let runs = 0
+      const loseThrice = async (tx: Transaction) => {
+        await addOne(tx)
+        if (++runs <= 3) await kv.put('hot', '0')
+      }
+      await kv.transaction(loseThrice).finally(() => seams.remove())
+      expect(tickets).to.deep.equal([1, 1, 2])
+    }))
+
   it('commit once if a reply is lost, even if they leave their first shard unchanged', () =>
     withClient(async ({ cluster, kv }) => {
       const absent = upTo(9).find((at) => shardOf(Buffer.from(`${at}`), 4) !== shardOf(Buffer.from('hot'), 4))

@@ -6,6 +6,7 @@
  * Invariants:
  * 1. Nothing here affects the result of a call. Each call sends its own commit, and the state machine checks its reads.
  * 2. A queue that has had a conflict reserves its keys with a new ticket for each round, so processes take turns.
+ *    A round that is overtaken passes its ticket on once, or its calls could lose all their rounds and stop sharing.
  * 3. A call shares only a read that has not been sent yet, so the read is linearizable for it too.
  * 4. A queue whose calls are no longer connected by conflicts is divided, so that unrelated keys do not wait for each
  *    other's rounds.
@@ -55,6 +56,8 @@ interface Queue {
   dividedAtMs: number
   /** The number of further rounds that reserve their keys at the leader. */
   roundsToReserve: number
+  /** The reservation that the last round has passed on. */
+  inherited: Contender | null
   /** The most writers of one key in a round. Only a few slow functions fit, and the reads for the others are wasted. */
   maxWriters: number
   /** The results of the shared reads that began after the last round. */
@@ -121,6 +124,7 @@ export class CommitQueues {
       servedFootprints: [],
       dividedAtMs: this.#options.runtime.nowMs(),
       roundsToReserve,
+      inherited: null,
       maxWriters: Number.POSITIVE_INFINITY,
       recentReads: new Map(),
     }
@@ -190,16 +194,23 @@ export class CommitQueues {
   /** Resolves to the calls that have had their turn, when their commits have ended. */
   async #serveRound(queue: Queue): Promise<QueuedCall[]> {
     const calls = this.#nextCalls(queue)
-    if (calls.length === 0) return calls
+    const { inherited } = queue
+    queue.inherited = null
+    if (calls.length === 0) {
+      inherited?.release()
+      return calls
+    }
     const round = new Round()
-    const contender = queue.roundsToReserve > 0 ? new Contender(this.#options) : null
+    const contender = inherited ?? (queue.roundsToReserve > 0 ? new Contender(this.#options) : null)
     // While a round waits for its reservation, other processes overwrite what was read before.
     const mayReuseReads = contender === null && !calls.some(({ needsFreshRead }) => needsFreshRead)
     if (mayReuseReads) for (const [name, state] of queue.recentReads) round.states.set(name, state)
     // A call that needs what has failed here meets the same error itself.
     await this.#prepare(round, calls, contender).catch(() => {})
     const served = await new RoundTurns(this.#options.runtime, round).run(calls)
-    contender?.release()
+    const hasNextRound = queue.calls.size > served.length
+    if (round.hasConflict && hasNextRound && inherited === null) queue.inherited = contender
+    else contender?.release()
     recordRound(queue, round, served, calls.length)
     return served
   }
