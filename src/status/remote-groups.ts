@@ -85,9 +85,14 @@ export class RemoteGroups {
     return this.#groups.filter((group) => this.#unhealthy.get(group) === GroupHealth.leaderless)
   }
 
-  /** Whether the first poll has ended, or none is needed. */
+  /** Whether the first poll has ended, or none is needed: it learns nothing from members behind relays. */
   get isKnown(): boolean {
-    return this.#hasPolled || this.#groups.length === 0
+    const isBehindRelays = (group: number) => this.#options.router.membersOf(group).every((id) => this.#isRelayed(id))
+    return this.#hasPolled || this.#groups.every(isBehindRelays)
+  }
+
+  #isRelayed(node: NodeId): boolean {
+    return this.#options.links.broken.some((link) => link.node === node && link.relay !== null)
   }
 
   get #groups(): number[] {
@@ -142,12 +147,11 @@ export class RemoteGroups {
   async #ask(node: NodeId): Promise<Response> {
     if (this.#loop.signal.aborted) return 'silent'
     const { runtime, links } = this.#options
-    const isRelayed = () => links.broken.some((link) => link.node === node && link.relay !== null)
-    if (isRelayed()) return 'relayed'
+    if (this.#isRelayed(node)) return 'relayed'
     // The search for a relay starts early, so that it has ended when the request times out.
     const cancel = runtime.schedule(nextMemberMs, () => links.check(node, false))
     const { response, failure } = await askNode(this.#options, node, healthQuery).finally(cancel)
-    if (failure === 'silent') return isRelayed() ? 'relayed' : 'silent'
+    if (failure === 'silent') return this.#isRelayed(node) ? 'relayed' : 'silent'
     // A node of 0.1.0 refuses a restricted client before it looks the method up.
     return response ?? 'unsupported'
   }
