@@ -37,7 +37,8 @@ export function deposeBehindRelay(plan: NodePlan): NodePlan {
     network: { ...plan.network, delayMeanUs: 100 },
     faults: [
       fault(1300, 'transfer', -1, leader),
-      fault(1400, 'silent-link', reader, leader),
+      // The reader goes on hearing the leader, because a replica without a leader gives no assent.
+      fault(1400, 'silent-link', reader, leader, outgoing),
       fault(1400, 'silent-link', reader, successor),
       fault(transferMs - 20, 'demote', leader, reader),
       fault(transferMs, 'silent-link', successor, leader, outgoing),
