@@ -143,9 +143,15 @@ async function fillLimit(kv: Store, limits: Options): Promise<void> {
 export const nodeTrials: Trials = {
   'openNode for a member': {
     samples: openSamples,
-    effects: { ...expired, clusterId: /forbids creating a cluster/ },
-    run: (options, f) =>
-      options.seeds ? replicate({}) : isTimer(options) ? replicate(options) : useDisk(openMember, options, f),
+    effects: expired,
+    run: (options, f) => {
+      // The sample stands for the id of the cluster that the node joins.
+      if (options.clusterId === f.node.status().clusterId)
+        return simulate({}, async (a, open) =>
+          useStore(await open('b', { seeds: ['a'], clusterId: a.status().clusterId })),
+        )
+      return options.seeds ? replicate({}) : isTimer(options) ? replicate(options) : useDisk(openMember, options, f)
+    },
   },
   'Options in limits': {
     run: (limits) =>

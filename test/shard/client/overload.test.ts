@@ -26,8 +26,7 @@ describe('a backlog of writes that the cluster can serve in time', () => {
     }, 'a'))
 })
 
-describe('ten times the load that a cluster can serve', function () {
-  this.timeout(120_000)
+describe('ten times the load that a cluster can serve', () => {
   for (const [name, [bytesPerMs, call]] of Object.entries(calls))
     it(`leaves 80 % of the peak rate of ${name}`, () =>
       withClient(async (scene) => {
