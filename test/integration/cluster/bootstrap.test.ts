@@ -148,6 +148,7 @@ describe('the list of initial members', () => {
       expect(await failureOf(again[1]!.kv.watch({ cursor })[Symbol.asyncIterator]().next())).to.include({
         code: 'BAD_CURSOR',
       })
+      await again[0]!.ready()
       expect(again[0]!.status().clusterId)
         .to.match(/^[0-9a-f]{16}$/)
         .and.not.to.equal(clusterId)
@@ -339,6 +340,8 @@ describe('a node’s address', () => {
           await site.close('b')
           if (moves) await site.assignAddresses('b')
           b = await site.open('b', { bootstrap: { nodes } })
+          // A node advertises nothing until it knows that it is no clone.
+          await b.ready()
         }
         await until(() => site.isReplicatedOn(...ids))
         await a!.kv.put('key', '1')

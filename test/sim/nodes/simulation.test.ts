@@ -19,7 +19,7 @@ describe('the node simulator', function () {
     const { violations, faults, reached } = await runNodeCampaign({
       firstSeed: 1,
       // The smaller campaign just reaches every state below, so a change to the engine may require more seeds.
-      seeds: sized(15, 40),
+      seeds: sized(16, 40),
       repeatEvery: 0,
     })
     expect(violations).to.deep.equal([])
