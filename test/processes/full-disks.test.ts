@@ -18,7 +18,9 @@ import { checkRecorded } from '../support/recorded.js'
 import { SmallDisk } from './support/small-disk.js'
 
 const megabyte = 1_000_000
-const requestTimeoutMs = 40_000
+/** A call may queue behind 64 MB of writes, which a starved machine stores at 1 MB/s. `maxStallMs` detects a stall. */
+const requestTimeoutMs = 160_000
+const maxStallMs = 40_000
 const times = (count: number, call: (at: number) => Promise<unknown>) =>
   Promise.all(Array.from({ length: count }, (_, at) => call(at)))
 const discard = () => new Writable({ write: (_chunk, _encoding, done) => done() })
@@ -50,15 +52,21 @@ async function underLoad(store: Node | LocalStore, work: () => Promise<void>): P
 /** Writes until each of 64 callers is refused, or `maxBytes` are stored. Resolves to the number of accepted writes. */
 async function fill({ kv }: Node | LocalStore, valueBytes: number, maxBytes = Infinity): Promise<number> {
   let accepted = 0
+  let answeredMs = performance.now()
+  const put = async () => {
+    const isStored = await isAccepted(kv.put(`data/${randomBytes(8).toString('hex')}`, randomBytes(valueBytes)))
+    expect(performance.now() - answeredMs, 'the time without any answer').to.be.below(maxStallMs)
+    answeredMs = performance.now()
+    return isStored
+  }
   await times(64, async () => {
-    const put = () => kv.put(`data/${randomBytes(8).toString('hex')}`, randomBytes(valueBytes))
-    while (accepted * valueBytes < maxBytes && (await isAccepted(put()))) accepted++
+    while (accepted * valueBytes < maxBytes && (await put())) accepted++
   })
   return accepted
 }
 
 describe('disks that fill up', function () {
-  this.timeout(600_000)
+  this.timeout(900_000)
   let reaper: Reaper
   let directory: string
   let disks: SmallDisk[]
