@@ -271,7 +271,9 @@ export class Administration {
       // Each poll reads the latest map. Backing off keeps the polling from slowing the move of a large shard.
       const delayMs = () => proportionalDelay(runtime.nowMs() - startedMs, movePauseMs, maxMovePauseMs)
       await pollUntil({ runtime, delayMs, signal }, async () => {
-        const location = assignmentOf(await keeper.latest({ signal }), shard)
+        const map = await keeper.latest({ signal }).catch(ignoreTransient)
+        if (map === undefined) return false
+        const location = assignmentOf(map, shard)
         if (location.group === group) return true
         if (location.target !== group)
           throw new UnavailableError(`The move of shard ${shard} to group ${group} was superseded by another request`)

@@ -7,7 +7,8 @@ import { CorruptionError } from '../base/errors.js'
 
 /**
  * `move` executes one step of a shard move. `inspect` makes the leader check the map for moves at once, and report the
- * state of a shard. `pending` asks whether the leader is still executing a step; releases up to 0.3.0 lack it.
+ * state of a shard. `pending` asks whether the leader is still executing a step. `claim` comes from the replica that
+ * drives a move. Releases up to 0.3.0 lack these two.
  */
 export const LeaderMethod = {
   hold: 'backup-hold',
@@ -15,6 +16,7 @@ export const LeaderMethod = {
   move: 'move-step',
   inspect: 'move-look',
   pending: 'move-pending',
+  claim: 'move-claim',
 } as const
 export type LeaderMethod = (typeof LeaderMethod)[keyof typeof LeaderMethod]
 

@@ -31,7 +31,7 @@ export interface MoveContext extends BalanceContext {
 }
 
 /** How long the other group has for a step before the move is abandoned. */
-const stepTimeoutMs = 5000
+export const stepTimeoutMs = 5000
 /** A step that shows progress may take this many timeouts, and the time that its size needs on the slowest link. */
 const maxTimeouts = 10
 const keepAliveMs = 3000

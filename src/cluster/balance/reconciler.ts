@@ -121,7 +121,7 @@ export class Reconciler {
   #colocate(replica: Replica, wanted: readonly NodeId[]): void {
     const preferred = this.#colocation.preferredLeader(replica.group, wanted)
     if (preferred === undefined || preferred === this.#context.nodeId) return
-    // A new leader would have to start the copies of leaving shards again.
+    // A follower needs longer to hand over the shard that it is copying, and a short move would start again.
     if (this.#context.router.map.moved?.some(({ group, target }) => group === replica.group && target !== 0)) return
     this.#transferLeadership(replica, [preferred])
   }

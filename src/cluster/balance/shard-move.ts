@@ -1,28 +1,30 @@
 /**
- * One move of one shard, driven by the leader of the source group:
+ * One move of one shard, started by the leader of the source group, which goes on if it is deposed (move-claims.ts):
  *
  * 1. The shard is copied while its group serves it. The records that were written meanwhile follow, in rounds, until
  *    few are left. If writes arrive faster than they can be sent, each write is delayed a little longer.
  * 2. The shard is frozen. Its readers and writers are redirected to the target group, which makes them wait.
  * 3. One log entry installs the remaining records, and the target group serves the shard.
  *
- * Invariant: a shard is copied by one leader at a time, which tracks every record that changes after it has started.
+ * Invariant: a shard is copied from one replica, which tracks every record that changes after the move has started.
  */
 
 import { CorruptionError } from '../../base/errors.js'
-import { pollUntil } from '../../base/retry.js'
+import { pollUntil, retry } from '../../base/retry.js'
 import { MoveRefusal } from '../../engine/machine/moves.js'
 import { RecordType, shardPrefix } from '../../engine/machine/records/records.js'
-import { initialOwnership } from '../../engine/machine/records/shard-ownership.js'
+import { initialOwnership, OwnershipPhase } from '../../engine/machine/records/shard-ownership.js'
 import type { Replica } from '../../engine/replica.js'
 import type { ChangedKeys } from '../../engine/storage/state/changed-keys.js'
 import { MoveAction, type MovedRecord, movedBytes } from '../../kv/codec/move-entry.js'
 import { assignmentOf } from '../../shard/map/cluster-map.js'
+import { hasEnded, type MoveClaims, maxDelayMs, type OfferedMove, writeDelayMs } from './move-claims.js'
 import { minPartBytes } from './move-pacer.js'
 import type { MoveReport } from './move-report.js'
 import { ignoreExpectedFailure, MoveAborted, type MoveContext } from './move-steps.js'
 
 export interface ShardMoveContext extends MoveContext {
+  readonly claims: MoveClaims
   /** Called when the target group did not respond to the announcement of a shard. */
   readonly onUnresponsive: (group: number, waitedMs: number) => void
   /** Called when a move has ended, with or without success. */
@@ -33,25 +35,22 @@ export interface ShardMoveContext extends MoveContext {
 const lastPartBytes = 256 * 1024
 /** The shard is frozen when no more than this is left to send. */
 const freezeThresholdBytes = 64 * 1024
-/** The longest delay that is added to each write when writes arrive faster than they can be sent. */
-const maxDelayMs = 256
 /** From this write delay on, parts have the size of the final part, so that the move ends sooner. */
 const largePartDelayMs = 8
 /** If even the longest delay does not help, the shard is frozen once a round takes no longer than this. */
 const maxFrozenMs = 2000
+/** A move that waits for a group keeps the other shards of its source waiting. */
+const maxRetryMs = 60_000
 const arriveTimeoutMs = 1000
 const stepPauseMs = 10
 /** The moves of a group share a verification of its files for this long, because it reads those of all its shards. */
 const verifiedForMs = 60_000
 
 /** A move that the source group has offered, and its progress. */
-interface Move {
+interface Move extends OfferedMove {
   readonly context: ShardMoveContext
-  /** The leader of the source group. */
-  readonly replica: Replica
-  readonly shard: number
   readonly to: number
-  readonly epoch: number
+  readonly startedMs: number
   /** The keys that have been written since the move began, or since they were last taken. */
   readonly changed: ChangedKeys
   nextPart: number
@@ -70,8 +69,9 @@ export async function moveShard(context: ShardMoveContext, replica: Replica, sha
   const epoch = await steps.commit(replica, shard, ownership.epoch, { action: MoveAction.offer, group: to })
   const changed = machine.exports.track(shard)
   const progress = { nextPart: 0, sentBytes: 0, heldMs: 0, isInstalled: false }
-  const move: Move = { context, replica, shard, to, epoch, changed, ...progress }
+  const move: Move = { context, replica, shard, to, epoch, startedMs, changed, ...progress }
   const stopKeepAlive = steps.keepAlive(to, shard, epoch)
+  const endClaim = context.claims.hold(move)
   try {
     await announceArrival(move)
     await copyRecords(move)
@@ -81,23 +81,28 @@ export async function moveShard(context: ShardMoveContext, replica: Replica, sha
     await machine.history.load()
     await context.refreshMap().catch(ignoreExpectedFailure)
     await pacer.handOver(() => handOver(move))
-    await steps.commit(replica, shard, epoch, { action: MoveAction.release })
+    // Another leader learns from the target group that it has the shard (move-cleanup.ts).
+    if (replica.isCurrent) await steps.commit(replica, shard, epoch, { action: MoveAction.release })
   } catch (error) {
     // The other group refuses a step that it cannot read as `MALFORMED`.
     if (error instanceof CorruptionError && error.code === 'CORRUPTION') replica.reportCorruption(error)
     throw error
   } finally {
     stopKeepAlive()
+    endClaim()
     machine.exports.untrack(changed)
     machine.moves.delays.delete(shard)
-    context.onEnded(reportOf(move, startedMs))
+    context.onEnded(reportOf(move))
   }
 }
 
 /** Announces the shard to the target group. Waits while that group still purges records from an earlier ownership. */
-async function announceArrival({ context, replica: { group }, shard, to, epoch }: Move): Promise<void> {
+async function announceArrival(move: Move): Promise<void> {
+  const { context, shard, to, epoch } = move
+  const { group } = move.replica
   const { runtime, steps, signal } = context
   await pollUntil({ runtime, delayMs: stepPauseMs, signal }, async () => {
+    checkWanted(move)
     const startedMs = runtime.nowMs()
     const refusal = await steps
       .request(to, shard, epoch, { action: MoveAction.arrive, group }, { timeoutMs: arriveTimeoutMs, isFrozen: false })
@@ -143,11 +148,8 @@ async function handOver(move: Move): Promise<void> {
   const { runtime, steps } = move.context
   const { machine } = replica
   const unsentKeys = await sendChanges(move)
-  checkWanted(move)
-  if (changed.isInvalidated) throw new MoveAborted()
-
   const frozenMs = runtime.nowMs()
-  await steps.commit(replica, shard, epoch, { action: MoveAction.freeze, group: to })
+  await freeze(move)
   // The shard cannot change from here on, so what is read now is complete.
   const state = machine.exports.metadata(shard)
   if (changed.isInvalidated || !replica.isServing) throw new MoveAborted()
@@ -164,12 +166,24 @@ async function handOver(move: Move): Promise<void> {
   move.isInstalled = true
 }
 
+/** Resolves when the shard is frozen in this replica, which then has all of its writes. */
+async function freeze(move: Move): Promise<void> {
+  const { context, replica, shard, to, epoch } = move
+  await retryWhileWorthwhile(move, async () => {
+    if (replica.isCurrent) await context.steps.commit(replica, shard, epoch, { action: MoveAction.freeze, group: to })
+    else await context.claims.freeze(move, to)
+  })
+  if (hasEnded(move) || replica.machine.ownershipOf(shard)?.phase !== OwnershipPhase.leaving) throw new MoveAborted()
+}
+
 /** Sends changed records in rounds until few are left, and resolves to the keys that remain to be sent. */
 async function sendChanges(move: Move): Promise<readonly string[]> {
-  const { runtime } = move.context
+  const { runtime, claims } = move.context
   let previousBytes = Number.POSITIVE_INFINITY
   for (;;) {
     const startedMs = runtime.nowMs()
+    // A follower that lags would see few changes, and have the shard frozen too early.
+    if (!move.replica.isCurrent) await retryWhileWorthwhile(move, () => claims.catchUp(move))
     const keys = move.replica.machine.exports.takeChanges(move.changed)
     const { roundBytes, rest } = await sendFullParts(move, keys)
     if (roundBytes <= freezeThresholdBytes) return keys
@@ -209,24 +223,31 @@ async function sendFullParts(
   return { roundBytes: roundBytes + partBytes, rest: records }
 }
 
-function writeDelayMs({ replica, shard }: Move): number {
-  return replica.machine.moves.delays.get(shard) ?? 0
-}
-
 /** Doubles the delay of each write to the shard, starting at one millisecond. */
 function slowDownWrites(move: Move): void {
   const doubledMs = Math.max(2 * writeDelayMs(move), 1)
   move.replica.machine.moves.delays.set(move.shard, Math.min(doubledMs, maxDelayMs))
 }
 
-/** Until the shard is frozen, the map may redirect or cancel the move. */
-function checkWanted({ context, shard, to }: Move): void {
+/** Until the shard is frozen, the map may redirect or cancel the move, and another leader may start it again. */
+function checkWanted(move: Move): void {
+  const { context, shard, to, changed } = move
+  if (hasEnded(move) || changed.isInvalidated) throw new MoveAborted()
   if (assignmentOf(context.router.map, shard).target !== to) throw new MoveAborted()
 }
 
 function sendIfWanted(move: Move, records: readonly MovedRecord[]): Promise<void> {
-  checkWanted(move)
-  return sendPart(move, records, { isFrozen: false })
+  return retryWhileWorthwhile(move, () => sendPart(move, records, { isFrozen: false }))
+}
+
+/** Retries a step while a group is unavailable, for as long as it would take to start the move again and get as far. */
+function retryWhileWorthwhile(move: Move, step: () => Promise<void>): Promise<void> {
+  const { runtime, signal } = move.context
+  const timeoutMs = Math.min(runtime.nowMs() - move.startedMs, maxRetryMs)
+  return retry({ runtime, signal, timeoutMs, delayMs: stepPauseMs, idempotent: true }, () => {
+    checkWanted(move)
+    return step()
+  })
 }
 
 async function sendPart(move: Move, records: readonly MovedRecord[], options: { isFrozen: boolean }): Promise<void> {
@@ -237,8 +258,8 @@ async function sendPart(move: Move, records: readonly MovedRecord[], options: { 
   move.sentBytes += sizeOf(records)
 }
 
-function reportOf(move: Move, startedMs: number): MoveReport {
-  const { context, replica, shard, to, epoch, sentBytes: bytes, heldMs } = move
+function reportOf(move: Move): MoveReport {
+  const { context, replica, shard, to, epoch, startedMs, sentBytes: bytes, heldMs } = move
   const outcome = move.isInstalled ? 'moved' : 'given-up'
   const durationMs = context.runtime.nowMs() - startedMs
   const endedAtMs = Math.floor(context.runtime.wallClockMs())

@@ -5,7 +5,8 @@
  *
  * Invariants:
  * 1. No state passes from one leader to the next: the groups' logs and the map determine the next step. A leader that
- *    finds a frozen shard asks the target group to refuse it, and then either resumes or releases the shard.
+ *    finds a frozen shard asks the target group to refuse it, and then either resumes or releases the shard. It
+ *    only waits for a predecessor that is still driving a move (move-claims.ts).
  * 2. At most one task at a time works on a given shard of a group.
  * 3. One shard at a time leaves a group. More would be no faster, and would lengthen each other's write pauses. Moves
  *    yield to callers (move-pacer.ts), and a group that does not accept shards delays no move to another group.
@@ -23,6 +24,7 @@ import { assignmentOf, type ClusterMap, type MapShard } from '../../shard/map/cl
 import { withOwners } from '../../shard/map/shard-changes.js'
 import type { BalanceContext } from '../member-context.js'
 import { movesOntoFull } from './full-nodes.js'
+import { MoveClaims } from './move-claims.js'
 import { purgeShard, resolveFrozenShard } from './move-cleanup.js'
 import { MovePacer } from './move-pacer.js'
 import { type MoveReport, recordReport, reportsMethod } from './move-report.js'
@@ -44,6 +46,7 @@ export class ShardMover {
   readonly #context: BalanceContext
   readonly #loop: ControlLoop
   readonly #moveContext: ShardMoveContext
+  readonly #claims: MoveClaims
   readonly #failures: TaskFailures
   /** The groups that a shard is leaving. */
   readonly #sources = new Set<number>()
@@ -65,9 +68,11 @@ export class ShardMover {
     const { runtime, messenger, router } = context
     this.#loop = new ControlLoop(runtime, () => this.#reconcile())
     const { signal } = this.#loop
+    this.#claims = new MoveClaims(context, signal)
     this.#moveContext = {
       ...context,
       signal,
+      claims: this.#claims,
       steps: new MoveSteps(context, signal),
       pacer: new MovePacer(runtime, context.engine.load, signal),
       onUnresponsive: (group, waitedMs) => this.#avoidedUntilMs.set(group, runtime.nowMs() + avoidedWaits * waitedMs),
@@ -76,7 +81,7 @@ export class ShardMover {
     serveMoves({
       ...context,
       wake: () => this.wake(),
-      isBusy: (group, shard) => this.#busy.has(`${group} ${shard}`),
+      isBusy: (group, shard) => this.#busy.has(`${group} ${shard}`) || this.#claims.shardsOf(group).includes(shard),
       onSourceAlive: (group, shard, epoch) => {
         const arrival = this.#arrivals.get(`${group} ${shard}`)
         if (arrival?.epoch === epoch) arrival.sinceMs = runtime.nowMs()
@@ -97,6 +102,7 @@ export class ShardMover {
 
   #reconcile(): void {
     const { host, router, isFull } = this.#context
+    this.#claims.expire()
     const targets = (router.map.moved ?? []).filter(
       (move) => move.target !== 0 && !movesOntoFull(router.map, isFull, move),
     )
@@ -104,7 +110,8 @@ export class ShardMover {
     for (const replica of led)
       for (const [shard, ownership] of replica.machine.ownerships) this.#reconcileShard(replica, shard, ownership)
     for (const replica of led) {
-      const next = this.#sources.has(replica.group) ? undefined : this.#nextShard(replica, targets)
+      if (this.#sources.has(replica.group) || this.#claims.shardsOf(replica.group).length > 0) continue
+      const next = this.#nextShard(replica, targets)
       if (next !== undefined) this.#startMove(replica, next)
     }
     this.#reportOwners()
@@ -134,7 +141,7 @@ export class ShardMover {
   }
 
   #reconcileShard(replica: Replica, shard: number, ownership: ShardOwnership): void {
-    if (ownership.phase === OwnershipPhase.leaving)
+    if (ownership.phase === OwnershipPhase.leaving && !this.#claims.isHandingOver(replica.group, shard))
       this.#runOnce(replica, shard, () => resolveFrozenShard(this.#moveContext, replica, shard, ownership))
     else if (isRelinquished(ownership) && !ownership.isClean && !this.#isKeptForPins(replica, shard))
       this.#runOnce(replica, shard, () => purgeShard(this.#moveContext, replica, shard, ownership))
