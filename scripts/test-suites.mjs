@@ -179,6 +179,7 @@ const simulated = [
   'sim/',
   'raft/',
   'cluster/check/',
+  'cluster/balance/slow-moves',
   'bench/cost',
   'testing/history',
   'labs/2-kv',

@@ -13,7 +13,6 @@ import { inBackground } from '../../base/background.js'
 import { Reader, Writer } from '../../base/codec.js'
 import { ControlLoop } from '../../base/control-loop.js'
 import { CorruptionError, UnavailableError } from '../../base/errors.js'
-import type { NodeId } from '../../base/node-id.js'
 import { pollUntil } from '../../base/retry.js'
 import type { Cancel } from '../../base/runtime.js'
 import { initialOwnership, OwnershipPhase } from '../../engine/machine/records/shard-ownership.js'
@@ -22,12 +21,12 @@ import { CommandStatus, metaGroup } from '../../kv/codec/command.js'
 import { encodeMoveEntry, MoveAction } from '../../kv/codec/move-entry.js'
 import {
   decodeLeaderRequest,
+  decodeLeaderResponse,
   encodeLeaderRequest,
   encodeLeaderResponse,
   LeaderMethod,
 } from '../../shard/leader-messages.js'
-import { Leaders } from '../../shard/leaders.js'
-import { notifyNode } from '../../transport/rpc/node-context.js'
+import { askNode, notifyNode } from '../../transport/rpc/node-context.js'
 import type { BalanceContext } from '../member-context.js'
 import { MoveAborted, proposeStep, stepTimeoutMs } from './move-steps.js'
 
@@ -35,6 +34,8 @@ import { MoveAborted, proposeStep, stepTimeoutMs } from './move-steps.js'
 export const maxDelayMs = 256
 const renewMs = 500
 const claimMs = 5000
+/** A frozen shard waits until the follower has applied the freeze, so one that lags more does not get that far. */
+const maxLagMs = 500
 const applyPollMs = 2
 
 /** A move, as one replica of its source group sees it. */
@@ -45,8 +46,8 @@ export interface OfferedMove {
 }
 
 interface Claim extends OfferedMove {
-  untilMs: number
-  frozenUntilMs: number
+  readonly untilMs: number
+  readonly frozenUntilMs: number
 }
 
 /** Whether the replica has stopped, or knows that the move was completed, undone or replaced by a later one. */
@@ -61,93 +62,119 @@ export function writeDelayMs({ replica, shard }: OfferedMove): number {
   return replica.machine.moves.delays.get(shard) ?? 0
 }
 
-/** `freezeFor` is the target group if the shard is to be frozen, and otherwise 0. */
-function encodeClaim(move: OfferedMove, freezeFor: number): Uint8Array {
-  return new Writer(32).varint(move.shard).varint(move.epoch).varint(writeDelayMs(move)).varint(freezeFor).finish()
+/** What a claim asks of the other members. */
+interface ClaimTerms {
+  /** For how long they leave the move to its node. 0 withdraws the claim. */
+  readonly forMs: number
+  /** The target group if the shard is to be frozen, and otherwise 0. */
+  readonly freezeFor: number
+}
+
+function encodeClaim(move: OfferedMove, { forMs, freezeFor }: ClaimTerms): Uint8Array {
+  const writer = new Writer(32).varint(move.shard).varint(move.epoch).varint(writeDelayMs(move))
+  return encodeLeaderRequest(move.replica.group, writer.varint(forMs).varint(freezeFor).finish())
+}
+
+function decodeClaim(request: Uint8Array, shards: number) {
+  const { group, entry } = decodeLeaderRequest(request)
+  const reader = new Reader(entry)
+  const shard = reader.varint()
+  const epoch = reader.varint()
+  const delayMs = Math.min(reader.varint(), maxDelayMs)
+  const forMs = Math.min(reader.varint(), claimMs)
+  const freezeFor = reader.varint()
+  reader.end()
+  if (group === metaGroup || freezeFor === group || shard >= shards)
+    throw new CorruptionError(`The claim of a move of shard ${shard} from group ${group} is not valid`, 'MALFORMED')
+  return { group, shard, epoch, delayMs, forMs, freezeFor }
 }
 
 export class MoveClaims {
   readonly #context: BalanceContext
-  readonly #leaders: Leaders
-  readonly #signal: AbortSignal
+  readonly #mover: Pick<ControlLoop, 'signal' | 'wake'>
   /** The claims of other nodes, by "group shard". */
   readonly #claims = new Map<string, Claim>()
 
-  constructor(context: BalanceContext, signal: AbortSignal) {
+  constructor(context: BalanceContext, mover: Pick<ControlLoop, 'signal' | 'wake'>) {
     this.#context = context
-    this.#leaders = new Leaders(context)
-    this.#signal = signal
-    context.messenger.handle(LeaderMethod.claim, ({ nodeId }, request) => this.#serve(nodeId, request))
+    this.#mover = mover
+    context.messenger.handle(LeaderMethod.claim, (_from, request) => this.#serve(request))
   }
 
-  /** Claims a move until cancelled. A move that ends within the first interval sends nothing. */
+  /** Claims a move until cancelled. A leader's move that ends within the first interval sends nothing. */
   hold(move: OfferedMove): Cancel {
-    const { runtime, router, nodeId, engine } = this.#context
-    const { group } = move.replica
+    const { runtime, engine } = this.#context
+    let isAnnounced = false
     const loop = new ControlLoop(runtime, () => {
-      if (this.#signal.aborted || hasEnded(move)) return loop.close()
-      if (engine.disk.fault !== null) return
-      const payload = encodeLeaderRequest(group, encodeClaim(move, 0))
-      for (const node of router.membersOf(group))
-        if (node !== nodeId) inBackground(notifyNode(this.#context, node, LeaderMethod.claim, payload, claimMs))
+      if (this.#mover.signal.aborted || hasEnded(move)) return loop.close()
+      isAnnounced = true
+      if (engine.disk.fault === null) this.#announce(move, claimMs)
     })
     loop.start(renewMs)
-    return () => loop.close()
+    return () => {
+      loop.close()
+      if (isAnnounced || !move.replica.isCurrent) this.#announce(move, 0)
+    }
   }
 
-  /** Tells the leader the delay for writes, and resolves when this replica has applied what the leader had. */
+  #announce(move: OfferedMove, forMs: number): void {
+    const { router, nodeId } = this.#context
+    const payload = encodeClaim(move, { forMs, freezeFor: 0 })
+    for (const node of router.membersOf(move.replica.group))
+      if (node !== nodeId) inBackground(notifyNode(this.#context, node, LeaderMethod.claim, payload, claimMs))
+  }
+
+  /** Tells the leader the delay for writes. Rejects with UnavailableError unless this replica is close behind it. */
   catchUp(move: OfferedMove): Promise<void> {
-    return this.#askLeader(move, 0)
+    return this.#askLeader(move, 0, maxLagMs)
   }
 
   /** Has the leader freeze the shard, and resolves when this replica has applied that step. */
   freeze(move: OfferedMove, to: number): Promise<void> {
-    return this.#askLeader(move, to)
+    return this.#askLeader(move, to, stepTimeoutMs)
   }
 
-  async #askLeader(move: OfferedMove, freezeFor: number): Promise<void> {
+  /** Sends a claim to the leader, and waits up to `lagMs` until this replica has applied as much as the leader. */
+  async #askLeader(move: OfferedMove, freezeFor: number, lagMs: number): Promise<void> {
     const { replica } = move
-    const { group } = replica
-    const limits = { timeoutMs: stepTimeoutMs, signal: this.#signal }
-    const entry = encodeClaim(move, freezeFor)
-    const { isDone, index } = await this.#leaders.request({ group, method: LeaderMethod.claim, entry, ...limits })
-    if (!isDone) throw new MoveAborted()
-    const polling = { runtime: this.#context.runtime, delayMs: applyPollMs, ...limits }
-    if (!(await pollUntil(polling, () => replica.appliedIndex >= index)))
-      throw new UnavailableError(`The replica of group ${group} is too far behind to move a shard`, 'TIMEOUT')
+    const { runtime } = this.#context
+    const payload = encodeClaim(move, { forMs: claimMs, freezeFor })
+    const query = { method: LeaderMethod.claim, payload, decode: decodeLeaderResponse, timeoutMs: stepTimeoutMs }
+    const { response } = await askNode(this.#context, replica.leaderNode, query)
+    if (!response?.isLeader) throw new UnavailableError(`No leader of group ${replica.group} has confirmed a move`)
+    if (!response.isDone) throw new MoveAborted()
+    const polling = { runtime, delayMs: applyPollMs, timeoutMs: lagMs, signal: this.#mover.signal }
+    if (!(await pollUntil(polling, () => replica.appliedIndex >= response.index)))
+      throw new UnavailableError(`The replica of group ${replica.group} is too far behind to move a shard`, 'TIMEOUT')
   }
 
-  async #serve(from: NodeId, request: Uint8Array): Promise<Uint8Array> {
-    const { host, nodeId, ownership } = this.#context
-    const { group, entry } = decodeLeaderRequest(request)
-    const reader = new Reader(entry)
-    const [shard, epoch, delayMs, freezeFor] = [reader.varint(), reader.varint(), reader.varint(), reader.varint()]
-    reader.end()
-    if (group === metaGroup || freezeFor === group || shard >= ownership.shards || epoch === 0 || delayMs > maxDelayMs)
-      throw new CorruptionError(`The claim of a move of shard ${shard} from group ${group} is not valid`, 'MALFORMED')
+  async #serve(request: Uint8Array): Promise<Uint8Array> {
+    const { host, ownership } = this.#context
+    const { group, shard, epoch, delayMs, ...terms } = decodeClaim(request, ownership.shards)
     const replica = host.replica(group)
     if (replica === undefined) return encodeLeaderResponse({ isLeader: false, leader: '' })
     const move = { replica, shard, epoch }
     let isDone = !hasEnded(move)
-    if (isDone && from !== nodeId) this.#record(move, delayMs, freezeFor !== 0)
+    if (isDone) this.#record(move, delayMs, terms)
     if (!replica.isCurrent) return encodeLeaderResponse({ isLeader: false, leader: replica.leaderNode })
-    if (isDone && freezeFor !== 0) {
-      const freeze = encodeMoveEntry(shard, epoch, { action: MoveAction.freeze, group: freezeFor })
+    if (isDone && terms.freezeFor !== 0) {
+      const freeze = encodeMoveEntry(shard, epoch, { action: MoveAction.freeze, group: terms.freezeFor })
       isDone = (await proposeStep(replica, freeze)).status === CommandStatus.ok
     }
     return encodeLeaderResponse({ isLeader: true, isDone, version: epoch, index: replica.appliedIndex })
   }
 
-  #record(move: OfferedMove, delayMs: number, isFreeze: boolean): void {
+  #record(move: OfferedMove, delayMs: number, { forMs, freezeFor }: ClaimTerms): void {
     const { replica, shard, epoch } = move
     const nowMs = this.#context.runtime.nowMs()
     const name = `${replica.group} ${shard}`
     const known = this.#claims.get(name)
-    const claim = known?.epoch === epoch ? known : { ...move, untilMs: 0, frozenUntilMs: 0 }
-    this.#claims.set(name, claim)
-    claim.untilMs = nowMs + claimMs
-    if (isFreeze) claim.frozenUntilMs ||= nowMs + stepTimeoutMs
-    claim.replica.machine.moves.delays.set(shard, delayMs)
+    if (known !== undefined && known.epoch > epoch) return
+    let frozenUntilMs = known?.epoch === epoch ? known.frozenUntilMs : 0
+    if (freezeFor !== 0) frozenUntilMs ||= nowMs + stepTimeoutMs
+    this.#claims.set(name, { ...move, untilMs: nowMs + forMs, frozenUntilMs })
+    replica.machine.moves.delays.set(shard, delayMs)
+    if (forMs === 0) this.#mover.wake()
   }
 
   /** Forgets the claims that have ended, and lifts their delays. */

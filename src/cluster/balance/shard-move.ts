@@ -53,6 +53,8 @@ interface Move extends OfferedMove {
   readonly startedMs: number
   /** The keys that have been written since the move began, or since they were last taken. */
   readonly changed: ChangedKeys
+  /** A follower that has not caught up with the writes by then leaves the move to the leader, which may be faster. */
+  followerDeadlineMs: number
   nextPart: number
   sentBytes: number
   /** How long the shard was frozen. */
@@ -68,7 +70,7 @@ export async function moveShard(context: ShardMoveContext, replica: Replica, sha
   const ownership = machine.ownershipOf(shard) ?? initialOwnership
   const epoch = await steps.commit(replica, shard, ownership.epoch, { action: MoveAction.offer, group: to })
   const changed = machine.exports.track(shard)
-  const progress = { nextPart: 0, sentBytes: 0, heldMs: 0, isInstalled: false }
+  const progress = { followerDeadlineMs: Infinity, nextPart: 0, sentBytes: 0, heldMs: 0, isInstalled: false }
   const move: Move = { context, replica, shard, to, epoch, startedMs, changed, ...progress }
   const stopKeepAlive = steps.keepAlive(to, shard, epoch)
   const endClaim = context.claims.hold(move)
@@ -179,11 +181,14 @@ async function freeze(move: Move): Promise<void> {
 /** Sends changed records in rounds until few are left, and resolves to the keys that remain to be sent. */
 async function sendChanges(move: Move): Promise<readonly string[]> {
   const { runtime, claims } = move.context
+  move.followerDeadlineMs = runtime.nowMs() + Math.max(runtime.nowMs() - move.startedMs, maxRetryMs)
   let previousBytes = Number.POSITIVE_INFINITY
   for (;;) {
+    await retryWhileWorthwhile(move, async () => {
+      // A follower that lags would see few changes, and have the shard frozen too early.
+      if (!move.replica.isCurrent) await claims.catchUp(move)
+    })
     const startedMs = runtime.nowMs()
-    // A follower that lags would see few changes, and have the shard frozen too early.
-    if (!move.replica.isCurrent) await retryWhileWorthwhile(move, () => claims.catchUp(move))
     const keys = move.replica.machine.exports.takeChanges(move.changed)
     const { roundBytes, rest } = await sendFullParts(move, keys)
     if (roundBytes <= freezeThresholdBytes) return keys
@@ -233,6 +238,7 @@ function slowDownWrites(move: Move): void {
 function checkWanted(move: Move): void {
   const { context, shard, to, changed } = move
   if (hasEnded(move) || changed.isInvalidated) throw new MoveAborted()
+  if (!move.replica.isCurrent && context.runtime.nowMs() > move.followerDeadlineMs) throw new MoveAborted()
   if (assignmentOf(context.router.map, shard).target !== to) throw new MoveAborted()
 }
 

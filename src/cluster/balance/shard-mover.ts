@@ -68,7 +68,7 @@ export class ShardMover {
     const { runtime, messenger, router } = context
     this.#loop = new ControlLoop(runtime, () => this.#reconcile())
     const { signal } = this.#loop
-    this.#claims = new MoveClaims(context, signal)
+    this.#claims = new MoveClaims(context, this.#loop)
     this.#moveContext = {
       ...context,
       signal,

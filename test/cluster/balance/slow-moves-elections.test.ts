@@ -9,15 +9,15 @@ import { LeaderMethod } from '../../../src/shard/leader-messages.js'
 import { Messenger } from '../../../src/transport/rpc/messenger.js'
 import { keyOf, type SlowLab, slowScenario as scenario } from '../../labs/support/slow-lab.js'
 
-/** Lets server 0 start a move of `seconds` parts, each of which takes a second, and then makes server 1 the leader. */
-async function deposeDuringMove(lab: SlowLab, seconds = 12) {
+/** Lets server 0 start a move, for each part of which a server needs `partMs`, and then makes server 1 the leader. */
+async function deposeDuringMove(lab: SlowLab, parts = 12, partMs = (_server: number): number => 1000) {
   await lab.join()
   const cluster = await lab.controller()
-  const check = await lab.fill(seconds, 33_000)
+  const check = await lab.fill(parts, 33_000)
   await cluster.transfer(1, 'n1')
   lab.seams.replace(MoveSteps, 'request', (request) => {
     return async function (...parameters) {
-      if (parameters[3].action === MoveAction.fill) await lab.pauseCaller(1000)
+      if (parameters[3].action === MoveAction.fill) await lab.pauseCaller(partMs(lab.caller))
       return request.apply(this, parameters)
     }
   })
@@ -51,8 +51,8 @@ describe('a shard move whose source elects another leader', () => {
   scenario('is finished by the replica that started it, with the writes that it applied as a follower', async (lab) => {
     const { cluster, check, moved, count } = await deposeDuringMove(lab)
     expect(await cluster.explain(keyOf(0))).to.include({ leader: 'n2', stage: 'copying' })
-    await writeUntil(lab, moved, 10)
-    await lab.eventually('the source is purged', 7000, () => count('purged') === 1)
+    const purged = moved.then(() => lab.eventually('the source is purged', 1000, () => count('purged') === 1))
+    await writeUntil(lab, purged, 10)
     expect([count('offer'), count('resume')]).to.deep.equal([1, 0])
     await check()
   })
@@ -88,6 +88,25 @@ describe('a shard move whose source elects another leader', () => {
     isLagging = false
     await writing
     expect(count('offer')).to.equal(1)
+  })
+
+  scenario('is started again, without a freeze, if that replica stays three seconds behind', async (lab) => {
+    const { moved, count } = await deposeDuringMove(lab, 4)
+    const { member } = lab.servers[0]!.replica!
+    lab.seams.replace(RaftMessenger, 'send', (send) => {
+      return function (replica, message) {
+        if (replica.group !== 1 || message.to !== member || !('entries' in message)) send.call(this, replica, message)
+        else void lab.pauseCaller(3000).then(() => send.call(this, replica, message))
+      }
+    })
+    await writeUntil(lab, moved, 10)
+    expect([count('offer'), count('freeze')]).to.deep.equal([2, 1])
+  })
+
+  scenario('is started again if that replica sends too slowly for the writes', async (lab) => {
+    const { moved, count } = await deposeDuringMove(lab, 4, (server) => (server === 0 ? 4000 : 0))
+    await writeUntil(lab, moved, 20_000)
+    expect(count('offer')).to.equal(2)
   })
 
   scenario('is started again within 7 s if that replica dies', async (lab) => {

@@ -54,6 +54,11 @@ export class SlowLab extends ShardLab {
     return pause(this.currentServer()!.node.process!, durationMs)
   }
 
+  /** The number of the server whose code is running. */
+  get caller(): number {
+    return this.servers.indexOf(this.currentServer()!)
+  }
+
   /** The bytes that all links have carried. */
   get sentBytes(): number {
     return this.links.counters.bytes
