@@ -8,7 +8,7 @@ import { expect } from 'chai'
 import { requireOwnBuild } from '../support/leveldb-build.js'
 import { notRun } from '../support/not-run.js'
 import { newSeed } from '../support/seed.js'
-import { sized } from '../support/thorough.js'
+import { sized, thoroughIt } from '../support/thorough.js'
 import { churnFaults } from './support/churn-faults.js'
 import { damageFaults } from './support/damage-faults.js'
 import { type FaultName, faultNames } from './support/faults.js'
@@ -71,6 +71,17 @@ describe('real processes', function () {
     const summary = await torture({ rounds: 2, only: ['old-copy', 'clone'], size: 3 })
     expect(summary.faults).to.deep.equal({ 'old-copy': 1, clone: 1 })
   })
+
+  for (const [fault, size, bug, symptom] of [
+    ['zone-lost', 6, 'first-layout-ignores-zones', /every group is in all zones/],
+    ['old-copy', 3, 'peer-stamps-not-stored', /was lost|Expected version|linearizable|serializable|committed/],
+    ['clone', 3, 'clone-seeks-no-original', /ID_IN_USE/],
+  ] as const)
+    thoroughIt(`the fault ${fault} exposes the injected bug ${bug}`, async () => {
+      const campaign = { seed: 1, rounds: 3, only: [fault], size, replicas: 3, pauseMs: 25 }
+      const { violations } = await runTorture({ ...campaign, bug, thread: false })
+      expect(violations[0]?.message).to.match(symptom)
+    })
 
   it('hazard d5, d6, d10, D2: bits flip in values, keys, index and filter blocks and the log, a table is deleted, and a repair is killed: no answer is wrong, and the replicas heal', async function () {
     requireOwnBuild(this)

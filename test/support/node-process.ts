@@ -40,6 +40,8 @@ export interface NodeProcessOptions {
   readonly zone?: string
   readonly rejoinIfCorrupt?: boolean
   readonly tuning?: Partial<EngineTuning>
+  /** The name of a bug to inject (injected-bug.ts). */
+  readonly bug?: string | undefined
 }
 
 export interface NodeProcessContext {
@@ -329,12 +331,13 @@ async function main(options: NodeProcessOptions & { readonly thread: boolean }):
   })
   process.on('disconnect', () => process.exit(0))
   try {
-    const node = await openNode({
+    const api = options.bug ? (await import('./injected-bug.js')).injectBug(options.bug) : { openNode, tcp }
+    const node = await api.openNode({
       id,
       location,
       thread,
       zone: options.zone,
-      transport: tcp({
+      transport: api.tcp({
         listen,
         advertise,
         ...(secret === undefined ? {} : { secret }),

@@ -8,6 +8,20 @@ import type { NodeMutation } from './mutation.js'
 
 export const identityMutations: readonly NodeMutation[] = [
   {
+    name: 'clone-seeks-no-original',
+    violates: ['N1'],
+    plan: 'clones',
+    description: 'A node that starts with data takes part at once, and asks nobody for its original',
+    inject: (seams) => {
+      seams.replace(Messenger, 'hold', () => () => {})
+      seams.replace(CloneGuard, 'start', () => {
+        return async function () {
+          this.close()
+        }
+      })
+    },
+  },
+  {
     name: 'clone-is-not-held',
     violates: ['N1'],
     plan: 'clones',

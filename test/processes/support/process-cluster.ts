@@ -63,6 +63,7 @@ export interface ProcessClusterOptions {
    * thread. Default: always.
    */
   readonly chooseThread?: (machine: number) => boolean
+  readonly bug?: string | undefined
 }
 
 export class ProcessCluster {
@@ -133,6 +134,7 @@ export class ProcessCluster {
             listen: target,
             advertise: address,
             bootstrap,
+            bug: options.bug,
             ...(options.secret === undefined ? {} : { secret: options.secret }),
             tuning: {
               ...(options.defaultTimers === true ? {} : options.stableTimers === true ? stableTimers : quickTimers),

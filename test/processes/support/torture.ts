@@ -43,6 +43,8 @@ export interface TortureOptions {
   readonly defaultTimers?: boolean
   /** Whether every node runs on a worker thread, or none. Default: the seed decides for each start of a process. */
   readonly thread?: boolean
+  /** One of the node simulator's injected bugs, for every node. It needs `thread: false`. */
+  readonly bug?: string
   /** The number of rounds after which the cluster is replaced by a new one. Default 40. */
   readonly roundsPerCluster?: number
   /**
@@ -131,6 +133,7 @@ export async function runTorture(options: TortureOptions): Promise<TortureSummar
     const nextMode = threadModes(seed, epoch)
     const cluster = await ProcessCluster.open({
       size,
+      bug: options.bug,
       chooseThread: (machine) => {
         const thread = options.thread ?? nextMode(machine)
         starts[thread ? 'workerThread' : 'callingThread']++
