@@ -71,7 +71,8 @@ describe('a shard move whose source elects another leader', () => {
     let isLagging = true
     lab.seams.replace(RaftMessenger, 'send', (send) => {
       return function (replica, message) {
-        if (!isLagging || replica.group !== 1 || message.to !== member) send.call(this, replica, message)
+        const isLost = isLagging && replica.group === 1 && message.to === member && 'entries' in message
+        if (!isLost) send.call(this, replica, message)
       }
     })
     let isCopied = false
