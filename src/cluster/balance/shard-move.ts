@@ -238,8 +238,14 @@ function slowDownWrites(move: Move): void {
 function checkWanted(move: Move): void {
   const { context, shard, to, changed } = move
   if (hasEnded(move) || changed.isInvalidated) throw new MoveAborted()
-  if (!move.replica.isCurrent && context.runtime.nowMs() > move.followerDeadlineMs) throw new MoveAborted()
+  if (!move.replica.isCurrent && !canFinishAsFollower(move)) throw new MoveAborted()
   if (assignmentOf(context.router.map, shard).target !== to) throw new MoveAborted()
+}
+
+/** A replica that is leaving its group stops receiving the writes. */
+function canFinishAsFollower({ context, replica, followerDeadlineMs }: Move): boolean {
+  const isStaying = context.router.membersOf(replica.group).includes(context.nodeId)
+  return isStaying && context.runtime.nowMs() <= followerDeadlineMs
 }
 
 function sendIfWanted(move: Move, records: readonly MovedRecord[]): Promise<void> {

@@ -118,6 +118,18 @@ describe('a shard move whose source elects another leader', () => {
     await check()
   })
 
+  scenario('is started again at once if the node of that replica is drained', async (lab) => {
+    const { cluster, count } = await deposeDuringMove(lab, 20)
+    // With five nodes, the cluster would cancel the move.
+    lab.startServers(1)
+    await lab.sleep(1000)
+    expect(count('offer')).to.equal(1)
+    // The replica remains until its successor has caught up.
+    lab.linkBytesPerSecond = 100_000
+    await cluster.drain('n1')
+    await lab.eventually('the move starts again', 4000, () => count('offer') === 2)
+  })
+
   scenario('is started again if the disk of that replica hangs', async (lab) => {
     const { check, moved, count } = await deposeDuringMove(lab, 40)
     lab.servers[0]!.node.disk.hangUntilUs = lab.world.nowUs + 1e9
