@@ -221,9 +221,11 @@ export class Membership {
    * be the one that commits the removal.
    */
   async leave(): Promise<void> {
-    const { runtime, engine, keeper, timers, directory } = this.#options
+    const { runtime, engine, keeper, timers, directory, router, nodeId } = this.#options
     this.#closing.abort(new ClosedError('The node is closed'))
     if (this.#phase !== 'member') return
+    // Another directory has taken over the id while this one was offline, so no group addresses its replicas.
+    if (this.#hasReportedRemoval && router.node(nodeId) !== undefined) return
     // The node may have been removed a moment ago. If it closed without knowing that, a group could lose its quorum.
     if (this.state === 'member') await keeper.catchUp(2 * timers.electionTimeoutMs)
     const neededBy = () => (this.state === 'removed' ? engine.host.replicas.filter(({ stopped }) => !stopped) : [])

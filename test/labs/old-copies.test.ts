@@ -63,6 +63,21 @@ describe('an old copy of a data directory', () => {
     expect(lab.status(2).groups.map(({ leader }) => leader)).not.to.include(null)
   })
 
+  healthScenario('closes at once when it learns that it was replaced', async (lab) => {
+    lab.crash(1)
+    const mountFirst = takeImage(lab.disk(1))
+    lab.disk(1).wipe()
+    await startAndWait(lab, 1)
+    await lab.ready(1)
+    lab.crash(1)
+    mountFirst()
+    await lab.restart(1)
+    await lab.eventually('it has failed', 10_000, () => lab.status(1).failure !== null)
+    const startedMs = lab.runtime.nowMs()
+    await lab.servers[1]!.node.node!.close()
+    expect(lab.runtime.nowMs() - startedMs).to.be.below(1000)
+  })
+
   healthScenario('is recognized through a node that shares no group with it', async (lab) => {
     const outsider = await lab.add()
     await (await lab.controller()).drain(lab.status(outsider).id)
