@@ -66,6 +66,14 @@ export class CredentialReloader {
     }
   }
 
+  /** Warns if the certificate names another node. It is no error, because a cluster of one node needs no peer. */
+  warnIfNotFor(id: string): void {
+    if (this.#security.tls === undefined) return
+    const name = commonNameOf(this.#security.tls)
+    if (name !== `node:${id}`)
+      this.#options.warn(`QUORATE_TLS_CERT is for "${name}", not for "node:${id}", so peers will refuse this node`)
+  }
+
   /** Polls for as long as `isOpen` returns true. The timer does not keep the process alive. */
   follow(transport: TcpTransport, isOpen: () => boolean): void {
     if (this.#loaded.size === 0) return
@@ -124,6 +132,9 @@ export class CredentialReloader {
 
 const secretsOf = ({ secret = [] }: TcpSecurity): string[] => [secret].flat().map((each) => each.trim())
 
+const commonNameOf = (files: TcpCertificates): string =>
+  String(readCertificateSet(files).own.toLegacyObject().subject?.CN)
+
 function summaryOf(security: TcpSecurity): string {
   const own = security.tls ? 'certificates' : `secrets: ${secretsOf(security).length}`
   return `${own}, restricted clients: ${security.clients?.length ?? 0}`
@@ -138,10 +149,10 @@ function checkNotTruncated(before: readonly string[], next: readonly string[]): 
 /** Throws if peers would reject the next certificate for a reason that does not apply to the current one. */
 function checkReplacement(currentFiles: TcpCertificates, nextFiles: TcpCertificates, nowMs: number): void {
   const inspect = (files: TcpCertificates) => {
-    const { own, descriptions } = readCertificateSet(files)
+    const { descriptions } = readCertificateSet(files)
     const path = descriptions.filter(({ inUse }) => inUse)
     return {
-      name: String(own.toLegacyObject().subject?.CN),
+      name: commonNameOf(files),
       isTrusted: path.some(({ kind }) => kind === 'authority'),
       invalid: path.find(({ validFromMs, expiresAtMs }) => nowMs < validFromMs || nowMs > expiresAtMs),
     }

@@ -79,6 +79,7 @@ async function run(cliOptions: CliOptions, signal: AbortSignal): Promise<void> {
   const settings = settingsOf(cliOptions, process.env, credentials.isAuthenticated)
   const { id, location } = settings.node
   const transport = credentials.createTransport(settings.tcp)
+  credentials.warnIfNotFor(id!)
   credentials.follow(transport, () => !signal.aborted)
   const report = (text: string) => log('info', `node ${id}: ${text}`)
   let respond = respondWhileOpening

@@ -125,7 +125,7 @@ export class TcpTransport implements Transport {
   /**
    * Rotates secrets, certificates or client permissions without a restart. The new settings replace all earlier ones.
    * Connections whose credentials are no longer accepted are closed, and are established again with accepted ones.
-   * Other connections stay open.
+   * Other connections stay open, unless `tls.ca` has changed.
    *
    * @throws InvalidArgumentError if the settings are invalid. The earlier settings then stay in effect.
    * @example

@@ -46,6 +46,7 @@ describe('the credential files', () => {
       runtime: { ...systemRuntime, nowMs: () => aheadMs, wallClockMs: () => Date.now() + aheadMs },
     })
     const transport = reloader.createTransport(options)
+    reloader.warnIfNotFor('a')
     const secure = transport.secure.bind(transport)
     /** Changes the files, and resolves to the settings that the transport has accepted since, if any. */
     return async (changed: Files, polls = 3) => {
@@ -164,6 +165,9 @@ describe('the credential files', () => {
       }
       aheadMs = 7 * 3_600_000
       expect(await change({}), 'once it has become valid').to.have.property('tls')
+      expect(warnings).to.deep.equal([])
+      await open(tlsFiles(authority.issue('node:b')))
+      expect(warnings.pop()).to.include('not for "node:a"')
       const twice = open({ ...tlsFiles(renewed), CLIENTS_FILE: '[{"name":"x","readOnly":true},{"name":"x"}]' })
       expect(String(await failureOf(twice))).to.include('a different "name"')
     } finally {

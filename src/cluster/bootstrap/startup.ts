@@ -170,7 +170,7 @@ export function checkEntryOptions(settings: EntrySettings, listed: ClusterMap | 
   if (clusterId !== undefined && hintsOf(settings).length === 0)
     throw new RefusedError(
       'NO_DATA',
-      `${location} holds no data of cluster ${clusterId}, and \`clusterId\` forbids creating a cluster. Check that the node's volume is mounted. If its data is lost, pass \`seeds\` to copy it from the other members`,
+      `${location} holds no data of cluster ${clusterId}, and \`clusterId\` forbids creating a cluster. Check that the node's volume is mounted. If its data is lost, pass \`seeds\` to copy it from the other members. A restore creates a new cluster, so leave \`clusterId\` out for that`,
     )
   if (bootstrap === undefined && seeds.length === 0)
     throw new RefusedError(

@@ -394,7 +394,7 @@ function malformedError(reason: string): QuorateError {
 function notAllowedError(): RefusedError {
   return new RefusedError(
     'NOT_ALLOWED',
-    'This client has no permission for this operation: check its entry in the `clients` option of the nodes. Locks and queues need a prefix that covers their keys. Administration, checks, backups, exports without a prefix, restores and writes under "quorate/job/" need the credentials of a node',
+    'This client has no permission for this operation: check `prefix` and `readOnly` of its entry in the `clients` option of the nodes (QUORATE_CLIENTS_FILE). Locks and queues need a prefix that covers their keys. Administration, checks, backups, exports without a prefix, restores and writes under "quorate/job/" need the credentials of a node',
   )
 }
 

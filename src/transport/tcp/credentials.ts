@@ -294,7 +294,8 @@ class Certificates implements Credentials {
       )
     if (isServer && !name.startsWith('node:'))
       throw new Error(`it is not a node: the common name of its certificate is ${describeCommonName(name)}`)
-    if (name.startsWith('client:') && !this.#clients.has(name)) throw new Error(`${name} is not listed in \`clients\``)
+    if (name.startsWith('client:') && !this.#clients.has(name))
+      throw new Error(`${name} is not listed in \`clients\`: no entry has the name "${name.slice('client:'.length)}"`)
     return `${this.#authority} ${name}`
   }
 

@@ -14,7 +14,8 @@ import { connectionLimits, listenTarget, type TcpOptions } from './options.js'
 /** The identity of every peer on a plaintext connection: it may be any node, and it has full permissions. */
 const unrestrictedIdentity: Identity = {}
 
-export const revokedCredentials = 'its secret or certificate is no longer accepted'
+export const revokedCredentials =
+  'its secret or certificate is no longer accepted, or must be checked by new authorities'
 
 export class Endpoint {
   readonly runtime: Runtime
