@@ -21,10 +21,10 @@ describe('the node simulator with an injected bug', function () {
     it(`catches ${mutation.name}: ${mutation.description}`, () => expectCaught(mutation, runNodeMutation))
   }
 
-  it('finds no violation in the directed plans without a bug', async () => {
-    for (const name of directedPlanNames)
+  for (const name of directedPlanNames)
+    it(`finds no violation in the directed plan ${name} without a bug`, async () => {
       expect((await runNodeSimulation({ seed: 1, plan: directedPlan(name, 1) })).violation, name).to.equal(null)
-  })
+    })
 
   it('finds no busy loop while a corrupt leader fetches a sound state', async () => {
     // About two seeds in five reach that situation.
