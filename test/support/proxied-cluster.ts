@@ -10,6 +10,7 @@ import { Seams } from '../../sim/nodes/seams.js'
 import type { MemberOptions, Node } from '../../src/index.js'
 import type { TcpOptions, TcpTransport } from '../../src/transport/tcp.js'
 import { clientEnd, LinkProxy, type ProxiedNode } from '../processes/support/link-proxy.js'
+import { until } from './conditions.js'
 import { freePorts, withTempDirectory } from './directories.js'
 import { type Build, currentBuild } from './released-build.js'
 
@@ -95,6 +96,9 @@ export class ProxiedCluster {
     const bootstrap = { ...this.optionsOf(ids[0]!).bootstrap, replicas: 1 }
     const nodes = await Promise.all(ids.map((id) => this.start(id, currentBuild, { bootstrap, ...overridesOf(id) })))
     for (const id of ids.slice(1)) await nodes[0]!.cluster.drain(id, patient)
+    // A drain resolves before the replicas have moved, and a group needs both nodes while it changes its only voter.
+    const roles = () => nodes.map((node) => node.status().groups.map(({ role }) => role))
+    await until(() => roles().every((each, at) => each.join() === (at === 0 ? 'leader,leader,leader' : '')), roles)
     return nodes
   }
 
