@@ -247,8 +247,8 @@ describe('a store that is out of space', function () {
     const successor = new NodeProcess({ id: 'n3', location, listen: seeds[0]!, seeds: seeds.slice(1) }, { reaper })
     closers.push(() => successor.kill())
     await successor.start()
-    const isVoter = async () => (await members[1]!.status()).groups.every(({ voters }) => voters.includes('n3'))
-    await until(isVoter, 'the new node is a voter', 90_000, 100)
+    // The status lists a voter as soon as it is proposed. Until that is committed, a group needs both of the others.
+    await client.cluster.checkStop('n1', { wait: true, timeoutMs: 90_000 })
     await members[1]!.kill()
     await expectAcknowledged(kv)
   })
