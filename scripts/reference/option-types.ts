@@ -120,6 +120,12 @@ export interface Views {
   partsWatch: q.ViewWatchOptions<q.KeyParts>
   /** `view.follow` */
   follow: q.FollowOptions
+  /** `view.watch` */
+  viewWatch: q.ViewWatchOptions
+  /** `view.mirror` */
+  mirror: q.MirrorOptions
+  /** `mirror.sync` */
+  sync: q.WaitOptions
   /** `view.page` and `index.page` */
   page: q.PageOptions & q.UnreadableOptions & q.ReadOptions
   /** `view.scan` in a transaction */

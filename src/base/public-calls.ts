@@ -1,10 +1,11 @@
 /**
  * Gives the methods of a public class what every call of an application needs: a check for ignored arguments
- * (surplus-arguments.ts), a trace span (tracing.ts), the caller in the stack of its error (caller-frames.ts), and a turn
- * for the event loop in a long loop (yielding.ts).
+ * (surplus-arguments.ts), a trace span (tracing.ts), the caller in the stack of its error (caller-frames.ts), a turn
+ * for the event loop in a long loop (yielding.ts), and iterators that end when their consumer leaves.
  */
 
 import { rethrowToCaller } from './caller-frames.js'
+import { afterTick } from './runtime.js'
 import { type Method, surplusCheckOf } from './surplus-arguments.js'
 import { type Subject, tracing } from './tracing.js'
 import { countCall, yielding } from './yielding.js'
@@ -25,9 +26,71 @@ export function publicResult<Result>(result: Promise<Result>): Promise<Result> {
   return yielding(result.catch(rethrowToCaller))
 }
 
+const finished = Object.freeze({ done: true, value: undefined } as const)
+const ignore = () => {}
+
+/**
+ * A generator queues `return` and `throw` behind a pending `next`, so a destroyed stream would stay open until the next
+ * item, which may never come.
+ *
+ * Modifies an iterator: `return` and `throw` call `interrupt`, and end the pending calls of `next` in this tick. The
+ * iterator cleans up when its current step ends, so `interrupt` is needed only if that step has no timeout.
+ */
+export function closable<Source extends AsyncIterator<unknown>>(iterator: Source, interrupt?: () => void): Source {
+  const { next, return: close } = iterator
+  /** The pending calls of `next`, which settle in order. */
+  const pending: ((result: IteratorResult<unknown>) => void)[] = []
+  let hasLeft = false
+  iterator.next = () =>
+    new Promise((resolve, reject) => {
+      if (hasLeft) return resolve(finished)
+      pending.push(resolve)
+      next.call(iterator).then(
+        (result) => {
+          pending.shift()
+          resolve(result)
+        },
+        (error: unknown) => {
+          pending.shift()
+          if (hasLeft) resolve(finished)
+          else reject(error)
+        },
+      )
+    })
+  const leave = async () => {
+    if (hasLeft) return
+    hasLeft = true
+    const isWaiting = pending.length > 0
+    interrupt?.()
+    const closing = close?.call(iterator)
+    if (!isWaiting) return void (await closing)
+    closing?.catch(ignore)
+    // An item that is already on its way must arrive, because a cursor may have passed it.
+    await afterTick()
+    for (const resolve of pending) resolve(finished)
+  }
+  iterator.return = async (value) => {
+    await leave()
+    return { done: true, value: await value }
+  }
+  iterator.throw = async (error) => {
+    await leave()
+    throw error
+  }
+  return iterator
+}
+
+/** Returns a closable generator whose waits follow a signal, which aborts when the consumer leaves. */
+export function untilLeft<Item>(
+  generate: (left: AbortSignal) => AsyncGenerator<Item, void, void>,
+): AsyncGenerator<Item, void, void> {
+  const left = new AbortController()
+  return closable(generate(left.signal), () => left.abort())
+}
+
 /** An iterator waits for I/O after each page, so only its creation counts as a call. */
 function prepareIterator(iterator: AsyncIterator<unknown>): void {
-  const next = iterator.next.bind(iterator)
+  const next = closable(iterator).next
   iterator.next = countCall() ? () => publicResult(next()) : () => next().catch(rethrowToCaller)
 }
 

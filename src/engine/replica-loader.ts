@@ -18,12 +18,12 @@ import { decodeRecord } from './machine/records/records.js'
 import type { RaftSnapshots } from './raft-snapshots.js'
 import { Replica, type ReplicaOptions } from './replica.js'
 import type { ReplicaRecord } from './storage/directory/identity.js'
-import type { DiskSpace } from './storage/directory/volume.js'
+import type { Volume } from './storage/directory/volume.js'
 import type { Database } from './storage/leveldb/database.js'
 import type { LoadedLog, LogStore } from './storage/log/log-store.js'
 import { openLog } from './storage/log/open-log.js'
 import { type StateOwner, StateStore } from './storage/state/state-store.js'
-import { type EngineLimits, type EngineTimers, fitToVolume, shareLimits } from './tuning.js'
+import { backlogFactor, type EngineLimits, type EngineTimers, fitBacklog, fitToVolume, shareLimits } from './tuning.js'
 
 /** The number of flush portions that are assembled per second, over all groups. Each takes half a millisecond. */
 const flushPortionsPerSecond = 333
@@ -31,7 +31,7 @@ const flushPortionsPerSecond = 333
 export interface ReplicaLoaderOptions extends NodeContext {
   readonly log: LogStore
   /** Its state database may be replaced while no replica is loaded. */
-  readonly directory: { readonly state: Database; readonly volume?: DiskSpace | undefined }
+  readonly directory: { readonly state: Database; readonly volume?: Volume | undefined }
   readonly initialShardsOf?: ReplicaOptions['initialShardsOf']
   readonly repairs: Repairs
   readonly verifier: StateVerifier
@@ -87,6 +87,7 @@ export class ReplicaLoader {
     const machine = new KvMachine(store, {
       ...limits,
       historyBytes: fitToVolume(limits.historyBytes, directory.volume),
+      maxBacklogBytes: () => fitBacklog(backlogFactor * limits.historyBytes, directory.volume, this.#stores.size || 1),
     })
     const member = memberId(nodeId, incarnation)
     const core = new RaftCore({

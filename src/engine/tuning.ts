@@ -32,8 +32,8 @@ export interface EngineTuning extends Timers {
   /** The size in bytes of the state database's LevelDB block cache, which never exceeds 4 GiB. Default: 64 MiB. */
   readonly cacheBytes: number
   /**
-   * The bytes of recent writes that each group retains so that watches can catch up. A watch that falls further behind
-   * gets a CompactedError. Default: 8 MiB.
+   * The bytes of recent writes that each group retains so that watches can catch up. For open watches it retains up to
+   * 32 times as much again. A watch that falls further behind gets a CompactedError. Default: 8 MiB.
    */
   readonly historyBytes: number
   /** How long a shard keeps recording its history after it was last watched, in milliseconds. Default: 24 hours. */
@@ -121,4 +121,18 @@ export function shareLimits(limits: EngineLimits, count: number): EngineLimits {
  */
 export function fitToVolume(bytes: number, volume: { readonly totalBytes: number } | undefined): number {
   return volume === undefined ? bytes : Math.min(bytes, Math.floor(volume.totalBytes / 64))
+}
+
+/** The backlog of a group's history may be this many times its `historyBytes`. */
+export const backlogFactor = 32
+
+/** Lowers the limit of a group's backlog, so that all of them leave most of the space above the reserve to the data. */
+export function fitBacklog(
+  bytes: number,
+  volume: { readonly freeBytes: number; readonly reserveBytes: number } | undefined,
+  groups: number,
+): number {
+  return volume === undefined
+    ? bytes
+    : Math.min(bytes, Math.max(0, volume.freeBytes - volume.reserveBytes) / 8 / groups)
 }

@@ -332,10 +332,23 @@ export interface Watch extends AsyncIterable<WatchEvent>, AsyncDisposable {
   close(): Promise<void>
 }
 
+/** @internal A change of one key. */
+export type WatchChange = Exclude<WatchEvent, WatchBookmark>
+
+/** @internal If one of these functions throws, the watch ends, with its cursor before that transaction. */
+export interface WatchDecoder<Event> {
+  event(event: WatchEvent): Event
+  /** Takes the place of `event` for the changes of a transaction, and may leave some out. */
+  readonly transaction?: ((changes: readonly WatchChange[]) => Promise<Event[]>) | undefined
+}
+
 /** @internal The watch of a store that has views. */
 export interface DecodingWatch extends Watch {
-  /** Iterates over decoded events. If `decode` throws, the watch ends, with its cursor before that event. */
-  decoded<Event>(decode: (event: WatchEvent) => Event): AsyncIterator<Event, void, void>
+  decoded<Event>(decoder: WatchDecoder<Event>): AsyncIterableIterator<Event, void, void>
+  /** Passes the changes of each response to `apply` as it arrives, until the watch ends. It replaces the iteration. */
+  consume(apply: (changes: readonly WatchChange[]) => void): Promise<void>
+  /** Resolves to true when `apply` has had every write acknowledged before the call, or to false if the watch ends. */
+  sync(): Promise<boolean>
 }
 
 /** A condition on one key. Set at least one field besides `key`; all fields that are set must hold. */

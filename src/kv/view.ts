@@ -21,7 +21,6 @@ import { checkRangeOptions } from './calls/ranges.js'
 import type { ExtendedKV } from './extended-kv.js'
 import type {
   BatchOperation,
-  DecodingWatch,
   DeleteResult,
   FenceOptions,
   KeyLike,
@@ -32,8 +31,6 @@ import type {
   ReadOptions,
   ScanOptions,
   WaitOptions,
-  Watch,
-  WatchEvent,
   WatchOptions,
   WriteOptions,
   WriteResult,
@@ -44,11 +41,13 @@ import type { Transaction, TransactionOptions } from './transaction.js'
 import { BufferedTransaction } from './transactions/buffered-transaction.js'
 import { type ViewDeclaration, viewDeclaration } from './views/declaration.js'
 import { Follower, type FollowSource } from './views/follow.js'
-import { type CodecName, ViewFormat } from './views/format.js'
+import { type CodecName, type StoreBounds, ViewFormat } from './views/format.js'
 import { buildIndexes } from './views/index-build.js'
 import { lookupsOf } from './views/index-lookup.js'
 import { type IndexDeclaration, IndexSet } from './views/index-set.js'
 import { IndexedWrites, type ViewWrites } from './views/indexed-writes.js'
+import { openMirror } from './views/mirror/mirror.js'
+import type { Mirror, MirrorOptions } from './views/mirror/types.js'
 import { readViewPage } from './views/paging.js'
 import { SchemaCodec, type UpdateCheck } from './views/schemas/schema-codec.js'
 import { validatorOf } from './views/schemas/validation.js'
@@ -69,16 +68,18 @@ import type {
   ViewChanges,
   ViewClearOptions,
   ViewEntry,
-  ViewEvent,
   ViewFollower,
   ViewIndexes,
   ViewOperation,
+  ViewRange,
   ViewScanOptions,
   ViewWatch,
   ViewWatchOptions,
 } from './views/types.js'
 import { ignoresArguments } from './views/user-functions.js'
+import { decodedWatch } from './views/view-watch.js'
 
+export type * from './views/mirror/types.js'
 export type * from './views/types.js'
 
 type ViewPut<Value, Key> = { readonly put: Key; readonly value: Value } & LifetimeOptions
@@ -602,67 +603,71 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
 
   /** Like `kv.watch`: watches the whole view, one key, or a range within the view. */
   watch(watchOptions: ViewWatchOptions<Key> = {}): ViewWatch<Value, Key> {
-    const shape = this.#format.hasParts ? optionTable.partsWatch : optionTable.watch
-    const { key, ...options } = checkOptions(shape, watchOptions)
+    const shape = this.#format.hasParts ? optionTable.partsWatch : optionTable.viewWatch
+    const { key, onUnreadable, ...options } = checkOptions(shape, watchOptions)
     const watch = this.#kv.watch(
       key === undefined
         ? this.#format.withPrefix(options)
         : { ...(options as WatchOptions), key: this.#format.keyOf(key) },
     )
-    return this.#decoded(watch)
-  }
-
-  #decoded(watch: Watch): ViewWatch<Value, Key> {
-    const events = () => this.#eventsOf(watch as DecodingWatch)
-    return {
-      ready: watch.ready,
-      get cursor() {
-        return watch.cursor
-      },
-      close: watch.close.bind(watch),
-      [Symbol.asyncIterator]: events,
-      [Symbol.asyncDispose]: () => watch.close(),
-    }
+    return decodedWatch(watch, this.#format, { onUnreadable })
   }
 
   /**
    * Loads the view, one key or a range, and then watches it, with no gap and no duplicate. It delivers `reset`, a `put`
    * for each existing entry, `loaded`, and then every change. With a `cursor` it delivers only the changes after that.
    * Whenever the history does not reach back far enough, it starts over with `reset`. It waits through outages.
+   * With `onUnreadable`, a key that is overwritten with an unreadable value is delivered as a `delete`. For a copy in
+   * memory, use `mirror`.
    *
    * It throws like `watch`, except for CompactedError. A load rejects with RefusedError `WRONG_PROTOCOL` if some nodes
    * run a release without snapshots.
    *
    * @example
-   * const names = new Map<string, string>()
    * for await (const event of users.follow()) {
-   *   if (event.type === 'reset') names.clear()
-   *   if (event.type === 'put') names.set(event.key, event.value.name)
-   *   if (event.type === 'delete') names.delete(event.key)
+   *   if (event.type === 'put') console.log(event.key, event.value.name)
    *   if (event.type === 'loaded') break // A service would go on.
    * }
    */
   follow(options: FollowOptions<Key> = noOptions): ViewFollower<Value, Key> {
-    const { key, prefix, gt, gte, lt, lte, bookmarks, cursor, signal } = checkOptions(optionTable.follow, options)
-    checkRangeOptions(options)
-    const only = key === undefined ? undefined : this.#format.keyOf(key)
-    const range = only === undefined ? this.#format.withPrefix({ prefix, gt, gte, lt, lte }) : { gte: only, lte: only }
+    const { bookmarks, cursor, signal, onUnreadable } = checkOptions(optionTable.follow, options)
+    const range = this.#followedRange(options)
     const source: FollowSource<Value, Key> = {
       runtime: runtimeOf(this.#kv),
-      decode: (entry) => this.#format.decode(entry),
+      format: this.#format,
+      onUnreadable,
       snapshot: (signal) => this.#kv.snapshot({ ...range, withCursor: true, signal }),
-      watch: (cursor, signal) => this.#decoded(this.#kv.watch({ ...range, cursor, bookmarks, signal })),
+      watch: (cursor, signal) =>
+        decodedWatch(this.#kv.watch({ ...range, cursor, bookmarks, signal }), this.#format, {
+          onUnreadable,
+          isCopy: true,
+        }),
     }
     return new Follower(source, cursor, signal)
   }
 
-  async *#eventsOf(watch: DecodingWatch): AsyncGenerator<ViewEvent<Value, Key>, void, void> {
-    const decode = (event: WatchEvent): ViewEvent<Value, Key> => {
-      if (event.type === 'bookmark') return event
-      if (event.type === 'delete') return { ...event, key: this.#format.relativeKey(event.key) }
-      return { ...this.#format.decode(event), type: 'put', isLast: event.isLast }
-    }
-    for await (const event of { [Symbol.asyncIterator]: () => watch.decoded(decode) }) yield event
+  /**
+   * Loads the view, one key or a range into this thread's memory, and keeps that copy up to date until it is closed.
+   * Its reads are synchronous, and throw instead of returning a value that may be older than `maxStaleMs`.
+   *
+   * It rejects with RefusedError `MIRROR_TOO_LARGE` if the range exceeds `maxBytes`, and otherwise like `kv.snapshot()`.
+   *
+   * @example
+   * const copy = await users.mirror({ maxStaleMs: 5000 })
+   * console.log(copy.get('ada')?.name)
+   * await copy.close()
+   */
+  async mirror(rawOptions: MirrorOptions<Key> = noOptions): Promise<Mirror<Value, Key>> {
+    const options = checkOptions(optionTable.mirror, rawOptions)
+    return openMirror(this.#kv, this.#format, this.#followedRange(options), options)
+  }
+
+  #followedRange(options: ViewRange<Key> & { readonly key?: Key | undefined }): StoreBounds {
+    checkRangeOptions(options)
+    const { key, prefix, gt, gte, lt, lte } = options
+    if (key === undefined) return this.#format.withPrefix({ prefix, gt, gte, lt, lte })
+    const only = this.#format.keyOf(key)
+    return { gte: only, lte: only }
   }
 }
 

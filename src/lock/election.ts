@@ -3,9 +3,9 @@
 import { inBackground } from '../base/background.js'
 import { ClosedError } from '../base/errors.js'
 import { checkOptions, noOptions, optionTable } from '../base/options/options.js'
-import { publicMethods } from '../base/public-calls.js'
+import { closable, publicMethods } from '../base/public-calls.js'
 import { type LinkedSignal, linkSignals } from '../base/signals.js'
-import type { AcquireOptions, Election, Leader, LockHandle, Locks } from './types.js'
+import type { AcquireOptions, Election, Leader, LockHandle, LockInspection, Locks } from './types.js'
 
 export class LockElection implements Election {
   readonly name: string
@@ -44,17 +44,20 @@ export class LockElection implements Election {
     await Promise.all(leaderships.map((handle) => handle.release()))
   }
 
-  async *observe(
-    options: { readonly signal?: AbortSignal | undefined } = {},
-  ): AsyncGenerator<Leader | null, void, void> {
-    let last: bigint | null | undefined
-    for await (const { holder } of this.#locks.watch(this.name, options)) {
-      const token = holder?.token ?? null
-      if (token === last) continue
-      last = token
-      yield holder && { leader: holder.label, token: holder.token }
-    }
+  observe(options: { readonly signal?: AbortSignal | undefined } = {}): AsyncGenerator<Leader | null, void, void> {
+    const states = this.#locks.watch(this.name, options)[Symbol.asyncIterator]()
+    return closable(leadersOf({ [Symbol.asyncIterator]: () => states }), () => inBackground(states.return?.()))
   }
 }
 
 publicMethods(LockElection.prototype)
+
+async function* leadersOf(states: AsyncIterable<LockInspection>): AsyncGenerator<Leader | null, void, void> {
+  let last: bigint | null | undefined
+  for await (const { holder } of states) {
+    const token = holder?.token ?? null
+    if (token === last) continue
+    last = token
+    yield holder && { leader: holder.label, token: holder.token }
+  }
+}

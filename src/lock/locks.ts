@@ -12,7 +12,7 @@ import { describe } from '../base/options/messages.js'
 import { callback as isCallback, store } from '../base/options/option-kinds.js'
 import { checkArgument, checkOptions, noOptions, optionTable, takeOptions } from '../base/options/options.js'
 import { rememberOptions } from '../base/options/refusals.js'
-import { publicMethods, publicResult } from '../base/public-calls.js'
+import { publicMethods, publicResult, untilLeft } from '../base/public-calls.js'
 import { queueMicrotask, runtimeOf } from '../base/runtime.js'
 import { linkSignals, sharedController } from '../base/signals.js'
 import { checkSurplus } from '../base/surplus-arguments.js'
@@ -334,13 +334,21 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
     return listLocks(this.#context, prefix, this.#readOptions(options))
   }
 
-  async *watch(
+  watch(
     name: string,
-    rawOptions: { readonly signal?: AbortSignal | undefined } = noOptions,
+    options: { readonly signal?: AbortSignal | undefined } = noOptions,
+  ): AsyncGenerator<LockInspection, void, void> {
+    return untilLeft((left) => this.#watch(name, options, left))
+  }
+
+  async *#watch(
+    name: string,
+    rawOptions: { readonly signal?: AbortSignal | undefined },
+    left: AbortSignal,
   ): AsyncGenerator<LockInspection, void, void> {
     const { signal } = checkOptions(optionTable.watchLock, rawOptions)
     checkName(name)
-    const stop = linkSignals([signal, this.#closed.signal])
+    const stop = linkSignals([signal, left, this.#closed.signal])
     try {
       yield* watchLock(this.#context, name, stop.signal)
     } finally {

@@ -85,6 +85,7 @@ export function assembleLocal(options: LocalOptions, engine: LocalEngine): Local
     sessionTtlMs: defaultTuning.sessionTtlMs,
     transactions: { contention: service.contention, recovery: kv.recovery },
     indexes: new IndexExpiry(kv, router),
+    historyReaders: service.historyReaders,
     onCorruption: createWarner(),
   })
   const locks = createSoleOwnerLocks(kv, { ...options.locks, runtime })

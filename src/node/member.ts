@@ -292,7 +292,8 @@ function startMember(context: Resources, options: MemberOptions, settings: Membe
   })
   const transactions = { contention: service.contention, recovery: client.recovery }
   const indexes = new IndexExpiry(client, router)
-  const expiry = new ExpiryService({ ...context, source: host, sessionTtlMs, transactions, indexes })
+  const { historyReaders } = service
+  const expiry = new ExpiryService({ ...context, source: host, sessionTtlMs, transactions, indexes, historyReaders })
   const readLocal = (key: Uint8Array) => host.replica(metaGroup)?.readLocal(key)
   const keeper: MapKeeper = new MapKeeper({
     ...context,

@@ -33,7 +33,7 @@ import { type CheckpointHandle, StateCheckpoints } from '../storage/state/state-
 import { StateStore } from '../storage/state/state-store.js'
 import { StorageCloser } from '../storage/storage-closer.js'
 import { watchDatabase } from '../storage/watched-storage.js'
-import { fitToVolume } from '../tuning.js'
+import { fitBacklog, fitToVolume } from '../tuning.js'
 import { explainCorruption, withRemedy } from './corruption.js'
 import { decodeIdentity, defaultShards, encodeIdentity, idBytes, type LocalIdentity } from './local-identity.js'
 import { LocalReplica } from './local-replica.js'
@@ -44,6 +44,7 @@ export const localGroup = 1
 
 /** This matches the bytes that a client may have in flight, so that active watches receive every event of a burst. */
 const historyBytes = 64 * 1024 * 1024
+const backlogBytes = 256 * 1024 * 1024
 /** As much as the two groups of a small cluster keep for snapshots. */
 const oldVersionBytes = 128 * 1024 * 1024
 
@@ -162,6 +163,7 @@ export class LocalEngine implements ReplicaSource {
     // Every round is a flush, so large history blocks would be rewritten again and again.
     const machine = new KvMachine(this.#store, {
       historyBytes: fitToVolume(historyBytes, directory.volume),
+      maxBacklogBytes: () => fitBacklog(backlogBytes, directory.volume, 1),
       historyJoinBytes: 1024,
       oldVersionBytes,
     })

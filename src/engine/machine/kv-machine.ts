@@ -16,6 +16,7 @@ import { type CommandResult, readBatch } from '../../kv/codec/command.js'
 import { ExpiryKind, isExpired, isExpiryEntry, readExpiryEntry } from '../../kv/codec/expiry-entry.js'
 import { isMoveEntry, MoveAction, readMoveEntry } from '../../kv/codec/move-entry.js'
 import { isPinEntry, readPinStep } from '../../kv/codec/pin-protocol.js'
+import { isReleaseEntry, readReleaseEntry } from '../../kv/codec/release-entry.js'
 import { isRestoreEntry, readRestoreEntry } from '../../kv/codec/restore-entry.js'
 import { isRetentionEntry, readRetentionEntry } from '../../kv/codec/retention-entry.js'
 import { accessOf } from '../../kv/footprint.js'
@@ -50,6 +51,8 @@ export const defaultHistoryBytes = 8 * 1024 * 1024
 export interface KvMachineOptions {
   /** The bytes of recent writes that are retained so that watchers can catch up. Default: 8 MiB. */
   readonly historyBytes?: number
+  /** Returns the further bytes that may be retained for readers that are behind. Default: none. */
+  readonly maxBacklogBytes?: () => number
   /**
    * A history block smaller than this is merged with the next one. Default: 16 KiB. Use less if flushes are frequent.
    */
@@ -98,6 +101,7 @@ export class KvMachine {
     store: StateStore,
     {
       historyBytes = defaultHistoryBytes,
+      maxBacklogBytes,
       historyJoinBytes = 16 * 1024,
       oldVersionBytes = Number.POSITIVE_INFINITY,
     }: KvMachineOptions = {},
@@ -123,6 +127,7 @@ export class KvMachine {
       revisionOf,
       isServed,
       maxBytes: historyBytes,
+      maxBacklogBytes,
       joinBytes: historyJoinBytes,
     })
     this.watches = new WatchPolls({ history: this.history, revisionOf })
@@ -173,6 +178,12 @@ export class KvMachine {
     }
     if (isExpiryEntry(data)) return this.#expire(data)
     if (isRetentionEntry(data)) return this.#retainHistory(data)
+    if (isReleaseEntry(data)) {
+      const { stampMs, revisions } = readReleaseEntry(data)
+      this.#shards.advance(stampMs)
+      this.history.release(revisions)
+      return []
+    }
     if (isBarrierEntry(data)) {
       const entry = readBarrierEntry(data)
       return [this.barriers.apply(entry, this.#store.appliedIndex + 1, this.#shards.advance(entry.stampMs))]

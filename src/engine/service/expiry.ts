@@ -31,6 +31,7 @@ import { servedShards } from '../machine/records/shard-ownership.js'
 import type { CommitRecord, PreparedPart } from '../machine/records/transactions-record.js'
 import type { Contention } from './contention.js'
 import { isServing, readLeaseValues, readOrReport } from './corrupt-replica.js'
+import type { HistoryReaders } from './history-readers.js'
 import type { IndexExpiry } from './index-expiry.js'
 import type { ServedReplica } from './served-replica.js'
 
@@ -65,6 +66,8 @@ export interface ExpiryServiceOptions {
   readonly transactions?: { readonly contention: Contention; readonly recovery: TransactionRecovery }
   /** Without it, the entries of indexes expire like any other key. */
   readonly indexes?: IndexExpiry
+  /** Without them, the backlog of the watch history is never released. */
+  readonly historyReaders?: HistoryReaders
 }
 
 /** Finishes transactions in the background. It is told of each one repeatedly, until that is gone. */
@@ -102,6 +105,7 @@ export class ExpiryService {
   #checkAll(): void {
     let nextMs = checkIntervalMs
     for (const replica of this.#options.source.replicas) {
+      if (isServing(replica)) readOrReport(replica, () => this.#options.historyReaders?.check(replica))
       if (replica.isLeader && isServing(replica))
         nextMs = Math.min(
           nextMs,

@@ -23,6 +23,7 @@ import { Channel, type MessengerFace, type Sender } from '../../transport/rpc/me
 import { admitRequest } from './admission.js'
 import { Contention } from './contention.js'
 import { isFit, replyCorrupt } from './corrupt-replica.js'
+import type { HistoryReaders } from './history-readers.js'
 import { PinService } from './pin-service.js'
 import { PinnedReadService } from './pinned-read-service.js'
 import { ReadService } from './read-service.js'
@@ -57,6 +58,7 @@ export interface KvServiceOptions extends WatchLimits {
 
 export class KvService {
   readonly contention: Contention
+  readonly historyReaders: HistoryReaders
   readonly #options: KvServiceOptions
   readonly #maxBytesInFlight: number
   readonly #watches: WatchService
@@ -79,6 +81,7 @@ export class KvService {
     this.#reads = new ReadService(context)
     this.#scans = new ScanService(context, this.#reads)
     this.#watches = new WatchService(context, options)
+    this.historyReaders = this.#watches.readers
     this.#pins = new PinService(context, this.#watches)
     this.#pinnedReads = new PinnedReadService(context, this.#scans)
     options.messenger.onMessage(Channel.kvRequest, (from, body) => this.#receive(from, body))

@@ -9,6 +9,8 @@
  * 3. The number of waiting polls (one per client and group) and the size of the watched ranges are limited over all
  *    groups of the node.
  * 4. A poll is served only while its shards retain their history, and it extends that retention.
+ * 5. A transaction can be acknowledged before all its parts have a revision. A sync therefore waits for the parts that
+ *    it finds prepared, but not for later ones, which could keep it waiting forever.
  */
 import { warnOfFailure } from '../../base/background.js'
 import { Reader } from '../../base/codec.js'
@@ -19,12 +21,14 @@ import { encodeRetentionEntry } from '../../kv/codec/retention-entry.js'
 import {
   encodeOldest,
   encodeWatchPage,
+  maxPollWaitMs,
   readWatchRequest,
   type WatchRequest,
   type WatchSection,
 } from '../../kv/codec/watch-protocol.js'
 import { type WatchList, WatchLists } from '../machine/watch/watch-lists.js'
 import { isServing, readOrReport, replyCorrupt } from './corrupt-replica.js'
+import { HistoryReaders } from './history-readers.js'
 import { emptyBody, type ReplyTo, refuse } from './replies.js'
 import type { ServedReplica } from './served-replica.js'
 import type { ServiceContext } from './shard-gate.js'
@@ -43,6 +47,8 @@ export interface WatchLimits {
 interface ListedRequest extends WatchRequest {
   readonly watchList: WatchList
   readonly head: RequestHead
+  /** The ids of the transactions for which a sync waits, and when it gives up. */
+  readonly awaited?: { readonly ids: ReadonlySet<string>; readonly untilMs: number }
 }
 
 /** Enough for a thousand clients that each poll a hundred groups. */
@@ -52,6 +58,7 @@ const maxListBytes = 256 * 1024 * 1024
 const defaultHistoryKeepMs = 24 * 3600_000
 
 export class WatchService {
+  readonly readers: HistoryReaders
   readonly #context: ServiceContext
   readonly #maxPolls: number
   readonly #historyKeepMs: number
@@ -65,6 +72,7 @@ export class WatchService {
 
   constructor(context: ServiceContext, limits: WatchLimits) {
     this.#context = context
+    this.readers = new HistoryReaders(context)
     this.#maxPolls = limits.maxPolls ?? defaultMaxPolls
     this.#historyKeepMs = limits.historyKeepMs ?? defaultHistoryKeepMs
     const node = Buffer.from(context.runtime.randomBytes(6)).readUIntBE(0, 6)
@@ -164,11 +172,29 @@ export class WatchService {
     }
     const missing = machine.watches.missing(request)
     if (missing.length > 0) return reply(ReplyStatus.compacted, encodeOldest(missing))
+    this.readers.onPoll(replica, request)
+    if (request.isSync && this.#waitsForTransactions(replica, request, reply)) return
     const { watchList } = request
     machine.watches.serve(request, watchList, this.#lists.all, runtime, (sections, refusal) => {
       if (sections === null) refuse(replica, refusal!, reply)
       else reply(ReplyStatus.done, this.#encode(watchList, sections))
     })
+  }
+
+  /** Parks a sync while a transaction that it must include is unresolved, and returns whether it did. */
+  #waitsForTransactions(replica: ServedReplica, request: ListedRequest, reply: ReplyTo): boolean {
+    const { contention, runtime } = this.#context
+    const isWatched = (name: string) => request.watchList.ranges.find(name).length > 0
+    const locks = () => request.positions.flatMap(({ shard }) => replica.machine.locks.findWriters(shard, isWatched))
+    const awaited = request.awaited ?? {
+      ids: new Set(locks().map(({ holder }) => holder.id)),
+      untilMs: runtime.nowMs() + Math.min(request.waitMs, maxPollWaitMs),
+    }
+    const find = () => locks().find(({ holder }) => awaited.ids.has(holder.id))
+    if (awaited.ids.size === 0 || find() === undefined) return false
+    if (runtime.nowMs() >= awaited.untilMs) reply(ReplyStatus.overloaded, emptyBody)
+    else contention.awaitUnlocked(replica, find, () => this.#whenReadable(replica, { ...request, awaited }, reply))
+    return true
   }
 
   /**

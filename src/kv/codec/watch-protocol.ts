@@ -10,6 +10,13 @@ import { type Reader, Writer } from '../../base/codec.js'
 import { CorruptionError } from '../../base/errors.js'
 import type { KeyRange } from './range-index.js'
 
+/** How long the poll of an idle client with few groups waits. Its loss cannot be noticed any sooner. */
+export const idlePollWaitMs = 1000
+/** The longest time that a poll waits for an event. */
+export const maxPollWaitMs = 30_000
+/** For this long after a poll, a group keeps the events that its sender needs. */
+export const readerGraceMs = 30_000
+
 /** One write of one key. */
 export interface HistoryEvent {
   /** The shard's revision at the write. */
@@ -30,6 +37,8 @@ export interface WatchPosition {
   readonly after: number | null
   /** The position of the watch that is highest ahead. Default: `after`. */
   readonly highest?: number
+  /** The position of the watch that is furthest behind, even if it takes no events now. Default: `after`. */
+  readonly needed?: number | undefined
 }
 
 /** A poll for writes to the ranges in a client's list (engine/machine/watch/watch-lists.ts). */
@@ -47,6 +56,10 @@ export interface WatchRequest {
   readonly maxBytes: number
   /** How long to wait for an event. */
   readonly waitMs: number
+  /** Identifies the client. Without it, the request has the format of protocol 1, which lacks `needed` and `isSync`. */
+  readonly reader?: number | undefined
+  /** The response must follow the transactions that are prepared in the ranges, because they may have committed. */
+  readonly isSync?: boolean
 }
 
 export interface WatchSection {
@@ -74,11 +87,12 @@ export interface OldestPosition {
 }
 
 const noEndFlag = 2
+const syncFlag = 1
 const EventKind = { put: 1, delete: 2 } as const
 
 export function writeWatchRequest(
   writer: Writer,
-  { list, length, from, ranges, positions, maxBytes, waitMs }: WatchRequest,
+  { list, length, from, ranges, positions, maxBytes, waitMs, reader, isSync }: WatchRequest,
 ): void {
   writer.varint(list).varint(length).varint(from).varint(ranges.length)
   for (const { gte, lt } of ranges) {
@@ -90,6 +104,9 @@ export function writeWatchRequest(
     writer.varint(shard).varint(after === null ? 0 : after + 1)
     if (after !== null) writer.varint((highest ?? after) - after)
   }
+  if (reader === undefined) return
+  writer.varint(reader).u8(isSync ? syncFlag : 0)
+  for (const { needed = -1 } of positions) writer.varint(needed + 1)
 }
 
 /** Decodes a poll. Throws CorruptionError `MALFORMED`. */
@@ -107,11 +124,23 @@ export function readWatchRequest(reader: Reader): WatchRequest {
     if (next === 0) positions.push({ shard, after: null })
     else positions.push({ shard, after: next - 1, highest: next - 1 + reader.varint() })
   }
+  const needs = reader.remaining > 0 ? readNeeds(reader, positions) : {}
   reader.end()
   if (positions.length === 0) throw new CorruptionError('The watch names no shard', 'MALFORMED')
   if (new Set(positions.map(({ shard }) => shard)).size < positions.length)
     throw new CorruptionError('The watch names a shard twice', 'MALFORMED')
-  return { list, length, from, ranges, positions, maxBytes, waitMs }
+  return { list, length, from, ranges, positions, maxBytes, waitMs, ...needs }
+}
+
+function readNeeds(reader: Reader, positions: readonly WatchPosition[]): Partial<WatchRequest> {
+  const id = reader.varint()
+  const flags = reader.u8()
+  if (flags > syncFlag) throw new CorruptionError(`Unknown poll flags ${flags}`, 'MALFORMED')
+  const withNeed = (position: WatchPosition) => {
+    const next = reader.varint()
+    return next === 0 ? position : { ...position, needed: next - 1 }
+  }
+  return { reader: id, isSync: flags === syncFlag, positions: positions.map(withNeed) }
 }
 
 function readRange(reader: Reader): KeyRange {

@@ -8,19 +8,20 @@
 
 import { inBackground } from '../../base/background.js'
 import { CompactedError } from '../../base/errors.js'
-import { checkedMethods } from '../../base/public-calls.js'
+import { checkedMethods, closable } from '../../base/public-calls.js'
 import { backoff, isTransient } from '../../base/retry.js'
 import type { Runtime } from '../../base/runtime.js'
 import { type LinkedSignal, linkSignals, whenAborted } from '../../base/signals.js'
 import { pause } from '../../base/waiting.js'
-import type { KeyValue } from '../kv.js'
 import type { Snapshot } from '../snapshot.js'
-import type { FollowEvent, ViewEntry, ViewFollower, ViewWatch } from './types.js'
+import type { ViewFormat } from './format.js'
+import { Reloads } from './reloads.js'
+import type { FollowEvent, UnreadableOptions, ViewEntry, ViewFollower, ViewWatch } from './types.js'
 
-export interface FollowSource<Value, Key> {
+export interface FollowSource<Value, Key> extends UnreadableOptions<Key> {
+  readonly format: ViewFormat<Value, Key>
   readonly runtime: Runtime
   snapshot(signal: AbortSignal): Promise<Snapshot>
-  decode(entry: KeyValue): ViewEntry<Value, Key>
   watch(cursor: string, signal: AbortSignal): ViewWatch<Value, Key>
 }
 
@@ -29,7 +30,7 @@ const closed = Symbol('closed')
 export class Follower<Value, Key> implements ViewFollower<Value, Key> {
   readonly #source: FollowSource<Value, Key>
   readonly #stop: LinkedSignal
-  readonly #events = this.#follow()
+  readonly #events = closable(this.#follow(), () => this.#stop.abort(closed))
   /** Null until a load is complete. */
   #watch: ViewWatch<Value, Key> | null = null
 
@@ -50,14 +51,17 @@ export class Follower<Value, Key> implements ViewFollower<Value, Key> {
 
   async *#follow(): AsyncGenerator<FollowEvent<Value, Key>, void, void> {
     const { signal } = this.#stop
+    const reloads = new Reloads(this.#source.runtime, 'follow', this.#source.format.prefix)
     try {
       for (let failures = 0; ; ) {
         try {
           if (this.#watch === null) yield* this.#load(signal)
           failures = 0
+          reloads.onLoaded()
           return yield* this.#watch!
         } catch (error) {
           signal.throwIfAborted()
+          reloads.onFailure(error)
           if (error instanceof CompactedError) this.#watch = null
           else if (this.#watch !== null || !isTransient(error, { idempotent: true })) throw error
           else if (failures++ > 0) await pause(this.#source.runtime, backoff(failures, 25, 5000), signal)
@@ -78,11 +82,20 @@ export class Follower<Value, Key> implements ViewFollower<Value, Key> {
       signal.throwIfAborted()
       // The consumer may never resume this generator.
       stopListening = whenAborted(signal, () => inBackground(snapshot.close()))
-      // It starts now, so that writes to other keys cannot push its position out of the history during a long load.
+      // It starts now, so that the cluster keeps the changes that are made during a long load.
       watch = this.#source.watch(snapshot.cursor, signal)
       yield { type: 'reset' }
-      for await (const entry of snapshot.scan({ signal }))
-        yield { type: 'put', ...this.#source.decode(entry), isLast: false }
+      const { format } = this.#source
+      for await (const entry of snapshot.scan({ signal })) {
+        let decoded: ViewEntry<Value, Key>
+        try {
+          decoded = format.decode(entry)
+        } catch (error) {
+          await format.reportUnreadable(error, entry, this.#source)
+          continue
+        }
+        yield { type: 'put', ...decoded, isLast: false }
+      }
     } catch (error) {
       await watch?.close()
       throw error

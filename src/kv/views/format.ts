@@ -20,7 +20,7 @@ import { type Encoded, SchemaCodec } from './schemas/schema-codec.js'
 import type { UnreadableOptions, ValueCodec, ViewEntry, ViewScanOptions } from './types.js'
 import { synchronous } from './user-functions.js'
 
-type StoreBounds = Pick<ScanOptions, keyof Bounds>
+export type StoreBounds = Pick<ScanOptions, keyof Bounds>
 
 const json: ValueCodec<unknown> = {
   encode(value) {

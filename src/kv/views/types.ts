@@ -58,7 +58,7 @@ export interface SchemaOptions {
   readonly upgrade?: ((stored: any) => unknown) | undefined
 }
 
-/** The option of the scans and pages that decode values. */
+/** The option of the scans, pages, watches and mirrors that decode values. */
 export interface UnreadableOptions<Key = string> {
   /**
    * Receives each entry whose value cannot be decoded, with the stored bytes, and the entry is skipped. A returned
@@ -117,7 +117,8 @@ export type ViewScanOptions<Key = string> = Omit<ScanOptions, keyof ViewRange | 
 export type ViewClearOptions<Key = string> = Omit<ClearOptions, keyof ViewRange> & ViewRange<Key>
 /** `WatchOptions` with a key or range that is relative to the view's prefix. */
 export type ViewWatchOptions<Key = string> = Omit<WatchOptions, keyof ViewRange | 'key'> &
-  ViewRange<Key> & {
+  ViewRange<Key> &
+  UnreadableOptions<Key> & {
     /** Watches only this key, which is relative to the view's prefix. */
     readonly key?: Key | undefined
   }

@@ -8,7 +8,7 @@ import { toBytes } from '../../base/bytes.js'
 import { UnavailableError } from '../../base/errors.js'
 import { bytes, store } from '../../base/options/option-kinds.js'
 import { checkArgument, checkOptions, noOptions, optionTable } from '../../base/options/options.js'
-import { checkedMethods } from '../../base/public-calls.js'
+import { publicMethods } from '../../base/public-calls.js'
 import { checkSurplus } from '../../base/surplus-arguments.js'
 import { bytesToValue } from '../../base/values/value-codec.js'
 import type { KeyLike, KV, ReadOptions } from '../../kv/kv.js'
@@ -126,7 +126,7 @@ export class OutputReader<Value = unknown> {
   }
 }
 
-checkedMethods(OutputReader.prototype)
+publicMethods(OutputReader.prototype, { only: ['scan'] })
 
 /**
  * Opens the output that a job with `output: toKv({ prefix })` has committed.

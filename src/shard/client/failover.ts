@@ -1,12 +1,14 @@
 /**
  * Failover decides when a request without a reply is sent again: when its connection is lost, when its silent target
- * has a successor, when there is a new path to its target (links.ts), and otherwise after its timeout.
+ * has a successor, when there is a new path to its target (links.ts), and otherwise after its timeout. A watch poll
+ * is also repeated when a node that answers probes lets its waiting time pass.
  *
  * Invariants:
  * 1. Silence alone repeats no request, because a silent node may only be slow.
  * 2. Requests are moved to a new leader only from a silent node. Any other node answers them itself.
  */
 import type { NodeId } from '../../base/node-id.js'
+import { idlePollWaitMs } from '../../kv/codec/watch-protocol.js'
 import type { ClientContext } from './client-context.js'
 import type { GroupRoute } from './group-route.js'
 import { LeaderSearch } from './leader-search.js'
@@ -30,6 +32,10 @@ export const minBytesPerMs = 1024
 const maxTimeoutMultiplier = 8
 /** The heartbeat intervals between the checks of a link on which only long polls wait. */
 const longPollIntervals = 4
+/** The heartbeat intervals after its waiting time at which a watch poll, or its reply, counts as lost. */
+const lostPollIntervals = 3
+/** After this many repeats, a poll gets its timeout, which leads it to another node. */
+const maxPollRepeats = 8
 /** The heartbeat intervals for which a report of silence holds, in case the report of its end is lost. */
 const silentIntervals = 20
 
@@ -68,6 +74,19 @@ export class Failover {
     for (const node of new Set(overdue.map(({ target }) => target))) channel.checkLink(node)
     for (const request of sent.waiting(({ resendMs, expiresMs }) => Math.min(resendMs, expiresMs) <= nowMs))
       this.#onDue(request, nowMs)
+    for (const request of sent.waiting(({ kind, target }) => isLongPoll(kind) && target !== channel.localNode))
+      this.#repeatIfLost(request, nowMs)
+  }
+
+  /** An outage between two probes goes unnoticed. On a link that is only slow, the probes would be late too. */
+  #repeatIfLost(request: SentRequest, nowMs: number): void {
+    const { operations, route, sentMs, target } = request
+    const [poll] = operations
+    if (poll?.kind !== 'watch' || poll.repeats >= maxPollRepeats || this.isSilent(target)) return
+    const slackMs = Math.max(lostPollIntervals * this.#options.router.heartbeatIntervalMs, 2 * route.latencyMs)
+    if (nowMs < sentMs + Math.max(poll.request.waitMs, idlePollWaitMs) + slackMs) return
+    poll.repeats++
+    this.#resend(request)
   }
 
   #onDue(request: SentRequest, nowMs: number): void {

@@ -12,7 +12,9 @@ import { ClosedError, RefusedError } from '../../base/errors.js'
 import type { NodeId } from '../../base/node-id.js'
 import { checkOptions, noOptions, optionTable } from '../../base/options/options.js'
 import { rememberOptions } from '../../base/options/refusals.js'
+import { backlogProtocolVersion } from '../../base/protocol.js'
 import { publicMethods } from '../../base/public-calls.js'
+import { setRuntimeOf } from '../../base/runtime.js'
 import { createDeferred } from '../../base/waiting.js'
 import type { TransactionRecovery } from '../../engine/service/expiry.js'
 import { incrementBy } from '../../kv/calls/kv-arguments.js'
@@ -100,6 +102,7 @@ export class KvClient implements Store, Partitioned {
     this.#sender = new OperationSender(options)
     const { runtime, router, limits, requestTimeoutMs } = options
     rememberOptions(this, { requestTimeoutMs })
+    setRuntimeOf(this, runtime)
     this.#arguments = new StoreArguments(this, limits, router)
     this.#reads = new ClientReads(options, this.#sender)
     this.#writes = new ClientWrites(options, this.#sender, this.#arguments, this.#closing.signal)
@@ -107,6 +110,8 @@ export class KvClient implements Store, Partitioned {
       runtime,
       shards: () => router.shards,
       groupOf: (shard) => router.groupOf(shard),
+      knowsReaders: () => router.protocolVersion >= backlogProtocolVersion,
+      awaitTransactions: ({ gte, lt }) => this.count({ gte, lt: lt ?? undefined }),
       poll: (group, request, signal) => this.#reads.poll(group, request, signal),
       checkPermission: (range) => this.#checkPermission(range),
     })

@@ -142,6 +142,8 @@ export class ScanOperation extends SingleQuery<ScanRequest, ScanPage> {
 /** A long poll. It has no deadline, and the timeout of each request is extended by the poll's wait time. */
 export class WatchOperation extends SingleQuery<WatchRequest, WatchPage> {
   readonly kind = 'watch'
+  /** How often it has been sent again before its timeout, because it seemed lost. */
+  repeats = 0
 }
 
 /** Reads the remaining TTL of a key. */

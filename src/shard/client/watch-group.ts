@@ -3,34 +3,47 @@
  *
  * Invariants:
  * 1. Most watches share one position per shard, `#positions`. A newcomer has its own positions until they equal the
- *    shared ones. A poll starts from the lowest position, and each watch receives only the events after its own. No
+ *    shared ones. A watch takes only the events after its position, from polls that did not start beyond it. No
  *    event is therefore skipped or repeated, whatever fails in between.
  * 2. A watch is admitted only between two polls, because a response does not cover ranges that its poll did not name.
  *    Before that, the group is queried for its current revisions, which also ends the long poll that is waiting there.
  * 3. A watch whose buffer is full is suspended until the buffer has been consumed. It then returns as a newcomer.
+ *    Meanwhile, requests name its position, so that the group keeps the events after it.
+ * 4. While watches are at different positions, the polls start from each in turn, so that none holds up the others.
  */
 
+import { inBackground } from '../../base/background.js'
+import { ControlLoop } from '../../base/control-loop.js'
 import { detached } from '../../base/detached.js'
 import { RefusedError } from '../../base/errors.js'
 import { backoff, isTransient } from '../../base/retry.js'
+import { type LinkedSignal, linkSignals, sharedController } from '../../base/signals.js'
 import { pause } from '../../base/waiting.js'
 import {
   type HistoryEvent,
   HistoryMissingError,
+  idlePollWaitMs,
+  maxPollWaitMs,
   type OldestPosition,
+  readerGraceMs,
   type WatchPage,
+  type WatchPosition,
 } from '../../kv/codec/watch-protocol.js'
 import { ShardsMovedError } from './operations.js'
 import type { Positions } from './watch-cursor.js'
+import { WatchSyncs } from './watch-syncs.js'
+import { PollTurns } from './watch-turns.js'
 import type { PollRequest, WatchGroupHost, WatchSubscriber } from './watch-types.js'
 
 const pageBytes = 512 * 1024
 /** How long a poll waits at the group. The wait grows after each response, and shrinks when responses are lost. */
 const initialWaitMs = 250
-const baseMaxWaitMs = 2000
 /** With many groups each one is polled less often, so that an idle client sends about ten polls per second. */
 const waitPerGroupMs = 100
-const maxWaitMs = 30_000
+/** How long a sync may wait for prepared transactions before it has to be repeated. */
+const syncWaitMs = 1000
+/** The interval at which a group is reminded of the watches that are suspended. */
+const reminderMs = readerGraceMs / 6
 /** A response that exceeds its wait time by this much is assumed to come from a retry. */
 const lateMs = 500
 const initialBackoffMs = 20
@@ -40,7 +53,7 @@ export class WatchGroup {
   readonly #hub: WatchGroupHost
   readonly #group: number
   readonly #onEnd: () => void
-  readonly #stop = new AbortController()
+  readonly #stop = sharedController()
   /** The watches that are waiting to be admitted. Null, or a missing shard, means the group's current revision. */
   readonly #waiting = new Map<WatchSubscriber, Positions | null>()
   /** The admitted watches that join with the next poll, and their positions. */
@@ -51,6 +64,12 @@ export class WatchGroup {
   readonly #newcomers = new Map<WatchSubscriber, Map<number, number>>()
   /** The watches that receive no events, because their buffer is full or they have hit a gap. */
   readonly #suspended = new Map<WatchSubscriber, Positions>()
+  /** The suspended watches that have hit a gap. */
+  readonly #lost = new Set<WatchSubscriber>()
+  readonly #reminders: ControlLoop
+  readonly #syncs: WatchSyncs
+  /** Aborts the poll that is waiting for an event, if any. */
+  #longPoll: LinkedSignal | null = null
   /** The shared position of each polled shard, in the order in which the group should read the shards. */
   readonly #positions = new Map<number, number>()
   /** The number of active watches on each shard. */
@@ -60,16 +79,25 @@ export class WatchGroup {
   #waitMs = initialWaitMs
   #isAdmitting = false
   #isPolling = false
+  #isReminding = false
 
   constructor(hub: WatchGroupHost, group: number, onEnd: () => void) {
     this.#hub = hub
     this.#group = group
     this.#onEnd = onEnd
+    this.#reminders = new ControlLoop(hub.runtime, () => inBackground(this.#remind()))
+    this.#syncs = new WatchSyncs({
+      shardsOf: (watch) => watch.shardsOf(group),
+      position: (watch, shard) => this.position(watch, shard),
+      confirm: (watches) => this.#currentRevisions(watches, true),
+      onBehind: () => this.#interruptLongPoll(),
+    })
   }
 
   /** Adds a watch at these positions or, with null, at the group's current revisions. */
   add(watch: WatchSubscriber, positions: Positions | null): void {
     this.#suspended.delete(watch)
+    this.#lost.delete(watch)
     this.#waiting.set(watch, positions)
     void detached(() => this.#admitWaiting())
   }
@@ -90,14 +118,34 @@ export class WatchGroup {
     if (positions !== undefined) this.add(watch, positions)
   }
 
+  /**
+   * Resolves to true when a watch has been given every write that was acknowledged before this call, and to false if it
+   * has to ask again because shards have moved, it has hit a gap or it has ended.
+   */
+  sync(watch: WatchSubscriber): Promise<boolean> {
+    return this.#syncs.add(watch)
+  }
+
+  /** A request for the current revisions ends the long poll, unless that has arrived later or waits at another node. */
+  #interruptLongPoll(): void {
+    const poll = this.#longPoll
+    if (poll === null) return
+    this.#hub.runtime.defer(() => {
+      if (this.#longPoll === poll) poll.abort()
+    })
+  }
+
   /** Removes a watch, and stops polling if it was the last one. */
   delete(watch: WatchSubscriber): void {
     this.#suspend(watch)
     this.#suspended.delete(watch)
     this.#waiting.delete(watch)
     this.#admitted.delete(watch)
+    this.#lost.delete(watch)
+    this.#syncs.cancel(watch)
     if (this.#activeCount + this.#suspended.size + this.#waiting.size > 0) return
     this.#stop.abort()
+    this.#reminders.close()
     this.#onEnd()
   }
 
@@ -124,6 +172,42 @@ export class WatchGroup {
     }
   }
 
+  /** Suspended watches cause no polls, from which the group or its next leader would know what they need. */
+  async #remind(): Promise<void> {
+    const watches = [...this.#suspended.keys()].filter((watch) => !this.#lost.has(watch))
+    if (watches.length === 0 || this.#isReminding || this.#hub.runtime.isManual) return
+    this.#isReminding = true
+    await this.#currentRevisions(watches)
+    this.#isReminding = false
+    this.#reminders.wakeWithin(reminderMs)
+  }
+
+  /** Resolves to the revisions that a majority confirms for the shards of these watches, or to null like `#poll`. */
+  async #currentRevisions(watches: readonly WatchSubscriber[], isSync = false): Promise<Map<number, number> | null> {
+    const shards = new Set([...new Set(watches.map((watch) => watch.shardsOf(this.#group)))].flat())
+    const needed = this.#pausedPositions()
+    const positions = [...shards].map((shard) => ({ shard, after: null, needed: needed.get(shard) }))
+    const page = await this.#poll({ positions, maxBytes: 1, waitMs: isSync ? syncWaitMs : 0, isSync })
+    return page && new Map(page.sections.map(({ shard, position }) => [shard, position]))
+  }
+
+  /** The watches that take no events now, but will continue from their positions. */
+  get #paused(): WatchSubscriber[] {
+    const watches = [...this.#waiting.keys(), ...this.#admitted.keys(), ...this.#suspended.keys()]
+    return watches.filter((watch) => !this.#lost.has(watch) && this.#waiting.get(watch) !== null)
+  }
+
+  /** Returns the lowest position of any paused watch in each shard. */
+  #pausedPositions(): Positions {
+    const needed = new Map<number, number>()
+    for (const watch of this.#paused)
+      for (const shard of watch.shardsOf(this.#group)) {
+        const position = this.position(watch, shard)
+        if (position !== undefined) needed.set(shard, Math.min(position, needed.get(shard) ?? position))
+      }
+    return needed
+  }
+
   /** Fetches the group's current revisions, and admits the watches that were waiting when the request was sent. */
   async #admitWaiting(): Promise<void> {
     if (this.#isAdmitting) return
@@ -132,11 +216,8 @@ export class WatchGroup {
     await null
     while (this.#waiting.size > 0 && !this.#stop.signal.aborted) {
       const candidates = [...this.#waiting.keys()]
-      const shards = new Set(candidates.flatMap((watch) => watch.shardsOf(this.#group)))
-      const positions = [...shards].map((shard) => ({ shard, after: null }))
-      const page = await this.#poll({ positions, maxBytes: 1, waitMs: 0 })
-      if (page === null) continue
-      const current = new Map(page.sections.map(({ shard, position }) => [shard, position]))
+      const current = await this.#currentRevisions(candidates)
+      if (current === null) continue
       for (const watch of candidates) {
         const requested = this.#waiting.get(watch)
         if (requested === undefined) continue
@@ -149,6 +230,7 @@ export class WatchGroup {
         this.#admitted.set(watch, positions)
         if (!isComplete) watch.onStarted()
       }
+      this.#interruptLongPoll()
       void this.#pollLoop()
     }
     this.#isAdmitting = false
@@ -166,8 +248,7 @@ export class WatchGroup {
    * Polls the group, and retries transient errors with backoff. Resolves to null if polling has stopped, if shards have
    * moved, or after a gap or a permanent error has been reported to the watches.
    */
-  async #poll(request: PollRequest): Promise<WatchPage | null> {
-    const { signal } = this.#stop
+  async #poll(request: PollRequest, signal = this.#stop.signal): Promise<WatchPage | null> {
     for (let retries = 0; ; retries++) {
       try {
         const page = await this.#hub.poll(this.#group, this.#node, request, signal)
@@ -176,7 +257,7 @@ export class WatchGroup {
       } catch (error) {
         if (signal.aborted) return null
         if (error instanceof HistoryMissingError) {
-          this.#reportGap(error.oldest)
+          this.#reportGap(error.oldest, request.positions[0]!.after !== null)
           return null
         }
         // The watches of those shards have already been moved to the new owners.
@@ -197,19 +278,34 @@ export class WatchGroup {
   async #pollLoop(): Promise<void> {
     if (this.#isPolling) return
     this.#isPolling = true
-    const { runtime } = this.#hub
+    const turns = new PollTurns()
     while (this.#activeCount > 0) {
       this.#activateAdmitted()
-      const waitMs = this.#waitMs
-      const sentAtMs = runtime.nowMs()
-      const page = await this.#poll({ positions: this.#pollPositions(), maxBytes: pageBytes, waitMs })
+      const { positions, isDivided } = turns.next(this.#positions, this.#newcomers.values(), this.#pausedPositions())
+      const mayWait = !isDivided && !this.#syncs.isAwaitedAfter(positions)
+      const page = await (mayWait
+        ? this.#pollLong(positions)
+        : this.#poll({ positions, maxBytes: pageBytes, waitMs: 0 }))
       if (page === null) continue
-      const isLate = runtime.nowMs() - sentAtMs > waitMs + lateMs
-      const ceilingMs = Math.min(Math.max(baseMaxWaitMs, this.#hub.groupCount * waitPerGroupMs), maxWaitMs)
-      this.#waitMs = isLate ? Math.max(waitMs / 4, initialWaitMs) : Math.min(waitMs * 2, ceilingMs)
-      this.#handlePage(page)
+      if (isDivided) turns.onPage(positions, page)
+      this.#handlePage(page, new Map(positions.map(({ shard, after }) => [shard, after])))
     }
     this.#isPolling = false
+  }
+
+  async #pollLong(positions: readonly WatchPosition[]): Promise<WatchPage | null> {
+    const { runtime } = this.#hub
+    const waitMs = this.#waitMs
+    const sentAtMs = runtime.nowMs()
+    this.#longPoll = linkSignals([this.#stop.signal])
+    const page = await this.#poll({ positions, maxBytes: pageBytes, waitMs }, this.#longPoll.signal)
+    this.#longPoll.release()
+    this.#longPoll = null
+    if (page === null) return null
+    const isLate = runtime.nowMs() - sentAtMs > waitMs + lateMs
+    const ceilingMs = Math.min(Math.max(idlePollWaitMs, this.#hub.groupCount * waitPerGroupMs), maxPollWaitMs)
+    this.#waitMs = isLate ? Math.max(waitMs / 4, initialWaitMs) : Math.min(waitMs * 2, ceilingMs)
+    return page
   }
 
   /** A variable of the suspended loop would keep the last watch in memory after it is closed. */
@@ -218,32 +314,21 @@ export class WatchGroup {
     this.#admitted.clear()
   }
 
-  #pollPositions(): { shard: number; after: number; highest: number }[] {
-    const others = new Set(this.#newcomers.values())
-    return [...this.#positions].map(([shard, position]) => {
-      let [after, highest] = [position, position]
-      for (const positions of others) {
-        const other = positions.get(shard) ?? position
-        after = Math.min(after, other)
-        highest = Math.max(highest, other)
-      }
-      return { shard, after, highest }
-    })
-  }
-
-  #handlePage({ sections }: WatchPage): void {
+  /** `starts` are the positions after which the page begins. */
+  #handlePage({ sections }: WatchPage, starts: Positions): void {
     const touched = new Set<WatchSubscriber>()
     const newcomers = new Set(this.#newcomers.values())
     for (const { shard, position, events } of sections) {
       const previous = this.#positions.get(shard)
       // The shard is no longer watched.
       if (previous === undefined) continue
-      for (const event of events) this.#deliver(shard, event, touched)
-      for (const positions of newcomers)
-        if ((positions.get(shard) ?? position) < position) positions.set(shard, position)
+      const start = starts.get(shard)!
+      const advance = (own: number) => (own < start ? own : Math.max(own, position))
+      for (const event of events) this.#deliver(shard, start, event, touched)
+      for (const positions of newcomers) if (positions.has(shard)) positions.set(shard, advance(positions.get(shard)!))
       // Move the shard to the end of the order, so that a busy shard cannot starve the others.
       this.#positions.delete(shard)
-      this.#positions.set(shard, Math.max(previous, position))
+      this.#positions.set(shard, advance(previous))
     }
     for (const [watch, positions] of this.#newcomers) {
       if (!watch.shardsOf(this.#group).every((shard) => positions.get(shard) === this.#positions.get(shard))) continue
@@ -251,42 +336,62 @@ export class WatchGroup {
       this.#inSync.add(watch)
     }
     for (const watch of touched) {
-      if (watch.isFull) this.#suspend(watch)
+      if (watch.isFull) {
+        this.#suspend(watch)
+        this.#reminders.wakeWithin(reminderMs)
+      }
       watch.wake()
     }
+    this.#syncs.check()
     this.#hub.offerBookmarks()
   }
 
-  #deliver(shard: number, event: HistoryEvent, touched: Set<WatchSubscriber>): void {
+  #deliver(shard: number, start: number, event: HistoryEvent, touched: Set<WatchSubscriber>): void {
     const watches = this.#hub.index.find(event.key)
     if (watches.length === 0) return this.#hub.onUnmatchedEvent()
     // Copy the value, which is a view of a frame that contains many others.
     const copy = event.value === null ? event : { ...event, value: Buffer.from(event.value) }
     for (const watch of watches) {
       const isActive = this.#inSync.has(watch) || this.#newcomers.has(watch)
-      if (!isActive || event.revision <= this.position(watch, shard)!) continue
+      if (!isActive) continue
+      const position = this.position(watch, shard)!
+      if (position < start || event.revision <= position) continue
       watch.push(this.#group, shard, copy)
       touched.add(watch)
     }
   }
 
-  /** Handles compacted history. Each watch that has missed events is suspended, and fails after its buffered events. */
-  #reportGap(oldest: readonly OldestPosition[]): void {
-    for (const watch of [...this.#inSync, ...this.#newcomers.keys()]) {
+  /**
+   * Handles compacted history. Each watch that has missed events is suspended, and fails after its buffered events.
+   * An active watch is judged only by its poll, which may have advanced at the group without the client's knowledge.
+   */
+  #reportGap(oldest: readonly OldestPosition[], isPoll: boolean): void {
+    const isMissing = (position: number | undefined, { after, latest }: OldestPosition, wasPolled: boolean) =>
+      position !== undefined && (position < after || (wasPolled && position > latest))
+    const check = (watch: WatchSubscriber, wasPolled: boolean) => {
       const shards = watch.shardsOf(this.#group)
-      const missed = oldest.filter(({ shard, after, latest }) => {
-        const position = shards.includes(shard) ? this.position(watch, shard)! : after
-        return position < after || position > latest
-      })
-      if (missed.length === 0) continue
-      this.#suspend(watch)
-      watch.onGap(this.#group, missed)
+      const missed = oldest.filter(
+        (each) => shards.includes(each.shard) && isMissing(this.position(watch, each.shard), each, wasPolled),
+      )
+      if (missed.length > 0) this.#lose(watch, missed)
     }
+    for (const watch of this.#paused) check(watch, false)
+    if (!isPoll) return
+    for (const watch of [...this.#inSync, ...this.#newcomers.keys()]) check(watch, true)
     // No active watch is at these positions any more. Polling from them again would return the same gap forever.
     for (const positions of [this.#positions, ...new Set(this.#newcomers.values())])
-      for (const { shard, after, latest } of oldest) {
-        const position = positions.get(shard)
-        if (position !== undefined && (position < after || position > latest)) positions.set(shard, latest)
-      }
+      for (const each of oldest)
+        if (isMissing(positions.get(each.shard), each, true)) positions.set(each.shard, each.latest)
+  }
+
+  #lose(watch: WatchSubscriber, missed: readonly OldestPosition[]): void {
+    const positions = this.#waiting.get(watch) ?? this.#admitted.get(watch)
+    if (positions === undefined) this.#suspend(watch)
+    else this.#suspended.set(watch, new Map(positions))
+    this.#waiting.delete(watch)
+    this.#admitted.delete(watch)
+    this.#lost.add(watch)
+    watch.onGap(this.#group, missed)
+    this.#syncs.cancel(watch)
   }
 }

@@ -21,6 +21,10 @@ export interface WatchSource {
   readonly runtime: Runtime
   readonly shards: () => number
   readonly groupOf: (shard: number) => number
+  /** Whether polls may name their reader, and be syncs. Default: false. */
+  readonly knowsReaders?: () => boolean
+  /** Waits for the transactions that are prepared in a range. It is needed only if a poll cannot be a sync. */
+  readonly awaitTransactions?: (range: KeyRange) => Promise<unknown>
   /**
    * Polls a group, with as many retries as necessary. Rejects with HistoryMissingError, the signal's reason,
    * ClosedError or OverloadedError.
@@ -89,6 +93,8 @@ export class WatchHub implements WatchGroupHost {
   readonly #ranges = new Map<WatchSubscriber, KeyRange>()
   #permissionCheck: Promise<void> | null = null
   #list: RangeList
+  /** Identifies this client to the groups that keep history for it. Unlike the list's id, it never changes. */
+  readonly #reader: number
   #watchCount = 0
   #pollCount = 0
   #bookmarksAtMs = 0
@@ -100,6 +106,7 @@ export class WatchHub implements WatchGroupHost {
     this.source = source
     this.runtime = source.runtime
     this.#list = new RangeList(source.runtime)
+    this.#reader = this.#list.id
   }
 
   /** Registers a watch and returns a function that unregisters it. Throws OverloadedError. */
@@ -211,7 +218,9 @@ export class WatchHub implements WatchGroupHost {
       const from = target === null ? length : (progressByNode.get(target)?.known ?? length)
       const newRanges = nextRanges(ranges, from)
       if (newRanges.length > 0) progressByNode.set(target!, { known: from + newRanges.length, poll })
-      const page = await this.source.poll(group, { list: list.id, length, from, ranges: newRanges, ...request }, signal)
+      const reader = this.source.knowsReaders?.() ? this.#reader : undefined
+      const sent = { list: list.id, length, from, ranges: newRanges, reader, ...request }
+      const page = await this.source.poll(group, sent, signal)
       // A later poll may already have sent more ranges to that node.
       if (poll >= (progressByNode.get(page.node)?.poll ?? 0)) progressByNode.set(page.node, { known: page.known, poll })
       if (page.known >= length) return page

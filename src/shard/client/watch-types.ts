@@ -26,7 +26,7 @@ export interface WatchSubscriber {
 }
 
 /** The part of a watch request that a group poller supplies. The hub adds the range list. */
-export type PollRequest = Pick<WatchRequest, 'positions' | 'maxBytes' | 'waitMs'>
+export type PollRequest = Pick<WatchRequest, 'positions' | 'maxBytes' | 'waitMs' | 'isSync'>
 
 /** The hub, as a group poller sees it. WatchHub implements it. */
 export interface WatchGroupHost {

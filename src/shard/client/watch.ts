@@ -18,7 +18,7 @@ import { checkSignal } from '../../kv/calls/kv-arguments.js'
 import { checkRangeOptions } from '../../kv/calls/ranges.js'
 import type { KeyRange } from '../../kv/codec/range-index.js'
 import type { HistoryEvent, OldestPosition } from '../../kv/codec/watch-protocol.js'
-import type { DecodingWatch, WatchEvent, WatchOptions } from '../../kv/kv.js'
+import type { DecodingWatch, WatchChange, WatchDecoder, WatchEvent, WatchOptions } from '../../kv/kv.js'
 import { shardOfRange } from '../../kv/sharding.js'
 import { listenForAbort } from './operations.js'
 import { badCursor, type Cursor, checkIssuer, decodeCursor, encodeCursor } from './watch-cursor.js'
@@ -33,6 +33,8 @@ interface Transaction {
   readonly shard: number
   readonly revision: number
   readonly events: HistoryEvent[]
+  /** Set if a decoder has taken the transaction as a whole. */
+  decoded?: readonly unknown[]
 }
 
 /** Used in place of a group id for the events that were buffered before shards moved. */
@@ -59,6 +61,7 @@ export interface WatchCluster {
 export class WatchStream implements DecodingWatch, WatchSubscriber {
   readonly ready: Promise<void>
   readonly #hub: WatchHub
+  readonly #range: KeyRange
   readonly #cluster: WatchCluster
   /** The cursor from which the watch resumes, if any. */
   readonly #start: Cursor | null
@@ -83,6 +86,7 @@ export class WatchStream implements DecodingWatch, WatchSubscriber {
   #finalPositions: ReadonlyMap<number, number> | null = null
   /** Serializes concurrent calls of `next`. */
   #lastNext: Promise<unknown> = Promise.resolve()
+  /** Ends the consumer's wait. It may be called again afterwards. */
   #wake: (() => void) | null = null
 
   /** Throws InvalidArgumentError or OverloadedError. */
@@ -90,6 +94,7 @@ export class WatchStream implements DecodingWatch, WatchSubscriber {
     checkSignal(options.signal)
     checkRangeOptions(options)
     this.#hub = hub
+    this.#range = range
     this.#cluster = cluster
     this.#start = options.cursor === undefined ? null : decodeCursor(options.cursor)
     if (cluster.joined === null) this.#checkIssuer()
@@ -249,7 +254,6 @@ export class WatchStream implements DecodingWatch, WatchSubscriber {
 
   wake(): void {
     this.#wake?.()
-    this.#wake = null
   }
 
   fail(error: unknown): void {
@@ -269,13 +273,20 @@ export class WatchStream implements DecodingWatch, WatchSubscriber {
   }
 
   [Symbol.asyncIterator](): AsyncIterator<WatchEvent, void, void> {
-    return this.decoded((event) => event)
+    return this.#iterate({ event: (event) => event })
   }
 
-  decoded<Event>(decode: (event: WatchEvent) => Event): AsyncIterator<Event, void, void> {
+  decoded<Event>(decoder: WatchDecoder<Event>): AsyncIterableIterator<Event, void, void> {
+    return this.#iterate(decoder)
+  }
+
+  #iterate<Event>(decoder: WatchDecoder<Event>): AsyncIterableIterator<Event, void, void> {
     return {
+      [Symbol.asyncIterator]() {
+        return this
+      },
       next: () => {
-        const result = this.#lastNext.then(() => this.#next(decode))
+        const result = this.#lastNext.then(() => this.#next(decoder))
         this.#lastNext = result.catch(() => {})
         return result
       },
@@ -286,7 +297,7 @@ export class WatchStream implements DecodingWatch, WatchSubscriber {
     }
   }
 
-  async #next<Event>(decode: (event: WatchEvent) => Event): Promise<IteratorResult<Event, void>> {
+  async #next<Event>(decoder: WatchDecoder<Event>): Promise<IteratorResult<Event, void>> {
     for (;;) {
       if (this.#end !== null) {
         const end = this.#end
@@ -297,8 +308,15 @@ export class WatchStream implements DecodingWatch, WatchSubscriber {
       }
       this.#isAtBookmark = false
       try {
-        const value = this.#nextEvent(decode) ?? this.#nextBookmark(decode)
+        const [buffer] = this.#buffers.values()
+        const transaction = buffer?.transactions[0]
+        if (decoder.transaction !== undefined && transaction !== undefined && transaction.decoded === undefined) {
+          transaction.decoded = await decoder.transaction(changesOf(transaction))
+          continue
+        }
+        const value = buffer === undefined ? this.#nextBookmark(decoder.event) : this.#nextEvent(decoder.event)
         if (value !== undefined) return { done: false, value }
+        if (buffer !== undefined) continue
       } catch (error) {
         this.fail(error)
         continue
@@ -309,24 +327,64 @@ export class WatchStream implements DecodingWatch, WatchSubscriber {
     }
   }
 
-  /** Returns the next buffered event, taking the groups round-robin. If it throws, nothing is consumed. */
+  /**
+   * Returns the next buffered event, taking the groups round-robin, or undefined for a transaction whose events were all
+   * left out. If it throws, nothing is consumed.
+   */
   #nextEvent<Event>(decode: (event: WatchEvent) => Event): Event | undefined {
-    const [next] = this.#buffers
-    if (next === undefined) return undefined
-    const [group, buffer] = next
+    const [group, buffer] = this.#buffers.entries().next().value!
     const [transaction] = buffer.transactions
     if (transaction === undefined) throw this.#compacted(buffer.gap)
-    const event = transaction.events[buffer.consumed]!
-    const isLast = buffer.consumed === transaction.events.length - 1
-    const decoded = decode(publicEventOf(event, isLast))
+    const { events, decoded } = transaction
+    const at = buffer.consumed
+    const isLast = at >= (decoded ?? events).length - 1
+    const event =
+      decoded === undefined ? decode(publicEventOf(events[at]!, isLast)) : (decoded[at] as Event | undefined)
     buffer.consumed++
-    this.#bufferedBytes -= sizeOf(event)
     if (isLast) this.#endTransaction(group, buffer)
-    return decoded
+    return event
+  }
+
+  consume(apply: (changes: readonly WatchChange[]) => void): Promise<void> {
+    return new Promise((resolve, reject) => {
+      this.#wake = () => {
+        if (this.#end !== null) return this.#end === 'closed' ? resolve() : reject(this.#end.error)
+        try {
+          apply(this.#takeAll())
+        } catch (error) {
+          this.fail(error)
+        }
+      }
+      this.#wake()
+    })
+  }
+
+  #takeAll(): WatchChange[] {
+    const changes: WatchChange[] = []
+    for (const { transactions, gap } of this.#buffers.values()) {
+      if (gap.length > 0) throw this.#compacted(gap)
+      for (const transaction of transactions) for (const change of changesOf(transaction)) changes.push(change)
+    }
+    this.#buffers.clear()
+    this.#bufferedBytes = 0
+    for (const group of this.#groups.keys()) this.#hub.group(group).resume(this)
+    return changes
+  }
+
+  async sync(): Promise<boolean> {
+    const { source } = this.#hub
+    if (this.#end === null && source.knowsReaders?.() === false) await source.awaitTransactions?.(this.#range)
+    if (!this.#isSubscribed) await this.#cluster.joined
+    while (this.#end === null) {
+      const results = await Promise.all([...this.#groups.keys()].map((group) => this.#hub.group(group).sync(this)))
+      if (results.every(Boolean)) break
+    }
+    return this.#end === null
   }
 
   #endTransaction(group: number, buffer: EventBuffer): void {
-    const { shard, revision } = buffer.transactions.shift()!
+    const { shard, revision, events } = buffer.transactions.shift()!
+    for (const event of events) this.#bufferedBytes -= sizeOf(event)
     buffer.consumed = 0
     buffer.consumedRevisions.set(shard, revision)
     this.#buffers.delete(group)
@@ -362,13 +420,16 @@ export class WatchStream implements DecodingWatch, WatchSubscriber {
   }
 }
 
-publicMethods(WatchStream.prototype)
+publicMethods(WatchStream.prototype, { except: ['consume', 'sync'] })
 
-function publicEventOf({ key, value, version, revision }: HistoryEvent, isLast: boolean): WatchEvent {
+function publicEventOf({ key, value, version, revision }: HistoryEvent, isLast: boolean): WatchChange {
   if (value === null) return { type: 'delete', key: fromLatin1(key), revision, isLast }
   // Copy the value, which other watches share.
   return { type: 'put', key: fromLatin1(key), value: Buffer.from(value), version, revision, isLast }
 }
+
+const changesOf = ({ events }: Transaction): WatchChange[] =>
+  events.map((event, at) => publicEventOf(event, at === events.length - 1))
 
 const sizeOf = ({ key, valueBytes }: HistoryEvent): number => key.length + valueBytes + eventOverheadBytes
 

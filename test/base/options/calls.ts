@@ -72,6 +72,13 @@ const firstOf =
     for await (const _ of start(...all)) return
   }
 
+const syncOnce =
+  (f: Fixture) =>
+  async (...all: never[]) => {
+    await using mirror = await f.view.mirror()
+    await mirror.sync(...all)
+  }
+
 const nothing = () => undefined
 const endpoint = () => new MemoryNetwork().transport('a')
 const discard = () => new Writable({ write: (_chunk, _encoding, done) => done() })
@@ -95,7 +102,7 @@ function storeCalls(name: 'kv' | 'view' | 'indexed', scan: Shape): Call[] {
     call('clear', table.clear, [{ prefix: 'nothing', lt: 'nothing else', gt: 'nothing' }]),
     ...['keys', 'count'].map((of) => call(of, scan, [{ prefix: 'r' }])),
     ...['scan', 'values'].map((of) => call(of, name === 'kv' ? scan : table.valueScan, [{ prefix: 'r' }])),
-    call('watch', table.watch, [{}]),
+    call('watch', name === 'kv' ? table.watch : table.viewWatch, [{}]),
   ]
 }
 
@@ -141,6 +148,8 @@ export const calls: readonly Call[] = [
   method('kv.transaction', kv, table.runTransaction, [() => 1, {}]),
   method('kv.snapshot', kv, table.snapshot, [{}]),
   method('view.follow', (f) => ({ follow: firstOf(f.view.follow.bind(f.view)) }), table.follow, [{}]),
+  method('view.mirror', (f) => f.view, table.mirror, [{}]),
+  method('mirror.sync', (f) => ({ sync: syncOnce(f) }), table.sync, [{}]),
   method('kv.view', kv, undefined, ['prefix', 'json']),
   method('kv.lease', kv, table.lease, [{ ttlMs: 1000 }]),
   method('lease.revoke', (f) => f.kv.lease({ ttlMs: 1000 }), table.wait, [{}]),

@@ -52,6 +52,7 @@ async function samplesOf(f: Fixture): Promise<Record<string, object>> {
   await using watch = f.kv.watch()
   await using viewWatch = f.view.watch()
   await using follower = f.view.follow()
+  await using mirror = await f.view.mirror()
   await using worker = f.queue.work(() => {})
   await using memory = await openMemory()
   const all = (sample: object, ...types: string[]) => Object.fromEntries(types.map((type) => [type, sample]))
@@ -67,6 +68,7 @@ async function samplesOf(f: Fixture): Promise<Record<string, object>> {
     Watch: watch,
     ViewWatch: viewWatch,
     ViewFollower: follower,
+    Mirror: mirror,
     Snapshot: snapshot,
     SnapshotView: snapshot.view(f.view),
     TokenFence: createFence(f.kv, 'fence'),

@@ -113,6 +113,12 @@ export const storeTrials: Trials = {
       for await (const { type } of f.view.follow(options)) if (type === 'loaded') break
     },
   },
+  'view.watch': watching((f) => f.view, { key: ['q'] }),
+  'view.mirror': {
+    samples: () => ({ key: ['q'], maxStaleMs: [5000, Infinity], maxBytes: [1e9] }),
+    run: async (options, f) => (await f.view.mirror(options)).close(),
+  },
+  'mirror.sync': listed('mirror.sync'),
   'kv.transaction': {
     run: (options, f) =>
       f.kv.transaction(async (tx) => (options.readOnly ? tx.get('r1') : tx.put('put', 'value')), options),

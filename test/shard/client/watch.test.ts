@@ -300,6 +300,38 @@ describe('WatchStream', () => {
     expect(() => watch.cursor).to.throw(UnavailableError)
   })
 
+  it('polls from each position in turn while watches are far apart, and skips no event of any', async () => {
+    const groups = new Groups()
+    const cursorAt = (revision: number) =>
+      encodeCursor(
+        clusterId,
+        shards,
+        new Map([
+          [0, revision],
+          [1, 0],
+          [2, 0],
+          [3, 0],
+        ]),
+      )
+    const watches = [0, 100, 200].map((revision) => groups.watch({ cursor: cursorAt(revision) }))
+    await groups.beginAll()
+    for (const [after, needed] of [
+      [0, undefined],
+      [100, 1],
+      [200, 1],
+      [1, undefined],
+      [101, 2],
+      [201, 2],
+    ] as const) {
+      const poll = await groups.next(1)
+      const position = poll.request.positions.find(({ shard }) => shard === 0)!
+      expect([position.after, position.needed, poll.request.waitMs]).to.deep.equal([after, needed, 0])
+      poll.answer([section(0, after + 1)])
+    }
+    for (const [at, watch] of watches.entries())
+      expect(await take(watch, 2)).to.deep.equal([1, 2].map((each) => `s0.${100 * at + each}.0`))
+  })
+
   it('lengthens the wait of its polls while they succeed', async () => {
     const groups = new Groups()
     groups.watch()
@@ -310,12 +342,12 @@ describe('WatchStream', () => {
       waits.push(poll.request.waitMs)
       poll.answer([])
     }
-    expect(waits).to.deep.equal([250, 500, 1000, 2000, 2000, 2000])
+    expect(waits).to.deep.equal([250, 500, 1000, 1000, 1000, 1000])
     // A response that is long overdue means that the first one was lost.
     const poll = await groups.next(1)
     await groups.runtime.advance(5000)
     poll.answer([])
-    expect((await groups.next(1)).request.waitMs).to.equal(500)
+    expect((await groups.next(1)).request.waitMs).to.equal(250)
   })
 
   it('immediately refuses watches beyond the limit of a client', () => {

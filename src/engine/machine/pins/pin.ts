@@ -71,6 +71,8 @@ interface PinnedPart {
 }
 
 export class PinPoint {
+  /** Whether a watch may resume from here. */
+  hasCursor = false
   readonly index: number
   readonly timeMs: number
   /** The revision and the own time of each shard. */

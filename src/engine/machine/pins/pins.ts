@@ -68,6 +68,11 @@ export class Pins {
     )
   }
 
+  /** Returns the positions in a shard from which the cursors of open snapshots would resume. */
+  cursorPositions(shard: number): number[] {
+    return this.open.flatMap(({ point }) => (point.hasCursor ? (point.shards.get(shard)?.revision ?? []) : []))
+  }
+
   /** Applies the step at log index `index`, which it returns as the result's `revision`. */
   apply(step: Required<PinStep>, index: number, timeMs: number): CommandResult {
     const { action, holder } = step
@@ -90,6 +95,7 @@ export class Pins {
   #begin(step: Required<PinStep>, point: PinPoint): void {
     const { shards, isComplete, transactionsOf } = this.#options
     if (!step.shards.every(isComplete) || this.open.length + step.pins.length > maxPins) return
+    point.hasCursor = step.withHistory
     const pins = step.pins.map(({ id, ranges }) => new Pin(id, point, ranges))
     for (const shard of new Set(step.shards)) {
       const state = shards.get(shard)

@@ -114,6 +114,14 @@ export class KeyLocks {
     return first
   }
 
+  /** Returns one exclusive lock of each part in a shard that writes a matching key. */
+  findWriters(shard: number, matches: (name: string) => boolean): Lock[] {
+    return [...this.#of(shard).parts.values()].flatMap((holder) => {
+      const write = holder.writes.find(({ name }) => matches(name))
+      return write === undefined ? [] : [{ holder, name: write.name }]
+    })
+  }
+
   /** Returns the lock that a command must wait for. A commit step never waits. */
   findForCommand(command: CommandInBatch): Lock | undefined {
     const { shard, type } = command

@@ -7,8 +7,9 @@
  *    reader that has everything up to `oldest - 1` misses nothing.
  * 2. Events are stored in blocks (history-block.ts) in the same flush as their effects. After a restart or a Raft
  *    snapshot install, the stored blocks and the replayed log therefore join without a gap or an overlap.
- * 3. The size limit applies to all of the group's shards together. The oldest block of the largest history is evicted
- *    first, so that a busy shard does not displace the history of quiet ones.
+ * 3. The size limit applies to all of the group's shards together. The oldest block of the largest history gives way
+ *    first, so that a busy shard does not displace the history of quiet ones. It joins the shard's *backlog*, where it
+ *    stays until the leader releases it (service/history-readers.ts), or the backlogs exceed a limit of their own.
  * 4. It neither tracks nor removes blocks of a shard that the group does not serve, or does not serve yet.
  * 5. The state store limits the unstored events: it flushes when they grow large, and applying waits for the flush.
  *
@@ -34,7 +35,15 @@ type StoredBlock = MovedBlock
 export class ShardHistory {
   /** The blocks in the store, oldest first. */
   readonly stored: StoredBlock[] = []
+  /** The size of the stored blocks after the backlog. */
   storedBytes = 0
+  /** The number of blocks at the start of `stored` that are kept only for readers that are behind. */
+  backlogBlocks = 0
+  backlogBytes = 0
+  /** The last revision that has joined the backlog. */
+  agedRevision = 0
+  /** No reader needs the events up to this revision. */
+  releasedRevision = 0
   /** The blocks created since the last flush started. The last one is still open. */
   recent: HistoryBlock[] = []
   /** A poll is waiting for new events. */
@@ -50,6 +59,8 @@ export interface HistoryOptions {
   readonly isServed: (shard: number) => boolean
   /** The size limit for the blocks in the state database. */
   readonly maxBytes: number
+  /** Returns the size limit for the backlogs, which depends on the free disk space. Default: there are none. */
+  readonly maxBacklogBytes?: (() => number) | undefined
   /**
    * If the last stored block is smaller than this, it is merged with the next one, so that quiet shards do not
    * accumulate tiny blocks.
@@ -64,10 +75,13 @@ export class WatchHistory {
   /** The size of the events that have not been stored yet. */
   #recentBytes = 0
   #storedBytes = 0
+  #backlogBytes = 0
   /** The keys of stored blocks that are unusable because a gap follows them. */
   #orphans: string[] = []
   /** Whether the blocks that the store held at startup have been indexed. */
   #isLoaded = false
+  /** Whether `load` has been called for the current state. It may have failed. */
+  hasBegunLoading = false
   #loading: Promise<void> | null = null
   /** Incremented when a Raft snapshot replaces the state, which invalidates a load in progress. */
   #generation = 0
@@ -113,14 +127,18 @@ export class WatchHistory {
 
   /** Discards a shard's history, because the shard was written without recording an event. */
   drop(shard: number): void {
-    const history = this.shard(shard)
-    for (const { first, bytes } of history.stored.splice(0)) {
-      this.#orphans.push(blockKey(shard, first))
-      this.#addStoredBytes(history, -bytes)
-    }
-    for (const block of history.recent.splice(0)) this.#recentBytes -= block.sizeBytes
+    for (const { first } of this.#forget(this.shard(shard))) this.#orphans.push(blockKey(shard, first))
     // Loading finds the blocks from before startup, so that they are deleted too.
     if (!this.#isLoaded) this.load().catch(() => {})
+  }
+
+  /** Empties a shard's index, and returns its stored blocks. */
+  #forget(history: ShardHistory): StoredBlock[] {
+    for (const block of history.recent.splice(0)) this.#recentBytes -= block.sizeBytes
+    this.#addStoredBytes(history, -history.storedBytes)
+    this.#addBacklog(history, -history.backlogBlocks, -history.backlogBytes)
+    history.agedRevision = history.releasedRevision = 0
+    return history.stored.splice(0)
   }
 
   get hasWoken(): boolean {
@@ -151,6 +169,7 @@ export class WatchHistory {
 
   /** Indexes the blocks that were stored before startup. Later calls resolve immediately. */
   async load(): Promise<void> {
+    this.hasBegunLoading = true
     while (!this.#isLoaded) {
       this.#loading ??= this.#load(this.#generation).finally(() => {
         this.#loading = null
@@ -177,7 +196,7 @@ export class WatchHistory {
       const older = blocks.filter(({ first }) => first < oldestIndexed)
       const usable = longestChain(older, oldestIndexed)
       for (const block of older) if (!usable.has(block)) this.#orphans.push(blockKey(shard, block.first))
-      history.stored.unshift(...usable)
+      for (const block of [...usable, ...history.stored.splice(0)]) history.stored.push(block)
       for (const { bytes } of usable) this.#addStoredBytes(history, bytes)
     }
   }
@@ -209,6 +228,12 @@ export class WatchHistory {
     this.#storedBytes += bytes
   }
 
+  #addBacklog(history: ShardHistory, blocks: number, bytes: number): void {
+    history.backlogBlocks += blocks
+    history.backlogBytes += bytes
+    this.#backlogBytes += bytes
+  }
+
   /**
    * Stores the pending events of a shard that is about to move, and returns all its blocks. The list is complete only
    * once `load` has completed.
@@ -236,12 +261,7 @@ export class WatchHistory {
    * blocks, and each replica has its own.
    */
   leave(shard: number): void {
-    const history = this.shard(shard)
-    for (const { first, bytes } of history.stored.splice(0)) {
-      this.#options.store.set(blockKey(shard, first), null)
-      this.#addStoredBytes(history, -bytes)
-    }
-    for (const block of history.recent.splice(0)) this.#recentBytes -= block.sizeBytes
+    for (const { first } of this.#forget(this.shard(shard))) this.#options.store.set(blockKey(shard, first), null)
   }
 
   /** Writes new blocks to the store, and evicts old ones beyond the limit. Call it right before a flush. */
@@ -262,7 +282,7 @@ export class WatchHistory {
     const { store, joinBytes } = this.#options
     const before = history.stored.at(-1)
     let merged = block
-    if (before !== undefined && before.bytes < joinBytes) {
+    if (before !== undefined && before.bytes < joinBytes && history.stored.length > history.backlogBlocks) {
       merged = this.#block(shard, before.first).followedBy(block)
       history.stored.pop()
       this.#addStoredBytes(history, -before.bytes)
@@ -274,30 +294,89 @@ export class WatchHistory {
   }
 
   #trim(): void {
-    const { store, maxBytes } = this.#options
+    const { store, maxBacklogBytes } = this.#options
     for (const key of this.#orphans.splice(0)) store.set(key, null)
-    while (this.#storedBytes > maxBytes) {
-      let largest: [number, ShardHistory] | undefined
-      for (const each of this.#shards) if (each[1].storedBytes > (largest?.[1].storedBytes ?? 0)) largest = each
-      const [shard, history] = largest!
-      const { first, bytes } = history.stored.shift()!
+    this.#age()
+    if (this.#backlogBytes === 0) return
+    for (const [shard, { stored, backlogBlocks, releasedRevision }] of this.#shards)
+      if (backlogBlocks > 0) this.#evict(shard, Math.min(backlogBlocks, blocksUpTo(stored, releasedRevision)))
+    const limit = maxBacklogBytes?.() ?? 0
+    while (this.#backlogBytes > limit) this.#evict(this.#largest('backlogBytes'), 1)
+  }
+
+  /** Adds the blocks beyond the size limit to the backlogs. The history must be loaded. */
+  #age(): void {
+    while (this.#storedBytes > this.#options.maxBytes) {
+      const history = this.shard(this.#largest('storedBytes'))
+      const { last, bytes } = history.stored[history.backlogBlocks]!
       this.#addStoredBytes(history, -bytes)
-      store.set(blockKey(shard, first), null)
+      this.#addBacklog(history, 1, bytes)
+      history.agedRevision = last
     }
+  }
+
+  #largest(size: 'storedBytes' | 'backlogBytes'): number {
+    let largest: [number, ShardHistory] | undefined
+    for (const each of this.#shards) if (each[1][size] > (largest?.[1][size] ?? 0)) largest = each
+    return largest![0]
+  }
+
+  /** Deletes the first blocks of a shard's backlog. */
+  #evict(shard: number, blocks: number): void {
+    const history = this.shard(shard)
+    for (const { first, bytes } of history.stored.splice(0, blocks)) {
+      this.#addBacklog(history, -1, -bytes)
+      this.#options.store.set(blockKey(shard, first), null)
+    }
+  }
+
+  /** The size of the blocks that are kept only for readers that are behind. */
+  get backlogBytes(): number {
+    return this.#backlogBytes
+  }
+
+  /**
+   * Returns the new revisions up to which shards can be released. `neededAfter` gives the position of a shard's slowest
+   * reader. Blocks that this replica has evicted count too, because others may have more space.
+   */
+  releasable(neededAfter: (shard: number) => number | null): Map<number, number> {
+    const revisions = new Map<number, number>()
+    if (this.#isLoaded) this.#age()
+    for (const [shard, { agedRevision, releasedRevision }] of this.#shards) {
+      if (agedRevision <= releasedRevision) continue
+      const revision = Math.min(agedRevision, neededAfter(shard) ?? agedRevision)
+      if (revision > releasedRevision) revisions.set(shard, revision)
+    }
+    return revisions
+  }
+
+  /** Deletes the backlogs up to these revisions, and whatever exceeds their limit. */
+  release(revisions: ReadonlyMap<number, number>): void {
+    for (const [shard, revision] of revisions) this.shard(shard).releasedRevision = revision
+    if (this.#isLoaded) this.#trim()
+  }
+
+  /** Whether the limit has fallen below the backlogs, or blocks were released before they had been indexed. */
+  mustShrink(): boolean {
+    if (this.#backlogBytes === 0) return false
+    const isReleased = (history: ShardHistory) =>
+      history.backlogBlocks > 0 && history.stored[0]!.last <= history.releasedRevision
+    return this.#backlogBytes > (this.#options.maxBacklogBytes?.() ?? 0) || [...this.#shards.values()].some(isReleased)
+  }
+
+  /** Like `release`, between two log entries. It requests a flush, because the group may be idle. */
+  releaseLocally(revisions: ReadonlyMap<number, number>): void {
+    if (this.#options.store.isInstalling) return
+    this.release(revisions)
+    this.#options.store.flushEventually()
   }
 
   /** Drops the index after a Raft snapshot has been installed. */
   invalidate(): void {
     this.#generation++
-    for (const history of this.#shards.values()) {
-      history.stored.length = 0
-      history.storedBytes = 0
-      history.recent = []
-    }
-    this.#recentBytes = 0
-    this.#storedBytes = 0
+    for (const history of this.#shards.values()) this.#forget(history)
     this.#orphans = []
-    this.#isLoaded = false
+    this.#isLoaded = this.hasBegunLoading = false
   }
 
   /**
@@ -308,9 +387,8 @@ export class WatchHistory {
     const history = this.#shards.get(shard)
     if (history === undefined) return
     const { stored, recent } = history
-    let at = stored.length
-    while (at > 0 && stored[at - 1]!.last > after) at--
-    for (; at < stored.length; at++) if (!this.#block(shard, stored[at]!.first).visit(after, visitor)) return
+    for (let at = blocksUpTo(stored, after); at < stored.length; at++)
+      if (!this.#block(shard, stored[at]!.first).visit(after, visitor)) return
     for (const block of recent) if (block.last > after && !block.visit(after, visitor)) return
   }
 
@@ -320,6 +398,17 @@ export class WatchHistory {
       throw new CorruptionError(`The history block of shard ${shard} from revision ${first} is missing`)
     return block as HistoryBlock
   }
+}
+
+/** Returns the number of blocks that have no event after a revision. */
+function blocksUpTo(blocks: readonly StoredBlock[], revision: number): number {
+  let [low, high] = [0, blocks.length]
+  while (low < high) {
+    const middle = (low + high) >>> 1
+    if (blocks[middle]!.last <= revision) low = middle + 1
+    else high = middle
+  }
+  return low
 }
 
 function blockKey(shard: number, first: number): string {

@@ -15,14 +15,19 @@
 import type { Cancel, Runtime } from '../../../base/runtime.js'
 import type { Refusal } from '../../../kv/codec/kv-protocol.js'
 import type { RangeIndex } from '../../../kv/codec/range-index.js'
-import type { HistoryEvent, OldestPosition, WatchRequest, WatchSection } from '../../../kv/codec/watch-protocol.js'
+import {
+  type HistoryEvent,
+  maxPollWaitMs,
+  type OldestPosition,
+  type WatchRequest,
+  type WatchSection,
+} from '../../../kv/codec/watch-protocol.js'
 import type { WatchHistory } from './history.js'
 import type { WatchList } from './watch-lists.js'
 
 /** The maximum bytes of keys and values that are scanned for one page. */
 const maxScannedBytes = 1024 * 1024
 const maxPageBytes = 1024 * 1024
-const maxWaitMs = 30_000
 
 export type PollReply = (sections: readonly WatchSection[] | null, refusal: Refusal | null) => void
 
@@ -68,7 +73,8 @@ export class WatchPolls {
   needsLoad({ positions }: WatchRequest): boolean {
     const { history } = this.#options
     return (
-      !history.isLoaded && positions.some(({ shard, after }) => after !== null && after + 1 < history.oldest(shard))
+      !history.isLoaded &&
+      positions.some(({ shard, after, needed = after }) => needed !== null && needed + 1 < history.oldest(shard))
     )
   }
 
@@ -84,10 +90,10 @@ export class WatchPolls {
   /** Returns the shards for which the request's position is older than the history, or ahead of the shard. */
   missing({ positions }: WatchRequest): OldestPosition[] {
     const { history, revisionOf } = this.#options
-    return positions.flatMap(({ shard, after, highest }) => {
+    return positions.flatMap(({ shard, after, needed = after, highest = after }) => {
       const oldest = history.oldest(shard)
       const latest = revisionOf(shard)
-      const isMissing = after !== null && (after + 1 < oldest || (highest ?? after) > latest)
+      const isMissing = Math.min(needed ?? latest, after ?? latest) + 1 < oldest || (highest ?? latest) > latest
       return isMissing ? [{ shard, after: oldest - 1, latest }] : []
     })
   }
@@ -120,7 +126,7 @@ export class WatchPolls {
     if (before !== undefined) this.#expire(before)
     for (const { shard, position } of sections) positions.set(shard, position)
     this.#add(poll)
-    poll.cancelTimer = runtime.schedule(Math.min(request.waitMs, maxWaitMs), () => this.#expire(poll))
+    poll.cancelTimer = runtime.schedule(Math.min(request.waitMs, maxPollWaitMs), () => this.#expire(poll))
   }
 
   /**

@@ -96,6 +96,8 @@ export class StateStore {
   #cancelTimer: (() => void) | null = null
   /** A flush is due, and starts as soon as it is allowed to. */
   #due = false
+  /** Records have changed since the last flush, although no entry may have been applied. */
+  #hasLocalChanges = false
   #failed = false
   #closed = false
   /** The registered change trackers, or null if there are none. */
@@ -292,9 +294,19 @@ export class StateStore {
       throw new InvariantError(`A flush needs a log that is durable up to index ${index}, not ${durableIndex}`)
   }
 
+  /** Has changes that belong to no log entry flushed like any others. Call it only between entries. */
+  flushEventually(): void {
+    this.#hasLocalChanges = true
+    this.#scheduleFlush()
+  }
+
+  get #hasChanges(): boolean {
+    return this.#appliedIndex !== this.#flushedIndex || this.#hasLocalChanges
+  }
+
   #scheduleFlush(): void {
     if (this.#isFull) this.#due = true
-    else if (this.#appliedIndex !== this.#flushedIndex && this.#cancelTimer === null && !this.#options.isReadOnly) {
+    else if (this.#hasChanges && this.#cancelTimer === null && !this.#options.isReadOnly) {
       const { runtime, flushAfterMs } = this.#options
       this.#cancelTimer = runtime.schedule(jitter(runtime, flushAfterMs, 1, 0.75), () => this.#onTimer())
     }
@@ -324,10 +336,11 @@ export class StateStore {
       return
     this.#due = false
     this.#stopTimer()
-    if (this.#appliedIndex !== this.#flushedIndex) this.#startFlush()
+    if (this.#hasChanges) this.#startFlush()
   }
 
   #startFlush(): void {
+    this.#hasLocalChanges = false
     try {
       this.#options.owner.beforeFlush()
     } catch (error) {
