@@ -149,6 +149,7 @@ export interface NodePlan extends QueuePlan {
   readonly operations: readonly PlannedOperation[]
   readonly transactions?: readonly PlannedTransaction[]
   readonly watches: readonly PlannedWatch[]
+  readonly mirrors?: readonly PlannedMirror[]
   readonly backups?: readonly PlannedBackup[]
   readonly snapshots?: readonly PlannedSnapshot[]
   readonly comparisons?: readonly PlannedComparison[]
@@ -267,6 +268,7 @@ export function generateNodePlan(seed: number): NodePlan {
     // Transactions are refused until all initial members have started, which early faults can delay for the whole run.
     startsCalm: transactions.length > 0 && new SeededRandom(seed, 'node calm').chance(0.75),
     watches: generateWatches(shape),
+    mirrors: generateMirrors(shape),
     backups: generateBackups(shape),
     snapshots: generateSnapshots(shape),
     locks: generateLocks(shape),
@@ -301,6 +303,7 @@ function withoutCopies(plan: NodePlan): NodePlan {
     ...plan,
     backups: [],
     snapshots: [],
+    mirrors: [],
     moves: [],
     groupChanges: [],
     // The first trial adds no faults.
@@ -433,6 +436,22 @@ export function generateSteps(random: SeededRandom, tag: number, reads: boolean)
   const kinds = reads ? (['put', 'put', 'get', 'delete'] as const) : (['put', 'put', 'delete'] as const)
   const members = Array.from({ length: keysOfTag }, (_, member) => member).filter(() => random.chance(0.6))
   return (members.length === 0 ? [0] : members).map((member) => ({ kind: random.pick(kinds), key: tag + member }))
+}
+
+export interface PlannedMirror {
+  readonly atUs: number
+  readonly client: number
+  readonly maxStaleMs: number
+}
+
+/** Generates mirrors for a quarter of the runs. */
+function generateMirrors({ seed, clients, faultyUs, electionTimeoutUs }: PlanShape): PlannedMirror[] {
+  const random = new SeededRandom(seed, 'node mirrors')
+  return Array.from({ length: random.pick([0, 0, 0, 2]) }, () => ({
+    atUs: random.integer(0, faultyUs / 4),
+    client: random.integer(0, clients.length - 1),
+    maxStaleMs: (electionTimeoutUs / 1000) * random.pick([1, 5]),
+  }))
 }
 
 /** Generates watches for half of the runs. */

@@ -30,6 +30,7 @@ import { NodeBackups } from './clients/backups.js'
 import { NodeComparisons } from './clients/comparisons.js'
 import { ProcessLeases } from './clients/leases.js'
 import { lockPrefix, NodeLockers } from './clients/lockers.js'
+import { MirrorReader } from './clients/mirrors.js'
 import { NodeMoves } from './clients/moves.js'
 import { NodeQueues } from './clients/queues.js'
 import { NodeSnapshots } from './clients/snapshots.js'
@@ -255,6 +256,7 @@ class NodeSimulation {
     )
     this.workload = workload
     const watchers = new NodeWatchers(clients)
+    const mirrors = (plan.mirrors ?? []).map((mirror) => new MirrorReader(clients, mirror))
     const faultyClients = { ...clients, inflict: faults.inflict.bind(faults), trace: this.trace }
     const transactions = new NodeTransactions(faultyClients, this.seams)
     const readers = { ...clients, onBackup: transactions.onBackup.bind(transactions) }
@@ -278,6 +280,7 @@ class NodeSimulation {
     clients.leases.stop()
     backups.stop()
     snapshots.stop()
+    for (const mirror of mirrors) mirror.stop()
     lockers.stop()
     queues?.stop()
     moves.stop()

@@ -320,6 +320,20 @@ const directions = {
     faults: ['isolate'],
     faultDuration: 2.5,
   },
+  /** Mirrors are cut off beside their leader, or paused with it, while the other members go on writing. */
+  mirrors: {
+    kinds: ['put', 'put', 'delete'],
+    operations: 300,
+    duration: 20,
+    faults: ['isolate', 'pause'],
+    faultInterval: 4,
+    faultDuration: 3,
+    atLeader: 1,
+    adapt: (plan) => ({
+      ...plan,
+      mirrors: plan.clients.map((_, client) => ({ atUs: 0, client, maxStaleMs: electionTimeoutMs / 2 })),
+    }),
+  },
   /** Replica checks make many checkpoints while the database compacts its files. */
   checkpoints: {
     comparisons: 8,

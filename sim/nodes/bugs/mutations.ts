@@ -41,6 +41,7 @@ import { linkMutations } from './link-mutations.js'
 import { lockMutations } from './lock-mutations.js'
 import { logMutations } from './log-mutations.js'
 import { migrationMutations } from './migration-mutations.js'
+import { mirrorMutations } from './mirror-mutations.js'
 import { moveMutations } from './move-mutations.js'
 import type { NodeMutation } from './mutation.js'
 import { oneStepMutations } from './one-step-mutations.js'
@@ -534,6 +535,7 @@ export const nodeMutations: readonly NodeMutation[] = [
     },
   },
   ...clientMutations,
+  ...mirrorMutations,
   ...backupMutations,
   ...snapshotMutations,
   ...linkMutations,

@@ -43,6 +43,7 @@ import { decodeInteger } from '../../../src/kv/codec/integer.js'
 import type { ShardOwner } from '../../../src/kv/codec/kv-protocol.js'
 import { isMoveEntry, MoveAction, type MoveEntry, readMoveEntry } from '../../../src/kv/codec/move-entry.js'
 import { isPinEntry, readPinStep } from '../../../src/kv/codec/pin-protocol.js'
+import { isReleaseEntry, readReleaseEntry } from '../../../src/kv/codec/release-entry.js'
 import { isRetentionEntry, readRetentionEntry } from '../../../src/kv/codec/retention-entry.js'
 import {
   type KeyCondition,
@@ -398,7 +399,8 @@ export class ReferenceMachine {
     const expected = this.expect(index, data, proposed)
     // Barriers and pins are checked through the backups and snapshots that they produce.
     if (isBarrierEntry(data) || isPinEntry(data)) return null
-    const commands = isExpiryEntry(data) || isRetentionEntry(data) ? [] : readBatch(data).commands
+    const commands =
+      isExpiryEntry(data) || isRetentionEntry(data) || isReleaseEntry(data) ? [] : readBatch(data).commands
     if (expected.length !== results.length) return 'R14'
     for (const [position, { response, isRepeat }] of expected.entries()) {
       const { status, version, revision, body } = results[position]!
@@ -421,6 +423,10 @@ export class ReferenceMachine {
     }
     if (isPinEntry(data)) {
       this.#timeMs = Math.max(this.#timeMs, readPinStep(data).stampMs)
+      return []
+    }
+    if (isReleaseEntry(data)) {
+      this.#timeMs = Math.max(this.#timeMs, readReleaseEntry(data).stampMs)
       return []
     }
     if (isRetentionEntry(data)) {
