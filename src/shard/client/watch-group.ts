@@ -46,6 +46,8 @@ const syncWaitMs = 1000
 const reminderMs = readerGraceMs / 6
 /** A response that exceeds its wait time by this much is assumed to come from a retry. */
 const lateMs = 500
+/** How long changes may collect between two polls for mirrors. A poll for each write would slow down the writers. */
+const batchingMs = 50
 const initialBackoffMs = 20
 const maxBackoffMs = 1000
 
@@ -70,6 +72,8 @@ export class WatchGroup {
   readonly #syncs: WatchSyncs
   /** Aborts the poll that is waiting for an event, if any. */
   #longPoll: LinkedSignal | null = null
+  /** Ends the pause in which changes collect, if any. */
+  #batching: LinkedSignal | null = null
   /** The shared position of each polled shard, in the order in which the group should read the shards. */
   readonly #positions = new Map<number, number>()
   /** The number of active watches on each shard. */
@@ -99,6 +103,7 @@ export class WatchGroup {
     this.#suspended.delete(watch)
     this.#lost.delete(watch)
     this.#waiting.set(watch, positions)
+    this.#batching?.abort()
     void detached(() => this.#admitWaiting())
   }
 
@@ -123,6 +128,7 @@ export class WatchGroup {
    * has to ask again because shards have moved, it has hit a gap or it has ended.
    */
   sync(watch: WatchSubscriber): Promise<boolean> {
+    this.#batching?.abort()
     return this.#syncs.add(watch)
   }
 
@@ -289,8 +295,26 @@ export class WatchGroup {
       if (page === null) continue
       if (isDivided) turns.onPage(positions, page)
       this.#handlePage(page, new Map(positions.map(({ shard, after }) => [shard, after])))
+      if (this.#mayBatchAfter(page)) await this.#letChangesCollect()
     }
     this.#isPolling = false
+  }
+
+  /** Whether changes are trickling in, and nothing waits for the next one. */
+  #mayBatchAfter({ sections }: WatchPage): boolean {
+    if (this.#hub.runtime.isManual || !this.#syncs.isEmpty) return false
+    if (this.#waiting.size + this.#activeCount > this.#inSync.size) return false
+    for (const watch of this.#inSync) if (!watch.takesBatches) return false
+    let bytes = 0
+    for (const { events } of sections) for (const { key, valueBytes } of events) bytes += key.length + valueBytes
+    return bytes > 0 && bytes < pageBytes / 2
+  }
+
+  async #letChangesCollect(): Promise<void> {
+    this.#batching = linkSignals([this.#stop.signal])
+    await pause(this.#hub.runtime, batchingMs, this.#batching.signal).catch(() => {})
+    this.#batching.release()
+    this.#batching = null
   }
 
   async #pollLong(positions: readonly WatchPosition[]): Promise<WatchPage | null> {
@@ -349,8 +373,9 @@ export class WatchGroup {
   #deliver(shard: number, start: number, event: HistoryEvent, touched: Set<WatchSubscriber>): void {
     const watches = this.#hub.index.find(event.key)
     if (watches.length === 0) return this.#hub.onUnmatchedEvent()
-    // Copy the value, which is a view of a frame that contains many others.
-    const copy = event.value === null ? event : { ...event, value: Buffer.from(event.value) }
+    // A value that stays in a buffer is copied, because it is a view of a frame that contains many others.
+    const isKept = event.value !== null && watches.some((watch) => !watch.takesBatches)
+    const copy = isKept ? { ...event, value: Buffer.from(event.value) } : event
     for (const watch of watches) {
       const isActive = this.#inSync.has(watch) || this.#newcomers.has(watch)
       if (!isActive) continue

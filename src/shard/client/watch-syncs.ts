@@ -35,6 +35,10 @@ export class WatchSyncs {
     this.#group = group
   }
 
+  get isEmpty(): boolean {
+    return this.#pending.size === 0
+  }
+
   add(watch: WatchSubscriber): Promise<boolean> {
     return new Promise((resolve) => {
       const sync = { watch, resolve, target: null }

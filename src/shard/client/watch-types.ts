@@ -7,6 +7,8 @@ import type { HistoryEvent, OldestPosition, WatchPage, WatchRequest } from '../.
 export interface WatchSubscriber {
   /** Whether the watch has buffered so much that it must not be sent more events. */
   readonly isFull: boolean
+  /** Whether it applies each page on arrival. Its pages may be delayed briefly, because it syncs when it needs them. */
+  readonly takesBatches: boolean
   /** Returns the shards of a group that may contain keys of the watched range. */
   shardsOf(group: number): readonly number[]
   /** Buffers an event. Each event is delivered once, and the events of a transaction are delivered consecutively. */

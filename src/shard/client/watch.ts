@@ -60,6 +60,7 @@ export interface WatchCluster {
 
 export class WatchStream implements DecodingWatch, WatchSubscriber {
   readonly ready: Promise<void>
+  takesBatches = false
   readonly #hub: WatchHub
   readonly #range: KeyRange
   readonly #cluster: WatchCluster
@@ -346,6 +347,7 @@ export class WatchStream implements DecodingWatch, WatchSubscriber {
   }
 
   consume(apply: (changes: readonly WatchChange[]) => void): Promise<void> {
+    this.takesBatches = true
     return new Promise((resolve, reject) => {
       this.#wake = () => {
         if (this.#end !== null) return this.#end === 'closed' ? resolve() : reject(this.#end.error)

@@ -11,7 +11,6 @@
  * events that it wants.
  */
 
-import { toLatin1 } from '../../../base/bytes.js'
 import { Reader, Writer } from '../../../base/codec.js'
 import { CorruptionError } from '../../../base/errors.js'
 import type { HistoryEvent } from '../../../kv/codec/watch-protocol.js'
@@ -116,17 +115,21 @@ export class HistoryBlock implements StateRecord {
     while (reader.remaining > 0) {
       revision += reader.varint()
       const kind = reader.u8()
-      const key = reader.bytes()
       const isPut = kind === EventKind.put
       if (!isPut && kind !== EventKind.delete)
         throw new CorruptionError(`A history block contains an event of unknown kind ${kind}`)
+      // A reader that keeps up skips more events than it reads, so skipping allocates nothing.
+      if (revision <= after) {
+        reader.skipBytes()
+        if (!isPut) continue
+        reader.varint()
+        reader.skipBytes()
+        continue
+      }
+      const key = reader.latin1()
       const version = isPut ? reader.varint() : 0
       const value = isPut ? reader.bytes() : null
-      if (
-        revision > after &&
-        !visitor({ revision, key: toLatin1(key), value, valueBytes: value?.length ?? 0, version })
-      )
-        return false
+      if (!visitor({ revision, key, value, valueBytes: value?.length ?? 0, version })) return false
     }
     return true
   }

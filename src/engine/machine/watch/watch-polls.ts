@@ -10,7 +10,8 @@
  *    watch other keys.
  * 4. The scan for events is limited. Events that do not fit are returned by the next poll.
  * 5. A request for a shard's current position means that the client has a new watch, which its waiting poll does not
- *    cover. That poll is ended after the response, so that the next poll can include the watch.
+ *    cover. That poll is ended after the response, so that the next poll can include the watch. A sync ends it only
+ *    if the client is behind.
  */
 import type { Cancel, Runtime } from '../../../base/runtime.js'
 import type { Refusal } from '../../../kv/codec/kv-protocol.js'
@@ -34,6 +35,7 @@ export type PollReply = (sections: readonly WatchSection[] | null, refusal: Refu
 /** A waiting poll. */
 interface Poll {
   readonly list: WatchList
+  readonly request: WatchRequest
   /** For each shard, the revision up to which the client has all events. */
   readonly positions: Map<number, number>
   readonly maxBytes: number
@@ -113,13 +115,15 @@ export class WatchPolls {
     this.#lists = lists
     const positions = new Map(request.positions.map(({ shard, after }) => [shard, after ?? revisionOf(shard)]))
     const maxBytes = Math.max(1, Math.min(request.maxBytes, maxPageBytes))
-    const poll: Poll = { list, positions, maxBytes, reply, cancelTimer: () => {} }
+    const poll: Poll = { list, request, positions, maxBytes, reply, cancelTimer: () => {} }
     const { sections, isTruncated } = this.#collect(poll)
     const isNew = request.positions.some(({ after }) => after === null)
     const before = this.#polls.get(list)
     if (isNew || isTruncated || request.waitMs === 0 || sections.some(({ events }) => events.length > 0)) {
       reply(sections, null)
-      if (isNew && before !== undefined) this.#expire(before)
+      if (!isNew || before === undefined) return
+      if (!request.isSync || before.request.positions.some(({ shard, after }) => after !== revisionOf(shard)))
+        this.#expire(before)
       return
     }
     // The client has abandoned its previous poll.
@@ -208,6 +212,7 @@ export class WatchPolls {
         for (const poll of watched.polls) behind.add(poll)
         continue
       }
+      if (matched.size === this.#polls.size) continue
       history.read(shard, watched.notifiedRevision, ({ key }) => {
         for (const list of this.#lists!.find(key)) {
           const poll = this.#polls.get(list)
