@@ -149,6 +149,39 @@ describe('a mirror under faults', () => {
   })
 })
 
+describe('the requests of a mirror', () => {
+  async function requestsDuring(lab: SlowLab, work: () => Promise<unknown>) {
+    let requests = 0
+    lab.seams.replace(WatchPolls, 'serve', (serve) => {
+      return function (...parameters) {
+        requests++
+        serve.apply(this, parameters)
+      }
+    })
+    const startMs = lab.runtime.nowMs()
+    for (let at = 0; at < 100; at++) await work()
+    return { requests, elapsedMs: lab.runtime.nowMs() - startMs }
+  }
+
+  scenario('are one for each sync while nothing is written', async (lab) => {
+    const mirror = await mirrorOn(lab, 0)
+    expect((await requestsDuring(lab, () => mirror.sync())).requests).to.be.within(100, 110)
+  })
+
+  scenario('collect the writes of 50 ms, unless a sync or a watch waits for them', async (lab) => {
+    const kv = (await lab.createClient()) as Store
+    const mirror = await (await kv.view('', 'text')).mirror()
+    const put = () => kv.put('key', '')
+    const { requests, elapsedMs } = await requestsDuring(lab, put)
+    expect(requests).to.be.below(elapsedMs / 50 + 5)
+    expect((await requestsDuring(lab, () => put().then(() => mirror.sync()))).elapsedMs).to.be.below(2500)
+    const watch = kv.watch()
+    await watch.ready
+    const events = watch[Symbol.asyncIterator]()
+    expect((await requestsDuring(lab, () => put().then(() => events.next()))).elapsedMs).to.be.below(2500)
+  })
+})
+
 describe('an idle watch', () => {
   scenario('recovers within 1.5 s from the loss of a reply that no probe has noticed', async (lab) => {
     const kv = await lab.createClient()

@@ -83,6 +83,8 @@ export class Failover {
     const { operations, route, sentMs, target } = request
     const [poll] = operations
     if (poll?.kind !== 'watch' || poll.repeats >= maxPollRepeats || this.isSilent(target)) return
+    // A new relay has set its own time for a copy, because the reply may be what silences the direct link.
+    if (Number.isFinite(request.resendMs)) return
     const slackMs = Math.max(lostPollIntervals * this.#options.router.heartbeatIntervalMs, 2 * route.latencyMs)
     if (nowMs < sentMs + Math.max(poll.request.waitMs, idlePollWaitMs) + slackMs) return
     poll.repeats++

@@ -13,7 +13,7 @@ import {
 import type { KvService } from '../../../src/engine/service/kv-service.js'
 import { CommandStatus, CommandType } from '../../../src/kv/codec/command.js'
 import { Consistency, ReplyStatus, RequestKind, writeScanPage } from '../../../src/kv/codec/kv-protocol.js'
-import { encodeWatchPage } from '../../../src/kv/codec/watch-protocol.js'
+import { encodeWatchPage, idlePollWaitMs } from '../../../src/kv/codec/watch-protocol.js'
 import type { WaitOptions } from '../../../src/kv/kv.js'
 import { defaultLimits } from '../../../src/kv/limits.js'
 import { shardOf } from '../../../src/kv/sharding.js'
@@ -346,7 +346,7 @@ describe('KvClient', () => {
     for (let count = 0; count < 8; count++) fixture.reply(await fixture.request(), ReplyStatus.done, page)
     const poll = await fixture.request()
     expect(poll.kind).to.equal(RequestKind.watch)
-    expect(await fixture.requests(1500)).to.deep.equal([])
+    expect(await fixture.requests(idlePollWaitMs)).to.deep.equal([])
     fixture.reply(poll, ReplyStatus.done, page)
     trackPromise(fixture.client.put(key1, 'w'))
     const writes = (await fixture.requests(400)).filter(({ kind }) => kind === RequestKind.write)
