@@ -95,3 +95,6 @@ export function unlessAborted<Result>(work: Promise<Result>, signal: AbortSignal
     work.finally(() => stopListening?.()).then(resolve, reject)
   })
 }
+
+/** For each store, a signal that aborts when it closes. It is for work that may have no call in flight at that time. */
+export const closingSignals = new WeakMap<object, AbortSignal>()

@@ -21,7 +21,7 @@ import { checkOptions, checkTimeout, optionTable, withDefaults } from '../base/o
 import { rememberOptions } from '../base/options/refusals.js'
 import { publicMethods } from '../base/public-calls.js'
 import type { Cancel, Runtime } from '../base/runtime.js'
-import { linkSignals, whenAborted } from '../base/signals.js'
+import { closingSignals, linkSignals, whenAborted } from '../base/signals.js'
 import { checkSurplus } from '../base/surplus-arguments.js'
 import { copyBytes } from '../kv/calls/copies.js'
 import { checkSignal, expiryOf, incrementBy } from '../kv/calls/kv-arguments.js'
@@ -200,6 +200,7 @@ export class ModelKV implements Store {
   constructor(options: ModelKVOptions) {
     checkSurplus('new ModelKV', 1, arguments)
     this.store = options.store ?? new ModelStore()
+    closingSignals.set(this, this.#closed.signal)
     this.faults = withDefaults(reliableFaults, options.faults)
     this.#options = {
       runtime: options.runtime,

@@ -8,8 +8,9 @@ import { Queue } from '../../src/queue/index.js'
 import { WatchHub } from '../../src/shard/client/watch-hub.js'
 import { type MemoryStore, openMemory } from '../../src/testing/index.js'
 import { failureOf } from '../support/conditions.js'
+import { withWarnings } from '../support/warnings.js'
 
-async function take(source: AsyncIterable<FollowEvent<unknown>>, count: number): Promise<string[]> {
+async function take(source: AsyncIterable<FollowEvent<unknown, unknown>>, count: number): Promise<string[]> {
   const events = source[Symbol.asyncIterator]()
   const taken: string[] = []
   while (taken.length < count) {
@@ -36,6 +37,21 @@ describe('onUnreadable of a watch or a follower', () => {
     expect(await take(view.watch(resumed), 2)).to.deep.equal(['put c.', 'put f.'])
     expect(skipped).to.deep.equal(['a={', 'd={', 'e={', 'b={'])
   })
+
+  it('skips the puts and deletes of a key that does not consist of parts, with a warning', () =>
+    withWarnings('QUORATE_UNREADABLE_KEY', async (warnings) => {
+      await using store = await openMemory()
+      const view = store.kv.view('v/').withKeyParts()
+      const options = { onUnreadable: () => expect.fail('It has no key to pass') }
+      await store.kv.put('v/early', '1')
+      const follower = view.follow(options)
+      expect(await take(follower, 2)).to.deep.equal(['reset', 'loaded'])
+      await Promise.all([store.kv.delete('v/early'), store.kv.put('v/late', '1')])
+      await view.put(['good'], 1)
+      expect(await take(follower, 1)).to.deep.equal(['put good.'])
+      expect([...(await view.mirror(options))]).to.deep.equal([[['good'], 1]])
+      expect(warnings).to.have.length(2)
+    }))
 
   it('ends the watch before the value if the function rejects', async () => {
     await using store = await openMemory()

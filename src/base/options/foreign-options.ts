@@ -294,7 +294,7 @@ const table: { readonly [Call in keyof typeof options]: CallRules } = {
   follow: entry('follow()', rangeCall, noOrder),
   mirror: entry('mirror()', rangeCall, noOrder),
   sync: entry('mirror.sync()'),
-  viewWatch: entry('watch()', rangeCall),
+  viewWatch: entry('watch() of a view', rangeCall),
   partsScan: entry('scan(), keys(), values(), count()', rangeCall),
   valueScan: entry('scan(), values() of a view', rangeCall),
   partsValueScan: entry('scan(), values() of a view', rangeCall),

@@ -91,7 +91,7 @@ export class Follower<Value, Key> implements ViewFollower<Value, Key> {
         try {
           decoded = format.decode(entry)
         } catch (error) {
-          await format.reportUnreadable(error, entry, this.#source)
+          if (!format.skipsKey(entry.key, this.#source)) await format.reportUnreadable(error, entry, this.#source)
           continue
         }
         yield { type: 'put', ...decoded, isLast: false }

@@ -11,6 +11,7 @@ import { bytes, codec, string } from '../../base/options/option-kinds.js'
 import { checkArgument } from '../../base/options/options.js'
 import { checkValue } from '../../base/values/value-check.js'
 import { bytesToValue, valueToBytes } from '../../base/values/value-codec.js'
+import { warnOnce } from '../../base/warn-once.js'
 import { copy, copyBytes } from '../calls/copies.js'
 import { limitOf } from '../calls/ranges.js'
 import type { KeyLike, KeyValue, ScanOptions, ValueLike } from '../kv.js'
@@ -188,6 +189,21 @@ export class ViewFormat<Value, Key> {
       error as InvalidArgumentError,
       copyEntry(entry, this.relativeKey(entry.key) as never, entry.value),
     )
+  }
+
+  /**
+   * Whether a follower that skips unreadable values passes over a key that is not one of the view. It is not handed to
+   * `onUnreadable`, which could not name it. Throwing would stop the follower for good, even after the key's deletion.
+   */
+  skipsKey(key: Uint8Array, { onUnreadable }: UnreadableOptions<never>): boolean {
+    if (onUnreadable === undefined) return false
+    try {
+      this.relativeKey(key)
+      return false
+    } catch (error) {
+      warnOnce('QUORATE_UNREADABLE_KEY', `${messageOf(error)}, so it is skipped`)
+      return true
+    }
   }
 
   decodeValue(key: Uint8Array, value: Uint8Array): Value {

@@ -49,6 +49,7 @@ async function decodeReadable<Value, Key>(
     try {
       decoded.push(decodeChange(format, change))
     } catch (error) {
+      if (format.skipsKey(change.key, options)) continue
       if (change.type === 'delete') throw error
       await format.reportUnreadable(error, change, options)
       const { key, version, revision, isLast } = change

@@ -15,6 +15,7 @@ import { rememberOptions } from '../../base/options/refusals.js'
 import { backlogProtocolVersion } from '../../base/protocol.js'
 import { publicMethods } from '../../base/public-calls.js'
 import { setRuntimeOf } from '../../base/runtime.js'
+import { closingSignals } from '../../base/signals.js'
 import { createDeferred } from '../../base/waiting.js'
 import type { TransactionRecovery } from '../../engine/service/expiry.js'
 import { incrementBy } from '../../kv/calls/kv-arguments.js'
@@ -103,6 +104,7 @@ export class KvClient implements Store, Partitioned {
     const { runtime, router, limits, requestTimeoutMs } = options
     rememberOptions(this, { requestTimeoutMs })
     setRuntimeOf(this, runtime)
+    closingSignals.set(this, this.#closing.signal)
     this.#arguments = new StoreArguments(this, limits, router)
     this.#reads = new ClientReads(options, this.#sender)
     this.#writes = new ClientWrites(options, this.#sender, this.#arguments, this.#closing.signal)

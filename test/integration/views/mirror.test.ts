@@ -1,7 +1,9 @@
 /** Tests the calls of a mirror on a real cluster, a local store and the store in memory. Faults are in test/watch. */
+import { inspect } from 'node:util'
 import { expect } from 'chai'
-import type { Store } from '../../../src/index.js'
-import { openMemory } from '../../../src/testing/index.js'
+import { Seams } from '../../../sim/nodes/seams.js'
+import { RefusedError, type Store } from '../../../src/index.js'
+import { ModelKV, openMemory } from '../../../src/testing/index.js'
 import { until } from '../../support/conditions.js'
 import { withWarnings } from '../../support/warnings.js'
 import { outcomeOf, useStores } from './support.js'
@@ -124,6 +126,37 @@ describe('a mirror', () => {
     await view.delete('b')
     await store.advance(30_000)
     expect([mirror.bytes, ...mirror]).to.deep.equal([108, ['a', 'small']])
+  })
+
+  it('outlasts any refusal of a load, and loads again for a sync', async () => {
+    await using store = await openMemory()
+    const view = store.kv.view('v/', 'text')
+    await using mirror = await view.mirror({ maxBytes: 500 })
+    const seams = new Seams()
+    seams.replace(ModelKV, 'snapshot', () => () => Promise.reject(new RefusedError('NOT_ALLOWED', 'No permission')))
+    await view.put('a', 'x'.repeat(500))
+    await store.advance(600_000).finally(() => seams.remove())
+    expect(await codeOf(() => mirror.size)).to.equal('NOT_ALLOWED')
+    expect(inspect(mirror)).to.include('No permission')
+    await view.put('a', 'small')
+    await mirror.sync()
+    expect(inspect(mirror)).to.include("'a' => 'small'")
+  })
+
+  it('ends with its store, also between two loads', async () => {
+    const store = await openMemory()
+    const mirror = await store.kv.view('').mirror({ maxBytes: 1 })
+    await store.kv.put('a', '1')
+    await store.advance(1000)
+    await store.close()
+    expect(await codeOf(() => mirror.size)).to.equal('CLOSED')
+  })
+
+  it('leaves the rejection of an asynchronous codec to the read', async () => {
+    const view = stores.local.view(stores.prefix, { encode: String, decode: () => Promise.reject('refused') })
+    await stores.local.put(`${stores.prefix}a`, '')
+    await using mirror = await view.mirror()
+    expect(await mirror.get('a')!.catch(String)).to.equal('refused')
   })
 
   it('refuses every kind of read while it is stale, unless the application accepts any age', async () => {

@@ -73,9 +73,13 @@ export class MirrorEntries<Value, Key> {
     const { key, revision } = stored
     const bytes = key.length + stored.value.length + entryOverheadBytes
     try {
-      const value = frozenCopy(format.decode(stored).value, 0)
+      const decoded = format.decode(stored).value
+      // Each read of an asynchronous codec gets a promise of its own, so nothing awaits this one.
+      if (decoded instanceof Promise) decoded.catch(() => {})
+      const value = frozenCopy(decoded, 0)
       if (value !== notPlain) return { value: value as Value, encoded: undefined, revision, bytes }
     } catch (error) {
+      if (format.skipsKey(key, this.#options)) return undefined
       if (onUnreadable !== undefined) {
         // The application's code must not run between the changes of a transaction.
         notify(() => Promise.resolve().then(() => format.reportUnreadable(error, stored, { onUnreadable })))

@@ -1,16 +1,16 @@
 /**
  * MirrorFeed keeps a mirror's entries equal to a range of the store. It loads a snapshot, applies the changes after it,
- * and loads again after a gap in the history, or while the range is too large.
+ * and loads again after a gap in the history, and after any refusal. Only closing ends it.
  *
  * Invariants:
  * 1. Each response, and each complete load, is applied in one synchronous step. No key goes back to an earlier value.
  * 2. Listeners run only between those steps, and only while the copy can be read.
  */
 import { inBackground, notify } from '../../../base/background.js'
-import { ClosedError, CompactedError, QuorateError } from '../../../base/errors.js'
+import { ClosedError, CompactedError } from '../../../base/errors.js'
 import { backoff, isTransient, jitter } from '../../../base/retry.js'
 import { type Cancel, queueMicrotask, runtimeOf } from '../../../base/runtime.js'
-import { sharedController } from '../../../base/signals.js'
+import { closingSignals, type LinkedSignal, linkSignals, sharedController, whenAborted } from '../../../base/signals.js'
 import { pause } from '../../../base/waiting.js'
 import type { ExtendedKV } from '../../extended-kv.js'
 import type { DecodingWatch, WatchChange } from '../../kv.js'
@@ -22,7 +22,9 @@ import { refreshEvery } from './refresher.js'
 
 /** It keeps the age meaningful if `maxStaleMs` is large or infinite. */
 const maxRefreshMs = 5000
-const maxReloadDelayMs = { transient: 1000, tooLarge: 30_000 }
+const maxReloadDelayMs = { transient: 1000, refused: 30_000 }
+/** However often callers ask for a load that fails, each pause is this many times as long as the load. */
+const restPerLoad = 3
 
 export interface FeedOptions<Value, Key> extends EntriesOptions<Value, Key> {
   readonly kv: ExtendedKV
@@ -39,8 +41,11 @@ export class MirrorFeed<Value, Key> {
   readonly #options: FeedOptions<Value, Key>
   readonly #stop = sharedController()
   readonly #stopRefreshing: Cancel
+  readonly #leaveStore: Cancel | undefined
   /** The names that have changed since the listeners were last called, and whether each was present then. */
   readonly #changed = new Map<string, boolean>()
+  /** Shortens the pause before the next load. */
+  #hurry: LinkedSignal | null = null
 
   constructor(options: FeedOptions<Value, Key>) {
     const { kv, maxStaleMs } = options
@@ -48,6 +53,8 @@ export class MirrorFeed<Value, Key> {
     this.entries = new MirrorEntries(options)
     this.freshness = new Freshness(runtimeOf(kv), maxStaleMs, this.#callListeners)
     this.#stopRefreshing = refreshEvery(kv, Math.min(maxStaleMs / 3, maxRefreshMs), this.freshness.renew)
+    const closing = closingSignals.get(kv)
+    this.#leaveStore = closing && whenAborted(closing, () => this.end(closing.reason))
   }
 
   /** Aborts when the mirror has ended for good. */
@@ -65,21 +72,38 @@ export class MirrorFeed<Value, Key> {
     const reloads = new Reloads(runtime, 'mirror', this.#options.format.prefix)
     let failures = 0
     for (let following: Following | null = first; !this.signal.aborted; following = null) {
+      const startMs = runtime.nowMs()
       try {
         following ??= await this.#load(undefined)
         failures = 0
         reloads.onLoaded()
         await following.ended
       } catch (error) {
-        const isTooLarge = error instanceof QuorateError && error.code === 'MIRROR_TOO_LARGE'
-        if (isTooLarge) this.#refuse(error)
-        else if (!(error instanceof CompactedError || isTransient(error, { idempotent: true }))) return this.end(error)
+        if (error instanceof ClosedError) return this.end(error)
+        const isRefused = !(error instanceof CompactedError || isTransient(error, { idempotent: true }))
+        if (isRefused) this.#refuse(error)
         reloads.onFailure(error)
         if (failures++ === 0) continue
-        const delayMs = backoff(failures, 50, maxReloadDelayMs[isTooLarge ? 'tooLarge' : 'transient'])
-        await pause(runtime, jitter(runtime, delayMs, 0.5, 1), this.signal).catch(() => {})
+        const delayMs = backoff(failures, 50, maxReloadDelayMs[isRefused ? 'refused' : 'transient'])
+        await this.#rest(jitter(runtime, delayMs, 0.5, 1), runtime.nowMs() - startMs)
       }
     }
+  }
+
+  async #rest(delayMs: number, loadMs: number): Promise<void> {
+    const runtime = runtimeOf(this.#options.kv)
+    this.#hurry = linkSignals([this.signal])
+    await Promise.allSettled([
+      pause(runtime, delayMs, this.#hurry.signal),
+      pause(runtime, Math.min(delayMs, restPerLoad * loadMs), this.signal),
+    ])
+    this.#hurry.release()
+    this.#hurry = null
+  }
+
+  /** Repeats a failed load early, because a caller waits for it. */
+  hurry(): void {
+    this.#hurry?.abort()
   }
 
   async #load(timeoutMs: number | undefined): Promise<Following> {
@@ -141,6 +165,7 @@ export class MirrorFeed<Value, Key> {
       }
     }
     this.#changed.clear()
+    if (keys.length === 0) return
     for (const listener of [...this.listeners]) if (this.listeners.has(listener)) notify(() => listener([...keys]))
   }
 
@@ -155,6 +180,7 @@ export class MirrorFeed<Value, Key> {
     this.#refuse(error)
     this.#stop.abort(error)
     this.#stopRefreshing()
+    this.#leaveStore?.()
     this.entries.clear()
     this.#changed.clear()
     this.listeners.clear()

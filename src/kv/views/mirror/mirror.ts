@@ -4,8 +4,9 @@
  * Invariant: every read, and every step of an iteration, checks the age. No timer is involved, so a read is refused
  * even if it is the first code that runs after a pause of the process.
  */
+import { inspect } from 'node:util'
 import { detached } from '../../../base/detached.js'
-import { InvalidArgumentError, UnavailableError } from '../../../base/errors.js'
+import { InvalidArgumentError, messageOf, UnavailableError } from '../../../base/errors.js'
 import { callback } from '../../../base/options/option-kinds.js'
 import { checkArgument, checkOptions, checkTimeout, noOptions, optionTable } from '../../../base/options/options.js'
 import { rememberedOptions } from '../../../base/options/refusals.js'
@@ -118,6 +119,15 @@ class MirrorReads<Value, Key> implements ReadonlyMap<Key, Frozen<Value>> {
     checkArgument('visit', visit, callback)
     for (const [key, value] of this.entries()) visit.call(thisArg, value, key, this)
   }
+
+  /** `console.log` would otherwise show every mirror as empty. */
+  [inspect.custom](): unknown {
+    try {
+      return new Map(this)
+    } catch (error) {
+      return { unreadable: messageOf(error) }
+    }
+  }
 }
 
 class ViewMirror<Value, Key> extends MirrorReads<Value, Key> implements Mirror<Value, Key> {
@@ -142,10 +152,11 @@ class ViewMirror<Value, Key> extends MirrorReads<Value, Key> implements Mirror<V
   async sync(rawOptions: WaitOptions = noOptions): Promise<void> {
     const options = checkOptions(optionTable.sync, rawOptions)
     checkTimeout('timeoutMs', options.timeoutMs ?? 0)
-    const { failure, freshness } = this.#feed
-    if (failure !== null) throw failure.error
+    const { signal, freshness } = this.#feed
+    signal.throwIfAborted()
+    this.#feed.hurry()
     await freshness.awaitRenewal((renewed) =>
-      this.#awaitWithin(renewed, () => options, 'the store had confirmed the mirror within `maxStaleMs`'),
+      this.#awaitWithin(renewed, () => options, 'the mirror had caught up: a group is unreachable, or slow'),
     )
   }
 
