@@ -1,7 +1,8 @@
 /**
- * `npm run screenshot`: regenerates the README's picture of the status page, using a real cluster in this process and
- * Debian's `chromium`.
+ * `npm run screenshot`: regenerates the manual's picture of the status page, using a real cluster in this process and
+ * Debian's `chromium` and `pngquant`.
  */
+import { execFileSync } from 'node:child_process'
 import { mkdtempSync, rmSync } from 'node:fs'
 import { createServer } from 'node:http'
 import type { AddressInfo } from 'node:net'
@@ -65,4 +66,6 @@ await Promise.all([report.release(), order.release()])
 await Promise.all(waiting.map(async (lock) => (await lock).release()))
 await Promise.all([a!.close(), b!.close()])
 rmSync(directory, { recursive: true, force: true })
+// The package ships the picture, and a palette shrinks it to a third.
+execFileSync('pngquant', ['--nofs', '--force', '--output', picture, '64', picture])
 console.log(picture)
