@@ -51,13 +51,13 @@ export async function makeNextRelease(directory: string, writesFrom = protocol.l
   }
   await change('base/protocol.js', [[`latest: ${protocol.latest}`, `latest: ${protocol.latest + 1}`]])
   await change('kv/codec/command.js', [
-    ['version > batchVersion', 'version > 9'],
+    ['version > batchVersion', 'version > 99'],
     ['version !== batchVersion', 'version < batchVersion'],
   ])
   await change('engine/service/write-service.js', [
     [
       'stampEntry(payload,',
-      `if (this.#context.ownership.protocolVersion >= ${writesFrom}) { payload[0] = 9; globalThis.${counter}++; }\n        stampEntry(payload,`,
+      `if (this.#context.ownership.protocolVersion >= ${writesFrom}) { payload[0] = 99; globalThis.${counter}++; }\n        stampEntry(payload,`,
     ],
   ])
   const load = (file: string) => import(pathToFileURL(join(directory, 'src', file)).href)

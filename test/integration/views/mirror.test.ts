@@ -153,10 +153,14 @@ describe('a mirror', () => {
   })
 
   it('leaves the rejection of an asynchronous codec to the read', async () => {
-    const view = stores.local.view(stores.prefix, { encode: String, decode: () => Promise.reject('refused') })
+    const decode = () => Promise.reject(new Error('refused'))
     await stores.local.put(`${stores.prefix}a`, '')
-    await using mirror = await view.mirror()
-    expect(await mirror.get('a')!.catch(String)).to.equal('refused')
+    const unhandled: unknown[] = []
+    const record = (error: unknown) => unhandled.push(error)
+    process.prependListener('unhandledRejection', record)
+    await using mirror = await stores.local.view(stores.prefix, { encode: String, decode }).mirror()
+    process.off('unhandledRejection', record)
+    expect([await mirror.get('a')!.catch(String), ...unhandled]).to.deep.equal(['Error: refused'])
   })
 
   it('refuses every kind of read while it is stale, unless the application accepts any age', async () => {

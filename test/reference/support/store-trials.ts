@@ -116,6 +116,7 @@ export const storeTrials: Trials = {
   'view.watch': watching((f) => f.view, { key: ['q'] }),
   'view.mirror': {
     samples: () => ({ key: ['q'], maxStaleMs: [5000, Infinity], maxBytes: [1e9] }),
+    effects: { maxBytes: /MIRROR_TOO_LARGE/ },
     run: async (options, f) => (await f.view.mirror(options)).close(),
   },
   'mirror.sync': listed('mirror.sync'),
