@@ -117,7 +117,7 @@ export class Readiness implements Controller {
 
   /** Starts and ends the waits as far as that takes no request. */
   #update(): void {
-    const { nodeId, router, engine, host } = this.#context
+    const { nodeId, router, engine, host, messenger } = this.#context
     const listed = router.map.successors?.find(({ node }) => node === nodeId)?.groups ?? []
     for (const group of listed) if (!this.#inherited.includes(group)) this.#await(group)
     this.#inherited = listed
@@ -126,7 +126,8 @@ export class Readiness implements Controller {
       const isBehind = hasFault || engine.raftSnapshots.receiving(group) !== undefined
       if (isBehind && core.configuration.voters.includes(member)) this.#await(group)
     }
-    if (hasFault) return
+    // A node that may be a clone follows its leaders, but acknowledges nothing.
+    if (hasFault || messenger.isHeld) return
     for (const [group, wait] of this.#waits) if (this.#isOver(group, wait)) this.#waits.delete(group)
   }
 

@@ -1,6 +1,7 @@
 /** Tests that a copy of a running member is refused, and that restarts and moves are not. */
 import { expect } from 'chai'
 import type { SideMachine } from '../../../sim/nodes/side-machine.js'
+import { Messenger } from '../../../src/transport/rpc/messenger.js'
 import { type IdentityLab, scenario } from './identity-lab.js'
 
 const problemsOf = ({ node }: SideMachine) => node!.status().problems.join('; ')
@@ -13,6 +14,23 @@ async function expectRefused(lab: IdentityLab, clone: SideMachine, original: Sid
   expect(clone.raftMessages).to.equal(0)
   await lab.expectServing([original])
 }
+
+describe('a member that may still be a clone', () => {
+  scenario('is not ready, although it has everything that its leaders have', async (lab) => {
+    const [, b] = await lab.grow()
+    let release = () => {}
+    lab.seams.replace(Messenger, 'release', (original) => {
+      return function () {
+        release = () => original.call(this)
+      }
+    })
+    b.kill().start()
+    await lab.sleep(4000)
+    expect(b.node!.status().catchingUp).to.deep.equal([0, 1, 2])
+    release()
+    await lab.expectServing([b])
+  })
+})
 
 describe('a clone', () => {
   scenario('does not open, however often it starts, and shows in the status of its original', async (lab) => {
