@@ -4,6 +4,7 @@
  * Invariant: an address from a possibly stale list is advertised only after a probe has shown that it leads to this
  * node (advertised-address.ts).
  */
+import { QuorateError } from '../../base/errors.js'
 import { OwnAddressError } from '../../transport/rpc/requests.js'
 import type { Address } from '../../transport/transport.js'
 import type { MemberContext } from '../member-context.js'
@@ -50,13 +51,16 @@ export class OwnAddress {
   }
 
   /** Adopts the listed address if a request that is sent there arrives at this node. */
-  async probeListed(): Promise<void> {
+  async probeListed(attempts = 2): Promise<void> {
     const { messenger, router } = this.#context
     const { listed } = this.#choice
     try {
       await messenger.request(listed, 'introduce', anonymousIntroduction(router.map), { timeoutMs: probeTimeoutMs })
     } catch (error) {
       if (error instanceof OwnAddressError) this.#choice = { ...this.#choice, address: listed }
+      // The outcome is stored for good, so one lost message or a stall during the start must not decide it.
+      else if (attempts > 1 && error instanceof QuorateError && error.code === 'TIMEOUT')
+        await this.probeListed(attempts - 1)
     }
   }
 

@@ -144,10 +144,11 @@ export function requestToRefuse(reader: FrameReader): RequestRef | null {
   try {
     while (reader.next()) {
       if (reader.channel === SystemChannel.refused) continue
-      request = noRequest
-      if (reader.channel !== SystemChannel.request) continue
-      request = { session: reader.u32(), id: reader.varint() }
-      break
+      request ??= noRequest
+      const isRequest = reader.channel === SystemChannel.request
+      // A cancellation names its session too, by which a node recognizes its own frames.
+      if (isRequest || reader.channel === SystemChannel.cancel) request = { session: reader.u32(), id: reader.varint() }
+      if (isRequest) break
     }
   } catch {
     // A malformed request has no id to name.

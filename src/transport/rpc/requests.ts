@@ -299,9 +299,10 @@ export class Requests {
    */
   failIfOwnRequest(session: number, id: number): boolean {
     const peer = this.targetOf(session, id)
-    if (peer === undefined) return false
-    this.#failPending(peer, () => new OwnAddressError(`${peer.address} leads back to this node`))
-    return true
+    if (peer !== undefined)
+      this.#failPending(peer, () => new OwnAddressError(`${peer.address} leads back to this node`))
+    // An earlier request to that address may have failed this one already.
+    return session === this.#traffic.session
   }
 
   peerRefused(peer: Peer, error: RefusedError): void {

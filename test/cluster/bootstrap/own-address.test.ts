@@ -1,8 +1,11 @@
 /** Tests which address an initial member advertises when the bootstrap list is wrong, in simulated time. */
 import { expect } from 'chai'
-import { openNode } from '../../../src/index.js'
+import { OwnAddress } from '../../../src/cluster/bootstrap/own-address.js'
+import { openNode, UnavailableError } from '../../../src/index.js'
+import { makeClusterMap } from '../../../src/shard/map/initial-map.js'
 import { SimulatedRuntime } from '../../../src/testing/simulated-runtime.js'
 import { MemoryNetwork } from '../../../src/transport/memory.js'
+import { OwnAddressError } from '../../../src/transport/rpc/requests.js'
 import { memoryDatabases } from '../../support/memory-database.js'
 import { firstSeed as seed } from '../../support/seed.js'
 
@@ -30,4 +33,19 @@ describe('an initial member whose listed address is wrong', () => {
       }
       await runtime.settle(Promise.all(nodes.map((node) => node.close())))
     })
+})
+
+describe('a member behind a proxy', () => {
+  it('keeps its listed address although the first probe times out', async () => {
+    const errors = [new UnavailableError('No reply', 'TIMEOUT'), new OwnAddressError('It leads back')]
+    const context = {
+      messenger: { address: 'new', request: () => Promise.reject(errors.shift()) },
+      directory: { advertisedAddress: () => ({ listed: 'proxy', transport: 'old', address: 'proxy' }) },
+      router: { map: makeClusterMap({ nodes: [{ id: 'a', address: 'proxy' }] }) },
+    }
+    const own = new OwnAddress(context as never, 'proxy', true)
+    expect(own.address).to.equal('new')
+    await own.probeListed()
+    expect(own.address).to.equal('proxy')
+  })
 })

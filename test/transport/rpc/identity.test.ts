@@ -458,4 +458,14 @@ describe('Messenger: one node under several addresses', () => {
     expect(a.refusals).to.deep.equal([])
     expect(world.runtime.nowMs()).to.be.below(100)
   })
+
+  it('a request that returns to the node after it has timed out is not reported as a duplicate id', async () => {
+    const world = new World()
+    const a = await world.node('a')
+    await aliased(world, 'alias of a', 'a')
+    world.network.setFaults({ minDelayMs: 500, maxDelayMs: 500 })
+    await world.failure(a.messenger.request('alias of a', 'echo', nothing, { timeoutMs: 10 }))
+    await world.runtime.advance(2000)
+    expect([a.messenger.counters.framesReceived, ...a.refusals], 'with its cancellation').to.deep.equal([2])
+  })
 })
