@@ -12,8 +12,8 @@ const thorough = ['docs/environments', 'labs/2-real-memory', 'spark/standalone',
 
 /**
  * The slow suite, which `npm test` leaves out, longest first: campaigns, tests that start many processes, and tests
- * that need a browser (`status/page`), promtool (`status/prometheus`), Spark (`spark/`) or a package registry
- * (`package/pack`).
+ * that need a browser (`status/page`), promtool (`status/prometheus`), Spark (`spark/`), SeaweedFS or a package
+ * registry (`package/pack`).
  */
 const slow = [
   'processes/torture',
@@ -35,6 +35,8 @@ const slow = [
   'integration/cluster/upgrade-to-relay',
   'integration/cluster/upgrade-to-zones',
   'integration/cluster/upgrade-watches',
+  'backup/archive/cluster',
+  'objects/seaweedfs',
   'watch/backlog',
   'watch/faults',
   'integration/cluster/upgrade-from-last-release',
@@ -213,6 +215,7 @@ const runtime = [
   'lock/lock.test',
   'mapreduce/formats/compression',
   'mapreduce/task/process-pool',
+  'objects/s3-protocol',
   'node/node.test',
   'node/thread/',
   'processes/kill',

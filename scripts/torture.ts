@@ -12,7 +12,7 @@ const usage = `npm run torture -- [options]
   Injects one fault per round into real processes under load, while nodes join and leave. No acknowledged write may be lost.
   Every second round continuously takes and restores backups, and every fourth continuously moves shards.
   These rounds also take snapshots, and follow the keys.
-  Every third round continuously compares the replicas.
+  Every third round continuously compares the replicas. Every second cluster is archived.
   --rounds N        number of rounds (default 200)
   --seed S          seed that selects the faults (default: random, and printed)
   --only A,B        inject only these faults; nodes also join and leave if the list has any of ${Object.keys(churnFaults).join(', ')}
@@ -76,6 +76,7 @@ async function main(): Promise<number> {
     only: only as FaultName[],
     defaultTimers: values['default-timers'],
     backupEvery: 2,
+    archiveEvery: 2,
     moveEvery: 4,
     checkEvery: 3,
     ...(values.nodes === undefined ? {} : { size: parseCount(values.nodes, 'nodes', 3) }),
@@ -94,6 +95,7 @@ async function main(): Promise<number> {
     print(`${workerThread} nodes started on a worker thread, ${callingThread} in the calling thread`)
     print(`${summary.transactions} transactions committed`)
     print(`${summary.backups.taken} backups taken and restored, ${summary.backups.failed} aborted by faults`)
+    print(`${summary.archives.restored} restore points checked, ${summary.archives.outages} outages of the destination`)
     print(`${summary.snapshots.taken} snapshots checked, ${summary.snapshots.failed} failed or lost`)
     print(`${summary.moves.done} shards moved, ${summary.moves.failed} moves timed out`)
     print(`checks of the replicas: ${JSON.stringify(summary.checks)}`)

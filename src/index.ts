@@ -1,4 +1,5 @@
 /** The package's main entry point. It contains only re-exports. */
+
 export type { BackupOptions, BackupProgress } from './backup/backup.js'
 export type { BackupInput, BackupSummary, RestoreInput } from './backup/restore.js'
 export type {
@@ -6,6 +7,15 @@ export type {
   SalvageOptions,
   SalvageSummary,
 } from './backup/salvage/salvage.js'
+export type {
+  ArchiveAccess,
+  ArchiveOptions,
+  ArchiveStatus,
+  RestorablePeriod,
+  RestoreSource,
+  TimelineReport,
+  VerifyArchiveOptions,
+} from './base/archive-types.js'
 export type { DiskSpaceStatus } from './base/disk-space.js'
 export type { ErrorCode } from './base/error-codes.js'
 export * from './base/errors.js'
@@ -15,6 +25,7 @@ export type { NoticeCode, NoticeFields } from './base/notice-fields.js'
 export type { PartialOptions } from './base/options/option-kinds.js'
 export type { Cancel, Runtime } from './base/runtime.js'
 export type { Timers } from './base/timers.js'
+export type { S3Credentials, S3Options } from './base/urls.js'
 export type {
   AddGroupOptions,
   Administration,
@@ -95,6 +106,7 @@ export {
   recoverFromQuorumLoss,
   recoverToBackup,
   salvageLocal,
+  verifyArchive,
   verifyBackup,
 } from './node/offline.js'
 export { openNode } from './node/open-node.js'

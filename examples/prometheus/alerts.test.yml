@@ -335,6 +335,23 @@ tests:
             exp_annotations:
               summary: "No check of all replicas has ended for two days."
 
+  - name: QuorateArchiveBehind
+    interval: 1m
+    input_series:
+      - series: 'quorate_archive_age_seconds{job="quorate", instance="a"}'
+        values: 60+60x60
+      - series: 'quorate_node_info{job="quorate", instance="a"}'
+        values: 1x60
+    alert_rule_test:
+      - { alertname: QuorateArchiveBehind, eval_time: 2m, exp_alerts: [] }
+      - { alertname: QuorateNeverBackedUp, eval_time: 1h, exp_alerts: [] }
+      - alertname: QuorateArchiveBehind
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: { severity: critical, job: quorate }
+            exp_annotations:
+              summary: "The archive has no recent restore point. Run `quorate status` for the reason."
+
   - name: QuorateBackupOverdue
     interval: 1m
     input_series:

@@ -124,13 +124,19 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "No check of all replicas has ended for two days."
+      - alert: QuorateArchiveBehind
+        expr: min by (job) (quorate_archive_age_seconds) > 120
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The archive has no recent restore point. Run `quorate status` for the reason."
       - alert: QuorateBackupOverdue
-        expr: time() - max by (job) (quorate_backup_last_timestamp_seconds) > 26 * 3600
+        expr: time() - max by (job) (quorate_backup_last_timestamp_seconds) > 26 * 3600 unless count by (job) (quorate_archive_age_seconds)
         labels: { severity: warning }
         annotations:
           summary: "The last backup is more than 26 hours old."
       - alert: QuorateNeverBackedUp
-        expr: count by (job) (quorate_node_info) unless count by (job) (quorate_backup_last_timestamp_seconds)
+        expr: count by (job) (quorate_node_info) unless count by (job) (quorate_backup_last_timestamp_seconds or quorate_archive_age_seconds)
         for: 1h
         labels: { severity: warning }
         annotations:

@@ -9,6 +9,10 @@ export const environmentVariables = {
     'Instead of `QUORATE_SECRET`: the path of a file with one secret on each line. Like the files below, it is ' +
     '[reloaded when it changes](../credential-files.md).',
   QUORATE_CLIENTS_FILE: 'For `quorate serve`: the path of a JSON file that lists the restricted clients.',
+  QUORATE_ARCHIVE_KEY:
+    'The [encryption key](../continuous-backup.md#encryption) of an archive, or several separated by commas.',
+  QUORATE_ARCHIVE_KEY_FILE:
+    'Instead of `QUORATE_ARCHIVE_KEY`: the path of a file with one key on each line. It is read once.',
   QUORATE_TLS_KEY: 'The path of the private key, in PEM format. TLS needs all three of its variables.',
   QUORATE_TLS_CERT: 'The path of the certificate, in PEM format.',
   QUORATE_TLS_CA: 'The path of the certificates of the trusted authorities, in PEM format.',

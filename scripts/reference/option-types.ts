@@ -243,6 +243,10 @@ export interface Administration {
   administer: q.WaitOptions
   /** `backup` and `restore` */
   backup: q.BackupOptions
+  /** The source of `restore` and `verifyBackup` */
+  restoreSource: q.RestoreSource
+  /** `verifyArchive` */
+  verifyArchive: q.VerifyArchiveOptions
   /** `cluster.check` */
   check: q.CheckOptions
   /** `checkLocal` and `salvageLocal` */

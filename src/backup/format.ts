@@ -148,7 +148,7 @@ export function badBackup(problem: string, cause?: unknown): CorruptionError {
 }
 
 /** Buffers a byte stream, so that it can be read in pieces of any size. */
-class ByteQueue {
+export class ByteQueue {
   readonly #input: AsyncIterator<Uint8Array>
   #pieces: Uint8Array[] = []
   #bufferedBytes = 0

@@ -1,19 +1,26 @@
 /**
- * BackupReader reads a backup from a path or a stream, compressed with gzip or not. A restore reads it twice: first to
- * verify it, and then to load it.
+ * BackupReader reads a backup from a path, a stream, S3 or an archive, compressed with gzip or not. A restore reads it
+ * twice: first to verify it, and then to load it.
  *
  * Invariants:
  * 1. The second pass reads the source of the first. A regular file stays open between the two, so renaming another file
  *    over it has no effect. Any other input is copied during the first pass.
  * 2. An input that stalls never delays an abort.
  */
+
 import { type FileHandle, open, stat } from 'node:fs/promises'
 import { pipeline, Readable } from 'node:stream'
 import { createGunzip } from 'node:zlib'
+import type { RestoreSource } from '../base/archive-types.js'
 import { isBytes } from '../base/bytes.js'
 import { InvalidArgumentError, messageOf } from '../base/errors.js'
+import { onDemand } from '../base/on-demand.js'
+import { partTable, takeOptions } from '../base/options/options.js'
 import { openPipe } from '../base/pipes.js'
 import { whenAborted } from '../base/signals.js'
+import { isUrl } from '../base/urls.js'
+import { warnOnce } from '../base/warn-once.js'
+import { checkRestoreSource } from './archive/settings.js'
 import { type BackupBlock, badBackup, readBackup } from './format.js'
 import { chunksOf, Spool } from './spool.js'
 
@@ -22,30 +29,42 @@ export type BackupInput = string | (() => AsyncIterable<Uint8Array>)
 
 /**
  * A backup to verify or restore: a path, a stream, or a function that opens a stream. It may be compressed with gzip.
- * A stream is consumed, and closed when the call ends.
+ * A stream is consumed, and closed when the call ends. A string may also be an `s3://` URL or the destination of an
+ * archive, and a `RestoreSource` selects one of the archive's restore points.
  *
  * @example
  * import { createReadStream } from 'node:fs'
  *
  * await node.cluster.restore(createReadStream('./backup'))
  */
-export type RestoreInput = BackupInput | AsyncIterable<Uint8Array>
+export type RestoreInput = BackupInput | AsyncIterable<Uint8Array> | RestoreSource
 
 type Chunks = AsyncIterable<Uint8Array>
+
+const loadArchive = onDemand(() => import('./archive/restore-point.js'))
+
+/** An object with `to` is included, so that passing the option `archive` gets an error that names `from`. */
+const isSource = (input: RestoreInput): input is RestoreSource =>
+  typeof input === 'object' && input !== null && !(Symbol.asyncIterator in input) && ('from' in input || 'to' in input)
 
 export class BackupReader {
   /** The uncompressed bytes that the current pass has read. */
   bytes = 0
+  /** The time of the restore point, if the input is an archive. */
+  pointAtMs: number | undefined
   readonly #input: RestoreInput
+  readonly #backupId: string | undefined
   readonly #signal: AbortSignal
   readonly #streams: unknown[] = []
   #file: FileHandle | undefined
   #spool: Spool | undefined
 
-  constructor(input: RestoreInput, signal: AbortSignal) {
-    this.#input = input
+  /** `backupId` is that of a restore that has begun, and selects its point of an archive. */
+  constructor(input: RestoreInput, signal: AbortSignal, backupId?: string) {
+    this.#input = isSource(input) ? takeOptions(partTable.restoreSource, input) : input
     this.#signal = signal
-    if (typeof input !== 'string' && typeof input !== 'function') this.#own(input)
+    this.#backupId = backupId
+    if (typeof input !== 'string' && typeof input !== 'function' && !isSource(input)) this.#own(input)
   }
 
   /** Reads the backup for the first time. `isRepeated` says whether a second pass will follow. */
@@ -68,16 +87,39 @@ export class BackupReader {
   async #open(): Promise<Chunks> {
     const input = this.#input
     if (typeof input === 'function') return this.#own(input())
-    if (typeof input !== 'string') return input
+    if (typeof input !== 'string') return isSource(input) ? this.#openSource(input) : input
     if (input === '' || input.includes('\0'))
       throw new InvalidArgumentError(`Expected the path of a backup, got ${JSON.stringify(input)}`)
-    const stats = await stat(input)
-    if (stats.isDirectory()) throw new InvalidArgumentError(`${input} is a directory: name a backup file`)
-    if (stats.isFile()) {
-      this.#file = await open(input)
-      return chunksOf(this.#file)
+    return this.#openSource({ from: input })
+  }
+
+  async #openSource(source: RestoreSource): Promise<Chunks> {
+    checkRestoreSource(source)
+    const { from } = source
+    const backup = isUrl(from)
+      ? await (await loadArchive()).downloadBackup(source, this.#signal)
+      : await this.#openPath(from)
+    if (backup === undefined) {
+      const { atMs, chunks } = await (await loadArchive()).openRestorePoint(source, this.#signal, this.#backupId)
+      this.pointAtMs = atMs
+      return chunks
     }
-    return this.#own(await openPipe(input))
+    const ignored = (['at', 'cluster'] as const).find((name) => source[name] !== undefined)
+    if (ignored !== undefined)
+      throw new InvalidArgumentError(`\`${ignored}\` applies only to an archive, but ${from} is a single backup`)
+    // A deployment may set the key for all its commands, so this is no error.
+    if (source.encryptionKey !== undefined)
+      warnOnce('QUORATE_ARCHIVE', `${from} is a single backup, which the key neither encrypts nor authenticates`)
+    return backup
+  }
+
+  /** Resolves to undefined for a directory. */
+  async #openPath(path: string): Promise<Chunks | undefined> {
+    const stats = await stat(path)
+    if (stats.isDirectory()) return undefined
+    if (!stats.isFile()) return this.#own(await openPipe(path))
+    this.#file = await open(path)
+    return chunksOf(this.#file)
   }
 
   /** Checks that the value is a stream, and registers it to be closed. */

@@ -7,6 +7,7 @@
  */
 
 import type { Writable } from 'node:stream'
+import type { RestoreSource } from '../base/archive-types.js'
 import { inBackground } from '../base/background.js'
 import { Reader } from '../base/codec.js'
 import { CorruptionError, UnavailableError } from '../base/errors.js'
@@ -25,7 +26,8 @@ import type { TransferRecord } from '../snapshot/messages.js'
 import { type BackupOptions, type BackupPart, type BackupProgress, isRevision, writeBackup } from './backup.js'
 import { GroupBackup } from './group-backup.js'
 import type { RestoreInput } from './input.js'
-import { type BackupSummary, restoreBackup, withBackupFile } from './restore.js'
+import { type BackupSummary, restoreBackup } from './restore.js'
+import { withRestoreFrom } from './restore-from.js'
 
 const chunkBytes = 256 * 1024
 
@@ -94,6 +96,7 @@ export function restoreLocal(
 ): Promise<BackupSummary> {
   const replica = engine.replica(localGroup)!
   const target = {
+    backupId: replica.machine.restoration.backupId,
     shardsByGroup: async () => new Map([[localGroup, allShards(engine)]]),
     propose: async (group: number, entry: Uint8Array) => {
       if (needsSpace(entry)) checkSpace(engine.space, group)
@@ -110,10 +113,14 @@ export function restoreLocal(
   return restoreBackup(input, target, options, runtime)
 }
 
-/** Restores the file of `restoreFrom`, unless the store has been restored already. */
-export async function restoreLocalOnce(engine: LocalEngine, path: string, runtime: Runtime): Promise<void> {
-  if (engine.replica(localGroup)!.machine.restoration.isDone) return
-  await withBackupFile(path, () => restoreLocal(engine, path, {}, runtime))
+/** Restores the backup of `restoreFrom`, unless the store has been restored already. */
+export async function restoreLocalOnce(
+  engine: LocalEngine,
+  source: string | RestoreSource,
+  runtime: Runtime,
+): Promise<BackupSummary | undefined> {
+  if (engine.replica(localGroup)!.machine.restoration.isDone) return undefined
+  return withRestoreFrom(source, () => restoreLocal(engine, source, {}, runtime))
 }
 
 function allShards({ identity }: LocalEngine): number[] {

@@ -12,16 +12,9 @@
  *    have all their keys.
  * 6. A restore that is refused, or fails before all groups have accepted it, is cancelled in all groups.
  */
-import { statSync } from 'node:fs'
+import type { RestoreSource } from '../base/archive-types.js'
 import { inBackground } from '../base/background.js'
-import {
-  CorruptionError,
-  InvalidArgumentError,
-  messageOf,
-  QuorateError,
-  RefusedError,
-  UnavailableError,
-} from '../base/errors.js'
+import { CorruptionError, messageOf, RefusedError, UnavailableError } from '../base/errors.js'
 import type { Runtime } from '../base/runtime.js'
 import { linkSignals } from '../base/signals.js'
 import { pause } from '../base/waiting.js'
@@ -36,6 +29,7 @@ import { shardOf } from '../kv/sharding.js'
 import { type BackupOptions, type BackupProgress, signalOf } from './backup.js'
 import type { BackupEnd, BackupHead } from './format.js'
 import { BackupReader, type RestoreInput } from './input.js'
+import { withRestoreFrom } from './restore-from.js'
 import { revisionFloor } from './revision-floor.js'
 
 export type { BackupInput, RestoreInput } from './input.js'
@@ -44,10 +38,14 @@ export type { BackupInput, RestoreInput } from './input.js'
 export interface BackupSummary extends BackupProgress {
   /** The id of the cluster or local store that was backed up. */
   readonly clusterId: string
+  /** For an archive, the time of the restore point, in milliseconds since the Unix epoch. */
+  readonly pointAtMs?: number
 }
 
 /** A store into which a backup can be restored. */
 export interface RestoreTarget {
+  /** The id of the backup that the store waits for, in hexadecimal, if that is known. */
+  readonly backupId?: string | undefined
   /** Resolves to all shards, keyed by the group that currently owns them. */
   shardsByGroup(signal: AbortSignal): Promise<ReadonlyMap<number, readonly number[]>>
   /** Proposes a restore entry. `isDone` says whether the group accepted it, and `version` is a `RestoreOutcome`. */
@@ -61,7 +59,7 @@ export interface RestoreTarget {
 interface VerifiedBackup {
   readonly head: BackupHead
   readonly end: BackupEnd
-  readonly bytes: number
+  readonly summary: BackupSummary
 }
 
 /** The approximate size of one restore entry in a group's log. */
@@ -74,40 +72,13 @@ const cancelTimeoutMs = 10_000
 
 /** Implements the public function of this name (node/offline.ts). */
 export async function verifyBackup(input: RestoreInput): Promise<BackupSummary> {
-  const { head, end, bytes } = await verifyOnce(input)
-  return { clusterId: head.clusterId, entries: end.entries, bytes }
+  return (await verifyOnce(input)).summary
 }
 
-/** Verifies the file of `restoreFrom`, and resolves to the backup's id in hexadecimal. */
-export async function identifyBackup(path: string): Promise<string> {
-  const { head } = await withBackupFile(path, verifyOnce)
+/** Verifies the backup of `restoreFrom`, and resolves to its id in hexadecimal. */
+export async function identifyBackup(source: string | RestoreSource): Promise<string> {
+  const { head } = await withRestoreFrom(source, () => verifyOnce(source))
   return Buffer.from(head.id).toString('hex')
-}
-
-/** Throws InvalidArgumentError unless `restoreFrom` names a regular file, which a restart can read again. */
-export function checkBackupFile(path: string): void {
-  try {
-    if (!statSync(path).isFile()) throw new Error('it is not a regular file')
-  } catch (cause) {
-    throw unreadable(path, cause)
-  }
-}
-
-/** Calls `read` with the file of `restoreFrom`, and names the file in the errors that concern it. */
-export async function withBackupFile<Result>(path: string, read: (path: string) => Promise<Result>): Promise<Result> {
-  checkBackupFile(path)
-  try {
-    return await read(path)
-  } catch (cause) {
-    if (!(cause instanceof QuorateError)) throw unreadable(path, cause)
-    if (cause.code === 'BAD_BACKUP') throw new CorruptionError(`${path}: ${cause.message}`, cause.code, { cause })
-    throw cause
-  }
-}
-
-function unreadable(path: string, cause: unknown): InvalidArgumentError {
-  const message = `The backup ${path} in \`restoreFrom\` cannot be read: ${messageOf(cause)}`
-  return new InvalidArgumentError(message, 'INVALID_ARGUMENT', { cause })
 }
 
 function verifyOnce(input: RestoreInput): Promise<VerifiedBackup> {
@@ -124,8 +95,8 @@ export async function restoreBackup(
   const { signal, release } = signalOf(options, runtime, 'The backup was not restored')
   let reader: BackupReader | undefined
   try {
-    reader = new BackupReader(input, signal)
-    const { head, end, bytes } = await verify(reader, true)
+    reader = new BackupReader(input, signal, target.backupId)
+    const { head, end, summary } = await verify(reader, true)
     const loader = new RestoreLoader(target, head.id, signal)
     let entries = 0
     for await (const block of reread(reader, head)) {
@@ -137,7 +108,7 @@ export async function restoreBackup(
       inBackground(Promise.resolve(options.onProgress?.({ entries, bytes: reader.bytes })))
     }
     await loader.end(revisionFloor(end.revision, runtime))
-    return { clusterId: head.clusterId, entries: end.entries, bytes }
+    return summary
   } finally {
     release()
     await reader?.close()
@@ -151,7 +122,14 @@ async function verify(reader: BackupReader, isRepeated: boolean): Promise<Verifi
     if (block.kind === 'head') head = { ...block.head, id: Uint8Array.from(block.head.id) }
     else if (block.kind === 'end') end = block.end
   }
-  return { head: head!, end: end!, bytes: reader.bytes }
+  const { bytes, pointAtMs } = reader
+  const summary = {
+    clusterId: head!.clusterId,
+    entries: end!.entries,
+    bytes,
+    ...(pointAtMs !== undefined && { pointAtMs }),
+  }
+  return { head: head!, end: end!, summary }
 }
 
 /** Reads a verified backup again. A defect is no longer `BAD_BACKUP`, which promises that the store is unchanged. */

@@ -9,20 +9,24 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { messageOf, QuorateError } from '../base/errors.js'
 
-const maxMemoryBytes = 4 * 1024 * 1024
 const chunkBytes = 256 * 1024
 
 export class Spool {
+  readonly #maxMemoryBytes: number
   #buffered: Uint8Array[] = []
   #bufferedBytes = 0
   #file: FileHandle | undefined
+
+  constructor(maxMemoryBytes = 4 * 1024 * 1024) {
+    this.#maxMemoryBytes = maxMemoryBytes
+  }
 
   /** Rejects with `STORAGE_FAILED` if the temporary directory is missing, read-only or full. */
   async append(chunk: Uint8Array): Promise<void> {
     // The stream may reuse its buffer.
     this.#buffered.push(Buffer.from(chunk))
     this.#bufferedBytes += chunk.length
-    if (this.#bufferedBytes <= maxMemoryBytes) return
+    if (this.#bufferedBytes <= this.#maxMemoryBytes) return
     try {
       if (this.#file === undefined) {
         const path = join(tmpdir(), `quorate-restore-${randomUUID()}`)

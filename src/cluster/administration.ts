@@ -545,7 +545,7 @@ export class Administration {
    * interrupted, run it again with the same backup.
    *
    * `input` is a path, a stream such as `process.stdin`, or a function that opens a stream. It may be compressed with
-   * gzip.
+   * gzip. It may also be an `s3://` URL, or an archive with a time: `{ from, at }`.
    *
    * @throws CorruptionError `BAD_BACKUP`, or RefusedError `NOT_EMPTY` or `WRONG_PROTOCOL`. Nothing was changed in these
    * cases.

@@ -1,24 +1,25 @@
 /**
- * The commands `backup`, `restore` and `verify`.
+ * The command `backup`, and the output that it shares with `export`.
  *
  * Invariants:
- * 1. An existing backup file is only ever replaced by a complete one, and a store's own file is never replaced.
- * 2. A command that fails or is interrupted removes what it has created: a partial backup, or a new local store.
+ * 1. An existing backup is only ever replaced by a complete one, and a store's own file is never replaced.
+ * 2. A command that fails or is interrupted removes its partial backup.
  */
+
 import { randomInt } from 'node:crypto'
 import { createWriteStream, fstatSync, open, openSync, rmSync, type Stats } from 'node:fs'
-import { lstat, readdir, rename, rm, rmdir, stat } from 'node:fs/promises'
+import { lstat, rename, stat } from 'node:fs/promises'
 import { Socket } from 'node:net'
-import { dirname, join, resolve } from 'node:path'
+import { dirname } from 'node:path'
 import type { Writable } from 'node:stream'
 import { isatty, WriteStream } from 'node:tty'
 import { promisify } from 'node:util'
 import type { BackupOptions, BackupProgress } from '../backup/backup.js'
-import type { BackupSummary, RestoreInput } from '../backup/restore.js'
-import { InvalidArgumentError, RefusedError } from '../base/errors.js'
+import { InvalidArgumentError } from '../base/errors.js'
 import { syncPath } from '../base/files.js'
 import { realPathOf, refuseReservedPath } from '../base/owned-paths.js'
 import { unlessAborted } from '../base/signals.js'
+import { isUrl } from '../base/urls.js'
 import { checkStoreOptions, openClient, openExistingLocal, storeOptions } from './client.js'
 import type { Command } from './command.js'
 import { interruptible, OutputClosed } from './interruption.js'
@@ -28,7 +29,7 @@ export const describeBackup = ({ entries, bytes }: BackupProgress) => `${entries
 
 export const backup: Command = {
   usage: '<file or -> --seeds <address>,…',
-  summary: 'Writes a point-in-time backup of all keys of a running cluster to a file.',
+  summary: 'Writes a point-in-time backup of all keys of a running cluster to a file or to s3://BUCKET/NAME.',
   options: storeOptions,
   arguments: 1,
   examples: [
@@ -49,12 +50,13 @@ export const backup: Command = {
   },
 }
 
-/** Runs an interruptible `write` to a file, a pipe, a device or, for `-`, standard output. */
+/** Runs an interruptible `write` to a file, S3, a pipe, a device or, for `-`, standard output. */
 export async function writeOutput<Result>(
   file: string,
   content: 'backup' | 'export',
   write: (writable: Writable, signal: AbortSignal) => Promise<Result>,
 ): Promise<{ readonly result: Result; readonly isStandard: boolean }> {
+  if (isUrl(file)) return { result: await upload(file, write), isStandard: false }
   const found = file === '-' ? undefined : await stat(file).catch(() => undefined)
   if (file === '-' || file === '/dev/stdout' || isStandardOutput(found)) {
     if (content === 'backup') refuseTerminal(1)
@@ -67,6 +69,17 @@ export async function writeOutput<Result>(
     direct ? write(direct, signal) : replaceFile(file, found, (writable) => write(writable, signal)),
   ).finally(() => direct?.destroy())
   return { result, isStandard: false }
+}
+
+/** The stream finishes only when S3 has the object, so a cluster records no backup whose upload fails. */
+async function upload<Result>(url: string, write: (writable: Writable, signal: AbortSignal) => Promise<Result>) {
+  const { S3File } = await import('../objects/s3.js')
+  const file = new S3File(url)
+  return interruptible('signal', async (signal) => {
+    const writable = file.createWriteStream()
+    const closed = new Promise((resolve) => writable.on('error', () => {}).on('close', resolve))
+    return write(writable, signal).finally(() => writable.destroy() && closed)
+  })
 }
 
 export async function backUp(
@@ -89,7 +102,7 @@ export function isStandardOutput(found: Stats | undefined): boolean {
   return ino !== 0 && found?.dev === dev && found.ino === ino
 }
 
-function refuseTerminal(descriptor: number): void {
+export function refuseTerminal(descriptor: number): void {
   if (isatty(descriptor))
     throw new InvalidArgumentError('A backup is binary data, and this is a terminal: name a file, or use a pipe')
 }
@@ -108,6 +121,7 @@ export async function replaceFile<Result>(
   found: Stats | undefined,
   write: (writable: Writable) => Promise<Result>,
 ): Promise<Result> {
+  if (isUrl(file)) throw new InvalidArgumentError('This command cannot write to a URL: name a file')
   refuseReservedPath(file)
   // A symbolic link is preserved, even if its target does not exist yet.
   const path = (await lstat(file).catch(() => undefined)) ? realPathOf(file) : file
@@ -126,72 +140,4 @@ export async function replaceFile<Result>(
     process.off('exit', remove)
     remove()
   }
-}
-
-export const restore: Command = {
-  usage: '<file or -> --seeds <address>,…',
-  summary: 'Restores a backup into a new cluster of any size. The cluster serves once the restore is complete.',
-  options: storeOptions,
-  arguments: 1,
-  examples: ['quorate restore ./monday --seeds 127.0.0.1:8001', 'cat monday.gz | quorate restore - --local ./new-data'],
-  run: async ([file], cliOptions) => {
-    checkStoreOptions(cliOptions)
-    const { seeds, local } = cliOptions
-    const timeout = timeoutOf(cliOptions)
-    const { name, input } = inputOf(file!)
-    const done = await interruptible('signal', async (signal) => {
-      const options = { ...timeout, signal }
-      if (local !== undefined) return restoreLocal(resolve(local), input, options)
-      const node = await unlessAborted(openClient(seeds, timeout), signal)
-      return node.cluster.restore(input, options).finally(() => node.close())
-    })
-    return `${name}: ${describeBackup(done)} restored`
-  },
-}
-
-function inputOf(file: string): { readonly name: string; readonly input: RestoreInput } {
-  if (file !== '-') return { name: file, input: file }
-  refuseTerminal(0)
-  return { name: 'standard input', input: process.stdin }
-}
-
-async function restoreLocal(location: string, input: RestoreInput, options: BackupOptions): Promise<BackupSummary> {
-  const { openLocal } = await import('../node/local.js')
-  const { localDatabaseName } = await import('../engine/storage/directory/data-directory.js')
-  // `openLocal` reports a directory that cannot be used.
-  const firstCreated = await import('../engine/storage/leveldb/directories.js')
-    .then(({ createPrivateDirectory }) => createPrivateDirectory(location))
-    .catch(() => undefined)
-  const before = await readdir(location).catch(() => undefined)
-  const store = await openLocal({ location })
-  try {
-    return await store.restore(input, options).finally(() => store.close())
-  } catch (error) {
-    // A store that turns out to have keys is never deleted: another process has just written them.
-    if (
-      before === undefined ||
-      before.includes(localDatabaseName) ||
-      (error instanceof RefusedError && error.code === 'NOT_EMPTY')
-    )
-      throw error
-    for (const name of [localDatabaseName, 'owner'])
-      if (!before.includes(name)) await rm(join(location, name), { recursive: true, force: true })
-    for (let path = location; firstCreated !== undefined && path.length >= firstCreated.length; path = dirname(path))
-      await rmdir(path).catch(() => {})
-    throw error
-  }
-}
-
-export const verify: Command = {
-  usage: '<file or ->',
-  summary: 'Checks that a backup is complete and not corrupt.',
-  options: {},
-  arguments: 1,
-  examples: ['quorate verify ./monday', 'quorate verify - <monday.gz'],
-  run: async ([file]) => {
-    const { name, input } = inputOf(file!)
-    const { verifyBackup } = await import('../backup/restore.js')
-    const { clusterId, ...done } = await verifyBackup(input)
-    return `${name} is intact: ${describeBackup(done)}, from cluster ${clusterId}`
-  },
 }

@@ -1,6 +1,6 @@
 /** The table of the commands of `npx quorate`, in the order in which the help lists them. */
 
-import { backup, restore, verify } from './backup.js'
+import { backup } from './backup.js'
 import { check } from './check.js'
 import type { Commands } from './command.js'
 import { compile } from './compile.js'
@@ -14,6 +14,7 @@ import { lock } from './lock.js'
 import { locks } from './locks.js'
 import { drain, inspect, recover, removeNode, safeToStop, undrain } from './operator.js'
 import { failed, queues } from './queues.js'
+import { restore, verify } from './restore.js'
 import { salvage } from './salvage.js'
 import { serve } from './serve.js'
 import { status } from './status.js'

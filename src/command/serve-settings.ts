@@ -5,14 +5,16 @@
  * 1. A flag overrides its variable, and an error names the one that was used.
  * 2. Nothing unauthenticated listens beyond loopback, unless a flag of its own allows it.
  */
+
 import { existsSync } from 'node:fs'
 import { join } from 'node:path'
 import { pathToFileURL } from 'node:url'
 import { InvalidArgumentError } from '../base/errors.js'
 import type { MemberOptions } from '../node/options.js'
-import type { ClusterNode } from '../shard/map/cluster-map.js'
+import type { BootstrapOptions, ClusterNode } from '../shard/map/cluster-map.js'
 import { checkNodeId } from '../shard/map/map-checks.js'
 import { isLoopback, parseAddress, type TcpOptions } from '../transport/tcp/options.js'
+import { archiveKeysOf } from './archive-key.js'
 import { withFlags } from './flag-names.js'
 import type { CliOptions } from './options.js'
 import { type ServeOption, serveOptions } from './serve-options.js'
@@ -34,10 +36,25 @@ export const variableOf = (name: string) => `QUORATE_${name.toUpperCase().replac
 class SettingReader {
   readonly #flags: CliOptions
   readonly #environment: NodeJS.ProcessEnv
+  #archiveKeys: string[] | undefined
 
   constructor(flags: CliOptions, environment: NodeJS.ProcessEnv) {
     this.#flags = flags
     this.#environment = environment
+  }
+
+  /** The file is read once, because it may be a pipe. */
+  get archiveKeys(): string[] | undefined {
+    this.#archiveKeys ??= archiveKeysOf(this.#environment)
+    return this.#archiveKeys
+  }
+
+  /** Reads a setting without which the `dependents` would have no effect. */
+  leading(name: ServeOption, ...dependents: ServeOption[]): string | undefined {
+    const text = this.text(name)
+    const ignored = dependents.find((dependent) => text === undefined && this.text(dependent) !== undefined)
+    if (ignored !== undefined) throw new InvalidArgumentError(`${this.label(ignored)} needs --${name}`)
+    return text
   }
 
   isFlag(name: ServeOption): boolean {
@@ -128,6 +145,7 @@ export function settingsOf(flags: CliOptions, environment: NodeJS.ProcessEnv, is
       // A node that only stores data should not spend its processors on the tasks of built-in jobs.
       workers: read.integer('workers') ?? (Object.keys(jobs).length === 0 ? 0 : undefined),
       taskHeapBytes: parseTaskHeap(read.text('task-heap'), read.label('task-heap')),
+      archive: archiveOf(read),
       diskReserve: diskReserveOf(read),
       openTimeoutMs: read.integer('open-timeout-ms'),
       checkIntervalMs: read.text('check-interval-ms') === 'off' ? Infinity : read.integer('check-interval-ms'),
@@ -162,17 +180,38 @@ function entryOf(
     }
     return {
       ...(clusterId !== undefined && defined({ clusterId, seeds })),
-      bootstrap: { nodes, ...defined({ ...layout, name: read.text('name'), restoreFrom: read.text('restore') }) },
+      bootstrap: { nodes, ...defined({ ...layout, name: read.text('name'), restoreFrom: restoreFromOf(read) }) },
     }
   }
   if (nodes !== undefined && seeds === undefined)
     throw new InvalidArgumentError(`Node ${id} is not in ${read.label('bootstrap')}: add it, or join through --seeds`)
-  for (const name of ['restore', 'groups', 'shards', 'replicas', 'name'] as const)
+  for (const name of ['restore', 'restore-at', 'restore-cluster', 'groups', 'shards', 'replicas', 'name'] as const)
     if (read.text(name) !== undefined && (nodes === undefined || read.isFlag(name)))
       throw new InvalidArgumentError(
         `${read.label(name)} applies only to a new cluster: list this node in --bootstrap, as in --bootstrap ${id}`,
       )
   return defined({ clusterId, seeds })
+}
+
+function archiveOf(read: SettingReader): MemberOptions['archive'] {
+  const to = read.leading('archive', 'archive-retention-ms', 'archive-interval-ms')
+  if (to === undefined) return undefined
+  const retentionMs = read.text('archive-retention-ms') === 'forever' ? Infinity : read.integer('archive-retention-ms')
+  return {
+    to,
+    ...defined({ retentionMs, intervalMs: read.integer('archive-interval-ms'), encryptionKey: read.archiveKeys }),
+  }
+}
+
+function restoreFromOf(read: SettingReader): BootstrapOptions['restoreFrom'] {
+  const from = read.leading('restore', 'restore-at', 'restore-cluster')
+  if (from === undefined) return undefined
+  const rest = defined({
+    at: read.text('restore-at'),
+    cluster: read.text('restore-cluster'),
+    encryptionKey: read.archiveKeys,
+  })
+  return Object.keys(rest).length === 0 ? from : { from, ...rest }
 }
 
 function tcpOf(read: SettingReader, listed: string | undefined, isAuthenticated: boolean): TcpOptions {
@@ -238,12 +277,21 @@ function defined<Values extends object>(values: Values): { [Name in keyof Values
   return Object.fromEntries(Object.entries(values).filter(([, value]) => value !== undefined)) as object
 }
 
+/** The options inside `archive` and `restoreFrom`, as their flags name them. */
+const flattenedNames: Readonly<Record<string, string>> = {
+  at: 'restoreAt',
+  cluster: 'restoreCluster',
+  retentionMs: 'archiveRetentionMs',
+  intervalMs: 'archiveIntervalMs',
+}
+
 /** Replaces the names of options in a message of the library with those of the flags. */
 export function withFlagNames(message: string): string {
   const named = message
     .replaceAll('`secret`', 'QUORATE_SECRET')
     .replaceAll('`clients`', 'QUORATE_CLIENTS_FILE')
     .replaceAll('`tls`', 'QUORATE_TLS_*')
+    .replace(/`(at|cluster|retentionMs|intervalMs)(?=[`:])/g, (_, name: string) => `\`${flattenedNames[name]}`)
     .replace(/`?\b((?:electionTimeout|heartbeatInterval)Ms)\b`?/g, '`$1`')
   return withFlags(named, serveOptions)
 }

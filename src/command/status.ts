@@ -19,6 +19,7 @@ function describeGroup(entry: GroupEntry): string[] {
 
 async function describeStatus(status: ClusterStatus): Promise<string> {
   const { describeNode } = await import('../status/cluster-status.js')
+  const { describeArchive } = await import('../status/archive.js')
   const { describeChecks } = await import('../status/corruption.js')
   const { describeReleases } = await import('../status/releases.js')
   const { clusterId, protocolVersion, nodes, groups, moves, checks, problems, warnings = [] } = status
@@ -33,6 +34,7 @@ async function describeStatus(status: ClusterStatus): Promise<string> {
     ...describeReleases(nodes),
     ...(protocolVersion === undefined ? [] : [`protocol version ${protocolVersion}`]),
     ...(checks === undefined ? [] : describeChecks(checks)),
+    ...(status.archive === undefined ? [] : [describeArchive(status.archive)]),
     ...warnings.map((warning) => `warning: ${warning}`),
     ...(problems.length === 0 ? [verdict] : problems),
   ]

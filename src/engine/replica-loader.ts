@@ -33,6 +33,7 @@ export interface ReplicaLoaderOptions extends NodeContext {
   /** Its state database may be replaced while no replica is loaded. */
   readonly directory: { readonly state: Database; readonly volume?: Volume | undefined }
   readonly initialShardsOf?: ReplicaOptions['initialShardsOf']
+  readonly recordsExpiry?: (() => boolean) | undefined
   readonly repairs: Repairs
   readonly verifier: StateVerifier
   readonly limits: EngineLimits
@@ -86,6 +87,7 @@ export class ReplicaLoader {
     const { hardState, terms, lastIndex, base, configurations } = await this.#open(store, group, initialMembers)
     const machine = new KvMachine(store, {
       ...limits,
+      recordsExpiry: this.#options.recordsExpiry,
       historyBytes: fitToVolume(limits.historyBytes, directory.volume),
       maxBacklogBytes: () => fitBacklog(backlogFactor * limits.historyBytes, directory.volume, this.#stores.size || 1),
     })

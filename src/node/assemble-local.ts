@@ -3,6 +3,7 @@
  * groups, and without a network.
  */
 
+import type { Archiver, ArchiverFactory } from '../backup/archive/archiver.js'
 import { CorruptionError } from '../base/errors.js'
 import { protocol } from '../base/protocol.js'
 import { type Runtime, systemRuntime } from '../base/runtime.js'
@@ -22,6 +23,7 @@ import { DirectChannel } from '../shard/client/request-channel.js'
 import type { ClusterMap } from '../shard/map/cluster-map.js'
 import { makeClusterMap } from '../shard/map/initial-map.js'
 import { Router } from '../shard/router.js'
+import { archivedLocalStore } from './archiving.js'
 import { closeJobs } from './close-jobs.js'
 import { closeInOrder, keepAlive } from './lifecycle.js'
 import { localNodeId as nodeId, noMessenger } from './no-peers.js'
@@ -35,6 +37,7 @@ export interface LocalParts {
   readonly kv: KvClient
   readonly locks: Locks
   readonly runner: JobRunner
+  readonly archiver: Archiver | undefined
   /** Creates another client, with its own session. */
   createClient(): KvClient
   /** Stops expiry and rejects the calls of all clients, with `cause` as the reason. */
@@ -58,11 +61,16 @@ export function openLocalEngine(options: LocalOptions, onFailure: (error: unknow
     onFailure,
     onUpgrade,
     diskReserve,
+    isArchived: options.archive !== undefined,
   })
 }
 
 /** Builds the components on an open engine. The result's `close` also closes the engine. */
-export function assembleLocal(options: LocalOptions, engine: LocalEngine): LocalParts {
+export function assembleLocal(
+  options: LocalOptions,
+  engine: LocalEngine,
+  createArchiver?: ArchiverFactory,
+): LocalParts {
   const { runtime = systemRuntime } = options
   const router = new Router(localMap(engine.identity))
   const limits = limitsOf(options.limits)
@@ -92,8 +100,12 @@ export function assembleLocal(options: LocalOptions, engine: LocalEngine): Local
   const { location: owner, ...tasks } = taskSettings(options, engine.location)
   const peers = () => [{ id: nodeId, address: nodeId }]
   const runner = new JobRunner({ messenger: noMessenger, kv, nodeId, runtime, peers, ...tasks }, owner)
+  // Its own client keeps it out of the queue of the application's calls.
+  const archiver = createArchiver?.(archivedLocalStore(engine, createClient()))
+  archiver?.start()
   const releaseProcess = keepAlive(runtime)
   const stopServing = (cause?: unknown) => {
+    archiver?.close()
     expiry.close()
     for (const client of clients) {
       if (cause instanceof CorruptionError) client.rejectUnapplied(cause)
@@ -104,11 +116,12 @@ export function assembleLocal(options: LocalOptions, engine: LocalEngine): Local
     closeInOrder([
       () => closeJobs(runner, runtime, tasks.temporaryFolder),
       () => locks.close(),
+      ...(archiver === undefined ? [] : [() => archiver.finish()]),
       stopServing,
       () => engine.close(),
       releaseProcess,
     ])
-  return { runtime, engine, kv, locks, runner, createClient, stopServing, close }
+  return { runtime, engine, kv, locks, runner, archiver, createClient, stopServing, close }
 }
 
 /** The cluster map of a local store: one node, and one group that owns all shards. */

@@ -1,5 +1,6 @@
 /** Checks the values of the options that only `openNode` has, with the invariant of check-values.ts. */
-import { checkBackupFile } from '../backup/restore.js'
+import { checkArchiveOptions } from '../backup/archive/settings.js'
+import { checkRestoreFrom } from '../backup/restore-from.js'
 import { InvalidArgumentError } from '../base/errors.js'
 import { checkEntryOptions, checkListed } from '../cluster/bootstrap/startup.js'
 import { minCheckIntervalMs } from '../cluster/check/background-checks.js'
@@ -40,6 +41,7 @@ export function checkNodeValues(options: NodeOptions): void {
   checkPlacement(options)
   checkTasks(options)
   checkDiskReserve(options)
+  if (options.archive !== undefined) checkArchiveOptions(options.archive, options.location)
   // `bootstrap` has no effect on a directory with data, so it is not judged there.
   if (isNew(options)) checkFirstStart(options)
 }
@@ -60,5 +62,5 @@ function checkFirstStart({ location, id, clusterId, seeds = [], ...options }: Me
   const listed = bootstrap?.nodes && map
   checkEntryOptions({ location, id, clusterId, bootstrap, seeds }, listed)
   if (listed !== undefined) checkListed(id!, listed)
-  if (bootstrap?.restoreFrom !== undefined && clusterId === undefined) checkBackupFile(bootstrap.restoreFrom)
+  if (bootstrap?.restoreFrom !== undefined && clusterId === undefined) checkRestoreFrom(bootstrap.restoreFrom)
 }

@@ -5,8 +5,10 @@
  * opened or a cluster is bootstrapped. That includes NaN, which `Number` returns for an unset environment variable, and
  * which would disable a limit.
  */
+
 import { readdirSync } from 'node:fs'
-import { checkBackupFile } from '../backup/restore.js'
+import { checkArchiveOptions } from '../backup/archive/settings.js'
+import { checkRestoreFrom } from '../backup/restore-from.js'
 import { InvalidArgumentError } from '../base/errors.js'
 import { describe } from '../base/options/messages.js'
 import { checkTimeout } from '../base/options/options.js'
@@ -21,7 +23,8 @@ export function checkLocalValues(options: LocalOptions): void {
   checkCommon(options, { requestTimeoutMs, cacheBytes, recordCacheBytes })
   checkTasks(options)
   checkDiskReserve(options)
-  if (options.restoreFrom !== undefined && isNew(options)) checkBackupFile(options.restoreFrom)
+  if (options.archive !== undefined) checkArchiveOptions(options.archive, options.location)
+  if (options.restoreFrom !== undefined && isNew(options)) checkRestoreFrom(options.restoreFrom)
 }
 
 export function checkCommon(

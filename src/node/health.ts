@@ -6,6 +6,7 @@
  * 2. A failure of the node is permanent. The failure of a corrupt replica ends when the replica is replaced.
  */
 
+import type { ArchiveStatus } from '../base/archive-types.js'
 import { messageOf } from '../base/errors.js'
 import { protocol, release } from '../base/protocol.js'
 import type { Cancel } from '../base/runtime.js'
@@ -38,6 +39,7 @@ export interface MemberParts extends MemberContext {
   readonly relay: Relay
   readonly readiness: Readiness
   readonly space: ClusterSpace
+  readonly archiver: { status(): ArchiveStatus } | undefined
 }
 
 export interface NodeHealthOptions extends ClusterContext {
@@ -137,6 +139,7 @@ export class NodeHealth implements Health {
         ...(member.directory.leveldb && { leveldb: member.directory.leveldb }),
         identityProblems: member.guards.problems(),
         checks: member.checkState.status(),
+        ...(member.archiver && { archive: member.archiver.status() }),
         relayRequests: { forwarded: member.relay.forwarded, dropped: member.relay.dropped },
       }),
       ...(!this.#isClosed && this.failure === null && member?.readiness.facts()),

@@ -17,6 +17,7 @@ import type { Writable } from 'node:stream'
 import type { BackupOptions, BackupProgress } from '../backup/backup.js'
 import { backupLocal, restoreLocal, restoreLocalOnce } from '../backup/local-backups.js'
 import type { BackupSummary, RestoreInput } from '../backup/restore.js'
+import type { ArchiveStatus } from '../base/archive-types.js'
 import type { DiskSpaceStatus } from '../base/disk-space.js'
 import { checkOptions, noOptions, optionTable } from '../base/options/options.js'
 import { publicMethods } from '../base/public-calls.js'
@@ -26,6 +27,7 @@ import type { Store } from '../kv/store.js'
 import type { Locks, NamedLock } from '../lock/index.js'
 import { clearQueueEntries, defaultPrefix } from '../lock/queue-entries.js'
 import type { JobHandle, JobName, JobOptions, JobOutput, JobSummary, NeededParams } from '../mapreduce/index.js'
+import { prepareArchiver } from './archiving.js'
 import { assembleLocal, type LocalParts, openLocalEngine } from './assemble-local.js'
 import { checkLocalValues } from './check-values.js'
 import type { LocalOptions } from './options.js'
@@ -39,6 +41,7 @@ export interface LocalEvents {
 /** Implements `openLocal`, which has checked the names and types of the options. */
 export async function openLocalStore(options: LocalOptions): Promise<LocalStore> {
   checkLocalValues(options)
+  const createArchiver = options.archive && (await prepareArchiver(options.archive))
   let store: LocalStore | null = null
   let earlyFailure: unknown = null
   const engine = await openLocalEngine(options, (error) => {
@@ -46,9 +49,9 @@ export async function openLocalStore(options: LocalOptions): Promise<LocalStore>
     else store.fail(error)
   })
   try {
-    if (options.restoreFrom !== undefined)
-      await restoreLocalOnce(engine, options.restoreFrom, options.runtime ?? systemRuntime)
-    store = new LocalStore(assembleLocal(options, engine))
+    const { restoreFrom, runtime = systemRuntime } = options
+    const restored = restoreFrom === undefined ? undefined : await restoreLocalOnce(engine, restoreFrom, runtime)
+    store = new LocalStore(assembleLocal(options, engine, createArchiver), restored)
     if (earlyFailure !== null) store.fail(earlyFailure)
     // A disk failure here is reported through later calls and the `failure` event.
     await clearQueueEntries(store.kv, options.locks?.prefix ?? defaultPrefix).catch(() => {})
@@ -65,13 +68,16 @@ export class LocalStore extends EventEmitter<LocalEvents> {
   readonly kv: Store
   /** Locks on the store. `lock(name)` is a shortcut for `locks.lock(name)`. */
   readonly locks: Locks
+  /** What `restoreFrom` has restored while the store was opened, with the time of an archive's restore point. */
+  readonly restored: BackupSummary | undefined
   readonly #parts: LocalParts
   #failure: unknown = null
   #closing: Promise<void> | null = null
 
   /** @internal */
-  constructor(parts: LocalParts) {
+  constructor(parts: LocalParts, restored?: BackupSummary) {
     super()
+    this.restored = restored
     this.#parts = parts
     this.kv = parts.kv
     this.locks = parts.locks
@@ -132,6 +138,11 @@ export class LocalStore extends EventEmitter<LocalEvents> {
     return this.#parts.engine.space?.monitor.status
   }
 
+  /** The state of continuous backup. Undefined without the option `archive`. */
+  get archive(): ArchiveStatus | undefined {
+    return this.#parts.archiver?.status()
+  }
+
   /** The error that stopped the store, or null while it is healthy. */
   get failure(): unknown {
     return this.#failure
@@ -153,7 +164,7 @@ export class LocalStore extends EventEmitter<LocalEvents> {
 
   /**
    * Closes the store. Pending calls reject with ClosedError or OutcomeUnknownError. Calling `close` again returns the
-   * same promise.
+   * same promise. With `archive`, it first waits up to 10 seconds for a last restore point.
    *
    * @throws QuorateError `DISK_STALLED` if the disk makes no progress for 10 seconds. The data directory then stays
    * locked, and the process cannot exit, until the disk responds.

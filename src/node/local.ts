@@ -5,7 +5,7 @@ import { detached } from '../base/detached.js'
 import { onDemand } from '../base/on-demand.js'
 import { optionTable, takeOptions } from '../base/options/options.js'
 import { checkSurplus } from '../base/surplus-arguments.js'
-import { withAbsoluteLocation } from './absolute-paths.js'
+import { withAbsoluteArchive, withAbsoluteLocation } from './absolute-paths.js'
 import type { LocalStore } from './local-store.js'
 import type { LocalOptions } from './options.js'
 import { checkPermissionModel } from './permission-model.js'
@@ -30,7 +30,7 @@ const loadStore = onDemand(() => import('./local-store.js'))
  */
 export async function openLocal(rawOptions: LocalOptions): Promise<LocalStore> {
   checkSurplus('openLocal', 1, arguments)
-  const options = withAbsoluteLocation(takeOptions(optionTable.local, rawOptions))
+  const options = withAbsoluteArchive(withAbsoluteLocation(takeOptions(optionTable.local, rawOptions)))
   checkPermissionModel('local', options)
   const { openLocalStore } = await loadStore()
   return detached(() => openLocalStore(options)).catch(rethrowToCaller)

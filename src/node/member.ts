@@ -8,13 +8,14 @@
  * 2. The messenger serves requests only between the registration of all handlers and the closing of their components.
  */
 
+import type { ArchiverFactory } from '../backup/archive/archiver.js'
 import { BackupService } from '../backup/service.js'
 import { inBackground } from '../base/background.js'
 import { UnavailableError } from '../base/errors.js'
 import type { ReportNotice } from '../base/notice-fields.js'
 import type { PartialOptions } from '../base/options/option-kinds.js'
 import { withDefaults } from '../base/options/options.js'
-import { checkMemberVersion } from '../base/protocol.js'
+import { archiveProtocolVersion, checkMemberVersion } from '../base/protocol.js'
 import { systemRuntime } from '../base/runtime.js'
 import { type Timers, timersOf } from '../base/timers.js'
 import { Rebalancer } from '../cluster/balance/rebalancer.js'
@@ -59,6 +60,7 @@ import { Readiness } from '../status/readiness.js'
 import { groupHealthMethod } from '../status/remote-groups.js'
 import { Messenger, type Refusal } from '../transport/rpc/messenger.js'
 import type { Transport } from '../transport/transport.js'
+import { archivedMember, prepareArchiver } from './archiving.js'
 import type { MemberParts } from './health.js'
 import { IdentityGuards } from './identity-guards.js'
 import { type Closer, closeInOrder } from './lifecycle.js'
@@ -93,6 +95,7 @@ interface MemberSettings extends StartupSettings, MemberEnvironment {
   /** Tells the logger the node's id, which the options may lack. */
   readonly onNodeId: (nodeId: string) => void
   readonly onNotice: ReportNotice
+  readonly createArchiver: ArchiverFactory | undefined
 }
 
 /** The components that have to be opened asynchronously, and what was read from the data directory. */
@@ -130,6 +133,7 @@ export async function openMember(options: MemberOptions, environment: MemberEnvi
     clusterId: options.clusterId,
     seeds: options.seeds ?? [],
     bootstrap: bootstrap === true ? {} : bootstrap || undefined,
+    createArchiver: options.archive && (await prepareArchiver(options.archive)),
     tuning: tuningOf(options.tuning),
     configuredTimers: options.tuning ?? {},
     limits: limitsOf(options.limits),
@@ -207,6 +211,7 @@ async function openComponents(options: MemberOptions, settings: MemberSettings):
       tuning,
       onStatus,
       initialRestore: () => router.restore,
+      recordsExpiry: () => router.protocolVersion >= archiveProtocolVersion,
       initialShardsOf: (group) => router.ownership.shardsOf(group),
     })
     closers.unshift(() => engine.close())
@@ -309,6 +314,7 @@ function startMember(context: Resources, options: MemberOptions, settings: Membe
   const checkState = new CheckState({ ...context, client, readLocal })
   new RepairService(context)
   const readiness = new Readiness(context)
+  const archiver = settings.createArchiver?.(archivedMember(context, client))
   const controllers = [
     readiness,
     ...createControllers(
@@ -318,6 +324,7 @@ function startMember(context: Resources, options: MemberOptions, settings: Membe
     ),
     new BackgroundChecks({ ...context, state: checkState, intervalMs: options.checkIntervalMs }),
     new InitialRestorer({ ...context, bootstrap, keeper }),
+    ...(archiver === undefined ? [] : [archiver]),
   ]
   serveTransfers(messenger, host)
   serveLinkProbes(context)
@@ -336,6 +343,7 @@ function startMember(context: Resources, options: MemberOptions, settings: Membe
   const storage = new StorageCloser(runtime, directory)
   const close = async () => {
     directory.space?.stopWaiting()
+    if (archiver !== undefined) await archiver.finish()
     await membership.leave()
     guards.close()
     stopLoops()
@@ -371,6 +379,7 @@ function startMember(context: Resources, options: MemberOptions, settings: Membe
     guards,
     membership,
     readiness,
+    archiver,
     controllers,
     close,
     unlocked: () => storage.settled,

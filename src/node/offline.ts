@@ -3,14 +3,17 @@
 import { Stream, type Writable } from 'node:stream'
 import type { BackupSummary, RestoreInput } from '../backup/restore.js'
 import type { SalvageOptions, SalvageSummary } from '../backup/salvage/salvage.js'
+import type { TimelineReport, VerifyArchiveOptions } from '../base/archive-types.js'
 import { onDemand } from '../base/on-demand.js'
-import { noOptions, optionTable, takeOptions } from '../base/options/options.js'
+import { string } from '../base/options/option-kinds.js'
+import { checkArgument, noOptions, optionTable, takeOptions } from '../base/options/options.js'
 import { checkSurplus } from '../base/surplus-arguments.js'
 import type { FolderInspection, FolderOptions, Recovery, RecoveryOptions } from '../cluster/recovery.js'
 import type { RecoverToBackupOptions, RecoverySummary } from '../cluster/survivors/summary.js'
-import { absolute, withAbsoluteLocation } from './absolute-paths.js'
+import { absolute, absoluteUnlessUrl, withAbsoluteLocation } from './absolute-paths.js'
 
 const loadRestore = onDemand(() => import('../backup/restore.js'))
+const loadArchive = onDemand(() => import('../backup/archive/verify.js'))
 const loadSalvage = onDemand(() => import('../backup/salvage/salvage.js'))
 const loadRecovery = onDemand(() => import('../cluster/recovery.js'))
 const loadSurvivors = onDemand(() => import('./recover-to-backup.js'))
@@ -23,7 +26,7 @@ function deferError(stream: unknown): void {
 /**
  * Reads a whole backup from a path or a stream, verifies its checksums, and resolves to its totals. The backup may be
  * compressed with gzip. Rejects with CorruptionError `BAD_BACKUP` if it is corrupt or incomplete, and with RefusedError
- * `WRONG_PROTOCOL` if a later release wrote it.
+ * `WRONG_PROTOCOL` if a later release wrote it. Of an archive, it verifies one restore point.
  *
  * @example
  * const { entries } = await verifyBackup('./backup')
@@ -31,8 +34,28 @@ function deferError(stream: unknown): void {
 export async function verifyBackup(input: RestoreInput): Promise<BackupSummary> {
   checkSurplus('verifyBackup', 1, arguments)
   deferError(input)
-  const source = absolute(input)
+  const source = absoluteUnlessUrl(input)
   return (await loadRestore()).verifyBackup(source)
+}
+
+/**
+ * Reads every object of an archive, and resolves to the restorable times and the problems of each of its timelines. The
+ * archive is intact if none has a problem. It may be in use meanwhile.
+ *
+ * @throws InvalidArgumentError if `from` has no archive, or there are no credentials for S3.
+ * @throws UnavailableError if S3 cannot be reached, or RefusedError `NOT_ALLOWED` if it refuses the credentials.
+ * @example
+ * for (const { clusterId, periods, problems } of await verifyArchive('./archive')) console.log(clusterId, periods, problems)
+ */
+export async function verifyArchive(
+  from: string,
+  options: VerifyArchiveOptions = noOptions,
+): Promise<TimelineReport[]> {
+  checkSurplus('verifyArchive', 2, arguments)
+  checkArgument('from', from, string)
+  const checked = takeOptions(optionTable.verifyArchive, options)
+  const location = absoluteUnlessUrl(from)
+  return (await loadArchive()).verifyArchive(location, checked)
 }
 
 /**

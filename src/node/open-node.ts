@@ -5,7 +5,6 @@
  * Invariant: a node with data rejoins the cluster that its data directory names. Only `bootstrap` creates a cluster.
  */
 
-import { resolve } from 'node:path'
 import { rethrowToCaller } from '../base/caller-frames.js'
 import { detached } from '../base/detached.js'
 import { InvalidArgumentError } from '../base/errors.js'
@@ -15,7 +14,7 @@ import { systemRuntime } from '../base/runtime.js'
 import { checkSurplus } from '../base/surplus-arguments.js'
 import { ModuleTransport } from '../transport/module.js'
 import { isPortable, transportsInUse } from '../transport/portable.js'
-import { withAbsoluteLocation } from './absolute-paths.js'
+import { absoluteSource, withAbsoluteArchive, withAbsoluteLocation } from './absolute-paths.js'
 import type { Node } from './node.js'
 import type { MemberOptions, NodeOptions } from './options.js'
 import { checkPermissionModel } from './permission-model.js'
@@ -65,7 +64,7 @@ async function open(rawOptions: NodeOptions): Promise<Node> {
   const options =
     rawOptions?.role === 'client'
       ? takeOptions(optionTable.client, rawOptions)
-      : withAbsoluteBackupPath(withAbsoluteLocation(takeOptions(optionTable.member, rawOptions)))
+      : withAbsoluteBackupPath(withAbsoluteArchive(withAbsoluteLocation(takeOptions(optionTable.member, rawOptions))))
   if (options.runtime !== undefined) await loadForSimulation()
   const { checkNodeValues } = await load.checks()
   checkNodeValues(options)
@@ -94,7 +93,7 @@ async function openMember(options: MemberOptions): Promise<Node> {
 function withAbsoluteBackupPath(options: MemberOptions): MemberOptions {
   const { bootstrap } = options
   if (typeof bootstrap !== 'object' || !bootstrap.restoreFrom) return options
-  return { ...options, bootstrap: { ...bootstrap, restoreFrom: resolve(bootstrap.restoreFrom) } }
+  return { ...options, bootstrap: { ...bootstrap, restoreFrom: absoluteSource(bootstrap.restoreFrom) } }
 }
 
 /** Throws InvalidArgumentError if `thread` is true although an option cannot cross threads. */

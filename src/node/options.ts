@@ -1,5 +1,6 @@
 /** The options of `openNode` and `openLocal`. Their names and types are checked against base/options at run time. */
 
+import type { ArchiveOptions, RestoreSource } from '../base/archive-types.js'
 import type { PartialOptions } from '../base/options/option-kinds.js'
 import type { Runtime } from '../base/runtime.js'
 import type { DiskReserve } from '../engine/service/space-monitor.js'
@@ -89,6 +90,14 @@ export interface DataOptions {
    * await using store = await openLocal({ location: './data', diskReserve: { maxBytes: 64 * 1024 * 1024 } })
    */
   readonly diskReserve?: boolean | DiskReserve | undefined
+  /**
+   * Backs the store up continuously, so that it can be restored to any moment of the last week. Give every member the
+   * same value: one does the work, and another takes over when it dies. Default: no archive.
+   *
+   * @example
+   * await using store = await openLocal({ location: './data', archive: { to: './archive' } })
+   */
+  readonly archive?: ArchiveOptions | undefined
   /**
    * Reports the progress of an upgrade of the data directory. An upgrade copies the databases, and happens once: when a
    * directory that 0.1.0-preview or 0.1.0 wrote is first opened. Errors that the callback throws are ignored.
@@ -211,7 +220,7 @@ export interface LocalOptions extends DataOptions {
    */
   readonly shards?: number | undefined
   /**
-   * The path of a backup file with which a new store starts. `openLocal` resolves once all keys are restored. Opening
+   * The backup or archive with which a new store starts. `openLocal` resolves once all keys are restored. Opening
    * the store again continues an interrupted restore, and does not read the file after a finished one. It rejects with
    * InvalidArgumentError if the file cannot be read, with CorruptionError `BAD_BACKUP` if it is corrupt, and with
    * RefusedError `NOT_EMPTY` if the store has other data. Default: the store starts empty.
@@ -219,7 +228,7 @@ export interface LocalOptions extends DataOptions {
    * @example
    * await using store = await openLocal({ location: './data', restoreFrom: './backup' })
    */
-  readonly restoreFrom?: string | undefined
+  readonly restoreFrom?: string | RestoreSource | undefined
   /** Size limits for keys and values. */
   readonly limits?: PartialOptions<Limits> | undefined
   /** The timeout of key-value operations that do not set their own `timeoutMs`, in milliseconds. Default: 10,000. */

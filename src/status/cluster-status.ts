@@ -7,6 +7,7 @@
  * 3. Whatever the cluster map shows is taken from the map, because nodes of 0.1.0 do not report it.
  */
 
+import type { ArchiveStatus } from '../base/archive-types.js'
 import { messageOf, RefusedError } from '../base/errors.js'
 import type { NodeId } from '../base/node-id.js'
 import { checkTimeout } from '../base/options/options.js'
@@ -17,6 +18,7 @@ import type { ClusterMap } from '../shard/map/cluster-map.js'
 import type { ClusterContext } from '../shard/router.js'
 import type { RequestMessenger } from '../transport/rpc/messenger.js'
 import { askNode } from '../transport/rpc/node-context.js'
+import { archiveProblems, archiveWarnings, mergeArchives } from './archive.js'
 import { contactWarnings, linkWarnings } from './broken-links.js'
 import { certificateProblems, certificateWarnings } from './certificates.js'
 import { checkProblems, mergeChecks, storageWarnings } from './corruption.js'
@@ -117,6 +119,8 @@ export interface ClusterStatus {
   readonly replication?: Replication
   /** The last and the running checks of replicas. Absent if no responding node reports them. */
   readonly checks?: CheckStatus
+  /** The state of continuous backup. Absent if no responding member has the option `archive`. */
+  readonly archive?: ArchiveStatus
 }
 
 export interface ClusterStatusSource extends ClusterContext {
@@ -181,6 +185,7 @@ export async function statusOfCluster(source: ClusterStatusSource, options: Wait
     ...healthOfGroup(id, members, nodes),
   }))
   const checks = mergeChecks(nodes.flatMap(({ status }) => status?.checks ?? []))
+  const archive = mergeArchives(nodes.flatMap(({ status }) => status?.archive ?? []))
   // The version never falls, so the highest report is the most recent one.
   const versions = [ownStatus, ...nodes.map(({ status }) => status)].flatMap((status) => status?.protocolVersion ?? [])
   const { problems, warnings } = findingsOfCluster(map, nodes, groups, checks, ownStatus)
@@ -193,8 +198,9 @@ export async function statusOfCluster(source: ClusterStatusSource, options: Wait
     moves: movesOf(map),
     replication: replicationOf(map),
     ...(checks && { checks }),
-    problems,
-    warnings: [...zoneWarnings(map, zones), ...warnings],
+    ...(archive && { archive }),
+    problems: [...problems, ...archiveProblems(archive)],
+    warnings: [...zoneWarnings(map, zones), ...archiveWarnings(archive), ...warnings],
   }
 }
 
@@ -288,7 +294,12 @@ function findingsOfCluster(
       warnings.push(`node ${id} does not respond, but holds no replicas; remove it if it will not return: ${silence}`)
     else if (status === null) problems.push(`node ${id} does not respond: ${silence}`)
     else {
-      const repeated = [...shared, describeRestore(status.restoring ?? []), ...checkProblems(status.checks)]
+      const repeated = [
+        ...shared,
+        describeRestore(status.restoring ?? []),
+        ...checkProblems(status.checks),
+        ...archiveProblems(status.archive),
+      ]
       problems.push(...status.problems.filter((text) => !repeated.includes(text)).map((text) => `${id}: ${text}`))
       const texts = [...certificateWarnings(status.certificates), ...storageWarnings(status), ...spaceWarnings(status)]
       warnings.push(...texts.map((text) => `${id}: ${text}`))

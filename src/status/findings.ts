@@ -10,6 +10,7 @@ import { messageOf } from '../base/errors.js'
 import { nameGroups } from '../cluster/peer-status.js'
 import type { DiskFault } from '../engine/disk-watch.js'
 import type { ClusterMap } from '../shard/map/cluster-map.js'
+import { archiveProblems, archiveWarnings } from './archive.js'
 import { linkWarnings } from './broken-links.js'
 import { certificateProblems, certificateWarnings } from './certificates.js'
 import { checkProblems, storageWarnings } from './corruption.js'
@@ -134,10 +135,14 @@ export function findingsOf(facts: NodeFacts, map: ClusterMap): Findings {
     ...(facts.identityProblems ?? []),
     ...checkProblems(facts.checks),
     ...spaceProblems(facts),
+    ...archiveProblems(facts.archive),
     ...missingReplicas(facts, replicationOf(map).eligibleNodes),
     ...shortage.problems,
   ]
-  return { problems: [...new Set(problems)], warnings: [...ownWarnings(facts), ...shortage.warnings] }
+  return {
+    problems: [...new Set(problems)],
+    warnings: [...ownWarnings(facts), ...archiveWarnings(facts.archive), ...shortage.warnings],
+  }
 }
 
 /** Describes the groups that this node leads and that have fewer responding replicas than they could have. */

@@ -180,6 +180,10 @@ const queuesAndBackups = {
     'How long the oldest job that is due has waited for a worker, or 0 if none waits.',
     'queue',
   ),
+  archive_age_seconds: gauge(
+    'The age of the last restore point that the destination has confirmed, or the time since archiving began if there ' +
+      'is none. It reaches 60 in an idle cluster. Only members with the option `archive` report it.',
+  ),
   backup_last_timestamp_seconds: gauge(
     'When the last complete backup of the cluster ended, in seconds since the Unix epoch, by the clock of the node ' +
       'or client that took it. It is stored in the cluster, so it survives restarts.',

@@ -56,6 +56,7 @@ export function toMetrics(status: NodeStatus): string {
     ),
     ...corruptionFamilies(status),
     ...spaceFamilies(status),
+    family('archive_age_seconds', single(status.archive && status.archive.ageMs / 1000)),
     family('log_writes_total', single(logWrites)),
     family('jobs_running', single(jobs.length)),
     family(

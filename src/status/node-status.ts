@@ -1,5 +1,6 @@
 /** The types of the status that a node reports about itself. findings.ts describes what follows from it. */
 
+import type { ArchiveStatus } from '../base/archive-types.js'
 import type { DiskSpaceStatus } from '../base/disk-space.js'
 import type { Timers } from '../base/timers.js'
 import type { AwaitedFounder } from '../cluster/bootstrap/bootstrap.js'
@@ -130,6 +131,8 @@ export interface NodeStatus {
   readonly leveldb?: LevelDbBuild
   /** The cluster's replica checks, as far as this node knows. Absent for a client, which can use `clusterStatus`. */
   readonly checks?: CheckStatus
+  /** The state of continuous backup. Present on members that have the option `archive`. */
+  readonly archive?: ArchiveStatus
   /** Present once `close` has been called. */
   readonly isClosed?: true
   /** Present while the node has no replicas of its own, as a client, and cannot reach any other node. */

@@ -26,7 +26,11 @@ function sumOf(values: readonly (number | undefined)[]): number | undefined {
   return values.includes(undefined) ? undefined : values.reduce((sum: number, value) => sum + value!, 0)
 }
 
-export function totals({ groups, nodes }: ClusterStatus, lastBackupAtMs: number | null, nowMs: number): Markup {
+export function totals(
+  { groups, nodes, archive }: ClusterStatus,
+  lastBackupAtMs: number | null,
+  nowMs: number,
+): Markup {
   const metrics = groups.filter(({ shards }) => shards > 0).map((group) => metricsOf(group, nodes))
   const total = (field: 'operationsPerSecond' | 'keys' | 'bytes') => sumOf(metrics.map((each) => each?.[field]))
   const figures = Object.entries({
@@ -34,6 +38,9 @@ export function totals({ groups, nodes }: ClusterStatus, lastBackupAtMs: number 
     keys: formatNumber(total('keys')),
     size: formatBytes(total('bytes')),
     'last backup': lastBackupAtMs === null ? 'none known' : `${formatDuration(nowMs - lastBackupAtMs)} ago`,
+    ...(archive && {
+      'last restore point': archive.lastPointAtMs === null ? 'none yet' : `${formatDuration(archive.ageMs)} ago`,
+    }),
   })
   return html`<dl>${figures.map(([name, value]) => html`<div><dt>${name}</dt><dd>${value}</dd></div>`)}</dl>`
 }

@@ -43,6 +43,12 @@ describe('real processes', function () {
     expect(summary.moves.done).to.be.greaterThan(0)
   })
 
+  it('an archive is written during kills, moves and outages of its destination: random points match the history', async () => {
+    const summary = await torture({ rounds: sized(4, 12), only: kills, size: 3, archiveEvery: 1, moveEvery: 2 })
+    expect(summary.archives.restored).to.be.at.least(summary.rounds)
+    expect(summary.moves.done).to.be.greaterThan(0)
+  })
+
   it('hazard m7, m8, m10, p5, p6, p10, d12, d14, d17, n4, n6, n11, n13, n15, n16: each fault once, on processes, disks and links: nothing acknowledged is lost, every history is linearizable', async function () {
     const others = faultNames.filter(
       (name) => ![...kills, ...churns, ...damages, ...Object.keys(machineFaults)].some((other) => other === name),

@@ -38,6 +38,7 @@ export interface NodeProcessOptions {
   readonly bootstrap?: BootstrapOptions
   readonly seeds?: readonly string[]
   readonly zone?: string
+  readonly archive?: { readonly to: string; readonly intervalMs: number } | undefined
   readonly rejoinIfCorrupt?: boolean
   readonly tuning?: Partial<EngineTuning>
   /** The name of a bug to inject (injected-bug.ts). */
@@ -337,6 +338,7 @@ async function main(options: NodeProcessOptions & { readonly thread: boolean }):
       location,
       thread,
       zone: options.zone,
+      archive: options.archive,
       transport: api.tcp({
         listen,
         advertise,

@@ -33,6 +33,7 @@ const belowNode = [
   'snapshot',
   'kv',
   'engine',
+  'objects',
   'backup',
   'shard',
   'cluster',
@@ -60,7 +61,11 @@ const layerRules: Readonly<Record<string, LayerRule>> = {
   },
   'engine/machine': { sources: ['base', 'raft', 'kv', 'engine/storage'], packages: ['node:'] },
   engine: { sources: ['base', 'transport', 'raft', 'snapshot', 'kv', 'engine'], packages: ['node:', 'p-queue'] },
-  backup: { sources: ['base', 'transport', 'raft', 'snapshot', 'kv', 'engine', 'shard'], packages: ['node:'] },
+  objects: { sources: ['base'], packages: ['node:', 'aws4fetch'] },
+  backup: {
+    sources: ['base', 'objects', 'transport', 'raft', 'snapshot', 'kv', 'engine', 'shard'],
+    packages: ['node:'],
+  },
   'shard/client': {
     sources: ['base', 'transport', 'raft', 'kv', 'engine', 'shard/router.ts'],
     packages: ['node:', '@msgpack/msgpack'],
@@ -104,6 +109,7 @@ const layerRules: Readonly<Record<string, LayerRule>> = {
       'mapreduce',
       'queue',
       'transport',
+      'backup/archive/settings.ts',
     ],
     packages: ['node:'],
   },

@@ -167,6 +167,7 @@ export class RequestLedger {
       case 'reserve':
       case 'pin':
       case 'pinnedRead':
+      case 'archive':
         return operation
       case 'ttl':
         return this.#trackTtlRead(operation)

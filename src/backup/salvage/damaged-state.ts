@@ -60,7 +60,7 @@ export class DamagedState {
     const isMigrated = pointer.value !== null || (!isOld && sampleOf(1).keys.length > 0)
     this.#prefix = areaPrefix(localGroup, isMigrated ? 1 : 0)
     const { keys = [], hasChecksums = false } = identity === undefined ? sampleOf(isMigrated ? 1 : 0) : {}
-    this.isIndexed = isMigrated || identity?.version === localVersion || hasChecksums
+    this.isIndexed = isMigrated || (identity?.version ?? 0) >= localVersion || hasChecksums
     this.id = identity?.id ?? 'unknown'
     this.shards = identity?.shards ?? inferShards(keys.map((key) => key.slice(this.#prefix.length)))
     if (identity === undefined)

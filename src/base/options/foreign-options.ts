@@ -371,6 +371,7 @@ const table: { readonly [Call in keyof typeof options]: CallRules } = {
     ),
     refuse(['runtime'], 'a store in memory has its own clock; call `advance()`'),
   ),
+  verifyArchive: entry('verifyArchive()', refuse(dataNames)),
   directory: entry('inspectFolder()'),
   recovery: entry('recoverFromQuorumLoss()', noFence),
   survivors: entry(

@@ -109,13 +109,34 @@ const common = shape({
   runtime,
 })
 
+// Secrets are checked where they are used, because the messages of this table repeat a wrong value.
+const archiveAccess = {
+  encryptionKey: anything,
+  s3: nested(shape({ endpoint: string, region: string, credentials: anything })),
+}
+const archive = {
+  ...nested(shape({ to: required(string), retentionMs: number, intervalMs: number, ...archiveAccess })),
+  expected: "an object, such as { to: 's3://backups/shop' }",
+}
+const restoreTime = {
+  ...time,
+  expected: 'a Date, a number or a string',
+  accepts: (value: unknown) => typeof value === 'string' || time.accepts(value),
+}
+const restoreSource = shape({ from: required(string), at: restoreTime, cluster: string, ...archiveAccess })
+const restoreFrom = {
+  ...nested(restoreSource),
+  type: 'string',
+  expected: 'a string, or an object with `from`',
+} as const
+
 const bootstrap = shape({
   nodes: records,
   groups: number,
   shards: number,
   replicas: number,
   name: string,
-  restoreFrom: string,
+  restoreFrom,
 })
 const diskReserve = booleanOr(nested(shape({ fraction: number, maxBytes: number })))
 const directory = shape({ location: required(string), openDatabase: callback, onUpgrade: callback, runtime })
@@ -192,6 +213,7 @@ export const options = {
   removeNode: shape({ ...wait, force: boolean }),
   lease: shape({ ttlMs: number, marginMs: number }),
   backup: shape({ ...wait, onProgress: callback }),
+  verifyArchive: shape({ ...wait, cluster: string, ...archiveAccess }),
   salvage: shape({ ...wait, onProgress: callback, onFinding: callback }),
   check: shape({ ...wait, repair: boolean, groups: numbers, onProgress: callback }),
   scan: shape({ ...viewScan, keysOnly: boolean }),
@@ -236,6 +258,7 @@ export const options = {
     zone: string,
     deadAfterMs: number,
     diskReserve,
+    archive,
     thread: boolean,
     jobs: record,
     workers: number,
@@ -247,8 +270,9 @@ export const options = {
   local: shape({
     ...directory,
     shards: number,
-    restoreFrom: string,
+    restoreFrom,
     diskReserve,
+    archive,
     limits: nested(limits),
     requestTimeoutMs: number,
     recordCacheBytes: number,
@@ -412,6 +436,7 @@ export const options = {
  * options of other calls are not tolerated in them.
  */
 export const parts = {
+  restoreSource,
   faults,
   limits,
   filesInput: shape({

@@ -11,9 +11,11 @@
 
 import { createHash } from 'node:crypto'
 import { ClusterBackups } from '../../backup/cluster-backups.js'
-import { withBackupFile } from '../../backup/restore.js'
+import { toSource, withRestoreFrom } from '../../backup/restore-from.js'
+import type { RestoreSource } from '../../base/archive-types.js'
 import { messageOf, RefusedError } from '../../base/errors.js'
 import { isTransient } from '../../base/retry.js'
+import { formatDateMs } from '../../base/runtime.js'
 import { sharedController } from '../../base/signals.js'
 import { pause } from '../../base/waiting.js'
 import type { BootstrapOptions, ClusterMap } from '../../shard/map/cluster-map.js'
@@ -81,13 +83,15 @@ export class InitialRestorer {
   async #run(): Promise<void> {
     const { runtime, router, bootstrap, onNotice } = this.#options
     const { signal } = this.#closing
-    const path = bootstrap?.restoreFrom
-    if (path !== undefined) checkBootstrappedFromBackup(router.map)
-    if (path !== undefined && router.restore?.isDone)
-      onNotice('info', `${path} is not read: the cluster has been restored`, { code: 'RESTORE_PROGRESS' })
+    const source = bootstrap?.restoreFrom
+    if (source !== undefined) checkBootstrappedFromBackup(router.map)
+    if (source !== undefined && router.restore?.isDone)
+      onNotice('info', `${toSource(source).from} is not read: the cluster has been restored`, {
+        code: 'RESTORE_PROGRESS',
+      })
     while (router.restore?.isDone === false) {
       try {
-        await this.#advance(router.restore.backupId, path)
+        await this.#advance(router.restore.backupId, source)
         await pause(runtime, pollMs, signal)
       } catch (error) {
         // The cluster is empty and accepts only this backup, so `NOT_EMPTY` means that another member is restoring it.
@@ -103,15 +107,15 @@ export class InitialRestorer {
   }
 
   /** Restores the file if this member has one, and records the end of the restore in the map. */
-  async #advance(backupId: string, path: string | undefined): Promise<void> {
+  async #advance(backupId: string, source: string | RestoreSource | undefined): Promise<void> {
     const { host, keeper } = this.#options
     const { signal } = this.#closing
     // Asking the groups writes to their logs, so a member without the file waits for a sign of the end.
     const hasSeenEnd = host.replicas.some((replica) => replica.isServing && replica.machine.restoration.isDone)
-    if (path === undefined && !hasSeenEnd) return
+    if (source === undefined && !hasSeenEnd) return
     if (!(await this.#backups.isRestored(backupId, signal))) {
-      if (path === undefined) return
-      await this.#restore(path)
+      if (source === undefined) return
+      await this.#restore(source)
     }
     await keeper.changeAndAnnounce(
       (map) => (map.restore?.isDone ? null : { ...map, epoch: map.epoch + 1, restore: { backupId, isDone: true } }),
@@ -119,7 +123,8 @@ export class InitialRestorer {
     )
   }
 
-  async #restore(path: string): Promise<void> {
+  async #restore(source: string | RestoreSource): Promise<void> {
+    const path = toSource(source).from
     const { runtime, onNotice } = this.#options
     onNotice('info', `restoring ${path}`, { code: 'RESTORE_PROGRESS' })
     let nextReportMs = 0
@@ -129,8 +134,9 @@ export class InitialRestorer {
       onNotice('info', `restoring ${path}: ${entries} entries so far`, { code: 'RESTORE_PROGRESS' })
     }
     const options = { signal: this.#closing.signal, onProgress }
-    const { entries } = await withBackupFile(path, () => this.#backups.restore(path, options))
-    onNotice('info', `restored ${entries} entries from ${path}`, { code: 'RESTORE_PROGRESS' })
+    const { entries, pointAtMs } = await withRestoreFrom(source, () => this.#backups.restore(source, options))
+    const point = pointAtMs === undefined ? '' : `, as of ${formatDateMs(pointAtMs)}`
+    onNotice('info', `restored ${entries} entries from ${path}${point}`, { code: 'RESTORE_PROGRESS' })
   }
 
   close(): void {

@@ -36,7 +36,7 @@ import { describeView, listIndexedViews, viewOfCatalog } from './indexes.js'
 
 export const exportKeys: Command = {
   usage: '<file or -> --seeds <address>,…',
-  summary: 'Exports keys and values as JSON Lines, all from one point in time.',
+  summary: 'Exports keys and values as JSON Lines, to a file or s3://, all from one point in time.',
   options: { ...storeOptions, prefix: 'export only the keys with this prefix' },
   arguments: 1,
   examples: [

@@ -20,7 +20,7 @@ import type { ReplicaSource } from '../service/served-replica.js'
 import type { DiskReserve } from '../service/space-monitor.js'
 import { localDatabaseName } from '../storage/directory/data-directory.js'
 import { checkpointsDirectory, type OwnedDirectory, openDirectory } from '../storage/directory/directory.js'
-import { identityKey } from '../storage/directory/format-version.js'
+import { archivedLocalVersion, identityKey } from '../storage/directory/format-version.js'
 import { migrateState } from '../storage/directory/migrate-state.js'
 import { directoryKinds } from '../storage/directory/upgrade.js'
 import type { OnUpgrade } from '../storage/directory/upgrade-progress.js'
@@ -31,6 +31,7 @@ import { decodeLink, FlushChain, isLink } from '../storage/state/flush-chain.js'
 import { captureState } from '../storage/state/state-capture.js'
 import { type CheckpointHandle, StateCheckpoints } from '../storage/state/state-checkpoints.js'
 import { StateStore } from '../storage/state/state-store.js'
+import { RecordBatch, readRecord } from '../storage/state/stored-record.js'
 import { StorageCloser } from '../storage/storage-closer.js'
 import { watchDatabase } from '../storage/watched-storage.js'
 import { fitBacklog, fitToVolume } from '../tuning.js'
@@ -47,6 +48,7 @@ const historyBytes = 64 * 1024 * 1024
 const backlogBytes = 256 * 1024 * 1024
 /** As much as the two groups of a small cluster keep for snapshots. */
 const oldVersionBytes = 128 * 1024 * 1024
+const archiveRecordKey = '\0\0archive'
 
 export interface LocalEngineOptions {
   readonly location: string
@@ -57,6 +59,7 @@ export interface LocalEngineOptions {
   /** The number of shards. If undefined, a new directory gets 64 and an existing one keeps its own. */
   readonly shards: number | undefined
   readonly diskReserve?: boolean | DiskReserve | undefined
+  readonly isArchived?: boolean
   readonly cacheBytes: number
   readonly recordCacheBytes: number
   /** Called when a write fails. The contents of the disk are then unknown, and the store stops serving. */
@@ -75,6 +78,7 @@ export class LocalEngine implements ReplicaSource {
   readonly #checkpoints: StateCheckpoints
   readonly #replica: LocalReplica
   #identity: LocalIdentity = { shards: 0, id: '' }
+  #recordsExpiry = false
 
   static open(options: LocalEngineOptions): Promise<LocalEngine> {
     return LocalEngine.#openDirectory(options).catch((error: unknown) => {
@@ -165,6 +169,7 @@ export class LocalEngine implements ReplicaSource {
       historyBytes: fitToVolume(historyBytes, directory.volume),
       maxBacklogBytes: () => fitBacklog(backlogBytes, directory.volume, 1),
       historyJoinBytes: 1024,
+      recordsExpiry: () => this.#recordsExpiry,
       oldVersionBytes,
     })
     this.#replica = new LocalReplica({ group: localGroup, store: this.#store, machine, runtime, onFailure, explain })
@@ -200,7 +205,9 @@ export class LocalEngine implements ReplicaSource {
       shards: requested ?? defaultShards,
       id: Buffer.from(this.#options.runtime.randomBytes(idBytes)).toString('hex'),
     }
-    if (found === undefined) await this.#storeIdentity()
+    const wasArchived = found?.version === archivedLocalVersion
+    this.#recordsExpiry = wasArchived || this.#options.isArchived === true
+    if (found === undefined || this.#recordsExpiry !== wasArchived) await this.#storeIdentity()
     this.#loadMetadata()
   }
 
@@ -213,12 +220,33 @@ export class LocalEngine implements ReplicaSource {
 
   async #storeIdentity(): Promise<void> {
     const batch = this.#database.batch()
-    batch.put(identityKey, encodeIdentity(this.#identity))
+    batch.put(identityKey, encodeIdentity(this.#identity, this.#recordsExpiry ? archivedLocalVersion : undefined))
     try {
       await batch.write({ sync: true })
     } catch (error) {
       throw storageFailure(this.location, error)
     }
+  }
+
+  /** A corrupt record counts as absent, which only makes the archive start a new timeline. */
+  readArchiveRecord(): Uint8Array | undefined {
+    try {
+      return readRecord(this.#database, archiveRecordKey)
+    } catch (error) {
+      if (error instanceof CorruptionError) return undefined
+      throw error
+    }
+  }
+
+  async writeArchiveRecord(record: Uint8Array): Promise<void> {
+    const batch = new RecordBatch(this.#database.batch())
+    batch.put(archiveRecordKey, record)
+    await batch.write().catch((cause: unknown) => {
+      // LevelDB's log may now end in a torn record, behind which later writes would be lost.
+      if (!this.#replica.stopped) this.#options.onFailure(storageFailure(this.location, cause))
+      this.#replica.stop()
+      throw cause
+    })
   }
 
   get replicas(): readonly LocalReplica[] {

@@ -23,6 +23,7 @@ import { accessOf } from '../../kv/footprint.js'
 import type { KeyedRecord } from '../storage/state/record-table.js'
 import type { ShardSize } from '../storage/state/state-layout.js'
 import type { StateStore } from '../storage/state/state-store.js'
+import { ArchiveReader } from './archive-reader.js'
 import { Barriers } from './barriers.js'
 import { Commands } from './commands.js'
 import { ExpiryIndex } from './expiry-index.js'
@@ -57,6 +58,8 @@ export interface KvMachineOptions {
    * A history block smaller than this is merged with the next one. Default: 16 KiB. Use less if flushes are frequent.
    */
   readonly historyJoinBytes?: number
+  /** Whether the history may record expiries, which an archive needs. Default: false. */
+  readonly recordsExpiry?: (() => boolean) | undefined
   /** The bytes of old versions that are kept for pins. Default: no limit. */
   readonly oldVersionBytes?: number
 }
@@ -70,6 +73,8 @@ export class KvMachine {
   readonly #commands: Commands
   /** The recent writes, in order. */
   readonly history: WatchHistory
+  /** Reads the history and the keys for an archive. */
+  readonly archive: ArchiveReader
   /** The deadlines of expiring keys and leases. */
   readonly expiries: ExpiryIndex
   /** Detects lost keys. */
@@ -102,6 +107,7 @@ export class KvMachine {
     {
       historyBytes = defaultHistoryBytes,
       maxBacklogBytes,
+      recordsExpiry,
       historyJoinBytes = 16 * 1024,
       oldVersionBytes = Number.POSITIVE_INFINITY,
     }: KvMachineOptions = {},
@@ -129,7 +135,9 @@ export class KvMachine {
       maxBytes: historyBytes,
       maxBacklogBytes,
       joinBytes: historyJoinBytes,
+      recordsExpiry,
     })
+    this.archive = new ArchiveReader(store, this.history)
     this.watches = new WatchPolls({ history: this.history, revisionOf })
     this.barriers = new Barriers(store)
     const { expiries, history } = this

@@ -50,6 +50,11 @@ export class Restoration {
     return record !== null && record.phase !== RestorePhase.done
   }
 
+  /** The id of the backup whose restore has started, in hexadecimal. */
+  get backupId(): string | undefined {
+    return this.#record === null ? undefined : Buffer.from(this.#record.id, 'latin1').toString('hex')
+  }
+
   /** Whether a restore has ended, so that the group has all keys of the backup. */
   get isDone(): boolean {
     return this.#record?.phase === RestorePhase.done

@@ -47,6 +47,8 @@ export function refusedParts({ readOnly, prefix }: Rights, kind: RequestKind, pa
     case RequestKind.pin:
     case RequestKind.time:
       return []
+    case RequestKind.archive:
+      return [0]
     case RequestKind.pinnedRead: {
       const { keys, page } = readPinnedRead(payload)
       return (page === null ? keys.every(isAllowed) : isRangeAllowed(page)) ? [] : [0]

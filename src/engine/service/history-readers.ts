@@ -43,7 +43,8 @@ export class HistoryReaders {
   }
 
   /** Records what the sender of a poll still needs. A client of an earlier release is known only by its range list. */
-  onPoll(replica: ServedReplica, { list, reader = list, positions, waitMs }: WatchRequest): void {
+  onPoll(replica: ServedReplica, poll: Pick<WatchRequest, 'list' | 'reader' | 'positions' | 'waitMs'>): void {
+    const { list, reader = list, positions, waitMs } = poll
     const { readers } = this.#leadershipOf(replica)
     const nowMs = this.#context.runtime.nowMs()
     const untilMs = nowMs + Math.min(waitMs, maxPollWaitMs) + readerGraceMs

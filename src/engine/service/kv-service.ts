@@ -21,6 +21,7 @@ import type { Limits } from '../../kv/limits.js'
 import type { Assent } from '../../raft/types.js'
 import { Channel, type MessengerFace, type Sender } from '../../transport/rpc/messenger-types.js'
 import { admitRequest } from './admission.js'
+import { ArchiveService } from './archive-service.js'
 import { Contention } from './contention.js'
 import { isFit, replyCorrupt } from './corrupt-replica.js'
 import type { HistoryReaders } from './history-readers.js'
@@ -67,6 +68,7 @@ export class KvService {
   readonly #scans: ScanService
   readonly #pins: PinService
   readonly #pinnedReads: PinnedReadService
+  readonly #archives: ArchiveService
   readonly #gate: ShardGate
   #bytesInFlight = 0
 
@@ -84,6 +86,7 @@ export class KvService {
     this.historyReaders = this.#watches.readers
     this.#pins = new PinService(context, this.#watches)
     this.#pinnedReads = new PinnedReadService(context, this.#scans)
+    this.#archives = new ArchiveService(context, this.#watches)
     options.messenger.onMessage(Channel.kvRequest, (from, body) => this.#receive(from, body))
   }
 
@@ -140,6 +143,7 @@ export class KvService {
       else if (kind === RequestKind.watch) this.#watches.poll(replica, payload, head, finish)
       else if (kind === RequestKind.pin) this.#pins.serve(replica, payload, head, finish, complete)
       else if (kind === RequestKind.pinnedRead) this.#pinnedReads.read(replica, payload, finish)
+      else if (kind === RequestKind.archive) this.#archives.serve(replica, payload, head, finish)
       else if (replica.stopped) finish(ReplyStatus.stopped, emptyBody)
       // A leader that has not applied its log yet reports an old time. A client would wrongly assume that time to be
       // later than the sessions that have expired since.

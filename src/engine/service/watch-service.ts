@@ -161,7 +161,7 @@ export class WatchService {
     )
       return
     // Extend the retention first: a client that is told that events are missing must be able to get all later ones.
-    const retained = this.#retainHistory(replica, request)
+    const retained = this.retainHistory(replica, request)
     if (retained !== null) {
       retained
         .then((refusal) =>
@@ -201,7 +201,10 @@ export class WatchService {
    * Extends the history retention of the request's shards well before it ends. Returns null if all of them currently
    * retain their history, and otherwise a promise that resolves when that may have changed.
    */
-  #retainHistory(replica: ServedReplica, { positions }: WatchRequest): Promise<Refusal | null> | null {
+  retainHistory(
+    replica: ServedReplica,
+    { positions }: Pick<WatchRequest, 'positions'>,
+  ): Promise<Refusal | null> | null {
     const { machine } = replica
     const timeMs = replica.logTimeMs()
     const due = positions

@@ -15,7 +15,8 @@ import { type CommandResult, readResult, writeResult } from './command.js'
 
 /**
  * `time` requests the group's log time from its leader. `ttl` requests a key's remaining time to live. `validate` and
- * `reserve` belong to transactions (transaction-protocol.ts), and the last two to snapshots (pin-protocol.ts).
+ * `reserve` belong to transactions (transaction-protocol.ts), the next two to snapshots (pin-protocol.ts), and the last
+ * to continuous backup (archive-protocol.ts).
  */
 export const RequestKind = {
   write: 1,
@@ -28,6 +29,7 @@ export const RequestKind = {
   reserve: 8,
   pin: 9,
   pinnedRead: 10,
+  archive: 11,
 } as const
 export type RequestKind = (typeof RequestKind)[keyof typeof RequestKind]
 
@@ -100,7 +102,7 @@ export function readRequestHead(reader: Reader, from: NodeId): Required<RequestH
   const byte = reader.u8()
   const kind = byte & 15
   const consistency = (byte >> 4) & 3
-  const isKnown = kind >= RequestKind.write && kind <= RequestKind.pinnedRead && byte < 2 * withAssent
+  const isKnown = kind >= RequestKind.write && kind <= RequestKind.archive && byte < 2 * withAssent
   const hasConsistency =
     kind === RequestKind.read ||
     kind === RequestKind.scan ||

@@ -5,6 +5,7 @@
  * Invariant: the data directory is not touched before `loaded` is sent. Until then the application's thread may give up
  * on this thread, and open the member itself.
  */
+
 import { setDefaultResultOrder } from 'node:dns'
 import { setDefaultAutoSelectFamily } from 'node:net'
 import { workerData } from 'node:worker_threads'
@@ -15,6 +16,7 @@ import { shareCounters } from '../../transport/tcp/shared-state.js'
 import { type TcpTransport, tcp } from '../../transport/tcp.js'
 import type { Transport } from '../../transport/transport.js'
 import { cloneError } from './cloned-errors.js'
+import { attachCredentials } from './credential-functions.js'
 import { EngineService } from './engine-service.js'
 import { Link } from './link.js'
 import type { ApplicationLink, ThreadData } from './messages.js'
@@ -66,6 +68,7 @@ port.on('message', (batch) => link.receive(batch))
 link.notify('loaded')
 link.flush()
 
+const memberOptions = attachCredentials(options, (use) => link.call('credentials', [use]))
 await new EngineService(link)
-  .open({ ...options, transport: relayingTransport }, logThread)
+  .open({ ...memberOptions, transport: relayingTransport }, logThread)
   .catch((error: unknown) => link.notify('failedToOpen', cloneError(error)))

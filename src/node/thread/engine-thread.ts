@@ -18,6 +18,7 @@ import { attachCopy, type TransportHandle, transportsInUse } from '../../transpo
 import type { Address, Transport } from '../../transport/transport.js'
 import type { MemberOptions } from '../options.js'
 import { restoreError } from './cloned-errors.js'
+import { detachCredentials } from './credential-functions.js'
 import { Link, linkMemoryBytes } from './link.js'
 import type { EngineLink, EngineOptions, ThreadData } from './messages.js'
 
@@ -92,7 +93,9 @@ export class EngineThread {
       const network = { resultOrder: getDefaultResultOrder(), autoSelectFamily: getDefaultAutoSelectFamily() }
       const { recipe } = this.#handle
       const ports = { port: threadPort, answers: threadAnswers }
-      const data = { options: engineOptionsOf(options), transport: recipe, ...ports, memory, network }
+      const { plain, credentials } = detachCredentials(engineOptionsOf(options))
+      link.serve({ credentials })
+      const data = { options: plain, transport: recipe, ...ports, memory, network }
       this.#worker = startThread(
         moduleUrl('node/thread/engine-main'),
         { name: 'quorate engine', workerData: data as ThreadData, transferList: Object.values(ports) },

@@ -2,8 +2,10 @@
  * What the two threads of a member can ask of each other through their link. Both load the same release, so none of
  * this is a stored or wire format.
  */
+
 import type { MessagePort } from 'node:worker_threads'
 import type { NodeId } from '../../base/node-id.js'
+import type { S3Credentials } from '../../base/urls.js'
 import type { Announcement } from '../../cluster/check/messages.js'
 import type { GroupStatus } from '../../engine/group-status.js'
 import type { UpgradeProgress } from '../../engine/storage/directory/upgrade-progress.js'
@@ -21,6 +23,7 @@ import type { TcpRefusal, TcpSecurity } from '../../transport/tcp.js'
 import type { Address } from '../../transport/transport.js'
 import type { MemberOptions } from '../options.js'
 import type { ClonedError } from './cloned-errors.js'
+import type { CredentialUse } from './credential-functions.js'
 import type { Link } from './link.js'
 
 /** The options of a member that are plain data and concern its engine. */
@@ -126,6 +129,7 @@ export interface ApplicationFunctions {
   peerState: PeerListener
   handlePeer(method: string, from: Sender, payload: Uint8Array, signal: AbortSignal): Promise<Uint8Array>
   applyChange(changeId: number, map: ClusterMap, signal: AbortSignal): Promise<ClusterMap | null>
+  credentials(use: CredentialUse, signal: AbortSignal): Promise<S3Credentials>
   runningJobs(signal: AbortSignal): readonly JobStatus[]
   failure(error: ClonedError, corruptGroup: number | undefined): void
   status(status: GroupStatus): void

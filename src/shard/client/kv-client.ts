@@ -76,6 +76,7 @@ import { ClientWrites } from './client-writes.js'
 import type { OperationMetrics } from './operation-metrics.js'
 import { OperationSender, type SenderOptions } from './operation-sender.js'
 import { toKeyValue } from './operations.js'
+import type { PinContext } from './pins/pin-attempt.js'
 import { countGroups, scanGroups } from './scan.js'
 import { ClusterTransactions } from './transactions/cluster-transactions.js'
 import { WatchStream } from './watch.js'
@@ -133,6 +134,11 @@ export class KvClient implements Store, Partitioned {
 
   get metrics(): OperationMetrics {
     return this.#sender.metrics
+  }
+
+  /** @internal For an archiver, which sends requests of its own. */
+  get requestContext(): PinContext {
+    return { ...this.#options, sender: this.#sender, awaitWithin: this.#transactions.awaitWithin }
   }
 
   /** Finishes the transactions of other clients, on behalf of the groups that this node leads. */

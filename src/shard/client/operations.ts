@@ -186,7 +186,13 @@ export class PinnedReadOperation extends SingleQuery<
   readonly kind = 'pinnedRead'
 }
 
+/** Holds or reads a group's history, or reads its keys, for an archive. */
+export class ArchiveOperation extends SingleQuery<TransactionRequest, RawReply> {
+  readonly kind = 'archive'
+}
+
 export type SingleOperation =
+  | ArchiveOperation
   | PinOperation
   | PinnedReadOperation
   | ScanOperation

@@ -46,6 +46,7 @@ export function writeQuery(writer: Writer, kind: QueryKind, operations: readonly
     case RequestKind.reserve:
     case RequestKind.pin:
     case RequestKind.pinnedRead:
+    case RequestKind.archive:
       return void writer.raw((first as ValidateOperation).request.payload)
     default:
       return kind satisfies never
@@ -75,6 +76,7 @@ export function readQueryResults(reader: Reader, kind: QueryKind, from: NodeId):
       return { values: [readReservationResponse(reader)], index: null }
     case RequestKind.pin:
     case RequestKind.pinnedRead:
+    case RequestKind.archive:
       return { values: [{ body: reader.raw(reader.remaining), from }], index: null }
     default:
       return kind satisfies never

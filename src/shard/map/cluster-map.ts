@@ -19,6 +19,7 @@
  *    where a shard goes next.
  */
 
+import type { RestoreSource } from '../../base/archive-types.js'
 import type { NodeId } from '../../base/node-id.js'
 import { firstProtocolVersion } from '../../base/protocol.js'
 import type { Timers } from '../../base/timers.js'
@@ -187,7 +188,7 @@ export interface BootstrapOptions {
   /** Distinguishes clusters that consist of the same nodes. Default: `quorate`. */
   readonly name?: string | undefined
   /**
-   * The path of a backup file with which the cluster starts. No node serves a request or is ready until all keys are
+   * The backup or archive with which the cluster starts. No node serves a request or is ready until all keys are
    * restored. One initial member with this option is enough; the others learn of the restore from it. A restart
    * continues an interrupted restore, and does not read the file after a finished one. Default: the cluster starts
    * empty.
@@ -197,7 +198,7 @@ export interface BootstrapOptions {
    * await using node = await openNode({ location: './data', transport, bootstrap: { restoreFrom: './backup' } })
    * await node.ready()
    */
-  readonly restoreFrom?: string | undefined
+  readonly restoreFrom?: string | RestoreSource | undefined
 }
 
 /** Returns the protocol version that the cluster has reached. */

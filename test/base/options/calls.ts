@@ -198,6 +198,7 @@ export const calls: readonly Call[] = [
   plain('salvageLocal', quorate.salvageLocal, table.salvage, (f) => [noBackup(f), discard(), {}]),
   plain('checkLocal', quorate.checkLocal, table.salvage, (f) => [noBackup(f), {}]),
   plain('verifyBackup', quorate.verifyBackup, undefined, (f) => [noBackup(f)]),
+  plain('verifyArchive', quorate.verifyArchive, table.verifyArchive, (f) => [noBackup(f), {}]),
   method(
     'store.backup',
     (f) => f.store,

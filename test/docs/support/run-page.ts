@@ -48,7 +48,11 @@ export async function runPage(project: string, page: string, text = read(page), 
     return path
   }
 
-  const env = { ...process.env, PATH: `${join(project, 'node_modules/.bin')}${delimiter}${process.env.PATH}` }
+  const env = {
+    ...process.env,
+    PATH: `${join(project, 'node_modules/.bin')}${delimiter}${process.env.PATH}`,
+    TEST_SUPPORT: new URL('../../support/', import.meta.url).href,
+  }
   let host: Interpreter | undefined
   let shell: Interpreter | undefined
   const runScript = (name: string, code: string, place: string): Promise<string> => {
@@ -57,7 +61,7 @@ export async function runPage(project: string, page: string, text = read(page), 
     return host.run(JSON.stringify({ path: save(name, code), usesNode } satisfies HostRequest), place)
   }
   const runShell = (name: string, code: string, place: string): Promise<string> => {
-    shell ??= new Interpreter('bash', ['-e', '-o', 'pipefail'], directory, env)
+    shell ??= new Interpreter('bash', ['-e', '-o', 'pipefail'], directory, { ...env, BASH_ENV: './.setup.sh' })
     return shell.run(`source '${save(name, code)}' </dev/null; echo '${marker}'`, place)
   }
 

@@ -100,6 +100,10 @@ const files: Record<string, (ambient: Ambient, path: string) => Promise<unknown>
     await store.kv.put('greeting', 'hello')
     await store.backup(createWriteStream(path))
   },
+  async './archive'(_ambient, to) {
+    await using store = await openLocal({ location: '.archived', archive: { to } })
+    await store.kv.put('greeting', 'hello')
+  },
   async './local-data'(ambient, path) {
     const store = await ambient.openStore(path)
     await store.kv.put('greeting', 'hello')

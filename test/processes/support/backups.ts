@@ -99,7 +99,7 @@ export class Backups {
       if (error !== null) return error
       const endMs = load.history.now()
       await verifyBackup(file)
-      const read = (kv: KV) => this.#read(kv, startMs, endMs)
+      const read = async (kv: KV) => void this.contents.push(await readCopy(this.#options, kv, startMs, endMs))
       await (random.chance(0.1) ? this.#restoreCluster(file, read) : this.#restoreLocal(file, directory, read))
       return null
     } finally {
@@ -129,21 +129,25 @@ export class Backups {
       await cluster.close()
     }
   }
+}
 
-  /**
-   * Reads this round's keys, which are checked when the round ends. All keys of earlier rounds must be present, and no
-   * others.
-   */
-  async #read(kv: KV, startMs: number, endMs: number): Promise<void> {
-    const { load, ledger } = this.#options
-    await ledger.check(kv)
-    const reads = await readRestored(kv, load.keys)
-    const transactional = await load.transactions.readCopy(kv, startMs, endMs)
-    const count = ledger.size + transactional + reads.filter(({ version }) => version !== 0).length
-    const found = (await kv.count({ lt: 'expiring/' })) + (await kv.count({ gte: 'expiring0' }))
-    if (found !== count) throw new Error(`A backup has ${found} keys, but clients wrote ${count}`)
-    this.contents.push({ reads, startMs, endMs })
-  }
+/**
+ * Reads this round's keys, which are checked when the round ends. All keys of earlier rounds must be present, and no
+ * others.
+ */
+export async function readCopy(
+  { load, ledger }: BackupsOptions,
+  kv: KV,
+  startMs: number,
+  endMs: number,
+): Promise<BackupContent> {
+  await ledger.check(kv)
+  const reads = await readRestored(kv, load.keys)
+  const transactional = await load.transactions.readCopy(kv, startMs, endMs)
+  const count = ledger.size + transactional + reads.filter(({ version }) => version !== 0).length
+  const found = (await kv.count({ lt: 'expiring/' })) + (await kv.count({ gte: 'expiring0' }))
+  if (found !== count) throw new Error(`A backup has ${found} keys, but clients wrote ${count}`)
+  return { reads, startMs, endMs }
 }
 
 /** Returns a stream that writes one chunk at a time, slowly, so that nodes die before they have sent their part. */

@@ -63,6 +63,8 @@ export interface ProcessClusterOptions {
    * thread. Default: always.
    */
   readonly chooseThread?: (machine: number) => boolean
+  /** Prepares the destination of an archive in the cluster's directory, and returns it. Default: no archive. */
+  readonly archiveTo?: ((directory: string) => string) | undefined
   readonly bug?: string | undefined
 }
 
@@ -125,6 +127,7 @@ export class ProcessCluster {
     const library = options.syncFaults === true ? await SyncFaults.compile(directory) : null
     const syncFaults = library === null ? null : SyncFaults.of(library, join(directory, 'sync-mode'))
     const bootstrap = { nodes: initialMembers.map(({ id, address }) => ({ id, address })), groups, replicas }
+    const archive = options.archiveTo && { to: options.archiveTo(directory), intervalMs: 300 }
     const machines = known.map(
       ({ id, target, address }, at) =>
         new NodeProcess(
@@ -134,6 +137,7 @@ export class ProcessCluster {
             listen: target,
             advertise: address,
             bootstrap,
+            archive,
             bug: options.bug,
             ...(options.secret === undefined ? {} : { secret: options.secret }),
             tuning: {

@@ -11,6 +11,7 @@
 
 import { performance } from 'node:perf_hooks'
 import { SeededRandom } from '../../../src/testing/seeded-random.js'
+import { Archives, connectDestination } from './archives.js'
 import { Backups } from './backups.js'
 import { Checks } from './checks.js'
 import { ensureHoldsAllGroups, maxNodes, minNodes, startChurn } from './churn.js'
@@ -52,6 +53,8 @@ export interface TortureOptions {
    * failover is timed only in the other rounds. Default: no backups.
    */
   readonly backupEvery?: number
+  /** Archives every nth cluster, starting with the first, and restores points of each round. Default: no archives. */
+  readonly archiveEvery?: number
   /** Moves shards continuously in every nth round, starting with the second. Default: no moves. */
   readonly moveEvery?: number
   /**
@@ -89,6 +92,8 @@ export interface TortureSummary {
   readonly backups: { readonly taken: number; readonly failed: number }
   /** The same for snapshots, which are taken in all rounds that have backups, moves or checks. */
   readonly snapshots: { readonly taken: number; readonly failed: number }
+  /** The numbers of restore points that were checked, and of outages of the archives' destinations. */
+  readonly archives: { readonly restored: number; readonly outages: number }
   /** The numbers of shard moves that completed and that timed out. */
   readonly moves: { readonly done: number; readonly failed: number }
   /** The number of checks that ended with each outcome. */
@@ -121,6 +126,7 @@ export async function runTorture(options: TortureOptions): Promise<TortureSummar
   let transactions = 0
   const backupCounts = { taken: 0, failed: 0 }
   const snapshotCounts = { taken: 0, failed: 0 }
+  const archiveCounts = { restored: 0, outages: 0 }
   const moveCounts = { done: 0, failed: 0 }
   const checkCounts: Record<string, number> = {}
   const damages = { foundByRead: 0, foundByCheck: 0, discarded: 0, killsDuringRepair: 0 }
@@ -131,7 +137,9 @@ export async function runTorture(options: TortureOptions): Promise<TortureSummar
     const size = options.size ?? (epoch % 3 === 2 ? 5 : 3)
     const needs = (what: Fault['needs']) => only.some((name) => (faults[name] as Fault).needs === what)
     const nextMode = threadModes(seed, epoch)
+    const isArchived = options.archiveEvery !== undefined && epoch % options.archiveEvery === 0
     const cluster = await ProcessCluster.open({
+      archiveTo: isArchived ? (directory) => connectDestination(directory, true) : undefined,
       size,
       bug: options.bug,
       chooseThread: (machine) => {
@@ -190,13 +198,16 @@ export async function runTorture(options: TortureOptions): Promise<TortureSummar
                 ledger,
               })
             : null
+        const archives = isArchived
+          ? new Archives({ cluster, load, random: new SeededRandom(seed, `archive of round ${done}`), clients, ledger })
+          : null
         const moves =
           moveEvery !== undefined && done % moveEvery === 1
             ? new ShardMoves(clients[1], new SeededRandom(seed, `moves of round ${done}`))
             : null
         const isDamage = fault.needs === 'cold-keys'
         const isChecked = checkEvery !== undefined && (done - 1) % checkEvery === 0 && !isDamage
-        const isTimed = backups === null && moves === null && !isChecked
+        const isTimed = backups === null && archives === null && moves === null && !isChecked
         const snapshots = isTimed
           ? null
           : new Snapshots(
@@ -238,6 +249,7 @@ export async function runTorture(options: TortureOptions): Promise<TortureSummar
           const ends = await Promise.allSettled([
             ...work,
             backups?.during(ended),
+            archives?.during(ended),
             snapshots?.during(ended),
             moves?.during(ended),
             isChecked && checks.during(ended, load),
@@ -248,8 +260,10 @@ export async function runTorture(options: TortureOptions): Promise<TortureSummar
           // A membership change may have removed the target group of the move.
           if (!hasChurn) await moves?.finishLast()
           await backups?.takeLast()
+          await archives?.catchUp()
           await load.stop()
-          ledger.add(await load.check([...(backups?.contents ?? []), ...(snapshots?.contents ?? [])]))
+          await archives?.check()
+          ledger.add(await load.check([backups, snapshots, archives].flatMap((copies) => copies?.contents ?? [])))
           await snapshots?.checkFollower()
           const unexplained = cluster.takeCorruptions().find(({ node }) => node !== checks.damagedNode)
           if (unexplained)
@@ -272,6 +286,8 @@ export async function runTorture(options: TortureOptions): Promise<TortureSummar
         transactions += load.transactions.commits
         backupCounts.taken += backups?.contents.length ?? 0
         backupCounts.failed += backups?.failed ?? 0
+        archiveCounts.restored += archives?.contents.length ?? 0
+        archiveCounts.outages += archives?.outages ?? 0
         moveCounts.done += moves?.done ?? 0
         moveCounts.failed += moves?.failed ?? 0
         counts[name] = (counts[name] ?? 0) + 1
@@ -299,6 +315,7 @@ export async function runTorture(options: TortureOptions): Promise<TortureSummar
     transactions,
     backups: backupCounts,
     snapshots: snapshotCounts,
+    archives: archiveCounts,
     moves: moveCounts,
     checks: checkCounts,
     damages,

@@ -93,7 +93,8 @@ export class PinPoint {
   get report(): PinReport {
     const revisions = [...this.shards].map(([shard, { revision }]) => [shard, revision] as const)
     const parts = this.parts.map(({ id, home }) => ({ id, home }))
-    return { index: this.index, revisions, commits: this.commits, parts, resolved: this.#resolved }
+    const timesMs = [...this.shards.values()].map(({ timeMs }) => timeMs)
+    return { index: this.index, revisions, timesMs, commits: this.commits, parts, resolved: this.#resolved }
   }
 
   /** Whether a record was written after this point, so that its key's old version has been kept already. */

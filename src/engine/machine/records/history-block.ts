@@ -13,6 +13,7 @@
 
 import { Reader, Writer } from '../../../base/codec.js'
 import { CorruptionError } from '../../../base/errors.js'
+import { ChangeKind, putKindOf, readChange, skipChange, writeChangeHead } from '../../../kv/codec/change.js'
 import type { HistoryEvent } from '../../../kv/codec/watch-protocol.js'
 import type { StateRecord } from '../../storage/state/record-table.js'
 import type { ValueRecord } from './value-record.js'
@@ -21,7 +22,6 @@ import type { ValueRecord } from './value-record.js'
 export type EventVisitor = (event: HistoryEvent) => boolean
 
 const formatVersion = 1
-const EventKind = { put: 1, delete: 2 } as const
 /** The length of the shard and type prefix in a record's key. */
 const prefixLength = 3
 /** The number of events between two marks. */
@@ -68,18 +68,16 @@ export class HistoryBlock implements StateRecord {
   }
 
   /** Appends an event. It must not be called after the block has been passed to the store. */
-  add(key: string, record: ValueRecord | null, revision: number): void {
+  add(key: string, record: ValueRecord | null, revision: number, withExpiry = false): void {
     const encoded = this.#encoded
     if (this.#sinceMark++ === eventsPerMark) {
       this.#marks.push({ before: this.#last, offset: encoded.length })
       this.#sinceMark = 1
     }
-    encoded.varint(revision - this.#last).u8(record === null ? EventKind.delete : EventKind.put)
-    encoded.varint(key.length - prefixLength).latin1(key.slice(prefixLength))
+    const kind = record === null ? ChangeKind.delete : withExpiry ? putKindOf(record.expiry) : ChangeKind.legacyPut
+    writeChangeHead(encoded.varint(revision - this.#last), kind, key.slice(prefixLength), record)
     this.#last = revision
-    if (record === null) return
-    encoded.varint(record.version).varint(record.valueBytes)
-    record.writeValue(encoded)
+    record?.writeValue(encoded.varint(record.valueBytes))
   }
 
   /** Returns a new block with this block's events followed by those of `next`. */
@@ -109,27 +107,31 @@ export class HistoryBlock implements StateRecord {
 
   /** Visits the events after revision `after`, in order. Returns false if the visitor stopped. */
   visit(after: number, visitor: EventVisitor): boolean {
+    return this.#walk(after, (revision, reader) => {
+      const { key, value, version } = readChange(reader)
+      return visitor({ revision, key, value, valueBytes: value?.length ?? 0, version })
+    })
+  }
+
+  /** Like `visit`, but passes each event as an encoded change. */
+  visitEncoded(after: number, visitor: (revision: number, change: Uint8Array) => boolean): boolean {
+    const bytes = this.#encoded.view()
+    return this.#walk(after, (revision, reader) => {
+      const start = reader.position
+      skipChange(reader)
+      return visitor(revision, bytes.subarray(start, reader.position))
+    })
+  }
+
+  /** `consume` must read one change. */
+  #walk(after: number, consume: (revision: number, reader: Reader) => boolean): boolean {
     const mark = this.#markBefore(after)
     const reader = new Reader(this.#encoded.view(), mark?.offset ?? 0)
     let revision = mark?.before ?? this.first
     while (reader.remaining > 0) {
       revision += reader.varint()
-      const kind = reader.u8()
-      const isPut = kind === EventKind.put
-      if (!isPut && kind !== EventKind.delete)
-        throw new CorruptionError(`A history block contains an event of unknown kind ${kind}`)
-      // A reader that keeps up skips more events than it reads, so skipping allocates nothing.
-      if (revision <= after) {
-        reader.skipBytes()
-        if (!isPut) continue
-        reader.varint()
-        reader.skipBytes()
-        continue
-      }
-      const key = reader.latin1()
-      const version = isPut ? reader.varint() : 0
-      const value = isPut ? reader.bytes() : null
-      if (!visitor({ revision, key, value, valueBytes: value?.length ?? 0, version })) return false
+      if (revision <= after) skipChange(reader)
+      else if (!consume(revision, reader)) return false
     }
     return true
   }

@@ -66,6 +66,8 @@ export interface HistoryOptions {
    * accumulate tiny blocks.
    */
   readonly joinBytes: number
+  /** Whether events may have the kinds with an expiry, which earlier releases cannot read. Default: false. */
+  readonly recordsExpiry?: (() => boolean) | undefined
 }
 
 export class WatchHistory {
@@ -117,7 +119,7 @@ export class WatchHistory {
       history.recent.push(block)
       before = 0
     }
-    block.add(key, record, revision)
+    block.add(key, record, revision, this.#options.recordsExpiry?.())
     this.#recentBytes += block.sizeBytes - before
     if (history.isWatched && !history.isWoken) {
       history.isWoken = true
@@ -384,12 +386,17 @@ export class WatchHistory {
    * are not available.
    */
   read(shard: number, after: number, visitor: EventVisitor): void {
+    this.visitBlocks(shard, after, (block) => block.visit(after, visitor))
+  }
+
+  /** Visits the blocks that have events after revision `after`, until the visitor returns false. */
+  visitBlocks(shard: number, after: number, visitor: (block: HistoryBlock) => boolean): void {
     const history = this.#shards.get(shard)
     if (history === undefined) return
     const { stored, recent } = history
     for (let at = blocksUpTo(stored, after); at < stored.length; at++)
-      if (!this.#block(shard, stored[at]!.first).visit(after, visitor)) return
-    for (const block of recent) if (block.last > after && !block.visit(after, visitor)) return
+      if (!visitor(this.#block(shard, stored[at]!.first))) return
+    for (const block of recent) if (block.last > after && !visitor(block)) return
   }
 
   #block(shard: number, first: number): HistoryBlock {

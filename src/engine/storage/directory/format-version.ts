@@ -24,8 +24,10 @@ export const nodeVersions: readonly number[] = [2, 3, 4]
 export const nodeVersion = 4
 /** The first byte of a local store's identity, followed by the version. No node identity starts with this byte. */
 export const localKind = 0x4c
-export const localVersions: readonly number[] = [1, 2, 3]
+export const localVersions: readonly number[] = [1, 2, 3, 4]
 export const localVersion = 3
+/** A local store gets this version when it is first archived, because its history then records expiries. */
+export const archivedLocalVersion = 4
 
 const unknownFormats = new WeakSet<object>()
 

@@ -1,0 +1,238 @@
+/**
+ * Archiver runs on every member that has the option `archive`, and in a local store. It follows the archive record,
+ * starts a tenure when the record's owner is absent, silent or stuck, and reports the status.
+ *
+ * Invariant: timing decides only who works. The archive stays correct however many do (chain-writer.ts).
+ */
+
+import type { ArchiveOptions, ArchiveStatus } from '../../base/archive-types.js'
+import { inBackground } from '../../base/background.js'
+import { ConditionFailedError, messageOf, RefusedError } from '../../base/errors.js'
+import { failureFields, type ReportNotice } from '../../base/notice-fields.js'
+import { archiveProtocolVersion } from '../../base/protocol.js'
+import type { Runtime } from '../../base/runtime.js'
+import { sharedController } from '../../base/signals.js'
+import { Waiters, waitAtMost } from '../../base/waiting.js'
+import type { ObjectStore } from '../../objects/object-store.js'
+import { openObjectStore } from '../../objects/open.js'
+import type { PinContext } from '../../shard/client/pins/pin-attempt.js'
+import { Envelope } from './envelope.js'
+import { newProgress } from './progress.js'
+import { defaultIntervalMs, defaultRetentionMs, keysOf } from './settings.js'
+import { type ArchiveRecord, heartbeatMs, Tenure } from './tenure.js'
+
+/** The place of the archive record, outside the keys of the store. */
+export interface RecordSlot {
+  read(signal: AbortSignal): Promise<{ readonly value: Uint8Array; readonly version: number } | undefined>
+  /** Rejects with ConditionFailedError unless the record has this version, which is 0 if it is absent. */
+  write(value: Uint8Array, ifVersion: number, signal: AbortSignal): Promise<{ readonly version: number }>
+}
+
+/** The store that is archived. */
+export interface ArchivedStore {
+  readonly nodeId: string
+  readonly context: PinContext
+  readonly slot: RecordSlot
+  readonly clusterId: () => string
+  /** Distinguishes a local store from its copies, which have the same id. */
+  readonly location?: string
+  /** How long closing may wait for a last point. */
+  readonly closeTimeoutMs: number
+  readonly onNotice: ReportNotice
+}
+
+export type ArchiverFactory = (archived: ArchivedStore) => Archiver
+
+const pollMs = 500
+const closingPollMs = 20
+const silentAfterMs = 2.5 * heartbeatMs
+/** After this long, a member that reaches the destination replaces one that does not. */
+const stuckAfterMs = 10_000
+/** A failure that lasts longer than this is reported. The tenure goes on retrying. */
+const requestRetryMs = 2000
+const errorLogIntervalMs = 10_000
+
+/** Loads what the destination needs. It sends no request, because an unreachable one must not keep a store closed. */
+export async function prepareArchiver(options: ArchiveOptions): Promise<ArchiverFactory> {
+  const store = await openObjectStore(options.to, options.s3, requestRetryMs)
+  return (archived) => new Archiver(options, store, archived)
+}
+
+export class Archiver {
+  readonly #settings: { readonly intervalMs: number; readonly retentionMs: number }
+  readonly #store: ObjectStore
+  readonly #archived: ArchivedStore
+  readonly #runtime: Runtime
+  readonly #envelope: Envelope
+  readonly #openedAtMs: number
+  readonly #closed = sharedController()
+  readonly #waiters = new Waiters()
+  #record: ArchiveRecord | undefined
+  #version = 0
+  /** When the record was last seen to change, and when its owner was last seen to be new or to work. */
+  #changedAtMs = 0
+  #workingAtMs = 0
+  #probe: 'none' | 'running' | 'passed' = 'none'
+  /** Why this node cannot follow the record. */
+  #error: string | null = null
+  #errorLoggedAtMs = Number.NEGATIVE_INFINITY
+  #tenure: Tenure | undefined
+  #running: Promise<boolean> | undefined
+  #closingSinceMs: number | undefined
+
+  constructor(options: ArchiveOptions, store: ObjectStore, archived: ArchivedStore) {
+    const { intervalMs = defaultIntervalMs, retentionMs = defaultRetentionMs } = options
+    this.#settings = { intervalMs, retentionMs }
+    this.#store = store
+    this.#archived = archived
+    this.#runtime = archived.context.runtime
+    this.#envelope = new Envelope(keysOf(options))
+    this.#openedAtMs = this.#runtime.wallClockMs()
+  }
+
+  start(): void {
+    this.#running ??= this.#run()
+    inBackground(this.#running)
+  }
+
+  wake(): void {}
+
+  status(): ArchiveStatus {
+    const { to = this.#store.location, archiver = null, error = null, progress } = this.#record ?? {}
+    const sinceMs = progress?.lastPoint?.startedAtMs ?? progress?.sinceMs ?? this.#openedAtMs
+    return {
+      to,
+      isEncrypted: (progress ?? this.#envelope).keyId !== '',
+      archiver,
+      lastPointAtMs: progress?.lastPoint?.atMs ?? null,
+      ageMs: Math.max(Math.ceil(this.#runtime.wallClockMs() - sinceMs), 0),
+      isCopyingBase: progress !== undefined && (progress.base === null || progress.copy !== null),
+      error: this.#error ?? error,
+      lastGap: progress?.lastGap ?? null,
+    }
+  }
+
+  /**
+   * Tries to store a last point, and closes. Any member does this, because the one that archives may be the last to
+   * close, and then has no majority.
+   */
+  async finish(): Promise<void> {
+    this.#closingSinceMs = this.#runtime.wallClockMs()
+    this.#tenure?.finish()
+    this.#waiters.wakeAll()
+    const result = this.#running && (await waitAtMost(this.#runtime, this.#archived.closeTimeoutMs, this.#running))
+    this.close()
+    // The other members of a cluster go on archiving.
+    if (result === true || this.#archived.location === undefined) return
+    const reason = this.status().error ?? `archiving took longer than ${this.#archived.closeTimeoutMs} ms`
+    const text = `the latest writes may be missing from the archive until the store is opened again: ${reason}`
+    this.#archived.onNotice('warn', text, { code: 'ARCHIVE_FAILED' })
+  }
+
+  close(): void {
+    this.#closed.abort()
+    this.#waiters.wakeAll()
+  }
+
+  get #isClosing(): boolean {
+    return this.#closingSinceMs !== undefined
+  }
+
+  /** Resolves when the archiver closes, to whether a last point is stored. */
+  async #run(): Promise<boolean> {
+    const { signal } = this.#closed
+    while (!signal.aborted) {
+      try {
+        await this.#read()
+        const startedAtMs = this.#record?.progress.lastPoint?.startedAtMs ?? 0
+        if (this.#record?.isClosing && startedAtMs > (this.#closingSinceMs ?? startedAtMs)) return true
+        if (this.#isOwnTurn() && (await this.#serve())) return true
+      } catch (error) {
+        if (!(error instanceof ConditionFailedError || signal.aborted)) this.#error = messageOf(error)
+      }
+      if (this.#isClosing && (this.#error !== null || this.#record?.isStuck)) return false
+      if (!signal.aborted) await this.#waiters.wait(this.#runtime, this.#isClosing ? closingPollMs : pollMs)
+    }
+    return false
+  }
+
+  get #origin(): string {
+    return `${this.#archived.clusterId()}${this.#archived.location ?? ''}`
+  }
+
+  async #read(): Promise<void> {
+    const { slot, context } = this.#archived
+    if (context.router.protocolVersion < archiveProtocolVersion)
+      throw new RefusedError('WRONG_PROTOCOL', 'Archiving begins when all members run 0.4.0 or later')
+    const { value, version = 0 } = (await slot.read(this.#closed.signal)) ?? {}
+    const found: ArchiveRecord | undefined = value && JSON.parse(Buffer.from(value).toString())
+    const record = found?.origin === this.#origin ? found : undefined
+    if (version !== this.#version) this.#changedAtMs = this.#runtime.nowMs()
+    if (!record?.isStuck || record.archiver !== this.#record?.archiver) {
+      this.#workingAtMs = this.#runtime.nowMs()
+      if (this.#probe === 'passed') this.#probe = 'none'
+    }
+    this.#record = record
+    this.#version = version
+    this.#error = null
+  }
+
+  #isOwnTurn(): boolean {
+    const record = this.#record
+    const nowMs = this.#runtime.nowMs()
+    if (!record?.archiver || record.archiver === this.#archived.nodeId) return true
+    // A stuck archiver has points in its queue, which a takeover would lose.
+    if (this.#isClosing) return !record.isClosing && !record.isStuck
+    if (nowMs - this.#workingAtMs > stuckAfterMs) {
+      if (this.#probe === 'passed') return true
+      if (this.#probe === 'none') inBackground(this.#probeDestination())
+    }
+    return nowMs - this.#changedAtMs > silentAfterMs
+  }
+
+  /** After a success, the archiver gets some more time, because the destination may just have returned for all. */
+  async #probeDestination(): Promise<void> {
+    this.#probe = 'running'
+    const names = await this.#store.list('', this.#closed.signal).catch(() => undefined)
+    const { timeline, sequence } = this.#record!.progress
+    this.#probe = names !== undefined && (sequence === 0 || names.includes(`${timeline}/`)) ? 'passed' : 'none'
+    this.#workingAtMs = this.#runtime.nowMs()
+  }
+
+  async #serve(): Promise<boolean> {
+    const { nodeId, context, clusterId, onNotice } = this.#archived
+    const [runtime, store, envelope] = [this.#runtime, this.#store, this.#envelope]
+    const newTimeline = () => `${clusterId()}-${Buffer.from(runtime.randomBytes(4)).toString('hex')}`
+    const progress = this.#record?.progress ?? newProgress(newTimeline(), envelope.keyId, runtime.wallClockMs())
+    const claim = { origin: this.#origin, archiver: nodeId, to: store.location, isClosing: this.#isClosing, progress }
+    const record = { error: null, isStuck: false, ...this.#record, ...claim }
+    await this.#write(record)
+    onNotice('info', `archiving to ${store.location}`, { code: 'ARCHIVE_PROGRESS' })
+    const callbacks = {
+      writeRecord: (next: ArchiveRecord) => this.#write(next),
+      onError: (error: unknown) => this.#logError(error),
+      onGap: (reason: string) =>
+        onNotice('warn', `the archive has a gap until a new base copy is complete: ${reason}`, { code: 'ARCHIVE_GAP' }),
+    }
+    const parts = { runtime, store, envelope, context, newTimeline, signal: this.#closed.signal }
+    this.#tenure = new Tenure({ ...this.#settings, ...parts, ...callbacks }, record)
+    if (this.#isClosing) this.#tenure.finish()
+    return this.#tenure.run()
+  }
+
+  #logError(error: unknown): void {
+    if (this.#runtime.nowMs() - this.#errorLoggedAtMs < errorLogIntervalMs) return
+    this.#errorLoggedAtMs = this.#runtime.nowMs()
+    const text = `archiving has failed, and will be retried: ${messageOf(error)}`
+    this.#archived.onNotice('warn', text, failureFields('ARCHIVE_FAILED', error))
+  }
+
+  async #write(record: ArchiveRecord): Promise<void> {
+    const { slot, onNotice } = this.#archived
+    const { version } = await slot.write(Buffer.from(JSON.stringify(record)), this.#version, this.#closed.signal)
+    if (this.#record?.error && record.error === null)
+      onNotice('info', 'archiving works again', { code: 'ARCHIVE_PROGRESS' })
+    this.#version = version
+    this.#record = record
+  }
+}

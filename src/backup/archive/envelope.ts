@@ -1,0 +1,91 @@
+/**
+ * Envelope compresses, encrypts and checksums the objects of an archive (docs/internals/archives.md).
+ *
+ * Invariants:
+ * 1. The checksum and the authentication cover an object's name, so no object can stand in for another.
+ * 2. Each object has its own key, derived from a random salt, so no nonce is used twice with one key.
+ * 3. A reader that has a key accepts no unencrypted object, which anybody could have written.
+ */
+import { createCipheriv, createDecipheriv, hkdfSync, randomBytes } from 'node:crypto'
+import { promisify } from 'node:util'
+import { brotliCompress, brotliDecompress, constants, crc32 } from 'node:zlib'
+import { Reader, Writer } from '../../base/codec.js'
+import { CorruptionError, messageOf, RefusedError } from '../../base/errors.js'
+
+const firstLine = Buffer.from('quorate archive 1\n')
+const saltBytes = 32
+const tagBytes = 16
+const checksumBytes = 4
+const nonce = Buffer.alloc(12)
+const maxContentBytes = 256 * 1024 * 1024
+/** Each chunk costs a turn of the event loop, which a busy store makes slow. */
+const chunkSizeFor = (bytes: number) => Math.min(bytes + 1024, 2 * 1024 * 1024)
+
+const derive = (key: Uint8Array, salt: Uint8Array | string, purpose: string, bytes: number) =>
+  Buffer.from(hkdfSync('sha256', key, salt, `quorate archive ${purpose}`, bytes))
+
+export class Envelope {
+  /** Identifies the key that encrypts, without revealing it. It is empty if there is none. */
+  readonly keyId: string
+  readonly #keys: ReadonlyMap<string, Uint8Array>
+
+  constructor(keys: readonly Uint8Array[]) {
+    this.#keys = new Map(keys.map((key) => [derive(key, '', 'key id', 8).toString('hex'), key]))
+    this.keyId = [...this.#keys.keys()][0] ?? ''
+  }
+
+  hasKey(keyId: string): boolean {
+    return this.#keys.has(keyId)
+  }
+
+  async seal(name: string, content: Uint8Array): Promise<Uint8Array> {
+    const params = { [constants.BROTLI_PARAM_QUALITY]: 1 }
+    const compressed = await promisify(brotliCompress)(content, { params, chunkSize: chunkSizeFor(content.length) })
+    const writer = new Writer(compressed.length + 128).raw(firstLine).text(this.keyId)
+    const key = this.#keys.get(this.keyId)
+    if (key === undefined) writer.raw(compressed)
+    else {
+      const salt = randomBytes(saltBytes)
+      const cipher = createCipheriv('aes-256-gcm', derive(key, salt, 'object', 32), nonce).setAAD(Buffer.from(name))
+      writer.raw(salt).raw(cipher.update(compressed)).raw(cipher.final()).raw(cipher.getAuthTag())
+    }
+    return writer.u32(crc32(writer.view(), crc32(name))).view()
+  }
+
+  /** Rejects with CorruptionError `BAD_BACKUP`, or with RefusedError `WRONG_KEY` or `WRONG_PROTOCOL`. */
+  async open(name: string, object: Uint8Array): Promise<Uint8Array> {
+    const end = object.length - checksumBytes
+    if (end < firstLine.length || new Reader(object, end).u32() !== crc32(object.subarray(0, end), crc32(name)))
+      throw badArchive(`${name} does not match its checksum`)
+    const reader = new Reader(object, 0, end)
+    if (!firstLine.equals(reader.raw(firstLine.length)))
+      throw new RefusedError('WRONG_PROTOCOL', `${name} has an unknown format; use a later release of quorate`)
+    try {
+      const options = { maxOutputLength: maxContentBytes, chunkSize: chunkSizeFor(4 * object.length) }
+      return await promisify(brotliDecompress)(this.#decrypt(name, reader), options)
+    } catch (cause) {
+      throw cause instanceof RefusedError ? cause : badArchive(`${name} was altered: ${messageOf(cause)}`, cause)
+    }
+  }
+
+  #decrypt(name: string, reader: Reader): Uint8Array {
+    const keyId = reader.text()
+    if (keyId === '' && this.keyId === '') return reader.raw(reader.remaining)
+    const key = this.#keys.get(keyId)
+    if (key === undefined) throw new RefusedError('WRONG_KEY', this.#describeMismatch(keyId))
+    const decipher = createDecipheriv('aes-256-gcm', derive(key, reader.raw(saltBytes), 'object', 32), nonce)
+    const content = decipher.setAAD(Buffer.from(name)).update(reader.raw(Math.max(reader.remaining - tagBytes, 0)))
+    decipher.setAuthTag(reader.raw(tagBytes)).final()
+    return content
+  }
+
+  #describeMismatch(keyId: string): string {
+    if (this.keyId === '') return 'The archive is encrypted: give its key in `encryptionKey`'
+    if (keyId === '') return 'The archive has unencrypted objects: if you trust them, leave out `encryptionKey`'
+    return 'The archive has objects that were encrypted with another key: add that key to `encryptionKey`'
+  }
+}
+
+export function badArchive(problem: string, cause?: unknown): CorruptionError {
+  return new CorruptionError(`The archive is damaged: ${problem}`, 'BAD_BACKUP', { cause })
+}

@@ -1,0 +1,170 @@
+/**
+ * A Tenure is the time for which one member archives. It runs four loops: sampling, writing, pruning, and the heartbeat
+ * that keeps the other members from taking over.
+ *
+ * Invariants:
+ * 1. The archive record is written only on the condition that nobody else has written it. A failure ends the tenure.
+ * 2. Any other failure is reported and retried, and delays only its own loop.
+ */
+import { messageOf } from '../../base/errors.js'
+import { backoff } from '../../base/retry.js'
+import { type LinkedSignal, linkSignals } from '../../base/signals.js'
+import { Waiters } from '../../base/waiting.js'
+import type { PinContext } from '../../shard/client/pins/pin-attempt.js'
+import { ChainWriter, type ChainWriterOptions } from './chain-writer.js'
+import type { Progress } from './progress.js'
+import { Sampler } from './sampler.js'
+import { StoreSource } from './store-source.js'
+
+/** What the archived store keeps about its archive, as JSON. It contains no secret. */
+export interface ArchiveRecord {
+  /** Identifies the store. A recovered cluster and a copied local store have another, and start their own timeline. */
+  readonly origin: string
+  readonly archiver: string | null
+  readonly to: string
+  /** Whether the archiver is storing its last point. */
+  readonly isClosing: boolean
+  /** Why the archiver fails, and whether that keeps it from storing segments. */
+  readonly error: string | null
+  readonly isStuck: boolean
+  readonly progress: Progress
+}
+
+export interface TenureOptions
+  extends Pick<
+    ChainWriterOptions,
+    'runtime' | 'store' | 'envelope' | 'retentionMs' | 'signal' | 'newTimeline' | 'onGap'
+  > {
+  readonly context: PinContext
+  readonly intervalMs: number
+  readonly writeRecord: (record: ArchiveRecord) => Promise<void>
+  readonly onError: (error: unknown) => void
+}
+
+export const heartbeatMs = 1500
+const maxPruneIntervalMs = 15 * 60_000
+const maxRetryDelayMs = 2000
+
+const tasks = ['write', 'sample', 'prune', 'heartbeat'] as const
+type Task = (typeof tasks)[number]
+
+export class Tenure {
+  readonly #options: TenureOptions
+  readonly #ended: LinkedSignal
+  readonly #sampler: Sampler
+  readonly #writer: ChainWriter
+  readonly #waiters = { write: new Waiters(), sample: new Waiters(), prune: new Waiters(), heartbeat: new Waiters() }
+  readonly #errors = new Map<Task, string>()
+  #record: ArchiveRecord
+  #lastWrite: Promise<void> = Promise.resolve()
+
+  /** The record must have been written already. */
+  constructor(options: TenureOptions, record: ArchiveRecord) {
+    this.#options = options
+    this.#record = record
+    this.#ended = linkSignals([options.signal])
+    const { signal } = this.#ended
+    const source = new StoreSource(options.context, signal)
+    const sampler = new Sampler(source, options.runtime, options.intervalMs)
+    const save = (progress: Progress) => this.#update({ progress })
+    const requestPoint = () => this.#requestPoint()
+    this.#sampler = sampler
+    this.#writer = new ChainWriter({ ...options, signal, source, sampler, save, requestPoint }, record.progress)
+    // A predecessor's failure stands until this member has done better.
+    if (record.isStuck) this.#errors.set('write', record.error!)
+    signal.addEventListener('abort', () => {
+      for (const task of tasks) this.#waiters[task].wakeAll()
+    })
+  }
+
+  /** Resolves when the tenure has ended, to whether it has stored the point that `finish` asked for. */
+  async run(): Promise<boolean> {
+    const pruneIntervalMs = Math.min(this.#options.retentionMs / 4, maxPruneIntervalMs)
+    await Promise.all([
+      this.#repeat('write', maxRetryDelayMs, () => this.#write()),
+      this.#repeat('sample', maxRetryDelayMs, () => this.#sample()),
+      this.#repeat('prune', Math.min(pruneIntervalMs, 60_000), () => this.#writer.prune().then(() => pruneIntervalMs)),
+      this.#repeat('heartbeat', 0, () => this.#update({}).then(() => heartbeatMs)),
+    ])
+    return this.#writer.isFinished
+  }
+
+  /** Ends the tenure after one more point, or after the next failure to store it. */
+  finish(): void {
+    this.#record = { ...this.#record, isClosing: true }
+    this.#writer.closingSerial = this.#requestPoint()
+    this.#waiters.heartbeat.wakeAll()
+    this.#waiters.write.wakeAll()
+  }
+
+  #requestPoint(): number {
+    this.#waiters.sample.wakeAll()
+    return this.#sampler.request()
+  }
+
+  async #sample(): Promise<number> {
+    const delayMs = await this.#sampler.step()
+    this.#waiters.write.wakeAll()
+    return delayMs
+  }
+
+  async #write(): Promise<number | undefined> {
+    if (!this.#writer.hasWork) return undefined
+    const { isClosing } = this.#record
+    try {
+      await this.#writer.step()
+    } catch (error) {
+      if (!isClosing) throw error
+      this.#report('write', error)
+      return this.#resign()
+    }
+    // Pruning has probably failed for the same reason.
+    if (this.#errors.delete('write')) for (const task of ['prune', 'heartbeat'] as const) this.#waiters[task].wakeAll()
+    return this.#writer.isFinished ? this.#resign() : 0
+  }
+
+  async #resign(): Promise<undefined> {
+    await this.#update({ archiver: null })
+    this.#ended.abort()
+  }
+
+  /** `step` resolves to the delay before the next one, or to undefined if it had nothing to do. */
+  async #repeat(task: Task, maxDelayMs: number, step: () => Promise<number | undefined>): Promise<void> {
+    const { signal } = this.#ended
+    for (let failures = 0; !signal.aborted; ) {
+      let delayMs: number | undefined
+      try {
+        delayMs = await step()
+        if (delayMs !== undefined) this.#errors.delete(task)
+        failures = 0
+      } catch (error) {
+        this.#report(task, error)
+        delayMs = backoff(failures++, 100, maxDelayMs)
+      }
+      if (delayMs !== 0 && !signal.aborted)
+        await this.#waiters[task].wait(this.#options.runtime, delayMs ?? heartbeatMs)
+    }
+  }
+
+  #report(task: Task, error: unknown): void {
+    if (this.#ended.signal.aborted) return
+    const isNew = this.#errors.size === 0 || (task === 'write' && !this.#errors.has(task))
+    this.#errors.set(task, `${task === 'prune' ? 'old objects are not deleted: ' : ''}${messageOf(error)}`)
+    if (!isNew) return
+    this.#options.onError(error)
+    this.#waiters.heartbeat.wakeAll()
+  }
+
+  #update(change: Partial<ArchiveRecord>): Promise<void> {
+    this.#lastWrite = this.#lastWrite.then(async () => {
+      this.#ended.signal.throwIfAborted()
+      const error = tasks.map((task) => this.#errors.get(task)).find(Boolean) ?? null
+      this.#record = { ...this.#record, ...change, error, isStuck: this.#errors.has('write') }
+      await this.#options.writeRecord(this.#record).catch((cause: unknown) => {
+        this.#ended.abort(cause)
+        throw cause
+      })
+    })
+    return this.#lastWrite
+  }
+}

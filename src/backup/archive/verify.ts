@@ -1,0 +1,99 @@
+/**
+ * Reads every object of an archive, and reports the restorable times and the damage.
+ *
+ * Invariant: a point is listed only if all segments from its base to it are intact and linked.
+ */
+
+import type { RestorablePeriod, TimelineReport, VerifyArchiveOptions } from '../../base/archive-types.js'
+import { RefusedError } from '../../base/errors.js'
+import { systemRuntime } from '../../base/runtime.js'
+import { signalOf } from '../backup.js'
+import { findTimelines, isUnreadable, type Listing, listTimeline } from './selection.js'
+import { checkRestoreSource, maxSilenceMs } from './settings.js'
+import { isPoint, nameOf, type SegmentInfo } from './timeline.js'
+
+/** `sequence` is the last segment that the problem concerns. */
+type Problem = { readonly sequence: number; readonly text: string }
+
+/** An intact point, and the first segment of the unbroken chain that leads to it. */
+type IntactPoint = SegmentInfo & { readonly chainStart: number }
+
+/** Implements the public function of this name (node/offline.ts). */
+export async function verifyArchive(from: string, options: VerifyArchiveOptions): Promise<TimelineReport[]> {
+  const source = { ...options, from }
+  checkRestoreSource(source)
+  const { signal, release } = signalOf(options, systemRuntime, 'The archive was not verified')
+  try {
+    const reports: TimelineReport[] = []
+    for (const timeline of await findTimelines(source, signal)) reports.push(await verify(await listTimeline(timeline)))
+    return reports.sort((left, right) => (left.periods[0]?.fromMs ?? 0) - (right.periods[0]?.fromMs ?? 0))
+  } finally {
+    release()
+  }
+}
+
+const describe = ({ message }: Error) => message.replace('The archive is damaged: ', '')
+
+async function verify(listing: Listing): Promise<TimelineReport> {
+  const { timeline, head } = listing
+  const { name, clusterId } = timeline
+  if (head instanceof RefusedError)
+    return { timeline: name, clusterId, periods: [], bytes: 0, problems: [head.message] }
+  const { points, problems, bytes } = await readSegments(listing)
+  // The archiver may have pruned meanwhile.
+  const { keptFrom } = head instanceof Error ? { keptFrom: 0 } : await timeline.readHead()
+  const texts = [...findMissing(listing), ...problems]
+    .filter(({ sequence }) => sequence >= keptFrom)
+    .map(({ text }) => text)
+  // The first head is written after the first segment, which is never a point.
+  if (head instanceof Error && listing.points.length > 0) texts.push(describe(head))
+  const periods = periodsOf(points.filter(({ base }) => base >= keptFrom))
+  return { timeline: name, clusterId, periods, bytes, problems: [...new Set(texts)] }
+}
+
+async function readSegments({ timeline, segments }: Listing) {
+  const result = { points: [] as IntactPoint[], problems: [] as Problem[], bytes: 0 }
+  const names = new Set(segments.map(nameOf))
+  const sequences = new Set(segments.map(({ sequence }) => sequence))
+  const chainStarts = new Map<string | null, number>()
+  for (const [segment, read] of timeline.prefetch(segments)) {
+    const { sequence } = segment
+    try {
+      const { previous, bytes } = await read()
+      const chainStart = chainStarts.get(previous) ?? sequence
+      chainStarts.set(nameOf(segment), chainStart)
+      result.bytes += bytes
+      if (isPoint(segment) && chainStart <= segment.base) result.points.push({ ...segment, chainStart })
+      // The segment of a replaced archiver may have the number of the missing one.
+      if (previous !== null && sequences.has(sequence - 1) && !names.has(previous))
+        result.problems.push({ sequence: sequence - 1, text: `${timeline.name}/${previous} is missing` })
+    } catch (error) {
+      if (!isUnreadable(error)) throw error
+      result.problems.push({ sequence, text: describe(error) })
+    }
+  }
+  return result
+}
+
+/** The segments after the head are left out, because a listing may miss some that are added while it is read. */
+function* findMissing({ timeline, head, segments }: Listing): Generator<Problem, void> {
+  const { keptFrom, last } = head instanceof Error ? { keptFrom: segments[0]?.sequence, last: segments.at(-1) } : head
+  if (keptFrom === undefined || last === undefined) return
+  const present = segments.filter((each) => each.sequence < last.sequence || nameOf(each) === nameOf(last))
+  let expected = keptFrom
+  for (const { sequence } of [...present, { sequence: last.sequence + 1 }]) {
+    if (sequence > expected) yield { sequence: sequence - 1, text: timeline.describeMissing(expected, sequence - 1) }
+    expected = sequence + 1
+  }
+}
+
+function periodsOf(points: readonly IntactPoint[]): RestorablePeriod[] {
+  const periods: RestorablePeriod[] = []
+  for (const [at, { atMs, chainStart }] of points.entries()) {
+    const before = points[at - 1]
+    const continues = before?.chainStart === chainStart && Math.abs(atMs - before.atMs) <= maxSilenceMs
+    const period = continues ? periods.pop()! : { fromMs: atMs, toMs: atMs, points: 0 }
+    periods.push({ fromMs: period.fromMs, toMs: Math.max(period.toMs, atMs), points: period.points + 1 })
+  }
+  return periods
+}

@@ -1,0 +1,133 @@
+/**
+ * The commands `restore` and `verify`, for backups and archives.
+ *
+ * Invariant: a restore that fails or is interrupted removes a local store that it has created.
+ */
+import { readdir, rm, rmdir, stat } from 'node:fs/promises'
+import { dirname, join, resolve } from 'node:path'
+import type { BackupOptions } from '../backup/backup.js'
+import type { BackupSummary, RestoreInput } from '../backup/restore.js'
+import type { RestoreSource } from '../base/archive-types.js'
+import { CorruptionError, InvalidArgumentError, RefusedError } from '../base/errors.js'
+import { printable } from '../base/printable.js'
+import { formatDateMs } from '../base/runtime.js'
+import { unlessAborted } from '../base/signals.js'
+import { isUrl } from '../base/urls.js'
+import { archiveKeysOf } from './archive-key.js'
+import { describeBackup, refuseTerminal } from './backup.js'
+import { checkStoreOptions, openClient, storeOptions } from './client.js'
+import type { Command, Output } from './command.js'
+import { withFlags } from './flag-names.js'
+import { interruptible } from './interruption.js'
+import { type CliOptions, timeoutOf } from './options.js'
+import { countOf } from './terminal.js'
+
+const archiveOptions = {
+  at: 'of an archive, use the last restore point up to this time, such as 2026-12-31T09:41:00Z',
+  cluster: 'the id of the cluster, or the name of its timeline, if several wrote to the archive',
+}
+
+const describeOrigin = ({ clusterId, pointAtMs }: BackupSummary) =>
+  `from cluster ${clusterId}${pointAtMs === undefined ? '' : ` as of ${formatDateMs(pointAtMs)}`}`
+
+export const restore: Command = {
+  usage: '<file or -> --seeds <address>,…',
+  summary: 'Restores a backup or an archive, from a path or s3://, into a new cluster of any size.',
+  options: { ...storeOptions, ...archiveOptions },
+  arguments: 1,
+  examples: [
+    'quorate restore ./monday --seeds 127.0.0.1:8001',
+    'cat monday.gz | quorate restore - --local ./new-data',
+    'quorate restore s3://backups/shop --at 2026-12-31T09:41:00Z --local ./before',
+  ],
+  run: async ([file], cliOptions) => {
+    checkStoreOptions(cliOptions)
+    const { seeds, local } = cliOptions
+    const timeout = timeoutOf(cliOptions)
+    const { name, input } = await inputOf(file!, cliOptions)
+    const done = await interruptible('signal', async (signal) => {
+      const options = { ...timeout, signal }
+      if (local !== undefined) return restoreLocal(resolve(local), input, options)
+      const node = await unlessAborted(openClient(seeds, timeout), signal)
+      return node.cluster.restore(input, options).finally(() => node.close())
+    })
+    return `${name}: ${describeBackup(done)} restored${done.pointAtMs === undefined ? '' : `, ${describeOrigin(done)}`}`
+  },
+}
+
+async function inputOf(file: string, { at, cluster }: CliOptions) {
+  if (file !== '-') {
+    const { checkRestoreSource } = await import('../backup/archive/settings.js')
+    const source = { from: file, at, cluster, encryptionKey: archiveKeysOf(process.env) }
+    checkRestoreSource(source)
+    return { name: file, input: source, source }
+  }
+  if ((at ?? cluster) !== undefined)
+    throw new InvalidArgumentError('--at and --cluster apply only to an archive, but standard input is a single backup')
+  refuseTerminal(0)
+  return { name: 'standard input', input: process.stdin, source: undefined }
+}
+
+async function restoreLocal(location: string, input: RestoreInput, options: BackupOptions): Promise<BackupSummary> {
+  const { openLocal } = await import('../node/local.js')
+  const { localDatabaseName } = await import('../engine/storage/directory/data-directory.js')
+  // `openLocal` reports a directory that cannot be used.
+  const firstCreated = await import('../engine/storage/leveldb/directories.js')
+    .then(({ createPrivateDirectory }) => createPrivateDirectory(location))
+    .catch(() => undefined)
+  const before = await readdir(location).catch(() => undefined)
+  const store = await openLocal({ location })
+  try {
+    return await store.restore(input, options).finally(() => store.close())
+  } catch (error) {
+    // A store that turns out to have keys is never deleted: another process has just written them.
+    if (
+      before === undefined ||
+      before.includes(localDatabaseName) ||
+      (error instanceof RefusedError && error.code === 'NOT_EMPTY')
+    )
+      throw error
+    for (const name of [localDatabaseName, 'owner'])
+      if (!before.includes(name)) await rm(join(location, name), { recursive: true, force: true })
+    for (let path = location; firstCreated !== undefined && path.length >= firstCreated.length; path = dirname(path))
+      await rmdir(path).catch(() => {})
+    throw error
+  }
+}
+
+export const verify: Command = {
+  usage: '<file or ->',
+  summary: 'Checks that a backup or an archive is complete and not corrupt, and lists the restorable times.',
+  options: archiveOptions,
+  arguments: 1,
+  examples: ['quorate verify ./monday', 'quorate verify - <monday.gz', 'quorate verify s3://backups/shop'],
+  run: async ([file], cliOptions, print) => {
+    const { name, input, source } = await inputOf(file!, cliOptions)
+    if (source !== undefined && source.at === undefined && (await mayBeArchive(source))) return verifyAll(source, print)
+    const { verifyBackup } = await import('../backup/restore.js')
+    const done = await verifyBackup(input)
+    return `${name} is intact: ${describeBackup(done)}, ${describeOrigin(done)}`
+  },
+}
+
+async function mayBeArchive(source: RestoreSource): Promise<boolean> {
+  if (!isUrl(source.from)) return (await stat(source.from)).isDirectory()
+  const { downloadBackup } = await import('../backup/archive/restore-point.js')
+  return (await downloadBackup(source, new AbortController().signal)) === undefined
+}
+
+async function verifyAll({ from, ...options }: RestoreSource, print: Output['out']): Promise<string> {
+  const { verifyArchive } = await import('../backup/archive/verify.js')
+  const reports = await verifyArchive(from, options)
+  for (const { timeline, clusterId, periods, bytes, problems } of reports) {
+    await print(`cluster ${clusterId}, timeline ${timeline}: ${bytes} bytes`)
+    for (const { fromMs, toMs, points } of periods)
+      await print(`  restorable from ${formatDateMs(fromMs)} to ${formatDateMs(toMs)}: ${countOf(points, 'point')}`)
+    for (const problem of problems) await print(`  problem: ${printable(withFlags(problem, archiveOptions))}`)
+  }
+  const { length } = reports.flatMap(({ problems }) => problems)
+  if (length > 0) throw new CorruptionError(`${from} has ${countOf(length, 'problem')}`, 'BAD_BACKUP')
+  if (reports.every(({ periods }) => periods.length === 0))
+    throw new RefusedError('NO_RESTORE_POINT', `${from} has no restore point yet: its first base copy is incomplete`)
+  return `${from} is intact`
+}

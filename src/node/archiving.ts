@@ -1,0 +1,53 @@
+/** Connects an archiver to a member or a local store. Its code is loaded only with the option `archive`. */
+import type { ArchivedStore, ArchiverFactory, RecordSlot } from '../backup/archive/archiver.js'
+import type { ArchiveOptions } from '../base/archive-types.js'
+import { onDemand } from '../base/on-demand.js'
+import { realPathOf } from '../base/owned-paths.js'
+import { oneLine } from '../base/printable.js'
+import type { MemberContext } from '../cluster/member-context.js'
+import type { LocalEngine } from '../engine/local/local-engine.js'
+import type { KvClient } from '../shard/client/kv-client.js'
+
+const loadArchiver = onDemand(() => import('../backup/archive/archiver.js'))
+const recordKey = Buffer.from('archive')
+const recordTimeoutMs = 10_000
+
+export async function prepareArchiver(options: ArchiveOptions): Promise<ArchiverFactory> {
+  return (await loadArchiver()).prepareArchiver(options)
+}
+
+/** A member keeps the archive record in the meta group. It closes sooner, because the others go on archiving. */
+export function archivedMember({ nodeId, router, onNotice }: MemberContext, client: KvClient): ArchivedStore {
+  const slot: RecordSlot = {
+    read: (signal) => client.readMeta(recordKey, { signal, timeoutMs: recordTimeoutMs }),
+    write: (value, ifVersion, signal) =>
+      client.writeMeta(recordKey, value, { ifVersion, signal, timeoutMs: recordTimeoutMs }),
+  }
+  const clusterId = () => router.map.clusterId
+  return { nodeId, context: client.requestContext, slot, clusterId, closeTimeoutMs: 3000, onNotice }
+}
+
+/** A local store has no logger, so it reports through process warnings. */
+export function archivedLocalStore(engine: LocalEngine, client: KvClient): ArchivedStore {
+  let stored = engine.readArchiveRecord()
+  // There is one writer, so neither versions nor heartbeats need to reach the disk.
+  const slot: RecordSlot = {
+    read: async () => stored && { value: stored, version: 1 },
+    write: async (value) => {
+      if (stored === undefined || Buffer.compare(stored, value) !== 0) await engine.writeArchiveRecord(value)
+      stored = value
+      return { version: 1 }
+    },
+  }
+  return {
+    nodeId: 'local',
+    context: client.requestContext,
+    slot,
+    clusterId: () => engine.identity.id,
+    location: realPathOf(engine.location),
+    closeTimeoutMs: 10_000,
+    onNotice: (level, text) => {
+      if (level !== 'info') process.emitWarning(`quorate: ${oneLine(text)}`, { code: 'QUORATE_ARCHIVE' })
+    },
+  }
+}

@@ -1,0 +1,241 @@
+/** Tests how the archive of a local store looks after itself: bases, retention, outages and copies. */
+import { randomBytes } from 'node:crypto'
+import { cpSync, existsSync, renameSync, rmSync, writeFileSync } from 'node:fs'
+import { dirname, join } from 'node:path'
+import { expect } from 'chai'
+import { NewestRecords } from '../../../src/backup/archive/newest-records.js'
+import { needsCopy, newProgress } from '../../../src/backup/archive/progress.js'
+import { prune } from '../../../src/backup/archive/retention.js'
+import { Sampler } from '../../../src/backup/archive/sampler.js'
+import { StoreSource } from '../../../src/backup/archive/store-source.js'
+import { nameOf } from '../../../src/backup/archive/timeline.js'
+import { Reader, Writer } from '../../../src/base/codec.js'
+import { systemRuntime } from '../../../src/base/runtime.js'
+import { checkLocal, openLocal, verifyArchive, verifyBackup } from '../../../src/index.js'
+import { ChangeKind, readChange, writeChangeHead } from '../../../src/kv/codec/change.js'
+import { SeededRandom } from '../../../src/testing/seeded-random.js'
+import { failureOf, until } from '../../support/conditions.js'
+import { releaseCommits, releasedBuild } from '../../support/released-build.js'
+import { contentOf, expectFailure, nextPoint, outage, restoredContent, scenario } from './support.js'
+
+describe('the archive of a local store', () => {
+  scenario(
+    'has no point before its base is complete, although keys change behind and ahead of the scan',
+    async (site) => {
+      const plain = await openLocal({ location: join(site.directory, 'data') })
+      await Promise.all(Array.from({ length: 3500 }, (_, at) => plain.kv.put(`key ${1000 + at}`, 'old')))
+      await plain.close()
+      let pages = 0
+      let points = 0
+      site.seams.replace(
+        StoreSource,
+        'takePoint',
+        (original) =>
+          function () {
+            return original.call(this).finally(() => points++)
+          },
+      )
+      site.seams.replace(
+        StoreSource,
+        'readEntries',
+        (original) =>
+          async function (cursors) {
+            const { kv } = await opening
+            const seen = points + 1
+            await until(() => kv.put('~tick', '').then(() => points > seen))
+            pages++
+            await Promise.all(
+              [1000, 4400].flatMap((at) => [kv.put(`key ${at + pages}`, 'new'), kv.delete(`key ${at + 50 + pages}`)]),
+            )
+            return original.call(this, cursors, async () => false)
+          },
+      )
+      const opening = site.open()
+      await using store = await opening
+      await nextPoint(store)
+      expect(pages).to.equal(4)
+      const at = (await verifyArchive(site.to))[0]!.periods[0]!.fromMs
+      expect(await restoredContent({ from: site.to, at })).to.deep.equal(await contentOf(store.kv))
+    },
+  )
+
+  scenario('confirms nothing during an outage, and afterwards stores the points of that time', async (site) => {
+    await using store = await site.open()
+    await nextPoint(store)
+    site.intercept = outage
+    await store.kv.put('a', randomBytes(1000))
+    await until(() => store.archive!.error !== null)
+    const { lastPointAtMs } = store.archive!
+    const content = await contentOf(store.kv)
+    let isSampled = false
+    site.seams.replace(
+      StoreSource,
+      'takePoint',
+      (original) =>
+        function () {
+          return original.call(this).finally(() => (isSampled = true))
+        },
+    )
+    await until(() => store.kv.put('~tick', '').then(() => isSampled))
+    await until(() => store.archive!.ageMs > 3000)
+    const at = Date.now()
+    await Promise.all(Array.from({ length: 12 }, (_, key) => store.kv.put(`${key}`, randomBytes(900_000))))
+    expect(store.archive).to.include({ lastPointAtMs, error: 'the destination is down' })
+    site.intercept = undefined
+    await nextPoint(store)
+    await until(() => store.archive!.error === null)
+    expect(store.archive!.lastGap).to.equal(null)
+    expect(await restoredContent({ from: site.to, at })).to.deep.equal(content)
+    expect(await restoredContent(site.to)).to.deep.equal(await contentOf(store.kv))
+    expect(site.warnings.join()).to.match(/the destination is down/)
+  })
+
+  scenario('takes a vanished directory for an outage, and says at closing what is not stored', async (site) => {
+    await using store = await site.open()
+    await nextPoint(store)
+    await until(() => store.archive!.ageMs > 1000)
+    renameSync(site.to, `${site.to}.unmounted`)
+    await store.kv.put('a', '')
+    await store.close()
+    expect(site.warnings.join()).to.match(/latest writes may be missing.*ENOENT/)
+    renameSync(`${site.to}.unmounted`, site.to)
+    const { content, status } = await site.write('b')
+    expect(await restoredContent(site.to)).to.deep.equal(content)
+    expect(status).to.include({ lastGap: null, error: null })
+  })
+
+  scenario('deletes what has expired, and neither foreign files nor another cluster', async (site) => {
+    await site.write('other', {}, 'other')
+    const kept = site.files()
+    const { at } = await site.write('first')
+    const { clusterId: cluster } = await verifyBackup(site.to)
+    const oldest = site.files().find((file) => !kept.includes(file))!
+    for (const file of [`${oldest}.bak`, join(dirname(oldest), '../notes.txt'), join(site.to, 'monday')]) {
+      writeFileSync(file, '')
+      kept.push(file)
+    }
+    await using store = await site.open({ retentionMs: 1000 })
+    await until(() => nextPoint(store).then(() => !existsSync(oldest)))
+    const content = await contentOf(store.kv)
+    await store.close()
+    expect(site.files()).to.include.members(kept)
+    expect(await site.problems()).to.deep.equal([])
+    await expectFailure(verifyBackup({ from: site.to, at, cluster }), 'NO_RESTORE_POINT')
+    expect(await restoredContent({ from: site.to, at: Date.now() - 1000, cluster })).to.deep.equal(content)
+  })
+
+  for (const loss of ['one object', 'all objects'])
+    scenario(`reports the loss of ${loss}, and takes a new base`, async (site) => {
+      const { at } = await site.write('a')
+      rmSync(loss === 'one object' ? site.files()[0]! : site.to, { recursive: true })
+      const { content, status } = await site.write('b')
+      expect(await restoredContent(site.to)).to.deep.equal(content)
+      expect(status.lastGap).to.include({ fromMs: at })
+      expect(site.warnings.join()).to.match(/has a gap/)
+    })
+
+  scenario('is not continued by a copy of the store, nor by the store after a reset to that copy', async (site) => {
+    const path = (name: string) => join(site.directory, name)
+    await site.write('a')
+    const { timeline } = (await verifyArchive(site.to))[0]!
+    for (const name of ['copy', 'old']) cpSync(path('data'), path(name), { recursive: true })
+    await site.write('in the copy', {}, 'copy')
+    await site.write('b')
+    const { content } = await site.write('c')
+    rmSync(path('data'), { recursive: true })
+    renameSync(path('old'), path('data'))
+    const reset = await site.write('d')
+    expect(await verifyArchive(site.to)).to.have.length(3)
+    expect(await restoredContent({ from: site.to, cluster: timeline })).to.deep.equal(content)
+    expect(await restoredContent(site.to)).to.deep.equal(reset.content)
+  })
+
+  scenario('starts from a directory of 0.3.0, and includes writes without the option', async (site, context) => {
+    const old = await releasedBuild(context, releaseCommits['0.3.0'])
+    const location = join(site.directory, 'data')
+    const writeWith = async (open: typeof openLocal, key: string) => {
+      await using store = await open({ location })
+      await using watch = store.kv.watch()
+      await watch.ready
+      await store.kv.put(key, '', { ttlMs: 600_000 })
+    }
+    for (const open of [old.openLocal, openLocal, old.openLocal]) await writeWith(open, 'a')
+    await site.write('a')
+    expect(`${await failureOf(old.openLocal({ location }))}`).to.match(/another version/)
+    await writeWith(openLocal, 'b')
+    const { content, status } = await site.write('c')
+    expect(status.lastGap).to.equal(null)
+    expect(await restoredContent(site.to)).to.deep.equal(content)
+    expect(await checkLocal(location)).to.include({ isComplete: true, entries: 3 })
+  })
+})
+
+describe('the schedule of an archive', () => {
+  async function sampleTimes(intervalMs: number, steps: number, isBusy: boolean): Promise<number[]> {
+    let nowMs = 0
+    const revisions = () => [isBusy ? nowMs : 0]
+    const source = { hold: async () => revisions(), takePoint: async () => ({ revisions: revisions() }) }
+    const sampler = new Sampler(
+      source as never,
+      { ...systemRuntime, nowMs: () => nowMs, wallClockMs: () => nowMs },
+      intervalMs,
+    )
+    for (let step = 0; step < steps; step++) nowMs += await sampler.step()
+    return sampler.queue.map(({ startedAtMs }) => startedAtMs / 1000)
+  }
+
+  it('has a point in each interval with changes, and otherwise in each minute', async () => {
+    expect(await sampleTimes(5000, 3, true)).to.deep.equal([0, 5, 10])
+    expect(await sampleTimes(12_000, 7, true)).to.deep.equal([0, 12, 24])
+    expect(await sampleTimes(5000, 30, false)).to.deep.equal([0, 60, 120])
+  })
+
+  it('thins out the points of a long outage evenly', async () => {
+    const times = await sampleTimes(5000, 2000, true)
+    expect([times.length, times[0], times.at(-1)]).to.deep.equal([720, 0, 9995])
+    expect(Math.max(...times.slice(1).map((time, at) => time - times[at]!))).to.be.at.most(30)
+  })
+
+  it('takes a new base for many changes or segments, but not for the age of an unchanged store', () => {
+    const progress = { ...newProgress('', '', 0), base: { from: 1, bytes: 1e8, startedAtMs: 0, cursors: [] } }
+    const isDue = (change: object, nowMs = 0) => needsCopy({ ...progress, ...change }, 1000, nowMs)
+    expect([isDue({}, 1e9), isDue({ changeBytes: 1e8 }), isDue({ sequence: 20_000 })]).not.to.include(true)
+    expect([isDue({ changeBytes: 1 }, 501), isDue({ changeBytes: 3e8 }), isDue({ sequence: 21_000 })]).not.to.include(
+      false,
+    )
+  })
+
+  it('keeps the base of the last point before the retention, and deletes only what was announced', async () => {
+    const point = (sequence: number) =>
+      nameOf({ sequence, atMs: sequence, writer: '0'.repeat(12), kind: 'point', base: sequence - 1 })
+    const deleted: string[] = []
+    const timeline = { names: () => [10, 20, 30, 40].map(point), delete: (name: string) => deleted.push(name) }
+    expect(await prune(timeline as never, { ...newProgress('', '', 0), sequence: 40, keptFrom: 19 }, 35)).to.equal(29)
+    expect(deleted).to.deep.equal([point(10)])
+  })
+})
+
+describe('NewestRecords', () => {
+  it('keeps the newest record of each key through several levels of temporary files', async () => {
+    const random = new SeededRandom(2)
+    const records = new NewestRecords(3000)
+    const model = new Map<string, number[]>()
+    for (let version = 1; version <= 3000; ) {
+      const page = new Writer()
+      for (let left = 500; left > 0; left--, version++) {
+        const [key, revision] = [`key ${random.integer(0, 1000)}`, random.integer(1, 4)]
+        writeChangeHead(page.varint(revision), ChangeKind.put, key, { version, expiry: undefined }).text('value')
+        if (revision >= (model.get(key)?.[0] ?? 0)) model.set(key, [revision, version])
+      }
+      await records.add(page.view())
+    }
+    const found: string[] = []
+    for await (const page of records.pages())
+      for (const reader = new Reader(page); reader.remaining > 0; ) {
+        const [revision, { key, version }] = [reader.varint(), readChange(reader)]
+        found.push([key, revision, version].join())
+      }
+    await records.close()
+    expect(found.sort()).to.deep.equal([...model].map(String).sort())
+  })
+})
