@@ -42,7 +42,6 @@ export type LoadProcessArgument =
       readonly tuning?: Partial<EngineTuning>
       /** Whether the node runs on a worker thread. Default true. */
       readonly thread?: boolean
-      readonly archive?: { readonly to: string } | undefined
     }
 
 /** The result of the `status` command of a quorate node. */
@@ -82,7 +81,6 @@ function openQuorate(options: Exclude<LoadProcessArgument, { address: string }>)
     location,
     tuning,
     thread,
-    archive: options.archive,
     // The daily check would otherwise start ten minutes into a long run.
     checkIntervalMs: Number.POSITIVE_INFINITY,
     transport: tcp({ listen, ...security }),

@@ -130,7 +130,9 @@ const alternativesOf = (type: ts.Type): ts.Type[] => (type.isUnion() ? type.type
 
 /** Returns the property of each alternative of a union that has it. */
 function propertiesOf(type: ts.Type, name: string): ts.Symbol[] {
-  return alternativesOf(type).flatMap((alternative) => alternative.getProperty(name) ?? [])
+  return alternativesOf(type)
+    .filter(({ flags }) => !(flags & ts.TypeFlags.String))
+    .flatMap((alternative) => alternative.getProperty(name) ?? [])
 }
 
 function requires(type: ts.Type, name: string): boolean {
@@ -152,7 +154,8 @@ function descriptionOf(declaration: ts.Declaration): string {
 
 /** The type as the source writes it. An option that has its own subsection is abbreviated. */
 function typeOf(declarations: readonly ts.Declaration[], kind: Kind | undefined): string {
-  if (kind?.nestedShape !== undefined) return kind.accepts(true) ? 'boolean | object' : 'object'
+  if (kind?.nestedShape !== undefined)
+    return `${kind.accepts(true) ? 'boolean | ' : ''}object${kind.type === undefined ? '' : ` | ${kind.type}`}`
   const types = new Set(
     declarations.map((declaration) =>
       ts.isPropertySignature(declaration) && !declaration.type!.getText().includes("['method']")

@@ -3,11 +3,11 @@ import { readFileSync } from 'node:fs'
 import { InvalidArgumentError } from '../base/errors.js'
 
 /** An empty value counts as an invalid key, because ignoring it would turn the encryption off. */
-export function archiveKeysOf(environment: NodeJS.ProcessEnv): string[] | undefined {
+export function archiveKeysOf(environment: NodeJS.ProcessEnv): string | undefined {
   const { QUORATE_ARCHIVE_KEY: keys, QUORATE_ARCHIVE_KEY_FILE: path } = environment
   if (keys !== undefined && path)
     throw new InvalidArgumentError('Expected either QUORATE_ARCHIVE_KEY or QUORATE_ARCHIVE_KEY_FILE, but not both')
-  return (path ? readKeyFile(path) : keys)?.trim().split(/[\s,]+/)
+  return path ? readKeyFile(path) : keys
 }
 
 function readKeyFile(path: string): string {

@@ -36,7 +36,7 @@ export const variableOf = (name: string) => `QUORATE_${name.toUpperCase().replac
 class SettingReader {
   readonly #flags: CliOptions
   readonly #environment: NodeJS.ProcessEnv
-  #archiveKeys: string[] | undefined
+  #archiveKeys: string | undefined
 
   constructor(flags: CliOptions, environment: NodeJS.ProcessEnv) {
     this.#flags = flags
@@ -44,7 +44,7 @@ class SettingReader {
   }
 
   /** The file is read once, because it may be a pipe. */
-  get archiveKeys(): string[] | undefined {
+  get archiveKeys(): string | undefined {
     this.#archiveKeys ??= archiveKeysOf(this.#environment)
     return this.#archiveKeys
   }

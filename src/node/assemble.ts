@@ -16,6 +16,7 @@ import { createNodeLocks } from '../lock/locks.js'
 import type { Placement } from '../mapreduce/api/runner-context.js'
 import { JobRunner, type JobStatus } from '../mapreduce/runner.js'
 import { protocolVersionOf } from '../shard/map/cluster-map.js'
+import { statusOfCluster } from '../status/cluster-status.js'
 import type { Monitor } from '../status/monitor.js'
 import { publishTo } from '../status/notices.js'
 import { closeJobs } from './close-jobs.js'
@@ -29,7 +30,8 @@ const versionWaitMs = 2000
 const versionPollMs = 100
 
 /** The key-value layer of a member or client, on which `assembleNode` builds. */
-export interface NodeBase extends Omit<NodeParts, 'locks' | 'runner' | 'cluster' | 'health' | 'monitor'> {
+export interface NodeBase
+  extends Omit<NodeParts, 'locks' | 'runner' | 'cluster' | 'health' | 'monitor' | 'clusterStatus'> {
   readonly keeper: MapEditor
   readonly checkState: CoordinatorOptions['state']
   readonly createHealth: (runningJobs: () => readonly JobStatus[]) => Health
@@ -65,7 +67,9 @@ export function assembleNode(base: NodeBase, options: CommonOptions): Node {
     status: async () => health.measuredStatus(),
     lastBackupAtMs: () => lastBackup.read(),
   }
-  return new Node({ ...base, locks, runner, cluster, health, monitor })
+  const clusterStatus: NodeParts['clusterStatus'] = (wait) =>
+    statusOfCluster({ ...base, own: () => monitor.status() }, wait)
+  return new Node({ ...base, locks, runner, cluster, health, monitor, clusterStatus })
 }
 
 /** Describes to the job planner which nodes hold each shard, so that map tasks can run next to their input. */

@@ -27,7 +27,7 @@ import type {
 } from '../mapreduce/index.js'
 import type { KvClient } from '../shard/client/kv-client.js'
 import type { ClusterContext } from '../shard/router.js'
-import { type ClusterStatus, statusOfCluster } from '../status/cluster-status.js'
+import type { ClusterStatus } from '../status/cluster-status.js'
 import { notReadyReasons } from '../status/findings.js'
 import type { Monitor } from '../status/monitor.js'
 import type { NodeStatus } from '../status/node-status.js'
@@ -63,6 +63,7 @@ export interface NodeParts extends ClusterContext {
   readonly cluster: Administration
   readonly health: Health
   readonly monitor: Monitor
+  readonly clusterStatus: (options: WaitOptions) => Promise<ClusterStatus>
   /** What `close` runs, in this order. */
   readonly closers: readonly Closer[]
 }
@@ -165,8 +166,7 @@ export class Node extends EventEmitter<NodeEvents> {
    * const { problems } = await node.clusterStatus()
    */
   async clusterStatus(options: WaitOptions = noOptions): Promise<ClusterStatus> {
-    const source = { ...this.#parts, own: () => this.monitor.status() }
-    return statusOfCluster(source, checkOptions(optionTable.wait, options))
+    return this.#parts.clusterStatus(checkOptions(optionTable.wait, options))
   }
 
   /**

@@ -11,13 +11,18 @@ import { mkdir, open, readdir, readFile, rename, rm, rmdir, stat } from 'node:fs
 import { dirname, join } from 'node:path'
 import { messageOf, QuorateError } from '../base/errors.js'
 import { syncFile, syncPath } from '../base/files.js'
+import { systemRuntime } from '../base/runtime.js'
 import { unlessAborted } from '../base/signals.js'
+import { overdue, waitAtMost } from '../base/waiting.js'
 import type { ObjectStore } from './object-store.js'
+
+const operationTimeoutMs = 30_000
 
 export class DirectoryStore implements ObjectStore {
   readonly location: string
   #previous: Promise<unknown> = Promise.resolve()
   #hasWritten = false
+  #isBlocked = false
 
   /** The path must be absolute. */
   constructor(location: string) {
@@ -54,11 +59,21 @@ export class DirectoryStore implements ObjectStore {
   }
 
   #run<Result>(name: string, signal: AbortSignal, operation: (path: string) => Promise<Result>): Promise<Result> {
-    const result = this.#previous.then(async () => {
-      signal.throwIfAborted()
+    const perform = async () => {
+      this.#isBlocked = true
       try {
         if (this.#hasWritten) await stat(this.location)
         return await operation(join(this.location, name))
+      } finally {
+        this.#isBlocked = false
+      }
+    }
+    const result = this.#previous.then(async () => {
+      signal.throwIfAborted()
+      try {
+        const outcome = this.#isBlocked ? overdue : await waitAtMost(systemRuntime, operationTimeoutMs, perform())
+        if (outcome === overdue) throw new Error(`it has not responded for ${operationTimeoutMs} ms`)
+        return outcome
       } catch (cause) {
         const message = `The directory ${this.location} cannot be used: ${messageOf(cause)}`
         throw new QuorateError('STORAGE_FAILED', message, false, { cause })

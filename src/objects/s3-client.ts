@@ -66,7 +66,13 @@ export class S3Client {
   /** Rejects with UnavailableError, RefusedError `NOT_ALLOWED`, or `STORAGE_FAILED` for any other refusal. */
   send(request: S3Request, signal: AbortSignal): Promise<S3Response> {
     const delayMs = (retries: number) => jitter(runtime, backoff(retries, 100, 4000), 0.5, 1)
-    const options = { runtime, idempotent: true, delayMs, timeoutMs: this.#retryMs, signal }
+    // The time counts from the first failure, which a silent connection takes long to show.
+    let deadlineMs: number | undefined
+    const onTransient = (error: QuorateError) => {
+      deadlineMs ??= runtime.nowMs() + this.#retryMs
+      if (runtime.nowMs() >= deadlineMs) throw error
+    }
+    const options = { runtime, idempotent: true, delayMs, onTransient, signal }
     return retry(options, () => this.#attempt(request, signal)).finally(keepProcessAlive())
   }
 

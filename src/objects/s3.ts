@@ -8,6 +8,7 @@
 
 import { randomUUID } from 'node:crypto'
 import { PassThrough, Writable } from 'node:stream'
+import { inBackground } from '../base/background.js'
 import { InvalidArgumentError, QuorateError, UnavailableError } from '../base/errors.js'
 import { systemRuntime as runtime } from '../base/runtime.js'
 import { linkSignals } from '../base/signals.js'
@@ -128,7 +129,7 @@ export class S3File {
       destroy: (error, done) => {
         destroyed.abort()
         chunks.destroy()
-        void settled.then(() => done(error))
+        inBackground(settled.then(() => done(error)))
       },
     })
     return writable

@@ -1,12 +1,13 @@
 /** Describes the state of continuous backup. The findings name no age, so all members report the same text. */
-import { maxSilenceMs } from '../backup/archive/settings.js'
 import type { ArchiveStatus } from '../base/archive-types.js'
 import { formatDateMs } from '../base/runtime.js'
 
+/** Even an idle store has two points in this time. */
+const maxAgeMs = 120_000
 const gapWarningMs = 86_400_000
 
 export function archiveProblems(archive: ArchiveStatus | undefined): string[] {
-  if (archive === undefined || archive.ageMs <= maxSilenceMs) return []
+  if (archive === undefined || archive.ageMs <= maxAgeMs) return []
   const { to, lastPointAtMs, isCopyingBase, error } = archive
   const since = lastPointAtMs === null ? 'yet' : `since ${formatDateMs(lastPointAtMs)}`
   const reason = error ?? (isCopyingBase ? 'a base copy is in progress' : 'the archiver is behind')
@@ -14,7 +15,7 @@ export function archiveProblems(archive: ArchiveStatus | undefined): string[] {
 }
 
 export function archiveWarnings(archive: ArchiveStatus | undefined): string[] {
-  if (archive === undefined || archive.ageMs > maxSilenceMs) return []
+  if (archive === undefined || archive.ageMs > maxAgeMs) return []
   const { to, error, lastGap, lastPointAtMs } = archive
   const warnings = error === null ? [] : [`archiving to ${to} fails: ${error}`]
   if (lastGap === null || (lastGap.toMs !== null && lastPointAtMs! - lastGap.toMs > gapWarningMs)) return warnings

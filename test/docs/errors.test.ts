@@ -11,10 +11,10 @@ const root = fileURLToPath(new URL('../../..', import.meta.url))
 const codePattern = /^(?:[A-Z]{4,}|[A-Z]+(?:_[A-Z]+)+)$/
 /**
  * Strings that look like quorate's error codes but are not: LevelDB's file names, a magic number, warnings, environment
- * variables, signals, and the error codes of LevelDB, Node.js and the operating system.
+ * variables, HTTP methods, signals, and the error codes of LevelDB, Node.js and the operating system.
  */
 const others =
-  /^(?:CURRENT|LOCK|MANIFEST|QRTP|QUORATE_[A-Z_]+|LEVEL_LOCKED|MODULE_NOT_FOUND|ERR_[A-Z_]+|SIG[A-Z]+|E[A-Z]+)$/
+  /^(?:CURRENT|LOCK|MANIFEST|QRTP|(?:QUORATE|AWS)_[A-Z_]+|HEAD|POST|DELETE|LEVEL_LOCKED|MODULE_NOT_FOUND|ERR_[A-Z_]+|SIG[A-Z]+|E[A-Z]+)$/
 
 /** Returns the string literals in a source text that look like error codes. */
 function codesIn(text: string): string[] {

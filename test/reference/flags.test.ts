@@ -2,7 +2,7 @@ import { readFileSync } from 'node:fs'
 import { writeFile } from 'node:fs/promises'
 import { expect } from 'chai'
 import { freeAddresses } from '../../scripts/workspace.js'
-import { fromKv, toArray } from '../../src/index.js'
+import { fromKv, openLocal, toArray, verifyBackup } from '../../src/index.js'
 import { main, shell } from '../command/support.js'
 import { readParts } from '../mapreduce/support/cluster.js'
 import { endOf, spawnChild, watchOutput } from '../support/child.js'
@@ -60,6 +60,8 @@ const cases: readonly Case[] = [
   [`restore backup --local NEW ${timeout}`, / entries/],
   [`restore backup --seeds EMPTY ${timeout}`, / entries/],
   ['verify backup', / entries/],
+  ['restore archive --at NOW --cluster ARCHIVED --local NEW', / as of /],
+  ['verify archive --at NOW --cluster ARCHIVED', / as of /],
   [`check --report-only --groups 0,1 --json ${cluster}`, /^\{/],
   [`check --local local --json ${timeout}`, /^\{/],
   [`salvage local NEW --json ${timeout}`, /^\{/],
@@ -85,7 +87,7 @@ const reduceLine = 'reduce job.mjs --params {"by":"x"} --format text --skip-bad-
 const limits =
   '--max-key-bytes 65536 --max-value-bytes 16777216 --max-batch-operations 65536 --max-batch-bytes 33554432 --max-page-entries 100000 --max-page-bytes 4194304'
 const serveLines = [
-  `serve --id x --bootstrap x=FREE --listen FREE --advertise FREE --data NEW --restore backup --groups 1 --shards 1 --replicas 1 --name shop --election-timeout-ms 2000 --heartbeat-interval-ms 200 ${limits} --cache-bytes ${largest} --check-interval-ms ${largest} --jobs own=job.mjs --workers 1024 --task-heap 16M`,
+  `serve --id x --bootstrap x=FREE --listen FREE --advertise FREE --data NEW --restore archive --restore-at NOW --restore-cluster ARCHIVED --archive NEW --archive-retention-ms forever --archive-interval-ms 100 --groups 1 --shards 1 --replicas 1 --name shop --election-timeout-ms 2000 --heartbeat-interval-ms 200 ${limits} --cache-bytes ${largest} --check-interval-ms ${largest} --jobs own=job.mjs --workers 1024 --task-heap 16M`,
   `serve --id NEW --listen 0 --seeds SEED --cluster-id CLUSTER --open-timeout-ms ${largest} --check-interval-ms off --zone eu-1a --dead-after-ms off --disk-reserve 5%,2G --http 0 --http-allow-remote --insecure-allow-remote --insecure-allow-plain --rejoin-if-corrupt`,
 ]
 
@@ -99,11 +101,14 @@ describe('the flags of the reference', () => {
   const sections = readSections('commands.md')
   let site: Site
   let empty: string
+  let archived: string
   before(async () => {
     site = await openSite()
     await site.open('b', { seeds: [site.address] })
     await site.node.locks.acquire('held', { ttlMs: 3_600_000 })
     empty = (await site.open('empty')).address
+    await (await openLocal({ location: 'archived', restoreFrom: 'backup', archive: { to: 'archive' } })).close()
+    archived = (await verifyBackup('archive')).clusterId
     await writeFile('job.mjs', jobModule)
     const job = { input: fromKv({ prefix: 'shop/' }), output: toArray(), reducers: 1 }
     await site.node.mapReduce({ ...job, id: 'short', job: 'word-count' }).result()
@@ -121,6 +126,8 @@ describe('the flags of the reference', () => {
     line
       .replace(/NEW/g, newName)
       .replace('SEED', site.address)
+      .replace('NOW', new Date().toISOString())
+      .replace('ARCHIVED', archived)
       .replace('EMPTY', empty)
       .replace('CLUSTER', site.node.status().clusterId)
 

@@ -109,7 +109,6 @@ const layerRules: Readonly<Record<string, LayerRule>> = {
       'mapreduce',
       'queue',
       'transport',
-      'backup/archive/settings.ts',
     ],
     packages: ['node:'],
   },

@@ -50,6 +50,8 @@ const silentAfterMs = 2.5 * heartbeatMs
 const stuckAfterMs = 10_000
 /** A failure that lasts longer than this is reported. The tenure goes on retrying. */
 const requestRetryMs = 2000
+/** A full disk may still accept an empty file. */
+const probeBytes = 64 * 1024
 const errorLogIntervalMs = 10_000
 
 /** Loads what the destination needs. It sends no request, because an unreachable one must not keep a store closed. */
@@ -182,7 +184,7 @@ export class Archiver {
     const nowMs = this.#runtime.nowMs()
     if (!record?.archiver || record.archiver === this.#archived.nodeId) return true
     // A stuck archiver has points in its queue, which a takeover would lose.
-    if (this.#isClosing) return !record.isClosing && !record.isStuck
+    if (this.#isClosing) return !record.isClosing && !record.isStuck && record.to === this.#store.location
     if (nowMs - this.#workingAtMs > stuckAfterMs) {
       if (this.#probe === 'passed') return true
       if (this.#probe === 'none') inBackground(this.#probeDestination())
@@ -193,10 +195,17 @@ export class Archiver {
   /** After a success, the archiver gets some more time, because the destination may just have returned for all. */
   async #probeDestination(): Promise<void> {
     this.#probe = 'running'
-    const names = await this.#store.list('', this.#closed.signal).catch(() => undefined)
-    const { timeline, sequence } = this.#record!.progress
-    this.#probe = names !== undefined && (sequence === 0 || names.includes(`${timeline}/`)) ? 'passed' : 'none'
+    this.#probe = (await this.#canWrite().catch(() => false)) ? 'passed' : 'none'
     this.#workingAtMs = this.#runtime.nowMs()
+  }
+
+  async #canWrite(): Promise<boolean> {
+    const { signal } = this.#closed
+    const { timeline, sequence } = this.#record!.progress
+    if (sequence > 0 && !(await this.#store.list('', signal)).includes(`${timeline}/`)) return false
+    await this.#store.put(`${timeline}/probe`, Buffer.alloc(probeBytes), signal)
+    await this.#store.delete(`${timeline}/probe`, signal)
+    return true
   }
 
   async #serve(): Promise<boolean> {
@@ -204,8 +213,8 @@ export class Archiver {
     const [runtime, store, envelope] = [this.#runtime, this.#store, this.#envelope]
     const newTimeline = () => `${clusterId()}-${Buffer.from(runtime.randomBytes(4)).toString('hex')}`
     const progress = this.#record?.progress ?? newProgress(newTimeline(), envelope.keyId, runtime.wallClockMs())
-    const claim = { origin: this.#origin, archiver: nodeId, to: store.location, isClosing: this.#isClosing, progress }
-    const record = { error: null, isStuck: false, ...this.#record, ...claim }
+    const claim = { origin: this.#origin, archiver: nodeId, isClosing: this.#isClosing, progress }
+    const record = { to: store.location, error: null, isStuck: false, ...this.#record, ...claim }
     await this.#write(record)
     onNotice('info', `archiving to ${store.location}`, { code: 'ARCHIVE_PROGRESS' })
     const callbacks = {

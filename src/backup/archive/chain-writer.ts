@@ -8,16 +8,18 @@
  * 2. A base copy is a plain scan during writes. A point uses it only if the point began after the scan had ended.
  * 3. A point is stored only if the destination has the segments that it needs, as far as the last inspection showed.
  */
-import { CorruptionError, RefusedError } from '../../base/errors.js'
+import { crc32 } from 'node:zlib'
+import { RefusedError } from '../../base/errors.js'
 import type { Runtime } from '../../base/runtime.js'
 import { pause } from '../../base/waiting.js'
 import type { ObjectStore } from '../../objects/object-store.js'
 import type { Envelope } from './envelope.js'
-import { firstNeeded, needsCopy, newProgress, type Progress, withGap, withNewCopy } from './progress.js'
+import { hasHead, inspect } from './inspection.js'
+import { needsCopy, newProgress, type Progress, withGap, withNewCopy } from './progress.js'
 import { prune } from './retention.js'
 import type { Sample, Sampler } from './sampler.js'
 import { type StoreSource, sizeOf } from './store-source.js'
-import { nameOf, type Point, type SegmentInfo, Timeline } from './timeline.js'
+import { type Head, nameOf, type Point, type SegmentInfo, Timeline } from './timeline.js'
 
 export interface ChainWriterOptions {
   readonly runtime: Runtime
@@ -37,6 +39,8 @@ export interface ChainWriterOptions {
 const inspectionIntervalMs = 15 * 60_000
 /** Times keep increasing if a clock is behind by less than this. A larger step back corrects a wrong clock. */
 const maxClockSkewMs = 15 * 60_000
+/** An ordinary takeover leaves this long between two points. */
+const minGapMs = 15_000
 /** A writer that is behind leaves out points, so that it catches up at least this many times faster than real time. */
 const catchUpFactor = 3
 /** A base copy gets this long between two points, so that it ends even if points are always waiting. */
@@ -51,6 +55,11 @@ export class ChainWriter {
   #progress: Progress
   /** The segments after this one can only be this writer's. */
   #lastForeign: number
+  /** The segment that this writer's head names, and a head whose write has failed. */
+  #announced: SegmentInfo | undefined
+  #pendingHead: Head | undefined
+  /** Whether the predecessor had points that it could not store. */
+  #hasLostPoints: boolean
   #inspectAtMs = Number.NEGATIVE_INFINITY
   /** The first serials that follow the start of the chain, and the end of the base copy's scan. */
   #chainSerial = 0
@@ -62,8 +71,12 @@ export class ChainWriter {
   #lastAppendMs = 0
   #prunable = { timeline: '', before: 0 }
 
-  constructor(options: ChainWriterOptions, progress: Progress) {
+  constructor(
+    options: ChainWriterOptions,
+    { progress, isStuck }: { readonly progress: Progress; readonly isStuck: boolean },
+  ) {
     this.#options = options
+    this.#hasLostPoints = isStuck
     this.#id = Buffer.from(options.runtime.randomBytes(6)).toString('hex')
     this.#progress = progress
     this.#lastForeign = progress.sequence + 1
@@ -79,7 +92,7 @@ export class ChainWriter {
   /** Appends one segment, if there is anything to store. */
   async step(): Promise<void> {
     const { runtime, sampler, retentionMs, requestPoint } = this.#options
-    if (runtime.nowMs() >= this.#inspectAtMs || !(await this.#isHeadOurs())) await this.#inspect()
+    await this.#checkDestination()
     if (this.#progress.positions === null) {
       this.#progress = { ...this.#progress, positions: await sampler.restart() }
       this.#chainSerial = requestPoint()
@@ -106,31 +119,30 @@ export class ChainWriter {
     return new Timeline(store, envelope, this.#progress.timeline, signal)
   }
 
-  async #isHeadOurs(): Promise<boolean> {
-    try {
-      return nameOf((await this.#timeline.readHead()).last) === this.#progress.previous
-    } catch (error) {
-      if (error instanceof CorruptionError || error instanceof RefusedError) return false
-      throw error
+  /** Inspects the destination when that is due, or when the head shows that something else has changed it. */
+  async #checkDestination(): Promise<void> {
+    // Without this, a destination that refuses only the head would get another segment at each retry.
+    if (this.#pendingHead !== undefined) {
+      await this.#writeHead(this.#pendingHead)
+      this.#announced = undefined
     }
+    if (this.#announced !== undefined && !(await hasHead(this.#timeline, this.#announced))) this.#announced = undefined
+    if (this.#announced === undefined || this.#options.runtime.nowMs() >= this.#inspectAtMs) await this.#inspect()
   }
 
-  /** Compares the destination with the progress, and starts over if the chain cannot be continued there. */
+  /** Starts over if the chain cannot be continued in the destination. */
   async #inspect(): Promise<void> {
     const { runtime, envelope } = this.#options
     const progress = this.#progress
-    const { sequence, keyId, previous } = progress
-    const from = firstNeeded(progress)
-    const segments = await this.#timeline.segments(from)
-    const present = new Set(segments.map((segment) => segment.sequence).filter((each) => each <= sequence))
-    const hasLast = previous === null || segments.findLast((segment) => nameOf(segment) === previous) !== undefined
-    if (segments.some((segment) => segment.sequence > this.#lastForeign && segment.writer !== this.#id))
-      await this.#startTimeline('another copy of this store has continued the archive')
-    else if (sequence > 0 && segments.length === 0 && (await this.#timeline.names().next()).done)
+    const { sequence, keyId } = progress
+    const isForeign = (segment: SegmentInfo) => segment.sequence > this.#lastForeign && segment.writer !== this.#id
+    const state = await inspect(this.#timeline, progress, isForeign)
+    if (state === 'continued') await this.#startTimeline('another copy of this store has continued the archive')
+    else if (state === 'absent')
       await this.#startTimeline('the destination is new, was emptied, or is not the same for all members')
     else if (sequence > 0 && keyId !== '' && envelope.keyId === '')
       throw new RefusedError('WRONG_KEY', 'The archive is encrypted: set `encryptionKey`, or use another destination')
-    else if (present.size <= sequence - from || !hasLast) {
+    else if (state === 'incomplete') {
       const sinceMs = runtime.wallClockMs()
       const next = { ...withGap(progress), keyId: envelope.keyId, lastPoint: null, sinceMs }
       await this.#startOver(next, 'objects are missing from the destination')
@@ -206,13 +218,15 @@ export class ChainWriter {
     const { point, startedAtMs, serial } = sample
     const behindMs = (next.lastPoint?.atMs ?? 0) + 1 - sample.atMs
     const atMs = sample.atMs + (behindMs > 0 && behindMs < maxClockSkewMs ? behindMs : 0)
-    const lastGap = next.lastGap && { ...next.lastGap, toMs: next.lastGap.toMs ?? atMs }
+    const gap = (this.#hasLostPoints && -behindMs > minGapMs ? withGap(next) : next).lastGap
+    const lastGap = gap && { ...gap, toMs: gap.toMs ?? atMs }
     const isClosing = serial >= this.closingSerial
     const isEmpty = next.positions!.every((revision) => revision === 0)
     const kind = isEmpty ? 'empty' : isClosing ? 'closing' : 'point'
     const label = { kind, atMs, base: next.base!.from } as const
     await this.#append(pages, { ...next, lastGap, lastPoint: { atMs, startedAtMs } }, point, label)
     this.isFinished = isClosing
+    this.#hasLostPoints = false
   }
 
   async #append(
@@ -227,11 +241,23 @@ export class ChainWriter {
     const sequence = next.sequence + 1
     const atMs = Math.floor(runtime.wallClockMs())
     const segment: SegmentInfo = { sequence, atMs, writer: this.#id, kind: 'data', base: 0, ...label }
-    const keptFrom = Math.max(next.keptFrom, this.#prunable.timeline === timeline.name ? this.#prunable.before : 0)
     await timeline.write(segment, { previous: next.previous, point, pages })
-    await timeline.writeHead({ last: segment, keptFrom })
-    await this.#save({ ...next, sequence, previous: nameOf(segment), keptFrom })
+    let { keptFrom } = next
+    // Some services allow only one write per second to a name, so most segments without a point leave the head alone.
+    if (point !== null || this.#announced === undefined) {
+      if (this.#prunable.timeline === timeline.name) keptFrom = Math.max(keptFrom, this.#prunable.before)
+      await this.#writeHead({ last: segment, keptFrom, startedAtMs: next.startedAtMs })
+    }
+    const name = nameOf(segment)
+    await this.#save({ ...next, sequence, previous: name, digest: crc32(name, next.digest), keptFrom })
     this.#lastAppendMs = runtime.nowMs() - startMs
+  }
+
+  async #writeHead(head: Head): Promise<void> {
+    this.#pendingHead = head
+    await this.#timeline.writeHead(head)
+    this.#pendingHead = undefined
+    this.#announced = head.last
   }
 
   async #save(next: Progress): Promise<void> {

@@ -89,3 +89,7 @@ export class Envelope {
 export function badArchive(problem: string, cause?: unknown): CorruptionError {
   return new CorruptionError(`The archive is damaged: ${problem}`, 'BAD_BACKUP', { cause })
 }
+
+/** Whether an error concerns the content of one object, and not the access to the destination. */
+export const isUnreadable = (error: unknown): error is Error =>
+  error instanceof CorruptionError || (error instanceof RefusedError && error.code !== 'NOT_ALLOWED')

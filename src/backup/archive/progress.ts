@@ -15,6 +15,8 @@ export interface CopyCursor {
 interface Base {
   /** Its first segment. */
   readonly from: number
+  /** The `digest` of the progress before that segment. */
+  readonly digest: number
   readonly bytes: number
   readonly startedAtMs: number
   /** What remains to be read. */
@@ -24,10 +26,14 @@ interface Base {
 export interface Progress {
   readonly timeline: string
   readonly keyId: string
+  readonly startedAtMs: number
+  /** Since when there has been no `lastPoint`. */
   readonly sinceMs: number
   /** The number and the name of the last segment. The name is null after a gap. */
   readonly sequence: number
   readonly previous: string | null
+  /** The running CRC-32 of the segments' names, which tells the chain from one with a replaced writer's segment. */
+  readonly digest: number
   /** The head permits deleting the segments before this one. */
   readonly keptFrom: number
   /** For each shard, the revision up to which the changes are stored. Null at the start, and after a gap. */
@@ -47,7 +53,17 @@ const minChangeBytes = 64 * 1024 * 1024
 
 export function newProgress(timeline: string, keyId: string, nowMs: number): Progress {
   const nothing = { previous: null, positions: null, base: null, copy: null, lastPoint: null, lastGap: null }
-  return { timeline, keyId, sinceMs: nowMs, sequence: 0, keptFrom: 1, changeBytes: 0, ...nothing }
+  return {
+    timeline,
+    keyId,
+    startedAtMs: nowMs,
+    sinceMs: nowMs,
+    sequence: 0,
+    digest: 0,
+    keptFrom: 1,
+    changeBytes: 0,
+    ...nothing,
+  }
 }
 
 /** Ends the chain. There is no further point until a new base is complete. */
@@ -58,7 +74,8 @@ export function withGap(progress: Progress): Progress {
 
 export function withNewCopy(progress: Progress, nowMs: number): Progress {
   const cursors = [{ shards: [...progress.positions!.keys()], from: '' }]
-  return { ...progress, changeBytes: 0, copy: { from: progress.sequence + 1, bytes: 0, startedAtMs: nowMs, cursors } }
+  const { sequence, digest } = progress
+  return { ...progress, changeBytes: 0, copy: { from: sequence + 1, digest, bytes: 0, startedAtMs: nowMs, cursors } }
 }
 
 /** A new base shortens restores, and lets the retention delete the old one. */

@@ -8,7 +8,6 @@ import type { RestoreSource } from '../../base/archive-types.js'
 import { fromLatin1 } from '../../base/bytes.js'
 import { Reader, Writer } from '../../base/codec.js'
 import { RefusedError } from '../../base/errors.js'
-import { getOrCreate } from '../../base/get-or-create.js'
 import { afterTick, formatDateMs } from '../../base/runtime.js'
 import { warnOnce } from '../../base/warn-once.js'
 import { ChangeKind, readChange } from '../../kv/codec/change.js'
@@ -20,7 +19,7 @@ import { badArchive } from './envelope.js'
 import { NewestRecords } from './newest-records.js'
 import { backupIdOf, findTimelines, type Listing, listTimeline, type Selection, selectPoint } from './selection.js'
 import { maxSilenceMs, timeOf } from './settings.js'
-import { nameOf, type Point, type SegmentInfo } from './timeline.js'
+import { nameOf, type Point } from './timeline.js'
 
 /** Resolves to the content of the backup that an `s3://` URL names, or to undefined if it may be an archive. */
 export async function downloadBackup(source: RestoreSource, signal: AbortSignal) {
@@ -74,36 +73,19 @@ async function* backupOf(selection: Selection, signal: AbortSignal): AsyncGenera
 }
 
 async function collect(selection: Selection, { revisions, resolved }: Point, records: NewestRecords): Promise<void> {
-  const { timeline } = selection
+  const { timeline, segments, point } = selection
   const later = new Set(resolved.map((pair) => pair.join()))
   const isCovered = (key: string, revision: number) => {
     const shard = shardOfLatin1(key, 0, revisions.length)
     return revision <= revisions[shard]! || later.has(`${shard},${revision}`)
   }
   let lastName: string | undefined
-  for (const [segment, read] of timeline.prefetch(await chainOf(selection))) {
+  for (const [segment, read] of timeline.prefetch(await timeline.chain(segments, point.base, point))) {
     const { previous, pages } = await read()
     if (lastName !== undefined && previous !== lastName) throw badArchive(`${timeline.name}/${previous} is missing`)
     lastName = nameOf(segment)
     for (const page of pages) await records.add(page, isCovered)
   }
-}
-
-/** Lists the segments from the point's base to the point. Where a number has several, the next one's link decides. */
-async function chainOf({ timeline, segments, point }: Selection): Promise<SegmentInfo[]> {
-  const bySequence = new Map<number, SegmentInfo[]>()
-  for (const segment of segments) getOrCreate(bySequence, segment.sequence, () => []).push(segment)
-  const chain = [point]
-  for (let sequence = point.sequence - 1; sequence >= point.base; sequence--) {
-    let found = bySequence.get(sequence) ?? []
-    if (found.length > 1) {
-      const { previous } = await timeline.read(chain.at(-1)!)
-      found = found.filter((segment) => nameOf(segment) === previous)
-    }
-    if (found.length === 0) throw badArchive(timeline.describeMissing(sequence))
-    chain.push(found[0]!)
-  }
-  return chain.reverse()
 }
 
 /** Encodes the keys that exist as the entries of a backup. */

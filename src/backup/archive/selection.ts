@@ -7,12 +7,13 @@
  */
 import { createHash } from 'node:crypto'
 import type { RestoreSource } from '../../base/archive-types.js'
-import { CorruptionError, InvalidArgumentError, RefusedError } from '../../base/errors.js'
+import { InvalidArgumentError, RefusedError } from '../../base/errors.js'
 import { formatDateMs, systemRuntime } from '../../base/runtime.js'
 import { isUrl } from '../../base/urls.js'
+import { warnOnce } from '../../base/warn-once.js'
 import { backupIdBytes } from '../../kv/codec/restore-entry.js'
 import { openObjectStore } from '../../objects/open.js'
-import { badArchive, Envelope } from './envelope.js'
+import { badArchive, Envelope, isUnreadable } from './envelope.js'
 import { keysOf, maxSilenceMs } from './settings.js'
 import { type Head, isPoint, nameOf, type SegmentInfo, Timeline } from './timeline.js'
 
@@ -28,10 +29,6 @@ export interface Listing {
 export interface Selection extends Listing {
   readonly point: SegmentInfo
 }
-
-/** Whether an error concerns the content of one object, and not the access to the destination. */
-export const isUnreadable = (error: unknown): error is Error =>
-  error instanceof CorruptionError || (error instanceof RefusedError && error.code !== 'NOT_ALLOWED')
 
 /** Rejects with InvalidArgumentError if the location has no archive, or none of `cluster`. */
 export async function findTimelines(source: RestoreSource, signal: AbortSignal): Promise<Timeline[]> {
@@ -67,16 +64,27 @@ export function backupIdOf(timeline: Timeline, point: SegmentInfo): Buffer {
 export function selectPoint(listings: readonly Listing[], atMs: number, backupId?: string): Selection {
   for (const listing of backupId === undefined ? [] : listings) {
     const point = listing.points.findLast((each) => backupIdOf(listing.timeline, each).toString('hex') === backupId)
-    if (point !== undefined && point.atMs <= atMs) return { ...listing, point }
+    if (point === undefined || point.atMs > atMs) continue
+    if (point !== lastPointOf(listing, atMs)[0]!.point)
+      warnOnce(
+        'QUORATE_ARCHIVE',
+        `the restore continues with the point of ${formatDateMs(point.atMs)}, with which it began. A later one needs a new store`,
+      )
+    return { ...listing, point }
   }
   // A new cluster that waits to be restored into has a timeline too.
   const used = listings.filter(({ points }) => points.some(({ kind }) => kind !== 'empty'))
-  const [best, ...others] = (used.length > 0 ? used : listings)
+  const [best] = (used.length > 0 ? used : listings)
     .flatMap((listing) => lastPointOf(listing, atMs))
     .sort((left, right) => right.point.atMs - left.point.atMs)
   for (const listing of listings) if (listing.timeline !== best?.timeline) checkHead(listing, best, atMs)
   if (best === undefined) throw noPoint(listings, atMs)
-  const rivals = others.filter((other) => startOf(best) <= endOf(other) && startOf(other) <= endOf(best))
+  const rivals = used.filter(
+    (other) =>
+      other.timeline !== best.timeline &&
+      startOf(best) <= endOf(other) &&
+      originOf(other) <= Math.min(endOf(best), atMs),
+  )
   if (rivals.length > 0)
     throw new InvalidArgumentError(
       `Several clusters wrote to the archive at the same time: choose one with \`cluster\`. ${[best, ...rivals].map(describe).join('; ')}`,
@@ -107,6 +115,12 @@ function checkHead({ timeline, head, segments }: Listing, best: Selection | unde
 }
 
 const startOf = ({ points }: Listing) => (points.find(({ kind }) => kind !== 'empty') ?? points[0]!).atMs
+
+/** A timeline that has pruned a time remains a rival there, or an old rehearsal would take its place. */
+function originOf(listing: Listing): number {
+  const { head } = listing
+  return head instanceof Error || head.keptFrom === 1 ? startOf(listing) : head.startedAtMs
+}
 
 /** An idle store that is still running may not have written its next point yet. */
 function endOf({ points }: Listing): number {

@@ -60,7 +60,10 @@ function checkAccess(location: string, access: ArchiveAccess): void {
 /** Returns no keys for an archive without encryption. */
 export function keysOf({ encryptionKey }: ArchiveAccess): Uint8Array[] {
   if (encryptionKey === undefined) return []
-  const keys = [encryptionKey].flat().map(decodeKey)
+  const keys = [encryptionKey]
+    .flat()
+    .flatMap<unknown>((key) => (typeof key === 'string' ? key.trim().split(/[\s,]+/) : [key]))
+    .map(decodeKey)
   if (keys.length > 0 && keys.every(({ length }) => length === keyBytes)) return keys
   throw new InvalidArgumentError(
     `Expected \`encryptionKey\` to be ${keyBytes} random bytes, in hexadecimal or base64: create it with "openssl rand -hex ${keyBytes}"`,
@@ -69,7 +72,7 @@ export function keysOf({ encryptionKey }: ArchiveAccess): Uint8Array[] {
 
 function decodeKey(key: unknown): Uint8Array {
   if (isBytes(key)) return Buffer.from(key)
-  const text = typeof key === 'string' ? key.trim() : ''
+  const text = typeof key === 'string' ? key : ''
   if (/^[\da-f]{64}$/i.test(text)) return Buffer.from(text, 'hex')
   return Buffer.from(/^[\w+/-]{43}=?$/.test(text) ? text : '', 'base64')
 }

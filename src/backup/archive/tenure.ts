@@ -21,6 +21,7 @@ export interface ArchiveRecord {
   /** Identifies the store. A recovered cluster and a copied local store have another, and start their own timeline. */
   readonly origin: string
   readonly archiver: string | null
+  /** The destination that `progress` describes. */
   readonly to: string
   /** Whether the archiver is storing its last point. */
   readonly isClosing: boolean
@@ -66,10 +67,10 @@ export class Tenure {
     const { signal } = this.#ended
     const source = new StoreSource(options.context, signal)
     const sampler = new Sampler(source, options.runtime, options.intervalMs)
-    const save = (progress: Progress) => this.#update({ progress })
+    const save = (progress: Progress) => this.#update({ progress, to: options.store.location })
     const requestPoint = () => this.#requestPoint()
     this.#sampler = sampler
-    this.#writer = new ChainWriter({ ...options, signal, source, sampler, save, requestPoint }, record.progress)
+    this.#writer = new ChainWriter({ ...options, signal, source, sampler, save, requestPoint }, record)
     // A predecessor's failure stands until this member has done better.
     if (record.isStuck) this.#errors.set('write', record.error!)
     signal.addEventListener('abort', () => {

@@ -1,12 +1,13 @@
 /**
  * A Timeline is the part of a destination that one cluster writes: a chain of segments, and a head that names the
- * newest one. This file owns their names and contents (docs/internals/archives.md).
+ * newest point. This file owns their names and contents (docs/internals/archives.md).
  *
  * Invariants:
  * 1. A segment's name contains its writer, so two writers never replace each other's segments.
  * 2. The names alone show which restore points exist, and which segments each of them needs.
  */
 import { Reader, Writer } from '../../base/codec.js'
+import { getOrCreate } from '../../base/get-or-create.js'
 import { formatDateMs, parseDateMs } from '../../base/runtime.js'
 import type { ObjectStore } from '../../objects/object-store.js'
 import { badArchive, type Envelope } from './envelope.js'
@@ -49,9 +50,11 @@ export interface Head {
   readonly last: SegmentInfo
   /** The retention no longer needs the segments before this one. */
   readonly keptFrom: number
+  /** When the timeline began, which its segments no longer show once some are deleted. */
+  readonly startedAtMs: number
 }
 
-export const headName = 'head'
+const headName = 'head'
 const segmentsPerDirectory = 1000
 const prefetchedSegments = 8
 const namePattern =
@@ -111,6 +114,23 @@ export class Timeline {
       if (segment !== undefined && segment.sequence >= from) segments.push(segment)
     }
     return segments
+  }
+
+  /** Selects the segments from the number `from` to `last`. Where a number has several, the next one's link decides. */
+  async chain(segments: readonly SegmentInfo[], from: number, last: SegmentInfo): Promise<SegmentInfo[]> {
+    const bySequence = new Map<number, SegmentInfo[]>()
+    for (const segment of segments) getOrCreate(bySequence, segment.sequence, () => []).push(segment)
+    const chain = [last]
+    for (let sequence = last.sequence - 1; sequence >= from; sequence--) {
+      let found = bySequence.get(sequence) ?? []
+      if (found.length > 1) {
+        const { previous } = await this.read(chain.at(-1)!)
+        found = found.filter((segment) => nameOf(segment) === previous)
+      }
+      if (found.length === 0) throw badArchive(this.describeMissing(sequence))
+      chain.push(found[0]!)
+    }
+    return chain.reverse()
   }
 
   async write(segment: SegmentInfo, { previous, point, pages }: SegmentContent): Promise<void> {

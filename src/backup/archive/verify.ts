@@ -8,7 +8,8 @@ import type { RestorablePeriod, TimelineReport, VerifyArchiveOptions } from '../
 import { RefusedError } from '../../base/errors.js'
 import { systemRuntime } from '../../base/runtime.js'
 import { signalOf } from '../backup.js'
-import { findTimelines, isUnreadable, type Listing, listTimeline } from './selection.js'
+import { isUnreadable } from './envelope.js'
+import { findTimelines, type Listing, listTimeline } from './selection.js'
 import { checkRestoreSource, maxSilenceMs } from './settings.js'
 import { isPoint, nameOf, type SegmentInfo } from './timeline.js'
 

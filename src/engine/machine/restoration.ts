@@ -50,9 +50,9 @@ export class Restoration {
     return record !== null && record.phase !== RestorePhase.done
   }
 
-  /** The id of the backup whose restore has started, in hexadecimal. */
+  /** The id of the backup whose restore is open, in hexadecimal. */
   get backupId(): string | undefined {
-    return this.#record === null ? undefined : Buffer.from(this.#record.id, 'latin1').toString('hex')
+    return this.isOpen ? Buffer.from(this.#record!.id, 'latin1').toString('hex') : undefined
   }
 
   /** Whether a restore has ended, so that the group has all keys of the backup. */

@@ -154,18 +154,22 @@ describe('the archive of a cluster', () => {
     await expectFailure(verifyBackup(site.to), 'BAD_BACKUP', /is missing/)
   })
 
-  scenario('passes from a member that cannot reach the destination to one that can', async (site) => {
+  scenario('passes from a member that cannot write to the destination only to one that can', async (site) => {
     await using opened = await openCluster(site, 2)
     const { node } = opened
     await nextPoint(node)
     let cutOff: unknown
-    site.intercept = (operation, _name, store) => {
-      if (operation === 'put') cutOff ??= store
-      return store === cutOff && outage()
+    const othersPuts: string[] = []
+    site.intercept = (operation, name, store) => {
+      if (operation !== 'put') return undefined
+      cutOff ??= store
+      return (store === cutOff || othersPuts.push(name) === 1) && outage()
     }
     await node.kv.put('a', '1')
     await until(() => /archiving to .* fails: the destination is down/.test(node.status().warnings!.join()))
     await nextPoint(node)
+    expect(othersPuts[1]).to.match(/probe$/)
+    expect(statusOf(node).lastGap).not.to.equal(null)
     expect(await restoredContent(site.to)).to.deep.equal(await contentOf(node.kv))
   })
 

@@ -82,6 +82,8 @@ describe('a restore from an archive', () => {
     await site.write('b')
     await using store = await openLocal({ location, restoreFrom: site.to })
     expect(store.restored).to.include({ pointAtMs: at })
+    expect(site.warnings.join()).to.match(/with which it began/)
+    await expectFailure(store.restore(site.to), 'NOT_EMPTY', /has keys already/)
     expect(await contentOf(store.kv)).to.deep.equal(content)
   })
 
@@ -95,6 +97,15 @@ describe('a restore from an archive', () => {
     expect(await restoredContent({ from: site.to, cluster: clusterId })).to.deep.equal(content)
     expect(await restoredContent({ from: site.to, at })).to.deep.equal(content)
     await expectFailure(verifyBackup({ from: site.to, cluster: 'shop' }), 'INVALID_ARGUMENT', new RegExp(clusterId))
+  })
+
+  scenario('does not take a rehearsal for a time that production has pruned', async (site) => {
+    await using production = await site.open({ retentionMs: 1000 })
+    await nextPoint(production)
+    const { at } = await site.write('rehearsed', {}, 'rehearsal')
+    const isPruned = async () => (await verifyArchive(site.to)).some(({ periods }) => (periods[0]?.fromMs ?? 0) > at)
+    await until(() => nextPoint(production).then(isPruned))
+    await expectFailure(verifyBackup({ from: site.to, at }), 'AMBIGUOUS_ARCHIVE')
   })
 
   scenario('fails for every object that is missing, changed, cut short or swapped, as does verify', async (site) => {
@@ -158,7 +169,12 @@ describe('an encrypted archive', () => {
     const { content, status } = await site.write('confidential', { encryptionKey: key })
     for (const file of site.files()) expect(readFileSync(file, 'latin1')).not.to.include('confidential')
     expect(status.isEncrypted).to.equal(true)
-    for (const encryptionKey of [`\ufeff${key.toString('hex')}\r\n`, key.toString('base64'), [other, key]])
+    for (const encryptionKey of [
+      `\ufeff${key.toString('hex')}\r\n`,
+      key.toString('base64'),
+      [other, key],
+      `${other.toString('hex')}\n${key.toString('hex')}`,
+    ])
       expect(await restoredContent({ from: site.to, encryptionKey })).to.deep.equal(content)
     await expectFailure(verifyBackup(site.to), 'WRONG_KEY', /is encrypted/)
     await expectFailure(verifyBackup({ from: site.to, encryptionKey: other }), 'WRONG_KEY', /another key/)

@@ -134,6 +134,23 @@ describe('the archive of a local store', () => {
       expect(site.warnings.join()).to.match(/has a gap/)
     })
 
+  scenario(
+    'leaves one spare segment while its head is refused, and does not take that for a lost one',
+    async (site) => {
+      let refusals = 0
+      site.intercept = (operation, name) => operation === 'put' && name.endsWith('head') && ++refusals < 5 && outage()
+      await using store = await site.open()
+      await nextPoint(store)
+      await store.close()
+      const twins = site.files().filter((file) => file.includes('/001-'))
+      expect(twins).to.have.length(2)
+      expect((await site.write('a')).status.lastGap).to.equal(null)
+      rmSync(twins[1]!)
+      const { content } = await site.write('b')
+      expect(await restoredContent(site.to)).to.deep.equal(content)
+    },
+  )
+
   scenario('is not continued by a copy of the store, nor by the store after a reset to that copy', async (site) => {
     const path = (name: string) => join(site.directory, name)
     await site.write('a')
@@ -197,7 +214,10 @@ describe('the schedule of an archive', () => {
   })
 
   it('takes a new base for many changes or segments, but not for the age of an unchanged store', () => {
-    const progress = { ...newProgress('', '', 0), base: { from: 1, bytes: 1e8, startedAtMs: 0, cursors: [] } }
+    const progress = {
+      ...newProgress('', '', 0),
+      base: { from: 1, digest: 0, bytes: 1e8, startedAtMs: 0, cursors: [] },
+    }
     const isDue = (change: object, nowMs = 0) => needsCopy({ ...progress, ...change }, 1000, nowMs)
     expect([isDue({}, 1e9), isDue({ changeBytes: 1e8 }), isDue({ sequence: 20_000 })]).not.to.include(true)
     expect([isDue({ changeBytes: 1 }, 501), isDue({ changeBytes: 3e8 }), isDue({ sequence: 21_000 })]).not.to.include(

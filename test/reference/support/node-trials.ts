@@ -18,6 +18,8 @@ import {
   recoverToBackup,
   type Store,
   salvageLocal,
+  verifyArchive,
+  verifyBackup,
 } from '../../../src/index.js'
 import { Queue } from '../../../src/queue/index.js'
 import { statusHandler } from '../../../src/status/index.js'
@@ -26,6 +28,8 @@ import { MemoryNetwork } from '../../../src/transport/memory.js'
 import { tcp } from '../../../src/transport/tcp.js'
 import { collect, type Fixture } from '../../base/options/fixture.js'
 import { memoryDatabases } from '../../support/memory-database.js'
+import { credentials } from '../../support/s3-server.js'
+import { withWarnings } from '../../support/warnings.js'
 import { ownJobs, runJob } from './job-trials.js'
 import { each, minuteMs, newName, newPath, nothing, type Options, type Trials } from './trial.js'
 
@@ -124,7 +128,45 @@ const openSamples = (f: Fixture) => ({
   clusterId: [f.node.status().clusterId],
   jobs: [ownJobs],
   restoreFrom: ['a new backup'],
+  archive: [{ to: newPath(f) }],
 })
+
+/** Writes an archive, and returns the options with its location and its cluster in place of their samples. */
+async function withArchive({ from: _, ...options }: Options, f: Fixture): Promise<Options> {
+  const [from, { encryptionKey }] = [newPath(f), options]
+  await useDisk(openLocal, { archive: { to: from, encryptionKey } }, f)
+  const { clusterId } = (await verifyArchive(from, { encryptionKey }))[0]!
+  return { ...options, from, ...(options.cluster && { cluster: clusterId }), ...(options.at && { at: new Date() }) }
+}
+
+/** Uses an `s3://` URL whose server refuses all requests. */
+async function useS3(options: Options, use: (from: string, s3: Options) => Promise<unknown>): Promise<void> {
+  const server = createServer((_request, response) => response.writeHead(403, { connection: 'close' }).end())
+  await once(server.listen(0, '127.0.0.1'), 'listening')
+  const endpoint = `http://127.0.0.1:${(server.address() as AddressInfo).port}`
+  const s3 = { ...options, endpoint, credentials: options.credentials ?? credentials }
+  const outcome = await use('s3://backups/shop', s3)
+    .catch(String)
+    .finally(() => server.close())
+  expect(outcome).to.match(/HTTP 403/)
+}
+
+const accessSamples = { encryptionKey: ['ab'.repeat(32)], s3: [{}] }
+const startFrom = (restoreFrom: Options, f: Fixture) => useDisk(openMember, { bootstrap: { restoreFrom } }, f)
+
+const sourceTrial = (use: (source: Options, f: Fixture) => Promise<unknown>): Trials[string] => ({
+  samples: () => ({ ...each('from at cluster', 'of a new archive'), ...accessSamples }),
+  run: async (options, f) =>
+    options.s3 ? useS3({}, (from, s3) => use({ from, s3 }, f)) : use(await withArchive(options, f), f),
+})
+
+/** Resolves to the archiver's error. */
+async function archiveOnce(archive: Options, f: Fixture): Promise<string | null> {
+  const store = await openLocal({ location: newPath(f), archive })
+  await withWarnings('QUORATE_ARCHIVE', () => store.close())
+  return store.archive!.error
+}
+
 const isTimer = (options: Options) => Object.keys(options).some((name) => name.endsWith('Ms'))
 const expired = { requestTimeoutMs: /TIMEOUT|within 0 ms/, openTimeoutMs: /within 0 ms/ }
 
@@ -199,6 +241,20 @@ export const nodeTrials: Trials = {
     async run(options, f) {
       const bootstrap = { groups: 1, shards: 1024, ...(await withBackup(options, f)) }
       await (options.groups ? simulate({ bootstrap }, useStore) : useDisk(openMember, { bootstrap }, f))
+    },
+  },
+  'Options in bootstrap.restoreFrom': sourceTrial(startFrom),
+  'The source of restore and verifyBackup': sourceTrial((source) => verifyBackup(source)),
+  verifyArchive: sourceTrial(({ from, ...options }) => verifyArchive(from, options)),
+  'Options in bootstrap.restoreFrom.s3': {
+    samples: () => ({ endpoint: ['a new server'], region: ['auto'], credentials: [credentials, () => credentials] }),
+    run: (options, f) => useS3(options, (from, s3) => startFrom({ from, s3 }, f)),
+  },
+  'Options in archive': {
+    samples: (f) => ({ to: [newPath(f)], retentionMs: [minuteMs], intervalMs: [1000], ...accessSamples }),
+    async run(options, f) {
+      if (options.s3) await useS3({}, (to, s3) => archiveOnce({ to, s3 }, f))
+      else expect(await archiveOnce({ to: newPath(f), ...options }, f)).to.equal(null)
     },
   },
   'openNode for a client': {
