@@ -12,6 +12,7 @@ import { inBackground } from '../base/background.js'
 import { Reader } from '../base/codec.js'
 import { CorruptionError, UnavailableError } from '../base/errors.js'
 import type { Runtime } from '../base/runtime.js'
+import { warnOnce } from '../base/warn-once.js'
 import { explainCorruption } from '../engine/local/corruption.js'
 import { type LocalEngine, localGroup } from '../engine/local/local-engine.js'
 import { checkSpace } from '../engine/service/space-gate.js'
@@ -119,8 +120,14 @@ export async function restoreLocalOnce(
   source: string | RestoreSource,
   runtime: Runtime,
 ): Promise<BackupSummary | undefined> {
-  if (engine.replica(localGroup)!.machine.restoration.isDone) return undefined
-  return withRestoreFrom(source, () => restoreLocal(engine, source, {}, runtime))
+  if (!engine.replica(localGroup)!.machine.restoration.isDone)
+    return withRestoreFrom(source, () => restoreLocal(engine, source, {}, runtime))
+  if (typeof source === 'object' && source.at !== undefined)
+    warnOnce(
+      'QUORATE_ARCHIVE',
+      `\`restoreFrom.at\` has no effect, because ${engine.location} has been restored already: remove the option, or use a new directory`,
+    )
+  return undefined
 }
 
 function allShards({ identity }: LocalEngine): number[] {

@@ -69,6 +69,8 @@ export interface ArchiveStatus {
   readonly isCopyingBase: boolean
   /** Why archiving fails at present, or null. */
   readonly error: string | null
+  /** The options in which this member differs from the archiver, and which would change if it took over. */
+  readonly differingOptions: readonly string[]
   /** The last gap, from the point before it to the point after it, which is null until a new base is complete. */
   readonly lastGap: { readonly fromMs: number; readonly toMs: number | null } | null
 }

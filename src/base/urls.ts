@@ -23,6 +23,6 @@ export interface S3Options {
   readonly credentials?: S3Credentials | (() => S3Credentials | Promise<S3Credentials>) | undefined
 }
 
-/** Whether a location is a URL of any scheme, and must therefore not be taken for a path. */
+/** Whether a location is meant as a URL, and must not be taken for a path. An environment file may keep quotes. */
 export const isUrl = (location: unknown): boolean =>
-  typeof location === 'string' && /^(?:[a-z][a-z\d+.-]+:\/\/|s3:\/)/i.test(location)
+  typeof location === 'string' && /^(?:[a-z][a-z\d+.-]+:\/\/|[\s"']*s3:\/)/i.test(location)

@@ -26,7 +26,7 @@ export function s3SettingsOf(url: string, options: S3Options = {}): S3Settings {
   const [, bucket, key = ''] = /^s3:\/\/(\w[\w.-]*)(?:\/(.*))?$/is.exec(url) ?? []
   if (bucket === undefined)
     throw new InvalidArgumentError(
-      'Expected a path, or a URL of the form s3://BUCKET/NAME. The endpoint and the credentials belong in AWS_ENDPOINT_URL, AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY',
+      'Expected a path, or a URL of the form s3://BUCKET/NAME, without quotes. The endpoint and the credentials belong in AWS_ENDPOINT_URL, AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY',
     )
   // HTTP clients and proxies would resolve such parts, and reach another object.
   if (/(?:^|\/)\.\.?(?:\/|$)|^\/|\/\//.test(key) || !key.isWellFormed())

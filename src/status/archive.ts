@@ -23,6 +23,17 @@ export function archiveWarnings(archive: ArchiveStatus | undefined): string[] {
   return [...warnings, `the archive has a gap from ${formatDateMs(lastGap.fromMs)} until ${end}`]
 }
 
+/** Describes the members that could not continue the archive as it is. */
+export function standbyWarnings(
+  members: readonly { readonly id: string; readonly archive?: ArchiveStatus }[],
+): string[] {
+  if (members.every(({ archive }) => archive === undefined)) return []
+  return members.flatMap(({ id, archive }) => {
+    if (archive === undefined) return [`${id} lacks the option archive, so it cannot take over the archiving`]
+    return archive.differingOptions.map((name) => `${id} has another archive.${name} than the archive in use`)
+  })
+}
+
 /** Returns the report of the member that knows the latest point. */
 export function mergeArchives(reports: readonly ArchiveStatus[]): ArchiveStatus | undefined {
   const [latest] = reports.toSorted((a, b) => (b.lastPointAtMs ?? 0) - (a.lastPointAtMs ?? 0) || b.ageMs - a.ageMs)

@@ -18,7 +18,7 @@ import type { ClusterMap } from '../shard/map/cluster-map.js'
 import type { ClusterContext } from '../shard/router.js'
 import type { RequestMessenger } from '../transport/rpc/messenger.js'
 import { askNode } from '../transport/rpc/node-context.js'
-import { archiveProblems, archiveWarnings, mergeArchives } from './archive.js'
+import { archiveProblems, archiveWarnings, mergeArchives, standbyWarnings } from './archive.js'
 import { contactWarnings, linkWarnings } from './broken-links.js'
 import { certificateProblems, certificateWarnings } from './certificates.js'
 import { checkProblems, mergeChecks, storageWarnings } from './corruption.js'
@@ -285,7 +285,11 @@ function findingsOfCluster(
   const shared = [...(restoring.length > 0 ? [describeRestore(restoring)] : []), ...shortage.problems]
   const problems = [...shared, ...checkProblems(checks)]
   const reports = nodes.flatMap(({ status }) => status ?? [])
-  const warnings = [...shortage.warnings, ...linkWarnings(own.role === 'client' ? [...reports, own] : reports)]
+  const warnings = [
+    ...shortage.warnings,
+    ...standbyWarnings(reports),
+    ...linkWarnings(own.role === 'client' ? [...reports, own] : reports),
+  ]
   for (const { id, status, silence, isForbidden, drain, holdsNothing } of nodes) {
     if (drain !== undefined) warnings.push(`${id}: ${describeDrain(drain)}`)
     if (status === null && !isForbidden) warnings.push(...contactWarnings(id, reports))

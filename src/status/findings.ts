@@ -10,7 +10,7 @@ import { messageOf } from '../base/errors.js'
 import { nameGroups } from '../cluster/peer-status.js'
 import type { DiskFault } from '../engine/disk-watch.js'
 import type { ClusterMap } from '../shard/map/cluster-map.js'
-import { archiveProblems, archiveWarnings } from './archive.js'
+import { archiveProblems, archiveWarnings, standbyWarnings } from './archive.js'
 import { linkWarnings } from './broken-links.js'
 import { certificateProblems, certificateWarnings } from './certificates.js'
 import { checkProblems, storageWarnings } from './corruption.js'
@@ -141,7 +141,12 @@ export function findingsOf(facts: NodeFacts, map: ClusterMap): Findings {
   ]
   return {
     problems: [...new Set(problems)],
-    warnings: [...ownWarnings(facts), ...archiveWarnings(facts.archive), ...shortage.warnings],
+    warnings: [
+      ...ownWarnings(facts),
+      ...archiveWarnings(facts.archive),
+      ...standbyWarnings([facts]),
+      ...shortage.warnings,
+    ],
   }
 }
 

@@ -110,8 +110,17 @@ export class Archiver {
       ageMs: Math.max(Math.ceil(this.#runtime.wallClockMs() - sinceMs), 0),
       isCopyingBase: progress !== undefined && (progress.base === null || progress.copy !== null),
       error: this.#error ?? error,
+      differingOptions: this.#record === undefined ? [] : this.#differencesFrom(this.#record),
       lastGap: progress?.lastGap ?? null,
     }
+  }
+
+  #differencesFrom({ to, retentionMs, progress }: ArchiveRecord): string[] {
+    return [
+      ...(to === this.#store.location ? [] : ['to']),
+      ...(retentionMs === `${this.#settings.retentionMs}` ? [] : ['retentionMs']),
+      ...(progress.keyId === this.#envelope.keyId ? [] : ['encryptionKey']),
+    ]
   }
 
   /**
@@ -184,7 +193,7 @@ export class Archiver {
     const nowMs = this.#runtime.nowMs()
     if (!record?.archiver || record.archiver === this.#archived.nodeId) return true
     // A stuck archiver has points in its queue, which a takeover would lose.
-    if (this.#isClosing) return !record.isClosing && !record.isStuck && record.to === this.#store.location
+    if (this.#isClosing) return !record.isClosing && !record.isStuck && this.#differencesFrom(record).length === 0
     if (nowMs - this.#workingAtMs > stuckAfterMs) {
       if (this.#probe === 'passed') return true
       if (this.#probe === 'none') inBackground(this.#probeDestination())
@@ -213,7 +222,13 @@ export class Archiver {
     const [runtime, store, envelope] = [this.#runtime, this.#store, this.#envelope]
     const newTimeline = () => `${clusterId()}-${Buffer.from(runtime.randomBytes(4)).toString('hex')}`
     const progress = this.#record?.progress ?? newProgress(newTimeline(), envelope.keyId, runtime.wallClockMs())
-    const claim = { origin: this.#origin, archiver: nodeId, isClosing: this.#isClosing, progress }
+    const claim = {
+      origin: this.#origin,
+      archiver: nodeId,
+      retentionMs: `${this.#settings.retentionMs}`,
+      isClosing: this.#isClosing,
+      progress,
+    }
     const record = { to: store.location, error: null, isStuck: false, ...this.#record, ...claim }
     await this.#write(record)
     onNotice('info', `archiving to ${store.location}`, { code: 'ARCHIVE_PROGRESS' })

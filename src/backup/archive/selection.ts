@@ -6,6 +6,7 @@
  * 2. It never returns an earlier point in place of one that may have been lost.
  */
 import { createHash } from 'node:crypto'
+import { basename } from 'node:path'
 import type { RestoreSource } from '../../base/archive-types.js'
 import { InvalidArgumentError, RefusedError } from '../../base/errors.js'
 import { formatDateMs, systemRuntime } from '../../base/runtime.js'
@@ -14,7 +15,7 @@ import { warnOnce } from '../../base/warn-once.js'
 import { backupIdBytes } from '../../kv/codec/restore-entry.js'
 import { openObjectStore } from '../../objects/open.js'
 import { badArchive, Envelope, isUnreadable } from './envelope.js'
-import { keysOf, maxSilenceMs } from './settings.js'
+import { keysOf, maxSilenceMs, timelinePattern } from './settings.js'
 import { type Head, isPoint, nameOf, type SegmentInfo, Timeline } from './timeline.js'
 
 export interface Listing {
@@ -34,6 +35,10 @@ export interface Selection extends Listing {
 export async function findTimelines(source: RestoreSource, signal: AbortSignal): Promise<Timeline[]> {
   const { from, cluster } = source
   const all = await Timeline.list(await openObjectStore(from, source.s3), new Envelope(keysOf(source)), signal)
+  if (all.length === 0 && timelinePattern.test(basename(from)))
+    throw new InvalidArgumentError(
+      `${from} is one timeline: name its parent, and pass \`cluster: '${basename(from)}'\``,
+    )
   if (all.length === 0)
     throw new InvalidArgumentError(
       `${from} ${isUrl(from) ? 'does not exist' : 'is a directory without an archive, or does not exist'}: name a backup file, or the destination of an archive`,
@@ -74,7 +79,7 @@ export function selectPoint(listings: readonly Listing[], atMs: number, backupId
   }
   // A new cluster that waits to be restored into has a timeline too.
   const used = listings.filter(({ points }) => points.some(({ kind }) => kind !== 'empty'))
-  const [best] = (used.length > 0 ? used : listings)
+  const [best, older] = (used.length > 0 ? used : listings)
     .flatMap((listing) => lastPointOf(listing, atMs))
     .sort((left, right) => right.point.atMs - left.point.atMs)
   for (const listing of listings) if (listing.timeline !== best?.timeline) checkHead(listing, best, atMs)
@@ -87,14 +92,21 @@ export function selectPoint(listings: readonly Listing[], atMs: number, backupId
   )
   if (rivals.length > 0)
     throw new InvalidArgumentError(
-      `Several clusters wrote to the archive at the same time: choose one with \`cluster\`. ${[best, ...rivals].map(describe).join('; ')}`,
+      `Several clusters wrote to the archive at the same time, or one had a point in the last two minutes and may still run: choose one with \`cluster\`. ${[best, ...rivals].map(describe).join('; ')}`,
       'AMBIGUOUS_ARCHIVE',
     )
   const loss = best.point.atMs === atMs ? undefined : findLossAfter(best, atMs)
-  if (loss === undefined) return best
-  throw badArchive(
-    `${loss}, so a later restore point may be lost. To restore the last one before that, pass \`at: '${formatDateMs(best.point.atMs)}'\``,
-  )
+  if (loss !== undefined)
+    throw badArchive(
+      `${loss}, so a later restore point may be lost. To restore the last one before that, pass \`at: '${formatDateMs(best.point.atMs)}'\``,
+    )
+  // The newer one may be a rehearsal, or a store that has lost its volume.
+  if (older !== undefined)
+    warnOnce(
+      'QUORATE_ARCHIVE',
+      `the newest of several timelines is used: ${describe(best)}. To restore another, name it as the cluster: ${describe(older)}`,
+    )
+  return best
 }
 
 function lastPointOf(listing: Listing, atMs: number): Selection[] {

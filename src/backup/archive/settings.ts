@@ -11,6 +11,7 @@ import { describe } from '../../base/options/messages.js'
 import { enclosingPaths, realPathOf, refuseReservedPath } from '../../base/owned-paths.js'
 import { formatDateMs, parseDateMs } from '../../base/runtime.js'
 import { isUrl } from '../../base/urls.js'
+import { warnOnce } from '../../base/warn-once.js'
 import { s3SettingsOf } from '../../objects/s3-settings.js'
 
 export const defaultRetentionMs = 7 * 86_400_000
@@ -36,7 +37,15 @@ export function checkArchiveOptions(options: ArchiveOptions, location: string): 
     throw new InvalidArgumentError(
       `Expected \`intervalMs\` to be between ${minIntervalMs} and ${idleIntervalMs}, got ${intervalMs}`,
     )
+  const variable = Object.keys(process.env).find((name) => /^QUORATE_ARCHIVE_\w*KEY/.test(name) && process.env[name])
+  if (variable !== undefined && options.encryptionKey === undefined)
+    warnOnce(
+      'QUORATE_ARCHIVE',
+      `the archive is not encrypted, although ${variable} is set: a program needs \`encryptionKey\`, and a command QUORATE_ARCHIVE_KEY`,
+    )
   if (isUrl(to)) return
+  if (to.split(/[/\\]/).includes('~'))
+    throw new InvalidArgumentError(`Only a shell expands the "~" in ${to}: give the full path of the archive`)
   if ([...enclosingPaths(to)].includes(realPathOf(location)))
     throw new InvalidArgumentError(`The archive ${to} would be lost with the data directory: choose a path outside it`)
   refuseReservedPath(to)
@@ -60,19 +69,24 @@ function checkAccess(location: string, access: ArchiveAccess): void {
 /** Returns no keys for an archive without encryption. */
 export function keysOf({ encryptionKey }: ArchiveAccess): Uint8Array[] {
   if (encryptionKey === undefined) return []
-  const keys = [encryptionKey]
-    .flat()
-    .flatMap<unknown>((key) => (typeof key === 'string' ? key.trim().split(/[\s,]+/) : [key]))
-    .map(decodeKey)
+  const keys = [encryptionKey].flat().flatMap(decodeKeys)
   if (keys.length > 0 && keys.every(({ length }) => length === keyBytes)) return keys
   throw new InvalidArgumentError(
     `Expected \`encryptionKey\` to be ${keyBytes} random bytes, in hexadecimal or base64: create it with "openssl rand -hex ${keyBytes}"`,
   )
 }
 
-function decodeKey(key: unknown): Uint8Array {
-  if (isBytes(key)) return Buffer.from(key)
-  const text = typeof key === 'string' ? key : ''
+/** Bytes of another length may be the content of a key file. */
+function decodeKeys(keys: unknown): Uint8Array[] {
+  if (isBytes(keys) && keys.length === keyBytes) return [Buffer.from(keys)]
+  const text = isBytes(keys) || typeof keys === 'string' ? Buffer.from(keys).toString() : ''
+  return text
+    .trim()
+    .split(/[\s,]+/)
+    .map(decodeKey)
+}
+
+function decodeKey(text: string): Uint8Array {
   if (/^[\da-f]{64}$/i.test(text)) return Buffer.from(text, 'hex')
   return Buffer.from(/^[\w+/-]{43}=?$/.test(text) ? text : '', 'base64')
 }

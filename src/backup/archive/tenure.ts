@@ -23,6 +23,8 @@ export interface ArchiveRecord {
   readonly archiver: string | null
   /** The destination that `progress` describes. */
   readonly to: string
+  /** The archiver's retention. It is a string, because JSON has no Infinity. */
+  readonly retentionMs: string
   /** Whether the archiver is storing its last point. */
   readonly isClosing: boolean
   /** Why the archiver fails, and whether that keeps it from storing segments. */

@@ -139,6 +139,17 @@ describe('a restore from an archive', () => {
     expect((await verifyArchive(site.to))[0]!.periods.map(({ toMs }) => toMs)).to.deep.equal([first.at])
   })
 
+  scenario('warns of other timelines, and of a time or a key that has no effect', async (site) => {
+    const { at } = await site.write('real')
+    process.env['QUORATE_ARCHIVE_KEY'] = 'unused'
+    await site.write('rehearsed', {}, 'rehearsal').finally(() => delete process.env['QUORATE_ARCHIVE_KEY'])
+    for (const time of [Date.now(), at])
+      await (
+        await openLocal({ location: join(site.directory, 'new'), restoreFrom: { from: site.to, at: time } })
+      ).close()
+    expect(site.warnings.join()).to.match(/is not encrypted.*newest of several timelines.*has been restored already/)
+  })
+
   scenario('refuses options that it would ignore', async (site) => {
     await using store = await site.open()
     const from = join(site.directory, 'file')
@@ -171,7 +182,7 @@ describe('an encrypted archive', () => {
     expect(status.isEncrypted).to.equal(true)
     for (const encryptionKey of [
       `\ufeff${key.toString('hex')}\r\n`,
-      key.toString('base64'),
+      Buffer.from(key.toString('base64')),
       [other, key],
       `${other.toString('hex')}\n${key.toString('hex')}`,
     ])
@@ -215,7 +226,14 @@ describe('an encrypted archive', () => {
     const endpoint = 'http://127.0.0.1:1'
     for (const archive of [
       ...['hunter2', '', [], { key: 'hunter2' }, null].map((encryptionKey) => ({ encryptionKey })),
-      ...['s3://id:hunter2@bucket/a', 's3:/bucket', '', join(site.directory, 'data/archive')].map((to) => ({ to })),
+      ...[
+        's3://id:hunter2@bucket/a',
+        's3:/bucket',
+        '"s3://bucket"',
+        join(site.directory, '~/archive'),
+        '',
+        join(site.directory, 'data/archive'),
+      ].map((to) => ({ to })),
       { to: 's3://bucket', s3: { endpoint, credentials: 'id:hunter2' } },
       { to: 's3://bucket', s3: { endpoint: 'http://id:hunter2@127.0.0.1:1' } },
       ...[{ retentionMs: 7 }, { retentionMs: Number.NaN }, { intervalMs: 5 }, { key: 'hunter2' }],
