@@ -51,7 +51,7 @@ async function open(name: string, isArchived: boolean) {
 /** The warm-up is longer than an interval, so the measured time has all the archiving of its own store, and no other. */
 async function measureWriters(): Promise<void> {
   const [plain, archived] = [await open('plain', false), await open('archived', true)]
-  for (const callers of [1, 64, 1024])
+  for (const callers of [1, 64])
     for (let round = 0; round < 3; round++) {
       const rates: number[] = []
       for (const [name, store] of Object.entries({ plain, archived })) {
@@ -94,7 +94,7 @@ async function measureGrowth(keys: number): Promise<void> {
 
 try {
   if (part === 'writers') await measureWriters()
-  else for (const keys of [200_000, 2_000_000]) await measureGrowth(keys)
+  else for (const keys of [100_000, 1_000_000]) await measureGrowth(keys)
 } finally {
   await workspace.close()
 }

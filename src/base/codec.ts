@@ -17,6 +17,8 @@ import { CorruptionError } from './errors.js'
 import { maxVarintBytes, writeVarint } from './varint.js'
 
 const maxSafe = Number.MAX_SAFE_INTEGER
+/** Up to this length, a loop copies a string faster than a call into Node.js does. */
+const maxLoopedLength = 24
 const utf8Encoder = new TextEncoder()
 const utf8Decoder = new TextDecoder('utf-8', { fatal: true, ignoreBOM: true })
 
@@ -78,7 +80,8 @@ export class Writer {
   /** Writes a string with one byte per code unit, without a length prefix. */
   latin1(text: string): this {
     this.reserve(text.length)
-    this.#length += this.#buffer.write(text, this.#length, 'latin1')
+    if (text.length > maxLoopedLength) this.#length += this.#buffer.write(text, this.#length, 'latin1')
+    else for (let at = 0; at < text.length; at++) this.#buffer[this.#length++] = text.charCodeAt(at)
     return this
   }
 

@@ -16,6 +16,8 @@ import type { WatchHistory } from './watch/history.js'
 
 const maxPageBytes = 1024 * 1024
 const maxPageChanges = 4096
+/** Reading a block costs as much as copying this many changes. A local store has many small ones. */
+const changesPerBlockRead = 12
 /** Flushes wait while entries are read, so these pages are shorter. */
 const maxPageEntries = 1024
 
@@ -46,7 +48,10 @@ export class ArchiveReader {
         count++
         return isWhole
       }
-      this.#history.visitBlocks(shard, after[at]!, (block) => block.visitEncoded(after[at]!, add))
+      this.#history.visitBlocks(shard, after[at]!, (block) => {
+        count += changesPerBlockRead
+        return block.visitEncoded(after[at]!, add)
+      })
       if (!isWhole || (revisions[at] !== until[at] && !isFull())) return null
     }
     return { revisions, records: writer.view() }

@@ -53,6 +53,18 @@ export function readChange(reader: Reader): Change {
 export function skipChange(reader: Reader): void {
   const kind = readKind(reader)
   reader.skipBytes()
+  skipAfterKey(reader, kind)
+}
+
+/** Passes over a change, and returns its key. */
+export function readChangeKey(reader: Reader): string {
+  const kind = readKind(reader)
+  const key = reader.latin1()
+  skipAfterKey(reader, kind)
+  return key
+}
+
+function skipAfterKey(reader: Reader, kind: number): void {
   if (kind === ChangeKind.delete) return
   reader.varint()
   if (kind === ChangeKind.putWithTtl) reader.varint()

@@ -238,13 +238,15 @@ describe('the schedule of an archive', () => {
 describe('NewestRecords', () => {
   it('keeps the newest record of each key through several levels of temporary files', async () => {
     const random = new SeededRandom(2)
-    const records = new NewestRecords(3000)
+    const records = new NewestRecords(30_000)
     const model = new Map<string, number[]>()
     for (let version = 1; version <= 3000; ) {
       const page = new Writer()
-      for (let left = 500; left > 0; left--, version++) {
+      for (let left = 10; left > 0; left--, version++) {
         const [key, revision] = [`key ${random.integer(0, 1000)}`, random.integer(1, 4)]
-        writeChangeHead(page.varint(revision), ChangeKind.put, key, { version, expiry: undefined }).text('value')
+        writeChangeHead(page.varint(revision), ChangeKind.put, key, { version, expiry: undefined }).bytes(
+          Buffer.alloc(2000),
+        )
         if (revision >= (model.get(key)?.[0] ?? 0)) model.set(key, [revision, version])
       }
       await records.add(page.view())
@@ -256,6 +258,6 @@ describe('NewestRecords', () => {
         found.push([key, revision, version].join())
       }
     await records.close()
-    expect(found.sort()).to.deep.equal([...model].map(String).sort())
+    expect(found).to.deep.equal([...model].map(String).sort())
   })
 })

@@ -26,6 +26,7 @@ const formatVersion = 1
 const prefixLength = 3
 /** The number of events between two marks. */
 const eventsPerMark = 32
+const minMarkedBytes = 2048
 
 /** A seek point between two events. */
 interface Mark {
@@ -93,6 +94,8 @@ export class HistoryBlock implements StateRecord {
     joined.#encoded.varint(next.first + reader.varint() - this.#last)
     const shift = joined.#encoded.length - reader.position
     joined.#encoded.raw(reader.raw(reader.remaining))
+    // A local store extends a block with each flush, and would otherwise give every event a mark.
+    if (joined.#encoded.length < minMarkedBytes) return joined
     joined.#marks = [
       ...this.#marks,
       { before: this.#last, offset: bytes.length },

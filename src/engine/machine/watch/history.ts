@@ -46,6 +46,8 @@ export class ShardHistory {
   releasedRevision = 0
   /** The blocks created since the last flush started. The last one is still open. */
   recent: HistoryBlock[] = []
+  /** The last stored block, while it is small enough to be extended. That spares each flush a read. */
+  tail: HistoryBlock | undefined
   /** A poll is waiting for new events. */
   isWatched = false
   /** Events have been added since the last call of `takeWoken`. */
@@ -140,6 +142,7 @@ export class WatchHistory {
     this.#addStoredBytes(history, -history.storedBytes)
     this.#addBacklog(history, -history.backlogBlocks, -history.backlogBytes)
     history.agedRevision = history.releasedRevision = 0
+    history.tail = undefined
     return history.stored.splice(0)
   }
 
@@ -285,13 +288,14 @@ export class WatchHistory {
     const before = history.stored.at(-1)
     let merged = block
     if (before !== undefined && before.bytes < joinBytes && history.stored.length > history.backlogBlocks) {
-      merged = this.#block(shard, before.first).followedBy(block)
+      merged = (history.tail?.last === before.last ? history.tail : this.#block(shard, before.first)).followedBy(block)
       history.stored.pop()
       this.#addStoredBytes(history, -before.bytes)
     }
     const bytes = merged.sizeBytes + blockOverheadBytes
     history.stored.push({ first: merged.first, last: merged.last, bytes })
     this.#addStoredBytes(history, bytes)
+    history.tail = bytes < joinBytes ? merged : undefined
     store.set(blockKey(shard, merged.first), merged)
   }
 
@@ -419,10 +423,11 @@ function blocksUpTo(blocks: readonly StoredBlock[], revision: number): number {
 }
 
 function blockKey(shard: number, first: number): string {
-  const revision = Buffer.alloc(8)
-  revision.writeBigUInt64BE(BigInt(first))
-  return shardPrefix(shard, RecordType.history) + revision.toString('latin1')
+  return shardPrefix(shard, RecordType.history) + u32Text(Math.floor(first / 2 ** 32)) + u32Text(first >>> 0)
 }
+
+const u32Text = (value: number) =>
+  String.fromCharCode(value >>> 24, (value >>> 16) & 0xff, (value >>> 8) & 0xff, value & 0xff)
 
 /**
  * Returns the longest gapless sequence of blocks that ends just before revision `next`, in order. Other blocks can
