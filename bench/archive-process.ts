@@ -1,7 +1,7 @@
 /** A local store or a member for bench/archive.ts, which also reports its event loop delay and its peak memory. */
 import { readFileSync } from 'node:fs'
 import { monitorEventLoopDelay } from 'node:perf_hooks'
-import { type BootstrapOptions, openLocal, openNode } from 'quorate'
+import { type BootstrapOptions, openLocal, openNode, verifyBackup } from 'quorate'
 import { tcp } from 'quorate/transport/tcp'
 import { childArgument, serve } from '../scripts/child.js'
 import { type CellOptions, measure, type Operations, preload } from './load.js'
@@ -49,6 +49,7 @@ serve(
     status,
     preload: (keys: number) => preload(operations, keys),
     measure: (cell: CellOptions) => measure(operations, cell),
+    verify: (from: string) => verifyBackup(from),
     restore: (from: string) => ('cluster' in store ? store.cluster : store).restore(from),
     peaks(): Peaks {
       const result = { ...peaks, delayMs: delays.max / 1e6 }

@@ -51,7 +51,7 @@ async function open(name: string, isArchived: boolean) {
 /** The warm-up is longer than an interval, so the measured time has all the archiving of its own store, and no other. */
 async function measureWriters(): Promise<void> {
   const [plain, archived] = [await open('plain', false), await open('archived', true)]
-  for (const callers of [1, 64])
+  for (const callers of [1, 64, 1024])
     for (let round = 0; round < 3; round++) {
       const rates: number[] = []
       for (const [name, store] of Object.entries({ plain, archived })) {
@@ -82,9 +82,13 @@ async function measureGrowth(keys: number): Promise<void> {
   await phase('load', plain, () => plain.first.call('preload', keys))
   const archived = await open(`${keys}`, true)
   await phase('base copy beside 4 writers', archived, async () => {
+    // This waits for the election.
+    await archived.first.call('preload', 1)
     while ((await archived.first.call<ArchiveStatus>('status')).lastPointAtMs === null)
-      await archived.write({ callers: 4, keys, durationMs: 500 })
+      await archived.write({ callers: 4, keys, durationMs: 2000 })
   })
+  const idle = await open(`${keys}-idle`, false)
+  await phase('verifyBackup beside an empty store', idle, () => idle.first.call('verify', archived.to))
   const restored = await open(`${keys}-restored`, false)
   await phase('restore', restored, async () => {
     const { entries } = await restored.first.call<BackupSummary>('restore', archived.to)
