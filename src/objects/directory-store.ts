@@ -88,7 +88,8 @@ async function writeAtomically(path: string, content: Uint8Array): Promise<void>
   const partial = `${path}.${randomInt(2 ** 32)}.partial`
   const file = await open(partial, 'wx', 0o600)
   try {
-    await file.writeFile(content)
+    // `writeFile` would take a turn of the event loop for each 512 KiB.
+    for (let at = 0; at < content.length; ) at += (await file.write(content, at)).bytesWritten
     await syncFile(file)
     await file.close()
     await rename(partial, path)

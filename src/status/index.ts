@@ -1,4 +1,5 @@
 /** The entry point `quorate/status`: a cluster's status over HTTP. This file only re-exports. */
+export type { ArchiveStatus } from '../base/archive-types.js'
 export type { DiskSpaceStatus } from '../base/disk-space.js'
 export type { Durations } from '../base/histogram.js'
 export type { MemberId, NodeId } from '../base/node-id.js'

@@ -15,7 +15,7 @@ const entryPoints = Object.keys(exports).filter((path) => !path.endsWith('.json'
  */
 const notOptions = [
   // Results.
-  'ClusterStatus CorruptionError FailedReplica GroupCheck GroupEntry GroupMetrics GroupStatus JobInfo LockInspection',
+  'BackupSummary ClusterStatus CorruptionError FailedReplica GroupCheck GroupEntry GroupMetrics GroupStatus JobInfo LockInspection',
   'LevelDbBuild MeasuredStatus MemberMetrics MoveReport NodeEntry NodeStatus Operation ReplicaCheck ShardInfo TaskError',
   'ConditionFailedError CorruptFile NoticeFields',
   // Interfaces that an adapter implements, and the arguments that it receives.

@@ -43,6 +43,8 @@ const maxClockSkewMs = 15 * 60_000
 const minGapMs = 15_000
 /** A writer that is behind leaves out points, so that it catches up at least this many times faster than real time. */
 const catchUpFactor = 3
+/** After this long, storing a point matters more than short delays of the event loop. */
+const lateAfterMs = 1500
 /** A base copy gets this long between two points, so that it ends even if points are always waiting. */
 const minCopySliceMs = 500
 
@@ -199,7 +201,8 @@ export class ChainWriter {
 
   async #appendChanges(sample: Sample): Promise<void> {
     const progress = this.#progress
-    const changes = await this.#options.source.readChanges(progress.positions!, sample.point)
+    const isLate = this.#options.runtime.wallClockMs() - sample.atMs > lateAfterMs
+    const changes = await this.#options.source.readChanges(progress.positions!, sample.point, isLate)
     if (changes === null)
       return this.#startOver(withGap(progress), 'the store has no record of some changes since the last point')
     const { pages, positions, isComplete } = changes

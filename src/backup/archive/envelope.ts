@@ -19,7 +19,7 @@ const checksumBytes = 4
 const nonce = Buffer.alloc(12)
 const maxContentBytes = 256 * 1024 * 1024
 /** Each chunk costs a turn of the event loop, which a busy store makes slow. */
-const chunkSizeFor = (bytes: number) => Math.min(bytes + 1024, 2 * 1024 * 1024)
+const chunkSizeFor = (bytes: number) => Math.min(bytes + 1024, 16 * 1024 * 1024)
 
 const derive = (key: Uint8Array, salt: Uint8Array | string, purpose: string, bytes: number) =>
   Buffer.from(hkdfSync('sha256', key, salt, `quorate archive ${purpose}`, bytes))

@@ -23,6 +23,8 @@ import type { Point } from './timeline.js'
 const timeoutMs = 10_000
 /** A segment is complete at this size. */
 const segmentBytes = 4 * 1024 * 1024
+/** A segment takes some thirty turns of the event loop, and in each of them busy writers can add a megabyte. */
+const lateSegmentBytes = 8 * segmentBytes
 const maxParallelPages = 4
 
 type Response = ArchivePage & { readonly shards: readonly number[] }
@@ -71,7 +73,7 @@ export class StoreSource {
   }
 
   /** Reads one segment's worth of the changes that lead to a point. Resolves to null if the history lacks some. */
-  async readChanges(from: readonly number[], point: Point) {
+  async readChanges(from: readonly number[], point: Point, isLate: boolean) {
     const until = [...point.revisions]
     for (const [shard, revision] of point.resolved) until[shard] = Math.max(until[shard]!, revision)
     if (from.some((position, shard) => position > until[shard]!)) return null
@@ -79,11 +81,13 @@ export class StoreSource {
     for (let positions = from; ; ) {
       const behind = this.#shards.filter((shard) => positions[shard]! < until[shard]!)
       const isComplete = behind.length === 0
-      if (isComplete || sizeOf(pages) >= segmentBytes) return { pages, positions, isComplete }
+      if (isComplete || sizeOf(pages) >= (isLate ? lateSegmentBytes : segmentBytes))
+        return { pages, positions, isComplete }
       const responses = await this.#ask(behind, maxParallelPages, (shards) => ({
         form: ArchiveForm.changes,
         shards,
         after: select(positions, shards),
+        isLate,
         until: select(until, shards),
       }))
       if (responses.some(({ revisions }) => revisions.length === 0)) return null

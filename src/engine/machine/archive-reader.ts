@@ -15,6 +15,7 @@ import { readValueFields, type ValueRecord } from './records/value-record.js'
 import type { WatchHistory } from './watch/history.js'
 
 const maxPageBytes = 1024 * 1024
+const latePageBytes = 4 * maxPageBytes
 const maxPageChanges = 4096
 /** Reading a block costs as much as copying this many changes. A local store has many small ones. */
 const changesPerBlockRead = 12
@@ -31,11 +32,11 @@ export class ArchiveReader {
   }
 
   /** Returns null if the history, which must be loaded, cannot provide the changes. */
-  changes({ shards, after, until }: Required<ArchiveRequest>): Partial<ArchivePage> | null {
+  changes({ shards, after, until, isLate }: Required<ArchiveRequest>): Partial<ArchivePage> | null {
     const writer = new Writer(4096)
     const revisions = [...after]
     let count = 0
-    const isFull = () => count >= maxPageChanges || writer.length >= maxPageBytes
+    const isFull = () => count >= maxPageChanges || writer.length >= (isLate ? latePageBytes : maxPageBytes)
     for (const [at, shard] of shards.entries()) {
       if (isFull()) break
       let isWhole = true

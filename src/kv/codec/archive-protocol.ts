@@ -1,7 +1,7 @@
 /** The requests with which an archiver reads a group (docs/internals/archives.md). They need protocol version 4. */
 import { Reader, Writer } from '../../base/codec.js'
 import { CorruptionError } from '../../base/errors.js'
-import { readNumbers, writeNumbers } from './commit-step.js'
+import { readFlag, readNumbers, writeNumbers } from './commit-step.js'
 
 /**
  * - `hold` keeps the history after `after`, or after the current revisions if that is empty, and returns the latter.
@@ -18,6 +18,8 @@ export interface ArchiveRequest {
   readonly reader?: number
   readonly after?: readonly number[]
   readonly until?: readonly number[]
+  /** Asks for a larger page of changes, because the archiver is behind. */
+  readonly isLate?: boolean
   /** A latin1 string. */
   readonly from?: string
 }
@@ -32,8 +34,8 @@ export interface ArchivePage {
 }
 
 export function encodeArchiveRequest(request: ArchiveRequest): Uint8Array {
-  const { form, shards, reader = 0, after = [], until = [], from = '' } = request
-  const writer = new Writer().u8(form).varint(reader)
+  const { form, shards, reader = 0, after = [], until = [], from = '', isLate = false } = request
+  const writer = new Writer().u8(form).u8(Number(isLate)).varint(reader)
   for (const list of [shards, after, until]) writeNumbers(writer, list)
   return writer.varint(from.length).latin1(from).finish()
 }
@@ -41,14 +43,14 @@ export function encodeArchiveRequest(request: ArchiveRequest): Uint8Array {
 /** Throws CorruptionError `MALFORMED`. */
 export function readArchiveRequest(payload: Uint8Array): Required<ArchiveRequest> {
   const input = new Reader(payload)
-  const [form, reader] = [input.u8(), input.varint()]
+  const [form, isLate, reader] = [input.u8(), readFlag(input), input.varint()]
   const [shards, after, until] = [readNumbers(input), readNumbers(input), readNumbers(input)]
   const from = input.latin1()
   input.end()
   const isComplete = form !== ArchiveForm.changes || (after.length === shards.length && until.length === shards.length)
   if (form < ArchiveForm.hold || form > ArchiveForm.entries || !isComplete)
     throw new CorruptionError('The archive request is not valid', 'MALFORMED')
-  return { form, reader, shards, after, until, from }
+  return { form, isLate, reader, shards, after, until, from }
 }
 
 export function writeArchivePage(writer: Writer, { revisions = [], next = '', records }: Partial<ArchivePage>): Writer {

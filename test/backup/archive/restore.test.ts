@@ -5,8 +5,13 @@ import { basename, join, relative } from 'node:path'
 import { inspect } from 'node:util'
 import { crc32 } from 'node:zlib'
 import { expect } from 'chai'
+import { Envelope } from '../../../src/backup/archive/envelope.js'
 import { timeOf } from '../../../src/backup/archive/settings.js'
+import { Timeline } from '../../../src/backup/archive/timeline.js'
+import { Writer } from '../../../src/base/codec.js'
 import { openLocal, type Store, verifyArchive, verifyBackup } from '../../../src/index.js'
+import { ChangeKind, writeChangeHead } from '../../../src/kv/codec/change.js'
+import { DirectoryStore } from '../../../src/objects/directory-store.js'
 import { Queue } from '../../../src/queue/index.js'
 import { SeededRandom } from '../../../src/testing/seeded-random.js'
 import { failureOf, until } from '../../support/conditions.js'
@@ -34,6 +39,26 @@ describe('a restore from an archive', () => {
     await verifyBackup({ from: site.to, at: last + 3_600_000 })
     expect(site.warnings.join()).to.match(/no restore point near/)
   })
+
+  scenario(
+    'takes the later revisions that resolved a transaction of the point, but none between them',
+    async (site) => {
+      const timeline = new Timeline(
+        new DirectoryStore(site.to),
+        new Envelope([]),
+        '0123456789abcdef-01234567',
+        new AbortController().signal,
+      )
+      const page = new Writer()
+      for (const [at, key] of ['a', 'a', 'b'].entries())
+        writeChangeHead(page.varint(at + 1), ChangeKind.put, key, { version: 1, expiry: undefined }).text('x')
+      await timeline.write(
+        { sequence: 1, base: 1, atMs: 1000, kind: 'point', writer: '0'.repeat(12) },
+        { previous: null, pages: [page.view()], point: { revisions: [1], timesMs: [0], resolved: [[0, 3]] } },
+      )
+      expect(await restoredContent({ from: site.to, at: 1000 })).to.deep.equal(['a 1 1 x', 'b 1 3 x'])
+    },
+  )
 
   for (const origin of ['base copy', 'changes'])
     scenario(`keeps the TTLs, indexes and queue jobs of the ${origin}, and frees locks`, async (site) => {

@@ -79,7 +79,7 @@ describe('the archive of a local store', () => {
     await until(() => store.kv.put('~tick', '').then(() => isSampled))
     await until(() => store.archive!.ageMs > 3000)
     const at = Date.now()
-    await Promise.all(Array.from({ length: 12 }, (_, key) => store.kv.put(`${key}`, randomBytes(900_000))))
+    await Promise.all(Array.from({ length: 42 }, (_, key) => store.kv.put(`${key}`, randomBytes(900_000))))
     expect(store.archive).to.include({ lastPointAtMs, error: 'the destination is down' })
     site.intercept = undefined
     await nextPoint(store)

@@ -41,4 +41,23 @@ describe('mirrors and watches during an upgrade from 0.3.0', function () {
       await expectService()
     })
   })
+
+  it('leave a history that a member can read after it has returned to 0.3.0', async function () {
+    const old = await releasedBuild(this, releaseCommits['0.3.0'])
+    await ProxiedCluster.run(ids, async (cluster) => {
+      const bootstrap = { nodes: ids.map((id) => ({ id, address: cluster.addressOf(id) })) }
+      await Promise.all(ids.map((id) => cluster.start(id, id === 'a' ? currentBuild : old, { bootstrap })))
+      const client = await cluster.openClient()
+      await using snapshot = await client.kv.snapshot({ withCursor: true, ...patient })
+      await client.kv.put('key', 'value', { ttlMs: 600_000, ...patient })
+      await client.cluster.transfer(1, 'a', patient)
+      await client.cluster.checkStop('a', { wait: true, ...patient })
+      await cluster.stop('a')
+      const returned = await cluster.start('a', old, { bootstrap })
+      await client.cluster.transfer(1, 'a', patient)
+      await using watch = client.kv.watch({ cursor: snapshot.cursor! })
+      expect((await watch[Symbol.asyncIterator]().next()).value).to.include({ version: 1 })
+      expect(returned.status().corruption).to.include({ found: 0 })
+    })
+  })
 })
