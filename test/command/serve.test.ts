@@ -224,7 +224,8 @@ describe('the settings of quorate serve', () => {
     const values: Record<string, string> = { id: 'a', bootstrap: 'b', jobs: `job=${main}`, 'task-heap': '1.5G' }
     for (const name of serveFlags) values[name] = 'true'
     for (const name of Object.keys(serveOptions)) {
-      const base = name === 'seeds' ? { id: 'b', listen: '1' } : abc
+      const [leading] = /^(?:archive|restore)(?=-)/.exec(name) ?? []
+      const base = name === 'seeds' ? { id: 'b', listen: '1' } : { ...abc, ...(leading && { [leading]: 'path' }) }
       const value = values[name] ?? '77'
       const variable = `QUORATE_${name.toUpperCase().replaceAll('-', '_')}`
       const byFlag = settingsOf({ ...base, [name]: value }, { [variable]: 'overridden' }, false)
@@ -261,6 +262,7 @@ describe('the settings of quorate serve', () => {
       [{ ...abc, jobs: 'job=gone.mjs' }, {}, /--jobs to be NAME=FILE/],
       [{ id: 'a', bootstrap: '127.0.0.1:1' }, {}, /--bootstrap to be entries/],
       [{ id: 'a', listen: '1', seeds: '2', restore: 'file' }, {}, /--restore applies only to a new cluster/],
+      [abc, { QUORATE_ARCHIVE_RETENTION_MS: '1000' }, /QUORATE_ARCHIVE_RETENTION_MS needs --archive/],
       [abc, { QUORATE_GROUPS: 'two' }, /QUORATE_GROUPS to be an integer/],
       [abc, { QUORATE_INSECURE_ALLOW_REMOTE: 'no' }, /QUORATE_INSECURE_ALLOW_REMOTE to be true or false/],
     ] as const

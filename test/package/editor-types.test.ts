@@ -15,9 +15,9 @@ const entryPoints = Object.keys(exports).filter((path) => !path.endsWith('.json'
  */
 const notOptions = [
   // Results.
-  'BackupSummary ClusterStatus CorruptionError FailedReplica GroupCheck GroupEntry GroupMetrics GroupStatus JobInfo LockInspection',
+  'ClusterStatus CorruptionError FailedReplica GroupCheck GroupEntry GroupMetrics GroupStatus JobInfo LockInspection',
   'LevelDbBuild MeasuredStatus MemberMetrics MoveReport NodeEntry NodeStatus Operation ReplicaCheck ShardInfo TaskError',
-  'ConditionFailedError CorruptFile NoticeFields',
+  'BackupSummary ConditionFailedError CorruptFile NoticeFields',
   // Interfaces that an adapter implements, and the arguments that it receives.
   'DatabaseBatch',
   'Database DatabaseCopy DatabaseOptions DatabaseRange DatabaseReader Identity KV KvFixture MessengerFace Placement',

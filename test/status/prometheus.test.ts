@@ -1,6 +1,8 @@
 /** Tests the metrics and the example alert rules with Prometheus's own tool. This file needs `promtool` on the PATH. */
 import { spawnSync } from 'node:child_process'
-import { readFileSync } from 'node:fs'
+import { mkdtempSync, readFileSync, rmSync } from 'node:fs'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
 import { Writable } from 'node:stream'
 import { fileURLToPath } from 'node:url'
 import { expect } from 'chai'
@@ -39,12 +41,14 @@ describe('the scrapes of a cluster in use', () => {
   let cluster: TestCluster
   let client: Node
   let scrapes: string[]
+  let to: string
 
   before(async () => {
     authority = new Authority('metrics')
     let nodes = 0
     const transport = (address: string) => tcp({ listen: address, tls: authority.issue(`node:n${++nodes}`) })
-    cluster = await TestCluster.open(2, { transport, bootstrap: { groups: 1, replicas: 2 } })
+    to = mkdtempSync(join(tmpdir(), 'quorate-archive-'))
+    cluster = await TestCluster.open(2, { transport, node: { archive: { to } }, bootstrap: { groups: 1, replicas: 2 } })
     client = await cluster.openClient({ transport: tcp({ tls: authority.issue('node:client') }) })
     await new Queue(client.kv, 'a "quoted\\ name"\n1').add({})
     await failureOf(client.kv.put('k', 'v', { ifVersion: 1 }))
@@ -57,6 +61,7 @@ describe('the scrapes of a cluster in use', () => {
     await client?.close()
     await cluster?.close()
     authority?.close()
+    rmSync(to, { recursive: true, force: true, maxRetries: 3 })
   })
 
   it('pass `promtool check metrics`', () => {
