@@ -31,7 +31,7 @@ export interface ChainWriterOptions {
   readonly signal: AbortSignal
   readonly newTimeline: () => string
   readonly save: (progress: Progress) => Promise<void>
-  /** Has a point taken at once, and returns the first serial that is late enough. */
+  /** Requests a sample at once. Returns the serial of the first sample that begins after this call. */
   readonly requestPoint: () => number
   readonly onGap: (reason: string) => void
 }
@@ -47,9 +47,11 @@ const catchUpFactor = 3
 const lateAfterMs = 1500
 /** A base copy gets this long between two points, so that it ends even if points are always waiting. */
 const minCopySliceMs = 500
+/** Beside writers, a base copy pauses for this many times as long as it reads. */
+const copyPauseFactor = 3
 
 export class ChainWriter {
-  /** The first serial that ends the work, once the store is closing. */
+  /** Once the store is closing, the work ends with the first stored sample that has at least this serial. */
   closingSerial = Number.POSITIVE_INFINITY
   isFinished = false
   readonly #options: ChainWriterOptions
@@ -66,6 +68,7 @@ export class ChainWriter {
   /** The first serials that follow the start of the chain, and the end of the base copy's scan. */
   #chainSerial = 0
   #copySerial = 0
+  /** The sample whose changes are being stored, which may take several segments. */
   #sample: Sample | undefined
   #isCopyTurn = true
   /** Whether the last segment of changes had any, which shows that a base copy competes with writers. */
@@ -190,7 +193,7 @@ export class ChainWriter {
     const { pages, cursors } = await source.readEntries(copy.cursors, async () => {
       // Without a base there are no restore points, so only a later copy yields to writers.
       if (this.#isStoreBusy && this.#progress.base !== null)
-        await pause(runtime, Math.min(3 * (runtime.nowMs() - pageStartMs), minCopySliceMs), signal)
+        await pause(runtime, Math.min(copyPauseFactor * (runtime.nowMs() - pageStartMs), minCopySliceMs), signal)
       pageStartMs = runtime.nowMs()
       return pageStartMs - startMs < minCopySliceMs || (this.#sample === undefined && sampler.queue.length === 0)
     })

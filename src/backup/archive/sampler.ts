@@ -42,7 +42,7 @@ export class Sampler {
     this.#reader = this.#newReader()
   }
 
-  /** Makes the next step take a point even if nothing has changed. Returns the first serial that is late enough. */
+  /** Makes the next step take a point even if nothing has changed. Returns the serial of the next sample. */
   request(): number {
     this.#requestedSerial = this.#nextSerial
     return this.#nextSerial
