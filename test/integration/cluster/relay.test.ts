@@ -2,9 +2,11 @@
 import { randomBytes } from 'node:crypto'
 import { expect } from 'chai'
 import { Seams } from '../../../sim/nodes/seams.js'
+import { StoreSource } from '../../../src/backup/archive/store-source.js'
 import type { Node, QuorateError, Store } from '../../../src/index.js'
 import { RequestKind } from '../../../src/kv/codec/kv-protocol.js'
 import { defaultLimits } from '../../../src/kv/limits.js'
+import type { KvClient } from '../../../src/shard/client/kv-client.js'
 import { DirectChannel } from '../../../src/shard/client/request-channel.js'
 import { failureOf, until } from '../../support/conditions.js'
 import { ProxiedCluster, patient } from '../../support/proxied-cluster.js'
@@ -65,6 +67,10 @@ async function allowedCalls({ kv }: Node, prefix: string, admin: Node): Promise<
   return allowed
 }
 
+/** Sends an archiver's request, which no public method of a client does. */
+const holdHistory = ({ kv }: Node) =>
+  new StoreSource((kv as KvClient).requestContext, new AbortController().signal).hold(1, null)
+
 /** Runs a test in which `a` holds all data, and `b` can relay. */
 function withMembers(test: (cluster: ProxiedCluster, a: Node, b: Node) => Promise<void>): Promise<void> {
   const start = async (cluster: ProxiedCluster) => {
@@ -82,10 +88,14 @@ describe('requests through a relay', () => {
     withMembers(async (cluster, a, b) => {
       const tenant = await cluster.openClient({ secret: shop.secret })
       const readOnly = await cluster.openClient({ secret: reader.secret })
+      const unrestricted = await cluster.openClient({ secret })
       const check = async () => {
         expect(await allowedCalls(tenant, 'shop/', a)).to.deep.equal(Object.keys({ ...reads, ...writes }))
         expect(await allowedCalls(tenant, 'other/', a)).to.deep.equal([])
         expect(await allowedCalls(readOnly, 'other/', a)).to.deep.equal(Object.keys(reads))
+        await holdHistory(unrestricted)
+        for (const client of [tenant, readOnly])
+          expect(await failureOf(holdHistory(client))).to.have.property('code', 'NOT_ALLOWED')
         // These two share a request.
         const puts = await Promise.allSettled(['other/{tag}', 'shop/{tag}'].map((key) => tenant.kv.put(key, '')))
         expect(puts.map(({ status }) => status)).to.deep.equal(['rejected', 'fulfilled'])
