@@ -4,8 +4,9 @@
  * YCSB and the bank and, for a quorate node, `status` and those of its application (busy/application.ts).
  */
 
-import { openNode } from 'quorate'
-import { tcp } from 'quorate/transport/tcp'
+import * as quorate from 'quorate'
+import * as queue from 'quorate/queue'
+import * as transport from 'quorate/transport/tcp'
 import { childArgument, type Handlers, serve } from '../scripts/child.js'
 import type { EngineTuning } from '../src/engine/tuning.js'
 import type { Node } from '../src/node/node.js'
@@ -28,12 +29,14 @@ export type LoadProcessArgument =
   | { readonly system: 'redis'; readonly address: string }
   | {
       readonly system: 'quorate-client'
+      readonly build?: string | undefined
       readonly seeds: readonly string[]
       readonly secret?: string
       readonly requestTimeoutMs?: number
     }
   | {
       readonly system: 'quorate-node'
+      readonly build?: string | undefined
       readonly id: string
       readonly location: string
       readonly nodes: readonly { readonly id: string; readonly address: string }[]
@@ -66,6 +69,9 @@ export interface LoadProcessStatus {
 }
 
 const argument = childArgument<LoadProcessArgument>()
+const current = { ...quorate, ...queue, ...transport }
+const { openNode, tcp, Queue }: typeof current =
+  'build' in argument && argument.build !== undefined ? await import(argument.build) : current
 
 function openQuorate(options: Exclude<LoadProcessArgument, { address: string }>): Promise<Node> {
   const security = options.secret === undefined ? {} : { secret: options.secret }
@@ -186,7 +192,7 @@ if (argument.system === 'etcd') {
         return attempts
       },
     }),
-    ...queueHandlers(quorateQueues(kv)),
+    ...queueHandlers(quorateQueues(kv, Queue)),
     ...(argument.system === 'quorate-node' ? applicationHandlers(argument.location) : {}),
     status: (): LoadProcessStatus => {
       const { user, system } = process.cpuUsage()

@@ -12,8 +12,10 @@ import { loadavg } from 'node:os'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { Workspace } from '../scripts/workspace.js'
 import { formatBank, measureBank } from './bank/run.js'
+import { buildCommit } from './builds.js'
 import { formatBusy } from './busy/report.js'
 import { measureBusy } from './busy/run.js'
+import { compareCommits, formatComparison, slowerRows } from './compare.js'
 import { measureContention, measureOverload } from './contention/run.js'
 import { measureCheckpoints } from './copies.js'
 import { type ClusterCosts, countCosts, formatCosts } from './cost.js'
@@ -126,12 +128,11 @@ async function run(options: BenchOptions): Promise<void> {
       systems.push(
         await quorateSystem(workspace, options.groups, { name: 'secured', secret: randomBytes(32).toString('hex') }),
       )
+    for (const name of options.commits)
+      systems.push(await quorateSystem(workspace, options.groups, { name, build: await buildCommit(name, progress) }))
     for (const { peer, path } of programs) systems.push(await peerPrograms[peer].system(workspace, path))
     const cells =
-      (systems.length + 1 + (options.secured ? 1 : 0)) *
-      options.operations.length *
-      options.callers.length *
-      options.rounds
+      (2 * systems.length - programs.length) * options.operations.length * options.callers.length * options.rounds
     progress(
       `${cells} cells, about ${Math.ceil((cells * (options.seconds + options.warmUpSeconds + cooldownMs / 1000) + (1 + systems.length) * options.settleSeconds) / 60)} minutes; load average before the start: ${loadavg()[0]!.toFixed(2)}`,
     )
@@ -189,6 +190,15 @@ async function runBesideEtcd<Rows>(
 async function runAlone(options: BenchOptions, measure: typeof measureContention): Promise<void> {
   const format = (rows: string[][]) => alignColumns(rows).join('\n')
   await runBesideEtcd({ ...options, alone: true }, (workspace) => measure(workspace, options, progress), format)
+}
+
+async function runComparison(options: BenchOptions): Promise<void> {
+  const measure = async (workspace: Workspace) => {
+    const comparison = await compareCommits(workspace, options, progress)
+    if (slowerRows(comparison).length > 0) process.exitCode = 1
+    return comparison
+  }
+  await runBesideEtcd({ ...options, alone: true }, measure, formatComparison)
 }
 
 async function runQueue(options: BenchOptions): Promise<void> {
@@ -412,6 +422,7 @@ async function runTransfers(transfers: number, options: BenchOptions): Promise<v
 try {
   const options = parseOptions(process.argv.slice(2).filter((argument) => argument !== '--help'))
   if (process.argv.includes('--help')) console.log(usage)
+  else if (options.compare) await runComparison(options)
   else if (options.ycsb) await runYcsb(options)
   else if (options.bank) await runBesideEtcd(options, measureBank, formatBank)
   else if (options.overload) await runAlone(options, measureOverload)

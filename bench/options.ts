@@ -1,5 +1,6 @@
 /** The options of `npm run bench`. */
 import { parseArgs } from 'node:util'
+import { lastRelease, releaseCommits } from '../test/support/released-build.js'
 import type { OperationName } from './load.js'
 
 export const peerNames = ['etcd', 'etcd3', 'redis'] as const
@@ -39,6 +40,10 @@ export interface BenchOptions {
   readonly groups: number | undefined
   /** The other systems whose cells alternate with quorate's. */
   readonly peers: readonly Peer[]
+  /** The peers that are earlier commits of quorate. */
+  readonly commits: readonly string[]
+  /** Run all main workloads beside `commits` instead. */
+  readonly compare: boolean
   /** Adds a second quorate cluster whose connections are encrypted with a secret. */
   readonly secured: boolean
   readonly json: boolean
@@ -102,14 +107,17 @@ Measures throughput and latency. A cell is one system, one operation and one num
   --rounds N        runs per system; the table shows medians (default 1, or 3 with --peer or --secured)
   --groups N        Raft groups of the quorate cluster (default: that of openNode)
   --peer LIST       systems to alternate with, which must be installed: etcd (three members),
-                    etcd3 (etcd through the npm package etcd3), redis (one server, appendfsync always)
+                    etcd3 (etcd through the npm package etcd3), redis (one server, appendfsync always),
+                    or the hash of an earlier commit, from 0.2.0 on, which is built once
   --secured         alternate with a second quorate cluster whose connections are encrypted with a secret
   --json            print the results as JSON on the last line
 
 Each of these runs a different benchmark instead:
   --ycsb            YCSB's load phase and workloads A to F, in turn with etcd, which must be installed
                     (uses --groups, and by default --callers 64 --rounds 3 --seconds 2 --warm-up 0.5)
-  --records N       records of 1,000 bytes for --ycsb and --busy (default 300,000)
+  --compare         puts, gets, locks, transfers, jobs and YCSB, in turn with the commits in --peer or else the last
+                    release; fails if a row is slower (by default --rounds 5 --seconds 2)
+  --records N       records of 1,000 bytes for --ycsb, --compare and --busy (default 300,000)
   --bank            transfers between two of 100,000 accounts, and of 10, in turn with etcd
   --contention      transactions and updates on one key, from one process and from three, and on ranges
   --indexes         lookups, puts, builds and deletions with two indexes, beside the same without indexes
@@ -193,6 +201,7 @@ export function parseOptions(args: readonly string[]): BenchOptions {
       tables: text,
       records: text,
       parts: text,
+      compare: { type: 'boolean' },
       busy: { type: 'boolean' },
       ycsb: { type: 'boolean' },
       bank: { type: 'boolean' },
@@ -207,12 +216,20 @@ export function parseOptions(args: readonly string[]): BenchOptions {
       json: { type: 'boolean' },
     },
   })
-  const peers = (values.peer?.split(',') ?? []).map((name): Peer => {
-    const peer = peerNames.find((known) => known === name)
-    if (peer === undefined)
-      throw new Error(`Expected --peer to list ${peerNames.join(' and ')}, got ${JSON.stringify(name)}`)
-    return peer
-  })
+  const compare = values.compare ?? false
+  const named = values.peer?.split(',') ?? (compare ? [releaseCommits[lastRelease]] : [])
+  const commits = named.filter((name) => /^[0-9a-f]{7,40}$/.test(name))
+  if (compare && commits.length < named.length) throw new Error('With --compare, --peer may list only commits')
+  const peers = named
+    .filter((name) => !commits.includes(name))
+    .map((name): Peer => {
+      const peer = peerNames.find((known) => known === name)
+      if (peer === undefined)
+        throw new Error(
+          `Expected --peer to list ${peerNames.join(', ')} or hashes of commits, got ${JSON.stringify(name)}`,
+        )
+      return peer
+    })
   const operations = (values.ops ?? 'put,get').split(',').map((name): OperationName => {
     if (name !== 'put' && name !== 'get' && name !== 'lock')
       throw new Error(`Expected --ops to list put, get and lock, got ${JSON.stringify(name)}`)
@@ -232,13 +249,16 @@ export function parseOptions(args: readonly string[]): BenchOptions {
     return known
   })
   if (values.parts !== undefined && !busy) throw new Error('--parts applies only to --busy')
-  if (values.records !== undefined && !ycsb && !busy) throw new Error('--records applies only to --ycsb and --busy')
+  if (values.records !== undefined && !ycsb && !busy && !compare)
+    throw new Error('--records applies only to --ycsb, --compare and --busy')
   // A scan of 100 entries needs more keys than that.
   if (values.records !== undefined && busy) numberOption('records', values.records, 1000)
   if (values.alone !== undefined && !ycsb && !bank && !reports && !queue && !faults)
     throw new Error('--alone applies only to --ycsb, --bank, --reports, --queue and --faults')
+  if (named.length > 0 && (ycsb || bank || reports || queue || faults))
+    throw new Error('This benchmark has its own peer, and takes no --peer. For earlier commits, use --compare.')
   const hasPeer =
-    peers.length > 0 ||
+    named.length > 0 ||
     values.secured ||
     ycsb ||
     bank ||
@@ -259,16 +279,18 @@ export function parseOptions(args: readonly string[]): BenchOptions {
     busy: busy ? parts : undefined,
     alone: values.alone ?? false,
     records: integerOption('records', values.records ?? '300000'),
-    seconds: numberOption('seconds', values.seconds ?? (ycsb ? '2' : '5'), 0.1),
+    seconds: numberOption('seconds', values.seconds ?? (ycsb || compare ? '2' : '5'), 0.1),
     warmUpSeconds: numberOption('warm-up', values['warm-up'] ?? (ycsb ? '0.5' : '1'), 0),
     settleSeconds: numberOption('settle', values.settle ?? '20', 0.1),
     callers: (values.callers ?? (ycsb || bank || reports || queue ? '64' : '1,16,64,256'))
       .split(',')
       .map((count) => integerOption('callers', count)),
     operations,
-    rounds: integerOption('rounds', values.rounds ?? (hasPeer ? '3' : '1')),
+    rounds: integerOption('rounds', values.rounds ?? (compare ? '5' : hasPeer ? '3' : '1')),
     groups: values.groups === undefined ? undefined : integerOption('groups', values.groups),
     peers,
+    commits,
+    compare,
     secured: values.secured ?? false,
     json: values.json ?? false,
     scans: values.scans ?? false,

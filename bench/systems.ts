@@ -46,6 +46,8 @@ export interface QuorateSystem extends ReplicatedSystem {
 export interface QuorateOptions {
   /** It must be unique in the workspace. Default: `quorate`. */
   readonly name?: string
+  /** The result of `buildCommit`. Default: the current code. */
+  readonly build?: string
   /** Encrypts all traffic. */
   readonly secret?: string
   /** Whether the nodes run on worker threads. Default true. */
@@ -101,7 +103,7 @@ export async function quorateSystem(
   groups: number | undefined,
   options: QuorateOptions = {},
 ): Promise<QuorateSystem> {
-  const { name = 'quorate', secret, thread = true, requestTimeoutMs } = options
+  const { name = 'quorate', build, secret, thread = true, requestTimeoutMs } = options
   const timeout = requestTimeoutMs === undefined ? {} : { requestTimeoutMs }
   const security = secret === undefined ? {} : { secret }
   const addresses = await freeAddresses(memberNames.length)
@@ -113,6 +115,7 @@ export async function quorateSystem(
     const location = join(workspace.directory, `${name}-${id}`)
     return forkLoad(workspace, `${name}-${id}`, {
       system: 'quorate-node',
+      build,
       id,
       location,
       nodes,
@@ -129,6 +132,7 @@ export async function quorateSystem(
       members = await Promise.all(memberNames.map(startMember))
       client = await forkLoad(workspace, `${name}-client`, {
         system: 'quorate-client',
+        build,
         seeds: addresses,
         ...security,
         ...timeout,

@@ -7,9 +7,9 @@
  * 2. Each `find` occurs exactly once in its file. The build fails otherwise, so a new classic-level cannot drop a change.
  */
 
-export const leveldb = 'deps/leveldb/leveldb-1.20'
+import { after, before, database, leveldb, posix } from './edits.mjs'
 
-/** @type {{ file: string, find: string, replace: string }[]} */
+/** @type {import('./edits.mjs').Change[]} */
 export const changes = [
   // Verify every block that is read: data, indexes and filters, for reads and for compactions. `paranoid_checks` would
   // do part of this, but would also refuse to open a database whose last write was torn by a power failure.
@@ -30,16 +30,51 @@ export const changes = [
   // Do not map tables into memory. A mapped block can change after it was verified, an unreadable sector raises SIGBUS,
   // and a page fault reads hundreds of kilobytes for one block.
   {
-    file: `${leveldb}/util/env_posix.cc`,
+    file: posix,
     find: 'mmap_limit = sizeof(void*) >= 8 ? 1000 : 0;',
     replace: 'mmap_limit = 0;',
   },
+  // A child process would inherit every open table, and keep its disk space after it is deleted.
+  after(
+    posix,
+    '#include "util/env_posix_test_helper.h"\n',
+    `#define open(path, flags, ...) open(path, (flags) | O_CLOEXEC, ##__VA_ARGS__)
+#define fopen(path, mode) fopen(path, mode "e")
+`,
+  ),
+  // Syncing a file need not make its name durable, so the first sync of a log includes its directory.
+  before(posix, '  Status SyncDirIfManifest() {\n', '  bool is_listed_ = false;\n'),
+  {
+    file: posix,
+    find: '    if (basename.starts_with("MANIFEST")) {\n',
+    replace: `    const bool is_log = basename.size() > 4 && filename_.compare(filename_.size() - 4, 4, ".log") == 0;
+    if (basename.starts_with("MANIFEST") || (is_log && !is_listed_)) {
+      is_listed_ = true;
+`,
+  },
+  // CURRENT must never name a MANIFEST that a power failure can lose. So the first one is synced before it is named,
+  // and opening syncs the directory between replacing CURRENT and deleting the old files.
+  after(database, '    s = log.AddRecord(record);\n', '    if (s.ok()) s = file->Sync();\n'),
+  before(
+    database,
+    '  if (s.ok()) {\n    impl->DeleteObsoleteFiles();\n',
+    '  if (s.ok()) s = impl->logfile_->Sync();\n',
+  ),
   // A get never triggers a compaction. Its Bloom filters make passing through a table cheap, and every put makes a get,
   // so LevelDB's rule would merge each new table down to the last level.
   {
-    file: `${leveldb}/db/db_impl.cc`,
+    file: database,
     find: 'if (have_stat_update && current->UpdateStats(stats)) {',
     replace: 'if (false) {',
+  },
+  // A block enters the cache on about one miss in eight. Blocks that are read often still get in, and reads over much
+  // more data than it holds reuse one buffer, which stays in the processor's cache.
+  {
+    file: `${leveldb}/table/table.cc`,
+    find: '          if (contents.cachable && options.fill_cache) {\n',
+    replace: `          static thread_local uint32_t misses = 0;
+          if (contents.cachable && options.fill_cache && (misses += 0x9e3779b9) >> 29 == 0) {
+`,
   },
   // Iterators still trigger compactions by the bytes that they pass. A deleted key counts as a whole block, so that the
   // front of a queue is compacted once stepping over it has cost about as much as the compaction.
@@ -58,13 +93,13 @@ export const changes = [
   // A flushed write buffer skips the levels in which it overlaps no table. The inputs of a requested compaction can have
   // gaps, which its output then covers. A level would be left with overlapping tables, and reads would miss their keys.
   {
-    file: `${leveldb}/db/db_impl.cc`,
+    file: database,
     find: 'if (base != NULL) {',
     replace: 'if (base != NULL && manual_compaction_ == NULL) {',
   },
   // An error wakes the caller of a requested compaction, whose request the compaction thread may still be using.
   {
-    file: `${leveldb}/db/db_impl.cc`,
+    file: database,
     find: '  if (manual_compaction_ == &manual) {\n',
     replace: `  while (manual_compaction_ == &manual && bg_compaction_scheduled_) bg_cv_.Wait();
   if (manual_compaction_ == &manual) {
@@ -78,7 +113,7 @@ export const changes = [
     replace: '  port::AtomicPointer shutting_down_;\n  port::AtomicPointer closing_{NULL};\n',
   },
   {
-    file: `${leveldb}/db/db_impl.cc`,
+    file: database,
     find: '  value->clear();\n',
     replace: `  value->clear();
   if (property == "leveldb.abandon-compactions") {
@@ -88,7 +123,7 @@ export const changes = [
 `,
   },
   {
-    file: `${leveldb}/db/db_impl.cc`,
+    file: database,
     find: '    // Prioritize immutable compaction work\n',
     replace: `    if (closing_.Acquire_Load()) {
       status = Status::IOError("Deleting DB during compaction");
@@ -103,7 +138,7 @@ export const changes = [
     replace: '',
   },
   {
-    file: `${leveldb}/util/env_posix.cc`,
+    file: posix,
     find: `  PosixWritableFile(const std::string& fname, FILE* f)
       : filename_(fname), file_(f) { }`,
     replace: `  char buffer_[65536];
@@ -148,6 +183,57 @@ export const changes = [
     find: '    // TODO: use state_ internally too',
     replace: '#endif\n    //',
   },
+  // `db_get_into` copies a value that fits into the caller's buffer, and returns its size. Creating a buffer for each
+  // value costs a fifth of a get. `crc32` exists only where it is faster than that of Node.js.
+  before(
+    'binding.cc',
+    'NAPI_INIT() {\n',
+    `NAPI_METHOD(db_get_into) {
+  NAPI_ARGV(3);
+  NAPI_DB_CONTEXT();
+  struct Sink : NapiBufferValueSink {
+    using NapiBufferValueSink::NapiBufferValueSink;
+    void* target;
+    size_t capacity;
+    void assign(const char* data, size_t size) override {
+      if (size > capacity) return NapiBufferValueSink::assign(data, size);
+      memcpy(target, data, size);
+      status_ = napi_create_uint32(env_, size, &result);
+    }
+  } sink(env);
+  NAPI_ARGV_BUFFER(key, 1);
+  NAPI_STATUS_THROWS(napi_get_buffer_info(env, argv[2], &sink.target, &sink.capacity));
+  const leveldb::Status status = database->Get(leveldb::ReadOptions(), leveldb::Slice(key, key_len), sink);
+  if (status.ok() && sink.valid()) return sink.result;
+  if (!status.IsNotFound()) ThrowError(env, status);
+  return NULL;
+}
+
+#ifdef __x86_64__
+#include "crc32.h"
+
+NAPI_METHOD(crc32) {
+  NAPI_ARGV(4);
+  NAPI_ARGV_BUFFER(bytes, 0);
+  NAPI_ARGV_UINT32(start, 1);
+  NAPI_ARGV_UINT32(end, 2);
+  NAPI_ARGV_UINT32(previous, 3);
+  if (end > bytes_len) end = bytes_len;
+  NAPI_RETURN_UINT32(start < end ? fast_crc::Extend(previous, (const uint8_t*)bytes + start, end - start) : previous);
+}
+#endif
+
+`,
+  ),
+  after(
+    'binding.cc',
+    'NAPI_INIT() {\n',
+    `  NAPI_EXPORT_FUNCTION(db_get_into);
+#ifdef __x86_64__
+  if (fast_crc::IsSupported()) NAPI_EXPORT_FUNCTION(crc32);
+#endif
+`,
+  ),
   // Free a batch when it has been written. The garbage collector does not know its size, and may keep it for long.
   {
     file: 'binding.cc',

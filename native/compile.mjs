@@ -9,14 +9,17 @@
 import { execFile } from 'node:child_process'
 import { createHash } from 'node:crypto'
 import { readFileSync } from 'node:fs'
-import { cp, mkdir, mkdtemp, readFile, rename, rm, writeFile } from 'node:fs/promises'
+import { cp, mkdir, mkdtemp, readdir, readFile, rename, rm, writeFile } from 'node:fs/promises'
 import { createRequire } from 'node:module'
 import { availableParallelism, tmpdir } from 'node:os'
 import { dirname, join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { promisify } from 'node:util'
-import { changes, leveldb } from './changes.mjs'
+import { changes } from './changes.mjs'
+import { leveldb } from './edits.mjs'
 import { fullDiskChanges } from './full-disk.mjs'
+import { pacingChanges } from './pacing.mjs'
+import { smallPageChanges } from './small-pages.mjs'
 
 /** @typedef {{ define: string, snappy: string, link: string[] }} System */
 
@@ -65,10 +68,7 @@ export async function compile({ target, force = false, signal } = {}) {
   const original = directoryOf('classic-level', here)
   const binary = join(output, `${name}.node`)
   const stampFile = join(output, `${name}.stamp`)
-  const inputs = [
-    join(original, 'package.json'),
-    ...['compile', 'changes', 'full-disk'].map((name) => join(here, `${name}.mjs`)),
-  ]
+  const inputs = [join(original, 'package.json'), ...(await readdir(here)).sort().map((name) => join(here, name))]
   const hash = createHash('sha256')
   for (const path of inputs) hash.update(await readFile(path))
   const digest = hash.digest('hex')
@@ -98,7 +98,7 @@ export async function compile({ target, force = false, signal } = {}) {
 /** @param {string} original @param {string} work */
 async function copyChanged(original, work) {
   for (const name of ['binding.cc', 'deps']) await cp(join(original, name), join(work, name), { recursive: true })
-  for (const { file, find, replace } of [...changes, ...fullDiskChanges]) {
+  for (const { file, find, replace } of [...changes, ...fullDiskChanges, ...pacingChanges, ...smallPageChanges]) {
     const parts = (await readFile(join(work, file), 'utf8')).split(find)
     if (parts.length !== 2) throw new Error(`Expected ${JSON.stringify(find)} once in ${join(original, file)}`)
     await writeFile(join(work, file), parts.join(replace))
@@ -133,6 +133,7 @@ async function sourcesOf(original, target) {
 function flagsFor(system, original) {
   const includes = [
     ...[leveldb, `${leveldb}/include`, `deps/snappy/${system.snappy}`, 'deps/snappy/snappy'],
+    here,
     directoryOf('napi-macros', original),
     join(directoryOf('node-api-headers', here), 'include'),
   ]

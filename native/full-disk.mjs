@@ -5,16 +5,10 @@
  * Invariant: an error is forgiven only if it cannot have touched a file that the database depends on. It comes either
  * from reserving space, or from a new table, which is then deleted. A failed sync of a log or MANIFEST stays final.
  */
-import { leveldb } from './changes.mjs'
+import { after, before, database, leveldb, posix } from './edits.mjs'
 
-const database = `${leveldb}/db/db_impl.cc`
 /** `isUnwritten` in src/engine/storage/leveldb/file-names.ts looks for the same words. */
 const unwritten = '"nothing was written"'
-
-/** @param {string} file @param {string} find @param {string} code */
-const before = (file, find, code) => ({ file, find, replace: code + find })
-/** @param {string} file @param {string} find @param {string} code */
-const after = (file, find, code) => ({ file, find, replace: find + code })
 
 export const fullDiskChanges = [
   // Allocate the blocks for a record of a log or MANIFEST before writing it, so that a full disk cannot tear it. The
@@ -25,7 +19,7 @@ export const fullDiskChanges = [
     '  virtual Status Reserve(size_t bytes) { return Status::OK(); }\n',
   ),
   {
-    file: `${leveldb}/util/env_posix.cc`,
+    file: posix,
     find: '  virtual Status Append(const Slice& data) {\n',
     replace: `  uint64_t written_ = 0;
 #ifdef OS_LINUX

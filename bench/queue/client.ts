@@ -1,6 +1,6 @@
 /** The commands with which a load process adds empty jobs to a queue and completes them. */
 import { createRequire } from 'node:module'
-import { type AddOptions, Queue } from 'quorate/queue'
+import type { AddOptions, Queue as QueueClass } from 'quorate/queue'
 import type { Store } from '../../src/index.js'
 
 /** What the benchmark needs of a queue library. Each call of the function opens the queue with that name. */
@@ -11,7 +11,7 @@ export type OpenQueue = (name: string) => {
   close(): Promise<void>
 }
 
-export function quorateQueues(kv: Store): OpenQueue {
+export function quorateQueues(kv: Store, Queue: typeof QueueClass): OpenQueue {
   return (name) => {
     const queue = new Queue<number>(kv, name)
     return {

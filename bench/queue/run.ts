@@ -27,7 +27,7 @@ interface Setup {
 }
 
 /** Each process has `callers` producers and one worker with that concurrency. */
-async function measureCell({ processes, queue }: Setup, callers: number): Promise<QueueCell> {
+export async function measureQueueCell({ processes, queue }: Setup, callers: number): Promise<QueueCell> {
   const share = Math.ceil(Math.min(jobsPerCaller * callers, maxJobs) / processes.length)
   const jobs = share * processes.length
   const callAll = (command: string, argument?: unknown) =>
@@ -76,13 +76,13 @@ export async function measureQueue(
     setups.push({ system: 'BullMQ', processes: [(await systems[1]!.start())[0]!.process] })
   }
   progress('warming up')
-  for (const setup of setups) await measureCell(setup, 16)
+  for (const setup of setups) await measureQueueCell(setup, 16)
   const rows: QueueRow[] = []
   for (const callers of options.callers) {
     const own = setups.map(({ system }): QueueRow => ({ system, callers, cells: [] }))
     for (let round = 0; round < options.rounds; round++)
       for (const [at, setup] of setups.entries()) {
-        const cell = await measureCell(setup, callers)
+        const cell = await measureQueueCell(setup, callers)
         progress(`${setup.system}, ${callers} callers: ${JSON.stringify(cell)}`)
         own[at]!.cells.push(cell)
       }

@@ -32,14 +32,27 @@ export function asBuffer(bytes: Uint8Array): Buffer {
   return Buffer.isBuffer(bytes) ? bytes : Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength)
 }
 
+/** Like `Buffer.from`, without the cost of finding out what its argument is. */
+export function copyOf(bytes: Uint8Array): Buffer {
+  const copy = Buffer.allocUnsafe(bytes.length)
+  copy.set(bytes)
+  return copy
+}
+
 /** Converts bytes to a string with one UTF-16 code unit per byte, which sorts like the bytes and is a fast Map key. */
 export function toLatin1(bytes: Uint8Array): string {
   return asBuffer(bytes).toString('latin1')
 }
 
+/** Up to this length, a loop copies a string faster than a call into Node.js does. */
+export const maxLoopedLength = 24
+
 /** The inverse of `toLatin1`. */
 export function fromLatin1(text: string): Buffer {
-  return Buffer.from(text, 'latin1')
+  if (text.length > maxLoopedLength) return Buffer.from(text, 'latin1')
+  const bytes = Buffer.allocUnsafe(text.length)
+  for (let at = 0; at < text.length; at++) bytes[at] = text.charCodeAt(at)
+  return bytes
 }
 
 /** The length of the common prefix of two byte arrays. */

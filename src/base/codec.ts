@@ -12,13 +12,11 @@
  * 3. `bytes()` returns a view. A caller that needs the bytes for longer than the frame exists must copy them.
  */
 
-import { asBuffer } from './bytes.js'
+import { asBuffer, maxLoopedLength } from './bytes.js'
 import { CorruptionError } from './errors.js'
 import { maxVarintBytes, writeVarint } from './varint.js'
 
 const maxSafe = Number.MAX_SAFE_INTEGER
-/** Up to this length, a loop copies a string faster than a call into Node.js does. */
-const maxLoopedLength = 24
 const utf8Encoder = new TextEncoder()
 const utf8Decoder = new TextDecoder('utf-8', { fatal: true, ignoreBOM: true })
 

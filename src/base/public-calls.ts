@@ -29,6 +29,21 @@ export function publicResult<Result>(result: Promise<Result>): Promise<Result> {
 const finished = Object.freeze({ done: true, value: undefined } as const)
 const ignore = () => {}
 
+const takeBuffered = Symbol('takeBuffered')
+type Buffering = { [takeBuffered]?: () => unknown }
+
+/**
+ * Lets the public form of a generator return the items that it has in memory without resuming it, which takes four
+ * promises. `take` returns what the generator would yield next, or undefined if the generator has to run.
+ */
+export function withBufferedItems<Item extends object>(
+  generator: AsyncGenerator<Item, void, void> & Buffering,
+  take: () => Item | undefined,
+): AsyncGenerator<Item, void, void> {
+  generator[takeBuffered] = take
+  return generator
+}
+
 /**
  * A generator queues `return` and `throw` behind a pending `next`, so a destroyed stream would stay open until the next
  * item, which may never come.
@@ -36,11 +51,15 @@ const ignore = () => {}
  * Modifies an iterator: `return` and `throw` call `interrupt`, and end the pending calls of `next` in this tick. The
  * iterator cleans up when its current step ends, so `interrupt` is needed only if that step has no timeout.
  */
-export function closable<Source extends AsyncIterator<unknown>>(iterator: Source, interrupt?: () => void): Source {
-  const { next, return: close } = iterator
+export function closable<Source extends AsyncIterator<unknown> & Buffering>(
+  iterator: Source,
+  interrupt?: () => void,
+): Source {
+  const { next, return: close, [takeBuffered]: take } = iterator
   /** The pending calls of `next`, which settle in order. */
   const pending: ((result: IteratorResult<unknown>) => void)[] = []
   let hasLeft = false
+  if (take !== undefined) iterator[takeBuffered] = () => (hasLeft || pending.length > 0 ? undefined : take())
   iterator.next = () =>
     new Promise((resolve, reject) => {
       if (hasLeft) return resolve(finished)
@@ -89,9 +108,13 @@ export function untilLeft<Item>(
 }
 
 /** An iterator waits for I/O after each page, so only its creation counts as a call. */
-function prepareIterator(iterator: AsyncIterator<unknown>): void {
-  const next = closable(iterator).next
-  iterator.next = countCall() ? () => publicResult(next()) : () => next().catch(rethrowToCaller)
+function prepareIterator(iterator: AsyncIterator<unknown> & Buffering): void {
+  const { next, [takeBuffered]: take } = closable(iterator)
+  const step = () => {
+    const value = take?.()
+    return value === undefined ? next().catch(rethrowToCaller) : Promise.resolve({ value, done: false })
+  }
+  iterator.next = countCall() ? () => publicResult(next()) : step
 }
 
 /** Replaces a method, and keeps its name and its `length`, from which test runners decide whether to pass a callback. */

@@ -75,8 +75,9 @@ export class PageReader {
     isRequested: Uint8Array | null,
   ): Promise<Page | UnfinishedRead> {
     const { reverse, maxBytes } = request
+    const acceptsAll = isRequested === null || !isRequested.includes(0)
     const accepts = (key: string) =>
-      isRequested === null || isRequested[shardOfLatin1(key, recordPrefixLength, isRequested.length)] === 1
+      acceptsAll || isRequested[shardOfLatin1(key, recordPrefixLength, isRequested.length)] === 1
     const range = rangeOf(request, valuePrefix, valuesEnd)
     if (range.gte >= range.lt) return content.page(false)
     const known = this.#values.spans.find(range, reverse)

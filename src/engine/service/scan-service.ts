@@ -92,6 +92,7 @@ export class ScanService {
     if (this.#scans >= maxScans) return this.#wait(reply, retry)
     const requested = (request.shards ?? []).map((shard) => ({ shard }))
     if (!this.#context.gate.ownsAll(replica, requested, head, reply, retry)) return
+    const checkedIndex = replica.appliedIndex
     let speculative: PageRead | null = null
     let isAnswered = false
     this.#scans++
@@ -109,8 +110,12 @@ export class ScanService {
       })
       inBackground(replied)
     })
-    // As in `ReadService.read`, the page is read while the followers confirm leadership.
-    if (!isAnswered && replica.isCurrent) speculative = this.#startPage(replica, request, head)
+    // As in `ReadService.read`, the page is read while the followers confirm leadership, and so after they are asked.
+    if (isAnswered) return
+    this.#context.runtime.defer(() => {
+      if (isAnswered || replica.stopped || !replica.isCurrent || replica.appliedIndex !== checkedIndex) return
+      speculative = this.#startPage(replica, request, head)
+    })
   }
 
   /** Replies with the outcome of a read, or continues the call if the read has found no key yet. */

@@ -29,6 +29,7 @@ export function watchDatabase(database: AnyDatabase, clock: StallClock, kind: Wr
     snapshot: () => database.snapshot(),
     close: () => database.close(),
     compact: database.compact?.bind(database),
+    readSmallPage: database.readSmallPage?.bind(database),
     copy: database.copy?.bind(database),
     storedBytes: database.storedBytes?.bind(database),
     verifyFiles: database.verifyFiles?.bind(database),

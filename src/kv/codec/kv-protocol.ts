@@ -309,11 +309,18 @@ export function readScanPage(reader: Reader): ScanPage {
   const more = reader.u8() === 1
   const count = reader.varint()
   const entries: ScanEntry[] = []
+  // `Buffer.subarray` would cost more than the rest of an entry.
+  const { buffer, byteOffset } = reader.raw(0)
+  const origin = byteOffset - reader.position
+  const readBytes = () => {
+    const start = reader.skipBytes()
+    return new Uint8Array(buffer, origin + start, reader.position - start)
+  }
   for (let left = reader.count(4); left > 0; left--) {
-    const key = reader.bytes()
-    const result = readReadResult(reader)
-    if (result === undefined) throw new CorruptionError('A scan page contains an absent entry', 'MALFORMED')
-    entries.push({ key, version: result.version, revision: result.revision, value: result.value })
+    const key = readBytes()
+    const version = reader.varint()
+    if (version === 0) throw new CorruptionError('A scan page contains an absent entry', 'MALFORMED')
+    entries.push({ key, version, revision: reader.varint(), value: readBytes() })
   }
   const last = entries.length < count ? reader.bytes() : (entries.at(-1)?.key ?? null)
   const appliedIndex = reader.varint()

@@ -7,7 +7,8 @@
  * 2. A group's next page is requested only when its previous page is consumed, so memory holds one page per group.
  * 3. Each page is a consistent, linearizable view of its group. A scan as a whole shows no single point in time.
  */
-import { commonLength, keyAfter } from '../../base/bytes.js'
+import { commonLength, copyOf, keyAfter } from '../../base/bytes.js'
+import { withBufferedItems } from '../../base/public-calls.js'
 import { checkPageEntries, copyScanOptions, limitOf, rangeOf } from '../../kv/calls/ranges.js'
 import { type ScanEntry, ScanForm, type ScanPage, type ScanRequest } from '../../kv/codec/kv-protocol.js'
 import type { KeyRange } from '../../kv/codec/range-index.js'
@@ -149,30 +150,74 @@ function pagesOf(
   return { pages, limit }
 }
 
-export async function* scanGroups(options: ScanOptions, source: ScanSource): AsyncGenerator<KeyValue, void, void> {
-  const { reverse = false, keysOnly = false, signal } = options
-  const found = pagesOf(options, source, keysOnly ? ScanForm.keys : ScanForm.entries)
-  if (found === null) return
-  let cursors: readonly GroupCursor[] = found.pages.map((pages) => new GroupCursor(pages))
-  for (let remaining = found.limit; remaining > 0; remaining--) {
-    if (signal?.aborted) throw signal.reason
+/** Merges the pages of the groups. */
+class Scan {
+  readonly #options: ScanOptions
+  readonly #source: ScanSource
+  #cursors: readonly GroupCursor[] = []
+  #remaining = 0
+
+  constructor(options: ScanOptions, source: ScanSource) {
+    this.#options = options
+    this.#source = source
+  }
+
+  async *entries(): AsyncGenerator<KeyValue, void, void> {
+    const { signal } = this.#options
     try {
-      while (cursors.some(needsPage)) cursors = await filled(cursors, remaining)
+      for (this.#start(); this.#remaining > 0; ) {
+        if (signal?.aborted) throw signal.reason
+        const entry = this.take()
+        if (entry !== undefined) yield entry
+        else if (this.#cursors.some(needsPage)) await this.#fill()
+        else return
+      }
+    } finally {
+      this.#remaining = 0
+    }
+  }
+
+  #start(): void {
+    const found = pagesOf(this.#options, this.#source, this.#options.keysOnly ? ScanForm.keys : ScanForm.entries)
+    this.#cursors = found?.pages.map((pages) => new GroupCursor(pages)) ?? []
+    this.#remaining = found?.limit ?? 0
+  }
+
+  async #fill(): Promise<void> {
+    const cursors = this.#cursors
+    try {
+      this.#cursors = await (cursors.length === 1
+        ? cursors[0]!.fill(this.#remaining)
+        : filled(cursors, this.#remaining))
     } catch (error) {
       if (!(error instanceof JoinedError)) throw error
       // No page is served before the node has joined, so starting over repeats no entry.
-      return yield* scanGroups(options, source)
+      this.#start()
     }
+  }
+
+  /** Returns the next entry, if the pages that have arrived determine it. */
+  take(): KeyValue | undefined {
+    const { reverse = false, signal } = this.#options
+    if (this.#remaining === 0 || signal?.aborted) return undefined
     let best: GroupCursor | undefined
-    for (const cursor of cursors) {
+    for (const cursor of this.#cursors) {
+      if (cursor.needsPage) return undefined
       if (cursor.head === undefined) continue
       if (best === undefined || isLess(cursor.head.key, best.head!.key) !== reverse) best = cursor
     }
-    if (best === undefined) return
+    if (best === undefined) return undefined
     const { key, value, version, revision } = best.head!
     best.advance()
-    yield { key: Buffer.from(key), value: Buffer.from(value), version, revision }
+    this.#remaining--
+    // A view would keep the whole frame in memory for as long as the application keeps one entry.
+    return { key: copyOf(key), value: copyOf(value), version, revision }
   }
+}
+
+export function scanGroups(options: ScanOptions, source: ScanSource): AsyncGenerator<KeyValue, void, void> {
+  const scan = new Scan(options, source)
+  return withBufferedItems(scan.entries(), () => scan.take())
 }
 
 const needsPage = (cursor: GroupCursor): boolean => cursor.needsPage

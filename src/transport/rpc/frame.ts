@@ -14,7 +14,7 @@
  * 4. A FrameReader reads only within the current section. It throws CorruptionError instead of reading past the end.
  */
 
-import { crc32 } from 'node:zlib'
+import { crc32Of } from '../../base/checksum.js'
 import { CorruptionError } from '../../base/errors.js'
 import { firstProtocolVersion } from '../../base/protocol.js'
 import { varintBytes, writeVarint } from '../../base/varint.js'
@@ -32,6 +32,8 @@ const fixedHeaderBytes = protocolVersionOffset + 1 + 1
 export const minFrameBytes = 1024
 const firstSlabBytes = 4096
 const largestSlabBytes = 65536
+/** A larger frame ends with its slab. Both sides would copy it again and again, and the peer could not start on it. */
+const maxMovedBytes = 16384
 const emptySlab = Buffer.alloc(0)
 
 /** The Messenger's own channels. Those of higher layers start at 16. The values are part of the wire format. */
@@ -107,7 +109,10 @@ export class FrameBuilder {
     const frameBytes = this.#position - this.#start || this.#header.length
     const needed = frameBytes + sectionOverheadBytes(bodyBytes) + bodyBytes + checksumBytes
     if (needed > this.#maxBytes) return false
-    if (this.#start + needed > this.#slab.length) this.#moveToNewSlab(needed)
+    if (this.#start + needed > this.#slab.length) {
+      if (frameBytes > maxMovedBytes) return false
+      this.#moveToNewSlab(needed)
+    }
     if (this.#position === this.#start) {
       this.#slab.set(this.#header, this.#start)
       this.#position += this.#header.length
@@ -145,7 +150,7 @@ export class FrameBuilder {
 
   /** Appends the checksum and returns the finished frame. */
   seal(): Buffer {
-    const checksum = crc32(this.#slab.subarray(this.#start, this.#position))
+    const checksum = crc32Of(this.#slab, this.#start, this.#position)
     const end = this.#slab.writeUInt32BE(checksum, this.#position)
     const frame = this.#slab.subarray(this.#start, end)
     this.#start = end
@@ -195,7 +200,7 @@ export class FrameReader {
     if (end < fixedHeaderBytes) return 'malformed'
     if (((frame[0] as number) << 8) + (frame[1] as number) !== frameMagic) return 'malformed'
     if (frame[2] !== frameVersion) return 'wrong-protocol'
-    if (crc32(frame.subarray(0, end)) !== u32At(frame, end)) return 'bad-checksum'
+    if (crc32Of(frame, 0, end) !== u32At(frame, end)) return 'bad-checksum'
     const idBytes = frame[fixedHeaderBytes - 1] as number
     if (idBytes === 0 || idBytes > maxNodeIdBytes || fixedHeaderBytes + idBytes > end) return 'malformed'
     this.#sectionsStart = fixedHeaderBytes + idBytes

@@ -6,9 +6,11 @@
  */
 import { existsSync, readFileSync } from 'node:fs'
 import { fileURLToPath } from 'node:url'
+import { type Crc32, useCrc32 } from '../../../base/checksum.js'
 import { InvalidArgumentError, messageOf, QuorateError } from '../../../base/errors.js'
 import { onDemand } from '../../../base/on-demand.js'
 import { packageFileUrl, requireDependency } from '../../../base/package-files.js'
+import { warnOnce } from '../../../base/warn-once.js'
 
 /**
  * The binary of LevelDB that stores a node's data. quorate's own build verifies the checksum of every block that it
@@ -33,10 +35,24 @@ export type Entry = [key: Uint8Array, value: Uint8Array]
 
 /** The functions of classic-level's addon that quorate calls. Its version is pinned, because they are not public. */
 export interface Binding {
+  /** Only in quorate's build, on x64. */
+  crc32?: Crc32
   db_init(): Handle
   db_open(database: Handle, location: string, options: object): Promise<void>
   db_close(database: Handle): Promise<void>
   db_get_sync(database: Handle, flags: number, key: Uint8Array, snapshot: undefined): Uint8Array | undefined
+  /** Only in quorate's build. It returns the size of a value that fits into `target`, and a larger value itself. */
+  db_get_into?(database: Handle, key: Uint8Array, target: Uint8Array): number | Uint8Array | undefined
+  /** Only in quorate's build. It returns twice the bytes that it wrote to `target`, plus 1 if they end the range. */
+  db_read_page?(
+    database: Handle,
+    gte: string,
+    lt: string,
+    reverse: boolean,
+    maxEntries: number,
+    maxSteps: number,
+    target: Uint8Array,
+  ): number
   db_approximate_size(database: Handle, start: Uint8Array, end: Uint8Array): Promise<number>
   db_get_property(database: Handle, name: string): string
   db_compact_range(database: Handle, start: Uint8Array, end: Uint8Array): Promise<void>
@@ -62,7 +78,8 @@ const importStock = onDemand<{ default: Binding }>(() => import('classic-level/b
 let loaded: Loaded | undefined
 
 /**
- * Loads the binary that the environment variable `QUORATE_LEVELDB` names, or else the best one.
+ * Loads the binary that the environment variable `QUORATE_LEVELDB` names, or else the best one. It warns if that is
+ * the stock one.
  *
  * @throws InvalidArgumentError; QuorateError `NOT_INSTALLED`
  */
@@ -76,6 +93,13 @@ export async function loadBinding(): Promise<Loaded> {
   else if (wanted === 'quorate')
     throw new QuorateError('NOT_INSTALLED', `QUORATE_LEVELDB is "quorate", but ${own}`, false)
   else loaded = { binding: (await importStock()).default, leveldb: { build: 'stock', reason: own } }
+  if (loaded.binding.crc32 !== undefined) useCrc32(loaded.binding.crc32)
+  if (typeof own === 'string' && wanted === undefined)
+    warnOnce(
+      'QUORATE_STOCK_LEVELDB',
+      `the stock LevelDB runs, so a damaged file can cause a wrong read or abort the process: ${own}`,
+      'Set the environment variable QUORATE_LEVELDB to "stock" to accept that without this warning.',
+    )
   return loaded
 }
 

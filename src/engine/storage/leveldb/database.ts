@@ -41,6 +41,14 @@ export interface DatabaseRange {
   readonly pageBytes?: number
 }
 
+/** @internal The first entries of a range. There may be none although the range has some. */
+export interface SmallPage {
+  /** For each entry, the sizes of its key and its value as 32-bit little-endian integers, and then their bytes. */
+  readonly bytes: Buffer
+  /** Whether the range is known to have no further entry. */
+  readonly isLast: boolean
+}
+
 /** Reads a range of keys. An open iterator blocks writes to its database, so close it promptly. */
 export interface DatabaseIterator {
   /** Reads up to `count` entries. Resolves to an empty array at the end of the range. */
@@ -74,6 +82,11 @@ export interface CorruptFile {
 export interface DatabaseReader {
   /** Returns the value of a key, or undefined if the key is absent. */
   getSync(key: Uint8Array): Uint8Array | undefined
+  /**
+   * @internal Reads as many of the first `count` entries as it can without blocking. The keys are latin1 strings. Like
+   * `getSync`, it may run during a write, and then sees all of that batch or nothing.
+   */
+  readSmallPage?(gte: string, lt: string, reverse: boolean, count: number): SmallPage
   /** Opens an iterator over a range of keys. */
   iterate(range: DatabaseRange): DatabaseIterator
   /**
@@ -138,7 +151,7 @@ export interface DatabaseOptions {
    * ("journal") in front of it. The built-in one only replays the journal of a release before 0.2.0. Default: false.
    */
   readonly isJournaled?: boolean
-  /** The maximum number of files that the database keeps open. Default: 1000. */
+  /** The maximum number of files that the database keeps open. Default: one for each MiB of memory, from 1,000 to 50,000. */
   readonly maxOpenFiles?: number
   /** The size in bytes at which a compaction ends a table. At least 1 MiB. Default: 8 MiB. */
   readonly tableBytes?: number

@@ -6,11 +6,13 @@
  * 1. No call is accepted once `close` has been called, because it would use freed memory.
  * 2. An iterator is closed exactly once, never during a read, and before its database. The addon aborts otherwise.
  */
+import { copyOf } from '../../../base/bytes.js'
 import { ClosedError } from '../../../base/errors.js'
+import { systemRuntime } from '../../../base/runtime.js'
 import { withPoolThread } from '../../../base/thread-pool.js'
 import { type Binding, type Entry, type Handle, loadBinding } from './binding.js'
 import { CompactionGuard } from './compaction-guard.js'
-import type { DatabaseBatch } from './database.js'
+import type { DatabaseBatch, SmallPage } from './database.js'
 import { isUnwritten } from './file-names.js'
 
 export interface LevelOptions {
@@ -48,6 +50,16 @@ const iteratorState = new Uint8Array(new ArrayBuffer(1))
 const recordOverheadBytes = 48
 const noKey = new Uint8Array(0)
 
+/** Values of up to this size are copied into the pool of `Buffer`. */
+const valueMemory = new ArrayBuffer(2048)
+const valueBuffer = Buffer.from(valueMemory)
+/** A small page ends after this many records, or before they exceed this size. Deleted and overwritten ones count. */
+const maxPageSteps = 1024
+const pageBuffer = Buffer.allocUnsafeSlow(256 * 1024)
+/** Further pages of one event loop tick are left to the thread pool, so that a burst of scans cannot block the loop. */
+const maxPagesPerTick = 64
+const noPage: SmallPage = { bytes: Buffer.alloc(0), isLast: false }
+
 export class Level {
   readonly location: string
   readonly #binding: Binding
@@ -59,6 +71,7 @@ export class Level {
   readonly #compactions = new Set<Promise<void>>()
   readonly #guard: CompactionGuard | undefined
   #closing: Promise<void> | undefined
+  #pagesInTick = 0
 
   private constructor(location: string, binding: Binding, handle: Handle, guard: CompactionGuard | undefined) {
     this.location = location
@@ -88,7 +101,22 @@ export class Level {
   }
 
   getSync(key: Uint8Array): Uint8Array | undefined {
-    return this.#open.db_get_sync(this.#handle, getFlags, key, undefined)
+    const binding = this.#open
+    if (binding.db_get_into === undefined) return binding.db_get_sync(this.#handle, getFlags, key, undefined)
+    const found = binding.db_get_into(this.#handle, key, valueBuffer)
+    return typeof found === 'number' ? copyOf(new Uint8Array(valueMemory, 0, found)) : found
+  }
+
+  readSmallPage(gte: string, lt: string, reverse: boolean, count: number): SmallPage {
+    const read = this.#open.db_read_page
+    if (read === undefined || this.#pagesInTick === maxPagesPerTick) return noPage
+    if (this.#pagesInTick++ === 0) systemRuntime.defer(this.#endTick)
+    const result = read(this.#handle, gte, lt, reverse, count, maxPageSteps, pageBuffer)
+    return { bytes: copyOf(pageBuffer.subarray(0, result >>> 1)), isLast: (result & 1) === 1 }
+  }
+
+  readonly #endTick = (): void => {
+    this.#pagesInTick = 0
   }
 
   /** An option that is present must not be undefined, because the addon would take that for an empty key or for 0. */

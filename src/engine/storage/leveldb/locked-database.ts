@@ -3,7 +3,7 @@
  *
  * Invariants:
  * 1. From the call of LevelDB's own `write` until it settles, no iterator is open, and therefore no database snapshot
- *    exists. `getSync` holds no database snapshot and needs no lock.
+ *    exists. `getSync` and `readSmallPage` hold no database snapshot and need no lock.
  * 2. No write reaches LevelDB after one has failed. LevelDB would append it to the torn record in its log and
  *    acknowledge it, but drop it when the database is opened again. A write that had no effect is the exception.
  *
@@ -79,6 +79,7 @@ export function withReadWriteLock(unlocked: UnlockedDatabase): Database {
       }
     },
     // These hold no database snapshot and write no record, so they need no lock.
+    ...(unlocked.readSmallPage && { readSmallPage: unlocked.readSmallPage }),
     ...(unlocked.compact && { compact: (range) => unlocked.compact!(range) }),
     ...(unlocked.storedBytes && { storedBytes: (range) => unlocked.storedBytes!(range) }),
     ...(unlocked.verifyFiles && { verifyFiles: (pace, range) => unlocked.verifyFiles!(pace, range) }),

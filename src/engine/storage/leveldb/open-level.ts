@@ -4,6 +4,7 @@
  */
 import { readdir, statfs } from 'node:fs/promises'
 import { CorruptionError, isError, messageOf, QuorateError, RefusedError } from '../../../base/errors.js'
+import { availableResources } from '../../../base/resources.js'
 import { createCheckpoint, removeCheckpoint } from './checkpoint.js'
 import { checkBeforeOpen } from './corruption/before-open.js'
 import { verifyFiles } from './corruption/verify-files.js'
@@ -16,8 +17,17 @@ import { Level } from './level.js'
 import { iterateLevel } from './level-iterator.js'
 import { withReadWriteLock } from './locked-database.js'
 
-/** Four times the default, so that the 1,000 tables that LevelDB keeps open hold 8 GiB. */
+/** Four times the default, for fewer files. */
 export const maxTableBytes = 8 * 1024 * 1024
+
+/**
+ * A read from a table that is not open first loads its index and filter, which take about 100 KiB. So all tables stay
+ * open, up to a tenth of the memory. LevelDB keeps descriptors for only a fifth of the process's limit of open files,
+ * and opens the files of the other tables for each read.
+ */
+export function maxOpenTables(memoryBytes: number): number {
+  return Math.min(Math.max(1000, Math.floor(memoryBytes / 2 ** 20)), 50_000)
+}
 
 /** A checkpoint is read once, sequentially. The large write buffer lets its log files become one table on opening. */
 const checkpointOptions: DatabaseOptions = {
@@ -54,7 +64,7 @@ async function openUnlocked(location: string, options: DatabaseOptions): Promise
     // The addon keeps only the low 32 bits, so 4 GiB would mean no cache.
     cacheSize: Math.min(options.cacheBytes, 2 ** 32 - 1),
     writeBufferSize: options.writeBufferBytes,
-    maxOpenFiles: options.maxOpenFiles ?? 1000,
+    maxOpenFiles: options.maxOpenFiles ?? maxOpenTables(availableResources().memoryBytes),
     maxFileSize: options.tableBytes ?? maxTableBytes,
   }).catch((cause: unknown) => Promise.reject(toOpenError(location, cause)))
   // The write buffer holds everything that the log files do, so converting it to a table replaces a corrupt log file.
@@ -63,6 +73,13 @@ async function openUnlocked(location: string, options: DatabaseOptions): Promise
     getSync: (key) => {
       try {
         return level.getSync(key)
+      } catch (cause) {
+        throw toReadError(location, cause)
+      }
+    },
+    readSmallPage: (gte, lt, reverse, count) => {
+      try {
+        return level.readSmallPage(gte, lt, reverse, count)
       } catch (cause) {
         throw toReadError(location, cause)
       }

@@ -9,7 +9,7 @@
  *    left in place therefore does not pass as the new one, and a corrupt record is attributed to its group.
  * 3. The directory also names the groups of the previous frame, which are the ones affected if that frame is lost.
  */
-import { crc32 } from 'node:zlib'
+import { crc32Of } from '../../../base/checksum.js'
 import { Reader, Writer } from '../../../base/codec.js'
 import { readU64, writeU64 } from '../leveldb/u64.js'
 import { blockBytes } from './log-files.js'
@@ -73,7 +73,7 @@ export class FrameWriter {
     const start = this.#frame.length
     encode(this.#frame)
     const bytes = this.#frame.length - start
-    const checksum = crc32(this.#frame.view().subarray(start))
+    const checksum = crc32Of(this.#frame.view(), start)
     this.#directory.varint(group).u8(kind).varint(bytes).u32(checksum)
     if (this.groups.at(-1) !== group) this.groups.push(group)
     return { offset: this.#offset + start, bytes, checksum }
@@ -84,8 +84,8 @@ export class FrameWriter {
     const frame = this.#frame
     const directory = this.#directory.view()
     frame.patchU32(Field.recordBytes, frame.length - headerBytes)
-    frame.patchU32(Field.directoryBytes, directory.length).patchU32(Field.directoryChecksum, crc32(directory))
-    frame.patchU32(Field.checksum, crc32(frame.view().subarray(0, Field.checksum)))
+    frame.patchU32(Field.directoryBytes, directory.length).patchU32(Field.directoryChecksum, crc32Of(directory))
+    frame.patchU32(Field.checksum, crc32Of(frame.view(), 0, Field.checksum))
     frame.raw(directory)
     return frame.raw(padding.subarray(0, -frame.length & (blockBytes - 1))).view()
   }
@@ -138,5 +138,5 @@ export function bytesOf(span: Uint8Array, { offset, bytes }: RecordExtent, start
 /** Whether a record is complete and matches its checksum. The parameters are those of `bytesOf`. */
 export function isIntact(span: Uint8Array, extent: RecordExtent, start = 0): boolean {
   const bytes = bytesOf(span, extent, start)
-  return bytes.length === extent.bytes && crc32(bytes) === extent.checksum
+  return bytes.length === extent.bytes && crc32Of(bytes) === extent.checksum
 }

@@ -1,13 +1,14 @@
 /**
  * Range reads of a group's state: the unflushed changes in memory, merged over the state database.
  *
- * Invariant: one call of `visitRange` shows the state at the time of the call. It copies the changes then, and holds
- * the database's read lock, so no later flush is written until it ends.
+ * Invariant: one call of `visitRange` shows the state at the time of the call. It copies the changes then, and
+ * reads a small page at once. If it needs more, it requests the database's read lock before it returns, so no later
+ * flush is written until it ends. A flush in flight makes no difference, because the changes include its records.
  */
 import { asBuffer, fromLatin1 } from '../../../base/bytes.js'
 import type { Database } from '../leveldb/database.js'
 import type { KeyedRecord, RecordTable, StateRecord } from './record-table.js'
-import { verified } from './stored-record.js'
+import { verified, verifiedIn } from './stored-record.js'
 
 /** The keys from `gte` (inclusive) to `lt` (exclusive), as latin1 strings. */
 export interface KeyRange {
@@ -31,6 +32,8 @@ export type RecordVisitor = (key: string, record: FoundRecord) => boolean
 
 /** The most entries in one database read. Converting them blocks the event loop. */
 const maxReadEntries = 512
+/** A read of up to this many records starts with a small page, which saves the trip to the thread pool. */
+const maxSmallPageEntries = 256
 
 /**
  * Visits the records of a range in order, and resolves to whether it reached the end of the range. If it did not, it
@@ -56,6 +59,22 @@ export async function visitRange(
     }
     return true
   }
+  const isChanged = (key: string) => next > 0 && changes[next - 1]![0] === key
+  if (limit <= maxSmallPageEntries && database.readSmallPage !== undefined) {
+    const { bytes, isLast } = database.readSmallPage(prefix + gte, prefix + lt, reverse, limit + changes.length)
+    let key: string | undefined
+    for (let at = 0; at < bytes.length; ) {
+      const start = at + 8
+      const keyEnd = start + bytes.readUInt32LE(at)
+      at = keyEnd + bytes.readUInt32LE(at + 4)
+      key = bytes.toString('latin1', start + prefix.length, keyEnd)
+      if (!visitChanges(key)) return false
+      if (!isChanged(key) && !visit(key, verifiedIn(bytes, start, keyEnd, at))) return false
+    }
+    if (isLast) return visitChanges(null)
+    if (key !== undefined && reverse) lt = key
+    else if (key !== undefined) gte = `${key}\0`
+  }
   const range = { gte: fromLatin1(prefix + gte), lt: fromLatin1(prefix + lt), reverse, pageBytes }
   const iterator = database.iterate(range)
   try {
@@ -65,8 +84,7 @@ export async function visitRange(
       for (const [keyBytes, value] of page) {
         const key = asBuffer(keyBytes).toString('latin1', prefix.length)
         if (!visitChanges(key)) return false
-        const isChanged = next > 0 && changes[next - 1]![0] === key
-        if (!isChanged && !visit(key, verified(keyBytes, value))) return false
+        if (!isChanged(key) && !visit(key, verified(keyBytes, value))) return false
       }
     }
   } finally {

@@ -5,8 +5,9 @@
  * Invariant: every stored value ends with the CRC-32 of its database key and its preceding bytes, and no value is used
  * before that checksum has been verified. A valid value under the wrong key is therefore detected too.
  */
-import { crc32 } from 'node:zlib'
+
 import { fromLatin1, toLatin1 } from '../../../base/bytes.js'
+import { crc32Of } from '../../../base/checksum.js'
 import { Writer } from '../../../base/codec.js'
 import { CorruptionError } from '../../../base/errors.js'
 import type { DatabaseBatch, DatabaseReader } from '../leveldb/database.js'
@@ -36,7 +37,7 @@ export class RecordBatch {
     writer.latin1(key)
     if (record instanceof Uint8Array) writer.raw(record)
     else record.encode(writer)
-    const checksum = crc32(writer.view())
+    const checksum = crc32Of(writer.view())
     writer.u8(checksum & 0xff).u8((checksum >>> 8) & 0xff)
     writer.u8((checksum >>> 16) & 0xff).u8(checksum >>> 24)
     const bytes = writer.view()
@@ -57,13 +58,21 @@ export class RecordBatch {
 
 /** Whether a stored value matches its checksum. */
 export function isIntact(key: Uint8Array, stored: Uint8Array): boolean {
-  return stored.length >= checksumBytes && crc32(stored, crc32(key)) === residue
+  return stored.length >= checksumBytes && crc32Of(stored, 0, stored.length, crc32Of(key)) === residue
 }
 
 /** Returns a stored value without its checksum. Throws CorruptionError if the checksum does not match. */
 export function verified(key: Uint8Array, stored: Uint8Array): Uint8Array {
   if (!isIntact(key, stored)) throw corruptRecord(toLatin1(key), 'does not match its checksum')
   return stored.subarray(0, stored.length - checksumBytes)
+}
+
+/** Like `verified`, for a key from `start` to `keyEnd` of a page, which its stored value follows up to `end`. */
+export function verifiedIn(page: Buffer, start: number, keyEnd: number, end: number): Uint8Array {
+  const { buffer, byteOffset } = page
+  if (end - keyEnd < checksumBytes || crc32Of(page, start, end) !== residue)
+    throw corruptRecord(page.toString('latin1', start, keyEnd), 'does not match its checksum')
+  return new Uint8Array(buffer, byteOffset + keyEnd, end - keyEnd - checksumBytes)
 }
 
 /** Reads and verifies the record with this database key, or returns undefined if there is none. */
