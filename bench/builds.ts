@@ -6,7 +6,8 @@
  */
 import { execFile } from 'node:child_process'
 import { existsSync } from 'node:fs'
-import { mkdir, rm, writeFile } from 'node:fs/promises'
+import { cp, mkdtemp, rm, symlink, writeFile } from 'node:fs/promises'
+import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { fileURLToPath, pathToFileURL } from 'node:url'
 import { promisify } from 'node:util'
@@ -19,15 +20,21 @@ export async function buildCommit(commit: string, progress: (line: string) => vo
   const { stdout } = await run('git', ['rev-parse', '--verify', `${commit}^{commit}`], { cwd: repository }).catch(
     (cause: unknown) => Promise.reject(new Error(`git does not find the commit ${commit}`, { cause })),
   )
-  const cwd = join(repository, 'node_modules/.cache/quorate-builds', stdout.trim())
-  const entry = join(cwd, 'entry.js')
+  const cached = join(repository, 'node_modules/.cache/quorate-builds', stdout.trim())
+  const entry = join(cached, 'entry.js')
   if (existsSync(entry)) return pathToFileURL(entry).href
   progress(`building ${commit}`)
-  await rm(cwd, { recursive: true, force: true })
-  await mkdir(cwd, { recursive: true })
-  await run('git', ['archive', '--output', join(cwd, 'sources.tar'), commit], { cwd: repository })
-  await run('tar', ['-xf', 'sources.tar'], { cwd })
-  await run('npm', ['run', 'build'], { cwd })
+  // TypeScript does not resolve a package's own name below `node_modules`.
+  const cwd = await mkdtemp(join(tmpdir(), 'quorate-build-'))
+  try {
+    await symlink(join(repository, 'node_modules'), join(cwd, 'node_modules'))
+    await run('git', ['archive', '--output', join(cwd, 'sources.tar'), commit], { cwd: repository })
+    await run('tar', ['-xf', 'sources.tar'], { cwd })
+    await run('npm', ['run', 'build'], { cwd })
+    for (const name of ['package.json', 'dist']) await cp(join(cwd, name), join(cached, name), { recursive: true })
+  } finally {
+    await rm(cwd, { recursive: true, force: true })
+  }
   const modules = { openNode: 'quorate', tcp: 'quorate/transport/tcp', Queue: 'quorate/queue' }
   await writeFile(
     entry,

@@ -19,6 +19,7 @@ import { memoryStatus } from './memory.js'
 import { EtcdConnection } from './peers/etcd-client.js'
 import { openEtcd3 } from './peers/etcd3-client.js'
 import { RedisConnection } from './peers/redis-client.js'
+import { openRedlock } from './peers/redlock-client.js'
 import { bullQueues, queueHandlers, quorateQueues } from './queue/client.js'
 import { etcdReports, loadReports, measureReportRound, quorateReports, type ReportStore } from './reports/client.js'
 import { type Entry, type WorkloadName, YcsbClient, type YcsbStore } from './ycsb/client.js'
@@ -152,7 +153,12 @@ if (argument.system === 'etcd') {
   const connection = await RedisConnection.open(argument.address)
   // After a restart, Redis rejects all commands while it replays its log.
   await connection.get(Buffer.from('ready'))
-  serveOperations(connection, async () => connection.close(), queueHandlers(bullQueues(argument.address)))
+  const redlock = openRedlock(argument.address)
+  const close = async () => {
+    connection.close()
+    redlock.close()
+  }
+  serveOperations(Object.assign(connection, { lock: redlock.lock }), close, queueHandlers(bullQueues(argument.address)))
 } else {
   const node = await openQuorate(argument)
   const { kv } = node

@@ -18,8 +18,8 @@ export interface Operations {
   get(key: Uint8Array): Promise<Uint8Array | undefined>
   /** Reads up to `limit` entries starting at `from`, and resolves to their number. Optional for peers. */
   scan?(from: Uint8Array, limit: number): Promise<number>
-  /** Acquires and releases the named lock. Optional for peers. */
-  lock?(name: Uint8Array): Promise<unknown>
+  /** Acquires and releases the named lock. A peer whose waiters poll gives up at `untilMs`. Optional for peers. */
+  lock?(name: Uint8Array, untilMs: number): Promise<unknown>
 }
 
 export interface CellTimes {
@@ -143,6 +143,7 @@ export function measure(
 ): Promise<CellResult> {
   const count = options.keys ?? keyCount
   let nextLock = 0
+  const untilMs = performance.now() + options.warmUpMs + options.durationMs
 
   const each: Record<OperationName, () => Promise<unknown>> = {
     put: () => operations.put(randomKey(count), randomValue(options.valueBytes)),
@@ -155,10 +156,10 @@ export function measure(
       const found = await operations.scan?.(randomKey(count - scanEntries), scanEntries)
       if (found !== scanEntries) throw new Error(`A scan returned ${found} entries, expected ${scanEntries}`)
     },
-    // Names are used round-robin, so that locks are uncontended.
+    // Names are used round-robin, so that locks are uncontended unless there are fewer keys than callers.
     lock: async () => {
       if (operations.lock === undefined) throw new Error('This system has no locks')
-      await operations.lock(keyOf(nextLock++ % count))
+      await operations.lock(keyOf(nextLock++ % count), untilMs)
     },
   }
   return measureCalls(each[options.operation], options, nowMs)

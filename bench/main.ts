@@ -46,6 +46,7 @@ import { soak } from './soak.js'
 import { etcdSystem, findProgram, type LoadSource, quorateSystem, redisSystem, type System } from './systems.js'
 import { formatTables, measureTables } from './tables.js'
 import { measureTransfers } from './transfer.js'
+import { measureWaiters } from './waiters.js'
 import { formatYcsb, measureYcsb } from './ycsb/run.js'
 
 /** The pause after each cell, in which pending writes reach the disk. */
@@ -131,6 +132,12 @@ async function run(options: BenchOptions): Promise<void> {
     for (const name of options.commits)
       systems.push(await quorateSystem(workspace, options.groups, { name, build: await buildCommit(name, progress) }))
     for (const { peer, path } of programs) systems.push(await peerPrograms[peer].system(workspace, path))
+    if (options.waiters !== undefined) {
+      const rows = await measureWaiters(workspace, systems, options, progress)
+      console.log(alignColumns(rows).join('\n'))
+      if (options.json) console.log(JSON.stringify(rows))
+      return
+    }
     const cells =
       (2 * systems.length - programs.length) * options.operations.length * options.callers.length * options.rounds
     progress(

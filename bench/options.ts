@@ -44,6 +44,8 @@ export interface BenchOptions {
   readonly commits: readonly string[]
   /** Run all main workloads beside `commits` instead. */
   readonly compare: boolean
+  /** Measure one lock with these numbers of callers instead. */
+  readonly waiters: readonly number[] | undefined
   /** Adds a second quorate cluster whose connections are encrypted with a secret. */
   readonly secured: boolean
   readonly json: boolean
@@ -120,6 +122,8 @@ Each of these runs a different benchmark instead:
   --records N       records of 1,000 bytes for --ycsb, --compare and --busy (default 300,000)
   --bank            transfers between two of 100,000 accounts, and of 10, in turn with etcd
   --contention      transactions and updates on one key, from one process and from three, and on ranges
+  --waiters LIST    hand-overs of one lock among this many callers (16,1000), in one process and in three; uses --peer,
+                    where redis stands for Redlock, which needs redlock and ioredis in NODE_PATH
   --indexes         lookups, puts, builds and deletions with two indexes, beside the same without indexes
   --overload        puts, transactions and locks at ten times the rate that three throttled nodes can serve
   --queue           empty jobs, in turn with BullMQ, which needs redis-server, and bullmq and ioredis in NODE_PATH
@@ -201,6 +205,7 @@ export function parseOptions(args: readonly string[]): BenchOptions {
       tables: text,
       records: text,
       parts: text,
+      waiters: text,
       compare: { type: 'boolean' },
       busy: { type: 'boolean' },
       ycsb: { type: 'boolean' },
@@ -291,6 +296,7 @@ export function parseOptions(args: readonly string[]): BenchOptions {
     peers,
     commits,
     compare,
+    waiters: values.waiters?.split(',').map((count) => integerOption('waiters', count)),
     secured: values.secured ?? false,
     json: values.json ?? false,
     scans: values.scans ?? false,

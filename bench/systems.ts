@@ -16,6 +16,8 @@ import type { LoadProcessArgument, LoadProcessStatus } from './load-process.js'
 export interface LoadSource {
   readonly system: string
   readonly process: ChildHandle
+  /** Starts a further client process like this one. Absent for callers in a node. */
+  readonly argument?: LoadProcessArgument
 }
 
 export interface System {
@@ -130,16 +132,11 @@ export async function quorateSystem(
     statuses,
     async start() {
       members = await Promise.all(memberNames.map(startMember))
-      client = await forkLoad(workspace, `${name}-client`, {
-        system: 'quorate-client',
-        build,
-        seeds: addresses,
-        ...security,
-        ...timeout,
-      })
+      const argument = { system: 'quorate-client', build, seeds: addresses, ...security, ...timeout } as const
+      client = await forkLoad(workspace, `${name}-client`, argument)
       const led = await untilElected(members)
       return [
-        { system: name, process: client },
+        { system: name, process: client, argument },
         // Ties go to the last node, because under load the leaders co-locate on the first of the tied nodes.
         { system: `${name}-embedded`, process: members[led.lastIndexOf(Math.min(...led))]! },
       ]
@@ -216,8 +213,9 @@ export async function etcdSystem(
         for (const { client } of members) if (await isLeader(client)) return client
         return undefined
       })
-      client = await forkLoad(workspace, `${name}-client`, { system: name, address: leader })
-      return [{ system: name, process: client }]
+      const argument = { system: name, address: leader }
+      client = await forkLoad(workspace, `${name}-client`, argument)
+      return [{ system: name, process: client, argument }]
     },
     processIds: () => Promise.all(members.map(async ({ name }) => Number(await readFile(pidFile(name), 'latin1')))),
     async reopen() {
@@ -270,10 +268,9 @@ export async function redisSystem(workspace: Workspace, program: string): Promis
         program,
         Object.entries(settings).flatMap(([name, value]) => [`--${name}`, value]),
       )
-      client = await until('a response from Redis', () =>
-        forkLoad(workspace, 'redis-client', { system: 'redis', address: address! }),
-      )
-      return [{ system: 'redis', process: client }]
+      const argument = { system: 'redis', address: address! } as const
+      client = await until('a response from Redis', () => forkLoad(workspace, 'redis-client', argument))
+      return [{ system: 'redis', process: client, argument }]
     },
     logWrites: async () => undefined,
     async stop() {

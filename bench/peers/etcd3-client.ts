@@ -2,8 +2,9 @@
  * A client for etcd that uses the npm package `etcd3`, as applications do. The package is not a dependency, so
  * `NODE_PATH` must point to it.
  */
-import { createRequire } from 'node:module'
+
 import type { Operations } from '../load.js'
+import { pollForLock, requirePeer } from './packages.js'
 
 /** The part of the package's API that the benchmark uses. */
 interface Etcd3 {
@@ -14,23 +15,17 @@ interface Etcd3 {
 }
 
 export function openEtcd3(address: string): Operations & { close(): void } {
-  const { Etcd3 } = load()
+  const { Etcd3, EtcdLockFailedError } = requirePeer<{
+    Etcd3: new (options: { hosts: string }) => Etcd3
+    EtcdLockFailedError: ErrorConstructor
+  }>('etcd3')
   const client = new Etcd3({ hosts: `http://${address}` })
   return {
     put: (key, value) => client.put(textOf(key)).value(Buffer.from(value)),
     get: async (key) => (await client.get(textOf(key)).buffer()) ?? undefined,
-    lock: async (name) => (await client.lock(`lock/${textOf(name)}`).acquire()).release(),
+    lock: (name, untilMs) =>
+      pollForLock(() => client.lock(`lock/${textOf(name)}`).acquire(), EtcdLockFailedError, untilMs),
     close: () => client.close(),
-  }
-}
-
-function load(): { Etcd3: new (options: { hosts: string }) => Etcd3 } {
-  try {
-    return createRequire(import.meta.url)('etcd3')
-  } catch (cause) {
-    throw new Error('The package etcd3 was not found. Install it in a separate directory and add that to NODE_PATH.', {
-      cause,
-    })
   }
 }
 

@@ -111,7 +111,8 @@ export function untilLeft<Item>(
 function prepareIterator(iterator: AsyncIterator<unknown> & Buffering): void {
   const { next, [takeBuffered]: take } = closable(iterator)
   const step = () => {
-    const value = take?.()
+    // A span counts the steps of the generator.
+    const value = tracing.tracer === undefined ? take?.() : undefined
     return value === undefined ? next().catch(rethrowToCaller) : Promise.resolve({ value, done: false })
   }
   iterator.next = countCall() ? () => publicResult(next()) : step

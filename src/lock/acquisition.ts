@@ -15,33 +15,23 @@
 import type { CallWindow, WindowCall } from '../base/call-window.js'
 import { type QuorateError, UnavailableError } from '../base/errors.js'
 import { hostName } from '../base/host-name.js'
-import { retry } from '../base/retry.js'
+import { isTransient } from '../base/retry.js'
 import type { Runtime } from '../base/runtime.js'
-import { linkSignals, unlessAborted } from '../base/signals.js'
+import { pause } from '../base/waiting.js'
 import { type HandleContext, HeldLock } from './handle.js'
-import type { KnownEntry, KnownQueue } from './known-queue.js'
+import { Interrupt } from './interrupt.js'
 import type { LegacyRecords } from './legacy-records.js'
-import {
-  blockerOf,
-  encodeRecord,
-  entryKey,
-  type LockMode,
-  type QueueEntry,
-  type QueueKind,
-  queuePrefix,
-} from './queue-entries.js'
+import { blockerOf, encodeRecord, entryKey, type LockMode, type QueueKind, queuePrefix } from './queue-entries.js'
 import type { Session } from './session.js'
-import type { SharedReads } from './shared-reads.js'
-import { ignore, retryPolicy, watchChanges } from './waiting.js'
+import type { SharedQueue, SharedQueues } from './shared-queue.js'
+import { ignore, retryDelayMs, untilDeleted, watchChanges } from './waiting.js'
 
 /** The state that the parts of one `Locks` object share. */
 export interface LockContext extends HandleContext {
   readonly runtime: Runtime
   readonly legacyRecords: LegacyRecords
-  readonly sharedReads: SharedReads
+  readonly queues: SharedQueues
   readonly window: CallWindow
-  /** Whether the application listens for the positions of waiters. */
-  wantsPositions(): boolean
   /** Returns the current session for this TTL, and starts one if necessary. */
   session(ttlMs: number): Session
   /** Tracks a background task until it ends, so that `close` can wait for it. The task must not reject. */
@@ -65,11 +55,6 @@ interface OwnEntry {
   readonly revision: number
 }
 
-/** A queue of up to this many entries is scanned at each step, which costs little more than reading single keys. */
-const maxShortLength = 8
-const firstCheckKeys = 64
-const laterCheckKeys = 1024
-
 /** Thrown internally when someone else has deleted this acquisition's queue entry. */
 const entryDeleted = new Error('The lock queue entry was deleted')
 
@@ -77,7 +62,10 @@ export class Acquisition {
   readonly #context: LockContext
   readonly #request: LockRequest
   /** Aborts the acquisition. The caller gets its reason. */
-  readonly #stop: AbortSignal
+  readonly #stop: Interrupt
+  /** The queue to wait in, and the holders of a semaphore. `run` gives them back. */
+  readonly #queue: SharedQueue
+  readonly #permits: SharedQueue | undefined
   readonly #window: WindowCall
   #lastStoreError: QuorateError | undefined
   #isAwaitingStore = false
@@ -85,11 +73,14 @@ export class Acquisition {
   /** When the acquisition joined the queue. A permit, which is written later, records the same time. */
   #sinceMs = 0
 
-  constructor(context: LockContext, request: LockRequest, stop: AbortSignal) {
+  constructor(context: LockContext, request: LockRequest, stop: Interrupt) {
     this.#context = context
     this.#request = request
     this.#stop = stop
-    this.#window = context.window.begin(request.timeoutMs, (admitted) => unlessAborted(admitted, stop), request.name)
+    this.#window = context.window.begin(request.timeoutMs, (admitted) => stop.race(admitted), request.name)
+    const isLock = request.permits === undefined
+    this.#queue = context.queues.borrow(this.#queuePrefix(isLock ? 'lock' : 'door'))
+    this.#permits = isLock ? undefined : context.queues.borrow(this.#queuePrefix('permit'))
   }
 
   /** The store error that is currently delaying the acquisition, if any. It becomes the `cause` of a timeout. */
@@ -115,6 +106,8 @@ export class Acquisition {
       return await this.#runInSessions()
     } finally {
       this.#window.end()
+      this.#context.queues.giveBack(this.#queue)
+      if (this.#permits !== undefined) this.#context.queues.giveBack(this.#permits)
     }
   }
 
@@ -122,50 +115,54 @@ export class Acquisition {
     for (;;) {
       this.#stop.throwIfAborted()
       const session = this.#context.session(this.#request.ttlMs)
-      // This signal aborts the requests that are made in this session.
-      const linked = linkSignals([this.#stop, session.ended])
+      // This ends the waits in this session.
+      const interrupt = new Interrupt(this.#stop, session.ended)
       try {
-        return await this.#runInSession(session, linked.signal)
+        return await this.#runInSession(session, interrupt)
       } catch (error) {
         this.#stop.throwIfAborted()
         if (!session.hasEnded && error !== entryDeleted) throw error
       } finally {
-        linked.release()
+        interrupt.release()
       }
     }
   }
 
-  async #runInSession(session: Session, signal: AbortSignal): Promise<HeldLock | null> {
-    const { runtime, legacyRecords, sharedReads } = this.#context
-    const { name, mode, permits, mayWait } = this.#request
-    const queue = this.#queuePrefix(permits === undefined ? 'lock' : 'door')
-    if (!mayWait && (await this.#isTaken(queue, signal))) return null
+  async #runInSession(session: Session, interrupt: Interrupt): Promise<HeldLock | null> {
+    const { kv, runtime, legacyRecords } = this.#context
+    const { name, permits, mayWait } = this.#request
+    if (!mayWait && (await this.#isTaken(interrupt))) return null
     const id = session.newEntryId()
     this.#sinceMs = runtime.wallClockMs()
+    const { watch } = this.#queue
     /** The acquisition's current entry, which may still be being written. */
-    let pendingEntry = this.#enqueue(session, queue, id)
+    let pendingEntry = this.#enqueue(session, id)
     let held: HeldLock | null = null
     try {
-      let entry = await this.#awaitWrite(pendingEntry, signal)
-      const [isUnblocked, legacyKey] = await Promise.all([
-        sharedReads.withKnown(queue, (known) => this.#waitUntilUnblocked(queue, known, { ...entry, mode }, signal)),
-        this.#send(() => legacyRecords.blockingKey(name, signal), signal),
-      ])
+      let entry = await this.#awaitWrite(pendingEntry, interrupt)
+      const unblocked = this.#waitUntilUnblocked(entry, watch, interrupt)
+      const [isUnblocked, legacyKey] = legacyRecords.mayExist
+        ? await Promise.all([unblocked, this.#send(() => legacyRecords.blockingKey(name, interrupt), interrupt)])
+        : [await unblocked]
       if (!isUnblocked) return null
       if (legacyKey !== undefined) {
         if (!mayWait) return null
-        await this.#waitUntilDeleted(legacyKey, signal)
+        await untilDeleted(kv, runtime, legacyKey, interrupt.signal)
       }
       if (permits !== undefined) {
-        if (!(await this.#waitForPermit(permits, signal))) return null
+        if (!(await this.#waitForPermit(interrupt))) return null
         pendingEntry = this.#takePermit(session, entry, id)
-        entry = await this.#awaitWrite(pendingEntry, signal)
+        entry = await this.#awaitWrite(pendingEntry, interrupt)
       }
-      signal.throwIfAborted()
+      interrupt.throwIfAborted()
       if (session.hasEnded) throw session.ended.reason
-      held = new HeldLock(this.#context, session, { name, ...entry })
+      held = new HeldLock(this.#context, session, { name, key: entry.key, revision: entry.revision })
       this.#context.emit('acquired', held)
       return held
+    } catch (error) {
+      // Of two concurrent waits, the other one must end too.
+      interrupt.abort(error)
+      throw error
     } finally {
       if (held === null) this.#context.trackTask(pendingEntry.then(({ key }) => session.removeEntry(key)).catch(ignore))
     }
@@ -188,8 +185,8 @@ export class Acquisition {
     })
   }
 
-  async #enqueue(session: Session, queue: string, id: string): Promise<OwnEntry> {
-    const key = entryKey(queue, id, this.#request.mode)
+  async #enqueue(session: Session, id: string): Promise<OwnEntry> {
+    const key = entryKey(this.#queue.prefix, id, this.#request.mode)
     return {
       key,
       revision: await session.addEntry(key, this.#entryValue(this.#request.permits === undefined ? 'lock' : 'door')),
@@ -205,71 +202,57 @@ export class Acquisition {
     throw entryDeleted
   }
 
-  async #awaitWrite(pendingEntry: Promise<OwnEntry>, signal: AbortSignal): Promise<OwnEntry> {
+  async #awaitWrite(pendingEntry: Promise<OwnEntry>, interrupt: Interrupt): Promise<OwnEntry> {
     this.#isAwaitingStore = true
     this.#isWritingEntry = true
-    const entry = await this.#window.send(() => unlessAborted(pendingEntry, signal))
+    const entry = await this.#window.send(() => interrupt.race(pendingEntry))
     this.#isWritingEntry = false
     this.#isAwaitingStore = false
     return entry
   }
 
-  /** Sends a request, and retries it until the store responds. */
-  async #send<Response>(send: () => Promise<Response>, signal: AbortSignal): Promise<Response> {
+  /** Sends a request, and retries it until the store responds. `retry` would need a signal even for the first attempt. */
+  #send<Response>(send: () => Promise<Response>, interrupt: Interrupt): Promise<Response> {
+    const { runtime } = this.#context
     this.#isAwaitingStore = true
-    const onTransient = (error: QuorateError) => {
-      this.#lastStoreError = error
-    }
-    const response = await this.#window.send(() =>
-      retry({ ...retryPolicy(this.#context.runtime, signal), onTransient }, send),
-    )
-    this.#isAwaitingStore = false
-    this.#lastStoreError = undefined
-    return response
-  }
-
-  /** Reads the entries of a queue, in order. */
-  #readEntries(queue: string, signal: AbortSignal): Promise<QueueEntry[]> {
-    return this.#send(() => unlessAborted(this.#context.sharedReads.read(queue), signal), signal)
-  }
-
-  /** Waits until no entry ahead blocks this one. Resolves to false if one does and this acquisition may not wait. */
-  async #waitUntilUnblocked(queue: string, known: KnownQueue, own: KnownEntry, signal: AbortSignal): Promise<boolean> {
-    const { mayWait } = this.#request
-    known.add(own)
-    // Behind a known blocker the scan is put off, so that it also serves the waiters that arrive meanwhile.
-    const canPutOffScan = mayWait && known.length > maxShortLength && !this.#context.wantsPositions()
-    if (!canPutOffScan || known.blockersOf(own, 1).length === 0) await this.#readEntries(queue, signal)
-    for (;;) {
-      if (!known.has(own)) throw entryDeleted
-      // Each waiter watches its nearest blocker, so that a release wakes only one of them.
-      const [blocker] = known.blockersOf(own, 1)
-      if (blocker === undefined) {
-        if (known.isCompleteFor(own)) return true
-        await this.#readEntries(queue, signal)
-        continue
+    return this.#window.send(async () => {
+      for (let retries = 0; ; retries++) {
+        interrupt.throwIfAborted()
+        try {
+          const response = await interrupt.race(send())
+          this.#isAwaitingStore = false
+          this.#lastStoreError = undefined
+          return response
+        } catch (error) {
+          if (!isTransient(error, { idempotent: false })) throw error
+          this.#lastStoreError = error as QuorateError
+          await pause(runtime, retryDelayMs(runtime, retries), interrupt.signal)
+        }
       }
-      if (!mayWait) return false
-      const ahead = known.countAhead(own)
-      // No entry can be inserted ahead of this one.
-      const isNext = ahead === 1 && known.isCompleteFor(own)
-      this.#emitWaiting(ahead)
-      await this.#waitUntilDeleted(blocker.key, signal)
-      known.remove(blocker)
-      if (isNext) return true
-      await (known.length > maxShortLength ? this.#checkBlockers(known, own, signal) : this.#readEntries(queue, signal))
-    }
+    })
   }
 
-  /** Reads this entry and its blockers, the nearest first, until one of the blockers exists or none is left. */
-  async #checkBlockers(known: KnownQueue, own: KnownEntry, signal: AbortSignal): Promise<void> {
-    for (let limit = firstCheckKeys; ; limit = laterCheckKeys) {
-      const entries = [own, ...known.blockersOf(own, limit)]
-      const keys = entries.map(({ key }) => key)
-      const found = await this.#send(() => this.#context.kv.getMany(keys, { signal }), signal)
-      const gone = entries.filter(({ revision }, index) => found[index]?.revision !== revision)
-      for (const entry of gone) known.remove(entry)
-      if (gone.length < limit) return
+  /**
+   * Waits until no entry ahead blocks this one. Resolves to false if one does and this acquisition may not wait.
+   * `watch` is the queue's watch from before the entry was written.
+   */
+  async #waitUntilUnblocked({ key, revision }: OwnEntry, watch: symbol | null, interrupt: Interrupt): Promise<boolean> {
+    const queue = this.#queue
+    const { mode, mayWait } = this.#request
+    const own = { key, revision, mode }
+    queue.known.onWritten(own)
+    if (!mayWait || watch === null || watch !== queue.watch) {
+      await this.#send(() => queue.read(), interrupt)
+      if (!queue.known.has(own)) throw entryDeleted
+      if (!queue.known.isBlocked(own)) return true
+      if (!mayWait) return false
+    }
+    interrupt.throwIfAborted()
+    try {
+      if (await interrupt.race(queue.untilTurn(own, (ahead) => this.#emitWaiting(ahead)))) return true
+      throw entryDeleted
+    } finally {
+      queue.leave(key)
     }
   }
 
@@ -282,28 +265,23 @@ export class Acquisition {
   }
 
   /** Whether a new entry would have to wait for a holder or for another waiter. */
-  async #isTaken(queue: string, signal: AbortSignal): Promise<boolean> {
-    const { mode, permits } = this.#request
-    if (blockerOf(mode, await this.#readEntries(queue, signal)) !== undefined) return true
-    return permits !== undefined && (await this.#readEntries(this.#queuePrefix('permit'), signal)).length >= permits
+  async #isTaken(interrupt: Interrupt): Promise<boolean> {
+    if (blockerOf(this.#request.mode, await this.#send(() => this.#queue.read(), interrupt)) !== undefined) return true
+    return this.#permits !== undefined && !(await this.#hasFreePermit(interrupt))
   }
 
-  async #waitUntilDeleted(key: string, signal: AbortSignal): Promise<void> {
-    const { kv, runtime } = this.#context
-    for await (const change of watchChanges(kv, runtime, { key }, signal))
-      if (change === 'delete' || (await this.#send(() => kv.get(key, { signal }), signal)) === undefined) return
+  async #hasFreePermit(interrupt: Interrupt): Promise<boolean> {
+    return (await this.#send(() => this.#permits!.read(), interrupt)).length < this.#request.permits!
   }
 
   /** Waits for a free permit. Resolves to false if there is none and this acquisition may not wait. */
-  async #waitForPermit(permits: number, signal: AbortSignal): Promise<boolean> {
+  async #waitForPermit(interrupt: Interrupt): Promise<boolean> {
     const { kv, runtime } = this.#context
-    const queue = this.#queuePrefix('permit')
-    const isFree = async () => (await this.#readEntries(queue, signal)).length < permits
-    if (await isFree()) return true
+    if (await this.#hasFreePermit(interrupt)) return true
     if (!this.#request.mayWait) return false
     this.#emitWaiting(0)
-    for await (const change of watchChanges(kv, runtime, { prefix: queue }, signal))
-      if (change !== 'put' && (await isFree())) return true
+    for await (const change of watchChanges(kv, runtime, { prefix: this.#permits!.prefix }, interrupt.signal))
+      if ((change === 'check' || change.type === 'delete') && (await this.#hasFreePermit(interrupt))) return true
     return false
   }
 }

@@ -4,7 +4,7 @@ import { retry } from '../base/retry.js'
 import type { WaitOptions } from '../kv/kv.js'
 import type { LockContext } from './acquisition.js'
 import { blockerOf, decodeRecord, parseEntry, type QueueEntry, type QueueKind, queuePrefix } from './queue-entries.js'
-import { readEntries } from './shared-reads.js'
+import { readEntries } from './shared-queue.js'
 import type { LockHolder, LockInspection, LockWaiter } from './types.js'
 import { retryPolicy, watchChanges } from './waiting.js'
 

@@ -1,55 +1,50 @@
 /**
- * KnownQueue is what the waiters of one `Locks` object have learned about a lock's queue. They share it, so that each
- * reads only the few entries whose fate is unknown, however long the queue is.
+ * KnownQueue is what one `Locks` object has learned about a lock's queue, from its own writes, scans and a watch.
  *
  * Invariants:
  * 1. An entry is removed only after the store has shown it to be gone. An entry that is listed may be gone already.
  * 2. Every entry that exists and has a revision up to `#completeRevision` is listed.
+ * 3. A scan never brings back an entry whose deletion was reported meanwhile, because no second report would follow.
  */
 import type { QueueEntry } from './queue-entries.js'
 
 export type KnownEntry = Pick<QueueEntry, 'key' | 'revision' | 'mode'>
 
-export class KnownQueue {
-  /** In the order of their revisions. */
-  #entries: KnownEntry[] = []
-  #lastAddedRevision = 0
-  #completeRevision = 0
+/** A list in the order of revisions. Entries that were imported together share one. */
+export class ByRevision<Item extends { readonly revision: number }> {
+  readonly items: Item[] = []
 
-  get length(): number {
-    return this.#entries.length
-  }
-
-  /** Lists an entry whose write the store has confirmed. */
-  add(entry: KnownEntry): void {
-    this.#lastAddedRevision = Math.max(this.#lastAddedRevision, entry.revision)
-    if (!this.has(entry)) this.#entries.splice(this.countAhead(entry), 0, entry)
-  }
-
-  remove(entry: KnownEntry): void {
-    const index = this.#indexOf(entry)
-    if (index >= 0) this.#entries.splice(index, 1)
-  }
-
-  has(entry: KnownEntry): boolean {
-    return this.#indexOf(entry) >= 0
-  }
-
-  /** Entries that were imported together share a revision. */
-  #indexOf(entry: KnownEntry): number {
-    for (let index = this.countAhead(entry); this.#entries[index]?.revision === entry.revision; index++)
-      if (this.#entries[index]!.key === entry.key) return index
-    return -1
-  }
-
-  countAhead({ revision }: KnownEntry): number {
-    let [low, high] = [0, this.#entries.length]
-    while (low < high) {
+  countBefore({ revision }: { readonly revision: number }): number {
+    let low = 0
+    for (let high = this.items.length; low < high; ) {
       const middle = (low + high) >>> 1
-      if (this.#entries[middle]!.revision < revision) low = middle + 1
+      if (this.items[middle]!.revision < revision) low = middle + 1
       else high = middle
     }
     return low
+  }
+
+  add(item: Item): void {
+    this.items.splice(this.countBefore(item), 0, item)
+  }
+
+  remove(item: Item): void {
+    for (let index = this.countBefore(item); this.items[index]?.revision === item.revision; index++)
+      if (this.items[index] === item) this.items.splice(index, 1)
+  }
+}
+
+export class KnownQueue {
+  readonly #byKey = new Map<string, KnownEntry>()
+  readonly #all = new ByRevision<KnownEntry>()
+  readonly #exclusive = new ByRevision<KnownEntry>()
+  #newestRevision = 0
+  #completeRevision = 0
+  /** Null unless a scan is in flight. */
+  #deletedDuringScan: string[] | null = null
+
+  get length(): number {
+    return this.#byKey.size
   }
 
   /** Whether all entries ahead of this one are listed. */
@@ -57,25 +52,80 @@ export class KnownQueue {
     return revision <= this.#completeRevision
   }
 
-  /** Returns up to `limit` entries that this one must wait for, the nearest first. */
-  blockersOf(own: KnownEntry, limit: number): KnownEntry[] {
-    const blockers: KnownEntry[] = []
-    for (let index = this.countAhead(own) - 1; index >= 0 && blockers.length < limit; index--) {
-      const entry = this.#entries[index]!
-      if (own.mode === 'exclusive' || entry.mode === 'exclusive') blockers.push(entry)
-    }
-    return blockers
+  has({ key, revision }: KnownEntry): boolean {
+    return this.#byKey.get(key)?.revision === revision
   }
 
-  /** Starts a scan and adopts its result. The scan may miss the entries that are written meanwhile, so those stay. */
+  countAhead(entry: KnownEntry): number {
+    return this.#all.countBefore(entry)
+  }
+
+  isBlocked(entry: KnownEntry): boolean {
+    return this.blockersOf(entry, 1).length > 0
+  }
+
+  /** Returns the nearest `limit` of the entries that this one must wait for. */
+  blockersOf(entry: KnownEntry, limit: number): KnownEntry[] {
+    const candidates = entry.mode === 'exclusive' ? this.#all : this.#exclusive
+    const end = candidates.countBefore(entry)
+    return candidates.items.slice(Math.max(0, end - limit), end)
+  }
+
+  onDeleted(key: string): void {
+    this.#remove(key)
+    this.#deletedDuringScan?.push(key)
+  }
+
+  /** Learns of a write that the store has confirmed. An entry that should be listed already, but is not, is gone. */
+  onWritten(entry: KnownEntry): void {
+    if (!this.isCompleteFor(entry)) this.#add(entry)
+  }
+
+  /** Learns of a change. The caller has adopted a scan that began after its watch, and leaves out no event. */
+  onEvent(type: 'put' | 'delete', entry: KnownEntry): void {
+    if (type === 'put') this.#add(entry)
+    else this.onDeleted(entry.key)
+    // Further events may have the same revision. They are not ahead of any entry that this makes complete.
+    this.#completeRevision = Math.max(this.#completeRevision, entry.revision)
+  }
+
+  /**
+   * Starts a scan and adopts its result. One scan may run at a time. Its pages show different moments, so it is
+   * complete only up to the revision that was known when it began.
+   */
   async learnFrom(scan: () => Promise<QueueEntry[]>): Promise<QueueEntry[]> {
-    const revision = this.#lastAddedRevision
-    const scanned = await scan()
-    this.#entries = [
-      ...scanned.filter((entry) => entry.revision <= revision),
-      ...this.#entries.filter((entry) => entry.revision > revision),
-    ]
-    this.#completeRevision = revision
-    return scanned
+    const revision = this.#newestRevision
+    const deleted: string[] = []
+    this.#deletedDuringScan = deleted
+    try {
+      const scanned = await scan()
+      const keys = new Set(scanned.map(({ key }) => key))
+      for (const entry of this.#byKey.values())
+        if (entry.revision <= revision && !keys.has(entry.key)) deleted.push(entry.key)
+      for (const entry of scanned) this.#add(entry)
+      for (const key of deleted) this.#remove(key)
+      this.#completeRevision = Math.max(this.#completeRevision, revision)
+      return scanned
+    } finally {
+      this.#deletedDuringScan = null
+    }
+  }
+
+  #add({ key, revision, mode }: KnownEntry): void {
+    if (revision <= (this.#byKey.get(key)?.revision ?? 0)) return
+    this.#remove(key)
+    const entry = { key, revision, mode }
+    this.#byKey.set(key, entry)
+    this.#all.add(entry)
+    if (mode === 'exclusive') this.#exclusive.add(entry)
+    this.#newestRevision = Math.max(this.#newestRevision, revision)
+  }
+
+  #remove(key: string): void {
+    const entry = this.#byKey.get(key)
+    if (entry === undefined) return
+    this.#byKey.delete(key)
+    this.#all.remove(entry)
+    this.#exclusive.remove(entry)
   }
 }

@@ -24,6 +24,7 @@ export class LegacyRecords {
   readonly #ownersAreDead: boolean
   /** The keys of the records that were found and may still exist. Null before the first scan. */
   #found: Promise<Set<string>> | null = null
+  #mayExist = true
 
   /** `ownersAreDead` says that the processes that wrote the records are known to be gone. */
   constructor(kv: KV, prefix: string, ownersAreDead: boolean) {
@@ -32,8 +33,13 @@ export class LegacyRecords {
     this.#ownersAreDead = ownersAreDead
   }
 
+  /** False once the store is known to have no such record. */
+  get mayExist(): boolean {
+    return this.#mayExist
+  }
+
   /** Resolves to the key of the record that still blocks this lock, if there is one. */
-  async blockingKey(name: string, signal: AbortSignal): Promise<string | undefined> {
+  async blockingKey(name: string, wait: { readonly signal: AbortSignal }): Promise<string | undefined> {
     this.#found ??= detached(() =>
       this.#expireAll().catch((error: unknown) => {
         this.#found = null
@@ -41,9 +47,10 @@ export class LegacyRecords {
       }),
     )
     const found = await this.#found
+    this.#mayExist = found.size > 0
     const key = this.#prefix + name
     if (!found.has(key)) return undefined
-    const entry = await this.#kv.get(key, { signal })
+    const entry = await this.#kv.get(key, { signal: wait.signal })
     if (entry !== undefined && legacyTtlOf(entry) !== undefined) return key
     found.delete(key)
     return undefined

@@ -24,11 +24,12 @@ import { LockElection } from './election.js'
 import { LockTimeoutError } from './errors.js'
 import type { HeldLock } from './handle.js'
 import { inspectLock, inspectSemaphore, listLocks, releaseByToken, watchLock } from './inspection.js'
+import { Interrupt } from './interrupt.js'
 import { LegacyRecords } from './legacy-records.js'
 import { LockMetrics } from './lock-metrics.js'
 import { checkLabel, checkName, checkTtl, type LocksOptions, resolveOptions } from './options.js'
 import { Session } from './session.js'
-import { SharedReads } from './shared-reads.js'
+import { SharedQueues } from './shared-queue.js'
 import type {
   AcquireOptions,
   Election,
@@ -109,10 +110,9 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
       runtime,
       prefix,
       legacyRecords: new LegacyRecords(kv, prefix, isSoleOwner),
-      sharedReads: new SharedReads(kv),
+      queues: new SharedQueues(kv, runtime),
       window: new CallWindow(runtime),
       emit: (event, ...data) => this.#emitLater(event, ...data),
-      wantsPositions: () => this.listenerCount('waiting') > 0,
       session: (sessionTtlMs) => this.#session(sessionTtlMs),
       trackTask: (task) => {
         this.#tasks.add(task)
@@ -202,16 +202,23 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
     if (signal?.aborted) throw signal.reason
 
     const { runtime } = this.#context
-    const stop = linkSignals([signal, this.#closed.signal], {
-      runtime,
-      timeoutMs,
-      reason: () => timeoutReason(acquisition),
-    })
+    const stop = new Interrupt(signal, this.#closed.signal)
+    const cancelTimeout = Number.isFinite(timeoutMs)
+      ? runtime.schedule(timeoutMs!, () => stop.abort(timeoutReason(acquisition)))
+      : undefined
     const request = { name, permits, label, mode: permits === undefined ? mode : 'exclusive', ttlMs, mayWait } as const
     const acquisition: Acquisition = new Acquisition(
       this.#context,
-      { ...request, ttlMs: Math.floor(ttlMs), timeoutMs: timeoutMs ?? Number.POSITIVE_INFINITY },
-      stop.signal,
+      {
+        name,
+        permits,
+        label,
+        mode: request.mode,
+        mayWait,
+        ttlMs: Math.floor(ttlMs),
+        timeoutMs: timeoutMs ?? Number.POSITIVE_INFINITY,
+      },
+      stop,
     )
     const { metrics } = this
     const startedMs = runtime.nowMs()
@@ -224,6 +231,7 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
     } finally {
       metrics.waiting--
       waits.record(runtime.nowMs() - startedMs)
+      cancelTimeout?.()
       stop.release()
     }
   }

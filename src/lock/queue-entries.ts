@@ -16,6 +16,7 @@
  *    tokens.
  * 4. All ids have the same length, so a key that has the same prefix but belongs to another lock is longer.
  */
+import { asBuffer } from '../base/bytes.js'
 import type { KeyValue, KV } from '../kv/kv.js'
 import { formatTag, hasTag } from '../kv/sharding.js'
 
@@ -89,8 +90,8 @@ export function entryKey(queue: string, id: string, mode: LockMode): string {
 }
 
 /** Parses a key under a queue's prefix. Returns undefined if the key belongs to another lock. */
-export function parseEntry(queue: string, { key, revision, value }: KeyValue): QueueEntry | undefined {
-  const text = Buffer.from(key).toString()
+export function parseEntry(queue: string, { key, revision, value }: Omit<KeyValue, 'version'>): QueueEntry | undefined {
+  const text = asBuffer(key).toString()
   if (text.length !== queue.length + idLength + 1 || !text.startsWith(queue)) return undefined
   const mode = text.endsWith(modeSuffixes.shared) ? 'shared' : 'exclusive'
   return { key: text, id: text.slice(queue.length, -1), revision, mode, value }

@@ -125,7 +125,7 @@ export class Session {
       return await this.#write(async (wait) => {
         try {
           // Nobody else writes this key, so if it exists, an earlier attempt succeeded.
-          return (await kv.put(key, value, { ...wait, lease: this.#lease, ifVersion: 0 })).revision
+          return (await kv.put(key, value, { lease: this.#lease, ifVersion: 0, ...wait })).revision
         } catch (error) {
           if (error instanceof ConditionFailedError) return error.actualRevision
           throw error

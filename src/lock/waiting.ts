@@ -1,10 +1,10 @@
 /** The ways in which the lock layer waits: for an unavailable store to recover, and for keys to change. */
 
 import type { RetryOptions } from '../base/retry.js'
-import { backoff, jitter } from '../base/retry.js'
+import { backoff, jitter, retry } from '../base/retry.js'
 import type { Runtime } from '../base/runtime.js'
 import { pause } from '../base/waiting.js'
-import type { KV, Watch, WatchOptions } from '../kv/kv.js'
+import type { KV, Watch, WatchChange, WatchOptions } from '../kv/kv.js'
 
 const firstRetryDelayMs = 50
 const maxRetryDelayMs = 1000
@@ -18,12 +18,15 @@ export function ignore(): void {}
  * overloaded, until the signal aborts. A call whose outcome is unknown is not repeated.
  */
 export function retryPolicy(runtime: Runtime, signal: AbortSignal): RetryOptions {
-  const delayMs = (retries: number) => jitter(runtime, backoff(retries, firstRetryDelayMs, maxRetryDelayMs), 0.5, 1)
-  return { runtime, signal, idempotent: false, delayMs }
+  return { runtime, signal, idempotent: false, delayMs: (retries) => retryDelayMs(runtime, retries) }
+}
+
+export function retryDelayMs(runtime: Runtime, retries: number): number {
+  return jitter(runtime, backoff(retries, firstRetryDelayMs, maxRetryDelayMs), 0.5, 1)
 }
 
 /**
- * Yields whenever a key or a range may have changed: the type of the watch event, or `check` if the caller has to read
+ * Yields whenever a key or a range may have changed: the watch event, or `check` if the caller has to read
  * to find out. The first value is `check`, and no change after it is missed. If the store has no watches, or the watch
  * fails, `check` is yielded periodically.
  */
@@ -32,7 +35,7 @@ export async function* watchChanges(
   runtime: Runtime,
   range: Pick<WatchOptions, 'key' | 'prefix'>,
   signal: AbortSignal,
-): AsyncGenerator<'put' | 'delete' | 'check', never, void> {
+): AsyncGenerator<WatchChange | 'check', never, void> {
   for (;;) {
     signal.throwIfAborted()
     const watch = openWatch(kv, { ...range, signal })
@@ -40,7 +43,7 @@ export async function* watchChanges(
       if (watch !== null) {
         await watch.ready
         yield 'check'
-        for await (const { type } of watch) if (type !== 'bookmark') yield type
+        for await (const event of watch) if (event.type !== 'bookmark') yield event
       }
     } catch {
       // Fall back to one poll, and then try to watch again.
@@ -49,6 +52,13 @@ export async function* watchChanges(
     }
     await pause(runtime, jitter(runtime, pollMs, 0.5, 1.5), signal)
     yield 'check'
+  }
+}
+
+export async function untilDeleted(kv: KV, runtime: Runtime, key: string, signal: AbortSignal): Promise<void> {
+  for await (const change of watchChanges(kv, runtime, { key }, signal)) {
+    if (change !== 'check' && change.type === 'delete') return
+    if ((await retry(retryPolicy(runtime, signal), () => kv.get(key, { signal }))) === undefined) return
   }
 }
 

@@ -297,6 +297,8 @@ export class WatchGroup {
       this.#handlePage(page, new Map(positions.map(({ shard, after }) => [shard, after])))
       if (this.#mayBatchAfter(page)) await this.#letChangesCollect()
     }
+    this.#longPoll?.release()
+    this.#longPoll = null
     this.#isPolling = false
   }
 
@@ -321,10 +323,9 @@ export class WatchGroup {
     const { runtime } = this.#hub
     const waitMs = this.#waitMs
     const sentAtMs = runtime.nowMs()
-    this.#longPoll = linkSignals([this.#stop.signal])
+    // A signal costs as much as the rest of a poll, so one serves until it is aborted.
+    if (this.#longPoll === null || this.#longPoll.signal.aborted) this.#longPoll = linkSignals([this.#stop.signal])
     const page = await this.#poll({ positions, maxBytes: pageBytes, waitMs }, this.#longPoll.signal)
-    this.#longPoll.release()
-    this.#longPoll = null
     if (page === null) return null
     const isLate = runtime.nowMs() - sentAtMs > waitMs + lateMs
     const ceilingMs = Math.min(Math.max(idlePollWaitMs, this.#hub.groupCount * waitPerGroupMs), maxPollWaitMs)
