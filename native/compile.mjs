@@ -55,9 +55,9 @@ export function hostTarget() {
  * Compiles a binary, unless it is up to date and `force` is not set, and resolves to its path. Without a `target`, it
  * uses this machine's compiler. A target of `shippedTargets` is compiled with zig, and runs on older systems too.
  *
- * @param {{ target?: string, force?: boolean, signal?: AbortSignal }} options
+ * @param {{ target?: string, force?: boolean, flags?: string[], signal?: AbortSignal }} options
  */
-export async function compile({ target, force = false, signal } = {}) {
+export async function compile({ target, force = false, flags = [], signal } = {}) {
   const name = target ?? hostTarget()
   const system = systems[name.replace(/-.*/, '')]
   if (system === undefined) throw new Error(`LevelDB can be compiled only for Linux and macOS, not for ${name}`)
@@ -65,6 +65,7 @@ export async function compile({ target, force = false, signal } = {}) {
     target === undefined
       ? (process.env.CXX?.trim() || 'c++').split(/\s+/)
       : ['zig', 'c++', '-target', shippedTargets[target] ?? target]
+  compiler.push(...flags)
   const original = directoryOf('classic-level', here)
   const binary = join(output, `${name}.node`)
   const stampFile = join(output, `${name}.stamp`)

@@ -8,7 +8,7 @@ import { after, before, database, leveldb, posix } from './edits.mjs'
 
 export const pacingChanges = [
   after(`${leveldb}/db/db_impl.h`, '#include "db/snapshot.h"\n', '#include "pacer.h"\n'),
-  after(`${leveldb}/db/db_impl.h`, '  Status bg_error_;\n', '  Pacer pacer_;\n  void Pace(size_t bytes);\n'),
+  after(`${leveldb}/db/db_impl.h`, '  Status bg_error_;\n', '  Pacer pacer_;\n  bool Pace(size_t bytes);\n'),
   // Each level passes its excess to the next, and rewrites the share of that level which the excess overlaps.
   after(`${leveldb}/db/version_set.h`, '  double compaction_score_;\n', '  double backlog_bytes_ = 0;\n'),
   before(
@@ -40,6 +40,12 @@ export const pacingChanges = [
     '  stats.bytes_written = meta.file_size;\n',
     '  pacer_.OnFlush(mem->ApproximateMemoryUsage(), meta.file_size);\n',
   ),
+  // Level 0 grows while it is compacted at this pace. Writes are delayed from the size at which compactions hurry.
+  {
+    file: `${leveldb}/db/dbformat.h`,
+    find: 'kL0_SlowdownWritesTrigger = 8;',
+    replace: 'kL0_SlowdownWritesTrigger = 10;',
+  },
   // All databases of a process share the compaction thread.
   before(
     `${leveldb}/include/leveldb/env.h`,
@@ -60,13 +66,18 @@ export const pacingChanges = [
   before(
     database,
     'Status DBImpl::DoCompactionWork(CompactionState* compact) {\n',
-    `void DBImpl::Pace(size_t bytes) {
+    `// Returns false if the compaction has to hurry.
+bool DBImpl::Pace(size_t bytes) {
   MutexLock l(&mutex_);
   pacer_.OnCompacted(bytes);
-  while (!pacer_.MayContinue()) {
+  while (true) {
     const bool is_awaited = imm_ != NULL || manual_compaction_ != NULL || env_->HasQueuedWork() ||
                             closing_.Acquire_Load() || shutting_down_.Acquire_Load();
-    if (is_awaited || versions_->NumLevelFiles(0) >= config::kL0_StopWritesTrigger - 2) return pacer_.Forgive();
+    if (is_awaited || versions_->NumLevelFiles(0) >= config::kL0_SlowdownWritesTrigger) {
+      pacer_.Forgive();
+      return false;
+    }
+    if (pacer_.MayContinue()) return true;
     mutex_.Unlock();
     env_->SleepForMicroseconds(5000);
     mutex_.Lock();
@@ -75,13 +86,22 @@ export const pacingChanges = [
 
 `,
   ),
-  before(database, '  bool has_current_user_key = false;\n', '  size_t unpaced_bytes = 0;\n'),
+  before(
+    database,
+    '  bool has_current_user_key = false;\n',
+    '  size_t unpaced_bytes = 0;\n  int paced = 0, hurried = 0;\n',
+  ),
+  before(
+    database,
+    '  delete input;\n',
+    '  Log(options_.info_log, "Paced %d steps, and hurried %d", paced, hurried);\n',
+  ),
   before(
     database,
     '    input->Next();\n',
     `    unpaced_bytes += key.size() + input->value().size();
     if (unpaced_bytes >= Pacer::kStepBytes) {
-      Pace(unpaced_bytes);
+      ++(Pace(unpaced_bytes) ? paced : hurried);
       unpaced_bytes = 0;
     }
 `,

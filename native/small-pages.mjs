@@ -126,6 +126,22 @@ NAPI_METHOD(db_read_page) {
     replace: 'file->ReadCached(handle.offset(), n + kBlockTrailerSize, &contents, buf, options.gave_up)',
   },
   before(`${leveldb}/table/table.cc`, 'NewErrorIterator(s);', `${hasGivenUp('options')} ? NewEmptyIterator() : `),
+  // Opening a table reads its index and its filter.
+  after(
+    `${leveldb}/db/table_cache.cc`,
+    '    *tableptr = NULL;\n  }\n',
+    `  if (options.gave_up != NULL) {
+    char key[8];
+    EncodeFixed64(key, file_number);
+    Cache::Handle* open_table = cache_->Lookup(Slice(key, sizeof(key)));
+    if (open_table == NULL) {
+      *options.gave_up = true;
+      return NewEmptyIterator();
+    }
+    cache_->Release(open_table);
+  }
+`,
+  ),
   ...['Forward', 'Backward'].map((direction) =>
     after(
       `${leveldb}/table/two_level_iterator.cc`,

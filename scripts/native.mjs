@@ -6,14 +6,22 @@
  *     node scripts/native.mjs --publish  for all shipped platforms, or fails
  */
 import { spawnSync } from 'node:child_process'
-import { compile, shippedTargets } from '../native/compile.mjs'
+import { readFileSync } from 'node:fs'
+import { compile, hostTarget, shippedTargets } from '../native/compile.mjs'
+import { unportableRequirements } from './binary-requirements.mjs'
 
 const [mode] = process.argv.slice(2)
+
+/** @param {string} binary */
+function warnOfHostBinary(binary) {
+  const needs = [hostTarget(), ...unportableRequirements(readFileSync(binary))].join(', ')
+  console.error(`zig is not installed, so the package's LevelDB runs only on systems like this one (${needs})`)
+}
 
 if (mode === '--publish' || (mode === '--pack' && spawnSync('zig', ['version']).status === 0))
   for (const target of Object.keys(shippedTargets)) await compile({ target })
 else
   await compile().then(
-    () => mode === '--pack' && console.error('zig is not installed, so LevelDB was compiled only for this machine'),
+    (binary) => mode === '--pack' && warnOfHostBinary(binary),
     (error) => console.error(`quorate will use the stock LevelDB, which verifies no checksums. ${error.message}`),
   )

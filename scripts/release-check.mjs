@@ -19,6 +19,9 @@ const cwd = fileURLToPath(new URL('..', import.meta.url))
 const parts = {
   ...Object.fromEntries(testParts.map((name) => [name, ['scripts/test.mjs', '--skip-build', `--part=${name}`]])),
   level: ['dist/scripts/test-level.js'],
+  binaries: ['scripts/check-binaries.mjs', 'linux-x64', 'linux-x64-musl', 'sanitizer'],
+  arm64: ['scripts/check-binaries.mjs', 'linux-arm64'],
+  speed: ['dist/bench/main.js', '--compare'],
   soak: ['dist/scripts/soak.js', '--minutes', '10'],
 }
 

@@ -166,7 +166,22 @@ export class Reader {
     )
   }
 
+  /** Up to four bytes are read with integer arithmetic. The rare large values would otherwise make all of them floats. */
   varint(): number {
+    const buffer = this.#buffer
+    let result = 0
+    for (let at = this.#position, shift = 0; at < this.#end && shift < 28; shift += 7) {
+      const byte = buffer[at++]!
+      result |= (byte & 0x7f) << shift
+      if (byte >= 0x80) continue
+      if (byte === 0 && shift > 0) break
+      this.#position = at
+      return result
+    }
+    return this.#anyVarint()
+  }
+
+  #anyVarint(): number {
     let result = 0
     let scale = 1
     for (let count = 0; count < 8; count++) {

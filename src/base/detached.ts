@@ -25,6 +25,11 @@ function createRoot(): AsyncResource {
 
 const root = createRoot()
 
+/** Like `detached`, at less cost, for a function that only starts a timer. The timer has a context of its own. */
+export function detachedTimer<Timer>(start: () => Timer): Timer {
+  return root.runInAsyncScope(start)
+}
+
 /** Calls `work` at once, in an empty context of its own. A caller that awaits the result keeps its context. */
 export function detached<Result>(work: () => Result): Result {
   const resource = root.runInAsyncScope(createResource)

@@ -11,7 +11,7 @@
 import { randomBytes } from 'node:crypto'
 import { performance } from 'node:perf_hooks'
 import { scheduler } from 'node:timers/promises'
-import { detached } from './detached.js'
+import { detachedTimer } from './detached.js'
 
 const { clearInterval, clearTimeout, setImmediate, setInterval, setTimeout } = globalThis
 const { now: wallClockMs } = Date
@@ -77,7 +77,7 @@ export const systemRuntime: Runtime = {
   random: () => Math.random(),
   randomBytes: (length) => new Uint8Array(randomBytes(length)),
   defer: (task) => {
-    detached(() => setImmediate(task))
+    detachedTimer(() => setImmediate(task))
   },
   schedule: (delayMs, task) => {
     if (delayMs > longestTimerMs) {
@@ -86,7 +86,7 @@ export const systemRuntime: Runtime = {
       })
       return () => cancel()
     }
-    const timer = detached(() => setTimeout(task, delayMs))
+    const timer = detachedTimer(() => setTimeout(task, delayMs))
     timer.unref()
     return () => clearTimeout(timer)
   },
@@ -108,6 +108,6 @@ export const runtimeOf = (store: object): Runtime => storeRuntimes.get(store) ??
  * `await`.
  */
 export function keepProcessAlive(): Cancel {
-  const timer = detached(() => setInterval(() => {}, 0x7fffffff))
+  const timer = detachedTimer(() => setInterval(() => {}, 0x7fffffff))
   return () => clearInterval(timer)
 }

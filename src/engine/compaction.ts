@@ -133,14 +133,16 @@ export class Compaction {
     this.#options.store.flushSoon()
   }
 
-  /** Reports the size of the state, and makes the next `plan` decide again. */
-  review(stateBytes: number): void {
+  /** Reports the size of the state, and makes the next `plan` decide again. Returns whether most has been deleted. */
+  review(stateBytes: number): boolean {
     this.#lastChecked = null
-    if (this.#peakStateBytes - stateBytes >= Math.max(stateBytes, minDeletedBytes)) {
+    const hasShrunk = this.#peakStateBytes - stateBytes >= Math.max(stateBytes, minDeletedBytes)
+    if (hasShrunk) {
       this.#trimBytes = Math.max(minLimitBytes, stateBytes / 4)
       this.#peakStateBytes = 0
     }
     this.#peakStateBytes = Math.max(this.#peakStateBytes, stateBytes)
+    return hasShrunk
   }
 
   /** Returns the log's new base if it is time to compact, and otherwise null. It is cheap to call. */

@@ -21,6 +21,7 @@ import { explainViolation, InvariantError } from '../raft/invariant.js'
 import type { Message, MessageAfterPersist, Role } from '../raft/types.js'
 import type { MessengerFace } from '../transport/rpc/messenger.js'
 import { LargeWrites } from './large-writes.js'
+import { LogActivity } from './log-activity.js'
 import { LogGate } from './log-gate.js'
 import { NextWrite } from './next-write.js'
 import type { NodeAddresses } from './node-addresses.js'
@@ -52,8 +53,6 @@ export interface HostOptions {
 const applySliceMs = 4
 /** The interval at which the logs are fitted to the free space and to their states. */
 const trimIntervalMs = 1000
-/** A log with fewer recent bytes than this needs no spare files. */
-const quietBytes = 64 * 1024
 
 /** A replica with its held messages and the status that was last reported for it. */
 interface HostedReplica {
@@ -82,8 +81,7 @@ export class Host implements ReplicaHost {
   readonly #nextWrite = new NextWrite()
   readonly #space: SpaceKeeper | undefined
   readonly #gate: LogGate | undefined
-  /** The bytes of entries that were written, halved after each `trimIntervalMs`. */
-  #recentBytes = 0
+  readonly #activity = new LogActivity()
   #cancelTrim: Cancel | undefined
   #dirty: HostedReplica[] = []
   #writing: Promise<void> | null = null
@@ -319,13 +317,12 @@ export class Host implements ReplicaHost {
     this.#cancelTrim = this.#options.runtime.schedule(trimIntervalMs, () => {
       if (this.#stopped) return
       for (const replica of this.replicas) {
-        this.#guard(replica, () => replica.reviewLogSize())
+        this.#guard(replica, () => replica.reviewLogSize(() => this.#activity.onShrunk()))
         // Deletions free space only once they are in the database.
         if (this.isSpaceLow) replica.flushSoon()
         this.considerCompaction(replica)
       }
-      this.#options.log.tidy(this.#recentBytes < quietBytes)
-      this.#recentBytes /= 2
+      this.#options.log.tidy(this.#activity.isQuietAfterSecond(this.isSpaceLow))
       this.#scheduleTrim()
     })
   }
@@ -334,7 +331,7 @@ export class Host implements ReplicaHost {
     if (this.#nextWrite.isEmpty) return
     const isAdmitted = this.#gate?.admits(this.#nextWrite.bytes, this.#unflushedBytes) ?? true
     const bytes = isAdmitted ? this.#nextWrite.bytes : 0
-    this.#recentBytes += bytes
+    this.#activity.onWrite(bytes)
     // Compactions free space, so they never wait for it.
     const works = isAdmitted ? this.#nextWrite.take() : this.#nextWrite.takeCompactions()
     if (works.length === 0) return

@@ -381,12 +381,12 @@ export class Replica implements ServedReplica {
   }
 
   /** Lets the next `planCompaction` take the size of the state into account. */
-  reviewLogSize(): void {
+  reviewLogSize(onShrunk: () => void): void {
     if (!this.isServing) return
     const { machine } = this
     readOrReport(this, () => {
       const shards = servedShards(machine, this.#options.initialShardsOf?.(this.group) ?? [])
-      this.#compaction.review(shards.reduce((sum, shard) => sum + machine.loadOf(shard).bytes, 0))
+      if (this.#compaction.review(shards.reduce((sum, shard) => sum + machine.loadOf(shard).bytes, 0))) onShrunk()
     })
   }
 

@@ -85,7 +85,7 @@ export class Acquisition {
 
   /** The store error that is currently delaying the acquisition, if any. It becomes the `cause` of a timeout. */
   get storeError(): QuorateError | undefined {
-    if (!this.#isAwaitingStore) return undefined
+    if (!this.#isAwaitingStore) return this.#queue.storeError
     return this.#lastStoreError ?? new UnavailableError('The store has not responded', 'TIMEOUT')
   }
 
@@ -147,7 +147,7 @@ export class Acquisition {
       if (!isUnblocked) return null
       if (legacyKey !== undefined) {
         if (!mayWait) return null
-        await untilDeleted(kv, runtime, legacyKey, interrupt.signal)
+        await untilDeleted(kv, runtime, legacyKey, interrupt.signal, (read) => this.#send(read, interrupt))
       }
       if (permits !== undefined) {
         if (!(await this.#waitForPermit(interrupt))) return null
@@ -248,8 +248,13 @@ export class Acquisition {
       if (!mayWait) return false
     }
     interrupt.throwIfAborted()
+    // A promise carries the caller's async context to the event.
+    let onPlaced: (ahead: number) => void = ignore
+    new Promise<number>((resolve) => {
+      onPlaced = resolve
+    }).then((ahead) => this.#emitWaiting(ahead), ignore)
     try {
-      if (await interrupt.race(queue.untilTurn(own, (ahead) => this.#emitWaiting(ahead)))) return true
+      if (await interrupt.race(queue.untilTurn(own, onPlaced))) return true
       throw entryDeleted
     } finally {
       queue.leave(key)
@@ -281,7 +286,8 @@ export class Acquisition {
     if (!this.#request.mayWait) return false
     this.#emitWaiting(0)
     for await (const change of watchChanges(kv, runtime, { prefix: this.#permits!.prefix }, interrupt.signal))
-      if ((change === 'check' || change.type === 'delete') && (await this.#hasFreePermit(interrupt))) return true
+      if ((typeof change === 'string' || change.type === 'delete') && (await this.#hasFreePermit(interrupt)))
+        return true
     return false
   }
 }

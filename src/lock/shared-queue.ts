@@ -11,6 +11,7 @@
  */
 
 import { detached } from '../base/detached.js'
+import type { QuorateError } from '../base/errors.js'
 import { getOrCreate } from '../base/get-or-create.js'
 import { retry } from '../base/retry.js'
 import type { Runtime } from '../base/runtime.js'
@@ -36,6 +37,8 @@ export class SharedQueue {
   readonly known = new KnownQueue()
   /** The number of acquisitions that use the queue. */
   users = 0
+  /** The error after which a read for the waiters is being repeated, if any. */
+  storeError: QuorateError | undefined
   readonly #kv: KV
   readonly #runtime: Runtime
   readonly #waiters = new Map<string, Waiter>()
@@ -151,34 +154,39 @@ export class SharedQueue {
   }
 
   #retry<Result>(signal: AbortSignal, request: () => Promise<Result>): Promise<Result> {
-    return retry(retryPolicy(this.#runtime, signal), request)
+    const onTransient = (error?: QuorateError) => {
+      this.storeError = error
+    }
+    return retry({ ...retryPolicy(this.#runtime, signal), onTransient }, request).finally(onTransient)
   }
 
   async #followQueue(signal: AbortSignal): Promise<void> {
     for await (const change of watchChanges(this.#kv, this.#runtime, { prefix: this.prefix }, signal)) {
       signal.throwIfAborted()
-      if (change !== 'check') this.#apply(change)
+      if (typeof change !== 'string') this.#apply(change)
       else {
-        this.#watch = Symbol()
+        this.#watch = change === 'watching' ? Symbol() : null
         await this.#retry(signal, () => this.read())
       }
     }
   }
 
-  /** When the blocker is gone, it reads the further ones, the nearest first, until one exists or none is left. */
+  /** When the blocker is gone, it reads the waiters and further blockers, until one of those exists or none is left. */
   async #followBlocker(key: string, signal: AbortSignal): Promise<void> {
-    await untilDeleted(this.#kv, this.#runtime, key, signal)
+    await untilDeleted(this.#kv, this.#runtime, key, signal, (read) => this.#retry(signal, read))
     signal.throwIfAborted()
     this.known.onDeleted(key)
     const waiters = this.#placed.items
-    for (let limit = firstCheckKeys; this.known.isBlocked(waiters[0]!); limit = laterCheckKeys) {
-      const entries = [...this.known.blockersOf(waiters[0]!, limit), ...waiters]
+    const isNext = waiters.length === 1 && this.known.countAhead(waiters[0]!) === 0
+    for (let limit = firstCheckKeys; !isNext; limit = laterCheckKeys) {
+      const blockers = this.known.blockersOf(waiters[0]!, limit)
+      const entries = [...blockers, ...waiters]
       const keys = entries.map((entry) => entry.key)
       const found = await this.#retry(signal, () => this.#kv.getMany(keys, { signal }))
       signal.throwIfAborted()
       const gone = entries.filter(({ revision }, index) => found[index]?.revision !== revision)
       for (const entry of gone) this.known.onDeleted(entry.key)
-      if (gone.length < limit) break
+      if (blockers.length < limit || blockers.some((entry) => this.known.has(entry))) break
     }
     this.#review()
   }

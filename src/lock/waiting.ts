@@ -1,7 +1,7 @@
 /** The ways in which the lock layer waits: for an unavailable store to recover, and for keys to change. */
 
 import type { RetryOptions } from '../base/retry.js'
-import { backoff, jitter, retry } from '../base/retry.js'
+import { backoff, jitter } from '../base/retry.js'
 import type { Runtime } from '../base/runtime.js'
 import { pause } from '../base/waiting.js'
 import type { KV, Watch, WatchChange, WatchOptions } from '../kv/kv.js'
@@ -26,23 +26,23 @@ export function retryDelayMs(runtime: Runtime, retries: number): number {
 }
 
 /**
- * Yields whenever a key or a range may have changed: the watch event, or `check` if the caller has to read
- * to find out. The first value is `check`, and no change after it is missed. If the store has no watches, or the watch
- * fails, `check` is yielded periodically.
+ * Yields whenever a key or a range may have changed: an event, or a string if the caller has to read to find out.
+ * After `watching`, every change has an event. If the store has no watches, or the watch fails, `polling` is yielded at
+ * once and then periodically.
  */
 export async function* watchChanges(
   kv: KV,
   runtime: Runtime,
   range: Pick<WatchOptions, 'key' | 'prefix'>,
   signal: AbortSignal,
-): AsyncGenerator<WatchChange | 'check', never, void> {
+): AsyncGenerator<WatchChange | 'watching' | 'polling', never, void> {
   for (;;) {
     signal.throwIfAborted()
     const watch = openWatch(kv, { ...range, signal })
     try {
       if (watch !== null) {
         await watch.ready
-        yield 'check'
+        yield 'watching'
         for await (const event of watch) if (event.type !== 'bookmark') yield event
       }
     } catch {
@@ -50,15 +50,23 @@ export async function* watchChanges(
     } finally {
       watch?.close().catch(ignore)
     }
+    signal.throwIfAborted()
+    yield 'polling'
     await pause(runtime, jitter(runtime, pollMs, 0.5, 1.5), signal)
-    yield 'check'
   }
 }
 
-export async function untilDeleted(kv: KV, runtime: Runtime, key: string, signal: AbortSignal): Promise<void> {
+/** `send` repeats a read until the store responds. */
+export async function untilDeleted(
+  kv: KV,
+  runtime: Runtime,
+  key: string,
+  signal: AbortSignal,
+  send: (read: () => Promise<unknown>) => Promise<unknown>,
+): Promise<void> {
   for await (const change of watchChanges(kv, runtime, { key }, signal)) {
-    if (change !== 'check' && change.type === 'delete') return
-    if ((await retry(retryPolicy(runtime, signal), () => kv.get(key, { signal }))) === undefined) return
+    if (typeof change !== 'string' && change.type === 'delete') return
+    if ((await send(() => kv.get(key, { signal }))) === undefined) return
   }
 }
 

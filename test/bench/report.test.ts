@@ -1,8 +1,10 @@
 /** Tests the benchmark's report, and its load generator against operations with known latencies. */
 import { expect } from 'chai'
+import { formatComparison } from '../../bench/compare.js'
 import { measure } from '../../bench/load.js'
 import { parseOptions } from '../../bench/options.js'
 import { formatTable, type Measurement, makeReport } from '../../bench/report.js'
+import { lastRelease, releaseCommits } from '../support/released-build.js'
 
 function cell(system: string, op: 'put' | 'get', callers: number, opsPerSecond: number): Measurement {
   return {
@@ -108,5 +110,22 @@ describe('the closed loop of the benchmark', () => {
       )
       expect(String(failure)).to.match(operation === 'put' ? /refused/ : /resolved to no bytes/)
     }
+  })
+})
+
+describe('the comparison with earlier commits', () => {
+  it('takes commits as peers, and by default the last release', () => {
+    expect(parseOptions(['--peer', 'etcd,170a57d'])).to.deep.include({ peers: ['etcd'], commits: ['170a57d'] })
+    expect(parseOptions(['--compare']).commits).to.deep.equal([releaseCommits[lastRelease]])
+    expect(() => parseOptions(['--compare', '--peer', 'etcd'])).to.throw('only commits')
+    expect(() => parseOptions(['--ycsb', '--peer', '170a57d'])).to.throw('--compare')
+  })
+
+  it('fails a row that has clearly lost every round', () => {
+    const own = { slower: [80, 85, 99], noisy: [60, 70, 110], close: [95, 95, 95] }
+    const rows = Object.entries(own).map(([name, rates]) => ({ name, rates: [rates, [100, 100, 100]] }))
+    expect(formatComparison({ commits: ['abcdef0'], rows })).to.match(
+      /slower +SLOWER +85 +100 +0.85\n.*\n.*\n2 passed, 1 failed$/,
+    )
   })
 })

@@ -85,8 +85,12 @@ export function readStamp(reader: Reader): Stamp {
   return { directoryId: reader.varint(), generation: reader.varint(), run: reader.u32(), position: reader.varint() }
 }
 
+const exchangeWriter = new Writer(128)
+
+/** The result is valid until the next call. */
 export function encodeExchange({ own, remembered, comparedPosition, wantsReply }: StampExchange): Uint8Array {
-  const writer = new Writer(64)
+  const writer = exchangeWriter
+  writer.reset()
   writeStamp(writer, own)
   writeStamp(writer, remembered)
   return writer.varint(comparedPosition).u8(Number(wantsReply)).view()

@@ -1,5 +1,5 @@
 /** Copies the buffers that callers pass. It has few imports, because the package's entry point loads it. */
-import { isBytes, toBytes } from '../../base/bytes.js'
+import { copyOf, isBytes, toBytes } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
 import type { KeyLike, ValueLike } from '../kv.js'
@@ -7,7 +7,7 @@ import type { KeyLike, ValueLike } from '../kv.js'
 /** Copies the bytes of a key, value or range bound. The caller may reuse its buffer while a retry still needs them. */
 export function copyBytes(input: KeyLike | ValueLike, what: string): Buffer {
   if (typeof input !== 'string') {
-    if (isBytes(input)) return Buffer.from(toBytes(input))
+    if (isBytes(input)) return copyOf(toBytes(input))
     throw new InvalidArgumentError(`Expected ${what} of type string or Uint8Array, got ${describe(input)}`)
   }
   // A lone surrogate has no UTF-8 encoding, so different strings would map to the same bytes.

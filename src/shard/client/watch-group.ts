@@ -71,7 +71,9 @@ export class WatchGroup {
   readonly #reminders: ControlLoop
   readonly #syncs: WatchSyncs
   /** Aborts the poll that is waiting for an event, if any. */
-  #longPoll: LinkedSignal | null = null
+  #longPoll: Pick<LinkedSignal, 'abort'> | null = null
+  /** A signal costs as much as the rest of a poll, so the long polls share one until it is aborted. */
+  #pollSignal: LinkedSignal | null = null
   /** Ends the pause in which changes collect, if any. */
   #batching: LinkedSignal | null = null
   /** The shared position of each polled shard, in the order in which the group should read the shards. */
@@ -297,8 +299,6 @@ export class WatchGroup {
       this.#handlePage(page, new Map(positions.map(({ shard, after }) => [shard, after])))
       if (this.#mayBatchAfter(page)) await this.#letChangesCollect()
     }
-    this.#longPoll?.release()
-    this.#longPoll = null
     this.#isPolling = false
   }
 
@@ -323,9 +323,11 @@ export class WatchGroup {
     const { runtime } = this.#hub
     const waitMs = this.#waitMs
     const sentAtMs = runtime.nowMs()
-    // A signal costs as much as the rest of a poll, so one serves until it is aborted.
-    if (this.#longPoll === null || this.#longPoll.signal.aborted) this.#longPoll = linkSignals([this.#stop.signal])
-    const page = await this.#poll({ positions, maxBytes: pageBytes, waitMs }, this.#longPoll.signal)
+    if (this.#pollSignal?.signal.aborted !== false) this.#pollSignal = linkSignals([this.#stop.signal])
+    const { signal, abort } = this.#pollSignal
+    this.#longPoll = { abort }
+    const page = await this.#poll({ positions, maxBytes: pageBytes, waitMs }, signal)
+    this.#longPoll = null
     if (page === null) return null
     const isLate = runtime.nowMs() - sentAtMs > waitMs + lateMs
     const ceilingMs = Math.min(Math.max(idlePollWaitMs, this.#hub.groupCount * waitPerGroupMs), maxPollWaitMs)

@@ -73,7 +73,7 @@ export function decodeRecord(key: string, bytes: Uint8Array): StateRecord {
     case RecordType.size:
       return SizeRecord.decode(reader)
     case RecordType.session:
-      return SessionRecord.decode(reader)
+      return SessionRecord.decode(ownReader(bytes))
     case RecordType.history:
       return HistoryBlock.decode(reader)
     case RecordType.lease:
@@ -81,7 +81,7 @@ export function decodeRecord(key: string, bytes: Uint8Array): StateRecord {
     case RecordType.deadline:
       return DeadlineRecord.decode(reader)
     case RecordType.transactions:
-      return TransactionsRecord.decode(reader)
+      return TransactionsRecord.decode(ownReader(bytes))
     case RecordType.barrier:
       return BarrierRecord.decode(reader)
     case RecordType.ownership:
@@ -94,3 +94,6 @@ export function decodeRecord(key: string, bytes: Uint8Array): StateRecord {
       throw new CorruptionError(`The state contains a record of unknown type ${key.charCodeAt(2)}`)
   }
 }
+
+/** For a record that keeps views of its bytes, which would otherwise retain a whole page or a slab of the pool. */
+const ownReader = (bytes: Uint8Array) => new Reader(Buffer.from(new Uint8Array(bytes).buffer))

@@ -6,7 +6,7 @@
  * before that checksum has been verified. A valid value under the wrong key is therefore detected too.
  */
 
-import { fromLatin1, toLatin1 } from '../../../base/bytes.js'
+import { asBuffer, fromLatin1, toLatin1 } from '../../../base/bytes.js'
 import { crc32Of } from '../../../base/checksum.js'
 import { Writer } from '../../../base/codec.js'
 import { CorruptionError } from '../../../base/errors.js'
@@ -37,10 +37,9 @@ export class RecordBatch {
     writer.latin1(key)
     if (record instanceof Uint8Array) writer.raw(record)
     else record.encode(writer)
-    const checksum = crc32Of(writer.view())
-    writer.u8(checksum & 0xff).u8((checksum >>> 8) & 0xff)
-    writer.u8((checksum >>> 16) & 0xff).u8(checksum >>> 24)
-    const bytes = writer.view()
+    const { length } = writer
+    const bytes = asBuffer(writer.u32(0).view())
+    bytes.writeUInt32LE(crc32Of(bytes, 0, length), length)
     this.#batch.put(bytes.subarray(0, key.length), bytes.subarray(key.length))
     this.bytes += bytes.length
   }

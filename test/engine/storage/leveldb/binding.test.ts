@@ -50,7 +50,7 @@ async function visit(location: string, env: NodeJS.ProcessEnv, from = root) {
 /** Copies the package without its binaries, as it is on a platform for which it has none. */
 async function copyWithoutBinary(directory: string): Promise<string> {
   const copy = join(directory, 'package')
-  for (const path of ['package.json', 'dist/bundle', 'native', 'scripts/native.mjs'])
+  for (const path of ['package.json', 'dist/bundle', 'native', 'scripts'])
     await cp(join(root, path), join(copy, path), { recursive: true })
   await symlink(join(root, 'node_modules'), join(copy, 'node_modules'), 'junction')
   return copy
@@ -65,6 +65,23 @@ describe("the choice of LevelDB's binary", () => {
       expect(stock.warning).to.match(/wrong read.*QUORATE_LEVELDB/)
       expect(await visit(location, { QUORATE_LEVELDB: 'quorate' })).to.include({ version: 3, build: 'quorate' })
       expect(await visit(location, { QUORATE_LEVELDB: 'own' })).to.include({ code: 'INVALID_ARGUMENT' })
+    }))
+
+  it('causes one warning if it is the stock one, unless the user has made it', () =>
+    withTempDirectory(async (directory) => {
+      const copy = await copyWithoutBinary(directory)
+      const warningsOf = async (from: string, env: NodeJS.ProcessEnv) => {
+        const program = `
+          const { openLocal } = await import('${pathToFileURL(join(from, 'dist/bundle/index.js'))}')
+          const open = (name) => openLocal({ location: ${JSON.stringify(directory)} + '/' + name })
+          for (const store of await Promise.all(['a', 'b'].map(open))) await store.close()`
+        return (await run(['--input-type=module', '--eval', program], env)).stderr.match(
+          /QUORATE_STOCK_LEVELDB.*compile/g,
+        )
+      }
+      expect(await warningsOf(copy, {})).to.have.length(1)
+      expect(await warningsOf(copy, { QUORATE_LEVELDB: 'stock' })).to.equal(null)
+      expect(await warningsOf(root, {})).to.equal(null)
     }))
 
   it('is the stock one if there is no compiler, or if the binary does not load, unless the user forbids that', () =>
