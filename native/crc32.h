@@ -1,4 +1,4 @@
-// The CRC-32 of zlib, by carry-less multiplication. Node.js computes it with tables on x64, at a tenth of the speed.
+// The CRC-32 of zlib, by carry-less multiplication. Node.js computes it with tables on x64, several times slower.
 //
 // Invariant: folding replaces the bytes so far by 16 or 64 that leave the same remainder. Only the last few go through
 // a table.

@@ -15,7 +15,7 @@ export function writeVarint(buffer: Uint8Array, offset: number, value: number): 
   let position = offset
   let remaining = value
   while (remaining > 0x7f) {
-    buffer[position++] = (remaining % 128) | 0x80
+    buffer[position++] = (remaining & 0x7f) | 0x80
     // Shifts work on 32 bits only.
     remaining = remaining > 0x7fffffff ? Math.floor(remaining / 128) : remaining >>> 7
   }

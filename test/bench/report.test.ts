@@ -115,10 +115,10 @@ describe('the closed loop of the benchmark', () => {
 
 describe('the comparison with earlier commits', () => {
   it('takes commits as peers, and by default the last release', () => {
-    expect(parseOptions(['--peer', 'etcd,170a57d'])).to.deep.include({ peers: ['etcd'], commits: ['170a57d'] })
+    expect(parseOptions(['--peer', 'etcd,abcdef0'])).to.deep.include({ peers: ['etcd'], commits: ['abcdef0'] })
     expect(parseOptions(['--compare']).commits).to.deep.equal([releaseCommits[lastRelease]])
     expect(() => parseOptions(['--compare', '--peer', 'etcd'])).to.throw('only commits')
-    expect(() => parseOptions(['--ycsb', '--peer', '170a57d'])).to.throw('--compare')
+    expect(() => parseOptions(['--ycsb', '--peer', 'abcdef0'])).to.throw('--compare')
   })
 
   it('fails a row that has clearly lost every round', () => {

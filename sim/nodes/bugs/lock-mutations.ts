@@ -32,6 +32,7 @@ export const lockMutations: readonly NodeMutation[] = [
     inject: (seams) => {
       seams.replace(KvClient, 'watch', (watch) => {
         return function (options) {
+          if (isQueueEntry(options?.prefix)) return watch.call(this, { ...options, prefix: `${options.prefix}?` })
           return watch.call(this, isQueueEntry(options?.key) ? { ...options, key: `${options.key}?` } : options)
         }
       })

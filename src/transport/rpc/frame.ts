@@ -32,8 +32,12 @@ const fixedHeaderBytes = protocolVersionOffset + 1 + 1
 export const minFrameBytes = 1024
 const firstSlabBytes = 4096
 const largestSlabBytes = 65536
-/** A larger frame ends with its slab. Both sides would copy it again and again, and the peer could not start on it. */
+/**
+ * A large frame does not move to a new slab for a large section. Both sides would copy it again and again, and the peer
+ * could not start on it.
+ */
 const maxMovedBytes = 16384
+const maxSmallBodyBytes = 4096
 const emptySlab = Buffer.alloc(0)
 
 /** The Messenger's own channels. Those of higher layers start at 16. The values are part of the wire format. */
@@ -110,7 +114,7 @@ export class FrameBuilder {
     const needed = frameBytes + sectionOverheadBytes(bodyBytes) + bodyBytes + checksumBytes
     if (needed > this.#maxBytes) return false
     if (this.#start + needed > this.#slab.length) {
-      if (frameBytes > maxMovedBytes) return false
+      if (frameBytes > maxMovedBytes && bodyBytes > maxSmallBodyBytes) return false
       this.#moveToNewSlab(needed)
     }
     if (this.#position === this.#start) {

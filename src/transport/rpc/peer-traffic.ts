@@ -4,7 +4,7 @@
  *
  * Invariants:
  * 1. A message is copied into its peer's frame immediately, so the caller's buffer is not retained.
- * 2. All messages that one event loop tick queues for a peer are sent in one frame, or in as few frames as fit them.
+ * 2. The small messages that one event loop tick queues for a peer are sent in one frame, or in as few as fit them.
  * 3. The bulk lane adds at most `bulkBytesPerTick` to a tick, after all control messages.
  * 4. Messages to this node itself are delivered in a later tick, by the same path but without the transport.
  */

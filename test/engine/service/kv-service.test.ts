@@ -1,10 +1,11 @@
 /**
  * Tests the responses of a single-member group on a real engine: reply size limits, invalid input and disk failures.
  */
+
 import { expect } from 'chai'
 import { Reader, Writer } from '../../../src/base/codec.js'
 import { CorruptionError } from '../../../src/base/errors.js'
-import { systemRuntime } from '../../../src/base/runtime.js'
+import { afterTick, systemRuntime } from '../../../src/base/runtime.js'
 import { KvService } from '../../../src/engine/service/kv-service.js'
 import type { ReadReply, ServedReplica } from '../../../src/engine/service/served-replica.js'
 import type { Ownership } from '../../../src/engine/service/shard-gate.js'
@@ -170,6 +171,7 @@ describe('KvService', () => {
     it('uses a page that was read during the confirmation only if its state is recent enough', async () => {
       const { replica, confirmations, scan } = withLeader()
       const replies = [scan(), scan(), scan()]
+      await afterTick()
       replica.appliedIndex = 6
       confirmations[0]!(null, 5)
       confirmations[1]!(null, 6)

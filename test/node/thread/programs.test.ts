@@ -126,7 +126,9 @@ describe('a program with a member on its own thread', () => {
       cpSync(source, join(directory, 'src'), { recursive: true, filter: (path) => !/\.(?:map|ts)$/.test(path) })
       symlinkSync(fileURLToPath(new URL('../../node_modules', source)), join(directory, 'node_modules'))
       writeFileSync(join(directory, 'package.json'), '{ "type": "module" }')
-      const program = `${imports(pathToFileURL(join(directory, 'src/')))}
+      // The copy has no binary of its own, which would cause another warning.
+      const program = `process.env.QUORATE_LEVELDB = 'stock'
+        ${imports(pathToFileURL(join(directory, 'src/')))}
         process.on('warning', ({ code, message }) => console.log(code, message))
         console.log(await use({ logger: { info() {}, warn: console.log, error: console.log } }))`
       for (const file of ['engine/storage/log/log-thread-main.js', 'node/thread/engine-main.js']) {

@@ -22,6 +22,9 @@ import { Survey } from './survey.js'
 import { Sweep } from './sweep.js'
 
 const intervalMs = 1000
+/** While puts continue and this much space is left above the reserve, garbage is no reason to hurry. */
+const plentifulBytes = 4 * 2 ** 30
+const relaxedIntervalMs = 8000
 /**
  * A check that frees nothing delays the next in proportion to its work. Its duration would be the wrong measure, because
  * on a busy machine that is mostly waiting.
@@ -101,8 +104,12 @@ export class Reclaimer {
 
   async #run(): Promise<void> {
     this.#workUnits = 0
-    const hasFreed = await this.check().catch(() => false)
-    this.#loop.wakeWithin(intervalMs + (hasFreed ? 0 : Math.min(maxRestMs, this.#workUnits * restMsPerUnit)))
+    const { volume } = this.#options
+    const hasPuts = this.#writes.putBytes > this.#putTotals.at(-1)!.bytes
+    if (await this.check().catch(() => false)) return this.#loop.wakeWithin(intervalMs)
+    const isRelaxed = hasPuts && volume !== undefined && volume.freeBytes - volume.reserveBytes > plentifulBytes
+    const restMs = Math.min(maxRestMs, this.#workUnits * restMsPerUnit)
+    this.#loop.wakeWithin(restMs + (isRelaxed ? relaxedIntervalMs : intervalMs))
   }
 
   /** Sweeps the database if it has too much garbage, and resolves to whether it shrank. One check may run at a time. */
