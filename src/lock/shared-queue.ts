@@ -14,7 +14,7 @@ import { detached } from '../base/detached.js'
 import type { QuorateError } from '../base/errors.js'
 import { getOrCreate } from '../base/get-or-create.js'
 import { retry } from '../base/retry.js'
-import type { Runtime } from '../base/runtime.js'
+import { nextTick, type Runtime } from '../base/runtime.js'
 import type { KV, ScanOptions, WatchChange } from '../kv/kv.js'
 import { ByRevision, type KnownEntry, KnownQueue } from './known-queue.js'
 import { parseEntry, type QueueEntry } from './queue-entries.js'
@@ -51,6 +51,7 @@ export class SharedQueue {
   /** `target` is the prefix, or the key of a blocker. */
   #following: { readonly target: string; readonly controller: AbortController } | null = null
   #watch: symbol | null = null
+  #isAdvanceDue = false
 
   constructor(kv: KV, runtime: Runtime, prefix: string) {
     this.#kv = kv
@@ -115,6 +116,7 @@ export class SharedQueue {
 
   /** Behind a blocked waiter, all others are blocked too, so only the first ones are examined. */
   #advance(): void {
+    if (this.#isAdvanceDue) return
     const { known } = this
     const unplaced = this.#unplaced.items
     while (unplaced[0] !== undefined && known.isCompleteFor(unplaced[0])) {
@@ -202,8 +204,14 @@ export class SharedQueue {
       this.known.onEvent(type, entry)
       this.#dismissIfGone(entry.key)
     }
-    // The transaction that deletes a holder may delete its successor too.
-    if (isLast !== false) this.#advance()
+    // Whatever has deleted a holder, such as `clear`, may have deleted its successors too. So all the events that have
+    // arrived are applied first. `defer` would be too late for the next release to share a write with the next arrival.
+    if (isLast === false || this.#isAdvanceDue) return
+    this.#isAdvanceDue = true
+    nextTick(() => {
+      this.#isAdvanceDue = false
+      this.#advance()
+    })
   }
 
   close(): void {

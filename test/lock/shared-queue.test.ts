@@ -1,9 +1,12 @@
 /** Tests what the waiters of one process share: the cost of a hand-over, and the races between a scan and a watch. */
 import { AsyncLocalStorage } from 'node:async_hooks'
 import { expect } from 'chai'
+import { openLocal } from '../../src/index.js'
 import type { Watch } from '../../src/kv/kv.js'
 import type { LockHandle } from '../../src/lock/index.js'
 import { KnownQueue } from '../../src/lock/known-queue.js'
+import { until } from '../support/conditions.js'
+import { withTempDirectory } from '../support/directories.js'
 import { burst, countOperations } from '../support/store-operations.js'
 import { World, type WorldClient } from './support/world.js'
 
@@ -112,6 +115,27 @@ describe('the waiters of one process', () => {
     await runtime.settle(kv.delete(`quorate/lock/{quorate/lock/l}##lock/${id}s`).then(() => writer.release()))
     expect((await runtime.settle(readers)).map((held) => Number(held.token))).not.to.include(token)
   })
+
+  it('queue again after a `clear`, instead of each succeeding the one whose entry was deleted before', () =>
+    withTempDirectory(async (location) => {
+      const store = await openLocal({ location })
+      try {
+        const { kv, locks } = store
+        await locks.acquire('l')
+        let waiting = 0
+        locks.on('waiting', () => waiting++)
+        // A call rejects if its entry is gone at the release.
+        const calls: Promise<void>[] = []
+        while (calls.length < 20) {
+          calls.push(locks.withLock('l', {}, () => {}))
+          await until(() => waiting === calls.length)
+        }
+        await kv.clear({ prefix: 'quorate/lock/' })
+        expect((await Promise.allSettled(calls)).filter(({ status }) => status === 'rejected')).to.have.length(0)
+      } finally {
+        await store.close()
+      }
+    }))
 
   it('do not take a lock with an entry that was deleted together with that of the holder', async () => {
     const world = new World(1)

@@ -75,6 +75,9 @@ interface Loaded {
 // @ts-expect-error The file has no types. It is imported by name, so that bundlers and file tracers find it.
 const importStock = onDemand<{ default: Binding }>(() => import('classic-level/binding.js'))
 
+/** @internal */
+export const stockWarningCode = 'QUORATE_STOCK_LEVELDB'
+
 let loaded: Loaded | undefined
 
 /**
@@ -96,7 +99,7 @@ export async function loadBinding(): Promise<Loaded> {
   if (loaded.binding.crc32 !== undefined) useCrc32(loaded.binding.crc32)
   if (typeof own === 'string' && wanted === undefined)
     warnOnce(
-      'QUORATE_STOCK_LEVELDB',
+      stockWarningCode,
       `the stock LevelDB runs, so a damaged file can cause a wrong read or abort the process: ${own}`,
       'Set the environment variable QUORATE_LEVELDB to "stock" to accept that without this warning.',
     )

@@ -72,9 +72,12 @@ describe("the choice of LevelDB's binary", () => {
       const copy = await copyWithoutBinary(directory)
       const warningsOf = async (from: string, env: NodeJS.ProcessEnv) => {
         const program = `
-          const { openLocal } = await import('${pathToFileURL(join(from, 'dist/bundle/index.js'))}')
+          const { tcp } = await import('${pathToFileURL(join(from, 'dist/bundle/transport/tcp.js'))}')
+          const { openLocal, openNode } = await import('${pathToFileURL(join(from, 'dist/bundle/index.js'))}')
           const open = (name) => openLocal({ location: ${JSON.stringify(directory)} + '/' + name })
-          for (const store of await Promise.all(['a', 'b'].map(open))) await store.close()`
+          const location = ${JSON.stringify(join(directory, 'member'))}
+          const member = openNode({ id: 'a', location, transport: tcp({ listen: '127.0.0.1:0' }), bootstrap: true })
+          for (const store of await Promise.all([open('a'), open('b'), member])) await store.close()`
         return (await run(['--input-type=module', '--eval', program], env)).stderr.match(
           /QUORATE_STOCK_LEVELDB.*compile/g,
         )
