@@ -147,10 +147,11 @@ describe('quorate serve', () => {
 
     execFileSync('prlimit', [`--pid=${vote.pid}`, '--fsize=0'])
     a.kv.put('lost', 'write').catch(() => {})
+    // The Raft log or a periodic write to LevelDB fails first, and only the former names the cause as EFBIG too.
     expect(await vote.ended)
       .to.include({ code: 1 })
       .and.have.property('error')
-      .that.matches(/^quorate serve: .*EFBIG/m)
+      .that.matches(/^quorate serve: .* could not be written: .*file too large.*STORAGE_FAILED/im)
   })
 
   it('restores under writers, and finishes after SIGKILL in the middle', async () => {

@@ -8,7 +8,7 @@
  */
 import { inBackground } from '../../base/background.js'
 import { unlessStalled } from '../../base/disk-wait.js'
-import { messageOf } from '../../base/errors.js'
+import { messageOf, QuorateError } from '../../base/errors.js'
 import { systemRuntime as runtime } from '../../base/runtime.js'
 import { CheckState } from '../../cluster/check/check-state.js'
 import { reportProgress } from '../../engine/storage/directory/upgrade-progress.js'
@@ -39,6 +39,8 @@ export async function openOnThread(options: MemberOptions): Promise<Node | strin
     await loadBinding()
     thread = new EngineThread(options)
   } catch (error) {
+    // The calling thread would lack the binary too.
+    if (error instanceof QuorateError && error.code === 'NOT_INSTALLED') throw error
     return messageOf(error)
   }
   let isLoaded = false
