@@ -2,16 +2,18 @@
  * `npm run bench -- --compare`: runs the main workloads on the current code and on earlier commits, and fails the rows
  * that have become slower.
  *
- * Invariant: the systems take turns within each round, and a different one begins each round. Otherwise the same one
- * would always share the machine with the background work of its predecessor.
+ * Invariants:
+ * 1. The systems take short turns, because the speed of a shared machine changes within seconds, and it may drop the
+ *    files of an idle system from the page cache.
+ * 2. A different system begins each round.
+ * 3. Rates are averaged. A median would favor a system that does its background work in bursts.
  */
-import { setTimeout as sleep } from 'node:timers/promises'
 import type { Workspace } from '../scripts/workspace.js'
 import { buildCommit } from './builds.js'
-import type { CellResult, OperationName } from './load.js'
+import { type CellResult, type CellTimes, unlessStalled } from './load.js'
 import type { BenchOptions } from './options.js'
 import { measureQueueCell } from './queue/run.js'
-import { alignColumns, median } from './report.js'
+import { alignColumns } from './report.js'
 import { type LoadSource, quorateSystem } from './systems.js'
 import { workloads } from './ycsb/client.js'
 
@@ -21,9 +23,12 @@ export interface Comparison {
   readonly rows: readonly { readonly name: string; readonly rates: readonly (readonly number[])[] }[]
 }
 
-const cooldownMs = 500
 /** Two runs of the same code differ by about this much on a shared machine. */
 const noise = 0.1
+/** A round of jobs has a fixed size, and takes several seconds. */
+const maxJobRounds = 4
+
+const mean = (rates: readonly number[]) => rates.reduce((sum, rate) => sum + rate) / rates.length
 
 export async function compareCommits(
   workspace: Workspace,
@@ -42,41 +47,44 @@ export async function compareCommits(
     for (let turn = 0; turn < rounds * clients.length; turn++) {
       const at = (turn + Math.floor(turn / clients.length)) % clients.length
       rates[at]!.push(Math.round(await measure(clients[at]!)))
-      await sleep(cooldownMs)
     }
     progress(`${name}: ${rates.map((each) => each.join(' ')).join(' | ')}`)
     rows.push({ name, rates })
   }
   const rateOf = (command: string, argument: unknown) => async (client: LoadSource) =>
-    (await client.process.call<CellResult>(command, argument)).opsPerSecond
-  const times = { callers: 64, warmUpMs: options.warmUpSeconds * 1000, durationMs: options.seconds * 1000 }
-  const operations: OperationName[] = ['put', 'get', 'lock']
+    (await unlessStalled(client.process.call<CellResult>(command, argument)))?.opsPerSecond ?? 0
+  /** Each workload runs other code, which Node.js compiles first. */
+  const addTimedRow = async (name: string, command: string, argumentOf: (times: CellTimes) => unknown) => {
+    const times = { callers: 64, warmUpMs: options.warmUpSeconds * 1000, durationMs: options.seconds * 1000 }
+    await Promise.all(clients.map(rateOf(command, argumentOf({ ...times, durationMs: options.settleSeconds * 1000 }))))
+    await addRow(name, rateOf(command, argumentOf(times)))
+  }
 
   for (const { process } of clients) {
     await process.call('preload')
     await process.call('bank-open', 100_000)
-    const durationMs = (options.settleSeconds * 1000) / operations.length
-    for (const operation of operations) await process.call('measure', { ...times, operation, durationMs })
   }
-  for (const operation of operations)
-    for (const callers of [64, 1])
-      await addRow(`${operation}, ${callers} at once`, rateOf('measure', { ...times, operation, callers }))
-  await addRow('transfers', rateOf('bank-measure', times))
+  for (const operation of ['put', 'get', 'lock'])
+    for (const callers of [1, 64])
+      await addTimedRow(`${operation}, ${callers} at once`, 'measure', (times) => ({ ...times, operation, callers }))
+  await addTimedRow('transfers', 'bank-measure', (times) => times)
   await addRow(
     'jobs',
     async ({ system, process }) => (await measureQueueCell({ system, processes: [process] }, 8)).both,
+    Math.min(options.rounds, maxJobRounds),
   )
   await addRow('YCSB load', rateOf('ycsb-load', { records, callers: 256 }), 1)
   for (const workload of Object.keys(workloads))
-    await addRow(`YCSB ${workload}`, rateOf('ycsb-measure', { workload, times }))
+    await addTimedRow(`YCSB ${workload}`, 'ycsb-measure', (times) => ({ workload, times }))
   for (const system of systems) await system.stop()
   return { commits, rows }
 }
 
-/** A row is slower than a commit if it has lost every round, and its median by more than the noise. */
+/** A row is slower than a commit if it has lost three rounds in four, and its average by more than the noise. */
 export function slowerRows({ rows }: Comparison): string[] {
   const isSlower = (own: readonly number[], other: readonly number[]) =>
-    own.every((rate, round) => rate < other[round]!) && median(own) < (1 - noise) * median(other)
+    own.filter((rate, round) => rate < other[round]!).length >= 0.75 * own.length &&
+    mean(own) < (1 - noise) * mean(other)
   return rows
     .filter(({ rates: [own, ...others] }) => others.some((other) => isSlower(own!, other)))
     .map(({ name }) => name)
@@ -86,7 +94,7 @@ export function formatComparison(comparison: Comparison): string {
   const { commits, rows } = comparison
   const slower = slowerRows(comparison)
   const lines = rows.map(({ name, rates }) => {
-    const [own, ...others] = rates.map(median)
+    const [own, ...others] = rates.map(mean)
     const columns = others.flatMap((other) => [other.toFixed(0), (own! / other).toFixed(2)])
     return [name, slower.includes(name) ? 'SLOWER' : '', own!.toFixed(0), ...columns]
   })

@@ -113,6 +113,13 @@ class Samples {
   }
 }
 
+/** Resolves to undefined if no operation of a cell completed. The cell may run in another process. */
+export function unlessStalled(cell: Promise<CellResult>): Promise<CellResult | undefined> {
+  return cell.catch((error: Error) =>
+    error.message.includes('No operation completed') ? undefined : Promise.reject(error),
+  )
+}
+
 /** Writes every key once, so that each get finds a value. */
 export async function preload(operations: Operations, count = keyCount, callers = 256): Promise<void> {
   let next = 0

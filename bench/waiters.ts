@@ -1,6 +1,6 @@
 /** `npm run bench -- --waiters`: measures how fast one lock passes among its waiters, beside the puts of one caller. */
 import type { ChildHandle, Workspace } from '../scripts/workspace.js'
-import type { CellOptions, CellResult } from './load.js'
+import { type CellOptions, type CellResult, unlessStalled } from './load.js'
 import type { BenchOptions } from './options.js'
 import { median } from './report.js'
 import { forkLoad, type System } from './systems.js'
@@ -10,11 +10,9 @@ type Outcome = Pick<CellResult, 'opsPerSecond' | 'p50Ms' | 'maxMs'>
 /** Divides the callers among the processes. One that never gets the lock counts as zero. */
 async function measureIn(processes: readonly ChildHandle[], cell: CellOptions): Promise<Outcome> {
   const shares = processes.map((process, at) =>
-    process
-      .call<CellResult>('measure', { ...cell, callers: Math.floor((cell.callers + at) / processes.length) })
-      .catch((error: Error) => (error.message.includes('No operation completed') ? [] : Promise.reject(error))),
+    unlessStalled(process.call('measure', { ...cell, callers: Math.floor((cell.callers + at) / processes.length) })),
   )
-  const results = (await Promise.all(shares)).flat()
+  const results = (await Promise.all(shares)).filter((result) => result !== undefined)
   return {
     opsPerSecond: results.reduce((sum, { opsPerSecond }) => sum + opsPerSecond, 0),
     p50Ms: median(results.map(({ p50Ms }) => p50Ms)),

@@ -15,7 +15,16 @@ export function availableResources(): Resources {
   const { processors, memoryBytes } = controlGroupLimits()
   return {
     processors: Math.max(1, Math.floor(lowest([processors, availableParallelism()]))),
-    memoryBytes: lowest([memoryBytes, totalmem(), process.constrainedMemory?.()]),
+    memoryBytes: lowest([memoryBytes, machineMemoryBytes(), process.constrainedMemory?.()]),
+  }
+}
+
+/** Deno tells it only with a permission, which opening a store must not require. */
+function machineMemoryBytes(): number {
+  try {
+    return totalmem()
+  } catch {
+    return 2 ** 30
   }
 }
 

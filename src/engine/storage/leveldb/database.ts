@@ -151,7 +151,7 @@ export interface DatabaseOptions {
    * ("journal") in front of it. The built-in one only replays the journal of a release before 0.2.0. Default: false.
    */
   readonly isJournaled?: boolean
-  /** The maximum number of files that the database keeps open. Default: one for each MiB of memory, from 1,000 to 50,000. */
+  /** The most files that the database keeps open. Default: one for each MiB of memory, from 1,000 to 50,000. */
   readonly maxOpenFiles?: number
   /** The size in bytes at which a compaction ends a table. At least 1 MiB. Default: 8 MiB. */
   readonly tableBytes?: number
