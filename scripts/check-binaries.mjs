@@ -43,6 +43,10 @@ function emulateArm(copy) {
   const [launcher, preload] = [join(copy, 'node'), join(copy, 'emulated.cjs')]
   writeFileSync(launcher, `#!/bin/sh\nexec qemu-aarch64-static '${copy}/package/bin/node' "$@"\n`, { mode: 0o755 })
   writeFileSync(preload, `process.execPath = ${JSON.stringify(launcher)}`)
+  // Emulated tests take about ten times as long.
+  const settingsPath = join(copy, '.mocharc.json')
+  const settings = JSON.parse(readFileSync(settingsPath, 'utf8'))
+  writeFileSync(settingsPath, JSON.stringify({ ...settings, timeout: 10 * settings.timeout }))
   return {
     NODE_OPTIONS: `--require ${preload}`,
     QEMU_LD_PREFIX: process.env.QEMU_LD_PREFIX ?? '/usr/aarch64-linux-gnu',

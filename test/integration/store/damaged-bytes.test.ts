@@ -21,6 +21,7 @@ import { requireOwnBuild } from '../../support/leveldb-build.js'
 import { newSeed } from '../../support/seed.js'
 import { sized } from '../../support/thorough.js'
 import { quickTimers } from '../../support/timers.js'
+import { withWarnings } from '../../support/warnings.js'
 
 /** The value and the version of each key, or null if it was deleted. */
 type Contents = Map<string, { value: string; version: number } | null>
@@ -122,7 +123,7 @@ describe('a damaged byte in any file', function () {
         await store.close()
       }
       const outcomes = { refused: 0, reported: 0, harmless: 0 }
-      for (let trial = 0; trial < sized(80, 900); trial++) {
+      const runTrial = async (trial: number) => {
         await rm(location, { recursive: true, force: true })
         await cp(original, location, { recursive: true })
         const isRunning = trial % 3 === 0
@@ -157,6 +158,11 @@ describe('a damaged byte in any file', function () {
         }
         outcomes[outcome]++
       }
+      // On a slow machine, a store is open until its expiry meets the damage, which it reports as a warning.
+      await withWarnings('QUORATE_BACKGROUND', async (messages) => {
+        for (let trial = 0; trial < sized(80, 900); trial++) await runTrial(trial)
+        for (const message of messages) expect(message).to.include('quorate salvage')
+      })
       console.log(`      ${JSON.stringify(outcomes)}`)
       for (const count of Object.values(outcomes)) expect(count).to.be.above(0)
     }))
