@@ -1,6 +1,6 @@
 /**
- * The changes that add `db_read_page`, a synchronous read of a small page (small-page.h), under the rules of
- * `changes.mjs`.
+ * The changes that add `db_read_page`, a synchronous read of a small page (small-page.h), and the reads that notice
+ * a miss of the page cache (table-reader.h), under the rules of `changes.mjs`.
  *
  * Invariant: where the file system can tell, the read gives up instead of waiting for a block that is only on the disk.
  */
@@ -80,26 +80,31 @@ NAPI_METHOD(db_read_page) {
   }
 `,
   ),
-  after(posix, '#include <sys/stat.h>\n', '#include <sys/syscall.h>\n#include <sys/uio.h>\n'),
+  after(posix, '#include <unistd.h>\n', '#include "table-reader.h"\n'),
+  after(posix, '  int fd_;\n  Limiter* limiter_;\n', '  TableReader reader_{fd_};\n'),
+  before('binding.cc', '  NAPI_EXPORT_FUNCTION(db_init);\n', '  NAPI_EXPORT_FUNCTION(set_cacheable_bytes);\n'),
+  before(
+    'binding.cc',
+    'NAPI_INIT() {\n',
+    `#include <atomic>
+namespace leveldb {
+extern std::atomic<int64_t> cacheable_table_bytes;
+}
+
+NAPI_METHOD(set_cacheable_bytes) {
+  NAPI_ARGV(1);
+  int64_t bytes;
+  NAPI_STATUS_THROWS(napi_get_value_int64(env, argv[0], &bytes));
+  leveldb::cacheable_table_bytes = bytes;
+  NAPI_RETURN_UNDEFINED();
+}
+
+`,
+  ),
   {
     file: posix,
     find: '    int fd = fd_;\n',
     replace: `    return ReadCached(offset, n, result, scratch, NULL);
-  }
-
-  static ssize_t ReadAt(int fd, char* scratch, size_t n, off_t offset, bool* gave_up) {
-#if defined(SYS_preadv2) && defined(__LP64__)
-    if (gave_up != NULL) {
-      const long no_wait = 8;  // RWF_NOWAIT, which older C libraries do not define
-      const struct iovec target = {scratch, n};
-      const ssize_t r = syscall(SYS_preadv2, fd, &target, 1L, offset, 0L, no_wait);
-      if (r >= 0 || errno == EAGAIN) {
-        if (r != static_cast<ssize_t>(n)) *gave_up = true;
-        return r;
-      }
-    }
-#endif
-    return pread(fd, scratch, n, offset);
   }
 
   virtual Status ReadCached(uint64_t offset, size_t n, Slice* result, char* scratch, bool* gave_up) const {
@@ -109,7 +114,7 @@ NAPI_METHOD(db_read_page) {
   {
     file: posix,
     find: 'pread(fd, scratch, n, static_cast<off_t>(offset))',
-    replace: 'ReadAt(fd, scratch, n, offset, gave_up)',
+    replace: 'reader_.Read(fd, scratch, n, offset, gave_up)',
   },
   before(
     `${leveldb}/table/format.cc`,

@@ -10,6 +10,7 @@ import { type Crc32, useCrc32 } from '../../../base/checksum.js'
 import { InvalidArgumentError, messageOf, QuorateError } from '../../../base/errors.js'
 import { onDemand } from '../../../base/on-demand.js'
 import { packageFileUrl, requireDependency } from '../../../base/package-files.js'
+import { availableResources } from '../../../base/resources.js'
 import { warnOnce } from '../../../base/warn-once.js'
 
 /**
@@ -37,6 +38,8 @@ export type Entry = [key: Uint8Array, value: Uint8Array]
 export interface Binding {
   /** Only in quorate's build, on x64. */
   crc32?: Crc32
+  /** Only in quorate's build. While the open tables are smaller, a miss of the page cache reads neighboring blocks. */
+  set_cacheable_bytes?(bytes: number): void
   db_init(): Handle
   db_open(database: Handle, location: string, options: object): Promise<void>
   db_close(database: Handle): Promise<void>
@@ -97,6 +100,7 @@ export async function loadBinding(): Promise<Loaded> {
     throw new QuorateError('NOT_INSTALLED', `QUORATE_LEVELDB is "quorate", but ${own}`, false)
   else loaded = { binding: (await importStock()).default, leveldb: { build: 'stock', reason: own } }
   if (loaded.binding.crc32 !== undefined) useCrc32(loaded.binding.crc32)
+  loaded.binding.set_cacheable_bytes?.(availableResources().memoryBytes / 4)
   if (typeof own === 'string' && wanted === undefined)
     warnOnce(
       stockWarningCode,

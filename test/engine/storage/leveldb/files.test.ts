@@ -8,7 +8,7 @@ import { withTempDirectory } from '../../../support/directories.js'
 import { requireOwnBuild } from '../../../support/leveldb-build.js'
 import { notRun } from '../../../support/not-run.js'
 
-/** Logs syncs, renames and deletions, and makes the page cache seem to hold only the first 8 KiB of each file. */
+/** Logs some calls on files, and makes the page cache seem to hold only the first 8 KiB of each file. */
 const tracer = `
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -28,10 +28,12 @@ int fsync(int file) {
 int fdatasync(int file) { return fsync(file); }
 int rename(const char *from, const char *to) { note("rename", to); return REAL("rename")((long)from, (long)to, 0, 0, 0, 0, 0); }
 int unlink(const char *path) { note("delete", path); return REAL("unlink")((long)path, 0, 0, 0, 0, 0, 0); }
+int posix_fadvise(int file, long offset, long bytes, int advice) { dprintf(2, "fetch %ld %ld\\n", offset, bytes); return 0; }
+int posix_fadvise64(int file, long offset, long bytes, int advice) { return posix_fadvise(file, offset, bytes, advice); }
 long traced(long, long, long, long, long, long, long) __asm__("syscall");
 long traced(long call, long a, long b, long c, long offset, long e, long flags) {
   if (call == SYS_preadv2 && flags == 8 && offset >= 8192) { note("miss", "/"); errno = EAGAIN; return -1; }
-  return REAL("syscall")(call, a, b, c, offset, e, flags);
+  return REAL("syscall")(call, a, b, c, offset, e, call == SYS_preadv2 ? 0 : flags);
 }`
 
 const moduleUrl = new URL('../../../../src/engine/storage/leveldb/open-level.js', import.meta.url)
@@ -89,11 +91,28 @@ describe("the files of quorate's build of LevelDB", () => {
         for (let number = 0; number < 20; number++) await put(number, 5000)
         await flush()
         await put(30)
+        console.error('page')
         const { bytes, isLast } = database.readSmallPage('', 'z', false, 100)
         console.log(JSON.stringify([bytes.length / 5013, isLast]))`
       const { output, calls } = run(directory, program)
       expect(output).to.equal('[2,false]')
-      expect(calls.match(/miss/g)).to.have.length(1)
+      expect(calls.split('page')[1]!.match(/miss/g)).to.have.length(1)
+    }))
+
+  it('are read around a block that is only on the disk, while they fit in memory', () =>
+    withTempDirectory(async (directory) => {
+      const program = `
+        for (let number = 0; number < 40; number++) await put(number, 5000)
+        await flush()
+        const { binding } = await (await import('${new URL('binding.js', moduleUrl)}')).loadBinding()
+        console.error('gets')
+        const values = [database.getSync(keyOf(0)), database.getSync(keyOf(30))]
+        binding.set_cacheable_bytes(100000)
+        values.push(database.getSync(keyOf(10)))
+        console.log(values.map(({ length }) => length).join())`
+      const { output, calls } = run(directory, program)
+      expect(output).to.equal('5000,5000,5000')
+      expect(calls.split('gets')[1]!.match(/fetch.*/g)).to.deep.equal(['fetch 131072 131072'])
     }))
 
   it('need one read for a get among more than 1,000 tables, within a low limit of open files', () =>
