@@ -4,9 +4,11 @@
  * Invariant: a replica whose log has lost data is not loaded, because it could break the promises that it made. A
  * replica whose state is unreadable is loaded on its log alone, so that it can vote until its state is rebuilt.
  */
+
 import { CorruptionError } from '../base/errors.js'
 import { type MemberId, memberId, nodeOf } from '../base/node-id.js'
 import { Pacer } from '../base/pacer.js'
+import { metaGroup } from '../kv/codec/command.js'
 import { RaftCore } from '../raft/core.js'
 import { membersOf } from '../raft/quorum.js'
 import type { NodeContext } from '../transport/rpc/node-context.js'
@@ -44,6 +46,13 @@ export interface ReplicaLoaderOptions extends NodeContext {
   readonly onFailure: (error: unknown) => void
 }
 
+/** Returns a group's share of the record cache. The metadata group needs little, so the others divide the rest. */
+export function cacheShareOf(group: number, hosted: Pick<ReadonlySet<number>, 'size' | 'has'>): number {
+  if (!hosted.has(metaGroup)) return 1 / Math.max(1, hosted.size)
+  const metaShare = 1 / Math.max(16, hosted.size)
+  return group === metaGroup ? metaShare : (1 - metaShare) / Math.max(1, hosted.size - 1)
+}
+
 export class ReplicaLoader {
   readonly #options: ReplicaLoaderOptions
   readonly #stores = new Map<number, StateStore>()
@@ -79,7 +88,7 @@ export class ReplicaLoader {
       isReadOnly: repairs.states.get(group)?.applyLimit === 0,
       flushBytes: fitToVolume(limits.flushBytes, directory.volume),
       flushAfterMs: limits.flushAfterMs,
-      cacheBytes: () => limits.recordCacheBytes / Math.max(1, this.#stores.size),
+      cacheBytes: () => limits.recordCacheBytes * cacheShareOf(group, this.#stores),
       pace: () => this.#flushPacer.consume(1),
     })
     // Register the store before the first `await`, so that the next replica to load counts it when sharing the limits.
