@@ -1,5 +1,8 @@
 /** Byte and hash helpers that several layers share. */
 
+// The global `Buffer` is a getter, which costs a call at each use.
+import { Buffer } from 'node:buffer'
+
 /** The 32-bit FNV-1a hash of a range of bytes. It assigns keys to shards. */
 export function fnv1a(bytes: Uint8Array, start = 0, end = bytes.length): number {
   let hash = 0x811c9dc5

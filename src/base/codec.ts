@@ -11,6 +11,7 @@
  * 2. The Reader never reads past its end. It throws CorruptionError `MALFORMED` instead.
  * 3. `bytes()` returns a view. A caller that needs the bytes for longer than the frame exists must copy them.
  */
+import { Buffer } from 'node:buffer'
 
 import { asBuffer, maxLoopedLength } from './bytes.js'
 import { CorruptionError } from './errors.js'
@@ -205,6 +206,14 @@ export class Reader {
   /** Reads length-prefixed bytes and returns a view of them. */
   bytes(): Uint8Array {
     return this.raw(this.varint())
+  }
+
+  /** Skips these bytes if they come next, and returns whether they did. */
+  skipIfNext(bytes: Uint8Array): boolean {
+    if (bytes.length > this.remaining) return false
+    for (let at = 0; at < bytes.length; at++) if (this.#buffer[this.#position + at] !== bytes[at]) return false
+    this.#position += bytes.length
+    return true
   }
 
   /** Skips length-prefixed bytes and returns the offset at which they start. They end at the new `position`. */

@@ -24,10 +24,16 @@ function createRoot(): AsyncResource {
 }
 
 const root = createRoot()
+let hasCallers = true
+
+/** Declares that the application makes no calls in this thread, so that its timers have no context to lose. */
+export function declareOwnThread(): void {
+  hasCallers = false
+}
 
 /** Like `detached`, at less cost, for a function that only starts a timer. The timer has a context of its own. */
 export function detachedTimer<Timer>(start: () => Timer): Timer {
-  return root.runInAsyncScope(start)
+  return hasCallers ? root.runInAsyncScope(start) : start()
 }
 
 /** Calls `work` at once, in an empty context of its own. A caller that awaits the result keeps its context. */

@@ -17,7 +17,7 @@ import { incarnationOf, type MemberId, memberId, type NodeId, nodeOf } from '../
 import type { Runtime } from '../base/runtime.js'
 import type { Timers } from '../base/timers.js'
 import { decodeMessage, encodeMessage } from '../raft/message-codec.js'
-import { EntryKind, type Message } from '../raft/types.js'
+import { type Entry, EntryKind, type Message } from '../raft/types.js'
 import { Channel, type Sender } from '../transport/rpc/messenger.js'
 import type { ObservedMessenger, TransferObserver } from '../transport/rpc/messenger-types.js'
 import type { Address } from '../transport/transport.js'
@@ -64,6 +64,8 @@ interface Outgoing {
 
 export class RaftMessenger {
   readonly #options: RaftMessengerOptions
+  readonly #ownAddressee: number
+  readonly #ownHead: Uint8Array
   readonly #names = new MemberNames()
   readonly #liveness: Liveness
   readonly #outgoing = new Map<Address, Outgoing>()
@@ -72,6 +74,8 @@ export class RaftMessenger {
 
   constructor(options: RaftMessengerOptions) {
     this.#options = options
+    this.#ownAddressee = addresseeOf(options.nodeId)
+    this.#ownHead = stampedHeadOf(this.#ownAddressee)
     const { runtime, messenger, timers, onSilent } = options
     this.#liveness = new Liveness({ runtime, timers, sendKeepalive: (node) => this.#sendKeepalive(node), onSilent })
     messenger.onMessage(Channel.raft, (sender, body) => this.#receive(sender, body))
@@ -90,6 +94,12 @@ export class RaftMessenger {
     let isContact = body.length === 0
     if (isContact) this.#liveness.recordContact(nodeId, nowMs)
     while (reader.remaining > 0) {
+      // Releases up to 0.3.0 send no stamps, and those for another node are not examined.
+      if (reader.skipIfNext(this.#ownHead)) {
+        addressee = this.#ownAddressee
+        if (this.#admit(nodeId, decodeExchange(reader.bytes()))) continue
+        return
+      }
       const group = reader.varint()
       const replica = group === addresseeGroup ? undefined : replicaOf(group)
       const sender = this.#names.of(nodeId, reader.varint())
@@ -97,8 +107,7 @@ export class RaftMessenger {
       const message = decodeMessage(reader, sender, replica?.member ?? '')
       if (group === addresseeGroup) {
         addressee = message.term
-        if (this.#admit(nodeId, message)) continue
-        return
+        continue
       }
       if (!isContact) this.#liveness.recordContact(nodeId, nowMs)
       isContact = true
@@ -111,13 +120,8 @@ export class RaftMessenger {
     }
   }
 
-  /** Examines the stamps in an addressee record. Releases up to 0.3.0 send none. */
-  #admit(node: NodeId, record: Message): boolean {
-    const { nodeId, stamps } = this.#options
-    const entry = record.type === 'append-request' ? record.entries[0] : undefined
-    if (entry === undefined || record.term !== addresseeOf(nodeId)) return true
-    const exchange = decodeExchange(entry.data)
-    const isAdmitted = stamps.admit(node, exchange)
+  #admit(node: NodeId, exchange: StampExchange): boolean {
+    const isAdmitted = this.#options.stamps.admit(node, exchange)
     if (exchange.wantsReply) this.sendStamps(node, false)
     return isAdmitted
   }
@@ -288,10 +292,10 @@ function addresseeOf(member: MemberId | NodeId): number {
   return hash >>> 0
 }
 
-/** Writes the record. The hash takes the place of the message's term, and the stamps that of an entry. */
-function writeAddressee(bundle: Writer, addressee: number, exchange: StampExchange | undefined): void {
-  bundle.varint(addresseeGroup).varint(0).varint(0)
-  encodeMessage(bundle, {
+/** Encodes the record. The hash takes the place of the message's term, and the stamps that of an entry. */
+function encodeAddressee(addressee: number, entries: Entry[]): Uint8Array {
+  const writer = new Writer(32).varint(addresseeGroup).varint(0).varint(0)
+  encodeMessage(writer, {
     type: 'append-request',
     from: '',
     to: '',
@@ -301,6 +305,26 @@ function writeAddressee(bundle: Writer, addressee: number, exchange: StampExchan
     commitIndex: 0,
     session: 0,
     sequence: 0,
-    entries: exchange ? [{ term: 1, index: 1, kind: EntryKind.command, data: encodeExchange(exchange) }] : [],
+    entries,
   })
+  return writer.view()
+}
+
+const stampedHeads = new Map<number, Uint8Array>()
+
+/** Returns the record up to the length of its stamps. It begins every bundle, so it is encoded only once. */
+function stampedHeadOf(addressee: number): Uint8Array {
+  let head = stampedHeads.get(addressee)
+  if (head === undefined) {
+    if (stampedHeads.size >= maxNames) stampedHeads.clear()
+    const entry = { term: 1, index: 1, kind: EntryKind.command, data: emptyBody }
+    head = new Uint8Array(encodeAddressee(addressee, [entry]).subarray(0, -1))
+    stampedHeads.set(addressee, head)
+  }
+  return head
+}
+
+function writeAddressee(bundle: Writer, addressee: number, exchange: StampExchange | undefined): void {
+  if (exchange === undefined) bundle.raw(encodeAddressee(addressee, []))
+  else bundle.raw(stampedHeadOf(addressee)).bytes(encodeExchange(exchange))
 }

@@ -1,4 +1,5 @@
 /** Copies the buffers that callers pass. It has few imports, because the package's entry point loads it. */
+import { Buffer } from 'node:buffer'
 import { copyOf, isBytes, toBytes } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'

@@ -9,6 +9,7 @@
 import { setDefaultResultOrder } from 'node:dns'
 import { setDefaultAutoSelectFamily } from 'node:net'
 import { workerData } from 'node:worker_threads'
+import { declareOwnThread } from '../../base/detached.js'
 import { nextTick } from '../../base/runtime.js'
 import { stockWarningCode } from '../../engine/storage/leveldb/binding.js'
 import { LogThread } from '../../engine/storage/log/log-thread.js'
@@ -25,6 +26,7 @@ import type { ApplicationLink, ThreadData } from './messages.js'
 const { options, transport: recipe, port, answers, memory, network } = workerData as ThreadData
 const link: ApplicationLink = new Link({ side: 'engine', port, answers, memory })
 
+declareOwnThread()
 setDefaultResultOrder(network.resultOrder)
 setDefaultAutoSelectFamily(network.autoSelectFamily)
 // The application listens for warnings in its own thread, which also prints them.

@@ -3,6 +3,7 @@
  * with its result, at its deadline, when its signal aborts, or when the client closes.
  */
 
+import { copyOf } from '../../base/bytes.js'
 import { InvalidArgumentError, LeaseLostError, OutcomeUnknownError, UnavailableError } from '../../base/errors.js'
 import type { NodeId } from '../../base/node-id.js'
 import { whenAborted } from '../../base/signals.js'
@@ -308,5 +309,5 @@ export class JoinedError extends Error {}
 
 export function toKeyValue(key: Uint8Array, result: ReadResult | undefined): KeyValue | undefined {
   // Copy the value, which is a view of a frame that contains many others.
-  return result && { key, value: Buffer.from(result.value), version: result.version, revision: result.revision }
+  return result && { key, value: copyOf(result.value), version: result.version, revision: result.revision }
 }

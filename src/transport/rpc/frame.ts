@@ -13,6 +13,7 @@
  *    lengths of all sections.
  * 4. A FrameReader reads only within the current section. It throws CorruptionError instead of reading past the end.
  */
+import { Buffer } from 'node:buffer'
 
 import { crc32Of } from '../../base/checksum.js'
 import { CorruptionError } from '../../base/errors.js'

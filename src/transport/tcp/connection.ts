@@ -12,6 +12,7 @@
  * system and of the network. The receiver of frames therefore sends unsolicited pongs at the ping interval, or at
  * every sweep in the middle of a frame. The sender writes to the socket in limited portions, to observe progress.
  */
+import { Buffer } from 'node:buffer'
 
 import type { Socket } from 'node:net'
 import { TLSSocket } from 'node:tls'

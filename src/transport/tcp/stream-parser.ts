@@ -8,6 +8,7 @@
  * 3. A length of zero or above the limit is rejected before any of the frame is buffered.
  * 4. After an error, all further input is ignored.
  */
+import { Buffer } from 'node:buffer'
 
 export const lengthBytes = 4
 
