@@ -19,6 +19,7 @@ const source = `
 #include <stdlib.h>
 #include <string.h>
 #include <sys/statfs.h>
+#include <sys/syscall.h>
 #include <unistd.h>
 
 /* Returns the first letter of the mode for a path or, without one, for a descriptor. */
@@ -67,6 +68,18 @@ ssize_t pwrite64(int file, const void *bytes, size_t count, off64_t position) {
 ssize_t pread64(int file, void *bytes, size_t count, off64_t position) {
   block_in("d", file, NULL);
   return ((ssize_t (*)(int, void *, size_t, off64_t))dlsym(RTLD_NEXT, "pread64"))(file, bytes, count, position);
+}
+
+/* LevelDB asks the page cache first. On a dead disk every block misses it, so that the read reaches pread. */
+typedef long (*system_call)(long, long, long, long, long, long, long);
+long intercepted(long, long, long, long, long, long, long) __asm__("syscall");
+long intercepted(long call, long file, long a, long b, long c, long d, long e) {
+  static system_call real;
+  int delay_ms;
+  if (!real) real = (system_call)dlsym(RTLD_NEXT, "syscall");
+  if (call != SYS_preadv2 || mode(file, NULL, &delay_ms) != 'd') return real(call, file, a, b, c, d, e);
+  errno = EAGAIN;
+  return -1;
 }
 
 #ifdef __GLIBC__
