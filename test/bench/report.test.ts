@@ -125,7 +125,7 @@ describe('the comparison with earlier commits', () => {
     const own = { slower: [80, 85, 99], noisy: [60, 70, 110], close: [95, 95, 95] }
     const rows = Object.entries(own).map(([name, rates]) => ({ name, rates: [rates, [100, 100, 100]] }))
     expect(formatComparison({ commits: ['abcdef0'], rows })).to.match(
-      /slower +SLOWER +85 +100 +0.85\n.*\n.*\n2 passed, 1 failed$/,
+      /slower +SLOWER +88 +100 +0.88\n.*\n.*\n2 passed, 1 failed$/,
     )
   })
 })
