@@ -9,6 +9,7 @@
  * 3. The files are read again only after a write, a change of the tolerance, or a sweep that left work undone.
  * 4. The reclaimers of a JavaScript thread compact one at a time. Each compaction holds a thread of the pool, which
  *    commits need too, and the databases may share their free space.
+ * 5. While space is plentiful and the store is busy reading, a sweep works for about a tenth of the time.
  */
 import { ControlLoop } from '../../../../base/control-loop.js'
 import { keepProcessAlive, type Runtime, systemRuntime } from '../../../../base/runtime.js'
@@ -37,6 +38,11 @@ const rateWindowMs = 20_000
 /** The tolerated garbage corresponds to this many samples. */
 const samplesPerTolerance = 32
 const turnPollMs = 10
+/** A sweep gives way in slices of this length, for as long as the store makes this many reads in each. */
+const restSliceMs = 100
+const busyReads = 20
+const restPerWork = 9
+const verifiedBytesPerMs = 128 * 1024
 
 let isAnyCompacting = false
 
@@ -73,6 +79,9 @@ export class Reclaimer {
   /** The tables that the current check has listed, and the samples and chunks that it has read. */
   #workUnits = 0
   #batches = 0
+  /** The store's reads since the last slice of rest began. */
+  #reads = 0
+  #owedRestMs = 0
   #checkpoints = 0
   #running: Promise<void> | undefined
 
@@ -84,10 +93,18 @@ export class Reclaimer {
       this.#running = this.#run()
     })
     this.#writes = new WriteSamples(options.writeBufferBytes)
-    this.#survey = new Survey({ location: options.location, database, writes: this.#writes, pace: () => this.#pace() })
+    this.#survey = new Survey({
+      location: options.location,
+      database,
+      writes: this.#writes,
+      pace: (bytes) => this.#pace(bytes),
+    })
     this.#putTotals.push({ atMs: this.#runtime.nowMs(), bytes: 0 })
     this.database = {
       ...database,
+      getSync: (key) => this.#counted(database.getSync(key)),
+      iterate: (range) => this.#counted(database.iterate(range)),
+      ...(database.readSmallPage && { readSmallPage: (...page) => this.#counted(database.readSmallPage!(...page)) }),
       batch: () => this.#batch(),
       copy: (location) => this.#copy(location),
       close: () => this.#close(),
@@ -104,10 +121,9 @@ export class Reclaimer {
 
   async #run(): Promise<void> {
     this.#workUnits = 0
-    const { volume } = this.#options
     const hasPuts = this.#writes.putBytes > this.#putTotals.at(-1)!.bytes
     if (await this.check().catch(() => false)) return this.#loop.wakeWithin(intervalMs)
-    const isRelaxed = hasPuts && volume !== undefined && volume.freeBytes - volume.reserveBytes > plentifulBytes
+    const isRelaxed = hasPuts && this.#isPlentiful
     const restMs = Math.min(maxRestMs, this.#workUnits * restMsPerUnit)
     this.#loop.wakeWithin(restMs + (isRelaxed ? relaxedIntervalMs : intervalMs))
   }
@@ -185,13 +201,34 @@ export class Reclaimer {
     } finally {
       isAnyCompacting = false
     }
+    const workMs = this.#runtime.nowMs() - startMs
     // Requested compactions take precedence on the process's only compaction thread, so leave time for the others.
-    await pause(this.#runtime, (this.#runtime.nowMs() - startMs) / 2, this.#loop.signal)
+    await pause(this.#runtime, workMs / 2, this.#loop.signal)
+    await this.#giveWay(workMs)
     return true
   }
 
-  async #pace(): Promise<void> {
+  get #isPlentiful(): boolean {
+    const { volume } = this.#options
+    return volume !== undefined && volume.freeBytes - volume.reserveBytes > plentifulBytes
+  }
+
+  #counted<Result>(read: Result): Result {
+    this.#reads++
+    return read
+  }
+
+  async #giveWay(workMs: number): Promise<void> {
+    for (this.#owedRestMs += restPerWork * workMs; this.#owedRestMs >= restSliceMs; this.#owedRestMs -= restSliceMs) {
+      if (this.#reads < busyReads || !this.#isPlentiful) continue
+      this.#reads = 0
+      await pause(this.#runtime, restSliceMs, this.#loop.signal)
+    }
+  }
+
+  async #pace(verifiedBytes = 0): Promise<void> {
     this.#workUnits++
+    await this.#giveWay(verifiedBytes / verifiedBytesPerMs)
     await yieldTick(this.#runtime)
     this.#loop.signal.throwIfAborted()
   }

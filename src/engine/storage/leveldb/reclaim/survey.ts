@@ -35,7 +35,7 @@ export interface SurveyOptions {
   readonly database: Pick<DatabaseReader, 'getSync'>
   readonly writes: WriteSamples
   /** Awaited between small units of work. If it rejects, the work ends. */
-  readonly pace: () => Promise<void>
+  readonly pace: (verifiedBytes?: number) => Promise<void>
 }
 
 export class Survey {

@@ -33,6 +33,7 @@ class Fixture {
   reads = 0
   beforeCompaction = () => {}
   onCompaction = () => {}
+  onPause = (_delayMs: number) => {}
 
   constructor(directory: string) {
     this.location = join(directory, 'state')
@@ -47,7 +48,10 @@ class Fixture {
       ...systemRuntime,
       nowMs: () => this.nowMs,
       // Only the short pauses within a sweep end.
-      schedule: (delayMs, task) => (delayMs < 1000 ? systemRuntime.schedule(0, task) : () => {}),
+      schedule: (delayMs, task) => {
+        this.onPause(delayMs)
+        return delayMs < 1000 ? systemRuntime.schedule(0, task) : () => {}
+      },
     }
     const observed: Database = {
       ...inner,
@@ -140,6 +144,28 @@ describe('Reclaimer', function () {
       await fixture.idle()
       expect(fixture.mebibytes).to.be.below(1.5)
       fixture.expectContents()
+    })
+
+  for (const [title, reads, freeBytes, rests] of [
+    ['gives way to a store that is busy reading', 50, 1e12, true],
+    ['sweeps an idle store at full speed', 0, 1e12, false],
+    ['sweeps a busy store at full speed when space is short', 50, 1e9, false],
+  ] as const)
+    test(title, async (fixture) => {
+      await fixture.fill(keys)
+      await fixture.write(nineOfTen, null)
+      fixture.volume.freeBytes = freeBytes
+      fixture.onCompaction = () => {
+        fixture.nowMs += 1000
+      }
+      let restedMs = 0
+      fixture.onPause = (delayMs) => {
+        restedMs += delayMs
+        for (let key = 0; key < reads; key++) fixture.reclaimer.database.getSync(keyOf(key))
+      }
+      await fixture.idle()
+      expect(fixture.mebibytes).to.be.below(1.5)
+      expect(restedMs / fixture.compactions).to.be.within(rests ? 9000 : 500, rests ? 11_000 : 500)
     })
 
   test('frees values that were deleted in the write buffer, which becomes the deepest table', async (fixture) => {
