@@ -25,6 +25,7 @@ export type { NoticeCode, NoticeFields } from './base/notice-fields.js'
 export type { PartialOptions } from './base/options/option-kinds.js'
 export type { Cancel, Runtime } from './base/runtime.js'
 export type { Timers } from './base/timers.js'
+export type { JobStorageOptions } from './mapreduce/api/job-storage.js'
 export type { S3Credentials, S3Options } from './base/urls.js'
 export type {
   AddGroupOptions,

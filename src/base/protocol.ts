@@ -7,7 +7,7 @@
  * | 1 | the initial formats |
  * | 2 | the methods with which replicas are compared; transactions over any keys; heartbeats that waive the promise; job formats |
  * | 3 | KV requests through a relay; pins; predictions and ranges in commits; jobs with views, ranges or an id |
- * | 4 | placement by zone; the backlog of the watch history; watch polls that name their reader; archives |
+ * | 4 | placement by zone; the backlog of the watch history; watch polls that name their reader; archives; jobs on S3 |
  *
  * The cluster map records the latest version that each node supports, and the cluster's version, which is the highest
  * that all nodes support. The cluster's version never decreases. A new cluster begins at the version on which its
@@ -67,6 +67,9 @@ export const backlogProtocolVersion = 4
 
 /** The version from which the history records expiries, and leaders serve archivers. */
 export const archiveProtocolVersion = 4
+
+/** The version from which a job may have URLs, or replace a range of a view. */
+export const objectJobProtocolVersion = 4
 
 /**
  * The request methods that every member serves once it has started. Do not add a method that 0.1.0 lacks:

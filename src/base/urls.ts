@@ -26,3 +26,8 @@ export interface S3Options {
 /** Whether a location is meant as a URL, and must not be taken for a path. An environment file may keep quotes. */
 export const isUrl = (location: unknown): boolean =>
   typeof location === 'string' && /^(?:[a-z][a-z\d+.-]+:\/\/|[\s"']*s3:\/)/i.test(location)
+
+/** Returns the scheme and authority of a URL, such as `s3a://bucket`, or undefined for a local path. */
+export function originOf(path: string): string | undefined {
+  return /^[a-z][a-z\d+.-]+:\/\/[^/]*/i.exec(path)?.[0]
+}

@@ -37,6 +37,7 @@ export const serveOptions = {
   jobs: 'the MapReduce jobs whose tasks may run here, as NAME=FILE,…',
   workers:
     'the number of processes for MapReduce tasks; default: 0, or with --jobs as many as processors and memory allow',
+  'job-storage': 'the places that MapReduce jobs may read and write, as s3://BUCKET/DIRECTORY,…; default: none',
   'task-heap': taskHeapHelp,
   'open-timeout-ms': 'how long to wait for a seed; default: 10000',
   'check-interval-ms': 'the pause between background checks of the replicas, or "off"; default: 24 hours',

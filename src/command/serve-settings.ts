@@ -145,6 +145,7 @@ export function settingsOf(flags: CliOptions, environment: NodeJS.ProcessEnv, is
       // A node that only stores data should not spend its processors on the tasks of built-in jobs.
       workers: read.integer('workers') ?? (Object.keys(jobs).length === 0 ? 0 : undefined),
       taskHeapBytes: parseTaskHeap(read.text('task-heap'), read.label('task-heap')),
+      jobStorage: read.list('job-storage') && { allow: read.list('job-storage') },
       archive: archiveOf(read),
       diskReserve: diskReserveOf(read),
       openTimeoutMs: read.integer('open-timeout-ms'),

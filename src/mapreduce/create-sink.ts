@@ -1,4 +1,7 @@
 /** Creates the sink that receives a job's output. */
+import { isUrl } from '../base/urls.js'
+import { ObjectAccess } from './objects/object-access.js'
+import { ObjectSink } from './objects/object-sink.js'
 import { join } from 'node:path'
 import type { JobContext } from './coordinator/coordinator-options.js'
 import { ArraySink } from './output/array-sink.js'
@@ -22,13 +25,12 @@ export function createSink(context: SinkContext, keys: 'text' | 'bytes'): Sink {
   const { job, output } = context.job
   const directory = join(context.directory, 'parts')
   switch (output.kind) {
-    case 'folder':
-      return new DirectorySink(output, {
-        name: job,
-        id: jobId,
-        directory: context.directory,
-        epoch: record?.epoch ?? 1,
-      })
+    case 'folder': {
+      const writer = { name: job, id: jobId, epoch: record?.epoch ?? 1 }
+      return isUrl(output.path)
+        ? new ObjectSink(output, new ObjectAccess(context.jobStorage), { ...writer, directory })
+        : new DirectorySink(output, { ...writer, directory: context.directory })
+    }
     case 'array':
       return new ArraySink(output, { directory, jobId, keys })
     case 'kv': {

@@ -3,10 +3,12 @@
  * one whose coordinator is gone. An accepted job becomes one of the node's RunningJobs.
  */
 
+import { canReach } from './record/job-reach.js'
+import type { NextCheck } from './record/takeovers.js'
 import type { RunnerContext } from './api/runner-context.js'
 import type { JobSpec } from './protocol/record-messages.js'
 import { JobRecord, type OrphanedJob, recordOptionsOf } from './record/job-record.js'
-import { canRunAnywhere, canRunHere, jobOf, needsModule } from './record/job-spec.js'
+import { canRunAnywhere, jobOf, needsModule } from './record/job-spec.js'
 import type { RunningJobs } from './running-jobs.js'
 
 export class IncomingJobs {
@@ -26,15 +28,16 @@ export class IncomingJobs {
     return true
   }
 
-  /** Continues a job whose coordinator is gone, if this node can run it. Resolves to false to be called again later. */
-  async takeOver(jobId: string, orphan: OrphanedJob, previousCoordinator: string): Promise<boolean> {
-    if (this.#jobs.isClosed || this.#jobs.get(jobId) !== undefined || this.#jobs.isFull) return false
-    if (!this.#hasModuleFor(orphan.spec) || !(await canRunHere(orphan.spec))) return true
+  /** Continues a job whose coordinator is gone, if this node can run it. */
+  async takeOver(jobId: string, orphan: OrphanedJob, previousCoordinator: string): Promise<NextCheck> {
+    if (this.#jobs.isClosed || this.#jobs.get(jobId) !== undefined || this.#jobs.isFull) return 'soon'
+    if (!this.#hasModuleFor(orphan.spec) || orphan.spec.input.kind === 'process') return 'never'
+    if (!(await canReach(this.#context, jobId, orphan.spec, this.#jobs.closing))) return 'later'
     const record = await JobRecord.takeOver(recordOptionsOf(this.#context, jobId, this.#jobs.closing), orphan)
-    if (record === undefined) return false
+    if (record === undefined) return 'soon'
     if (this.#jobs.isClosed) await record.release()
     else this.#jobs.launch(jobId, jobOf(orphan.spec), { record, previousCoordinator, hasRemoteCaller: true })
-    return true
+    return 'never'
   }
 
   #hasModuleFor(spec: JobSpec): boolean {

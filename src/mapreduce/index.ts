@@ -95,3 +95,5 @@ export { OutputReader, type OutputScanOptions, openOutput } from './output/open-
 export { JobRunner, type JobStatus } from './runner.js'
 export type { JobRunnerOptions } from './runner-options.js'
 export type { DecimalMark } from './util/number-text.js'
+export type { JobStorageOptions } from './api/job-storage.js'
+export type { S3Credentials, S3Options } from '../base/urls.js'

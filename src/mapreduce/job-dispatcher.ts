@@ -8,8 +8,9 @@
  * 2. A client hands a job over at once if everything that the job needs is in the store.
  */
 
+import { checkScheme, ObjectAccess } from './objects/object-access.js'
 import { ClosedError, InvalidArgumentError, messageOf, RefusedError } from '../base/errors.js'
-import { storeJobProtocolVersion } from '../base/protocol.js'
+import { objectJobProtocolVersion, storeJobProtocolVersion } from '../base/protocol.js'
 import { retry } from '../base/retry.js'
 import { type LinkedSignal, linkSignals, sharedController, whenAborted } from '../base/signals.js'
 import { JobCancelledError } from './api/errors.js'
@@ -26,7 +27,7 @@ import type { JobSpec } from './protocol/record-messages.js'
 import { heartbeatRequest } from './protocol/task-messages.js'
 import { dropReservation, latestRun, reserveRun } from './record/job-ids.js'
 import { JobMovedError, JobRecord, recordOptionsOf } from './record/job-record.js'
-import { canRunAnywhere, specOf } from './record/job-spec.js'
+import { canRunAnywhere, specOf, urlsOf } from './record/job-spec.js'
 import { cancelRemoteJob, followRemoteJob, handOverJob, unknownJob } from './remote-job.js'
 import { otherPeers } from './runner-options.js'
 import type { JobObserver, JobRun, RunningJobs } from './running-jobs.js'
@@ -57,7 +58,7 @@ export class JobDispatcher {
   async execute(run: JobRun, stop: LinkedSignal): Promise<JobResult> {
     const { peers, prepareDirectory, placement } = this.#context
     const { jobId, job, events, hasRemoteCaller } = run
-    if (!hasRemoteCaller) await this.#requireProtocol(job, stop.signal)
+    if (!hasRemoteCaller) await this.#admit(job, stop.signal)
 
     if (job.engine === 'inline') {
       await prepareDirectory?.()
@@ -86,7 +87,7 @@ export class JobDispatcher {
     const { events, controller } = observer
     // The handle's signal does not stop the search, because a cancellation must reach a job that is running.
     const signal = this.#jobs.closing
-    await this.#requireProtocol(job, signal)
+    await this.#admit(job, signal)
     if (!('transaction' in kv)) throw new InvalidArgumentError('`id` needs a store with transactions')
     const reserve = () => reserveRun(this.#context, specOf(job), signal)
     const { jobId, isNew } = await retry({ ...storeRetry, runtime, signal }, reserve)
@@ -113,15 +114,24 @@ export class JobDispatcher {
     return this.#follow(jobId, events, controller)
   }
 
-  /** Older nodes could neither run such a job's tasks nor read its record. */
-  async #requireProtocol({ id, input, output }: CheckedOptions, signal: AbortSignal): Promise<void> {
-    if (id === undefined && input.kind !== 'ranges' && output.kind !== 'view') return
-    const wanted = storeJobProtocolVersion
+  /** Refuses a new job that this node may not run, or whose tasks and record older nodes would not understand. */
+  async #admit(job: CheckedOptions, signal: AbortSignal): Promise<void> {
+    const { id, input, output } = job
+    const urls = urlsOf(job)
+    const access = new ObjectAccess(this.#context.jobStorage)
+    for (const url of urls) {
+      checkScheme(url, output.kind === 'folder' && url === output.path ? 'output' : 'input')
+      await access.locate(url)
+    }
+    if (urls.length > 0 || (output.kind === 'view' && output.range !== undefined))
+      await this.#requireProtocol(objectJobProtocolVersion, 'a URL, or a range of its output view,', signal)
+    else if (id !== undefined || input.kind === 'ranges' || output.kind === 'view')
+      await this.#requireProtocol(storeJobProtocolVersion, 'a view, a range, a snapshot or an id', signal)
+  }
+
+  async #requireProtocol(wanted: number, features: string, signal: AbortSignal): Promise<void> {
     if (((await this.#context.placement?.protocolVersion?.(signal, wanted)) ?? wanted) < wanted)
-      throw new RefusedError(
-        'WRONG_PROTOCOL',
-        `A job with a view, a range, a snapshot or an id needs protocol version ${wanted}: upgrade all nodes first`,
-      )
+      throw new RefusedError('WRONG_PROTOCOL', `A job with ${features} needs protocol version ${wanted}: upgrade all nodes first`)
   }
 
   #contextOf(run: JobRun, record?: JobRecord, moved?: AbortSignal): JobContext {

@@ -5,6 +5,7 @@
  * Invariant: the job's record in the store is the source of truth. The coordinator is polled only to learn of changes
  * without delay.
  */
+import { describeNeeds } from './record/job-reach.js'
 import { InvalidArgumentError, OutcomeUnknownError } from '../base/errors.js'
 import { retry } from '../base/retry.js'
 import { linkSignals } from '../base/signals.js'
@@ -125,7 +126,7 @@ export async function followRemoteJob(
     if (silentMs > orphanTimeoutMs)
       throw new JobFailedError(
         'COORDINATOR_LOST',
-        `The node that coordinated the job is gone, and no other node could continue it for ${orphanTimeoutMs} ms: its files are on ${spec?.host}`,
+        `The node that coordinated the job is gone, and no other node could continue it for ${orphanTimeoutMs} ms: ${spec ? describeNeeds(jobId, spec) : 'run it again'}`,
         jobId,
       )
     await pause(runtime, timing.heartbeatMs / 2, signal)

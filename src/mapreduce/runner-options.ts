@@ -1,5 +1,6 @@
 /** The options of a JobRunner: their types, defaults and validation. */
 
+import { checkJobStorage, type JobStorageOptions } from './api/job-storage.js'
 import { InvalidArgumentError } from '../base/errors.js'
 import { describe } from '../base/options/messages.js'
 import type { PartialOptions } from '../base/options/option-kinds.js'
@@ -38,6 +39,8 @@ export interface JobRunnerOptions {
    * Default: none.
    */
   readonly jobs?: Readonly<Record<string, URL>> | undefined
+  /** How jobs reach S3, and where they may read and write. Default: nowhere. */
+  readonly jobStorage?: JobStorageOptions | undefined
   /** The directory for temporary files. The runner creates the subdirectory `quorate-jobs` in it. */
   readonly temporaryFolder: string
   /** Awaited before a job that this node coordinates writes anything to `temporaryFolder`. */
@@ -117,6 +120,7 @@ export function createContext(
       `Expected \`nodeId\` to be a non-empty string of well-formed Unicode, got ${describe(nodeId)}`,
     )
   checkTaskOptions(options)
+  checkJobStorage(options.jobStorage)
   checkSize('threadHeapBytes', options.threadHeapBytes, 1)
   if (options.threadHeapBytes !== undefined && options.taskHeapBytes !== undefined)
     throw new InvalidArgumentError('`threadHeapBytes` is the earlier name of `taskHeapBytes`: set only one of them')
@@ -135,6 +139,7 @@ export function createContext(
     nodeId,
     peers,
     jobs,
+    jobStorage: options.jobStorage ?? {},
     hasJobs: Object.keys(options.jobs ?? {}).length > 0 && workers !== 0,
     incarnation: Buffer.from(runtime.randomBytes(8)).toString('hex'),
     nodeDirectory: location ? storeDirectoryOf(temporaryFolder, nodeId, location) : formerDirectory,

@@ -1,5 +1,6 @@
 /** Assembles a client: a node without data, which gets the cluster map from a seed and sends requests to members. */
 
+import { forOwnJobs } from '../mapreduce/api/job-storage.js'
 import { tmpdir } from 'node:os'
 import { InvalidArgumentError } from '../base/errors.js'
 import { clientId } from '../base/node-id.js'
@@ -82,7 +83,7 @@ export async function openClient(options: ClientOptions): Promise<Node> {
     keeper.start()
     const directory = new RunDirectory(tmpdir())
     closers.unshift(() => directory.remove())
-    const tasks = { jobs: {}, temporaryFolder: directory.path, prepareFolder: () => directory.create(), workers: 0 }
+    const tasks = { jobs: {}, jobStorage: forOwnJobs(options.jobStorage), temporaryFolder: directory.path, prepareFolder: () => directory.create(), workers: 0 }
     const checkState = new CheckState({
       runtime,
       router,

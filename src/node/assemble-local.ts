@@ -3,6 +3,7 @@
  * groups, and without a network.
  */
 
+import { forOwnJobs } from '../mapreduce/api/job-storage.js'
 import type { Archiver, ArchiverFactory } from '../backup/archive/archiver.js'
 import { CorruptionError } from '../base/errors.js'
 import { protocol } from '../base/protocol.js'
@@ -97,7 +98,7 @@ export function assembleLocal(
     onCorruption: createWarner(),
   })
   const locks = createSoleOwnerLocks(kv, { ...options.locks, runtime })
-  const { location: owner, ...tasks } = taskSettings(options, engine.location)
+  const { location: owner, ...tasks } = taskSettings({ ...options, jobStorage: forOwnJobs(options.jobStorage) }, engine.location)
   const peers = () => [{ id: nodeId, address: nodeId }]
   const runner = new JobRunner({ messenger: noMessenger, kv, nodeId, runtime, peers, ...tasks }, owner)
   // Its own client keeps it out of the queue of the application's calls.

@@ -6,6 +6,7 @@
  * which would disable a limit.
  */
 
+import { checkJobStorage } from '../mapreduce/api/job-storage.js'
 import { readdirSync } from 'node:fs'
 import { checkArchiveOptions } from '../backup/archive/settings.js'
 import { checkRestoreFrom } from '../backup/restore-from.js'
@@ -28,12 +29,13 @@ export function checkLocalValues(options: LocalOptions): void {
 }
 
 export function checkCommon(
-  { limits, locks = {} }: NodeOptions | LocalOptions,
+  { limits, locks = {}, jobStorage }: NodeOptions | LocalOptions,
   amounts: Record<string, number | undefined>,
 ) {
   for (const [name, value] of Object.entries(amounts)) checkTimeout(name, value ?? 0)
   limitsOf(limits)
   resolveOptions(locks)
+  checkJobStorage(jobStorage)
 }
 
 export function checkDiskReserve({ diskReserve }: DataOptions): void {

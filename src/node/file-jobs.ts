@@ -3,6 +3,7 @@
  *
  * Invariant: the jobs are not detached and do not use keys, so they have no record, and nothing is written to the store.
  */
+import { forOwnJobs } from '../mapreduce/api/job-storage.js'
 import { InvalidArgumentError } from '../base/errors.js'
 import { keepProcessAlive } from '../base/runtime.js'
 import type { KV } from '../kv/kv.js'
@@ -27,6 +28,7 @@ export function openFileJobs(
 ): FileJobs {
   const runner = new JobRunner({
     ...options,
+    jobStorage: forOwnJobs(),
     messenger: noMessenger,
     kv: emptyStore,
     nodeId: localNodeId,

@@ -1,5 +1,6 @@
 /** The options of `openNode` and `openLocal`. Their names and types are checked against base/options at run time. */
 
+import type { JobStorageOptions } from '../mapreduce/api/job-storage.js'
 import type { ArchiveOptions, RestoreSource } from '../base/archive-types.js'
 import type { PartialOptions } from '../base/options/option-kinds.js'
 import type { Runtime } from '../base/runtime.js'
@@ -64,6 +65,8 @@ export interface DataOptions {
    * code or paths. Default: only the built-in jobs.
    */
   readonly jobs?: Readonly<Record<string, URL>> | undefined
+  /** How MapReduce jobs reach S3, and where they may read and write. Default: as in `JobStorageOptions`. */
+  readonly jobStorage?: JobStorageOptions | undefined
   /**
    * The number of child processes for MapReduce tasks. Default: one for each processor, but no more than fit in memory,
    * within the limits of the container. Jobs with `engine: 'inline'` need none.
@@ -196,6 +199,8 @@ export interface MemberOptions extends CommonOptions, DataOptions {
 
 /** Options of `openNode` for a client: a node with the same API that stores no data and sends requests to members. */
 export interface ClientOptions extends CommonOptions {
+  /** How MapReduce jobs reach S3, and where they may read and write. Default: as in `JobStorageOptions`. */
+  readonly jobStorage?: JobStorageOptions | undefined
   /** Selects a client, which stores no data. */
   readonly role: 'client'
   /** Addresses of nodes of the cluster. One reachable seed is enough. */

@@ -63,6 +63,7 @@ export interface TaskSettings {
   /** The data directory, if other stores may use the same `temporaryFolder`. */
   readonly location?: string | undefined
   readonly prepareFolder?: () => Promise<void>
+  readonly jobStorage?: DataOptions['jobStorage']
   readonly workers?: number
   readonly taskHeapBytes?: number
   readonly taskMemoryBytes?: number
@@ -73,6 +74,7 @@ export function taskSettings(options: DataOptions, location: string): TaskSettin
   const { jobs = {}, workers, taskHeapBytes, taskMemoryBytes, temporaryFolder } = options
   return {
     jobs,
+    jobStorage: options.jobStorage,
     temporaryFolder: resolve(temporaryFolder ?? join(location, 'temporary')),
     location: temporaryFolder === undefined ? undefined : location,
     ...(taskHeapBytes === undefined ? {} : { taskHeapBytes }),

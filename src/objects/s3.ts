@@ -6,20 +6,20 @@
  * 2. A download never mixes two versions of an object.
  */
 
+import { confirmedEtag, rangeBytes, S3Bucket, unexpected } from './s3-bucket.js'
 import { randomUUID } from 'node:crypto'
 import { PassThrough, Writable } from 'node:stream'
 import { inBackground } from '../base/background.js'
-import { InvalidArgumentError, QuorateError, UnavailableError } from '../base/errors.js'
+import { InvalidArgumentError, UnavailableError } from '../base/errors.js'
 import { systemRuntime as runtime } from '../base/runtime.js'
 import { linkSignals } from '../base/signals.js'
 import type { S3Options } from '../base/urls.js'
 import type { ObjectStore } from './object-store.js'
-import { S3Client, type S3Request, textOf, textsOf } from './s3-client.js'
-import { s3SettingsOf } from './s3-settings.js'
+import { S3Client, type S3Request, textOf } from './s3-client.js'
+import { type S3Settings, s3SettingsOf } from './s3-settings.js'
 
 const defaultRetryMs = 30_000
 const abortTimeoutMs = 5000
-const rangeBytes = 8 * 1024 * 1024
 /** Identifies the upload that has created an object. */
 const uploadHeader = 'x-amz-meta-quorate-upload'
 
@@ -27,15 +27,19 @@ const uploadHeader = 'x-amz-meta-quorate-upload'
 export const partBytes = (earlierParts: number): number =>
   8 * 1024 * 1024 * 2 ** Math.max(Math.floor((earlierParts - 4250) / 750), 0)
 
+export const openBucket = (settings: S3Settings): S3Bucket => new S3Bucket(new S3Client(settings, defaultRetryMs))
+
 export class S3Store implements ObjectStore {
   readonly location: string
   readonly #client: S3Client
+  readonly #bucket: S3Bucket
   readonly #prefix: string
 
   constructor(url: string, options?: S3Options, retryMs = defaultRetryMs) {
     const settings = s3SettingsOf(url, options)
     this.location = url.replace(/\/$/, '')
     this.#client = new S3Client(settings, retryMs)
+    this.#bucket = new S3Bucket(this.#client)
     this.#prefix = settings.key.replace(/[^/]$/, '$&/')
   }
 
@@ -44,33 +48,17 @@ export class S3Store implements ObjectStore {
   }
 
   async get(name: string, signal: AbortSignal): Promise<Uint8Array | undefined> {
-    const key = this.#prefix + name
-    const { body, errorCode } = await this.#client.send({ method: 'GET', key, tolerated: ['NoSuchKey'] }, signal)
-    return errorCode === undefined ? body : undefined
+    return (await this.#bucket.get(this.#prefix + name, signal))?.body
   }
 
   async list(directory: string, signal: AbortSignal): Promise<string[]> {
-    const prefix = this.#prefix + directory
     const names = new Set<string>()
-    // XML cannot hold every character of a name, so the names are requested in URL encoding.
-    const query: Record<string, string> = { 'list-type': '2', prefix, delimiter: '/', 'encoding-type': 'url' }
-    for (;;) {
-      const { body } = await this.#client.send({ method: 'GET', key: '', query, result: 'ListBucketResult' }, signal)
-      const xml = body.toString()
-      const isEncoded = textOf(xml, 'EncodingType') === 'url'
-      const directories = xml.match(/<CommonPrefixes>.*?<\/CommonPrefixes>/gs)?.join('') ?? ''
-      for (const key of [...textsOf(xml, 'Key'), ...textsOf(directories, 'Prefix')])
-        names.add((isEncoded ? decodeURIComponent(key.replaceAll('+', ' ')) : key).slice(prefix.length))
-      // A page may be short or empty although more follow.
-      if (textOf(xml, 'IsTruncated') !== 'true') return [...names].filter((name) => name !== '').sort()
-      const token = textOf(xml, 'NextContinuationToken')
-      if (!token || token === query['continuation-token']) throw unexpected('a listing has no new continuation token')
-      query['continuation-token'] = token
-    }
+    for await (const { name } of this.#bucket.list(this.#prefix + directory, signal)) if (name !== '') names.add(name)
+    return [...names].sort()
   }
 
-  async delete(name: string, signal: AbortSignal): Promise<void> {
-    await this.#client.send({ method: 'DELETE', key: this.#prefix + name, tolerated: ['NoSuchKey'] }, signal)
+  delete(name: string, signal: AbortSignal): Promise<void> {
+    return this.#bucket.delete(this.#prefix + name, signal)
   }
 }
 
@@ -180,11 +168,9 @@ export class S3File {
   }
 }
 
-/** Resolves to the ETag. A web server that responds with 200 to everything must not count as a confirmation. */
+/** Resolves to the ETag. */
 async function putBytes(client: S3Client, request: Omit<S3Request, 'method'>, signal: AbortSignal): Promise<string> {
-  const { headers, body } = await client.send({ ...request, method: 'PUT' }, signal)
-  if (headers.etag === undefined || body.includes('<Error>')) throw unexpected('an upload was not confirmed')
-  return headers.etag
+  return confirmedEtag(await client.send({ ...request, method: 'PUT' }, signal))
 }
 
 /** Parts are cut to their exact size, because some services require equal ones. */
@@ -204,6 +190,3 @@ async function* partsOf(chunks: AsyncIterable<Uint8Array>): AsyncGenerator<{ bod
   }
   yield { body: Buffer.concat(buffered), isLast: true }
 }
-
-const unexpected = (problem: string) =>
-  new QuorateError('STORAGE_FAILED', `The endpoint does not respond as S3 does: ${problem}`, false)

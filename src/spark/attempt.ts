@@ -6,6 +6,7 @@
  * 1. Each attempt of a reduce writes a file of its own. The command chooses the one that Spark has accepted.
  * 2. A file that differs from the one that the command has listed is never read.
  */
+import { originOf } from '../base/urls.js'
 import { randomUUID } from 'node:crypto'
 import { copyFile, mkdir, rm, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
@@ -25,7 +26,7 @@ import type { Task, TaskResponse } from '../mapreduce/task/run-task.js'
 import { totalsOf } from '../mapreduce/task/task.js'
 import { bytesOf } from '../mapreduce/worker/worker-attempt.js'
 import type { Channel } from './channel.js'
-import { HadoopFiles, originOf } from './hadoop-files.js'
+import { HadoopFiles } from './hadoop-files.js'
 import {
   type MapReport,
   type PlannedPiece,

@@ -3,16 +3,11 @@
  *
  * Invariant: the status of a file is requested once, because a request to an object store is slow.
  */
-import type { DirectoryEntry, FileStats, FileSystem, ReadHandle } from '../mapreduce/plan/file-system.js'
+import { type DirectoryEntry, type FileStats, type FileSystem, type ReadHandle, remoteStats } from '../mapreduce/plan/file-system.js'
 import type { Channel } from './channel.js'
 
 const maxReadBytes = 8 * 1024 * 1024
 const statusFields = 4
-
-/** Returns the scheme and authority of a URL, such as `s3a://bucket`, or undefined for a local path. */
-export function originOf(path: string): string | undefined {
-  return /^[a-z][a-z\d+.-]*:\/\/[^/]*/i.exec(path)?.[0]
-}
 
 export class HadoopFiles implements FileSystem {
   readonly #channel: Channel
@@ -66,17 +61,8 @@ export class HadoopFiles implements FileSystem {
     const fields = (await this.#channel.request(operation, [this.#origin + path])).map(String)
     return Array.from({ length: fields.length / statusFields }, (_, index) => {
       const [name, kind, size, modifiedMs] = fields.slice(index * statusFields, (index + 1) * statusFields)
-      return {
-        name: name!,
-        size: Number(size),
-        // An object store may list a file with milliseconds, but reports a single file in an HTTP header, without them.
-        mtimeMs: Math.floor(Number(modifiedMs) / 1000) * 1000,
-        // NaN equals no other inode, so a larger file that has replaced this one is not mistaken for it.
-        ino: Number.NaN,
-        isFile: () => kind === 'file',
-        isDirectory: () => kind === 'directory',
-        isSymbolicLink: () => false,
-      }
+      // An object store may list a file with milliseconds, but reports a single file in an HTTP header, without them.
+      return { name: name!, ...remoteStats(kind!, Number(size), Math.floor(Number(modifiedMs) / 1000) * 1000) }
     })
   }
 }

@@ -8,6 +8,7 @@
  * 3. The driver creates the temporary directory, and removes it when it stops.
  */
 
+import { originOf } from '../base/urls.js'
 import { writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { InvalidArgumentError, QuorateError } from '../base/errors.js'
@@ -19,7 +20,7 @@ import { checkReplaceable, partName, successName, successText } from '../mapredu
 import type { Sink } from '../mapreduce/output/sink.js'
 import { isMissing } from '../mapreduce/plan/file-access.js'
 import type { Channel } from './channel.js'
-import { HadoopFiles, originOf } from './hadoop-files.js'
+import { HadoopFiles } from './hadoop-files.js'
 
 export class HadoopSink implements Sink {
   readonly format: OutputFormat

@@ -1,17 +1,15 @@
 /**
  * Lists the input files of a job on Spark, and distributes files and splits over Spark's tasks.
  *
- * Invariants:
- * 1. A path is local, whatever Hadoop's default file system is. Only a URL is read through Hadoop.
- * 2. A file keeps the name that the user gave it, because that is the key of its records.
+ * Invariant: a path is local, whatever Hadoop's default file system is. Only a URL is read through Hadoop.
  */
 import { resolve } from 'node:path'
 import { InvalidArgumentError } from '../base/errors.js'
 import type { RecordKind } from '../mapreduce/api/data-formats.js'
-import { type FileState, listFiles } from '../mapreduce/plan/file-sources.js'
-import { checkTables } from '../mapreduce/plan/file-tables.js'
+import type { FileState } from '../mapreduce/plan/file-sources.js'
+import { listInput } from '../mapreduce/plan/list-input.js'
 import type { Channel } from './channel.js'
-import { HadoopFiles, originOf } from './hadoop-files.js'
+import { HadoopFiles } from './hadoop-files.js'
 
 /** As in Spark SQL, a task reads up to this much, and less if that would leave cores idle. */
 const maxTaskBytes = 128 * 1024 * 1024
@@ -19,37 +17,21 @@ const maxTaskBytes = 128 * 1024 * 1024
 export const fileCostBytes = 64 * 1024
 
 /** @throws InvalidArgumentError `INPUT_UNREADABLE` */
-export async function listInput(
+export async function listForExecutors(
   channel: Channel,
   paths: readonly string[],
   records: RecordKind,
   signal: AbortSignal,
 ): Promise<FileState[]> {
-  const files: FileState[] = []
-  // Local paths are listed together if possible, because that decides which symbolic links are followed.
-  for (const group of paths.some(originOf) ? paths.map((path) => [path]) : [paths]) {
-    const origin = originOf(group[0]!)
-    const fileSystem = origin === undefined ? undefined : new HadoopFiles(channel, origin)
-    const inside = (path: string): string => (origin === undefined ? path : path.slice(origin.length) || '/')
-    const listed = await listFiles(group.map(inside), undefined, undefined, signal, fileSystem).catch((cause) => {
-      if (origin === undefined || !(cause instanceof InvalidArgumentError)) throw cause
+  const files = await listInput(paths, { records, signal, open: (origin) => new HadoopFiles(channel, origin) })
+  return files.map(({ fileSystem, copy: _copy, ...file }) => {
+    if (file.isReadOnce)
       throw new InvalidArgumentError(
-        cause.message.replace(' /', () => ` ${origin}/`),
-        cause.code,
-        { cause },
+        `Spark's executors cannot read ${file.path}, which is a pipe or a device: save it to a file`,
+        'INPUT_UNREADABLE',
       )
-    })
-    await checkTables(listed, group.map(inside), records, fileSystem)
-    for (const file of listed) {
-      if (file.isReadOnce)
-        throw new InvalidArgumentError(
-          `Spark's executors cannot read ${file.path}, which is a pipe or a device: save it to a file`,
-          'INPUT_UNREADABLE',
-        )
-      files.push(origin === undefined ? { ...file, copy: resolve(file.path) } : { ...file, path: origin + file.path })
-    }
-  }
-  return files
+    return fileSystem === undefined ? { ...file, copy: resolve(file.path) } : file
+  })
 }
 
 /** Divides items into the inputs of Spark tasks, in order. */

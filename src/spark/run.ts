@@ -8,6 +8,7 @@
  * 2. The error of a failed job starts with the job's own error, and names Spark's log if that may say more.
  */
 
+import { originOf } from '../base/urls.js'
 import { randomBytes } from 'node:crypto'
 import { type FileHandle, mkdir, open, rm } from 'node:fs/promises'
 import { dirname, join } from 'node:path'
@@ -30,9 +31,8 @@ import { coordinatorDirectory, nodeDirectoryOf } from '../mapreduce/worker/job-d
 import { bundleJob } from './bundle.js'
 import { JavaError } from './channel.js'
 import { Driver, findSparkSubmit } from './driver.js'
-import { originOf } from './hadoop-files.js'
 import { HadoopSink } from './hadoop-sink.js'
-import { listInput } from './input.js'
+import { listForExecutors } from './input.js'
 import { planOptionsOf } from './messages.js'
 import { type PhaseProgress, Stages, TaskProgress } from './stages.js'
 
@@ -145,7 +145,7 @@ async function runJob({ job, jobId, driver, progress, directory, url, signal, ..
   // Attempts that Spark has given up may still write, so they stay out of the directory that becomes the output.
   const partsDirectory = `${temporary}-parts`
   try {
-    const files = await listInput(channel, paths, records, signal)
+    const files = await listForExecutors(channel, paths, records, signal)
     await starting
     // The driver removes these when it stops. It must not empty a local directory that this process may be committing.
     for (const path of isLocalOutput ? [`file://${partsDirectory}`] : [temporary, partsDirectory])

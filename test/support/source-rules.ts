@@ -80,7 +80,7 @@ const layerRules: Readonly<Record<string, LayerRule>> = {
     packages: ['node:events', '@msgpack/msgpack'],
   },
   mapreduce: {
-    sources: ['base', 'kv', 'transport', 'lock'],
+    sources: ['base', 'objects', 'kv', 'transport', 'lock'],
     packages: [
       'node:',
       '@msgpack/msgpack',

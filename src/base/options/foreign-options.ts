@@ -29,7 +29,7 @@ const settingNames = [
   'keysOnly', 'pageEntries', 'marginMs', 'concurrency', 'logger', 'runtime', 'transport', 'requestTimeoutMs',
   'attemptTimeoutMs', 'openTimeoutMs', 'limits', 'tuning', 'locks', 'bootstrap', 'openDatabase', 'onUpgrade', 'seeds',
   'jobs', 'workers', 'temporaryFolder', 'taskHeapBytes', 'taskMemoryBytes', 'recordCacheBytes', 'cacheBytes',
-  'acceptLostGroups',
+  'acceptLostGroups', 'jobStorage',
   'rejoinIfCorrupt', 'thread', 'diskReserve',
   'listen', 'advertise', 'insecureAllowPlain', 'insecureAllowRemote', 'maxFrameBytes', 'maxQueueBytes',
   'maxConnections', 'maxConnectionsPerHost', 'maxHalfOpenConnections', 'handshakeTimeoutMs', 'frameTimeoutMs',

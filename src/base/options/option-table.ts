@@ -110,10 +110,12 @@ const common = shape({
 })
 
 // Secrets are checked where they are used, because the messages of this table repeat a wrong value.
+const s3 = { endpoint: string, region: string, credentials: anything }
 const archiveAccess = {
   encryptionKey: anything,
-  s3: nested(shape({ endpoint: string, region: string, credentials: anything })),
+  s3: nested(shape(s3)),
 }
+const jobStorage = nested(shape({ ...s3, allow: strings }))
 const archive = {
   ...nested(shape({ to: required(string), retentionMs: number, intervalMs: number, ...archiveAccess })),
   expected: "an object, such as { to: 's3://backups/shop' }",
@@ -265,8 +267,9 @@ export const options = {
     temporaryFolder: string,
     taskHeapBytes: number,
     taskMemoryBytes: number,
+    jobStorage,
   }),
-  client: shape({ ...common, role: string, seeds: required(strings), openTimeoutMs: number }),
+  client: shape({ ...common, role: string, seeds: required(strings), openTimeoutMs: number, jobStorage }),
   local: shape({
     ...directory,
     shards: number,
@@ -283,6 +286,7 @@ export const options = {
     temporaryFolder: string,
     taskHeapBytes: number,
     taskMemoryBytes: number,
+    jobStorage,
   }),
   memory: shape({ shards: number, limits: nested(writeLimits), requestTimeoutMs: number, locks: nested(locks) }),
   directory,
@@ -364,7 +368,7 @@ export const options = {
   fromKv: shape({ ...range, snapshot: boolean }),
   fromView: shape({ ...viewRange, snapshot: boolean }),
   fromSeveral: shape({ snapshot: boolean }),
-  toView: shape({ mode: string }),
+  toView: shape({ ...viewRange, mode: string }),
   jobs: shape({ ...wait }),
   toFolder: shape({ overwrite: boolean, format: string }),
   toKv: shape({ prefix: required(bytes), overwrite: boolean }),
@@ -383,6 +387,7 @@ export const options = {
     taskHeapBytes: number,
     threadHeapBytes: number,
     taskMemoryBytes: number,
+    jobStorage,
     outputMemoryBytes: number,
     timing: nested(jobTiming),
   }),
@@ -458,6 +463,7 @@ export const parts = {
     prefix: required(bytes),
     view: required(record),
     mode: required(string),
+    range: record,
     declaration: record,
   }),
   arrayOutput: shape({ kind: string, maxBytes: required(number) }),

@@ -6,6 +6,7 @@
  * 2. Temporary files are removed when the command ends, even after a signal, unless the run is to be resumed.
  * 3. `QUORATE_SEEDS` applies only to a job over keys, so that it never sends a job over files to a cluster.
  */
+import { isUrl } from '../../base/urls.js'
 import { createReadStream } from 'node:fs'
 import { readdir, stat } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
@@ -42,7 +43,7 @@ export const run: Command = {
   usage: '<job> <file, directory, pattern or ->… [--out <directory>]',
   summary: 'Runs a job: a module, or aggregate, count-by <column>, grep <pattern>, index, sort, word-count.',
   options: {
-    out: 'a new directory for the result (default: print the result)',
+    out: 'a new directory or s3:// URL for the result (default: print the result)',
     format: 'the format of the result: tsv (default), csv (default of aggregate), json or text',
     params: "JSON that is passed to the job's functions as `params`",
     ...aggregateOptions,
@@ -70,6 +71,7 @@ export const run: Command = {
     "quorate run count-by city 'sales/*.csv.gz'",
     'quorate run aggregate sales.csv --by country --sum amount --mean amount --top 10',
     'quorate run ./my-job.mjs ./logs --params \'{"since":2024}\'',
+    "quorate run count-by level 's3://shop/logs/*.jsonl' --out s3://shop/levels",
     'quorate run count-by city --prefix customers/ --seeds 127.0.0.1:7001',
     'quorate run word-count /shared/logs --out /shared/counts --engine spark --master spark://master:7077',
   ],
@@ -86,6 +88,8 @@ export const run: Command = {
       )
     const found = await findRunJob(name!, jobArguments, cliOptions, isOnCluster(cliOptions))
     checkPaths(found.inputs, cliOptions)
+    const remote = ['resume', 'temporary', 'spark-log'].find((flag) => isUrl(cliOptions[flag]))
+    if (remote !== undefined) throw new InvalidArgumentError(`--${remote} needs a local path, and not a URL`)
     if (cliOptions['json'] !== undefined && out === undefined)
       throw new InvalidArgumentError(
         '--json summarizes a result in a directory: name one with --out, or use --format json',

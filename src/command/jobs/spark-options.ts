@@ -4,7 +4,6 @@
  * Invariant: an option that has no meaning on the chosen engine is refused.
  */
 import { InvalidArgumentError } from '../../base/errors.js'
-import { originOf } from '../../spark/hadoop-files.js'
 import { type CliOptions, listOption } from '../options.js'
 
 export const sparkOptions = {
@@ -54,18 +53,7 @@ export function takeSubmitOptions(
   return { jobArguments: first < 0 ? args : args.slice(0, first), submitOptions }
 }
 
-/** Refuses standard input on Spark, and URLs without it, which would be mistaken for local paths. */
-export function checkPaths(inputs: readonly string[], { engine, out }: CliOptions): void {
-  if (engine !== undefined) {
-    if (!inputs.includes('-')) return
+export function checkPaths(inputs: readonly string[], { engine }: CliOptions): void {
+  if (engine !== undefined && inputs.includes('-'))
     throw new InvalidArgumentError("Spark's executors cannot read standard input: save it to a file")
-  }
-  const url = inputs.find(originOf)
-  if (url !== undefined)
-    throw new InvalidArgumentError(
-      `The input ${url} is a URL: add --engine spark, or pipe the data in, as in rclone cat … | quorate run … -`,
-      'INPUT_UNREADABLE',
-    )
-  if (out !== undefined && originOf(out) !== undefined)
-    throw new InvalidArgumentError(`The output ${out} is a URL: add --engine spark, or name a local directory`)
 }

@@ -148,6 +148,8 @@ export function fromJob<Name extends JobName = JobName>(options: FromJobOptions<
  * unless they are named explicitly. A stream is read like a file. A node that does not have the same files fetches
  * their bytes from the node that coordinates the job.
  *
+ * A path may be an `s3://` URL, also with a pattern. Each node reads its own ranges if its `jobStorage` allows them.
+ *
  * Files may be compressed with gzip or zstd, and encoded in UTF-8 or UTF-16. Use `encoding` for any other encoding.
  *
  * @throws InvalidArgumentError if a path is empty or an option is invalid. A file that cannot be read fails the job

@@ -121,6 +121,8 @@ export interface CheckedOptions extends Stage {
   /** The input of the first job. */
   readonly input: Exclude<JobInput, { readonly kind: 'job' }>
   readonly output: JobOutput
+  /** After a takeover, the directory to which relative paths refer, if it is not the working directory. */
+  readonly cwd?: string | undefined
   readonly splitBytes: number
   readonly taskTimeoutMs: number
   readonly maxAttempts: number

@@ -91,6 +91,9 @@ export type JobOutput = FolderOutput | KvOutput | ViewOutput | ArrayOutput
  * It cannot have subdirectories, or be the working directory. With the default `format`, `text`, a key that contains a
  * space cannot be parsed back.
  *
+ * The path may be an `s3://` URL. The names of the parts then end with the id of the run, and only those that `_SUCCESS`
+ * lists count.
+ *
  * @throws InvalidArgumentError if the path is empty or an option is invalid.
  * @example
  * const output = toFolder('counts', { format: 'tsv', overwrite: true })
@@ -217,7 +220,7 @@ export interface OutputFile extends PartInfo {
 export interface FolderResult {
   /** Identifies the kind of output. */
   readonly kind: 'folder'
-  /** The absolute path of the directory. */
+  /** The absolute path or the URL of the directory. */
   readonly path: string
   /** The part files, in order. */
   readonly files: readonly OutputFile[]

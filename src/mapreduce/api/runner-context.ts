@@ -1,5 +1,6 @@
 /** RunnerContext is what all parts of a node's JobRunner share: the node's services and its validated options. */
 
+import type { JobStorageOptions } from './job-storage.js'
 import type { Runtime } from '../../base/runtime.js'
 import type { KeyValue, KV, ScanOptions } from '../../kv/kv.js'
 import type { MessengerFace } from '../../transport/rpc/messenger.js'
@@ -53,6 +54,7 @@ export interface RunnerContext extends StoreContext {
   /** The path of that directory up to release 0.2.0. */
   readonly formerDirectory: string
   readonly prepareDirectory: (() => Promise<void>) | undefined
+  readonly jobStorage: JobStorageOptions
   readonly workers: number
   /** The JavaScript heap limit of each task process. */
   readonly taskHeapBytes: number

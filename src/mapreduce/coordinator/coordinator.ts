@@ -10,6 +10,8 @@
  * 3. A result comes from one snapshot and one version of the job. If either is gone, the job starts over.
  */
 
+import { placeMarker, removeMarker } from '../output/job-marker.js'
+import { directoryOf } from '../record/job-spec.js'
 import { rm } from 'node:fs/promises'
 import { join } from 'node:path'
 import { inBackground } from '../../base/background.js'
@@ -21,7 +23,7 @@ import type { Sender } from '../../transport/rpc/messenger.js'
 import type { RecordKind } from '../api/data-formats.js'
 import { JobFailedError } from '../api/errors.js'
 import { recordsOf } from '../api/job.js'
-import { stagesOf } from '../api/job-options.js'
+import { isOnlyInProcess, stagesOf } from '../api/job-options.js'
 import type { JobResult } from '../api/job-result.js'
 import { limits } from '../api/limits.js'
 import type { OutputResult } from '../api/output.js'
@@ -170,6 +172,7 @@ export class Coordinator {
     // This is awaited even if the job is cancelled, because the rollback removes only what exists by then.
     const sinkDirectory = await sink.prepare(this.#stopped.signal)
     if (sink.committed !== undefined) return this.#resultFromJournal(sink.committed)
+    await this.#markDirectory()
     const planned = await this.#planJob(description, sink, signal)
     let onAllDone = (): void => {}
     const allDone = new Promise<void>((resolve, reject) => {
@@ -192,6 +195,19 @@ export class Coordinator {
     this.#progress.stats.addWarningsOf(sink)
     this.#sink = undefined
     return this.#progress.result(output, planned.table.maps.length)
+  }
+
+  /** The local directory of the output, if another coordinator may have to recognize it. */
+  get #markedDirectory(): string | undefined {
+    const { job, record } = this.#options
+    return record === undefined || isOnlyInProcess(job.input) ? undefined : directoryOf(job)
+  }
+
+  async #markDirectory(): Promise<void> {
+    const { jobId, record } = this.#options
+    if (this.#markedDirectory === undefined) return
+    await placeMarker(this.#markedDirectory, jobId)
+    record?.noteMarker()
   }
 
   /** Throws if the input as a whole shows that the result is wrong. */
@@ -372,6 +388,7 @@ export class Coordinator {
     await this.#execution?.collector.stop()
     if (record?.writeError !== undefined) warnings.push(unrecordedWarning(record.writeError))
     const hasMoved = encodeOutcome === undefined
+    if (!hasMoved && this.#markedDirectory) await removeMarker(this.#markedDirectory, jobId).catch(() => {})
     const notifications = hasMoved ? [] : this.#notifyNodesOfEnd()
     const sinkClosed = hasMoved ? this.#sink?.leave?.() : this.#sink?.abort().then((left) => warnings.push(...left))
     // If the outcome cannot be recorded, only later readers miss it: the caller on this node still gets it.
@@ -450,7 +467,7 @@ export class Coordinator {
     const split = this.#splitOf(taskId)
     if (split?.kind !== 'held') return undefined
     const pieces = split.files?.()
-    return pieces && { pieces, digest: isLocal ? undefined : await digestOf(split) }
+    return pieces && { pieces, digest: isLocal || split.isInObjects ? undefined : await digestOf(split) }
   }
 
   /** Reads bytes of a split for the node that maps it. */

@@ -21,12 +21,18 @@ export function successText(job: string, jobId: string, files: readonly OutputFi
   return `${JSON.stringify({ format: 1, job, jobId, files }, null, 2)}\n`
 }
 
-/** Returns undefined unless quorate wrote the directory's `_SUCCESS`. Hadoop and Spark use that name too. */
-export async function readSuccess(path: string): Promise<{ jobId: string; files: OutputFile[] } | undefined> {
-  const found = await readFile(join(path, successName), 'utf8')
-    .then(JSON.parse)
-    .catch(() => undefined)
-  return found?.format === 1 && typeof found.jobId === 'string' && Array.isArray(found.files) ? found : undefined
+/** Returns undefined unless quorate wrote this `_SUCCESS`. Hadoop and Spark use that name too. */
+export function parseSuccess(text: string): { jobId: string; files: OutputFile[] } | undefined {
+  try {
+    const found = JSON.parse(text)
+    return found.format === 1 && typeof found.jobId === 'string' && Array.isArray(found.files) ? found : undefined
+  } catch {
+    return undefined
+  }
+}
+
+export function readSuccess(directory: string): Promise<ReturnType<typeof parseSuccess>> {
+  return readFile(join(directory, successName), 'utf8').then(parseSuccess, () => undefined)
 }
 
 export function partName(part: number): string {

@@ -7,6 +7,7 @@ import { isAbsolute, relative, sep } from 'node:path'
 import { InvalidArgumentError, messageOf } from '../../base/errors.js'
 
 export function unreadable(path: string, cause: unknown): never {
+  if (cause instanceof InvalidArgumentError && cause.code === 'INPUT_CHANGED') throw cause
   const reason = hasUndecodableName(path, cause)
     ? 'it does not exist, or a name in its path is not valid UTF-8 and must be renamed'
     : messageOf(cause)

@@ -26,6 +26,8 @@ export interface FileState extends FileSource {
   readonly modifiedMs: number
   /** Distinguishes a file that has grown from a file that has replaced it. */
   readonly inode: number
+  /** The version of an object on S3. */
+  readonly etag?: string
   /** A warning that the tasks report if they read the file as Parquet. */
   readonly warning?: string | undefined
 }
@@ -129,13 +131,12 @@ async function rejectInside(
   const slice = new TimeSlice()
   for (const { path } of files) {
     if (slice.isExpired) await slice.next()
-    if (!isInside(directory, join(realRoot, relative(root, path)))) continue
-    throw new InvalidArgumentError(
-      `The input ${path} is inside the output directory: a job cannot read its own output`,
-      'CYCLIC_INPUT',
-    )
+    if (isInside(directory, join(realRoot, relative(root, path)))) throw cyclicInput(path)
   }
 }
+
+export const cyclicInput = (path: string) =>
+  new InvalidArgumentError(`The input ${path} is inside the output directory: a job cannot read its own output`, 'CYCLIC_INPUT')
 
 async function collect(
   fs: FileSystem,
@@ -146,7 +147,8 @@ async function collect(
   followLink: (path: string) => Promise<void>,
 ): Promise<void> {
   signal.throwIfAborted()
-  if (stats.isFile()) files.push({ path, size: stats.size, modifiedMs: stats.mtimeMs, inode: stats.ino })
+  const { size, mtimeMs: modifiedMs, ino: inode, etag } = stats
+  if (stats.isFile()) files.push({ path, size, modifiedMs, inode, ...(etag !== undefined && { etag }) })
   else if (stats.isSymbolicLink()) await followLink(path)
   else if (stats.isDirectory()) {
     const names: string[] = []

@@ -1,9 +1,10 @@
 /**
- * FileSystem is the part of `node:fs/promises` through which input files are listed and read. A job on Spark supplies
- * Hadoop's file systems instead, so that the same code matches patterns and divides files there.
+ * FileSystem is the part of `node:fs/promises` through which input files are listed and read. S3 and Hadoop's file
+ * systems implement it too, so that the same code matches patterns and divides files there.
  *
  * Invariant: a path that does not exist is reported with the code `ENOENT`.
  */
+import { resolve } from 'node:path'
 import * as fs from 'node:fs/promises'
 
 export interface FileKind {
@@ -20,6 +21,15 @@ export interface FileStats extends FileKind {
   readonly size: number
   readonly mtimeMs: number
   readonly ino: number
+  /** The version of an object on S3. */
+  readonly etag?: string
+}
+
+/** Describes a `file` or `directory` of a file system without inodes and links. */
+export function remoteStats(kind: string, size: number, mtimeMs: number): FileStats {
+  const tests = { isFile: () => kind === 'file', isDirectory: () => kind === 'directory', isSymbolicLink: () => false }
+  // NaN equals no other inode, so a larger file that has replaced this one is not mistaken for it.
+  return { size, mtimeMs, ino: Number.NaN, ...tests }
 }
 
 export interface ReadHandle {
@@ -40,6 +50,15 @@ export interface FileSystem {
 }
 
 export const localFiles: FileSystem = fs
+
+/** The local files, as a process with another working directory sees them. */
+export const localFilesFrom = (cwd: string): FileSystem => ({
+  stat: (path) => fs.stat(resolve(cwd, path)),
+  lstat: (path) => fs.lstat(resolve(cwd, path)),
+  realpath: (path) => fs.realpath(resolve(cwd, path)),
+  opendir: (path, options) => fs.opendir(resolve(cwd, path), options),
+  open: (path, flags) => fs.open(resolve(cwd, path), flags),
+})
 
 /** Where the bytes of an input file are. */
 export interface FileLocation {

@@ -12,6 +12,9 @@
  *    taken over or resumed keeps its plan.
  */
 
+import { forOwnJobs, type JobStorageOptions } from '../api/job-storage.js'
+import { checkScheme, ObjectAccess } from '../objects/object-access.js'
+import { ObjectFiles } from '../objects/object-files.js'
 import { createHash } from 'node:crypto'
 import { stat } from 'node:fs/promises'
 import { InvalidArgumentError, RefusedError } from '../../base/errors.js'
@@ -23,8 +26,8 @@ import { maxRecordBytes } from '../formats/long-line.js'
 import type { FilePiece } from '../formats/preamble.js'
 import { TimeSlice } from '../util/time-slice.js'
 import { unreadable } from './file-access.js'
-import { type FileSource, type FileState, listFiles } from './file-sources.js'
-import { checkTables } from './file-tables.js'
+import type { FileSource, FileState } from './file-sources.js'
+import { listInput } from './list-input.js'
 import { OpenFile } from './open-file.js'
 import { FilesSplit, type Piece } from './split-files.js'
 import { checkTaskCount, type InputPlan, type LatestFile, type PlanOptions } from './splits.js'
@@ -45,6 +48,9 @@ export interface FileOptions extends ReadingOptions {
   /** The most recently modified files in the plan of an earlier coordinator. */
   readonly latest?: readonly LatestFile[] | undefined
   readonly stream?: FileSource['stream']
+  /** The directory to which relative paths refer, if it is not the working directory. */
+  readonly cwd?: string | undefined
+  readonly jobStorage?: JobStorageOptions
 }
 
 /** The files are spread over this many splits, within the lower and upper limits on files per split. */
@@ -60,8 +66,11 @@ export async function planFiles(
   fileOptions: FileOptions,
 ): Promise<InputPlan> {
   checkReadingOptions(options, fileOptions)
-  const files = await listFiles(paths, fileOptions.stream, outputDirectory, options.signal)
-  await checkTables(files, paths, options.records)
+  for (const path of paths) checkScheme(path, 'input')
+  const { stream, cwd, jobStorage = forOwnJobs() } = fileOptions
+  const access = new ObjectAccess(jobStorage)
+  const open = (origin: string) => new ObjectFiles(access, origin, options.signal)
+  const files = await listInput(paths, { ...options, open, stream, cwd, output: outputDirectory })
   for (const { index, size, modifiedMs } of fileOptions.latest ?? []) {
     const file = files[index]
     // The digest later verifies that it is the same file.
@@ -118,9 +127,9 @@ export async function fingerprintOf(
   const latest: LatestFile[] = []
   const keepLatest = () => latest.sort((left, right) => right.modifiedMs - left.modifiedMs).splice(maxLatestFiles)
   let count = 0
-  for (const { path, size, modifiedMs, inode } of files) {
+  for (const { path, size, modifiedMs, inode, etag } of files) {
     if (slice.isExpired) await slice.next()
-    hash.update(`${path}\0${size} ${modifiedMs} ${inode}\n`)
+    hash.update(`${path}\0${size} ${modifiedMs} ${etag ?? inode}\n`)
     if (latest.push({ index: count++, size, modifiedMs }) === 2 * maxLatestFiles) keepLatest()
   }
   keepLatest()

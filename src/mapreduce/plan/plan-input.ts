@@ -47,13 +47,17 @@ async function needsVersion1({ job, placement }: PlanContext, { records, signal 
 }
 
 async function planSource(context: PlanContext, options: PlanOptions, earlier?: EarlierPlan): Promise<InputPlan> {
-  const { job, kv, placement, runtime, directory } = context
+  const { job, kv, placement, runtime, directory, jobStorage } = context
   const { input, output } = job
   switch (input.kind) {
     case 'files': {
       const outputDirectory = output.kind === 'folder' ? output.path : undefined
-      const fileOptions: FileOptions = { ...input, latest: earlier?.latest, earlierDigest: earlier?.digest, directory }
-      return requireSameFiles(await planFiles(input.paths, outputDirectory, options, fileOptions), earlier)
+      const fileOptions: FileOptions = { ...input, latest: earlier?.latest, earlierDigest: earlier?.digest, directory, jobStorage, cwd: job.cwd }
+      const plan = await planFiles(input.paths, outputDirectory, options, fileOptions).catch((error) => {
+        // A read that the job has aborted is not the input's fault.
+        throw options.signal.reason ?? error
+      })
+      return requireSameFiles(plan, earlier)
     }
     case 'ranges':
     case 'kv': {

@@ -1,13 +1,15 @@
 /**
- * Reads a split that consists of file ranges, in two ways. FilesSplit reads it on the coordinator. `readSplitFiles`
- * reads it directly in a task process, which avoids fetching the bytes from the coordinator.
+ * Reads a split that consists of file ranges, in three ways. FilesSplit reads it on the coordinator. To avoid fetching
+ * the bytes from there, `readSplitFiles` reads it in a task process, and `readSplitObjects` reads it from S3.
  *
  * Invariants:
  * 1. A worker reads exactly what the coordinator would have read, or nothing. On the coordinator's node, the files must
  *    be as they were when the job was planned. On other nodes, the bytes must match the coordinator's digest.
  * 2. A job therefore cannot reveal the contents of another node's files: a coordinator that knows the digest already
- *    has the bytes.
+ *    has the bytes. An object is read in its planned version, and only if the node allows jobs to use it.
  */
+import { UnavailableError } from '../../base/errors.js'
+import type { ObjectAccess } from '../objects/object-access.js'
 import { createHash } from 'node:crypto'
 import { closeSync, fstatSync, openSync, readSync } from 'node:fs'
 import { isAbsolute, resolve } from 'node:path'
@@ -60,30 +62,47 @@ export async function digestOf(split: HeldSplit): Promise<Uint8Array> {
   return hash.digest()
 }
 
+/** Allocates a split and writes its headers. Returns it with the space for the content of each piece. */
+function layOut(pieces: SplitFiles['pieces']) {
+  const headers = pieces.map(headerOf)
+  const bytes = Buffer.allocUnsafeSlow(pieces.reduce((sum, { length }, index) => sum + headers[index]!.length + length, 0))
+  let end = 0
+  const spaces = pieces.map((piece, index) => {
+    bytes.set(headers[index]!, end)
+    end += headers[index]!.length + piece.length
+    return { piece, into: bytes.subarray(end - piece.length, end) }
+  })
+  return { bytes, spaces }
+}
+
+export async function readSplitObjects({ pieces }: SplitFiles, access: ObjectAccess, signal: AbortSignal): Promise<Uint8Array<ArrayBuffer>> {
+  const { bytes, spaces } = layOut(pieces)
+  const read = async ({ piece: { path, etag = '', start }, into }: (typeof spaces)[number]) => {
+    const { bucket, key } = await access.locate(path)
+    if (!(await bucket.read(key, etag, into, start, signal))) changed(path)
+  }
+  for (let at = 0; at < spaces.length; at += readConcurrency)
+    await Promise.all(spaces.slice(at, at + readConcurrency).map(read))
+  return bytes
+}
+
 /** Reads a split from local files. Returns undefined if they are missing or differ from the coordinator's. */
 export function readSplitFiles({ pieces, digest }: SplitFiles): Uint8Array | undefined {
-  const headers = pieces.map(headerOf)
-  const length = pieces.reduce((sum, piece, index) => sum + (headers[index] as Uint8Array).length + piece.length, 0)
-  const bytes = Buffer.allocUnsafeSlow(length)
-  let at = 0
+  const { bytes, spaces } = layOut(pieces)
   try {
-    for (const [index, piece] of pieces.entries()) {
-      const header = headers[index] as Uint8Array
-      bytes.set(header, at)
-      at += header.length
+    for (const { piece, into } of spaces) {
       const file = openSync(piece.at ?? piece.path, readOnly)
       try {
         const found = fstatSync(file)
         if (!found.isFile() || (digest === undefined && !isAsPlanned(piece, found))) return undefined
         for (let done = 0; done < piece.length; ) {
-          const read = readSync(file, bytes, at + done, piece.length - done, piece.start + done)
+          const read = readSync(file, into, done, piece.length - done, piece.start + done)
           if (read === 0) return undefined
           done += read
         }
       } finally {
         closeSync(file)
       }
-      at += piece.length
     }
   } catch {
     return undefined
@@ -155,9 +174,15 @@ export class FilesSplit implements HeldSplit {
     return low
   }
 
-  files(): SplitFiles['pieces'] {
+  get isInObjects(): boolean {
+    return this.#pieces.every(({ file }) => file.etag !== undefined)
+  }
+
+  files(): SplitFiles['pieces'] | undefined {
+    if (!this.isInObjects && this.#pieces.some(({ file }) => file.etag !== undefined)) return undefined
     return this.#pieces.map(({ file, start, length, header }) => {
-      const { path, copy, size, modifiedMs, inode } = file
+      const { path, copy, size, modifiedMs, inode, etag } = file
+      if (etag !== undefined) return { path, at: undefined, header, start, length, size, modifiedMs, inode: 0, etag }
       const at = copy === undefined && isAbsolute(path) ? undefined : resolve(copy ?? path)
       return { path, at, header, start, length, size, modifiedMs, inode }
     })
@@ -174,9 +199,12 @@ export class FilesSplit implements HeldSplit {
 
 async function readPiece({ file }: Piece, into: Uint8Array, position: number): Promise<void> {
   if (into.length === 0) return
-  // A file that was there when the job was planned, and is gone now, has changed.
-  const failed = (cause: unknown): never =>
-    isMissing(file.path, cause) ? changed(file.path, cause) : unreadable(file.path, cause)
+  const failed = (cause: unknown): never => {
+    // After an outage of S3, another attempt may succeed.
+    if (cause instanceof UnavailableError) throw cause
+    // A file that was there when the job was planned, and is gone now, has changed.
+    return isMissing(file.path, cause) ? changed(file.path, cause) : unreadable(file.path, cause)
+  }
   const handle = await openFile(file).catch(failed)
   try {
     const found = await handle.stat().catch(failed)

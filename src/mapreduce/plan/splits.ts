@@ -29,7 +29,9 @@ export interface HeldSplit {
   readonly length: number
   read(offset: number, length: number): Promise<Uint8Array>
   /** Returns the file ranges that make up the split, if its bytes are in files. */
-  files?(): SplitFiles['pieces']
+  files?(): SplitFiles['pieces'] | undefined
+  /** Whether all of those files are objects on S3. */
+  readonly isInObjects?: boolean
   /** Counts the line endings in the first `offset` bytes of one of this split's files. */
   linesBefore?(path: string, offset: number): Promise<number>
 }

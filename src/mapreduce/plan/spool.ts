@@ -39,7 +39,7 @@ export async function needsSpool(
   if (records === 'whole' || (size <= splitBytes && !needsPreamble)) return false
   const head = await readHead(file)
   rejectUnknownFormat(head, records)
-  return !isPlain(head) || (await hasCarriageReturnsAlone(file))
+  return !isPlain(head) || (!head.includes(10) && (await hasCarriageReturnsAlone(file)))
 }
 
 /** Rejects a binary file before the planner looks for rows or values in it. A task that reads lines checks by itself. */

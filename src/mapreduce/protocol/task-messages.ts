@@ -14,7 +14,7 @@
  * | `mapreduce.read` | any node | reads bytes of an attempt's output from the node that holds it |
  * | `mapreduce.end` | coordinator | ends the job: stops its attempts and removes its data |
  *
- * A message identifies a job by its registered name and plain parameters, and never carries code or a URL. It
+ * A message identifies a job by its registered name and plain parameters, and never carries code or its URL. It
  * identifies nodes by id, and the receiver looks up their addresses in its own list of peers. Paths are sent only to
  * nodes that may read the files anyway (`SplitFiles`).
  */
@@ -100,8 +100,8 @@ const mapFields = {
   partitions: integer(1, limits.maxReducers),
   records: choice(...recordKinds),
   input: variants({
-    /** Bytes that the worker fetches from the coordinator. */
-    split: fields({ length: integer(0, limits.maxSplitBytes) }),
+    /** Bytes that the worker fetches from the coordinator, unless it can read their files or objects. */
+    split: fields({ length: integer(0, limits.maxSplitBytes), isInObjects: trailing(flag) }),
     /**
      * The keys of the store from `from` (inclusive) to `to` (exclusive). If `maxBytes` is set, the task stops after
      * that many bytes and reports the next key.
@@ -294,15 +294,17 @@ export const sourceReply = fields({
           size: integer(0),
           modifiedMs: finite,
           inode: finite,
+          /** Set if the path is the URL of an object. */
+          etag: trailing(text(1024)),
         }),
         limits.maxSplitFiles,
       ),
-      /** The SHA-256 of the split. Undefined on the coordinator's own node. */
+      /** The SHA-256 of the split. Undefined on the coordinator's own node, and for objects. */
       digest: optional(bytes(32)),
     }),
   ),
 })
-export const sourceMessage = new Message('source reply', sourceReply, limits.maxSplitFiles * 10)
+export const sourceMessage = new Message('source reply', sourceReply, limits.maxSplitFiles * 11)
 
 const readItem = fields({
   kind,

@@ -6,6 +6,7 @@
  *     quorate/job/{id}/journal/n  the plan and the finished tasks, in chronological order
  *     quorate/job/{id}/history    the failed attempts, and the deaths of coordinators (job-history.ts)
  *     quorate/job/{id}/run        the version of the job, and why it has started over
+ *     quorate/job/{id}/marked     exists if the output directory has a marker (output/job-marker.ts)
  *     quorate/job/{id}/end        the job's result or error
  *
  * Invariants:
@@ -41,7 +42,7 @@ const pieceBytes = 64 * 1024
 /** The limit on the bytes that one write rewrites only to extend their time to live. */
 const refreshBytes = 512 * 1024
 
-export type RecordKey = 'claim' | 'options' | 'history' | 'run' | 'end' | `end/${number}` | `journal/${string}`
+export type RecordKey = 'claim' | 'options' | 'history' | 'run' | 'marked' | 'end' | `end/${number}` | `journal/${string}`
 
 export function recordKey(jobId: string, name: RecordKey): string {
   return `${prefix}{${jobId}}/${name}`
@@ -86,6 +87,7 @@ export class JobRecord {
   #spec: JobSpec
   #specWrittenMs = Number.NEGATIVE_INFINITY
   #writtenSpec: JobSpec | undefined
+  #isMarked = false
   #history = emptyHistory
   #writtenHistory = emptyHistory
   /** The revision of the owner key, or 0 if that key does not exist yet. */
@@ -159,6 +161,13 @@ export class JobRecord {
   /** Changes the history. It is written together with the journal. */
   note(change: Partial<JobHistory>): void {
     this.#history = { ...this.#history, ...change }
+  }
+
+  /** The marker has a key of its own, because earlier releases reject further fields in the others. */
+  noteMarker(): void {
+    this.#isMarked = true
+    // That key is written whenever the spec is.
+    this.#spec = { ...this.#spec }
   }
 
   /** Empties the journal, because the job starts over. */
@@ -304,6 +313,7 @@ export class JobRecord {
     const spec = this.#spec
     const writesSpec = spec !== this.#writtenSpec || isDue(this.#specWrittenMs)
     if (writesSpec) then.push({ put: this.#key('options'), value: specMessage.encode(spec), ttlMs: keepMs })
+    if (writesSpec && this.#isMarked) then.push({ put: this.#key('marked'), value: '', ttlMs: keepMs })
     const history = this.#history
     if (history !== (writesSpec ? emptyHistory : this.#writtenHistory))
       then.push(
@@ -381,7 +391,7 @@ export class JobRecord {
     const ttlMs = timing.keepMs
     const [head, ...pieces] = end
     for (const [index, value] of pieces.entries()) await kv.put(this.#key(`end/${index}`), value, { ttlMs })
-    const obsolete = ['claim', 'options', 'history', 'run', ...this.#pieces.map(({ name }) => name)] as const
+    const obsolete = ['claim', 'options', 'history', 'run', 'marked', ...this.#pieces.map(({ name }) => name)] as const
     const then: TxnOperation[] = obsolete.map((name) => ({ delete: this.#key(name) }))
     if (head !== undefined) then.push({ put: this.#key('end'), value: head, ttlMs })
     const ownerKey = this.#key('claim')

@@ -1,16 +1,15 @@
 /**
  * Converts between a job's options and its spec, the form in which its record stores them so that another node can run
- * the job. Also decides whether a node is able to.
+ * the job.
  *
  * Invariant: a job that is rebuilt from its spec has the same splits and the same output as the original.
  */
-import { access, stat } from 'node:fs/promises'
-import { isAbsolute, resolve } from 'node:path'
+import { resolve } from 'node:path'
 import { toBytes } from '../../base/bytes.js'
 import { hostName } from '../../base/host-name.js'
 import type { CheckedOptions } from '../api/job-options.js'
 import { isOnlyInProcess } from '../api/job-options.js'
-import { expandPattern } from '../plan/file-sources.js'
+import { isUrl } from '../../base/urls.js'
 import type { JobSpec } from '../protocol/record-messages.js'
 
 export function specOf({ input, output, engine: _engine, signal: _signal, ...job }: CheckedOptions): JobSpec {
@@ -23,7 +22,7 @@ export function specOf({ input, output, engine: _engine, signal: _signal, ...job
     input: inputOf(input),
     output:
       output.kind === 'folder'
-        ? { ...output, path: resolve(output.path), format: output.format }
+        ? { ...output, path: isUrl(output.path) ? output.path : resolve(output.path), format: output.format }
         : output.kind === 'kv'
           ? { ...output, prefix: toBytes(output.prefix) }
           : output,
@@ -44,13 +43,13 @@ export function jobOf({
   format: _format,
   epoch: _epoch,
   host: _host,
-  cwd: _cwd,
+  cwd,
   commit: _commit,
   ...job
 }: JobSpec): CheckedOptions {
   if (input.kind === 'process')
     throw new Error('The job cannot be rebuilt from its spec: only the process that started it has the input')
-  return { ...job, input, engine: 'threads', signal: undefined }
+  return { ...job, input, engine: 'threads', signal: undefined, ...(cwd !== process.cwd() && { cwd }) }
 }
 
 /**
@@ -65,20 +64,14 @@ export function needsModule({ output }: Pick<CheckedOptions, 'output'>): boolean
   return output.kind === 'view' && output.view.indexes.length > 0
 }
 
-/** Whether this node has access to the files that the job reads and writes. */
-export async function canRunHere(spec: JobSpec): Promise<boolean> {
-  const { input, output, host, cwd } = spec
-  if (input.kind === 'process') return false
-  if (canRunAnywhere(spec)) return true
-  if (input.kind === 'files' && cwd !== process.cwd() && !input.paths.every((path) => isAbsolute(path))) return false
-  const paths = input.kind === 'files' ? input.paths : []
-  // Data that was read from a pipe cannot be read again.
-  for (const path of paths) if ((await stat(path).catch(() => undefined))?.isFIFO()) return false
-  if (host === hostName) return true
-  // Another machine may share the disk. Planning detects whether the files are really the same.
-  if (output.kind === 'folder') return false
-  return Promise.all(paths.map(async (path) => access((await expandPattern(path))[0]!))).then(
-    () => true,
-    () => false,
-  )
+type Places = Pick<CheckedOptions | JobSpec, 'input' | 'output'>
+
+/** The URLs among a job's inputs, followed by that of its output. */
+export function urlsOf({ input, output }: Places): string[] {
+  return [...(input.kind === 'files' ? input.paths : []), ...(output.kind === 'folder' ? [output.path] : [])].filter(isUrl)
+}
+
+/** The path of a job's output, if that is a local directory. */
+export function directoryOf({ output }: Places): string | undefined {
+  return output.kind === 'folder' && !isUrl(output.path) ? output.path : undefined
 }

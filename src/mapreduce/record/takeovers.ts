@@ -10,8 +10,10 @@ import { ControlLoop } from '../../base/control-loop.js'
 import type { RunnerContext } from '../api/runner-context.js'
 import { type OrphanedJob, readRecord, recordedJobs } from './job-record.js'
 
-/** Tries to take the job over. Resolves to true to stop monitoring the job, and to false to check it again later. */
-type TakeOver = (jobId: string, job: OrphanedJob, previousCoordinator: string) => Promise<boolean>
+/** When to look at a job again. `later` leaves time for a disk or S3 to come back. */
+export type NextCheck = 'never' | 'soon' | 'later'
+
+type TakeOver = (jobId: string, job: OrphanedJob, previousCoordinator: string) => Promise<NextCheck>
 
 interface MonitoredJob {
   readonly nodeId: string
@@ -97,7 +99,10 @@ export class Takeovers {
       // The job has ended, or was never recorded.
       if (orphan === undefined) this.forget(jobId)
       else if (owner === undefined) {
-        if (await this.#takeOver(jobId, orphan, monitored.nodeId)) this.forget(jobId)
+        const { runtime, timing } = this.#context
+        const next = await this.#takeOver(jobId, orphan, monitored.nodeId)
+        if (next === 'never') this.forget(jobId)
+        if (next === 'later') monitored.lastHeardMs = runtime.nowMs() + timing.coordinatorTimeoutMs
       }
       // The coordinator may be alive and have no work for this node, so the job is checked less often.
       else if (monitored.nodeId === '')

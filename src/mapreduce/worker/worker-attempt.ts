@@ -6,7 +6,10 @@
  * 1. The input is fetched only once a process is free for the task.
  * 2. Every error becomes an outcome. If the cause is an unavailable map output, the outcome names that map.
  */
-import { InvalidArgumentError, QuorateError } from '../../base/errors.js'
+import { warningPrefix } from '../api/counters.js'
+import { ObjectAccess } from '../objects/object-access.js'
+import { readSplitObjects } from '../plan/split-files.js'
+import { InvalidArgumentError, messageOf, QuorateError } from '../../base/errors.js'
 import type { RunnerContext } from '../api/runner-context.js'
 import type { SplitFiles } from '../plan/splits.js'
 import { Method } from '../protocol/methods.js'
@@ -65,6 +68,8 @@ export class WorkerAttempt {
   /** For a key range: the number of bytes read, and the next key if the task stopped early. */
   #scannedBytes = 0
   #next: Uint8Array | undefined
+  /** The warnings of the node itself, as counters. */
+  readonly #warnings: Record<string, number> = {}
 
   constructor(options: WorkerAttemptOptions) {
     this.#options = options
@@ -85,7 +90,7 @@ export class WorkerAttempt {
 
   async #map(work: MapWork): Promise<Outcome> {
     const { job, name, signal } = this.#options
-    const files = work.input.kind === 'split' ? await this.#filesOf() : undefined
+    const files = work.input.kind === 'split' && !work.input.isInObjects ? await this.#filesOf() : undefined
     let response = await this.#inProcess(() => this.#prepareMap(work, files))
     if (response.kind === 'unreadable') {
       job.canReadInputFiles = false
@@ -100,7 +105,7 @@ export class WorkerAttempt {
       ...result,
       next: this.#next,
       segments: segments.map(({ index }) => index),
-      ...totalsOf(response.result, work.input.kind === 'split' ? work.input.length : this.#scannedBytes),
+      ...totalsOf({ ...response.result, counters: { ...result.counters, ...this.#warnings } }, work.input.kind === 'split' ? work.input.length : this.#scannedBytes),
       shuffledBytes: work.before && bytesOf(work.before.runs),
     }
   }
@@ -132,7 +137,10 @@ export class WorkerAttempt {
     const { job, request, signal } = this.#options
     if (input.kind === 'part')
       throw new InvalidArgumentError('The request for a task of a chain does not name the previous job')
-    if (input.kind === 'split') return fetchSplit(this.#options, job.coordinator.address, { ...request, ...input })
+    if (input.kind === 'split') {
+      const own = input.isInObjects ? await this.#readObjects() : undefined
+      return own ?? fetchSplit(this.#options, job.coordinator.address, { ...request, ...input })
+    }
     const { bytes, next } = await scanRange({ ...this.#options, snapshot }, input, signal)
     this.#scannedBytes = bytes.length
     this.#next = next
@@ -144,23 +152,38 @@ export class WorkerAttempt {
    * client, whose host is not part of the cluster.
    */
   async #filesOf(): Promise<SplitFiles | undefined> {
-    const { messenger, peers, localFilesOf, job, signal } = this.#options
+    const { peers, localFilesOf, job } = this.#options
     const { taskId } = this.#options.name
-    const { address, nodeId } = job.coordinator
+    const { nodeId } = job.coordinator
     if (nodeId === this.#options.nodeId) return job.canReadInputFiles ? localFilesOf(job.id, taskId) : undefined
     if (!job.canReadInputFiles || !peers().some(({ id }) => id === nodeId)) return undefined
+    // If the coordinator is busy, the attempt requests the bytes instead.
+    return this.#requestFiles().catch(() => undefined)
+  }
+
+  async #requestFiles(): Promise<SplitFiles | undefined> {
+    const { messenger, job, name, signal } = this.#options
+    const payload = sourceRequest.encode({ jobId: job.id, taskId: name.taskId })
+    const options = { lane: 'bulk', timeoutMs: sourceTimeoutMs, signal } as const
+    return sourceMessage.decode(await messenger.request(job.coordinator.address, Method.source, payload, options)).files
+  }
+
+  /**
+   * Resolves to undefined if this node cannot read the split from S3. The coordinator then reads it, and so decides
+   * whether the node or the input is at fault.
+   */
+  async #readObjects(): Promise<Uint8Array<ArrayBuffer> | undefined> {
+    const { job, jobStorage, nodeId, signal } = this.#options
+    const files = job.objectProblem === undefined ? await this.#requestFiles().catch(() => undefined) : undefined
     try {
-      const payload = sourceRequest.encode({ jobId: job.id, taskId })
-      const reply = await messenger.request(address, Method.source, payload, {
-        lane: 'bulk',
-        timeoutMs: sourceTimeoutMs,
-        signal,
-      })
-      return sourceMessage.decode(reply).files
-    } catch {
-      // The coordinator is busy. The attempt requests the bytes instead.
-      return undefined
+      job.objects ??= new ObjectAccess(jobStorage)
+      if (files !== undefined) return await readSplitObjects(files, job.objects, signal)
+    } catch (error) {
+      signal.throwIfAborted()
+      job.objectProblem ??= `Node ${nodeId} got its input through the coordinator, which is slower. ${messageOf(error)}`
     }
+    if (job.objectProblem !== undefined) this.#warnings[(warningPrefix + job.objectProblem).slice(0, 1000)] = 1
+    return undefined
   }
 
   async #reduce(work: ReduceWork): Promise<Outcome> {

@@ -12,6 +12,7 @@
  * 6. A copy is either complete or leaves nothing behind. No copy is in flight once another coordinator has taken over.
  */
 
+import type { ObjectAccess } from '../objects/object-access.js'
 import { createHash } from 'node:crypto'
 import { rm } from 'node:fs/promises'
 import { warnOfFailure } from '../../base/background.js'
@@ -60,6 +61,10 @@ export class WorkerJob {
   #epoch = 1
   /** Whether this node can read the coordinator's input files directly. It is true until an attempt fails to. */
   canReadInputFiles = true
+  /** The job's attempts share it, and with it the cached credentials. */
+  objects: ObjectAccess | undefined
+  /** Set once an attempt has failed to read from S3. Later ones do not try. */
+  objectProblem: string | undefined
   /** The tasks whose process has died on this node at an unknown position. Their next attempts here are traced. */
   readonly tracedTasks = new Set<string>()
   #lastHeardMs: number

@@ -167,7 +167,7 @@ export class EngineThread {
 }
 
 function engineOptionsOf(options: MemberOptions): EngineOptions {
-  const { transport: _, logger, runtime, openDatabase, onUpgrade, jobs, locks, ...plain } = options
+  const { transport: _, logger, runtime, openDatabase, onUpgrade, jobs, jobStorage, locks, ...plain } = options
   const { bootstrap } = plain
   // Structured cloning would drop the inherited fields of a node, and fail on its methods.
   const nodes =
