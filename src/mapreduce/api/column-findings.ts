@@ -13,10 +13,11 @@ import type { TaskContext } from './job.js'
  * - `.`, `,`: a cell is a number only with this decimal mark.
  * - `.?`, `,?`: a cell such as `1.200` or `1,200` was read with a decimal point, but is a number with either mark.
  * - `like`, `unlike`: a cell could, or could not, match an operand of this kind in `where`.
+ * - `equal`, `loose`: a cell equals this operand, or would match it as a list or a pattern.
  */
-export type Finding = 'present' | 'absent' | 'other' | '.' | ',' | ',?' | Warned | `${'like' | 'unlike'} ${ValueKind}`
+export type Finding = 'present' | 'absent' | 'other' | '.' | ',' | ',?' | Warned | `${'like' | 'unlike'} ${ValueKind}` | `${'equal' | 'loose'} ${string}`
 export type ValueKind = 'number' | 'time' | 'boolean' | 'null' | 'list or object' | 'text'
-type Warned = '.?' | keyof typeof problems
+type Warned = '.?' | keyof typeof problems | keyof typeof joinProblems
 
 /** The findings that one cell proves, with the end of their warning. */
 const problems = {
@@ -25,6 +26,15 @@ const problems = {
   'other time': 'which is not written like the time in `where`, and never equals it: convert the column to ISO 8601',
   'text order':
     'which `where` orders as text, and not as a number or date: write dates as 2026-03-01, or quote the value to confirm',
+  quoted: 'which would compare differently if the value in `where` had no quotes: remove them, unless you mean text',
+}
+
+/** The findings of a join, whose name takes the place of the column. */
+const joinProblems = {
+  'no side': (source: string) =>
+    `has left out records of ${source}, for which both sides return undefined: to keep a record without a key, return null, as in \`value.id ?? null\``,
+  'null text': (key: string) =>
+    `has matched records by the key ${key}: if that stands for a missing value, return null, which matches nothing`,
 }
 
 const separator = '\u0001'
@@ -80,6 +90,10 @@ export class ColumnFindings {
           return `The point in ${example} is read as a decimal mark, but no cell of the column ${name} confirms that: set \`decimal: '.'\`, or \`decimal: ','\` if it separates thousands`
         if (finding in problems)
           return `The column ${name} has ${example}, ${problems[finding as keyof typeof problems]}`
+        if (finding in joinProblems) return `The join ${name} ${joinProblems[finding as keyof typeof joinProblems](example)}`
+        const operand = /^loose (.*)/s.exec(finding)?.[1]
+        if (operand !== undefined && !(`equal ${operand}` in found))
+          return `No cell of the column ${name} is ${operand}, and \`where\` has no lists or wildcards that would match ${example}: compare with one value, or exclude each value with its own !=`
         const kind = /^unlike (.*)/.exec(finding)?.[1]
         if (kind === undefined || `like ${kind}` in found) return []
         return `The ${kind} in \`where\` cannot equal the cells of the column ${name}, such as ${example}: ${kind === 'null' ? 'to test for null, leave the value out' : 'write the value as the column does'}`

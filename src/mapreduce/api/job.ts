@@ -44,6 +44,8 @@ export interface InputRecord {
   readonly source?: string | undefined
   /** @internal Whether `key` and `value` are those of a view. */
   readonly isDecoded?: boolean
+  /** @internal Whether `value` is a row of CSV, whose only form of null is an empty cell. */
+  readonly isCsv?: boolean
 }
 
 /** The type of the records of a job, given what its `reads` returns. */
@@ -249,6 +251,8 @@ export function defineJob<
     if (typeof definition[required] !== 'function') reject(`${required} is not a function`)
   if (types.isGeneratorFunction(definition.map))
     reject('map is a generator: use a normal function that calls emit for each pair')
+  if (/^[^(]*\([^,()]*,[^,()]*,\s*rereduce\s*\).*\brereduce\s*[)?&]/s.test(String(definition.reduce)))
+    reject('the third argument of reduce is a context, and not rereduce: reduce gets all values of a key at once')
   for (const optional of ['combine', 'sortValues', 'partition', 'format', 'fields', 'reads', 'writes'] as const) {
     if (definition[optional] !== undefined && typeof definition[optional] !== 'function')
       reject(`${optional} is not a function`)

@@ -4,6 +4,8 @@
  * Invariant: for each key, the records of the right side are held in memory and those of the left side are streamed.
  */
 
+import { report } from './column-findings.js'
+import { joinKeyOf, looksMissing, missingKeys } from './join-keys.js'
 import { InvalidArgumentError, messageOf } from '../../base/errors.js'
 import { checkPart, partTable } from '../../base/options/options.js'
 import { checkSurplus } from '../../base/surplus-arguments.js'
@@ -23,13 +25,16 @@ export interface JoinSides<Out, Reads = unknown>
     JobDefinition<string, unknown, Out, unknown, Reads>,
     'name' | 'input' | 'exactNumbers' | 'format' | 'sorted' | 'unordered' | 'reads' | 'writes'
   > {
-  /** Returns the join key of a record on the left side, or undefined for any other record. */
-  left(record: RecordOf<Reads>): JoinKey
+  /**
+   * Returns the join key of a record on the left side, or undefined for any other record. Null, NaN and an empty cell
+   * of CSV are missing keys. They match nothing, and an outer join keeps their records under the key `''`.
+   */
+  left(record: RecordOf<Reads>): JoinKey | null
   /**
    * Returns the join key of a record on the right side, or undefined for any other record. The right records of a key
    * are held in memory, so this should be the side with fewer records per key.
    */
-  right(record: RecordOf<Reads>): JoinKey
+  right(record: RecordOf<Reads>): JoinKey | null
   /** Returns the key of a result of `join`. A view needs a different one for each result. Default: the join key. */
   outputKey?: { method(result: Out, joinKey: string): string | KeyParts }['method'] | undefined
 }
@@ -96,22 +101,28 @@ export function defineJoin<Left, Right, Out = unknown, Reads = unknown>(
   if (!['inner', 'left', 'full'].includes(keep)) reject(`keep must be "inner", "left" or "full", got "${keep}"`)
   const hasValues = job.input !== undefined && job.input !== 'lines' && job.input !== 'files'
   const joined = join as (left: unknown, right: unknown, key: string) => Out | undefined
+  /** A task is recognized by its `counter` function. */
+  const warnedTasks = new WeakSet<object>()
   return defineJob<string, TaggedRecord, Out>({
     ...job,
     ...joinMark,
-    map(record, { emit }) {
-      for (const [side, key] of [
-        [sides.left, left(record)],
-        [sides.right, right(record)],
-      ] as const)
-        if (key !== undefined)
-          emit(typeof key === 'number' || typeof key === 'bigint' ? `${key}` : key, [
-            side,
-            hasValues || record.isDecoded ? record.value : record.text,
-          ])
+    map(record, context) {
+      const leftKey = joinKeyOf(left, record)
+      const rightKey = joinKeyOf(right, record)
+      const send = (side: keyof typeof sides, key: string | null | undefined, isKept: boolean): void => {
+        if (key === undefined || (key === null && !isKept)) return
+        context.emit(key ?? missingKeys[side], [sides[side], hasValues || record.isDecoded ? record.value : record.text])
+      }
+      send('left', leftKey, keep !== 'inner')
+      send('right', rightKey, keep === 'full')
+      if (leftKey !== undefined || rightKey !== undefined || keep === 'inner' || warnedTasks.has(context.counter)) return
+      warnedTasks.add(context.counter)
+      report(context, 'no side', job.name, JSON.stringify(record.source ?? String(record.key).slice(-70)))
     },
     sortValues: ([side]) => side,
-    reduce(key, values, { emit }) {
+    reduce(pairKey, values, context) {
+      const { emit } = context
+      const key = pairKey === missingKeys.left || pairKey === missingKeys.right ? '' : pairKey
       const rightRecords: unknown[] = []
       const add = (leftValue: unknown, rightValue: unknown): void => {
         const result = joined(leftValue, rightValue, key)
@@ -127,6 +138,8 @@ export function defineJoin<Left, Right, Out = unknown, Reads = unknown>(
         for (const rightRecord of rightRecords) add(record, rightRecord)
         if (rightRecords.length === 0 && keep !== 'inner') add(record, undefined)
       }
+      if (!isRightOnly && rightRecords.length > 0 && looksMissing(key))
+        report(context, 'null text', job.name, JSON.stringify(key))
       if (isRightOnly && keep === 'full') for (const rightRecord of rightRecords) add(undefined, rightRecord)
     },
   })

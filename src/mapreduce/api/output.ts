@@ -2,6 +2,8 @@
  * The outputs of a job as the caller describes them, and their results. The sinks in the output directory write them.
  */
 
+import type { ViewRange } from '../../kv/view.js'
+import type { KeySource } from './input.js'
 import { toBytes } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
 import { noOptions, optionTable, takeOptions } from '../../base/options/options.js'
@@ -10,8 +12,8 @@ import { checkSurplus } from '../../base/surplus-arguments.js'
 import type { KeyLike } from '../../kv/kv.js'
 import { declarationOf, type ViewDeclaration } from '../../kv/views/declaration.js'
 import type { JobKey } from './job.js'
-import { setsOptions } from './store-input.js'
-import { type AnyView, signatureOf, type ViewSignature } from './views.js'
+import { overlap, setsOptions, sourceOf } from './store-input.js'
+import { type AnyView, type KeyOfView, signatureOf, type ViewSignature } from './views.js'
 
 /** An output to a directory, created by `toFolder`. */
 export interface FolderOutput {
@@ -62,6 +64,8 @@ export interface ViewOutput extends ToViewOptions {
   readonly prefix: Uint8Array
   /** The view's codec and indexes. */
   readonly view: ViewSignature
+  /** The keys of the store that `replace` covers, if they are not the whole view. */
+  readonly range?: Pick<KeySource, 'from' | 'to'> | undefined
   /** @internal Only the process that starts the job has it. */
   readonly declaration?: ViewDeclaration
 }
@@ -120,6 +124,8 @@ export function toFolder(
  * Writes the output as ordinary keys of a view, with its codec and its indexes. The view is unchanged until the whole
  * output is computed and checked. It is then written in many transactions, and another node finishes that after a crash.
  *
+ * With a range as in `view.scan`, `replace` deletes only keys within it, and a key outside it fails the job.
+ *
  * If the view has indexes, a schema or a custom codec, the job must declare it in `writes`, or it fails with
  * `INVALID_JOB`. It fails with `OUTPUT_FAILED` if it emits a key twice or would violate a unique index, and with
  * OutputExistsError while another job writes the view.
@@ -131,7 +137,7 @@ export function toFolder(
  * await node.mapReduce({ job: 'word-count', input: fromFiles('texts'), output }).result()
  * console.log((await words.get('whale'))?.value) // 1
  */
-export function toKv(view: AnyView, options: ToViewOptions): ViewOutput
+export function toKv<Target extends AnyView>(view: Target, options: ToViewOptions & ViewRange<KeyOfView<Target>>): ViewOutput
 /**
  * Writes the output to the store, from which `openOutput` reads it. A single conditional write makes the output visible
  * when the job succeeds.
@@ -165,8 +171,8 @@ export function toKv(
   return rememberOptions<KvOutput>({ kind: 'kv', prefix, overwrite }, options)
 }
 
-function toView(declaration: ViewDeclaration, options: Partial<ToViewOptions>): ViewOutput {
-  const { mode } = takeOptions(optionTable.toView, options)
+function toView(declaration: ViewDeclaration, options: Partial<ToViewOptions> & ViewRange<unknown>): ViewOutput {
+  const { mode, ...bounds } = takeOptions(optionTable.toView, options)
   const { prefix } = declaration.format
   if (mode !== 'merge' && mode !== 'replace')
     throw new InvalidArgumentError(
@@ -175,7 +181,18 @@ function toView(declaration: ViewDeclaration, options: Partial<ToViewOptions>): 
   if ('quorate/'.startsWith(prefix) || prefix.startsWith('quorate/'))
     throw new InvalidArgumentError(`A job cannot write the view "${prefix}", which overlaps the store's own "quorate/"`)
   const view = signatureOf(declaration, 'writes')
-  return rememberOptions({ kind: 'view', prefix: toBytes(prefix), view, mode, declaration }, options)
+  const output = { kind: 'view', prefix: toBytes(prefix), view, mode, declaration } as const
+  if (!setsOptions(bounds)) {
+    // A variable that is not set would otherwise turn one day into all days.
+    const unset = ['prefix', 'gt', 'gte', 'lt', 'lte'].find((name) => name in options)
+    if (unset !== undefined && mode === 'replace')
+      throw new InvalidArgumentError(`\`${unset}\` is undefined: to replace the whole view, leave it out`)
+    return rememberOptions(output, options)
+  }
+  if (mode === 'merge') throw new InvalidArgumentError("A range says which keys are deleted, so it needs `mode: 'replace'`")
+  const { from, to } = sourceOf(declaration.format.withPrefix(bounds))
+  if (!overlap({ from, to })) throw new InvalidArgumentError('The range to replace is empty: check its bounds')
+  return rememberOptions({ ...output, range: { from, to } }, options)
 }
 
 /**

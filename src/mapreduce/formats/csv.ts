@@ -19,7 +19,7 @@ import { maxCells, type RowParser } from './csv-parser.js'
 import { type RowKind, RowReader } from './csv-rows.js'
 import { type Entry, invalidRecord, type ReadOptions } from './entry.js'
 import { heapExcess, safeBytes } from './record-size.js'
-import { type MapRecord, SplitRecord } from './records.js'
+import { CsvRecord, type MapRecord } from './records.js'
 
 /** In protocol 1, a piece starts with a line of this mark, the separator and any warning, followed by the header. */
 export const version1Mark = '\x1esep='
@@ -107,7 +107,7 @@ function mapRows(entry: Entry, layout: CsvLayout, reader: RowReader, rows: RowVa
     let stop = reader.end
     while (stop > start && (bytes[stop - 1] === 10 || bytes[stop - 1] === 13)) stop--
     entry.records++
-    const pending = map(new SplitRecord(entry, start + offsetDelta, bytes, start, stop, undefined, value))
+    const pending = map(new CsvRecord(entry, start + offsetDelta, bytes, start, stop, undefined, value))
     if (pending !== undefined) return pending
   }
   return undefined

@@ -1,5 +1,6 @@
 /** The records that readers pass to `map`. */
 
+import { refusingFields } from '../task/mistakes.js'
 import { Buffer, isAscii } from 'node:buffer'
 import { InvalidArgumentError } from '../../base/errors.js'
 import type { InputRecord } from '../api/job.js'
@@ -18,6 +19,10 @@ export class SplitRecord implements InputRecord {
   readonly #end: number
   #key: string | undefined
   #text: string | undefined
+
+  static {
+    refuseFieldsOfValue(SplitRecord)
+  }
 
   constructor(
     entry: { readonly keyBytes: Uint8Array; readonly key?: string },
@@ -53,6 +58,12 @@ export class SplitRecord implements InputRecord {
   }
 }
 
+export class CsvRecord extends SplitRecord {
+  get isCsv(): boolean {
+    return true
+  }
+}
+
 /** A whole entry as one record. `text` is decompressed and decoded, while `bytes` is the original content. */
 export class WholeRecord extends SplitRecord {
   #decoded: string | undefined
@@ -80,4 +91,10 @@ function decodeText(bytes: Buffer, start: number, end: number): string {
     end - start > safeBytes && heapExcess(`the text of ${end - start} bytes`, stringBytes(bytes.subarray(start, end)))
   if (excess) throw new InvalidArgumentError(excess, 'RECORD_TOO_LARGE')
   return bytes.toString('utf8', start, end)
+}
+
+/** Makes `record.total` throw if `record.value.total` is meant. The optional properties of records do not get that far. */
+export function refuseFieldsOfValue({ prototype }: { prototype: InputRecord }): void {
+  for (const name of ['source', 'isDecoded', 'isCsv']) Object.defineProperty(prototype, name, { writable: true })
+  Object.setPrototypeOf(prototype, refusingFields({}, (record) => record))
 }

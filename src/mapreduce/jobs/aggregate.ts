@@ -25,5 +25,5 @@ export default defineJob<string, Summary, AggregateRow, AggregateParams>({
   combine: merge,
   partition: partitionOf,
   reduce: (key, summaries, context) => reducerOf(context).reduce(key, summaries, context.emit),
-  ...asTable((params: AggregateParams) => queryOf(params).outputs),
+  ...asTable(queryOf),
 })

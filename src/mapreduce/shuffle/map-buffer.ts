@@ -173,7 +173,8 @@ export function requireKey(key: JobKey, bytesAsKeys: boolean): void {
     : typeof key === 'string'
       ? `${quote(key)} ${unpairedSurrogate}`
       : `must be a string, because the job does not set keys: 'bytes', got ${describe(key)}`
-  throw new InvalidArgumentError(`emit: the key ${problem}`, 'INVALID_KEY')
+  const advice = Array.isArray(key) && !bytesAsKeys ? ': to group by several fields, emit JSON.stringify(fields)' : ''
+  throw new InvalidArgumentError(`emit: the key ${problem}${advice}`, 'INVALID_KEY')
 }
 
 /** The runs of the segment that is being built. */

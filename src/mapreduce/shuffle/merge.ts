@@ -8,9 +8,9 @@
  * 3. At most `maxFanIn` runs are open at a time. If there are more, they are first merged into longer runs. Only
  *    adjacent runs are merged, which preserves invariant 2.
  */
+import { IndexableValues } from './indexable-values.js'
 import { closeSync, openSync, writeSync } from 'node:fs'
 import { crc32 } from 'node:zlib'
-import { InvalidArgumentError } from '../../base/errors.js'
 import { ByteBuilder } from '../../base/values/byte-builder.js'
 import type { RawText } from '../../base/values/raw-text.js'
 import { noOrigin, OriginMerge, writeOrigin } from './origins.js'
@@ -104,39 +104,24 @@ export class MergedGroups {
 
 const noReaders: readonly RunReader[] = []
 
-function readTwice(): InvalidArgumentError {
-  return new InvalidArgumentError('the values of a key can be read only once: keep them with `const all = [...values]`')
-}
-
 /**
  * The values of one key from all runs that contain it. They can be iterated once, and only until the `reduce` call for
  * the key has ended.
  */
-export class GroupValues<Value> implements Iterable<Value>, Iterator<Value> {
+export class GroupValues<Value> extends IndexableValues<Value> {
   #readers: readonly RunReader[]
   #at = 0
   #byOrigins: OriginMerge | undefined
-  #isRead = false
   #more: (() => readonly RunReader[] | undefined) | undefined
 
   /** `more` supplies further runs when these are exhausted, and returns undefined when there are none. */
   constructor(readers: readonly RunReader[], more?: () => readonly RunReader[] | undefined) {
+    super()
     this.#readers = readers
     this.#more = more
   }
 
-  /** This tag names the iterable in the error for a job that returns it as a value. */
-  get [Symbol.toStringTag](): string {
-    return 'Values'
-  }
-
-  [Symbol.iterator](): this {
-    // A second iteration is meant to start over, but would yield nothing. Continuing after a `break` is allowed.
-    if (this.#isRead) throw readTwice()
-    return this
-  }
-
-  next(): IteratorResult<Value, undefined> {
+  protected read(): IteratorResult<Value, undefined> {
     for (;;) {
       const reader = this.nextReader()
       if (reader !== undefined) return { done: false, value: reader.readValue() as Value }
@@ -147,7 +132,6 @@ export class GroupValues<Value> implements Iterable<Value>, Iterator<Value> {
       this.#byOrigins = undefined
     }
     this.end()
-    this.#isRead = true
     return { done: true, value: undefined }
   }
 
@@ -170,27 +154,16 @@ export class GroupValues<Value> implements Iterable<Value>, Iterator<Value> {
 }
 
 /** Wraps any iterator in the same read-once rules as GroupValues, so that it can be passed to `reduce`. */
-export class ValuesOnce implements IterableIterator<unknown> {
+export class ValuesOnce extends IndexableValues<unknown> {
   readonly #values: Iterator<unknown>
-  #isRead = false
 
   constructor(values: Iterator<unknown>) {
+    super()
     this.#values = values
   }
 
-  get [Symbol.toStringTag](): string {
-    return 'Values'
-  }
-
-  [Symbol.iterator](): this {
-    if (this.#isRead) throw readTwice()
-    return this
-  }
-
-  next(): IteratorResult<unknown> {
-    const next = this.#values.next()
-    this.#isRead = next.done === true
-    return next
+  protected read(): IteratorResult<unknown> {
+    return this.#values.next()
   }
 }
 

@@ -3,7 +3,8 @@
  *
  * Invariant: a pair that the format cannot carry is refused before any part of it is written.
  */
-import { fromLatin1, isBytes, toLatin1 } from '../../base/bytes.js'
+import { checkJsonLoss } from './mistakes.js'
+import { asBuffer, fromLatin1, isBytes, toLatin1 } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
 import { jsonText } from '../../base/values/json-text.js'
@@ -100,13 +101,29 @@ export function pairWriter(job: Pick<AnyJob, 'keys'>, output: TaskOutput): Emit 
   }
 }
 
+interface EntryOptions {
+  /** Returns the composite key of a value, if the job's values determine their keys. */
+  readonly partsOf: ((value: unknown) => unknown[]) | undefined
+  readonly warn: (text: string) => void
+}
+
 /** Writes pairs as the keys and values that a view would store. A single part needs no array. */
-export function entryWriter(format: ViewFormat<unknown, unknown>, output: TaskOutput): Emit {
+export function entryWriter(format: ViewFormat<unknown, unknown>, output: TaskOutput, { partsOf, warn }: EntryOptions): Emit {
   const write = pairWriter({ keys: format.hasParts ? 'bytes' : 'text' }, output)
+  const { codec, hasSchema } = format.describeCodec()
+  const toParts = (key: JobKey, value: unknown): unknown[] => {
+    if (partsOf !== undefined) return partsOf(value)
+    if (typeof key === 'string' && /^\[["\d].*\]$/.test(key))
+      warn('Keys that look like JSON arrays are stored as one part: in reduce, call emit(JSON.parse(key), value)')
+    return Array.isArray(key) ? key : [key]
+  }
   return (key, value) => {
     if (key instanceof RawText) throw notAString(key, 'INVALID_KEY')
     if (value instanceof RawText) throw notAString(value, 'INVALID_VALUE')
-    write(format.keyOf(format.hasParts && !Array.isArray(key) ? [key] : key), format.encode(value))
+    const stored = format.keyOf(format.hasParts ? toParts(key, value) : key)
+    const bytes = format.encode(value)
+    if (codec === 'json' && !hasSchema) checkJsonLoss(value, asBuffer(bytes))
+    write(stored, bytes)
   }
 }
 

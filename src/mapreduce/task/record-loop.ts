@@ -7,6 +7,7 @@
  * 2. A task may skip as many records as the whole job may. The coordinator enforces the limit on the total.
  */
 
+import { refusingFields } from './mistakes.js'
 import { messageOf, QuorateError } from '../../base/errors.js'
 import { checkSurplus } from '../../base/surplus-arguments.js'
 import { checkedCopy } from '../../base/values/value-check.js'
@@ -31,9 +32,12 @@ export class RecordLoop {
   #records: RecordSource | undefined
   #current: InputRecord | undefined
   #skipped = 0
+  /** The `this` of `map`, which in MongoDB is the document. */
+  readonly #self: AnyJob
 
   constructor(options: RecordLoopOptions) {
     this.#options = options
+    this.#self = refusingFields(options.job, () => this.#current)
   }
 
   /** Maps all records of a source, and resolves to the last one. */
@@ -45,7 +49,7 @@ export class RecordLoop {
       // This comes before `#current` is updated, because an error from it concerns the previous record.
       beforeMap?.(record)
       this.#current = record
-      return skipBadRecords === 0 ? job.map(record, context) : this.#mapOrSkip(record)
+      return skipBadRecords === 0 ? job.map.call(this.#self, record, context) : this.#mapOrSkip(record)
     })
     const last = this.#current
     this.#current = undefined
@@ -83,7 +87,7 @@ export class RecordLoop {
       pending.push([typeof key === 'string' ? key : Uint8Array.prototype.slice.call(key), checkedCopy(value, key)])
     }
     try {
-      await job.map(record, { ...context, emit })
+      await job.map.call(this.#self, record, { ...context, emit })
     } catch (error) {
       if (!this.#skip(record, error)) throw error
       return

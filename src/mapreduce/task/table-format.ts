@@ -18,7 +18,10 @@ import type { TaskOutput } from './task-output.js'
 
 const columnsKey = Symbol.for('quorate.mapreduce.columns')
 
-type ColumnsOf<Params> = (params: Params) => readonly string[]
+/** Returns all columns of a row, and those that identify it. */
+type ColumnsOf<Params> = (params: Params) => { readonly outputs: readonly string[]; readonly by: readonly string[] }
+
+const tableOf = (job: AnyJob, params: unknown) => (job as { [columnsKey]?: ColumnsOf<unknown> })[columnsKey]?.(params)
 
 /** Spread into a job's definition, it declares that the output values are objects with these fields, which are rows. */
 export function asTable<Params>(columnsOf: ColumnsOf<Params>): object {
@@ -37,6 +40,12 @@ interface TableOptions {
   readonly output: OutputFormat
 }
 
+/** If several columns identify a row, returns a function that makes a composite key of them. A part cannot be null. */
+export function keyPartsOf({ job, params }: TableOptions): ((row: unknown) => unknown[]) | undefined {
+  const by = tableOf(job, params)?.by ?? []
+  return by.length > 1 ? (row) => by.map((name) => (row as Record<string, unknown>)[name] ?? '') : undefined
+}
+
 /** Like `withTableFormat`, for the output of a task. */
 export function startTable(task: TableOptions, output: TaskOutput): AnyJob {
   return withTableFormat(task, (header) => output.builder.utf8(header))
@@ -48,7 +57,7 @@ export function withTableFormat(
   write: (header: string) => void,
 ): AnyJob {
   checkFormat(job, format)
-  const columns = (job as { [columnsKey]?: ColumnsOf<unknown> })[columnsKey]?.(params)
+  const columns = tableOf(job, params)?.outputs
   if (columns === undefined) {
     if (format !== 'csv') return job
     write(csvLine(['key', 'value']))

@@ -8,6 +8,7 @@
  * 3. An error in user code is reported with the record or key at which it occurred.
  */
 
+import { checkSilentReduce } from './mistakes.js'
 import { openSync } from 'node:fs'
 import { join } from 'node:path'
 import { asBuffer, isBytes } from '../../base/bytes.js'
@@ -31,7 +32,7 @@ import { groupsOf, reduceGroups } from './group-loop.js'
 import { formatOf, parsesBytes, type ViewReference } from './job-views.js'
 import { type Emit, entryWriter, lineWriter, pairWriter } from './pair-writers.js'
 import { RecordLoop } from './record-loop.js'
-import { startTable } from './table-format.js'
+import { keyPartsOf, startTable } from './table-format.js'
 import { TaskCounters } from './task-counters.js'
 import { type TaskBytes, TaskOutput, writeFile } from './task-output.js'
 
@@ -256,7 +257,7 @@ export async function runReduceTask(options: ReduceTaskOptions): Promise<ReduceT
     )
     const merged = job.sortValues === undefined ? merging : new SortedGroups(merging)
     const write = format
-      ? entryWriter(format, output)
+      ? entryWriter(format, output, { partsOf: keyPartsOf(options), warn: (text) => counters.warn(text) })
       : options.output === 'pairs'
         ? pairWriter(job, output)
         : lineWriter(startTable(options, output), output, options.output)
@@ -276,7 +277,9 @@ export async function runReduceTask(options: ReduceTaskOptions): Promise<ReduceT
     hasEnded = true
     const warning = await stray?.settle(() => wasLate)
     if (warning !== undefined) counters.warn(warning)
-    return { ...output.finish(), groups, counters: counters.sums() }
+    const finished = output.finish()
+    if (target !== undefined && groups > 0 && finished.pairs === 0) checkSilentReduce(job)
+    return { ...finished, groups, counters: counters.sums() }
   } finally {
     output.close()
     closeFiles(opened)

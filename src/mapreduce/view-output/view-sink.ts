@@ -37,6 +37,7 @@ interface ViewSinkOptions extends StoreContext {
 
 export class ViewSink implements Sink {
   readonly format = 'pairs'
+  warnings: readonly string[] = []
   readonly #output: ViewOutput
   readonly #options: ViewSinkOptions
   readonly #kv: ExtendedKV
@@ -99,6 +100,7 @@ export class ViewSink implements Sink {
     try {
       if (isResumed) await this.#open(signal)
       await this.#writer.load(await this.#partFiles(signal), directory)
+      this.warnings = await this.#writer.findDoubts()
       // This is the last moment at which the job can be cancelled (invariant 2).
       if (!isResumed) signal.throwIfAborted()
       mayBeChanged = true

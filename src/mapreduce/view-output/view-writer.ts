@@ -7,6 +7,7 @@
  *    the order of the puts cannot violate a unique index.
  * 3. Memory is bounded, because the output is sorted on disk and compared with the view in key order.
  */
+import { findOverlappingIndex } from './overlapping-index.js'
 import { asBuffer, fromLatin1, toLatin1 } from '../../base/bytes.js'
 import { bytesToValue } from '../../base/values/value-codec.js'
 import type { ExtendedKV } from '../../kv/extended-kv.js'
@@ -16,7 +17,7 @@ import { BufferedTransaction } from '../../kv/transactions/buffered-transaction.
 import { isLive, isRequired, parseCatalog } from '../../kv/views/catalog.js'
 import { chunksOf, forEachChunk, runStep } from '../../kv/views/chunks.js'
 import type { ViewDeclaration } from '../../kv/views/declaration.js'
-import { describeParts, ViewFormat } from '../../kv/views/format.js'
+import { describeParts, type StoreBounds, ViewFormat } from '../../kv/views/format.js'
 import { track } from '../../kv/views/index-maintenance.js'
 import { type IndexDeclaration, IndexSet } from '../../kv/views/index-set.js'
 import type { ViewOutput } from '../api/output.js'
@@ -54,17 +55,19 @@ export class ViewWriter {
   readonly #indexes: IndexSet
   readonly #unique: readonly IndexDeclaration[]
   readonly #replaces: boolean
+  readonly #range: ViewOutput['range']
   readonly #retry: Retry
   #output: PairSorter<Uint8Array> | undefined
   /** The entries that the unique indexes will have after the write, by index and position. */
   #uniqueEntries: PairSorter<UniqueEntry> | undefined
 
-  constructor(kv: ExtendedKV, { prefix, view, mode }: ViewOutput, declared: ViewDeclaration | undefined, retry: Retry) {
+  constructor(kv: ExtendedKV, { prefix, view, mode, range }: ViewOutput, declared: ViewDeclaration | undefined, retry: Retry) {
     const format = new ViewFormat(asBuffer(prefix).toString(), declared?.format.values ?? 'text', view.hasParts)
     this.#kv = kv
     this.#indexes = new IndexSet(kv, format, declared?.indexes ?? [])
     this.#unique = this.#indexes.declared.filter(({ isUnique }) => isUnique)
     this.#replaces = mode === 'replace'
+    this.#range = range
     this.#retry = retry
   }
 
@@ -81,6 +84,20 @@ export class ViewWriter {
     const needed = catalog?.indexes.filter(set.declared.length === 0 ? isLive : isRequired)
     const lacking = needed?.find((record) => !set.declarationOf(record))
     if (lacking !== undefined) throw set.mismatchError(lacking)
+  }
+
+  /** Returns warnings about a write that is allowed, but probably not meant. Call it after `load`. */
+  async findDoubts(): Promise<string[]> {
+    const warnings: string[] = []
+    const other = await this.#retry((signal) => findOverlappingIndex(this.#kv, this.#indexes.format, signal))
+    if (other !== undefined)
+      warnings.push(
+        `The output bypasses the indexes of the view ${JSON.stringify(other)}: rebuild them, and in future pass that view to toKv, with the range to replace`,
+      )
+    const isEmptied = this.#replaces && (await this.#output!.entries().next()).done
+    if (isEmptied && !(await this.#existingEntries(this.#range).next()).done)
+      warnings.push('The job has no output, so `replace` has only deleted keys')
+    return warnings
   }
 
   /** Sorts the pairs of the part files, and throws if the view cannot hold them. */
@@ -104,6 +121,7 @@ export class ViewWriter {
       if (bytes > limits[limit])
         throw new Error(`${subject} ${set.format.describeKey(key)} has ${bytes} bytes, which exceeds \`${limit}\``)
     }
+    if (!this.#isInRange(key)) throw new Error(`The key ${set.format.describeKey(key)} is outside the range to replace`)
     checkSize('The key', key.length, 'maxKeyBytes')
     checkSize('The value of', value.length, 'maxValueBytes')
     this.#output!.add(key, value)
@@ -112,6 +130,11 @@ export class ViewWriter {
         checkSize('An index entry of', set.root.length + indexIdBytes + position.length, 'maxKeyBytes')
         if (index.isUnique) this.#addUniqueEntry(index, position, indexKey, key)
       }
+  }
+
+  #isInRange(key: Uint8Array): boolean {
+    const { from, to } = this.#range ?? {}
+    return (!from || Buffer.compare(key, from) >= 0) && (!to || Buffer.compare(key, to) < 0)
   }
 
   #addUniqueEntry(index: IndexDeclaration, position: string, indexKey: unknown, key: Uint8Array): void {
@@ -124,11 +147,11 @@ export class ViewWriter {
         throw new Error(`The job has emitted the key ${this.#indexes.format.describeKey(key)} more than once`)
   }
 
-  /** A merge keeps the keys that the output lacks, so they compete with it in the unique indexes. */
+  /** The keys that are neither overwritten nor deleted compete with the output in the unique indexes. */
   async #addUniqueEntriesOfKeptKeys(): Promise<void> {
-    if (this.#replaces || this.#unique.length === 0) return
-    for await (const { key, value, replacement } of this.#existingEntries()) {
-      if (replacement !== undefined) continue
+    if ((this.#replaces && !this.#range) || this.#unique.length === 0) return
+    for await (const { key, value, replacement } of this.#existingEntries(undefined)) {
+      if (replacement !== undefined || (this.#replaces && this.#isInRange(key))) continue
       for (const index of this.#unique)
         for (const [position, indexKey] of this.#indexes.knownPositionsOf(index, toLatin1(key), value) ?? [])
           this.#addUniqueEntry(index, position, indexKey, key)
@@ -157,7 +180,7 @@ export class ViewWriter {
   async *#deletions(): AsyncGenerator<Change> {
     // Nothing can be in the way of such a merge, so the view is not read.
     if (!this.#replaces && this.#unique.length === 0) return
-    for await (const entry of this.#existingEntries()) {
+    for await (const entry of this.#existingEntries(this.#range)) {
       const mustDelete = entry.replacement === undefined ? this.#replaces : this.#mayLoseUniquePosition(entry)
       if (mustDelete) yield { key: entry.key }
     }
@@ -190,26 +213,26 @@ export class ViewWriter {
   }
 
   /** Joins the entries of the view with the output. Both are in key order. */
-  async *#existingEntries(): AsyncGenerator<ExistingEntry> {
+  async *#existingEntries(range: ViewOutput['range']): AsyncGenerator<ExistingEntry> {
     const pairs = this.#output!.entries()
     let pair = (await pairs.next()).value
-    let page = await this.#readPage(undefined)
+    let page = await this.#readPage({ gte: range?.from, lt: range?.to })
     while (page.length > 0) {
       for (const { key, value } of page) {
         while (pair && Buffer.compare(pair.key, key) < 0) pair = (await pairs.next()).value
         const replacement = pair && Buffer.compare(pair.key, key) === 0 ? pair.value : undefined
         yield { key, value, replacement }
       }
-      page = await this.#readPage(page.at(-1)!.key)
+      page = await this.#readPage({ gt: page.at(-1)!.key, lt: range?.to })
     }
   }
 
   /** Each page has its own scan, so that an outage repeats only one page. */
-  #readPage(after: Uint8Array | undefined): Promise<KeyValue[]> {
+  #readPage(bounds: StoreBounds): Promise<KeyValue[]> {
     const { prefix } = this.#indexes.format
     const keysOnly = this.#unique.length === 0
     return this.#retry(async (signal) => {
-      const entries = this.#kv.scan({ prefix, gt: after, keysOnly, limit: keysPerStep, signal })
+      const entries = this.#kv.scan({ prefix, ...bounds, keysOnly, limit: keysPerStep, signal })
       // Large values end the page before the limit.
       for await (const chunk of chunksOf<KeyValue>(entries, keysPerStep, weightOf)) return chunk
       return []

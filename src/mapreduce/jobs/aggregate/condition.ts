@@ -6,6 +6,7 @@
  * 2. As in SQL, a null meets no comparison. An empty operand tests for null.
  * 3. A comparison that cannot mean what it says is an error, or a finding that becomes a warning (column-findings.ts).
  */
+import { looseMatch, unquotedOrder } from './doubts.js'
 import { InvalidArgumentError } from '../../../base/errors.js'
 import { quote } from '../../../base/values/raw-text.js'
 import type { ValueKind } from '../../api/column-findings.js'
@@ -73,6 +74,15 @@ export function parseCondition(text: string, decimal: DecimalMark | undefined): 
     return kindOf(cell) === kind && (typeof cell !== 'number' || String(Number(operand)) === operand)
   }
   const [like, unlike] = [`like ${kind}`, `unlike ${kind}`] as const
+  const orderWithoutQuotes = isQuoted ? unquotedOrder(operand, isEquality) : undefined
+  const matchesLoosely = isEquality && !isQuoted ? looseMatch(operand) : undefined
+  const shown = JSON.stringify(operand.slice(0, 40))
+  const [equal, loose] = [`equal ${shown}`, `loose ${shown}`] as const
+  const reportDoubts = (text: string, order: number | bigint, reader: NumberColumn, record: InputRecord): void => {
+    if (accepts(orderWithoutQuotes?.(text) ?? order) !== accepts(order)) reader.report('quoted', record, text)
+    if (matchesLoosely && Number(order) === 0) reader.report(equal)
+    else if (matchesLoosely?.(text)) reader.report(loose, record, text)
+  }
   let isConfirmed = false
   return {
     column,
@@ -86,6 +96,7 @@ export function parseCondition(text: string, decimal: DecimalMark | undefined): 
         isConfirmed = order === 0 || (order !== undefined && isComparable(cell))
         reader.report(isConfirmed ? like : unlike, isConfirmed ? undefined : record, cell)
       }
+      if (orderWithoutQuotes || matchesLoosely) reportDoubts(cellText(cell), order ?? 1, reader, record)
       return accepts(order ?? 1)
     },
   }

@@ -1,0 +1,69 @@
+/**
+ * IndexableValues lets `reduce` use `values.length` and `values[i]`, as in MongoDB and CouchDB. On a plain iterator both
+ * are undefined, which gives a wrong result without an error.
+ *
+ * Invariant: values are streamed unless the job uses one of these. They are then all held in memory.
+ */
+import { InvalidArgumentError } from '../../base/errors.js'
+
+const advice = 'keep them with `const all = [...values]`'
+
+export abstract class IndexableValues<Value> implements IterableIterator<Value> {
+  #isRead = false
+  #all: Value[] | undefined
+  #position = 0
+
+  /** Reads the next value from the source. */
+  protected abstract read(): IteratorResult<Value, undefined>
+
+  /** This tag names the iterable in the error for a job that returns it as a value. */
+  get [Symbol.toStringTag](): string {
+    return 'Values'
+  }
+
+  [Symbol.iterator](): this {
+    // A second iteration is meant to start over, but would yield nothing. Continuing after a `break` is allowed.
+    if (this.#isRead) throw readTwice()
+    return this
+  }
+
+  next(): IteratorResult<Value, undefined> {
+    const all = this.#all
+    const next = all ? ({ done: this.#position >= all.length, value: all[this.#position] } as IteratorResult<Value, undefined>) : this.read()
+    if (next.done) this.#isRead = true
+    else this.#position++
+    return next
+  }
+
+  /** It includes the values that have been read, so that `sum / values.length` is a mean. */
+  get length(): number {
+    return this.#isRead ? this.#position : this.#load().length
+  }
+
+  /** The values that have been streamed are holes. */
+  #load(): Value[] {
+    if (this.#all !== undefined) return this.#all
+    const all = new Array<Value>(this.#position)
+    for (let next = this.read(); !next.done; next = this.read()) all.push(next.value)
+    this.#all = all
+    return all
+  }
+
+  static {
+    // Only properties that the class lacks reach this proxy, so it costs other jobs nothing.
+    const fallback: ProxyHandler<object> = {
+      get(target, name, values: IndexableValues<unknown>) {
+        if (typeof name !== 'string' || !/^\d+$/.test(name)) return Reflect.get(target, name, values)
+        const all = values.#load()
+        if (Number(name) < all.length && !(name in all)) throw readTwice()
+        return all[Number(name)]
+      },
+      ownKeys() {
+        throw new InvalidArgumentError(`the values of a key are not an array for \`for…in\`: ${advice}`)
+      },
+    }
+    Object.setPrototypeOf(IndexableValues.prototype, new Proxy({}, fallback))
+  }
+}
+
+const readTwice = () => new InvalidArgumentError(`the values of a key can be read only once: ${advice}`)
