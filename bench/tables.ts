@@ -1,6 +1,6 @@
 /**
- * `npm run bench -- --tables MB`: answers questions about a CSV file with `quorate run`, Miller and DuckDB, and
- * compares the CPU time that they take.
+ * `npm run bench -- --tables MB`: answers questions about a CSV file with `quorate run`, Miller, DuckDB and a plain
+ * loop over `readline`, and compares the CPU time that they take.
  *
  * 1. The tools alternate, and a difference between their results ends the benchmark.
  * 2. The CPU time includes the start of the tool and all of its descendants, even those that it does not wait for.
@@ -14,7 +14,7 @@ import { promisify } from 'node:util'
 import { SeededRandom } from '../src/testing/seeded-random.js'
 import { findProgram } from './systems.js'
 
-const tools = ['quorate', 'Miller', 'DuckDB'] as const
+const tools = ['quorate', 'Miller', 'DuckDB', 'readline'] as const
 type Tool = (typeof tools)[number]
 
 export interface TableCost {
@@ -27,11 +27,26 @@ export interface TableCost {
 /** The arguments with which each tool answers a question. Each prints rows without a header, unless `header` is set. */
 type Question = { readonly name: string; readonly header?: true } & Readonly<Record<Tool, readonly string[]>>
 
+/** The loop splits at every comma. That works only because the quoted cell always has one. */
+const loop = (file: string, add: string, print: string) => [
+  `const groups = new Map()
+  let isHeader = true
+  require('readline').createInterface({ input: require('fs').createReadStream('${file}') }).on('line', (line) => {
+    if (isHeader) return (isHeader = false)
+    const cells = line.split(',')
+    let group = groups.get(cells[3])
+    if (!group) groups.set(cells[3], (group = { city: cells[3], count: 0, sum: 0 }))
+    group.count++
+    ${add}
+  }).on('close', () => console.log(${print}.join('\\n')))`,
+]
+
 const countByCity = (name: string, file: string): Question => ({
   name,
   quorate: ['count-by', 'city', file],
   Miller: ['--icsv', '--ocsv', '--headerless-csv-output', 'count-distinct', '-f', 'city', file],
   DuckDB: ['-csv', '-noheader', '-c', `select city, count(*) from '${file}' group by city`],
+  readline: loop(file, '', '[...groups.values()].map(({ city, count }) => [city, count])'),
 })
 
 const questions: readonly Question[] = [
@@ -47,6 +62,7 @@ const questions: readonly Question[] = [
       '-c',
       "select city, sum(amount), avg(amount) from 'plain.csv' group by 1 order by 2 desc limit 10",
     ],
+    readline: loop('plain.csv', 'group.sum += Number(cells[4])', "['header', ...[...groups.values()].sort((a, b) => b.sum - a.sum).slice(0, 10).map(({ city, sum, count }) => [city, sum, sum / count])]"),
   },
 ]
 
@@ -108,13 +124,14 @@ export async function measureTables(
     quorate: [process.execPath, fileURLToPath(new URL('../bundle/command/main.js', import.meta.url)), 'run'],
     Miller: [programOf('mlr')],
     DuckDB: [programOf('duckdb')],
+    readline: [process.execPath, '-e'],
   }
   await writeSales(join(cwd, 'plain.csv'), options.megabytes * 1e6, false)
   await writeSales(join(cwd, 'quotes.csv'), options.megabytes * 1e6, true)
   options.progress(`load average before the start: ${loadavg()[0]!.toFixed(2)}`)
   const costs: TableCost[] = []
   for (const question of questions) {
-    const seconds: Record<Tool, number[]> = { quorate: [], Miller: [], DuckDB: [] }
+    const seconds: Record<Tool, number[]> = { quorate: [], Miller: [], DuckDB: [], readline: [] }
     let expected: string | undefined
     for (let round = 0; round < options.rounds; round++) {
       for (const tool of tools) {

@@ -8,7 +8,7 @@
 /** @typedef {{ file: string, grep?: string }} Selection A file to run, or those of its tests that match `grep`. */
 
 /** Files that only the thorough suite includes. `npm run release:check` runs them, and CI does not. */
-const thorough = ['docs/environments', 'labs/2-real-memory', 'spark/standalone', 'spark/setup-errors']
+const thorough = ['docs/environments', 'labs/2-real-memory', 'spark/standalone', 'spark/setup-errors', 'spark/storage']
 
 /**
  * The slow suite, which `npm test` leaves out, longest first: campaigns, tests that start many processes, and tests
@@ -48,6 +48,7 @@ const slow = [
   'integration/cluster/default-groups',
   'integration/cluster/address-changes',
   'mapreduce/faults',
+  'mapreduce/objects/s3-jobs',
   'integration/store/corrupt-state',
   'integration/store/damaged-bytes',
   'testing/kv-suite',
@@ -135,6 +136,7 @@ const slow = [
   'engine/machine/page-reader',
   'kv/codec/transaction',
   'mapreduce/task/chain',
+  'mapreduce/api/join-nulls',
   'cluster/balance/shard-mover',
   'processes/bad-input',
   'processes/identity',

@@ -1,9 +1,10 @@
 /** Creates the sink that receives a job's output. */
+
+import { join } from 'node:path'
 import { isUrl } from '../base/urls.js'
+import type { JobContext } from './coordinator/coordinator-options.js'
 import { ObjectAccess } from './objects/object-access.js'
 import { ObjectSink } from './objects/object-sink.js'
-import { join } from 'node:path'
-import type { JobContext } from './coordinator/coordinator-options.js'
 import { ArraySink } from './output/array-sink.js'
 import { DirectorySink } from './output/directory-sink.js'
 import { KvSink } from './output/kv-sink.js'

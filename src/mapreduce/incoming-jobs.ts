@@ -3,12 +3,12 @@
  * one whose coordinator is gone. An accepted job becomes one of the node's RunningJobs.
  */
 
-import { canReach } from './record/job-reach.js'
-import type { NextCheck } from './record/takeovers.js'
 import type { RunnerContext } from './api/runner-context.js'
 import type { JobSpec } from './protocol/record-messages.js'
+import { canReach } from './record/job-reach.js'
 import { JobRecord, type OrphanedJob, recordOptionsOf } from './record/job-record.js'
 import { canRunAnywhere, jobOf, needsModule } from './record/job-spec.js'
+import type { NextCheck } from './record/takeovers.js'
 import type { RunningJobs } from './running-jobs.js'
 
 export class IncomingJobs {

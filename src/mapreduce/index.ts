@@ -4,6 +4,7 @@ export type { ErrorCode } from '../base/error-codes.js'
 export type { QuorateError, QuorateErrorOptions } from '../base/errors.js'
 export type { PartialOptions } from '../base/options/option-kinds.js'
 export type { Cancel, Runtime } from '../base/runtime.js'
+export type { S3Credentials, S3Options } from '../base/urls.js'
 export type * from '../kv/kv.js'
 export type * from '../kv/store.js'
 export type * from '../kv/transaction.js'
@@ -58,6 +59,7 @@ export {
 export { JobHandle } from './api/job-handle.js'
 export type { JobOptions } from './api/job-options.js'
 export type { JobResult, JobStats, JobSummary } from './api/job-result.js'
+export type { JobStorageOptions } from './api/job-storage.js'
 export { defineJoin, type JoinDefinition, type JoinKey, type JoinSides } from './api/join.js'
 export {
   type ArrayOutput,
@@ -95,5 +97,3 @@ export { OutputReader, type OutputScanOptions, openOutput } from './output/open-
 export { JobRunner, type JobStatus } from './runner.js'
 export type { JobRunnerOptions } from './runner-options.js'
 export type { DecimalMark } from './util/number-text.js'
-export type { JobStorageOptions } from './api/job-storage.js'
-export type { S3Credentials, S3Options } from '../base/urls.js'

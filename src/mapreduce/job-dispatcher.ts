@@ -8,7 +8,6 @@
  * 2. A client hands a job over at once if everything that the job needs is in the store.
  */
 
-import { checkScheme, ObjectAccess } from './objects/object-access.js'
 import { ClosedError, InvalidArgumentError, messageOf, RefusedError } from '../base/errors.js'
 import { objectJobProtocolVersion, storeJobProtocolVersion } from '../base/protocol.js'
 import { retry } from '../base/retry.js'
@@ -22,6 +21,7 @@ import { Coordinator } from './coordinator/coordinator.js'
 import type { JobContext } from './coordinator/coordinator-options.js'
 import { createSink } from './create-sink.js'
 import { runInline } from './inline.js'
+import { checkScheme, ObjectAccess } from './objects/object-access.js'
 import { Method } from './protocol/methods.js'
 import type { JobSpec } from './protocol/record-messages.js'
 import { heartbeatRequest } from './protocol/task-messages.js'
@@ -131,7 +131,10 @@ export class JobDispatcher {
 
   async #requireProtocol(wanted: number, features: string, signal: AbortSignal): Promise<void> {
     if (((await this.#context.placement?.protocolVersion?.(signal, wanted)) ?? wanted) < wanted)
-      throw new RefusedError('WRONG_PROTOCOL', `A job with ${features} needs protocol version ${wanted}: upgrade all nodes first`)
+      throw new RefusedError(
+        'WRONG_PROTOCOL',
+        `A job with ${features} needs protocol version ${wanted}: upgrade all nodes first`,
+      )
   }
 
   #contextOf(run: JobRun, record?: JobRecord, moved?: AbortSignal): JobContext {

@@ -5,7 +5,7 @@
  * Invariant: the job's record in the store is the source of truth. The coordinator is polled only to learn of changes
  * without delay.
  */
-import { describeNeeds } from './record/job-reach.js'
+
 import { InvalidArgumentError, OutcomeUnknownError } from '../base/errors.js'
 import { retry } from '../base/retry.js'
 import { linkSignals } from '../base/signals.js'
@@ -26,6 +26,7 @@ import {
   startRequest,
 } from './protocol/record-messages.js'
 import { encodeError, readOutcome, withJob } from './record/job-outcome.js'
+import { describeNeeds } from './record/job-reach.js'
 import { JobRecord, type OrphanedJob, readRecord } from './record/job-record.js'
 import { storeRetry } from './util/store-retry.js'
 

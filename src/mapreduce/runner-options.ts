@@ -1,6 +1,5 @@
 /** The options of a JobRunner: their types, defaults and validation. */
 
-import { checkJobStorage, type JobStorageOptions } from './api/job-storage.js'
 import { InvalidArgumentError } from '../base/errors.js'
 import { describe } from '../base/options/messages.js'
 import type { PartialOptions } from '../base/options/option-kinds.js'
@@ -13,6 +12,7 @@ import type { KV } from '../kv/kv.js'
 import type { MessengerFace } from '../transport/rpc/messenger.js'
 import { builtInJobs } from './api/built-in-jobs.js'
 import { isJobName } from './api/job.js'
+import { checkJobStorage, type JobStorageOptions } from './api/job-storage.js'
 import { defaultTaskHeapBytes, defaultTaskMemoryBytes, minTaskHeapBytes } from './api/limits.js'
 import type { PeerAddress, Placement, RunnerContext } from './api/runner-context.js'
 import { defaultJobTiming, type JobTiming } from './api/timing.js'

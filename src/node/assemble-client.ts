@@ -1,6 +1,5 @@
 /** Assembles a client: a node without data, which gets the cluster map from a seed and sends requests to members. */
 
-import { forOwnJobs } from '../mapreduce/api/job-storage.js'
 import { tmpdir } from 'node:os'
 import { InvalidArgumentError } from '../base/errors.js'
 import { clientId } from '../base/node-id.js'
@@ -9,6 +8,7 @@ import { systemRuntime } from '../base/runtime.js'
 import { describeCluster } from '../cluster/bootstrap/seeds.js'
 import { CheckState } from '../cluster/check/check-state.js'
 import { MapKeeper } from '../cluster/map-keeper.js'
+import { forOwnJobs } from '../mapreduce/api/job-storage.js'
 import { DirectChannel } from '../shard/client/request-channel.js'
 import { protocolVersionOf } from '../shard/map/cluster-map.js'
 import { Router } from '../shard/router.js'
@@ -83,7 +83,13 @@ export async function openClient(options: ClientOptions): Promise<Node> {
     keeper.start()
     const directory = new RunDirectory(tmpdir())
     closers.unshift(() => directory.remove())
-    const tasks = { jobs: {}, jobStorage: forOwnJobs(options.jobStorage), temporaryFolder: directory.path, prepareFolder: () => directory.create(), workers: 0 }
+    const tasks = {
+      jobs: {},
+      jobStorage: forOwnJobs(options.jobStorage),
+      temporaryFolder: directory.path,
+      prepareFolder: () => directory.create(),
+      workers: 0,
+    }
     const checkState = new CheckState({
       runtime,
       router,

@@ -3,7 +3,6 @@
  * groups, and without a network.
  */
 
-import { forOwnJobs } from '../mapreduce/api/job-storage.js'
 import type { Archiver, ArchiverFactory } from '../backup/archive/archiver.js'
 import { CorruptionError } from '../base/errors.js'
 import { protocol } from '../base/protocol.js'
@@ -18,6 +17,7 @@ import { defaultTuning } from '../engine/tuning.js'
 import { limitsOf } from '../kv/limits.js'
 import type { Locks } from '../lock/index.js'
 import { createSoleOwnerLocks } from '../lock/locks.js'
+import { forOwnJobs } from '../mapreduce/api/job-storage.js'
 import { JobRunner } from '../mapreduce/runner.js'
 import type { KvClient } from '../shard/client/kv-client.js'
 import { DirectChannel } from '../shard/client/request-channel.js'
@@ -98,7 +98,10 @@ export function assembleLocal(
     onCorruption: createWarner(),
   })
   const locks = createSoleOwnerLocks(kv, { ...options.locks, runtime })
-  const { location: owner, ...tasks } = taskSettings({ ...options, jobStorage: forOwnJobs(options.jobStorage) }, engine.location)
+  const { location: owner, ...tasks } = taskSettings(
+    { ...options, jobStorage: forOwnJobs(options.jobStorage) },
+    engine.location,
+  )
   const peers = () => [{ id: nodeId, address: nodeId }]
   const runner = new JobRunner({ messenger: noMessenger, kv, nodeId, runtime, peers, ...tasks }, owner)
   // Its own client keeps it out of the queue of the application's calls.

@@ -6,7 +6,6 @@
  * which would disable a limit.
  */
 
-import { checkJobStorage } from '../mapreduce/api/job-storage.js'
 import { readdirSync } from 'node:fs'
 import { checkArchiveOptions } from '../backup/archive/settings.js'
 import { checkRestoreFrom } from '../backup/restore-from.js'
@@ -15,6 +14,7 @@ import { describe } from '../base/options/messages.js'
 import { checkTimeout } from '../base/options/options.js'
 import { limitsOf } from '../kv/limits.js'
 import { resolveOptions } from '../lock/options.js'
+import { checkJobStorage } from '../mapreduce/api/job-storage.js'
 import { checkTaskOptions } from '../mapreduce/runner-options.js'
 import type { DataOptions, LocalOptions, MemberOptions, NodeOptions } from './options.js'
 

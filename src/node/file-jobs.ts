@@ -3,10 +3,11 @@
  *
  * Invariant: the jobs are not detached and do not use keys, so they have no record, and nothing is written to the store.
  */
-import { forOwnJobs } from '../mapreduce/api/job-storage.js'
+
 import { InvalidArgumentError } from '../base/errors.js'
 import { keepProcessAlive } from '../base/runtime.js'
 import type { KV } from '../kv/kv.js'
+import { forOwnJobs } from '../mapreduce/api/job-storage.js'
 import { JobRunner } from '../mapreduce/runner.js'
 import type { JobRunnerOptions } from '../mapreduce/runner-options.js'
 import { localNodeId, noMessenger } from './no-peers.js'

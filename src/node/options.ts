@@ -1,6 +1,5 @@
 /** The options of `openNode` and `openLocal`. Their names and types are checked against base/options at run time. */
 
-import type { JobStorageOptions } from '../mapreduce/api/job-storage.js'
 import type { ArchiveOptions, RestoreSource } from '../base/archive-types.js'
 import type { PartialOptions } from '../base/options/option-kinds.js'
 import type { Runtime } from '../base/runtime.js'
@@ -10,6 +9,7 @@ import type { OpenDatabase } from '../engine/storage/leveldb/database.js'
 import type { EngineTuning } from '../engine/tuning.js'
 import type { Limits } from '../kv/limits.js'
 import type { LocksOptions } from '../lock/index.js'
+import type { JobStorageOptions } from '../mapreduce/api/job-storage.js'
 import type { BootstrapOptions } from '../shard/map/cluster-map.js'
 import type { Logger } from '../status/notices.js'
 import type { Address, Transport } from '../transport/transport.js'

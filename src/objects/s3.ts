@@ -6,7 +6,6 @@
  * 2. A download never mixes two versions of an object.
  */
 
-import { confirmedEtag, rangeBytes, S3Bucket, unexpected } from './s3-bucket.js'
 import { randomUUID } from 'node:crypto'
 import { PassThrough, Writable } from 'node:stream'
 import { inBackground } from '../base/background.js'
@@ -15,6 +14,7 @@ import { systemRuntime as runtime } from '../base/runtime.js'
 import { linkSignals } from '../base/signals.js'
 import type { S3Options } from '../base/urls.js'
 import type { ObjectStore } from './object-store.js'
+import { confirmedEtag, rangeBytes, S3Bucket, unexpected } from './s3-bucket.js'
 import { S3Client, type S3Request, textOf } from './s3-client.js'
 import { type S3Settings, s3SettingsOf } from './s3-settings.js'
 

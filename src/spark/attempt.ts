@@ -6,12 +6,13 @@
  * 1. Each attempt of a reduce writes a file of its own. The command chooses the one that Spark has accepted.
  * 2. A file that differs from the one that the command has listed is never read.
  */
-import { originOf } from '../base/urls.js'
+
 import { randomUUID } from 'node:crypto'
 import { copyFile, mkdir, rm, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { InvalidArgumentError, messageOf, QuorateError } from '../base/errors.js'
 import { systemRuntime } from '../base/runtime.js'
+import { originOf } from '../base/urls.js'
 import { bytesToValue, valueToBytes } from '../base/values/value-codec.js'
 import { defaultTaskMemoryBytes } from '../mapreduce/api/limits.js'
 import { changed, isMissing, unreadable } from '../mapreduce/plan/file-access.js'

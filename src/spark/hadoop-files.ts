@@ -3,7 +3,13 @@
  *
  * Invariant: the status of a file is requested once, because a request to an object store is slow.
  */
-import { type DirectoryEntry, type FileStats, type FileSystem, type ReadHandle, remoteStats } from '../mapreduce/plan/file-system.js'
+import {
+  type DirectoryEntry,
+  type FileStats,
+  type FileSystem,
+  type ReadHandle,
+  remoteStats,
+} from '../mapreduce/plan/file-system.js'
 import type { Channel } from './channel.js'
 
 const maxReadBytes = 8 * 1024 * 1024

@@ -8,11 +8,11 @@
  * 3. The driver creates the temporary directory, and removes it when it stops.
  */
 
-import { originOf } from '../base/urls.js'
 import { writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { InvalidArgumentError, QuorateError } from '../base/errors.js'
 import { realPathOf } from '../base/owned-paths.js'
+import { originOf } from '../base/urls.js'
 import type { OutputFormat } from '../mapreduce/api/data-formats.js'
 import { OutputExistsError } from '../mapreduce/api/errors.js'
 import type { FolderOutput, FolderResult, OutputFile, PartInfo } from '../mapreduce/api/output.js'

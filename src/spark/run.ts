@@ -8,7 +8,6 @@
  * 2. The error of a failed job starts with the job's own error, and names Spark's log if that may say more.
  */
 
-import { originOf } from '../base/urls.js'
 import { randomBytes } from 'node:crypto'
 import { type FileHandle, mkdir, open, rm } from 'node:fs/promises'
 import { dirname, join } from 'node:path'
@@ -16,6 +15,7 @@ import { fileURLToPath } from 'node:url'
 import { InvalidArgumentError, messageOf, QuorateError } from '../base/errors.js'
 import { realPathOf, refuseReservedPath } from '../base/owned-paths.js'
 import { whenAborted } from '../base/signals.js'
+import { originOf } from '../base/urls.js'
 import { JobFailedError, OutputExistsError } from '../mapreduce/api/errors.js'
 import type { JobInput } from '../mapreduce/api/input.js'
 import { recordsOf } from '../mapreduce/api/job.js'

@@ -2,6 +2,7 @@
  * Tests jobs that are started on one node and coordinated by another: their results, and the effects of cancelling them
  * or closing a node.
  */
+import { canReach } from '../../src/mapreduce/record/job-reach.js'
 import { execFileSync } from 'node:child_process'
 import { existsSync } from 'node:fs'
 import { mkdir, readdir, writeFile } from 'node:fs/promises'
@@ -24,7 +25,7 @@ import {
 import { KvSink } from '../../src/mapreduce/output/kv-sink.js'
 import { readManifest } from '../../src/mapreduce/output/manifest.js'
 import { JobRecord, readRecord } from '../../src/mapreduce/record/job-record.js'
-import { canRunHere, specOf } from '../../src/mapreduce/record/job-spec.js'
+import { specOf } from '../../src/mapreduce/record/job-spec.js'
 import { failureOf, until } from '../support/conditions.js'
 import { fastTiming, RunnerCluster, readParts, type TestNode } from './support/cluster.js'
 
@@ -147,7 +148,7 @@ describe('job handover', () => {
     execFileSync('mkfifo', [pipe])
     for (const path of ['/dev/stdin', '/dev/fd/63', pipe]) {
       const spec = specOf(checkJob({ job: 'sort', input: fromFiles(path), output: toArray() }))
-      expect(await canRunHere(spec), path).to.equal(false)
+      expect(await canReach({ peers: () => [] } as never, someId, spec, new AbortController().signal), path).to.equal(false)
     }
   })
 

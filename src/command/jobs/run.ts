@@ -6,7 +6,7 @@
  * 2. Temporary files are removed when the command ends, even after a signal, unless the run is to be resumed.
  * 3. `QUORATE_SEEDS` applies only to a job over keys, so that it never sends a job over files to a cluster.
  */
-import { isUrl } from '../../base/urls.js'
+
 import { createReadStream } from 'node:fs'
 import { readdir, stat } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
@@ -15,6 +15,7 @@ import { pipeline } from 'node:stream/promises'
 import { InvalidArgumentError, QuorateError } from '../../base/errors.js'
 import { oneLine, printableLines } from '../../base/printable.js'
 import { unlessAborted } from '../../base/signals.js'
+import { isUrl } from '../../base/urls.js'
 import type { KV } from '../../kv/kv.js'
 import { builtInJobs } from '../../mapreduce/api/built-in-jobs.js'
 import type { FolderFormat, FolderOutput, JobHandle, JobOptions, JobResult } from '../../mapreduce/index.js'

@@ -15,7 +15,16 @@ import type { TaskContext } from './job.js'
  * - `like`, `unlike`: a cell could, or could not, match an operand of this kind in `where`.
  * - `equal`, `loose`: a cell equals this operand, or would match it as a list or a pattern.
  */
-export type Finding = 'present' | 'absent' | 'other' | '.' | ',' | ',?' | Warned | `${'like' | 'unlike'} ${ValueKind}` | `${'equal' | 'loose'} ${string}`
+export type Finding =
+  | 'present'
+  | 'absent'
+  | 'other'
+  | '.'
+  | ','
+  | ',?'
+  | Warned
+  | `${'like' | 'unlike'} ${ValueKind}`
+  | `${'equal' | 'loose'} ${string}`
 export type ValueKind = 'number' | 'time' | 'boolean' | 'null' | 'list or object' | 'text'
 type Warned = '.?' | keyof typeof problems | keyof typeof joinProblems
 
@@ -84,13 +93,14 @@ export class ColumnFindings {
 
   get warnings(): string[] {
     return [...this.#columns].flatMap(([column, found]) =>
-      Object.entries(found).flatMap(([finding, example]) => {
+      Object.entries(found).flatMap(([finding, example = '']) => {
         const name = JSON.stringify(column)
         if (finding === '.?' && found['.'] === undefined)
           return `The point in ${example} is read as a decimal mark, but no cell of the column ${name} confirms that: set \`decimal: '.'\`, or \`decimal: ','\` if it separates thousands`
         if (finding in problems)
           return `The column ${name} has ${example}, ${problems[finding as keyof typeof problems]}`
-        if (finding in joinProblems) return `The join ${name} ${joinProblems[finding as keyof typeof joinProblems](example)}`
+        if (finding in joinProblems)
+          return `The join ${name} ${joinProblems[finding as keyof typeof joinProblems](example)}`
         const operand = /^loose (.*)/s.exec(finding)?.[1]
         if (operand !== undefined && !(`equal ${operand}` in found))
           return `No cell of the column ${name} is ${operand}, and \`where\` has no lists or wildcards that would match ${example}: compare with one value, or exclude each value with its own !=`

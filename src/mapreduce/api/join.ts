@@ -4,13 +4,13 @@
  * Invariant: for each key, the records of the right side are held in memory and those of the left side are streamed.
  */
 
-import { report } from './column-findings.js'
-import { joinKeyOf, looksMissing, missingKeys } from './join-keys.js'
 import { InvalidArgumentError, messageOf } from '../../base/errors.js'
 import { checkPart, partTable } from '../../base/options/options.js'
 import { checkSurplus } from '../../base/surplus-arguments.js'
 import type { KeyParts } from '../../kv/view.js'
+import { report } from './column-findings.js'
 import { defineJob, type Job, type JobDefinition, type RecordOf } from './job.js'
+import { joinKeyOf, looksMissing, missingKeys } from './join-keys.js'
 import { joinMark } from './join-mark.js'
 
 /**
@@ -111,11 +111,15 @@ export function defineJoin<Left, Right, Out = unknown, Reads = unknown>(
       const rightKey = joinKeyOf(right, record)
       const send = (side: keyof typeof sides, key: string | null | undefined, isKept: boolean): void => {
         if (key === undefined || (key === null && !isKept)) return
-        context.emit(key ?? missingKeys[side], [sides[side], hasValues || record.isDecoded ? record.value : record.text])
+        context.emit(key ?? missingKeys[side], [
+          sides[side],
+          hasValues || record.isDecoded ? record.value : record.text,
+        ])
       }
       send('left', leftKey, keep !== 'inner')
       send('right', rightKey, keep === 'full')
-      if (leftKey !== undefined || rightKey !== undefined || keep === 'inner' || warnedTasks.has(context.counter)) return
+      if (leftKey !== undefined || rightKey !== undefined || keep === 'inner' || warnedTasks.has(context.counter))
+        return
       warnedTasks.add(context.counter)
       report(context, 'no side', job.name, JSON.stringify(record.source ?? String(record.key).slice(-70)))
     },

@@ -2,15 +2,15 @@
  * The outputs of a job as the caller describes them, and their results. The sinks in the output directory write them.
  */
 
-import type { ViewRange } from '../../kv/view.js'
-import type { KeySource } from './input.js'
 import { toBytes } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
 import { noOptions, optionTable, takeOptions } from '../../base/options/options.js'
 import { rememberOptions } from '../../base/options/refusals.js'
 import { checkSurplus } from '../../base/surplus-arguments.js'
 import type { KeyLike } from '../../kv/kv.js'
+import type { ViewRange } from '../../kv/view.js'
 import { declarationOf, type ViewDeclaration } from '../../kv/views/declaration.js'
+import type { KeySource } from './input.js'
 import type { JobKey } from './job.js'
 import { overlap, setsOptions, sourceOf } from './store-input.js'
 import { type AnyView, type KeyOfView, signatureOf, type ViewSignature } from './views.js'
@@ -137,7 +137,10 @@ export function toFolder(
  * await node.mapReduce({ job: 'word-count', input: fromFiles('texts'), output }).result()
  * console.log((await words.get('whale'))?.value) // 1
  */
-export function toKv<Target extends AnyView>(view: Target, options: ToViewOptions & ViewRange<KeyOfView<Target>>): ViewOutput
+export function toKv<Target extends AnyView>(
+  view: Target,
+  options: ToViewOptions & ViewRange<KeyOfView<Target>>,
+): ViewOutput
 /**
  * Writes the output to the store, from which `openOutput` reads it. A single conditional write makes the output visible
  * when the job succeeds.
@@ -189,7 +192,8 @@ function toView(declaration: ViewDeclaration, options: Partial<ToViewOptions> & 
       throw new InvalidArgumentError(`\`${unset}\` is undefined: to replace the whole view, leave it out`)
     return rememberOptions(output, options)
   }
-  if (mode === 'merge') throw new InvalidArgumentError("A range says which keys are deleted, so it needs `mode: 'replace'`")
+  if (mode === 'merge')
+    throw new InvalidArgumentError("A range says which keys are deleted, so it needs `mode: 'replace'`")
   const { from, to } = sourceOf(declaration.format.withPrefix(bounds))
   if (!overlap({ from, to })) throw new InvalidArgumentError('The range to replace is empty: check its bounds')
   return rememberOptions({ ...output, range: { from, to } }, options)

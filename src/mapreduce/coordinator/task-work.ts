@@ -96,7 +96,8 @@ export function mapWork({ job, records, splitPoints, plan }: JobState, task: Map
 
 function inputOf(split: Split): MapWork['input'] {
   if (split.kind === 'part') return { kind: 'part' }
-  if (split.kind === 'held') return { kind: 'split', length: split.length, ...(split.isInObjects && { isInObjects: true }) }
+  if (split.kind === 'held')
+    return { kind: 'split', length: split.length, ...(split.isInObjects && { isInObjects: true }) }
   const { range, maxBytes, prefixBytes, shard } = split
   const { from, to } = range
   return prefixBytes === undefined

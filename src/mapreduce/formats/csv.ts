@@ -5,7 +5,9 @@
  * 1. A row becomes an object that maps the names in the header to its cells. Every cell is a string.
  * 2. A row is a record, a warning or an error, unless it is a declared comment, or empty and narrower than the header.
  */
+
 import { Buffer, isUtf8 } from 'node:buffer'
+import type { MapCells } from '../task/task-mapper.js'
 import {
   type CsvLayout,
   describeLayout,
@@ -27,6 +29,12 @@ export const version1Mark = '\x1esep='
 const blanks = Buffer.from(' \t\r\n,;|')
 /** Common labels of a totals row below a table. A job that adds it to the other rows counts everything twice. */
 const totals = /^(?:(?:grand |sub)?totals?|sum|summe|gesamt):?$/i
+
+function isTotal(cell: string): boolean {
+  // Only a cell that starts with g, s or t, in either case, can match. Testing that first is faster.
+  const initial = cell.charCodeAt(0) | 0x20
+  return (initial === 0x67 || initial === 0x73 || initial === 0x74) && totals.test(cell)
+}
 
 /** A longer row is measured before it is decoded. */
 const measuredBytes = Math.min(safeBytes, maxCells - 1)
@@ -73,7 +81,12 @@ function namesOf(cells: readonly string[]): string[] {
 }
 
 /** Without a layout, the entry is a whole file or a piece of protocol 1. */
-export async function readCsv(entry: Entry, known: CsvPieceLayout | undefined, map: MapRecord): Promise<void> {
+export async function readCsv(
+  entry: Entry,
+  known: CsvPieceLayout | undefined,
+  map: MapRecord,
+  mapCells?: MapCells,
+): Promise<void> {
   if (known === undefined && entry.text.every((byte) => blanks.includes(byte))) return
   const layout = known ?? readVersion1Preamble(entry) ?? detectLayout(entry.text)
   const problem = entry.findInvalidText()
@@ -89,7 +102,7 @@ export async function readCsv(entry: Entry, known: CsvPieceLayout | undefined, m
     keepsLineBreaks ? { ...layout, keepsLineBreaks } : layout,
     layout.header.length,
   )
-  const rows = new RowValues(entry, layout)
+  const rows = new RowValues(entry, layout, mapCells)
   for (reader.end = layout.rowsStart ?? 0; reader.end < entry.text.length; )
     await mapRows(entry, layout, reader, rows, map)
 }
@@ -102,6 +115,7 @@ function mapRows(entry: Entry, layout: CsvLayout, reader: RowReader, rows: RowVa
     const kind = reader.read(start)
     if (kind !== 'data' && !reportKind(entry, layout, kind, reader.row)) continue
     if (reader.end - start > measuredBytes && !rows.fits(reader.row, reader.end - start)) continue
+    if (rows.passAsCells(reader.row)) continue
     const value = rows.valueOf(reader.row)
     if (value === undefined) continue
     let stop = reader.end
@@ -158,14 +172,17 @@ class RowValues {
   readonly #header: readonly string[]
   readonly #headerNames: ReadonlySet<string>
   readonly #headerHashes = new Uint8Array(2 ** 11)
+  readonly #mapCells: MapCells | undefined
+  readonly #cells: string[] = []
 
-  constructor(entry: Entry, layout: CsvLayout) {
+  constructor(entry: Entry, layout: CsvLayout, mapCells: MapCells | undefined) {
     this.#entry = entry
     this.#layout = layout
     const names = namesOf(layout.header)
     const selected = entry.options.fields?.map((field) => names.indexOf(field))
     this.#names = names
     this.#columns = selected === undefined || selected.includes(-1) ? [...names.keys()] : selected
+    this.#mapCells = selected?.every((index) => layout.header[index]) ? mapCells : undefined
     this.#header = (layout.replacedHeader ?? layout.header).map(asName)
     this.#headerNames = new Set(this.#header.map((name) => name.toLowerCase()))
     for (const name of this.#header)
@@ -189,6 +206,19 @@ class RowValues {
           : heapExcess(subject, bytes + 160 * extra)
     if (excess !== undefined) this.#entry.reject(excess)
     return excess === undefined
+  }
+
+  /** Passes a row on without creating a record, if `valueOf` would have nothing to report. Returns whether it did. */
+  passAsCells(row: RowParser): boolean {
+    const entry = this.#entry
+    if (this.#mapCells === undefined || entry.records === 0 || row.count !== this.#layout.header.length) return false
+    const first = row.cell(0)
+    if (first === '' || this.#headerHashes[hashOf(first)] === 1 || first[0] === '#' || isTotal(first)) return false
+    const columns = this.#columns
+    for (let at = 0; at < columns.length; at++) this.#cells[at] = row.cell(columns[at]!)
+    entry.records++
+    this.#mapCells(this.#cells, entry)
+    return true
   }
 
   /** Returns undefined for a row that is not a record. */
@@ -228,10 +258,7 @@ class RowValues {
         return undefined
       }
     }
-    // Only a cell that starts with g, s or t, in either case, can match. Testing that first is faster.
-    const initial = first.charCodeAt(0) | 0x20
-    if ((initial === 0x67 || initial === 0x73 || initial === 0x74) && totals.test(first))
-      entry.warn('the row looks like a total of other rows: it is read like any other row')
+    if (isTotal(first)) entry.warn('the row looks like a total of other rows: it is read like any other row')
     else if (first.startsWith('# ') && comment === undefined && header.length > 1)
       entry.warn("the row looks like a comment, but has the header's width: to skip it, set `comment: '#'`")
     return value

@@ -18,6 +18,7 @@ import { Reader } from '../../base/codec.js'
 import { ByteBuilder, copyBytes } from '../../base/values/byte-builder.js'
 import type { RecordKind } from '../api/data-formats.js'
 import type { AnyJob, InputRecord } from '../api/job.js'
+import type { MapCells } from '../task/task-mapper.js'
 import { readCsv } from './csv.js'
 import { type DataFormat, detectFormat, detectValueFormat, isParquet } from './detect-format.js'
 import { Entry, invalidRecord, type ReadOptions } from './entry.js'
@@ -58,6 +59,7 @@ export function readOptionsOf({ input, exactNumbers, fields }: AnyJob, params: u
 /** The source of a map task's records. */
 export type RecordSource = Pick<RecordReader, 'each' | 'positionOf' | 'records' | 'maySkip'> & {
   readonly guesses?: string | undefined
+  mapCells?: MapCells | undefined
 }
 
 const nameOf = (format: string): string => (format === 'parquet' ? 'Parquet' : format.toUpperCase())
@@ -75,6 +77,8 @@ export class RecordReader {
   records = 0
   /** Decides whether a line or row that cannot be parsed is skipped. If it returns false, the error is thrown. */
   maySkip: (error: unknown) => boolean = () => false
+  /** If set, it gets most rows of CSV in place of `map`. */
+  mapCells: MapCells | undefined
 
   /** `warn` receives warnings about input that was read, but may not have been read as intended. */
   constructor(split: Uint8Array, kind: RecordKind, warn: (text: string) => void = () => {}, options: ReadOptions = {}) {
@@ -133,7 +137,7 @@ export class RecordReader {
       const { layout, attachment } = piece
       this.#requireFormat(layout.format)
       if (layout.format === 'parquet') return readParquet(entry, attachment, map)
-      return layout.format === 'csv' ? readCsv(entry, layout, mapRow) : readJson(entry, layout, mapRow)
+      return layout.format === 'csv' ? readCsv(entry, layout, mapRow, this.mapCells) : readJson(entry, layout, mapRow)
     }
     if (entry.offset === 0) {
       entry.text = Buffer.alloc(0)
@@ -148,7 +152,7 @@ export class RecordReader {
     if (kind === 'lines') return readLines(entry, map)
     const format = this.#formatOf(entry)
     if (entry.text.length > 0) this.#requireFormat(format)
-    if (format === 'csv') return readCsv(entry, undefined, mapRow)
+    if (format === 'csv') return readCsv(entry, undefined, mapRow, this.mapCells)
     return readJson(entry, { shape: kind === 'json' || entry.offset > 0 ? 'values' : 'file' }, mapRow)
   }
 

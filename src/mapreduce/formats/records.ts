@@ -1,9 +1,9 @@
 /** The records that readers pass to `map`. */
 
-import { refusingFields } from '../task/mistakes.js'
 import { Buffer, isAscii } from 'node:buffer'
 import { InvalidArgumentError } from '../../base/errors.js'
 import type { InputRecord } from '../api/job.js'
+import { refusingFields } from '../task/mistakes.js'
 import { heapExcess, safeBytes, stringBytes } from './record-size.js'
 import { toUtf8 } from './text-files.js'
 
@@ -96,5 +96,8 @@ function decodeText(bytes: Buffer, start: number, end: number): string {
 /** Makes `record.total` throw if `record.value.total` is meant. The optional properties of records do not get that far. */
 export function refuseFieldsOfValue({ prototype }: { prototype: InputRecord }): void {
   for (const name of ['source', 'isDecoded', 'isCsv']) Object.defineProperty(prototype, name, { writable: true })
-  Object.setPrototypeOf(prototype, refusingFields({}, (record) => record))
+  Object.setPrototypeOf(
+    prototype,
+    refusingFields({}, (record) => record),
+  )
 }

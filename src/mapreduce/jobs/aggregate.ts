@@ -2,9 +2,11 @@
  * The built-in job `aggregate` groups records by some columns and summarizes others, like `GROUP BY` in SQL. Its parts
  * are in the directory of the same name.
  */
+
 import type { AggregateParams, AggregateRow } from '../api/aggregate-params.js'
 import { defineJob, type TaskContext } from '../api/job.js'
 import { asTable } from '../task/table-format.js'
+import { withMapper } from '../task/task-mapper.js'
 import { partitionOf } from './aggregate/group-keys.js'
 import { Mapper } from './aggregate/mapper.js'
 import { queryOf } from './aggregate/query.js'
@@ -22,6 +24,7 @@ export default defineJob<string, Summary, AggregateRow, AggregateParams>({
   fields: (params) => [...queryOf(params).inputs],
   unordered: true,
   map: (record, context) => mapperOf(context).map(record, context.emit),
+  ...withMapper<Summary, AggregateParams>((context) => mapperOf(context).holdGroups(context.emit)),
   combine: merge,
   partition: partitionOf,
   reduce: (key, summaries, context) => reducerOf(context).reduce(key, summaries, context.emit),

@@ -14,6 +14,9 @@ import { type Finding, listColumns, maxListedColumns, report } from '../api/colu
 import type { InputRecord, TaskContext } from '../api/job.js'
 import { excerptOf } from '../formats/records.js'
 
+/** The record or the file that a cell comes from. */
+export type CellSource = Pick<InputRecord, 'key'>
+
 export class Column {
   readonly name: string
   readonly #context: TaskContext
@@ -41,7 +44,7 @@ export class Column {
   }
 
   /** Reports a finding once per task, with the cell that shows it. */
-  report(finding: Finding, record?: InputRecord, cell?: unknown): void {
+  report(finding: Finding, record?: CellSource, cell?: unknown): void {
     if (this.#reported.has(finding)) return
     this.#reported.add(finding)
     const shown = JSON.stringify(cellText(cell).slice(0, 50))

@@ -169,7 +169,9 @@ export class ObjectSink implements Sink {
       const running = new Set(written.filter(({ isPart }) => !isPart).map(({ writer }) => writer))
       const found = await this.#bucket.get(this.#prefix + successName, signal)
       const listed = new Set(found && parseSuccess(`${found.body}`)?.files.map(({ name }) => name))
-      await this.#delete(written.filter((each) => isSelected(each) && !running.has(each.writer) && !listed.has(each.name)))
+      await this.#delete(
+        written.filter((each) => isSelected(each) && !running.has(each.writer) && !listed.has(each.name)),
+      )
       return []
     } catch (error) {
       return [`${this.#url} may keep parts that _SUCCESS does not list, and that do not count: ${messageOf(error)}`]
@@ -178,7 +180,9 @@ export class ObjectSink implements Sink {
 
   async #delete(objects: readonly { readonly name: string }[]): Promise<void> {
     const queue = new PQueue({ concurrency: maxConcurrentDeletes })
-    const deletes = objects.map(({ name }) => queue.add(() => this.#bucket.delete(this.#prefix + name, this.#uncancelled)))
+    const deletes = objects.map(({ name }) =>
+      queue.add(() => this.#bucket.delete(this.#prefix + name, this.#uncancelled)),
+    )
     await Promise.all(deletes).finally(() => queue.clear())
   }
 

@@ -20,5 +20,7 @@ export interface WrittenObject {
 /** Returns undefined for any other name. */
 export function parseObjectName(name: string): WrittenObject | undefined {
   const [, part, writer, jobId, epoch] = /^(?:(part-\d+)|_RUNNING)-(([\da-f]{32})-(\d+))$/.exec(name) ?? []
-  return writer === undefined ? undefined : { name, isPart: part !== undefined, writer, jobId: jobId!, epoch: Number(epoch) }
+  return writer === undefined
+    ? undefined
+    : { name, isPart: part !== undefined, writer, jobId: jobId!, epoch: Number(epoch) }
 }

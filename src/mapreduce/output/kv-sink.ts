@@ -10,7 +10,7 @@
 import { mkdir, readFile, rm, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import PQueue from 'p-queue'
-import { toBytes } from '../../base/bytes.js'
+import { toBytes, toLatin1 } from '../../base/bytes.js'
 import { messageOf, OutcomeUnknownError } from '../../base/errors.js'
 import { isTransient, retry } from '../../base/retry.js'
 import { JobFailedError } from '../api/errors.js'
@@ -19,10 +19,11 @@ import { storeRetry } from '../util/store-retry.js'
 import { checkForeignKeys, deleteGeneration, deletePairs, generationPrefix, sweepGenerations } from './generations.js'
 import { readManifest } from './manifest.js'
 import { OutputLock, type OutputLockOptions } from './output-lock.js'
-import { readPairs } from './pair-file.js'
+import { type Pair, readPairBatches } from './pair-file.js'
 import type { Sink } from './sink.js'
 
-const maxWritesInFlight = 64
+const pairsPerRound = 1024
+const maxRoundsInFlight = 2
 const revokeTimeoutMs = 10_000
 const markerName = 'output-prefix'
 
@@ -38,7 +39,7 @@ export class KvSink implements Sink {
   readonly #directory: string
   readonly #keys: 'text' | 'bytes'
   readonly #jobId: string
-  readonly #writes = new PQueue({ concurrency: maxWritesInFlight })
+  readonly #writes = new PQueue({ concurrency: maxRoundsInFlight })
   readonly #isContinued: boolean
   readonly #hasStartedOver: boolean
   #lock: OutputLock | undefined
@@ -126,36 +127,31 @@ export class KvSink implements Sink {
   async accept(_part: number, path: string, info: PartInfo, signal: AbortSignal): Promise<void> {
     const { prefix, generation } = this.#lockOptions
     const base = generationPrefix(prefix, generation)
-    const inFlight = new Map<string, Promise<void>>()
-    let failure: unknown
-    for await (const pair of readPairs(path)) {
-      this.#requireLock()
-      signal.throwIfAborted()
-      if (failure !== undefined) break
-      const key = Buffer.concat([base, pair.key])
-      const name = key.toString('latin1')
-      // A later write of a key must not overtake an earlier one.
-      await inFlight.get(name)
-      await this.#writes.onSizeLessThan(maxWritesInFlight)
-      const write = this.#writes
-        .add(() => this.#put(key, pair.value, signal))
-        .catch((error) => {
-          failure ??= error
-        })
-        .finally(() => inFlight.delete(name)) as Promise<void>
-      inFlight.set(name, write)
-    }
-    await Promise.all(inFlight.values())
-    if (failure !== undefined) throw failure
+    for await (const pairs of readPairBatches(path))
+      for (let at = 0; at < pairs.length; at += pairsPerRound) {
+        // Of two values of a key, the later one counts.
+        const latest = new Map(pairs.slice(at, at + pairsPerRound).map((pair) => [toLatin1(pair.key), pair]))
+        await this.#writes.add(() => this.#putAll(base, [...latest.values()], signal))
+      }
     this.#pairs += info.pairs
     this.#bytes += info.bytes
     await rm(path)
   }
 
-  /** Writing the same pair twice has no visible effect, so a write with an unknown outcome is retried. */
-  async #put(key: Uint8Array, value: Uint8Array, signal: AbortSignal): Promise<void> {
+  /**
+   * Puts that start in one tick share their requests and log entries. Writing the same pair twice has no visible effect,
+   * so a write with an unknown outcome is retried.
+   */
+  async #putAll(base: Uint8Array, pairs: readonly Pair[], signal: AbortSignal): Promise<void> {
     const { kv, runtime } = this.#lockOptions
-    await retry({ ...storeRetry, runtime, signal }, () => kv.put(key, value, { signal }))
+    let pending = pairs
+    await retry({ ...storeRetry, runtime, signal }, async () => {
+      this.#requireLock()
+      signal.throwIfAborted()
+      const results = await Promise.allSettled(pending.map(({ key, value }) => kv.put(Buffer.concat([base, key]), value, { signal })))
+      pending = pending.filter((_, at) => results[at]!.status === 'rejected')
+      for (const result of results) if (result.status === 'rejected') throw result.reason
+    })
   }
 
   async commit(signal: AbortSignal): Promise<KvResult> {

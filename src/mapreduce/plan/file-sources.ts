@@ -136,7 +136,10 @@ async function rejectInside(
 }
 
 export const cyclicInput = (path: string) =>
-  new InvalidArgumentError(`The input ${path} is inside the output directory: a job cannot read its own output`, 'CYCLIC_INPUT')
+  new InvalidArgumentError(
+    `The input ${path} is inside the output directory: a job cannot read its own output`,
+    'CYCLIC_INPUT',
+  )
 
 async function collect(
   fs: FileSystem,

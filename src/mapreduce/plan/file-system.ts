@@ -4,8 +4,9 @@
  *
  * Invariant: a path that does not exist is reported with the code `ENOENT`.
  */
-import { resolve } from 'node:path'
+
 import * as fs from 'node:fs/promises'
+import { resolve } from 'node:path'
 
 export interface FileKind {
   isFile(): boolean

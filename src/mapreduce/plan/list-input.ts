@@ -73,7 +73,11 @@ async function listUrl(url: string, { open, signal, records, output }: ListOptio
     }
   } catch (cause) {
     if (!(cause instanceof InvalidArgumentError)) throw cause
-    throw new InvalidArgumentError(cause.message.replace(' /', () => ` ${origin}/`), cause.code, { cause })
+    throw new InvalidArgumentError(
+      cause.message.replace(' /', () => ` ${origin}/`),
+      cause.code,
+      { cause },
+    )
   }
   return files
 }

@@ -12,18 +12,18 @@
  *    taken over or resumed keeps its plan.
  */
 
-import { forOwnJobs, type JobStorageOptions } from '../api/job-storage.js'
-import { checkScheme, ObjectAccess } from '../objects/object-access.js'
-import { ObjectFiles } from '../objects/object-files.js'
 import { createHash } from 'node:crypto'
 import { stat } from 'node:fs/promises'
 import { InvalidArgumentError, RefusedError } from '../../base/errors.js'
 import { jobProtocolVersion } from '../../base/protocol.js'
 import type { CsvOptions, InputFormat } from '../api/input.js'
+import { forOwnJobs, type JobStorageOptions } from '../api/job-storage.js'
 import { limits, maxLatestFiles } from '../api/limits.js'
 import { chooseFormat, detectFormat, detectionBytes } from '../formats/detect-format.js'
 import { maxRecordBytes } from '../formats/long-line.js'
 import type { FilePiece } from '../formats/preamble.js'
+import { checkScheme, ObjectAccess } from '../objects/object-access.js'
+import { ObjectFiles } from '../objects/object-files.js'
 import { TimeSlice } from '../util/time-slice.js'
 import { unreadable } from './file-access.js'
 import type { FileSource, FileState } from './file-sources.js'

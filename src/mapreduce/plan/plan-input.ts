@@ -52,7 +52,14 @@ async function planSource(context: PlanContext, options: PlanOptions, earlier?: 
   switch (input.kind) {
     case 'files': {
       const outputDirectory = output.kind === 'folder' ? output.path : undefined
-      const fileOptions: FileOptions = { ...input, latest: earlier?.latest, earlierDigest: earlier?.digest, directory, jobStorage, cwd: job.cwd }
+      const fileOptions: FileOptions = {
+        ...input,
+        latest: earlier?.latest,
+        earlierDigest: earlier?.digest,
+        directory,
+        jobStorage,
+        cwd: job.cwd,
+      }
       const plan = await planFiles(input.paths, outputDirectory, options, fileOptions).catch((error) => {
         // A read that the job has aborted is not the input's fault.
         throw options.signal.reason ?? error

@@ -8,13 +8,14 @@
  * 2. A job therefore cannot reveal the contents of another node's files: a coordinator that knows the digest already
  *    has the bytes. An object is read in its planned version, and only if the node allows jobs to use it.
  */
-import { UnavailableError } from '../../base/errors.js'
-import type { ObjectAccess } from '../objects/object-access.js'
+
 import { createHash } from 'node:crypto'
 import { closeSync, fstatSync, openSync, readSync } from 'node:fs'
 import { isAbsolute, resolve } from 'node:path'
+import { UnavailableError } from '../../base/errors.js'
 import { entryHeader } from '../formats/entries.js'
 import { countLineEnds } from '../formats/record-position.js'
+import type { ObjectAccess } from '../objects/object-access.js'
 import { changed, isMissing, unreadable } from './file-access.js'
 import type { FileState } from './file-sources.js'
 import { chunksOf, openFile, readOnly } from './file-system.js'
@@ -65,7 +66,9 @@ export async function digestOf(split: HeldSplit): Promise<Uint8Array> {
 /** Allocates a split and writes its headers. Returns it with the space for the content of each piece. */
 function layOut(pieces: SplitFiles['pieces']) {
   const headers = pieces.map(headerOf)
-  const bytes = Buffer.allocUnsafeSlow(pieces.reduce((sum, { length }, index) => sum + headers[index]!.length + length, 0))
+  const bytes = Buffer.allocUnsafeSlow(
+    pieces.reduce((sum, { length }, index) => sum + headers[index]!.length + length, 0),
+  )
   let end = 0
   const spaces = pieces.map((piece, index) => {
     bytes.set(headers[index]!, end)
@@ -75,7 +78,11 @@ function layOut(pieces: SplitFiles['pieces']) {
   return { bytes, spaces }
 }
 
-export async function readSplitObjects({ pieces }: SplitFiles, access: ObjectAccess, signal: AbortSignal): Promise<Uint8Array<ArrayBuffer>> {
+export async function readSplitObjects(
+  { pieces }: SplitFiles,
+  access: ObjectAccess,
+  signal: AbortSignal,
+): Promise<Uint8Array<ArrayBuffer>> {
   const { bytes, spaces } = layOut(pieces)
   const read = async ({ piece: { path, etag = '', start }, into }: (typeof spaces)[number]) => {
     const { bucket, key } = await access.locate(path)

@@ -89,7 +89,12 @@ const spec = fields({
     folder: fields({ path, overwrite: flag, format: optional(choice('text', 'tsv', 'json', 'csv')) }),
     kv: fields({ prefix: bytes(maxKeyBytes), overwrite: flag }),
     array: fields({ maxBytes: integer() }),
-    view: fields({ prefix: bytes(maxKeyBytes), view: viewSignature, mode: choice('merge', 'replace'), range: trailing(fields({ from: bytes(maxKeyBytes), to: optional(bytes(maxKeyBytes)) })) }),
+    view: fields({
+      prefix: bytes(maxKeyBytes),
+      view: viewSignature,
+      mode: choice('merge', 'replace'),
+      range: trailing(fields({ from: bytes(maxKeyBytes), to: optional(bytes(maxKeyBytes)) })),
+    }),
   }),
   splitBytes: integer(1, limits.maxSplitBytes),
   taskTimeoutMs: integer(1),

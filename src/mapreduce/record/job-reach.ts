@@ -19,8 +19,14 @@ import { otherPeers } from '../runner-options.js'
 import { recordKey } from './job-record.js'
 import { canRunAnywhere, directoryOf, needsModule, urlsOf } from './job-spec.js'
 
-export async function canReach(context: RunnerContext, jobId: string, spec: JobSpec, signal: AbortSignal): Promise<boolean> {
+export async function canReach(
+  context: RunnerContext,
+  jobId: string,
+  spec: JobSpec,
+  signal: AbortSignal,
+): Promise<boolean> {
   const { input, output, host, cwd } = spec
+  if (input.kind === 'process') return false
   if (canRunAnywhere(spec)) return true
   const paths = input.kind === 'files' ? input.paths : []
   // Data that was read from a pipe cannot be read again.

@@ -42,7 +42,15 @@ const pieceBytes = 64 * 1024
 /** The limit on the bytes that one write rewrites only to extend their time to live. */
 const refreshBytes = 512 * 1024
 
-export type RecordKey = 'claim' | 'options' | 'history' | 'run' | 'marked' | 'end' | `end/${number}` | `journal/${string}`
+export type RecordKey =
+  | 'claim'
+  | 'options'
+  | 'history'
+  | 'run'
+  | 'marked'
+  | 'end'
+  | `end/${number}`
+  | `journal/${string}`
 
 export function recordKey(jobId: string, name: RecordKey): string {
   return `${prefix}{${jobId}}/${name}`

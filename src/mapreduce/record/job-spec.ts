@@ -7,9 +7,9 @@
 import { resolve } from 'node:path'
 import { toBytes } from '../../base/bytes.js'
 import { hostName } from '../../base/host-name.js'
+import { isUrl } from '../../base/urls.js'
 import type { CheckedOptions } from '../api/job-options.js'
 import { isOnlyInProcess } from '../api/job-options.js'
-import { isUrl } from '../../base/urls.js'
 import type { JobSpec } from '../protocol/record-messages.js'
 
 export function specOf({ input, output, engine: _engine, signal: _signal, ...job }: CheckedOptions): JobSpec {
@@ -68,7 +68,9 @@ type Places = Pick<CheckedOptions | JobSpec, 'input' | 'output'>
 
 /** The URLs among a job's inputs, followed by that of its output. */
 export function urlsOf({ input, output }: Places): string[] {
-  return [...(input.kind === 'files' ? input.paths : []), ...(output.kind === 'folder' ? [output.path] : [])].filter(isUrl)
+  return [...(input.kind === 'files' ? input.paths : []), ...(output.kind === 'folder' ? [output.path] : [])].filter(
+    isUrl,
+  )
 }
 
 /** The path of a job's output, if that is a local directory. */

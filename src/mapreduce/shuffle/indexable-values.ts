@@ -29,7 +29,9 @@ export abstract class IndexableValues<Value> implements IterableIterator<Value> 
 
   next(): IteratorResult<Value, undefined> {
     const all = this.#all
-    const next = all ? ({ done: this.#position >= all.length, value: all[this.#position] } as IteratorResult<Value, undefined>) : this.read()
+    const next = all
+      ? ({ done: this.#position >= all.length, value: all[this.#position] } as IteratorResult<Value, undefined>)
+      : this.read()
     if (next.done) this.#isRead = true
     else this.#position++
     return next

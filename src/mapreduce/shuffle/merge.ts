@@ -8,11 +8,12 @@
  * 3. At most `maxFanIn` runs are open at a time. If there are more, they are first merged into longer runs. Only
  *    adjacent runs are merged, which preserves invariant 2.
  */
-import { IndexableValues } from './indexable-values.js'
+
 import { closeSync, openSync, writeSync } from 'node:fs'
 import { crc32 } from 'node:zlib'
 import { ByteBuilder } from '../../base/values/byte-builder.js'
 import type { RawText } from '../../base/values/raw-text.js'
+import { IndexableValues } from './indexable-values.js'
 import { noOrigin, OriginMerge, writeOrigin } from './origins.js'
 import { RunReader, type RunSource } from './run-reader.js'
 

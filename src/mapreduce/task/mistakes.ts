@@ -26,6 +26,15 @@ export function refusingFields<Target extends object>(
   })
 }
 
+/** Throws if `map` has returned a pair or a list of pairs, and has no parameter through which it could emit them. */
+export function checkMapResult({ map }: AnyJob, result: unknown): void {
+  if (map.length !== 1 || typeof result !== 'object' || result === null) return
+  const isPair = (item: unknown) => (Array.isArray(item) ? item.length === 2 : Object.keys(item ?? 0).join() === 'key,value')
+  const hasPairs = isPair(result) || (Array.isArray(result) && isPair(result[0]))
+  if (hasPairs && !/emit|arguments|\.\.\.\w+\)|native code/.test(String(map)))
+    throw new InvalidArgumentError('the result of map is ignored: write map(record, { emit }), and call emit', 'INVALID_JOB')
+}
+
 /** Call it if `reduce` has had keys, and no output. Throws if its code could never have any. */
 export function checkSilentReduce({ reduce }: AnyJob): void {
   const code = String(reduce)

@@ -3,7 +3,7 @@
  *
  * Invariant: a pair that the format cannot carry is refused before any part of it is written.
  */
-import { checkJsonLoss } from './mistakes.js'
+
 import { asBuffer, fromLatin1, isBytes, toLatin1 } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
@@ -16,6 +16,7 @@ import type { OutputFormat } from '../api/data-formats.js'
 import type { AnyJob, JobKey } from '../api/job.js'
 import { keyTooLarge, maxKeyBytes } from '../shuffle/buffered-pairs.js'
 import { requireKey } from '../shuffle/map-buffer.js'
+import { checkJsonLoss } from './mistakes.js'
 import type { TaskOutput } from './task-output.js'
 
 export type Emit = (key: JobKey, value: unknown) => void
@@ -108,7 +109,11 @@ interface EntryOptions {
 }
 
 /** Writes pairs as the keys and values that a view would store. A single part needs no array. */
-export function entryWriter(format: ViewFormat<unknown, unknown>, output: TaskOutput, { partsOf, warn }: EntryOptions): Emit {
+export function entryWriter(
+  format: ViewFormat<unknown, unknown>,
+  output: TaskOutput,
+  { partsOf, warn }: EntryOptions,
+): Emit {
   const write = pairWriter({ keys: format.hasParts ? 'bytes' : 'text' }, output)
   const { codec, hasSchema } = format.describeCodec()
   const toParts = (key: JobKey, value: unknown): unknown[] => {

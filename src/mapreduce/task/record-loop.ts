@@ -7,7 +7,6 @@
  * 2. A task may skip as many records as the whole job may. The coordinator enforces the limit on the total.
  */
 
-import { refusingFields } from './mistakes.js'
 import { messageOf, QuorateError } from '../../base/errors.js'
 import { checkSurplus } from '../../base/surplus-arguments.js'
 import { checkedCopy } from '../../base/values/value-check.js'
@@ -15,6 +14,8 @@ import { skippedCounter } from '../api/counters.js'
 import type { AnyJob, InputRecord, JobKey, MapContext } from '../api/job.js'
 import type { RecordSource } from '../formats/entries.js'
 import { requireKey } from '../shuffle/map-buffer.js'
+import { checkMapResult, refusingFields } from './mistakes.js'
+import { mapperOf, type TaskMapper } from './task-mapper.js'
 
 /** A task warns about this many skipped records, and only counts the rest. */
 const maxWarnings = 5
@@ -32,25 +33,39 @@ export class RecordLoop {
   #records: RecordSource | undefined
   #current: InputRecord | undefined
   #skipped = 0
+  readonly #mapper: TaskMapper | undefined
   /** The `this` of `map`, which in MongoDB is the document. */
   readonly #self: AnyJob
 
   constructor(options: RecordLoopOptions) {
     this.#options = options
+    this.#mapper = options.skipBadRecords === 0 ? mapperOf(options.job, options.context) : undefined
     this.#self = refusingFields(options.job, () => this.#current)
   }
 
-  /** Maps all records of a source, and resolves to the last one. */
+  /** Maps all records of a source, and resolves to the last one that `map` has got. */
   async run(records: RecordSource, beforeMap?: (record: InputRecord) => void): Promise<InputRecord | undefined> {
     const { job, context, skipBadRecords } = this.#options
     this.#records = records
     records.maySkip = (error) => this.#skip(undefined, error)
+    const mapper = this.#mapper
+    records.mapCells = mapper?.mapCells
     await records.each((record) => {
       // This comes before `#current` is updated, because an error from it concerns the previous record.
       beforeMap?.(record)
       this.#current = record
-      return skipBadRecords === 0 ? job.map.call(this.#self, record, context) : this.#mapOrSkip(record)
+      if (mapper !== undefined) {
+        mapper.map(record)
+        // The reader has the position of a row that is passed as cells.
+        this.#current = undefined
+        return
+      }
+      if (skipBadRecords > 0) return this.#mapOrSkip(record)
+      const result = job.map.call(this.#self, record, context)
+      if (result !== undefined) checkMapResult(job, result)
+      return result
     })
+    mapper?.flush()
     const last = this.#current
     this.#current = undefined
     return last
@@ -87,9 +102,10 @@ export class RecordLoop {
       pending.push([typeof key === 'string' ? key : Uint8Array.prototype.slice.call(key), checkedCopy(value, key)])
     }
     try {
-      await job.map.call(this.#self, record, { ...context, emit })
+      checkMapResult(job, await job.map.call(this.#self, record, { ...context, emit }))
     } catch (error) {
-      if (!this.#skip(record, error)) throw error
+      // A mistake in the job makes every record look bad.
+      if ((error as QuorateError | undefined)?.code === 'INVALID_JOB' || !this.#skip(record, error)) throw error
       return
     }
     isDone = true

@@ -8,7 +8,6 @@
  * 3. An error in user code is reported with the record or key at which it occurred.
  */
 
-import { checkSilentReduce } from './mistakes.js'
 import { openSync } from 'node:fs'
 import { join } from 'node:path'
 import { asBuffer, isBytes } from '../../base/bytes.js'
@@ -30,6 +29,7 @@ import { SortedGroups } from '../shuffle/sorted-values.js'
 import { StrayWork, warnOfLateEmit } from '../shuffle/stray-work.js'
 import { groupsOf, reduceGroups } from './group-loop.js'
 import { formatOf, parsesBytes, type ViewReference } from './job-views.js'
+import { checkSilentReduce } from './mistakes.js'
 import { type Emit, entryWriter, lineWriter, pairWriter } from './pair-writers.js'
 import { RecordLoop } from './record-loop.js'
 import { keyPartsOf, startTable } from './table-format.js'

@@ -7,7 +7,7 @@
  *    the order of the puts cannot violate a unique index.
  * 3. Memory is bounded, because the output is sorted on disk and compared with the view in key order.
  */
-import { findOverlappingIndex } from './overlapping-index.js'
+
 import { asBuffer, fromLatin1, toLatin1 } from '../../base/bytes.js'
 import { bytesToValue } from '../../base/values/value-codec.js'
 import type { ExtendedKV } from '../../kv/extended-kv.js'
@@ -22,6 +22,7 @@ import { track } from '../../kv/views/index-maintenance.js'
 import { type IndexDeclaration, IndexSet } from '../../kv/views/index-set.js'
 import type { ViewOutput } from '../api/output.js'
 import { readPairs } from '../output/pair-file.js'
+import { findOverlappingIndex } from './overlapping-index.js'
 import { PairSorter } from './pair-sorter.js'
 
 /** The size of a page of the view, and of a transaction. Each `bytesPerKey` of a value count as one more key. */
@@ -61,7 +62,12 @@ export class ViewWriter {
   /** The entries that the unique indexes will have after the write, by index and position. */
   #uniqueEntries: PairSorter<UniqueEntry> | undefined
 
-  constructor(kv: ExtendedKV, { prefix, view, mode, range }: ViewOutput, declared: ViewDeclaration | undefined, retry: Retry) {
+  constructor(
+    kv: ExtendedKV,
+    { prefix, view, mode, range }: ViewOutput,
+    declared: ViewDeclaration | undefined,
+    retry: Retry,
+  ) {
     const format = new ViewFormat(asBuffer(prefix).toString(), declared?.format.values ?? 'text', view.hasParts)
     this.#kv = kv
     this.#indexes = new IndexSet(kv, format, declared?.indexes ?? [])

@@ -6,11 +6,12 @@
  * 1. The input is fetched only once a process is free for the task.
  * 2. Every error becomes an outcome. If the cause is an unavailable map output, the outcome names that map.
  */
+
+import { InvalidArgumentError, messageOf, QuorateError } from '../../base/errors.js'
 import { warningPrefix } from '../api/counters.js'
+import type { RunnerContext } from '../api/runner-context.js'
 import { ObjectAccess } from '../objects/object-access.js'
 import { readSplitObjects } from '../plan/split-files.js'
-import { InvalidArgumentError, messageOf, QuorateError } from '../../base/errors.js'
-import type { RunnerContext } from '../api/runner-context.js'
 import type { SplitFiles } from '../plan/splits.js'
 import { Method } from '../protocol/methods.js'
 import {
@@ -105,7 +106,10 @@ export class WorkerAttempt {
       ...result,
       next: this.#next,
       segments: segments.map(({ index }) => index),
-      ...totalsOf({ ...response.result, counters: { ...result.counters, ...this.#warnings } }, work.input.kind === 'split' ? work.input.length : this.#scannedBytes),
+      ...totalsOf(
+        { ...response.result, counters: { ...result.counters, ...this.#warnings } },
+        work.input.kind === 'split' ? work.input.length : this.#scannedBytes,
+      ),
       shuffledBytes: work.before && bytesOf(work.before.runs),
     }
   }

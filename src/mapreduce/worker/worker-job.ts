@@ -12,7 +12,6 @@
  * 6. A copy is either complete or leaves nothing behind. No copy is in flight once another coordinator has taken over.
  */
 
-import type { ObjectAccess } from '../objects/object-access.js'
 import { createHash } from 'node:crypto'
 import { rm } from 'node:fs/promises'
 import { warnOfFailure } from '../../base/background.js'
@@ -20,6 +19,7 @@ import { QuorateError } from '../../base/errors.js'
 import { sharedController } from '../../base/signals.js'
 import { valueToBytes } from '../../base/values/value-codec.js'
 import type { Sender } from '../../transport/rpc/messenger.js'
+import type { ObjectAccess } from '../objects/object-access.js'
 import { type HeldAttempt, maxConcurrentCopies } from '../protocol/record-messages.js'
 import type { MapWork, Outcome } from '../protocol/task-messages.js'
 import { collect } from './collect.js'

@@ -6,26 +6,26 @@
  * 2. As in SQL, a null meets no comparison. An empty operand tests for null.
  * 3. A comparison that cannot mean what it says is an error, or a finding that becomes a warning (column-findings.ts).
  */
-import { looseMatch, unquotedOrder } from './doubts.js'
+
 import { InvalidArgumentError } from '../../../base/errors.js'
 import { quote } from '../../../base/values/raw-text.js'
 import type { ValueKind } from '../../api/column-findings.js'
-import type { InputRecord } from '../../api/job.js'
 import type { RowRecord } from '../../formats/parquet.js'
 import { type DecimalMark, readingsOf, readingWith } from '../../util/number-text.js'
-import { cellText, readableText } from '../column.js'
+import { type CellSource, cellText, readableText } from '../column.js'
 import { add, type Decimal, parseDecimal } from './decimal.js'
+import { looseMatch, unquotedOrder } from './doubts.js'
 import type { NumberColumn } from './number-column.js'
 import { isTime, sortsLike, timeOrder } from './times.js'
 
 export interface Condition {
   readonly column: string
   /** Tests a cell, which is null if it is empty or missing. */
-  test(cell: unknown, column: NumberColumn, record: InputRecord): boolean
+  test(cell: unknown, column: NumberColumn, record: CellSource): boolean
 }
 
 /** Orders a cell relative to the operand. Returns undefined if the cell is a different kind of value. */
-type Compare = (cell: unknown, column: NumberColumn, record: InputRecord) => number | bigint | undefined
+type Compare = (cell: unknown, column: NumberColumn, record: CellSource) => number | bigint | undefined
 
 /** For each operator, whether it accepts a cell that is less than, equal to and greater than the operand. */
 const operators: Readonly<Record<string, readonly [boolean, boolean, boolean]>> = {
@@ -78,7 +78,7 @@ export function parseCondition(text: string, decimal: DecimalMark | undefined): 
   const matchesLoosely = isEquality && !isQuoted ? looseMatch(operand) : undefined
   const shown = JSON.stringify(operand.slice(0, 40))
   const [equal, loose] = [`equal ${shown}`, `loose ${shown}`] as const
-  const reportDoubts = (text: string, order: number | bigint, reader: NumberColumn, record: InputRecord): void => {
+  const reportDoubts = (text: string, order: number | bigint, reader: NumberColumn, record: CellSource): void => {
     if (accepts(orderWithoutQuotes?.(text) ?? order) !== accepts(order)) reader.report('quoted', record, text)
     if (matchesLoosely && Number(order) === 0) reader.report(equal)
     else if (matchesLoosely?.(text)) reader.report(loose, record, text)

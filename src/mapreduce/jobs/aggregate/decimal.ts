@@ -51,7 +51,7 @@ export function add(left: Decimal, right: Decimal): Decimal {
 }
 
 /** Returns the nearest number, or a bigint for an integer beyond 2^53 that is short enough to be an id. */
-export function toNumber([units, scale]: Decimal): number | bigint {
+export function toNumber({ 0: units, 1: scale }: Decimal): number | bigint {
   if (typeof units === 'number' && scale < powersOfTen.length) return units / powersOfTen[scale]!
   const nearest = Number(`${units}e-${scale}`)
   if (Math.abs(nearest) <= Number.MAX_SAFE_INTEGER || Math.abs(nearest) >= 1e40) return nearest

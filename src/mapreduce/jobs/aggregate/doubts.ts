@@ -8,7 +8,10 @@ import { isTime, timeOrder } from './times.js'
 const plainNumber = /^-?(?:0|[1-9]\d*)(?:\.\d+)?$/
 
 /** For a quoted time or integer, returns the order that a cell would have without the quotes, if it has one. */
-export function unquotedOrder(operand: string, isEquality: boolean): ((cell: string) => number | undefined) | undefined {
+export function unquotedOrder(
+  operand: string,
+  isEquality: boolean,
+): ((cell: string) => number | undefined) | undefined {
   if (isTime(operand)) {
     const orderOf = timeOrder(operand)
     return (cell) => orderOf(cell, () => {})
@@ -28,5 +31,6 @@ export function looseMatch(operand: string): ((cell: string) => boolean) | undef
   const parts = operand.split(/\.?\*|%/)
   // `12%` is a percentage.
   if (parts.length === 1 || /^[\d.]+ ?%$/.test(operand)) return undefined
-  return (cell) => cell.startsWith(parts[0]!) && cell.endsWith(parts.at(-1)!) && parts.every((part) => cell.includes(part))
+  return (cell) =>
+    cell.startsWith(parts[0]!) && cell.endsWith(parts.at(-1)!) && parts.every((part) => cell.includes(part))
 }

@@ -3,15 +3,20 @@
  *
  * Invariant: an empty cell, the `\N` of MySQL, a null and a missing field are all null.
  */
+
 import type { InputRecord, MapContext, TaskContext } from '../../api/job.js'
-import { cellText } from '../column.js'
+import type { TaskMapper } from '../../task/task-mapper.js'
+import { type CellSource, cellText } from '../column.js'
+import { HeldGroups } from '../held-groups.js'
 import type { Condition } from './condition.js'
 import { emptyGroup, lastKey, summaryKey, valueKey, withCell } from './group-keys.js'
 import { NumberColumn } from './number-column.js'
 import type { Query } from './query.js'
-import { emptySummary, literalBit, type Summary, setNumber } from './summary.js'
+import { addNumber, addRecord, emptySummary, literalBit, type Summary } from './summary.js'
 
 type Emit = MapContext<string, Summary>['emit']
+
+const orNull = (cell: unknown): unknown => (cell === undefined || cell === '' || cell === '\\N' ? null : cell)
 
 export class Mapper {
   readonly #query: Query
@@ -22,11 +27,15 @@ export class Mapper {
   readonly #numeric: readonly number[]
   readonly #distinct: readonly number[]
   readonly #conditions: readonly (Condition & { readonly at: number })[]
+  /** The start of each group's key. */
+  readonly #mark: string
+  #held: HeldGroups<Summary> | undefined
   #hasStarted = false
 
   constructor(query: Query, context: TaskContext) {
     const indexOf = (name: string) => query.inputs.indexOf(name)
     this.#query = query
+    this.#mark = emptyGroup(query.top !== undefined)
     this.#columns = query.inputs.map((name) => new NumberColumn(name, context, query.decimal))
     this.#by = query.by.map(indexOf)
     this.#numeric = query.numeric.map(indexOf)
@@ -36,37 +45,53 @@ export class Mapper {
 
   map(record: InputRecord, emit: Emit): void {
     // All columns are read before the filter, so that a column counts as present even if only excluded records have it.
-    for (let at = 0; at < this.#columns.length; at++) {
-      const cell = this.#columns[at]!.read(record)
-      this.#cells[at] = cell === undefined || cell === '' || cell === '\\N' ? null : cell
-    }
+    for (let at = 0; at < this.#columns.length; at++) this.#cells[at] = orNull(this.#columns[at]!.read(record))
     if (this.#matches(record)) this.#summarize(record, emit)
     // This comes last, because the pairs of a record that is skipped as bad are discarded.
     if (!this.#hasStarted) this.#start(emit)
   }
 
-  #matches(record: InputRecord): boolean {
+  /** From now on, adds records to the summaries of their groups, instead of emitting one for each. */
+  holdGroups(emit: Emit): TaskMapper {
+    const held = new HeldGroups(
+      () => emptySummary(this.#numeric.length),
+      (cells, summary) => emit(summaryKey(this.#mark + cells), summary),
+    )
+    this.#held = held
+    return {
+      map: (record) => this.map(record, emit),
+      mapCells: (cells, file) => {
+        for (let at = 0; at < cells.length; at++) this.#cells[at] = orNull(cells[at])
+        if (this.#matches(file)) this.#summarize(file, emit)
+      },
+      flush: () => held.flush(),
+    }
+  }
+
+  #matches(record: CellSource): boolean {
     for (const { at, test } of this.#conditions) if (!test(this.#cells[at], this.#columns[at]!, record)) return false
     return true
   }
 
-  #summarize(record: InputRecord, emit: Emit): void {
+  #summarize(record: CellSource, emit: Emit): void {
     const cells = this.#cells
-    const summary = emptySummary(1, this.#numeric.length)
-    let group = emptyGroup(this.#query.top !== undefined)
+    let group = ''
+    let literals = 0
     for (let index = 0; index < this.#by.length; index++) {
       const cell = cells[this.#by[index]!]
-      if (typeof cell !== 'string' && typeof cell !== 'object') summary[1] |= literalBit(index)
+      if (typeof cell !== 'string' && typeof cell !== 'object') literals |= literalBit(index)
       group = withCell(group, index, cell === null ? '' : cellText(cell))
     }
+    const summary = this.#held?.totalOf(group) ?? emptySummary(this.#numeric.length)
+    addRecord(summary, literals)
     for (let index = 0; index < this.#numeric.length; index++) {
       const at = this.#numeric[index]!
-      if (cells[at] !== null) setNumber(summary, index, this.#columns[at]!.number(cells[at], record))
+      if (cells[at] !== null) addNumber(summary, index, this.#columns[at]!.number(cells[at], record))
     }
-    emit(summaryKey(group), summary)
+    if (this.#held === undefined) emit(summaryKey(this.#mark + group), summary)
     for (let index = 0; index < this.#distinct.length; index++) {
       const cell = cells[this.#distinct[index]!]
-      if (cell !== null) emit(valueKey(group, index, cellText(cell)), [0, 0])
+      if (cell !== null) emit(valueKey(this.#mark + group, index, cellText(cell)), [0, 0])
     }
   }
 
@@ -74,7 +99,7 @@ export class Mapper {
   #start(emit: Emit): void {
     this.#hasStarted = true
     const { by, top, numeric } = this.#query
-    if (by.length === 0) emit(summaryKey(emptyGroup(top !== undefined)), emptySummary(0, numeric.length))
+    if (by.length === 0) emit(summaryKey(this.#mark), emptySummary(numeric.length))
     if (top !== undefined) emit(lastKey, [0, 0])
   }
 }

@@ -7,9 +7,9 @@
  */
 import { InvalidArgumentError } from '../../../base/errors.js'
 import { quote } from '../../../base/values/raw-text.js'
-import type { InputRecord, TaskContext } from '../../api/job.js'
+import type { TaskContext } from '../../api/job.js'
 import { type DecimalMark, readingsOf, readingWith } from '../../util/number-text.js'
-import { Column, cellText } from '../column.js'
+import { type CellSource, Column, cellText } from '../column.js'
 import { type Decimal, parseDecimal, parseShort } from './decimal.js'
 
 export class NumberColumn extends Column {
@@ -24,7 +24,7 @@ export class NumberColumn extends Column {
   }
 
   /** Converts a cell that is not null. Throws `INVALID_VALUE` if it is not a number. */
-  number(cell: unknown, record: InputRecord): Decimal {
+  number(cell: unknown, record: CellSource): Decimal {
     const number = this.tryNumber(cell, record)
     if (number !== undefined) return number
     const text = typeof cell === 'number' ? String(cell) : cellText(cell)
@@ -36,7 +36,7 @@ export class NumberColumn extends Column {
   }
 
   /** Returns undefined if the cell is not a number. */
-  tryNumber(cell: unknown, record: InputRecord): Decimal | undefined {
+  tryNumber(cell: unknown, record: CellSource): Decimal | undefined {
     if (typeof cell === 'bigint' || Number.isSafeInteger(cell)) return [cell as number | bigint, 0]
     if (typeof cell !== 'string') return Number.isFinite(cell) ? parseDecimal(String(cell)) : undefined
     const short = parseShort(cell, this.#decimal ?? '.')

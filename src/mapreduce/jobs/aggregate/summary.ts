@@ -1,6 +1,6 @@
 /**
  * The summary of some records of one group, which is what the tasks of `aggregate` exchange. It is one flat array,
- * because one is created, checked and copied for every record:
+ * which is cheap to check and to copy:
  *
  *     summary := records, literals, column*
  *     column  := count of numbers, units of the sum, scale of the sum, minimum, maximum
@@ -21,21 +21,36 @@ export function literalBit(keyIndex: number): number {
   return keyIndex < 30 ? 1 << keyIndex : 0
 }
 
-/** Creates the summary of a number of records, with no numbers in its columns yet. */
-export function emptySummary(records: number, columns: number): Summary {
+/** Creates the summary of no records. */
+export function emptySummary(columns: number): Summary {
   const summary = new Array(firstColumn + columns * columnLength) as Summary
-  summary[0] = records
-  for (let at = 1; at < summary.length; at++) summary[at] = 0
+  for (let at = 0; at < summary.length; at++) summary[at] = 0
   return summary
 }
 
-/** Sets the only number of a column. */
-export function setNumber(summary: Summary, column: number, exact: Decimal): void {
-  const at = firstColumn + column * columnLength
-  summary[at] = 1
-  summary[at + 1] = exact[0]
-  summary[at + 2] = exact[1]
-  summary[at + 3] = summary[at + 4] = toNumber(exact)
+export function addRecord(summary: Summary, literals: number): void {
+  summary[1] = summary[0]++ === 0 ? literals : summary[1] & literals
+}
+
+export function addNumber(summary: Summary, column: number, exact: Decimal): void {
+  const value = toNumber(exact)
+  addToColumn(summary, firstColumn + column * columnLength, 1, exact, value, value)
+}
+
+function addToColumn(
+  summary: Summary,
+  at: number,
+  count: number,
+  sum: Decimal,
+  min: number | bigint,
+  max: number | bigint,
+): void {
+  if (summary[at] === 0 || min < summary[at + 3]!) summary[at + 3] = min
+  if (summary[at] === 0 || max > summary[at + 4]!) summary[at + 4] = max
+  summary[at] = (summary[at] as number) + count
+  const total = add(sumAt(summary, at), sum)
+  summary[at + 1] = total[0]
+  summary[at + 2] = total[1]
 }
 
 export function numbersOf(summary: Summary, column: number) {
@@ -51,14 +66,7 @@ function sumAt(summary: Summary, at: number): Decimal {
 export function merge(left: Summary, right: Summary): Summary {
   left[0] += right[0]
   left[1] &= right[1]
-  for (let at = firstColumn; at < right.length; at += columnLength) {
-    if (right[at] === 0) continue
-    if (left[at] === 0 || right[at + 3]! < left[at + 3]!) left[at + 3] = right[at + 3]!
-    if (left[at] === 0 || right[at + 4]! > left[at + 4]!) left[at + 4] = right[at + 4]!
-    left[at] = (left[at] as number) + (right[at] as number)
-    const sum = add(sumAt(left, at), sumAt(right, at))
-    left[at + 1] = sum[0]
-    left[at + 2] = sum[1]
-  }
+  for (let at = firstColumn; at < right.length; at += columnLength)
+    if (right[at] !== 0) addToColumn(left, at, right[at] as number, sumAt(right, at), right[at + 3]!, right[at + 4]!)
   return left
 }

@@ -1,0 +1,100 @@
+/** Tests that a job which replaces a view either has the result that its author means, or leaves the view alone. */
+import { expect } from 'chai'
+import { fromKv, type JobOutput, toArray, toKv } from '../../../src/index.js'
+import { collect } from '../../integration/views/support.js'
+import { failureOf } from '../../support/conditions.js'
+import { type OwnJobs, openWithJobs } from '../support/own-jobs.js'
+
+const map = 'map: ({ value }, { emit }) => emit(value.customer, value.total)'
+const reduce = 'reduce: (key, values) => [...values].length'
+const habits: Record<string, [definition: string, outcome: number | RegExp]> = {
+  length: [`${map}, reduce: (key, values) => values.length`, 3],
+  index: [`${map}, reduce(key, v) { let sum = 0; for (let i = 0; i < v.length; i++) sum += v[i]; return sum }`, 60],
+  mean: [`${map}, reduce(key, v) { let sum = 0; for (const each of v) sum += each; return sum / v.length }`, 20],
+  first: [`${map}, sortValues: (total) => -total, reduce: (key, v) => v[0] + [...v].length`, 33],
+  'own-name': [`map({ value }, { emit }) { emit(value.customer, this.name.length) }, reduce: (key, v) => v[0]`, 8],
+  'index-after-loop': [`${map}, reduce: (key, v) => [...v].length + v[0]`, /only once/],
+  'for-in': [`${map}, reduce(key, v) { let sum = 0; for (const i in v) sum += v[i]; return sum }`, /not an array/],
+  generator: [`${map}, *reduce() { yield 1 }`, /JSON cannot hold/],
+  values: [`${map}, reduce: (key, values) => ({ values })`, /JSON cannot hold/],
+  'not-a-number': [`${map}, reduce: (key, v) => v[0].total + 1`, /NaN/],
+  'no-return': [`${map}, reduce(key, values) { [...values].length }`, /add `return`/],
+  rereduce: [`${map}, reduce(keys, v, rereduce) { return rereduce ? v[0] : v.length }`, /not rereduce/],
+  document: [`map(doc, { emit }) { if (doc.total) emit(doc.customer, 1) }, ${reduce}`, /field of the record's value/],
+  this: [`map() { if (this.total) emit(this.customer, 1) }, ${reduce}`, /field of the record's value/],
+  'returned-pair': [`map: ({ value }) => [value.customer, 1], ${reduce}`, /call emit/],
+  'array-key': [`map: ({ value }, { emit }) => emit([value.customer], 1), ${reduce}`, /JSON.stringify/],
+  finalize: [`${map}, ${reduce}, finalize: (key, count) => 2 * count`, /finalize/],
+}
+const others = {
+  filter: `${map}, reduce(key, values) { if (values.length > 5) return 1 }`,
+  'json-key': `map: ({ value }, { emit }) => emit(JSON.stringify([value.customer]), 1), ${reduce}`,
+  daily: `writes: (kv) => kv.view('x/').withKeyParts().withIndex('code', (code) => code, { unique: true }), ${map},
+    reduce: (key, values, { emit, params }) => emit([params.day, key], params.code)`,
+}
+
+describe('a job over orders', () => {
+  let own: OwnJobs
+  before(async () => {
+    const definitions = Object.entries(habits).map(([name, [definition]]) => [name, definition])
+    own = await openWithJobs({ ...Object.fromEntries(definitions), ...others })
+    for (const total of [10, 20, 30]) {
+      const order = { customer: 'ada', name: 'tea', total, day: total < 30 ? 1 : null, at: `2026-03-01T08:${total}:00Z` }
+      await own.store.kv.view('orders/').put(`${total}`, order)
+    }
+  })
+  after(() => own.close())
+  const run = (job: string, output: JobOutput, params?: unknown) =>
+    own.store.mapReduce({ job, params, input: fromKv(own.store.kv.view('orders/')), output, reducers: 1, maxAttempts: 1 }).result()
+  const replace = { mode: 'replace' } as const
+
+  for (const [name, [, outcome]] of Object.entries(habits))
+    it(`${outcome instanceof RegExp ? 'leaves the view unchanged' : 'works'} with the habit "${name}"`, async () => {
+      const view = own.store.kv.view(`${name}/`)
+      await view.put('ada', 'good')
+      expect(`${await failureOf(run(name, toKv(view, replace)))}`).to.match(outcome instanceof RegExp ? outcome : /^undefined$/)
+      expect((await view.get('ada'))?.value).to.equal(outcome instanceof RegExp ? 'good' : outcome)
+    })
+
+  it('warns if an empty result clears a view', async () => {
+    const view = own.store.kv.view('filtered/')
+    await view.put('ada', 1)
+    expect((await run('filter', toKv(view, replace))).warnings).to.match(/only deleted keys/)
+    expect((await run('filter', toKv(view, replace))).warnings).to.deep.equal([])
+  })
+
+  it('writes the columns of aggregate as the parts of a key', async () => {
+    const view = own.store.kv.view('parts/').withKeyParts()
+    await run('aggregate', toKv(view, replace), { by: ['customer', 'day'], sum: 'total' })
+    expect(await collect(view.keys())).to.deep.equal([['ada', ''], ['ada', 1]])
+    expect((await run('json-key', toKv(view, replace))).warnings).to.match(/JSON.parse/)
+  })
+
+  it('replaces one range, and keeps the rest and the indexes', async () => {
+    const view = own.store.kv.view<string>('daily/').withKeyParts().withIndex('code', (code) => code, { unique: true })
+    for (const day of [1, 2, 3]) await view.put([day, 'bob'], `code ${day}`)
+    const write = (day: number, code: string) => run('daily', toKv(view, { ...replace, prefix: [2] }), { day, code })
+    for (const day of [1, 3]) expect(await failureOf(write(day, 'new'))).to.match(/outside the range.*is unchanged/)
+    expect(await failureOf(write(2, 'code 3'))).to.match(/unique index.*is unchanged/)
+    expect((await write(2, 'code 2')).warnings).to.deep.equal([])
+    for (const source of [view, view.indexes.code])
+      expect((await collect(source.scan())).map(({ key }) => key.join())).to.deep.equal(['1,bob', '2,ada', '3,bob'])
+    expect(() => toKv(view, { ...replace, prefix: undefined })).to.throw('is undefined')
+    expect(() => toKv(view, { ...replace, gte: [2], lt: [1] })).to.throw('empty')
+    expect(() => toKv(view, { mode: 'merge', prefix: [2] })).to.throw('replace')
+  })
+
+  it('warns about the indexes of an enclosing or an enclosed view', async () => {
+    await own.store.kv.view<number>('all/days/').withIndex('count', (count) => count).buildIndexes()
+    for (const prefix of ['all/days/1/', 'all/'])
+      expect((await run('length', toKv(own.store.kv.view(prefix), replace))).warnings).to.match(/indexes of the view "all\/days\/"/)
+  })
+
+  it('warns about a condition only if the cells show that it means something else', async () => {
+    const warningsOf = async (where: string) => (await run('aggregate', toArray(), { where })).warnings.join()
+    for (const where of ["at>='2026-03-01 12:00:00'", "at<='2026-03-01'", 'total>"5"']) expect(await warningsOf(where), where).to.include('no quotes')
+    for (const where of ['customer=ada,bob', 'customer!=bob|ada', "customer=('ada', 'bob')", 'customer=a%', 'total=10,20'])
+      expect(await warningsOf(where), where).to.include('no lists or wildcards')
+    for (const where of ["at>='2026-03-01'", 'customer="ada,bob"', 'customer=Doe, Jane', 'total>"15"']) expect(await warningsOf(where), where).to.equal('')
+  })
+})
