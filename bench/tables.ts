@@ -62,7 +62,11 @@ const questions: readonly Question[] = [
       '-c',
       "select city, sum(amount), avg(amount) from 'plain.csv' group by 1 order by 2 desc limit 10",
     ],
-    readline: loop('plain.csv', 'group.sum += Number(cells[4])', "['header', ...[...groups.values()].sort((a, b) => b.sum - a.sum).slice(0, 10).map(({ city, sum, count }) => [city, sum, sum / count])]"),
+    readline: loop(
+      'plain.csv',
+      'group.sum += Number(cells[4])',
+      "['header', ...[...groups.values()].sort((a, b) => b.sum - a.sum).slice(0, 10).map(({ city, sum, count }) => [city, sum, sum / count])]",
+    ),
   },
 ]
 

@@ -2,7 +2,7 @@
  * Tests jobs that are started on one node and coordinated by another: their results, and the effects of cancelling them
  * or closing a node.
  */
-import { canReach } from '../../src/mapreduce/record/job-reach.js'
+
 import { execFileSync } from 'node:child_process'
 import { existsSync } from 'node:fs'
 import { mkdir, readdir, writeFile } from 'node:fs/promises'
@@ -24,6 +24,7 @@ import {
 } from '../../src/mapreduce/index.js'
 import { KvSink } from '../../src/mapreduce/output/kv-sink.js'
 import { readManifest } from '../../src/mapreduce/output/manifest.js'
+import { canReach } from '../../src/mapreduce/record/job-reach.js'
 import { JobRecord, readRecord } from '../../src/mapreduce/record/job-record.js'
 import { specOf } from '../../src/mapreduce/record/job-spec.js'
 import { failureOf, until } from '../support/conditions.js'
@@ -148,7 +149,9 @@ describe('job handover', () => {
     execFileSync('mkfifo', [pipe])
     for (const path of ['/dev/stdin', '/dev/fd/63', pipe]) {
       const spec = specOf(checkJob({ job: 'sort', input: fromFiles(path), output: toArray() }))
-      expect(await canReach({ peers: () => [] } as never, someId, spec, new AbortController().signal), path).to.equal(false)
+      expect(await canReach({ peers: () => [] } as never, someId, spec, new AbortController().signal), path).to.equal(
+        false,
+      )
     }
   })
 

@@ -43,7 +43,10 @@ async function openS3(directory: string) {
     'path.style.access': true,
     'buffer.dir': directory,
   }
-  const properties = [`spark.driver.extraClassPath=${library}`, ...Object.entries(settings).map(([name, value]) => `spark.hadoop.fs.s3a.${name}=${value}`)]
+  const properties = [
+    `spark.driver.extraClassPath=${library}`,
+    ...Object.entries(settings).map(([name, value]) => `spark.hadoop.fs.s3a.${name}=${value}`),
+  ]
   const upload = async (path: string) => {
     for (const name of await readdir(path)) await store.put(`in/${name}`, await readFile(join(path, name)), signal)
   }
@@ -77,7 +80,9 @@ for (const [name, open] of Object.entries({ HDFS: openHdfs, S3: openS3 }))
         const sizes = ['--reducers', '3', '--split-bytes', '100000']
         const spark = [...project.flags(), ...properties.flatMap((property) => ['--conf', property])]
         const run = (...words: string[]) =>
-          project.run(['own.mjs', `${url}/i*`, '--out', `${url}/out`, '--json', ...sizes, ...spark, ...words], { AWS_EC2_METADATA_DISABLED: 'true' })
+          project.run(['own.mjs', `${url}/i*`, '--out', `${url}/out`, '--json', ...sizes, ...spark, ...words], {
+            AWS_EC2_METADATA_DISABLED: 'true',
+          })
         await storage.upload(project.path('in'))
         expect((await run('--params', '"Rome"')).error).to.include('no luck')
         const ending = await run()

@@ -148,7 +148,9 @@ export class KvSink implements Sink {
     await retry({ ...storeRetry, runtime, signal }, async () => {
       this.#requireLock()
       signal.throwIfAborted()
-      const results = await Promise.allSettled(pending.map(({ key, value }) => kv.put(Buffer.concat([base, key]), value, { signal })))
+      const results = await Promise.allSettled(
+        pending.map(({ key, value }) => kv.put(Buffer.concat([base, key]), value, { signal })),
+      )
       pending = pending.filter((_, at) => results[at]!.status === 'rejected')
       for (const result of results) if (result.status === 'rejected') throw result.reason
     })

@@ -8,6 +8,12 @@ import { InvalidArgumentError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
 import type { AnyJob, InputRecord } from '../api/job.js'
 
+const original = Symbol('original job')
+
+/** Spread into a job that wraps the functions of another, it lets the checks see the code that the user wrote. */
+export const wrapperOf = (job: AnyJob): object => ({ [original]: job })
+const unwrap = (job: AnyJob): AnyJob => (job as { [original]?: AnyJob })[original] ?? job
+
 /** Wraps an object so that reading a field of the current record's value from it throws. */
 export function refusingFields<Target extends object>(
   target: Target,
@@ -27,17 +33,22 @@ export function refusingFields<Target extends object>(
 }
 
 /** Throws if `map` has returned a pair or a list of pairs, and has no parameter through which it could emit them. */
-export function checkMapResult({ map }: AnyJob, result: unknown): void {
+export function checkMapResult(job: AnyJob, result: unknown): void {
+  const { map } = unwrap(job)
   if (map.length !== 1 || typeof result !== 'object' || result === null) return
-  const isPair = (item: unknown) => (Array.isArray(item) ? item.length === 2 : Object.keys(item ?? 0).join() === 'key,value')
+  const isPair = (item: unknown) =>
+    Array.isArray(item) ? item.length === 2 : Object.keys(item ?? 0).join() === 'key,value'
   const hasPairs = isPair(result) || (Array.isArray(result) && isPair(result[0]))
   if (hasPairs && !/emit|arguments|\.\.\.\w+\)|native code/.test(String(map)))
-    throw new InvalidArgumentError('the result of map is ignored: write map(record, { emit }), and call emit', 'INVALID_JOB')
+    throw new InvalidArgumentError(
+      'the result of map is ignored: write map(record, { emit }), and call emit',
+      'INVALID_JOB',
+    )
 }
 
 /** Call it if `reduce` has had keys, and no output. Throws if its code could never have any. */
-export function checkSilentReduce({ reduce }: AnyJob): void {
-  const code = String(reduce)
+export function checkSilentReduce(job: AnyJob): void {
+  const code = String(unwrap(job).reduce)
   const isBlockWithoutContext = /^[\w\s$]*\([\w\s$]*(?:,[\w\s$]*)?\)\s*(?:=>\s*)?\{/.test(code)
   if (isBlockWithoutContext && !/\b(?:return|arguments|native code)\b/.test(code))
     throw new InvalidArgumentError('reduce returns nothing for any key: add `return`', 'INVALID_JOB')

@@ -9,6 +9,8 @@
  * 2. A copy with credit left is exact, because the next move would have been sent too. After any other copy, the task
  *    may have moved on.
  */
+import { wrapperOf } from './mistakes.js'
+import { withObservedMapper } from './task-mapper.js'
 import { writeSync } from 'node:fs'
 import { isBytes } from '../../base/bytes.js'
 import type { AnyJob, InputRecord, JobKey } from '../api/job.js'
@@ -52,11 +54,14 @@ export class ProcessState {
 
   /** Returns a job that records its position before each call of `map` and `reduce`. */
   track(job: AnyJob): AnyJob {
+    const moveTo = (record: InputRecord) => this.#moveToRecord(record)
     return {
       ...job,
-      map: (record, context) => {
-        this.#moveToRecord(record)
-        return job.map(record, context)
+      ...wrapperOf(job),
+      ...withObservedMapper(job, moveTo),
+      map(record, context) {
+        moveTo(record)
+        return job.map.call(this, record, context)
       },
       reduce: (key, values, context) => {
         this.#recordKey = undefined

@@ -24,6 +24,19 @@ export function withMapper<Value, Params>(create: (context: MapContext<string, V
   return { [key]: create }
 }
 
+/** Spread into a copy of a job, it makes the job's mapper announce each record. Rows of cells are not announced. */
+export function withObservedMapper(job: AnyJob, onRecord: (record: InputRecord) => void): object {
+  if (!(key in job)) return {}
+  return withMapper((context) => {
+    const mapper = mapperOf(job, context)!
+    const map = (record: InputRecord): void => {
+      onRecord(record)
+      mapper.map(record)
+    }
+    return { ...mapper, map }
+  })
+}
+
 export function mapperOf(job: AnyJob, context: MapContext<string, unknown>): TaskMapper | undefined {
   return (job as { [key]?: (context: unknown) => TaskMapper })[key]?.(context)
 }

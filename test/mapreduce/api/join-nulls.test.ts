@@ -18,7 +18,10 @@ describe('a join with missing keys', () => {
   before(async () => {
     const keys = { bare: 'value.k', cross: "''", text: 'String(value.k)', number: 'Number(value.k)' }
     const others = Object.entries(keys).map(([name, key]) => [name, joinBy(key, 'left')])
-    own = await openWithJobs(Object.fromEntries([...kinds.map((keep) => [keep, joinBy('value.k ?? null', keep)]), ...others]), 'defineJoin')
+    own = await openWithJobs(
+      Object.fromEntries([...kinds.map((keep) => [keep, joinBy('value.k ?? null', keep)]), ...others]),
+      'defineJoin',
+    )
   })
   after(() => own.close())
   const run = async (job: string, input: JobInput) => {
@@ -29,17 +32,23 @@ describe('a join with missing keys', () => {
     if (text !== undefined) await writeFile(join(own.directory, name), text)
     return fromFiles(join(own.directory, name))
   }
-  const duckdb = (sql: string) => execFileSync('duckdb', ['-csv', '-noheader', '-c', sql], { cwd: own.directory, encoding: 'utf8' })
+  const duckdb = (sql: string) =>
+    execFileSync('duckdb', ['-csv', '-noheader', '-c', sql], { cwd: own.directory, encoding: 'utf8' })
 
   for (const seed of [1, 2, 3])
     it(`equals that of DuckDB, for the tables of seed ${seed}`, async () => {
       const random = new SeededRandom(seed)
       const keys = [null, undefined, '', ...'abcdefghij']
-      const rows = Array.from({ length: 50 }, (_, at) => ({ id: `${'lr'[at % 2]}${at}`, k: keys[at < 6 ? at >> 1 : random.integer(0, keys.length - 1)] }))
+      const rows = Array.from({ length: 50 }, (_, at) => ({
+        id: `${'lr'[at % 2]}${at}`,
+        k: keys[at < 6 ? at >> 1 : random.integer(0, keys.length - 1)],
+      }))
       const view = own.store.kv.view(`${seed}/`)
       await Promise.all(rows.map((row) => view.put(row.id, row)))
       const json = await file('t.jsonl', rows.map((row) => JSON.stringify(row)).join('\n'))
-      duckdb("copy (from 't.jsonl') to 't.parquet'; copy (from 't.jsonl') to 't.csv'; copy (from 't.csv') to 'mysql.csv' (nullstr '\\N')")
+      duckdb(
+        "copy (from 't.jsonl') to 't.parquet'; copy (from 't.jsonl') to 't.csv'; copy (from 't.csv') to 'mysql.csv' (nullstr '\\N')",
+      )
       const inputs = {
         't.jsonl': [json, fromKv(view), await file('t.parquet')],
         't.csv': [await file('t.csv'), await file('mysql.csv')],
@@ -47,17 +56,28 @@ describe('a join with missing keys', () => {
       for (const [table, forms] of Object.entries(inputs))
         for (const keep of kinds) {
           const side = (name: string) => `(from '${table}' where id like '${name}%') ${name}`
-          const expected = duckdb(`select ifnull(l.id, '-') || ifnull(r.id, '-') from ${side('l')} ${keep} join ${side('r')} on l.k = r.k`)
+          const expected = duckdb(
+            `select ifnull(l.id, '-') || ifnull(r.id, '-') from ${side('l')} ${keep} join ${side('r')} on l.k = r.k`,
+          )
           for (const [form, input] of forms.entries())
-            expect((await run(keep, input)).rows, `${table} ${keep} ${form}`).to.deep.equal(expected.trim().split(/\s+/).sort())
+            expect((await run(keep, input)).rows, `${table} ${keep} ${form}`).to.deep.equal(
+              expected.trim().split(/\s+/).sort(),
+            )
         }
     })
 
   it('keeps the documented meanings of undefined and of a string, with a warning', async () => {
     const input = await file('absent.jsonl', '{"id":"l"}\n{"id":"r"}')
-    for (const job of ['left', 'number']) expect(await run(job, input)).to.deep.equal({ rows: ['l-'], keys: [''], warnings: [] })
-    expect(await run('bare', input)).to.deep.include({ rows: [] }).and.have.property('warnings').that.matches(/\?\? null/)
-    expect(await run('text', input)).to.deep.include({ rows: ['lr'] }).and.have.property('warnings').that.matches(/"undefined"/)
+    for (const job of ['left', 'number'])
+      expect(await run(job, input)).to.deep.equal({ rows: ['l-'], keys: [''], warnings: [] })
+    expect(await run('bare', input))
+      .to.deep.include({ rows: [] })
+      .and.have.property('warnings')
+      .that.matches(/\?\? null/)
+    expect(await run('text', input))
+      .to.deep.include({ rows: ['lr'] })
+      .and.have.property('warnings')
+      .that.matches(/"undefined"/)
   })
 
   it('does not mistake the constant key of a cross join for an empty cell', async () => {

@@ -7,6 +7,8 @@ process.on('disconnect', () => process.exit())
 const node = await openNode({ ...options, transport: tcp({ listen }), workers: 1 })
 await node.ready()
 process.on('message', ([from, to]: [string, string]) => {
-  process.send!(node.mapReduce({ job: 'word-count', input: fromFiles(from), output: toFolder(to), splitBytes: 200_000 }).jobId)
+  process.send!(
+    node.mapReduce({ job: 'word-count', input: fromFiles(from), output: toFolder(to), splitBytes: 200_000 }).jobId,
+  )
 })
 process.send!('ready')

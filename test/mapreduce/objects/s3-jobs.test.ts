@@ -35,7 +35,10 @@ describe('jobs on S3', () => {
     s3 = await startS3()
     proxies = await Promise.all([0, 1, 2].map(() => startProxy(s3)))
     const allowOf = (node: number) => ['s3://backups/jobs', ...(node === 0 ? ['s3://backups/jobs-private'] : [])]
-    const options = (node: number) => ({ jobStorage: { ...proxies[node]!.options, allow: allowOf(node) }, workers: Math.min(node, 1) })
+    const options = (node: number) => ({
+      jobStorage: { ...proxies[node]!.options, allow: allowOf(node) },
+      workers: Math.min(node, 1),
+    })
     cluster = await RunnerCluster.start({ options })
     for (const { messenger } of cluster.nodes) {
       const request = messenger.request.bind(messenger)
@@ -60,7 +63,9 @@ describe('jobs on S3', () => {
   const put = (name: string, content: string | Uint8Array) => store.put(name, Buffer.from(content), signal)
   const textOf = async (name: string) => Buffer.from((await store.get(name, signal))!).toString()
   const run = (input: string | string[], options = {}) =>
-    cluster.first.runner.run({ job: 'word-count', input: fromFiles(input), output: toArray(), reducers: 1, ...options }).result()
+    cluster.first.runner
+      .run({ job: 'word-count', input: fromFiles(input), output: toArray(), reducers: 1, ...options })
+      .result()
   const words = async (input: string | string[]) => (await run(input)).output.pairs.map(([word]) => word).join(' ')
   /** The lines of the output, which must have no other objects than `_SUCCESS` lists. */
   const committed = async () => {
@@ -81,7 +86,8 @@ describe('jobs on S3', () => {
     ['a.jsonl', () => json, 1.1],
     ['a.parquet', parquet, 1.1],
     ['a.csv', () => csv, 2.3],
-    ['a.json', () => `[${json.trim().replaceAll('\n', ',')}]`, 2.3],
+    ['a.json', () => `[${json.trim().replaceAll('\n', ',')}]`, 3.3],
+    ['indented.json', () => `[${json.trim().replaceAll('\n', ',\n')}]`, 2.3],
     ['a.csv.gz', () => gzipSync(csv), undefined],
     ['utf-16.csv', () => Buffer.from(`\ufeff${csv}`, 'utf16le'), undefined],
   ] as const)
@@ -108,7 +114,9 @@ describe('jobs on S3', () => {
     await writeFile(join(cluster.directory, 'local'), 'z')
     expect(await words([`${base}/in2`, join(cluster.directory, 'local')])).to.equal('f z')
     for (const path of ['i', 'in/*.csv'])
-      expect(await failureOf(run(`${base}/${path}`))).to.include({ code: 'INPUT_UNREADABLE' }).and.match(/s3:\/\/backups/)
+      expect(await failureOf(run(`${base}/${path}`)))
+        .to.include({ code: 'INPUT_UNREADABLE' })
+        .and.match(/s3:\/\/backups/)
   })
 
   it('sends no request for a place that a node does not allow', async () => {
@@ -127,7 +135,9 @@ describe('jobs on S3', () => {
 
   it('takes no other URL for a path', async () => {
     for (const url of ['gs://a/b', 's3a://a/b', 's3:/a/b', 'file:///a']) {
-      expect(await failureOf(run(url)), url).to.include({ code: 'INPUT_UNREADABLE' }).and.match(/is a URL/)
+      expect(await failureOf(run(url)), url)
+        .to.include({ code: 'INPUT_UNREADABLE' })
+        .and.match(/is a URL/)
       expect(await failureOf(run(base, { output: toFolder(url) })), url).to.match(/is a URL/)
       expect(existsSync(dirname(url))).to.equal(false)
     }
@@ -136,13 +146,17 @@ describe('jobs on S3', () => {
   for (const change of ['replaced', 'deleted'])
     it(`fails and leaves no output if an object is ${change} after the plan`, async () => {
       await put('a', 'old')
-      for (const proxy of proxies.slice(1)) proxy.before = () => (change === 'deleted' ? store.delete('a', signal) : put('a', 'new'))
-      expect(await failureOf(run(`${base}/a`, { output: toFolder(`${base}/out`) }))).to.include({ code: 'INPUT_CHANGED' })
+      for (const proxy of proxies.slice(1))
+        proxy.before = () => (change === 'deleted' ? store.delete('a', signal) : put('a', 'new'))
+      expect(await failureOf(run(`${base}/a`, { output: toFolder(`${base}/out`) }))).to.include({
+        code: 'INPUT_CHANGED',
+      })
       expect(await store.list('out/', signal)).to.deep.equal([])
     })
 
   it('replaces only the output of a job, and only with `overwrite`', async () => {
-    const write = (path: string, overwrite: boolean, from = 'in/a') => run(`${base}/${from}`, { output: toFolder(`${base}/${path}`, { overwrite }), reducers: 2 })
+    const write = (path: string, overwrite: boolean, from = 'in/a') =>
+      run(`${base}/${from}`, { output: toFolder(`${base}/${path}`, { overwrite }), reducers: 2 })
     await put('in/a', 'one two')
     expect((await write('out', false)).warnings).to.deep.equal([])
     await put('in/a', 'three')
@@ -157,7 +171,10 @@ describe('jobs on S3', () => {
   it('reads and writes on the command line, also with --resume', () =>
     withProject({}, async (project) => {
       await put('a.txt', 'tea tea')
-      const ending = await project.run(['word-count', `${base}/*.txt`, '--out', `${base}/out`, '--resume', 'state'], s3.environment)
+      const ending = await project.run(
+        ['word-count', `${base}/*.txt`, '--out', `${base}/out`, '--resume', 'state'],
+        s3.environment,
+      )
       expect(ending).to.include({ code: 0, error: '' })
       expect(await committed()).to.deep.equal(['tea\t2'])
     }))
@@ -246,7 +263,10 @@ describe('jobs on S3', () => {
         await until(() => parts === 5, 'three parts are uploaded, and two are held')
         await killChild(members[0]!)
         const client = await openNode({ role: 'client', transport: tcp(), seeds })
-        const { warnings } = await client.job(jobId).result().finally(() => client.close())
+        const { warnings } = await client
+          .job(jobId)
+          .result()
+          .finally(() => client.close())
         expect(warnings).to.deep.equal([])
         expect(await committed()).to.deep.equal([...[...'abcd'].map((word) => `${word} 50000`), 'tea 200000'])
         expect(await store.list('out/', signal)).to.include(`part-00000-${jobId}-2`)

@@ -32,7 +32,10 @@ describe('the takeover of a job over files', () => {
     const options = { kv, runtime: systemRuntime, timing: defaultJobTiming.record, jobId, nodeId: 'a', address: 'a' }
     await JobRecord.begin(options, { ...spec, host: 'elsewhere', cwd: cluster.directory }, () => {}).release()
     const error = await failureOf(runner.job(jobId).result())
-    expect(error).to.include({ code: 'COORDINATOR_LOST' }).and.have.property('message').that.includes(markerOf(out, jobId))
+    expect(error)
+      .to.include({ code: 'COORDINATOR_LOST' })
+      .and.have.property('message')
+      .that.includes(markerOf(out, jobId))
     await writeFile(markerOf(out, jobId), '')
     await until(async () => (await readRecord(kv, jobId)).end !== undefined)
     expect((await readParts(out)).all).to.equal('tea 2\n')

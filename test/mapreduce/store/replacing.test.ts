@@ -29,7 +29,7 @@ const habits: Record<string, [definition: string, outcome: number | RegExp]> = {
 const others = {
   filter: `${map}, reduce(key, values) { if (values.length > 5) return 1 }`,
   'json-key': `map: ({ value }, { emit }) => emit(JSON.stringify([value.customer]), 1), ${reduce}`,
-  daily: `writes: (kv) => kv.view('x/').withKeyParts().withIndex('code', (code) => code, { unique: true }), ${map},
+  daily: `writes: (kv) => kv.view('x/').withKeyParts().withUniqueIndex('code', (code) => code), ${map},
     reduce: (key, values, { emit, params }) => emit([params.day, key], params.code)`,
 }
 
@@ -39,20 +39,30 @@ describe('a job over orders', () => {
     const definitions = Object.entries(habits).map(([name, [definition]]) => [name, definition])
     own = await openWithJobs({ ...Object.fromEntries(definitions), ...others })
     for (const total of [10, 20, 30]) {
-      const order = { customer: 'ada', name: 'tea', total, day: total < 30 ? 1 : null, at: `2026-03-01T08:${total}:00Z` }
+      const order = {
+        customer: 'ada',
+        name: 'tea',
+        total,
+        day: total < 30 ? 1 : null,
+        at: `2026-03-01T08:${total}:00Z`,
+      }
       await own.store.kv.view('orders/').put(`${total}`, order)
     }
   })
   after(() => own.close())
   const run = (job: string, output: JobOutput, params?: unknown) =>
-    own.store.mapReduce({ job, params, input: fromKv(own.store.kv.view('orders/')), output, reducers: 1, maxAttempts: 1 }).result()
+    own.store
+      .mapReduce({ job, params, input: fromKv(own.store.kv.view('orders/')), output, reducers: 1, maxAttempts: 1 })
+      .result()
   const replace = { mode: 'replace' } as const
 
   for (const [name, [, outcome]] of Object.entries(habits))
     it(`${outcome instanceof RegExp ? 'leaves the view unchanged' : 'works'} with the habit "${name}"`, async () => {
       const view = own.store.kv.view(`${name}/`)
       await view.put('ada', 'good')
-      expect(`${await failureOf(run(name, toKv(view, replace)))}`).to.match(outcome instanceof RegExp ? outcome : /^undefined$/)
+      expect(`${await failureOf(run(name, toKv(view, replace)))}`).to.match(
+        outcome instanceof RegExp ? outcome : /^undefined$/,
+      )
       expect((await view.get('ada'))?.value).to.equal(outcome instanceof RegExp ? 'good' : outcome)
     })
 
@@ -66,12 +76,18 @@ describe('a job over orders', () => {
   it('writes the columns of aggregate as the parts of a key', async () => {
     const view = own.store.kv.view('parts/').withKeyParts()
     await run('aggregate', toKv(view, replace), { by: ['customer', 'day'], sum: 'total' })
-    expect(await collect(view.keys())).to.deep.equal([['ada', ''], ['ada', 1]])
+    expect(await collect(view.keys())).to.deep.equal([
+      ['ada', ''],
+      ['ada', 1],
+    ])
     expect((await run('json-key', toKv(view, replace))).warnings).to.match(/JSON.parse/)
   })
 
   it('replaces one range, and keeps the rest and the indexes', async () => {
-    const view = own.store.kv.view<string>('daily/').withKeyParts().withIndex('code', (code) => code, { unique: true })
+    const view = own.store.kv
+      .view<string>('daily/')
+      .withKeyParts()
+      .withUniqueIndex('code', (code) => code)
     for (const day of [1, 2, 3]) await view.put([day, 'bob'], `code ${day}`)
     const write = (day: number, code: string) => run('daily', toKv(view, { ...replace, prefix: [2] }), { day, code })
     for (const day of [1, 3]) expect(await failureOf(write(day, 'new'))).to.match(/outside the range.*is unchanged/)
@@ -85,16 +101,29 @@ describe('a job over orders', () => {
   })
 
   it('warns about the indexes of an enclosing or an enclosed view', async () => {
-    await own.store.kv.view<number>('all/days/').withIndex('count', (count) => count).buildIndexes()
+    await own.store.kv
+      .view<number>('all/days/')
+      .withIndex('count', (count) => count)
+      .buildIndexes()
     for (const prefix of ['all/days/1/', 'all/'])
-      expect((await run('length', toKv(own.store.kv.view(prefix), replace))).warnings).to.match(/indexes of the view "all\/days\/"/)
+      expect((await run('length', toKv(own.store.kv.view(prefix), replace))).warnings).to.match(
+        /indexes of the view "all\/days\/"/,
+      )
   })
 
   it('warns about a condition only if the cells show that it means something else', async () => {
     const warningsOf = async (where: string) => (await run('aggregate', toArray(), { where })).warnings.join()
-    for (const where of ["at>='2026-03-01 12:00:00'", "at<='2026-03-01'", 'total>"5"']) expect(await warningsOf(where), where).to.include('no quotes')
-    for (const where of ['customer=ada,bob', 'customer!=bob|ada', "customer=('ada', 'bob')", 'customer=a%', 'total=10,20'])
+    for (const where of ["at>='2026-03-01 12:00:00'", "at<='2026-03-01'", 'total>"5"'])
+      expect(await warningsOf(where), where).to.include('no quotes')
+    for (const where of [
+      'customer=ada,bob',
+      'customer!=bob|ada',
+      "customer=('ada', 'bob')",
+      'customer=a%',
+      'total=10,20',
+    ])
       expect(await warningsOf(where), where).to.include('no lists or wildcards')
-    for (const where of ["at>='2026-03-01'", 'customer="ada,bob"', 'customer=Doe, Jane', 'total>"15"']) expect(await warningsOf(where), where).to.equal('')
+    for (const where of ["at>='2026-03-01'", 'customer="ada,bob"', 'customer=Doe, Jane', 'total>"15"'])
+      expect(await warningsOf(where), where).to.equal('')
   })
 })

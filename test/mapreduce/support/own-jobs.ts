@@ -13,7 +13,10 @@ export async function openWithJobs(definitions: Record<string, string>, define =
   const jobs: Record<string, URL> = {}
   for (const [name, text] of Object.entries(definitions)) {
     jobs[name] = pathToFileURL(join(directory, `${name}.mjs`))
-    await writeFile(jobs[name], `import { ${define} } from '${library}'\nexport default ${define}({ name: '${name}', ${text} })`)
+    await writeFile(
+      jobs[name],
+      `import { ${define} } from '${library}'\nexport default ${define}({ name: '${name}', ${text} })`,
+    )
   }
   const store = await openLocal({ location: join(directory, 'data'), jobs, workers: 1 })
   return { store, directory, close: () => store.close().then(() => rm(directory, { recursive: true })) }
