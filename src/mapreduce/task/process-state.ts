@@ -9,12 +9,13 @@
  * 2. A copy with credit left is exact, because the next move would have been sent too. After any other copy, the task
  *    may have moved on.
  */
-import { wrapperOf } from './mistakes.js'
-import { withObservedMapper } from './task-mapper.js'
+
 import { writeSync } from 'node:fs'
 import { isBytes } from '../../base/bytes.js'
 import type { AnyJob, InputRecord, JobKey } from '../api/job.js'
 import { descriptors } from './channel.js'
+import { wrapperOf } from './mistakes.js'
+import { withObservedMapper } from './task-mapper.js'
 
 export const stateBytes = 1024
 /** The indexes of the numbers at the start of the state. The characters or bytes of the key follow them. */
