@@ -214,7 +214,7 @@ export interface MapReduce {
   /** `toFolder` */
   toFolder: Argument<typeof q.toFolder, 1>
   /** `toKv` with a view */
-  toView: q.ToViewOptions
+  toView: q.ToViewOptions & q.ViewRange
   /** `toKv` */
   toKv: Argument<typeof q.toKv, 0>
   /** `toArray` */

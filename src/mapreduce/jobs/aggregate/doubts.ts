@@ -12,7 +12,8 @@ export function unquotedOrder(
   operand: string,
   isEquality: boolean,
 ): ((cell: string) => number | undefined) | undefined {
-  if (isTime(operand)) {
+  // In SQL too, a quoted date does not equal the times of that day.
+  if (isTime(operand) && (!isEquality || operand.includes(':'))) {
     const orderOf = timeOrder(operand)
     return (cell) => orderOf(cell, () => {})
   }
