@@ -25,7 +25,7 @@ export type { NoticeCode, NoticeFields } from './base/notice-fields.js'
 export type { PartialOptions } from './base/options/option-kinds.js'
 export type { Cancel, Runtime } from './base/runtime.js'
 export type { Timers } from './base/timers.js'
-export type { S3Credentials, S3Options } from './base/urls.js'
+export type { JobStorageOptions, S3Credentials, S3Options } from './base/urls.js'
 export type {
   AddGroupOptions,
   Administration,
@@ -80,7 +80,6 @@ export type * from './kv/transaction.js'
 export type * from './kv/view.js'
 export type * from './lock/index.js'
 export { createLocks, LockLostError, LockNotHeldError, LockTimeoutError } from './lock/index.js'
-export type { JobStorageOptions } from './mapreduce/api/job-storage.js'
 export type * from './mapreduce/index.js'
 export {
   defineJob,

@@ -1,4 +1,5 @@
 /** What every layer may know about `s3://` URLs without loading `src/objects`: their form, and their options. */
+import { InvalidArgumentError } from './errors.js'
 
 /** The credentials with which requests to S3 are signed. */
 export interface S3Credentials {
@@ -30,4 +31,33 @@ export const isUrl = (location: unknown): boolean =>
 /** Returns the scheme and authority of a URL, such as `s3a://bucket`, or undefined for a local path. */
 export function originOf(path: string): string | undefined {
   return /^[a-z][a-z\d+.-]+:\/\/[^/]*/i.exec(path)?.[0]
+}
+
+/**
+ * How the MapReduce jobs on a node reach S3, and where they may read and write. It does not apply to archives.
+ *
+ * @example
+ * const jobStorage = { allow: ['s3://shop/logs', 's3://shop/reports'], region: 'eu-west-1' }
+ * await using store = await openLocal({ location: './data', jobStorage })
+ */
+export interface JobStorageOptions extends S3Options {
+  /**
+   * The buckets and directories for which any job may use this node's credentials. `s3://` allows all. Default: none
+   * for a member, because other nodes send it work, and all for a client or a local store.
+   */
+  readonly allow?: readonly string[] | undefined
+}
+
+/** Applies the default of a process that runs only its own jobs. */
+export const forOwnJobs = (options?: JobStorageOptions): JobStorageOptions => ({
+  ...options,
+  allow: options?.allow ?? ['s3://'],
+})
+
+export function checkJobStorage({ allow = [] }: JobStorageOptions = {}): void {
+  // The message leaves the value out, because a URL may hold a secret.
+  if (!allow.every((url) => /^s3:\/\/(?:\w[\w.-]*(?:\/[^/*]+)*\/?)?$/.test(url)))
+    throw new InvalidArgumentError(
+      'Expected `jobStorage` to allow buckets or directories, as in s3://shop/logs, without wildcards',
+    )
 }

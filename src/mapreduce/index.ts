@@ -4,7 +4,7 @@ export type { ErrorCode } from '../base/error-codes.js'
 export type { QuorateError, QuorateErrorOptions } from '../base/errors.js'
 export type { PartialOptions } from '../base/options/option-kinds.js'
 export type { Cancel, Runtime } from '../base/runtime.js'
-export type { S3Credentials, S3Options } from '../base/urls.js'
+export type { JobStorageOptions, S3Credentials, S3Options } from '../base/urls.js'
 export type * from '../kv/kv.js'
 export type * from '../kv/store.js'
 export type * from '../kv/transaction.js'
@@ -59,7 +59,6 @@ export {
 export { JobHandle } from './api/job-handle.js'
 export type { JobOptions } from './api/job-options.js'
 export type { JobResult, JobStats, JobSummary } from './api/job-result.js'
-export type { JobStorageOptions } from './api/job-storage.js'
 export { defineJoin, type JoinDefinition, type JoinKey, type JoinSides } from './api/join.js'
 export {
   type ArrayOutput,

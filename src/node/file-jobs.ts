@@ -6,8 +6,8 @@
 
 import { InvalidArgumentError } from '../base/errors.js'
 import { keepProcessAlive } from '../base/runtime.js'
+import { forOwnJobs } from '../base/urls.js'
 import type { KV } from '../kv/kv.js'
-import { forOwnJobs } from '../mapreduce/api/job-storage.js'
 import { JobRunner } from '../mapreduce/runner.js'
 import type { JobRunnerOptions } from '../mapreduce/runner-options.js'
 import { localNodeId, noMessenger } from './no-peers.js'

@@ -67,8 +67,8 @@ describe('the S3 client', () => {
     await using s3 = await serve(
       page(more('1+/=')),
       { body: '<ListBucketResult><Key>p/lost' },
-      page(`<EncodingType>url</EncodingType><Key>p/a+b%2B%01</Key>${more('2')}`),
-      page('<Key>p/&lt;&#38;&#xe9;+</Key><CommonPrefixes><Prefix>p/d/</Prefix></CommonPrefixes>'),
+      page(`<EncodingType>url</EncodingType><Contents><Key>p/a+b%2B%01</Key></Contents>${more('2')}`),
+      page('<Contents><Key>p/&lt;&#38;&#xe9;+</Key></Contents><CommonPrefixes><Prefix>p/d/</Prefix></CommonPrefixes>'),
     )
     expect(await s3.store.list('', signal)).to.deep.equal(['<&é+', 'a b+\x01', 'd/'])
     expect(s3.requests[2]!.url).to.include('continuation-token=1%2B%2F%3D')

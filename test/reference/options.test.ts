@@ -34,6 +34,7 @@ const refusingUndefined: Readonly<Record<string, readonly string[]>> = {
   'kv.clear': range,
   'view.clear with keys of several parts': range,
   'db.clear': range,
+  'toKv with a view': range,
 }
 
 /** The trial of the section would also fail if one of these options were omitted. */
@@ -97,6 +98,7 @@ describe('the options of the reference', () => {
     consistency: ['linearizable', 'lease', 'stale'],
     fence: [{ key: 'no fence', revision: 0 }],
     lease: [lease],
+    jobStorage: [{}],
     runtime: [systemRuntime],
   })
 

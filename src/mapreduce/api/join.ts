@@ -9,9 +9,7 @@ import { checkPart, partTable } from '../../base/options/options.js'
 import { checkSurplus } from '../../base/surplus-arguments.js'
 import type { KeyParts } from '../../kv/view.js'
 import { report } from './column-findings.js'
-import { defineJob, type Job, type JobDefinition, type RecordOf } from './job.js'
-import { joinKeyOf, looksMissing, missingKeys } from './join-keys.js'
-import { joinMark } from './join-mark.js'
+import { defineJob, type InputRecord, type Job, type JobDefinition, type RecordOf } from './job.js'
 
 /**
  * The join key of a record. A number or bigint is converted to a string. Undefined means that the record is not on this
@@ -20,7 +18,7 @@ import { joinMark } from './join-mark.js'
 export type JoinKey = string | number | bigint | undefined
 
 /** The settings that all joins share. */
-export interface JoinSides<Out, Reads = unknown>
+export interface JoinSides<Out, Reads = unknown, Key = JoinKey>
   extends Pick<
     JobDefinition<string, unknown, Out, unknown, Reads>,
     'name' | 'input' | 'exactNumbers' | 'format' | 'sorted' | 'unordered' | 'reads' | 'writes'
@@ -29,12 +27,12 @@ export interface JoinSides<Out, Reads = unknown>
    * Returns the join key of a record on the left side, or undefined for any other record. Null, NaN and an empty cell
    * of CSV are missing keys. They match nothing, and an outer join keeps their records under the key `''`.
    */
-  left(record: RecordOf<Reads>): JoinKey | null
+  left(record: RecordOf<Reads>): Key
   /**
    * Returns the join key of a record on the right side, or undefined for any other record. The right records of a key
    * are held in memory, so this should be the side with fewer records per key.
    */
-  right(record: RecordOf<Reads>): JoinKey | null
+  right(record: RecordOf<Reads>): Key
   /** Returns the key of a result of `join`. A view needs a different one for each result. Default: the join key. */
   outputKey?: { method(result: Out, joinKey: string): string | KeyParts }['method'] | undefined
 }
@@ -44,7 +42,7 @@ export interface JoinSides<Out, Reads = unknown>
  * their output; undefined adds nothing. It receives the `value` of view, CSV, JSON and Parquet records, and the `text`
  * of all others. `Left` and `Right` are the types of these arguments.
  */
-export type JoinDefinition<Left, Right, Out, Reads = unknown> = JoinSides<Out, Reads> &
+export type JoinDefinition<Left, Right, Out, Reads = unknown, Key = JoinKey> = JoinSides<Out, Reads, Key> &
   (
     | {
         /** An inner join, the default: only records that have a match are joined. */
@@ -66,6 +64,10 @@ export type JoinDefinition<Left, Right, Out, Reads = unknown> = JoinSides<Out, R
       }
   )
 
+/** Marks the jobs that `defineJoin` has built, in a way that other copies of the package recognize. */
+const joinMark = Symbol.for('quorate.mapreduce.join')
+const marked: object = { [joinMark]: true }
+
 /** The right side sorts first, so that it is in memory before the left side is streamed. */
 const sides = { right: 0, left: 1 } as const
 type TaggedRecord = readonly [side: number, record: unknown]
@@ -84,7 +86,7 @@ type TaggedRecord = readonly [side: number, record: unknown]
  * })
  */
 export function defineJoin<Left, Right, Out = unknown, Reads = unknown>(
-  definition: JoinDefinition<Left, Right, Out, Reads>,
+  definition: JoinDefinition<Left, Right, Out, Reads, JoinKey | null>,
 ): Job<string, readonly [side: number, record: unknown], Out> {
   checkSurplus('defineJoin', 1, arguments)
   const reject = (reason: string): never => {
@@ -105,7 +107,7 @@ export function defineJoin<Left, Right, Out = unknown, Reads = unknown>(
   const warnedTasks = new WeakSet<object>()
   return defineJob<string, TaggedRecord, Out>({
     ...job,
-    ...joinMark,
+    ...marked,
     map(record, context) {
       const leftKey = joinKeyOf(left, record)
       const rightKey = joinKeyOf(right, record)
@@ -148,3 +150,35 @@ export function defineJoin<Left, Right, Out = unknown, Reads = unknown>(
     },
   })
 }
+
+/** A missing key matches nothing, like null in SQL, because each side has a key of its own for it. */
+const missingKeys = { left: '\u0001missing left key', right: '\u0001missing right key' } as const
+
+type KeyFunction = (record: InputRecord) => string | number | bigint | null | undefined
+
+/** Returns null if the key is missing, and undefined if the record is not on this side. */
+function joinKeyOf(keyOf: KeyFunction, record: InputRecord): string | null | undefined {
+  const key = keyOf(record)
+  if (Number.isNaN(key) || (record.isCsv && isEmptyCell(key) && dependsOnEmptyCell(keyOf, record, key))) return null
+  return typeof key === 'number' || typeof key === 'bigint' ? `${key}` : key
+}
+
+const isEmptyCell = (cell: unknown): boolean => cell === '' || cell === '\\N'
+
+/** Tells an empty cell from the constant key `''` of a cross join, by asking for the key with the cells filled in. */
+function dependsOnEmptyCell(keyOf: KeyFunction, record: InputRecord, key: unknown): boolean {
+  const empty = Object.entries(record.value).filter(([, cell]) => isEmptyCell(cell))
+  for (const [name] of empty) record.value[name] = '1'
+  try {
+    return keyOf(record) !== key
+  } catch {
+    return true
+  } finally {
+    for (const [name, cell] of empty) record.value[name] = cell
+  }
+}
+
+/** Whether a key is the text of a missing value. It still matches, because it may also be a real one. */
+const looksMissing = (key: string): boolean => isEmptyCell(key) || /^(?:null|NULL|undefined|NaN)$/.test(key)
+
+export const isJoin = (job: object): boolean => joinMark in job

@@ -1,9 +1,9 @@
 /** RunnerContext is what all parts of a node's JobRunner share: the node's services and its validated options. */
 
 import type { Runtime } from '../../base/runtime.js'
+import type { JobStorageOptions } from '../../base/urls.js'
 import type { KeyValue, KV, ScanOptions } from '../../kv/kv.js'
 import type { MessengerFace } from '../../transport/rpc/messenger.js'
-import type { JobStorageOptions } from './job-storage.js'
 import type { JobTiming } from './timing.js'
 
 /** A node that may run tasks. */

@@ -7,7 +7,7 @@
  */
 
 import { Buffer, isUtf8 } from 'node:buffer'
-import type { MapCells } from '../task/task-mapper.js'
+import type { MapCells } from '../api/task-mapper.js'
 import {
   type CsvLayout,
   describeLayout,

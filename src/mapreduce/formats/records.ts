@@ -3,7 +3,7 @@
 import { Buffer, isAscii } from 'node:buffer'
 import { InvalidArgumentError } from '../../base/errors.js'
 import type { InputRecord } from '../api/job.js'
-import { refusingFields } from '../task/mistakes.js'
+import { refusingFields } from '../api/mistakes.js'
 import { heapExcess, safeBytes, stringBytes } from './record-size.js'
 import { toUtf8 } from './text-files.js'
 

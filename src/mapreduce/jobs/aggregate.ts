@@ -5,8 +5,8 @@
 
 import type { AggregateParams, AggregateRow } from '../api/aggregate-params.js'
 import { defineJob, type TaskContext } from '../api/job.js'
+import { withMapper } from '../api/task-mapper.js'
 import { asTable } from '../task/table-format.js'
-import { withMapper } from '../task/task-mapper.js'
 import { partitionOf } from './aggregate/group-keys.js'
 import { Mapper } from './aggregate/mapper.js'
 import { queryOf } from './aggregate/query.js'

@@ -4,7 +4,7 @@
  */
 
 import { defineJob, type Job, type MapContext, type TaskContext } from '../api/job.js'
-import { type TaskMapper, withMapper } from '../task/task-mapper.js'
+import { type TaskMapper, withMapper } from '../api/task-mapper.js'
 import { Column, cellText, perTask } from './column.js'
 import { HeldGroups } from './held-groups.js'
 import { sum } from './sum.js'

@@ -7,11 +7,11 @@
  */
 import { InvalidArgumentError, RefusedError } from '../../base/errors.js'
 import { getOrCreate } from '../../base/get-or-create.js'
+import type { JobStorageOptions } from '../../base/urls.js'
 import { isUrl } from '../../base/urls.js'
 import { loadS3 } from '../../objects/open.js'
 import type { S3Bucket } from '../../objects/s3-bucket.js'
 import { s3SettingsOf } from '../../objects/s3-settings.js'
-import type { JobStorageOptions } from '../api/job-storage.js'
 
 /** Whether a URL is a directory's own, or lies below it. */
 export function isBelow(directory: string, url: string): boolean {

@@ -10,12 +10,11 @@ import { hostName } from '../../base/host-name.js'
 import { isUrl, originOf } from '../../base/urls.js'
 import type { RunnerContext } from '../api/runner-context.js'
 import { ObjectAccess } from '../objects/object-access.js'
-import { ObjectFiles } from '../objects/object-files.js'
 import { findsMarker, markerOf } from '../output/job-marker.js'
 import { expandPattern } from '../plan/file-sources.js'
 import { type FileSystem, localFilesFrom } from '../plan/file-system.js'
+import { ObjectFiles } from '../plan/object-files.js'
 import type { JobSpec } from '../protocol/record-messages.js'
-import { otherPeers } from '../runner-options.js'
 import { recordKey } from './job-record.js'
 import { canRunAnywhere, directoryOf, needsModule, urlsOf } from './job-spec.js'
 
@@ -32,7 +31,8 @@ export async function canReach(
   // Data that was read from a pipe cannot be read again.
   for (const path of paths) if ((await stat(resolve(cwd, path)).catch(() => undefined))?.isFIFO()) return false
   // No other place can continue the job of a local store, so it should fail at once if its files are gone.
-  if (host === hostName && context.placement === undefined && otherPeers(context).length === 0) return true
+  if (host === hostName && context.placement === undefined && context.peers().every(({ id }) => id === context.nodeId))
+    return true
   if (!(await seesDirectory(context, jobId, spec))) return false
   const access = new ObjectAccess(context.jobStorage)
   const find = async (files: FileSystem, path: string) => files.stat((await expandPattern(path, signal, files))[0]!)

@@ -14,9 +14,9 @@ import { formatValue, writeValue } from '../../base/values/value-codec.js'
 import type { ViewFormat } from '../../kv/views/format.js'
 import type { OutputFormat } from '../api/data-formats.js'
 import type { AnyJob, JobKey } from '../api/job.js'
+import { checkJsonLoss } from '../api/mistakes.js'
 import { keyTooLarge, maxKeyBytes } from '../shuffle/buffered-pairs.js'
 import { requireKey } from '../shuffle/map-buffer.js'
-import { checkJsonLoss } from './mistakes.js'
 import type { TaskOutput } from './task-output.js'
 
 export type Emit = (key: JobKey, value: unknown) => void

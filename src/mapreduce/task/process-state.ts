@@ -13,9 +13,9 @@
 import { writeSync } from 'node:fs'
 import { isBytes } from '../../base/bytes.js'
 import type { AnyJob, InputRecord, JobKey } from '../api/job.js'
+import { wrapperOf } from '../api/mistakes.js'
+import { withObservedMapper } from '../api/task-mapper.js'
 import { descriptors } from './channel.js'
-import { wrapperOf } from './mistakes.js'
-import { withObservedMapper } from './task-mapper.js'
 
 export const stateBytes = 1024
 /** The indexes of the numbers at the start of the state. The characters or bytes of the key follow them. */

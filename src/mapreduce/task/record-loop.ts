@@ -12,10 +12,10 @@ import { checkSurplus } from '../../base/surplus-arguments.js'
 import { checkedCopy } from '../../base/values/value-check.js'
 import { skippedCounter } from '../api/counters.js'
 import type { AnyJob, InputRecord, JobKey, MapContext } from '../api/job.js'
+import { checkMapResult, refusingFields } from '../api/mistakes.js'
+import { mapperOf, type TaskMapper } from '../api/task-mapper.js'
 import type { RecordSource } from '../formats/entries.js'
 import { requireKey } from '../shuffle/map-buffer.js'
-import { checkMapResult, refusingFields } from './mistakes.js'
-import { mapperOf, type TaskMapper } from './task-mapper.js'
 
 /** A task warns about this many skipped records, and only counts the rest. */
 const maxWarnings = 5

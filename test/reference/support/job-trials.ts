@@ -157,8 +157,9 @@ export const jobTrials: Trials = {
     run: (options, f) => runJob(f.store, { input: fromKv({ one: wordCount.input }, options) }),
   },
   'toKv with a view': {
+    samples: () => ({ ...each('prefix gt gte', ''), ...each('lt lte', '~') }),
     run: (options, f) =>
-      runJob(f.store, { output: toKv(f.store.kv.view(`${newName()}/`), { mode: 'merge', ...options }) }),
+      runJob(f.store, { output: toKv(f.store.kv.view(`${newName()}/`), { mode: 'replace', ...options }) }),
   },
   'node.jobs': listed('store.jobs'),
   fromJob: {

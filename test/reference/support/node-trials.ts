@@ -2,6 +2,7 @@
  * The trials of the options that open and administer nodes and stores. Timers and replication are tried on whole nodes
  * in simulated time, in which a long timer costs nothing and a short one does not race with the machine.
  */
+
 import { once } from 'node:events'
 import { createWriteStream } from 'node:fs'
 import { createServer } from 'node:http'
@@ -10,6 +11,7 @@ import { expect } from 'chai'
 import { openLevel } from '../../../src/engine/storage/leveldb/open-level.js'
 import {
   checkLocal,
+  fromFiles,
   inspectFolder,
   type Node,
   openLocal,
@@ -18,6 +20,7 @@ import {
   recoverToBackup,
   type Store,
   salvageLocal,
+  toArray,
   verifyArchive,
   verifyBackup,
 } from '../../../src/index.js'
@@ -249,6 +252,19 @@ export const nodeTrials: Trials = {
   'Options in bootstrap.restoreFrom.s3': {
     samples: () => ({ endpoint: ['a new server'], region: ['auto'], credentials: [credentials, () => credentials] }),
     run: (options, f) => useS3(options, (from, s3) => startFrom({ from, s3 }, f)),
+  },
+  'Options in jobStorage': {
+    samples: () => ({
+      endpoint: ['of the server'],
+      region: ['eu-west-1'],
+      credentials: [credentials, () => credentials],
+      allow: [['s3://backups']],
+    }),
+    run: (options, f) =>
+      useS3(options, async (from, jobStorage) => {
+        await using store = await openLocal({ location: newPath(f), jobStorage })
+        await store.mapReduce({ job: 'sort', input: fromFiles(from), output: toArray(), engine: 'inline' }).result()
+      }),
   },
   'Options in archive': {
     samples: (f) => ({ to: [newPath(f)], retentionMs: [minuteMs], intervalMs: [1000], ...accessSamples }),

@@ -5,7 +5,7 @@
  */
 
 import type { InputRecord, MapContext, TaskContext } from '../../api/job.js'
-import type { TaskMapper } from '../../task/task-mapper.js'
+import type { TaskMapper } from '../../api/task-mapper.js'
 import { type CellSource, cellText } from '../column.js'
 import { HeldGroups } from '../held-groups.js'
 import type { Condition } from './condition.js'

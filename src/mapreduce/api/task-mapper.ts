@@ -5,7 +5,7 @@
  * Invariant: it gives the result of the job's `map`. With `skipBadRecords`, that runs instead, so that a bad record
  * leaves nothing behind.
  */
-import type { AnyJob, InputRecord, MapContext } from '../api/job.js'
+import type { AnyJob, InputRecord, MapContext } from './job.js'
 
 /** Takes a regular row of CSV after the first, as its cells in the order of the job's `fields`. It may change the array. */
 export type MapCells = (cells: string[], file: Pick<InputRecord, 'key'>) => void

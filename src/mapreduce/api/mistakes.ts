@@ -6,7 +6,7 @@
  */
 import { InvalidArgumentError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
-import type { AnyJob, InputRecord } from '../api/job.js'
+import type { AnyJob, InputRecord } from './job.js'
 
 const original = Symbol('original job')
 

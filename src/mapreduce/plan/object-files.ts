@@ -7,15 +7,9 @@
  */
 import { sep } from 'node:path'
 import type { ObjectVersion } from '../../objects/s3-bucket.js'
-import { changed } from '../plan/file-access.js'
-import {
-  type DirectoryEntry,
-  type FileStats,
-  type FileSystem,
-  type ReadHandle,
-  remoteStats,
-} from '../plan/file-system.js'
-import type { ObjectAccess } from './object-access.js'
+import type { ObjectAccess } from '../objects/object-access.js'
+import { changed } from './file-access.js'
+import { type DirectoryEntry, type FileStats, type FileSystem, type ReadHandle, remoteStats } from './file-system.js'
 
 const maxReadAheadBytes = 8 * 1024 * 1024
 
