@@ -50,8 +50,9 @@ export async function startHdfs(directory: string) {
     'junit:junit:4.13.2',
     'org.mockito:mockito-core:4.11.0',
   )
-  const java = ['-cp', `${await sparkJars()}/*:${library}`, `-Djava.io.tmpdir=${directory}`]
+  const java = ['-cp', `${await sparkJars()}/*:${library}:${directory}`, `-Djava.io.tmpdir=${directory}`]
   const [port] = await freePorts(1)
+  await writeFile(join(directory, 'core-site.xml'), '<configuration/>')
   await writeFile(join(directory, 'Hdfs.java'), server)
   const child = spawnChild('java', [...java, 'Hdfs.java', `${port}`], {
     cwd: directory,
