@@ -185,13 +185,13 @@ function toView(declaration: ViewDeclaration, options: Partial<ToViewOptions> & 
     throw new InvalidArgumentError(`A job cannot write the view "${prefix}", which overlaps the store's own "quorate/"`)
   const view = signatureOf(declaration, 'writes')
   const output = { kind: 'view', prefix: toBytes(prefix), view, mode, declaration } as const
-  if (!setsOptions(bounds)) {
-    // A variable that is not set would otherwise turn one day into all days.
-    const unset = ['prefix', 'gt', 'gte', 'lt', 'lte'].find((name) => name in options)
-    if (unset !== undefined && mode === 'replace')
-      throw new InvalidArgumentError(`\`${unset}\` is undefined: to replace the whole view, leave it out`)
-    return rememberOptions(output, options)
-  }
+  // A variable that is not set would otherwise turn one day into all days.
+  const unset = (['prefix', 'gt', 'gte', 'lt', 'lte'] as const).find(
+    (name) => name in options && bounds[name] === undefined,
+  )
+  if (unset !== undefined && mode === 'replace')
+    throw new InvalidArgumentError(`\`${unset}\` is undefined: to replace keys without that bound, leave it out`)
+  if (!setsOptions(bounds)) return rememberOptions(output, options)
   if (mode === 'merge')
     throw new InvalidArgumentError("A range says which keys are deleted, so it needs `mode: 'replace'`")
   const { from, to } = sourceOf(declaration.format.withPrefix(bounds))

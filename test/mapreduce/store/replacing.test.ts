@@ -97,6 +97,7 @@ describe('a job over orders', () => {
       expect((await collect(source.scan())).map(({ key }) => key.join())).to.deep.equal(['1,bob', '2,ada', '3,bob'])
     expect(() => toKv(view, { ...replace, prefix: undefined })).to.throw('is undefined')
     expect(() => toKv(view, { ...replace, gte: [2], lt: [1] })).to.throw('empty')
+    expect(() => toKv(view, { ...replace, gte: [2], lt: undefined })).to.throw('is undefined')
     expect(() => toKv(view, { mode: 'merge', prefix: [2] })).to.throw('replace')
   })
 
