@@ -24,7 +24,7 @@ describe('the code blocks of the documentation', () => {
     modules.set(
       'jobs.ts',
       "import type { Job } from 'quorate'\n" +
-        "declare module 'quorate/mapreduce' { interface RegisteredJobs { sales: Job; totals: Job } }",
+        "declare module 'quorate/mapreduce' { interface RegisteredJobs { daily: Job; sales: Job; totals: Job } }",
     )
     modules.set('wrong.mjs', "import { openNode } from 'quorate'\nawait openNode({ idd: 'a' })\n")
     const found = diagnostics(modules)
