@@ -37,7 +37,11 @@ const jobs = {
 
 async function runOn(node: Pick<Awaited<ReturnType<typeof openLocal>>, 'mapReduce'>, run: JobRun): Promise<void> {
   const { job, input, output, reducers, engine } = run
-  await node.mapReduce({ job, input: fromFiles(input), output: toFolder(output), reducers, engine }).result()
+  const handle = node.mapReduce({ job, input: fromFiles(input), output: toFolder(output), reducers, engine })
+  const used = new Set<string>()
+  for await (const event of handle) if (event.type === 'task-finished') used.add(event.nodeId)
+  await handle.result()
+  if (used.size < run.processes) console.error(`Only ${used.size} of ${run.processes} nodes ran tasks`)
 }
 
 function openMember({ member, location, workers = availableParallelism(), nodes }: Member): Promise<Node> {
@@ -67,6 +71,7 @@ if ('member' in argument) {
         openMember(first!),
         ...others.map((member) => workspace.fork(member.member, new URL(import.meta.url), { argument: member })),
       ])
+      await node.ready()
       await runOn(node, argument)
       await node.close()
     }

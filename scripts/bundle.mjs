@@ -36,6 +36,7 @@ const parts = {
   jobs: ['mapreduce/job-roles'],
   task: ['mapreduce/task/process-main'],
   command: ['command/main'],
+  run: ['command/main', 'node/run-directory', 'node/file-jobs', 'mapreduce/job-roles'],
 }
 
 /**

@@ -9,6 +9,7 @@ import { copyFile, mkdir, rename, rm, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { bytesToValue } from '../base/values/value-codec.js'
 import { yieldTick } from '../base/waiting.js'
+import { builtInJobs } from './api/built-in-jobs.js'
 import { recordsOf } from './api/job.js'
 import { stagesOf } from './api/job-options.js'
 import type { JobResult } from './api/job-result.js'
@@ -85,8 +86,12 @@ export async function runInline(context: JobContext, signal: AbortSignal): Promi
     emit({ type: 'job-started', jobId, maps: plan.splits.length, reducers: checked.reducers })
     const waiting: Split[] = [...plan.splits]
     const common = { attempt: 1, directory, compress, keepBytes: 1024 * 1024 }
+    // A built-in job keeps nothing of its input, and a new buffer for each split would cause full garbage collections.
+    const isBuiltIn = context.jobs[first.job.name]?.href === builtInJobs[first.job.name]?.href
+    const longest = waiting.reduce((most, split) => Math.max(most, split.kind === 'held' ? split.length : 0), 0)
+    const spare = isBuiltIn ? new Uint8Array(longest) : undefined
     const mapSplit = async (map: number, split: Split, splitPoints: readonly Uint8Array[] | undefined) => {
-      const { bytes, next } = await readSplit(split, { ...context, snapshot: plan!.snapshot }, signal)
+      const { bytes, next } = await readSplit(split, { ...context, snapshot: plan!.snapshot }, signal, spare)
       const stage = stages[stageOf(split)]!
       const task = {
         ...common,
@@ -121,7 +126,7 @@ export async function runInline(context: JobContext, signal: AbortSignal): Promi
       const map = maps++
       const { result, inputBytes, next } = await mapSplit(map, split, splitPoints)
       if (next !== undefined && split.kind === 'range')
-        waiting.unshift(...(await plan.divide({ from: next, to: split.range.to }, split.shard)))
+        waiting.unshift(...(await plan.divide({ from: next, to: split.range.to }, split.shard, 1)))
       addRuns(stage.parts, map, result)
       stats.addMap({ ...totalsOf(result, inputBytes), records: result.records })
       stats.checkSkipped(checked, jobId)
@@ -166,9 +171,10 @@ async function readSplit(
   split: Split,
   store: StoreWithPlacement,
   signal: AbortSignal,
+  spare: Uint8Array | undefined,
 ): Promise<{ bytes: Uint8Array; next: Uint8Array | undefined }> {
   if (split.kind === 'part') return { bytes: new Uint8Array(0), next: undefined }
-  if (split.kind === 'held') return { bytes: await split.read(0, split.length), next: undefined }
+  if (split.kind === 'held') return { bytes: await split.read(0, split.length, spare), next: undefined }
   return scanRange(store, { ...split, ...split.range }, signal)
 }
 

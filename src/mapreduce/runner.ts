@@ -75,9 +75,14 @@ export class JobRunner {
     messenger.serve([...Object.values(Method), ...Object.values(RecordMethod)], () => this.#start())
     if (hasJobs || [context.nodeDirectory, context.formerDirectory].some(existsSync)) this.#whenStarted()
     if (hasJobs) {
-      options.messenger.onPeerState?.((address, state, lostId) => {
-        if (state === 'lost' && peers().some((peer) => peer.id === lostId || peer.address === address))
-          this.#whenStarted(({ takeovers }) => takeovers.scanForOrphans(timing.heartbeatMs))
+      options.messenger.onPeerState?.((address, state, lostId, _reason, isDown) => {
+        const lost = state === 'lost' && peers().find((peer) => peer.id === lostId || peer.address === address)
+        if (!lost) return
+        this.#whenStarted(({ takeovers }) => {
+          // A node that has moved is down only at its former address.
+          if (isDown && lost.address === address) takeovers.nodeDown(lost.id)
+          takeovers.scanForOrphans(timing.heartbeatMs)
+        })
       })
     }
   }

@@ -275,7 +275,7 @@ export function describeResult({ stats, counters, warnings }: Omit<JobResult, 'o
 }
 
 /** The input, in MiB, that each job reads in about a second. */
-const smallInputs: Readonly<Record<string, number>> = { 'count-by': 64, aggregate: 64, 'word-count': 16, sort: 8 }
+const smallInputs: Readonly<Record<string, number>> = { 'count-by': 128, aggregate: 128, 'word-count': 16, sort: 8 }
 
 /** These flags ask for task processes, or for another place to run the job. */
 const placementFlags = ['workers', 'task-heap', 'resume', 'seeds']

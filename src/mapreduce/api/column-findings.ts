@@ -14,8 +14,13 @@ import type { TaskContext } from './job.js'
  * - `.?`, `,?`: a cell such as `1.200` or `1,200` was read with a decimal point, but is a number with either mark.
  * - `like`, `unlike`: a cell could, or could not, match an operand of this kind in `where`.
  * - `equal`, `loose`: a cell equals this operand, or would match it as a list or a pattern.
+ * - `NaN`, `no NaN`: a result for a view of JSON contains NaN, or does not. The job's name takes the column's place.
+ * - `rereduce`: the job takes its context for that flag of CouchDB.
  */
 export type Finding =
+  | 'NaN'
+  | 'no NaN'
+  | 'rereduce'
   | 'present'
   | 'absent'
   | 'other'
@@ -82,6 +87,8 @@ export class ColumnFindings {
       const name = JSON.stringify(column)
       if (found.absent !== undefined && found.present === undefined)
         return `No record has the column ${name}; the columns are: ${listColumns([...this.#others])}`
+      if (found.NaN !== undefined && found['no NaN'] === undefined)
+        return `Every result of the job ${name} contains NaN, which JSON cannot hold: check for missing fields, or use null`
       const ambiguous = found['.?'] ?? found[',?']
       if (ambiguous !== undefined && found[','] !== undefined)
         return `The column ${name} has the ambiguous number ${ambiguous}, and a decimal comma in ${found[',']}: set \`decimal: ','\``
@@ -97,6 +104,10 @@ export class ColumnFindings {
         const name = JSON.stringify(column)
         if (finding === '.?' && found['.'] === undefined)
           return `The point in ${example} is read as a decimal mark, but no cell of the column ${name} confirms that: set \`decimal: '.'\`, or \`decimal: ','\` if it separates thousands`
+        if (finding === 'NaN')
+          return `Results of the job ${name} contain NaN, which is stored as null: see key ${example}`
+        if (finding === 'rereduce')
+          return `In the job ${name}, \`rereduce\` is a context, and so always true: reduce gets one key and all of its values`
         if (finding in problems)
           return `The column ${name} has ${example}, ${problems[finding as keyof typeof problems]}`
         if (finding in joinProblems)

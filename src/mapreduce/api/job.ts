@@ -251,8 +251,6 @@ export function defineJob<
     if (typeof definition[required] !== 'function') reject(`${required} is not a function`)
   if (types.isGeneratorFunction(definition.map))
     reject('map is a generator: use a normal function that calls emit for each pair')
-  if (/^[^(]*\([^,()]*,[^,()]*,\s*rereduce\s*\).*\brereduce\s*[)?&]/s.test(String(definition.reduce)))
-    reject('the third argument of reduce is a context, and not rereduce: reduce gets all values of a key at once')
   for (const optional of ['combine', 'sortValues', 'partition', 'format', 'fields', 'reads', 'writes'] as const) {
     if (definition[optional] !== undefined && typeof definition[optional] !== 'function')
       reject(`${optional} is not a function`)

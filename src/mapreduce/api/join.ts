@@ -10,6 +10,7 @@ import { checkSurplus } from '../../base/surplus-arguments.js'
 import type { KeyParts } from '../../kv/view.js'
 import { report } from './column-findings.js'
 import { defineJob, type InputRecord, type Job, type JobDefinition, type RecordOf } from './job.js'
+import { withReaders } from './mistakes.js'
 
 /**
  * The join key of a record. A number or bigint is converted to a string. Undefined means that the record is not on this
@@ -108,6 +109,7 @@ export function defineJoin<Left, Right, Out = unknown, Reads = unknown>(
   return defineJob<string, TaggedRecord, Out>({
     ...job,
     ...marked,
+    ...withReaders(left, right),
     map(record, context) {
       const leftKey = joinKeyOf(left, record)
       const rightKey = joinKeyOf(right, record)

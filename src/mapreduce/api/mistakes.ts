@@ -4,9 +4,11 @@
  *
  * Invariant: a check fails only code that cannot do what it says. An empty result alone is no mistake.
  */
+
 import { InvalidArgumentError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
-import type { AnyJob, InputRecord } from './job.js'
+import { report } from './column-findings.js'
+import type { AnyJob, InputRecord, TaskContext } from './job.js'
 
 const original = Symbol('original job')
 
@@ -14,22 +16,50 @@ const original = Symbol('original job')
 export const wrapperOf = (job: AnyJob): object => ({ [original]: job })
 const unwrap = (job: AnyJob): AnyJob => (job as { [original]?: AnyJob })[original] ?? job
 
-/** Wraps an object so that reading a field of the current record's value from it throws. */
-export function refusingFields<Target extends object>(
+const readers = Symbol('readers of records')
+
+/** Spread into a job whose `map` passes each record to these functions of the user. */
+export const withReaders = (...functions: unknown[]): object => ({ [readers]: functions })
+
+type OnMisread = (record: InputRecord, field: string) => void
+
+/** The listeners of the running map tasks. Records have no reference to their task. */
+export const misreadListeners = new Set<OnMisread>()
+
+/** Wraps an object so that reading a field of the current record's value from it is reported to the listeners. */
+export function watchingFields<Target extends object>(
   target: Target,
   recordOf: (receiver: InputRecord) => InputRecord | undefined,
 ): Target {
   return new Proxy(target, {
     get(_target, name, receiver) {
-      const value = name in target || name === 'value' ? undefined : recordOf(receiver)?.value
-      if (typeof value !== 'object' || value === null || name === 'length' || !Object.hasOwn(value, name))
-        return Reflect.get(target, name, receiver)
-      throw new InvalidArgumentError(
-        `"${String(name)}" is a field of the record's value: write map({ value }, { emit }), and read it from value`,
-        'INVALID_JOB',
-      )
+      const record = name in target || name === 'value' || name === 'length' ? undefined : recordOf(receiver)
+      if (typeof record?.value === 'object' && record.value !== null && Object.hasOwn(record.value, name))
+        for (const listener of misreadListeners) listener(record, String(name))
+      return Reflect.get(target, name, receiver)
     },
   })
+}
+
+/** Throws if the job looks for the field nowhere else. Returns a warning if it may, as in `record.id ?? record.value.id`. */
+export function checkMisread(job: AnyJob, field: string): string {
+  const message = `"${field}" is a field of the record's value: write map({ value }, { emit }), and read it from value`
+  const code = String((job as { [readers]?: unknown })[readers] ?? unwrap(job).map)
+  const hasFallback = /\b(?:value|text|bytes)\b|this\.[\w$]+\s*(?:\?\?|\|\|)?=[^=]|(?:\?\?|\|\|)\s*[\w$.]+\(/.test(code)
+  if (hasFallback || !new RegExp(`[.{,'"]\\s*${field.replace(/\W/g, '.')}(?![\\w$])`).test(code)) return message
+  throw new InvalidArgumentError(message, 'INVALID_JOB')
+}
+
+/**
+ * Returns the third argument of `reduce`. In CouchDB it says whether the values are partial results, which they are only
+ * with `combine`. A context would always count as true.
+ */
+export function reduceArgumentOf<Context extends TaskContext>(job: AnyJob, context: Context): Context {
+  const code = String(unwrap(job).reduce)
+  if (!/^[^(]*\([^,()]*,[^,()]*,\s*rereduce\s*\).*\brereduce\s*[)?&=]/s.test(code)) return context
+  if (job.combine === undefined && !/\brereduce\??\.|\bkeys[.[]/.test(code)) return false as never
+  report(context, 'rereduce', job.name)
+  return context
 }
 
 /** Throws if `map` has returned a pair or a list of pairs, and has no parameter through which it could emit them. */
@@ -54,15 +84,17 @@ export function checkSilentReduce(job: AnyJob): void {
     throw new InvalidArgumentError('reduce returns nothing for any key: add `return`', 'INVALID_JOB')
 }
 
-/** Throws if JSON has written a part of the value as `null` or `{}` because it cannot hold it. */
-export function checkJsonLoss(value: unknown, json: Buffer): void {
-  if (!json.includes('null') && !json.includes('{}')) return
+/** Throws if JSON has written a collection in the value as `{}`. Returns whether it has written a NaN as null. */
+export function checkJsonLoss(value: unknown, json: Buffer): boolean {
+  if (!json.includes('null') && !json.includes('{}')) return false
+  let hasNaN = false
   JSON.stringify(value, (name, part) => {
-    const isOpaque = /^(?:Values|Map|Set|Promise|\w*Generator|.*Iterator.*)$/.test(part?.[Symbol.toStringTag])
-    if (!isOpaque && !Number.isNaN(part)) return part
+    hasNaN ||= Number.isNaN(part)
+    if (!/^(?:Values|Map|Set|Promise|\w*Generator|.*Iterator.*)$/.test(part?.[Symbol.toStringTag])) return part
     throw new InvalidArgumentError(
-      `${name === '' ? 'the result' : `${JSON.stringify(name)} in the result`} is ${describe(part)}, which JSON cannot hold: ${isOpaque ? 'use an array or a plain object' : 'check for missing fields, or use null'}`,
+      `${name === '' ? 'the result' : `${JSON.stringify(name)} in the result`} is ${describe(part)}, which JSON cannot hold: use an array or a plain object`,
       'INVALID_VALUE',
     )
   })
+  return hasNaN
 }

@@ -36,6 +36,9 @@ const carriageReturn = 7
 /** The most cells of a row that are noted. The last one also stands for any later cell that is not empty. */
 export const maxCells = 2 ** 22
 
+/** A call to decode bytes costs about as much as decoding this many. */
+const decodeCallBytes = 256
+
 // The flags of a cell.
 const isQuoted = 1
 const needsDecoding = 2
@@ -62,6 +65,7 @@ export class RowParser {
   #cells = new Int32Array(3 * 16)
   /** The bytes with one character for each, because slicing a string is faster than decoding a buffer. */
   #source: string | undefined
+  #decodedBytes = 0
   /** The number of cells in the row. */
   count = 0
   /** The offset after the row's line ending. */
@@ -187,12 +191,19 @@ export class RowParser {
     const end = cells[3 * index + 1]!
     const flags = cells[3 * index + 2]!
     if (flags <= isQuoted) {
-      this.#source ??= this.#bytes.toString('latin1')
-      return this.#source.slice(start, end)
+      return this.#source?.slice(start, end) ?? this.#decodePlain(start, end)
     }
     const text = this.#bytes.toString('utf8', start, end)
     if (flags & needsUnescaping) return this.#unescape(text, (flags & isQuoted) !== 0)
     return flags & isQuoted ? text : text.trim()
+  }
+
+  /** Decodes all bytes at once, but only when so many cells are read that this is cheaper. */
+  #decodePlain(start: number, end: number): string {
+    this.#decodedBytes += decodeCallBytes + end - start
+    if (this.#decodedBytes < Math.min(this.#bytes.length, 2 ** 20)) return this.#bytes.toString('latin1', start, end)
+    this.#source = this.#bytes.toString('latin1')
+    return this.#source.slice(start, end)
   }
 
   /** Estimates the heap that `cell` needs. A plain cell is a slice of a string that Node.js keeps outside the heap. */

@@ -8,6 +8,7 @@
 
 import { Buffer, isUtf8 } from 'node:buffer'
 import type { MapCells } from '../api/task-mapper.js'
+import { CellMatcher } from './csv-cells.js'
 import {
   type CsvLayout,
   describeLayout,
@@ -111,11 +112,12 @@ export async function readCsv(
 function mapRows(entry: Entry, layout: CsvLayout, reader: RowReader, rows: RowValues, map: MapRecord): unknown {
   const { text: bytes, offsetDelta } = entry
   for (let start = reader.end; start < bytes.length; start = reader.end) {
+    start = reader.end = rows.passAsCells(start)
+    if (start === bytes.length) break
     entry.at = start
     const kind = reader.read(start)
     if (kind !== 'data' && !reportKind(entry, layout, kind, reader.row)) continue
     if (reader.end - start > measuredBytes && !rows.fits(reader.row, reader.end - start)) continue
-    if (rows.passAsCells(reader.row)) continue
     const value = rows.valueOf(reader.row)
     if (value === undefined) continue
     let stop = reader.end
@@ -173,7 +175,7 @@ class RowValues {
   readonly #headerNames: ReadonlySet<string>
   readonly #headerHashes = new Uint8Array(2 ** 11)
   readonly #mapCells: MapCells | undefined
-  readonly #cells: string[] = []
+  #matcher: CellMatcher | undefined
 
   constructor(entry: Entry, layout: CsvLayout, mapCells: MapCells | undefined) {
     this.#entry = entry
@@ -182,7 +184,8 @@ class RowValues {
     const selected = entry.options.fields?.map((field) => names.indexOf(field))
     this.#names = names
     this.#columns = selected === undefined || selected.includes(-1) ? [...names.keys()] : selected
-    this.#mapCells = selected?.every((index) => layout.header[index]) ? mapCells : undefined
+    const hasCells = selected?.every((index) => layout.header[index]) && CellMatcher.supports(layout)
+    this.#mapCells = hasCells ? mapCells : undefined
     this.#header = (layout.replacedHeader ?? layout.header).map(asName)
     this.#headerNames = new Set(this.#header.map((name) => name.toLowerCase()))
     for (const name of this.#header)
@@ -208,17 +211,33 @@ class RowValues {
     return excess === undefined
   }
 
-  /** Passes a row on without creating a record, if `valueOf` would have nothing to report. Returns whether it did. */
-  passAsCells(row: RowParser): boolean {
+  /** Passes rows on without creating records, while `valueOf` would have nothing to report. Returns where it stopped. */
+  passAsCells(from: number): number {
+    const { text, records } = this.#entry
+    if (this.#mapCells === undefined || records === 0) return from
+    this.#matcher ??= new CellMatcher(text, this.#layout, this.#layout.header.length)
+    let start = from
+    while (start < text.length && this.#passRow(this.#matcher, start)) start = this.#matcher.end
+    return start
+  }
+
+  #passRow(matcher: CellMatcher, start: number): boolean {
+    if (!matcher.match(start) || !this.#isOrdinary(matcher.cell(0))) return false
     const entry = this.#entry
-    if (this.#mapCells === undefined || entry.records === 0 || row.count !== this.#layout.header.length) return false
-    const first = row.cell(0)
-    if (first === '' || this.#headerHashes[hashOf(first)] === 1 || first[0] === '#' || isTotal(first)) return false
     const columns = this.#columns
-    for (let at = 0; at < columns.length; at++) this.#cells[at] = row.cell(columns[at]!)
+    // Storing new strings in an array that has become old would cost more than a new array.
+    const cells = new Array<string>(columns.length)
+    for (let at = 0; at < columns.length; at++) cells[at] = matcher.cell(columns[at]!)
+    entry.at = start
     entry.records++
-    this.#mapCells(this.#cells, entry)
+    this.#mapCells!(cells, entry)
     return true
+  }
+
+  /** Whether the first cell shows that a row is not empty, a comment, a total or a header. */
+  #isOrdinary(first: string): boolean {
+    if (first === '' || first.charCodeAt(0) === 0x23 || isTotal(first)) return false
+    return this.#headerHashes[hashOf(first)] === 0 || !this.#headerNames.has(asName(first).toLowerCase())
   }
 
   /** Returns undefined for a row that is not a record. */

@@ -3,7 +3,7 @@
 import { Buffer, isAscii } from 'node:buffer'
 import { InvalidArgumentError } from '../../base/errors.js'
 import type { InputRecord } from '../api/job.js'
-import { refusingFields } from '../api/mistakes.js'
+import { watchingFields } from '../api/mistakes.js'
 import { heapExcess, safeBytes, stringBytes } from './record-size.js'
 import { toUtf8 } from './text-files.js'
 
@@ -21,7 +21,7 @@ export class SplitRecord implements InputRecord {
   #text: string | undefined
 
   static {
-    refuseFieldsOfValue(SplitRecord)
+    watchFieldsOfValue(SplitRecord)
   }
 
   constructor(
@@ -93,11 +93,11 @@ function decodeText(bytes: Buffer, start: number, end: number): string {
   return bytes.toString('utf8', start, end)
 }
 
-/** Makes `record.total` throw if `record.value.total` is meant. The optional properties of records do not get that far. */
-export function refuseFieldsOfValue({ prototype }: { prototype: InputRecord }): void {
+/** Reports `record.total` if `record.value.total` is meant. The optional properties of records do not get that far. */
+export function watchFieldsOfValue({ prototype }: { prototype: InputRecord }): void {
   for (const name of ['source', 'isDecoded', 'isCsv']) Object.defineProperty(prototype, name, { writable: true })
   Object.setPrototypeOf(
     prototype,
-    refusingFields({}, (record) => record),
+    watchingFields({}, (record) => record),
   )
 }

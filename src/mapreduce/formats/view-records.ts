@@ -5,7 +5,7 @@ import { printableKey } from '../../base/printable.js'
 import type { ViewFormat } from '../../kv/views/format.js'
 import type { InputRecord } from '../api/job.js'
 import type { RecordSource } from './entries.js'
-import { type MapRecord, refuseFieldsOfValue } from './records.js'
+import { type MapRecord, watchFieldsOfValue } from './records.js'
 
 type Format = ViewFormat<unknown, unknown>
 
@@ -20,7 +20,7 @@ class DecodedRecord implements InputRecord {
   #key: unknown
 
   static {
-    refuseFieldsOfValue(DecodedRecord)
+    watchFieldsOfValue(DecodedRecord)
   }
 
   constructor(format: Format, keyBytes: Uint8Array, bytes: Uint8Array) {

@@ -25,6 +25,9 @@ import { encodePreamble, type FilePiece } from '../formats/preamble.js'
 import { checkPieceSize, type OpenFile } from './open-file.js'
 import type { PlanOptions } from './splits.js'
 
+/** V8 maps new pages for each string of twice this size. */
+const textBytes = 100_000
+
 export async function* divideCsv(
   file: OpenFile,
   { splitBytes, isVersion1 }: PlanOptions,
@@ -89,8 +92,9 @@ async function* pieceEnds(
 ): AsyncGenerator<number> {
   /** The earliest offset in the file at which the current piece may have its last line ending. */
   let earliest = from + splitBytes - 1
+  let window: Buffer | undefined
   for (let offset = from, length = headBytes; offset < file.size; ) {
-    const window = await file.read(offset, length)
+    window = await file.read(offset, length, window)
     const isLast = offset + window.length === file.size
     const nextIrregular = irregularityFinder(window, layout)
     const endOfRow = rowEndFinder(window, layout, isVersion1)
@@ -135,16 +139,22 @@ function irregularityFinder(window: Buffer, { separator, quote, escape: style }:
   const escapes = style === '"' ? '' : '\\\\'
   if ((quote === '' || !window.includes(quote)) && (escapes === '' || !window.includes('\\')))
     return () => window.length
-  const text = window.toString('latin1')
   const outside = `[^${quote}${escapes}]*`
   const cellStart = `(?<![^\\x${Buffer.from(separator).toString('hex')}\\n${quote}])`
   const pair = `${cellStart}${quote}[^${quote}${escapes}\\n]*(?<!\\\\)${quote}`
   // The number of repetitions is limited, because each one takes room on the stack of the regular expression.
   const regular = new RegExp(quote === '' ? outside : `${outside}(?:${pair}${outside}){0,5000}`, 'y')
+  let text = ''
+  let textStart = 0
+  // The end of the text counts as irregular too.
   return (start) => {
-    regular.lastIndex = start
+    if (start >= textStart + text.length) {
+      textStart = start
+      text = window.toString('latin1', start, window.indexOf(10, start + textBytes) + 1 || window.length)
+    }
+    regular.lastIndex = start - textStart
     regular.test(text)
-    return regular.lastIndex
+    return textStart + regular.lastIndex
   }
 }
 

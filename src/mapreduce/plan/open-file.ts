@@ -46,10 +46,11 @@ export class OpenFile {
     }
   }
 
-  /** Reads `length` bytes, or up to the end of the file. */
-  async read(start: number, length: number): Promise<Buffer> {
+  /** Reads `length` bytes, or up to the end of the file. The result is a view of `spare`, if that is large enough. */
+  async read(start: number, length: number, spare?: Buffer): Promise<Buffer> {
     this.#signal.throwIfAborted()
-    const bytes = Buffer.allocUnsafe(Math.max(0, Math.min(length, this.size - start)))
+    const size = Math.max(0, Math.min(length, this.size - start))
+    const bytes = spare !== undefined && spare.length >= size ? spare.subarray(0, size) : Buffer.allocUnsafe(size)
     for (let done = 0; done < bytes.length; ) {
       const { bytesRead } = await this.#handle
         .read(bytes, done, bytes.length - done, start + done)

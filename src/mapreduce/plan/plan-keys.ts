@@ -29,7 +29,7 @@ import { type InputPlan, type KeyRange, type PlanOptions, type RangeSplit, shard
 /** The initial number of ranges: enough for a dozen nodes, with some to spare for load balancing. */
 const initialRanges = 48
 const rangesPerSlot = 6
-/** The number of ranges into which the remainder of a range is divided. */
+/** The most ranges into which the remainder of a range is divided. */
 const furtherRanges = 8
 /** Planning may scan this many times for each range that is wanted. */
 const probesPerRange = 4
@@ -73,7 +73,8 @@ export async function planKeys(kv: KV, sources: readonly KeyRange[], options: Ke
   }
   return {
     splits: options.earlier ?? (await Promise.all(sources.map(planAll))).flat(),
-    divide: (range, shard) => plan(range, furtherRanges, shard),
+    divide: async (range, shard, wanted = furtherRanges) =>
+      wanted > 1 ? plan(range, Math.min(wanted, furtherRanges), shard) : [{ kind: 'range', range, maxBytes, shard }],
     close: async () => {},
   }
 }

@@ -144,8 +144,8 @@ export class FilesSplit implements HeldSplit {
     this.length = length
   }
 
-  async read(offset: number, length: number): Promise<Uint8Array> {
-    const result = new Uint8Array(length)
+  async read(offset: number, length: number, spare?: Uint8Array): Promise<Uint8Array> {
+    const result = spare !== undefined && spare.length >= length ? spare.subarray(0, length) : new Uint8Array(length)
     const end = offset + length
     const reads: (() => Promise<void>)[] = []
     for (let index = this.#pieceAt(offset); index < this.#pieces.length; index++) {

@@ -27,7 +27,8 @@ export interface KeyRange {
 export interface HeldSplit {
   readonly kind: 'held'
   readonly length: number
-  read(offset: number, length: number): Promise<Uint8Array>
+  /** The result may be a view of `spare`. */
+  read(offset: number, length: number, spare?: Uint8Array): Promise<Uint8Array>
   /** Returns the file ranges that make up the split, if its bytes are in files. */
   files?(): SplitFiles['pieces'] | undefined
   /** Whether all of those files are objects on S3. */
@@ -102,8 +103,8 @@ export interface InputPlan {
   readonly snapshot?: string
   /** Warnings about the input as a whole, for the job's result. */
   readonly warnings?: readonly string[]
-  /** Divides the remainder of a range after a task stopped early. */
-  divide(range: KeyRange, shard?: number): Promise<readonly RangeSplit[]>
+  /** Divides the remainder of a range after a task stopped early, into about `wanted` ranges. */
+  divide(range: KeyRange, shard?: number, wanted?: number): Promise<readonly RangeSplit[]>
   /** Throws if the input may have changed while it was read. It is called before the output is committed. */
   check?(): Promise<void>
   /** Releases the plan's resources, except those that the next coordinator needs if the job has moved. */

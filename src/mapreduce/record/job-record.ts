@@ -87,6 +87,8 @@ export function recordOptionsOf(context: RunnerContext, jobId: string, signal: A
 export interface OrphanedJob {
   readonly spec: JobSpec
   readonly specRevision: number
+  /** The revision of a dead coordinator's owner key. Without it, the ownership must have expired. */
+  readonly ownerRevision?: number | undefined
 }
 
 export class JobRecord {
@@ -124,8 +126,12 @@ export class JobRecord {
   /**
    * Takes over a job that has lost its coordinator. Resolves to undefined if another node was faster or the job ended.
    */
-  static async takeOver(options: RecordOptions, { spec, specRevision }: OrphanedJob): Promise<JobRecord | undefined> {
+  static async takeOver(
+    options: RecordOptions,
+    { spec, specRevision, ownerRevision = 0 }: OrphanedJob,
+  ): Promise<JobRecord | undefined> {
     const record = new JobRecord(options, { ...spec, epoch: spec.epoch + 1 })
+    record.#ownerRevision = ownerRevision
     const isTaken = await record.#writeAsOwner([{ key: record.#key('options'), revision: specRevision }])
     if (!isTaken) return undefined
     const journal = options.kv.scan({ prefix: `${record.#key('journal/')}` })
@@ -425,6 +431,7 @@ export async function* recordedJobs(kv: KV, wait: WaitOptions, names = 'options'
 /** A job's record as read from the store. */
 export interface RecordedJob {
   readonly owner: { readonly nodeId: string; readonly address: string } | undefined
+  readonly ownerRevision: number | undefined
   readonly orphan: OrphanedJob | undefined
   readonly end: KeyValue | undefined
 }
@@ -439,6 +446,7 @@ export async function readRecord(
   const [owner, spec, end] = await kv.getMany(keys, { signal, timeoutMs })
   return {
     owner: owner === undefined ? undefined : ownerMessage.decode(owner.value),
+    ownerRevision: owner?.revision,
     orphan: spec === undefined ? undefined : { spec: specMessage.decode(spec.value), specRevision: spec.revision },
     end,
   }

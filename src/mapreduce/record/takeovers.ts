@@ -1,10 +1,12 @@
 /**
  * Takeovers monitors the coordinators of the jobs that this node knows of, and takes over a job whose coordinator has
- * been silent for `nodeTimeoutMs`.
+ * been silent for `nodeTimeoutMs`, or whose process is gone.
  *
  * Invariants:
  * 1. The store is neither read nor written while the coordinators keep sending heartbeats.
- * 2. A job is taken over only after its ownership has expired, by exactly one node, and only by one that can run it.
+ * 2. A job is taken over by exactly one node, and only by one that can run it.
+ * 3. Its ownership has expired by then, or nothing listens at the owner's address. If that report is wrong, the owner is
+ *    fenced like one that has stalled.
  */
 import { ControlLoop } from '../../base/control-loop.js'
 import type { RunnerContext } from '../api/runner-context.js'
@@ -19,6 +21,7 @@ interface MonitoredJob {
   readonly nodeId: string
   lastHeardMs: number
   isChecking: boolean
+  isDown?: boolean
 }
 
 const maxJobs = 1000
@@ -41,7 +44,7 @@ export class Takeovers {
     if (this.#checks.signal.aborted) return
     const nowMs = this.#context.runtime.nowMs()
     const known = this.#monitored.get(jobId)
-    if (known?.nodeId === nodeId) known.lastHeardMs = nowMs
+    if (known?.nodeId === nodeId) Object.assign(known, { lastHeardMs: nowMs, isDown: false })
     else if (known !== undefined || this.#monitored.size < maxJobs)
       this.#monitored.set(jobId, { nodeId, lastHeardMs: nowMs, isChecking: false })
     this.#scheduleCheck()
@@ -74,6 +77,16 @@ export class Takeovers {
     if (monitored?.isChecking === false) void this.#check(jobId, monitored)
   }
 
+  /** Handles the transport's report that a node's process is not running. */
+  nodeDown(nodeId: string): void {
+    for (const [jobId, monitored] of this.#monitored) {
+      if (monitored.nodeId !== nodeId || monitored.isDown) continue
+      monitored.isDown = true
+      monitored.lastHeardMs = Number.NEGATIVE_INFINITY
+      if (!monitored.isChecking) void this.#check(jobId, monitored)
+    }
+  }
+
   /** Stops monitoring a job, because it has ended or this node coordinates it. */
   forget(jobId: string): void {
     this.#monitored.delete(jobId)
@@ -94,13 +107,13 @@ export class Takeovers {
   async #check(jobId: string, monitored: MonitoredJob): Promise<void> {
     monitored.isChecking = true
     try {
-      const { owner, orphan } = await readRecord(this.#context.kv, jobId)
+      const { owner, ownerRevision, orphan } = await readRecord(this.#context.kv, jobId)
       if (this.#checks.signal.aborted || this.#monitored.get(jobId) !== monitored) return
       // The job has ended, or was never recorded.
       if (orphan === undefined) this.forget(jobId)
-      else if (owner === undefined) {
+      else if (owner === undefined || (monitored.isDown && owner.nodeId === monitored.nodeId)) {
         const { runtime, timing } = this.#context
-        const next = await this.#takeOver(jobId, orphan, monitored.nodeId)
+        const next = await this.#takeOver(jobId, { ...orphan, ownerRevision }, monitored.nodeId)
         if (next === 'never') this.forget(jobId)
         if (next === 'later') monitored.lastHeardMs = runtime.nowMs() + timing.coordinatorTimeoutMs
       }

@@ -62,6 +62,9 @@ export interface MapBufferOptions {
 export class MapBuffer {
   readonly #options: MapBufferOptions
   readonly #bytesAsKeys: boolean
+  /** Each task has its own copy of the job, so reading these from it for each pair would be slow. */
+  readonly #combines: boolean
+  readonly #sortValues: AnyJob['sortValues']
   readonly #buffered: BufferedPairs
   readonly #runs: Runs
   readonly #builders: readonly ByteBuilder[]
@@ -75,6 +78,8 @@ export class MapBuffer {
     const { job, byShards } = options
     this.#options = options
     this.#bytesAsKeys = job.keys === 'bytes'
+    this.#combines = job.combine !== undefined
+    this.#sortValues = job.sortValues?.bind(job)
     this.#builders = borrowBuilders(1 + options.partitions)
     const [pairs, ...runs] = this.#builders
     this.#buffered = createBufferedPairs(job, byShards, pairs!)
@@ -108,13 +113,12 @@ export class MapBuffer {
       return
     }
     requireKey(key, this.#bytesAsKeys)
-    const { job } = this.#options
     let value = emitted
-    if (job.combine !== undefined) value = checkedCopy(emitted, key)
+    if (this.#combines) value = checkedCopy(emitted, key)
     else if (typeof value !== 'number') checkValue(value, 'binary', key)
     this.#pairs++
     this.#buffered.add(
-      job.sortValues === undefined ? key : toSortedKey(key, requireSortValue(job.sortValues(emitted, key), key)),
+      this.#sortValues === undefined ? key : toSortedKey(key, requireSortValue(this.#sortValues(emitted, key), key)),
       value,
     )
     if (this.#buffered.isFull(this.#options.memoryBytes)) this.flush()

@@ -3,8 +3,10 @@
  *
  * Invariant: the next group is read only when `reduce` has finished, because all groups read from the same cursor.
  */
+
 import { asBuffer, isBytes } from '../../base/bytes.js'
 import type { AnyJob, JobKey, ReduceContext } from '../api/job.js'
+import { reduceArgumentOf } from '../api/mistakes.js'
 import { estimateBytes, requireCombined } from '../shuffle/combined-pairs.js'
 import { type MergedGroups, ValuesOnce } from '../shuffle/merge.js'
 import type { SortedGroups } from '../shuffle/sorted-values.js'
@@ -19,13 +21,14 @@ export async function reduceGroups(
   failureAt: (key: JobKey, cause: unknown) => unknown,
 ): Promise<number> {
   const { emit } = context
+  const argument = reduceArgumentOf(job, context)
   let count = 0
   for (const group of groups) {
     // Array destructuring would run an iterator for each key.
     const key = group[0]
     count++
     try {
-      let result: unknown = job.reduce(key, group[1], context)
+      let result: unknown = job.reduce(key, group[1], argument)
       if (isPromise(result)) result = await result
       if (result !== undefined) emit(key, result)
     } catch (cause) {

@@ -12,6 +12,7 @@ import { exactText, quote, RawText } from '../../base/values/raw-text.js'
 import { checkValue, checkWellFormed, isByteArray } from '../../base/values/value-check.js'
 import { formatValue, writeValue } from '../../base/values/value-codec.js'
 import type { ViewFormat } from '../../kv/views/format.js'
+import type { Finding } from '../api/column-findings.js'
 import type { OutputFormat } from '../api/data-formats.js'
 import type { AnyJob, JobKey } from '../api/job.js'
 import { checkJsonLoss } from '../api/mistakes.js'
@@ -106,16 +107,19 @@ interface EntryOptions {
   /** Returns the composite key of a value, if the job's values determine their keys. */
   readonly partsOf: ((value: unknown) => unknown[]) | undefined
   readonly warn: (text: string) => void
+  /** Called for the first value that contains NaN, and for the first that does not. */
+  readonly report: (finding: Finding, key: string) => void
 }
 
 /** Writes pairs as the keys and values that a view would store. A single part needs no array. */
 export function entryWriter(
   format: ViewFormat<unknown, unknown>,
   output: TaskOutput,
-  { partsOf, warn }: EntryOptions,
+  { partsOf, warn, report }: EntryOptions,
 ): Emit {
   const write = pairWriter({ keys: format.hasParts ? 'bytes' : 'text' }, output)
   const { codec, hasSchema } = format.describeCodec()
+  const reported = new Set<Finding>()
   const toParts = (key: JobKey, value: unknown): unknown[] => {
     if (partsOf !== undefined) return partsOf(value)
     if (typeof key === 'string' && /^\[["\d].*\]$/.test(key))
@@ -127,7 +131,9 @@ export function entryWriter(
     if (value instanceof RawText) throw notAString(value, 'INVALID_VALUE')
     const stored = format.keyOf(format.hasParts ? toParts(key, value) : key)
     const bytes = format.encode(value)
-    if (codec === 'json' && !hasSchema) checkJsonLoss(value, asBuffer(bytes))
+    const finding = codec === 'json' && !hasSchema && checkJsonLoss(value, asBuffer(bytes)) ? 'NaN' : 'no NaN'
+    if (!reported.has(finding)) report(finding, finding === 'NaN' ? quote(String(key)) : '')
+    reported.add(finding)
     write(stored, bytes)
   }
 }

@@ -12,7 +12,7 @@ import { checkSurplus } from '../../base/surplus-arguments.js'
 import { checkedCopy } from '../../base/values/value-check.js'
 import { skippedCounter } from '../api/counters.js'
 import type { AnyJob, InputRecord, JobKey, MapContext } from '../api/job.js'
-import { checkMapResult, refusingFields } from '../api/mistakes.js'
+import { checkMapResult, checkMisread, misreadListeners, watchingFields } from '../api/mistakes.js'
 import { mapperOf, type TaskMapper } from '../api/task-mapper.js'
 import type { RecordSource } from '../formats/entries.js'
 import { requireKey } from '../shuffle/map-buffer.js'
@@ -33,6 +33,7 @@ export class RecordLoop {
   #records: RecordSource | undefined
   #current: InputRecord | undefined
   #skipped = 0
+  readonly #misread = new Set<string>()
   readonly #mapper: TaskMapper | undefined
   /** The `this` of `map`, which in MongoDB is the document. */
   readonly #self: AnyJob
@@ -40,7 +41,7 @@ export class RecordLoop {
   constructor(options: RecordLoopOptions) {
     this.#options = options
     this.#mapper = options.skipBadRecords === 0 ? mapperOf(options.job, options.context) : undefined
-    this.#self = refusingFields(options.job, () => this.#current)
+    this.#self = watchingFields(options.job, () => this.#current)
   }
 
   /** Maps all records of a source, and resolves to the last one that `map` has got. */
@@ -50,7 +51,7 @@ export class RecordLoop {
     records.maySkip = (error) => this.#skip(undefined, error)
     const mapper = this.#mapper
     records.mapCells = mapper?.mapCells
-    await records.each((record) => {
+    const map = (record: InputRecord): unknown => {
       // This comes before `#current` is updated, because an error from it concerns the previous record.
       beforeMap?.(record)
       this.#current = record
@@ -64,11 +65,23 @@ export class RecordLoop {
       const result = job.map.call(this.#self, record, context)
       if (result !== undefined) checkMapResult(job, result)
       return result
-    })
+    }
+    misreadListeners.add(this.#onMisread)
+    try {
+      await records.each(map)
+    } finally {
+      misreadListeners.delete(this.#onMisread)
+    }
     mapper?.flush()
     const last = this.#current
     this.#current = undefined
     return last
+  }
+
+  readonly #onMisread = (record: InputRecord, field: string): void => {
+    if (record !== this.#current || this.#misread.has(field) || this.#misread.size === maxWarnings) return
+    this.#options.warn(checkMisread(this.#options.job, field))
+    this.#misread.add(field)
   }
 
   /** Returns the position in the input at which `run` has thrown this error. */

@@ -15,6 +15,7 @@ import { messageOf } from '../../base/errors.js'
 import { systemRuntime } from '../../base/runtime.js'
 import { checkSurplus } from '../../base/surplus-arguments.js'
 import { yieldTick } from '../../base/waiting.js'
+import { report } from '../api/column-findings.js'
 import type { OutputFormat, RecordKind } from '../api/data-formats.js'
 import type { AnyJob, JobKey, TaskContext } from '../api/job.js'
 import type { TaskTotals } from '../api/job-result.js'
@@ -257,7 +258,11 @@ export async function runReduceTask(options: ReduceTaskOptions): Promise<ReduceT
     )
     const merged = job.sortValues === undefined ? merging : new SortedGroups(merging)
     const write = format
-      ? entryWriter(format, output, { partsOf: keyPartsOf(options), warn: (text) => counters.warn(text) })
+      ? entryWriter(format, output, {
+          partsOf: keyPartsOf(options),
+          warn: (text) => counters.warn(text),
+          report: (finding, key) => report(makeContext(options, counters), finding, job.name, key),
+        })
       : options.output === 'pairs'
         ? pairWriter(job, output)
         : lineWriter(startTable(options, output), output, options.output)

@@ -64,6 +64,19 @@ describe('the built-in jobs over columns', () => {
     )
   const column = (...cells: string[]) => `id;n\n${cells.map((cell) => `1;${cell}\n`).join('')}`
 
+  it('gives the same result with more groups than a task holds, and with rows that need the general reader', async () => {
+    const odd = ['Total,x,1', 'id,name,amount', ',,', '# note', '7,"a ""b""\nc",2.25', '8,short']
+    const rows = Array.from({ length: 30_000 }, (_, id) =>
+      id % 1000 === 999 ? odd[((id / 1000) % odd.length) >> 0] : `${id},"customer, nº ${id % 10_000}",${id % 7}.5`,
+    )
+    const text = `id,name,amount\n${rows.join('\n')}`
+    const run = (more: More) => aggregate(text, { by: 'name', count: true, sum: 'amount' }, more)
+    // A job that may skip records emits a pair for each.
+    const [held, general] = [await run({ splitBytes: 400_000 }), await run({ skipBadRecords: 1 })]
+    expect(held.rows).to.have.length(9993).and.deep.equal(general.rows)
+    expect(held.warnings.join()).to.include('total').and.include('header is repeated')
+  })
+
   it('aggregate takes the NULL of MySQL for a null', async () => {
     expect((await aggregate(column('2', '\\N', '4'), { mean: 'n' })).rows).to.deep.equal([[3]])
   })

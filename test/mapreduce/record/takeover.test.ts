@@ -76,6 +76,20 @@ describe('coordinator failover', () => {
   after(() => cluster.close())
   afterEach(() => cluster.restartAll())
 
+  it('does not wait for the ownership of a killed coordinator to expire', async () => {
+    const job = await steered(cluster, 'early', ['map-0'], { input: { kv: 'doc/' }, output: 'array' })
+    const jobId = await cluster.run('n1', job.sent)
+    await until(async () => (await job.started()).includes('map-0'))
+    await untilPlanned(cluster, jobId)
+    await cluster.kill('n1')
+    const claimKey = `quorate/job/{${jobId}}/claim`
+    // If another node has not replaced it yet, the ownership never expires now.
+    await cluster.client.kv.touch(claimKey)
+    await job.open()
+    const { output } = (await cluster.client.job(jobId).result()) as JobResult<ReturnType<typeof toArray>>
+    expect(lines(output.pairs)).to.deep.equal(linesOfParts(expected))
+  })
+
   it('§3.3: repeats no work in the map or reduce phase, even if the input files have grown', async () => {
     const logs = join(cluster.directory, 'logs')
     await cp(join(cluster.directory, 'input'), logs, { recursive: true })

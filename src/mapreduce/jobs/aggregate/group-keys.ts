@@ -17,7 +17,6 @@ import { fnv1a } from '../../../base/bytes.js'
 export const lastKey = 'z'
 
 // biome-ignore-start lint/suspicious/noControlCharactersInRegex: these characters structure a key.
-const reserved = /[\x00-\x03]/
 const allReserved = /[\x00-\x03]/g
 const escapes = /\x03(\d)/g
 const groupEnd = /[\x00\x01]/
@@ -27,9 +26,15 @@ export function emptyGroup(isRanked: boolean): string {
   return isRanked ? 'r' : 'g'
 }
 
+/** For the short cells of keys, this loop is faster than a regular expression. */
+function hasReserved(cell: string): boolean {
+  for (let at = 0; at < cell.length; at++) if (cell.charCodeAt(at) <= 3) return true
+  return false
+}
+
 /** Appends the cell with this index to a group. */
 export function withCell(group: string, index: number, cell: string): string {
-  const text = reserved.test(cell) ? cell.replace(allReserved, (found) => `\x03${found.charCodeAt(0)}`) : cell
+  const text = hasReserved(cell) ? cell.replace(allReserved, (found) => `\x03${found.charCodeAt(0)}`) : cell
   return index === 0 ? group + text : `${group}\x02${text}`
 }
 

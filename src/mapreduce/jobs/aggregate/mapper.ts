@@ -21,8 +21,7 @@ const orNull = (cell: unknown): unknown => (cell === undefined || cell === '' ||
 export class Mapper {
   readonly #query: Query
   readonly #columns: readonly NumberColumn[]
-  /** The cells of the current record, in the order of `#columns`. The following lists hold indexes of them. */
-  readonly #cells: unknown[] = []
+  /** The following lists hold indexes of `#columns`, and so of the cells of a record. */
   readonly #by: readonly number[]
   readonly #numeric: readonly number[]
   readonly #distinct: readonly number[]
@@ -45,8 +44,8 @@ export class Mapper {
 
   map(record: InputRecord, emit: Emit): void {
     // All columns are read before the filter, so that a column counts as present even if only excluded records have it.
-    for (let at = 0; at < this.#columns.length; at++) this.#cells[at] = orNull(this.#columns[at]!.read(record))
-    if (this.#matches(record)) this.#summarize(record, emit)
+    const cells = this.#columns.map((column) => orNull(column.read(record)))
+    if (this.#matches(cells, record)) this.#summarize(cells, record, emit)
     // This comes last, because the pairs of a record that is skipped as bad are discarded.
     if (!this.#hasStarted) this.#start(emit)
   }
@@ -60,21 +59,20 @@ export class Mapper {
     this.#held = held
     return {
       map: (record) => this.map(record, emit),
-      mapCells: (cells, file) => {
-        for (let at = 0; at < cells.length; at++) this.#cells[at] = orNull(cells[at])
-        if (this.#matches(file)) this.#summarize(file, emit)
+      mapCells: (cells: unknown[], file) => {
+        for (let at = 0; at < cells.length; at++) if ((cells[at] as string).length <= 2) cells[at] = orNull(cells[at])
+        if (this.#matches(cells, file)) this.#summarize(cells, file, emit)
       },
       flush: () => held.flush(),
     }
   }
 
-  #matches(record: CellSource): boolean {
-    for (const { at, test } of this.#conditions) if (!test(this.#cells[at], this.#columns[at]!, record)) return false
+  #matches(cells: readonly unknown[], record: CellSource): boolean {
+    for (const { at, test } of this.#conditions) if (!test(cells[at], this.#columns[at]!, record)) return false
     return true
   }
 
-  #summarize(record: CellSource, emit: Emit): void {
-    const cells = this.#cells
+  #summarize(cells: readonly unknown[], record: CellSource, emit: Emit): void {
     let group = ''
     let literals = 0
     for (let index = 0; index < this.#by.length; index++) {

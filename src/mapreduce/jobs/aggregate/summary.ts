@@ -48,6 +48,18 @@ function addToColumn(
   if (summary[at] === 0 || min < summary[at + 3]!) summary[at + 3] = min
   if (summary[at] === 0 || max > summary[at + 4]!) summary[at + 4] = max
   summary[at] = (summary[at] as number) + count
+  const before = summary[at + 1]
+  const units = sum[0]
+  // Most cells of a column have the same scale, and need no new Decimal.
+  if (
+    summary[at + 2] === sum[1] &&
+    typeof before === 'number' &&
+    typeof units === 'number' &&
+    Number.isSafeInteger(before + units)
+  ) {
+    summary[at + 1] = before + units
+    return
+  }
   const total = add(sumAt(summary, at), sum)
   summary[at + 1] = total[0]
   summary[at + 2] = total[1]
