@@ -4,8 +4,8 @@ import { expect } from 'chai'
 import { freeAddresses } from '../../../scripts/workspace.js'
 import { fromFiles, fromKv, type JobInput, type JobOutput, toArray, toKv } from '../../../src/index.js'
 import { failureOf } from '../../support/conditions.js'
+import { withTempDirectory } from '../../support/directories.js'
 import { currentBuild, releaseCommits, releasedBuild } from '../../support/released-build.js'
-import { withTempDirectory } from '../../support/temp-directory.js'
 
 describe('a cluster with a node of 0.3.0', () => {
   it('refuses URLs and a range to replace, and replaces a whole view', async function () {
