@@ -126,7 +126,7 @@ export async function runInline(context: JobContext, signal: AbortSignal): Promi
       const map = maps++
       const { result, inputBytes, next } = await mapSplit(map, split, splitPoints)
       if (next !== undefined && split.kind === 'range')
-        waiting.unshift(...(await plan.divide({ from: next, to: split.range.to }, split.shard, 1)))
+        waiting.unshift(...(await plan.divide({ from: next, to: split.range.to }, split.shard)))
       addRuns(stage.parts, map, result)
       stats.addMap({ ...totalsOf(result, inputBytes), records: result.records })
       stats.checkSkipped(checked, jobId)

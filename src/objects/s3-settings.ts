@@ -58,7 +58,7 @@ function credentialsOf({ credentials }: S3Options): S3Settings['credentials'] {
   const [accessKeyId, secretAccessKey] = [variable('AWS_ACCESS_KEY_ID'), variable('AWS_SECRET_ACCESS_KEY')]
   if (accessKeyId === undefined || secretAccessKey === undefined)
     throw new InvalidArgumentError(
-      'There are no credentials for S3: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or in a program pass `s3.credentials`. Profiles and instance roles are not looked up',
+      'There are no credentials for S3: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or in a program pass `s3.credentials` (for jobs, `jobStorage.credentials`). Profiles and instance roles are not looked up',
       'UNAUTHENTICATED',
     )
   return checkCredentials({ accessKeyId, secretAccessKey, sessionToken: variable('AWS_SESSION_TOKEN') })

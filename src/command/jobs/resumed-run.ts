@@ -13,8 +13,9 @@ import { createHash } from 'node:crypto'
 import { writeFileSync } from 'node:fs'
 import { readdir, readFile, rm, rmdir } from 'node:fs/promises'
 import { dirname, resolve } from 'node:path'
-import { InvalidArgumentError } from '../../base/errors.js'
+import { InvalidArgumentError, messageOf } from '../../base/errors.js'
 import { enclosingPaths, isWorkingDirectory, realPathOf } from '../../base/owned-paths.js'
+import { forOwnJobs } from '../../base/urls.js'
 import type { KV } from '../../kv/kv.js'
 import { builtInJobs } from '../../mapreduce/api/built-in-jobs.js'
 import type { JobOptions } from '../../mapreduce/index.js'
@@ -60,6 +61,26 @@ export class ResumedRun {
     // In version 1 of this file, the digest also covers the module of a built-in job, so it cannot be compared.
     if (savedDigest !== digest && !(isBuiltIn && version === undefined)) throw anotherCommand(directory)
     return new ResumedRun(directory, digest, jobId, savedDigest === digest)
+  }
+
+  /** Throws before a job continues that would fail, and so lose its progress, because it cannot reach S3. */
+  async checkStorage(options: JobOptions, signal: AbortSignal): Promise<void> {
+    if (this.jobId === undefined) return
+    const [{ checkJob }, { probeFiles }, { specOf, urlsOf }] = await Promise.all([
+      import('../../mapreduce/api/job-options.js'),
+      import('../../mapreduce/record/job-reach.js'),
+      import('../../mapreduce/record/job-spec.js'),
+    ])
+    const spec = specOf(checkJob(options))
+    if (urlsOf(spec).length === 0) return
+    await probeFiles(spec, forOwnJobs(), signal).catch((cause) => {
+      signal.throwIfAborted()
+      throw new InvalidArgumentError(
+        `${messageOf(cause)}. The progress in ${this.directory} is kept`,
+        'INPUT_UNREADABLE',
+        { cause },
+      )
+    })
   }
 
   /** Compares the command with the job's record in the store, unless the digest has shown that they are the same. */

@@ -178,6 +178,7 @@ async function runWithEngine(
   { directory, found, job, cliOptions, resumed, signal }: Run,
   options: JobOptions<FolderOutput>,
 ): Promise<JobResult> {
+  await resumed?.checkStorage(options, signal)
   const isInline = await isSmallJob(found, job, cliOptions)
   const engine = isOnCluster(cliOptions)
     ? ((await unlessAborted(openClient(cliOptions['seeds']), signal)) as Engine)

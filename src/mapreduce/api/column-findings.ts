@@ -14,13 +14,15 @@ import type { TaskContext } from './job.js'
  * - `.?`, `,?`: a cell such as `1.200` or `1,200` was read with a decimal point, but is a number with either mark.
  * - `like`, `unlike`: a cell could, or could not, match an operand of this kind in `where`.
  * - `equal`, `loose`: a cell equals this operand, or would match it as a list or a pattern.
- * - `NaN`, `no NaN`: a result for a view of JSON contains NaN, or does not. The job's name takes the column's place.
+ * - `NaN`: a result for a view of JSON contains NaN or Infinity. `sound`: one has no NaN, or also another number.
+ * - `self join`: a record has a key on both sides of a join.
  * - `rereduce`: the job takes its context for that flag of CouchDB.
  */
 export type Finding =
   | 'NaN'
-  | 'no NaN'
   | 'rereduce'
+  | 'self join'
+  | 'sound'
   | 'present'
   | 'absent'
   | 'other'
@@ -47,6 +49,8 @@ const problems = {
 const joinProblems = {
   'no side': (source: string) =>
     `has left out records of ${source}, for which both sides return undefined: to keep a record without a key, return null, as in \`value.id ?? null\``,
+  'null side': (source: string) =>
+    `has kept records of ${source} on both sides, because one side returns null: for a record of the other side, return undefined`,
   'null text': (key: string) =>
     `has matched records by the key ${key}: if that stands for a missing value, return null, which matches nothing`,
 }
@@ -87,8 +91,8 @@ export class ColumnFindings {
       const name = JSON.stringify(column)
       if (found.absent !== undefined && found.present === undefined)
         return `No record has the column ${name}; the columns are: ${listColumns([...this.#others])}`
-      if (found.NaN !== undefined && found['no NaN'] === undefined)
-        return `Every result of the job ${name} contains NaN, which JSON cannot hold: check for missing fields, or use null`
+      if (found.NaN !== undefined && found.sound === undefined)
+        return `Every number in the results of the job ${name} is NaN, which JSON cannot hold: check for missing fields, or use null`
       const ambiguous = found['.?'] ?? found[',?']
       if (ambiguous !== undefined && found[','] !== undefined)
         return `The column ${name} has the ambiguous number ${ambiguous}, and a decimal comma in ${found[',']}: set \`decimal: ','\``
@@ -105,11 +109,12 @@ export class ColumnFindings {
         if (finding === '.?' && found['.'] === undefined)
           return `The point in ${example} is read as a decimal mark, but no cell of the column ${name} confirms that: set \`decimal: '.'\`, or \`decimal: ','\` if it separates thousands`
         if (finding === 'NaN')
-          return `Results of the job ${name} contain NaN, which is stored as null: see key ${example}`
+          return `Results of the job ${name} contain NaN or Infinity, which is stored as null: see key ${example}`
         if (finding === 'rereduce')
           return `In the job ${name}, \`rereduce\` is a context, and so always true: reduce gets one key and all of its values`
         if (finding in problems)
           return `The column ${name} has ${example}, ${problems[finding as keyof typeof problems]}`
+        if (finding === 'null side' && 'self join' in found) return []
         if (finding in joinProblems)
           return `The join ${name} ${joinProblems[finding as keyof typeof joinProblems](example)}`
         const operand = /^loose (.*)/s.exec(finding)?.[1]

@@ -8,7 +8,7 @@ import { InvalidArgumentError, messageOf } from '../../base/errors.js'
 import { checkPart, partTable } from '../../base/options/options.js'
 import { checkSurplus } from '../../base/surplus-arguments.js'
 import type { KeyParts } from '../../kv/view.js'
-import { report } from './column-findings.js'
+import { type Finding, report } from './column-findings.js'
 import { defineJob, type InputRecord, type Job, type JobDefinition, type RecordOf } from './job.js'
 import { withReaders } from './mistakes.js'
 
@@ -105,7 +105,7 @@ export function defineJoin<Left, Right, Out = unknown, Reads = unknown>(
   const hasValues = job.input !== undefined && job.input !== 'lines' && job.input !== 'files'
   const joined = join as (left: unknown, right: unknown, key: string) => Out | undefined
   /** A task is recognized by its `counter` function. */
-  const warnedTasks = new WeakSet<object>()
+  const reportedByTask = new WeakMap<object, Set<Finding>>()
   return defineJob<string, TaggedRecord, Out>({
     ...job,
     ...marked,
@@ -122,10 +122,13 @@ export function defineJoin<Left, Right, Out = unknown, Reads = unknown>(
       }
       send('left', leftKey, keep !== 'inner')
       send('right', rightKey, keep === 'full')
-      if (leftKey !== undefined || rightKey !== undefined || keep === 'inner' || warnedTasks.has(context.counter))
-        return
-      warnedTasks.add(context.counter)
-      report(context, 'no side', job.name, JSON.stringify(record.source ?? String(record.key).slice(-70)))
+      if (keep === 'inner') return
+      const finding = findingOf(leftKey, rightKey, keep)
+      if (finding === undefined) return
+      const reported = reportedByTask.get(context.counter) ?? new Set()
+      if (reported.has(finding)) return
+      reportedByTask.set(context.counter, reported.add(finding))
+      report(context, finding, job.name, JSON.stringify(record.source ?? String(record.key).slice(-70)))
     },
     sortValues: ([side]) => side,
     reduce(pairKey, values, context) {
@@ -155,6 +158,16 @@ export function defineJoin<Left, Right, Out = unknown, Reads = unknown>(
 
 /** A missing key matches nothing, like null in SQL, because each side has a key of its own for it. */
 const missingKeys = { left: '\u0001missing left key', right: '\u0001missing right key' } as const
+
+function findingOf(
+  left: string | null | undefined,
+  right: string | null | undefined,
+  keep: string,
+): Finding | undefined {
+  if (left === undefined || right === undefined) return left === right ? 'no side' : undefined
+  if (left !== null && right !== null) return 'self join'
+  return left === null || keep === 'full' ? 'null side' : undefined
+}
 
 type KeyFunction = (record: InputRecord) => string | number | bigint | null | undefined
 

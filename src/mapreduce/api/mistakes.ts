@@ -7,7 +7,7 @@
 
 import { InvalidArgumentError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
-import { report } from './column-findings.js'
+import { type Finding, report } from './column-findings.js'
 import type { AnyJob, InputRecord, TaskContext } from './job.js'
 
 const original = Symbol('original job')
@@ -45,9 +45,20 @@ export function watchingFields<Target extends object>(
 export function checkMisread(job: AnyJob, field: string): string {
   const message = `"${field}" is a field of the record's value: write map({ value }, { emit }), and read it from value`
   const code = String((job as { [readers]?: unknown })[readers] ?? unwrap(job).map)
-  const hasFallback = /\b(?:value|text|bytes)\b|this\.[\w$]+\s*(?:\?\?|\|\|)?=[^=]|(?:\?\?|\|\|)\s*[\w$.]+\(/.test(code)
-  if (hasFallback || !new RegExp(`[.{,'"]\\s*${field.replace(/\W/g, '.')}(?![\\w$])`).test(code)) return message
+  const name = `${field.replace(/\W/g, '.')}(?![\\w$])`
+  const count = (pattern: string): number => code.match(new RegExp(pattern, 'g'))?.length ?? 0
+  const hasDefault = count(`${name}\\s*(?:(?:\\?\\?|\\|\\|)?=[^=]|(?:\\?\\?|\\|\\|)\\s*[a-zA-Z_$]|\\?\\s)`) > 0
+  const reads = count(`[.{,'"]\\s*${name}`)
+  const [record = 'this'] = parametersOf(code)
+  // The parameter itself is the only use of the record as a whole.
+  const isOnlyOnRecord = count(`\\b${record}\\.${name}`) === reads && count(`\\b${record}\\b(?!\\.)`) === 1
+  if (reads === 0 || hasDefault || (count('\\b(?:value|text|bytes)\\b') > 0 && !isOnlyOnRecord)) return message
   throw new InvalidArgumentError(message, 'INVALID_JOB')
+}
+
+/** Returns the names of a function's parameters, up to the first one that is not a plain name. */
+function parametersOf(code: string): string[] {
+  return /^[\w\s]*\(((?:\s*\w+\s*,)*(?:\s*\w+\s*\))?)/.exec(code)?.[1]?.match(/\w+/g) ?? []
 }
 
 /**
@@ -56,8 +67,20 @@ export function checkMisread(job: AnyJob, field: string): string {
  */
 export function reduceArgumentOf<Context extends TaskContext>(job: AnyJob, context: Context): Context {
   const code = String(unwrap(job).reduce)
-  if (!/^[^(]*\([^,()]*,[^,()]*,\s*rereduce\s*\).*\brereduce\s*[)?&=]/s.test(code)) return context
-  if (job.combine === undefined && !/\brereduce\??\.|\bkeys[.[]/.test(code)) return false as never
+  const [first, , third] = parametersOf(code)
+  const body = code.slice(code.indexOf(')') + 1)
+  const rest = third
+    ? body.replace(new RegExp(`\\bif\\s*\\(!?${third}\\)|\\b${third}\\s*(?:\\?(?![.?])|&&|[=!]==?)`, 'g'), '')
+    : body
+  const isFlag = rest !== body && !new RegExp(`\\b(?:${third}|arguments)\\b`).test(rest.replace(/\/\/.*/g, ''))
+  const countsKeys = first === 'keys' && /(?:return|=>|:)\s*keys\.length\s*(?:[;}]|$)/m.test(body)
+  if (countsKeys && !isFlag)
+    throw new InvalidArgumentError(
+      'reduce gets one key, and not a list of keys: count with values.length',
+      'INVALID_JOB',
+    )
+  if (!isFlag) return context
+  if (job.combine === undefined && !/\bkeys[.[]/.test(body)) return false as never
   report(context, 'rereduce', job.name)
   return context
 }
@@ -84,17 +107,18 @@ export function checkSilentReduce(job: AnyJob): void {
     throw new InvalidArgumentError('reduce returns nothing for any key: add `return`', 'INVALID_JOB')
 }
 
-/** Throws if JSON has written a collection in the value as `{}`. Returns whether it has written a NaN as null. */
-export function checkJsonLoss(value: unknown, json: Buffer): boolean {
-  if (!json.includes('null') && !json.includes('{}')) return false
-  let hasNaN = false
+/** Throws if JSON has written a collection in the value as `{}`. Returns the findings about its numbers. */
+export function checkJsonLoss(value: unknown, json: Buffer): Finding[] {
+  if (!json.includes('null') && !json.includes('{}')) return ['sound']
+  const findings = new Set<Finding>()
   JSON.stringify(value, (name, part) => {
-    hasNaN ||= Number.isNaN(part)
-    if (!/^(?:Values|Map|Set|Promise|\w*Generator|.*Iterator.*)$/.test(part?.[Symbol.toStringTag])) return part
+    if (typeof part === 'number' && !Number.isFinite(part)) findings.add('NaN')
+    if (typeof part === 'number' && !Number.isNaN(part)) findings.add('sound')
+    if (!/^(?:Map|Set|Promise|\w*Generator|.*Iterator.*)$/.test(part?.[Symbol.toStringTag])) return part
     throw new InvalidArgumentError(
       `${name === '' ? 'the result' : `${JSON.stringify(name)} in the result`} is ${describe(part)}, which JSON cannot hold: use an array or a plain object`,
       'INVALID_VALUE',
     )
   })
-  return hasNaN
+  return findings.size === 0 ? ['sound'] : [...findings]
 }

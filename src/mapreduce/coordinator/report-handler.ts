@@ -189,13 +189,8 @@ export class ReportHandler {
     const { split } = task
     if (split.kind !== 'range' || split.maxBytes === undefined)
       throw new InvalidArgumentError(`${taskName(task)} stopped early, although its split has no size limit`)
-    const { nodes, planned } = this.#context
-    // Each further range ends with a task that is not full, so there are only as many as keep the workers busy.
-    const slots = nodes.all.reduce((sum, { state, workers }) => sum + (state === 'usable' ? workers : 0), 0)
-    const laterInChain = planned.job.before.reduce((sum, { reducers }) => sum + reducers, 0)
-    const others = this.#table.maps.length - laterInChain - this.#table.mapsDone - 1
     // `next` is a view of a message's buffer, so it is copied to outlive it.
-    return planned.plan.divide({ from: copyBytes(next), to: split.range.to }, split.shard, slots + 1 - others)
+    return this.#context.planned.plan.divide({ from: copyBytes(next), to: split.range.to }, split.shard)
   }
 
   #onMapped(task: MapTask, outcome: Mapped, remainder: readonly Split[]): void {

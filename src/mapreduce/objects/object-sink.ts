@@ -66,6 +66,7 @@ export class ObjectSink implements Sink {
     this.#bucket = bucket
     this.#prefix = key
     if (this.#job.epoch > 1) await this.#fenceOffPredecessors(signal)
+    else await this.#refuseObjectAsDirectory(signal)
     const { success } = await this.#examine(signal)
     if (success?.jobId === this.#job.id) {
       this.committed = await this.#finish(success.files)
@@ -77,6 +78,19 @@ export class ObjectSink implements Sink {
       this.warnings.push('This S3 service ignores conditional writes: never let two jobs write one output at once')
     await mkdir(this.#job.directory, { recursive: true })
     return this.#job.directory
+  }
+
+  /** S3 allows objects below the name of another, but some services then no longer list that one. */
+  async #refuseObjectAsDirectory(signal: AbortSignal): Promise<void> {
+    for (let url = this.#url; url.split('/').length > 3; url = url.slice(0, url.lastIndexOf('/'))) {
+      // The node or its credentials may be limited to what lies below.
+      const found = await this.#access
+        .locate(url)
+        .then(({ bucket, key }) => bucket.stat(key, signal))
+        .catch(() => undefined)
+      if (found !== undefined && found.size > 0)
+        throw new OutputExistsError(`${url} is an object, and not a directory: choose another path for the output`)
+    }
   }
 
   async #fenceOffPredecessors(signal: AbortSignal): Promise<void> {

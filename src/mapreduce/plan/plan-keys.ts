@@ -1,7 +1,7 @@
 /**
  * Plans the splits of keys in the store. The store cannot report how many keys a range has, so the key space is probed
  * as a trie, with one single-entry scan for each branch. A task whose range turns out to be too large stops early, and
- * the remainder is divided again.
+ * the remainder becomes one or more new ranges.
  *
  * If nodes hold only some of the shards, each shard is divided separately. Some node then has all the data that a task
  * reads, however the shards have moved by the time it runs.
@@ -13,6 +13,7 @@
  * 3. Once a task has ended a range early, that range is fixed: any later attempt scans the same keys.
  */
 
+import { crc32 } from 'node:zlib'
 import PQueue from 'p-queue'
 import { commonLength, prefixEnd } from '../../base/bytes.js'
 import { retry } from '../../base/retry.js'
@@ -29,8 +30,13 @@ import { type InputPlan, type KeyRange, type PlanOptions, type RangeSplit, shard
 /** The initial number of ranges: enough for a dozen nodes, with some to spare for load balancing. */
 const initialRanges = 48
 const rangesPerSlot = 6
-/** The most ranges into which the remainder of a range is divided. */
+/** The number of ranges into which the remainder of a range is divided. */
 const furtherRanges = 8
+/**
+ * Each range ends with a task that is not full, so most remainders stay whole. Their first key decides, because a rule
+ * that depends on timing could change the result of `combine` from run to run.
+ */
+const remaindersPerDivision = 5
 /** Planning may scan this many times for each range that is wanted. */
 const probesPerRange = 4
 
@@ -73,8 +79,10 @@ export async function planKeys(kv: KV, sources: readonly KeyRange[], options: Ke
   }
   return {
     splits: options.earlier ?? (await Promise.all(sources.map(planAll))).flat(),
-    divide: async (range, shard, wanted = furtherRanges) =>
-      wanted > 1 ? plan(range, Math.min(wanted, furtherRanges), shard) : [{ kind: 'range', range, maxBytes, shard }],
+    divide: async (range, shard) =>
+      crc32(range.from) % remaindersPerDivision === 0
+        ? plan(range, furtherRanges, shard)
+        : [{ kind: 'range', range, maxBytes, shard }],
     close: async () => {},
   }
 }

@@ -43,7 +43,7 @@ export async function planOutput(kv: KV, prefix: KeyLike, options: KeyPlanOption
   return {
     warnings: warnings ?? [],
     splits: asOutputSplits(plan.splits),
-    divide: async (...remainder) => asOutputSplits(await plan.divide(...remainder)),
+    divide: async (range, shard) => asOutputSplits(await plan.divide(range, shard)),
     check: async () => {
       const now = await withRetry(() => committedAt(kv, prefix, signal))
       if (now?.generation !== current.generation) throw outputReplaced()

@@ -103,8 +103,8 @@ export interface InputPlan {
   readonly snapshot?: string
   /** Warnings about the input as a whole, for the job's result. */
   readonly warnings?: readonly string[]
-  /** Divides the remainder of a range after a task stopped early, into about `wanted` ranges. */
-  divide(range: KeyRange, shard?: number, wanted?: number): Promise<readonly RangeSplit[]>
+  /** Divides the remainder of a range after a task stopped early. */
+  divide(range: KeyRange, shard?: number): Promise<readonly RangeSplit[]>
   /** Throws if the input may have changed while it was read. It is called before the output is committed. */
   check?(): Promise<void>
   /** Releases the plan's resources, except those that the next coordinator needs if the job has moved. */

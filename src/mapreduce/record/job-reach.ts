@@ -7,7 +7,7 @@
 import { stat } from 'node:fs/promises'
 import { resolve } from 'node:path'
 import { hostName } from '../../base/host-name.js'
-import { isUrl, originOf } from '../../base/urls.js'
+import { isUrl, type JobStorageOptions, originOf } from '../../base/urls.js'
 import type { RunnerContext } from '../api/runner-context.js'
 import { ObjectAccess } from '../objects/object-access.js'
 import { findsMarker, markerOf } from '../output/job-marker.js'
@@ -24,7 +24,7 @@ export async function canReach(
   spec: JobSpec,
   signal: AbortSignal,
 ): Promise<boolean> {
-  const { input, output, host, cwd } = spec
+  const { input, host, cwd } = spec
   if (input.kind === 'process') return false
   if (canRunAnywhere(spec)) return true
   const paths = input.kind === 'files' ? input.paths : []
@@ -34,21 +34,28 @@ export async function canReach(
   if (host === hostName && context.placement === undefined && context.peers().every(({ id }) => id === context.nodeId))
     return true
   if (!(await seesDirectory(context, jobId, spec))) return false
-  const access = new ObjectAccess(context.jobStorage)
+  return probeFiles(spec, context.jobStorage, signal).then(
+    () => true,
+    () => false,
+  )
+}
+
+/** Throws unless every input path exists, and an output on S3 can be listed. */
+export async function probeFiles(
+  { input, output, cwd }: JobSpec,
+  jobStorage: JobStorageOptions,
+  signal: AbortSignal,
+): Promise<void> {
+  const access = new ObjectAccess(jobStorage)
   const find = async (files: FileSystem, path: string) => files.stat((await expandPattern(path, signal, files))[0]!)
-  try {
-    for (const path of paths) {
-      const origin = originOf(path)
-      if (origin === undefined) await find(localFilesFrom(cwd), path)
-      else await find(new ObjectFiles(access, origin, signal), path.slice(origin.length) || '/')
-    }
-    if (output.kind === 'folder' && isUrl(output.path)) {
-      const { bucket, key } = await access.locate(output.path.replace(/\/?$/, '/'))
-      await bucket.list(key, signal).next()
-    }
-    return true
-  } catch {
-    return false
+  for (const path of input.kind === 'files' ? input.paths : []) {
+    const origin = originOf(path)
+    if (origin === undefined) await find(localFilesFrom(cwd), path)
+    else await find(new ObjectFiles(access, origin, signal), path.slice(origin.length) || '/')
+  }
+  if (output.kind === 'folder' && isUrl(output.path)) {
+    const { bucket, key } = await access.locate(output.path.replace(/\/?$/, '/'))
+    await bucket.list(key, signal).next()
   }
 }
 

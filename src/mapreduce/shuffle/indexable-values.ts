@@ -1,6 +1,6 @@
 /**
- * IndexableValues lets `reduce` use `values.length` and `values[i]`, as in MongoDB and CouchDB. On a plain iterator both
- * are undefined, which gives a wrong result without an error.
+ * IndexableValues lets `reduce` use its values like an array, as in MongoDB and CouchDB. On a plain iterator,
+ * `values.length` and `values[i]` are undefined, which gives a wrong result without an error.
  *
  * Invariant: values are streamed unless the job uses one of these. They are then all held in memory.
  */
@@ -42,6 +42,20 @@ export abstract class IndexableValues<Value> implements IterableIterator<Value> 
     return this.#isRead ? this.#position : this.#load().length
   }
 
+  get [Symbol.isConcatSpreadable](): boolean {
+    return true
+  }
+
+  toJSON(): Value[] {
+    return this.#asArray()
+  }
+
+  #asArray(): Value[] {
+    const all = this.#load()
+    if (all.length > 0 && !(0 in all)) throw readTwice()
+    return all
+  }
+
   /** The values that have been streamed are holes. */
   #load(): Value[] {
     if (this.#all !== undefined) return this.#all
@@ -55,11 +69,15 @@ export abstract class IndexableValues<Value> implements IterableIterator<Value> 
     // Only properties that the class lacks reach this proxy, so it costs other jobs nothing.
     const fallback: ProxyHandler<object> = {
       get(target, name, values: IndexableValues<unknown>) {
+        const method = Object.hasOwn(Array.prototype, name) && Array.prototype[name as never]
+        if (typeof method === 'function') return (...args: unknown[]) => method.apply(values.#asArray(), args)
         if (typeof name !== 'string' || !/^\d+$/.test(name)) return Reflect.get(target, name, values)
         const all = values.#load()
         if (Number(name) < all.length && !(name in all)) throw readTwice()
         return all[Number(name)]
       },
+      // `concat` skips the indexes that it does not find.
+      has: (target, name) => name in target || /^\d+$/.test(String(name)),
       ownKeys() {
         throw new InvalidArgumentError(`the values of a key are not an array for \`for…in\`: ${advice}`)
       },

@@ -107,7 +107,7 @@ interface EntryOptions {
   /** Returns the composite key of a value, if the job's values determine their keys. */
   readonly partsOf: ((value: unknown) => unknown[]) | undefined
   readonly warn: (text: string) => void
-  /** Called for the first value that contains NaN, and for the first that does not. */
+  /** Called once for each finding about the values. */
   readonly report: (finding: Finding, key: string) => void
 }
 
@@ -131,9 +131,10 @@ export function entryWriter(
     if (value instanceof RawText) throw notAString(value, 'INVALID_VALUE')
     const stored = format.keyOf(format.hasParts ? toParts(key, value) : key)
     const bytes = format.encode(value)
-    const finding = codec === 'json' && !hasSchema && checkJsonLoss(value, asBuffer(bytes)) ? 'NaN' : 'no NaN'
-    if (!reported.has(finding)) report(finding, finding === 'NaN' ? quote(String(key)) : '')
-    reported.add(finding)
+    for (const finding of codec === 'json' && !hasSchema ? checkJsonLoss(value, asBuffer(bytes)) : []) {
+      if (!reported.has(finding)) report(finding, finding === 'NaN' ? quote(String(key)) : '')
+      reported.add(finding)
+    }
     write(stored, bytes)
   }
 }

@@ -181,7 +181,7 @@ export class TcpConnection {
       this.close()
     })
     socket.on('close', () => this.close())
-    socket.on('data', (chunk: Buffer) => this.#onData(chunk))
+    socket.on('data', (chunk: Buffer) => this.receive(chunk, false))
     if (dialled) socket.on(socket instanceof TLSSocket ? 'secureConnect' : 'connect', () => this.#greet())
     socket.on('drain', () => {
       this.flush()
@@ -309,14 +309,15 @@ export class TcpConnection {
     else if (this.socket.writableLength < this.#limits.maxQueueBytes) this.#writeControl(pongBytes)
   }
 
-  #onData(chunk: Buffer): void {
+  /** Handles bytes from the socket, which overwrites a borrowed chunk with its next read. */
+  receive(chunk: Buffer, isBorrowed: boolean): void {
     this.#counters.bytesReceived += chunk.length
     this.#receivedMs = -1
     this.hasSentSinceReceiving = false
     if (chunk.length > lengthBytes) this.#isPongDue = true
     try {
-      if (this.state === 'open') this.#parser.push(chunk)
-      else if (this.state === 'greeting') this.#readHello(chunk)
+      if (this.state === 'open') this.#parser.push(chunk, isBorrowed)
+      else if (this.state === 'greeting') this.#readHello(isBorrowed ? Buffer.from(chunk) : chunk)
     } catch (error) {
       if (!(error instanceof RangeError)) throw error
       this.#counters.badLength++
@@ -416,7 +417,7 @@ export class TcpConnection {
     if (this.#flushedMs >= 0) this.#flushedMs += stalledMs
     this.#createdMs += stalledMs
     if (this.#partialSinceMs >= 0) this.#partialSinceMs += stalledMs
-    // `#onData` only sets a marker, because reading the clock for every chunk costs more than the precision is worth.
+    // `receive` only sets a marker, because reading the clock for every chunk costs more than the precision is worth.
     if (this.#receivedMs < 0) this.#receivedMs = nowMs
     if (this.state !== 'open') {
       if (nowMs - this.#createdMs > limits.handshakeTimeoutMs)

@@ -14,7 +14,7 @@
  * 3. A connection or a dial that is still silent after a network outage is replaced at once (outage-detector.ts).
  */
 
-import { connect as dialPlain, type Socket } from 'node:net'
+import { connect as dialPlain, type OnReadOpts, type Socket } from 'node:net'
 import { notify } from '../../base/background.js'
 import { detached } from '../../base/detached.js'
 import { backoff, jitter } from '../../base/retry.js'
@@ -110,7 +110,11 @@ export class Dialer {
     let target: Target
     try {
       target = parseAddress(route.address)
-      socket = detached(() => (credentials === null ? dialPlain(target) : credentials.dial(target)))
+      const onread =
+        endpoint.hello.anonymous && credentials === null
+          ? reusingBuffer((chunk) => connection.receive(chunk, true))
+          : undefined
+      socket = detached(() => (credentials === null ? dialPlain({ ...target, onread }) : credentials.dial(target)))
       // If the system rejects a keepalive delay that was set earlier, as Wine does, the connection attempt fails.
       socket.setNoDelay(true).once('connect', () => socket.setKeepAlive(true, 10_000))
     } catch {
@@ -260,4 +264,22 @@ export class Dialer {
     }
     this.#routes.clear()
   }
+}
+
+/** Node.js reads a socket and calls back in one step, so all sockets of a thread can share this. */
+let readBuffer: Buffer | undefined
+
+/**
+ * Makes a socket read into one large buffer. Node.js would allocate one for every read, and a client that scans would
+ * spend much of its time on collecting those. Other runtimes read asynchronously.
+ */
+function reusingBuffer(receive: (chunk: Buffer) => void): OnReadOpts | undefined {
+  if (process.versions['deno'] ?? process.versions['bun']) return undefined
+  readBuffer ??= Buffer.allocUnsafeSlow(2 ** 21)
+  const buffer = readBuffer
+  const callback = (length: number): boolean => {
+    receive(buffer.subarray(0, length))
+    return true
+  }
+  return { buffer, callback }
 }

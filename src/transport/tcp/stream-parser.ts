@@ -2,13 +2,15 @@
  * StreamParser splits a byte stream into frames, each of which is prefixed with its length (u32, big-endian).
  *
  * Invariants:
- * 1. A frame that lies entirely within one chunk is delivered as a view of that chunk, without a copy.
+ * 1. A frame that lies entirely within one chunk is delivered as a view of that chunk, unless that is borrowed.
  * 2. A frame that spans chunks is copied into a buffer that grows with the bytes received, never with the claimed
  *    length. Its bytes are copied at most twice, however the stream is chunked.
  * 3. A length of zero or above the limit is rejected before any of the frame is buffered.
  * 4. After an error, all further input is ignored.
  */
+
 import { Buffer } from 'node:buffer'
+import { copyOf } from '../../base/bytes.js'
 
 export const lengthBytes = 4
 
@@ -51,15 +53,16 @@ export class StreamParser {
 
   /**
    * Parses the next bytes of the stream. Throws RangeError for an invalid length, and rethrows errors from `onFrame`.
+   * The caller may overwrite a borrowed chunk afterwards.
    */
-  push(chunk: Buffer): void {
+  push(chunk: Buffer, isBorrowed = false): void {
     let offset = 0
     while (this.#buffer !== null && !this.#stopped) {
       offset = this.#fill(chunk, offset)
       if (this.#bufferedBytes < this.#requiredBytes) return
       this.#complete()
     }
-    this.#parse(chunk, offset)
+    this.#parse(chunk, offset, isBorrowed)
   }
 
   /** Buffers as much of the chunk as the partial frame needs. Returns the offset of the first unused byte. */
@@ -96,7 +99,7 @@ export class StreamParser {
     this.#deliver(frame)
   }
 
-  #parse(chunk: Buffer, from: number): void {
+  #parse(chunk: Buffer, from: number, isBorrowed: boolean): void {
     let offset = from
     const end = chunk.length
     while (offset < end && !this.#stopped) {
@@ -115,7 +118,8 @@ export class StreamParser {
         this.#startBuffering(chunk, offset, lengthBytes + length)
         return
       }
-      this.#deliver(chunk.subarray(offset + lengthBytes, frameEnd))
+      const frame = chunk.subarray(offset + lengthBytes, frameEnd)
+      this.#deliver(isBorrowed ? copyOf(frame) : frame)
       offset = frameEnd
     }
   }

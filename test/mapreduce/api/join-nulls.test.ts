@@ -18,6 +18,7 @@ describe('a join with missing keys', () => {
   before(async () => {
     const keys = { bare: 'value.k', cross: "''", text: 'String(value.k)', number: 'Number(value.k)' }
     const others = Object.entries(keys).map(([name, key]) => [name, joinBy(key, 'left')])
+    others.push(['null-side', joinBy('value.k', 'left').replaceAll('undefined', 'null')])
     own = await openWithJobs(
       Object.fromEntries([...kinds.map((keep) => [keep, joinBy('value.k ?? null', keep)]), ...others]),
       'defineJoin',
@@ -78,6 +79,10 @@ describe('a join with missing keys', () => {
       .to.deep.include({ rows: ['lr'] })
       .and.have.property('warnings')
       .that.matches(/"undefined"/)
+  })
+
+  it('warns if a side returns null for the records of the other', async () => {
+    expect((await run('null-side', await file('sides.csv', 'id,k\nl,1\nr,1\n'))).warnings).to.match(/on both sides/)
   })
 
   it('does not mistake the constant key of a cross join for an empty cell', async () => {

@@ -161,7 +161,8 @@ describe('jobs on S3', () => {
     expect((await write('out', false)).warnings).to.deep.equal([])
     await put('in/a', 'three')
     expect(await failureOf(write('out', false))).to.include({ code: 'OUTPUT_EXISTS' })
-    expect(await failureOf(write('in', true))).to.include({ code: 'OUTPUT_EXISTS' })
+    for (const path of ['in', 'in/a', 'in/a/b'])
+      expect(await failureOf(write(path, true)), path).to.include({ code: 'OUTPUT_EXISTS' })
     expect(await failureOf(write('out', true, 'out'))).to.include({ code: 'CYCLIC_INPUT' })
     expect(await committed()).to.deep.equal(['one 1', 'two 1'])
     await write('out/', true)
@@ -178,6 +179,26 @@ describe('jobs on S3', () => {
       expect(ending).to.include({ code: 0, error: '' })
       expect(await committed()).to.deep.equal(['tea\t2'])
     }))
+
+  it('keeps the progress of --resume while the credentials are wrong', () => {
+    const library = new URL('../../../src/mapreduce/jobs/word-count.js', import.meta.url)
+    const job = `import job from '${library}'
+      export default { ...job, name: 'own', reduce(...args) {
+        if (!process.env.INTERRUPT) return job.reduce(...args)
+        process.kill(process.ppid, 'SIGINT')
+        return new Promise(() => {})
+      } }`
+    return withProject({ 'job.mjs': job }, async (project) => {
+      await put('a.txt', 'tea tea')
+      const words = ['./job.mjs', `${base}/a.txt`, '--out', `${base}/out`, '--resume', 'state']
+      const runWith = (more: object) => project.run(words, { ...s3.environment, ...more })
+      expect((await runWith({ INTERRUPT: '1' })).code).to.equal(130)
+      for (const secret of ['wrong', ''])
+        expect((await runWith({ AWS_SECRET_ACCESS_KEY: secret })).error).to.include('is kept')
+      expect((await runWith({})).code).to.equal(0)
+      expect(await committed()).to.deep.equal(['tea\t2'])
+    })
+  })
 
   describe('the commit', () => {
     /** A coordinator that has uploaded its only part. */

@@ -2,6 +2,7 @@
  * Tests that a job outlives a coordinator that is killed: the finished work, the output and its commit, and the job as
  * a client sees it. The nodes are separate processes.
  */
+
 import { appendFile, cp, mkdir, readdir, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect } from 'chai'
@@ -9,6 +10,7 @@ import { fromKv, openOutput, toArray } from '../../../src/index.js'
 import type { AnyJob } from '../../../src/mapreduce/api/job.js'
 import type { JobResult, QuorateError } from '../../../src/mapreduce/index.js'
 import { readSuccess } from '../../../src/mapreduce/output/output-directory.js'
+import { ownerMessage } from '../../../src/mapreduce/protocol/record-messages.js'
 import { failureOf, until } from '../../support/conditions.js'
 import { readParts, startedTasks } from '../support/cluster.js'
 import { JobCluster, type SentJob } from '../support/member-process.js'
@@ -83,8 +85,12 @@ describe('coordinator failover', () => {
     await untilPlanned(cluster, jobId)
     await cluster.kill('n1')
     const claimKey = `quorate/job/{${jobId}}/claim`
-    // If another node has not replaced it yet, the ownership never expires now.
-    await cluster.client.kv.touch(claimKey)
+    // If another node has not replaced it yet, the ownership now outlasts the test.
+    await cluster.client.kv.updateMany(
+      [claimKey],
+      ([claim]) => [claim && ownerMessage.decode(claim.value).nodeId === 'n1' ? claim.value : undefined],
+      { ttlMs: 3_600_000 },
+    )
     await job.open()
     const { output } = (await cluster.client.job(jobId).result()) as JobResult<ReturnType<typeof toArray>>
     expect(lines(output.pairs)).to.deep.equal(linesOfParts(expected))

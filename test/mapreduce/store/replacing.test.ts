@@ -16,7 +16,17 @@ const habits: Record<string, [definition: string, outcome: number | RegExp]> = {
   'index-after-loop': [`${map}, reduce: (key, v) => [...v].length + v[0]`, /only once/],
   'for-in': [`${map}, reduce(key, v) { let sum = 0; for (const i in v) sum += v[i]; return sum }`, /not an array/],
   generator: [`${map}, *reduce() { yield 1 }`, /JSON cannot hold/],
-  values: [`${map}, reduce: (key, values) => ({ values })`, /JSON cannot hold/],
+  json: [`${map}, reduce: (key, v) => JSON.parse(JSON.stringify(v))[2]`, 30],
+  methods: [`${map}, reduce: (key, v) => v.reduce((a, b) => a + b) + [].concat(v)[2] + String(v).length`, 98],
+  'method-after-loop': [`${map}, reduce: (key, v) => [...v].length + v.slice().length`, /only once/],
+  'keys-length': [`${map}, reduce: (keys) => keys.length`, /not a list of keys/],
+  'short-flag': [`${map}, reduce(k, v, re) { if (re) return v[0]; return v.length }`, 3],
+  'guarded-context': [`${map}, reduce(k, v, context) { if (context) context.emit(k, 5) }`, 5],
+  'half-document': [
+    `map(doc, { emit }) { if (doc.total > 0) emit(doc.value.customer, 1) }, ${reduce}`,
+    /field of the record's value/,
+  ],
+  'default-value': [`map({ key, total = 1 }, { emit }) { emit('ada', 1) }, ${reduce}`, 3],
   'not-a-number': [`${map}, reduce: (key, v) => v[0].total + 1`, /NaN/],
   'no-return': [`${map}, reduce(key, values) { [...values].length }`, /add `return`/],
   rereduce: [`${map}, reduce(keys, v, rereduce) { return rereduce ? v[0] : v.length }`, 3],
@@ -34,6 +44,7 @@ const habits: Record<string, [definition: string, outcome: number | RegExp]> = {
   finalize: [`${map}, ${reduce}, finalize: (key, count) => 2 * count`, /finalize/],
 }
 const others = {
+  quiet: `${map}, reduce: (key, values) => ({ count: values.length, rating: 0 / 0 })`,
   filter: `${map}, reduce(key, values) { if (values.length > 5) return 1 }`,
   'json-key': `map: ({ value }, { emit }) => emit(JSON.stringify([value.customer]), 1), ${reduce}`,
   daily: `writes: (kv) => kv.view('x/').withKeyParts().withUniqueIndex('code', (code) => code), ${map},
@@ -72,6 +83,10 @@ describe('a job over orders', () => {
       )
       expect((await view.get('ada'))?.value).to.equal(outcome instanceof RegExp ? 'good' : outcome)
     })
+
+  it('warns about NaN beside other numbers', async () => {
+    expect((await run('quiet', toKv(own.store.kv.view('quiet/'), replace))).warnings).to.match(/stored as null/)
+  })
 
   it('warns if an empty result clears a view', async () => {
     const view = own.store.kv.view('filtered/')

@@ -38,6 +38,17 @@ function pushIn(parser: StreamParser, stream: Buffer, sizes: Iterator<number>): 
 }
 
 describe('StreamParser', () => {
+  it('keeps nothing of a borrowed chunk', () => {
+    const { parser, frames } = collect()
+    const sent = [1, 2, 3].map((number) => Buffer.from(pattern(100, number)))
+    const stream = Buffer.concat(sent.map(encoded))
+    for (const chunk of [stream.subarray(0, 150), stream.subarray(150)]) {
+      parser.push(chunk, true)
+      chunk.fill(0)
+    }
+    expect(frames).to.deep.equal(sent)
+  })
+
   it('hazard E1.6: emits the same frames however the stream is split', () => {
     fc.assert(
       fc.property(
