@@ -73,7 +73,8 @@ export async function compareCommits(
     async ({ system, process }) => (await measureQueueCell({ system, processes: [process] }, 8)).both,
     Math.min(options.rounds, maxJobRounds),
   )
-  await addRow('YCSB load', rateOf('ycsb-load', { records, callers: 256 }), 1)
+  const parts = Math.min(options.rounds, Math.ceil(records / 10_000))
+  await addRow('YCSB load', rateOf('ycsb-load-part', { records, callers: 256, parts }), parts)
   for (const workload of Object.keys(workloads))
     await addTimedRow(`YCSB ${workload}`, 'ycsb-measure', (times) => ({ workload, times }))
   for (const system of systems) await system.stop()

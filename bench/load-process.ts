@@ -115,6 +115,10 @@ function ycsbHandlers(store: YcsbStore): Handlers {
       client = new YcsbClient(store, records)
       return client.load(callers)
     },
+    'ycsb-load-part': ({ records, callers, parts }: { records: number; callers: number; parts: number }) => {
+      client ??= new YcsbClient(store, records)
+      return client.load(callers, Math.ceil(records / parts))
+    },
     'ycsb-measure': ({ workload, times }: { workload: WorkloadName; times: CellTimes }) =>
       client.measure(workload, times),
   }

@@ -90,9 +90,9 @@ export class YcsbClient {
     }
   }
 
-  /** Inserts the initial records. */
-  load(callers: number): Promise<CellResult> {
-    return measureCount(this.#operations.insert, this.#sorted.length, callers)
+  /** Inserts the initial records, or the next `limit` of them. */
+  load(callers: number, limit = Number.POSITIVE_INFINITY): Promise<CellResult> {
+    return measureCount(this.#operations.insert, Math.min(limit, this.#sorted.length - this.#nextRecord), callers)
   }
 
   measure(name: WorkloadName, times: CellTimes): Promise<CellResult> {

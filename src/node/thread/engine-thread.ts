@@ -22,6 +22,12 @@ import { detachCredentials } from './credential-functions.js'
 import { Link, linkMemoryBytes } from './link.js'
 import type { EngineLink, EngineOptions, ThreadData } from './messages.js'
 
+/**
+ * Dead buffers count against the limit of the old generation until a minor collection frees them. With V8's default of
+ * 48 MB those are so rare that a leader which serves reads can run several full collections a second.
+ */
+const resourceLimits = { maxYoungGenerationSizeMb: 12 }
+
 /** The longest time for which a synchronous call, such as `status`, blocks the application while the engine is busy. */
 export const queryTimeoutMs = 1000
 /** The interval at which the application's transport object is checked for a replaced `send`. */
@@ -98,7 +104,7 @@ export class EngineThread {
       const data = { options: plain, transport: recipe, ...ports, memory, network }
       this.#worker = startThread(
         moduleUrl('node/thread/engine-main'),
-        { name: 'quorate engine', workerData: data as ThreadData, transferList: Object.values(ports) },
+        { name: 'quorate engine', workerData: data as ThreadData, transferList: Object.values(ports), resourceLimits },
         recipe.kind === 'module',
       )
     } catch (error) {
