@@ -40,7 +40,7 @@ export function collectDocumentation(nodeModules: string): Promise<Corpus> {
       path: nodeModules,
       base: nodeModules,
       includesFile: (name) => documentationPattern.test(name),
-      includesDirectory: (name) => name !== '.bin',
+      includesDirectory: (name) => name !== '.bin' && name !== '.cache',
     },
   ])
 }

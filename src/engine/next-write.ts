@@ -59,7 +59,9 @@ export class NextWrite {
 
   /** Removes and returns the persist work, and leaves the compactions. */
   takeWork(): GroupWork[] {
-    const works = Array.from(this.#works, ([group, work]) => ({ group, work }))
+    // `Array.from` calls into V8's runtime, which costs about 1% of a small write.
+    const works: GroupWork[] = []
+    for (const [group, work] of this.#works) works.push({ group, work })
     this.#works = new Map()
     this.bytes = 0
     return works

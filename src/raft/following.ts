@@ -78,7 +78,8 @@ export class Following {
    */
   #contradictsSnapshot({ previousIndex, entries }: AppendRequest): boolean {
     const { snapshotIndex } = this.#state.log
-    const entry = entries[snapshotIndex - previousIndex - 1]
+    // V8 looks a negative index up as a name, which is slow.
+    const entry = snapshotIndex > previousIndex ? entries[snapshotIndex - previousIndex - 1] : undefined
     return entry !== undefined && entry.term !== this.#state.log.termAt(snapshotIndex)
   }
 

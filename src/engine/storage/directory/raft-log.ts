@@ -85,7 +85,11 @@ export async function openRaftLog(options: RaftLogOptions): Promise<LogStore> {
 function logSpaceOf(space: SpaceKeeper): LogSpace {
   return {
     // Powers of two keep the size steady, so that files are reused.
-    maxSegmentBytes: () => Math.max(minSegmentBytes, 2 ** Math.floor(Math.log2(space.volume.freeBytes / 32))),
+    maxSegmentBytes: () => {
+      let bytes = maxSegmentBytes
+      while (bytes > minSegmentBytes && bytes > space.volume.freeBytes / 32) bytes /= 2
+      return bytes
+    },
     hasRoom: (bytes) => space.hasRoom(bytes + lastBytes),
     consume: (bytes) => space.consume(bytes),
     whenRoom: (bytes, allocate) => space.whenRoom(() => bytes + lastBytes, allocate, isUnallocated),
