@@ -31,12 +31,12 @@ import { type InputPlan, type KeyRange, type PlanOptions, type RangeSplit, shard
 const initialRanges = 48
 const rangesPerSlot = 6
 /** The number of ranges into which the remainder of a range is divided. */
-const furtherRanges = 8
+const furtherRanges = 4
 /**
  * Each range ends with a task that is not full, so most remainders stay whole. Their first key decides, because a rule
  * that depends on timing could change the result of `combine` from run to run.
  */
-const remaindersPerDivision = 5
+const remaindersPerDivision = 4
 /** Planning may scan this many times for each range that is wanted. */
 const probesPerRange = 4
 
