@@ -8,9 +8,9 @@ import { InvalidArgumentError } from '../base/errors.js'
 import { keepProcessAlive } from '../base/runtime.js'
 import { forOwnJobs } from '../base/urls.js'
 import type { KV } from '../kv/kv.js'
+import { localNodeId, noMessenger } from '../mapreduce/protocol/loopback.js'
 import { JobRunner } from '../mapreduce/runner.js'
 import type { JobRunnerOptions } from '../mapreduce/runner-options.js'
-import { localNodeId, noMessenger } from './no-peers.js'
 
 /** The runner only looks for the records of earlier jobs in it. */
 const emptyStore = {

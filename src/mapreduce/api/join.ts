@@ -10,7 +10,6 @@ import { checkSurplus } from '../../base/surplus-arguments.js'
 import type { KeyParts } from '../../kv/view.js'
 import { type Finding, report } from './column-findings.js'
 import { defineJob, type InputRecord, type Job, type JobDefinition, type RecordOf } from './job.js'
-import { withReaders } from './mistakes.js'
 
 /**
  * The join key of a record. A number or bigint is converted to a string. Undefined means that the record is not on this
@@ -67,7 +66,7 @@ export type JoinDefinition<Left, Right, Out, Reads = unknown, Key = JoinKey> = J
 
 /** Marks the jobs that `defineJoin` has built, in a way that other copies of the package recognize. */
 const joinMark = Symbol.for('quorate.mapreduce.join')
-const marked: object = { [joinMark]: true }
+const markedWith = (sides: readonly unknown[]): object => ({ [joinMark]: sides })
 
 /** The right side sorts first, so that it is in memory before the left side is streamed. */
 const sides = { right: 0, left: 1 } as const
@@ -108,8 +107,7 @@ export function defineJoin<Left, Right, Out = unknown, Reads = unknown>(
   const reportedByTask = new WeakMap<object, Set<Finding>>()
   return defineJob<string, TaggedRecord, Out>({
     ...job,
-    ...marked,
-    ...withReaders(left, right),
+    ...markedWith([left, right]),
     map(record, context) {
       const leftKey = joinKeyOf(left, record)
       const rightKey = joinKeyOf(right, record)
@@ -197,3 +195,6 @@ function dependsOnEmptyCell(keyOf: KeyFunction, record: InputRecord, key: unknow
 const looksMissing = (key: string): boolean => isEmptyCell(key) || /^(?:null|NULL|undefined|NaN)$/.test(key)
 
 export const isJoin = (job: object): boolean => joinMark in job
+
+/** Returns the functions `left` and `right` of a join, and undefined for any other job. */
+export const sidesOf = (job: object): unknown => (job as { [joinMark]?: unknown })[joinMark]

@@ -9,17 +9,13 @@ import { InvalidArgumentError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
 import { type Finding, report } from './column-findings.js'
 import type { AnyJob, InputRecord, TaskContext } from './job.js'
+import { sidesOf } from './join.js'
 
 const original = Symbol('original job')
 
 /** Spread into a job that wraps the functions of another, it lets the checks see the code that the user wrote. */
 export const wrapperOf = (job: AnyJob): object => ({ [original]: job })
 const unwrap = (job: AnyJob): AnyJob => (job as { [original]?: AnyJob })[original] ?? job
-
-const readers = Symbol('readers of records')
-
-/** Spread into a job whose `map` passes each record to these functions of the user. */
-export const withReaders = (...functions: unknown[]): object => ({ [readers]: functions })
 
 type OnMisread = (record: InputRecord, field: string) => void
 
@@ -44,7 +40,7 @@ export function watchingFields<Target extends object>(
 /** Throws if the job looks for the field nowhere else. Returns a warning if it may, as in `record.id ?? record.value.id`. */
 export function checkMisread(job: AnyJob, field: string): string {
   const message = `"${field}" is a field of the record's value: write map({ value }, { emit }), and read it from value`
-  const code = String((job as { [readers]?: unknown })[readers] ?? unwrap(job).map)
+  const code = String(sidesOf(job) ?? unwrap(job).map)
   const name = `${field.replace(/\W/g, '.')}(?![\\w$])`
   const count = (pattern: string): number => code.match(new RegExp(pattern, 'g'))?.length ?? 0
   const hasDefault = count(`${name}\\s*(?:(?:\\?\\?|\\|\\|)?=[^=]|(?:\\?\\?|\\|\\|)\\s*[a-zA-Z_$]|\\?\\s)`) > 0

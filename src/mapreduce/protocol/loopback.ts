@@ -5,7 +5,8 @@
  * Invariant: a request to this node behaves like a request to any other: it is asynchronous, and rejects with the
  * handler's error.
  */
-import type { RequestHandler, RequestOptions } from '../../transport/rpc/messenger.js'
+import { UnavailableError } from '../../base/errors.js'
+import type { MessengerFace, RequestHandler, RequestOptions } from '../../transport/rpc/messenger.js'
 import type { Address } from '../../transport/transport.js'
 import type { JobMessenger } from '../api/runner-context.js'
 
@@ -49,4 +50,19 @@ export class Loopback implements JobMessenger {
     options?.signal?.throwIfAborted()
     return reply
   }
+}
+
+/** The id and the address of a process that is not part of a cluster, and so has only its Loopback. */
+export const localNodeId = 'local'
+
+/** A local store has no peers, so this messenger sends nothing and rejects every request. */
+export const noMessenger: MessengerFace = {
+  address: localNodeId,
+  send: () => {},
+  onMessage: () => {},
+  request: (to) => Promise.reject(new UnavailableError(`${to} cannot be reached from a store without replication`)),
+  handle: () => {},
+  flush: () => {},
+  open: async () => {},
+  close: async () => {},
 }
