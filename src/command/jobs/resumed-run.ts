@@ -76,7 +76,7 @@ export class ResumedRun {
     await probeFiles(spec, forOwnJobs(), signal).catch((cause) => {
       signal.throwIfAborted()
       throw new InvalidArgumentError(
-        `${messageOf(cause)}. The progress in ${this.directory} is kept`,
+        `${messageOf(cause).replace(/\.$/, '')}. The progress in ${this.directory} is kept`,
         'INPUT_UNREADABLE',
         { cause },
       )

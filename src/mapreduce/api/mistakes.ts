@@ -47,14 +47,14 @@ export function checkMisread(job: AnyJob, field: string): string {
   const reads = count(`[.{,'"]\\s*${name}`)
   const [record = 'this'] = parametersOf(code)
   // The parameter itself is the only use of the record as a whole.
-  const isOnlyOnRecord = count(`\\b${record}\\.${name}`) === reads && count(`\\b${record}\\b(?!\\.)`) === 1
+  const isOnlyOnRecord = count(`\\b(?:${record}|this)\\.${name}`) === reads && count(`\\b${record}\\b(?!\\.)`) === 1
   if (reads === 0 || hasDefault || (count('\\b(?:value|text|bytes)\\b') > 0 && !isOnlyOnRecord)) return message
   throw new InvalidArgumentError(message, 'INVALID_JOB')
 }
 
 /** Returns the names of a function's parameters, up to the first one that is not a plain name. */
 function parametersOf(code: string): string[] {
-  return /^[\w\s]*\(((?:\s*\w+\s*,)*(?:\s*\w+\s*\))?)/.exec(code)?.[1]?.match(/\w+/g) ?? []
+  return /^[\w\s]*\(((?:\s*\w+\s*,)*(?:\s*\w+\s*[)=])?)/.exec(code)?.[1]?.match(/\w+/g) ?? []
 }
 
 /**
@@ -66,9 +66,18 @@ export function reduceArgumentOf<Context extends TaskContext>(job: AnyJob, conte
   const [first, , third] = parametersOf(code)
   const body = code.slice(code.indexOf(')') + 1)
   const rest = third
-    ? body.replace(new RegExp(`\\bif\\s*\\(!?${third}\\)|\\b${third}\\s*(?:\\?(?![.?])|&&|[=!]==?)`, 'g'), '')
+    ? body.replace(
+        new RegExp(
+          `\\bif\\s*\\(${third === 'rereduce' ? '!?' : ''}${third}\\)|\\b${third}\\s*(?:\\?(?![.?])|&&|[=!]==?)`,
+          'g',
+        ),
+        '',
+      )
     : body
-  const isFlag = rest !== body && !new RegExp(`\\b(?:${third}|arguments)\\b`).test(rest.replace(/\/\/.*/g, ''))
+  // Under any other name, every further mention may be a use of the context.
+  const use =
+    third === 'rereduce' ? /\brereduce\??\.\w|\}\s*=\s*rereduce/ : new RegExp(`\\b(?:${third}|arguments|throw)\\b`)
+  const isFlag = rest !== body && !use.test(rest)
   const countsKeys = first === 'keys' && /(?:return|=>|:)\s*keys\.length\s*(?:[;}]|$)/m.test(body)
   if (countsKeys && !isFlag)
     throw new InvalidArgumentError(
@@ -79,6 +88,21 @@ export function reduceArgumentOf<Context extends TaskContext>(job: AnyJob, conte
   if (job.combine === undefined && !/\bkeys[.[]/.test(body)) return false as never
   report(context, 'rereduce', job.name)
   return context
+}
+
+/** Whether `reduce` tests if its values are like an array, or lists their properties. Only a real array is right then. */
+export function needsArray(job: AnyJob): boolean {
+  const code = String(unwrap(job).reduce)
+  const [, values] = parametersOf(code)
+  if (values === undefined || new RegExp(`\\b${values}\\.next\\b`).test(code)) return false
+  const member = `\\b${values}\\.(?:length|map|slice|forEach|reduce|filter)\\b`
+  const tests = [
+    `${member}\\s*(?:[=!]==?\\s*(?:undefined|null|void)|\\?[^.?])`,
+    `(?:typeof\\s+|!)${member}`,
+    `['"]length['"]\\s*in ${values}\\b`,
+    `(?:isArrayLike\\w*|Object\\.(?:keys|values|entries))\\(${values}\\)`,
+  ]
+  return new RegExp(tests.join('|')).test(code)
 }
 
 /** Throws if `map` has returned a pair or a list of pairs, and has no parameter through which it could emit them. */
@@ -110,7 +134,7 @@ export function checkJsonLoss(value: unknown, json: Buffer): Finding[] {
   JSON.stringify(value, (name, part) => {
     if (typeof part === 'number' && !Number.isFinite(part)) findings.add('NaN')
     if (typeof part === 'number' && !Number.isNaN(part)) findings.add('sound')
-    if (!/^(?:Map|Set|Promise|\w*Generator|.*Iterator.*)$/.test(part?.[Symbol.toStringTag])) return part
+    if (!/^(?:Values|Map|Set|Promise|\w*Generator|.*Iterator.*)$/.test(part?.[Symbol.toStringTag])) return part
     throw new InvalidArgumentError(
       `${name === '' ? 'the result' : `${JSON.stringify(name)} in the result`} is ${describe(part)}, which JSON cannot hold: use an array or a plain object`,
       'INVALID_VALUE',

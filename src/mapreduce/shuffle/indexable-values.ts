@@ -22,8 +22,11 @@ export abstract class IndexableValues<Value> implements IterableIterator<Value> 
   }
 
   [Symbol.iterator](): this {
-    // A second iteration is meant to start over, but would yield nothing. Continuing after a `break` is allowed.
-    if (this.#isRead) throw readTwice()
+    // A second iteration starts over, which needs all values in memory. One after a `break` continues.
+    if (!this.#isRead) return this
+    if (this.#all === undefined || !this.#hasAll) throw readTwice()
+    this.#position = 0
+    this.#isRead = false
     return this
   }
 
@@ -46,14 +49,22 @@ export abstract class IndexableValues<Value> implements IterableIterator<Value> 
     return true
   }
 
-  toJSON(): Value[] {
-    return this.#asArray()
+  /** These two never throw, because a job may only be logging. */
+  toJSON(): unknown {
+    return this.#hasAll ? this.#load() : this
+  }
+
+  toString(): string {
+    return this.#hasAll ? this.#load().join() : '[object Values]'
+  }
+
+  get #hasAll(): boolean {
+    return this.#position === 0 || (this.#all !== undefined && 0 in this.#all)
   }
 
   #asArray(): Value[] {
-    const all = this.#load()
-    if (all.length > 0 && !(0 in all)) throw readTwice()
-    return all
+    if (!this.#hasAll) throw readTwice()
+    return this.#load()
   }
 
   /** The values that have been streamed are holes. */

@@ -20,6 +20,17 @@ const habits: Record<string, [definition: string, outcome: number | RegExp]> = {
   methods: [`${map}, reduce: (key, v) => v.reduce((a, b) => a + b) + [].concat(v)[2] + String(v).length`, 98],
   'method-after-loop': [`${map}, reduce: (key, v) => [...v].length + v.slice().length`, /only once/],
   'keys-length': [`${map}, reduce: (keys) => keys.length`, /not a list of keys/],
+  'context-after-url': [`${map}, reduce(k, v, c) { const url = 'https://' + k; c && c.emit(k, url.length) }`, 11],
+  'required-context': [`${map}, reduce(k, v, c) { if (!c) return; return 4 }`, 4],
+  'logged-flag': [`${map}, reduce(k, v, rereduce = false) { String(rereduce); return rereduce ? 0 : v.length }`, 3],
+  'array-test': [`${map}, reduce: (k, v) => structuredClone(v.length === undefined ? [...v] : v)[2]`, 30],
+  'logged-values': [`${map}, reduce(k, v) { const all = [...v]; JSON.stringify({ v }) + v; return all.length }`, 3],
+  'read-values': [`${map}, reduce: (k, v) => ({ count: [...v].length, v })`, /JSON cannot hold/],
+  'two-passes': [`${map}, reduce: (k, v) => v.length + Math.max(...v) - Math.min(...v)`, 23],
+  'half-this': [
+    `map(doc, { emit }) { emit(doc.value.customer, this.total) }, ${reduce}`,
+    /field of the record's value/,
+  ],
   'short-flag': [`${map}, reduce(k, v, re) { if (re) return v[0]; return v.length }`, 3],
   'guarded-context': [`${map}, reduce(k, v, context) { if (context) context.emit(k, 5) }`, 5],
   'half-document': [
