@@ -150,9 +150,7 @@ export class ViewWriter {
   async #checkDuplicateKeys(): Promise<void> {
     for await (const { key, duplicate } of this.#output!.entries())
       if (duplicate !== undefined)
-        throw new Error(
-          `The job has emitted the key ${this.#indexes.format.describeKey(key)} more than once (a join needs \`outputKey\` for repeated or missing keys)`,
-        )
+        throw new Error(`The job has emitted the key ${this.#indexes.format.describeKey(key)} more than once`)
   }
 
   /** The keys that are neither overwritten nor deleted compete with the output in the unique indexes. */
