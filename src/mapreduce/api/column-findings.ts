@@ -16,11 +16,16 @@ import type { TaskContext } from './job.js'
  * - `equal`, `loose`: a cell equals this operand, or would match it as a list or a pattern.
  * - `NaN`: a result for a view of JSON contains NaN or Infinity. `sound`: one has no NaN, or also another number.
  * - `self join`: a record has a key on both sides of a join.
+ * - `misread`: a helper of `map` looks for a field on the record. `content`: the job then reads that record's value.
+ * - `no return`: `reduce` can have no output.
  * - `rereduce`: the job takes its context for that flag of CouchDB.
  */
 export type Finding =
   | 'NaN'
   | 'rereduce'
+  | 'misread'
+  | 'content'
+  | 'no return'
   | 'self join'
   | 'sound'
   | 'present'
@@ -98,6 +103,16 @@ export class ColumnFindings {
         return `The column ${name} has the ambiguous number ${ambiguous}, and a decimal comma in ${found[',']}: set \`decimal: ','\``
       if (found[',?'] !== undefined && found['.'] === undefined)
         return `The column ${name} has the ambiguous number ${found[',?']}: set \`decimal: ','\` if the comma is a decimal mark, or \`decimal: '.'\` if it separates thousands`
+    }
+    return undefined
+  }
+
+  /** Explains why the result must not replace a view. With other outputs, such a job may be run for its effects. */
+  get doubt(): string | undefined {
+    for (const found of this.#columns.values()) {
+      if ('no return' in found) return 'reduce returns nothing for any key: add `return`'
+      if ('misread' in found && !('content' in found))
+        return `map looks for "${found.misread}" on the record, and never for a field of the record's value: write map({ key, value }, { emit })`
     }
     return undefined
   }

@@ -122,8 +122,8 @@ export class StatsCollector {
   }
 
   /** Throws if the input as a whole shows that the result is wrong. Call it before the output is committed. */
-  checkFindings(jobId: string): void {
-    const { error, warnings } = this.#findings
+  checkFindings(jobId: string, output?: { readonly kind: string; readonly mode?: string }): void {
+    const { doubt, warnings, error = output?.mode === 'replace' ? doubt : undefined } = this.#findings
     if (error !== undefined) throw new JobFailedError('TASK_FAILED', error, jobId)
     for (const warning of warnings) addWarning(this.warnings, warning)
   }

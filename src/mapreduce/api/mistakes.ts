@@ -22,6 +22,18 @@ type OnMisread = (record: InputRecord, field: string) => void
 /** The listeners of the running map tasks. Records have no reference to their task. */
 export const misreadListeners = new Set<OnMisread>()
 
+/** What every document or row has in those databases, and the property of a record that holds it here. */
+const counterparts: Readonly<Record<string, string>> = { _id: 'key', doc: 'value' }
+const contentNames = ['value', 'text', 'bytes']
+const content = new RegExp(`\\b(?:${contentNames.join('|')})\\b`)
+const advice = 'write map({ key, value }, { emit })'
+
+/** The records of `onContentRead`. The checks leave them alone, because their own reads would count. */
+const observed = new WeakSet<InputRecord>()
+
+const hasDocument = (record: InputRecord | undefined): record is InputRecord & { readonly value: object } =>
+  typeof record?.value === 'object' && record.value !== null
+
 /** Wraps an object so that reading a field of the current record's value from it is reported to the listeners. */
 export function watchingFields<Target extends object>(
   target: Target,
@@ -30,16 +42,22 @@ export function watchingFields<Target extends object>(
   return new Proxy(target, {
     get(_target, name, receiver) {
       const record = name in target || name === 'value' || name === 'length' ? undefined : recordOf(receiver)
-      if (typeof record?.value === 'object' && record.value !== null && Object.hasOwn(record.value, name))
-        for (const listener of misreadListeners) listener(record, String(name))
+      const isMisread =
+        record !== undefined &&
+        !observed.has(record) &&
+        hasDocument(record) &&
+        (Object.hasOwn(record.value, name) || Object.hasOwn(counterparts, name))
+      if (isMisread) for (const listener of misreadListeners) listener(record, String(name))
       return Reflect.get(target, name, receiver)
     },
   })
 }
 
 /** Throws if the job looks for the field nowhere else. Returns a warning if it may, as in `record.id ?? record.value.id`. */
-export function checkMisread(job: AnyJob, field: string): string {
-  const message = `"${field}" is a field of the record's value: write map({ value }, { emit }), and read it from value`
+export function checkMisread(job: AnyJob, context: TaskContext, misread: InputRecord, field: string): string {
+  const message = Object.hasOwn(misread.value as object, field)
+    ? `"${field}" is a field of the record's value: ${advice}, and read it from value`
+    : `"${field}" is the record's ${counterparts[field]}: ${advice}`
   const code = String(sidesOf(job) ?? unwrap(job).map)
   const name = `${field.replace(/\W/g, '.')}(?![\\w$])`
   const count = (pattern: string): number => code.match(new RegExp(pattern, 'g'))?.length ?? 0
@@ -48,8 +66,45 @@ export function checkMisread(job: AnyJob, field: string): string {
   const [record = 'this'] = parametersOf(code)
   // The parameter itself is the only use of the record as a whole.
   const isOnlyOnRecord = count(`\\b(?:${record}|this)\\.${name}`) === reads && count(`\\b${record}\\b(?!\\.)`) === 1
-  if (reads === 0 || hasDefault || (count('\\b(?:value|text|bytes)\\b') > 0 && !isOnlyOnRecord)) return message
+  if (reads === 0 && !content.test(code)) {
+    // The code of a helper function is out of sight, so its behaviour decides.
+    report(context, 'misread', job.name, field)
+    onContentRead(misread, () => report(context, 'content', job.name))
+  }
+  if (reads === 0 || hasDefault || (content.test(code) && !isOnlyOnRecord)) return message
   throw new InvalidArgumentError(message, 'INVALID_JOB')
+}
+
+function onContentRead(record: InputRecord, listener: () => void): void {
+  const { value } = record
+  observed.add(record)
+  for (const name of contentNames) {
+    const get = () => {
+      listener()
+      return name === 'value' ? value : Reflect.get(Object.getPrototypeOf(record), name, record)
+    }
+    const set = (next: unknown) => Object.defineProperty(record, name, { value: next, writable: true })
+    Reflect.defineProperty(record, name, { get, set, configurable: true })
+  }
+}
+
+/**
+ * Throws if `map` tests for the fields of its record or lists them, which no proxy sees, and has no other way to the
+ * record's value. One record is enough, because only the code decides.
+ */
+export function checkInspection(job: AnyJob, sample: InputRecord): void {
+  const code = String(unwrap(job).map)
+  if (content.test(code) || !hasDocument(sample)) return
+  const [record = 'this'] = parametersOf(code)
+  const either = `\\b(?:${record}|this)\\b`
+  const inspection = `(?:\\bin\\s+|(?:Object\\.(?:keys|values|entries|hasOwn)|hasOwnProperty\\.call)\\()${either}(?![.[?])|${either}\\.hasOwnProperty`
+  const body = code.slice(code.indexOf(')'))
+  const rest = body.replace(new RegExp(inspection, 'g'), '')
+  const testsField = Object.keys(sample.value).some((name) => !(name in sample) && body.split(/['"]/).includes(name))
+  const isPassedOn = new RegExp(`${either}(?![.[])`).test(rest)
+  const isOnlyLogged = /\bconsole\./.test(body) && !testsField
+  if (rest === body || isPassedOn || isOnlyLogged || /['"](?:source|key|offset)['"]/.test(body)) return
+  throw new InvalidArgumentError(`map looks on the record for a field of the record's value: ${advice}`, 'INVALID_JOB')
 }
 
 /** Returns the names of a function's parameters, up to the first one that is not a plain name. */
@@ -57,11 +112,20 @@ function parametersOf(code: string): string[] {
   return /^[\w\s]*\(((?:\s*\w+\s*,)*(?:\s*\w+\s*[)=])?)/.exec(code)?.[1]?.match(/\w+/g) ?? []
 }
 
+/** How to call a job's `reduce`. */
+interface ReduceCall<Context> {
+  /** The third argument. */
+  readonly context: Context
+  /** Converts or checks the values of a key. */
+  readonly prepare?: ((values: Iterable<unknown>) => Iterable<unknown>) | undefined
+}
+
 /**
- * Returns the third argument of `reduce`. In CouchDB it says whether the values are partial results, which they are only
- * with `combine`. A context would always count as true.
+ * In CouchDB, the third argument of `reduce` says whether the values are partial results, which they are only with
+ * `combine`. A context would always count as true.
  */
-export function reduceArgumentOf<Context extends TaskContext>(job: AnyJob, context: Context): Context {
+export function reduceCallOf<Context extends TaskContext>(job: AnyJob, context: Context): ReduceCall<Context> {
+  const prepare = needsArray(job) ? Array.from : undefined
   const code = String(unwrap(job).reduce)
   const [first, , third] = parametersOf(code)
   const body = code.slice(code.indexOf(')') + 1)
@@ -79,19 +143,25 @@ export function reduceArgumentOf<Context extends TaskContext>(job: AnyJob, conte
     third === 'rereduce' ? /\brereduce\??\.\w|\}\s*=\s*rereduce/ : new RegExp(`\\b(?:${third}|arguments|throw)\\b`)
   const isFlag = rest !== body && !use.test(rest)
   const countsKeys = first === 'keys' && /(?:return|=>|:)\s*keys\.length\s*(?:[;}]|$)/m.test(body)
-  if (countsKeys && !isFlag)
-    throw new InvalidArgumentError(
-      'reduce gets one key, and not a list of keys: count with values.length',
-      'INVALID_JOB',
-    )
-  if (!isFlag) return context
-  if (job.combine === undefined && !/\bkeys[.[]/.test(body)) return false as never
+  if (countsKeys && !isFlag) throw countedKeys()
+  if (!isFlag) return { context, prepare }
+  if (job.combine === undefined && !/\bkeys[.[]/.test(body)) return { context: false as never, prepare }
   report(context, 'rereduce', job.name)
-  return context
+  return { context, prepare: countsKeys && job.combine === undefined ? requireOnes : prepare }
 }
 
-/** Whether `reduce` tests if its values are like an array, or lists their properties. Only a real array is right then. */
-export function needsArray(job: AnyJob): boolean {
+const countedKeys = () =>
+  new InvalidArgumentError('reduce gets one key, and not a list of keys: count with values.length', 'INVALID_JOB')
+
+/** `rereduce ? sum(values) : keys.length` always takes the sum, which is the count only if every value is 1. */
+function requireOnes(values: Iterable<unknown>): unknown[] {
+  const all = [...values]
+  if (all.some((value) => value !== 1)) throw countedKeys()
+  return all
+}
+
+/** Whether `reduce` tests if its values are like an array, or copies their properties. That needs a real array. */
+function needsArray(job: AnyJob): boolean {
   const code = String(unwrap(job).reduce)
   const [, values] = parametersOf(code)
   if (values === undefined || new RegExp(`\\b${values}\\.next\\b`).test(code)) return false
@@ -100,7 +170,7 @@ export function needsArray(job: AnyJob): boolean {
     `${member}\\s*(?:[=!]==?\\s*(?:undefined|null|void)|\\?[^.?])`,
     `(?:typeof\\s+|!)${member}`,
     `['"]length['"]\\s*in ${values}\\b`,
-    `(?:isArrayLike\\w*|Object\\.(?:keys|values|entries))\\(${values}\\)`,
+    `(?:isArrayLike\\w*|structuredClone|Object\\.(?:keys|values|entries))\\(${values}\\)`,
   ]
   return new RegExp(tests.join('|')).test(code)
 }
@@ -119,12 +189,12 @@ export function checkMapResult(job: AnyJob, result: unknown): void {
     )
 }
 
-/** Call it if `reduce` has had keys, and no output. Throws if its code could never have any. */
-export function checkSilentReduce(job: AnyJob): void {
+/** Call it if `reduce` has had keys, and no output. Reports if its code could never have any. */
+export function checkSilentReduce(job: AnyJob, context: TaskContext): void {
   const code = String(unwrap(job).reduce)
   const isBlockWithoutContext = /^[\w\s$]*\([\w\s$]*(?:,[\w\s$]*)?\)\s*(?:=>\s*)?\{/.test(code)
   if (isBlockWithoutContext && !/\b(?:return|arguments|native code)\b/.test(code))
-    throw new InvalidArgumentError('reduce returns nothing for any key: add `return`', 'INVALID_JOB')
+    report(context, 'no return', job.name)
 }
 
 /** Throws if JSON has written a collection in the value as `{}`. Returns the findings about its numbers. */

@@ -6,7 +6,7 @@
 
 import { asBuffer, isBytes } from '../../base/bytes.js'
 import type { AnyJob, JobKey, ReduceContext } from '../api/job.js'
-import { needsArray, reduceArgumentOf } from '../api/mistakes.js'
+import { reduceCallOf } from '../api/mistakes.js'
 import { estimateBytes, requireCombined } from '../shuffle/combined-pairs.js'
 import { type MergedGroups, ValuesOnce } from '../shuffle/merge.js'
 import type { SortedGroups } from '../shuffle/sorted-values.js'
@@ -21,15 +21,14 @@ export async function reduceGroups(
   failureAt: (key: JobKey, cause: unknown) => unknown,
 ): Promise<number> {
   const { emit } = context
-  const argument = reduceArgumentOf(job, context)
-  const asArray = needsArray(job)
+  const { context: argument, prepare } = reduceCallOf(job, context)
   let count = 0
   for (const group of groups) {
     // Array destructuring would run an iterator for each key.
     const key = group[0]
     count++
     try {
-      let result: unknown = job.reduce(key, asArray ? [...group[1]] : group[1], argument)
+      let result: unknown = job.reduce(key, prepare ? prepare(group[1]) : group[1], argument)
       if (isPromise(result)) result = await result
       if (result !== undefined) emit(key, result)
     } catch (cause) {

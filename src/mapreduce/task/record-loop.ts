@@ -12,7 +12,7 @@ import { checkSurplus } from '../../base/surplus-arguments.js'
 import { checkedCopy } from '../../base/values/value-check.js'
 import { skippedCounter } from '../api/counters.js'
 import type { AnyJob, InputRecord, JobKey, MapContext } from '../api/job.js'
-import { checkMapResult, checkMisread, misreadListeners, watchingFields } from '../api/mistakes.js'
+import { checkInspection, checkMapResult, checkMisread, misreadListeners, watchingFields } from '../api/mistakes.js'
 import { mapperOf, type TaskMapper } from '../api/task-mapper.js'
 import type { RecordSource } from '../formats/entries.js'
 import { requireKey } from '../shuffle/map-buffer.js'
@@ -54,6 +54,7 @@ export class RecordLoop {
     const map = (record: InputRecord): unknown => {
       // This comes before `#current` is updated, because an error from it concerns the previous record.
       beforeMap?.(record)
+      const isFirst = this.#current === undefined
       this.#current = record
       if (mapper !== undefined) {
         mapper.map(record)
@@ -61,6 +62,7 @@ export class RecordLoop {
         this.#current = undefined
         return
       }
+      if (isFirst) checkInspection(job, record)
       if (skipBadRecords > 0) return this.#mapOrSkip(record)
       const result = job.map.call(this.#self, record, context)
       if (result !== undefined) checkMapResult(job, result)
@@ -80,7 +82,8 @@ export class RecordLoop {
 
   readonly #onMisread = (record: InputRecord, field: string): void => {
     if (record !== this.#current || this.#misread.has(field) || this.#misread.size === maxWarnings) return
-    this.#options.warn(checkMisread(this.#options.job, field))
+    const { job, context, warn } = this.#options
+    warn(checkMisread(job, context, record, field))
     this.#misread.add(field)
   }
 

@@ -283,7 +283,7 @@ export async function runReduceTask(options: ReduceTaskOptions): Promise<ReduceT
     const warning = await stray?.settle(() => wasLate)
     if (warning !== undefined) counters.warn(warning)
     const finished = output.finish()
-    if (target !== undefined && groups > 0 && finished.pairs === 0) checkSilentReduce(job)
+    if (target !== undefined && groups > 0 && finished.pairs === 0) checkSilentReduce(job, context)
     return { ...finished, groups, counters: counters.sums() }
   } finally {
     output.close()

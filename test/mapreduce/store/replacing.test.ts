@@ -7,6 +7,9 @@ import { type OwnJobs, openWithJobs } from '../support/own-jobs.js'
 
 const map = 'map: ({ value }, { emit }) => emit(value.customer, value.total)'
 const reduce = 'reduce: (key, values) => [...values].length'
+const mapDoc = (body: string) => `map(doc, { emit }) { ${body} }`
+const withHelper = (test: string) =>
+  `((isOrder) => (doc, { emit }) => isOrder(doc) && emit('ada', 1))((doc) => ${test})`
 const habits: Record<string, [definition: string, outcome: number | RegExp]> = {
   length: [`${map}, reduce: (key, values) => values.length`, 3],
   index: [`${map}, reduce(key, v) { let sum = 0; for (let i = 0; i < v.length; i++) sum += v[i]; return sum }`, 60],
@@ -52,6 +55,17 @@ const habits: Record<string, [definition: string, outcome: number | RegExp]> = {
   this: [`map() { if (this.total) emit(this.customer, 1) }, ${reduce}`, /field of the record's value/],
   'returned-pair': [`map: ({ value }) => [value.customer, 1], ${reduce}`, /call emit/],
   'array-key': [`map: ({ value }, { emit }) => emit([value.customer], 1), ${reduce}`, /JSON.stringify/],
+  clone: [`${map}, reduce: (key, v) => structuredClone(v)[2]`, 30],
+  'keys-or-sum': [`${map}, reduce: (keys, v, re) => re ? v.reduce((a, b) => a + b) : keys.length`, /list of keys/],
+  'keys-or-ones': [`${mapDoc("emit('ada', 1)")}, reduce: (keys, v, re) => re ? v[0] + v[1] + v[2] : keys.length`, 3],
+  id: [`${mapDoc("emit('' + doc._id, doc.value.total)")}, ${reduce}`, /the record's key/],
+  row: [`map({ doc }, { emit }) { if (doc) emit(doc.customer, 1) }, ${reduce}`, /the record's value/],
+  in: [`${mapDoc("if ('total' in doc) emit(doc.customer, 1)")}, ${reduce}`, /the record's value/],
+  own: [`${mapDoc("if (doc.hasOwnProperty('total')) emit(doc.key, 1)")}, ${reduce}`, /the record's value/],
+  fields: [`${mapDoc('for (const name in doc) emit(name, typeof doc[name])')}, ${reduce}`, /the record's value/],
+  'in-source': [`${mapDoc("if ('key' in doc) emit('ada', 1)")}, ${reduce}`, 3],
+  helper: [`map: ${withHelper('doc.total > 0 || doc.customer')}, ${reduce}`, /the record's value/],
+  'helper-with-fallback': [`map: ${withHelper('doc.total ?? doc.value.total')}, ${reduce}`, 3],
   finalize: [`${map}, ${reduce}, finalize: (key, count) => 2 * count`, /finalize/],
 }
 const others = {
@@ -94,6 +108,11 @@ describe('a job over orders', () => {
       )
       expect((await view.get('ada'))?.value).to.equal(outcome instanceof RegExp ? 'good' : outcome)
     })
+
+  it('runs a reduce without a result for its effects, if it replaces nothing', async () => {
+    const { stats } = await run('no-return', toKv(own.store.kv.view('effects/'), { mode: 'merge' }))
+    expect(stats).to.include({ inputRecords: 3, outputPairs: 0 })
+  })
 
   it('warns about NaN beside other numbers', async () => {
     expect((await run('quiet', toKv(own.store.kv.view('quiet/'), replace))).warnings).to.match(/stored as null/)
