@@ -8,7 +8,7 @@
  * 3. The name of a shared file contains a hash. If the package is replaced under a running process, a later import
  *    fails instead of mixing two releases.
  */
-import { chmodSync, cpSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
+import { chmodSync, mkdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { basename, dirname, join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { build } from 'rolldown'
@@ -59,8 +59,30 @@ function fileNamer() {
     })
     // An entry point may run a program, so it must not share a file that others import.
     if (context.getModuleInfo(id)?.isEntry) return null
+    // `open` shares these with the commands, whose code it must not load.
+    if (/environment.(?:setting-table|task-heap|archive-key)/.test(id)) return 'settings'
     return imported.flatMap(({ name, ids }) => (ids.has(id) ? [name] : [])).join('-') || null
   }
+}
+
+const tracedFrom = ['index.js', 'mapreduce/index.js']
+
+/** A function that is never called. File tracers follow `require.resolve` in an ES module, and bundlers do not. */
+const tracingHint = (/** @type {string} */ from) =>
+  `const tracedFiles = () => require.resolve('${from.includes('/') ? '..' : '.'}/traced-files.cjs')`
+
+/** Names the files that are loaded by a computed path, for builds that copy only the files that the code names. */
+function writeTracedFiles() {
+  const modules = new Set([...standaloneModules, 'index', 'queue/index', 'lock/index', 'transport/tcp'])
+  const code = `// This file never runs. It tells file tracers, such as that of Next.js, what else the package needs.
+const { readdirSync } = require('node:fs')
+const { join } = require('node:path')
+require('fs-native-extensions')
+readdirSync(join(__dirname, '../native'))
+readdirSync(join(__dirname, '../../../fs-native-extensions/prebuilds'))
+${[...modules].map((module) => `import('./${module}.js')`).join('\n')}
+`
+  writeFileSync(join(target, 'traced-files.cjs'), code)
 }
 
 async function bundleCode() {
@@ -78,6 +100,7 @@ async function bundleCode() {
       dir: target,
       chunkFileNames: ({ name }) => `chunks/${name.split('-').length > 3 ? 'shared' : name}-[hash].js`,
       codeSplitting: { groups: [{ name: fileNamer(), debugName: 'parts' }], includeDependenciesRecursively: false },
+      footer: ({ fileName }) => (tracedFrom.includes(fileName) ? tracingHint(fileName) : ''),
       minify: false,
       keepNames: true,
       minifyInternalExports: false,
@@ -91,7 +114,10 @@ function copyDeclarations() {
   const modules = new Set(modulesIn(manifest.exports).map((module) => join(module)))
   for (const module of modules) {
     const text = readFileSync(join(source, `${module}.d.ts`), 'utf8')
-    cpSync(join(source, `${module}.d.ts`), join(target, `${module}.d.ts`))
+    // No editor shows a file's opening comment, which is for contributors.
+    const [header = ''] = /^\/\*\*.*?\*\/\n/s.exec(readFileSync(join(dist, '../src', `${module}.ts`), 'utf8')) ?? []
+    mkdirSync(dirname(join(target, module)), { recursive: true })
+    writeFileSync(join(target, `${module}.d.ts`), text.replace(header, ''))
     for (const [, path = ''] of text
       .replace(/\/\*\*.*?\*\//gs, '')
       .matchAll(/(?:from |import[ (])['"](\..*?)\.js['"]/g))
@@ -127,4 +153,5 @@ await bundleCode()
 // A project that links to this directory runs the file directly.
 chmodSync(join(dist, '..', manifest.bin.quorate), 0o755)
 copyDeclarations()
+writeTracedFiles()
 for (const module of new Set(modulesIn(manifest.exports))) writeCommonJsEntry(module)

@@ -30,6 +30,7 @@ const [a, b, c] = await Promise.all(
       bootstrap: { nodes },
       jobs,
       workers: 1,
+      archive: { to: join(directory, 'archive') },
       transport: tcp({ listen: address }),
     }),
   ),
@@ -38,6 +39,10 @@ await Promise.all([a!, b!, c!].map((node) => node.ready()))
 const report = await a!.locks.acquire('nightly report', { label: 'web-1' })
 const waiting = [b!, a!].map((node, at) => node.locks.acquire('nightly report', { label: `web-${at + 2}` }))
 const order = await b!.locks.acquire('{order 7}', { label: 'checkout' })
+await a!.kv
+  .view<{ email: string }>('users/')
+  .withUniqueIndex('email', ({ email }) => email)
+  .buildIndexes()
 const [mails, invoices] = ['mails', 'invoices'].map((name) => new Queue<number>(a!.kv, name))
 await Promise.all(Array.from({ length: 5000 }, (_, at) => b!.kv.put(`orders/${at}`, 'x'.repeat(400))))
 await Promise.all(Array.from({ length: 140 }, (_, at) => mails!.add(at)))

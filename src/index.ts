@@ -73,6 +73,8 @@ export type {
   Pace,
 } from './engine/storage/leveldb/database.js'
 export type { EngineTuning } from './engine/tuning.js'
+export { open } from './environment/open.js'
+export type * from './environment/types.js'
 export type * from './kv/kv.js'
 export type { Limits, WriteLimits } from './kv/limits.js'
 export type * from './kv/store.js'
@@ -111,6 +113,7 @@ export {
 } from './node/offline.js'
 export { openNode } from './node/open-node.js'
 export type { ClientOptions, LocalOptions, MemberOptions, NodeOptions } from './node/options.js'
+export type { ShutdownOptions, ShutdownResult } from './node/shutdown.js'
 export type { RaftStatus, Role } from './raft/types.js'
 export type { BrokenLink } from './shard/client/links.js'
 export type { BootstrapOptions, ClusterNode } from './shard/map/cluster-map.js'

@@ -223,8 +223,8 @@ async function run(workspace: Workspace): Promise<void> {
     const probe = new WriteProbe(client.kv, probeWriters)
     const killer = new Killer(cluster, probe)
     let summary: ProbeSummary | undefined
-    await client.lock('demo').run(async ({ fence, signal }) => {
-      log(`lock "demo" acquired, fencing token ${fence}; ${probeWriters} writers are now writing continuously`)
+    await client.lock('demo').run(async ({ token, signal }) => {
+      log(`lock "demo" acquired, fencing token ${token}; ${probeWriters} writers are now writing continuously`)
       probe.start()
       const onEvent = (event: JobEvent) => killer.onEvent(event)
       await runJob(client, 'word-count', countsPrefix, signal, onEvent)

@@ -2,33 +2,30 @@
  * Runs the service under `node:cluster`. Three workers share one HTTP port, and each is a quorate node with its own
  * port and data directory. SIGHUP triggers a rolling restart.
  *
- * DATA=./data PORT=8080 node cluster.mjs
+ * PORT=8080 node cluster.mjs
  */
 import cluster from 'node:cluster'
 import { once } from 'node:events'
-import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 
-const { DATA = './data', PORT = '8080' } = process.env
-const members = ['a', 'b', 'c'].map((id, index) => ({ id, address: `127.0.0.1:${7001 + index}` }))
-const NODES = members.map(({ id, address }) => `${id}=${address}`).join()
+const ids = ['a', 'b', 'c']
 const workers = new Map()
 let isShuttingDown = false
 
 cluster.setupPrimary({ exec: fileURLToPath(new URL('server.mjs', import.meta.url)) })
 
-/** @param {{ id: string, address: string }} member */
-function start({ id, address }) {
+/** @param {string} id */
+function start(id) {
   // Workers need no drain period: the shared port stays open, and a readiness check on it stands for all workers.
-  const worker = cluster.fork({ NODES, NODE_ID: id, ADDRESS: address, DATA: join(DATA, id), PORT, DRAIN_MS: 0 })
+  const worker = cluster.fork({ QUORATE_BOOTSTRAP: ids.join(), QUORATE_ID: id, DRAIN_MS: 0 })
   workers.set(id, worker)
-  worker.once('exit', () => isShuttingDown || start({ id, address }))
+  worker.once('exit', () => isShuttingDown || start(id))
 }
 
-for (const member of members) start(member)
+for (const id of ids) start(id)
 
 process.on('SIGHUP', async () => {
-  for (const { id } of members) {
+  for (const id of ids) {
     const old = workers.get(id)
     old.process.kill('SIGTERM')
     await once(old, 'exit')

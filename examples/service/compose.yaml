@@ -11,9 +11,9 @@ x-node: &node
     interval: 5s
     start_period: 60s
 x-environment: &environment
-  NODES: a=a:7000,b=b:7000,c=c:7000
-  LISTEN: 0.0.0.0:7000
-  DATA: /data
+  QUORATE_BOOTSTRAP: a=a:7000,b=b:7000,c=c:7000
+  QUORATE_LISTEN: 0.0.0.0:7000
+  QUORATE_DATA: /data
   PORT: 8080
   QUORATE_SECRET: ${QUORATE_SECRET:?}
   # After the first start, add the id that `quorate status` prints to .env.
@@ -22,17 +22,17 @@ x-environment: &environment
 services:
   a:
     <<: *node
-    environment: { <<: *environment, NODE_ID: a, ADDRESS: "a:7000" }
+    environment: { <<: *environment, QUORATE_ID: a }
     volumes: ["data-a:/data"]
     ports: ["8081:8080"]
   b:
     <<: *node
-    environment: { <<: *environment, NODE_ID: b, ADDRESS: "b:7000" }
+    environment: { <<: *environment, QUORATE_ID: b }
     volumes: ["data-b:/data"]
     ports: ["8082:8080"]
   c:
     <<: *node
-    environment: { <<: *environment, NODE_ID: c, ADDRESS: "c:7000" }
+    environment: { <<: *environment, QUORATE_ID: c }
     volumes: ["data-c:/data"]
     ports: ["8083:8080"]
 

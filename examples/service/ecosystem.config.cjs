@@ -1,19 +1,23 @@
-// Start all three nodes at once, because the initial members wait for each other:
-//   PM2_CONCURRENT_ACTIONS=3 pm2 start ecosystem.config.cjs
-// Each node has its own entry, with its own ports and data directory.
-const members = ['a', 'b', 'c'].map((id, index) => ({ id, address: `127.0.0.1:${7001 + index}`, port: 8001 + index }))
-const NODES = members.map(({ id, address }) => `${id}=${address}`).join()
-// After the first start, enter the id that `quorate status` prints.
-const QUORATE_CLUSTER_ID = ''
-
+// pm2 start ecosystem.config.cjs
+// The three processes share the HTTP port. Each has its own node id, and so its own node port and data directory.
 module.exports = {
-  apps: members.map(({ id, address, port }) => ({
+  apps: ['a', 'b', 'c'].map((id) => ({
     name: `visits-${id}`,
     script: 'server.mjs',
-    env: { NODES, QUORATE_CLUSTER_ID, NODE_ID: id, ADDRESS: address, DATA: `./data/${id}`, PORT: port },
-    // `pm2 restart visits-a` waits for the old process to exit, and then for the new one to be ready.
+    exec_mode: 'cluster',
+    env: {
+      NODE_ENV: 'production',
+      QUORATE_ID: id,
+      QUORATE_BOOTSTRAP: 'a,b,c',
+      // After the first start, enter the id that `quorate status` prints.
+      QUORATE_CLUSTER_ID: '',
+      // A reload starts the new process first. It waits until the old one has closed the directory.
+      QUORATE_DIRECTORY_TIMEOUT_MS: 90_000,
+      PORT: 8080,
+      DRAIN_MS: 0,
+    },
+    // The new process cannot listen before that, so PM2 stops the old one after this time.
+    listen_timeout: 3000,
     kill_timeout: 60_000,
-    wait_ready: true,
-    listen_timeout: 60_000,
   })),
 }

@@ -59,17 +59,23 @@ spec:
           image: visits:1
           ports: [{ containerPort: 7000 }, { containerPort: 8080 }]
           env:
-            - { name: NODE_ID, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
-            - { name: ADDRESS, value: $(NODE_ID).nodes:7000 }
+            - { name: QUORATE_ID, valueFrom: { fieldRef: { fieldPath: metadata.name } } }
+            - { name: QUORATE_ADVERTISE, value: $(QUORATE_ID).nodes:7000 }
             - {
-                name: NODES,
+                name: QUORATE_BOOTSTRAP,
                 value: "visits-0=visits-0.nodes:7000,visits-1=visits-1.nodes:7000,visits-2=visits-2.nodes:7000",
               }
+            # Further pods join through these. DNS may need a while to learn their names.
+            - { name: QUORATE_SEEDS, value: "visits-0.nodes:7000,visits-1.nodes:7000,visits-2.nodes:7000" }
+            - { name: QUORATE_OPEN_TIMEOUT_MS, value: "120000" }
+            # A MapReduce task is then stopped at about 1 GiB, before the container would be killed with its node.
+            - { name: QUORATE_WORKERS, value: "1" }
+            - { name: QUORATE_TASK_HEAP, value: 256M }
             # Kubernetes 1.35 and later copy this label from the host to the pod. Without it, the node has no zone.
             - name: QUORATE_ZONE
               valueFrom: { fieldRef: { fieldPath: "metadata.labels['topology.kubernetes.io/zone']" } }
-            - { name: LISTEN, value: "0.0.0.0:7000" }
-            - { name: DATA, value: /data/node }
+            - { name: QUORATE_LISTEN, value: "0.0.0.0:7000" }
+            - { name: QUORATE_DATA, value: /data/node }
             - { name: PORT, value: "8080" }
             - { name: QUORATE_SECRET, valueFrom: { secretKeyRef: { name: quorate, key: secret } } }
             # After the first start, enter the id that `quorate status` prints.
@@ -81,7 +87,7 @@ spec:
           readinessProbe: { httpGet: { path: /quorate/ready, port: 8080 }, periodSeconds: 2 }
           resources:
             requests: { cpu: 500m, memory: 1Gi }
-            # Exceeding this limit kills every process of the container. The task limits in server.mjs fit into it.
+            # Exceeding this limit kills every process of the container. The task limits above fit into it.
             limits: { memory: 2Gi }
           volumeMounts: [{ name: data, mountPath: /data }]
   volumeClaimTemplates:

@@ -1,36 +1,22 @@
-/** One process of the shop: a quorate node, an HTTP server on loopback, and a shipping worker. See README.md. */
+/** One process of the shop: a store, an HTTP server on loopback, and a shipping worker. See README.md. */
 import { createServer, type IncomingMessage } from 'node:http'
 import { json } from 'node:stream/consumers'
-import { fromKv, InvalidArgumentError, openNode, toKv } from 'quorate'
-import { tcp } from 'quorate/transport/tcp'
+import { fromKv, InvalidArgumentError, open, toKv } from 'quorate'
 import { openShop, ShopError } from './shop.js'
 
-const {
-  NODES = 'a=127.0.0.1:7001,b=127.0.0.1:7002,c=127.0.0.1:7003',
-  NODE_ID = 'a',
-  DATA = `data/${NODE_ID}`,
-  PORT = '8001',
-  SHIPPERS = '4',
-} = process.env
-const nodes = NODES.split(',').map((entry) => {
-  const [id, address] = entry.split('=') as [string, string]
-  return { id, address }
-})
-const { address } = nodes.find(({ id }) => id === NODE_ID)!
-const jobs = { spending: new URL('./spending.js', import.meta.url) }
-const transport = tcp({ listen: address })
-const node = await openNode({ id: NODE_ID, location: DATA, transport, bootstrap: { nodes }, jobs })
-await node.ready({ timeoutMs: Number.POSITIVE_INFINITY })
+const { PORT = '8001', SHIPPERS = '4' } = process.env
+const store = await open({ jobs: { spending: new URL('./spending.js', import.meta.url) } })
+await store.ready()
 
-const shop = openShop(node.kv)
+const shop = openShop(store.kv)
 // If a new release declares another index, this builds it. Otherwise each call costs one read.
 await Promise.all([shop.users.buildIndexes(), shop.orders.buildIndexes(), shop.spending.buildIndexes()])
-const worker = SHIPPERS === '0' ? undefined : shop.startShipping(Number(SHIPPERS))
+if (SHIPPERS !== '0') shop.startShipping(Number(SHIPPERS))
 
 /** A request that arrives while the job is running, in any process, waits for the same job. */
 async function rebuildSpending() {
   const output = toKv(shop.spending, { mode: 'replace' })
-  const { stats } = await node
+  const { stats } = await store
     .mapReduce({ id: 'spending', job: 'spending', input: fromKv(shop.orders), output })
     .result()
   return { orders: stats.inputRecords, users: stats.outputPairs }
@@ -75,12 +61,6 @@ const server = createServer(async (request, response) => {
     response.writeHead(statusOf(error)).end(`${JSON.stringify({ error: (error as Error).message })}\n`)
   }
 })
-server.listen(Number(PORT), '127.0.0.1', () => console.log(`The shop on node ${NODE_ID} serves on port ${PORT}`))
+server.listen(Number(PORT), '127.0.0.1', () => console.log(`The shop serves on port ${PORT}`))
 
-for (const signal of ['SIGTERM', 'SIGINT'])
-  process.once(signal, () =>
-    server.close(async () => {
-      await worker?.close()
-      await node.close()
-    }),
-  )
+for (const signal of ['SIGTERM', 'SIGINT']) process.on(signal, () => store.shutdown({ server }))

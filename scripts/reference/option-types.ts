@@ -29,6 +29,10 @@ export interface Nodes {
   client: WithLocks<q.ClientOptions>
   /** `openLocal` */
   local: WithLocks<q.LocalOptions>
+  /** `open` */
+  open: WithLocks<q.OpenOptions>
+  /** `shutdown` */
+  shutdown: q.ShutdownOptions
   /** `openMemory` */
   memory: MemoryOptions
   /** `statusHandler` */

@@ -21,3 +21,5 @@ export function describeSpace({ state, reserveBytes, warningBytes, resumeBytes }
 }
 
 const mebibytes = (bytes: number): string => `${Math.ceil(bytes / 2 ** 20)} MiB`
+
+export const spaceNoticeCodes = { ok: 'DISK_SPACE_OK', low: 'DISK_SPACE_LOW', full: 'DISK_SPACE_FULL' } as const

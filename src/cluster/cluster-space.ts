@@ -11,7 +11,7 @@
 
 import { inBackground } from '../base/background.js'
 import { Reader, Writer } from '../base/codec.js'
-import { type DiskSpaceStatus, describeSpace } from '../base/disk-space.js'
+import { type DiskSpaceStatus, describeSpace, spaceNoticeCodes } from '../base/disk-space.js'
 import type { NodeId } from '../base/node-id.js'
 import type { ReportNotice } from '../base/notice-fields.js'
 import { statusOf } from '../engine/group-status.js'
@@ -30,7 +30,6 @@ const plentyBytes = 1024 * 1024 * 1024
 const repeatMs = 500
 const significantChange = 1 / 8
 const reportTtlMs = 5000
-const noticeCodes = { ok: 'DISK_SPACE_OK', low: 'DISK_SPACE_LOW', full: 'DISK_SPACE_FULL' } as const
 
 export interface ClusterSpaceOptions extends ClusterContext {
   readonly host: Host
@@ -57,7 +56,7 @@ export class ClusterSpace implements GroupSpace {
     const { runtime, messenger, directory, diskReserve, onNotice } = options
     const { volume } = directory
     const onChange = (status: DiskSpaceStatus) => {
-      onNotice(status.state === 'ok' ? 'info' : 'warn', describeSpace(status), { code: noticeCodes[status.state] })
+      onNotice(status.state === 'ok' ? 'info' : 'warn', describeSpace(status), { code: spaceNoticeCodes[status.state] })
     }
     this.#monitor =
       volume && new SpaceMonitor({ runtime, volume, diskReserve, onChange, onMeasured: () => this.#report() })

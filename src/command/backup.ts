@@ -83,7 +83,7 @@ async function upload<Result>(url: string, write: (writable: Writable, signal: A
 }
 
 export async function backUp(
-  { seeds, local }: CliOptions,
+  { local, ...cluster }: CliOptions,
   writable: Writable,
   options: BackupOptions & { readonly signal: AbortSignal },
   method: 'backup' | 'backupUnrecorded' = 'backup',
@@ -92,7 +92,7 @@ export async function backUp(
     const store = await openExistingLocal(local)
     return store.backup(writable, options).finally(() => store.close())
   }
-  const node = await unlessAborted(openClient(seeds, options), options.signal)
+  const node = await unlessAborted(openClient(cluster, options), options.signal)
   return node.cluster[method](writable, options).finally(() => node.close())
 }
 

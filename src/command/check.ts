@@ -52,7 +52,7 @@ function checkCluster(cliOptions: CliOptions): Promise<CheckReport> {
   const onProgress = ({ phase, group, fraction }: CheckProgress) =>
     showProgress(`${Math.floor(fraction * 100)}%: ${phase} group ${group}`)
   return interruptible('signal', async (signal) => {
-    const node = await unlessAborted(openClient(cliOptions['seeds'], options), signal)
+    const node = await unlessAborted(openClient(cliOptions, options), signal)
     try {
       return await node.cluster.check({ ...options, signal, onProgress })
     } finally {

@@ -4,9 +4,11 @@
  * This file and the commands import heavy modules where they are used, so that help, usage errors and small commands
  * start quickly.
  */
+
 import { existsSync } from 'node:fs'
 import { join } from 'node:path'
 import { InvalidArgumentError, QuorateError } from '../base/errors.js'
+import { transportHelp } from '../environment/setting-table.js'
 import type { WaitOptions } from '../kv/kv.js'
 import type { Limits } from '../kv/limits.js'
 import type { Store } from '../kv/store.js'
@@ -16,10 +18,12 @@ import type { Node } from '../node/node.js'
 import type { LocalOptions } from '../node/options.js'
 import { type CliOptions, timeoutOf } from './options.js'
 
-export const seedsOption =
-  'comma-separated addresses of nodes (default: QUORATE_SEEDS); the secret is read from QUORATE_SECRET'
+export const clusterOptions = {
+  seeds: 'comma-separated addresses of nodes (default: QUORATE_SEEDS); the secret is read from QUORATE_SECRET',
+  transport: transportHelp,
+}
 export const storeOptions = {
-  seeds: seedsOption,
+  ...clusterOptions,
   local: 'instead of --seeds: the directory of a local (unreplicated) store that no other process has open',
   'timeout-ms': 'give up after this many milliseconds',
 }
@@ -27,9 +31,9 @@ export const storeOptions = {
 /** An empty variable counts as unset. */
 const defaultSeeds = () => process.env['QUORATE_SEEDS']?.trim() || undefined
 
-/** Connects to a cluster as a client. `option` is the value of `--seeds`, which defaults to `QUORATE_SEEDS`. */
+/** Connects to a cluster as a client. `--seeds` and `--transport` default to their variables. */
 export async function openClient(
-  option: string | undefined,
+  { seeds: option, transport: module }: CliOptions,
   {
     timeoutMs,
     locks = {},
@@ -41,34 +45,24 @@ export async function openClient(
     throw new InvalidArgumentError('Expected --seeds with the address of at least one node, or QUORATE_SEEDS')
   const source = option === undefined ? 'QUORATE_SEEDS' : '--seeds'
   const seeds = list.trim().split(/[\s,]+/)
-  const invalid = seeds.find((seed) => !/^.+:[0-9]+$/.test(seed))
-  if (invalid !== undefined)
-    throw new InvalidArgumentError(`Expected ${source} to be addresses such as 127.0.0.1:7001, got "${invalid}"`)
-  const [{ openNode }, { CredentialReloader }] = await Promise.all([
-    import('../node/open-node.js'),
-    import('./credential-reloader.js'),
+  const [{ SettingReader }, { ConfiguredTransport }] = await Promise.all([
+    import('../environment/setting-reader.js'),
+    import('../environment/configured-transport.js'),
   ])
-  const credentials = await CredentialReloader.load({
-    environment: process.env,
-    role: 'client',
-    info: () => {},
-    warn: (line) => process.emitWarning(line),
-  })
-  const transport = credentials.createTransport()
-  const timeout = timeoutMs === undefined ? {} : { openTimeoutMs: timeoutMs }
-  const clusterId = process.env['QUORATE_CLUSTER_ID']?.trim() || undefined
+  const read = new SettingReader({ transport: module }, process.env)
+  const invalid = seeds.find((seed) => read.usesTcp && !/^[^/]+:[0-9]+$/.test(seed))
+  if (invalid !== undefined)
+    throw new InvalidArgumentError(
+      `Expected ${source} to be addresses such as 127.0.0.1:7001, got "${invalid}": other addresses need --transport`,
+    )
+  const warn = (line: string) => process.emitWarning(line)
+  const transport = await ConfiguredTransport.load(read, { role: 'client', info: () => {}, warn })
+  const clusterId = read.text('cluster-id')
   try {
-    const node = await openNode({ role: 'client', seeds, clusterId, transport, locks, limits, ...timeout })
-    // Commands such as `lock` and `watch` can outlast a rotation.
-    credentials.follow(transport, () => !node.status().isClosed)
-    return node
+    return await transport.openNode({ role: 'client', seeds, clusterId, locks, limits, openTimeoutMs: timeoutMs })
   } catch (error) {
     if (error instanceof QuorateError) error.message = error.message.replace('`clusterId`', 'QUORATE_CLUSTER_ID')
-    const isUnauthenticated = error instanceof QuorateError && error.code === 'UNAUTHENTICATED'
-    if (!isUnauthenticated || credentials.isAuthenticated) throw error
-    const advice =
-      'The cluster requires authentication: set QUORATE_SECRET or QUORATE_SECRET_FILE, or for certificates set QUORATE_TLS_KEY, QUORATE_TLS_CERT, QUORATE_TLS_CA'
-    throw new InvalidArgumentError(advice, error.code, { cause: error })
+    throw error
   }
 }
 
@@ -76,7 +70,7 @@ export async function withClient<Result>(
   cliOptions: CliOptions,
   run: (node: Node) => Promise<Result>,
 ): Promise<Result> {
-  const node = await openClient(cliOptions['seeds'], timeoutOf(cliOptions))
+  const node = await openClient(cliOptions, timeoutOf(cliOptions))
   return run(node).finally(() => node.close())
 }
 
@@ -93,7 +87,9 @@ export async function openExistingLocal(
 }
 
 /** Checks that exactly one of `--seeds` and `--local` was given. `QUORATE_SEEDS` counts only if neither was. */
-export function checkStoreOptions({ seeds, local }: CliOptions): void {
+export function checkStoreOptions({ seeds, local, transport }: CliOptions): void {
+  if (transport !== undefined && local !== undefined)
+    throw new InvalidArgumentError('Expected either --transport or --local, but not both')
   if (seeds !== undefined && local !== undefined)
     throw new InvalidArgumentError('Expected either --seeds or --local, but not both')
   if ((seeds ?? local ?? defaultSeeds()) === undefined)

@@ -18,6 +18,8 @@ import { type CliOptions, valueSeparator } from './options.js'
 export interface Command {
   /** The synopsis that follows the command's name in the help. */
   readonly usage: string
+  /** The heading under which the help lists it. commands.ts sets it. */
+  readonly group?: string
   /** A one-line description. */
   readonly summary: string
   /** The help text of each option, by name. Every option takes a value, except those in `flags`. */
@@ -113,9 +115,12 @@ export function describeError(error: unknown): string {
 
 function describeAll(commands: Commands): string {
   const width = Math.max(...Object.keys(commands).map((name) => name.length))
-  const lines = Object.entries(commands).map(([name, { summary }]) => `  ${name.padEnd(width)}  ${summary}`)
+  const lines = Object.entries(commands).flatMap(([name, { group, summary }], at, all) => [
+    ...(group === all[at - 1]?.[1].group ? [] : ['', `${group}:`]),
+    `  ${name.padEnd(width)}  ${summary}`,
+  ])
   const end = 'Run quorate COMMAND --help for details. Exit codes: 0 success, 1 failure (or not found), 2 usage error.'
-  return ['quorate COMMAND …', '', ...lines, '', end].join('\n')
+  return ['quorate COMMAND …', ...lines, '', end].join('\n')
 }
 
 function describeOne(name: string, { usage, summary, options, examples }: Command): string {

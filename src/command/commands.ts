@@ -13,7 +13,7 @@ import { run } from './jobs/run.js'
 import { lock } from './lock.js'
 import { locks } from './locks.js'
 import { drain, inspect, recover, removeNode, safeToStop, undrain } from './operator.js'
-import { failed, queues } from './queues.js'
+import { failed, queues, retry } from './queues.js'
 import { restore, verify } from './restore.js'
 import { salvage } from './salvage.js'
 import { serve } from './serve.js'
@@ -21,35 +21,17 @@ import { status } from './status.js'
 import { exportKeys } from './transfer/export.js'
 import { importKeys } from './transfer/import.js'
 
-export const commands: Commands = {
-  serve,
-  status,
-  get,
-  put,
-  delete: remove,
-  scan,
-  watch,
-  export: exportKeys,
-  import: importKeys,
-  indexes,
-  lock,
-  locks,
-  queues,
-  failed,
-  run,
-  jobs,
-  map,
-  reduce,
-  backup,
-  restore,
-  verify,
-  check,
-  salvage,
-  'safe-to-stop': safeToStop,
-  drain,
-  undrain,
-  'remove-node': removeNode,
-  inspect,
-  recover,
-  compile,
+const groups: Readonly<Record<string, Commands>> = {
+  Keys: { get, put, delete: remove, scan, watch, export: exportKeys, import: importKeys, indexes },
+  'Locks and queues': { lock, locks, queues, failed, retry },
+  MapReduce: { run, jobs, map, reduce },
+  Cluster: { serve, status, 'safe-to-stop': safeToStop, drain, undrain, 'remove-node': removeNode },
+  'Backup and repair': { backup, restore, verify, check, salvage, inspect, recover },
+  Installation: { compile },
 }
+
+export const commands: Commands = Object.fromEntries(
+  Object.entries(groups).flatMap(([group, members]) =>
+    Object.entries(members).map(([name, command]) => [name, { ...command, group }]),
+  ),
+)

@@ -10,7 +10,7 @@ import { InvalidArgumentError } from '../base/errors.js'
 import { printable } from '../base/printable.js'
 import type { KeyValue } from '../kv/kv.js'
 import { defaultLimits } from '../kv/limits.js'
-import { checkStoreOptions, storeOptions, withClient, withKv } from './client.js'
+import { checkStoreOptions, clusterOptions, storeOptions, withClient, withKv } from './client.js'
 import type { Command } from './command.js'
 import { integerOption, timeoutOf } from './options.js'
 
@@ -133,7 +133,7 @@ export const scan: Command = {
 export const watch: Command = {
   usage: '[<prefix>] --seeds <address>,…',
   summary: 'Prints each change to the keys with a prefix as it happens, until interrupted.',
-  options: { seeds: storeOptions.seeds, ...json },
+  options: { ...clusterOptions, ...json },
   flags: ['json'],
   arguments: 0,
   more: 1,

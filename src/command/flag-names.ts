@@ -20,6 +20,7 @@ const renamed: Readonly<Record<string, string>> = {
 /** The options of running a job. Those of a job's definition are left alone, because its module can still set them. */
 const runOptions: ReadonlySet<string> = new Set([
   ...Object.keys(optionTable.fromFiles),
+  'directoryTimeoutMs',
   'overwrite',
   'splitBytes',
   'skipBadRecords',

@@ -7,13 +7,12 @@
  * 2. Signals are forwarded to the program. Before it has started, a terminating signal cancels the wait, and the others
  *    are ignored.
  */
-import { InvalidArgumentError, QuorateError } from '../base/errors.js'
-import { keepProcessAlive, systemRuntime } from '../base/runtime.js'
+import { InvalidArgumentError } from '../base/errors.js'
+import { systemRuntime } from '../base/runtime.js'
 import { unlessAborted } from '../base/signals.js'
-import { pause } from '../base/waiting.js'
 import type { Locks } from '../lock/index.js'
 import type { LocalOptions } from '../node/options.js'
-import { checkStoreOptions, openClient, seedsOption } from './client.js'
+import { checkStoreOptions, clusterOptions, openClient } from './client.js'
 import type { Command } from './command.js'
 import { exitCodeOf, Stopped, terminatingSignals } from './interruption.js'
 import { forwardedSignals, graceMs, LockedProgram } from './locked-program.js'
@@ -22,7 +21,6 @@ import { integerOption } from './options.js'
 
 /** Together with the lock delay, this equals the default TTL of other locks. */
 const defaultTtlMs = 10_000
-const directoryPollMs = 200
 
 interface Store {
   readonly locks: Locks
@@ -33,7 +31,7 @@ export const lock: Command = {
   usage: '<name> --seeds <address>,… -- <program> …',
   summary: 'Runs a program under a lock and exits with its exit code. QUORATE_LOCK_TOKEN holds the fencing token.',
   options: {
-    seeds: seedsOption,
+    ...clusterOptions,
     local: 'instead of --seeds: the directory of a local store; it runs one program at a time, whatever the lock name',
     wait: 'give up after this many seconds (exit code 1)',
     try: 'give up immediately if the lock is taken',
@@ -46,7 +44,7 @@ export const lock: Command = {
   more: true,
   examples: ['quorate lock report --seeds 127.0.0.1:7001 --wait 60 -- ./write-report.sh --all'],
   async run([name, program, ...programArgs], cliOptions) {
-    const { seeds, local, wait, try: isTry, 'key-prefix': prefix } = cliOptions
+    const { local, wait, try: isTry, 'key-prefix': prefix } = cliOptions
     checkStoreOptions(cliOptions)
     const ttlMs = integerOption(cliOptions, 'ttl-ms') ?? defaultTtlMs
     if (wait !== undefined && !/^[0-9]{1,7}(\.[0-9]+)?$/.test(wait))
@@ -67,7 +65,7 @@ export const lock: Command = {
       store =
         local === undefined
           ? await unlessAborted(
-              openClient(seeds, { locks: { ...locks, session: { lockDelayMs: graceMs } } }),
+              openClient(cliOptions, { locks: { ...locks, session: { lockDelayMs: graceMs } } }),
               stop.signal,
             )
           : await openWhenFree({ location: local, locks }, deadlineMs, stop.signal)
@@ -104,15 +102,7 @@ const label = (program: string) => program.slice(-30)
 
 /** Waits until the directory is free, and opens it. A directory has one owner, who in effect holds all of its locks. */
 async function openWhenFree(options: LocalOptions, deadlineMs: number, signal: AbortSignal): Promise<Store> {
-  const { openLocal } = await import('../node/local.js')
-  for (;;) {
-    signal.throwIfAborted()
-    try {
-      return await openLocal(options)
-    } catch (error) {
-      const isTaken = error instanceof QuorateError && error.code === 'FOLDER_IN_USE'
-      if (!isTaken || systemRuntime.nowMs() >= deadlineMs) throw error
-    }
-    await pause(systemRuntime, directoryPollMs, signal).finally(keepProcessAlive())
-  }
+  const [{ openLocal }, { whenFree }] = await Promise.all([import('../node/local.js'), import('../node/when-free.js')])
+  signal.throwIfAborted()
+  return whenFree({ directoryTimeoutMs: deadlineMs - systemRuntime.nowMs(), signal }, () => openLocal(options))
 }

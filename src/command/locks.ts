@@ -1,7 +1,7 @@
 /** The command `locks`, which lists the holders and waiters of a cluster's locks. */
 import { printable } from '../base/printable.js'
 import type { LockInspection, LockWaiter } from '../lock/types.js'
-import { openClient, storeOptions } from './client.js'
+import { clusterOptions, openClient, storeOptions } from './client.js'
 import type { Command } from './command.js'
 import { timeoutOf } from './options.js'
 
@@ -11,7 +11,7 @@ export const locks: Command = {
   usage: '[<name prefix>] --seeds <address>,…',
   summary: 'Lists the locks that are held, with their holders and waiters.',
   options: {
-    seeds: storeOptions.seeds,
+    ...clusterOptions,
     'timeout-ms': storeOptions['timeout-ms'],
     'key-prefix': keyPrefixOption,
     json: 'print one line of JSON for each lock',
@@ -21,9 +21,12 @@ export const locks: Command = {
   more: 1,
   examples: ['quorate locks --seeds 127.0.0.1:7001', 'quorate locks reports/ --json --seeds 127.0.0.1:7001'],
   async run([prefix], cliOptions, print) {
-    const { seeds, json, 'key-prefix': keyPrefix } = cliOptions
+    const { json, 'key-prefix': keyPrefix } = cliOptions
     const timeout = timeoutOf(cliOptions)
-    const node = await openClient(seeds, { ...timeout, locks: keyPrefix === undefined ? {} : { prefix: keyPrefix } })
+    const node = await openClient(cliOptions, {
+      ...timeout,
+      locks: keyPrefix === undefined ? {} : { prefix: keyPrefix },
+    })
     const found = await node.locks.list({ ...timeout, prefix }).finally(() => node.close())
     found.sort((left, right) => (left.name < right.name ? -1 : 1))
     for (const lock of found) await print(json ? toJsonLine(lock) : describeLock(lock))

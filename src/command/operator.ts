@@ -7,7 +7,7 @@ import { join } from 'node:path'
 import { InvalidArgumentError, RefusedError } from '../base/errors.js'
 import { printable } from '../base/printable.js'
 import type { FolderInspection } from '../cluster/recovery.js'
-import { seedsOption, withClient } from './client.js'
+import { clusterOptions, withClient } from './client.js'
 import type { Command } from './command.js'
 import { type CliOptions, timeoutOf } from './options.js'
 
@@ -25,7 +25,7 @@ export const safeToStop: Command = {
   usage: '<id> --seeds <address>,…',
   summary: 'Checks that every group keeps a working majority if a node stops now. Exits with 1 if not.',
   options: {
-    seeds: seedsOption,
+    ...clusterOptions,
     wait: 'wait until it is safe, by default for up to ten minutes',
     'timeout-ms': 'give up after this many milliseconds',
     json: 'print the result as JSON',
@@ -46,7 +46,7 @@ export const drain: Command = {
   usage: '<id> --seeds <address>,…',
   summary: "Starts to move a node's replicas to other nodes. The node stays in the cluster, and serves as a client.",
   options: {
-    seeds: seedsOption,
+    ...clusterOptions,
     'timeout-ms': 'give up after this many milliseconds',
     force: 'drain the node even if unreachable nodes would leave a group without a majority',
   },
@@ -63,7 +63,7 @@ export const drain: Command = {
 export const undrain: Command = {
   usage: '<id> --seeds <address>,…',
   summary: 'Lets a drained node hold replicas again.',
-  options: { seeds: seedsOption, 'timeout-ms': 'give up after this many milliseconds' },
+  options: { ...clusterOptions, 'timeout-ms': 'give up after this many milliseconds' },
   arguments: 1,
   examples: ['quorate undrain c --seeds 127.0.0.1:7001'],
   run: ([id], cliOptions) =>
@@ -77,7 +77,7 @@ export const removeNode: Command = {
   usage: '<id> --seeds <address>,…',
   summary: 'Removes a node permanently and moves its replicas to other nodes. Close the node afterwards.',
   options: {
-    seeds: seedsOption,
+    ...clusterOptions,
     'timeout-ms': 'give up after this many milliseconds',
     force: 'remove the node even if unreachable nodes would leave a group without a majority',
   },

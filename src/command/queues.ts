@@ -1,8 +1,10 @@
-/** The commands `queues` and `failed`, which list a store's queues and the dead-lettered jobs of one queue. */
+/** The commands `queues`, `failed` and `retry`, which list a store's queues, and list and retry dead-lettered jobs. */
+import { InvalidArgumentError } from '../base/errors.js'
 import { printable } from '../base/printable.js'
 import { storeOptions, withKv } from './client.js'
 import type { Command } from './command.js'
 import { integerOption, timeoutOf } from './options.js'
+import { countOf, warn } from './terminal.js'
 
 export const queues: Command = {
   usage: '--seeds <address>,…',
@@ -45,5 +47,33 @@ export const failed: Command = {
       }
     })
     return 0
+  },
+}
+
+export const retry: Command = {
+  usage: '<queue> <id>… --seeds <address>,…',
+  summary: 'Moves dead-lettered jobs back into their queue, with all their attempts.',
+  options: { ...storeOptions, all: 'instead of ids: retry every dead-lettered job of the queue' },
+  flags: ['all'],
+  arguments: 1,
+  more: true,
+  examples: ['quorate retry mails welcome-bob --seeds 127.0.0.1:7001', 'quorate retry mails --all --local ./data'],
+  async run([name, ...ids], cliOptions, print) {
+    const isAll = cliOptions['all'] !== undefined
+    if (isAll === ids.length > 0) throw new InvalidArgumentError('Expected either the ids of jobs or --all')
+    const { Queue } = await import('../queue/index.js')
+    const options = timeoutOf(cliOptions)
+    const named = [...new Set(ids)].map((id) => ({ id }))
+    let count = 0
+    await withKv(cliOptions, async (kv) => {
+      const queue = new Queue(kv, name!)
+      // A job that fails again keeps its key, so the scan has passed it.
+      for await (const { id } of isAll ? queue.failed(options) : named) {
+        if (await queue.retry(id, options)) count++
+        else if (!isAll) warn('retry', `The queue "${name}" has no dead-lettered job "${id}"`)
+      }
+    })
+    await print(`${countOf(count, 'job')} retried`)
+    return count < named.length ? 1 : 0
   },
 }

@@ -13,7 +13,7 @@ import { printable } from '../base/printable.js'
 import { formatDateMs } from '../base/runtime.js'
 import { unlessAborted } from '../base/signals.js'
 import { isUrl } from '../base/urls.js'
-import { archiveKeysOf } from './archive-key.js'
+import { archiveKeysOf } from '../environment/archive-key.js'
 import { describeBackup, refuseTerminal } from './backup.js'
 import { checkStoreOptions, openClient, storeOptions } from './client.js'
 import type { Command, Output } from './command.js'
@@ -42,13 +42,13 @@ export const restore: Command = {
   ],
   run: async ([file], cliOptions) => {
     checkStoreOptions(cliOptions)
-    const { seeds, local } = cliOptions
+    const { local } = cliOptions
     const timeout = timeoutOf(cliOptions)
     const { name, input } = await inputOf(file!, cliOptions)
     const done = await interruptible('signal', async (signal) => {
       const options = { ...timeout, signal }
       if (local !== undefined) return restoreLocal(resolve(local), input, options)
-      const node = await unlessAborted(openClient(seeds, timeout), signal)
+      const node = await unlessAborted(openClient(cliOptions, timeout), signal)
       return node.cluster.restore(input, options).finally(() => node.close())
     })
     return `${name}: ${describeBackup(done)} restored${done.pointAtMs === undefined ? '' : `, ${describeOrigin(done)}`}`

@@ -2,31 +2,30 @@
  * Runs the node of `quorate serve`, with its log and its status page, until a signal or a failure.
  *
  * Invariants:
- * 1. The HTTP port is bound first, so that a port in use is reported before a cluster is bootstrapped or joined.
- * 2. An open node is always closed, which hands its leadership over. Further signals do not interrupt that, because
+ * 1. An open node is always closed, which hands its leadership over. Further signals do not interrupt that, because
  *    `npx` delivers Ctrl-C twice.
- * 3. A hung disk does not keep the process from ending.
+ * 2. A hung disk does not keep the process from ending.
  */
-import { once } from 'node:events'
-import { createServer, type RequestListener, type Server } from 'node:http'
-import type { AddressInfo } from 'node:net'
+
 import { resolve } from 'node:path'
 import { maxStallMs } from '../base/disk-wait.js'
-import { messageOf, QuorateError } from '../base/errors.js'
+import { QuorateError } from '../base/errors.js'
 import { oneLine } from '../base/printable.js'
 import { systemRuntime } from '../base/runtime.js'
 import { unlessAborted } from '../base/signals.js'
 import { overdue, waitAtMost } from '../base/waiting.js'
+import { ConfiguredTransport } from '../environment/configured-transport.js'
+import { SettingReader } from '../environment/setting-reader.js'
+import { serveOptions } from '../environment/setting-table.js'
+import { settingsOf } from '../environment/settings.js'
+import { withStatusServer } from '../environment/status-server.js'
 import { isDiskStall } from '../node/lifecycle.js'
 import type { Node } from '../node/node.js'
-import { openNode } from '../node/open-node.js'
 import { stopEngines } from '../node/thread/engine-thread.js'
-import { statusHandler } from '../status/handler.js'
 import type { Logger } from '../status/notices.js'
-import { CredentialReloader } from './credential-reloader.js'
+import { withFlags } from './flag-names.js'
 import { availableSignals, Stopped } from './interruption.js'
 import type { CliOptions } from './options.js'
-import { settingsOf, withFlagNames } from './serve-settings.js'
 
 const stopSignals = availableSignals('SIGTERM', 'SIGINT', 'SIGHUP', 'SIGBREAK')
 /** How often a node that is not ready yet checks whether it has a new reason to log. */
@@ -75,55 +74,30 @@ async function killProcess(reason: string): Promise<never> {
 }
 
 async function run(cliOptions: CliOptions, signal: AbortSignal): Promise<void> {
-  const credentials = await CredentialReloader.load({ ...logger, environment: process.env, role: 'member' })
-  const settings = settingsOf(cliOptions, process.env, credentials.isAuthenticated)
-  const { id, location } = settings.node
-  const transport = credentials.createTransport(settings.tcp)
-  credentials.warnIfNotFor(id!)
-  credentials.follow(transport, () => !signal.aborted)
-  const report = (text: string) => log('info', `node ${id}: ${text}`)
-  let respond = respondWhileOpening
-  const server = settings.http && (await listen(settings.http, (request, response) => respond(request, response)))
-  try {
-    // Opening cannot be aborted. `Stopped` ends the process, which a data directory survives at any moment.
-    const node = await unlessAborted(openNode({ ...settings.node, transport, logger }), signal)
-    respond = statusHandler(node)
-    report(`started at ${transport.address}, with its data in ${resolve(location)}`)
-    if (server) report(`the status page is at ${urlOf(server)}`)
-    try {
-      await Promise.all([logUntilReady(node, signal, report), unlessAborted(failureOf(node), signal)])
-    } catch (error) {
-      if (!(error instanceof Stopped)) {
-        // The failure matters more than an error in closing, which it has probably caused.
-        await node.close().catch((closing: unknown) => isDiskStall(closing) && Promise.reject(closing))
-        throw node.status().failure ?? error
-      }
-      report(error.message)
-    }
-    await node.close()
-    report('stopped')
-  } finally {
-    server?.close().closeAllConnections()
-  }
-}
-
-/** Opening can take minutes, to verify a backup for example, and the process must not be restarted for that. */
-const respondWhileOpening: RequestListener = ({ url }, response) => {
-  response.writeHead(url === '/live' ? 200 : 503, { 'content-type': 'text/plain' }).end('the node is starting\n')
-}
-
-async function listen(address: { host: string; port: number }, listener: RequestListener): Promise<Server> {
-  const server = createServer(listener)
-  server.maxConnections = 1024
-  await once(server.listen(address), 'listening').catch((cause: unknown) => {
-    throw new Error(`The status page cannot listen on the address in --http: ${messageOf(cause)}`, { cause })
+  const transport = await ConfiguredTransport.load(new SettingReader(cliOptions, process.env), {
+    ...logger,
+    role: 'member',
   })
-  return server.on('error', (error) => log('warn', `the status page has lost a connection: ${messageOf(error)}`))
-}
-
-function urlOf(server: Server): string {
-  const { address, family, port } = server.address() as AddressInfo
-  return `http://${family === 'IPv6' ? `[${address}]` : address}:${port}/`
+  const settings = settingsOf(cliOptions, process.env, transport.isAuthenticated)
+  const options = { ...settings.node, logger }
+  const report = (text: string) => log('info', `node ${options.id}: ${text}`)
+  const opening = withStatusServer(settings.http, options, () => transport.openNode(options, settings.tcp))
+  // Opening cannot be aborted. `Stopped` ends the process, which a data directory survives at any moment.
+  const { store: node, url } = await unlessAborted(opening, signal)
+  report(`started at ${transport.address}, with its data in ${resolve(options.location)}`)
+  if (url) report(`the status page is at ${url}`)
+  try {
+    await Promise.all([logUntilReady(node, signal, report), unlessAborted(failureOf(node), signal)])
+  } catch (error) {
+    if (!(error instanceof Stopped)) {
+      // The failure matters more than an error in closing, which it has probably caused.
+      await node.close().catch((closing: unknown) => isDiskStall(closing) && Promise.reject(closing))
+      throw node.status().failure ?? error
+    }
+    report(error.message)
+  }
+  await node.close()
+  report('stopped')
 }
 
 async function logUntilReady(node: Node, signal: AbortSignal, report: (text: string) => void): Promise<void> {
@@ -147,4 +121,23 @@ function failureOf(node: Node): Promise<never> {
       if (node.status().failureScope === 'node') reject(error)
     }),
   )
+}
+
+/** The options inside `archive` and `restoreFrom`, as their flags name them. */
+const flattenedNames: Readonly<Record<string, string>> = {
+  at: 'restoreAt',
+  cluster: 'restoreCluster',
+  retentionMs: 'archiveRetentionMs',
+  intervalMs: 'archiveIntervalMs',
+}
+
+/** Replaces the names of options in a message of the library with those of the flags. */
+function withFlagNames(message: string): string {
+  const named = message
+    .replaceAll('`secret`', 'QUORATE_SECRET')
+    .replaceAll('`clients`', 'QUORATE_CLIENTS_FILE')
+    .replaceAll('`tls`', 'QUORATE_TLS_*')
+    .replace(/`(at|cluster|retentionMs|intervalMs)(?=[`:])/g, (_, name: string) => `\`${flattenedNames[name]}`)
+    .replace(/`?\b((?:electionTimeout|heartbeatInterval)Ms)\b`?/g, '`$1`')
+  return withFlags(named, serveOptions)
 }

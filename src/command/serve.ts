@@ -1,6 +1,7 @@
 /** The command `serve`, which runs a member of a cluster without an application (serve-node.ts). */
+
+import { serveFlags, serveOptions } from '../environment/setting-table.js'
 import type { Command } from './command.js'
-import { serveFlags, serveOptions } from './serve-options.js'
 
 export const serve: Command = {
   usage: '--id <id> --bootstrap <id>,…',

@@ -1,7 +1,7 @@
 /** The command `status`, which prints the health of a running cluster. */
 import { printable } from '../base/printable.js'
 import type { ClusterStatus, GroupEntry } from '../status/cluster-status.js'
-import { seedsOption, withClient } from './client.js'
+import { clusterOptions, withClient } from './client.js'
 import type { Command } from './command.js'
 import { timeoutOf } from './options.js'
 
@@ -47,7 +47,7 @@ export const status: Command = {
   summary:
     'Prints the nodes, groups, releases, warnings and problems of a cluster. Exits with 1 if there are problems.',
   options: {
-    seeds: seedsOption,
+    ...clusterOptions,
     'timeout-ms': 'wait this many milliseconds for a seed, and for each node',
     json: 'print the full status as JSON',
   },

@@ -136,3 +136,6 @@ export function fitBacklog(
     ? bytes
     : Math.min(bytes, Math.max(0, volume.freeBytes - volume.reserveBytes) / 8 / groups)
 }
+
+/** A century counts as forever, and is still a time that a log entry can hold. */
+export const maxHistoryKeepMs = 100 * 365 * 24 * 3600_000

@@ -198,7 +198,7 @@ export class Acquisition {
     const key = entryKey(this.#queuePrefix('permit'), id, this.#request.mode)
     const revision = await session.replaceEntry(waitingEntry.key, key, this.#entryValue('permit'))
     if (revision !== null) return { key, revision }
-    session.forgetEntry()
+    session.forgetEntry(waitingEntry.key)
     throw entryDeleted
   }
 

@@ -30,7 +30,7 @@ export interface TokenFence {
  * import { writeFile } from 'node:fs/promises'
  *
  * const fence = createFence(node.kv, 'report file')
- * await node.lock('report').run(async ({ fence: token }) => {
+ * await node.lock('report').run(async ({ token }) => {
  *   const report = `${await node.kv.count({ prefix: 'orders/' })} orders`
  *   await fence.check(token)
  *   await writeFile('report.txt', report)

@@ -53,6 +53,10 @@ export class HeldLock implements LockHandle, SessionHandle {
     session.handles.add(this)
   }
 
+  static sessionOf(handle: HeldLock): Session {
+    return handle.#session
+  }
+
   /** Whether the session has ended. Reading this makes an expired session notify its handles. */
   get #hasSessionEnded(): boolean {
     return this.#released === null && this.#session.hasEnded
@@ -124,6 +128,7 @@ export class HeldLock implements LockHandle, SessionHandle {
   async #release(): Promise<ReleaseResult> {
     const session = this.#session
     session.handles.delete(this)
+    session.setRunning(this.key, false)
     // The entry of a lost lock is removed too, because it may still block other waiters.
     const removal = session.removeEntry(this.key)
     if (this.#lostError !== null) {

@@ -15,6 +15,7 @@ import { rememberOptions } from '../base/options/refusals.js'
 import { publicMethods, publicResult, untilLeft } from '../base/public-calls.js'
 import { queueMicrotask, runtimeOf } from '../base/runtime.js'
 import { linkSignals, sharedController } from '../base/signals.js'
+import { type StoreWork, workOf } from '../base/store-work.js'
 import { checkSurplus } from '../base/surplus-arguments.js'
 import { traced } from '../base/tracing.js'
 import { waitAtMost } from '../base/waiting.js'
@@ -22,7 +23,7 @@ import type { KV, WaitOptions } from '../kv/kv.js'
 import { Acquisition, type LockContext } from './acquisition.js'
 import { LockElection } from './election.js'
 import { LockTimeoutError } from './errors.js'
-import type { HeldLock } from './handle.js'
+import { HeldLock } from './handle.js'
 import { inspectLock, inspectSemaphore, listLocks, releaseByToken, watchLock } from './inspection.js'
 import { Interrupt } from './interrupt.js'
 import { LegacyRecords } from './legacy-records.js'
@@ -73,7 +74,7 @@ export function createLocks(kv: KV, options: LocksOptions = noOptions): Locks {
  * deleted at once. Waiting for them to expire could take long, because the store's clock stops while the store is
  * closed.
  */
-export function createSoleOwnerLocks(kv: KV, options: LocksOptions): Locks {
+export function createSoleOwnerLocks(kv: KV, options: LocksOptions): Locks & { readonly metrics: LockMetrics } {
   return new KVLocks(kv, takeOptions(optionTable.locks, options), true)
 }
 
@@ -94,6 +95,7 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
   readonly #ttlMs: number
   readonly #lockDelayMs: number
   readonly #label: string
+  readonly #work: StoreWork
   readonly #closed = sharedController()
   /** The current session for each TTL. */
   readonly #sessions = new Map<number, Session>()
@@ -105,6 +107,7 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
     this.#ttlMs = ttlMs
     this.#lockDelayMs = lockDelayMs
     this.#label = label
+    this.#work = workOf(kv)
     this.#context = {
       kv,
       runtime,
@@ -151,7 +154,7 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
     return this.#try({ name }, options)
   }
 
-  async #wait(target: Target, rawOptions: AcquireOptions): Promise<LockHandle> {
+  async #wait(target: Target, rawOptions: AcquireOptions): Promise<HeldLock> {
     const options = checkOptions(optionTable.acquire, rawOptions, this)
     const { name } = target
     const { timeoutMs } = options
@@ -202,7 +205,7 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
     if (signal?.aborted) throw signal.reason
 
     const { runtime } = this.#context
-    const stop = new Interrupt(signal, this.#closed.signal)
+    const stop = new Interrupt(signal, this.#closed.signal, this.#work.granting.signal)
     const cancelTimeout = Number.isFinite(timeoutMs)
       ? runtime.schedule(timeoutMs!, () => stop.abort(timeoutReason(acquisition)))
       : undefined
@@ -270,15 +273,27 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
       throw new InvalidArgumentError(`Expected \`onLost\` to be "reject" or "ignore", got ${describe(onLost)}`)
     checkArgument('callback', callback, isCallback)
     const handle = await this.#wait(target, options)
+    // Closing has given the lock away if it came between the grant and this line.
+    this.#closed.signal.throwIfAborted()
+    const { functions, changes } = this.#work
+    const session = HeldLock.sessionOf(handle)
+    const running = { key: handle.key, expiryMs: session.expiryMs, isRunning: true }
+    functions.add(running)
+    session.setRunning(handle.key, true)
     let value: T
+    let result: ReleaseResult
     try {
       value = await callback(handle)
-    } catch (error) {
-      await handle.release()
-      throw error
+    } finally {
+      running.isRunning = false
+      changes.wakeAll()
+      const released = handle.release()
+      if (this.#closed.signal.aborted) this.#context.trackTask(session.close())
+      result = await released
+      functions.delete(running)
+      changes.wakeAll()
     }
-    const { lost } = await handle.release()
-    if (lost !== undefined && onLost !== 'ignore') throw lost
+    if (result.lost !== undefined && onLost !== 'ignore') throw result.lost
     return value
   }
 
@@ -356,9 +371,12 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
   ): AsyncGenerator<LockInspection, void, void> {
     const { signal } = checkOptions(optionTable.watchLock, rawOptions)
     checkName(name)
-    const stop = linkSignals([signal, left, this.#closed.signal])
+    const shutdown = this.#work.granting.signal
+    const stop = linkSignals([signal, left, this.#closed.signal, shutdown])
     try {
       yield* watchLock(this.#context, name, stop.signal)
+    } catch (error) {
+      if (!shutdown.aborted || error !== shutdown.reason) throw error
     } finally {
       stop.release()
     }
@@ -400,8 +418,8 @@ function checkTimeout(timeoutMs: number | undefined): void {
 }
 
 /**
- * Builds the argument of a `run` callback. Callers may spread it into options, so `guard` is not enumerable: it throws
- * for a lock without a tag.
+ * Builds the argument of a `run` callback. Callers may spread it into options, so two properties are not enumerable:
+ * `guard` throws for a lock without a tag, and `token` is no option.
  */
 function scopeOf(handle: LockHandle): LockScope {
   const scope = {
@@ -411,7 +429,10 @@ function scopeOf(handle: LockHandle): LockScope {
     },
     handle,
   }
-  return Object.defineProperty(scope, 'guard', { get: () => handle.guard() }) as LockScope
+  return Object.defineProperties(scope, {
+    token: { value: handle.token },
+    guard: { get: () => handle.guard() },
+  }) as LockScope
 }
 
 /** HeldGroup combines several locks into one handle, which is held for as long as all of them are. */

@@ -17,7 +17,7 @@
  * 4. All ids have the same length, so a key that has the same prefix but belongs to another lock is longer.
  */
 import { asBuffer } from '../base/bytes.js'
-import type { KeyValue, KV } from '../kv/kv.js'
+import type { KeyValue } from '../kv/kv.js'
 import { formatTag, hasTag } from '../kv/sharding.js'
 
 /**
@@ -66,19 +66,7 @@ export function queuePrefix(prefix: string, name: string, kind: QueueKind): stri
   return `${hasTag(fullName) ? `${fullName}#` : `${prefix}${formatTag(fullName)}##`}${kind}/`
 }
 
-const entryKeySuffix = /#(?:lock|door|permit)\/[0-9a-f]{32}[xs]$/
-
-/**
- * Deletes the queue entries of all locks. Call it only on a store that no other process has open, before this process
- * acquires a lock. Waiting for the entries to expire could take long, because the store's clock stops while the store
- * is closed.
- */
-export async function clearQueueEntries(kv: KV, prefix: string): Promise<void> {
-  const deletions: Promise<unknown>[] = []
-  for await (const { key } of kv.scan({ prefix, keysOnly: true }))
-    if (entryKeySuffix.test(Buffer.from(key).toString())) deletions.push(kv.delete(key))
-  await Promise.all(deletions)
-}
+export const entryKeySuffix = /#(?:lock|door|permit)\/[0-9a-f]{32}[xs]$/
 
 /** `session` is the session's random id, in hexadecimal. */
 export function entryId(session: string, sequence: number): string {

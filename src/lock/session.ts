@@ -7,6 +7,8 @@
  *    the session lasts. After that, the store rejects late writes, and nothing is left behind.
  * 2. The session ends for this process before it ends for the store (see `LeaseHandle`), and it never resumes.
  * 3. The session lasts while it has entries, and for one more TTL. Then it is closed, because renewals are not free.
+ * 4. Closing deletes every entry, except that of a function that is still running. It stays until the function ends,
+ *    or for as long as if the process had died.
  *
  * The lease is deliberately renewed on this event loop: a process whose event loop is stuck loses its locks instead of
  * holding them forever.
@@ -56,6 +58,10 @@ export class Session {
   #nextSequence = 0
   /** The number of entries that exist or may exist. */
   #entryCount = 0
+  /** Their keys. */
+  readonly #keys = new Set<string>()
+  /** The keys of the entries whose functions are running. */
+  readonly #running = new Set<string>()
   #cancelIdleClose: Cancel = ignore
   /** The revocation in flight. It is cleared afterwards, so that a later call retries one that has failed. */
   #revocation: Promise<void> | null = null
@@ -121,6 +127,7 @@ export class Session {
   async addEntry(key: string, value: string): Promise<number> {
     const { kv } = this.#options
     this.#countEntry()
+    this.#keys.add(key)
     try {
       return await this.#write(async (wait) => {
         try {
@@ -132,7 +139,7 @@ export class Session {
         }
       })
     } catch (error) {
-      this.forgetEntry()
+      this.forgetEntry(key)
       throw error
     }
   }
@@ -141,7 +148,8 @@ export class Session {
   async replaceEntry(from: string, to: string, value: string): Promise<number | null> {
     const { kv } = this.#options
     const then: TxnOperation[] = [{ delete: from }, { put: to, value, lease: this.#lease }]
-    return this.#write(async (wait) => {
+    this.#keys.add(to)
+    const replaced = await this.#write(async (wait) => {
       const { succeeded, revision, results } = await kv.txn(
         { if: [{ key: from, absent: false }], then, else: [{ get: to }] },
         wait,
@@ -149,6 +157,8 @@ export class Session {
       if (succeeded) return revision
       return (results[0] as KeyValue | undefined)?.revision ?? null
     })
+    this.#keys.delete(replaced === null ? to : from)
+    return replaced
   }
 
   /** Deletes an entry, and resolves to whether it still existed. Rejects if the session ends first. */
@@ -156,7 +166,7 @@ export class Session {
     try {
       return (await this.#write((wait) => this.#options.kv.delete(key, wait))).deleted
     } finally {
-      this.forgetEntry()
+      this.forgetEntry(key)
     }
   }
 
@@ -181,7 +191,8 @@ export class Session {
   }
 
   /** Records that one entry no longer exists. */
-  forgetEntry(): void {
+  forgetEntry(key: string): void {
+    this.#keys.delete(key)
     if (--this.#entryCount > 0) return
     if (this.hasEnded) void this.#revoke()
     else this.#cancelIdleClose = this.#options.runtime.schedule(this.ttlMs, () => void this.close())
@@ -218,13 +229,31 @@ export class Session {
     this.#options.emit(isSuspended ? 'suspended' : 'resumed')
   }
 
+  /** How long the entries last without a renewal. */
+  get expiryMs(): number {
+    return this.ttlMs + this.#options.lockDelayMs
+  }
+
+  /** Records whether a function is running under an entry. */
+  setRunning(key: string, isRunning: boolean): void {
+    if (isRunning) this.#running.add(key)
+    else this.#running.delete(key)
+  }
+
   /**
-   * Ends the session, which deletes all of its entries. It never rejects: if the store is unreachable, the lease
-   * expires.
+   * Ends the session, and deletes its entries (invariant 4). Call it again when a function has ended. It never rejects:
+   * if the store is unreachable, the lease expires.
    */
   async close(): Promise<void> {
-    if (!this.#ended.signal.aborted) this.#end('session-closed', new LeaseLostError('The lock session was closed'))
-    await this.#revoke()
+    const { kv, runtime } = this.#options
+    if (!this.#ended.signal.aborted) {
+      if (this.#running.size > 0) this.#cancelIdleClose = runtime.schedule(this.expiryMs, () => void this.#revoke())
+      this.#end('session-closed', new LeaseLostError('The lock session was closed'))
+    }
+    if (this.#running.size === 0) return this.#revoke()
+    const idle = [...this.#keys].filter((key) => !this.#running.has(key))
+    for (const key of idle) this.#keys.delete(key)
+    await Promise.allSettled(idle.map((key) => kv.delete(key, { timeoutMs: this.ttlMs })))
   }
 
   /** Concurrent calls share one revocation, because a second would cost a write and be counted as a lost lease. */

@@ -122,6 +122,8 @@ export interface LockGroup extends AsyncDisposable {
 /** The argument of a `run` callback. */
 export interface LockScope {
   /** The fencing token (`handle.token`), for resources outside the store. For writes to the store, use `guard`. */
+  readonly token: bigint
+  /** @deprecated Another name for `token`. It is not what the option `fence` takes, which is `guard`. */
   readonly fence: bigint
   /**
    * The result of `handle.guard()`. Pass it as the `fence` of a write, and the store rejects the write once the lock is
@@ -153,8 +155,8 @@ export interface NamedLock {
    * @example
    * import { writeFile } from 'node:fs/promises'
    *
-   * await locks.lock('report').run(async ({ fence, signal }) => {
-   *   await writeFile(`report-${fence}.txt`, 'All is well', { signal })
+   * await locks.lock('report').run(async ({ token, signal }) => {
+   *   await writeFile(`report-${token}.txt`, 'All is well', { signal })
    * })
    */
   run<T>(callback: (scope: LockScope) => Promise<T> | T, options?: RunOptions): Promise<T>
@@ -362,7 +364,8 @@ export interface Locks extends AsyncDisposable {
   off<Name extends keyof LocksEvents>(event: Name, listener: (...data: LocksEvents[Name]) => void): this
   /**
    * Releases all locks, whose handles see a `LockLostError` with `session-closed`. Pending acquisitions reject with
-   * `ClosedError`. Waits at most `timeoutMs` (default: 2000) for the store.
+   * `ClosedError`. Waits at most `timeoutMs` (default: 2000) for the store. The lock of a function that is still
+   * running stays taken until that function ends, or else expires.
    */
   close(options?: {
     /** How long to wait for the store, in milliseconds. Default: 2,000. */

@@ -1,6 +1,8 @@
 /** Connects an archiver to a member or a local store. Its code is loaded only with the option `archive`. */
+
 import type { ArchivedStore, ArchiverFactory, RecordSlot } from '../backup/archive/archiver.js'
 import type { ArchiveOptions } from '../base/archive-types.js'
+import type { ReportNotice } from '../base/notice-fields.js'
 import { onDemand } from '../base/on-demand.js'
 import { realPathOf } from '../base/owned-paths.js'
 import { oneLine } from '../base/printable.js'
@@ -27,8 +29,8 @@ export function archivedMember({ nodeId, router, onNotice }: MemberContext, clie
   return { nodeId, context: client.requestContext, slot, clusterId, closeTimeoutMs: 3000, onNotice }
 }
 
-/** A local store has no logger, so it reports through process warnings. */
-export function archivedLocalStore(engine: LocalEngine, client: KvClient): ArchivedStore {
+/** A local store has no status, so it also reports through process warnings. */
+export function archivedLocalStore(engine: LocalEngine, client: KvClient, onNotice: ReportNotice): ArchivedStore {
   let stored = engine.readArchiveRecord()
   // There is one writer, so neither versions nor heartbeats need to reach the disk.
   const slot: RecordSlot = {
@@ -46,7 +48,8 @@ export function archivedLocalStore(engine: LocalEngine, client: KvClient): Archi
     clusterId: () => engine.identity.id,
     location: realPathOf(engine.location),
     closeTimeoutMs: 10_000,
-    onNotice: (level, text) => {
+    onNotice: (level, text, fields) => {
+      onNotice(level, text, fields)
       if (level !== 'info') process.emitWarning(`quorate: ${oneLine(text)}`, { code: 'QUORATE_ARCHIVE' })
     },
   }

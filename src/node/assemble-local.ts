@@ -5,6 +5,8 @@
 
 import type { Archiver, ArchiverFactory } from '../backup/archive/archiver.js'
 import { CorruptionError } from '../base/errors.js'
+import { failureFields } from '../base/notice-fields.js'
+import { withDefaults } from '../base/options/options.js'
 import { protocol } from '../base/protocol.js'
 import { type Runtime, systemRuntime } from '../base/runtime.js'
 import { forOwnJobs } from '../base/urls.js'
@@ -14,10 +16,10 @@ import type { LocalIdentity } from '../engine/local/local-identity.js'
 import { ExpiryService } from '../engine/service/expiry.js'
 import { IndexExpiry } from '../engine/service/index-expiry.js'
 import { KvService } from '../engine/service/kv-service.js'
-import { defaultTuning } from '../engine/tuning.js'
+import { defaultTuning, maxHistoryKeepMs } from '../engine/tuning.js'
 import { limitsOf } from '../kv/limits.js'
-import type { Locks } from '../lock/index.js'
 import { createSoleOwnerLocks } from '../lock/locks.js'
+import { keepRunningLocks } from '../lock/sole-owner.js'
 import { localNodeId as nodeId, noMessenger } from '../mapreduce/protocol/loopback.js'
 import { JobRunner } from '../mapreduce/runner.js'
 import type { KvClient } from '../shard/client/kv-client.js'
@@ -25,10 +27,12 @@ import { DirectChannel } from '../shard/client/request-channel.js'
 import type { ClusterMap } from '../shard/map/cluster-map.js'
 import { makeClusterMap } from '../shard/map/initial-map.js'
 import { Router } from '../shard/router.js'
+import { Notices, publishTo } from '../status/notices.js'
 import { archivedLocalStore } from './archiving.js'
 import { closeJobs } from './close-jobs.js'
-import { closeInOrder, keepAlive } from './lifecycle.js'
+import { type Closer, keepAlive } from './lifecycle.js'
 import type { LocalOptions } from './options.js'
+import { closeLocks } from './shutdown.js'
 import { createKvClient, taskSettings } from './wiring.js'
 
 /** The assembled components that a `LocalStore` delegates to. */
@@ -36,20 +40,22 @@ export interface LocalParts {
   readonly runtime: Runtime
   readonly engine: LocalEngine
   readonly kv: KvClient
-  readonly locks: Locks
+  readonly locks: ReturnType<typeof createSoleOwnerLocks>
   readonly runner: JobRunner
   readonly archiver: Archiver | undefined
   /** Creates another client, with its own session. */
   createClient(): KvClient
   /** Stops expiry and rejects the calls of all clients, with `cause` as the reason. */
   stopServing(cause?: unknown): void
-  close(): Promise<void>
+  /** What `close` runs, in this order. */
+  readonly closers: Closer[]
 }
 
 /** Opens the data directory. Rejects as documented for `openLocal`. */
 export function openLocalEngine(options: LocalOptions, onFailure: (error: unknown) => void): Promise<LocalEngine> {
   const { location, shards, runtime = systemRuntime, openDatabase, onUpgrade, diskReserve } = options
-  const { cacheBytes = defaultTuning.cacheBytes, recordCacheBytes = defaultTuning.recordCacheBytes } = options
+  const tuning = withDefaults(defaultTuning, options.tuning)
+  const { cacheBytes = tuning.cacheBytes, recordCacheBytes = tuning.recordCacheBytes } = options
   // Building a map validates the number of shards before the directory is touched.
   if (shards !== undefined) localMap({ shards, id: '' })
   return LocalEngine.open({
@@ -59,6 +65,9 @@ export function openLocalEngine(options: LocalOptions, onFailure: (error: unknow
     shards,
     cacheBytes,
     recordCacheBytes,
+    historyBytes: options.tuning?.historyBytes,
+    oldVersionBytes: options.tuning?.oldVersionBytes,
+    onNotice: noticesOf(options).report,
     onFailure,
     onUpgrade,
     diskReserve,
@@ -66,7 +75,7 @@ export function openLocalEngine(options: LocalOptions, onFailure: (error: unknow
   })
 }
 
-/** Builds the components on an open engine. The result's `close` also closes the engine. */
+/** Builds the components on an open engine. The result's closers also close the engine. */
 export function assembleLocal(
   options: LocalOptions,
   engine: LocalEngine,
@@ -76,7 +85,18 @@ export function assembleLocal(
   const router = new Router(localMap(engine.identity))
   const limits = limitsOf(options.limits)
   const { space } = engine
-  const service = new KvService({ host: engine, messenger: noMessenger, ownership: router, limits, runtime, space })
+  const tuning = withDefaults(defaultTuning, options.tuning)
+  const historyKeepMs = Math.min(tuning.historyKeepMs, maxHistoryKeepMs)
+  const notices = noticesOf(options)
+  const service = new KvService({
+    host: engine,
+    messenger: noMessenger,
+    ownership: router,
+    limits,
+    runtime,
+    space,
+    historyKeepMs,
+  })
   const clients: KvClient[] = []
   const createClient = () => {
     const channel = new DirectChannel({ runtime, messenger: noMessenger, router, local: { nodeId, service } })
@@ -91,11 +111,13 @@ export function assembleLocal(
     runtime,
     source: engine,
     ownership: router,
-    sessionTtlMs: defaultTuning.sessionTtlMs,
+    sessionTtlMs: tuning.sessionTtlMs,
     transactions: { contention: service.contention, recovery: kv.recovery },
     indexes: new IndexExpiry(kv, router),
     historyReaders: service.historyReaders,
-    onCorruption: createWarner(),
+    onCorruption: createWarner((error) =>
+      notices.report('error', error.message, failureFields('BACKGROUND_FAILURE', error)),
+    ),
   })
   const locks = createSoleOwnerLocks(kv, { ...options.locks, runtime })
   const { location: owner, ...tasks } = taskSettings(
@@ -105,10 +127,11 @@ export function assembleLocal(
   const peers = () => [{ id: nodeId, address: nodeId }]
   const runner = new JobRunner({ messenger: noMessenger, kv, nodeId, runtime, peers, ...tasks }, owner)
   // Its own client keeps it out of the queue of the application's calls.
-  const archiver = createArchiver?.(archivedLocalStore(engine, createClient()))
+  const archiver = createArchiver?.(archivedLocalStore(engine, createClient(), notices.report))
   archiver?.start()
   const releaseProcess = keepAlive(runtime)
   const stopServing = (cause?: unknown) => {
+    if (cause !== undefined) notices.reportFailure(cause)
     archiver?.close()
     expiry.close()
     for (const client of clients) {
@@ -116,16 +139,20 @@ export function assembleLocal(
       client.close(cause)
     }
   }
-  const close = () =>
-    closeInOrder([
-      () => closeJobs(runner, runtime, tasks.temporaryFolder),
-      () => locks.close(),
-      ...(archiver === undefined ? [] : [() => archiver.finish()]),
-      stopServing,
-      () => engine.close(),
-      releaseProcess,
-    ])
-  return { runtime, engine, kv, locks, runner, archiver, createClient, stopServing, close }
+  const closers = [
+    () => closeJobs(runner, runtime, tasks.temporaryFolder),
+    () => closeLocks(locks, kv),
+    () => keepRunningLocks(kv),
+    ...(archiver === undefined ? [] : [() => archiver.finish()]),
+    stopServing,
+    () => engine.close(),
+    releaseProcess,
+  ]
+  return { runtime, engine, kv, locks, runner, archiver, createClient, stopServing, closers }
+}
+
+function noticesOf({ runtime = systemRuntime, logger }: LocalOptions): Notices {
+  return Object.assign(new Notices(runtime, publishTo(logger || undefined)), { nodeId })
 }
 
 /** The cluster map of a local store: one node, and one group that owns all shards. */

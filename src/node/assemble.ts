@@ -24,6 +24,7 @@ import type { Health } from './health.js'
 import type { Closer } from './lifecycle.js'
 import { Node, type NodeParts } from './node.js'
 import type { CommonOptions } from './options.js'
+import { closeLocks, Shutdown } from './shutdown.js'
 import { defaultRequestTimeoutMs, type TaskSettings } from './wiring.js'
 
 const versionWaitMs = 2000
@@ -31,7 +32,7 @@ const versionPollMs = 100
 
 /** The key-value layer of a member or client, on which `assembleNode` builds. */
 export interface NodeBase
-  extends Omit<NodeParts, 'locks' | 'runner' | 'cluster' | 'health' | 'monitor' | 'clusterStatus'> {
+  extends Omit<NodeParts, 'locks' | 'runner' | 'cluster' | 'health' | 'monitor' | 'clusterStatus' | 'shutdown'> {
   readonly keeper: MapEditor
   readonly checkState: CoordinatorOptions['state']
   readonly createHealth: (runningJobs: () => readonly JobStatus[]) => Health
@@ -45,7 +46,7 @@ export function assembleNode(base: NodeBase, options: CommonOptions): Node {
   const { nodeId, runtime, router, messenger, client, closers } = base
   const { location, ...tasks } = base.tasks
   const locks = createNodeLocks(client, { ...options.locks, runtime })
-  closers.unshift(() => locks.close())
+  closers.unshift(() => closeLocks(locks, client))
   const peers = () => router.currentNodes()
   const placement = placementOf(base, () => health.status().state === 'founding')
   const runner = new JobRunner({ messenger, kv: client, nodeId, runtime, peers, placement, ...tasks }, location)
@@ -69,7 +70,9 @@ export function assembleNode(base: NodeBase, options: CommonOptions): Node {
   }
   const clusterStatus: NodeParts['clusterStatus'] = (wait) =>
     statusOfCluster({ ...base, own: () => monitor.status() }, wait)
-  return new Node({ ...base, locks, runner, cluster, health, monitor, clusterStatus })
+  const shutdown = new Shutdown(client, () => node.close())
+  const node: Node = new Node({ ...base, locks, runner, cluster, health, monitor, clusterStatus, shutdown })
+  return node
 }
 
 /** Describes to the job planner which nodes hold each shard, so that map tasks can run next to their input. */

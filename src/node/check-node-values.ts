@@ -1,4 +1,5 @@
 /** Checks the values of the options that only `openNode` has, with the invariant of check-values.ts. */
+
 import { checkArchiveOptions } from '../backup/archive/settings.js'
 import { checkRestoreFrom } from '../backup/restore-from.js'
 import { InvalidArgumentError } from '../base/errors.js'
@@ -6,8 +7,9 @@ import { checkEntryOptions, checkListed } from '../cluster/bootstrap/startup.js'
 import { minCheckIntervalMs } from '../cluster/check/background-checks.js'
 import { makeClusterMap } from '../shard/map/initial-map.js'
 import { checkAddress, checkZone } from '../shard/map/map-checks.js'
-import { checkCommon, checkDiskReserve, checkTasks, isNew } from './check-values.js'
+import { checkCommon, checkDirectoryOptions, checkTasks, isNew } from './check-values.js'
 import type { MemberOptions, NodeOptions } from './options.js'
+import { checkPermissionModel } from './permission-model.js'
 
 const minDeadAfterMs = 1000
 
@@ -16,11 +18,7 @@ export function checkNodeValues(options: NodeOptions): void {
   const { role = 'member', requestTimeoutMs, attemptTimeoutMs, openTimeoutMs, tuning, seeds = [] } = options
   if (role !== 'member' && role !== 'client')
     throw new InvalidArgumentError(`Expected \`role\` to be 'member' or 'client', got '${role}'`)
-  checkCommon(options, { requestTimeoutMs, attemptTimeoutMs, openTimeoutMs, ...tuning })
-  if ((tuning?.historyKeepMs ?? 1) < 1)
-    throw new InvalidArgumentError(
-      `Expected \`historyKeepMs\` to be at least 1, got ${tuning?.historyKeepMs}: watches are served from the history`,
-    )
+  checkCommon(options, { requestTimeoutMs, attemptTimeoutMs, openTimeoutMs })
   if (options.clusterId !== undefined && !/^[0-9a-f]{16}$/.test(options.clusterId))
     throw new InvalidArgumentError(
       `Expected \`clusterId\` to be 16 lowercase hexadecimal digits, as in the cluster's status, got ${JSON.stringify(options.clusterId)}`,
@@ -40,10 +38,11 @@ export function checkNodeValues(options: NodeOptions): void {
     )
   checkPlacement(options)
   checkTasks(options)
-  checkDiskReserve(options)
+  checkDirectoryOptions(options)
   if (options.archive !== undefined) checkArchiveOptions(options.archive, options.location)
   // `bootstrap` has no effect on a directory with data, so it is not judged there.
   if (isNew(options)) checkFirstStart(options)
+  checkPermissionModel('member', options)
 }
 
 function checkPlacement({ zone, deadAfterMs = minDeadAfterMs }: MemberOptions): void {

@@ -13,32 +13,52 @@ import { InvalidArgumentError } from '../base/errors.js'
 import { describe } from '../base/options/messages.js'
 import { checkTimeout } from '../base/options/options.js'
 import { checkJobStorage } from '../base/urls.js'
+import { warnOnce } from '../base/warn-once.js'
 import { limitsOf } from '../kv/limits.js'
 import { resolveOptions } from '../lock/options.js'
 import { checkTaskOptions } from '../mapreduce/runner-options.js'
 import type { DataOptions, LocalOptions, MemberOptions, NodeOptions } from './options.js'
 
+/** The options in `tuning` that a local store uses. */
+export const localTuning = [
+  'cacheBytes',
+  'recordCacheBytes',
+  'historyBytes',
+  'historyKeepMs',
+  'oldVersionBytes',
+  'sessionTtlMs',
+]
+
 /** Throws InvalidArgumentError. */
 export function checkLocalValues(options: LocalOptions): void {
   const { requestTimeoutMs, cacheBytes, recordCacheBytes } = options
   checkCommon(options, { requestTimeoutMs, cacheBytes, recordCacheBytes })
+  const unused = Object.keys(options.tuning ?? {}).filter((name) => !localTuning.includes(name))
+  if (unused.length > 0)
+    warnOnce('QUORATE_OPTION', `a local store has no Raft log, and ignores \`tuning\` for ${unused.join(', ')}`)
   checkTasks(options)
-  checkDiskReserve(options)
+  checkDirectoryOptions(options)
   if (options.archive !== undefined) checkArchiveOptions(options.archive, options.location)
   if (options.restoreFrom !== undefined && isNew(options)) checkRestoreFrom(options.restoreFrom)
 }
 
 export function checkCommon(
-  { limits, locks = {}, jobStorage }: NodeOptions | LocalOptions,
+  { limits, locks = {}, jobStorage, tuning }: NodeOptions | LocalOptions,
   amounts: Record<string, number | undefined>,
 ) {
-  for (const [name, value] of Object.entries(amounts)) checkTimeout(name, value ?? 0)
+  for (const [name, value] of [...Object.entries(amounts), ...Object.entries(tuning ?? {})])
+    checkTimeout(name, (value as number | undefined) ?? 0)
+  if ((tuning?.historyKeepMs ?? 1) < 1)
+    throw new InvalidArgumentError(
+      `Expected \`historyKeepMs\` to be at least 1, got ${tuning?.historyKeepMs}: watches are served from the history`,
+    )
   limitsOf(limits)
   resolveOptions(locks)
   checkJobStorage(jobStorage)
 }
 
-export function checkDiskReserve({ diskReserve }: DataOptions): void {
+export function checkDirectoryOptions({ diskReserve, directoryTimeoutMs = 0 }: DataOptions): void {
+  checkTimeout('directoryTimeoutMs', directoryTimeoutMs)
   if (typeof diskReserve !== 'object') return
   const { fraction, maxBytes } = diskReserve
   const invalid = (name: string, range: string, value: number) =>
@@ -50,8 +70,22 @@ export function checkDiskReserve({ diskReserve }: DataOptions): void {
   if (maxBytes !== undefined && !(maxBytes >= 1)) throw invalid('maxBytes', 'at least 1', maxBytes)
 }
 
-export function checkTasks(options: DataOptions): void {
+/** Describes each job whose module does not exist. Throws InvalidArgumentError if an option of tasks is invalid. */
+export function findMissingJobs(options: DataOptions): string[] {
   checkTaskOptions(options)
+  // A loader such as tsx finds `job.ts` by the name `job.js`, or `job`.
+  const exists = (href: string) =>
+    [href, href.replace(/\.([cm]?)js$/, '.$1ts'), `${href}.ts`].some((each) => stateOf(new URL(each)) !== 'ENOENT')
+  return Object.entries(options.jobs ?? {})
+    .filter(([, { href }]) => href.startsWith('file:') && !exists(href))
+    .map(
+      ([name, { href }]) => `The module of the job "${name}" does not exist at ${href}: deploy it as a file of its own`,
+    )
+}
+
+export function checkTasks(options: DataOptions): void {
+  // A program may still be about to write the module.
+  for (const missing of findMissingJobs(options)) warnOnce('QUORATE_JOB_MODULE', missing)
   const { temporaryFolder } = options
   if (temporaryFolder !== undefined && /^(?:ENOTDIR|ENAMETOOLONG)$/.test(stateOf(temporaryFolder)))
     throw new InvalidArgumentError(
@@ -65,7 +99,7 @@ export function isNew({ location, openDatabase }: MemberOptions | LocalOptions):
 }
 
 /** Returns `empty`, `used`, or the code of the error with which the directory cannot be listed. */
-function stateOf(directory: string): string {
+function stateOf(directory: string | URL): string {
   try {
     return readdirSync(directory).length === 0 ? 'empty' : 'used'
   } catch (error) {

@@ -8,8 +8,7 @@
  * 2. A failed disk write is final: calls in flight and all later calls reject, with the failure as their cause. So is
  *    corruption that a write finds in an internal record. Other corruption rejects only the call that met it.
  * 3. `close` releases every timer, file and thread, even if an earlier step fails.
- * 4. No lock is held when the store has opened. A data directory has one owner at a time, so every earlier holder is
- *    gone.
+ * 4. When the store has opened, no lock is held, except as lock/sole-owner.ts describes.
  */
 
 import { EventEmitter } from 'node:events'
@@ -19,18 +18,25 @@ import { backupLocal, restoreLocal, restoreLocalOnce } from '../backup/local-bac
 import type { BackupSummary, RestoreInput } from '../backup/restore.js'
 import type { ArchiveStatus } from '../base/archive-types.js'
 import type { DiskSpaceStatus } from '../base/disk-space.js'
-import { checkOptions, noOptions, optionTable } from '../base/options/options.js'
+import { ClosedError } from '../base/errors.js'
+import { checkOptions, checkTimeout, noOptions, optionTable } from '../base/options/options.js'
 import { publicMethods } from '../base/public-calls.js'
 import { queueMicrotask, systemRuntime } from '../base/runtime.js'
 import type { KV, WaitOptions } from '../kv/kv.js'
 import type { Store } from '../kv/store.js'
 import type { Locks, NamedLock } from '../lock/index.js'
-import { clearQueueEntries, defaultPrefix } from '../lock/queue-entries.js'
+import { defaultPrefix } from '../lock/queue-entries.js'
+import { clearEarlierLocks } from '../lock/sole-owner.js'
 import type { JobHandle, JobName, JobOptions, JobOutput, JobSummary, NeededParams } from '../mapreduce/index.js'
+import type { LocalMonitor } from '../status/monitor.js'
 import { prepareArchiver } from './archiving.js'
 import { assembleLocal, type LocalParts, openLocalEngine } from './assemble-local.js'
 import { checkLocalValues } from './check-values.js'
+import { type Closer, closeInOrder } from './lifecycle.js'
 import type { LocalOptions } from './options.js'
+import { checkPermissionModel } from './permission-model.js'
+import { Shutdown, type ShutdownOptions, type ShutdownResult } from './shutdown.js'
+import { whenFree } from './when-free.js'
 
 /** The events of a `LocalStore`. */
 export interface LocalEvents {
@@ -40,21 +46,23 @@ export interface LocalEvents {
 
 /** Implements `openLocal`, which has checked the names and types of the options. */
 export async function openLocalStore(options: LocalOptions): Promise<LocalStore> {
+  checkPermissionModel('local', options)
   checkLocalValues(options)
   const createArchiver = options.archive && (await prepareArchiver(options.archive))
   let store: LocalStore | null = null
   let earlyFailure: unknown = null
-  const engine = await openLocalEngine(options, (error) => {
+  const onFailure = (error: unknown) => {
     if (store === null) earlyFailure ??= error
     else store.fail(error)
-  })
+  }
+  const engine = await whenFree(options, () => openLocalEngine(options, onFailure))
   try {
     const { restoreFrom, runtime = systemRuntime } = options
     const restored = restoreFrom === undefined ? undefined : await restoreLocalOnce(engine, restoreFrom, runtime)
     store = new LocalStore(assembleLocal(options, engine, createArchiver), restored)
     if (earlyFailure !== null) store.fail(earlyFailure)
     // A disk failure here is reported through later calls and the `failure` event.
-    await clearQueueEntries(store.kv, options.locks?.prefix ?? defaultPrefix).catch(() => {})
+    await clearEarlierLocks(store.kv, options.locks?.prefix ?? defaultPrefix).catch(() => {})
     return store
   } catch (error) {
     await engine.close()
@@ -71,6 +79,7 @@ export class LocalStore extends EventEmitter<LocalEvents> {
   /** What `restoreFrom` has restored while the store was opened, with the time of an archive's restore point. */
   readonly restored: BackupSummary | undefined
   readonly #parts: LocalParts
+  readonly #shutdown: Shutdown
   #failure: unknown = null
   #closing: Promise<void> | null = null
 
@@ -79,6 +88,7 @@ export class LocalStore extends EventEmitter<LocalEvents> {
     super()
     this.restored = restored
     this.#parts = parts
+    this.#shutdown = new Shutdown(parts.kv, () => this.close())
     this.kv = parts.kv
     this.locks = parts.locks
   }
@@ -162,6 +172,49 @@ export class LocalStore extends EventEmitter<LocalEvents> {
     queueMicrotask(() => this.emit('failure', error))
   }
 
+  /** @internal */
+  get localMonitor(): LocalMonitor {
+    const { kv, locks, engine, runner } = this.#parts
+    const status = () => {
+      const { failure, archive, diskSpace } = this
+      const { freeBytes, totalBytes } = engine.space?.volume ?? {}
+      return {
+        id: engine.identity.id,
+        failure,
+        ...(this.#closing && { isClosed: true as const }),
+        jobs: runner.running(),
+        disk: { freeBytes, totalBytes },
+        ...(archive && { archive }),
+        ...(diskSpace && { diskSpace }),
+      }
+    }
+    return { kv, operations: kv.metrics, locks: locks.metrics, status }
+  }
+
+  /**
+   * Resolves at once, because an open local store is ready. See `Node.ready`.
+   *
+   * @throws ClosedError if the store has failed, is shutting down or is closed.
+   */
+  async ready(options: WaitOptions = noOptions): Promise<void> {
+    const { signal, timeoutMs = 0 } = checkOptions(optionTable.wait, options)
+    checkTimeout('timeoutMs', timeoutMs)
+    signal?.throwIfAborted()
+    if (this.#closing !== null) throw new ClosedError('The store is closed')
+    this.#shutdown.throwIfStarted()
+    if (this.#failure !== null) throw new ClosedError('The store has stopped serving', { cause: this.#failure })
+  }
+
+  /** Lets running work finish, and then closes the store. See `Node.shutdown`. */
+  async shutdown(options: ShutdownOptions = noOptions): Promise<ShutdownResult> {
+    return this.#shutdown.run(options)
+  }
+
+  /** @internal Adds a last step to `close`. */
+  addCloser(closer: Closer): void {
+    this.#parts.closers.push(closer)
+  }
+
   /**
    * Closes the store. Pending calls reject with ClosedError or OutcomeUnknownError. Calling `close` again returns the
    * same promise. With `archive`, it first waits up to 10 seconds for a last restore point.
@@ -170,7 +223,7 @@ export class LocalStore extends EventEmitter<LocalEvents> {
    * locked, and the process cannot exit, until the disk responds.
    */
   close(): Promise<void> {
-    this.#closing ??= this.#parts.close()
+    this.#closing ??= closeInOrder(this.#parts.closers)
     return this.#closing
   }
 

@@ -8,7 +8,6 @@ import { checkSurplus } from '../base/surplus-arguments.js'
 import { withAbsoluteArchive, withAbsoluteLocation } from './absolute-paths.js'
 import type { LocalStore } from './local-store.js'
 import type { LocalOptions } from './options.js'
-import { checkPermissionModel } from './permission-model.js'
 
 export type { LocalEvents, LocalStore } from './local-store.js'
 
@@ -31,7 +30,6 @@ const loadStore = onDemand(() => import('./local-store.js'))
 export async function openLocal(rawOptions: LocalOptions): Promise<LocalStore> {
   checkSurplus('openLocal', 1, arguments)
   const options = withAbsoluteArchive(withAbsoluteLocation(takeOptions(optionTable.local, rawOptions)))
-  checkPermissionModel('local', options)
   const { openLocalStore } = await loadStore()
   return detached(() => openLocalStore(options)).catch(rethrowToCaller)
 }

@@ -46,7 +46,7 @@ import { KvService } from '../engine/service/kv-service.js'
 import type { Identity } from '../engine/storage/directory/identity.js'
 import type { FileCalls } from '../engine/storage/log/file-calls.js'
 import { StorageCloser } from '../engine/storage/storage-closer.js'
-import { defaultTuning, type EngineTuning } from '../engine/tuning.js'
+import { defaultTuning, type EngineTuning, maxHistoryKeepMs } from '../engine/tuning.js'
 import { metaGroup } from '../kv/codec/command.js'
 import { type Limits, limitsOf } from '../kv/limits.js'
 import type { KvClient } from '../shard/client/kv-client.js'
@@ -70,8 +70,6 @@ import { createKvClient, defaultRequestTimeoutMs, peerAt, refreshIntervalMs, wat
 
 /** How long a control loop waits for the latest map. */
 const mapTimeoutMs = 2000
-/** A century counts as forever, and is still a time that a log entry can hold. */
-const maxHistoryKeepMs = 100 * 365 * 24 * 3600_000
 const unknownCluster = new Uint8Array(8)
 
 /** The thread in which a member runs, as the member sees it. */

@@ -34,6 +34,7 @@ import type { NodeStatus } from '../status/node-status.js'
 import type { Refusal } from '../transport/rpc/messenger.js'
 import type { Health } from './health.js'
 import { type Closer, closeInOrder, emitSafely, isDiskStall, keepAlive } from './lifecycle.js'
+import type { Shutdown, ShutdownOptions, ShutdownResult } from './shutdown.js'
 
 const readyPollMs = 20
 /** A node with hundreds of groups can have as many problems. */
@@ -63,9 +64,10 @@ export interface NodeParts extends ClusterContext {
   readonly cluster: Administration
   readonly health: Health
   readonly monitor: Monitor
+  readonly shutdown: Shutdown
   readonly clusterStatus: (options: WaitOptions) => Promise<ClusterStatus>
   /** What `close` runs, in this order. */
-  readonly closers: readonly Closer[]
+  readonly closers: Closer[]
 }
 
 /** An embedded node of a cluster, either a member or a client. Create one with `openNode`. */
@@ -93,13 +95,13 @@ export class Node extends EventEmitter<NodeEvents> {
 
   /**
    * Returns the distributed lock with this name. A lock is a lease and can be lost while the callback runs. Pass
-   * `fence` (the fencing token) to every write that must not happen twice, and `signal` to everything that the callback
+   * `token` (the fencing token) to every write that must not happen twice, and `signal` to everything that the callback
    * awaits.
    *
    * @example
    * import { writeFile } from 'node:fs/promises'
    *
-   * await node.lock('report').run(({ fence, signal }) => writeFile(`report-${fence}.txt`, 'All is well', { signal }))
+   * await node.lock('report').run(({ token, signal }) => writeFile(`report-${token}.txt`, 'All is well', { signal }))
    */
   lock(name: string): NamedLock {
     return this.locks.lock(name)
@@ -188,6 +190,7 @@ export class Node extends EventEmitter<NodeEvents> {
     for (;;) {
       signal?.throwIfAborted()
       if (this.#closing !== null) throw new ClosedError('The node is closed')
+      this.#parts.shutdown.throwIfStarted()
       if (health.failure !== null)
         throw new ClosedError('The node has stopped serving after a failure: see `status().failure`', {
           cause: health.failure,
@@ -221,9 +224,30 @@ export class Node extends EventEmitter<NodeEvents> {
   }
 
   /**
+   * Shuts down gracefully, and then closes. The readiness probe fails and queue workers take no more jobs. Running
+   * requests of `server`, queue jobs and functions of locks may finish. Then waits for locks reject with ClosedError,
+   * watches end without an error, and a member hands over its leadership. Later calls share the first one's result.
+   *
+   * At the deadline, the signals of the remaining work abort, its jobs return to their queues, and its locks are left
+   * to expire. Work that awaits `shutdown` itself therefore waits until then.
+   *
+   * @throws InvalidArgumentError if an option is invalid. Otherwise it rejects as `close` does.
+   * @example
+   * process.once('SIGTERM', () => node.shutdown({ timeoutMs: 10_000 }))
+   */
+  async shutdown(options: ShutdownOptions = noOptions): Promise<ShutdownResult> {
+    return this.#parts.shutdown.run(options)
+  }
+
+  /** @internal Adds a last step to `close`. */
+  addCloser(closer: Closer): void {
+    this.#parts.closers.push(closer)
+  }
+
+  /**
    * Closes the node. Pending calls reject with ClosedError or OutcomeUnknownError. A node that was removed from the
    * cluster first waits, for at most 30 seconds, until its groups no longer need it. Calling `close` again returns the
-   * same promise.
+   * same promise. Locks are released, but that of a function that is still running is left to expire: see `shutdown`.
    *
    * @throws ClosedError if some data could not be written. All resources are released even then.
    * @throws QuorateError `DISK_STALLED` if the disk makes no progress for 10 seconds. The data directory then stays

@@ -24,6 +24,7 @@ import { decodeClusterMap } from '../shard/map/map-codec.js'
 import type { Messenger } from '../transport/rpc/messenger.js'
 import type { Address } from '../transport/transport.js'
 import type { MemberOptions } from './options.js'
+import { whenFree } from './when-free.js'
 
 /** Corruption that keeps coming back needs an operator, and must not fill the disk. */
 const maxSetAside = 2
@@ -47,7 +48,7 @@ export async function openDataDirectory(
     DataDirectory.open(location, openDatabase, cacheBytes, onUpgrade, id, logCalls, runtime)
   const requested = settings.location
   try {
-    return await open(requested)
+    return await whenFree(options, () => open(requested))
   } catch (error) {
     if (!isDamage(error) || openDatabase !== undefined) throw error
     if (!rejoinIfCorrupt)

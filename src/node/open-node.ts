@@ -17,7 +17,6 @@ import { isPortable, transportsInUse } from '../transport/portable.js'
 import { absoluteSource, withAbsoluteArchive, withAbsoluteLocation } from './absolute-paths.js'
 import type { Node } from './node.js'
 import type { MemberOptions, NodeOptions } from './options.js'
-import { checkPermissionModel } from './permission-model.js'
 
 const load = {
   checks: onDemand(() => import('./check-node-values.js')),
@@ -74,7 +73,6 @@ async function open(rawOptions: NodeOptions): Promise<Node> {
 }
 
 async function openMember(options: MemberOptions): Promise<Node> {
-  checkPermissionModel('member', options)
   const threaded = usesThread(options) ? await load.threaded() : undefined
   // Another node may have taken the transport meanwhile. The messenger of the calling thread then refuses it.
   const opened = transportsInUse.has(options.transport) ? undefined : await threaded?.openOnThread(options)

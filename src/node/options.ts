@@ -61,6 +61,14 @@ export interface CommonOptions {
 /** Options of everything that has a data directory and runs tasks: a member or a local store. */
 export interface DataOptions {
   /**
+   * How long to wait for a data directory that another process has open, in milliseconds, before rejecting with
+   * RefusedError `FOLDER_IN_USE`. Default: 0.
+   *
+   * @example
+   * await using store = await openLocal({ location: './data', directoryTimeoutMs: 60_000 })
+   */
+  readonly directoryTimeoutMs?: number | undefined
+  /**
    * The MapReduce jobs whose tasks can run here: a module URL for each job name. Nodes exchange only job names, never
    * code or paths. Default: only the built-in jobs.
    */
@@ -242,6 +250,13 @@ export interface LocalOptions extends DataOptions {
   readonly recordCacheBytes?: number | undefined
   /** The size of LevelDB's own cache, in bytes. Default: 64 MiB. */
   readonly cacheBytes?: number | undefined
+  /**
+   * A local store uses `cacheBytes`, `recordCacheBytes`, `historyBytes` (default: 64 MiB), `historyKeepMs`,
+   * `oldVersionBytes` (default: 128 MiB) and `sessionTtlMs`. The others concern Raft, and cause a process warning.
+   */
+  readonly tuning?: PartialOptions<EngineTuning> | undefined
+  /** Receives a line about each failure, each change of disk space, and the archive. Default: no logging. */
+  readonly logger?: Logger | undefined
   /** Options for `store.locks`, such as the lease duration and the key prefix. */
   readonly locks?: Omit<LocksOptions, 'runtime'> | undefined
   /**

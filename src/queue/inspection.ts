@@ -4,7 +4,7 @@
  * A job moves between keys, and these functions read one key after another. Lists therefore show no single
  * point in time. The calls for one job read again until they see a state that the job really had.
  */
-import { ClosedError, CompactedError, InvalidArgumentError } from '../base/errors.js'
+import { CompactedError, InvalidArgumentError } from '../base/errors.js'
 import { retry } from '../base/retry.js'
 import type { Runtime } from '../base/runtime.js'
 import type { KeyValue, WaitOptions, Watch } from '../kv/kv.js'
@@ -188,12 +188,11 @@ export async function awaitResult(records: QueueRecords, runtime: Runtime, id: s
   }
 }
 
-/** Waits for a change of a status record. Resolves to undefined if it was deleted, or if the watch has missed events. */
+/** Waits for a change of a status record. Resolves to undefined if it was deleted, or if the watch has ended. */
 async function nextStatus(records: QueueRecords, watch: Watch): Promise<StatusRecord | undefined> {
   try {
     const { value: event } = await watch[Symbol.asyncIterator]().next()
-    if (event === undefined) throw new ClosedError('The store is closed')
-    return event.type === 'put' ? records.decode<StatusRecord>(event) : undefined
+    return event?.type === 'put' ? records.decode<StatusRecord>(event) : undefined
   } catch (error) {
     if (error instanceof CompactedError) return undefined
     throw error

@@ -19,6 +19,7 @@ import { publicMethods } from '../base/public-calls.js'
 import { isTransient } from '../base/retry.js'
 import { keepProcessAlive, systemRuntime } from '../base/runtime.js'
 import { linkSignals, sharedController, whenAborted } from '../base/signals.js'
+import { workOf } from '../base/store-work.js'
 import { tracing } from '../base/tracing.js'
 import { pause, waitAtMost } from '../base/waiting.js'
 import type { WaitOptions } from '../kv/kv.js'
@@ -87,7 +88,10 @@ export class QueueWorker implements AsyncDisposable {
       held: this.#tasks,
       onError: (error) => this.#handleError(error),
     })
-    if (signal?.aborted) this.#stop()
+    const work = workOf(records.kv)
+    work.workers.add(this)
+    whenAborted(closing, () => inBackground(this.#allFinished().then(() => work.workers.delete(this))))
+    if (signal?.aborted || work.isShuttingDown) this.#stop()
     inBackground(this.#watchCancellations())
     this.#dispatch()
     if (signal === undefined || signal.aborted) return
@@ -114,7 +118,7 @@ export class QueueWorker implements AsyncDisposable {
     // A simulated process may be killed before it cancels the real timer.
     const cancelKeepAlive = runtime === systemRuntime ? keepProcessAlive() : () => {}
     this.#stop()
-    const finished = Promise.all([...this.#tasks.values()].map(({ done }) => done))
+    const finished = this.#allFinished()
     const waiting = linkSignals([signal])
     const deadline = pause(runtime, timeoutMs, waiting.signal).catch(() => {})
     const isCutShort = (await Promise.race([finished, deadline])) === undefined
@@ -135,6 +139,10 @@ export class QueueWorker implements AsyncDisposable {
   /** Calls `close`, for `await using`. */
   [Symbol.asyncDispose](): Promise<void> {
     return this.close()
+  }
+
+  #allFinished(): Promise<unknown[]> {
+    return Promise.all([...this.#tasks.values()].map(({ done }) => done))
   }
 
   #stop(): void {

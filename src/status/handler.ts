@@ -9,39 +9,15 @@
 
 import type { IncomingMessage, ServerResponse } from 'node:http'
 import { InvalidArgumentError, messageOf, RefusedError } from '../base/errors.js'
-import { describe } from '../base/options/messages.js'
 import { string } from '../base/options/option-kinds.js'
 import { checkArgument, optionTable, takeOptions } from '../base/options/options.js'
 import { systemRuntime } from '../base/runtime.js'
 import { checkSurplus } from '../base/surplus-arguments.js'
-import type { WaitOptions } from '../kv/kv.js'
-import type { LockInspection, Locks } from '../lock/index.js'
-import type { ClusterStatus } from './cluster-status.js'
-import { notLiveReasons, notReadyReasons, ownWarnings } from './findings.js'
-import { IndexBuildFinder } from './index-builds.js'
-import { toMetrics } from './metrics.js'
-import type { Monitor } from './monitor.js'
-import type { NodeStatus } from './node-status.js'
-import { type PageContent, toPage } from './page.js'
+import { toPage } from './page.js'
 import { metricsType } from './prometheus.js'
-import { failedReport, QueueCounter } from './queues.js'
-import { backupMetrics, callerMetrics, memberMetrics, queueMetrics } from './usage-metrics.js'
+import { Reports, type StatusSource, type StatusStore } from './reports.js'
 
-/** The part of a node that the handler needs. */
-export interface StatusSource {
-  /** The id of the node. */
-  readonly id: string
-  /** The locks that the status page lists. */
-  readonly locks: Pick<Locks, 'list'>
-  /** Returns the node's own status. See `Node.status`. */
-  status(): NodeStatus
-  /** Collects the status of all nodes. See `Node.clusterStatus`. */
-  clusterStatus(options?: WaitOptions): Promise<ClusterStatus>
-  /** @internal An application's own source has none, and gets only the metrics that follow from `status`. */
-  readonly monitor?: Monitor
-}
-
-/** The options of `statusHandler`. */
+/** The options of `statusHandler` and `statusFetchHandler`. */
 export interface StatusHandlerOptions {
   /**
    * The path of the page, such as `'/quorate'`. Set it when the server does not strip the mount path from the URL, as
@@ -55,8 +31,6 @@ export interface StatusHandlerOptions {
  */
 export type StatusHandler = (request: IncomingMessage, response: ServerResponse, next?: () => void) => Promise<void>
 
-const timeoutMs = 2000
-const maxShownLocks = 100
 const securityHeaders = {
   'cache-control': 'no-store',
   'content-security-policy': "default-src 'none'; style-src 'unsafe-inline'; img-src data:; frame-ancestors 'none'",
@@ -70,8 +44,8 @@ interface Reply {
 }
 
 /**
- * Creates a request handler for monitoring a node and its cluster. It has no authentication and reveals the names of
- * locks, queues and views, addresses and errors, so protect it as you do your other internal pages.
+ * Creates a request handler for monitoring a node and its cluster, or a local store. It has no authentication and reveals
+ * the names of locks, queues and views, addresses and errors, so protect it as you do your other internal pages.
  *
  * | path | response |
  * |---|---|
@@ -89,73 +63,98 @@ interface Reply {
  * const server = createServer(statusHandler(node)).listen(8080, '127.0.0.1')
  * process.once('SIGTERM', () => server.close())
  */
-export function statusHandler(node: StatusSource, options: StatusHandlerOptions = {}): StatusHandler {
+export function statusHandler(node: StatusSource | StatusStore, options: StatusHandlerOptions = {}): StatusHandler {
   checkSurplus('statusHandler', 2, arguments)
+  const routeOf = createRouter(node, options)
+  return async (request, response, next) => {
+    const url = request.url ?? '/'
+    const route = routeOf(url.split('?', 1)[0]!)
+    if (route === undefined && next !== undefined) return next()
+    // Express strips the mount path from `url`, and keeps the full URL in `originalUrl`.
+    const { originalUrl = url } = request as IncomingMessage & { readonly originalUrl?: string }
+    const reply = await replyTo(route, request.method, originalUrl.split('?', 1)[0]!)
+    // Other code, such as a timeout middleware, may have responded meanwhile.
+    if (response.headersSent) return
+    response.writeHead(reply.code, { ...headersOf(reply), 'content-length': Buffer.byteLength(reply.body) })
+    response.end(reply.body)
+  }
+}
+
+/**
+ * Like `statusHandler`, for frameworks that use `Request` and `Response`, such as Hono and Next.js. Other paths get
+ * status 404.
+ *
+ * @throws InvalidArgumentError if `node` is not a node or a local store, or an option is invalid.
+ * @example
+ * const status = statusFetchHandler(node, { path: '/quorate' })
+ * // With Hono: app.all('/quorate/*', (context) => status(context.req.raw))
+ * const response = await status(new Request('http://localhost/quorate/live'))
+ */
+export function statusFetchHandler(
+  node: StatusSource | StatusStore,
+  options: StatusHandlerOptions = {},
+): (request: Request) => Promise<Response> {
+  checkSurplus('statusFetchHandler', 2, arguments)
+  const routeOf = createRouter(node, options)
+  return async (request) => {
+    if (!URL.canParse(request?.url))
+      throw new InvalidArgumentError(
+        'Expected a Request: in Hono, pass `context.req.raw`; for node:http, use statusHandler',
+      )
+    const { pathname } = new URL(request.url)
+    const reply = await replyTo(routeOf(pathname), request.method, pathname)
+    return new Response(request.method === 'HEAD' ? null : reply.body, {
+      status: reply.code,
+      headers: headersOf(reply),
+    })
+  }
+}
+
+/** `base` is the path that the browser has requested. */
+type Route = (base: string) => Promise<Reply>
+
+function createRouter(node: StatusSource | StatusStore, options: StatusHandlerOptions) {
   const { path = '' } = takeOptions(optionTable.statusHandler, options)
   checkArgument('path', path, string)
-  if (typeof node?.status !== 'function')
-    throw new InvalidArgumentError(
-      `Expected \`node\` to be a node that openNode has resolved to, got ${describe(node)}`,
-    )
+  const reports = new Reports(node)
   const root = path.replace(/\/+$/, '')
-  const queues = node.monitor && new QueueCounter(node.monitor.kv)
-  const indexes = node.monitor && new IndexBuildFinder(node.monitor.kv)
-  let pending: Promise<PageContent> | null = null
-  const content = (): Promise<PageContent> => {
-    pending ??= contentOf(node, queues, indexes).finally(() => {
-      pending = null
-    })
-    return pending
-  }
-  const ownStatus = async () => node.monitor?.status() ?? node.status()
-  const routes: Readonly<Record<string, (base: string) => Promise<Reply>>> = {
+  const routes: Readonly<Record<string, Route>> = {
     '': async (base) => ({
       code: 200,
       type: 'text/html; charset=utf-8',
-      body: toPage(await content(), base, systemRuntime.wallClockMs()),
+      body: toPage(await reports.content(), base, systemRuntime.wallClockMs()),
     }),
     '/json': async () => ({
       code: 200,
       type: 'application/json',
-      body: JSON.stringify(await content(), (_name, value) => (typeof value === 'bigint' ? `${value}` : value), 2),
+      body: JSON.stringify(await reports.content(), (_, value) => (typeof value === 'bigint' ? `${value}` : value), 2),
     }),
-    '/metrics': async () => ({ code: 200, type: metricsType, body: await metricsOf(node, queues) }),
-    '/live': async () => probe(notLiveReasons(await ownStatus())),
+    '/metrics': async () => ({ code: 200, type: metricsType, body: await reports.metrics() }),
+    '/live': async () => probe((await reports.findings()).notLive),
     '/ready': async () => {
-      const status = await ownStatus()
-      return probe(notReadyReasons(status), [...status.problems, ...ownWarnings(status)])
+      const { notReady, problems, warnings } = await reports.findings()
+      return probe(notReady, [...problems, ...warnings])
     },
   }
-  return async (request, response, next) => {
-    const url = request.url ?? '/'
-    const requestPath = url.split('?', 1)[0]!
-    const routePath = requestPath.startsWith(root) ? requestPath.slice(root.length).replace(/\/$/, '') : null
-    const route = routePath !== null && Object.hasOwn(routes, routePath) ? routes[routePath] : undefined
-    if (route === undefined && next !== undefined) return next()
-    const isRead = /^(?:GET|HEAD)$/.test(request.method ?? '')
-    // Express strips the mount path from `url`, and keeps the full URL in `originalUrl`.
-    const { originalUrl = url } = request as IncomingMessage & { readonly originalUrl?: string }
-    const base = originalUrl.split('?', 1)[0]!.replace(/\/$/, '')
-    let reply: Reply
-    if (route === undefined) reply = { code: 404, type: 'text/plain', body: 'Not found\n' }
-    else if (!isRead) reply = { code: 405, type: 'text/plain', body: 'Only GET and HEAD are allowed\n' }
-    else
-      reply = await route(base).catch((error: unknown) => ({
-        code: error instanceof RefusedError && error.code === 'NOT_ALLOWED' ? 403 : 503,
-        type: 'text/plain; charset=utf-8',
-        body: `${messageOf(error)}\n`,
-      }))
-    // Other code, such as a timeout middleware, may have responded meanwhile.
-    if (response.headersSent) return
-    const { code, type, body } = reply
-    response.writeHead(code, {
-      ...securityHeaders,
-      ...(code === 405 && { allow: 'GET, HEAD' }),
-      'content-type': type,
-      'content-length': Buffer.byteLength(body),
-    })
-    response.end(body)
+  return (requestPath: string): Route | undefined => {
+    const routePath = requestPath.slice(root.length).replace(/\/$/, '')
+    return requestPath.startsWith(root) && Object.hasOwn(routes, routePath) ? routes[routePath] : undefined
   }
+}
+
+async function replyTo(route: Route | undefined, method: string | undefined, path: string): Promise<Reply> {
+  if (route === undefined) return { code: 404, type: 'text/plain', body: 'Not found\n' }
+  if (method !== 'GET' && method !== 'HEAD')
+    return { code: 405, type: 'text/plain', body: 'Only GET and HEAD are allowed\n' }
+  return route(path.replace(/\/$/, '')).catch((error: unknown) => ({
+    code: error instanceof RefusedError && error.code === 'NOT_ALLOWED' ? 403 : 503,
+    type: 'text/plain; charset=utf-8',
+    body: `${messageOf(error)}\n`,
+  }))
+}
+
+function headersOf({ code, type }: Reply): Record<string, string> {
+  return { ...securityHeaders, ...(code === 405 && { allow: 'GET, HEAD' }), 'content-type': type }
 }
 
 /** The probe fails if there are `reasons`. `notes` only add lines to the body. */
@@ -165,42 +164,5 @@ function probe(reasons: readonly string[], notes: readonly string[] = []): Reply
     code: reasons.length === 0 ? 200 : 503,
     type: 'text/plain; charset=utf-8',
     body: `${[...lines].join('\n')}\n`,
-  }
-}
-
-async function metricsOf(node: StatusSource, queues: QueueCounter | undefined): Promise<string> {
-  const { monitor } = node
-  if (monitor === undefined || queues === undefined) return toMetrics(node.status())
-  const status = await monitor.status()
-  // A count that is bound to time out would only delay the scrape.
-  const [notReady] = notReadyReasons(status)
-  const counting = notReady === undefined ? queues.read() : failedReport(notReady)
-  const [report, backupAtMs] = await Promise.all([counting, monitor.lastBackupAtMs()])
-  const ofNode = toMetrics(status) + memberMetrics(status.metrics) + callerMetrics(monitor)
-  return ofNode + queueMetrics(report) + backupMetrics(backupAtMs)
-}
-
-async function contentOf(node: StatusSource, queues?: QueueCounter, indexes?: IndexBuildFinder): Promise<PageContent> {
-  let locksFailure: string | null = null
-  const [status, locks, report, builds, lastBackupAtMs = null] = await Promise.all([
-    node.clusterStatus({ timeoutMs }),
-    node.locks.list({ timeoutMs }).catch((error: unknown): LockInspection[] => {
-      locksFailure = messageOf(error)
-      return []
-    }),
-    queues?.read(),
-    indexes?.read(),
-    node.monitor?.lastBackupAtMs(),
-  ])
-  const moreLocks = Math.max(locks.length - maxShownLocks, 0)
-  return {
-    nodeId: node.id,
-    ...status,
-    locks: locks.slice(0, maxShownLocks),
-    moreLocks,
-    locksFailure,
-    ...report,
-    ...builds,
-    lastBackupAtMs,
   }
 }

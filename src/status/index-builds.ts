@@ -1,5 +1,6 @@
 /**
- * IndexBuildFinder finds the indexes that are being built or have failed, for one status handler.
+ * IndexBuildFinder lists the indexes, and separately those that are being built or have failed,
+ * for one status handler.
  *
  * Invariants:
  * 1. A search reads every view's catalog, so it runs only on demand, one at a time, and for at most a tenth of the time.
@@ -14,11 +15,15 @@ export interface IndexBuildReport {
   readonly indexBuilds: readonly IndexSummary[]
   /** How many were omitted from `indexBuilds`. */
   readonly moreIndexBuilds: number
+  /** The first of the other indexes, and how many more there are. */
+  readonly indexes?: readonly IndexSummary[]
+  readonly moreIndexes?: number
   /** Why the indexes could not be listed, or null. */
   readonly indexesFailure: string | null
 }
 
 const maxBuilds = 100
+const maxOthers = 10
 const timeoutMs = 2000
 /** A search that takes less than this is repeated for each read. */
 const cheapSearchMs = 200
@@ -47,14 +52,17 @@ export class IndexBuildFinder {
     const startMs = runtime.nowMs()
     this.#nextSearchMs = Number.POSITIVE_INFINITY
     const indexBuilds: IndexSummary[] = []
-    let count = 0
+    const indexes: IndexSummary[] = []
+    let [moreIndexBuilds, moreIndexes] = [0, 0]
     try {
       for await (const index of listIndexes(this.#kv, '', { timeoutMs })) {
-        if (index.state !== 'building' && index.state !== 'failed') continue
-        count++
-        if (count <= maxBuilds) indexBuilds.push(index)
+        if (index.state === 'building' || index.state === 'failed') {
+          if (indexBuilds.length < maxBuilds) indexBuilds.push(index)
+          else moreIndexBuilds++
+        } else if (indexes.length < maxOthers) indexes.push(index)
+        else moreIndexes++
       }
-      this.#report = { indexBuilds, moreIndexBuilds: count - indexBuilds.length, indexesFailure: null }
+      this.#report = { indexBuilds, moreIndexBuilds, indexes, moreIndexes, indexesFailure: null }
       this.#nextSearchMs = startMs + 10 * (runtime.nowMs() - startMs - cheapSearchMs)
     } catch (error) {
       this.#report = failedReport(messageOf(error))

@@ -27,7 +27,7 @@ export type { TransferStatus } from '../snapshot/receiver.js'
 export type { Address, TransportCertificate } from '../transport/transport.js'
 export type { CertificateStatus } from './certificates.js'
 export type { ClusterStatus, GroupEntry, MoveEntry, NodeEntry, NodeReport } from './cluster-status.js'
-export { type StatusHandler, type StatusHandlerOptions, type StatusSource, statusHandler } from './handler.js'
+export { type StatusHandler, type StatusHandlerOptions, statusFetchHandler, statusHandler } from './handler.js'
 export type { GroupMetrics, MemberMetrics, ShardRate } from './member-metrics.js'
 export type {
   CorruptionCounts,
@@ -38,4 +38,5 @@ export type {
   Replication,
 } from './node-status.js'
 export type { Notice } from './notices.js'
+export type { StatusSource, StatusStore } from './reports.js'
 export type { ZoneEntry } from './zones.js'

@@ -93,7 +93,7 @@ export function toMetrics(status: NodeStatus): string {
 }
 
 /** A client has no samples of these. */
-function spaceFamilies({ diskSpace, fullGroups }: NodeStatus): string[] {
+export function spaceFamilies({ diskSpace, fullGroups }: Pick<NodeStatus, 'diskSpace' | 'fullGroups'>): string[] {
   return [
     family('disk_reserve_bytes', single(diskSpace?.reserveBytes)),
     family('disk_space_low', single(diskSpace && Number(diskSpace.state !== 'ok'))),

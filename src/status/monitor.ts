@@ -1,8 +1,8 @@
-/** What a node offers its status handler beyond the public interface. Only types. */
+/** What a node or local store offers its status handler beyond the public interface. Only types. */
 import type { Store } from '../kv/store.js'
 import type { LockMetrics } from '../lock/lock-metrics.js'
 import type { OperationMetrics } from '../shard/client/operation-metrics.js'
-import type { MeasuredStatus } from './node-status.js'
+import type { MeasuredStatus, NodeStatus } from './node-status.js'
 
 export interface Monitor {
   /** Like `node.status()`, but with a member's measurements, and without blocking the calling thread. */
@@ -12,4 +12,13 @@ export interface Monitor {
   readonly operations: OperationMetrics
   readonly locks: LockMetrics
   readonly kv: Store
+}
+
+export interface LocalStatus
+  extends Pick<NodeStatus, 'id' | 'failure' | 'isClosed' | 'archive' | 'diskSpace' | 'jobs'> {
+  readonly disk?: { readonly freeBytes: number | undefined; readonly totalBytes: number | undefined } | undefined
+}
+
+export interface LocalMonitor extends Pick<Monitor, 'operations' | 'locks' | 'kv'> {
+  status(): LocalStatus
 }

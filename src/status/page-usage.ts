@@ -1,15 +1,13 @@
 /**
  * Renders the parts of the status page that show how the cluster is used: its totals, the placement of its replicas,
- * its busiest shards, its queues and its index builds.
+ * and its busiest shards.
  *
  * Invariant: a figure that no responding node reports is shown as `?`, and so is a total that would include it.
  */
 
 import type { ClusterStatus, GroupEntry, NodeEntry } from './cluster-status.js'
 import { formatBytes, formatDuration, formatNumber, html, type Markup, section } from './html.js'
-import type { IndexBuildReport } from './index-builds.js'
 import { busiestOf, type GroupMetrics } from './member-metrics.js'
-import { jobStates, type QueueReport } from './queues.js'
 
 const maxShownShards = 5
 
@@ -26,11 +24,7 @@ function sumOf(values: readonly (number | undefined)[]): number | undefined {
   return values.includes(undefined) ? undefined : values.reduce((sum: number, value) => sum + value!, 0)
 }
 
-export function totals(
-  { groups, nodes, archive }: ClusterStatus,
-  lastBackupAtMs: number | null,
-  nowMs: number,
-): Markup {
+export function totals({ groups, nodes }: ClusterStatus, lastBackupAtMs: number | null, nowMs: number): Markup {
   const metrics = groups.filter(({ shards }) => shards > 0).map((group) => metricsOf(group, nodes))
   const total = (field: 'operationsPerSecond' | 'keys' | 'bytes') => sumOf(metrics.map((each) => each?.[field]))
   const figures = Object.entries({
@@ -38,9 +32,6 @@ export function totals(
     keys: formatNumber(total('keys')),
     size: formatBytes(total('bytes')),
     'last backup': lastBackupAtMs === null ? 'none known' : `${formatDuration(nowMs - lastBackupAtMs)} ago`,
-    ...(archive && {
-      'last restore point': archive.lastPointAtMs === null ? 'none yet' : `${formatDuration(archive.ageMs)} ago`,
-    }),
   })
   return html`<dl>${figures.map(([name, value]) => html`<div><dt>${name}</dt><dd>${value}</dd></div>`)}</dl>`
 }
@@ -56,12 +47,12 @@ export function placement({ groups, nodes }: ClusterStatus): Markup {
     })
     const metrics = node.status?.metrics
     const size = formatBytes(metrics && sumOf(metrics.groups.map(({ bytes }) => bytes)))
-    return html`<tr><td>${node.id}</td><td>${boxes}</td><td>${size}</td><td>${formatBytes(metrics?.disk?.freeBytes)}</td></tr>`
+    return html`<tr><td>${node.id}</td><td>${boxes}</td><td>${size}</td></tr>`
   })
   const legend = Object.entries(replicaStates).map(
     ([state, text]) => html`<span><span class="replica ${state}"></span>${text}</span> `,
   )
-  return section('Placement', rows, ['node', 'groups', 'size', 'free disk'], html`<p class="legend">${legend}</p>`)
+  return section('Placement', rows, ['node', 'groups', 'size'], html`<p class="legend">${legend}</p>`)
 }
 
 /** Returns null if the node neither holds the group nor should. */
@@ -73,31 +64,6 @@ function stateOf({ id, status }: NodeEntry, entry: GroupEntry): keyof typeof rep
   if (responding.includes(id)) return 'follower'
   if (replica?.learners.includes(id)) return 'behind'
   return members.includes(id) ? 'missing' : null
-}
-
-export function queueTable({ queues = [], moreQueues = 0, queuesFailure = null }: Partial<QueueReport>): Markup {
-  if (queuesFailure !== null) return html`<p class="bad">The queues could not be read: ${queuesFailure}</p>`
-  const rows = queues.map((queue) => {
-    const counts = jobStates.map((state) => html`<td>${formatNumber(queue[state])}</td>`)
-    const age = queue.waiting === 0 ? '' : formatDuration(queue.oldestWaitingMs)
-    return html`<tr><td>${queue.name}</td>${counts}<td>${age}</td></tr>`
-  })
-  const note = moreQueues === 0 ? html`` : html`<p class="soft">and ${moreQueues} more queues</p>`
-  return section('Queues', rows, ['queue', ...jobStates, 'longest wait'], note)
-}
-
-export function indexBuildTable(report: Partial<IndexBuildReport>): Markup {
-  const { indexBuilds = [], moreIndexBuilds = 0, indexesFailure = null } = report
-  if (indexesFailure !== null) return html`<p class="bad">The indexes could not be read: ${indexesFailure}</p>`
-  const rows = indexBuilds.map(({ view, name, visitedKeys, failure }) => {
-    const state =
-      visitedKeys === null
-        ? html`<td class="bad">failed: ${failure ?? ''}</td>`
-        : html`<td>building: ${formatNumber(visitedKeys)} keys visited</td>`
-    return html`<tr><td>${view}</td><td>${name}</td>${state}</tr>`
-  })
-  const note = moreIndexBuilds === 0 ? html`` : html`<p class="soft">and ${moreIndexBuilds} more indexes</p>`
-  return section('Index builds', rows, ['view', 'index', 'state'], note)
 }
 
 export function busiestShards({ nodes }: ClusterStatus): Markup {

@@ -6,26 +6,12 @@
  */
 
 import { metaGroup } from '../kv/codec/command.js'
-import type { LockInspection } from '../lock/index.js'
 import { formatTime } from './certificates.js'
-import { type ClusterStatus, describeNode } from './cluster-status.js'
+import { describeNode } from './cluster-status.js'
 import { describeChecks } from './corruption.js'
 import { formatBytes, formatDuration, formatNumber, html, Markup, section } from './html.js'
-import type { IndexBuildReport } from './index-builds.js'
-import { busiestShards, indexBuildTable, metricsOf, placement, queueTable, totals } from './page-usage.js'
-import type { QueueReport } from './queues.js'
-
-export interface PageContent extends ClusterStatus, Partial<QueueReport>, Partial<IndexBuildReport> {
-  /** The node that served the request. */
-  readonly nodeId: string
-  readonly locks: readonly LockInspection[]
-  /** How many locks were omitted from `locks`. */
-  readonly moreLocks: number
-  /** The error that kept the locks from being read, or null. */
-  readonly locksFailure: string | null
-  /** When the last backup ended, in milliseconds since the Unix epoch. Null if none is known. */
-  readonly lastBackupAtMs?: number | null
-}
+import { applicationSections, type PageContent } from './page-application.js'
+import { busiestShards, metricsOf, placement, totals } from './page-usage.js'
 
 const style = new Markup(`
 :root { color-scheme: light dark; --line: #8884; --soft: #888; --good: #1a7f37; --bad: #cf222e; --warn: #bf8700 }
@@ -54,7 +40,7 @@ progress { accent-color: var(--good); width: 5rem }
 
 /** `base` is the path of the page, without a trailing slash. */
 export function toPage(content: PageContent, base: string, nowMs: number): string {
-  const { clusterId, nodeId, nodes, groups, moves, problems, locks, moreLocks, locksFailure } = content
+  const { clusterId, nodeId, nodes, groups, moves, problems } = content
   const { warnings = [], checks, lastBackupAtMs = null, protocolVersion, zones } = content
   const nodeRows = nodes.map((node) => {
     const { id, address, status, isForbidden, holdsNothing, zone = '' } = node
@@ -96,19 +82,6 @@ export function toPage(content: PageContent, base: string, nowMs: number): strin
   const moveRows = moves.map(
     ({ from, to, shards }) => html`<tr><td>group ${from}</td><td>group ${to}</td><td>${shards}</td></tr>`,
   )
-  const lockRows = locks.map(({ name, holder, holders = [], waiters }) => {
-    const names = holders.map(({ label, host, process }) => label || `${host}, process ${process}`)
-    const since = holder === null ? '' : formatDuration(nowMs - holder.sinceMs)
-    const waiting = waiters.map(({ label, host, process }) => label || `${host}, process ${process}`)
-    const shownWaiters = waiting.length > 5 ? [...waiting.slice(0, 5), `and ${waiting.length - 5} more`] : waiting
-    return html`<tr><td>${name}</td><td>${names.join(', ')}</td><td>${since}</td><td>${shownWaiters.join(', ')}</td></tr>`
-  })
-  const jobRows = nodes.flatMap(({ id, status }) =>
-    (status?.jobs ?? []).map(
-      ({ job, phase, done, total }) =>
-        html`<tr><td>${job}</td><td>${id}</td><td>${phase} ${done} of ${total}</td><td><progress value="${done}" max="${Math.max(total, 1)}"></progress></td></tr>`,
-    ),
-  )
   const notices = nodes
     .flatMap(({ id, status }) => (status?.troubles ?? []).map((notice) => ({ id, ...notice })))
     .sort((left, right) => right.atMs - left.atMs)
@@ -121,22 +94,20 @@ export function toPage(content: PageContent, base: string, nowMs: number): strin
     ...problems.map((problem) => html`<li>${problem}</li>`),
     ...warnings.map((warning) => html`<li class="warning">Warning: ${warning}</li>`),
   ]
-  const health = findings.length === 0 ? html`<p class="good">The cluster is healthy.</p>` : html`<ul>${findings}</ul>`
+  const health =
+    findings.length === 0
+      ? html`<p class="good">The ${content.local ? 'store' : 'cluster'} is healthy.</p>`
+      : html`<ul>${findings}</ul>`
   const [count, noun] = problems.length > 0 ? [problems.length, 'problem'] : [warnings.length, 'warning']
   const summary = count === 0 ? 'healthy' : `${count} ${noun}${count === 1 ? '' : 's'}`
-  const lockNote =
-    locksFailure !== null
-      ? html`<p class="bad">The locks could not be read: ${locksFailure}</p>`
-      : moreLocks > 0
-        ? html`<p class="soft">and ${moreLocks} more locks</p>`
-        : html``
   return html`<!doctype html>
 <html lang="en"><head><meta charset="utf-8"><title>quorate: ${summary}</title>
 <meta name="viewport" content="width=device-width, initial-scale=1"><meta http-equiv="refresh" content="5">
 <link rel="icon" href="data:,"><style>${style}</style></head><body>
-<h1>Cluster <span class="soft">${clusterId}</span></h1>
+<h1>${content.local ? 'Local store' : 'Cluster'} <span class="soft">${clusterId}</span></h1>
 ${health}
-${totals(content, lastBackupAtMs, nowMs)}
+${content.local ? '' : totals(content, lastBackupAtMs, nowMs)}
+${applicationSections(content, nowMs)}
 ${section('Nodes', nodeRows, ['node', 'address', ...(zones ? ['zone'] : []), 'state', 'groups led', 'release'])}${versionNote}
 ${placement(content)}
 ${section('Groups', groupRows, ['group', 'leader', 'responding replicas', 'shards', 'keys', 'size', 'operations/s'])}
@@ -145,10 +116,6 @@ ${checkSection}
 ${section('Corruption since the node started', corruptionRows, ['node', 'found', 'replicas rebuilt', 'databases replaced'])}
 ${section('Certificates', certificateRows, ['node', 'subject', 'expires', 'state'])}
 ${section('Shard moves', moveRows, ['from', 'to', 'remaining'])}
-${queueTable(content)}
-${indexBuildTable(content)}
-${section('Locks', lockRows, ['lock', 'held by', 'age', 'waiters'])}${lockNote}
-${section('Jobs', jobRows, ['job', 'started on', 'tasks', ''])}
 ${section('Recent warnings and errors', noticeRows, ['when', 'node', 'message'])}
 <p class="soft">As seen by ${nodeId}. <a href="${base}/json">JSON</a> · <a href="${base}/metrics">metrics</a></p>
 </body></html>

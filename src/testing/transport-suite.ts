@@ -15,6 +15,7 @@ import { setFlagsFromString } from 'node:v8'
 import { runInNewContext } from 'node:vm'
 import { checkSurplus } from '../base/surplus-arguments.js'
 import type { Address, PeerState, Transport } from '../transport/transport.js'
+import { runCluster } from './transport-cluster.js'
 
 /** What the suite needs from an adapter. */
 export interface TransportFixture {
@@ -44,6 +45,8 @@ export interface TransportManifest {
   readonly peerStates: boolean
   /** Whether every frame arrives exactly once, provided that the limits are respected and both endpoints stay up. */
   readonly lossless: boolean
+  /** Whether nodes with any id can run on the fixture's endpoints. Default: true, and the suite runs a small cluster. */
+  readonly cluster?: boolean | undefined
 }
 
 export interface TransportSuiteOptions {
@@ -92,7 +95,7 @@ class TestEndpoint {
   }
 
   send(to: TestEndpoint, frame: Uint8Array): void {
-    this.transport.send(to.address, frame)
+    this.transport.send(to.address, asNodesSend(frame))
   }
 }
 
@@ -142,18 +145,15 @@ export function transportSuite(options: TransportSuiteOptions): void {
       `${description} arrive`,
       () => !missing(),
       () => {
+        checkUnchanged(transfers)
         if (options.manifest.lossless || performance.now() - resentAtMs < 50) return
         resentAtMs = performance.now()
         for (const { from, to, frames } of transfers)
           for (const frame of unseen(to, frames).slice(0, 50)) from.send(to, Uint8Array.from(frame))
       },
     )
+    checkUnchanged(transfers)
     for (const { to, frames } of transfers) {
-      const expected = new Set(frames.map(digest))
-      assert.ok(
-        to.received.every(({ frame }) => expected.has(digest(frame))),
-        'A frame was modified in transit',
-      )
       if (options.manifest.lossless) assert.equal(to.received.length, frames.length, 'A frame arrived twice')
     }
   }
@@ -178,7 +178,9 @@ export function transportSuite(options: TransportSuiteOptions): void {
 
   /** Registers a test that gets its own endpoints, all of which are closed afterwards. */
   function test(title: string, body: (tools: Tools) => Promise<void>): void {
-    options.it(title, async () => {
+    options.it(title, async function (this: { timeout?: unknown } | undefined) {
+      // Every wait has its own limit, and Mocha's default of two seconds is too short for a cluster.
+      if (typeof this?.timeout === 'function') this.timeout(Math.max(this.timeout(), 6 * timeoutMs))
       const fixture = await options.create()
       const transports: Transport[] = []
       const tools: Tools = {
@@ -495,6 +497,10 @@ export function transportSuite(options: TransportSuiteOptions): void {
       assert.equal(fixture.dialOnly !== undefined, options.manifest.dialOnly, 'dialOnly')
     })
 
+    if (options.manifest.cluster !== false)
+      test('carries a cluster of three members and a client, in which a member restarts', ({ fixture }) =>
+        runCluster(fixture, 3 * timeoutMs))
+
     if (options.manifest.peerStates) peerStateTests()
     if (options.manifest.dialOnly) dialOnlyTests()
   })
@@ -558,6 +564,19 @@ export function transportSuite(options: TransportSuiteOptions): void {
   }
 }
 
+let pool = Buffer.alloc(0)
+
+/** Nodes send Buffers that are views at any offset of larger memory, which small frames share. */
+function asNodesSend(frame: Uint8Array): Buffer {
+  const paddingBytes = 3
+  const end = paddingBytes + frame.length
+  if (pool.length < end + paddingBytes) pool = Buffer.alloc(Math.max(8192, end + paddingBytes), 0xee)
+  const view = pool.subarray(paddingBytes, end)
+  view.set(frame)
+  pool = pool.subarray(end)
+  return view
+}
+
 /** Generates pseudo-random bytes, which are the same for the same arguments. */
 function pattern(length: number, seed: number): Uint8Array {
   const bytes = new Uint8Array(length)
@@ -573,6 +592,16 @@ function numbered(number: number, length: number): Uint8Array {
   const frame = pattern(length, number)
   new DataView(frame.buffer).setUint32(0, number)
   return frame
+}
+
+function checkUnchanged(transfers: readonly { to: TestEndpoint; frames: readonly Uint8Array[] }[]): void {
+  for (const { to, frames } of transfers) {
+    const expected = new Set(frames.map(digest))
+    assert.ok(
+      to.received.every(({ frame }) => expected.has(digest(frame))),
+      'A frame was modified in transit. It is a view, so `frame.buffer` holds other bytes too',
+    )
+  }
 }
 
 /** The frames that have not arrived yet. */

@@ -8,7 +8,6 @@ import { describe } from '../base/options/messages.js'
 import { transport as transportKind } from '../base/options/option-kinds.js'
 import { checkSurplus } from '../base/surplus-arguments.js'
 import { markPortable, type TransportCopy } from './portable.js'
-import { minFrameBytes } from './rpc/frame.js'
 import type {
   Address,
   FrameHandler,
@@ -17,6 +16,7 @@ import type {
   TransportCertificate,
   TransportUse,
 } from './transport.js'
+import { minFrameBytes } from './transport.js'
 
 /**
  * The default export of a module for `transportFromModule`.

@@ -116,3 +116,6 @@ export interface Transport {
    */
   certificates?(): readonly TransportCertificate[]
 }
+
+/** The smallest `maxFrameBytes` that a transport may have. It fits a header, a chunk of useful size and a checksum. */
+export const minFrameBytes = 1024

@@ -61,7 +61,13 @@ describe('the example service', function () {
     const nodes = ids.map((id, at) => `${id}=${addresses[at]}`).join()
     const processes = ids.map((id, at) => {
       const port = Number(addresses[at + 3]!.split(':')[1])
-      const variables = [`NODES=${nodes}`, `NODE_ID=${id}`, `ADDRESS=${addresses[at]}`, `DATA=${id}`, `PORT=${port}`]
+      const variables = [
+        `QUORATE_BOOTSTRAP=${nodes}`,
+        `QUORATE_ID=${id}`,
+        `QUORATE_LISTEN=${addresses[at]}`,
+        `QUORATE_DATA=${id}`,
+        `PORT=${port}`,
+      ]
       return new Process(port, () =>
         workspace.spawn(id, 'env', [...variables, 'DRAIN_MS=0', process.execPath, program]),
       )
@@ -107,13 +113,16 @@ describe('the example service', function () {
       // The drain period is much longer than the test.
       const env = {
         ...process.env,
-        NODES: `a=${address}`,
-        NODE_ID: 'a',
-        ADDRESS: address,
+        QUORATE_BOOTSTRAP: `a=${address}`,
+        QUORATE_ID: 'a',
+        QUORATE_LISTEN: address,
         PORT: port,
         DRAIN_MS: '600000',
       }
-      const service = spawnChild(process.execPath, [program], { env: { ...env, DATA: directory }, stdio: 'ignore' })
+      const service = spawnChild(process.execPath, [program], {
+        env: { ...env, QUORATE_DATA: directory },
+        stdio: 'ignore',
+      })
       const isReady = async () => (await fetch(`http://${http}/quorate/ready`).catch(() => null))?.status
       try {
         await until(async () => (await isReady()) === 200, 'a process that serves')

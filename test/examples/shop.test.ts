@@ -48,9 +48,9 @@ describe('the example shop', function () {
       const running = new Map<number, ChildProcess>()
       const start = async (at: number, shippers: number) => {
         const env = {
-          NODES: ids.map((id, each) => `${id}=${addresses[each]}`).join(),
-          NODE_ID: ids[at],
-          DATA: join(directory, ids[at]!),
+          QUORATE_BOOTSTRAP: ids.map((id, each) => `${id}=${addresses[each]}`).join(),
+          QUORATE_ID: ids[at],
+          QUORATE_DATA: join(directory, ids[at]!),
           PORT: addresses[at + 3]!.split(':')[1],
           SHIPPERS: `${shippers}`,
         }

@@ -15,7 +15,7 @@ type Case = readonly [line: string, printed: RegExp]
 /** The largest integer that a flag accepts. It is far beyond the range of a timer. */
 const largest = '999999999999'
 const timeout = `--timeout-ms ${largest}`
-const cluster = `--seeds SEED ${timeout}`
+const cluster = `--seeds SEED --transport tcp.mjs ${timeout}`
 const dialect =
   "--encoding windows-1252 --separator | --header-line 2 --columns x,y --quote ' --escape \\ --comment % --extra-cells ignore"
 const onBoth = (line: string, printed: RegExp): Case[] => [
@@ -30,20 +30,21 @@ const cases: readonly Case[] = [
   ...onBoth('put NEW milk --ttl-ms 315360000000 --if-version 0 --json', /"version":1/),
   ...onBoth('delete other', /^deleted/),
   ...onBoth('scan shop/ --limit 1 --reverse --keys --json', /^"shop\/b"\n$/),
-  ['watch shop/ --json --seeds SEED', /"key":"shop\/b"/],
+  ['watch shop/ --json --seeds SEED --transport tcp.mjs', /"key":"shop\/b"/],
   ...onBoth('export NEW --prefix shop/', /: 2 keys exported/),
   ...onBoth(
     `import odd.csv --key x --prefix odd/ ${dialect} --keep-last --skip-bad-records 1 --reset-indexes --max-value-bytes 16777216`,
     /: 1 key imported/,
   ),
-  ['lock NEW --seeds SEED --wait 9999999 --key-prefix locks/ -- true', /^$/],
+  ['lock NEW --seeds SEED --transport tcp.mjs --wait 9999999 --key-prefix locks/ -- true', /^$/],
   ['lock NEW --local local --try --ttl-ms 3600000 --key-prefix locks/ -- true', /^$/],
   [`locks --key-prefix quorate/lock/ --json ${cluster}`, /"name":"held"/],
   ...onBoth('indexes people/ --drop name --json', /"dropped"/),
   [`jobs --cancel endless --json ${cluster}`, /"cancelled"/],
-  ['jobs --follow short --seeds SEED', /^short: 1 pairs/],
+  ['jobs --follow short --seeds SEED --transport tcp.mjs', /^short: 1 pairs/],
   ...onBoth('queues --json', /"name":"mails"/),
   ...onBoth('failed mails --limit 1 --json', /"id":"first"/),
+  ...onBoth('retry mails --all', /^1 job retried/),
   [
     'run aggregate rows.csv --out NEW --by id --count --sum amount --mean amount --min amount --max amount --distinct amount --where amount>0 --top 1 --order sum_amount:asc --decimal , --json',
     /^id,.*\n1,1,2,2,2,2,1\n$/,
@@ -54,11 +55,11 @@ const cases: readonly Case[] = [
     'run job.mjs rows.csv --out NEW --params {"by":"id"} --reducers 1 --split-bytes 1 --workers 1 --task-heap 16M --temporary .',
     /^1\tid\n3\tid\n$/,
   ],
-  ['run word-count --out NEW --reducers 1 --prefix shop/ --seeds SEED', /^tea\t2\n$/],
+  ['run word-count --out NEW --reducers 1 --prefix shop/ --seeds SEED --transport tcp.mjs', /^tea\t2\n$/],
   ['run word-count --out NEW --reducers 1 --prefix shop/ --local local', /^tea\t2\n$/],
   ...onBoth('backup NEW', / entries/),
   [`restore backup --local NEW ${timeout}`, / entries/],
-  [`restore backup --seeds EMPTY ${timeout}`, / entries/],
+  [`restore backup --seeds EMPTY --transport tcp.mjs ${timeout}`, / entries/],
   ['verify backup', / entries/],
   ['restore archive --at NOW --cluster ARCHIVED --local NEW', / as of /],
   ['verify archive --at NOW --cluster ARCHIVED', / as of /],
@@ -89,6 +90,7 @@ const limits =
 const serveLines = [
   `serve --id x --bootstrap x=FREE --listen FREE --advertise FREE --data NEW --restore archive --restore-at NOW --restore-cluster ARCHIVED --job-storage s3://shop/logs --archive NEW --archive-retention-ms forever --archive-interval-ms 100 --groups 1 --shards 1 --replicas 1 --name shop --election-timeout-ms 2000 --heartbeat-interval-ms 200 ${limits} --cache-bytes ${largest} --check-interval-ms ${largest} --jobs own=job.mjs --workers 1024 --task-heap 16M`,
   `serve --id NEW --listen 0 --seeds SEED --cluster-id CLUSTER --open-timeout-ms ${largest} --check-interval-ms off --zone eu-1a --dead-after-ms off --disk-reserve 5%,2G --http 0 --http-allow-remote --insecure-allow-remote --insecure-allow-plain --rejoin-if-corrupt`,
+  `serve --bootstrap x=FREE --data NEW --transport tcp.mjs --directory-timeout-ms ${largest}`,
 ]
 
 /** Starting Spark is expensive, so its flags are left to these tests, which run it anyway. */
@@ -182,6 +184,7 @@ describe('the flags of the reference', () => {
       for (const template of serveLines) {
         const line = expand(template).replaceAll('FREE', (await freeAddresses(1))[0]!)
         const env = { ...process.env }
+        if (line.includes('--transport')) env['QUORATE_SECRET'] = ''
         for (const [, flag, value = 'true'] of source === 'flags' ? [] : line.matchAll(/(--\S+)(?: (?!--)(\S+))?/g))
           env[sections.get('quorate serve')!.find(({ name }) => name === flag)!.type] = value
         const child = spawnChild(process.execPath, [main, ...(source === 'flags' ? line.split(' ') : ['serve'])], {

@@ -26,6 +26,7 @@ const allowed: readonly Case[] = [
   ['indexes shop/items/ --drop name', /dropped\n$/],
   ['queues', /^mails: .* 1 failed/, 'queues/'],
   ['failed mails', /^first\t/, 'queues/mails/'],
+  ['retry mails first', /^1 job retried/, 'queues/mails/'],
 ]
 
 const outside = /no permission.* entry in the `clients` option.*\(NOT_ALLOWED\)$/
@@ -46,6 +47,7 @@ const refused: readonly Case[] = [
     'queues',
     'jobs',
     'failed mails',
+    'retry mails --all',
   ].map((line): Case => [line, outside]),
   ...[
     'status',

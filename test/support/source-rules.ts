@@ -133,11 +133,12 @@ const layerRules: Readonly<Record<string, LayerRule>> = {
     packages: ['node:'],
   },
   opentelemetry: { sources: ['base', 'mapreduce/api/job-handle.ts'], packages: ['node:', '@opentelemetry/api'] },
-  testing: { sources: belowNode, packages: ['node:', '@msgpack/msgpack'] },
+  testing: { sources: [...belowNode, 'node'], packages: ['node:', '@msgpack/msgpack'] },
   node: { sources: belowNode, packages: ['node:', '@msgpack/msgpack', 'p-queue'] },
   spark: { sources: ['base', 'mapreduce'], packages: ['node:', 'esbuild'] },
-  command: { sources: [...belowNode, 'node', 'queue', 'spark'], packages: ['node:'] },
-  'index.ts': { sources: [...belowNode, 'node'], packages: [] },
+  environment: { sources: [...belowNode, 'node'], packages: ['node:'] },
+  command: { sources: [...belowNode, 'node', 'environment', 'queue', 'spark'], packages: ['node:'] },
+  'index.ts': { sources: [...belowNode, 'node', 'environment'], packages: [] },
 }
 
 function layerOf(path: string): string {

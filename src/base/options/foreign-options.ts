@@ -30,7 +30,7 @@ const settingNames = [
   'attemptTimeoutMs', 'openTimeoutMs', 'limits', 'tuning', 'locks', 'bootstrap', 'openDatabase', 'onUpgrade', 'seeds',
   'jobs', 'workers', 'temporaryFolder', 'taskHeapBytes', 'taskMemoryBytes', 'recordCacheBytes', 'cacheBytes',
   'acceptLostGroups', 'jobStorage',
-  'rejoinIfCorrupt', 'thread', 'diskReserve',
+  'rejoinIfCorrupt', 'thread', 'diskReserve', 'directoryTimeoutMs',
   'listen', 'advertise', 'insecureAllowPlain', 'insecureAllowRemote', 'maxFrameBytes', 'maxQueueBytes',
   'maxConnections', 'maxConnectionsPerHost', 'maxHalfOpenConnections', 'handshakeTimeoutMs', 'frameTimeoutMs',
   'silenceTimeoutMs', 'onRefused', 'pingIntervalMs', 'faults', 'peerStates', 'silent', 'oneWay', 'splitBytes',
@@ -360,6 +360,17 @@ const table: { readonly [Call in keyof typeof options]: CallRules } = {
       return shards === given.shards && !(nodes?.length > 1)
     }),
   ),
+  open: entry(
+    'open()',
+    refuse([...settingNames, ...dataNames]),
+    refuse(
+      ['id', 'role', 'bootstrap', 'seeds', 'listen', 'advertise', 'secret', 'tls', 'clients', 'shards'],
+      'set its QUORATE_* variable, also possible in the option `env`, or use `openNode()`',
+    ),
+    refuse(['path'], 'use `location`'),
+    refuse(['timeoutMs'], 'use `directoryTimeoutMs` or `openTimeoutMs`'),
+  ),
+  shutdown: entry('shutdown()', refuse(['delayMs'], 'use `drainMs`'), refuse(['workers', 'waitFor'])),
   memory: entry(
     'openMemory()',
     opening,

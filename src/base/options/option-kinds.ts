@@ -99,6 +99,10 @@ export const transport: Kind = {
   expected: 'a transport, such as `tcp()`',
   accepts: (value) => hasMethods(value, 'open', 'send', 'close'),
 }
+export const httpServer: Kind = {
+  expected: 'a server of `node:http`, such as the result of `app.listen()` in Express, or `app.server` in Fastify',
+  accepts: (value) => hasMethods(value, 'close', 'prependListener'),
+}
 export const messenger: Kind = {
   expected: 'a messenger, with `request` and `handle` methods',
   accepts: (value) => hasMethods(value, 'request', 'handle'),

@@ -3,7 +3,7 @@ import { InvalidArgumentError, QuorateError } from '../../base/errors.js'
 import { printable } from '../../base/printable.js'
 import type { JobHandle, JobSummary } from '../../mapreduce/index.js'
 import type { Node } from '../../node/node.js'
-import { seedsOption, withClient } from '../client.js'
+import { clusterOptions, withClient } from '../client.js'
 import type { Command } from '../command.js'
 import { timeoutOf } from '../options.js'
 import { ProgressLine } from './progress.js'
@@ -13,7 +13,7 @@ export const jobs: Command = {
   usage: '[--follow <id> | --cancel <id>] --seeds <address>,…',
   summary: 'Lists the MapReduce jobs that are running or have just ended, or follows or cancels one.',
   options: {
-    seeds: seedsOption,
+    ...clusterOptions,
     follow: 'show the progress of the job with this id until it ends; Ctrl-C leaves it running',
     cancel: 'cancel the job with this id',
     json: 'print one line of JSON for each job',

@@ -16,15 +16,15 @@ import { InvalidArgumentError, QuorateError } from '../../base/errors.js'
 import { oneLine, printableLines } from '../../base/printable.js'
 import { unlessAborted } from '../../base/signals.js'
 import { isUrl } from '../../base/urls.js'
+import { parseTaskHeap, taskHeapHelp } from '../../environment/task-heap.js'
 import type { KV } from '../../kv/kv.js'
 import { builtInJobs } from '../../mapreduce/api/built-in-jobs.js'
 import type { FolderFormat, FolderOutput, JobHandle, JobOptions, JobResult } from '../../mapreduce/index.js'
-import { checkStoreOptions, openClient, openExistingLocal } from '../client.js'
+import { checkStoreOptions, clusterOptions, openClient, openExistingLocal } from '../client.js'
 import type { Command } from '../command.js'
 import { withFlags } from '../flag-names.js'
 import { interruptible } from '../interruption.js'
 import { type CliOptions, integerOption } from '../options.js'
-import { parseTaskHeap, taskHeapHelp } from '../task-heap.js'
 import { aggregateFlagsOf, aggregateOptions, repeatableAggregateOptions } from './aggregate-options.js'
 import { type ClusterJob, findRunJob } from './find-job.js'
 import { inputOf, inputOptions, storeInputOf } from './job-input.js'
@@ -58,6 +58,7 @@ export const run: Command = {
     resume: 'a directory that keeps the progress, so that the same command continues after Ctrl-C or a crash',
     seeds:
       'run on the cluster with these nodes, which must have the job registered; the secret is read from QUORATE_SECRET',
+    transport: clusterOptions.transport,
     prefix: 'instead of files, read the keys with this prefix from --seeds (default: QUORATE_SEEDS) or --local',
     local: 'with --prefix: the directory of a local store that no other process has open',
     ...sparkOptions,
@@ -124,8 +125,8 @@ export const run: Command = {
   },
 }
 
-function isOnCluster({ seeds, prefix, local }: CliOptions): boolean {
-  return seeds !== undefined || (prefix !== undefined && local === undefined)
+function isOnCluster({ seeds, transport, prefix, local }: CliOptions): boolean {
+  return (seeds ?? transport) !== undefined || (prefix !== undefined && local === undefined)
 }
 
 interface Run {
@@ -145,14 +146,14 @@ async function findResumed(
   job: Run['job'],
   cliOptions: CliOptions,
 ): Promise<ResumedRun | undefined> {
-  const { resume, out, format, seeds, temporary, prefix } = cliOptions
+  const { resume, out, format, seeds, transport, temporary, prefix } = cliOptions
   if (resume === undefined) return undefined
   if (out === undefined)
     throw new InvalidArgumentError('--resume needs a directory for the result: name one with --out')
   if (found.inputs.includes('-'))
     throw new InvalidArgumentError('--resume needs files as its input, because standard input cannot be read again')
   if (prefix !== undefined) throw new InvalidArgumentError('--resume needs files as its input, and not --prefix')
-  if ((seeds ?? temporary) !== undefined)
+  if ((seeds ?? transport ?? temporary) !== undefined)
     throw new InvalidArgumentError(
       '--resume keeps all state in its own directory, and cannot be combined with --seeds or --temporary',
     )
@@ -181,7 +182,7 @@ async function runWithEngine(
   await resumed?.checkStorage(options, signal)
   const isInline = await isSmallJob(found, job, cliOptions)
   const engine = isOnCluster(cliOptions)
-    ? ((await unlessAborted(openClient(cliOptions['seeds']), signal)) as Engine)
+    ? ((await unlessAborted(openClient(cliOptions), signal)) as Engine)
     : await openLocalEngine(directory, { [job.job]: found.url! }, cliOptions)
   try {
     signal.throwIfAborted()
@@ -279,7 +280,7 @@ export function describeResult({ stats, counters, warnings }: Omit<JobResult, 'o
 const smallInputs: Readonly<Record<string, number>> = { 'count-by': 128, aggregate: 128, 'word-count': 16, sort: 8 }
 
 /** These flags ask for task processes, or for another place to run the job. */
-const placementFlags = ['workers', 'task-heap', 'resume', 'seeds']
+const placementFlags = ['workers', 'task-heap', 'resume', 'seeds', 'transport']
 
 /**
  * Decides whether `quorate run` runs a job in its own process, because starting task processes would take longer than

@@ -16,6 +16,7 @@ export const sparkOptions = {
 const unsupported: Readonly<Record<string, string>> = {
   workers: 'Spark runs one task on each core of its executors',
   resume: 'Spark cannot continue a job after its driver has ended',
+  transport: 'the job runs on the executors of Spark',
   seeds: 'the job runs on the executors of Spark',
   prefix: 'Spark reads only files, so export the keys first',
   local: 'Spark reads only files, so export the keys first',

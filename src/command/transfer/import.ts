@@ -113,11 +113,11 @@ function csvOf(file: string, cliOptions: CliOptions): ImportInputOptions['csv'] 
 }
 
 async function openStore(
-  { seeds, local }: CliOptions,
+  { local, ...cluster }: CliOptions,
   limits: Limits,
   signal: AbortSignal,
 ): Promise<{ readonly kv: KV; close(): Promise<unknown> }> {
-  if (local === undefined) return unlessAborted(openClient(seeds, { limits }), signal)
+  if (local === undefined) return unlessAborted(openClient(cluster, { limits }), signal)
   const { openLocal } = await import('../../node/local.js')
   return openLocal({ location: local, limits })
 }

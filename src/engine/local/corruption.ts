@@ -25,11 +25,12 @@ export function explainCorruption(error: unknown, location: string): unknown {
 }
 
 /** Returns a function that emits one process warning for each distinct error, for work that meets it repeatedly. */
-export function createWarner(): (error: CorruptionError) => void {
+export function createWarner(log?: (error: CorruptionError) => void): (error: CorruptionError) => void {
   const messages = new Set<string>()
   return (error) => {
     if (messages.size >= maxWarnings || messages.has(error.message)) return
     messages.add(error.message)
+    log?.(error)
     warnOfFailure(error)
   }
 }

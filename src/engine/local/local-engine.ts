@@ -12,6 +12,7 @@
 import { existsSync } from 'node:fs'
 import { join } from 'node:path'
 import { CorruptionError, RefusedError, storageFailure } from '../../base/errors.js'
+import type { ReportNotice } from '../../base/notice-fields.js'
 import type { Runtime } from '../../base/runtime.js'
 import { explainViolation, InvariantError } from '../../raft/invariant.js'
 import { KvMachine } from '../machine/kv-machine.js'
@@ -62,6 +63,9 @@ export interface LocalEngineOptions {
   readonly isArchived?: boolean
   readonly cacheBytes: number
   readonly recordCacheBytes: number
+  readonly historyBytes?: number | undefined
+  readonly oldVersionBytes?: number | undefined
+  readonly onNotice?: ReportNotice
   /** Called when a write fails. The contents of the disk are then unknown, and the store stops serving. */
   readonly onFailure: (error: unknown) => void
 }
@@ -122,7 +126,7 @@ export class LocalEngine implements ReplicaSource {
   private constructor(options: LocalEngineOptions, directory: OwnedDirectory, unwatched: Database) {
     const { runtime, recordCacheBytes, diskReserve } = options
     const { volume } = directory
-    this.space = volume && new LocalSpace(directory.location, { runtime, volume, diskReserve })
+    this.space = volume && new LocalSpace(directory.location, { runtime, volume, diskReserve }, options.onNotice)
     this.#options = options
     this.#directory = directory
     const stalls = new StallClock(runtime)
@@ -166,11 +170,11 @@ export class LocalEngine implements ReplicaSource {
     const explain = (error: CorruptionError) => withRemedy(error, directory.location)
     // Every round is a flush, so large history blocks would be rewritten again and again.
     const machine = new KvMachine(this.#store, {
-      historyBytes: fitToVolume(historyBytes, directory.volume),
+      historyBytes: fitToVolume(options.historyBytes ?? historyBytes, directory.volume),
       maxBacklogBytes: () => fitBacklog(backlogBytes, directory.volume, 1),
       historyJoinBytes: 1024,
       recordsExpiry: () => this.#recordsExpiry,
-      oldVersionBytes,
+      oldVersionBytes: options.oldVersionBytes ?? oldVersionBytes,
     })
     this.#replica = new LocalReplica({ group: localGroup, store: this.#store, machine, runtime, onFailure, explain })
   }

@@ -1,16 +1,23 @@
-/** LocalSpace is the disk space of a local store. Such a store has no logger, so it warns through the process. */
-import { type DiskSpaceStatus, describeSpace } from '../../base/disk-space.js'
+/** LocalSpace is the disk space of a local store. Such a store has no status, so it also warns through the process. */
+
+import { type DiskSpaceStatus, describeSpace, spaceNoticeCodes } from '../../base/disk-space.js'
+import type { ReportNotice } from '../../base/notice-fields.js'
 import { warnOnce } from '../../base/warn-once.js'
 import type { GroupSpace } from '../service/space-gate.js'
 import { type Headroom, SpaceMonitor, type SpaceMonitorOptions } from '../service/space-monitor.js'
 
 export class LocalSpace implements GroupSpace {
   readonly monitor: SpaceMonitor
+  readonly volume: SpaceMonitorOptions['volume']
   readonly #location: string
 
-  constructor(location: string, options: Omit<SpaceMonitorOptions, 'onChange'>) {
+  constructor(location: string, options: Omit<SpaceMonitorOptions, 'onChange'>, onNotice?: ReportNotice) {
+    this.volume = options.volume
     this.#location = location
     const onChange = (status: DiskSpaceStatus) => {
+      onNotice?.(status.state === 'ok' ? 'info' : 'warn', describeSpace(status), {
+        code: spaceNoticeCodes[status.state],
+      })
       if (status.state !== 'ok') warnOnce('QUORATE_DISK_SPACE', `${location}: ${describeSpace(status)}`)
     }
     this.monitor = new SpaceMonitor({ ...options, onChange })

@@ -96,6 +96,7 @@ export class KvClient implements Store, Partitioned {
   readonly #transactions: ClusterTransactions
   /** Resolves when the node has joined its cluster, and rejects if it never will. */
   readonly #joined = createDeferred()
+  #runningTransactions = 0
 
   constructor(options: KvClientOptions) {
     this.#options = options
@@ -130,6 +131,16 @@ export class KvClient implements Store, Partitioned {
     })
     const turns = new Turns(runtime)
     this.#conveniences = { kv: this, runtime, requestTimeoutMs, check, awaitWithin, turns, sharing: this.#transactions }
+  }
+
+  /** @internal Whether a call of the application is pending. */
+  get isBusy(): boolean {
+    return this.#runningTransactions > 0 || this.#sender.isBusy
+  }
+
+  /** @internal Ends the loops over watches without an error. Mirrors go on. */
+  endWatches(): void {
+    this.#watches.endAll()
   }
 
   get metrics(): OperationMetrics {
@@ -280,6 +291,7 @@ export class KvClient implements Store, Partitioned {
     const counter = this.metrics.kinds.transaction
     const startedMs = runtime.nowMs()
     let isRepeated = false
+    this.#runningTransactions++
     try {
       return await runTransaction(this.#transactions, run, options, sharedKey)
     } catch (error) {
@@ -287,6 +299,7 @@ export class KvClient implements Store, Partitioned {
       if (!isRepeated) counter.countError(error)
       throw error
     } finally {
+      this.#runningTransactions--
       if (!isRepeated) counter.durations.record(runtime.nowMs() - startedMs)
     }
   }

@@ -124,6 +124,10 @@ export class OperationSender {
     })
   }
 
+  get isBusy(): boolean {
+    return this.#pending.hasCalls
+  }
+
   /** Describes what the operations for a group are waiting for. */
   waitReason(group: number): string {
     const reason = this.#options.whyWaiting?.()

@@ -65,6 +65,11 @@ export class PendingOperations {
     return this.#operations.size
   }
 
+  /** Whether any operation is neither a long poll nor the node's own. */
+  get hasCalls(): boolean {
+    return this.#operations.values().some((operation) => this.#options.metrics.counterOf(operation) !== undefined)
+  }
+
   /** The number of pending single-key reads. */
   get reads(): number {
     return this.#reads

@@ -8,6 +8,7 @@
  * 2. The hub only estimates how much of the list a node has. Each response corrects that estimate, and the next poll
  *    carries the missing ranges.
  */
+import { inBackground } from '../../base/background.js'
 import { toLatin1 } from '../../base/bytes.js'
 import { OverloadedError, type RefusedError } from '../../base/errors.js'
 import type { Runtime } from '../../base/runtime.js'
@@ -128,6 +129,11 @@ export class WatchHub implements WatchGroupHost {
       this.#bookmarked.delete(watch)
       this.#compactList()
     }
+  }
+
+  /** Ends the watches that are consumed by iteration. */
+  endAll(): void {
+    for (const watch of [...this.#ranges.keys()]) if (!watch.takesBatches) inBackground(watch.close())
   }
 
   /** Returns the shards that may contain keys of a range, by group. */

@@ -25,6 +25,8 @@ export interface WatchSubscriber {
   reassign(groups: ReadonlyMap<number, readonly number[]>): void
   /** Ends the watch with an error. */
   fail(error: unknown): void
+  /** Ends the watch without an error. */
+  close(): Promise<void>
 }
 
 /** The part of a watch request that a group poller supplies. The hub adds the range list. */

@@ -29,8 +29,6 @@ export const maxNodeIdBytes = 64
 const checksumBytes = 4
 const protocolVersionOffset = 2 + 1 + clusterIdBytes
 const fixedHeaderBytes = protocolVersionOffset + 1 + 1
-/** The smallest `maxFrameBytes` that a transport may have. It fits a header, a chunk of useful size and a checksum. */
-export const minFrameBytes = 1024
 const firstSlabBytes = 4096
 const largestSlabBytes = 65536
 /**

@@ -24,7 +24,8 @@ import { oneLine } from '../../base/printable.js'
 import { firstProtocolVersion } from '../../base/protocol.js'
 import { transportsInUse } from '../portable.js'
 import type { Address, Identity, PeerState, Transport } from '../transport.js'
-import { clusterIdBytes, encodeHeader, FrameReader, maxNodeIdBytes, minFrameBytes, SystemChannel } from './frame.js'
+import { minFrameBytes } from '../transport.js'
+import { clusterIdBytes, encodeHeader, FrameReader, maxNodeIdBytes, SystemChannel } from './frame.js'
 import { MessengerCounters } from './messenger-counters.js'
 import {
   Channel,

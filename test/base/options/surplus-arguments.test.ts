@@ -23,7 +23,7 @@ const exemptions = {
   'the application implements it, or only the package calls it':
     /^(Runtime|Database\w*|Logger|Transport|ValueCodec|MessengerFace|Placement|StatusSource|\w+Options|TransportFixture|ModelLease|Job|JobDefinition|JoinDefinition|JoinSides|JobEvents)\.|^new (Node|TcpCounters)$|^TcpTransport\.send$|^Simulated\w+\.(nowMs|wallClockMs|random|randomBytes|defer|schedule)$/,
   'it is an error, or inspects one': /^new \w+Error$|^(messageOf|isError|storageFailure)$/,
-  "it is EventEmitter's": /^Locks\.(on|once|off)$/,
+  "it is EventEmitter's": /^(Locks|Quorate)\.(on|once|off)$/,
   'it only reads a clock or a random number': /^MemoryStore\.now$|^SeededRandom\.(uint32|next)$/,
   'it has a rest parameter': /^MemoryNetwork\.partition$/,
 }
@@ -64,6 +64,8 @@ async function samplesOf(f: Fixture): Promise<Record<string, object>> {
     ...(await taskSamples(f.root)),
     Administration: f.node.cluster,
     LocalStore: f.store,
+    Quorate: f.store,
+    StatusStore: f.store,
     Lease: f.kv.lease({ ttlMs: 1000 }),
     Watch: watch,
     ViewWatch: viewWatch,

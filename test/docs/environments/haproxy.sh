@@ -6,7 +6,7 @@ install_programs() {
 }
 
 start_process() {
-  NODES=n1=127.0.0.1:7001,n2=127.0.0.1:7002,n3=127.0.0.1:7003 NODE_ID=n$1 ADDRESS=127.0.0.1:700$1 DATA=data/$1 \
+  QUORATE_BOOTSTRAP=n1=127.0.0.1:7001,n2=127.0.0.1:7002,n3=127.0.0.1:7003 QUORATE_ID=n$1 \
     PORT=808$1 node server.mjs &>>"/tmp/n$1.log" &
   processes[$1]=$!
 }

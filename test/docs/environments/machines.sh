@@ -5,10 +5,10 @@ install_programs() { install_application; }
 start() {
   for number in 1 2 3; do ip address add 10.0.0.$number dev lo; done
   secret=$(openssl rand -base64 32)
-  local settings="QUORATE_SECRET=$secret NODES=a=10.0.0.1:7000,b=10.0.0.2:7000,c=10.0.0.3:7000"
-  env $settings NODE_ID=a ADDRESS=10.0.0.1:7000 DATA=data/a PORT=8081 node server.mjs &>/tmp/a.log &
+  local settings="QUORATE_SECRET=$secret QUORATE_BOOTSTRAP=a=10.0.0.1:7000,b=10.0.0.2:7000,c=10.0.0.3:7000"
+  env $settings QUORATE_ID=a PORT=8081 node server.mjs &>/tmp/a.log &
   first_process=$!
-  env $settings NODE_ID=b ADDRESS=10.0.0.2:7000 DATA=data/b PORT=8082 node server.mjs &>/tmp/b.log &
+  env $settings QUORATE_ID=b PORT=8082 node server.mjs &>/tmp/b.log &
 }
 
 run_block() {

@@ -12,9 +12,9 @@ boot() {
   mkdir -p "$layers"/{upper,work}
   mount --mkdir -t overlay overlay -o "lowerdir=/,upperdir=$layers/upper,workdir=$layers/work" "$layers/root"
   cat >"$layers/root/etc/visits.env" <<END
-NODES=one=10.0.0.1:7000,two=10.0.0.2:7000,three=10.0.0.3:7000
-NODE_ID=$1
-ADDRESS=$2:7000
+QUORATE_BOOTSTRAP=one=10.0.0.1:7000,two=10.0.0.2:7000,three=10.0.0.3:7000
+QUORATE_ID=$1
+QUORATE_LISTEN=$2:7000
 PORT=8080
 QUORATE_SECRET=$secret
 END

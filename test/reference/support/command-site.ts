@@ -59,6 +59,11 @@ export async function openSite() {
   await Promise.all([fill(node.kv), fill(store.kv)])
   await store.backup(createWriteStream('backup'))
   await (await open('stopped')).node.close()
+  await writeFile(
+    'tcp.mjs',
+    `import { tcp } from '${new URL('../../../src/transport/tcp.js', import.meta.url)}'
+    export default (settings) => tcp({ ...settings, secret: '${secretOf()}' })`,
+  )
   await writeFile('rows.csv', 'id,amount\n1,2\n3,4\n')
   // Detection would choose differently for most properties of this file.
   await writeFile('odd.csv', Buffer.from("a,b\nc|d\n%note\n'\xe9\\'|'|2|extra\n", 'latin1'))

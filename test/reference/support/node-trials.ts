@@ -14,6 +14,7 @@ import {
   fromFiles,
   inspectFolder,
   type Node,
+  open as openConfigured,
   openLocal,
   openNode,
   recoverFromQuorumLoss,
@@ -117,7 +118,7 @@ function openMember(options: Options): Promise<Node> {
 }
 
 const openSamples = (f: Fixture) => ({
-  ...each('requestTimeoutMs attemptTimeoutMs openTimeoutMs', minuteMs),
+  ...each('requestTimeoutMs attemptTimeoutMs openTimeoutMs directoryTimeoutMs', minuteMs),
   ...each('limits tuning locks', {}),
   ...each('taskMemoryBytes recordCacheBytes cacheBytes', 2 ** 20),
   ...each('location temporaryFolder', newPath(f)),
@@ -287,6 +288,19 @@ export const nodeTrials: Trials = {
     samples: openSamples,
     effects: expired,
     run: async (options, f) => useDisk(openLocal, await withBackup(options, f), f),
+  },
+  open: {
+    samples: (f) => ({ ...openSamples(f), env: [{}] }),
+    effects: expired,
+    run: (options, f) =>
+      useDisk(openConfigured as typeof openLocal, { env: { QUORATE_DATA: newPath(f) }, ...options }, f),
+  },
+  shutdown: {
+    samples: () => ({ server: [createServer()], drainMs: [1] }),
+    async run(options, f) {
+      const store = await openLocal({ location: newPath(f) })
+      await Promise.all([store.shutdown(options), options.drainMs > 2 && store.close()])
+    },
   },
   openMemory: {
     samples: openSamples,

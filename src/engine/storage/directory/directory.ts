@@ -172,7 +172,7 @@ export function lockDirectory(location: string, lock: LockFile = lockFile, kind?
         if (unlock === undefined)
           throw new RefusedError(
             'FOLDER_IN_USE',
-            `${realPath} is open in another process or node; close that one first, or use another directory`,
+            `${realPath} is open in another process or node; close that one first, or use another directory, or wait for it with \`directoryTimeoutMs\``,
           )
         if (isSameFile(file, descriptor)) return ownedDirectory(realPath, descriptor, unlock)
       } catch (error) {

@@ -13,6 +13,7 @@ import type { TcpClient, TcpSecurity } from '../transport/tcp/credentials.js'
 export const secretFile = 'QUORATE_SECRET_FILE'
 export const clientsFile = 'QUORATE_CLIENTS_FILE'
 export const certificateFiles = ['QUORATE_TLS_KEY', 'QUORATE_TLS_CERT', 'QUORATE_TLS_CA']
+export const credentialVariables = ['QUORATE_SECRET', secretFile, clientsFile, ...certificateFiles]
 const maxFileBytes = 16 * 1024 * 1024
 
 /** By variable: the content of its file, or the reason why it cannot be read. */

@@ -1,23 +1,18 @@
 /**
- * The settings of `quorate serve`: its flags, their environment variables, and the node options that they stand for.
+ * Converts the flags of `quorate serve`, and the variables that it shares with `open`, to the options of a store.
  *
- * Invariants:
- * 1. A flag overrides its variable, and an error names the one that was used.
- * 2. Nothing unauthenticated listens beyond loopback, unless a flag of its own allows it.
+ * Invariant: nothing unauthenticated listens beyond loopback, unless a setting of its own allows it.
  */
 
 import { existsSync } from 'node:fs'
 import { join } from 'node:path'
 import { pathToFileURL } from 'node:url'
 import { InvalidArgumentError } from '../base/errors.js'
-import type { MemberOptions } from '../node/options.js'
+import type { ClientOptions, MemberOptions } from '../node/options.js'
 import type { BootstrapOptions, ClusterNode } from '../shard/map/cluster-map.js'
 import { checkNodeId } from '../shard/map/map-checks.js'
 import { isLoopback, parseAddress, type TcpOptions } from '../transport/tcp/options.js'
-import { archiveKeysOf } from './archive-key.js'
-import { withFlags } from './flag-names.js'
-import type { CliOptions } from './options.js'
-import { type ServeOption, serveOptions } from './serve-options.js'
+import { defined, type Flags, SettingReader } from './setting-reader.js'
 import { parseTaskHeap } from './task-heap.js'
 
 /** The port of the first initial member that is listed without an address. */
@@ -30,103 +25,20 @@ export interface ServeSettings {
   readonly http: { readonly host: string; readonly port: number } | undefined
 }
 
-export const variableOf = (name: string) => `QUORATE_${name.toUpperCase().replaceAll('-', '_')}`
-
-/** Reads each setting from its flag, or else from its variable. An empty variable counts as unset. */
-class SettingReader {
-  readonly #flags: CliOptions
-  readonly #environment: NodeJS.ProcessEnv
-  #archiveKeys: string | undefined
-
-  constructor(flags: CliOptions, environment: NodeJS.ProcessEnv) {
-    this.#flags = flags
-    this.#environment = environment
-  }
-
-  /** The file is read once, because it may be a pipe. */
-  get archiveKeys(): string | undefined {
-    this.#archiveKeys ??= archiveKeysOf(this.#environment)
-    return this.#archiveKeys
-  }
-
-  /** Reads a setting without which the `dependents` would have no effect. */
-  leading(name: ServeOption, ...dependents: ServeOption[]): string | undefined {
-    const text = this.text(name)
-    const ignored = dependents.find((dependent) => text === undefined && this.text(dependent) !== undefined)
-    if (ignored !== undefined) throw new InvalidArgumentError(`${this.label(ignored)} needs --${name}`)
-    return text
-  }
-
-  isFlag(name: ServeOption): boolean {
-    const flag = this.#flags[name]
-    return flag !== undefined && flag !== this.#environment[variableOf(name)]
-  }
-
-  label(name: ServeOption): string {
-    return this.isFlag(name) ? `--${name}` : variableOf(name)
-  }
-
-  invalid(name: ServeOption, expected: string, value = this.text(name)): InvalidArgumentError {
-    return new InvalidArgumentError(`Expected ${this.label(name)} to be ${expected}, got "${value}"`)
-  }
-
-  text(name: ServeOption): string | undefined {
-    const flag = this.#flags[name]?.trim()
-    if (flag === '') throw new InvalidArgumentError(`Expected a value for --${name}, got an empty string`)
-    return flag ?? (this.#environment[variableOf(name)]?.trim() || undefined)
-  }
-
-  list(name: ServeOption): string[] | undefined {
-    return this.text(name)?.split(/\s*,\s*/)
-  }
-
-  integer(name: ServeOption): number | undefined {
-    const text = this.text(name)
-    if (text !== undefined && !/^[0-9]{1,12}$/.test(text)) throw this.invalid(name, 'an integer')
-    return text === undefined ? undefined : Number(text)
-  }
-
-  boolean(name: ServeOption): boolean {
-    const text = this.text(name) ?? 'false'
-    if (!/^(?:true|false|1|0)$/.test(text)) throw this.invalid(name, 'true or false')
-    return text === 'true' || text === '1'
-  }
-
-  /** Checks an address that the setting contains. A port alone is on 127.0.0.1. */
-  toAddress(name: ServeOption, text: string): string {
-    const address = /^[0-9]+$/.test(text) ? `127.0.0.1:${text}` : text
-    try {
-      parseAddress(address)
-    } catch {
-      throw this.invalid(name, 'an address such as 127.0.0.1:7001, or a port', text)
-    }
-    return address
-  }
-
-  address(name: ServeOption): string | undefined {
-    const text = this.text(name)
-    return text === undefined ? undefined : this.toAddress(name, text)
-  }
+/** The settings of `quorate serve`. Like all functions here, it throws InvalidArgumentError. */
+export function settingsOf(flags: Flags, environment: NodeJS.ProcessEnv, isAuthenticated: boolean): ServeSettings {
+  const read = new SettingReader(flags, environment)
+  const { node, tcp } = memberSettingsOf(read, isAuthenticated)
+  const store = storeSettingsOf(read)
+  // A node that only stores data should not spend its processors on the tasks of built-in jobs.
+  const defaults = Object.keys(store.jobs).length === 0 && { workers: 0 }
+  return { node: { ...defaults, ...node, ...store }, tcp, http: httpOf(read) }
 }
 
-/** `isAuthenticated` says whether the node has a secret or certificates. Throws InvalidArgumentError. */
-export function settingsOf(flags: CliOptions, environment: NodeJS.ProcessEnv, isAuthenticated: boolean): ServeSettings {
-  const read = new SettingReader(flags, environment)
-  const nodes = read.list('bootstrap')?.map((entry, position): ClusterNode => {
-    const [id, address = `${firstPort + position}`] = splitPair(entry)
-    if (id === '' || id.includes(':')) throw read.invalid('bootstrap', 'entries such as a=10.0.0.1:7000', entry)
-    return { id: checkNodeId(id), address: read.toAddress('bootstrap', address) }
-  })
-  const id = read.text('id') ?? (nodes?.length === 1 ? nodes[0]!.id : undefined)
-  if (id === undefined)
-    throw new InvalidArgumentError("Expected --id with this node's id, as in: quorate serve --id a --bootstrap a,b,c")
-  checkNodeId(id)
-  const jobs = jobsOf(read)
-  const node = {
-    id,
-    location: read.text('data') ?? join('data', id),
-    jobs,
-    ...entryOf(read, id, nodes),
+/** The settings that are also options of `open`. `archive` is the destination among those options. */
+export function storeSettingsOf(read: SettingReader, archive?: string) {
+  return {
+    jobs: jobsOf(read),
     limits: defined({
       maxKeyBytes: read.integer('max-key-bytes'),
       maxValueBytes: read.integer('max-value-bytes'),
@@ -140,22 +52,60 @@ export function settingsOf(flags: CliOptions, environment: NodeJS.ProcessEnv, is
       heartbeatIntervalMs: read.integer('heartbeat-interval-ms'),
       cacheBytes: read.integer('cache-bytes'),
     }),
-    rejoinIfCorrupt: read.boolean('rejoin-if-corrupt'),
     ...defined({
-      // A node that only stores data should not spend its processors on the tasks of built-in jobs.
-      workers: read.integer('workers') ?? (Object.keys(jobs).length === 0 ? 0 : undefined),
+      location: read.text('data'),
+      workers: read.integer('workers'),
       taskHeapBytes: parseTaskHeap(read.text('task-heap'), read.label('task-heap')),
       jobStorage: read.list('job-storage') && { allow: read.list('job-storage') },
-      archive: archiveOf(read),
+      archive: archiveOf(read, archive),
       diskReserve: diskReserveOf(read),
       openTimeoutMs: read.integer('open-timeout-ms'),
+      directoryTimeoutMs: read.integer('directory-timeout-ms'),
+    }),
+  }
+}
+
+/** A member's place in its cluster. `isAuthenticated` says whether it has a secret or certificates. */
+export function memberSettingsOf(read: SettingReader, isAuthenticated: boolean): Omit<ServeSettings, 'http'> {
+  const nodes = initialMembersOf(read)
+  const id = read.text('id') ?? (nodes?.length === 1 ? nodes[0]!.id : undefined)
+  if (id === undefined)
+    throw new InvalidArgumentError("Expected --id with this node's id, as in: quorate serve --id a --bootstrap a,b,c")
+  checkNodeId(id)
+  const node = {
+    id,
+    location: join('data', id),
+    ...entryOf(read, id, nodes),
+    rejoinIfCorrupt: read.boolean('rejoin-if-corrupt'),
+    ...defined({
       checkIntervalMs: read.text('check-interval-ms') === 'off' ? Infinity : read.integer('check-interval-ms'),
       zone: read.text('zone'),
       deadAfterMs: read.text('dead-after-ms') === 'off' ? Infinity : read.integer('dead-after-ms'),
     }),
   }
-  const listed = nodes?.find((each) => each.id === id)?.address
-  return { node, tcp: tcpOf(read, listed, isAuthenticated), http: httpOf(read) }
+  return { node, tcp: tcpOf(read, nodes?.find((each) => each.id === id)?.address, isAuthenticated) }
+}
+
+export function clientSettingsOf(read: SettingReader): Pick<ClientOptions, 'role' | 'seeds' | 'clusterId'> {
+  const seeds = seedsOf(read) ?? initialMembersOf(read)?.map(({ address }) => address)
+  if (seeds === undefined) throw new InvalidArgumentError('Expected --seeds with the address of at least one node')
+  return { role: 'client', seeds, clusterId: read.text('cluster-id') }
+}
+
+function initialMembersOf(read: SettingReader): ClusterNode[] | undefined {
+  return read.list('bootstrap')?.map((entry, position) => {
+    const [id, address = read.usesTcp ? `${firstPort + position}` : undefined] = splitPair(entry)
+    if (id === '' || id.includes(':') || address === undefined)
+      throw read.invalid('bootstrap', 'entries such as a=10.0.0.1:7000', entry)
+    return { id: checkNodeId(id), address: read.toAddress('bootstrap', address) }
+  })
+}
+
+function seedsOf(read: SettingReader): string[] | undefined {
+  return read
+    .text('seeds')
+    ?.split(/[\s,]+/)
+    .map((seed) => read.toAddress('seeds', seed))
 }
 
 /** A listed node bootstraps, and any other node joins. All nodes can therefore share one environment. */
@@ -165,10 +115,7 @@ function entryOf(
   nodes: readonly ClusterNode[] | undefined,
 ): Pick<MemberOptions, 'bootstrap' | 'seeds' | 'clusterId'> {
   const clusterId = read.text('cluster-id')
-  const seeds = read
-    .text('seeds')
-    ?.split(/[\s,]+/)
-    .map((seed) => read.toAddress('seeds', seed))
+  const seeds = seedsOf(read)
   if (nodes?.some((node) => node.id === id)) {
     if (read.isFlag('seeds') && clusterId === undefined)
       throw new InvalidArgumentError(
@@ -194,8 +141,8 @@ function entryOf(
   return defined({ clusterId, seeds })
 }
 
-function archiveOf(read: SettingReader): MemberOptions['archive'] {
-  const to = read.leading('archive', 'archive-retention-ms', 'archive-interval-ms')
+function archiveOf(read: SettingReader, given: string | undefined): MemberOptions['archive'] {
+  const to = read.text('archive') ?? given ?? read.leading('archive', 'archive-retention-ms', 'archive-interval-ms')
   if (to === undefined) return undefined
   const retentionMs = read.text('archive-retention-ms') === 'forever' ? Infinity : read.integer('archive-retention-ms')
   return {
@@ -204,7 +151,7 @@ function archiveOf(read: SettingReader): MemberOptions['archive'] {
   }
 }
 
-function restoreFromOf(read: SettingReader): BootstrapOptions['restoreFrom'] {
+export function restoreFromOf(read: SettingReader): BootstrapOptions['restoreFrom'] {
   const from = read.leading('restore', 'restore-at', 'restore-cluster')
   if (from === undefined) return undefined
   const rest = defined({
@@ -217,10 +164,13 @@ function restoreFromOf(read: SettingReader): BootstrapOptions['restoreFrom'] {
 
 function tcpOf(read: SettingReader, listed: string | undefined, isAuthenticated: boolean): TcpOptions {
   const listen = read.address('listen') ?? listed
+  // A transport that the program has created knows its address.
+  if (read.transport !== undefined && 'send' in read.transport) return {}
   if (listen === undefined)
     throw new InvalidArgumentError(
       'Expected --listen with the address of this node, or --bootstrap with a list that has it',
     )
+  if (!read.usesTcp) return { listen, advertise: read.address('advertise') }
   const insecureAllowRemote = read.boolean('insecure-allow-remote')
   const insecureAllowPlain = read.boolean('insecure-allow-plain')
   const { host } = parseAddress(listen)
@@ -234,7 +184,7 @@ function tcpOf(read: SettingReader, listed: string | undefined, isAuthenticated:
   return { listen, advertise, insecureAllowRemote, insecureAllowPlain }
 }
 
-function httpOf(read: SettingReader): ServeSettings['http'] {
+export function httpOf(read: SettingReader): ServeSettings['http'] {
   const address = read.address('http')
   const allowsRemote = read.boolean('http-allow-remote')
   if (address === undefined) return undefined
@@ -272,27 +222,4 @@ function jobsOf(read: SettingReader): Record<string, URL> {
 function splitPair(entry: string): [name: string, value?: string] {
   const at = entry.indexOf('=')
   return at < 0 ? [entry] : [entry.slice(0, at), entry.slice(at + 1)]
-}
-
-function defined<Values extends object>(values: Values): { [Name in keyof Values]?: NonNullable<Values[Name]> } {
-  return Object.fromEntries(Object.entries(values).filter(([, value]) => value !== undefined)) as object
-}
-
-/** The options inside `archive` and `restoreFrom`, as their flags name them. */
-const flattenedNames: Readonly<Record<string, string>> = {
-  at: 'restoreAt',
-  cluster: 'restoreCluster',
-  retentionMs: 'archiveRetentionMs',
-  intervalMs: 'archiveIntervalMs',
-}
-
-/** Replaces the names of options in a message of the library with those of the flags. */
-export function withFlagNames(message: string): string {
-  const named = message
-    .replaceAll('`secret`', 'QUORATE_SECRET')
-    .replaceAll('`clients`', 'QUORATE_CLIENTS_FILE')
-    .replaceAll('`tls`', 'QUORATE_TLS_*')
-    .replace(/`(at|cluster|retentionMs|intervalMs)(?=[`:])/g, (_, name: string) => `\`${flattenedNames[name]}`)
-    .replace(/`?\b((?:electionTimeout|heartbeatInterval)Ms)\b`?/g, '`$1`')
-  return withFlags(named, serveOptions)
 }

@@ -1,8 +1,10 @@
-/** The flags of `quorate serve`, with their help texts. serve-settings.ts reads them. */
+/** The flags of `quorate serve`, which are also the variables of `open`, with their help texts. */
 import { defaultLimits } from '../kv/limits.js'
 import { taskHeapHelp } from './task-heap.js'
 
 const limit = (what: string, defaultValue: number) => `${what}, the same on all nodes; default: ${defaultValue}`
+
+export const transportHelp = 'the module of your own transport; default: QUORATE_TRANSPORT, or else TCP'
 
 export const serveOptions = {
   id: "this node's id; default: the only node in --bootstrap",
@@ -12,6 +14,7 @@ export const serveOptions = {
   data: 'the data directory; default: ./data/ID',
   listen: 'the address, or port on 127.0.0.1, for other nodes and clients; default: the address in --bootstrap',
   advertise: 'the address at which other nodes reach this one, if it differs from --listen',
+  transport: transportHelp,
   http: 'the address, or port on 127.0.0.1, of the status page, /metrics, /live and /ready; default: none',
   archive: 'a directory or s3://BUCKET/PREFIX for continuous backup; QUORATE_ARCHIVE_KEY encrypts it',
   'archive-retention-ms': 'how far back a restore can go, or "forever"; default: 7 days',
@@ -40,6 +43,7 @@ export const serveOptions = {
   'job-storage': 'the places that MapReduce jobs may read and write, as s3://BUCKET/DIRECTORY,…; default: none',
   'task-heap': taskHeapHelp,
   'open-timeout-ms': 'how long to wait for a seed; default: 10000',
+  'directory-timeout-ms': 'how long to wait for a data directory that is in use; default: 0',
   'check-interval-ms': 'the pause between background checks of the replicas, or "off"; default: 24 hours',
   zone: "this node's availability zone or rack; each group's replicas are spread over the zones",
   'dead-after-ms': 'how long a member may be silent before others take its replicas, or "off"; default: 15 minutes',
@@ -57,3 +61,5 @@ export const serveFlags: readonly ServeOption[] = [
   'insecure-allow-plain',
   'http-allow-remote',
 ]
+
+export const variableOf = (name: string) => `QUORATE_${name.toUpperCase().replaceAll('-', '_')}`

@@ -1,5 +1,5 @@
 /**
- * CredentialReloader creates the transport of a command, and gives it new credentials when their files change. It polls
+ * CredentialReloader creates a TCP transport, and gives it new credentials when their files change. It polls
  * the content, because change notifications miss replaced symbolic links and network file systems.
  *
  * Invariants:

@@ -1,0 +1,86 @@
+/**
+ * Implements `open`: it lays the environment's settings over the program's options, and opens the store of its role.
+ *
+ * Invariant: an error names variables, and not the flags or the options that they stand for.
+ */
+import { join } from 'node:path'
+import { InvalidArgumentError, QuorateError } from '../base/errors.js'
+import { optionTable } from '../base/options/options.js'
+import { findMissingJobs, localTuning } from '../node/check-values.js'
+import { type LocalStore, openLocal } from '../node/local.js'
+import type { Node } from '../node/node.js'
+import { ConfiguredTransport } from './configured-transport.js'
+import { roleOf, type StoreRole } from './roles.js'
+import { defined, SettingReader } from './setting-reader.js'
+import { serveOptions, variableOf } from './setting-table.js'
+import { clientSettingsOf, httpOf, memberSettingsOf, restoreFromOf, storeSettingsOf } from './settings.js'
+import { withStatusServer } from './status-server.js'
+import type { OpenOptions } from './types.js'
+
+type StoreOptions = Omit<OpenOptions, 'transport' | 'env'>
+
+export async function openConfigured(
+  { transport, ...given }: Omit<OpenOptions, 'env'>,
+  environment: NodeJS.ProcessEnv,
+): Promise<Node | LocalStore> {
+  try {
+    const role = roleOf(environment)
+    const read = new SettingReader({}, environment, transport)
+    const options = merged(given, read)
+    const [missing] = role === 'client' ? [] : findMissingJobs(options)
+    if (missing !== undefined) throw new InvalidArgumentError(missing, 'INVALID_JOB')
+    return (await withStatusServer(httpOf(read), options, () => openAs(role, read, options))).store
+  } catch (error) {
+    if (error instanceof QuorateError) {
+      // An uncaught error is printed by its stack.
+      error.stack = withVariableNames(`${error.stack}`)
+      error.message = withVariableNames(error.message)
+    }
+    throw error
+  }
+}
+
+/** Nested options are merged too, so that `QUORATE_ARCHIVE` keeps the program's credentials, for example. */
+function merged(given: StoreOptions, read: SettingReader): StoreOptions {
+  const settings: StoreOptions = storeSettingsOf(read, given.archive?.to)
+  const nested = (['jobs', 'limits', 'tuning', 'archive', 'jobStorage'] as const)
+    .filter((name) => given[name] !== undefined)
+    .map((name) => [name, { ...given[name], ...settings[name] }])
+  return { ...defined(given), ...settings, ...Object.fromEntries(nested) }
+}
+
+async function openAs(role: StoreRole, read: SettingReader, options: StoreOptions): Promise<Node | LocalStore> {
+  const { logger, location = join('data', 'local'), tuning = {} } = options
+  if (role === 'local')
+    return openLocal({
+      ...only(options, Object.keys(optionTable.local)),
+      location,
+      tuning: only(tuning, localTuning),
+      shards: read.integer('shards'),
+      restoreFrom: restoreFromOf(read),
+    })
+  const transport = await ConfiguredTransport.load(read, {
+    role,
+    info: (line) => logger?.info(`quorate: ${line}`),
+    warn: (line) => (logger ? logger.warn(`quorate: ${line}`) : process.emitWarning(`quorate: ${line}`)),
+  })
+  if (role === 'client')
+    return transport.openNode({ ...only(options, Object.keys(optionTable.client)), ...clientSettingsOf(read) })
+  const { node, tcp } = memberSettingsOf(read, transport.isAuthenticated)
+  return transport.openNode({ ...node, ...defined(options) }, tcp)
+}
+
+function only<Options extends object>(options: Options, names: readonly string[]): Options {
+  return Object.fromEntries(Object.entries(options).filter(([name]) => names.includes(name))) as Options
+}
+
+function withVariableNames(text: string): string {
+  const rename = (found: string, flag?: string, option = '') => {
+    const name = flag ?? option.replace(/[A-Z]/g, (letter) => `-${letter.toLowerCase()}`)
+    return Object.hasOwn(serveOptions, name) && !(option in optionTable.open) ? variableOf(name) : found
+  }
+  return text
+    .replace(/, as in:? (?:quorate serve )?--.*/, '')
+    .replace(/"[^"\n]*"|(?<= )--([a-z-]+)|`(\w+)(?:: true|\.nodes)?`/g, rename)
+    .replace(/\b(?:(p)|P)ass (?=QUORATE_)/g, (_, isLowerCase) => (isLowerCase ? 'set ' : 'Set '))
+}

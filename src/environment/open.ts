@@ -1,0 +1,34 @@
+/** `open` and its types. The code that reads the environment (open-configured.ts) is loaded on demand. */
+import { detached } from '../base/detached.js'
+import { onDemand } from '../base/on-demand.js'
+import { noOptions, optionTable, takeOptions } from '../base/options/options.js'
+import { checkSurplus } from '../base/surplus-arguments.js'
+import { absolute, withAbsoluteArchive } from '../node/absolute-paths.js'
+import type { OpenOptions, Quorate } from './types.js'
+
+const load = onDemand(() => import('./open-configured.js'))
+
+/**
+ * Opens what the environment describes, so that the same code runs on a laptop and in a cluster. It reads the variables
+ * of `quorate serve`, which take priority over the options.
+ *
+ * | variables | result |
+ * |---|---|
+ * | none | a local store; with `NODE_ENV=production`, only if `QUORATE_ROLE` is `local` |
+ * | `QUORATE_ID`, with `QUORATE_BOOTSTRAP` or `QUORATE_LISTEN` | a member of a cluster |
+ * | `QUORATE_SEEDS` alone | a client of a cluster |
+ *
+ * @throws InvalidArgumentError if the configuration is incomplete, a variable is invalid or misspelled, or the module
+ * of a job does not exist. Otherwise it rejects as `openLocal` or `openNode` does.
+ * @example
+ * await using store = await open({ location: './data' })
+ * await store.kv.put('greeting', 'hello')
+ */
+export async function open(rawOptions: OpenOptions = noOptions): Promise<Quorate> {
+  checkSurplus('open', 1, arguments)
+  const { env = process.env, location, ...options } = withAbsoluteArchive(takeOptions(optionTable.open, rawOptions))
+  const resolved = { ...options, location: absolute(location) }
+  const variables = Object.entries(env).flatMap(([name, value]) => (value == null ? [] : [[name, String(value)]]))
+  const { openConfigured } = await load()
+  return detached(() => openConfigured(resolved, Object.fromEntries(variables)))
+}

@@ -1,0 +1,102 @@
+/**
+ * SettingReader parses single settings of `quorate serve` and `open`.
+ *
+ * Invariant: a flag overrides its variable, and an error names the one that was used.
+ */
+import { InvalidArgumentError } from '../base/errors.js'
+import { parseAddress } from '../transport/tcp/options.js'
+import { archiveKeysOf } from './archive-key.js'
+import { type ServeOption, variableOf } from './setting-table.js'
+import type { OpenOptions } from './types.js'
+
+export type Flags = Readonly<Record<string, string | undefined>>
+
+/** Reads each setting from its flag, or else from its variable. An empty variable counts as unset. */
+export class SettingReader {
+  readonly #flags: Flags
+  readonly environment: NodeJS.ProcessEnv
+  /** The option of `open`. It overrides the variable, which may be meant for the commands. */
+  readonly transport: OpenOptions['transport']
+  #archiveKeys: string | undefined
+
+  constructor(flags: Flags, environment: NodeJS.ProcessEnv, transport?: OpenOptions['transport']) {
+    this.transport = transport
+    this.#flags = flags
+    this.environment = environment
+  }
+
+  get usesTcp(): boolean {
+    return (this.transport ?? this.text('transport')) === undefined
+  }
+
+  /** The file is read once, because it may be a pipe. */
+  get archiveKeys(): string | undefined {
+    this.#archiveKeys ??= archiveKeysOf(this.environment)
+    return this.#archiveKeys
+  }
+
+  /** Reads a setting without which the `dependents` would have no effect. */
+  leading(name: ServeOption, ...dependents: ServeOption[]): string | undefined {
+    const text = this.text(name)
+    const ignored = dependents.find((dependent) => text === undefined && this.text(dependent) !== undefined)
+    if (ignored !== undefined) throw new InvalidArgumentError(`${this.label(ignored)} needs --${name}`)
+    return text
+  }
+
+  isFlag(name: ServeOption): boolean {
+    const flag = this.#flags[name]
+    return flag !== undefined && flag !== this.environment[variableOf(name)]
+  }
+
+  label(name: ServeOption): string {
+    return this.isFlag(name) ? `--${name}` : variableOf(name)
+  }
+
+  invalid(name: ServeOption, expected: string, value = this.text(name)): InvalidArgumentError {
+    return new InvalidArgumentError(`Expected ${this.label(name)} to be ${expected}, got "${value}"`)
+  }
+
+  text(name: ServeOption): string | undefined {
+    const flag = this.#flags[name]?.trim()
+    if (flag === '') throw new InvalidArgumentError(`Expected a value for --${name}, got an empty string`)
+    return flag ?? (this.environment[variableOf(name)]?.trim() || undefined)
+  }
+
+  list(name: ServeOption): string[] | undefined {
+    return this.text(name)?.split(/\s*,\s*/)
+  }
+
+  integer(name: ServeOption): number | undefined {
+    const text = this.text(name)
+    if (text !== undefined && !/^[0-9]{1,12}$/.test(text)) throw this.invalid(name, 'an integer')
+    return text === undefined ? undefined : Number(text)
+  }
+
+  boolean(name: ServeOption): boolean {
+    const text = this.text(name) ?? 'false'
+    if (!/^(?:true|false|1|0)$/.test(text)) throw this.invalid(name, 'true or false')
+    return text === 'true' || text === '1'
+  }
+
+  /** Checks an address that the setting contains. A port alone is on 127.0.0.1. */
+  toAddress(name: ServeOption, text: string): string {
+    // Only a transport knows the form of its addresses.
+    if (name !== 'http' && !this.usesTcp) return text
+    const address = /^[0-9]+$/.test(text) ? `127.0.0.1:${text}` : text
+    try {
+      parseAddress(address)
+    } catch {
+      throw this.invalid(name, 'an address such as 127.0.0.1:7001, or a port', text)
+    }
+    return address
+  }
+
+  address(name: ServeOption): string | undefined {
+    const text = this.text(name)
+    return text === undefined ? undefined : this.toAddress(name, text)
+  }
+}
+
+export function defined<Values extends object>(values: Values): { [Name in keyof Values]?: NonNullable<Values[Name]> } {
+  return Object.fromEntries(Object.entries(values).filter(([, value]) => value !== undefined)) as object
+}

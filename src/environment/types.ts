@@ -1,0 +1,42 @@
+/** The options and the result of `open`. */
+import type { Node } from '../node/node.js'
+import type { DataOptions, MemberOptions } from '../node/options.js'
+import type { TransportFactory } from '../transport/module.js'
+import type { Address, Transport } from '../transport/transport.js'
+
+/** What `open` and the commands pass to the function that creates a transport. A client gets neither address. */
+export interface TransportSettings {
+  /** `QUORATE_LISTEN`, or else the member's address in `QUORATE_BOOTSTRAP`. */
+  readonly listen?: Address
+  /** `QUORATE_ADVERTISE`. */
+  readonly advertise?: Address
+}
+
+/** Options of `open`. Each takes effect where it applies: a client has no directory, and a local store no transport. */
+export interface OpenOptions
+  extends Omit<DataOptions, 'openDatabase'>,
+    Pick<
+      MemberOptions,
+      'requestTimeoutMs' | 'attemptTimeoutMs' | 'openTimeoutMs' | 'limits' | 'tuning' | 'locks' | 'logger' | 'thread'
+    > {
+  /** The data directory, unless `QUORATE_DATA` is set. Default: `./data/ID` for a member, and else `./data/local`. */
+  readonly location?: string | undefined
+  /**
+   * A transport, a function that creates one, or the URL of a module with such a function as its default export. Only a
+   * module can run on the engine's thread. Default: the module in `QUORATE_TRANSPORT`, or else `tcp()`.
+   */
+  readonly transport?: Transport | TransportFactory<TransportSettings> | URL | undefined
+  /** The variables to read. Default: `process.env`. */
+  readonly env?: Readonly<Record<string, string | undefined>> | undefined
+}
+
+/**
+ * What `open` returns: the part that a `Node` and a `LocalStore` have in common. For administration, narrow it with
+ * `instanceof Node`.
+ */
+export interface Quorate
+  extends AsyncDisposable,
+    Pick<Node, 'kv' | 'locks' | 'lock' | 'mapReduce' | 'job' | 'jobs' | 'ready' | 'shutdown' | 'close'> {
+  /** Adds a listener for the failure of the store, or of one replica of a member. */
+  on(event: 'failure', listener: (cause: unknown) => void): unknown
+}

@@ -1,0 +1,125 @@
+/**
+ * Shutdown lets the application's work finish before a node or a local store closes.
+ *
+ * Invariants:
+ * 1. Locks are granted until the work that was running at the start has ended, because that work may need them. Nothing
+ *    tells its calls from those of others.
+ * 2. No step waits beyond the deadline, and the store is closed whatever happens.
+ */
+import type { Server, ServerResponse } from 'node:http'
+import { ClosedError } from '../base/errors.js'
+import { checkTimeout, optionTable, takeOptions } from '../base/options/options.js'
+import { type Runtime, runtimeOf } from '../base/runtime.js'
+import { closingSignals, linkSignals, unlessAborted } from '../base/signals.js'
+import { type StoreWork, workOf } from '../base/store-work.js'
+import { pause } from '../base/waiting.js'
+import type { Locks } from '../lock/index.js'
+import type { KvClient } from '../shard/client/kv-client.js'
+
+/** Options of `shutdown`. */
+export interface ShutdownOptions {
+  /** How long running work may take to finish, in milliseconds, from the end of `drainMs`. Default: 20,000. */
+  readonly timeoutMs?: number | undefined
+  /** Ends the wait early, as the timeout does. */
+  readonly signal?: AbortSignal | undefined
+  /** The application's `node:http` or `node:https` server. It is closed, and its requests may finish. Default: none. */
+  readonly server?: Server | undefined
+  /**
+   * How long to keep serving while the readiness probe fails, in milliseconds, so that load balancers send new requests
+   * elsewhere first. Default: 0.
+   */
+  readonly drainMs?: number | undefined
+}
+
+/** The result of `shutdown`. */
+export interface ShutdownResult {
+  /** Whether all requests, queue jobs and functions of locks ended in time. */
+  readonly finished: boolean
+}
+
+const defaultTimeoutMs = 20_000
+const pollMs = 10
+/** A loop of calls never leaves the client idle, so calls outside any known work get only this long. */
+const pendingCallsMs = 2000
+/** How long `close` waits for the functions of locks to respond to their signal. */
+const abortGraceMs = 250
+
+export class Shutdown {
+  readonly #client: KvClient
+  readonly #close: () => Promise<void>
+  #running: Promise<ShutdownResult> | undefined
+
+  constructor(client: KvClient, close: () => Promise<void>) {
+    this.#client = client
+    this.#close = close
+  }
+
+  throwIfStarted(): void {
+    if (this.#running !== undefined) throw shuttingDown()
+  }
+
+  /** Later calls share the first one's result. */
+  run(rawOptions: ShutdownOptions): Promise<ShutdownResult> {
+    const options = takeOptions(optionTable.shutdown, rawOptions)
+    for (const name of ['timeoutMs', 'drainMs'] as const) checkTimeout(name, options[name] ?? 0)
+    this.#running ??= this.#finishWork(options).finally(this.#close)
+    return this.#running
+  }
+
+  async #finishWork(options: ShutdownOptions): Promise<ShutdownResult> {
+    const { server, drainMs = 0, timeoutMs = defaultTimeoutMs } = options
+    const client = this.#client
+    const [runtime, work] = [runtimeOf(client), workOf(client)]
+    const timeout = { runtime, timeoutMs: drainMs + timeoutMs, reason: shuttingDown }
+    const { signal, release } = linkSignals([options.signal, closingSignals.get(client)], timeout)
+    work.isShuttingDown = true
+    const jobs = Promise.all([...work.workers].map((worker) => worker.close({ signal })))
+    if (server !== undefined) endKeepAlive(server)
+    if (drainMs > 0) await pause(runtime, drainMs, signal).catch(() => {})
+    const requests = server && new Promise((resolve) => server.close(resolve))
+    const started = [...work.functions]
+    await waitFor(work, runtime, () => signal.aborted || !started.some(({ isRunning }) => isRunning))
+    await jobs
+    if (requests !== undefined) {
+      // A response that streams a watch ends only with it.
+      client.endWatches()
+      await unlessAborted(requests, signal).catch(() => server?.closeAllConnections?.())
+    }
+    work.granting.abort(shuttingDown())
+    await waitFor(work, runtime, () => signal.aborted || work.functions.size === 0)
+    const finished = !signal.aborted
+    client.endWatches()
+    const untilMs = runtime.nowMs() + pendingCallsMs
+    // The first pause lets the callers of the finished work make their next call.
+    do await pause(runtime, pollMs, signal).catch(() => {})
+    while (client.isBusy && !signal.aborted && runtime.nowMs() < untilMs)
+    client.endWatches()
+    release()
+    return { finished }
+  }
+}
+
+const shuttingDown = () => new ClosedError('The store is shutting down')
+
+/** Clients would otherwise keep sending requests over their open connections. */
+function endKeepAlive(server: Server): void {
+  server.keepAliveTimeout = 1000
+  server.prependListener('request', (_request, response: ServerResponse) => {
+    response.shouldKeepAlive = false
+  })
+}
+
+async function waitFor(work: StoreWork, runtime: Runtime, isDone: () => boolean): Promise<void> {
+  while (!isDone()) await work.changes.wait(runtime, pollMs)
+}
+
+/** Closes the locks of a store. A function that stops at its signal can still release its lock. */
+export async function closeLocks(locks: Locks, client: KvClient): Promise<void> {
+  const [runtime, work] = [runtimeOf(client), workOf(client)]
+  const untilMs = runtime.nowMs() + abortGraceMs
+  await locks.close()
+  if (work.functions.size > 0)
+    await waitFor(work, runtime, () => work.functions.size === 0 || runtime.nowMs() >= untilMs)
+  // This waits for the releases of those functions.
+  if (runtime.nowMs() < untilMs + abortGraceMs) await locks.close({ timeoutMs: abortGraceMs })
+}
