@@ -116,10 +116,10 @@ async function waitFor(work: StoreWork, runtime: Runtime, isDone: () => boolean)
 /** Closes the locks of a store. A function that stops at its signal can still release its lock. */
 export async function closeLocks(locks: Locks, client: KvClient): Promise<void> {
   const [runtime, work] = [runtimeOf(client), workOf(client)]
-  const untilMs = runtime.nowMs() + abortGraceMs
-  await locks.close()
-  if (work.functions.size > 0)
+  if (work.functions.size > 0) {
+    const untilMs = runtime.nowMs() + abortGraceMs
+    await locks.close({ timeoutMs: 0 })
     await waitFor(work, runtime, () => work.functions.size === 0 || runtime.nowMs() >= untilMs)
-  // This waits for the releases of those functions.
-  if (runtime.nowMs() < untilMs + abortGraceMs) await locks.close({ timeoutMs: abortGraceMs })
+  }
+  await locks.close()
 }
