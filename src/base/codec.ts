@@ -94,6 +94,10 @@ export class Writer {
     return this.bytes(utf8Encoder.encode(text))
   }
 
+  patchU8(offset: number, value: number): void {
+    this.#buffer[offset] = value
+  }
+
   /** Overwrites four bytes that were written earlier, for a length or checksum that is known only at the end. */
   patchU32(offset: number, value: number): this {
     this.#buffer.writeUInt32BE(value, offset)

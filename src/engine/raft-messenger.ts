@@ -24,7 +24,7 @@ import type { Address } from '../transport/transport.js'
 import { LargeAppends } from './large-appends.js'
 import { Liveness } from './liveness.js'
 import type { NodeAddresses } from './node-addresses.js'
-import { type BundleStamps, decodeExchange, encodeExchange, type StampExchange } from './old-copies/stamps.js'
+import { type BundleStamps, readExchange, type StampExchange, writeExchange } from './old-copies/stamps.js'
 import type { Replica } from './replica.js'
 
 export interface RaftMessengerOptions {
@@ -97,7 +97,7 @@ export class RaftMessenger {
       // Releases up to 0.3.0 send no stamps, and those for another node are not examined.
       if (reader.skipIfNext(this.#ownHead)) {
         addressee = this.#ownAddressee
-        if (this.#admit(nodeId, decodeExchange(reader.bytes()))) continue
+        if (this.#admit(nodeId, readExchange(reader))) continue
         return
       }
       const group = reader.varint()
@@ -326,5 +326,5 @@ function stampedHeadOf(addressee: number): Uint8Array {
 
 function writeAddressee(bundle: Writer, addressee: number, exchange: StampExchange | undefined): void {
   if (exchange === undefined) bundle.raw(encodeAddressee(addressee, []))
-  else bundle.raw(stampedHeadOf(addressee)).bytes(encodeExchange(exchange))
+  else writeExchange(bundle.raw(stampedHeadOf(addressee)), exchange)
 }

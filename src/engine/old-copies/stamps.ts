@@ -4,7 +4,9 @@
  *
  * Invariant: a lineage never lacks a stamp that it has issued, however many runs follow.
  */
-import { Reader, Writer } from '../../base/codec.js'
+
+import type { Reader, Writer } from '../../base/codec.js'
+import { CorruptionError } from '../../base/errors.js'
 import type { NodeId } from '../../base/node-id.js'
 
 export interface Stamp {
@@ -85,24 +87,25 @@ export function readStamp(reader: Reader): Stamp {
   return { directoryId: reader.varint(), generation: reader.varint(), run: reader.u32(), position: reader.varint() }
 }
 
-const exchangeWriter = new Writer(128)
-
-/** The result is valid until the next call. */
-export function encodeExchange({ own, remembered, comparedPosition, wantsReply }: StampExchange): Uint8Array {
-  const writer = exchangeWriter
-  writer.reset()
+/** Writes an exchange after its length, which is below 128, and so a varint of one byte. */
+export function writeExchange(writer: Writer, { own, remembered, comparedPosition, wantsReply }: StampExchange): void {
+  const start = writer.u8(0).length
   writeStamp(writer, own)
   writeStamp(writer, remembered)
-  return writer.varint(comparedPosition).u8(Number(wantsReply)).view()
+  writer.varint(comparedPosition).u8(Number(wantsReply))
+  writer.patchU8(start - 1, writer.length - start)
 }
 
-/** Ignores further bytes, which a later release may add. */
-export function decodeExchange(bytes: Uint8Array): StampExchange {
-  const reader = new Reader(bytes)
-  return {
+/** Skips further bytes, which a later release may add. */
+export function readExchange(reader: Reader): StampExchange {
+  const end = reader.varint() + reader.position
+  const exchange = {
     own: readStamp(reader),
     remembered: readStamp(reader),
     comparedPosition: reader.varint(),
     wantsReply: reader.u8() === 1,
   }
+  if (reader.position > end) throw new CorruptionError('The stamps of a bundle are truncated')
+  if (reader.position < end) reader.raw(end - reader.position)
+  return exchange
 }
