@@ -29,6 +29,8 @@ export class StoreWork {
   readonly changes = new Waiters()
   /** Aborts when no more locks are granted. */
   readonly granting = sharedController()
+  /** Aborts when loops over changes should end. */
+  readonly watching = sharedController()
   isShuttingDown = false
 }
 

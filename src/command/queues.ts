@@ -52,7 +52,7 @@ export const failed: Command = {
 
 export const retry: Command = {
   usage: '<queue> <id>… --seeds <address>,…',
-  summary: 'Moves dead-lettered jobs back into their queue, with all their attempts.',
+  summary: 'Moves dead-lettered jobs back into their queue, and resets their attempts.',
   options: { ...storeOptions, all: 'instead of ids: retry every dead-lettered job of the queue' },
   flags: ['all'],
   arguments: 1,
@@ -73,6 +73,7 @@ export const retry: Command = {
         else if (!isAll) warn('retry', `The queue "${name}" has no dead-lettered job "${id}"`)
       }
     })
+    if (isAll && count === 0) warn('retry', `No queue named "${name}" has dead-lettered jobs: see quorate queues`)
     await print(`${countOf(count, 'job')} retried`)
     return count < named.length ? 1 : 0
   },

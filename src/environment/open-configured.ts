@@ -3,7 +3,6 @@
  *
  * Invariant: an error names variables, and not the flags or the options that they stand for.
  */
-import { join } from 'node:path'
 import { InvalidArgumentError, QuorateError } from '../base/errors.js'
 import { optionTable } from '../base/options/options.js'
 import { findMissingJobs, localTuning } from '../node/check-values.js'
@@ -26,6 +25,9 @@ export async function openConfigured(
   try {
     const role = roleOf(environment)
     const read = new SettingReader({}, environment, transport)
+    if (/^(?:true|false)$/i.test(`${read.text('bootstrap')}`))
+      throw read.invalid('bootstrap', 'a list of the initial members, such as a=10.0.0.1:7000')
+    if (read.usesTcp && read.text('seeds')?.includes('=')) throw read.invalid('seeds', 'addresses without ids')
     const options = merged(given, read)
     const [missing] = role === 'client' ? [] : findMissingJobs(options)
     if (missing !== undefined) throw new InvalidArgumentError(missing, 'INVALID_JOB')
@@ -50,7 +52,7 @@ function merged(given: StoreOptions, read: SettingReader): StoreOptions {
 }
 
 async function openAs(role: StoreRole, read: SettingReader, options: StoreOptions): Promise<Node | LocalStore> {
-  const { logger, location = join('data', 'local'), tuning = {} } = options
+  const { logger, location = 'data', tuning = {} } = options
   if (role === 'local')
     return openLocal({
       ...only(options, Object.keys(optionTable.local)),
@@ -77,7 +79,8 @@ function only<Options extends object>(options: Options, names: readonly string[]
 function withVariableNames(text: string): string {
   const rename = (found: string, flag?: string, option = '') => {
     const name = flag ?? option.replace(/[A-Z]/g, (letter) => `-${letter.toLowerCase()}`)
-    return Object.hasOwn(serveOptions, name) && !(option in optionTable.open) ? variableOf(name) : found
+    const hasNoOption = flag !== undefined || (option in optionTable.member && !(option in optionTable.open))
+    return Object.hasOwn(serveOptions, name) && hasNoOption ? variableOf(name) : found
   }
   return text
     .replace(/, as in:? (?:quorate serve )?--.*/, '')

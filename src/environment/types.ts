@@ -19,7 +19,7 @@ export interface OpenOptions
       MemberOptions,
       'requestTimeoutMs' | 'attemptTimeoutMs' | 'openTimeoutMs' | 'limits' | 'tuning' | 'locks' | 'logger' | 'thread'
     > {
-  /** The data directory, unless `QUORATE_DATA` is set. Default: `./data/ID` for a member, and else `./data/local`. */
+  /** The data directory, unless `QUORATE_DATA` is set. Default: `./data/ID` for a member, and else `./data`. */
   readonly location?: string | undefined
   /**
    * A transport, a function that creates one, or the URL of a module with such a function as its default export. Only a

@@ -16,6 +16,7 @@ import { callback, list, record, string } from '../base/options/option-kinds.js'
 import { checkArgument, checkOptions, checkSelectors, noOptions, optionTable } from '../base/options/options.js'
 import { publicMethods } from '../base/public-calls.js'
 import { runtimeOf } from '../base/runtime.js'
+import { workOf } from '../base/store-work.js'
 import { stepOptions, withCopiedFence } from './calls/kv-conveniences.js'
 import { checkRangeOptions } from './calls/ranges.js'
 import type { ExtendedKV } from './extended-kv.js'
@@ -634,6 +635,7 @@ export class View<Value, Key = string, Indexes = unknown, Input = Value> {
     const range = this.#followedRange(options)
     const source: FollowSource<Value, Key> = {
       runtime: runtimeOf(this.#kv),
+      shutdown: workOf(this.#kv).watching.signal,
       format: this.#format,
       onUnreadable,
       snapshot: (signal) => this.#kv.snapshot({ ...range, withCursor: true, signal }),

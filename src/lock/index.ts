@@ -25,4 +25,5 @@ export type {
   NamedLock,
   ReleaseResult,
   RunOptions,
+  RunScope,
 } from './types.js'

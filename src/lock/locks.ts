@@ -38,12 +38,12 @@ import type {
   LockGroup,
   LockHandle,
   LockInspection,
-  LockScope,
   Locks,
   LocksEvents,
   NamedLock,
   ReleaseResult,
   RunOptions,
+  RunScope,
 } from './types.js'
 
 const defaultTryTimeoutMs = 10_000
@@ -371,7 +371,7 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
   ): AsyncGenerator<LockInspection, void, void> {
     const { signal } = checkOptions(optionTable.watchLock, rawOptions)
     checkName(name)
-    const shutdown = this.#work.granting.signal
+    const shutdown = this.#work.watching.signal
     const stop = linkSignals([signal, left, this.#closed.signal, shutdown])
     try {
       yield* watchLock(this.#context, name, stop.signal)
@@ -421,7 +421,7 @@ function checkTimeout(timeoutMs: number | undefined): void {
  * Builds the argument of a `run` callback. Callers may spread it into options, so two properties are not enumerable:
  * `guard` throws for a lock without a tag, and `token` is no option.
  */
-function scopeOf(handle: LockHandle): LockScope {
+function scopeOf(handle: LockHandle): RunScope {
   const scope = {
     fence: handle.token,
     get signal() {
@@ -432,7 +432,7 @@ function scopeOf(handle: LockHandle): LockScope {
   return Object.defineProperties(scope, {
     token: { value: handle.token },
     guard: { get: () => handle.guard() },
-  }) as LockScope
+  }) as RunScope
 }
 
 /** HeldGroup combines several locks into one handle, which is held for as long as all of them are. */

@@ -120,9 +120,13 @@ export interface LockGroup extends AsyncDisposable {
 }
 
 /** The argument of a `run` callback. */
-export interface LockScope {
+export interface RunScope extends LockScope {
   /** The fencing token (`handle.token`), for resources outside the store. For writes to the store, use `guard`. */
   readonly token: bigint
+}
+
+/** A `RunScope` without `token`, for programs that construct one. */
+export interface LockScope {
   /** @deprecated Another name for `token`. It is not what the option `fence` takes, which is `guard`. */
   readonly fence: bigint
   /**
@@ -159,7 +163,7 @@ export interface NamedLock {
    *   await writeFile(`report-${token}.txt`, 'All is well', { signal })
    * })
    */
-  run<T>(callback: (scope: LockScope) => Promise<T> | T, options?: RunOptions): Promise<T>
+  run<T>(callback: (scope: RunScope) => Promise<T> | T, options?: RunOptions): Promise<T>
   /** Resolves to the current holders and waiters. */
   inspect(options?: WaitOptions): Promise<LockInspection>
 }

@@ -6,15 +6,17 @@
  *    tells its calls from those of others.
  * 2. No step waits beyond the deadline, and the store is closed whatever happens.
  */
-import type { Server, ServerResponse } from 'node:http'
-import { ClosedError } from '../base/errors.js'
+
+import type { Server } from 'node:http'
+import { ClosedError, InvalidArgumentError } from '../base/errors.js'
 import { checkTimeout, optionTable, takeOptions } from '../base/options/options.js'
 import { type Runtime, runtimeOf } from '../base/runtime.js'
-import { closingSignals, linkSignals, unlessAborted } from '../base/signals.js'
+import { closingSignals, linkSignals } from '../base/signals.js'
 import { type StoreWork, workOf } from '../base/store-work.js'
 import { pause } from '../base/waiting.js'
 import type { Locks } from '../lock/index.js'
 import type { KvClient } from '../shard/client/kv-client.js'
+import { endKeepAlive, stopListening } from './close-server.js'
 
 /** Options of `shutdown`. */
 export interface ShutdownOptions {
@@ -47,6 +49,7 @@ const abortGraceMs = 250
 export class Shutdown {
   readonly #client: KvClient
   readonly #close: () => Promise<void>
+  #server: Server | undefined
   #running: Promise<ShutdownResult> | undefined
 
   constructor(client: KvClient, close: () => Promise<void>) {
@@ -60,8 +63,12 @@ export class Shutdown {
 
   /** Later calls share the first one's result. */
   run(rawOptions: ShutdownOptions): Promise<ShutdownResult> {
+    if ('listen' in Object(rawOptions)) throw new InvalidArgumentError('Expected options, as in shutdown({ server })')
     const options = takeOptions(optionTable.shutdown, rawOptions)
     for (const name of ['timeoutMs', 'drainMs'] as const) checkTimeout(name, options[name] ?? 0)
+    if (this.#running !== undefined && (options.server ?? this.#server) !== this.#server)
+      throw new InvalidArgumentError('The shutdown has begun without this `server`: close other servers before it')
+    this.#server ??= options.server
     this.#running ??= this.#finishWork(options).finally(this.#close)
     return this.#running
   }
@@ -73,17 +80,19 @@ export class Shutdown {
     const timeout = { runtime, timeoutMs: drainMs + timeoutMs, reason: shuttingDown }
     const { signal, release } = linkSignals([options.signal, closingSignals.get(client)], timeout)
     work.isShuttingDown = true
-    const jobs = Promise.all([...work.workers].map((worker) => worker.close({ signal })))
     if (server !== undefined) endKeepAlive(server)
     if (drainMs > 0) await pause(runtime, drainMs, signal).catch(() => {})
-    const requests = server && new Promise((resolve) => server.close(resolve))
+    const jobs = Promise.all([...work.workers].map((worker) => worker.close({ signal })))
+    const hasResponded = server && stopListening(server, runtime)
     const started = [...work.functions]
     await waitFor(work, runtime, () => signal.aborted || !started.some(({ isRunning }) => isRunning))
     await jobs
-    if (requests !== undefined) {
+    work.watching.abort(shuttingDown())
+    if (hasResponded !== undefined) {
       // A response that streams a watch ends only with it.
       client.endWatches()
-      await unlessAborted(requests, signal).catch(() => server?.closeAllConnections?.())
+      await waitFor(work, runtime, () => signal.aborted || hasResponded())
+      server?.closeAllConnections?.()
     }
     work.granting.abort(shuttingDown())
     await waitFor(work, runtime, () => signal.aborted || work.functions.size === 0)
@@ -100,14 +109,6 @@ export class Shutdown {
 }
 
 const shuttingDown = () => new ClosedError('The store is shutting down')
-
-/** Clients would otherwise keep sending requests over their open connections. */
-function endKeepAlive(server: Server): void {
-  server.keepAliveTimeout = 1000
-  server.prependListener('request', (_request, response: ServerResponse) => {
-    response.shouldKeepAlive = false
-  })
-}
 
 async function waitFor(work: StoreWork, runtime: Runtime, isDone: () => boolean): Promise<void> {
   while (!isDone()) await work.changes.wait(runtime, pollMs)

@@ -32,7 +32,7 @@ export interface StatusSource {
 /** The result of `open` or `openLocal`. */
 export interface StatusStore extends Pick<StatusSource, 'locks'> {
   /** See `Node.ready`. */
-  ready(): Promise<void>
+  ready(options?: WaitOptions): Promise<void>
   /** @internal */
   readonly localMonitor?: LocalMonitor
 }

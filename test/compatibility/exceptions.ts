@@ -65,4 +65,15 @@ export const typeExceptions: readonly TypeException[] = [
   },
 ]
 
-export const exampleExceptions: readonly ExampleException[] = []
+export const exampleExceptions: readonly ExampleException[] = [
+  { file: 'docs/custom-transports.md', replace: 'pass 18', with: 'pass 19', reason: 'The suite has another test.' },
+  ...['docs/deployment.md', 'examples/shop/README.md'].flatMap((file) =>
+    Object.entries({ 'NODES=': 'QUORATE_BOOTSTRAP=', 'NODE_ID=': 'QUORATE_ID=' }).map(([replace, renamed]) => ({
+      file,
+      replace,
+      with: renamed,
+      reason: 'The example programs read the variables of `open`. A copy of an earlier one is not affected.',
+      hangsWithout: true,
+    })),
+  ),
+]

@@ -52,6 +52,8 @@ describe('open', () => {
     '_SEEDS=1 _ZONE=x': /QUORATE_ZONE applies only to a member/,
     '_SEED=1': /mean QUORATE_SEEDS/,
     'QUOARTE_SEEDS=1': /mean QUORATE_SEEDS/,
+    '_BOOTSTRAP=true': /list of the initial/,
+    '_SEEDS=a=127.0.0.1:1': /without ids/,
     '_NODE_ID=a': /mean QUORATE_ID/,
     '_DATA_DIR=a': /mean QUORATE_DATA/,
     '_BOOTSTRAP=a _CLUSTER_ID=x': /QUORATE_CLUSTER_ID to be 16/,

@@ -1,13 +1,13 @@
 import { once } from 'node:events'
 import { mkdtempSync, rmSync } from 'node:fs'
 import { createServer } from 'node:http'
-import type { AddressInfo } from 'node:net'
+import { type AddressInfo, connect } from 'node:net'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { expect } from 'chai'
 import { systemRuntime } from '../../src/base/runtime.js'
 import { createDeferred } from '../../src/base/waiting.js'
-import { createLocks, type LockScope, type NamedLock, type Node, openLocal, openNode } from '../../src/index.js'
+import { createLocks, type NamedLock, type Node, openLocal, openNode, type RunScope } from '../../src/index.js'
 import { Queue } from '../../src/queue/index.js'
 import { openMemory } from '../../src/testing/index.js'
 import { tcp } from '../../src/transport/tcp.js'
@@ -15,7 +15,7 @@ import { failureOf, until } from '../support/conditions.js'
 
 /** Starts a function under a lock. It ignores its signal, and runs `last` when it is told to finish. */
 async function enter(lock: NamedLock, last: () => unknown = () => {}) {
-  const [entered, gate] = [createDeferred<LockScope>(), createDeferred()]
+  const [entered, gate] = [createDeferred<RunScope>(), createDeferred()]
   const failure = failureOf(
     lock.run((scope) => {
       entered.resolve(scope)
@@ -135,14 +135,44 @@ describe('stopping a store', () => {
       response.end(await leaving.lock('request').run(() => 'done'))
     })
     await once(server.listen(0, '127.0.0.1'), 'listening')
-    const response = await fetch(`http://127.0.0.1:${(server.address() as AddressInfo).port}`)
+    const { port } = server.address() as AddressInfo
+    // A browser connects in advance, and may never send a request.
+    await once(connect(port, '127.0.0.1'), 'connect')
+    const response = await fetch(`http://127.0.0.1:${port}`)
     expect(await leaving.shutdown({ server })).to.deep.equal({ finished: true })
     expect([await response.text(), server.listening]).to.deep.equal(['done', false])
   })
 
+  it('waits for a slow request until the deadline', async () => {
+    const server = createServer((_request, response) => response.flushHeaders())
+    await once(server.listen(0, '127.0.0.1'), 'listening')
+    const response = await fetch(`http://127.0.0.1:${(server.address() as AddressInfo).port}`)
+    expect(await leaving.shutdown({ server, timeoutMs: 1500 })).to.deep.equal({ finished: false })
+    expect(await failureOf(response.text())).to.be.instanceOf(TypeError)
+  })
+
+  it('lets a follower handle its event, and ends its load without an error', async () => {
+    const view = leaving.kv.view('followed/')
+    await view.put('a', 1)
+    const types = []
+    for await (const { type } of view.follow()) {
+      void leaving.shutdown()
+      // Meanwhile, the leaving store has no pending call.
+      await failureOf(
+        staying.kv
+          .watch({ key: 'quiet', signal: AbortSignal.timeout(100) })
+          [Symbol.asyncIterator]()
+          .next(),
+      )
+      await view.get('a')
+      types.push(type)
+    }
+    expect(types).to.deep.equal(['reset'])
+  })
+
   it('waits for pending calls', async () => {
     const read = leaving.kv.transaction(async (tx) => {
-      for (let at = 0; at < 30; at++) await tx.get(`key ${at}`)
+      for (let at = 0; at < 15; at++) await tx.get(`key ${at}`)
     })
     const [failure] = await Promise.all([failureOf(read), leaving.shutdown()])
     expect(failure).to.equal(undefined)

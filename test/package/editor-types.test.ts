@@ -21,7 +21,7 @@ const notOptions = [
   // Interfaces that an adapter implements, and the arguments that it receives.
   'DatabaseBatch',
   'Database DatabaseCopy DatabaseOptions DatabaseRange DatabaseReader Identity KV KvFixture MessengerFace Placement',
-  'DatabaseSnapshot Transport TransportFixture',
+  'DatabaseSnapshot Transport TransportFixture TransportSettings',
   // Members that exist only for the compiler, and the parts of a key.
   'ArrayOutput MemberId NodeId Key',
   // These are accepted only through `PartialOptions`.

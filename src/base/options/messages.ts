@@ -32,7 +32,7 @@ const aliases: Readonly<Record<string, readonly string[]>> = {
   cursor: ['since', 'resume', 'resumeAfter', 'startRevision'],
   location: ['path', 'dir', 'directory', 'folder', 'dataDir', 'file'],
   listen: ['port', 'host', 'address', 'bind'],
-  seeds: ['peers', 'join', 'nodes', 'hosts', 'endpoints'],
+  seeds: ['peers', 'join', 'nodes', 'hosts', 'endpoints', 'members', 'url'],
   id: ['nodeId'],
   workers: ['threads', 'concurrency'],
   reducers: ['partitions', 'parts'],

@@ -7,7 +7,7 @@
  */
 
 import { inBackground } from '../../base/background.js'
-import { CompactedError } from '../../base/errors.js'
+import { ClosedError, CompactedError } from '../../base/errors.js'
 import { checkedMethods, closable } from '../../base/public-calls.js'
 import { backoff, isTransient } from '../../base/retry.js'
 import type { Runtime } from '../../base/runtime.js'
@@ -21,6 +21,8 @@ import type { FollowEvent, UnreadableOptions, ViewEntry, ViewFollower, ViewWatch
 export interface FollowSource<Value, Key> extends UnreadableOptions<Key> {
   readonly format: ViewFormat<Value, Key>
   readonly runtime: Runtime
+  /** Aborts when the store is shutting down. A load then ends as a watch does. */
+  readonly shutdown: AbortSignal
   snapshot(signal: AbortSignal): Promise<Snapshot>
   watch(cursor: string, signal: AbortSignal): ViewWatch<Value, Key>
 }
@@ -68,7 +70,7 @@ export class Follower<Value, Key> implements ViewFollower<Value, Key> {
         }
       }
     } catch (error) {
-      if (error !== closed) throw error
+      if (error !== closed && !(error instanceof ClosedError && this.#source.shutdown.aborted)) throw error
     } finally {
       await this.close()
     }
@@ -87,6 +89,7 @@ export class Follower<Value, Key> implements ViewFollower<Value, Key> {
       yield { type: 'reset' }
       const { format } = this.#source
       for await (const entry of snapshot.scan({ signal })) {
+        this.#source.shutdown.throwIfAborted()
         let decoded: ViewEntry<Value, Key>
         try {
           decoded = format.decode(entry)

@@ -14,10 +14,11 @@ import type { TaskContext } from './job.js'
  * - `.?`, `,?`: a cell such as `1.200` or `1,200` was read with a decimal point, but is a number with either mark.
  * - `like`, `unlike`: a cell could, or could not, match an operand of this kind in `where`.
  * - `equal`, `loose`: a cell equals this operand, or would match it as a list or a pattern.
- * - `NaN`: a result for a view of JSON contains NaN or Infinity. `sound`: one has no NaN, or also another number.
+ * - `NaN`: a result for a view of JSON contains NaN or Infinity. `sound`: one has no NaN, or also other content.
  * - `self join`: a record has a key on both sides of a join.
  * - `misread`: a helper of `map` looks for a field on the record. `content`: the job then reads that record's value.
- * - `no return`: `reduce` can have no output.
+ * - `no return`: `reduce` can have no output. `key list`: it takes its key for a list.
+ * - `has id`, `no id`: `map` reads `value._id`, which a record has, or lacks.
  * - `rereduce`: the job takes its context for that flag of CouchDB.
  */
 export type Finding =
@@ -26,6 +27,9 @@ export type Finding =
   | 'misread'
   | 'content'
   | 'no return'
+  | 'key list'
+  | 'has id'
+  | 'no id'
   | 'self join'
   | 'sound'
   | 'present'
@@ -59,6 +63,8 @@ const joinProblems = {
   'null text': (key: string) =>
     `has matched records by the key ${key}: if that stands for a missing value, return null, which matches nothing`,
 }
+
+export const keyListMistake = 'reduce gets one key, and not a list of keys: count with values.length'
 
 const separator = '\u0001'
 export const maxListedColumns = 50
@@ -107,10 +113,12 @@ export class ColumnFindings {
     return undefined
   }
 
-  /** Explains why the result must not replace a view. With other outputs, such a job may be run for its effects. */
+  /** Explains why the result must not replace a view. With any other output, it is a warning. */
   get doubt(): string | undefined {
     for (const found of this.#columns.values()) {
       if ('no return' in found) return 'reduce returns nothing for any key: add `return`'
+      if ('key list' in found) return keyListMistake
+      if ('no id' in found && !('has id' in found)) return `No value has the field "_id": use the record's key`
       if ('misread' in found && !('content' in found))
         return `map looks for "${found.misread}" on the record, and never for a field of the record's value: write map({ key, value }, { emit })`
     }
@@ -118,7 +126,7 @@ export class ColumnFindings {
   }
 
   get warnings(): string[] {
-    return [...this.#columns].flatMap(([column, found]) =>
+    const warnings = [...this.#columns].flatMap(([column, found]) =>
       Object.entries(found).flatMap(([finding, example = '']) => {
         const name = JSON.stringify(column)
         if (finding === '.?' && found['.'] === undefined)
@@ -140,5 +148,6 @@ export class ColumnFindings {
         return `The ${kind} in \`where\` cannot equal the cells of the column ${name}, such as ${example}: ${kind === 'null' ? 'to test for null, leave the value out' : 'write the value as the column does'}`
       }),
     )
+    return warnings.concat(this.doubt ?? [])
   }
 }

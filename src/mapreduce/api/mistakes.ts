@@ -7,7 +7,7 @@
 
 import { InvalidArgumentError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
-import { type Finding, report } from './column-findings.js'
+import { type Finding, keyListMistake, report } from './column-findings.js'
 import type { AnyJob, InputRecord, TaskContext } from './job.js'
 import { sidesOf } from './join.js'
 
@@ -141,22 +141,22 @@ export function reduceCallOf<Context extends TaskContext>(job: AnyJob, context: 
   // Under any other name, every further mention may be a use of the context.
   const use =
     third === 'rereduce' ? /\brereduce\??\.\w|\}\s*=\s*rereduce/ : new RegExp(`\\b(?:${third}|arguments|throw)\\b`)
-  const isFlag = rest !== body && !use.test(rest)
-  const countsKeys = first === 'keys' && /(?:return|=>|:)\s*keys\.length\s*(?:[;}]|$)/m.test(body)
-  if (countsKeys && !isFlag) throw countedKeys()
+  const isFlag = (rest !== body || (third === 'rereduce' && body.includes(third))) && !use.test(rest)
+  const mentionsKey = (suffix: string) => new RegExp(`(?<![.\\w])${first}\\b${suffix}`).test(body)
+  const isList = mentionsKey('(?:\\.length|\\[\\w+\\]\\[)') && !mentionsKey('\\s*=[^=]')
+  if (!isFlag && isList && first === 'keys') report(context, 'key list', job.name)
   if (!isFlag) return { context, prepare }
-  if (job.combine === undefined && !/\bkeys[.[]/.test(body)) return { context: false as never, prepare }
+  // The branch for false may need a list of keys, also in a helper that gets the flag.
+  const mayNeedList = isList || (first === 'keys' && mentionsKey('[.[]')) || (rest === body && mentionsKey(''))
+  if (job.combine === undefined && !mayNeedList) return { context: false as never, prepare }
   report(context, 'rereduce', job.name)
-  return { context, prepare: countsKeys && job.combine === undefined ? requireOnes : prepare }
+  return { context, prepare: isList && job.combine === undefined ? requireOnes : prepare }
 }
-
-const countedKeys = () =>
-  new InvalidArgumentError('reduce gets one key, and not a list of keys: count with values.length', 'INVALID_JOB')
 
 /** `rereduce ? sum(values) : keys.length` always takes the sum, which is the count only if every value is 1. */
 function requireOnes(values: Iterable<unknown>): unknown[] {
   const all = [...values]
-  if (all.some((value) => value !== 1)) throw countedKeys()
+  if (all.some((value) => value !== 1)) throw new InvalidArgumentError(keyListMistake, 'INVALID_JOB')
   return all
 }
 
@@ -170,7 +170,7 @@ function needsArray(job: AnyJob): boolean {
     `${member}\\s*(?:[=!]==?\\s*(?:undefined|null|void)|\\?[^.?])`,
     `(?:typeof\\s+|!)${member}`,
     `['"]length['"]\\s*in ${values}\\b`,
-    `(?:isArrayLike\\w*|structuredClone|Object\\.(?:keys|values|entries))\\(${values}\\)`,
+    `(?:isArray\\w*|structuredClone|Object\\.(?:keys|values|entries))\\(${values}\\)`,
   ]
   return new RegExp(tests.join('|')).test(code)
 }
@@ -193,8 +193,31 @@ export function checkMapResult(job: AnyJob, result: unknown): void {
 export function checkSilentReduce(job: AnyJob, context: TaskContext): void {
   const code = String(unwrap(job).reduce)
   const isBlockWithoutContext = /^[\w\s$]*\([\w\s$]*(?:,[\w\s$]*)?\)\s*(?:=>\s*)?\{/.test(code)
-  if (isBlockWithoutContext && !/\b(?:return|arguments|native code)\b/.test(code))
+  if (isBlockWithoutContext && !/\b(?:arguments|native code)\b/.test(code) && !/\breturn\b/.test(ownStatementsOf(code)))
     report(context, 'no return', job.name)
+}
+
+/** Returns a function's body without the bodies of the functions in it. Braces in a string keep it whole. */
+function ownStatementsOf(code: string): string {
+  let body = code.slice(code.indexOf('{') + 1, -1)
+  for (let before = ''; before !== body; ) {
+    before = body
+    body = body.replace(/(=>|\bfunction[\w\s]*\([^()]*\))?\s*\{([^{}]*)\}/g, (_, head, inner) =>
+      head ? '' : ` ${inner} `,
+    )
+  }
+  return /[{}]/.test(body) ? code : body
+}
+
+/** If `map` relies on the `_id` of values, returns a function that reports whether a record's value has one. */
+export function idObserverOf(job: AnyJob, context: TaskContext): ((record: InputRecord) => void) | undefined {
+  if (!/\bvalue\._id\b(?!\s*(?:\?[^.]|\|\||=[^=]))/.test(String(unwrap(job).map))) return undefined
+  const reported = new Set<Finding>()
+  return ({ value }) => {
+    const finding = '_id' in Object(value) ? 'has id' : 'no id'
+    if (!reported.has(finding)) report(context, finding, job.name)
+    reported.add(finding)
+  }
 }
 
 /** Throws if JSON has written a collection in the value as `{}`. Returns the findings about its numbers. */
@@ -203,7 +226,7 @@ export function checkJsonLoss(value: unknown, json: Buffer): Finding[] {
   const findings = new Set<Finding>()
   JSON.stringify(value, (name, part) => {
     if (typeof part === 'number' && !Number.isFinite(part)) findings.add('NaN')
-    if (typeof part === 'number' && !Number.isNaN(part)) findings.add('sound')
+    if (/number|string|boolean/.test(typeof part) && !Number.isNaN(part)) findings.add('sound')
     if (!/^(?:Values|Map|Set|Promise|\w*Generator|.*Iterator.*)$/.test(part?.[Symbol.toStringTag])) return part
     throw new InvalidArgumentError(
       `${name === '' ? 'the result' : `${JSON.stringify(name)} in the result`} is ${describe(part)}, which JSON cannot hold: use an array or a plain object`,

@@ -12,7 +12,14 @@ import { checkSurplus } from '../../base/surplus-arguments.js'
 import { checkedCopy } from '../../base/values/value-check.js'
 import { skippedCounter } from '../api/counters.js'
 import type { AnyJob, InputRecord, JobKey, MapContext } from '../api/job.js'
-import { checkInspection, checkMapResult, checkMisread, misreadListeners, watchingFields } from '../api/mistakes.js'
+import {
+  checkInspection,
+  checkMapResult,
+  checkMisread,
+  idObserverOf,
+  misreadListeners,
+  watchingFields,
+} from '../api/mistakes.js'
 import { mapperOf, type TaskMapper } from '../api/task-mapper.js'
 import type { RecordSource } from '../formats/entries.js'
 import { requireKey } from '../shuffle/map-buffer.js'
@@ -50,6 +57,7 @@ export class RecordLoop {
     this.#records = records
     records.maySkip = (error) => this.#skip(undefined, error)
     const mapper = this.#mapper
+    const observeId = idObserverOf(job, context)
     records.mapCells = mapper?.mapCells
     const map = (record: InputRecord): unknown => {
       // This comes before `#current` is updated, because an error from it concerns the previous record.
@@ -62,6 +70,7 @@ export class RecordLoop {
         this.#current = undefined
         return
       }
+      observeId?.(record)
       if (isFirst) checkInspection(job, record)
       if (skipBadRecords > 0) return this.#mapOrSkip(record)
       const result = job.map.call(this.#self, record, context)

@@ -135,7 +135,7 @@ export class KvClient implements Store, Partitioned {
 
   /** @internal Whether a call of the application is pending. */
   get isBusy(): boolean {
-    return this.#runningTransactions > 0 || this.#sender.isBusy
+    return this.#runningTransactions > 0 || this.#sender.isBusy || this.#watches.isBusy
   }
 
   /** @internal Ends the loops over watches without an error. Mirrors go on. */

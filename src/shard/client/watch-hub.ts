@@ -8,7 +8,6 @@
  * 2. The hub only estimates how much of the list a node has. Each response corrects that estimate, and the next poll
  *    carries the missing ranges.
  */
-import { inBackground } from '../../base/background.js'
 import { toLatin1 } from '../../base/bytes.js'
 import { OverloadedError, type RefusedError } from '../../base/errors.js'
 import type { Runtime } from '../../base/runtime.js'
@@ -96,6 +95,7 @@ export class WatchHub implements WatchGroupHost {
   #list: RangeList
   /** Identifies this client to the groups that keep history for it. Unlike the list's id, it never changes. */
   readonly #reader: number
+  #ended: WatchSubscriber[] = []
   #watchCount = 0
   #pollCount = 0
   #bookmarksAtMs = 0
@@ -133,7 +133,13 @@ export class WatchHub implements WatchGroupHost {
 
   /** Ends the watches that are consumed by iteration. */
   endAll(): void {
-    for (const watch of [...this.#ranges.keys()]) if (!watch.takesBatches) inBackground(watch.close())
+    this.#ended = [...this.#ended, ...this.#ranges.keys()].filter(({ takesBatches }) => !takesBatches)
+    for (const watch of this.#ended) watch.end()
+  }
+
+  /** Whether a loop that `endAll` has ended is still handling its last event. */
+  get isBusy(): boolean {
+    return this.#ended.some(({ isConsumerDone }) => !isConsumerDone)
   }
 
   /** Returns the shards that may contain keys of a range, by group. */

@@ -26,7 +26,9 @@ export interface WatchSubscriber {
   /** Ends the watch with an error. */
   fail(error: unknown): void
   /** Ends the watch without an error. */
-  close(): Promise<void>
+  end(): void
+  /** Whether the consumer has seen the end, or has left its loop. */
+  readonly isConsumerDone: boolean
 }
 
 /** The part of a watch request that a group poller supplies. The hub adds the range list. */

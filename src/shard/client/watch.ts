@@ -61,6 +61,7 @@ export interface WatchCluster {
 export class WatchStream implements DecodingWatch, WatchSubscriber {
   readonly ready: Promise<void>
   takesBatches = false
+  isConsumerDone = false
   readonly #hub: WatchHub
   readonly #range: KeyRange
   readonly #cluster: WatchCluster
@@ -304,6 +305,7 @@ export class WatchStream implements DecodingWatch, WatchSubscriber {
         const end = this.#end
         // The error is thrown once. After that, the iterator is done.
         this.#end = 'closed'
+        this.isConsumerDone = true
         if (end !== 'closed') throw end.error
         return { done: true, value: undefined }
       }
@@ -413,8 +415,13 @@ export class WatchStream implements DecodingWatch, WatchSubscriber {
     )
   }
 
-  async close(): Promise<void> {
+  end(): void {
     this.#finish('closed')
+  }
+
+  async close(): Promise<void> {
+    this.isConsumerDone = true
+    this.end()
   }
 
   [Symbol.asyncDispose](): Promise<void> {

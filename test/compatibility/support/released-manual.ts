@@ -11,6 +11,8 @@ export interface ExampleException {
   readonly replace: string
   readonly with: string
   readonly reason: string
+  /** The example would wait forever without it, so that is not tried. */
+  readonly hangsWithout?: boolean
 }
 
 export const commit = releaseCommits[lastRelease]
@@ -54,7 +56,7 @@ export async function checkWith(
   check: (exceptions: readonly ExampleException[]) => Promise<void>,
 ): Promise<void> {
   await check(exceptions)
-  for (const exception of exceptions) {
+  for (const exception of exceptions.filter(({ hangsWithout }) => !hangsWithout)) {
     const [{ status }] = await Promise.allSettled([check(exceptions.filter((other) => other !== exception))])
     if (status === 'fulfilled')
       throw new Error(`${exception.file} does not need the exception for "${exception.replace}"`)

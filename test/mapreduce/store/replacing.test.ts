@@ -66,6 +66,12 @@ const habits: Record<string, [definition: string, outcome: number | RegExp]> = {
   'in-source': [`${mapDoc("if ('key' in doc) emit('ada', 1)")}, ${reduce}`, 3],
   helper: [`map: ${withHelper('doc.total > 0 || doc.customer')}, ${reduce}`, /the record's value/],
   'helper-with-fallback': [`map: ${withHelper('doc.total ?? doc.value.total')}, ${reduce}`, 3],
+  'key-or-ones': [`${mapDoc("emit('ada', 1)")}, reduce(k, v, re) { return re ? 1 : k.length }`, 1],
+  'keys-mean': [`${map}, reduce: (keys, v) => v[0] / keys.length`, /list of keys/],
+  'inner-return': [`${map}, reduce(k, v) { v.reduce(function (a, b) { if (a) { return a + b } }) }`, /add `return`/],
+  'is-array': [`${map}, reduce: (k, v) => Array.isArray(v) ? v[0] : 0`, 10],
+  'passed-flag': [`${map}, reduce: (k, v, rereduce) => ((flag) => flag ? 0 : v.length)(rereduce)`, 3],
+  'value-id': [`${mapDoc("emit('' + doc.value._id, 1)")}, ${reduce}`, /the record's key/],
   finalize: [`${map}, ${reduce}, finalize: (key, count) => 2 * count`, /finalize/],
 }
 const others = {
