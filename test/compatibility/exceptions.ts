@@ -44,6 +44,11 @@ export const typeExceptions: readonly TypeException[] = [
   },
   { until: '0.3.0', breaks: ['NoticeCode: may now be', 'NoticeFields.code: may now be'], reason: newCase },
   {
+    until: '0.3.0',
+    breaks: ['RunScope.token: is new and required'],
+    reason: 'No call takes a `NamedLock`: a status source supplies only `Locks.list`. `LockScope` is unchanged.',
+  },
+  {
     until: '0.1.0-preview',
     breaks: ['MessengerFace.onPeerState: requires more arguments'],
     reason: 'The listeners of later releases rely on a node id, which a messenger of the preview does not pass.',
