@@ -121,7 +121,9 @@ describe('open', () => {
       const env = envOf(role === 'member' ? `_BOOTSTRAP=a=${(await freeAddresses(1))[0]}` : '')
       await using old = await open({ location, env })
       const opening = open({ location, env, directoryTimeoutMs: 600_000 })
-      expect(await failureOf(open({ location, env, directoryTimeoutMs: 300 }))).to.include({ code: 'FOLDER_IN_USE' })
+      const startMs = performance.now()
+      expect(await failureOf(open({ location, env, directoryTimeoutMs: 2000 }))).to.include({ code: 'FOLDER_IN_USE' })
+      expect(performance.now() - startMs).to.be.at.least(2000)
       await old.kv.increment('count', 1)
       await old.close()
       await using next = await opening

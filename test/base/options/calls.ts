@@ -79,6 +79,14 @@ const syncOnce =
     await mirror.sync(...all)
   }
 
+let spare: Promise<quorate.LocalStore> | undefined
+
+/** A store that has been shut down, which still checks the options of another shutdown. */
+function spareStore({ root }: Fixture): Promise<quorate.LocalStore> {
+  spare ??= quorate.openLocal({ location: `${root}/spare` }).then((store) => store.shutdown().then(() => store))
+  return spare
+}
+
 const nothing = () => undefined
 const endpoint = () => new MemoryNetwork().transport('a')
 const discard = () => new Writable({ write: (_chunk, _encoding, done) => done() })
@@ -191,6 +199,8 @@ export const calls: readonly Call[] = [
     { role: 'client', seeds: ['a'], transport: f.network.transport('client'), openTimeoutMs: 2000 },
   ]),
   plain('openLocal', quorate.openLocal, table.local, inScratch({})),
+  plain('open', quorate.open, table.open, inScratch({ env: {} })),
+  method('store.shutdown', spareStore, table.shutdown, [{}]),
   plain('openMemory', openMemory, table.memory, [{}]),
   plain('inspectFolder', quorate.inspectFolder, table.directory, inScratch({})),
   plain('recoverFromQuorumLoss', quorate.recoverFromQuorumLoss, table.recovery, inScratch({})),
@@ -349,7 +359,7 @@ export function isLevelCall({ name }: Call): boolean {
 
 /** Whether valid arguments make a call create a data directory, which takes too long to repeat thousands of times. */
 export function opensDirectory({ name }: Call): boolean {
-  return name === 'openNode' || name === 'openLocal'
+  return ['open', 'openNode', 'openLocal'].includes(name)
 }
 
 /** Runs a call with its options changed. For a call that opens a directory, it stops after the options are checked. */
