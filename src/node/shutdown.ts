@@ -63,7 +63,8 @@ export class Shutdown {
 
   /** Later calls share the first one's result. */
   run(rawOptions: ShutdownOptions): Promise<ShutdownResult> {
-    if ('listen' in Object(rawOptions)) throw new InvalidArgumentError('Expected options, as in shutdown({ server })')
+    if (typeof Object(rawOptions).listen === 'function')
+      throw new InvalidArgumentError('Expected options, as in shutdown({ server })')
     const options = takeOptions(optionTable.shutdown, rawOptions)
     for (const name of ['timeoutMs', 'drainMs'] as const) checkTimeout(name, options[name] ?? 0)
     if (this.#running !== undefined && (options.server ?? this.#server) !== this.#server)

@@ -118,12 +118,14 @@ describe('stopping a store', () => {
     expect(await isTaken('outer')).to.equal(false)
   })
 
-  it('returns jobs and keeps locks at the deadline', async () => {
+  it('returns jobs and keeps locks if its signal aborts', async () => {
     const queue = new Queue(leaving.kv, 'slow')
     await queue.add(1)
     await new Promise((resolve) => queue.work(() => new Promise(resolve)))
     await enter(leaving.lock('slow'))
-    expect(await leaving.shutdown({ timeoutMs: 50 })).to.deep.equal({ finished: false })
+    expect(await leaving.shutdown({ timeoutMs: Infinity, signal: AbortSignal.abort() })).to.deep.equal({
+      finished: false,
+    })
     expect(await isTaken('slow')).to.equal(true)
     expect(await new Queue(staying.kv, 'slow').counts()).to.include({ running: 0, waiting: 1 })
   })

@@ -40,7 +40,7 @@ describe('an option that a call accepts', () => {
 
   it('`signal` aborts every call that waits', async () => {
     const signal = AbortSignal.abort(new Error('the reason'))
-    const tested = callsWith('signal', /clear|(?:kv|view)\.watch|revoke|work|mapReduce|addGroup/)
+    const tested = callsWith('signal', /clear|(?:kv|view)\.watch|revoke|work|mapReduce|addGroup|shutdown/)
     expect(
       await exceptions(tested, { signal }, (error) => error === signal.reason || error?.name === 'AbortError'),
     ).to.deep.equal([])
