@@ -226,7 +226,9 @@ describe('the settings of quorate serve', () => {
     for (const name of serveFlags) values[name] = 'true'
     for (const name of Object.keys(serveOptions)) {
       const [leading] = /^(?:archive|restore)(?=-)/.exec(name) ?? []
-      const base = /seeds|transport/.test(name) ? { id: 'b', listen: '1' } : { ...abc, ...(leading && { [leading]: 'path' }) }
+      const base = /seeds|transport/.test(name)
+        ? { id: 'b', listen: '1' }
+        : { ...abc, ...(leading && { [leading]: 'path' }) }
       const value = values[name] ?? '77'
       const variable = `QUORATE_${name.toUpperCase().replaceAll('-', '_')}`
       const byFlag = settingsOf({ ...base, [name]: value }, { [variable]: 'overridden' }, false)
