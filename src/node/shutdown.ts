@@ -4,7 +4,7 @@
  * Invariants:
  * 1. Locks are granted until the work that was running at the start has ended, because that work may need them. Nothing
  *    tells its calls from those of others.
- * 2. No step waits beyond the deadline, and the store is closed whatever happens.
+ * 2. No work is awaited beyond the deadline, and the store is closed whatever happens.
  */
 
 import type { Server } from 'node:http'

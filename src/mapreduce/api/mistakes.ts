@@ -97,8 +97,8 @@ export function checkInspection(job: AnyJob, sample: InputRecord): void {
   if (content.test(code) || !hasDocument(sample)) return
   const [record = 'this'] = parametersOf(code)
   const either = `\\b(?:${record}|this)\\b`
-  const inspection = `(?:\\bin\\s+|(?:Object\\.(?:keys|values|entries|hasOwn)|hasOwnProperty\\.call)\\()${either}(?![.[?])|${either}\\.hasOwnProperty`
-  const body = code.slice(code.indexOf(')'))
+  const inspection = `(?:(?:['"]|\\bfor\\s*\\([\\w\\s]+)\\s*\\bin\\s+|(?:Object\\.(?:keys|values|entries|hasOwn)|hasOwnProperty\\.call)\\()${either}(?=\\s*(?:[),&|]|\\?\\s))|${either}\\.hasOwnProperty`
+  const body = code.slice(code.indexOf(')')).replace(/\/\*[\s\S]*?\*\/|(?<!:)\/\/.*/g, '')
   const rest = body.replace(new RegExp(inspection, 'g'), '')
   const testsField = Object.keys(sample.value).some((name) => !(name in sample) && body.split(/['"]/).includes(name))
   const isPassedOn = new RegExp(`${either}(?![.[])`).test(rest)
@@ -211,7 +211,8 @@ function ownStatementsOf(code: string): string {
 
 /** If `map` relies on the `_id` of values, returns a function that reports whether a record's value has one. */
 export function idObserverOf(job: AnyJob, context: TaskContext): ((record: InputRecord) => void) | undefined {
-  if (!/\bvalue\._id\b(?!\s*(?:\?[^.]|\|\||=[^=]))/.test(String(unwrap(job).map))) return undefined
+  if (!/(?<!(?:\?\?|\|\|)\s*(?:\w+\.)?)\bvalue\._id\b(?!\s*(?:\?[^.]|\|\||=[^=]))/.test(String(unwrap(job).map)))
+    return undefined
   const reported = new Set<Finding>()
   return ({ value }) => {
     const finding = '_id' in Object(value) ? 'has id' : 'no id'

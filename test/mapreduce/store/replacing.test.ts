@@ -72,6 +72,8 @@ const habits: Record<string, [definition: string, outcome: number | RegExp]> = {
   'is-array': [`${map}, reduce: (k, v) => Array.isArray(v) ? v[0] : 0`, 10],
   'passed-flag': [`${map}, reduce: (k, v, rereduce) => ((flag) => flag ? 0 : v.length)(rereduce)`, 3],
   'value-id': [`${mapDoc("emit('' + doc.value._id, 1)")}, ${reduce}`, /the record's key/],
+  'id-as-fallback': [`${mapDoc('emit(doc.value.customer ?? doc.value._id, 1)')}, ${reduce}`, 3],
+  prose: [`${mapDoc("emit('ada', 'in this range') /* not Object.keys(doc) */")}, ${reduce}`, 3],
   finalize: [`${map}, ${reduce}, finalize: (key, count) => 2 * count`, /finalize/],
 }
 const others = {
