@@ -10,7 +10,7 @@ import { isListed, isSimulated, suiteOf } from './test-suites.mjs'
 const environmentsTest = 'test/docs/environments.test.ts'
 const containers = 'needs=(?:docker|kubernetes|systemd) '
 const testCommands = 'docs/internals/(?:injected-bugs|simulator|testing|writing-the-manual).md'
-const benchmarks = '(?:bench/README|docs/sizing).md'
+const benchmarks = 'bench/'
 
 /**
  * The manual's environments are a single file that takes too long for one part, so its tests are divided by title.

@@ -1,6 +1,6 @@
 /**
  * A small web service that counts page visits. Started alone, it uses a local store. With the variables of a cluster, all
- * processes share their counts, and a rolling restart loses none: see docs/deployment.md.
+ * processes share their counts, and a rolling restart loses none: see docs/operations/deployment.md.
  *
  * QUORATE_BOOTSTRAP=a,b,c QUORATE_ID=a PORT=8081 node server.mjs
  */

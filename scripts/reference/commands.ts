@@ -7,7 +7,7 @@ import { blocks, code, codeBlock, escapeText, page, table } from './markdown.js'
 
 const introduction = `\
 Run a command as \`npx quorate COMMAND\`. \`quorate COMMAND --help\` prints its section of this page, and
-\`quorate --version\` prints the version. [The command line](../command-line.md) is a guide to the common tasks.
+\`quorate --version\` prints the version. [The command line](../operations/command-line.md) is a guide to the common tasks.
 
 Results go to standard output, and progress and errors go to standard error. Unless a command says otherwise, the exit
 code is 0 for success, 1 for failure and 2 for a usage error.`

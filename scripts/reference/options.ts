@@ -19,7 +19,7 @@ const shapes: Readonly<Record<string, Kinds>> = { ...options, ...parts, operatio
 const needsNoSection = (entry: string) => entry in parts && /^(limits|faults|\w+Input|\w+Output)$/.test(entry)
 
 const introduction = `\
-This page lists every option of every call. [Configuration](../configuration.md) explains the options that matter most,
+This page lists every option of every call. [Configuration](../operations/configuration.md) explains the options that matter most,
 and the [command reference](commands.md) lists flags and environment variables.
 
 A name that ends in \`Ms\` is a time in milliseconds, and one that ends in \`Bytes\` is a size in bytes. An option
@@ -88,7 +88,7 @@ class OptionsWriter {
       const declarations = this.#declarationsOf(type, name)
       const own = declarations.filter((each) => !this.#program.isSourceFileFromExternalLibrary(each.getSourceFile()))
       const declaration = own.find((each) => descriptionOf(each) !== '')
-      if (declarations.length > 0 && own.length === 0) refer('[abstract-level](../level.md)', name)
+      if (declarations.length > 0 && own.length === 0) refer('[abstract-level](../integrations/level.md)', name)
       else if (declaration === undefined) {
         const place = own[0]?.getSourceFile().fileName.replace(/.*\/src\//, 'src/') ?? 'its type'
         this.#report(`The option \`${path}${name}\` of ${heading} has no description in ${place}`)

@@ -346,7 +346,7 @@ export class NodeHealing {
 
   /**
    * Writes a key. In a slow group, a write may take longer than the plan's short session TTL, and a retry may
-   * follow a shard that has moved. Only then may the outcome be unknown (docs/consistency.md), and a second write must
+   * follow a shard that has moved. Only then may the outcome be unknown (docs/store/consistency.md), and a second write must
    * succeed.
    */
   async #write({ kv }: Node, key: string, value: string): Promise<void> {

@@ -1,4 +1,4 @@
-/** The public types of continuous backup (docs/continuous-backup.md). */
+/** The public types of continuous backup (docs/operations/continuous-backup.md). */
 import type { S3Options } from './urls.js'
 
 /** What is needed to read or write an archive, besides its location. */

@@ -1,7 +1,7 @@
 /**
  * The codes that editors suggest for `error.code`. With a plain `string` in a union, TypeScript would drop the others.
  *
- * Invariant: these are exactly the codes of docs/errors.md, cluster-errors.md and job-errors.md. A test compares them.
+ * Invariant: these are exactly the codes of docs/errors.md. A test compares them.
  */
 
 /** The code of a `QuorateError`. It can be any string, because applications and later releases add their own codes. */

@@ -17,7 +17,7 @@
  * | RefusedError | Fix the deployment: a peer or data directory belongs to another cluster, node or version. |
  * | CorruptionError | Stop, and recover from a peer or a backup: stored bytes are corrupt. |
  *
- * docs/errors.md leads to the codes of all layers, and a test keeps those lists complete.
+ * docs/errors.md lists the codes of all layers, and a test keeps that list complete.
  *
  * `STORAGE_FAILED` is not thrown to callers. It is the `failure` of a node whose disk is broken. Fix the disk,
  * then open the node again.

@@ -1,4 +1,4 @@
-/** The fields by which a program tells the lines of a node's log apart. docs/logging.md describes each code. */
+/** The fields by which a program tells the lines of a node's log apart. docs/operations/logging.md describes each code. */
 
 /** What a line of a node's log reports. Unlike its text, the code is stable across releases. */
 export type NoticeCode =

@@ -1,4 +1,4 @@
-/** The entry point `quorate/level`: a store as an abstract-level database. Its guarantees are in docs/level.md. */
+/** The entry point `quorate/level`: a store as an abstract-level database. Its guarantees are in docs/integrations/level.md. */
 
 export type { LevelErrorCode } from '../base/error-codes.js'
 export type * from '../kv/kv.js'

@@ -1,7 +1,7 @@
 /**
  * The conformance suite for transport adapters, which tests everything that the Messenger relies on. It needs only a
  * test runner's `describe` and `it`, so it works with mocha, jest, vitest and node:test. See
- * docs/custom-transports.md.
+ * docs/integrations/custom-transports.md.
  *
  * 1. Every test creates its own endpoints, and closes them even if it fails.
  * 2. No test sleeps for a fixed time. Each waits for a condition, and fails if that does not hold within `patienceMs`.

@@ -1,6 +1,6 @@
 /**
  * The Transport interface, which is all that a network adapter must implement. The Messenger adds everything else on
- * top: request and reply, chunking, lanes, checksums and batching. See docs/custom-transports.md.
+ * top: request and reply, chunking, lanes, checksums and batching. See docs/integrations/custom-transports.md.
  */
 
 /** The address of a peer, such as `127.0.0.1:7001`. Only the transport interprets it. */

@@ -4,10 +4,11 @@
  * Invariant: an example is left out only if test/docs runs the same code, with the same setup and expected output.
  */
 import { rmSync } from 'node:fs'
+import { basename } from 'node:path'
 import { expect } from 'chai'
 import { codeBlocksOf } from '../docs/support/code-blocks.js'
 import { diagnostics, modulesOf } from '../docs/support/compile-pages.js'
-import { pages, read } from '../docs/support/pages.js'
+import { guides, pages, read } from '../docs/support/pages.js'
 import { createReaderProject } from '../docs/support/reader-project.js'
 import { runPage, setupFileOf, setupOf } from '../docs/support/run-page.js'
 import { compile } from '../docs/tsdoc/compile.js'
@@ -20,6 +21,10 @@ import { amended, checkWith, commit, isAvailable, programOf, releasedTexts } fro
 
 const pagePaths = ['README.md', 'CHANGELOG.md', 'bench/*.md', 'docs/*.md', 'examples/*.md', ':!docs/reference/api']
 
+/** Finds a released page, which may have moved into a directory of guides. */
+const currentPathOf = (page: string) =>
+  pages.includes(page) ? page : guides.find((guide) => basename(guide) === basename(page))
+
 async function inProject(work: (project: string) => Promise<void>): Promise<void> {
   const project = createReaderProject()
   await work(project).finally(() => rmSync(project, { recursive: true, force: true }))
@@ -31,10 +36,10 @@ describe(`the manual of ${lastRelease}`, function () {
   const sources = releasedTexts('@example', 'src/*.ts')
   const releasedSetupOf = (page: string) => setups.get(setupFileOf(page)) ?? ''
   const changedPages = new Map(
-    [...releasedTexts('^ *```(js|ts|sh)$', ...pagePaths)].filter(
-      ([page, text]) =>
-        !pages.includes(page) || programOf(text) !== programOf(read(page)) || releasedSetupOf(page) !== setupOf(page),
-    ),
+    [...releasedTexts('^ *```(js|ts|sh)$', ...pagePaths)].filter(([page, text]) => {
+      const path = currentPathOf(page)
+      return path === undefined || programOf(text) !== programOf(read(path)) || releasedSetupOf(page) !== setupOf(path)
+    }),
   )
 
   before(function () {
@@ -42,7 +47,7 @@ describe(`the manual of ${lastRelease}`, function () {
   })
 
   for (const [page, original] of changedPages)
-    it(page, () =>
+    it(currentPathOf(page) ?? page, () =>
       checkWith(
         exampleExceptions.filter(({ file }) => file === page),
         async (exceptions) => {

@@ -1,6 +1,6 @@
 /**
  * Checks the code blocks of every page without running them: scripts compile against the package's types, and shell
- * blocks parse. run-examples.test.ts runs them. `PAGES=docs/locks.md,README.md` limits the check to those pages.
+ * blocks parse. run-examples.test.ts runs them. `PAGES=docs/coordination/locks.md,README.md` limits the check to those pages.
  */
 import { spawnSync } from 'node:child_process'
 import { expect } from 'chai'

@@ -7,7 +7,7 @@ import { existsSync, readdirSync } from 'node:fs'
 import { dirname, join, posix } from 'node:path'
 import { expect } from 'chai'
 import { headlineFiles } from '../../bench/ycsb/headline.js'
-import { allPages, linkTargets, pages, read, root, withoutBlocks } from './support/pages.js'
+import { allPages, guides, linkTargets, pages, read, root, withoutBlocks } from './support/pages.js'
 
 const directories = ['src', 'sim', 'test', 'scripts', 'bench', 'examples', 'docs']
 const maxColumns = 120
@@ -95,20 +95,28 @@ describe('the documentation', () => {
 
   it(`has pages of at most ${maxWords} words, and a short section for this version in the changelog`, () => {
     const wordsOf = (text: string) => text.match(/\S+/g)!.length
-    const written = pages.filter((page) => !/^(?:docs\/reference|CHANGELOG)/.test(page))
+    // These pages are searched, and not read from top to bottom.
+    const written = pages.filter((page) => !/^(?:docs\/(?:reference|errors|troubleshooting)|CHANGELOG)/.test(page))
     expect(written.filter((page) => wordsOf(read(page)) > maxWords)).to.deep.equal([])
     const { version } = JSON.parse(read('package.json'))
     const sections = read('CHANGELOG.md').split(/^## /m)
     expect(wordsOf(sections.find((section) => section.startsWith(`${version}\n`))!)).to.be.at.most(1200)
   })
 
-  it('is listed in the README, page by page', () => {
-    // The README lists the architecture page, whose table lists the other pages for contributors.
-    const listed = ['README.md', 'docs/internals/architecture.md'].flatMap((index) => {
+  it('mentions earlier releases only on the pages about upgrading and formats, and in the changelog', () => {
+    const releasesIn = (text: string) => text.match(/(?<![\d.])0\.[1-3]\.0(?!\.?\d)/g) ?? []
+    const others = ['README.md', ...guides].filter((page) => !/(?:upgrading|migration)\.md$/.test(page))
+    expect(findings(releasesIn, others)).to.deep.equal([])
+    expect(releasesIn('10.0.1.0, 0.4.0 and 0.3.0.')).to.deep.equal(['0.3.0'])
+  })
+
+  it('is listed in the index, page by page', () => {
+    // The index lists the architecture page, whose table lists the other pages for contributors.
+    const listed = ['docs/README.md', 'docs/internals/architecture.md'].flatMap((index) => {
       const firstCells = read(index).match(/^\| [^|]*/gm) ?? []
       return linkTargets(firstCells.join('\n')).map((target) => posix.join(posix.dirname(index), target))
     })
-    expect(pages.filter((page) => page !== 'README.md' && !listed.includes(page))).to.deep.equal([])
+    expect(pages.filter((page) => !/^(?:docs\/)?README/.test(page) && !listed.includes(page))).to.deep.equal([])
   })
 
   it('has the tables and the chart that `npm run docs` generates from the saved benchmark results', () => {

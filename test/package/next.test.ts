@@ -12,7 +12,7 @@ import { cleanEnvironment, createProject, npmInstall, programTimeoutMs, run } fr
 const root = fileURLToPath(new URL('../../..', import.meta.url))
 const files = {
   'next.config.mjs': `export default { output: 'standalone', serverExternalPackages: ['quorate'] }`,
-  'store.mjs': /import \{ join \}[^`]*/.exec(read('docs/embedding.md'))![0],
+  'store.mjs': /import \{ join \}[^`]*/.exec(read('docs/start/embedding.md'))![0],
   'jobs/lines.mjs': `import { defineJob } from 'quorate/mapreduce'
     export default defineJob({ name: 'lines', map: (_, { emit }) => emit('lines', 1), reduce: (_, all) => all.length })`,
   'app/run/route.js': `import { fromItems, toArray } from 'quorate'

@@ -190,11 +190,11 @@ describe('the packed package', function () {
       })
 
       it('runs a cluster of three nodes', async () => {
-        expect(await runFirstExample('docs/clusters.md')).to.equal('hello\n')
+        expect(await runFirstExample('docs/operations/clusters.md')).to.equal('hello\n')
       })
 
       it('runs the first job of the manual', async () => {
-        const [job, program] = codeBlocksOf(read('docs/mapreduce.md'))
+        const [job, program] = codeBlocksOf(read('docs/jobs/mapreduce.md'))
         writeFileSync(join(directory, job!.file!), job!.code)
         // Each runtime prints arrays in its own way.
         expect((await runFile(program!.file!, program!.code)).match(/\w+/g)?.join(' ')).to.equal('be 2 not 1 or 1 to 2')

@@ -58,7 +58,7 @@ function settingOf(page: string, setup: string): string {
 }
 
 const environmentFor = (setup: string): NodeJS.ProcessEnv =>
-  Object.fromEntries([settingOf('docs/installation.md', setup).split('=')])
+  Object.fromEntries([settingOf('docs/start/installation.md', setup).split('=')])
 
 describe('a project with the packed package', function () {
   this.timeout(3 * programTimeoutMs)
@@ -183,7 +183,7 @@ describe('a project with the packed package', function () {
 
       for (const extension of ['mjs', 'cjs'])
         it(`runs as an esbuild bundle in a .${extension} file that leaves quorate out`, async () => {
-          const file = await bundle(`external.${extension}`, settingOf('docs/deployment.md', 'esbuild'))
+          const file = await bundle(`external.${extension}`, settingOf('docs/operations/deployment.md', 'esbuild'))
           expect(await resultsOf(file)).to.deep.equal(expected)
         })
 

@@ -1,6 +1,6 @@
 /**
  * Starts real nodes on the wrong data directory: another node's, another cluster's, an incomplete one, an old copy, or
- * one that is in use. docs/clusters.md states the guarantees.
+ * one that is in use. docs/operations/clusters.md states the guarantees.
  */
 import { appendFile, cp, open, readdir, rename, rm, stat, truncate } from 'node:fs/promises'
 import { join } from 'node:path'

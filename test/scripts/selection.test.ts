@@ -77,12 +77,14 @@ describe('npm test -- --changed', () => {
     })
 
   it('selects only the blocks of the changed pages, unless the reference has changed', () => {
-    const [manual, ...others] = select('docs/locks.md', 'README.md').toSorted((a, b) => a.file.localeCompare(b.file))
+    const [manual, ...others] = select('docs/coordination/locks.md', 'README.md').toSorted((a, b) =>
+      a.file.localeCompare(b.file),
+    )
     const matching = pages.filter((page) => new RegExp(manual!.grep!).test(`running the examples ${page}`))
-    expect(matching).to.have.members(['docs/locks.md', 'README.md'])
+    expect(matching).to.have.members(['docs/coordination/locks.md', 'README.md'])
     expect(others).to.deep.equal([{ file: 'test/docs/run-examples.test.ts', grep: manual!.grep }])
     expect(manual!.file).to.equal('test/compatibility/manual.test.ts')
-    expect(select('docs/locks.md', 'docs/reference/options.md')).to.deep.include({ file: manual!.file })
+    expect(select('docs/coordination/locks.md', 'docs/reference/options.md')).to.deep.include({ file: manual!.file })
   })
 
   it('finds committed, renamed, edited and new files, but not the later changes of the base', () => {

@@ -23,7 +23,7 @@ export const sparkEnvironment = {
 
 /** Returns the module of the job with this name, as the manual prints it. */
 export function recipe(page: string, name: string): string {
-  const blocks = readFileSync(join(root, 'docs', page), 'utf8').split(/^```.*\n/m)
+  const blocks = readFileSync(join(root, 'docs/jobs', page), 'utf8').split(/^```.*\n/m)
   return blocks.find((block) => block.includes(`name: '${name}'`) && block.includes('export default'))!
 }
 

@@ -58,6 +58,6 @@ describe('the log of a node', () => {
   it('has the codes that the manual lists', () => {
     const read = (path: string) => readFileSync(new URL(`../../../${path}`, import.meta.url), 'utf8')
     const declared = read('src/base/notice-fields.ts').match(/(?<=^ {2}\| ')\w+/gm)!
-    expect(read('docs/logging.md').match(/(?<=^\| `)[A-Z_]+/gm)).to.have.members(declared)
+    expect(read('docs/operations/logging.md').match(/(?<=^\| `)[A-Z_]+/gm)).to.have.members(declared)
   })
 })

@@ -1,5 +1,5 @@
 /**
- * Tests the Messenger on top of the UDP transport in docs/custom-transports.md, which really loses frames. The code
+ * Tests the Messenger on top of the UDP transport in docs/integrations/custom-transports.md, which really loses frames. The code
  * comes from the page, whose own examples run the conformance suite.
  */
 import { expect } from 'chai'
@@ -11,8 +11,8 @@ import { read } from '../docs/support/pages.js'
 import { clusterId, pattern, sameBytes } from './support/simulated-nodes.js'
 
 async function importExample(): Promise<{ UdpTransport: new (listen: string) => Transport }> {
-  const example = codeBlocksOf(read('docs/custom-transports.md')).find(({ file }) => file === 'udp.mjs')
-  if (example === undefined) throw new Error('docs/custom-transports.md has no block named udp.mjs')
+  const example = codeBlocksOf(read('docs/integrations/custom-transports.md')).find(({ file }) => file === 'udp.mjs')
+  if (example === undefined) throw new Error('docs/integrations/custom-transports.md has no block named udp.mjs')
   return import(`data:text/javascript,${encodeURIComponent(example.code)}`)
 }
 

@@ -12,7 +12,7 @@ start() {
   # The blocks run the test suites, of which this test is a part. The clone therefore keeps only a few test files.
   git ls-files '*.test.ts' | grep -vE '^test/(lint|base/id-map|docs/(run-)?examples)\.test\.ts$' | xargs rm
   sed -i 's/unused.length > 0/unused.length < 0/' scripts/test.mjs
-  sed -i "s|pages.filter(hasProgram)|pages.filter(hasProgram).filter((page) => page === 'docs/locks.md')|" \
+  sed -i "s|pages.filter(hasProgram)|pages.filter(hasProgram).filter((page) => page === 'docs/coordination/locks.md')|" \
     test/docs/run-examples.test.ts
   npm ci
   npm run format

@@ -1,11 +1,11 @@
-# A project with Vitest, Jest, and the files that docs/testing.md saves.
+# A project with Vitest, Jest, and the files that docs/start/testing.md saves.
 
 install_programs() { install_application vitest@3.2.7 vite@7.3.8 jest@30.5.2; }
 
 start() {
   export NO_COLOR=1
   awk '/^```/ { file = "" } previous == "```js" && /^\/\/ [^ ]+$/ { file = $2 } file { print >file } { previous = $0 }' \
-    /mnt/project/docs/testing.md
+    /mnt/project/docs/start/testing.md
 }
 
 # Jest reports on standard error. The page gives the number of tests that must pass.

@@ -20,7 +20,7 @@ END
   spark-class org.apache.spark.deploy.worker.Worker --cores 2 spark://master:7077 &>/tmp/worker.log &
   wait_until grep 'Successfully registered' /tmp/worker.log
 
-  sed -n '\|^// sales.mjs|,/^})/p' /mnt/project/docs/job-recipes.md >sales.mjs
+  sed -n '\|^// sales.mjs|,/^})/p' /mnt/project/docs/jobs/job-recipes.md >sales.mjs
   printf '%s\n' id,city 1,Oslo 2,Lima 3,Oslo 4,Oslo >sales.csv
   echo '{}' >rates.json
   for directory in /shared /srv/hdfs; do

@@ -1,4 +1,4 @@
-/** Opens the member with a secret that an example of docs/clients.md connects to. */
+/** Opens the member with a secret that an example of docs/store/clients.md connects to. */
 import { randomBytes } from 'node:crypto'
 import { openNode } from 'quorate'
 import { tcp } from 'quorate/transport/tcp'

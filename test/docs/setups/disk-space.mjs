@@ -1,4 +1,4 @@
-/** Opens the member whose keys an example of docs/disk-space.md clears. */
+/** Opens the member whose keys an example of docs/operations/disk-space.md clears. */
 import { openNode } from 'quorate'
 import { tcp } from 'quorate/transport/tcp'
 

@@ -1,4 +1,4 @@
-/** Opens the member that the examples of docs/locks.md use as `node`, and that `quorate lock` connects to. */
+/** Opens the member that the examples of docs/coordination/locks.md use as `node`, and that `quorate lock` connects to. */
 import { openNode } from 'quorate'
 import { tcp } from 'quorate/transport/tcp'
 

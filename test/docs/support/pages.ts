@@ -17,6 +17,9 @@ export const allPages = ['README.md', 'CHANGELOG.md', ...['bench', 'docs', 'exam
 /** The pages without the API reference, whose examples tsdoc-examples.test.ts takes from the source. */
 export const pages = allPages.filter((page) => !page.startsWith('docs/reference/api/'))
 
+/** The handwritten pages for users. */
+export const guides = pages.filter((page) => /^docs\/(?!internals|reference)/.test(page))
+
 export const withoutBlocks = (text: string): string => text.replace(/^ *```[\s\S]*?^ *```/gm, '')
 
 export function linkTargets(text: string): string[] {

@@ -6,7 +6,7 @@
  * 2. Every process that the page starts belongs to a process group that is killed at the end.
  */
 import { existsSync, mkdirSync, mkdtempSync, symlinkSync, writeFileSync } from 'node:fs'
-import { delimiter, dirname, join } from 'node:path'
+import { basename, delimiter, dirname, join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import ts from 'typescript'
 import { freePorts } from '../../support/directories.js'
@@ -18,8 +18,7 @@ import type { HostRequest } from './script-host.js'
 const manualPorts = /\b(?:700[1-9]|808\d)\b/g
 const hostProgram = fileURLToPath(new URL('./script-host.js', import.meta.url))
 
-export const setupFileOf = (page: string): string =>
-  `test/docs/setups/${page.replace(/^docs\//, '').replace(/\.md$/, '.mjs')}`
+export const setupFileOf = (page: string): string => `test/docs/setups/${basename(page, '.md')}.mjs`
 export const setupOf = (page: string): string =>
   existsSync(join(root, setupFileOf(page))) ? read(setupFileOf(page)) : ''
 

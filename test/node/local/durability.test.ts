@@ -397,7 +397,7 @@ describe('the directory of a local store', () => {
         const location = join(directory, `${attempt}`)
         await cp(whole, location, { recursive: true })
         // LevelDB does not check the tables that it reads: a wrong bit there may pass, or end the process
-        // (docs/clusters.md).
+        // (docs/operations/clusters.md).
         const names = (await readdir(join(location, 'local')))
           .filter((name) => name !== 'LOCK' && name !== 'LOG' && !name.endsWith('.ldb'))
           .sort()
