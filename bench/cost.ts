@@ -152,7 +152,7 @@ export async function countCosts(nodes: number, loads = defaultLoads): Promise<C
   return { nodes, operations: costs, idle: await cluster.idleCost() }
 }
 
-/** Formats the two Markdown tables in docs/operations/sizing.md. */
+/** Formats the two Markdown tables in bench/sizing.md. */
 export function formatCosts(clusters: readonly ClusterCosts[]): string {
   const integer = (number: number) => Math.round(number).toLocaleString('en')
   const cells = ({ messages, bytes, logSyncs }: Cost) => [messages.toFixed(1), integer(bytes), logSyncs.toFixed(2)]

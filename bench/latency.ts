@@ -95,7 +95,7 @@ export async function measureLatencies(
   }
 }
 
-/** Formats the Markdown table in docs/operations/sizing.md. */
+/** Formats the Markdown table in bench/sizing.md. */
 export function formatLatencies(results: readonly Latencies[]): string {
   const ms = (value: number) => value.toFixed(value < 10 ? 1 : 0)
   const cell = ({ p50Ms, p99Ms }: CellResult) => `${ms(p50Ms)} (${ms(p99Ms)})`

@@ -79,7 +79,7 @@ export async function measureNodes(workspace: Workspace, options: NodesBenchOpti
   return cells
 }
 
-/** Formats the medians over all rounds as the Markdown table in docs/operations/sizing.md. */
+/** Formats the medians over all rounds as the Markdown table in bench/sizing.md. */
 export function describeNodes(cells: readonly NodesCell[]): string {
   const nameOf = ({ nodes, callers }: NodesCell) => `${callers} ${nodes}`
   const rows = [...new Set(cells.map(nameOf))].map((name) => {
