@@ -1,5 +1,5 @@
 /**
- * Turns the saved YCSB results in bench/results into the chart, and into the tables of the README and the benchmark page.
+ * Turns the saved YCSB results in bench/results into the chart, the tables of the benchmark page and the README's ratios.
  *
  * Invariant: no figure has more than two significant digits, because rounds differ by more than a tenth.
  */
@@ -21,7 +21,7 @@ const labels = {
 }
 
 const rounded = (value: number) => value.toLocaleString('en', { maximumSignificantDigits: 2 })
-const formatRatio = (ratio: number) => ratio.toFixed(ratio < 1.95 ? 1 : 0)
+const formatRatio = (ratio: number) => ratio.toFixed(ratio < 4.95 ? 1 : 0)
 
 function details({ opsPerSecond, minOpsPerSecond, maxOpsPerSecond, p99Ms, cpuMicroseconds }: YcsbFigures): string[] {
   const range =
@@ -72,13 +72,8 @@ function chart(rows: readonly YcsbRow[], large: readonly YcsbRow[]): string {
 /** Returns the content that each file must have, by its path in the project. */
 export function headlineFiles(): Record<string, string> {
   const [rows, large] = [rowsOf('ycsb'), rowsOf('ycsb-large')]
-  const summary = rows.map(({ workload, quorate, etcd, ratio }, row) => [
-    labels[workload],
-    rounded(quorate.opsPerSecond),
-    rounded(etcd!.opsPerSecond),
-    formatRatio(ratio!),
-    rounded(large[row]!.quorate.opsPerSecond),
-  ])
+  const ratios = rows.map(({ ratio }) => ratio!)
+  const range = `${formatRatio(Math.min(...ratios))} to ${formatRatio(Math.max(...ratios))} times`
   const detailed = ({ workload, quorate, etcd, ratio }: YcsbRow) => [
     workload,
     ...details(quorate),
@@ -86,7 +81,7 @@ export function headlineFiles(): Record<string, string> {
   ]
   const page = withRows(read('bench/README.md'), '| workload | quorate ops/s', rows.map(detailed))
   return {
-    'README.md': withRows(read('README.md'), '| workload |', summary),
+    'README.md': read('README.md').replace(/[\d.]+ to [\d.]+ times/, range),
     'bench/README.md': withRows(page, '| workload | ops/s', large.map(detailed)),
     'bench/ycsb.svg': chart(rows, large),
   }

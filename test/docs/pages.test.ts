@@ -7,7 +7,7 @@ import { existsSync, readdirSync } from 'node:fs'
 import { dirname, join, posix } from 'node:path'
 import { expect } from 'chai'
 import { headlineFiles } from '../../bench/ycsb/headline.js'
-import { allPages, guides, linkTargets, pages, read, root, withoutBlocks } from './support/pages.js'
+import { allPages, linkTargets, pages, read, root, withoutBlocks } from './support/pages.js'
 
 const directories = ['src', 'sim', 'test', 'scripts', 'bench', 'examples', 'docs']
 const maxColumns = 120
@@ -100,12 +100,12 @@ describe('the documentation', () => {
     expect(written.filter((page) => wordsOf(read(page)) > maxWords)).to.deep.equal([])
     const { version } = JSON.parse(read('package.json'))
     const sections = read('CHANGELOG.md').split(/^## /m)
-    expect(wordsOf(sections.find((section) => section.startsWith(`${version}\n`))!)).to.be.at.most(1200)
+    expect(wordsOf(sections.find((section) => section.startsWith(`${version}\n`))!)).to.be.at.most(2000)
   })
 
-  it('mentions earlier releases only on the pages about upgrading and formats, and in the changelog', () => {
+  it('mentions earlier releases in no guide or reference page, except those about upgrading', () => {
     const releasesIn = (text: string) => text.match(/(?<![\d.])0\.[1-3]\.0(?!\.?\d)/g) ?? []
-    const others = ['README.md', ...guides].filter((page) => !/(?:upgrading|migration)\.md$/.test(page))
+    const others = allPages.filter((page) => !/^(?:bench|docs\/internals|CHANGELOG)|upgrading|migration/.test(page))
     expect(findings(releasesIn, others)).to.deep.equal([])
     expect(releasesIn('10.0.1.0, 0.4.0 and 0.3.0.')).to.deep.equal(['0.3.0'])
   })

@@ -175,7 +175,7 @@ describe('the packed package', function () {
       })
 
       const runFirstExample = async (page: string): Promise<string> => {
-        const { code } = codeBlocksOf(read(page))[0]!
+        const { code } = codeBlocksOf(read(page)).find(({ language, file }) => language === 'js' && file === undefined)!
         // The example's ports may be in use, so replace them with free ones.
         const ports = await freePorts(3)
         const text = code.replace(/\b700([1-3])\b/g, (_, number) => String(ports[number - 1]))
@@ -185,7 +185,7 @@ describe('the packed package', function () {
       }
 
       it('runs the example of the README', async () => {
-        expect(await runFirstExample('README.md')).to.equal('7\n')
+        expect(await runFirstExample('README.md')).to.equal('paid\n')
         rmSync(join(directory, 'data'), { recursive: true })
       })
 
