@@ -59,7 +59,7 @@ async function openAs(role: StoreRole, read: SettingReader, options: StoreOption
       location,
       tuning: only(tuning, localTuning),
       shards: read.integer('shards'),
-      restoreFrom: restoreFromOf(read),
+      restoreFrom: restoreFromOf(read, options.archive),
     })
   const transport = await ConfiguredTransport.load(read, {
     role,
@@ -68,7 +68,7 @@ async function openAs(role: StoreRole, read: SettingReader, options: StoreOption
   })
   if (role === 'client')
     return transport.openNode({ ...only(options, Object.keys(optionTable.client)), ...clientSettingsOf(read) })
-  const { node, tcp } = memberSettingsOf(read, transport.isAuthenticated)
+  const { node, tcp } = memberSettingsOf(read, transport.isAuthenticated, options.archive)
   return transport.openNode({ ...node, ...defined(options) }, tcp)
 }
 

@@ -66,7 +66,11 @@ export function storeSettingsOf(read: SettingReader, archive?: string) {
 }
 
 /** A member's place in its cluster. `isAuthenticated` says whether it has a secret or certificates. */
-export function memberSettingsOf(read: SettingReader, isAuthenticated: boolean): Omit<ServeSettings, 'http'> {
+export function memberSettingsOf(
+  read: SettingReader,
+  isAuthenticated: boolean,
+  archive?: MemberOptions['archive'],
+): Omit<ServeSettings, 'http'> {
   const nodes = initialMembersOf(read)
   const id = read.text('id') ?? (nodes?.length === 1 ? nodes[0]!.id : undefined)
   if (id === undefined)
@@ -75,7 +79,7 @@ export function memberSettingsOf(read: SettingReader, isAuthenticated: boolean):
   const node = {
     id,
     location: join('data', id),
-    ...entryOf(read, id, nodes),
+    ...entryOf(read, id, nodes, archive),
     rejoinIfCorrupt: read.boolean('rejoin-if-corrupt'),
     ...defined({
       checkIntervalMs: read.text('check-interval-ms') === 'off' ? Infinity : read.integer('check-interval-ms'),
@@ -113,6 +117,7 @@ function entryOf(
   read: SettingReader,
   id: string,
   nodes: readonly ClusterNode[] | undefined,
+  archive: MemberOptions['archive'],
 ): Pick<MemberOptions, 'bootstrap' | 'seeds' | 'clusterId'> {
   const clusterId = read.text('cluster-id')
   const seeds = seedsOf(read)
@@ -128,7 +133,10 @@ function entryOf(
     }
     return {
       ...(clusterId !== undefined && defined({ clusterId, seeds })),
-      bootstrap: { nodes, ...defined({ ...layout, name: read.text('name'), restoreFrom: restoreFromOf(read) }) },
+      bootstrap: {
+        nodes,
+        ...defined({ ...layout, name: read.text('name'), restoreFrom: restoreFromOf(read, archive) }),
+      },
     }
   }
   if (nodes !== undefined && seeds === undefined)
@@ -151,13 +159,15 @@ function archiveOf(read: SettingReader, given: string | undefined): MemberOption
   }
 }
 
-export function restoreFromOf(read: SettingReader): BootstrapOptions['restoreFrom'] {
+/** A program that can write its `archive` can also restore it, with the same credentials and key. */
+export function restoreFromOf(read: SettingReader, archive: MemberOptions['archive']): BootstrapOptions['restoreFrom'] {
   const from = read.leading('restore', 'restore-at', 'restore-cluster')
   if (from === undefined) return undefined
   const rest = defined({
     at: read.text('restore-at'),
     cluster: read.text('restore-cluster'),
-    encryptionKey: read.archiveKeys,
+    encryptionKey: read.archiveKeys ?? archive?.encryptionKey,
+    s3: from.startsWith('s3://') ? archive?.s3 : undefined,
   })
   return Object.keys(rest).length === 0 ? from : { from, ...rest }
 }

@@ -1,3 +1,4 @@
+import { randomBytes } from 'node:crypto'
 import { existsSync, mkdtempSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -39,6 +40,18 @@ describe('open', () => {
   }))
     it(`chooses "${role}" for ${line}`, () => {
       expect(roleOf(envOf(line))).to.equal(role)
+    })
+
+  for (const role of ['local', 'member'])
+    it(`restores a ${role} store with the key of the program's archive`, async () => {
+      const archive = { to: join(directory, 'archive'), encryptionKey: randomBytes(32).toString('hex') }
+      const lost = await open({ location: join(directory, 'lost'), archive, env: {} })
+      await lost.kv.view('').put('order', 7)
+      await lost.close()
+      const cluster = role === 'member' ? `_BOOTSTRAP=a=${await freeAddresses(1)}` : ''
+      await using store = await open({ location, archive, env: envOf(`_RESTORE=${archive.to} ${cluster}`) })
+      await store.ready()
+      expect(await store.kv.view('').get('order')).to.include({ value: 7 })
     })
 
   for (const [line, message] of Object.entries({
