@@ -335,6 +335,24 @@ tests:
             exp_annotations:
               summary: "No check of all replicas has ended for two days."
 
+  - name: QuorateCheckIncomplete
+    interval: 5m
+    input_series:
+      - series: 'quorate_check_last_outcome{job="quorate", outcome="incomplete"}'
+        values: 1x600
+      - series: 'quorate_check_last_outcome{job="other", outcome="incomplete"}'
+        values: 1x288 0x312
+      - series: 'quorate_check_last_outcome{job="healthy", outcome="equal"}'
+        values: 1x600
+    alert_rule_test:
+      - { alertname: QuorateCheckIncomplete, eval_time: 47h, exp_alerts: [] }
+      - alertname: QuorateCheckIncomplete
+        eval_time: 48h
+        exp_alerts:
+          - exp_labels: { severity: warning, job: quorate }
+            exp_annotations:
+              summary: "No check has compared all replicas for two days. Run `quorate check` for the reason."
+
   - name: QuorateArchiveBehind
     interval: 1m
     input_series:

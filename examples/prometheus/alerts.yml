@@ -124,6 +124,12 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "No check of all replicas has ended for two days."
+      - alert: QuorateCheckIncomplete
+        expr: min by (job) (quorate_check_last_outcome{outcome="incomplete"}) == 1
+        for: 2d
+        labels: { severity: warning }
+        annotations:
+          summary: "No check has compared all replicas for two days. Run `quorate check` for the reason."
       - alert: QuorateArchiveBehind
         expr: min by (job) (quorate_archive_age_seconds) > 120
         for: 1m

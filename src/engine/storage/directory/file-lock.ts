@@ -16,6 +16,7 @@
 import { spawnSync } from 'node:child_process'
 import { fstatSync } from 'node:fs'
 import { requireDependency } from '../../../base/package-files.js'
+import { warnOnce } from '../../../base/warn-once.js'
 
 /**
  * Locks an open file, and returns a function that unlocks it. Call that function before closing the descriptor. Returns
@@ -87,6 +88,10 @@ function lockWithProgram(descriptor: number, shared: boolean, program: string): 
 const tableKey = Symbol.for('quorate.locked-files')
 
 function lockWithTable(descriptor: number): (() => void) | undefined {
+  warnOnce(
+    'QUORATE_DIRECTORY_LOCK',
+    'neither the locking addon nor `flock` can run, so a second process may be able to open a data directory: install `flock`, and allow this process to run it',
+  )
   const shared = globalThis as { [tableKey]?: Set<string> }
   shared[tableKey] ??= new Set()
   const locked = shared[tableKey]

@@ -28,6 +28,7 @@ import { failureOf, until } from '../../../support/conditions.js'
 import { withTempDirectory } from '../../../support/directories.js'
 import { notRun } from '../../../support/not-run.js'
 import { newSeed } from '../../../support/seed.js'
+import { withWarnings } from '../../../support/warnings.js'
 import { lockMethods, Opener, withOpener } from '../../support/opener.js'
 
 const openAlone = (location: string) =>
@@ -261,7 +262,10 @@ describe('a data directory on a machine without the native lock addon', () => {
       expect(await outcomeOf(openBare(`${location}/`, undefined, lockMethods.table))).to.equal('FOLDER_IN_USE')
       await withOpener(Opener.process(), async (other) => expect(await other.open(location, 'table')).to.equal('open'))
       await directory.close()
-      expect(await outcomeOf(openBare(location, undefined, lockMethods.table))).to.equal('open')
+      await withWarnings('QUORATE_DIRECTORY_LOCK', async (messages) => {
+        expect(await outcomeOf(openBare(location, undefined, lockMethods.table))).to.equal('open')
+        expect(messages).to.have.length(1)
+      })
     }))
 })
 
