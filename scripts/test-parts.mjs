@@ -24,7 +24,15 @@ const environmentParts = {
   benchmarks: `needs=clone ${benchmarks}`,
 }
 
-export const testParts = ['simulations', 'store', 'threads', 'jobs', 'toolchains', ...Object.keys(environmentParts)]
+export const testParts = [
+  'simulations',
+  'store',
+  'bad-year',
+  'threads',
+  'jobs',
+  'toolchains',
+  ...Object.keys(environmentParts),
+]
 
 /**
  * The names that a test file and its helpers import from the modules that tell the suites apart.
@@ -59,6 +67,7 @@ export const swapsThreadMode = (file) => !isSimulated(file) && switchesOf(file).
  * @param {boolean} differsOnlyInThreads
  */
 function partOf(file, differsOnlyInThreads) {
+  if (isListed(['examples/bad-year'], file)) return 'bad-year'
   if (isListed(['package/'], file)) return 'toolchains'
   if (isListed(['mapreduce/', 'spark/', 'labs/1-'], file)) return 'jobs'
   if (isSimulated(file)) return 'simulations'

@@ -8,7 +8,14 @@
 /** @typedef {{ file: string, grep?: string }} Selection A file to run, or those of its tests that match `grep`. */
 
 /** Files that only the thorough suite includes. `npm run release:check` runs them, and CI does not. */
-const thorough = ['docs/environments', 'labs/2-real-memory', 'spark/standalone', 'spark/setup-errors', 'spark/storage']
+const thorough = [
+  'docs/environments',
+  'examples/bad-year',
+  'labs/2-real-memory',
+  'spark/standalone',
+  'spark/setup-errors',
+  'spark/storage',
+]
 
 /**
  * The slow suite, which `npm test` leaves out, longest first: campaigns, tests that start many processes, and tests

@@ -3,9 +3,9 @@ import type { ChildProcess } from 'node:child_process'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { expect } from 'chai'
-import { openNode, type Page, type Store } from 'quorate'
+import { openNode, type Page } from 'quorate'
 import { tcp } from 'quorate/transport/tcp'
-import { openShop, revenue } from '../../examples/shop/shop.js'
+import { openShop } from '../../examples/shop/shop.js'
 import type { Order, OrderRequest } from '../../examples/shop/views.js'
 import { freeAddresses } from '../../scripts/workspace.js'
 import { collect } from '../integration/transactions/support.js'
@@ -13,30 +13,10 @@ import { killChild, spawnChild, watchOutput } from '../support/child.js'
 import { until } from '../support/conditions.js'
 import { withTempDirectory } from '../support/directories.js'
 import { Reaper } from '../support/reaper.js'
+import { checkBooks, prices, startingBalance, startingStock, sum, users } from './support/books.js'
 
 const program = fileURLToPath(new URL('../../examples/shop/server.js', import.meta.url))
 const ids = ['a', 'b', 'c']
-const users = ['ada', 'bob', 'cy', 'dee']
-const prices = { tea: 3, jam: 5, figs: 7 }
-const [startingBalance, startingStock] = [100_000, 10_000]
-const sum = (numbers: number[]) => numbers.reduce((total, number) => total + number, 0)
-
-/** Checks money, stock and indexes against the orders, and returns the orders. Nothing may be in flight. */
-async function checkBooks(kv: Store): Promise<Order[]> {
-  const shop = openShop(kv)
-  const orders = await collect(shop.orders.values())
-  expect(sum(await collect(shop.balances.values()))).to.equal(users.length * startingBalance)
-  expect((await shop.balances.get(revenue))!.value).to.equal(sum(orders.map(({ total }) => total)))
-  for await (const { key, value } of shop.products.scan()) {
-    const sold = sum(orders.filter(({ product }) => product === key).map(({ quantity }) => quantity))
-    expect(value.stock, key).to.equal(startingStock - sold)
-  }
-  for (const index of [shop.orders.indexes.id, shop.orders.indexes.status])
-    expect((await collect(index.scan())).map(({ value }) => value)).to.have.deep.members(orders)
-  // Lookups hide leftover entries, so count the stored ones: two per order, and the catalog.
-  expect(await kv.count({ prefix: 'quorate/index/shop/orders/' })).to.equal(2 * orders.length + 1)
-  return orders
-}
 
 describe('the example shop', function () {
   this.timeout(180_000)

@@ -87,13 +87,16 @@ export async function releasedFiles(context: Mocha.Context, commit: string, extr
   return directory
 }
 
-async function transpile(directory: string): Promise<void> {
+/** Compiles a subdirectory of an extract into its `dist`. */
+export async function transpile(directory: string, sources = 'src'): Promise<void> {
   const { default: ts } = await import('typescript')
   const compilerOptions = { target: ts.ScriptTarget.ES2023, module: ts.ModuleKind.ES2022, verbatimModuleSyntax: true }
-  for (const file of await readdir(join(directory, 'src'), { recursive: true })) {
+  for (const file of await readdir(join(directory, sources), { recursive: true })) {
     if (!file.endsWith('.ts') || file.endsWith('.d.ts')) continue
-    const { outputText } = ts.transpileModule(await readFile(join(directory, 'src', file), 'utf8'), { compilerOptions })
-    const target = join(directory, 'dist/src', file.replace(/\.ts$/, '.js'))
+    const { outputText } = ts.transpileModule(await readFile(join(directory, sources, file), 'utf8'), {
+      compilerOptions,
+    })
+    const target = join(directory, 'dist', sources, file.replace(/\.ts$/, '.js'))
     await mkdir(dirname(target), { recursive: true })
     await writeFile(target, outputText)
   }
