@@ -12,7 +12,7 @@ import type { Workspace } from '../scripts/workspace.js'
 import { buildCommit } from './builds.js'
 import { type CellResult, type CellTimes, unlessStalled } from './load.js'
 import type { BenchOptions } from './options.js'
-import { measureQueueCell } from './queue/run.js'
+import { queuePhases } from './queue/run.js'
 import { alignColumns } from './report.js'
 import { type LoadSource, quorateSystem } from './systems.js'
 import { workloads } from './ycsb/client.js'
@@ -26,7 +26,7 @@ export interface Comparison {
 /** Two runs of the same code differ by about this much on a shared machine. */
 const noise = 0.1
 /** A round of jobs has a fixed size, and takes several seconds. */
-const maxJobRounds = 4
+const maxJobRounds = 10
 
 const mean = (rates: readonly number[]) => rates.reduce((sum, rate) => sum + rate) / rates.length
 
@@ -68,11 +68,10 @@ export async function compareCommits(
     for (const callers of [1, 64])
       await addTimedRow(`${operation}, ${callers} at once`, 'measure', (times) => ({ ...times, operation, callers }))
   await addTimedRow('transfers', 'bank-measure', (times) => times)
-  await addRow(
-    'jobs',
-    async ({ system, process }) => (await measureQueueCell({ system, processes: [process] }, 8)).both,
-    Math.min(options.rounds, maxJobRounds),
-  )
+  const jobRate = ({ system, process }: LoadSource) => queuePhases({ system, processes: [process] }, 8).both()
+  // This row needs a warm-up too.
+  await Promise.all(clients.map(jobRate))
+  await addRow('jobs', jobRate, Math.min(options.rounds, maxJobRounds))
   const parts = Math.min(options.rounds, Math.ceil(records / 10_000))
   await addRow('YCSB load', rateOf('ycsb-load-part', { records, callers: 256, parts }), parts)
   for (const workload of Object.keys(workloads))

@@ -26,8 +26,11 @@ interface Setup {
   readonly queue?: string
 }
 
-/** Each process has `callers` producers and one worker with that concurrency. */
-export async function measureQueueCell({ processes, queue }: Setup, callers: number): Promise<QueueCell> {
+/** Returns the measurements of a cell. Each process has `callers` producers and one worker with that concurrency. */
+export function queuePhases(
+  { processes, queue }: Setup,
+  callers: number,
+): Record<keyof QueueCell, () => Promise<number>> {
   const share = Math.ceil(Math.min(jobsPerCaller * callers, maxJobs) / processes.length)
   const jobs = share * processes.length
   const callAll = (command: string, argument?: unknown) =>
@@ -46,10 +49,17 @@ export async function measureQueueCell({ processes, queue }: Setup, callers: num
     await run()
     return Math.round((jobs * 1000) / (performance.now() - startMs))
   }
-  await callAll('queue-open', queue ?? `bench-${++lastQueue}`)
-  const separately = { add: await rateOf(add), work: await rateOf(work) }
-  await callAll('queue-open', queue ?? `bench-${++lastQueue}`)
-  return { ...separately, both: await rateOf(() => Promise.all([add(), work()])) }
+  const open = () => callAll('queue-open', queue ?? `bench-${++lastQueue}`)
+  return {
+    add: () => open().then(() => rateOf(add)),
+    work: () => rateOf(work),
+    both: () => open().then(() => rateOf(() => Promise.all([add(), work()]))),
+  }
+}
+
+export async function measureQueueCell(setup: Setup, callers: number): Promise<QueueCell> {
+  const { add, work, both } = queuePhases(setup, callers)
+  return { add: await add(), work: await work(), both: await both() }
 }
 
 export async function measureQueue(
