@@ -8,7 +8,7 @@ export const environmentVariables = {
   QUORATE_SECRET_FILE:
     'Instead of `QUORATE_SECRET`: the path of a file with one secret on each line. Like the files below, it is ' +
     '[reloaded when it changes](../operations/credential-files.md).',
-  QUORATE_CLIENTS_FILE: 'For `quorate serve`: the path of a JSON file that lists the restricted clients.',
+  QUORATE_CLIENTS_FILE: 'For a member: the path of a JSON file that lists the restricted clients.',
   QUORATE_ARCHIVE_KEY:
     'The [encryption key](../operations/continuous-backup.md#encryption) of an archive, or several separated by commas.',
   QUORATE_ARCHIVE_KEY_FILE:

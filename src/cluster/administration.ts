@@ -92,7 +92,7 @@ export interface ShardInfo {
   readonly group: number
   /**
    * The number of keys in the shard, including those of locks, queues and jobs. This field and `bytes` are absent if
-   * the group's leader did not respond or runs 0.1.0, and at the instant at which the shard changes
+   * the group's leader did not respond or has protocol 1, and at the instant at which the shard changes
    * groups.
    */
   readonly keys?: number
@@ -521,7 +521,7 @@ export class Administration {
    * @example
    * import { createWriteStream } from 'node:fs'
    *
-   * await node.cluster.backup(createWriteStream('./backup'))
+   * await node.cluster.backup(createWriteStream('./backup', { flush: true }))
    */
   async backup(writable: Writable, options: BackupOptions = noOptions): Promise<BackupProgress> {
     const checked = checkOptions(optionTable.backup, options)

@@ -20,7 +20,7 @@ import { examineSurvivor, lastTermOf, noClusterData, type Survivor } from './sur
 export interface FolderOptions {
   /** The node's data directory. No process may have it open. */
   readonly location: string
-  /** Reports progress if a directory of 0.1.0-preview or 0.1.0 has to be upgraded first, as in `openNode`. */
+  /** Reports progress if a directory in an older format has to be upgraded first, as in `openNode`. */
   readonly onUpgrade?: OnUpgrade | undefined
   /** Replaces the function that opens a LevelDB database. Intended for simulations. Default: LevelDB on disk. */
   readonly openDatabase?: OpenDatabase | undefined

@@ -75,7 +75,7 @@ export const undrain: Command = {
 
 export const removeNode: Command = {
   usage: '<id> --seeds <address>,…',
-  summary: 'Removes a node permanently and moves its replicas to other nodes. Close the node afterwards.',
+  summary: 'Removes a node permanently and moves its replicas to other nodes. Close it once it is safe to stop.',
   options: {
     ...clusterOptions,
     'timeout-ms': 'give up after this many milliseconds',

@@ -127,7 +127,7 @@ export class LocalStore extends EventEmitter<LocalEvents> {
    * @example
    * import { createWriteStream } from 'node:fs'
    *
-   * await store.backup(createWriteStream('./backup'))
+   * await store.backup(createWriteStream('./backup', { flush: true }))
    */
   async backup(writable: Writable, options: BackupOptions = noOptions): Promise<BackupProgress> {
     return backupLocal(this.#parts.engine, writable, checkOptions(optionTable.backup, options), this.#parts.runtime)

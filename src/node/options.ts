@@ -111,7 +111,7 @@ export interface DataOptions {
   readonly archive?: ArchiveOptions | undefined
   /**
    * Reports the progress of an upgrade of the data directory. An upgrade copies the databases, and happens once: when a
-   * directory that 0.1.0-preview or 0.1.0 wrote is first opened. Errors that the callback throws are ignored.
+   * directory in an older format is first opened. Errors that the callback throws are ignored.
    *
    * @example
    * await using store = await openLocal({

@@ -51,7 +51,7 @@ export interface CorruptionCounts {
   readonly databasesReplaced: number
 }
 
-/** The status that a node reports about itself. Nodes of 0.1.0 omit most of the optional members. */
+/** The status that a node reports about itself. Nodes of protocol 1 omit most of the optional members. */
 export interface NodeStatus {
   /** The id of the node. */
   readonly id: string
@@ -67,7 +67,7 @@ export interface NodeStatus {
   readonly maxProtocolVersion?: number
   /**
    * The cluster's protocol version, as far as this node knows. Absent while the cluster is bootstrapping, and for nodes
-   * up to 0.3.0.
+   * before protocol 4.
    */
   readonly protocolVersion?: number
   /**
@@ -121,13 +121,13 @@ export interface NodeStatus {
   readonly failedReplicas?: readonly FailedReplica[]
   /** The corruption that this node has found and repaired. Absent for a client. */
   readonly corruption?: CorruptionCounts
-  /** The space on this node's volume. Absent for a client, for nodes up to 0.3.0, and if the volume has no size. */
+  /** The space on this node's volume. Absent for a client, for nodes before protocol 4, and if the volume has no size. */
   readonly diskSpace?: DiskSpaceStatus
   /** The groups that refuse writes with `NO_SPACE`, as far as this node knows. Absent for a client. */
   readonly fullGroups?: readonly number[]
   /** The set-aside data that is still on disk, oldest first. Absent for a client. */
   readonly setAside?: readonly SetAsideData[]
-  /** This node's binary of LevelDB. Absent for a client, and for nodes up to 0.2.0, which run the stock one. */
+  /** This node's binary of LevelDB. Absent for a client, and for nodes before protocol 3, which run the stock one. */
   readonly leveldb?: LevelDbBuild
   /** The cluster's replica checks, as far as this node knows. Absent for a client, which can use `clusterStatus`. */
   readonly checks?: CheckStatus
@@ -139,7 +139,7 @@ export interface NodeStatus {
   readonly isCutOff?: true
   /** Present with `isCutOff`: why each node cannot be reached, such as a refused connection or a rejected secret. */
   readonly unreachable?: readonly { readonly id: string; readonly reason: string }[]
-  /** The members that this node has tried and failed to reach directly. Nodes up to 0.2.0 omit it. */
+  /** The members that this node has tried and failed to reach directly. Nodes before protocol 3 omit it. */
   readonly brokenLinks?: readonly BrokenLink[]
   /** The `problems` that concern node ids, such as another process with this node's id. Absent for a client. */
   readonly identityProblems?: readonly string[]
@@ -160,6 +160,6 @@ export interface NodeStatus {
 
 /** A node's status with its measurements, which take more work than `status()` should do. */
 export interface MeasuredStatus extends NodeStatus {
-  /** The node's measurements. Absent for a client, and for a node of 0.1.0. */
+  /** The node's measurements. Absent for a client, and for a node of protocol 1. */
   readonly metrics?: MemberMetrics
 }

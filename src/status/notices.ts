@@ -28,7 +28,7 @@ export interface Logger {
   error(line: string): unknown
 }
 
-/** An event that a node reports to its logger. In the status of a node of 0.2.0 or earlier, it has no `code`. */
+/** An event that a node reports to its logger. In the status of a node before protocol 3, it has no `code`. */
 export interface Notice extends Partial<NoticeFields> {
   /** The severity, which is also the method of the logger that is called. */
   readonly level: 'info' | 'warn' | 'error'

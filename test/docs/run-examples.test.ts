@@ -1,7 +1,8 @@
 /** Runs the code blocks of every page, including the tutorial, and compares their output with what the page says. */
-import { rmSync } from 'node:fs'
+import { readdirSync, rmSync } from 'node:fs'
+import { join } from 'node:path'
 import { expect } from 'chai'
-import { pages, read } from './support/pages.js'
+import { pages, read, root } from './support/pages.js'
 import { createReaderProject } from './support/reader-project.js'
 import { runPage } from './support/run-page.js'
 
@@ -19,6 +20,12 @@ describe('running the examples', function () {
   after(() => rmSync(project, { recursive: true, force: true }))
 
   for (const page of pages.filter(hasProgram)) it(page, () => runPage(project, page))
+
+  for (const name of readdirSync(join(root, 'test/docs/recipes')))
+    it(`failures in the recipe of docs/integrations/${name}`, () => {
+      const modules = read(`docs/integrations/${name}`).match(/^```js\n\/\/ \S+\.mjs$[\s\S]*?^```\n/gm)!
+      return runPage(project, name, modules.join('') + read(`test/docs/recipes/${name}`))
+    })
 
   it('reports the line of a block that fails or prints something else', async () => {
     const failureOf = (...blocks: string[]) =>

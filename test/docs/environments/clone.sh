@@ -22,5 +22,11 @@ start() {
 run_block() {
   cd /path/to/the/clone
   source "$1"
-  if [ "$PWD" = /path/to/your/application ]; then node_modules/.bin/quorate --version; fi
+  if [ "$PWD" = /path/to/your/application ]; then
+    node_modules/.bin/quorate --version
+    # There would be a warning if the package lacked its build of LevelDB.
+    expect_equal "$(node -e "import('quorate').then(({ open }) => open()).then((store) => store.close())" 2>&1)" ''
+    rm -r data node_modules package-lock.json
+    echo '{}' >package.json
+  fi
 }

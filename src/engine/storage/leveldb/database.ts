@@ -148,7 +148,7 @@ export interface DatabaseOptions {
   readonly writeBufferBytes: number
   /**
    * Set for the log database, which receives many small synced writes. An implementation may put a write-ahead log
-   * ("journal") in front of it. The built-in one only replays the journal of a release before 0.2.0. Default: false.
+   * ("journal") in front of it. The built-in one only replays the journal of an older format. Default: false.
    */
   readonly isJournaled?: boolean
   /** The most files that the database keeps open. Default: one for each MiB of memory, from 1,000 to 50,000. */
