@@ -148,7 +148,7 @@ describe('the packed package', function () {
 
       after(() => {
         if (needsWine) stopWine(toolDirectory())
-        for (const name of ['data', 'output']) rmSync(join(project, name), { recursive: true, force: true })
+        for (const name of ['data', 'local', 'output']) rmSync(join(project, name), { recursive: true, force: true })
       })
 
       it('installs the command', async () => {
@@ -186,7 +186,6 @@ describe('the packed package', function () {
 
       it('runs the example of the README', async () => {
         expect(await runFirstExample('README.md')).to.equal('paid\n')
-        rmSync(join(directory, 'data'), { recursive: true })
       })
 
       it('runs a cluster of three nodes', async () => {
