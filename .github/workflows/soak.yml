@@ -18,7 +18,7 @@ jobs:
         script:
           - soak -- --minutes 60
           - release:check simulations store threads level
-          - release:check jobs toolchains
+          - release:check bad-year jobs toolchains
     runs-on: ubuntu-latest
     # Four parts of the release check may take 20 minutes each, after the installation.
     timeout-minutes: 120
