@@ -73,7 +73,10 @@ function onRealStore(clients: number, scenario: (lab: MemoryLab) => Promise<unkn
   })
 }
 
-describe('lab 2 on the real store: memory', () => {
+describe('lab 2 on the real store: memory', function () {
+  // A test takes a minute of processor time, and shares the machine with the torture.
+  this.timeout(600_000)
+
   it('2 TestMemPutManyClientsReliable: 50,000 clients, at most 10 bytes for each', () =>
     onRealStore(50_000, (lab) => memoryPutManyClients(lab, 10)))
   it('2 TestMemGet2, TestMemPut2, TestMemAppend2: large values are released when they are replaced', () =>
