@@ -86,7 +86,7 @@ describe('real processes', function () {
     thoroughIt(`the fault ${fault} exposes the injected bug ${bug}`, async () => {
       const campaign = { seed: 1, rounds: 3, only: [fault], size, replicas: 3, pauseMs: 25 }
       const { violations } = await runTorture({ ...campaign, bug, thread: false })
-      expect(violations[0]?.message).to.match(symptom)
+      expect(violations[0]?.message, violations[0]?.message).to.match(symptom)
     })
 
   it('hazard d5, d6, d10, D2: bits flip in values, keys, index and filter blocks and the log, a table is deleted, and a repair is killed: no answer is wrong, and the replicas heal', async function () {

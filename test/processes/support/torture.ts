@@ -11,6 +11,7 @@
 
 import { performance } from 'node:perf_hooks'
 import { SeededRandom } from '../../../src/testing/seeded-random.js'
+import { failureOf } from '../../support/conditions.js'
 import { Archives, connectDestination } from './archives.js'
 import { Backups } from './backups.js'
 import { Checks } from './checks.js'
@@ -271,11 +272,12 @@ export async function runTorture(options: TortureOptions): Promise<TortureSummar
           checks.damagedNode = null
           if (round % 10 === 9) await ledger.check(clients[0].kv)
         } catch (error) {
-          await load.stop().catch(() => {})
+          // A wait that times out must not hide a lost write that the load has noticed meanwhile.
+          const errors = new Set([error, (await failureOf(load.stop())) ?? error])
           violations.push({
             round: done,
             fault: title,
-            message: error instanceof Error ? (error.stack ?? error.message) : String(error),
+            message: [...errors].map((each) => (each instanceof Error && each.stack) || String(each)).join('\n'),
           })
         }
         snapshots?.close()
