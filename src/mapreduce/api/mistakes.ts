@@ -14,7 +14,7 @@ import { sidesOf } from './join.js'
 const original = Symbol('original job')
 
 /** Spread into a job that wraps the functions of another, it lets the checks see the code that the user wrote. */
-export const wrapperOf = (job: AnyJob): object => ({ [original]: job })
+export const wrapperOf = (job: AnyJob): object => ({ [original]: unwrap(job) })
 const unwrap = (job: AnyJob): AnyJob => (job as { [original]?: AnyJob })[original] ?? job
 
 type OnMisread = (record: InputRecord, field: string) => void
@@ -151,6 +151,15 @@ export function reduceCallOf<Context extends TaskContext>(job: AnyJob, context: 
   if (job.combine === undefined && !mayNeedList) return { context: false as never, prepare }
   report(context, 'rereduce', job.name)
   return { context, prepare: isList && job.combine === undefined ? requireOnes : prepare }
+}
+
+/** Whether `reduce` gets the context, and may hand it to code that `reduceCallOf` cannot see. */
+export function passesContextOn(job: AnyJob, context: TaskContext): boolean {
+  if (job.combine !== undefined || reduceCallOf(job, context).context !== context) return false
+  const code = String(unwrap(job).reduce)
+  const [, , third] = parametersOf(code)
+  const isUsedWhole = third !== undefined && code.split(new RegExp(`\\b${third}\\b(?!\\??\\.)`)).length > 2
+  return isUsedWhole || /\[native code\]|\barguments\b|^[^){]*\.\.\./.test(code)
 }
 
 /** `rereduce ? sum(values) : keys.length` always takes the sum, which is the count only if every value is 1. */

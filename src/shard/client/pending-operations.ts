@@ -50,9 +50,9 @@ export class PendingOperations {
   #bytes = 0
   #reads = 0
   #nextId = 0
-  /** A lower bound on all deadlines. Before this time, `expireAll` need not scan the operations. */
   /** The groups for which a write has timed out since they last had no backlog. */
   readonly #overloadedGroups = new Set<number>()
+  /** A lower bound on all deadlines. Before this time, `expireAll` need not scan the operations. */
   #firstDeadlineMs = Number.POSITIVE_INFINITY
   #isClosed = false
   #closeReason: { readonly cause?: unknown } = {}

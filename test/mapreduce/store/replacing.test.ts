@@ -10,6 +10,10 @@ const reduce = 'reduce: (key, values) => [...values].length'
 const mapDoc = (body: string) => `map(doc, { emit }) { ${body} }`
 const withHelper = (test: string) =>
   `((isOrder) => (doc, { emit }) => isOrder(doc) && emit('ada', 1))((doc) => ${test})`
+const couchCount = '((keys, v, re) => re ? v.reduce((a, b) => a + b) : v.length)'
+const couchKeyCount = couchCount.replace('v.length', 'keys.map(String).length')
+const bound = (reduce: string, mapping = map) => `${mapping}, reduce: (${reduce}).bind(null)`
+const wrapped = (wrapper: string) => `${map}, reduce: ((inner) => ${wrapper})(${couchCount})`
 const habits: Record<string, [definition: string, outcome: number | RegExp]> = {
   length: [`${map}, reduce: (key, values) => values.length`, 3],
   index: [`${map}, reduce(key, v) { let sum = 0; for (let i = 0; i < v.length; i++) sum += v[i]; return sum }`, 60],
@@ -66,7 +70,10 @@ const habits: Record<string, [definition: string, outcome: number | RegExp]> = {
   'in-source': [`${mapDoc("if ('key' in doc) emit('ada', 1)")}, ${reduce}`, 3],
   helper: [`map: ${withHelper('doc.total > 0 || doc.customer')}, ${reduce}`, /the record's value/],
   'helper-with-fallback': [`map: ${withHelper('doc.total ?? doc.value.total')}, ${reduce}`, 3],
-  'key-or-ones': [`${mapDoc("emit('ada', 1)")}, reduce(k, v, re) { return re ? 1 : k.length }`, 1],
+  'key-or-ones': [
+    `${mapDoc("emit('ada', 1); emit('ada', 1)")}, reduce(k, v, re) { return re ? v.length : k.length }`,
+    6,
+  ],
   'keys-mean': [`${map}, reduce: (keys, v) => v[0] / keys.length`, /list of keys/],
   'inner-return': [`${map}, reduce(k, v) { v.reduce(function (a, b) { if (a) { return a + b } }) }`, /add `return`/],
   'is-array': [`${map}, reduce: (k, v) => Array.isArray(v) ? v[0] : 0`, 10],
@@ -74,6 +81,17 @@ const habits: Record<string, [definition: string, outcome: number | RegExp]> = {
   'value-id': [`${mapDoc("emit('' + doc.value._id, 1)")}, ${reduce}`, /the record's key/],
   'id-as-fallback': [`${mapDoc('emit(doc.value.customer ?? doc.value._id, 1)')}, ${reduce}`, 3],
   prose: [`${mapDoc("emit('ada', 'in this range') /* not Object.keys(doc) */")}, ${reduce}`, 3],
+  'bound-flag': [bound(couchCount), /rereduce/],
+  'bound-flag-and-keys': [bound(couchKeyCount), /rereduce/],
+  'flag-in-rest': [wrapped('async (...all) => await inner(...all)'), /rereduce/],
+  'flag-in-arguments': [wrapped('function () { return inner.apply(this, arguments) }'), /rereduce/],
+  'flag-in-helper': [wrapped('(k, v, context) => inner(k, v, context)'), /rereduce/],
+  'bound-flag-over-ones': [bound(couchCount, mapDoc("emit('ada', 1)")), 3],
+  'bound-keys-over-ones': [bound(couchKeyCount, mapDoc("emit('ada', 1)")), 3],
+  'bound-guard': [bound('(k, v, c) => { if (!c) throw new Error(); return 4 }'), 4],
+  'bound-optional-context': [bound('(k, v, c) => c ? c.attempt : 9'), 1],
+  'bound-state': [bound('((calls) => () => Math.min(++calls, 2))(0)'), 1],
+  'bound-wait': [bound('((calls) => () => calls++ ? process.exit(1) : new Promise((r) => setImmediate(r, 6)))(0)'), 6],
   finalize: [`${map}, ${reduce}, finalize: (key, count) => 2 * count`, /finalize/],
 }
 const others = {
