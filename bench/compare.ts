@@ -68,6 +68,8 @@ export async function compareCommits(
     for (const callers of [1, 64])
       await addTimedRow(`${operation}, ${callers} at once`, 'measure', (times) => ({ ...times, operation, callers }))
   await addTimedRow('transfers', 'bank-measure', (times) => times)
+  for (const name of ['hot transaction', 'hot update'])
+    await addTimedRow(name, 'closed-loop', (times) => ({ ...times, name }))
   const jobRate = ({ system, process }: LoadSource) => queuePhases({ system, processes: [process] }, 8).both()
   // This row needs a warm-up too.
   await Promise.all(clients.map(jobRate))

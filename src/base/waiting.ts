@@ -42,12 +42,17 @@ export function yieldTick(runtime: Pick<Runtime, 'defer'>): Promise<void> {
 
 /** Creates a promise together with the functions that settle it. */
 export function createDeferred<Value = void>() {
-  let resolve!: (value: Value) => void
+  let resolveOnce: ((value: Value) => void) | undefined
   let reject!: (error: unknown) => void
   const promise = new Promise<Value>((onResolved, onRejected) => {
-    resolve = onResolved
+    resolveOnce = onResolved
     reject = onRejected
   })
+  // Resolving a promise again is slow, because Node.js reports it as `multipleResolves`.
+  const resolve = (value: Value): void => {
+    resolveOnce?.(value)
+    resolveOnce = undefined
+  }
   return { promise, resolve, reject }
 }
 

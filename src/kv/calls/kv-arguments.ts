@@ -6,6 +6,7 @@
  * 1. Arguments that pass these checks also pass `checkBatch` on a node with the same limits.
  * 2. The results share no memory with the caller.
  */
+import { toLatin1 } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
 import { record } from '../../base/options/option-kinds.js'
@@ -43,6 +44,14 @@ export function keyBytes(key: KeyLike, { maxKeyBytes }: WriteLimits): Uint8Array
   if (bytes.length > maxKeyBytes)
     throw new InvalidArgumentError(`The key has ${bytes.length} bytes, the limit is ${maxKeyBytes}`, 'KEY_TOO_LARGE')
   return bytes
+}
+
+const printableAscii = /^[ -~]+$/
+
+/** Like `keyBytes`, as a Latin-1 string. Most keys are that string already. */
+export function keyName(key: KeyLike, limits: WriteLimits): string {
+  const isName = typeof key === 'string' && key.length <= limits.maxKeyBytes && printableAscii.test(key)
+  return isName ? key : toLatin1(keyBytes(key, limits))
 }
 
 export function valueBytes(value: ValueLike, { maxValueBytes }: WriteLimits): Uint8Array {

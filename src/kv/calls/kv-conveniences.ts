@@ -8,7 +8,7 @@ import { toBytes } from '../../base/bytes.js'
 import { InvalidArgumentError, UnavailableError } from '../../base/errors.js'
 import { callback } from '../../base/options/option-kinds.js'
 import { checkArgument, checkOptions, optionTable } from '../../base/options/options.js'
-import type { Runtime } from '../../base/runtime.js'
+import type { Cancel, Runtime } from '../../base/runtime.js'
 import { whenAborted } from '../../base/signals.js'
 import type {
   BatchOperation,
@@ -75,22 +75,26 @@ export type AwaitWithin = <Result>(
 export function createAwaitWithin(runtime: Runtime, requestTimeoutMs: number, closed: AbortSignal): AwaitWithin {
   return (pending, next, what) =>
     new Promise((resolve, reject) => {
-      const cleanups: (() => void)[] = []
-      const ending =
-        <Value>(settle: (value: Value) => void) =>
-        (value: Value) => {
-          for (const cleanup of cleanups.splice(0)) cleanup()
-          settle(value)
-        }
-      const fail = ending(reject)
-      pending.then(ending(resolve), fail)
-      const { timeoutMs = requestTimeoutMs, signal } = next()
-      for (const each of [signal, closed]) {
-        if (each?.aborted) return fail(each.reason)
-        if (each !== undefined) cleanups.push(whenAborted(each, () => fail(each.reason)))
+      let cancelTimer: Cancel | undefined
+      let leaveSignal: Cancel | undefined
+      let leaveClosed: Cancel | undefined
+      const end = <Value>(settle: (value: Value) => void, value: Value) => {
+        leaveSignal?.()
+        leaveClosed?.()
+        cancelTimer?.()
+        settle(value)
       }
-      const onTimeout = () => fail(new UnavailableError(`The deadline passed before ${what}`, 'TIMEOUT'))
-      if (Number.isFinite(timeoutMs)) cleanups.push(runtime.schedule(timeoutMs, onTimeout))
+      pending.then(
+        (value) => end(resolve, value),
+        (error) => end(reject, error),
+      )
+      const { timeoutMs = requestTimeoutMs, signal } = next()
+      if (signal?.aborted) return reject(signal.reason)
+      if (closed.aborted) return reject(closed.reason)
+      leaveSignal = signal && whenAborted(signal, () => end(reject, signal.reason))
+      leaveClosed = whenAborted(closed, () => end(reject, closed.reason))
+      const onTimeout = () => end(reject, new UnavailableError(`The deadline passed before ${what}`, 'TIMEOUT'))
+      if (Number.isFinite(timeoutMs)) cancelTimer = runtime.schedule(timeoutMs, onTimeout)
     })
 }
 

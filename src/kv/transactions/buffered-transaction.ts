@@ -11,7 +11,7 @@
  * 5. A function cannot go on reading for ever from a state that never existed.
  */
 
-import { fromLatin1, toLatin1 } from '../../base/bytes.js'
+import { copyOf, fromLatin1, toLatin1 } from '../../base/bytes.js'
 import { ClosedError, InvalidArgumentError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
 import { checkOptions, noOptions, optionTable } from '../../base/options/options.js'
@@ -20,7 +20,7 @@ import type { Runtime } from '../../base/runtime.js'
 import { yieldTick } from '../../base/waiting.js'
 import { warnOnce } from '../../base/warn-once.js'
 import { yielding } from '../../base/yielding.js'
-import { expiryOf, incrementBy, keyBytes, leasesOf, listOf, valueBytes } from '../calls/kv-arguments.js'
+import { expiryOf, incrementBy, keyName, leasesOf, listOf, valueBytes } from '../calls/kv-arguments.js'
 import { keysOf } from '../calls/kv-conveniences.js'
 import { checkBounds, limitOf, rangeOf } from '../calls/ranges.js'
 import { fenceError, notANumberError, outOfRangeError } from '../calls/write-errors.js'
@@ -41,7 +41,7 @@ import type {
   Remaining,
   TransactionBackend,
 } from './backend.js'
-import { copyEntry, fingerprintOf, PendingRevision } from './prediction.js'
+import { copyEntry, fingerprintOf, PredictedEntry } from './prediction.js'
 
 /** A range that grows as its scan proceeds. It is empty at first. */
 interface ScannedRange {
@@ -71,7 +71,7 @@ export class BufferedTransaction implements Transaction {
   readonly #pending = new PendingCalls()
   /** The work that starts when the function has returned and the included work has finished. */
   readonly #deferred: (() => Promise<void>)[] = []
-  #pendingRevisions: Map<string, PendingRevision> | undefined
+  #predictions: Map<string, PredictedEntry> | undefined
   #writeObservers: ((name: string) => void)[] | undefined
   #bytes = 0
   /** Replicas do not count bounds against `maxBatchBytes`. Those beyond this allowance count here, to limit a request. */
@@ -156,7 +156,7 @@ export class BufferedTransaction implements Transaction {
     if (write !== undefined) return bufferedEntry(write)
     const entry = await this.stored(name)
     // Copy the entry, because the function may modify it and read the key again.
-    return entry && copyEntry(entry, fromLatin1(name), Buffer.from(entry.value))
+    return entry && copyEntry(entry, fromLatin1(name), copyOf(entry.value))
   }
 
   /** Like `get`, without its checks and copies, for code that awaits the entry and does not modify it. */
@@ -213,19 +213,19 @@ export class BufferedTransaction implements Transaction {
     const fingerprint = isPredicted ? entry && fingerprintOf(entry) : undefined
     this.#reads.push({ name, revision: entry?.revision ?? 0, fingerprint, group, index, isPredicted })
     if (entry === undefined || !isPredicted) return entry
-    const revision = new PendingRevision(() => {
+    const predicted = new PredictedEntry(entry, () => {
       if (this.#hasEnded) return 0
       this.conflict = { name, mustRunAlone: true }
       throw conflictError()
     })
-    this.#pendingRevisions ??= new Map()
-    this.#pendingRevisions.set(name, revision)
-    return revision.addTo({ key: entry.key, value: entry.value, version: entry.version })
+    this.#predictions ??= new Map()
+    this.#predictions.set(name, predicted)
+    return predicted
   }
 
   onCommitted({ revision, predicted = [] }: Committed): void {
     this.revision = revision
-    for (const [name, actual] of predicted) this.#pendingRevisions!.get(name)!.resolve(actual)
+    for (const [name, actual] of predicted) this.#predictions!.get(name)!.resolve(actual)
   }
 
   scan(options: TransactionScanOptions = noOptions): AsyncIterable<KeyValue> {
@@ -388,7 +388,7 @@ export class BufferedTransaction implements Transaction {
 
   #nameOf(key: KeyLike): string {
     this.#checkOpen()
-    return toLatin1(keyBytes(key, this.#backend.limits))
+    return keyName(key, this.#backend.limits)
   }
 
   get #operations(): number {

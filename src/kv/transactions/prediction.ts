@@ -6,17 +6,18 @@
  */
 import { createHash } from 'node:crypto'
 import { toLatin1 } from '../../base/bytes.js'
+import type { KeyValue } from '../kv.js'
 
 const digestBytes = 32
 const pending = Symbol('pending revision')
-type MaybePredicted = { readonly [pending]?: PendingRevision }
+type MaybePredicted = { readonly [pending]?: PredictedEntry }
 
 /** All entries share one getter, and so one hidden class. */
 const revisionProperty = {
   enumerable: true,
   configurable: true,
   get(this: MaybePredicted) {
-    return this[pending]!.get()
+    return this[pending]!.revision
   },
 }
 
@@ -26,25 +27,39 @@ export function fingerprintOf({ version, value }: { readonly version: number; re
   return `${version}#${toLatin1(createHash('sha256').update(value).digest())}`
 }
 
-/** The `revision` property of a predicted entry, and of its copies. */
-export class PendingRevision {
-  readonly #entries: object[] = []
-  get: () => number
+/**
+ * A predicted entry as the attempt keeps it. The application gets plain copies from `copyEntry`, each of which needs a
+ * `revision` property of its own, and defining one is slow.
+ */
+export class PredictedEntry implements KeyValue {
+  readonly key: Uint8Array
+  readonly value: Uint8Array
+  readonly version: number
+  readonly [pending] = this
+  readonly #copies: object[] = []
+  #getRevision: () => number
 
-  /** `get` is called if the property is read too early. */
-  constructor(get: () => number) {
-    this.get = get
+  /** `onEarlyRead` is called if the revision is read before the commit. */
+  constructor({ key, value, version }: KeyValue, onEarlyRead: () => number) {
+    this.key = key
+    this.value = value
+    this.version = version
+    this.#getRevision = onEarlyRead
   }
 
-  addTo<Entry extends object>(entry: Entry): Entry & { revision: number } {
-    this.#entries.push(entry)
+  get revision(): number {
+    return this.#getRevision()
+  }
+
+  addRevisionTo<Entry extends object>(entry: Entry): Entry & { revision: number } {
+    this.#copies.push(entry)
     Object.defineProperty(entry, pending, { value: this })
     return Object.defineProperty(entry, 'revision', revisionProperty) as Entry & { revision: number }
   }
 
   resolve(value: number): void {
-    this.get = () => value
-    for (const entry of this.#entries.splice(0)) Reflect.defineProperty(entry, 'revision', { value, writable: true })
+    this.#getRevision = () => value
+    for (const entry of this.#copies.splice(0)) Reflect.defineProperty(entry, 'revision', { value, writable: true })
   }
 }
 
@@ -56,7 +71,7 @@ export function copyEntry<Key, Value>(
 ): { key: Key; value: Value; version: number; revision: number } {
   const { version } = entry
   return (
-    (entry as MaybePredicted)[pending]?.addTo({ key, value, version }) ?? {
+    (entry as MaybePredicted)[pending]?.addRevisionTo({ key, value, version }) ?? {
       key,
       value,
       version,
