@@ -19,12 +19,11 @@ import type { TaskContext } from './job.js'
  * - `misread`: a helper of `map` looks for a field on the record. `content`: the job then reads that record's value.
  * - `no return`: `reduce` can have no output. `key list`: it takes its key for a list.
  * - `has id`, `no id`: `map` reads `value._id`, which a record has, or lacks.
- * - `rereduce`: the job takes its context for that flag of CouchDB. `hidden flag`: that has changed its results.
+ * - `rereduce`: the job takes its context for that flag of CouchDB.
  */
 export type Finding =
   | 'NaN'
   | 'rereduce'
-  | 'hidden flag'
   | 'misread'
   | 'content'
   | 'no return'
@@ -105,8 +104,6 @@ export class ColumnFindings {
         return `No record has the column ${name}; the columns are: ${listColumns([...this.#others])}`
       if (found.NaN !== undefined && found.sound === undefined)
         return `Every number in the results of the job ${name} is NaN, which JSON cannot hold: check for missing fields, or use null`
-      if ('hidden flag' in found)
-        return `The job ${name} takes the context of reduce for CouchDB's \`rereduce\`: remove that parameter, because reduce gets one key and all of its values`
       const ambiguous = found['.?'] ?? found[',?']
       if (ambiguous !== undefined && found[','] !== undefined)
         return `The column ${name} has the ambiguous number ${ambiguous}, and a decimal comma in ${found[',']}: set \`decimal: ','\``

@@ -14,8 +14,8 @@ import { sidesOf } from './join.js'
 const original = Symbol('original job')
 
 /** Spread into a job that wraps the functions of another, it lets the checks see the code that the user wrote. */
-export const wrapperOf = (job: AnyJob): object => ({ [original]: unwrap(job) })
-const unwrap = (job: AnyJob): AnyJob => (job as { [original]?: AnyJob })[original] ?? job
+export const wrapperOf = (job: AnyJob): object => ({ [original]: job })
+export const unwrap = (job: AnyJob): AnyJob => (job as { [original]?: AnyJob })[original] ?? job
 
 type OnMisread = (record: InputRecord, field: string) => void
 
@@ -108,8 +108,15 @@ export function checkInspection(job: AnyJob, sample: InputRecord): void {
 }
 
 /** Returns the names of a function's parameters, up to the first one that is not a plain name. */
-function parametersOf(code: string): string[] {
+export function parametersOf(code: string): string[] {
   return /^[\w\s]*\(((?:\s*\w+\s*,)*(?:\s*\w+\s*[)=])?)/.exec(code)?.[1]?.match(/\w+/g) ?? []
+}
+
+/** A function that gets the third argument of `reduce`. */
+export interface Receiver {
+  readonly code: string
+  /** The source without the calls that pass the argument to other receivers. */
+  readonly unfollowed: string
 }
 
 /** How to call a job's `reduce`. */
@@ -124,9 +131,38 @@ interface ReduceCall<Context> {
  * In CouchDB, the third argument of `reduce` says whether the values are partial results, which they are only with
  * `combine`. A context would always count as true.
  */
-export function reduceCallOf<Context extends TaskContext>(job: AnyJob, context: Context): ReduceCall<Context> {
-  const prepare = needsArray(job) ? Array.from : undefined
-  const code = String(unwrap(job).reduce)
+export function reduceCallOf<Context extends TaskContext>(
+  job: AnyJob,
+  context: Context,
+  receivers: readonly Receiver[],
+): ReduceCall<Context> {
+  const own = String(unwrap(job).reduce)
+  const code = receivers.find((each) => habitsOf(each.code).isFlag)?.code ?? own
+  const prepare = needsArray(own) || needsArray(code) ? Array.from : undefined
+  const { isFlag, isList, hasKeys, mayNeedList } = habitsOf(code)
+  if (!isFlag && isList && hasKeys) report(context, 'key list', job.name)
+  if (!isFlag) return { context, prepare }
+  const isAlsoContext =
+    code !== own && receivers.some((each) => !habitsOf(each.code).isFlag && mayUse(each.unfollowed, context))
+  if (job.combine === undefined && !mayNeedList && !isAlsoContext) return { context: false as never, prepare }
+  report(context, 'rereduce', job.name)
+  const mistake = isList ? keyListMistake : isAlsoContext ? sharedFlagMistake : undefined
+  return { context, prepare: mistake && job.combine === undefined ? requireOnes(mistake) : prepare }
+}
+
+const sharedFlagMistake = 'reduce passes its context to a function that takes it for `rereduce`: pass false instead'
+
+/** Whether a function mentions its third argument, by name or by position, or a member of the context. */
+function mayUse(code: string, context: object): boolean {
+  const [, , third] = parametersOf(code)
+  if (third !== undefined) return code.split(new RegExp(`\\b${third}\\b`)).length > 2
+  return new RegExp(`\\[2\\]|\\.at\\(|,[^,]*,[^,]*\\]\\s*=[^=]|[.{,]\\s*(?:${Object.keys(context).join('|')})\\b`).test(
+    code,
+  )
+}
+
+/** Whether a function only tests its third parameter, and whether it takes its first for a list of keys. */
+function habitsOf(code: string): Record<'isFlag' | 'isList' | 'hasKeys' | 'mayNeedList', boolean> {
   const [first, , third] = parametersOf(code)
   const body = code.slice(code.indexOf(')') + 1)
   const rest = third
@@ -144,34 +180,22 @@ export function reduceCallOf<Context extends TaskContext>(job: AnyJob, context: 
   const isFlag = (rest !== body || (third === 'rereduce' && body.includes(third))) && !use.test(rest)
   const mentionsKey = (suffix: string) => new RegExp(`(?<![.\\w])${first}\\b${suffix}`).test(body)
   const isList = mentionsKey('(?:\\.length|\\[\\w+\\]\\[)') && !mentionsKey('\\s*=[^=]')
-  if (!isFlag && isList && first === 'keys') report(context, 'key list', job.name)
-  if (!isFlag) return { context, prepare }
   // The branch for false may need a list of keys, also in a helper that gets the flag.
   const mayNeedList = isList || (first === 'keys' && mentionsKey('[.[]')) || (rest === body && mentionsKey(''))
-  if (job.combine === undefined && !mayNeedList) return { context: false as never, prepare }
-  report(context, 'rereduce', job.name)
-  return { context, prepare: isList && job.combine === undefined ? requireOnes : prepare }
-}
-
-/** Whether `reduce` gets the context, and may hand it to code that `reduceCallOf` cannot see. */
-export function passesContextOn(job: AnyJob, context: TaskContext): boolean {
-  if (job.combine !== undefined || reduceCallOf(job, context).context !== context) return false
-  const code = String(unwrap(job).reduce)
-  const [, , third] = parametersOf(code)
-  const isUsedWhole = third !== undefined && code.split(new RegExp(`\\b${third}\\b(?!\\??\\.)`)).length > 2
-  return isUsedWhole || /\[native code\]|\barguments\b|^[^){]*\.\.\./.test(code)
+  return { isFlag, isList, hasKeys: first === 'keys', mayNeedList }
 }
 
 /** `rereduce ? sum(values) : keys.length` always takes the sum, which is the count only if every value is 1. */
-function requireOnes(values: Iterable<unknown>): unknown[] {
-  const all = [...values]
-  if (all.some((value) => value !== 1)) throw new InvalidArgumentError(keyListMistake, 'INVALID_JOB')
-  return all
-}
+const requireOnes =
+  (mistake: string) =>
+  (values: Iterable<unknown>): unknown[] => {
+    const all = [...values]
+    if (all.some((value) => value !== 1)) throw new InvalidArgumentError(mistake, 'INVALID_JOB')
+    return all
+  }
 
 /** Whether `reduce` tests if its values are like an array, or copies their properties. That needs a real array. */
-function needsArray(job: AnyJob): boolean {
-  const code = String(unwrap(job).reduce)
+function needsArray(code: string): boolean {
   const [, values] = parametersOf(code)
   if (values === undefined || new RegExp(`\\b${values}\\.next\\b`).test(code)) return false
   const member = `\\b${values}\\.(?:length|map|slice|forEach|reduce|filter)\\b`

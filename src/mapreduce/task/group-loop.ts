@@ -6,10 +6,11 @@
 
 import { asBuffer, isBytes } from '../../base/bytes.js'
 import type { AnyJob, JobKey, ReduceContext } from '../api/job.js'
-import { reduceCallOf } from '../api/mistakes.js'
+import { reduceCallOf, unwrap } from '../api/mistakes.js'
 import { estimateBytes, requireCombined } from '../shuffle/combined-pairs.js'
 import { type MergedGroups, ValuesOnce } from '../shuffle/merge.js'
 import type { SortedGroups } from '../shuffle/sorted-values.js'
+import { receiversOf } from './wrapped-reduce.js'
 
 export type Group = readonly [key: JobKey, values: Iterable<unknown>]
 
@@ -21,7 +22,7 @@ export async function reduceGroups(
   failureAt: (key: JobKey, cause: unknown) => unknown,
 ): Promise<number> {
   const { emit } = context
-  const { context: argument, prepare } = reduceCallOf(job, context)
+  const { context: argument, prepare } = reduceCallOf(job, context, receiversOf(unwrap(job)))
   let count = 0
   for (const group of groups) {
     // Array destructuring would run an iterator for each key.

@@ -19,7 +19,7 @@ import { report } from '../api/column-findings.js'
 import type { OutputFormat, RecordKind } from '../api/data-formats.js'
 import type { AnyJob, JobKey, TaskContext } from '../api/job.js'
 import type { TaskTotals } from '../api/job-result.js'
-import { checkSilentReduce, passesContextOn } from '../api/mistakes.js'
+import { checkSilentReduce } from '../api/mistakes.js'
 import { RecordReader, type RecordSource, readOptionsOf } from '../formats/entries.js'
 import { ViewRecords } from '../formats/view-records.js'
 import { KeySample } from '../shuffle/key-ranges.js'
@@ -33,7 +33,6 @@ import { groupsOf, reduceGroups } from './group-loop.js'
 import { formatOf, parsesBytes, type ViewReference } from './job-views.js'
 import { type Emit, entryWriter, lineWriter, pairWriter } from './pair-writers.js'
 import { RecordLoop } from './record-loop.js'
-import { RereduceCheck } from './rereduce-check.js'
 import { keyPartsOf, startTable } from './table-format.js'
 import { TaskCounters } from './task-counters.js'
 import { type TaskBytes, TaskOutput, writeFile } from './task-output.js'
@@ -254,7 +253,10 @@ export async function runReduceTask(options: ReduceTaskOptions): Promise<ReduceT
       }
       return { map, length, checksum, ...runFormat, file, offset: run.offset }
     })
-    const runs = reduceFanIn(sources, () => join(options.directory, `${options.fileName}-merge-${merges++}`), opened)
+    const merging = new MergedGroups(
+      reduceFanIn(sources, () => join(options.directory, `${options.fileName}-merge-${merges++}`), opened),
+    )
+    const merged = job.sortValues === undefined ? merging : new SortedGroups(merging)
     const write = format
       ? entryWriter(format, output, {
           partsOf: keyPartsOf(options),
@@ -275,19 +277,13 @@ export async function runReduceTask(options: ReduceTaskOptions): Promise<ReduceT
     const context = { ...makeContext(options, counters), emit }
     // Values with different sort positions must stay separate, so `sortValues` rules out combining.
     const combine = runFormat.hasOrigins && job.sortValues === undefined ? job.combine : undefined
-    const readGroups = () => {
-      const merged = new MergedGroups(runs)
-      return groupsOf(job, job.sortValues === undefined ? merged : new SortedGroups(merged), combine)
-    }
-    const check = target && passesContextOn(job, context) ? new RereduceCheck(job, readGroups, context) : undefined
-    const groups = await (check?.reduce(failureAtKey) ?? reduceGroups(job, readGroups(), context, failureAtKey))
+    const groups = await reduceGroups(job, groupsOf(job, merged, combine), context, failureAtKey)
     await yieldToEventLoop()
     hasEnded = true
     const warning = await stray?.settle(() => wasLate)
     if (warning !== undefined) counters.warn(warning)
     const finished = output.finish()
     if (target !== undefined && groups > 0 && finished.pairs === 0) checkSilentReduce(job, context)
-    if (groups > 0) await check?.conclude()
     return { ...finished, groups, counters: counters.sums() }
   } finally {
     output.close()

@@ -11,7 +11,7 @@ const mapDoc = (body: string) => `map(doc, { emit }) { ${body} }`
 const withHelper = (test: string) =>
   `((isOrder) => (doc, { emit }) => isOrder(doc) && emit('ada', 1))((doc) => ${test})`
 const couchCount = '((keys, v, re) => re ? v.reduce((a, b) => a + b) : v.length)'
-const couchKeyCount = couchCount.replace('v.length', 'keys.map(String).length')
+const couchKeyCount = couchCount.replace('v.length', 'keys.length')
 const bound = (reduce: string, mapping = map) => `${mapping}, reduce: (${reduce}).bind(null)`
 const wrapped = (wrapper: string) => `${map}, reduce: ((inner) => ${wrapper})(${couchCount})`
 const habits: Record<string, [definition: string, outcome: number | RegExp]> = {
@@ -81,17 +81,26 @@ const habits: Record<string, [definition: string, outcome: number | RegExp]> = {
   'value-id': [`${mapDoc("emit('' + doc.value._id, 1)")}, ${reduce}`, /the record's key/],
   'id-as-fallback': [`${mapDoc('emit(doc.value.customer ?? doc.value._id, 1)')}, ${reduce}`, 3],
   prose: [`${mapDoc("emit('ada', 'in this range') /* not Object.keys(doc) */")}, ${reduce}`, 3],
-  'bound-flag': [bound(couchCount), /rereduce/],
-  'bound-flag-and-keys': [bound(couchKeyCount), /rereduce/],
-  'flag-in-rest': [wrapped('async (...all) => await inner(...all)'), /rereduce/],
-  'flag-in-arguments': [wrapped('function () { return inner.apply(this, arguments) }'), /rereduce/],
-  'flag-in-helper': [wrapped('(k, v, context) => inner(k, v, context)'), /rereduce/],
+  'bound-flag': [bound(couchCount), 3],
+  'bound-flag-and-keys': [bound(couchKeyCount), /list of keys/],
+  'flag-in-rest': [wrapped('async (...all) => await inner(...all)'), 3],
+  'flag-in-arguments': [wrapped('function () { return inner.apply(this, arguments) }'), 3],
+  'flag-in-helper': [wrapped('(k, v, context) => inner(k, v, context)'), 3],
   'bound-flag-over-ones': [bound(couchCount, mapDoc("emit('ada', 1)")), 3],
   'bound-keys-over-ones': [bound(couchKeyCount, mapDoc("emit('ada', 1)")), 3],
   'bound-guard': [bound('(k, v, c) => { if (!c) throw new Error(); return 4 }'), 4],
   'bound-optional-context': [bound('(k, v, c) => c ? c.attempt : 9'), 1],
-  'bound-state': [bound('((calls) => () => Math.min(++calls, 2))(0)'), 1],
-  'bound-wait': [bound('((calls) => () => calls++ ? process.exit(1) : new Promise((r) => setImmediate(r, 6)))(0)'), 6],
+  'flag-in-reflect': [wrapped('(...all) => Reflect.apply(inner, null, all)'), 3],
+  'guard-and-helper': [bound('((inner) => (k, v, c) => c ? inner(k, v, c) : 0)((k, v, c) => c.attempt)'), 1],
+  'flag-in-proxy': [wrapped('new Proxy(inner, {})'), 3],
+  'flag-in-method': [wrapped('(function (k, v, c) { return this.inner(k, [...v], c) }).bind({ inner })'), 3],
+  'flag-and-context': [wrapped("(k, v, c) => { c.counter('keys').add(1); return inner(k, v, c) }"), /pass false/],
+  'flag-and-position': [wrapped('(...all) => all[2].attempt && inner(...all)'), /pass false/],
+  'flag-from-adapter': [wrapped('(k, v, c) => c.emit(k, inner(k, v, false))'), 3],
+  'bound-option': [
+    `${map}, reduce: ((a, b, isOn, k, v, ...rest) => isOn ? rest[0].attempt : 0).bind(null, 0, 0, true)`,
+    1,
+  ],
   finalize: [`${map}, ${reduce}, finalize: (key, count) => 2 * count`, /finalize/],
 }
 const others = {
