@@ -168,7 +168,7 @@ function habitsOf(code: string): Record<'isFlag' | 'isList' | 'hasKeys' | 'mayNe
   const rest = third
     ? body.replace(
         new RegExp(
-          `\\bif\\s*\\(${third === 'rereduce' ? '!?' : ''}${third}\\)|\\b${third}\\s*(?:\\?(?![.?])|&&|[=!]==?)`,
+          `\\bif\\s*\\(${third === 'rereduce' ? '!?' : ''}${third}\\)|(?<!\\bin\\s+)\\b${third}\\s*(?:\\?(?![.?])|&&|[=!]==?)`,
           'g',
         ),
         '',

@@ -7,25 +7,33 @@
 import { parametersOf, type Receiver } from '../api/mistakes.js'
 import { internalsOf } from './function-internals.js'
 
-type Callee = readonly [callee: unknown, thisValue: unknown]
+type Callee = readonly [callee: unknown, thisValue: unknown, boundArguments?: number]
 
 const maxFunctions = 16
 
 /** Returns the functions that get the third argument, beginning with `reduce` itself. */
 export function receiversOf(job: { readonly reduce: unknown }): Receiver[] {
   const receivers: Receiver[] = []
-  const callees = new Map<unknown, unknown>([[job.reduce, job]])
-  for (const [callee, thisValue] of callees) {
-    const code = Function.prototype.toString.call(callee).replace(/\bReflect(?:\.a|A)pply\(([\w$.]+),/g, '$1.apply(')
+  const callees = new Map<unknown, Callee>([[job.reduce, [job.reduce, job]]])
+  for (const [callee, thisValue, boundArguments = 0] of callees.values()) {
+    const code = sourceOf(callee, boundArguments)
     const call = forwardingCallIn(code)
     const paths = call ? [...code.matchAll(call)].map(([, path]) => path!.split('.')) : []
     const next = code.endsWith('[native code] }') ? targetOf(callee, thisValue) : resolve(callee, thisValue, paths)
-    for (const [each, self] of next)
-      if (typeof each === 'function' && callees.size < maxFunctions) callees.set(each, self)
+    for (const each of next)
+      if (typeof each[0] === 'function' && callees.size < maxFunctions) callees.set(each[0], each)
     const isFollowed = call && next.every(([each]) => callees.has(each))
     receivers.push({ code, unfollowed: isFollowed ? code.replace(call, '') : code })
   }
   return receivers
+}
+
+/** Returns a function's source without its bound parameters, or nothing if those are not plain names. */
+function sourceOf(callee: unknown, boundArguments: number): string {
+  const code = Function.prototype.toString.call(callee).replace(/\bReflect(?:\.a|A)pply\(([\w$.]+),/g, '$1.apply(')
+  if (boundArguments === 0) return code
+  const bound = new RegExp(`^[\\w\\s]*\\((?:\\s*\\w+\\s*,){${boundArguments}}`)
+  return bound.test(code) ? code.replace(bound, '(') : ''
 }
 
 /** Matches a call that gets the function's third argument in the same position, and captures the callee. */
@@ -46,8 +54,8 @@ function forwardingCallIn(code: string): RegExp | undefined {
 function targetOf(callee: unknown, thisValue: unknown): Callee[] {
   const slots = internalsOf(callee, ['[[TargetFunction]]', '[[BoundThis]]', '[[BoundArgs]]', '[[Target]]'])
   if (slots.has('[[Target]]')) return [[slots.get('[[Target]]'), thisValue]]
-  const keepsPositions = (slots.get('[[BoundArgs]]') as unknown[] | undefined)?.length === 0
-  return keepsPositions ? [[slots.get('[[TargetFunction]]'), slots.get('[[BoundThis]]')]] : []
+  const bound = (slots.get('[[BoundArgs]]') ?? []) as unknown[]
+  return [[slots.get('[[TargetFunction]]'), slots.get('[[BoundThis]]'), bound.length]]
 }
 
 function resolve(caller: unknown, thisValue: unknown, paths: readonly string[][]): Callee[] {

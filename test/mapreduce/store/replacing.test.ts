@@ -92,6 +92,8 @@ const habits: Record<string, [definition: string, outcome: number | RegExp]> = {
   'bound-optional-context': [bound('(k, v, c) => c ? c.attempt : 9'), 1],
   'flag-in-reflect': [wrapped('(...all) => Reflect.apply(inner, null, all)'), 3],
   'guard-and-helper': [bound('((inner) => (k, v, c) => c ? inner(k, v, c) : 0)((k, v, c) => c.attempt)'), 1],
+  'flag-after-bound-argument': [wrapped('((factor, k, v, re) => factor * inner(k, v, re)).bind(null, 2)'), 6],
+  'member-of-context': [bound("(k, v, c) => 'params' in c ? 2 : 0"), 2],
   'flag-in-proxy': [wrapped('new Proxy(inner, {})'), 3],
   'flag-in-method': [wrapped('(function (k, v, c) { return this.inner(k, [...v], c) }).bind({ inner })'), 3],
   'flag-and-context': [wrapped("(k, v, c) => { c.counter('keys').add(1); return inner(k, v, c) }"), /pass false/],
