@@ -115,7 +115,7 @@ export function parametersOf(code: string): string[] {
 /** A function that gets the third argument of `reduce`. */
 export interface Receiver {
   readonly code: string
-  /** The source without the calls that pass the argument to other receivers. */
+  /** The source without the mentions that only pass the argument to other receivers. */
   readonly unfollowed: string
 }
 
@@ -146,11 +146,14 @@ export function reduceCallOf<Context extends TaskContext>(
     code !== own && receivers.some((each) => !habitsOf(each.code).isFlag && mayUse(each.unfollowed, context))
   if (job.combine === undefined && !mayNeedList && !isAlsoContext) return { context: false as never, prepare }
   report(context, 'rereduce', job.name)
-  const mistake = isList ? keyListMistake : isAlsoContext ? sharedFlagMistake : undefined
+  const mistake = isList ? keyListMistake : yieldsCount.test(code) ? trueFlagMistake : undefined
   return { context, prepare: mistake && job.combine === undefined ? requireOnes(mistake) : prepare }
 }
 
-const sharedFlagMistake = 'reduce passes its context to a function that takes it for `rereduce`: pass false instead'
+const trueFlagMistake = 'reduce takes its context for `rereduce`, and so never counts: remove the flag, or pass false'
+
+/** Matches a length that is the result in one branch. Other branches may agree, which only deserves a warning. */
+const yieldsCount = /(?:\breturn|[?:](?<![{,]\s*\w+:))\s*(?:[\w.[\]]|\([^()]*\))+\.length\s*(?:[;:})\n]|$)/
 
 /** Whether a function mentions its third argument, by name or by position, or a member of the context. */
 function mayUse(code: string, context: object): boolean {
@@ -185,12 +188,15 @@ function habitsOf(code: string): Record<'isFlag' | 'isList' | 'hasKeys' | 'mayNe
   return { isFlag, isList, hasKeys: first === 'keys', mayNeedList }
 }
 
-/** `rereduce ? sum(values) : keys.length` always takes the sum, which is the count only if every value is 1. */
+const countsOne = (value: unknown): boolean =>
+  typeof value === 'object' && value !== null ? Object.values(value).some(countsOne) : Number(value) === 1
+
+/** `rereduce ? sum(values) : keys.length` always takes the sum, which is the count only for values like 1 or `{ n: 1 }`. */
 const requireOnes =
   (mistake: string) =>
   (values: Iterable<unknown>): unknown[] => {
     const all = [...values]
-    if (all.some((value) => value !== 1)) throw new InvalidArgumentError(mistake, 'INVALID_JOB')
+    if (!all.every(countsOne)) throw new InvalidArgumentError(mistake, 'INVALID_JOB')
     return all
   }
 

@@ -7,66 +7,79 @@
 import { parametersOf, type Receiver } from '../api/mistakes.js'
 import { internalsOf } from './function-internals.js'
 
-type Callee = readonly [callee: unknown, thisValue: unknown, boundArguments?: number]
+/** `position` is the index of the parameter that gets the argument. */
+type Callee = readonly [callee: unknown, thisValue: unknown, position: number]
 
 const maxFunctions = 16
+const argument = '(?:[^,()[\\]{}]|\\((?:[^()]|\\([^()]*\\))*\\)|\\[(?:[^[\\]]|\\[[^[\\]]*\\])*\\]|\\{[^{}]*\\})+,'
 
 /** Returns the functions that get the third argument, beginning with `reduce` itself. */
 export function receiversOf(job: { readonly reduce: unknown }): Receiver[] {
   const receivers: Receiver[] = []
-  const callees = new Map<unknown, Callee>([[job.reduce, [job.reduce, job]]])
-  for (const [callee, thisValue, boundArguments = 0] of callees.values()) {
-    const code = sourceOf(callee, boundArguments)
+  const callees = new Map<unknown, Callee>([[job.reduce, [job.reduce, job, 2]]])
+  for (const caller of callees.values()) {
+    const source = Function.prototype.toString.call(caller[0])
+    const isNative = source.endsWith('[native code] }')
+    const code = isNative ? '' : withThirdParameter(source, caller[2])
     const call = forwardingCallIn(code)
-    const paths = call ? [...code.matchAll(call)].map(([, path]) => path!.split('.')) : []
-    const next = code.endsWith('[native code] }') ? targetOf(callee, thisValue) : resolve(callee, thisValue, paths)
+    const next = isNative ? [targetOf(caller)] : resolve(caller, call ? [...code.matchAll(call)] : [])
     for (const each of next)
       if (typeof each[0] === 'function' && callees.size < maxFunctions) callees.set(each[0], each)
-    const isFollowed = call && next.every(([each]) => callees.has(each))
-    receivers.push({ code, unfollowed: isFollowed ? code.replace(call, '') : code })
+    const isFollowed = next.every(([each]) => callees.has(each))
+    // A copy of false would be true, so copying counts as a use of the context.
+    const rest = call && isFollowed ? code.replace(call, '($<before>$<copy>') : code
+    receivers.push({ code, unfollowed: isNative && !isFollowed ? opaque : rest })
   }
   return receivers
 }
 
-/** Returns a function's source without its bound parameters, or nothing if those are not plain names. */
-function sourceOf(callee: unknown, boundArguments: number): string {
-  const code = Function.prototype.toString.call(callee).replace(/\bReflect(?:\.a|A)pply\(([\w$.]+),/g, '$1.apply(')
-  if (boundArguments === 0) return code
-  const bound = new RegExp(`^[\\w\\s]*\\((?:\\s*\\w+\\s*,){${boundArguments}}`)
-  return bound.test(code) ? code.replace(bound, '(') : ''
+/** Stands for code that cannot be read, and so may use the context. */
+const opaque = '(key, values, context) => context'
+
+/** Adds or removes leading parameters, so that the one at `position` is the third. */
+function withThirdParameter(source: string, position: number): string {
+  const code = source.replace(/\bReflect(?:\.a|A)pply\(([\w$.]+),/g, '$1.apply(')
+  if (position === 2) return code
+  const head = new RegExp(`^[\\w\\s]*\\((?:\\s*\\w+\\s*,){${Math.max(0, position - 2)}}(?!\\s*\\.\\.\\.)`)
+  return head.test(code) ? code.replace(head, `(${'unused, '.repeat(Math.max(0, 2 - position))}`) : opaque
 }
 
-/** Matches a call that gets the function's third argument in the same position, and captures the callee. */
+/** Matches a call up to the place where it gets the function's third argument, a copy of it, or all arguments. */
 function forwardingCallIn(code: string): RegExp | undefined {
-  const [, , third] = parametersOf(code)
-  const argument = '(?:[^,()]|\\([^()]*\\))+,\\s*'
-  const forms = third ? [`(?:\\.call\\(${argument}|\\()${argument}${argument}${third}\\)`] : []
-  const all = /^[\w\s]*\(\s*\.\.\.(\w+)/.exec(code)?.[1] ?? /(\w+)(?:\[\w+\])?\s*=\s*arguments\b/.exec(code)?.[1]
-  if (all !== undefined || /\barguments\b/.test(code))
-    forms.push(
-      `(?:\\.apply\\(${argument}|(?:\\.call\\(${argument}|\\()\\.\\.\\.)(?:${all ?? 'arguments'}|arguments)\\)`,
-    )
-  if (forms.length === 0) return undefined
+  const rest = /^[\w\s]*\(\s*\.\.\.(\w+)/.exec(code)?.[1] ?? /(\w+)(?:\[\w+\])?\s*=\s*arguments\b/.exec(code)?.[1]
+  const name = parametersOf(code)[2]
+  if (name === undefined && rest === undefined && !/\barguments\b/.test(code)) return undefined
+  const all = `(?:${rest ?? 'arguments'}|arguments)`
+  const third = name ?? `${all}\\[2\\]`
+  const passed = `${third}|(?<copy>\\{\\s*\\.\\.\\.${third}\\b(?!\\.)[^{}]*\\})|(?<all>\\.\\.\\.${all}|(?<=\\.apply\\(${argument}\\s*)${all})`
   // A list of parameters looks like a call, but a body follows it.
-  return new RegExp(`(?<![\\w$.])([\\w$.]+?)(?:${forms.join('|')})(?!\\s*(?:\\{|=>))`, 'g')
-}
-
-function targetOf(callee: unknown, thisValue: unknown): Callee[] {
-  const slots = internalsOf(callee, ['[[TargetFunction]]', '[[BoundThis]]', '[[BoundArgs]]', '[[Target]]'])
-  if (slots.has('[[Target]]')) return [[slots.get('[[Target]]'), thisValue]]
-  const bound = (slots.get('[[BoundArgs]]') ?? []) as unknown[]
-  return [[slots.get('[[TargetFunction]]'), slots.get('[[BoundThis]]'), bound.length]]
-}
-
-function resolve(caller: unknown, thisValue: unknown, paths: readonly string[][]): Callee[] {
-  if (paths.length === 0) return []
-  const variables = internalsOf(
-    caller,
-    paths.map(([root]) => root!),
-  ).set('this', thisValue)
-  return paths.map(([root, ...names]) =>
-    names.reduce<Callee>(([owner], name) => [dataProperty(owner, name), owner], [variables.get(root!), thisValue]),
+  return new RegExp(
+    `(?<![\\w$.])(?!(?:if|while)\\b)(?<path>[\\w$.]+?)(?<method>\\.call|\\.apply)?\\((?<before>(?:${argument})*?)\\s*(?:${passed})(?=\\s*(?:,[^()]*)?\\)(?!\\s*(?:\\{|=>)))`,
+    'g',
   )
+}
+
+function targetOf([callee, thisValue, position]: Callee): Callee {
+  const slots = internalsOf(callee, ['[[TargetFunction]]', '[[BoundThis]]', '[[BoundArgs]]', '[[Target]]'])
+  if (slots.has('[[Target]]')) return [slots.get('[[Target]]'), thisValue, position]
+  const bound = (slots.get('[[BoundArgs]]') ?? []) as unknown[]
+  return [slots.get('[[TargetFunction]]'), slots.get('[[BoundThis]]'), position + bound.length]
+}
+
+function resolve([caller, thisValue]: Callee, calls: readonly RegExpMatchArray[]): Callee[] {
+  if (calls.length === 0) return []
+  const roots = calls.map(({ groups }) => groups!.path!.split('.')[0]!)
+  const variables = internalsOf(caller, roots).set('this', thisValue)
+  return calls.map(({ groups }) => {
+    const { path, method, before, all } = groups!
+    const [root, ...names] = path!.split('.')
+    const position = (before!.match(new RegExp(argument, 'g'))?.length ?? 0) - (method ? 1 : 0) + (all ? 2 : 0)
+    const isKnown = position >= 0 && !/(?:^|,)\s*\.\.\./.test(before!)
+    return names.reduce<Callee>(
+      ([owner], name) => [dataProperty(owner, name), owner, position],
+      [isKnown ? variables.get(root!) : undefined, thisValue, position],
+    )
+  })
 }
 
 /** Reads a property without running a getter. */

@@ -13,7 +13,9 @@ const withHelper = (test: string) =>
 const couchCount = '((keys, v, re) => re ? v.reduce((a, b) => a + b) : v.length)'
 const couchKeyCount = couchCount.replace('v.length', 'keys.length')
 const bound = (reduce: string, mapping = map) => `${mapping}, reduce: (${reduce}).bind(null)`
-const wrapped = (wrapper: string) => `${map}, reduce: ((inner) => ${wrapper})(${couchCount})`
+const wrapped = (wrapper: string, inner = couchCount, mapping = map) =>
+  `${mapping}, reduce: ((inner) => ${wrapper})(${inner})`
+const counting = "(k, v, c) => { c.counter('keys').add(1); return inner(k, v, c) }"
 const habits: Record<string, [definition: string, outcome: number | RegExp]> = {
   length: [`${map}, reduce: (key, values) => values.length`, 3],
   index: [`${map}, reduce(key, v) { let sum = 0; for (let i = 0; i < v.length; i++) sum += v[i]; return sum }`, 60],
@@ -96,7 +98,21 @@ const habits: Record<string, [definition: string, outcome: number | RegExp]> = {
   'member-of-context': [bound("(k, v, c) => 'params' in c ? 2 : 0"), 2],
   'flag-in-proxy': [wrapped('new Proxy(inner, {})'), 3],
   'flag-in-method': [wrapped('(function (k, v, c) { return this.inner(k, [...v], c) }).bind({ inner })'), 3],
-  'flag-and-context': [wrapped("(k, v, c) => { c.counter('keys').add(1); return inner(k, v, c) }"), /pass false/],
+  'flag-and-context': [wrapped(counting), /pass false/],
+  'flag-with-equal-branches': [wrapped(counting, '(k, v, re) => re ? Math.max(...v) : Math.max(0, ...v)'), 30],
+  'flag-over-counts': [
+    wrapped(
+      counting,
+      '(k, v, re) => re ? [...v].reduce((a, b) => a + b.n, 0) : v.length',
+      mapDoc("emit('ada', { n: 1 })"),
+    ),
+    3,
+  ],
+  'flag-by-position': [wrapped('(...all) => inner(all[0], all[1], all[2])'), 3],
+  'flag-first': [wrapped('(k, v, re) => inner(re, v)', '(re, v) => re ? 0 : v.length'), 3],
+  'flag-fourth': [wrapped('(k, v, re) => inner(2, [[k, 0]], v, re)', '(n, k, v, re) => re ? 0 : n * v.length'), 6],
+  'flag-in-copy': [wrapped('(k, v, c) => inner(k, v, { ...c, day: 1 })'), /pass false/],
+  'context-beside-flag': [wrapped('(k, v, c) => inner(c.attempt, v, c)', '(n, v, c) => c ? n : 0'), 1],
   'flag-and-position': [wrapped('(...all) => all[2].attempt && inner(...all)'), /pass false/],
   'flag-from-adapter': [wrapped('(k, v, c) => c.emit(k, inner(k, v, false))'), 3],
   'bound-option': [
